@@ -1,7 +1,7 @@
 //! The connection that writes, and what keeps its files in bounds: the database, the write-ahead log, and the room beside them.
 
 use std::fs::File;
-use std::io;
+use std::io::{self, Seek as _, SeekFrom};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,7 +52,7 @@ pub struct Writing {
     direct: rusqlite::Connection,
     connection: SqliteConnection,
     directory: PathBuf,
-    wal: PathBuf,
+    wal: Arc<File>,
     wal_bytes: u64,
     reserve_bytes: u64,
     max_commit_delay: Duration,
@@ -76,7 +76,6 @@ pub struct Writing {
 
 /// Commits that are flushed together, once a second.
 struct Flushing {
-    wal: Arc<File>,
     /// When the first commit was made that is not flushed.
     since: Option<Instant>,
 }
@@ -89,13 +88,10 @@ impl Writing {
         long_reads: LongReads,
     ) -> Result<Self, StoreError> {
         let file = directory.join(FILE_NAME);
-        let wal = wal_of(&file);
+        let wal = Arc::new(File::open(wal_of(&file)).map_err(|error| StoreError::Database(error.into()))?);
         let flushing = match config.durability {
             Durability::Commit => None,
-            Durability::Second => {
-                let wal = File::open(&wal).map_err(|error| StoreError::Database(error.into()))?;
-                Some(Flushing { wal: Arc::new(wal), since: None })
-            }
+            Durability::Second => Some(Flushing { since: None }),
         };
         let handle = connection.lock_handle().await?.as_raw_handle();
         #[allow(unsafe_code, reason = "the only way to commit without a change of threads for each statement")]
@@ -287,7 +283,7 @@ impl Writing {
     pub async fn flush(&mut self) -> Result<(), StoreError> {
         let Some(flushing) = &mut self.flushing else { return Ok(()) };
         flushing.since = None;
-        let wal = flushing.wal.clone();
+        let wal = self.wal.clone();
         let flushed = tokio::task::spawn_blocking(move || wal.sync_data()).await;
         flushed.unwrap_or_else(|error| Err(error.into())).map_err(|error| {
             if error.kind() == io::ErrorKind::ReadOnlyFilesystem {
@@ -305,7 +301,7 @@ impl Writing {
         let long = LOG_PAGES * FRAME_BYTES;
         let room =
             available(&self.directory).map_or(u64::MAX, |available| available.saturating_sub(self.reserve_bytes));
-        if length(&self.wal) >= long || room < 2 * long {
+        if self.wal_length() >= long || room < 2 * long {
             return Ok(());
         }
         let warmed = self
@@ -366,7 +362,7 @@ impl Writing {
     fn has_room(&mut self, transaction: &Transaction) -> Result<bool, StoreError> {
         // Where the system does not tell, SQLite's own error has to do.
         let Ok(available) = available(&self.directory) else { return Ok(true) };
-        let (wal, most) = (length(&self.wal), transaction.most_bytes());
+        let (wal, most) = (self.wal_length(), transaction.most_bytes());
         // Mostly it is seen without a look into the database: at worst each page of the WAL is new to the file.
         self.disk_is_low = available < self.reserve_bytes + wal + 2 * most;
         if !self.disk_is_low {
@@ -379,6 +375,11 @@ impl Writing {
         let grows = most.saturating_sub(free) + most.saturating_sub(wal.saturating_sub(written));
         let owed = all.saturating_sub(length(&self.directory.join(FILE_NAME)));
         Ok(grows == 0 || available >= self.reserve_bytes + owed + grows)
+    }
+
+    /// Not by `stat`: once somebody has seen the file's times, Linux renews them at the next write, which can make the flush a quarter longer.
+    fn wal_length(&self) -> u64 {
+        (&*self.wal).seek(SeekFrom::End(0)).unwrap_or(0)
     }
 
     /// Pages that the database has.
@@ -399,7 +400,7 @@ impl Writing {
     /// Empties a WAL that has become too long because of a reader, with the long reads held off.
     async fn bound_wal(&mut self) {
         let now = Instant::now();
-        if self.next_checkpoint.is_some_and(|next| now < next) || length(&self.wal) <= self.wal_bytes {
+        if self.next_checkpoint.is_some_and(|next| now < next) || self.wal_length() <= self.wal_bytes {
             return;
         }
         self.long_reads.hurry(true);
