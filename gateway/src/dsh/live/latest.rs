@@ -48,10 +48,14 @@ impl Latest {
         self.bytes = self.bytes + added - earlier.map_or(0, |earlier| earlier.size());
     }
 
-    /// Whether a value keeps within `limit`. One that replaces another always does.
+    /// Whether a value keeps within `limit`. One that replaces another has twice the room, so that known topics go on when it is full.
     pub(super) fn has_room(&self, key: &str, payload: &Bytes, limit: usize) -> bool {
         let tree = if key.contains('#') { &self.wildcards } else { &self.topics };
-        tree.get(key.split('/')).is_some() || self.bytes + tree.growth(key) + size(key, Some(payload)) <= limit
+        let new = size(key, Some(payload));
+        match tree.get(key.split('/')).map(Value::size) {
+            Some(old) => new <= old || self.bytes + new - old <= limit.saturating_mul(2),
+            None => self.bytes + tree.growth(key) + new <= limit,
+        }
     }
 
     pub(super) fn clear(&mut self, key: &str) {
@@ -248,7 +252,9 @@ mod tests {
         assert!(!latest.has_room("a/c", &payload(1_000), limit));
         assert!(!latest.has_room("a/c/d/e", &payload(0), limit), "new levels need room, too");
         for known in ["a/b", "a/#"] {
-            assert!(latest.has_room(known, &payload(1_000_000), limit));
+            assert!(latest.has_room(known, &payload(2_000), limit));
+            assert!(!latest.has_room(known, &payload(2 * limit), limit));
+            assert!(latest.has_room(known, &payload(0), 0), "it does not grow");
         }
         latest.clear("a/b");
         assert!(latest.has_room("a/c", &payload(1_000), limit));

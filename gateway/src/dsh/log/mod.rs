@@ -123,7 +123,7 @@ pub enum Refused {
         limit: usize,
     },
     /// The latest values would pass `dsh.latest_bytes`.
-    #[error("the latest values of the stream have no room for another topic; clear some, or raise dsh.latest_bytes")]
+    #[error("the latest values of the stream have no room for this one; clear some, or raise dsh.latest_bytes")]
     LatestFull,
     /// The disk did not take it.
     #[error(transparent)]
