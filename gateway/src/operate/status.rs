@@ -164,8 +164,13 @@ fn topics(all: &[TopicFigures], names: &Names<'_>) -> (String, Troubles) {
     let (messages, bytes): (u64, u64) =
         (all.iter().map(|one| one.messages).sum(), all.iter().map(|one| one.bytes).sum());
     let consumers: usize = all.iter().map(|topic| topic.consumers.len()).sum();
-    let summary =
-        format!("{} topics, {consumers} consumers, {messages} messages wait ({})", all.len(), in_units(bytes));
+    let summary = format!(
+        "{}, {}, {} ({})",
+        counted(all.len(), "topic"),
+        counted(consumers, "consumer"),
+        waiting(messages),
+        in_units(bytes)
+    );
     (summary, troubles.into_iter().map(|(_, state, about)| (state, about)).collect())
 }
 
@@ -214,7 +219,8 @@ impl Lag {
         let in_words = |ms: Option<u64>| span(ms.unwrap_or_default() / 1000);
         match self {
             Self::Expiring | Self::Behind => format!(
-                "{backlog_messages} messages wait, the oldest for {}, and is deleted in {}; {}",
+                "{}, the oldest for {}, and is deleted in {}; {}",
+                waiting(*backlog_messages),
                 in_words(consumer.oldest_age_ms),
                 in_words(consumer.expires_in_ms),
                 if *clients == 0 { "it is not connected" } else { "it is connected" }
@@ -248,7 +254,8 @@ fn outside(endpoints: &Endpoints, names: &Names<'_>) -> (String, Troubles) {
         ("failing", format!("{}: {about}", names.of_consumer(topic, consumer)))
     };
     let Endpoints { pushes, subscriptions, failing } = endpoints;
-    let summary = format!("{pushes} push consumers, {} NGSI-LD subscriptions", subscriptions.len());
+    let summary =
+        format!("{}, {}", counted(*pushes, "push consumer"), counted(subscriptions.len(), "NGSI-LD subscription"));
     (summary, failing.iter().map(trouble).collect())
 }
 
@@ -288,6 +295,14 @@ fn in_units(bytes: u64) -> String {
     };
     let tenths = (bytes >> (bits - 10)) * 10 / 1024;
     if tenths < 100 { format!("{}.{} {unit}", tenths / 10, tenths % 10) } else { format!("{} {unit}", tenths / 10) }
+}
+
+fn counted(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+fn waiting(messages: u64) -> String {
+    if messages == 1 { "1 message waits".to_owned() } else { format!("{messages} messages wait") }
 }
 
 #[cfg(test)]
@@ -375,6 +390,7 @@ mod tests {
             [holding, topic("full", OnFull::Reject, Vec::new()), topic("ring", OnFull::EvictOldest, Vec::new()), less];
         let (summary, troubles) = topics(&all, &names());
         assert_eq!(summary, "4 topics, 0 consumers, 20 messages wait (2.3 KiB)");
+        assert!(topics(&all[..1], &names()).0.starts_with("1 topic, "));
         let wanted = [
             ("filling", "full uses 80 % of its quota; full, it refuses messages".to_owned()),
             ("held", "7 messages for held wait for a plugin that fails".to_owned()),
