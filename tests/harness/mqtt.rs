@@ -109,6 +109,13 @@ impl Mqtt {
         id
     }
 
+    /// Publishes what ends the connection, which may happen before all of it is sent.
+    pub(crate) async fn publish_too_much(&mut self, topic: &str, bytes: usize) {
+        let packet = MqttPublish::new(topic.to_owned(), 1, vec![b'x'; bytes], Some(self.next_id()), false, false);
+        let _ = self.stream.write_all(&packet.to_bytes().unwrap()).await;
+        assert_eq!(self.next().await, None, "it cannot be acknowledged");
+    }
+
     /// The next message.
     pub(crate) async fn message(&mut self) -> MqttPublish {
         match self.next().await {

@@ -151,8 +151,7 @@ async fn nobody_notices_the_clients_that_misbehave() {
 
     let mut large = connect().await;
     assert_eq!(slow.next().await, None);
-    large.publish("/tt/s/bad", 1, vec![b'x'; 1 << 20]).await;
-    assert_eq!(large.next().await, None, "it cannot be acknowledged");
+    large.publish_too_much("/tt/s/bad", 1 << 20).await;
     all_is_well().await;
 
     let mut many = connect().await;
