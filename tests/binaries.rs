@@ -235,7 +235,7 @@ async fn files_are_listed_and_wrong_ones_refused() {
         (vec![(OBJECT, &b"{\"name\":\"a\"}"[..]), (FILE, b"x")], 400, "'name' and 'type'"),
         (vec![(OBJECT, &b"[]"[..]), (FILE, b"x")], 400, "object: must be a JSON object"),
         (vec![object, (FILE, b"x"), (FILE, b"y")], 400, "'file' occurs twice"),
-        (vec![object, (FILE, &long)], 413, "at most 1000 bytes"),
+        (vec![object, (FILE, &long)], 413, "at most 1000 bytes (limits.binary_bytes)"),
         (vec![(OBJECT, &long), (FILE, b"x")], 413, "object: must have at most 1000 bytes"),
     ] {
         send(&gateway, "POST", FILES, &parts).await.error(status, text);

@@ -125,7 +125,7 @@ async fn no_frame_is_larger_than_a_mib_by_default() {
         sized["note"] = json!("x".repeat(bytes - rest));
         gateway.post_measurement(&sized).await
     };
-    post(MIB).await.error(413, "1048576");
+    post(MIB).await.error(413, "1048576 are allowed (limits.frame_bytes)");
     let (mut largest, mut step) = (MIB - 1000, 500);
     post(largest).await.expect(201);
     while step > 0 {

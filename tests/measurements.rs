@@ -415,14 +415,14 @@ async fn bodies_over_the_limit_are_413() {
     };
     let post = async |body: String| gateway.call("POST", PATH).body("application/json", body).await;
     post(sized(2000)).await.expect(201);
-    post(sized(2001)).await.error(413, "2000");
-    post(sized(8001)).await.error(413, "8000");
+    post(sized(2001)).await.error(413, "2000 bytes (limits.body_bytes)");
+    post(sized(8001)).await.error(413, "8000 bytes (limits.bulk_bytes)");
     let bulk = format!(r#"{{"measurements":[{},{},{}]}}"#, sized(2000), sized(2000), sized(2000));
     post(bulk).await.expect(201);
     post(format!(r#"{{"measurements":[{}]}}"#, vec![sized(2000); 4].join(","))).await.error(413, "8000");
     let object = json!({"note": "x".repeat(2000)});
     gateway.post("/inventory/managedObjects", &object).await.error(413, "2000");
-    gateway.post("/notification2/subscriptions", &object).await.error(413, "2000");
+    gateway.post("/notification2/subscriptions", &object).await.error(413, "2000 bytes (limits.body_bytes)");
 
     let head = format!(
         "POST {PATH} HTTP/1.1\r\nHost: x\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\

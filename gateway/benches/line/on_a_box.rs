@@ -3,7 +3,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
@@ -155,7 +155,14 @@ impl Place<'_> {
         if self.program.is_emulated() {
             return Ok(None);
         }
-        std::thread::sleep(IDLE);
+        // After a first start it compiles plugins, which is not idle.
+        let mut quiet_since = Instant::now();
+        while quiet_since.elapsed() < IDLE {
+            std::thread::sleep(Duration::from_millis(100));
+            if gateway.process.has_children()? {
+                quiet_since = Instant::now();
+            }
+        }
         let resident = gateway.process.memory()?.resident;
         Ok(Some(figure(name, memory(gateway)?, Some(Target::at_most(resident, self.most_memory, " MB")))))
     }

@@ -34,6 +34,11 @@ impl Guarded {
         cpu(format!("/proc/{}/task", self.0.id()))
     }
 
+    pub(crate) fn has_children(&self) -> Result<bool> {
+        let mut threads = std::fs::read_dir(format!("/proc/{}/task", self.0.id()))?.flatten();
+        Ok(threads.any(|thread| std::fs::read(thread.path().join("children")).is_ok_and(|ids| !ids.is_empty())))
+    }
+
     /// Bytes that it has written to the disk, in whole pages, without what the file system writes for itself. Other programs, which
     /// the figures of the disk would include, do not count.
     pub(crate) fn written(&self) -> Result<u64> {

@@ -87,8 +87,7 @@ pub(crate) fn push_self(base_url: &str, path: &str, id: u64, child: &str, out: &
 }
 
 pub(crate) fn push_decimal(number: u64, out: &mut Vec<u8>) {
-    use std::io::Write as _;
-    write!(out, "{number}").expect("invariant: writing to memory succeeds");
+    out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
 }
 
 #[cfg(test)]

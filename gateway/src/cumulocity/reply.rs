@@ -1,5 +1,6 @@
 //! How objects are answered: the status, the media type and whether there is a body.
 
+use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use hyper::header::{ACCEPT, CONTENT_TYPE, HeaderValue, LOCATION};
 use hyper::{HeaderMap, StatusCode};
@@ -13,29 +14,30 @@ pub(crate) struct Reply {
 }
 
 impl Reply {
-    pub(crate) fn respond(self, headers: &HeaderMap, body: impl FnOnce() -> Vec<u8>) -> Response {
+    pub(crate) fn respond<B: Into<Body>>(self, headers: &HeaderMap, body: impl FnOnce() -> B) -> Response {
         let accept = headers.get(ACCEPT).map(HeaderValue::as_bytes).filter(|accept| !accept.is_empty());
         let mut response = Response::builder().status(self.status);
         if let Some(location) = self.location {
             response = response.header(LOCATION, location);
         }
         let body = match accept {
-            None => Vec::new(),
+            None => Body::empty(),
             Some(accept) => {
                 response = response.header(CONTENT_TYPE, media_type(accept, self.media));
-                body()
+                body().into()
             }
         };
-        response.body(body.into()).unwrap_or_else(|_| StatusCode::INTERNAL_SERVER_ERROR.into_response())
+        response.body(body).unwrap_or_else(|_| StatusCode::INTERNAL_SERVER_ERROR.into_response())
     }
 }
 
 /// The vendor type for clients that ask for one, else plain JSON. Nobody gets a 406.
-fn media_type(accept: &[u8], media: &str) -> String {
+fn media_type(accept: &[u8], media: &str) -> HeaderValue {
     if memchr::memmem::find(accept, b"vnd.com.nsn.cumulocity").is_some() {
-        format!("application/vnd.com.nsn.cumulocity.{media}+json;charset=UTF-8;ver=0.9")
+        let vendor = ["application/vnd.com.nsn.cumulocity.", media, "+json;charset=UTF-8;ver=0.9"].concat();
+        vendor.try_into().expect("invariant: the names of media types are plain")
     } else {
-        "application/json".to_owned()
+        HeaderValue::from_static("application/json")
     }
 }
 

@@ -32,7 +32,9 @@ impl<S: Sync> FromRequestParts<S> for Id {
 pub(crate) fn check_one(app: &App, body: &[u8]) -> Result<(), ApiError> {
     let limit = app.config.limits.body_bytes;
     if body.len() > limit {
-        return Err(Problem::too_large(format!("An object must have at most {limit} bytes.")).into());
+        return Err(
+            Problem::too_large(format!("An object must have at most {limit} bytes (limits.body_bytes).")).into()
+        );
     }
     Ok(())
 }

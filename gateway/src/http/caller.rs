@@ -111,5 +111,5 @@ fn base_url(config: &Config, parts: &Parts) -> Result<String, Problem> {
         .filter(|host| host.len() <= HOST_BYTES && host.bytes().all(|byte| belongs(&byte)));
     let host = host.ok_or_else(|| Problem::bad_request("The Host header must be a name or an address, and a port."))?;
     let scheme = parts.extensions.get().unwrap_or(&Scheme::HTTP);
-    Ok(format!("{scheme}://{host}"))
+    Ok([scheme.as_str(), "://", host].concat())
 }

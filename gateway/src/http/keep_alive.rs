@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use hyper::rt::{self, Timer};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, Sleep, sleep};
@@ -31,6 +32,29 @@ impl Requests {
     /// A request begins to be answered, or is.
     pub(super) fn turn(&self) {
         self.0.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+/// A timer that never goes off, and costs nothing: hyper looks at a connection again after an answer only if it has a time limit.
+pub(super) struct Never;
+
+impl Timer for Never {
+    fn sleep(&self, _: Duration) -> Pin<Box<dyn rt::Sleep>> {
+        Box::pin(Self)
+    }
+
+    fn sleep_until(&self, _: std::time::Instant) -> Pin<Box<dyn rt::Sleep>> {
+        Box::pin(Self)
+    }
+}
+
+impl rt::Sleep for Never {}
+
+impl Future for Never {
+    type Output = ();
+
+    fn poll(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<()> {
+        Poll::Pending
     }
 }
 
@@ -88,8 +112,9 @@ impl<S> KeptAlive<S> {
             let now = Instant::now;
             match self.waiting {
                 Waiting::Nothing => {
-                    self.waiting = Waiting::Request(now());
-                    self.timer.as_mut().reset(now() + self.patience.head);
+                    let since = now();
+                    self.waiting = Waiting::Request(since);
+                    self.timer.as_mut().reset(since + self.patience.head);
                 }
                 Waiting::Head { timed: false } => {
                     self.waiting = Waiting::Head { timed: true };

@@ -15,8 +15,7 @@ use hyper::body::Incoming;
 use hyper::http::uri::Scheme;
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
-use hyper_util::rt::{TokioIo, TokioTimer};
-use hyper_util::service::TowerToHyperService;
+use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
@@ -24,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::accept::{self, Accept, ConnectionLimits, secure};
-use super::keep_alive::{GoesOn, IDLE, KeptAlive, Patience, Requests};
+use super::keep_alive::{GoesOn, IDLE, KeptAlive, Never, Patience, Requests};
 use super::meant_method::take_meant_method;
 use super::paths::drop_empty_segments;
 use super::unread_answers::Unsent;
@@ -54,14 +53,13 @@ impl Http {
     /// Upgraded connections are not waited for. Requests carry the [`Scheme`] that they came by as an extension.
     pub async fn serve(self, router: Router, limits: ConnectionLimits, unsent: Unsent, stop: CancellationToken) {
         let (scheme, kind) = if self.tls.is_some() { (Scheme::HTTPS, "https") } else { (Scheme::HTTP, "http") };
-        let router = TowerToHyperService::new(router);
         // Done here, since each layer of a router costs every request some boxes.
         let service = service_fn(move |mut request: Request<Incoming>| {
             drop_empty_segments(request.uri_mut());
             take_meant_method(&mut request);
             request.extensions_mut().insert(scheme.clone());
             let (unsent, may_be_repeated) = (unsent.clone(), request.method().is_safe());
-            router.call(request).map_ok(move |response| {
+            tower_service::Service::call(&mut router.clone(), request).map_ok(move |response| {
                 let response = unsent.hold(response, may_be_repeated);
                 count().response(response.status());
                 response
@@ -106,9 +104,7 @@ where
 {
     let (requests, upgraded) = (Requests::default(), patience.upgraded.clone());
     let mut server = http1::Builder::new();
-    // Longer than anything may take: hyper looks at the connection again after an answer only if it has a limit of its own.
-    let never = 2 * (IDLE + 2 * patience.head);
-    server.timer(TokioTimer::new()).header_read_timeout(never).max_buf_size(HEAD_BYTES);
+    server.timer(Never).header_read_timeout(IDLE).max_buf_size(HEAD_BYTES);
     let stream = KeptAlive::new(stream, requests.clone(), patience);
     let service = service_fn(move |request| {
         requests.turn();

@@ -172,15 +172,6 @@ impl Problem {
         }
         self
     }
-
-    /// Names the configuration key that says what is too large.
-    #[must_use]
-    pub fn with_limit(mut self, key: &str) -> Self {
-        if self.kind == Kind::TooLarge {
-            self.message = format!("{} ({key}).", self.message.trim_end_matches('.')).into();
-        }
-        self
-    }
 }
 
 impl From<Invalid> for Problem {

@@ -21,18 +21,45 @@ use crate::base::config::Config;
 use crate::base::json;
 use crate::base::text::MARK;
 
-/// The length that a body says it has. A compressed one is refused, and one that says to have more than `limit` bytes.
-pub(crate) fn announced_length(headers: &HeaderMap, limit: usize) -> Result<Option<usize>, Problem> {
+/// How long a body may be.
+#[derive(Clone, Copy)]
+pub(crate) struct BodyLimit {
+    pub(crate) bytes: usize,
+    /// What changes it, if anything does.
+    pub(crate) setting: Option<&'static str>,
+}
+
+impl From<usize> for BodyLimit {
+    fn from(bytes: usize) -> Self {
+        Self { bytes, setting: None }
+    }
+}
+
+impl Core {
+    /// Of a request with one object.
+    pub(crate) fn body_limit(&self) -> BodyLimit {
+        BodyLimit { bytes: self.config.limits.body_bytes, setting: Some("limits.body_bytes") }
+    }
+
+    /// Of a request that may hold many.
+    pub(crate) fn bulk_limit(&self) -> BodyLimit {
+        BodyLimit { bytes: self.config.limits.bulk_bytes, setting: Some("limits.bulk_bytes") }
+    }
+}
+
+/// The length that a body says it has. A compressed one is refused, and one that says to have more than `limit`.
+pub(crate) fn announced_length(headers: &HeaderMap, limit: BodyLimit) -> Result<Option<usize>, Problem> {
     if headers.get_all(CONTENT_ENCODING).iter().any(|coding| !coding.as_bytes().eq_ignore_ascii_case(b"identity")) {
         return Err(Problem::encoded());
     }
     let announced = headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
-    if announced.is_some_and(|length: usize| length > limit) { Err(too_large(limit)) } else { Ok(announced) }
+    if announced.is_some_and(|length: usize| length > limit.bytes) { Err(too_large(limit)) } else { Ok(announced) }
 }
 
-/// 413 for a body of more than `limit` bytes.
-pub(crate) fn too_large(limit: usize) -> Problem {
-    Problem::too_large(format!("The body must have at most {limit} bytes."))
+/// 413 for a body of more than `limit`.
+pub(crate) fn too_large(limit: BodyLimit) -> Problem {
+    let setting = limit.setting.map(|setting| format!(" ({setting})")).unwrap_or_default();
+    Problem::too_large(format!("The body must have at most {} bytes{setting}.", limit.bytes))
 }
 
 /// 408 for a body that has taken too long.
@@ -51,13 +78,18 @@ pub(crate) async fn next_data(body: &mut Body) -> Result<Option<Bytes>, Problem>
     Ok(None)
 }
 
-/// Reads the text of a request, at most `limit` bytes, without a byte order mark. It has its room for as long as it is kept.
-pub(crate) async fn read_body(app: &Core, headers: &HeaderMap, body: Body, limit: usize) -> Result<Bytes, Problem> {
+/// Reads the text of a request, at most `limit`, without a byte order mark. It has its room for as long as it is kept.
+pub(crate) async fn read_body(app: &Core, headers: &HeaderMap, body: Body, limit: BodyLimit) -> Result<Bytes, Problem> {
     Ok(without_mark(read_bytes(app, headers, body, limit).await?))
 }
 
 /// As [`read_body`], for what may be no text: as it came.
-pub(crate) async fn read_bytes(app: &Core, headers: &HeaderMap, body: Body, limit: usize) -> Result<Bytes, Problem> {
+pub(crate) async fn read_bytes(
+    app: &Core,
+    headers: &HeaderMap,
+    body: Body,
+    limit: BodyLimit,
+) -> Result<Bytes, Problem> {
     let (bytes, taken) = read(app, headers, body, limit).await?;
     Ok(if taken.is_nothing() { bytes } else { Bytes::from_owner(Held { bytes, _room: taken }) })
 }
@@ -84,20 +116,20 @@ pub(crate) async fn read_and_hold(
     app: &Core,
     headers: &HeaderMap,
     body: Body,
-    limit: usize,
+    limit: BodyLimit,
 ) -> Result<(Bytes, Taken), Problem> {
     let (text, taken) = read(app, headers, body, limit).await?;
     Ok((without_mark(text), taken))
 }
 
-async fn read(app: &Core, headers: &HeaderMap, body: Body, limit: usize) -> Result<(Bytes, Taken), Problem> {
+async fn read(app: &Core, headers: &HeaderMap, body: Body, limit: BodyLimit) -> Result<(Bytes, Taken), Problem> {
     let announced = announced_length(headers, limit)?;
     let read = async {
         let mut body = body;
         let mut read = BytesMut::with_capacity(announced.unwrap_or_default().min(SMALL_BODY));
         let mut taken = Taken::default();
         while let Some(data) = next_data(&mut body).await? {
-            if read.len() + data.len() > limit {
+            if read.len() + data.len() > limit.bytes {
                 return Err(too_large(limit));
             }
             app.body_room.extend(&mut taken, read.len() + data.len()).await?;

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use super::backlog::{self, Attached, Bodies, Held};
 use crate::base::frame::{HEADER_BYTES, Notification};
 use crate::base::message::{Action, Message, Tenant};
+use crate::base::random::random;
 use crate::store::StoreError;
 
 /// Messages that are read and rendered at a time.
@@ -55,10 +56,11 @@ fn frame(epoch: u64, id: u64, stored: &str) -> String {
 
 /// The stored form with the line `message-id`, behind what is there.
 fn with_id(mut frame: String, id: u64, stored: &str) -> String {
-    let (header, body) = stored.split_once("\n\n").unwrap_or((stored, ""));
+    let end = memchr::memchr_iter(b'\n', stored.as_bytes()).find(|at| stored[at + 1..].starts_with('\n'));
+    let (header, body) = end.map_or((stored, ""), |end| (&stored[..end], &stored[end + 2..]));
     frame.push_str(header);
     frame.push_str("\nmessage-id:");
-    frame.push_str(&backlog::message_id(id).to_string());
+    frame.push_str(itoa::Buffer::new().format(backlog::message_id(id)));
     frame.push_str("\n\n");
     frame.push_str(body);
     frame
@@ -85,10 +87,7 @@ impl Epochs {
     /// Begins at random, so that epochs of different starts differ too.
     #[must_use]
     pub fn new() -> Self {
-        let mut seed = [0; 8];
-        // Without randomness epochs would begin at 0, which is still correct within one start.
-        let _ = getrandom::fill(&mut seed);
-        Self(AtomicU64::new(u64::from_be_bytes(seed)))
+        Self(AtomicU64::new(u64::from_be_bytes(random())))
     }
 
     fn next(&self) -> u64 {

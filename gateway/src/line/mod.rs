@@ -8,6 +8,7 @@ pub mod backlog;
 pub mod canary;
 pub mod consumer;
 pub mod delivery;
+mod id_map;
 pub mod object_ids;
 pub mod pipeline;
 pub mod plugin_loading;

@@ -1,6 +1,6 @@
 //! Subscriptions in force, as the line sees them: by their ids, whichever protocol family they belong to.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::backlog::TopicKey;
@@ -8,6 +8,7 @@ use super::canary::ActiveCanary;
 use super::consumer::slot;
 use super::subscription_extension::{Canary, Extension, OnFault, PluginSlot, RolledBack};
 use crate::base::message::{SourceId, Tenant};
+use crate::base::quick_hash::QuickMap;
 use crate::plugin::{Fault, Instance, PluginId, World};
 
 /// A subscription in force: where its messages go, and which plugins they pass.
@@ -123,7 +124,7 @@ impl Route {
 /// The routes of all tenants.
 #[derive(Default)]
 pub struct Routes {
-    tenants: RwLock<HashMap<Tenant, OfTenant>>,
+    tenants: RwLock<QuickMap<Tenant, OfTenant>>,
     /// Takes the messages of all tenants.
     of_all: OnceLock<Arc<Route>>,
 }
@@ -132,7 +133,7 @@ pub struct Routes {
 struct OfTenant {
     by_id: BTreeMap<u64, Arc<Route>>,
     /// How many ask for gap messages, by topic.
-    gaps: HashMap<Arc<TopicKey>, usize>,
+    gaps: QuickMap<Arc<TopicKey>, usize>,
 }
 
 impl Routes {
@@ -228,11 +229,11 @@ impl Routes {
         self.read().get(&topic.tenant).is_some_and(|routes| routes.by_id.values().any(|route| *route.topic == *topic))
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, HashMap<Tenant, OfTenant>> {
+    fn read(&self) -> RwLockReadGuard<'_, QuickMap<Tenant, OfTenant>> {
         self.tenants.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, HashMap<Tenant, OfTenant>> {
+    fn write(&self) -> RwLockWriteGuard<'_, QuickMap<Tenant, OfTenant>> {
         self.tenants.write().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -3,13 +3,14 @@
 use std::collections::VecDeque;
 use std::fmt;
 use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::LazyLock;
 use std::time::Duration;
 
 use futures_util::stream::{SplitSink, SplitStream};
 use futures_util::{FutureExt as _, SinkExt as _, StreamExt as _};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, WebSocketConfig};
@@ -153,7 +154,10 @@ async fn exchange<S>(
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    let kicked = delivery.attached.kicked().clone();
+    // Made once, or each turn would take locks that all connections share.
+    let mut stopping = pin!(conditions.stopping.child_token().cancelled_owned());
+    let mut kicked = pin!(delivery.attached.kicked().clone().cancelled_owned());
+    let mut idle = pin!(sleep(conditions.idle));
     let mut heard_at = Instant::now();
     // Whether the topic may hold something that was not looked at yet.
     let mut more = true;
@@ -170,11 +174,10 @@ where
                 }
             }
         }
-        let idle_at = heard_at.max(outgoing.active) + conditions.idle;
         tokio::select! {
             biased;
-            () = conditions.stopping.cancelled() => return End::Close(CloseCode::Away, "the gateway is stopping"),
-            () = kicked.cancelled() => return End::Close(CloseCode::Normal, "unsubscribed"),
+            () = &mut stopping => return End::Close(CloseCode::Away, "the gateway is stopping"),
+            () = &mut kicked => return End::Close(CloseCode::Normal, "unsubscribed"),
             first = incoming.next() => {
                 let first = match first {
                     Some(Ok(first)) => first,
@@ -203,12 +206,10 @@ where
                 }
             }
             changed = delivery.attached.changed(), if !more => more = changed,
-            () = sleep_until(idle_at) => {
-                // A text may have left since the timer was set.
-                if idle_at == heard_at.max(outgoing.active) + conditions.idle {
-                    return End::Close(CloseCode::Away, "idle");
-                }
-            }
+            () = &mut idle => match heard_at.max(outgoing.active) + conditions.idle {
+                due if due <= Instant::now() => return End::Close(CloseCode::Away, "idle"),
+                due => idle.as_mut().reset(due),
+            },
         }
     }
 }

@@ -118,7 +118,7 @@ pub(crate) async fn read(app: &App, headers: &HeaderMap, body: Body) -> Result<(
             return Err(Problem::new(Common::UnsupportedMediaType, reason).into());
         }
     };
-    Ok((read_body(app, headers, body, app.config.limits.bulk_bytes).await?, is_linked_data))
+    Ok((read_body(app, headers, body, app.bulk_limit()).await?, is_linked_data))
 }
 
 /// The context of a body, which only JSON-LD has within.

@@ -303,7 +303,7 @@ impl Registration for App {
 
 async fn read(app: &App, request: Request) -> Result<(HeaderMap, bytes::Bytes), ApiError> {
     let (Parts { headers, .. }, body) = request.into_parts();
-    let body = read_body(app, &headers, body, app.config.limits.body_bytes.min(BODY_BYTES)).await?;
+    let body = read_body(app, &headers, body, app.config.limits.body_bytes.min(BODY_BYTES).into()).await?;
     Ok((headers, body))
 }
 

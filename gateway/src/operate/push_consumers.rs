@@ -35,7 +35,7 @@ const PATH: &str = "/tidegate/v1/consumers";
 pub(crate) async fn create(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
     let tenant = &caller.require(ROLE)?.tenant;
     let (Parts { headers, .. }, body) = request.into_parts();
-    let body = read_body(&app, &headers, body, app.config.limits.body_bytes).await?;
+    let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let Wanted { topic, consumer, target } = Wanted::parse(&body, tenant, &json_limits(&app.config))?;
     if target.is_stream() {
         caller.require(Role::TidegateStreamData)?;

@@ -35,7 +35,7 @@ pub(crate) const ADMIN: &str = "admin";
 pub(crate) async fn create(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
     operator(&caller)?;
     let (Parts { headers, .. }, body) = request.into_parts();
-    let body = read_body(&app, &headers, body, app.config.limits.body_bytes).await?;
+    let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let Wanted { tenant, admin, password } = Wanted::parse(&body, &json_limits(&app.config))?;
     let made = if password.is_none() { Some(generate_password()) } else { None };
     let hash = app.auth.hash(password.or_else(|| made.clone()).unwrap_or_default()).await?;

@@ -75,7 +75,7 @@ pub(crate) async fn update(
     let query = query(&uri);
     only_known(&query, &["tenant"])?;
     let tenant = changeable(&app, &caller, parameter(&query, "tenant")).await?;
-    let body = read_body(&app, &headers, body, app.config.limits.body_bytes).await?;
+    let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let key = key(&tenant, &names.0, &names.1)?;
     if !key.is_of_subscription() || app.topics.get(&key).is_none() {
         check_name("name", &key.name)?;
@@ -133,7 +133,7 @@ pub(crate) async fn update_defaults(
 ) -> Result<Response, ApiError> {
     let (Parts { headers, .. }, body) = request.into_parts();
     let tenant = changeable(&app, &caller, Some(&tenant)).await?;
-    let body = read_body(&app, &headers, body, app.config.limits.body_bytes).await?;
+    let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let members = Members::parse(&body, &json_limits(&app.config))?;
     let _held = app.accounts.lock(tenant.clone()).await;
     let settings = changed(app.topics.tenant_settings(&tenant), &members)?;

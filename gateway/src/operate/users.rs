@@ -157,7 +157,7 @@ pub(crate) async fn update_password(
 async fn change_password(app: &App, caller: &Principal, name: &str, request: Request) -> Result<Response, ApiError> {
     let Principal { tenant, user, .. } = caller;
     let (Parts { headers, .. }, body) = request.into_parts();
-    let body = read_body(app, &headers, body, app.config.limits.body_bytes).await?;
+    let body = read_body(app, &headers, body, app.body_limit()).await?;
     let limits = json_limits(&app.config);
     let members = Members::parse(&body, &limits)?;
     let password = |name| json::string(members.get(name).ok_or_else(|| Invalid::new(name, "is required"))?, name);
@@ -204,7 +204,7 @@ pub(super) fn users<'a>(app: &'a App, tenant: &'a Tenant) -> Users<'a> {
 
 async fn read(app: &App, tenant: &Tenant, request: Request) -> Result<(HeaderMap, UserFields), ApiError> {
     let (Parts { headers, .. }, body) = request.into_parts();
-    let body = read_body(app, &headers, body, app.config.limits.body_bytes).await?;
+    let body = read_body(app, &headers, body, app.body_limit()).await?;
     let fields = UserFields::parse(&body, tenant, &json_limits(&app.config))?;
     Ok((headers, fields))
 }

@@ -4,7 +4,6 @@
 //! that have these in common the same verdict. So it is asked once. What all filters have said of such a kind of messages is in one place:
 //! a message looks once, however many filters it has to pass.
 
-use std::collections::HashMap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -12,13 +11,14 @@ use lru::LruCache;
 
 use super::{Fault, Instance};
 use crate::base::message::Message;
+use crate::base::quick_hash::QuickMap;
 
 /// Verdicts that are remembered, some 30 bytes each: of 10,000 filters on 50 kinds, or of 100 on 5,000. The kind that was not seen for
 /// longest is forgotten first.
 const VERDICTS: usize = 500_000;
 
 /// Verdicts by the keyed hashes of the filters.
-type Verdicts = HashMap<u64, bool>;
+type Verdicts = QuickMap<u64, bool>;
 
 /// What filters have said.
 pub(super) struct Memory {

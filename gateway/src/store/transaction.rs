@@ -176,8 +176,11 @@ impl Transaction {
         for run in self.freed.chunk_by(|id, next| id + 1 == *next) {
             delete.execute((run[0].cast_signed(), run[run.len() - 1].cast_signed()))?;
         }
-        for Statement { sql, values } in &self.statements {
-            connection.prepare_cached(sql)?.execute(params_from_iter(values))?;
+        for alike in self.statements.chunk_by(|one, next| one.sql == next.sql) {
+            let mut prepared = connection.prepare_cached(alike[0].sql)?;
+            for Statement { values, .. } in alike {
+                prepared.execute(params_from_iter(values))?;
+            }
         }
         let mut insert = connection.prepare_cached(
             "INSERT INTO measurement(id, tenant, source, type, time, body) VALUES (?, ?, ?, ?, ?, ?)",

@@ -146,7 +146,9 @@ impl ClientArgs {
     /// # Errors
     /// Without that variable, and those of [`Client::new`].
     pub(crate) fn client(&self) -> anyhow::Result<Client> {
-        let password = std::env::var("TIDEGATE_PASSWORD").ok().context("TIDEGATE_PASSWORD must hold the password; with the package, run: export $(sudo cat /var/lib/tidegate/admin.env)")?;
+        let password = std::env::var("TIDEGATE_PASSWORD").ok().context(
+            "TIDEGATE_PASSWORD must hold the password; with the package, run: export $(sudo cat /var/lib/tidegate/admin.env)",
+        )?;
         Ok(Client::new(self, &password)?)
     }
 

@@ -225,6 +225,7 @@ async fn compile_ahead(plugins: Plugins, stopping: CancellationToken) {
         if let Err(error) = plugins.compile_ahead().await {
             tracing::info!(%error, "the built-in plugins are not compiled ahead");
         }
+        crate::base::memory::rest();
     };
     stopping.run_until_cancelled(work).await;
 }

@@ -179,7 +179,7 @@ pub(crate) async fn update_all(State(app): AppState, caller: Caller, request: Re
     if (Filter { revert: false, ..filter.clone() }) == Filter::default() {
         return Err(ApiError::unprocessable("At least one query parameter is needed to select alarms."));
     }
-    let body = read_body(&app, &headers, body, app.config.limits.body_bytes).await?;
+    let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let status = alarm::parse_status(&body, &json_limits(&app.config))?;
     let mut chunks = Chunks::new(&app, tenant, filter).await?;
     while let Some(alarms) = chunks.next().await? {

@@ -13,7 +13,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
 use crate::http::problem::Problem;
-use crate::http::request::too_large;
+use crate::http::request::{BodyLimit, too_large};
 use crate::line::writer::{Refused, Writer};
 use crate::store::{Statement, Value};
 
@@ -172,6 +172,11 @@ impl Drop for Use {
     }
 }
 
+/// A limit that follows from that of files.
+pub(super) fn file_limit(bytes: usize) -> BodyLimit {
+    BodyLimit { bytes, setting: Some("limits.binary_bytes") }
+}
+
 impl NewContent {
     /// Its bytes so far.
     pub(super) fn length(&self) -> u64 {
@@ -182,7 +187,7 @@ impl NewContent {
     pub(super) async fn write(&mut self, mut data: &[u8]) -> Result<(), Problem> {
         self.length += data.len() as u64;
         if self.length > self.limit as u64 {
-            return Err(too_large(self.limit));
+            return Err(too_large(file_limit(self.limit)));
         }
         while !data.is_empty() {
             let (now, later) = data.split_at(data.len().min(PIECE_BYTES - self.piece.len()));

@@ -8,7 +8,7 @@ use hyper::header::{CONTENT_DISPOSITION, CONTENT_TYPE, EXPECT, HeaderName};
 use hyper::{HeaderMap, StatusCode};
 use tokio::time::Instant;
 
-use super::contents::{NewContent, PIECE_BYTES};
+use super::contents::{NewContent, PIECE_BYTES, file_limit};
 use super::header_parameters::{file_name, parameter};
 use super::multipart::{Item, Malformed, Parser};
 use crate::cumulocity::App;
@@ -76,7 +76,7 @@ impl Arriving {
 
     /// Refuses a body that is compressed, or that says that it is too long, before anything else is looked at.
     pub(super) fn check(&self, headers: &HeaderMap) -> Result<(), Problem> {
-        announced_length(headers, self.limit).map(drop)
+        announced_length(headers, file_limit(self.limit)).map(drop)
     }
 
     async fn next(&mut self) -> Result<Option<Bytes>, Problem> {
@@ -90,7 +90,7 @@ impl Arriving {
         let pieces = self.bytes / PIECE_BYTES;
         self.bytes += data.len();
         if self.bytes > self.limit {
-            return Err(too_large(self.limit));
+            return Err(too_large(file_limit(self.limit)));
         }
         let is_next = self.bytes / PIECE_BYTES > pieces;
         self.left = if is_next { self.patience } else { self.left.saturating_sub(begun.elapsed()) };
@@ -184,7 +184,10 @@ pub(super) async fn read_form(
                 (Part::Object, Some(object)) => {
                     let limit = app.config.limits.body_bytes;
                     if object.len() + data.len() > limit {
-                        return Err(Problem::too_large(format!("object: must have at most {limit} bytes.")).into());
+                        return Err(Problem::too_large(format!(
+                            "object: must have at most {limit} bytes (limits.body_bytes)."
+                        ))
+                        .into());
                     }
                     object.extend_from_slice(&data);
                 }

@@ -128,12 +128,12 @@ pub(crate) fn parse<'a>(
         }
         json::push_member(name, raw, &mut rest);
     }
-    let present: Vec<_> = required.iter().map(|name| (*name, members.get(name).is_some())).collect();
+    let present = || required.iter().map(|name| (*name, members.get(name).is_some()));
     match (source, kind, time) {
-        (Some(source), Some(kind), Some((time, time_ms))) if present.iter().all(|(_, present)| *present) => {
+        (Some(source), Some(kind), Some((time, time_ms))) if present().all(|(_, present)| present) => {
             Ok(NewObject { source, kind: kind.into(), time, time_ms, rest: rest.into(), series: 0 })
         }
-        _ => Err(missing(&present)),
+        _ => Err(missing(&present().collect::<Vec<_>>())),
     }
 }
 

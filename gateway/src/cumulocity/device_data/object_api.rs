@@ -86,7 +86,7 @@ impl ObjectApi {
     ) -> Result<(Received<Posted<T>>, Taken), ApiError> {
         let (Parts { headers, .. }, body) = request.into_parts();
         let mode = self.mode(&headers)?;
-        let (body, room) = read_and_hold(app, &headers, body, app.config.limits.bulk_bytes).await?;
+        let (body, room) = read_and_hold(app, &headers, body, app.bulk_limit()).await?;
         let content_type = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
         let posted = parse_posted(content_type, &body, &json_limits(&app.config), &self.names, one)?;
         if matches!(posted, Posted::One(_)) {
@@ -99,7 +99,7 @@ impl ObjectApi {
     pub(crate) async fn receive_one(&self, app: &App, request: Request) -> Result<Received<Bytes>, ApiError> {
         let (Parts { headers, .. }, body) = request.into_parts();
         let mode = self.mode(&headers)?;
-        let body = read_body(app, &headers, body, app.config.limits.body_bytes).await?;
+        let body = read_body(app, &headers, body, app.body_limit()).await?;
         Ok(Received { headers, mode, body })
     }
 
@@ -131,8 +131,8 @@ impl ObjectApi {
         let status = StatusCode::CREATED;
         match (posted, made) {
             (Posted::One(_), [(id, body)]) => {
-                let location = Some(format!("{}{}/{id}", caller.base_url, self.path));
-                Reply { status, location, media: self.names.one }.respond(headers, || body.to_vec())
+                let location = Some([&caller.base_url, self.path, "/", itoa::Buffer::new().format(*id)].concat());
+                Reply { status, location, media: self.names.one }.respond(headers, || body.clone())
             }
             _ => {
                 let reply = Reply { status, location: None, media: self.names.collection };
@@ -151,7 +151,7 @@ impl ObjectApi {
         time: Box<str>,
         body: Bytes,
     ) -> Arc<Message> {
-        let source = source.to_string().as_str().into();
+        let source = itoa::Buffer::new().format(source).into();
         Arc::new(Message { tenant: tenant.clone(), api: self.api.into(), action, source, kind, time, body })
     }
 

@@ -4,7 +4,6 @@
 //! changes, and at least every hour while messages come.
 
 use std::borrow::Cow;
-use std::collections::HashMap;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
@@ -15,6 +14,7 @@ use sqlx::{Row as _, SqlitePool};
 use crate::base::clock::Clock;
 use crate::base::json::{Invalid, Limits};
 use crate::base::message::Tenant;
+use crate::base::quick_hash::QuickMap;
 use crate::base::{json, time};
 use crate::cumulocity::device_data::merge::merge;
 use crate::cumulocity::device_data::object::{braced, member};
@@ -69,7 +69,7 @@ struct Device {
 
 /// All devices that are watched.
 #[derive(Debug, Default)]
-pub struct Availability(RwLock<HashMap<u64, Device>>);
+pub struct Availability(RwLock<QuickMap<u64, Device>>);
 
 impl Status {
     const ALL: [Self; 3] = [Self::Available, Self::Unavailable, Self::Maintenance];
@@ -275,11 +275,11 @@ impl Availability {
         self.changed(id, None);
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, HashMap<u64, Device>> {
+    fn read(&self) -> RwLockReadGuard<'_, QuickMap<u64, Device>> {
         self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, HashMap<u64, Device>> {
+    fn write(&self) -> RwLockWriteGuard<'_, QuickMap<u64, Device>> {
         self.0.write().unwrap_or_else(PoisonError::into_inner)
     }
 }

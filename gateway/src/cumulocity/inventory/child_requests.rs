@@ -89,7 +89,7 @@ pub(crate) async fn create(
     ownership::require(&app, &caller, Role::InventoryAdmin, link.parent).await?;
     let (Parts { headers, .. }, body) = request.into_parts();
     let mode = processing_mode(&headers)?;
-    let body = read_body(&app, &headers, body, app.config.limits.body_bytes).await?;
+    let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let content_type = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
     let posted = children::parse_posted(content_type, &body, &json_limits(&app.config))?;
     let tenant = &caller.principal.tenant;
@@ -281,7 +281,7 @@ pub(crate) async fn delete_many(
     caller.require(Role::InventoryAdmin)?;
     let (Parts { headers, .. }, body) = request.into_parts();
     check_mode(processing_mode(&headers)?)?;
-    let body = read_body(&app, &headers, body, app.config.limits.body_bytes).await?;
+    let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let children = children::parse_references(&body, &json_limits(&app.config))?;
     remove(&app, &caller.principal.tenant, &link, children.into_iter().collect()).await
 }

@@ -40,7 +40,7 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
     caller.require(Role::InventoryAdmin).or_else(|_| caller.require(Role::InventoryCreate))?;
     let (Parts { headers, .. }, body) = request.into_parts();
     let mode = processing_mode(&headers)?;
-    let body = read_body(&app, &headers, body, app.config.limits.bulk_bytes).await?;
+    let body = read_body(&app, &headers, body, app.bulk_limit()).await?;
     let limits = json_limits(&app.config);
     let members = Members::parse(&body, &limits)?;
     let owner = &caller.principal.user;
@@ -64,7 +64,7 @@ pub(crate) async fn update(State(app): AppState, caller: Caller, request: Reques
     let (Parts { headers, .. }, body) = request.into_parts();
     let mode = processing_mode(&headers)?;
     let (limits, config) = (json_limits(&app.config), &app.config.limits);
-    let body = read_body(&app, &headers, body, config.bulk_bytes).await?;
+    let body = read_body(&app, &headers, body, app.bulk_limit()).await?;
     let members = Members::parse(&body, &limits)?;
     let patches = items(&members, limits.elements, &limits, |item| {
         let id = item.get("id").ok_or_else(|| Invalid::new("id", "is missing"))?;

@@ -30,7 +30,7 @@ pub(crate) async fn create(
 ) -> Result<Response, ApiError> {
     ownership::require(&app, &caller, Role::IdentityAdmin, object).await?;
     let (Parts { headers, .. }, body) = request.into_parts();
-    let body = read_body(&app, &headers, body, app.config.limits.body_bytes).await?;
+    let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let id = identity::parse(&body, &json_limits(&app.config))?;
     let object = global_id(object)?;
     bind(&app, &caller.principal.tenant, object, &id).await?;
@@ -95,7 +95,7 @@ pub(crate) async fn list(
 pub(crate) async fn search(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::IdentityRead)?.tenant;
     let (Parts { headers, .. }, body) = request.into_parts();
-    let body = read_body(&app, &headers, body, app.config.limits.body_bytes).await?;
+    let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let ids = identity::parse_search(&body, &json_limits(&app.config))?;
     let objects = identity::find_all(&app.store, tenant.as_str(), &ids).await?;
     until_usable(&app, tenant, objects.iter().map(|(at, object)| (&ids[*at], *object))).await;

@@ -4,11 +4,12 @@
 //! A link joins a parent and a child under one of three kinds. Nothing keeps links from forming a cycle, so every walk
 //! remembers where it has been, and every walk is bounded.
 
-use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::relation::{Kind, Relation, Side};
 use crate::base::message::Tenant;
+use crate::base::quick_hash::QuickMap;
 
 /// All managed objects. 100 bytes or so for each, its name, and twice 20 for each link.
 #[derive(Debug, Default)]
@@ -16,8 +17,8 @@ pub struct Sources(RwLock<Objects>);
 
 #[derive(Debug, Default)]
 struct Objects {
-    by_id: HashMap<u64, Object>,
-    counts: HashMap<Tenant, Counts>,
+    by_id: QuickMap<u64, Object>,
+    counts: QuickMap<Tenant, Counts>,
 }
 
 #[derive(Debug)]

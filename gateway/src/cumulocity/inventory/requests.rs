@@ -254,7 +254,7 @@ pub(crate) async fn update(
     let (Parts { headers, .. }, body) = request.into_parts();
     let mode = processing_mode(&headers)?;
     let limit = app.config.limits.body_bytes;
-    let patch = read_body(&app, &headers, body, limit).await?;
+    let patch = read_body(&app, &headers, body, app.body_limit()).await?;
     let tenant = &caller.principal.tenant;
     let _held = app.objects.lock(id.ok_or_else(missing)?).await;
     let before = load(&app, tenant, id).await?;

@@ -4,13 +4,14 @@
 //! have the same `typeFilter`, and it is known to drop the message, they are passed over as one.
 
 use std::cell::LazyCell;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::hash::Hash;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::subscription::Subscription;
 use crate::base::message::{Action, Message, SourceId, Tenant};
+use crate::base::quick_hash::QuickMap;
 use crate::cumulocity::api::Api;
 use crate::cumulocity::fields::parse_id;
 use crate::cumulocity::inventory::hierarchy::{Sources, TooMany};
@@ -21,16 +22,16 @@ use crate::plugin::Plugins;
 
 /// All subscriptions of all tenants.
 #[derive(Default)]
-pub struct Index(RwLock<HashMap<Tenant, OfTenant>>);
+pub struct Index(RwLock<QuickMap<Tenant, OfTenant>>);
 
 #[derive(Default)]
 struct OfTenant {
     by_id: BTreeMap<u64, Arc<Subscription>>,
-    by_source: HashMap<SourceId, Vec<Arc<Subscription>>>,
+    by_source: QuickMap<SourceId, Vec<Arc<Subscription>>>,
     /// Those of `by_source` that take messages of what is below their source, too, by the source.
-    following: HashMap<u64, Vec<Arc<Subscription>>>,
+    following: QuickMap<u64, Vec<Arc<Subscription>>>,
     /// Those of the whole tenant, by the APIs that they take and their type filters.
-    tenant_wide: HashMap<Api, BTreeMap<Option<String>, Alike>>,
+    tenant_wide: QuickMap<Api, BTreeMap<Option<String>, Alike>>,
 }
 
 /// Subscriptions that take the same, but for what other plugins say.
@@ -120,11 +121,11 @@ impl Index {
         subscriptions.filter(|one| keep(one)).cloned().collect()
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, HashMap<Tenant, OfTenant>> {
+    fn read(&self) -> RwLockReadGuard<'_, QuickMap<Tenant, OfTenant>> {
         self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, HashMap<Tenant, OfTenant>> {
+    fn write(&self) -> RwLockWriteGuard<'_, QuickMap<Tenant, OfTenant>> {
         self.0.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -222,7 +223,7 @@ pub fn above(sources: &Sources, message: &Message, limit: usize) -> Result<Vec<u
 }
 
 fn retain<K: Eq + Hash>(
-    lists: &mut HashMap<K, Vec<Arc<Subscription>>>,
+    lists: &mut QuickMap<K, Vec<Arc<Subscription>>>,
     key: &K,
     keep: impl Fn(&Arc<Subscription>) -> bool,
 ) {

@@ -47,7 +47,7 @@ pub(crate) async fn resource(caller: Caller, headers: HeaderMap) -> Result<Respo
 pub(crate) async fn create(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
     caller.require(ROLE)?;
     let (Parts { headers, .. }, body) = request.into_parts();
-    let body = read_body(&app, &headers, body, app.config.limits.body_bytes).await?;
+    let body = read_body(&app, &headers, body, app.body_limit()).await?;
     each_name_once(&body, &json_limits(&app.config))?;
     let (subscription, extension) = Subscription::parse(&body)?;
     make(&app, &caller, &headers, subscription, extension).await

@@ -24,7 +24,7 @@ const DEFAULT_MINUTES: u64 = 1440;
 pub(crate) async fn create(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::Notification2Admin)?.tenant;
     let (Parts { headers, .. }, body) = request.into_parts();
-    let body = read_body(&app, &headers, body, app.config.limits.body_bytes).await?;
+    let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let (claims, minutes) = read(&Members::parse(&body, &json_limits(&app.config))?, tenant)?;
     let token = app.tokens.mint(&claims, minutes, app.clock.now_ms()).map_err(|error| {
         tracing::error!(%error, "a token could not be made");

@@ -45,7 +45,7 @@ pub(crate) async fn put(
 ) -> Result<Response, Error> {
     caller.require(ROLE)?;
     let (Parts { headers, .. }, body) = request.into_parts();
-    let body = read_body(&app, &headers, body, app.config.limits.body_bytes).await?;
+    let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let limits = json_limits(&app.config);
     // What GET shows may be sent back.
     let members = Members::parse(&body, &limits)?.without(&["id", "self", "creationTime", "hasKey"]);

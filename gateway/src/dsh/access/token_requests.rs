@@ -112,7 +112,7 @@ pub(crate) fn wrong(invalid: Invalid) -> Error {
 }
 
 async fn read(app: &App, headers: &HeaderMap, body: Body) -> Result<bytes::Bytes, Problem> {
-    read_body(app, headers, body, BODY_BYTES).await
+    read_body(app, headers, body, BODY_BYTES.into()).await
 }
 
 fn bare(token: Option<String>) -> Result<Response, Error> {

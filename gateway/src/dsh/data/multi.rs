@@ -28,7 +28,7 @@ const ANSWER_BYTES: usize = 16 << 20;
 /// POST, with the filters in the body.
 pub(crate) async fn post(State(app): AppState, client: Client, request: Request) -> Result<Response, Error> {
     let (Parts { headers, .. }, body) = request.into_parts();
-    let body = read_body(&app, &headers, body, BODY_BYTES).await?;
+    let body = read_body(&app, &headers, body, BODY_BYTES.into()).await?;
     let (encoding, filters) = read(&body).map_err(wrong)?;
     let mut response = select(&app, &client, encoding, &filters)?;
     response.extensions_mut().insert(MayBeRepeated);

@@ -40,7 +40,7 @@ pub(crate) async fn publish(
     };
     // Four characters of base64 stand for three bytes.
     let limit = if encoding == Encoding::Base64 { PAYLOAD_BYTES.div_ceil(3) * 4 + 2 } else { PAYLOAD_BYTES };
-    let body = read_bytes(&app, &headers, body, limit).await?;
+    let body = read_bytes(&app, &headers, body, limit.into()).await?;
     let payload = encoding.decode(body).ok_or_else(|| bad_request("The body is not base64."))?;
     if payload.len() > PAYLOAD_BYTES {
         return Err(Problem::too_large(format!("The payload must have at most {PAYLOAD_BYTES} bytes.")).into());

@@ -103,7 +103,10 @@ impl Live {
 
     /// The topic as clients see it.
     fn topic(&self, levels: &[&str]) -> String {
-        let mut topic = format!("/tt/{}", self.stream);
+        const PREFIX: &str = "/tt/";
+        let below: usize = levels.iter().map(|level| 1 + level.len()).sum();
+        let mut topic = String::with_capacity(PREFIX.len() + self.stream.len() + below);
+        topic.extend([PREFIX, &self.stream]);
         for level in levels {
             topic.push('/');
             topic.push_str(level);

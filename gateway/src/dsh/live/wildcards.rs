@@ -35,6 +35,10 @@ pub(super) struct Filter<'a> {
 /// # Errors
 /// What is wrong with it.
 pub fn check_key(key: &str) -> Result<(), &'static str> {
+    // Most are too short to pass a limit, and have no special character.
+    if key.len() < LEVELS && memchr::memchr3(b'#', b'+', 0, key.as_bytes()).is_none() {
+        return Ok(());
+    }
     Key::parse(key).map(|_| ())
 }
 

@@ -46,7 +46,7 @@ pub(crate) async fn create(
 ) -> Result<Response, Error> {
     let principal = caller.require(ROLE)?;
     let (Parts { headers, .. }, body) = request.into_parts();
-    let body = read_body(&app, &headers, body, app.config.limits.body_bytes).await?;
+    let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let stream = app.stream(&name)?;
     let publisher = publisher(principal)?;
     let (receipt, fault) = match NewRecord::parse(&body, &json_limits(&app.config))? {

@@ -45,7 +45,7 @@ pub(crate) async fn put(
 ) -> Result<Response, Error> {
     caller.require(ROLE)?;
     let (Parts { headers, .. }, body) = request.into_parts();
-    let body = read_body(&app, &headers, body, app.config.limits.body_bytes).await?;
+    let body = read_body(&app, &headers, body, app.body_limit()).await?;
     check_name(&name)?;
     let mut next = app.streams.next.lock().await;
     if let Some(stream) = app.streams.get(&name) {

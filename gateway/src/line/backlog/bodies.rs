@@ -1,13 +1,16 @@
 //! The bodies of messages: the newest from memory, the others from disk.
 
-use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use sqlx::{Row as _, SqlitePool};
 
 use super::Held;
+use crate::line::id_map::IdMap;
 use crate::store::StoreError;
+
+/// What a message takes in memory without its body.
+const ENTRY_BYTES: usize = size_of::<(u64, Option<Bytes>)>();
 
 /// Reads bodies by id. Consumers that keep up never touch the disk.
 #[derive(Clone)]
@@ -17,8 +20,8 @@ pub struct Bodies {
 }
 
 struct Tail {
-    /// Every message committed since the oldest one here, ascending.
-    bodies: VecDeque<(u64, Bytes)>,
+    /// Every message committed since the oldest one here; `None` once it is deleted.
+    bodies: IdMap<Option<Bytes>>,
     bytes: usize,
     limit: usize,
     /// Messages below this may be on disk alone.
@@ -29,7 +32,7 @@ impl Bodies {
     /// Keeps at most `tail_bytes` in memory. `floor`: the id that the next message gets.
     #[must_use]
     pub fn new(readers: SqlitePool, tail_bytes: usize, floor: u64) -> Self {
-        let tail = Tail { bodies: VecDeque::new(), bytes: 0, limit: tail_bytes, floor };
+        let tail = Tail { bodies: IdMap::new(), bytes: 0, limit: tail_bytes, floor };
         Self { tail: Arc::new(Mutex::new(tail)), readers }
     }
 
@@ -37,15 +40,20 @@ impl Bodies {
     pub(super) fn push(&self, bodies: impl Iterator<Item = (u64, Bytes)>) {
         let mut tail = self.tail.lock().unwrap_or_else(PoisonError::into_inner);
         for (id, body) in bodies {
-            tail.bytes += body.len();
-            tail.bodies.push_back((id, body));
+            tail.bytes += ENTRY_BYTES + body.len();
+            tail.bodies.insert(id, Some(body));
         }
-        while tail.bytes > tail.limit
-            && let Some((id, body)) = tail.bodies.pop_front()
-        {
-            tail.bytes -= body.len();
-            tail.floor = id + 1;
+        tail.trim();
+    }
+
+    /// These messages are deleted. The next ones get their memory while it is still in the processor's cache.
+    pub(super) fn forget(&self, ids: &[u64]) {
+        let mut tail = self.tail.lock().unwrap_or_else(PoisonError::into_inner);
+        for id in ids {
+            let body = tail.bodies.get_mut(*id).and_then(Option::take);
+            tail.bytes -= body.map_or(0, |body| body.len());
         }
+        tail.trim();
     }
 
     /// The bodies of `ids` (ascending), in that order. Ids that are gone are left out.
@@ -83,18 +91,42 @@ impl Bodies {
         if first < tail.floor {
             return None;
         }
-        let mut at = 0;
-        let found = ids
-            .iter()
-            .filter_map(|id| {
-                // Most are neighbours.
-                if tail.bodies.get(at).is_none_or(|(found, _)| found != id) {
-                    at = tail.bodies.binary_search_by_key(id, |(id, _)| *id).ok()?;
-                }
-                at += 1;
-                tail.bodies.get(at - 1).cloned()
-            })
-            .collect();
-        Some(found)
+        Some(ids.iter().filter_map(|id| Some((*id, tail.bodies.get(*id)?.clone()?))).collect())
+    }
+}
+
+impl Tail {
+    /// The oldest go while they are deleted, or there is too much.
+    fn trim(&mut self) {
+        while let Some((id, body)) = self.bodies.first()
+            && (body.is_none() || self.bytes > self.limit)
+        {
+            self.bytes -= ENTRY_BYTES + body.as_ref().map_or(0, Bytes::len);
+            self.bodies.remove(id);
+            self.floor = id + 1;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
+    use super::*;
+
+    #[tokio::test]
+    async fn what_is_deleted_leaves_its_room_to_what_waits() {
+        let bodies = Bodies::new(SqlitePool::connect_lazy("sqlite::memory:").unwrap(), 10_000, 1);
+        let body = Bytes::from(vec![0; 1000]);
+        let pass = |id| {
+            bodies.push([(id, body.clone())].into_iter());
+            bodies.forget(&[id]);
+        };
+        bodies.push([(1, body.clone())].into_iter());
+        (2..100).for_each(pass);
+        assert_eq!(bodies.recent(1, &[1, 2, 99]), Some(vec![(1, body.clone())]));
+        (100..1000).for_each(pass);
+        assert_eq!(bodies.recent(1, &[1]), None, "their ids take room, too");
+        assert_eq!(bodies.tail.lock().unwrap().bytes, 0);
     }
 }

@@ -1,17 +1,18 @@
 //! A consumer of a topic: its cursor, what it missed, what it did, and who is connected.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::time::Instant;
 
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::gap_messages::Gaps;
+use crate::base::quick_hash::QuickMap;
 use crate::line::backlog::rate_meter::Meter;
 use crate::line::consumer::{Cursor, Group};
 
 /// By name.
-pub(super) type Consumers = HashMap<Box<str>, Consumer>;
+pub(super) type Consumers = QuickMap<Box<str>, Consumer>;
 
 pub(super) struct Consumer {
     /// Row id; 0 on a non-persistent topic.

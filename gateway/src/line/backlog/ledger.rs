@@ -129,8 +129,8 @@ impl Ledger {
     ///
     /// Records for topics that no consumer has ever connected to are left out, and so are those
     /// for topics whose consumers are all left behind. Non-persistent topics always have room.
-    pub fn append(&self, staged: &mut Staged, records: Vec<Record>, skip_full: bool) -> Result<(), NoRoom> {
-        let wanted = records.into_iter().filter_map(|record| Some((self.topics.expecting(&record.topic)?, record)));
+    pub fn append(&self, staged: &mut Staged, records: &[Record], skip_full: bool) -> Result<(), NoRoom> {
+        let wanted = records.iter().filter_map(|record| Some((self.topics.expecting(&record.topic)?, record)));
         let (passing, wanted): (Vec<_>, Vec<_>) = wanted.partition(|(topic, _)| topic.key().non_persistent);
         let mut needs: BTreeMap<i64, (Arc<Topic>, u64)> = BTreeMap::new();
         for (topic, record) in wanted.iter().filter(|(topic, _)| staged.is_heard(topic)) {
@@ -142,6 +142,7 @@ impl Ledger {
             // Whoever tells of a refusal looks at the topic.
             let room = making_room::make(&topic.log(), staged.touched.get(&topic.id), need);
             match room {
+                Ok(room) if room == Room::default() => {}
                 Ok(room) => rooms.push((topic, room)),
                 Err(Short::Later) => return Err(NoRoom::Later),
                 Err(Short::Full { .. }) if skip_full || topic.key().is_of_subscription() => drop(full.insert(topic.id)),
@@ -150,14 +151,14 @@ impl Ledger {
                 }
             }
         }
-        for (topic, room) in rooms.into_iter().filter(|(_, room)| *room != Room::default()) {
+        for (topic, room) in rooms {
             staged.give_up(&topic, room, self.next_id + staged.appended.len() as u64);
         }
-        staged.non_persistent.extend(passing);
+        staged.non_persistent.extend(passing.into_iter().map(|(topic, record)| (topic, record.clone())));
         for (topic, Record { slot, body, held, .. }) in
             wanted.into_iter().filter(|(topic, _)| !full.contains(&topic.id))
         {
-            self.add(staged, topic, slot, body, held.as_ref());
+            self.add(staged, topic, *slot, body.clone(), held.as_ref());
         }
         Ok(())
     }
@@ -303,6 +304,7 @@ impl Ledger {
             topic.push_volatile(self.next_volatile_id, slot, body);
             self.next_volatile_id += 1;
         }
+        self.bodies.forget(&staged.transaction.freed);
     }
 
     /// The batch failed: nothing has changed. What it settled comes again.

@@ -1,6 +1,5 @@
 //! A batch on its way to the disk: what it appends, what consumers do not need any more, and the rows that follow.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -13,6 +12,7 @@ use super::topic::Topic;
 use super::topic_log::Log;
 use super::topics::Topics;
 use super::{Record, gap_messages};
+use crate::base::quick_hash::QuickMap;
 use crate::line::backlog::topic_log::Parked;
 use crate::line::consumer::{Cursor, Slot};
 use crate::store::{CursorRow, Statement, Transaction, Value};
@@ -25,9 +25,9 @@ pub struct Staged {
     pub(super) appended: Vec<Appended>,
     pub(super) non_persistent: Vec<(Arc<Topic>, Record)>,
     /// By the topic's row id.
-    pub(super) touched: HashMap<i64, Touched>,
+    pub(super) touched: QuickMap<i64, Touched>,
     /// By the consumer's row id.
-    pub(super) moved: HashMap<i64, Moved>,
+    pub(super) moved: QuickMap<i64, Moved>,
     /// Messages that nobody needed before.
     pub(super) garbage: Vec<u64>,
     /// Messages that are held no longer.
@@ -61,6 +61,12 @@ pub(super) struct Moved {
 }
 
 impl Staged {
+    /// Makes room for so many messages.
+    pub fn reserve(&mut self, messages: usize) {
+        self.appended.reserve(messages);
+        self.transaction.messages.reserve(messages);
+    }
+
     pub(super) fn touched(&mut self, topic: &Arc<Topic>) -> &mut Touched {
         self.touched.entry(topic.id).or_insert_with(|| Touched::new(topic))
     }
@@ -125,7 +131,7 @@ impl Staged {
         touched.values().filter(|touched| touched.cut() > 0).for_each(|touched| self.cut(touched));
         touched.values().for_each(|touched| self.tell(touched, topics));
         let mut gaps = gap_messages::Rows::default();
-        let mut released: HashMap<(i64, u64), u16> = HashMap::new();
+        let mut released: QuickMap<u64, u16> = QuickMap::default();
         for (consumer, moved) in &self.moved {
             let Cursor { hi, holes } = moved.cursor.clone();
             let acknowledged_ms = moved.acknowledges.then(|| topics.wall_ms());
@@ -139,9 +145,8 @@ impl Staged {
                 gaps.add(*consumer, &known.gaps, &moved.gaps);
             }
             for id in moved.ids.iter().filter(|id| **id >= cut) {
-                let released = released.entry((moved.topic.id, *id)).or_default();
-                *released += 1;
-                if log.position(*id).is_some_and(|at| log.entries[at].refs == *released) {
+                let Some(refs) = log.position(*id).map(|at| log.entries[at].refs) else { continue };
+                if refs == 1 || refs == *released.entry(*id).and_modify(|count| *count += 1).or_insert(1) {
                     self.transaction.freed.push(*id);
                 }
             }

@@ -11,6 +11,7 @@ use super::settings::Policy;
 use crate::base::telemetry::messages_dropped;
 use crate::line::backlog::rate_meter::Meter;
 use crate::line::consumer::{Cursor, Listed, Slot};
+use crate::line::id_map;
 
 /// A non-persistent topic's ids are the time in ms and these bits: more messages than a commit takes fit into a millisecond.
 pub(super) const VOLATILE_ID_BITS: u32 = 20;
@@ -63,7 +64,7 @@ pub(super) fn length(body: &Bytes) -> u32 {
 }
 
 pub(super) fn position(entries: &VecDeque<Entry>, id: u64) -> Option<usize> {
-    entries.binary_search_by_key(&id, |entry| entry.id).ok()
+    id_map::search(entries, id, |entry| entry.id).ok()
 }
 
 pub(super) fn count_lost(messages: u64) {

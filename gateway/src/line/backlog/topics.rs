@@ -1,6 +1,5 @@
 //! All topics: who they are, what is set for them, and the time by which their messages grow old.
 
-use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 
 use super::backlog_time::{Note, Reading, Steady};
@@ -13,6 +12,7 @@ use super::settings::{Book, Policy, Scope, Settings};
 use super::topic::Topic;
 use crate::base::clock::Clock;
 use crate::base::message::Tenant;
+use crate::base::quick_hash::QuickMap;
 use crate::line::backlog::topic_key::TopicKey;
 use crate::line::consumer::Cursor;
 
@@ -23,7 +23,7 @@ pub struct Topics(pub(super) Arc<Shared>);
 
 /// Whoever needs several of these locks takes them in this order, with that of a [`Log`] after `list`.
 pub(super) struct Shared {
-    pub(super) list: RwLock<HashMap<Arc<TopicKey>, Arc<Topic>>>,
+    pub(super) list: RwLock<QuickMap<Arc<TopicKey>, Arc<Topic>>>,
     pub(super) resting: Mutex<Resting>,
     pub(super) settings: RwLock<Book>,
     /// Callback: does any subscription request gap messages?

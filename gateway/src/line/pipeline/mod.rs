@@ -11,7 +11,7 @@ mod batches;
 mod release;
 
 use std::borrow::Cow;
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::future::ready;
 use std::ptr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -30,6 +30,7 @@ use super::writer::{Answer, Change, Refused, Writer};
 use crate::base::fault_points;
 use crate::base::frame::{HEADER_BYTES, stored_form};
 use crate::base::message::{Message, Tenant};
+use crate::base::quick_hash::QuickMap;
 use crate::base::telemetry::{messages_dropped, requests_refused};
 use crate::plugin::{Fault, KnownVerdicts, Plugins, World};
 pub use release::Released;
@@ -86,7 +87,7 @@ struct Inner {
     plugins: Plugins,
     writer: Writer,
     limits: PipelineLimits,
-    queues: Mutex<HashMap<Tenant, Queue>>,
+    queues: Mutex<QuickMap<Tenant, Queue>>,
     turns: TaskTracker,
     releases_end: CancellationToken,
 }
@@ -257,7 +258,8 @@ async fn turn_of_requests(line: &Inner, first: Asked, requests: &mut mpsc::Recei
     let place = if requests.len() < EARLY_TURN { places.clone().acquire_owned().await.ok() } else { None };
     let mut messages = first.messages();
     let mut bytes = first.bytes();
-    let mut turn = vec![first];
+    let mut turn = Vec::with_capacity(TURN_MESSAGES.min(1 + requests.len()));
+    turn.push(first);
     while messages < TURN_MESSAGES
         && bytes < TURN_BYTES
         && let Ok(asked) = requests.try_recv()
@@ -290,9 +292,9 @@ impl Inner {
 
     /// Which subscriptions each message concerns, for as many requests as make a part. A topic that no consumer has ever
     /// connected to needs nothing.
-    fn route(&self, rest: &mut impl Iterator<Item = Asked>) -> (Vec<Asked>, Vec<Routed>) {
-        let mut part = Vec::new();
-        let mut routed = Vec::new();
+    fn route(&self, rest: &mut impl ExactSizeIterator<Item = Asked>) -> (Vec<Asked>, Vec<Routed>) {
+        let mut part = Vec::with_capacity(rest.len());
+        let mut routed = Vec::with_capacity(rest.len());
         let mut bytes = 0;
         while routed.len() < PART_MESSAGES
             && bytes < PART_BYTES

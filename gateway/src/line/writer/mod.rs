@@ -9,7 +9,6 @@
 
 mod change;
 mod health;
-mod memory;
 #[cfg(test)]
 mod model;
 #[cfg(test)]

@@ -9,10 +9,10 @@ use tokio::time::{Instant, timeout_at};
 
 use super::change::{AttachError, Change, Refused};
 use super::health::Health;
-use super::{Acknowledgement, Answer, Command, ConsumerLimits, memory};
+use super::{Acknowledgement, Answer, Command, ConsumerLimits};
 use crate::base::clock::Clock;
-use crate::base::fault_points;
 use crate::base::telemetry::{commits_failed, count};
+use crate::base::{fault_points, memory};
 use crate::line::backlog::{Attached, Connecting, FullTopics, Ledger, NoRoom, Rejected, Staged, Topic};
 use crate::store::{Statement, StoreError, Transaction, Writing};
 
@@ -177,9 +177,9 @@ impl Worker {
             match command {
                 Command::Changes { changes, place } => {
                     self.turn_permits.extend(place);
-                    let is_urgent = changes.iter().any(|(change, _)| change.is_in_place());
+                    let is_urgent = || changes.iter().any(|(change, _)| change.is_in_place());
                     // Whoever sends nothing waits for what is before it.
-                    if self.max_delay.is_zero() || is_urgent || changes.iter().all(|(change, _)| change.is_empty()) {
+                    if self.max_delay.is_zero() || is_urgent() || changes.iter().all(|(change, _)| change.is_empty()) {
                         patience = None;
                     } else if batch.is_empty() {
                         patience = Some(Instant::now() + self.max_delay);
@@ -383,6 +383,7 @@ impl Worker {
     /// be rejected while objects are stored.
     pub(super) async fn try_commit(&mut self, batch: &[Item]) -> Result<Vec<Result<(), Rejected>>, StoreError> {
         let mut staged = self.ledger.stage();
+        staged.reserve(batch.len());
         let mut verdicts = Vec::with_capacity(batch.len());
         for item in batch {
             verdicts.push(match self.stage(&mut staged, item) {
@@ -439,7 +440,7 @@ impl Worker {
     pub(super) fn stage(&self, staged: &mut Staged, item: &Item) -> Result<(), NoRoom> {
         match item {
             Item::Change(change, _) => {
-                let appended = self.ledger.append(staged, change.records.clone(), change.skip_full);
+                let appended = self.ledger.append(staged, &change.records, change.skip_full);
                 match &appended {
                     Err(NoRoom::Later) => return appended,
                     Err(NoRoom::Rejected(refusal)) => self.full.note(refusal),

@@ -50,7 +50,7 @@ pub(crate) async fn update(
 ) -> Result<Response, ApiError> {
     let tenant = &caller.require(ROLE)?.tenant;
     let (Parts { headers, .. }, body) = request.into_parts();
-    let body = read_body(&app, &headers, body, app.config.limits.body_bytes).await?;
+    let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let before = find(&app, &caller, &id)?;
     let request = CanaryRequest::parse(&body, &json_limits(&app.config))?;
     let mut canary = request.of(&before.extension, app.clock.now_ms())?;

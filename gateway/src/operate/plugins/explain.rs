@@ -101,7 +101,7 @@ pub(crate) async fn explain(
 ) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::Notification2Admin)?.tenant;
     let (Parts { headers, .. }, body) = request.into_parts();
-    let body = read_body(&app, &headers, body, app.config.limits.body_bytes).await?;
+    let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let route = parse_id(&id).and_then(|id| app.routes.get(tenant, id)).ok_or_else(missing)?;
     let _permit = take_permit(&app, tenant)?;
     let limits = json_limits(&app.config);

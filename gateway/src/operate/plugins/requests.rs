@@ -24,7 +24,7 @@ use crate::cumulocity::reply::found;
 use crate::cumulocity::request::listed;
 use crate::http::caller::Caller;
 use crate::http::reply::{created, plain};
-use crate::http::request::{Names, parameter, query, read_body};
+use crate::http::request::{BodyLimit, Names, parameter, query, read_body};
 use crate::line::pipeline::Released;
 use crate::line::routes_in_force::Route;
 use crate::line::uploaded_plugins::{Language, RegistryError, Upload, Uploaded, Version};
@@ -52,9 +52,8 @@ pub(crate) async fn upload(State(app): AppState, caller: Caller, request: Reques
             World::named(name).ok_or_else(|| Invalid::new("world", "must be 'filter', 'transform' or 'metadata'"))?,
         ),
     };
-    let limit = usize::try_from(app.config.plugins.max_bytes).unwrap_or(usize::MAX);
-    let body = read_body(&app, &headers, body, limit).await;
-    let body = body.map_err(|error| error.with_limit("plugins.max_bytes"))?;
+    let bytes = usize::try_from(app.config.plugins.max_bytes).unwrap_or(usize::MAX);
+    let body = read_body(&app, &headers, body, BodyLimit { bytes, setting: Some("plugins.max_bytes") }).await?;
     let (settings, author) = (text("settings"), principal.user.to_string());
     let upload = Upload { name, language, world, settings, author, body };
     let Uploaded { version, refusal } = app.registry.upload(&principal.tenant, upload, app.clock.now_ms()).await?;

@@ -89,7 +89,7 @@ pub(crate) async fn try_out(
 ) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::TidegatePluginAdmin)?.tenant;
     let (Parts { headers, .. }, body) = request.into_parts();
-    let body = read_body(&app, &headers, body, app.config.limits.bulk_bytes).await?;
+    let body = read_body(&app, &headers, body, app.bulk_limit()).await?;
     let _permit = take_permit(&app, tenant)?;
     let members = Members::parse(&body, &json_limits(&app.config))?;
     let messages = messages(&app, &caller, &members).await?;

@@ -14,7 +14,6 @@ mod tests;
 mod unsaved;
 mod upkeep;
 
-use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
@@ -28,6 +27,7 @@ use super::envelope::{self, Said};
 use super::record::{Envelopes, Mark, Place, Publication, Qos, Record};
 use super::{Answer, Awaited, Follower, Log, Receipt, Refused};
 use crate::base::clock::Clock;
+use crate::base::quick_hash::QuickMap;
 use crate::base::telemetry::invalid_records;
 use crate::line::writer::{Unfinished, Writer};
 use crate::store::StoreError;
@@ -92,7 +92,7 @@ struct StreamLog {
 }
 
 /// By origin and number.
-type Partitions = HashMap<(Arc<str>, u32), Arc<Partition>>;
+type Partitions = QuickMap<(Arc<str>, u32), Arc<Partition>>;
 
 struct Partition {
     row: i64,

@@ -3,9 +3,11 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::BTreeMap;
 
 use super::slot::{Slot, hash, mixed};
+use crate::base::quick_hash::QuickMap;
+use crate::line::id_map::IdMap;
 
 /// Messages that a group has looked at and that are not acknowledged. Beyond that a member whose window is full holds up the
 /// others. It bounds the holes of a [`Cursor`] as well.
@@ -86,11 +88,11 @@ pub struct Group {
     next: u64,
     members: BTreeMap<MemberId, Member>,
     joined: MemberId,
-    open: BTreeMap<u64, Open>,
+    open: IdMap<Open>,
     /// The slots with messages in flight; none where there is one member at a time.
-    flights: HashMap<Slot, Flight>,
+    flights: QuickMap<Slot, Flight>,
     /// What the rendezvous hash said, until members change.
-    owners: HashMap<Slot, MemberId>,
+    owners: QuickMap<Slot, MemberId>,
 }
 
 #[derive(Clone, Debug)]
@@ -98,7 +100,7 @@ struct Member {
     name: Box<str>,
     hash: u64,
     /// Messages that it may be handed, ascending.
-    ready: BTreeSet<u64>,
+    ready: IdMap<()>,
     in_flight: usize,
 }
 
@@ -118,14 +120,15 @@ struct Flight {
     /// How many; at least one.
     count: usize,
     /// Messages of this slot for its new member, sent once the old one has acknowledged.
-    waiting: BTreeSet<u64>,
+    waiting: IdMap<()>,
 }
 
 impl Group {
     /// A group without members that is owed `holes` and everything from `next` on.
     #[must_use]
     pub fn new(kind: Kind, limits: GroupLimits, next: u64, holes: impl Iterator<Item = Listed>) -> Self {
-        let open = holes.map(|Listed { id, slot, len }| (id, Open { slot, len, at: None })).collect();
+        let mut open = IdMap::new();
+        holes.for_each(|Listed { id, slot, len }| open.insert(id, Open { slot, len, at: None }));
         Self {
             kind,
             limits,
@@ -134,8 +137,8 @@ impl Group {
             members: BTreeMap::new(),
             joined: 0,
             open,
-            flights: HashMap::new(),
-            owners: HashMap::new(),
+            flights: QuickMap::default(),
+            owners: QuickMap::default(),
         }
     }
 
@@ -159,7 +162,7 @@ impl Group {
 
     /// What was looked at and is not acknowledged, ascending.
     pub fn open(&self) -> impl Iterator<Item = Listed> + '_ {
-        self.open.iter().map(|(id, Open { slot, len, .. })| Listed { id: *id, slot: *slot, len: *len })
+        self.open.iter().map(|(id, Open { slot, len, .. })| Listed { id, slot: *slot, len: *len })
     }
 
     /// A client connects with a token of `kind` under a name that is its own. Sources may move to it.
@@ -177,7 +180,7 @@ impl Group {
             return Err(Busy::Full);
         }
         self.joined += 1;
-        let member = Member { name: name.into(), hash: hash(name), ready: BTreeSet::new(), in_flight: 0 };
+        let member = Member { name: name.into(), hash: hash(name), ready: IdMap::new(), in_flight: 0 };
         self.members.insert(self.joined, member);
         self.deal();
         Ok(self.joined)
@@ -191,7 +194,7 @@ impl Group {
         }
         for (id, open) in self.open.iter_mut().filter(|(_, open)| open.at == Some(member)) {
             open.at = None;
-            returned.push(*id);
+            returned.push(id);
         }
         self.flights.retain(|_, flight| flight.member != member);
         self.deal();
@@ -211,20 +214,20 @@ impl Group {
         let mut room = bytes;
         let Some(Member { ready, in_flight, .. }) = self.members.get_mut(&member) else { return claimed };
         while claimed.len() < most
-            && let Some(&id) = ready.first()
+            && let Some((id, ())) = ready.first()
         {
-            let open = self.open.get_mut(&id).expect("invariant: what is ready is open");
+            let open = self.open.get_mut(id).expect("invariant: what is ready is open");
             if !claimed.is_empty() && room < open.len as usize {
                 break;
             }
             room = room.saturating_sub(open.len as usize);
-            ready.pop_first();
+            ready.remove(id);
             open.at = Some(member);
             *in_flight += 1;
             if self.kind == Kind::Shared {
                 self.flights
                     .entry(open.slot)
-                    .or_insert_with(|| Flight { member, count: 0, waiting: BTreeSet::new() })
+                    .or_insert_with(|| Flight { member, count: 0, waiting: IdMap::new() })
                     .count += 1;
             }
             claimed.push(id);
@@ -246,12 +249,12 @@ impl Group {
 
     /// `member` has acknowledged message `id`.
     pub fn acknowledge(&mut self, member: MemberId, id: u64) -> Acknowledged {
-        let Some(&Open { slot, at: Some(at), .. }) = self.open.get(&id) else { return Acknowledged::Unknown };
+        let Some(&Open { slot, at: Some(at), .. }) = self.open.get(id) else { return Acknowledged::Unknown };
         if at != member {
             return Acknowledged::Unknown;
         }
         let full = self.open.len() >= self.look_ahead;
-        self.open.remove(&id);
+        self.open.remove(id);
         let moved = self.land(member, slot);
         Acknowledged::Done { others: full || moved }
     }
@@ -259,7 +262,7 @@ impl Group {
     /// Whether message `id` is in flight at `member`.
     #[must_use]
     pub fn holds(&self, member: MemberId, id: u64) -> bool {
-        self.open.get(&id).is_some_and(|open| open.at == Some(member))
+        self.open.get(id).is_some_and(|open| open.at == Some(member))
     }
 
     /// A message of `slot` is not in flight at `member` any more. True if that lets others have theirs.
@@ -273,12 +276,11 @@ impl Group {
         if flight.count > 0 {
             return false;
         }
-        let waiting = self.flights.remove(&slot).map(|flight| flight.waiting).unwrap_or_default();
-        let moved = !waiting.is_empty();
-        for id in waiting {
+        let waiting = self.flights.remove(&slot).map_or_else(IdMap::new, |flight| flight.waiting);
+        for (id, ()) in waiting.iter() {
             self.place(id, slot);
         }
-        moved
+        !waiting.is_empty()
     }
 
     /// Something comes below what was looked at: it goes where its slot goes.
@@ -291,7 +293,12 @@ impl Group {
     /// acknowledgements. All members may find something to do now.
     pub fn give_up_below(&mut self, below: u64, keep: impl Fn(u64) -> bool) {
         self.next = self.next.max(below);
-        let gone = self.open.range(..below).filter(|(id, _)| !keep(**id)).map(|(id, open)| (*id, open.at));
+        let gone = self
+            .open
+            .iter()
+            .take_while(|(id, _)| *id < below)
+            .filter(|(id, _)| !keep(*id))
+            .map(|(id, open)| (id, open.at));
         let gone: Vec<_> = gone.collect();
         for (id, at) in gone {
             match at {
@@ -306,13 +313,13 @@ impl Group {
         if id >= self.next {
             return true;
         }
-        let Some(&Open { slot, at: None, .. }) = self.open.get(&id) else { return false };
-        self.open.remove(&id);
+        let Some(&Open { slot, at: None, .. }) = self.open.get(id) else { return false };
+        self.open.remove(id);
         if let Some(flight) = self.flights.get_mut(&slot) {
-            flight.waiting.remove(&id);
+            flight.waiting.remove(id);
         }
         for member in self.members.values_mut() {
-            member.ready.remove(&id);
+            member.ready.remove(id);
         }
         true
     }
@@ -320,10 +327,10 @@ impl Group {
     /// Gives everything that is not in flight to the members anew.
     fn deal(&mut self) {
         self.owners.clear();
-        self.members.values_mut().for_each(|member| member.ready.clear());
-        self.flights.values_mut().for_each(|flight| flight.waiting.clear());
+        self.members.values_mut().for_each(|member| member.ready = IdMap::new());
+        self.flights.values_mut().for_each(|flight| flight.waiting = IdMap::new());
         let waiting: Vec<_> =
-            self.open.iter().filter(|(_, open)| open.at.is_none()).map(|(id, open)| (*id, open.slot)).collect();
+            self.open.iter().filter(|(_, open)| open.at.is_none()).map(|(id, open)| (id, open.slot)).collect();
         for (id, slot) in waiting {
             self.place(id, slot);
         }
@@ -337,7 +344,7 @@ impl Group {
             Some(flight) if flight.member != owner => &mut flight.waiting,
             _ => &mut self.members.get_mut(&owner).expect("invariant: owners are members").ready,
         }
-        .insert(id);
+        .insert(id, ());
     }
 
     /// The member whose name and the slot have the highest common hash.

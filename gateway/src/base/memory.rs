@@ -17,12 +17,12 @@ unsafe extern "C" {
 }
 
 /// Keeps freed memory for the next messages: fetching it anew for each batch takes a tenth of the processor time.
-pub(super) fn work() {
+pub(crate) fn work() {
     mi_option_set(PURGE_DELAY, 100);
 }
 
 /// Gives back all that is not needed, and from now on what is freed at once: with nothing allocated after it, it would stay.
-pub(super) fn rest() {
+pub(crate) fn rest() {
     mi_option_set(PURGE_DELAY, 0);
     mi_collect(true);
     trim();
@@ -30,7 +30,7 @@ pub(super) fn rest() {
 }
 
 /// What SQLite has freed.
-pub(super) fn trim() {
+pub(crate) fn trim() {
     #[cfg(target_env = "gnu")]
     #[allow(unsafe_code, reason = "no crate wraps it")]
     // SAFETY: it takes a number, at any time.

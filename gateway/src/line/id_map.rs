@@ -1,0 +1,110 @@
+//! Values by message id. Ids mostly come and go in ascending order, and for that a sorted queue is much quicker than a tree.
+
+use std::collections::VecDeque;
+
+/// Room that an empty map keeps.
+const KEPT: usize = 256;
+
+/// Where `id` is among items with ascending ids, or else where it belongs.
+pub(super) fn search<T>(items: &VecDeque<T>, id: u64, id_of: impl Fn(&T) -> u64) -> Result<usize, usize> {
+    // Where it is if no id before it is missing.
+    let guess = items.front().and_then(|first| usize::try_from(id.checked_sub(id_of(first))?).ok());
+    match guess {
+        Some(at) if items.get(at).is_some_and(|item| id_of(item) == id) => Ok(at),
+        _ if items.back().is_some_and(|last| id_of(last) < id) => Err(items.len()),
+        _ => items.binary_search_by_key(&id, id_of),
+    }
+}
+
+/// A change in the middle moves what stands between it and the nearer end.
+#[derive(Clone, Debug)]
+pub(super) struct IdMap<V>(VecDeque<(u64, V)>);
+
+impl<V> IdMap<V> {
+    pub(super) fn new() -> Self {
+        Self(VecDeque::new())
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn get(&self, id: u64) -> Option<&V> {
+        self.search(id).ok().map(|at| &self.0[at].1)
+    }
+
+    pub(super) fn get_mut(&mut self, id: u64) -> Option<&mut V> {
+        self.search(id).ok().map(|at| &mut self.0[at].1)
+    }
+
+    pub(super) fn insert(&mut self, id: u64, value: V) {
+        match self.search(id) {
+            Ok(at) => self.0[at].1 = value,
+            Err(at) if at == self.0.len() => self.0.push_back((id, value)),
+            Err(at) => self.0.insert(at, (id, value)),
+        }
+    }
+
+    pub(super) fn remove(&mut self, id: u64) -> Option<V> {
+        let (_, value) = match self.search(id).ok()? {
+            0 => self.0.pop_front(),
+            at => self.0.remove(at),
+        }?;
+        if self.0.is_empty() {
+            self.0.shrink_to(KEPT);
+        }
+        Some(value)
+    }
+
+    /// The one with the lowest id.
+    pub(super) fn first(&self) -> Option<(u64, &V)> {
+        self.0.front().map(|(id, value)| (*id, value))
+    }
+
+    /// Ascending.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (u64, &V)> {
+        self.0.iter().map(|(id, value)| (*id, value))
+    }
+
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (u64, &mut V)> {
+        self.0.iter_mut().map(|(id, value)| (*id, value))
+    }
+
+    fn search(&self, id: u64) -> Result<usize, usize> {
+        search(&self.0, id, |(id, _)| *id)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    use super::*;
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default() })]
+
+        #[test]
+        fn it_does_what_a_tree_does(steps in vec((any::<bool>(), prop_oneof![9 => 0..24_u64, 1 => Just(u64::MAX)]), 0..100)) {
+            let (mut map, mut tree) = (IdMap::new(), BTreeMap::new());
+            for (step, (inserts, id)) in steps.into_iter().enumerate() {
+                prop_assert_eq!(map.get(id), tree.get(&id));
+                if inserts {
+                    map.insert(id, step);
+                    tree.insert(id, step);
+                } else {
+                    prop_assert_eq!(map.remove(id), tree.remove(&id));
+                }
+                prop_assert!(map.iter().eq(tree.iter().map(|(id, step)| (*id, step))));
+            }
+        }
+    }
+}
