@@ -23,8 +23,9 @@ pub(crate) fn work() {
 
 /// Gives back all that is not needed, and from now on what is freed at once: with nothing allocated after it, it would stay.
 pub(crate) fn rest() {
-    mi_option_set(PURGE_DELAY, 0);
+    // In this order: without a delay, the allocator no longer looks at what waits for its end.
     mi_collect(true);
+    mi_option_set(PURGE_DELAY, 0);
     trim();
     release_code();
 }

@@ -14,6 +14,7 @@ use crate::access::{Authenticator, ConsumerTokens, KeyKind, LoginTokens, Signing
 use crate::base::clock::Clock;
 use crate::base::config::{self, Config, Durability};
 use crate::base::locks::KeyedLocks;
+use crate::base::memory;
 use crate::base::message::Tenant;
 use crate::base::own_program::own_program;
 use crate::base::telemetry;
@@ -225,7 +226,7 @@ async fn compile_ahead(plugins: Plugins, stopping: CancellationToken) {
         if let Err(error) = plugins.compile_ahead().await {
             tracing::info!(%error, "the built-in plugins are not compiled ahead");
         }
-        crate::base::memory::rest();
+        memory::rest();
     };
     stopping.run_until_cancelled(work).await;
 }
