@@ -62,15 +62,15 @@ impl Live {
         let Ok(key) = Key::parse(&publication.key) else { return };
         let mut state = self.state();
         let mut dropped = 0;
-        for (topic, mut inboxes) in receivers(&state.subscribers, &key) {
-            let packet = self.packet(&topic, &publication, false);
+        receivers(&state.subscribers, &key, |topic, mut inboxes| {
+            let packet = self.packet(topic, &publication, false);
             if inboxes.len() > 1 {
                 // A client may have subscribed to the topic in several ways.
                 inboxes.sort_unstable_by_key(|inbox| Arc::as_ptr(inbox));
                 inboxes.dedup_by_key(|inbox| Arc::as_ptr(inbox));
             }
             dropped += inboxes.iter().filter(|inbox| !inbox.take(&self.stream, &publication, &packet)).count();
-        }
+        });
         state.changes += 1;
         let change = state.changes;
         if publication.payload.is_none() {
@@ -185,14 +185,26 @@ impl Live {
     }
 }
 
-/// Who gets a publication with this key, by the levels of the topic under which they do.
-fn receivers<'a>(subscribers: &'a Tree<Vec<Arc<Inbox>>>, key: &Key<'a>) -> BTreeMap<Vec<&'a str>, Vec<&'a Arc<Inbox>>> {
+/// Tells `each` who gets a publication with this key, and the levels of the topic under which they do.
+fn receivers<'a>(
+    subscribers: &'a Tree<Vec<Arc<Inbox>>>,
+    key: &Key<'a>,
+    mut each: impl FnMut(&[&str], Vec<&Arc<Inbox>>),
+) {
+    if let Key::Topic(topic) = key {
+        let mut all = Vec::new();
+        reached(subscribers, key, &mut |_, inboxes| all.extend(inboxes));
+        if !all.is_empty() {
+            each(topic, all);
+        }
+        return;
+    }
     let mut receivers: BTreeMap<Vec<&str>, Vec<_>> = BTreeMap::new();
     reached(subscribers, key, &mut |topic, inboxes| match receivers.get_mut(topic) {
         Some(all) => all.extend(inboxes),
         None => drop(receivers.insert(topic.to_vec(), inboxes.iter().collect())),
     });
-    receivers
+    receivers.into_iter().for_each(|(topic, inboxes)| each(&topic, inboxes));
 }
 
 fn finds(filters: &Tree<()>, topic: &str) -> bool {

@@ -108,7 +108,7 @@ impl Said {
 
 /// Reads the envelopes of a record that `origin` has written. The payload shares their memory.
 pub(super) fn read(origin: &str, envelopes: &Envelopes) -> Result<Said, Fault> {
-    let KeyEnvelope { header, key } = KeyEnvelope::decode(envelopes.key.clone()).map_err(|_| Fault::Key)?;
+    let KeyEnvelope { header, key } = KeyEnvelope::decode(&*envelopes.key).map_err(|_| Fault::Key)?;
     let header = header.unwrap_or_default();
     let tenant = header.identifier.unwrap_or_default().tenant;
     if tenant.is_empty() {

@@ -28,7 +28,9 @@ pub enum Refused {
     #[error(transparent)]
     Rejected(#[from] Rejected),
     /// A frame would pass `limits.frame_bytes`.
-    #[error("the message for topic '{topic}' would have {bytes} bytes, at most {limit} are allowed (limits.frame_bytes)")]
+    #[error(
+        "the message for topic '{topic}' would have {bytes} bytes, at most {limit} are allowed (limits.frame_bytes)"
+    )]
     FrameTooLarge {
         /// Name of the topic.
         topic: String,

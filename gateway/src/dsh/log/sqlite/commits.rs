@@ -55,7 +55,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
 
 fn refuse(records: Vec<Waiting>, refused: &Refused) {
     for record in records {
-        if record.publication.is_some() && !record.is_forwarded {
+        if record.publication.is_some() {
             record.partition.order().held -= 1;
         }
         let _ = record.answer.send(Err(refused.clone().into()));
@@ -144,7 +144,7 @@ impl Shared {
         }
         drop(unsaved);
         for record in records {
-            if let Some(publication) = record.publication.filter(|_| !record.is_forwarded) {
+            if let Some(publication) = record.publication {
                 let mut order = record.partition.order();
                 record.log.follower.forward(publication);
                 order.held -= 1;

@@ -72,9 +72,8 @@ struct Waiting {
     seq: i64,
     time_ms: i64,
     envelopes: Envelopes,
-    /// `None`: it says nothing to clients.
+    /// What clients get after the commit. `None`: they have it already, or it says nothing to them.
     publication: Option<Arc<Publication>>,
-    is_forwarded: bool,
     answer: Answer,
     _room: OwnedSemaphorePermit,
 }
@@ -177,17 +176,13 @@ impl StreamLog {
         let offset = order.next_offset;
         order.next_offset += 1;
         let time_ms = shared.clock.now_ms();
-        let publication = said.ok().map(|said| self.publication(said, partition.place(offset), time_ms));
-        let is_forwarded = match &publication {
-            Some(publication) if order.held == 0 && may_be_lost(publication) => {
-                self.follower.forward(publication.clone());
-                true
-            }
-            publication => {
-                order.held += usize::from(publication.is_some());
-                false
-            }
-        };
+        let mut publication = said.ok().map(|said| self.publication(said, partition.place(offset), time_ms));
+        let early = publication.take_if(|publication| order.held == 0 && may_be_lost(publication));
+        let is_forwarded = early.is_some();
+        match early {
+            Some(early) => self.follower.forward(early),
+            None => order.held += usize::from(publication.is_some()),
+        }
         let mut queue = shared.queue();
         let seq = queue.next_seq;
         queue.next_seq += 1;
@@ -199,7 +194,6 @@ impl StreamLog {
             time_ms,
             envelopes,
             publication,
-            is_forwarded,
             answer,
             _room: room,
         });
