@@ -4,6 +4,7 @@ use std::fs::File;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
@@ -82,9 +83,12 @@ impl Gateway {
         Self::start_with(data, &[])
     }
 
-    /// Starts it with these variables in its environment.
+    /// Starts it with these variables in its environment, and with compiled plugins, as the package has them. It would otherwise
+    /// compile them beside the first rounds.
     pub(crate) fn start_with(data: &Path, variables: &[(&str, &str)]) -> Result<Self> {
-        Self::start_program(&Program::this(), data, variables)
+        let compiled = compile_plugins()?;
+        let variables = [variables, &[("TIDEGATE_PLUGINS__COMPILED_DIR", compiled)]].concat();
+        Self::start_program(&Program::this(), data, &variables)
     }
 
     pub(crate) fn start_program(program: &Program, data: &Path, variables: &[(&str, &str)]) -> Result<Self> {
@@ -133,6 +137,22 @@ impl Gateway {
     pub(crate) fn stop(self) -> Result<()> {
         self.process.terminate(STOPPED_WITHIN).context("the gateway does not stop cleanly")
     }
+}
+
+/// The folder with the compiled code of the built-in plugins, which is made once.
+fn compile_plugins() -> Result<&'static str> {
+    static FOLDER: OnceLock<PathBuf> = OnceLock::new();
+    let folder = match FOLDER.get().cloned().or_else(|| Program::this().compiled()) {
+        Some(folder) => folder,
+        None => {
+            let folder = crate::binary().with_file_name("compiled-for-benchmarks");
+            let mut command = Command::new(crate::binary());
+            let said = command.args(["plugin", "compile", "--built-in", "--out"]).arg(&folder).output()?;
+            ensure!(said.status.success(), "plugins do not compile: {}", String::from_utf8_lossy(&said.stderr));
+            folder
+        }
+    };
+    FOLDER.get_or_init(|| folder).to_str().context("the path of the binary is not UTF-8")
 }
 
 fn wait_for(ready: &Path, process: &mut Guarded) -> Result<String> {

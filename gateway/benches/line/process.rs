@@ -68,6 +68,10 @@ impl Guarded {
 
     /// Asks for a clean end and waits for it.
     pub(crate) fn terminate(mut self, patience: Duration) -> Result<()> {
+        self.end(patience)
+    }
+
+    fn end(&mut self, patience: Duration) -> Result<()> {
         self.ask_to_end()?;
         let deadline = Instant::now() + patience;
         loop {
@@ -83,6 +87,10 @@ impl Guarded {
 
 impl Drop for Guarded {
     fn drop(&mut self) {
+        // A program that counts for profile-guided optimisation writes its counts when it ends by itself.
+        if std::env::var_os("LLVM_PROFILE_FILE").is_some() && matches!(self.0.try_wait(), Ok(None)) {
+            let _ = self.end(Duration::from_secs(60));
+        }
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
