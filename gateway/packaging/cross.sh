@@ -4,18 +4,19 @@
 #
 #   gateway/packaging/cross.sh [--profile PROFILE] [--measure] [native|without-compiler|aarch64|armv7]...
 #
-# The programs (profile: dist) are left in target/programs. --measure also prints what each takes on a box.
+# The programs are left in target/programs. Unless a profile is named, they are those that are published: `native` comes from optimise.sh,
+# `without-compiler` has the profile small, the others dist. --measure also prints what each takes on a box.
 #
 # Takes an hour for all on two cores, and so is no part of .ci/run. On Debian and its relatives it needs these packages, of
 # which qemu runs the programs as if the machine had their processor:
 #   dpkg --add-architecture arm64 && dpkg --add-architecture armhf && apt-get update
 #   apt-get install gcc-aarch64-linux-gnu gcc-arm-linux-gnueabihf qemu-user-static binfmt-support \
-#     libc6:arm64 libgcc-s1:arm64 libc6:armhf libgcc-s1:armhf curl mosquitto-clients
+#     libc6:arm64 libgcc-s1:arm64 libc6:armhf libgcc-s1:armhf curl mosquitto mosquitto-clients
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
 target_dir=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}")
-profile=dist measure=false target='' builds=()
+profile='' measure=false target='' builds=()
 while (($#)); do
   case $1 in
     --profile) profile=${2:?} && shift ;;
@@ -25,7 +26,7 @@ while (($#)); do
   shift
 done
 ((${#builds[@]})) || builds=(native without-compiler aarch64 armv7)
-readonly programs=$target_dir/programs folder=${profile/#dev/debug}
+readonly programs=$target_dir/programs
 
 step() { printf -- '--- %s (%d s)\n' "$*" "$SECONDS"; }
 fail() { echo "$*" >&2 && exit 1; }
@@ -33,15 +34,26 @@ trap 'jobs -p | xargs --no-run-if-empty kill' EXIT
 
 # Builds the program $name for $target, by default this machine. Arguments go to cargo.
 build() (
+  local -r chosen=${profile:-dist}
   if [[ -n $target && ! -d $(rustc --print sysroot)/lib/rustlib/$target ]]; then
     # Debian's compiler brings the source of the standard library.
     [[ -x /usr/bin/rustc && -d /usr/lib/rustlib/src/rust ]] || fail "no compiler: 'rustup target add $target' gets one"
     export RUSTC=/usr/bin/rustc RUSTC_BOOTSTRAP=1
     set -- -Zbuild-std "$@"
   fi
-  cargo build --locked --profile "$profile" ${target:+--target "$target"} --bin tidegate "$@"
-  install -D "$target_dir/$target/$folder/tidegate" "$programs/$name/tidegate"
+  cargo build --locked --profile "$chosen" ${target:+--target "$target"} --bin tidegate "$@"
+  install -D "$target_dir/$target/${chosen/#dev/debug}/tidegate" "$programs/$name/tidegate"
 )
+
+build_native() {
+  local optimised
+  if [[ -n $profile ]]; then
+    name=native build
+  else
+    optimised=$(gateway/packaging/optimise.sh)
+    install -D "$optimised" "$programs/native/tidegate"
+  fi
+}
 
 # $1: a folder with a program, and with compiled code if it needs that.
 try_out() {
@@ -90,10 +102,10 @@ for name in "${builds[@]}"; do
   step "$name"
   emulator=''
   case $name in
-    native) build ;;
+    native) build_native ;;
     without-compiler)
       [[ -x $programs/native/tidegate ]] || name=native build
-      build --no-default-features
+      profile=${profile:-small} build --no-default-features
       "$programs/native/tidegate" plugin compile --built-in --out "$programs/$name/compiled" >/dev/null
       ;;
     aarch64)
@@ -112,5 +124,6 @@ done
 
 if $measure; then
   step "what each takes"
-  BENCH_BINARIES=$(IFS=, && echo "${measured[*]}") BENCH_BINARY=$target_dir/$folder/tidegate cargo bench --locked --bench line -- box
+  BENCH_BINARIES=$(IFS=, && echo "${measured[*]}") BENCH_BINARY=$programs/${builds[0]}/tidegate \
+    cargo bench --locked --profile dev --bench line -- box
 fi

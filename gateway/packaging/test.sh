@@ -52,8 +52,8 @@ inside() {
   systemd-analyze --root="$root" --man=no verify tidegate.service
   systemd-analyze --root="$root" --offline=true --no-pager security tidegate.service | tail -n 1
   start
-  printf '%s\n' "${lines[@]:1}" >"$root/root/lines"
-  said=$(debian bash -e /root/lines)
+  printf '%s\n' "${lines[@]:1}" >"$root/lines"
+  said=$(debian bash -e /lines)
   echo "$said"
   [[ $said == *'"c8y_Temperature"'* && $said != *'"c8y_Pressure"'* ]] || fail "not the one message"
   if grep --quiet "$(sed -n 's/^TIDEGATE_PASSWORD=//p' "$root/var/lib/tidegate/admin.env")" "$root/journal"; then
