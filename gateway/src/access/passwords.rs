@@ -7,6 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 
 use super::AuthError;
+use crate::base::memory;
 use crate::base::random::random;
 
 /// The shortest new password in characters.
@@ -38,6 +39,8 @@ pub fn hash_password(password: &str) -> Result<String, AuthError> {
     let hash = hasher(PARAMS)
         .hash_password_with_salt(password.as_bytes(), &random::<16>())
         .expect("invariant: the parameters and the salt's length are valid");
+    // Or what a first start allocates next would be spread over these megabytes, and keep them.
+    memory::purge();
     Ok(hash.to_string())
 }
 

@@ -23,11 +23,16 @@ pub(crate) fn work() {
 
 /// Gives back all that is not needed, and from now on what is freed at once: with nothing allocated after it, it would stay.
 pub(crate) fn rest() {
-    // In this order: without a delay, the allocator no longer looks at what waits for its end.
-    mi_collect(true);
+    // In this order: without a delay, the allocator no longer looks at what it has put off.
+    purge();
     mi_option_set(PURGE_DELAY, 0);
     trim();
     release_code();
+}
+
+/// Gives back what was freed.
+pub(crate) fn purge() {
+    mi_collect(true);
 }
 
 /// What SQLite has freed.
