@@ -106,3 +106,12 @@ async fn a_gateway_at_rest_gives_back_what_only_the_start_needed() {
     let device = gateway.device("pump").await;
     gateway.measure(&device, "t", 1).await;
 }
+
+// The hash of the first password takes 7 MiB.
+#[tokio::test]
+async fn a_first_start_keeps_hardly_more_memory_than_a_later_one() {
+    let (first, mut later) = (Gateway::start().await, Gateway::start().await);
+    later.restart().await;
+    let usual = later.anonymous_kib();
+    eventually("it takes less than 4 MiB more", async || (first.anonymous_kib() < usual + 4096).then_some(())).await;
+}

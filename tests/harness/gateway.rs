@@ -193,6 +193,11 @@ impl Gateway {
         self.status_kib("VmRSS")
     }
 
+    /// The part of it that is in no file.
+    pub(crate) fn anonymous_kib(&self) -> u64 {
+        self.status_kib("RssAnon")
+    }
+
     /// The most that it ever was.
     pub(crate) fn peak_rss_kib(&self) -> u64 {
         self.status_kib("VmHWM")
