@@ -172,11 +172,6 @@ impl Drop for Use {
     }
 }
 
-/// A limit that follows from that of files.
-pub(super) fn file_limit(bytes: usize) -> BodyLimit {
-    BodyLimit { bytes, setting: Some("limits.binary_bytes") }
-}
-
 impl NewContent {
     /// Its bytes so far.
     pub(super) fn length(&self) -> u64 {
@@ -187,7 +182,7 @@ impl NewContent {
     pub(super) async fn write(&mut self, mut data: &[u8]) -> Result<(), Problem> {
         self.length += data.len() as u64;
         if self.length > self.limit as u64 {
-            return Err(too_large(file_limit(self.limit)));
+            return Err(too_large(BodyLimit { bytes: self.limit, setting: Some("limits.binary_bytes") }));
         }
         while !data.is_empty() {
             let (now, later) = data.split_at(data.len().min(PIECE_BYTES - self.piece.len()));

@@ -8,13 +8,13 @@ use hyper::header::{CONTENT_DISPOSITION, CONTENT_TYPE, EXPECT, HeaderName};
 use hyper::{HeaderMap, StatusCode};
 use tokio::time::Instant;
 
-use super::contents::{NewContent, PIECE_BYTES, file_limit};
+use super::contents::{NewContent, PIECE_BYTES};
 use super::header_parameters::{file_name, parameter};
 use super::multipart::{Item, Malformed, Parser};
 use crate::cumulocity::App;
 use crate::cumulocity::error::ApiError;
 use crate::http::problem::Problem;
-use crate::http::request::{announced_length, next_data, too_large, too_late};
+use crate::http::request::{BodyLimit, announced_length, next_data, too_large, too_late};
 
 /// What the headers of a form's parts may add to its length.
 const FORM_BYTES: usize = 4 << 10;
@@ -62,7 +62,7 @@ pub(super) struct Arriving {
     left: Duration,
     bytes: usize,
     /// Of the whole body.
-    limit: usize,
+    limit: BodyLimit,
     /// The client sends nothing before it is asked to.
     waits: bool,
 }
@@ -71,12 +71,13 @@ impl Arriving {
     pub(super) fn new(app: &App, headers: &HeaderMap, body: Body) -> Self {
         let patience = Duration::from_secs(app.config.limits.request_seconds);
         let waits = headers.contains_key(EXPECT);
-        Self { body: Some(body), patience, left: patience, bytes: 0, limit: longest(app), waits }
+        let limit = BodyLimit { bytes: longest(app), setting: Some("limits.binary_bytes, plus room for a form") };
+        Self { body: Some(body), patience, left: patience, bytes: 0, limit, waits }
     }
 
     /// Refuses a body that is compressed, or that says that it is too long, before anything else is looked at.
     pub(super) fn check(&self, headers: &HeaderMap) -> Result<(), Problem> {
-        announced_length(headers, file_limit(self.limit)).map(drop)
+        announced_length(headers, self.limit).map(drop)
     }
 
     async fn next(&mut self) -> Result<Option<Bytes>, Problem> {
@@ -89,8 +90,8 @@ impl Arriving {
         };
         let pieces = self.bytes / PIECE_BYTES;
         self.bytes += data.len();
-        if self.bytes > self.limit {
-            return Err(too_large(file_limit(self.limit)));
+        if self.bytes > self.limit.bytes {
+            return Err(too_large(self.limit));
         }
         let is_next = self.bytes / PIECE_BYTES > pieces;
         self.left = if is_next { self.patience } else { self.left.saturating_sub(begun.elapsed()) };
