@@ -222,7 +222,7 @@ async fn status_names_endpoints_brokers_topics_and_plugins_that_need_a_look() {
     gateway.put("/tidegate/v1/topics/persistent/Pumps", &setting).await.expect(200);
     let wanted = [
         "Pumps uses 100 % of its quota",
-        "5 messages for Motors wait for a plugin that fails",
+        "Motors: 5 messages wait for a plugin that fails",
         "broken version 1 since 20",
         "hook of Pumps: http://127.0.0.1:",
         "urn:ngsi-ld:Subscription:S: mqtt://127.0.0.1:",

@@ -106,6 +106,9 @@ for name in "${builds[@]}"; do
     without-compiler)
       [[ -x $programs/native/tidegate ]] || name=native build
       profile=${profile:-small} build --no-default-features
+      said=$(timeout 60 "$programs/$name/tidegate" serve --data "$programs/$name/data" --http 127.0.0.1:0 --mqtt off 2>&1) || true
+      rm -r "$programs/$name/data"
+      [[ $said == *'plugin compile --built-in'* ]] || fail "without compiled code, it does not say how to get it: $said"
       "$programs/native/tidegate" plugin compile --built-in --out "$programs/$name/compiled" >/dev/null
       ;;
     aarch64)

@@ -156,7 +156,7 @@ fn topics(all: &[TopicFigures], names: &Names<'_>) -> (String, Troubles) {
         }
         let held: u64 = topic.held.values().map(|held| held.messages).sum();
         if held > 0 {
-            let about = format!("{held} messages for {} wait for a plugin that fails", names.of_topic(&topic.key));
+            let about = format!("{}: {} for a plugin that fails", names.of_topic(&topic.key), waiting(held));
             troubles.push((Reverse(0), "held", about));
         }
     }
@@ -393,7 +393,7 @@ mod tests {
         assert!(topics(&all[..1], &names()).0.starts_with("1 topic, "));
         let wanted = [
             ("filling", "full uses 80 % of its quota; full, it refuses messages".to_owned()),
-            ("held", "7 messages for held wait for a plugin that fails".to_owned()),
+            ("held", "held: 7 messages wait for a plugin that fails".to_owned()),
         ];
         assert_eq!(troubles, wanted);
     }

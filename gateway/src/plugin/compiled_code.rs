@@ -112,7 +112,11 @@ impl Cache {
 fn load(engine: &Engine, dir: &Path, name: &str) -> Option<Component> {
     let path = dir.join(name);
     let metadata = fs::symlink_metadata(&path).ok()?;
-    let loaded = if !metadata.is_file() || !matches!(open_to(&path), Ok(None)) {
+    if let Some(who) = open_to(&path).ok()? {
+        tracing::warn!("compiled plugin code is not used: {} {who}", path.display());
+        return None;
+    }
+    let loaded = if !metadata.is_file() {
         None
     } else if is_from_elsewhere(name) {
         // Not mapped: whoever copies it once more would change code while it runs.

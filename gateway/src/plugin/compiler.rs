@@ -94,8 +94,9 @@ pub(super) fn precompile(engine: &Engine, _wasm: &[u8]) -> Result<Vec<u8>, Strin
 /// What to do where nothing can be compiled.
 fn elsewhere(engine: &Engine) -> String {
     format!(
-        "this build of tidegate has no compiler, and there is no compiled code for it. Run 'tidegate plugin compile FILE --for {} --out \
-         DIR' with a build that has one, copy the result into the folder plugin-cache of the data directory, and try again",
+        "this build of tidegate has no compiler, and there is no compiled code for it. With a build that has one, run 'tidegate \
+         plugin compile --built-in --for {} --out DIR', adding the files of your own plugins. Copy DIR here, name it in \
+         plugins.compiled_dir, and start again",
         Processor::of(engine).name()
     )
 }
