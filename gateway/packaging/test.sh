@@ -42,13 +42,13 @@ inside() {
   mount -t proc proc "$root/proc"
   ip link set lo up
   echo "127.0.0.1 localhost $(uname --nodename)" >"$root/etc/hosts"
-  cp "$package" "$root/root/"
+  cp "$package" "$root/"
 
   step "a first notification, by the lines of docs/installation.md"
   # shellcheck disable=SC2016 # These begin and end code in Markdown.
   mapfile -t lines < <(sed -n '/^```sh$/,/^```$/{/^```$/q;/^```/!p}' docs/installation.md)
   [[ ${#lines[@]} -eq 5 && ${lines[0]} == 'sudo apt install '* ]] || fail "not the five lines: ${lines[*]}"
-  debian bash -c "cd && ${lines[0]}"
+  debian bash -c "${lines[0]}"
   systemd-analyze --root="$root" --man=no verify tidegate.service
   systemd-analyze --root="$root" --offline=true --no-pager security tidegate.service | tail -n 1
   start
@@ -90,7 +90,7 @@ inside() {
   step "the same lines under systemd, which restricts the service"
   cp tests/contract-1.0.0/threshold.wasm "$root/other.wasm"
   {
-    printf '%s\n' '#!/bin/bash -ex' cd "${lines[@]}"
+    printf '%s\n' '#!/bin/bash -ex' "${lines[@]}"
     cat <<'END'
 tidegate plugin upload /other.wasm --name other
 systemctl reload tidegate
