@@ -1,10 +1,15 @@
 """What the scripts tell the test: one JSON object a line."""
 
 import json
+import threading
+
+# Clients call back from threads of their own, and `print` writes the text and its line break separately.
+_printing = threading.Lock()
 
 
 def say(event, **members):
-    print(json.dumps({"event": event, **members}), flush=True)
+    with _printing:
+        print(json.dumps({"event": event, **members}), flush=True)
 
 
 def found(what, value):
