@@ -234,6 +234,14 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
             (pin!(server.stopping().child_token().cancelled_owned()), pin!(place.taken_over()));
         let mut keep_alive = pin!(sleep(silence.unwrap_or_default()));
         loop {
+            // Mostly the socket takes it all, which saves a turn of the loop.
+            if !self.outgoing.out.is_empty() {
+                match self.outgoing.send_at_once().await {
+                    Ok(true) => self.sent().await,
+                    Ok(false) => {}
+                    Err(error) => return End::Lost(error),
+                }
+            }
             let reading = self.may_hear();
             let asking = self.outgoing.out.len() < OUT_BYTES && self.unacknowledged.len() < UNACKNOWLEDGED;
             if !reading {

@@ -4,7 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use futures_util::FutureExt as _;
+use futures_util::future::poll_immediate;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadHalf, WriteHalf};
 use tokio::time::{Instant, timeout_at};
 
@@ -58,13 +58,14 @@ impl<S: AsyncRead> Incoming<S> {
 }
 
 impl<S: AsyncWrite> Outgoing<S> {
+    /// Sends what the socket takes without waiting; false if something is left.
+    pub(super) async fn send_at_once(&mut self) -> io::Result<bool> {
+        poll_immediate(self.send()).await.transpose().map(|sent| sent.is_some())
+    }
+
     /// Sends all that is there; false once the client has taken nothing for as long as it may.
     pub(super) async fn drain(&mut self) -> io::Result<bool> {
         let Some(patience) = self.patience else { return self.send().await.map(|()| true) };
-        // Most of the time the socket takes all at once, and there is no need for a timer.
-        if let Some(sent) = self.send().now_or_never() {
-            return sent.map(|()| true);
-        }
         loop {
             let (before, since) = (self.sent, *self.stalled_at.get_or_insert_with(Instant::now));
             match timeout_at(since + patience, self.send()).await {

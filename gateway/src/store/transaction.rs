@@ -37,12 +37,20 @@ impl Statement {
     /// Bytes of the texts and blobs that are bound.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        let bytes = |value: &Value| match value {
-            Value::Null | Value::Int(_) => 0,
-            Value::Text(text) => text.len(),
-            Value::Blob(blob) => blob.len(),
-        };
-        self.values.iter().map(bytes).sum()
+        self.lengths().sum()
+    }
+
+    /// Bytes of pages that it takes at most, whether its values make one row or one each.
+    fn most_bytes(&self) -> u64 {
+        most_bytes(self.bytes()).max(self.lengths().map(most_bytes).sum())
+    }
+
+    fn lengths(&self) -> impl Iterator<Item = usize> {
+        self.values.iter().filter_map(|value| match value {
+            Value::Null | Value::Int(_) => None,
+            Value::Text(text) => Some(text.len()),
+            Value::Blob(blob) => Some(blob.len()),
+        })
     }
 }
 
@@ -160,7 +168,7 @@ impl Transaction {
     pub(super) fn most_bytes(&self) -> u64 {
         let objects = self.measurements.iter().chain(&self.events).map(|row| row.body.len());
         let rows = objects.chain(self.messages.iter().map(|row| row.body.len()));
-        let rows = rows.chain(self.statements.iter().map(Statement::bytes)).map(most_bytes).sum::<u64>();
+        let rows = rows.map(most_bytes).chain(self.statements.iter().map(Statement::most_bytes)).sum::<u64>();
         rows + if self.moves { MOVED_BYTES } else { INDEX_BYTES }
     }
 

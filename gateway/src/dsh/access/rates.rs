@@ -19,7 +19,9 @@ pub struct Rates {
 #[derive(Default)]
 struct State {
     /// When those that have published lately have their whole second again.
-    full: HashMap<(Box<str>, Box<str>), Instant>,
+    full: HashMap<Box<str>, Instant>,
+    /// The last key that was looked up, kept for its memory.
+    key: String,
     /// How many clients there may be before some are forgotten.
     many: usize,
 }
@@ -42,12 +44,17 @@ impl Rates {
 
     fn take_at(&self, tenant: &str, client_id: &str, now: Instant) -> Result<(), Duration> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        let State { full, many } = &mut *state;
+        let State { full, key, many } = &mut *state;
         if full.len() >= *many {
             full.retain(|_, full| *full > now);
             *many = FEW.max(2 * full.len());
         }
-        let full = full.entry((tenant.into(), client_id.into())).or_insert(now);
+        key.clear();
+        key.extend([tenant, "\0", client_id]);
+        let full = match full.get_mut(key.as_str()) {
+            Some(full) => full,
+            None => full.entry(key.as_str().into()).or_insert(now),
+        };
         let next = (*full).max(now) + self.interval;
         let excess = next.duration_since(now).saturating_sub(Duration::from_secs(1));
         // Intervals of a fraction may add up to a little more than a second.

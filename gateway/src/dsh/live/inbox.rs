@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use tokio::sync::Notify;
+use futures_util::task::AtomicWaker;
 
 use super::tree::Tree;
 use crate::dsh::log::{Publication, Qos};
@@ -17,7 +18,7 @@ const BYTES: usize = 1 << 20;
 #[derive(Default)]
 pub struct Inbox {
     queue: Mutex<Queue>,
-    filled: Notify,
+    filled: AtomicWaker,
 }
 
 #[derive(Default)]
@@ -104,7 +105,7 @@ impl Inbox {
         }
         drop(queue);
         if was_empty {
-            self.filled.notify_one();
+            self.filled.wake();
         }
         true
     }
@@ -132,14 +133,14 @@ impl Inbox {
                 }));
             }
         }
-        self.filled.notify_one();
+        self.filled.wake();
         queue.subscriptions
     }
 
     /// Takes note that a stream was deleted.
     pub(super) fn lose_stream(&self) {
         self.queue().has_lost_stream = true;
-        self.filled.notify_one();
+        self.filled.wake();
     }
 
     /// Whether a stream was deleted since the last call.
@@ -147,16 +148,11 @@ impl Inbox {
         std::mem::take(&mut self.queue().has_lost_stream)
     }
 
-    fn is_idle(&self) -> bool {
+    /// Ready once something waits, or a stream was deleted. For one task.
+    pub fn poll_filled(&self, context: &Context<'_>) -> Poll<()> {
+        self.filled.register(context.waker());
         let queue = self.queue();
-        queue.items.is_empty() && !queue.has_lost_stream
-    }
-
-    /// Returns once something waits, or a stream was deleted.
-    pub async fn filled(&self) {
-        while self.is_idle() {
-            self.filled.notified().await;
-        }
+        if queue.items.is_empty() && !queue.has_lost_stream { Poll::Pending } else { Poll::Ready(()) }
     }
 
     /// The next packets, up to so many bytes and one more, and what follows them if that is no packet.

@@ -15,6 +15,7 @@ use self::latest::Latest;
 pub use self::tree::Tree;
 use self::wildcards::Filter;
 pub use self::wildcards::{Key, check_filter, check_key, reached};
+use super::access::permissions::PREFIX;
 use super::log::Publication;
 use crate::base::telemetry::messages_dropped;
 use crate::mqtt::publish_packet;
@@ -53,12 +54,12 @@ impl Live {
 
     /// Takes the latest values of an earlier run.
     pub fn load(&self, latest: impl IntoIterator<Item = Publication>) {
-        latest.into_iter().for_each(|publication| self.forward(Arc::new(publication)));
+        latest.into_iter().for_each(|publication| self.forward(publication));
     }
 
     /// Takes each publication once, in the order of its partition: it may become the latest value, and goes to all who have subscribed
     /// to it. Its key has passed [`check_key`]. Never waits.
-    pub fn forward(&self, publication: Arc<Publication>) {
+    pub fn forward(&self, publication: Publication) {
         let Ok(key) = Key::parse(&publication.key) else { return };
         let mut state = self.state();
         let mut dropped = 0;
@@ -76,7 +77,7 @@ impl Live {
         if publication.payload.is_none() {
             state.latest.clear(&publication.key);
         } else if publication.retained {
-            state.latest.put(publication, change);
+            state.latest.put(Arc::new(publication), change);
         }
         drop(state);
         if dropped > 0 {
@@ -103,10 +104,9 @@ impl Live {
 
     /// The topic as clients see it.
     fn topic(&self, levels: &[&str]) -> String {
-        const PREFIX: &str = "/tt/";
         let below: usize = levels.iter().map(|level| 1 + level.len()).sum();
-        let mut topic = String::with_capacity(PREFIX.len() + self.stream.len() + below);
-        topic.extend([PREFIX, &self.stream]);
+        let mut topic = String::with_capacity(PREFIX.len() + 1 + self.stream.len() + below);
+        topic.extend([PREFIX, "/", &self.stream]);
         for level in levels {
             topic.push('/');
             topic.push_str(level);

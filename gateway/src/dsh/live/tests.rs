@@ -5,10 +5,10 @@ use flowsdk::mqtt_serde::parser::ParseOk;
 use super::*;
 use crate::dsh::log::{Place, Qos};
 
-fn publication(key: &str, payload: Option<&str>, retained: bool) -> Arc<Publication> {
+fn publication(key: &str, payload: Option<&str>, retained: bool) -> Publication {
     let place = Place { origin: "dsh".into(), partition: 0, offset: 0 };
     let payload = payload.map(|payload| Bytes::from(payload.to_owned()));
-    Arc::new(Publication { key: key.into(), payload, retained, qos: Qos::Reliable, place, time_ms: 0 })
+    Publication { key: key.into(), payload, retained, qos: Qos::Reliable, place, time_ms: 0 }
 }
 
 /// What a client gets now, as `topic=payload`, with a `*` where it is told that it is not new.

@@ -106,9 +106,31 @@ impl Said {
     }
 }
 
+/// A record for the log, with what it says to clients.
+pub struct Entry {
+    pub(super) envelopes: Envelopes,
+    pub(super) said: Result<Said, Fault>,
+}
+
+impl Entry {
+    /// Of envelopes as `origin` has encoded them.
+    pub(crate) fn read(origin: &str, envelopes: Envelopes) -> Self {
+        Self { said: read(origin, &envelopes), envelopes }
+    }
+
+    /// Of envelopes that the gateway makes for `origin`.
+    pub(crate) fn encode(origin: &str, key: KeyEnvelope, data: &DataEnvelope) -> Self {
+        let envelopes = Envelopes { key: key.encode_to_vec().into(), data: data.encode_to_vec().into() };
+        Self { said: said(origin, key, &envelopes.data), envelopes }
+    }
+}
+
 /// Reads the envelopes of a record that `origin` has written. The payload shares their memory.
 pub(super) fn read(origin: &str, envelopes: &Envelopes) -> Result<Said, Fault> {
-    let KeyEnvelope { header, key } = KeyEnvelope::decode(&*envelopes.key).map_err(|_| Fault::Key)?;
+    said(origin, KeyEnvelope::decode(&*envelopes.key).map_err(|_| Fault::Key)?, &envelopes.data)
+}
+
+fn said(origin: &str, KeyEnvelope { header, key }: KeyEnvelope, data: &Bytes) -> Result<Said, Fault> {
     let header = header.unwrap_or_default();
     let tenant = header.identifier.unwrap_or_default().tenant;
     if tenant.is_empty() {
@@ -118,7 +140,7 @@ pub(super) fn read(origin: &str, envelopes: &Envelopes) -> Result<Said, Fault> {
         return Err(Fault::Foreign);
     }
     check_key(&key).map_err(|_| Fault::Topic)?;
-    let data = DataEnvelope::decode(envelopes.data.clone()).map_err(|_| Fault::Data)?;
+    let data = DataEnvelope::decode(data.clone()).map_err(|_| Fault::Data)?;
     let qos = if header.qos > 0 { Qos::Reliable } else { Qos::BestEffort };
     Ok(Said { key: key.into(), payload: data.payload, retained: header.retained, qos })
 }

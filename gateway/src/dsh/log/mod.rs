@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::sync::{Notify, oneshot, watch};
 
-pub use self::envelope::Fault;
+pub use self::envelope::{Entry, Fault};
 pub use self::record::{EXTERNAL, Envelopes, Mark, Place, Publication, Qos, Record};
 use crate::http::problem::{Kind, Problem};
 use crate::line::writer::{self, Unfinished};
@@ -23,7 +23,7 @@ use crate::store::StoreError;
 /// The log of one stream, whatever keeps it.
 pub trait Log: Send + Sync {
     /// Takes a record. It has its place among the others of the partition once this returns; the receipt tells when it is safe.
-    fn append<'a>(&'a self, origin: &'a Arc<str>, partition: u32, record: Envelopes) -> BoxFuture<'a, Receipt>;
+    fn append<'a>(&'a self, origin: &'a Arc<str>, partition: u32, record: Entry) -> BoxFuture<'a, Receipt>;
 
     /// The records of a partition from a place on: at most `most`, or fewer that are large. None: there are no more.
     fn read<'a>(&'a self, from: &'a Place, most: usize) -> BoxFuture<'a, Result<Vec<Record>, StoreError>>;
@@ -47,7 +47,7 @@ pub trait Log: Send + Sync {
 /// Gets the publications of a stream.
 pub trait Follower: Send + Sync {
     /// Takes each one once, in the order of its partition; those that change latest values in one order for all partitions. Never waits.
-    fn forward(&self, publication: Arc<Publication>);
+    fn forward(&self, publication: Publication);
 
     /// Whether it can keep this latest value.
     fn has_room(&self, key: &str, payload: &Bytes) -> bool;

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::task::{Context, Poll};
 
 use bytes::Bytes;
 
@@ -53,11 +54,9 @@ impl Deliveries {
         }
     }
 
-    /// Returns once there is something to take.
-    pub(super) async fn filled(&self) {
-        if self.begun.is_none() {
-            self.inbox.filled().await;
-        }
+    /// Ready once there is something to take.
+    pub(super) fn poll_filled(&self, context: &Context<'_>) -> Poll<()> {
+        if self.begun.is_some() { Poll::Ready(()) } else { self.inbox.poll_filled(context) }
     }
 
     /// Whether a stream was deleted since the last call that the client has subscribed to.
@@ -82,7 +81,8 @@ impl Deliveries {
                     more.then_some(Item::Latest(latest))
                 }
                 Some(Item::Missed(mut missed)) => {
-                    self.read(&mut missed, &mut packets).await?;
+                    // Boxed, or every call would carry room for it.
+                    Box::pin(self.read(&mut missed, &mut packets)).await?;
                     (!missed.ranges.is_empty()).then_some(Item::Missed(missed))
                 }
                 Some(Item::Packet(packet)) => {

@@ -2,7 +2,6 @@
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
-use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -55,14 +54,11 @@ impl Publications {
         self.early.is_some()
     }
 
-    /// Returns once some are done. Can be dropped and called again at any point.
-    pub(super) async fn ready(&mut self, rates: &Rates, claims: &MqttClaims) {
-        poll_fn(|context| {
-            // All that can do so get their places first, so that they share a commit.
-            while self.step(context, rates, claims).is_ready() {}
-            if self.done > 0 || self.failure.is_some() { Poll::Ready(()) } else { Poll::Pending }
-        })
-        .await;
+    /// Ready once some are done.
+    pub(super) fn poll_ready(&mut self, context: &mut Context<'_>, rates: &Rates, claims: &MqttClaims) -> Poll<()> {
+        // All that can do so get their places first, so that they share a commit.
+        while self.step(context, rates, claims).is_ready() {}
+        if self.done > 0 || self.failure.is_some() { Poll::Ready(()) } else { Poll::Pending }
     }
 
     /// How many are done since the last call, and why no more will be.

@@ -1,11 +1,12 @@
 //! What a client of the Messaging API may do over MQTT.
 
 use std::borrow::Cow;
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use futures_util::future::{BoxFuture, select};
+use futures_util::future::BoxFuture;
 
 use super::deliveries::Deliveries;
 use super::publications::{New, Publications};
@@ -108,11 +109,10 @@ impl Session for ClientSession {
     }
 
     fn ready(&mut self) -> BoxFuture<'_, ()> {
-        let Self { app, claims, publications, deliveries } = self;
-        async move {
-            let (published, filled) = (publications.ready(&app.access.rates, claims), deliveries.filled());
-            select(std::pin::pin!(published), std::pin::pin!(filled)).await;
-        }
+        poll_fn(move |context| {
+            let published = self.publications.poll_ready(context, &self.app.access.rates, &self.claims);
+            if published.is_ready() { published } else { self.deliveries.poll_filled(context) }
+        })
         .boxed()
     }
 

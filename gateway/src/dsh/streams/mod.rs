@@ -48,7 +48,7 @@ pub struct Stream {
 }
 
 impl Follower for Live {
-    fn forward(&self, publication: Arc<Publication>) {
+    fn forward(&self, publication: Publication) {
         self.forward(publication);
     }
 
@@ -180,7 +180,7 @@ impl Streams {
         let gateway = Publisher { origin: EXTERNAL.into(), tenant: DEFAULT_TENANT.into(), name: "tidegate".into() };
         for stream in self.list() {
             for key in stream.log.latest_of(tenant).await? {
-                let deletion = NewPublication { key, qos: Qos::Reliable, ..NewPublication::default() };
+                let deletion = NewPublication { key: key.to_string(), qos: Qos::Reliable, ..NewPublication::default() };
                 if let Err(log::Refused::Store(refused)) = stream.publish(&gateway, deletion).await.await {
                     return Err(refused.into());
                 }

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use prost::Message as _;
+use futures_util::future::BoxFuture;
 
 use super::Stream;
 use crate::dsh::log::envelope::{DataEnvelope, Identity, KeyEnvelope, KeyHeader, inner_key};
-use crate::dsh::log::{EXTERNAL, Envelopes, Qos, Receipt};
+use crate::dsh::log::{EXTERNAL, Entry, Envelopes, Qos, Receipt};
 
 /// Who publishes. Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,7 +40,7 @@ impl Publisher {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NewPublication {
     /// The topic below the stream. Only services may put a `#` in it.
-    pub key: Arc<str>,
+    pub key: String,
     /// `None` deletes the latest value, as a retained message without content does over MQTT.
     pub payload: Option<Bytes>,
     /// Whether it becomes the latest value.
@@ -52,23 +52,22 @@ pub struct NewPublication {
 }
 
 impl Stream {
-    /// Publishes a message. It has its place in the order once this returns; the receipt tells when it is safe.
-    pub async fn publish(&self, from: &Publisher, message: NewPublication) -> Receipt {
+    /// Publishes a message. It has its place in the order once this is ready; the receipt tells when it is safe.
+    pub fn publish<'a>(&'a self, from: &'a Publisher, message: NewPublication) -> BoxFuture<'a, Receipt> {
         let NewPublication { key, payload, retained, qos, tracing } = message;
         let identifier =
             Identity { tenant: from.tenant.to_string(), publisher: from.name.to_string(), ..Identity::default() };
         let header = KeyHeader { identifier: Some(identifier), retained, qos: i32::from(qos == Qos::Reliable) };
         let partition = self.partition(&key);
-        let key = KeyEnvelope { header: Some(header), key: key.to_string() };
-        let data = DataEnvelope { payload, tracing };
-        let record = Envelopes { key: key.encode_to_vec().into(), data: data.encode_to_vec().into() };
-        self.log.append(&from.origin, partition, record).await
+        let key = KeyEnvelope { header: Some(header), key };
+        let record = Entry::encode(&from.origin, key, &DataEnvelope { payload, tracing });
+        self.log.append(&from.origin, partition, record)
     }
 
     /// Appends a record as a service has made it.
     pub async fn append(&self, origin: &Arc<str>, record: Envelopes) -> Receipt {
         let partition = self.partition(&inner_key(&record.key));
-        self.log.append(origin, partition, record).await
+        self.log.append(origin, partition, Entry::read(origin, record)).await
     }
 
     fn partition(&self, key: &str) -> u32 {

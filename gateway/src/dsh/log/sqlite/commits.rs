@@ -1,8 +1,8 @@
 //! From the queue to the disk, and from there to clients.
 
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use tokio::select;
@@ -62,6 +62,21 @@ fn refuse(records: Vec<Waiting>, refused: &Refused) {
     }
 }
 
+/// The statements that write records, many in each as far as there are many.
+fn inserts(records: &[Waiting]) -> impl Iterator<Item = Statement> {
+    const ROWS: usize = 16;
+    // OR FAIL spares SQLite a journal for the statement: after an error the whole transaction is rolled back.
+    const ONE: &str = "INSERT OR FAIL INTO stream_record(id, seq, time, key, data) VALUES (?, ?, ?, ?, ?)";
+    static MANY: LazyLock<String> = LazyLock::new(|| ONE.to_owned() + &", (?, ?, ?, ?, ?)".repeat(ROWS - 1));
+    let row = |Waiting { partition, offset, seq, time_ms, envelopes, .. }: &Waiting| {
+        let (key, data) = (Value::Blob(envelopes.key.clone()), Value::Blob(envelopes.data.clone()));
+        [Value::Int(partition.id(*offset)), Value::Int(*seq), Value::Int(*time_ms), key, data]
+    };
+    let (many, rest) = records.as_chunks::<ROWS>();
+    let many = many.iter().map(move |many| Statement { sql: &MANY, values: many.iter().flat_map(row).collect() });
+    many.chain(rest.iter().map(move |one| Statement { sql: ONE, values: row(one).into() }))
+}
+
 impl Shared {
     fn is_awaited(&self) -> bool {
         self.awaited.is_so.load(Ordering::Acquire)
@@ -97,9 +112,9 @@ impl Shared {
     }
 
     async fn write(&self, records: Vec<Waiting>) -> UnderWay {
-        let mut statements = Vec::with_capacity(records.len());
+        let mut statements = Vec::new();
         let mut new_partitions = Vec::new();
-        for Waiting { log, partition, offset, seq, time_ms, envelopes, .. } in &records {
+        for Waiting { log, partition, .. } in &records {
             if !partition.is_stored.load(Ordering::Relaxed) && !new_partitions.contains(&partition.row) {
                 new_partitions.push(partition.row);
                 let origin = Value::Text(partition.origin.to_string());
@@ -111,17 +126,8 @@ impl Shared {
                     values: vec![Value::Int(partition.row), Value::Int(log.row), origin, number],
                 });
             }
-            statements.push(Statement {
-                sql: "INSERT INTO stream_record(id, seq, time, key, data) VALUES (?, ?, ?, ?, ?)",
-                values: vec![
-                    Value::Int(partition.id(*offset)),
-                    Value::Int(*seq),
-                    Value::Int(*time_ms),
-                    Value::Blob(envelopes.key.clone()),
-                    Value::Blob(envelopes.data.clone()),
-                ],
-            });
         }
+        statements.extend(inserts(&records));
         let (answer, outcome) = oneshot::channel();
         self.writer.changes(vec![(Change { statements, only_appends: true, ..Change::default() }, answer)], None).await;
         (records, outcome)
@@ -143,13 +149,16 @@ impl Shared {
             }
         }
         drop(unsaved);
+        for of_one_log in records.chunk_by(|one, next| Arc::ptr_eq(&one.log, &next.log)) {
+            let last = &of_one_log[of_one_log.len() - 1];
+            last.log.newest.send_replace(Mark(last.seq.cast_unsigned()));
+        }
         for record in records {
             if let Some(publication) = record.publication {
                 let mut order = record.partition.order();
-                record.log.follower.forward(publication);
+                record.log.follower.forward(*publication);
                 order.held -= 1;
             }
-            record.log.newest.send_replace(Mark(record.seq.cast_unsigned()));
             let _ = record.answer.send(Ok(record.partition.place(record.offset)));
         }
     }

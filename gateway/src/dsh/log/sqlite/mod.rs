@@ -23,7 +23,7 @@ use sqlx::SqlitePool;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use self::unsaved::Unsaved;
-use super::envelope::{self, Said};
+use super::envelope::{Entry, Said};
 use super::record::{Envelopes, Mark, Place, Publication, Qos, Record};
 use super::{Answer, Awaited, Follower, Log, Receipt, Refused};
 use crate::base::clock::Clock;
@@ -73,7 +73,7 @@ struct Waiting {
     time_ms: i64,
     envelopes: Envelopes,
     /// What clients get after the commit. `None`: they have it already, or it says nothing to them.
-    publication: Option<Arc<Publication>>,
+    publication: Option<Box<Publication>>,
     answer: Answer,
     _room: OwnedSemaphorePermit,
 }
@@ -115,8 +115,8 @@ struct Order {
 pub struct Handle(Arc<StreamLog>);
 
 impl Log for Handle {
-    fn append<'a>(&'a self, origin: &'a Arc<str>, partition: u32, record: Envelopes) -> BoxFuture<'a, Receipt> {
-        self.0.clone().append(origin, partition, record).boxed()
+    fn append<'a>(&'a self, origin: &'a Arc<str>, partition: u32, record: Entry) -> BoxFuture<'a, Receipt> {
+        self.0.append(origin, partition, record).boxed()
     }
 
     fn read<'a>(&'a self, from: &'a Place, most: usize) -> BoxFuture<'a, Result<Vec<Record>, StoreError>> {
@@ -146,13 +146,12 @@ impl Log for Handle {
 }
 
 impl StreamLog {
-    async fn append(self: Arc<Self>, origin: &Arc<str>, number: u32, envelopes: Envelopes) -> Receipt {
-        let shared = self.shared.clone();
+    async fn append(self: &Arc<Self>, origin: &Arc<str>, number: u32, entry: Entry) -> Receipt {
+        let (shared, Entry { envelopes, said }) = (&self.shared, entry);
         let (bytes, limit) = (envelopes.bytes(), shared.record_bytes);
         if bytes > limit {
             return Receipt::refused(Refused::TooLarge { bytes, limit });
         }
-        let said = envelope::read(origin, &envelopes);
         if let Err(fault) = &said {
             invalid_records(fault.reason()).increment(1);
         }
@@ -193,7 +192,7 @@ impl StreamLog {
             seq,
             time_ms,
             envelopes,
-            publication,
+            publication: publication.map(Box::new),
             answer,
             _room: room,
         });
@@ -210,10 +209,10 @@ impl StreamLog {
         receipt
     }
 
-    fn publication(&self, said: Said, place: Place, time_ms: i64) -> Arc<Publication> {
+    fn publication(&self, said: Said, place: Place, time_ms: i64) -> Publication {
         let publication = said.at(place, time_ms);
         let retained = publication.retained && self.keeps_latest;
-        Arc::new(Publication { retained, ..publication })
+        Publication { retained, ..publication }
     }
 
     /// A partition, which begins with its first record.

@@ -21,10 +21,10 @@ const HOUR_MS: i64 = 3_600_000;
 
 /// What clients got, in order.
 #[derive(Default)]
-struct Client(Mutex<Vec<Arc<Publication>>>);
+struct Client(Mutex<Vec<Publication>>);
 
 impl Follower for Client {
-    fn forward(&self, publication: Arc<Publication>) {
+    fn forward(&self, publication: Publication) {
         self.0.lock().unwrap().push(publication);
     }
 
@@ -79,7 +79,7 @@ impl Run {
     }
 
     async fn append(&self, origin: &str, partition: u32, record: Envelopes) -> Receipt {
-        self.log.append(&origin.into(), partition, record).await
+        self.log.append(&origin.into(), partition, Entry::read(origin, record)).await
     }
 
     /// Key and payload of all records, in the order in which they came.

@@ -5,6 +5,7 @@ use std::collections::hash_map::Entry;
 use std::sync::Arc;
 
 use super::{OFFSET_BITS, changes_latest, offset_of};
+use crate::base::quick_hash::QuickMap;
 use crate::dsh::log::record::{Envelopes, Publication};
 use crate::store::{Statement, Value};
 
@@ -19,7 +20,7 @@ pub(super) struct Unsaved {
     /// By stream and topic; `None`: deleted.
     latest: HashMap<(i64, Arc<str>), Option<Latest>>,
     /// By partition, the offset after its last record, and the bytes of its new records.
-    partitions: HashMap<i64, (u64, usize)>,
+    partitions: QuickMap<i64, (u64, usize)>,
     next_seq: i64,
 }
 
