@@ -2,6 +2,8 @@
 //!
 //! What is stored is the same for all consumers. A delivery adds lines of its own: see `line::delivery`.
 
+use std::ops::Range;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -52,6 +54,13 @@ pub fn form(tenant: &Tenant, kind: &str, source: &str, action: Action, headers: 
     form.into()
 }
 
+/// Where the header lines of a stored form end, and where its body begins.
+#[must_use]
+pub fn blank_line(stored: &[u8]) -> Range<usize> {
+    let end = memchr::memchr_iter(b'\n', stored).find(|at| stored.get(at + 1) == Some(&b'\n'));
+    end.map_or(stored.len()..stored.len(), |end| end..end + 2)
+}
+
 type Head<'a> = [&'a str; 11];
 
 fn head<'a>(tenant: &'a Tenant, kind: &'a str, source: &'a str, action: Action, headers: &'a str) -> Head<'a> {
@@ -75,10 +84,10 @@ impl Notification {
     /// Takes the parts of a stored form, the body as it was before it went into Base64.
     #[must_use]
     pub fn of(stored: &Bytes) -> Self {
-        let end = memchr::memmem::find(stored, b"\n\n").unwrap_or(stored.len());
-        let mut lines = stored[..end].split(|byte| *byte == b'\n').map(|line| stored.slice_ref(line));
+        let blank = blank_line(stored);
+        let mut lines = stored[..blank.start].split(|byte| *byte == b'\n').map(|line| stored.slice_ref(line));
         let (description, action) = (lines.next().unwrap_or_default(), lines.next().unwrap_or_default());
-        let mut body = stored.slice((end + 2).min(stored.len())..);
+        let mut body = stored.slice(blank.end..);
         let mut media_type = "application/octet-stream";
         if lines.any(|line| line == BASE64) {
             // What the disk has spoilt goes as it is.

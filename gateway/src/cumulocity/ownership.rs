@@ -22,15 +22,16 @@ pub(crate) async fn require<'a>(
     };
     let principal = &caller.principal;
     let objects: BTreeSet<u64> = objects.into_iter().collect();
-    let owned: i64 = sqlx::query_scalar(
+    let owned = sqlx::query_scalar(
         "SELECT count(*) FROM managed_object
          WHERE id IN (SELECT value FROM json_each(?)) AND tenant = ? AND '{' || body || '}' ->> '$.owner' = ?",
     )
     .bind(id_list(&objects))
     .bind(principal.tenant.as_str())
     .bind(&*principal.user)
-    .fetch_one(&app.store)
-    .await?;
+    .fetch_one(&app.store);
+    // Boxed, or every request would carry room for it.
+    let owned: i64 = Box::pin(owned).await?;
     if objects.is_empty() || owned.cast_unsigned() < objects.len() as u64 {
         return Err(denied.into());
     }

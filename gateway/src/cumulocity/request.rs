@@ -4,7 +4,7 @@ use std::convert::Infallible;
 
 use axum::extract::FromRequestParts;
 use hyper::HeaderMap;
-use hyper::header::HeaderValue;
+use hyper::header::{HeaderName, HeaderValue};
 use hyper::http::request::Parts;
 use serde_json::Value;
 
@@ -82,5 +82,6 @@ pub(crate) fn elements<'a, T>(
 
 /// What becomes of the objects of a request.
 pub(crate) fn processing_mode(headers: &HeaderMap) -> Result<ProcessingMode, ApiError> {
-    Ok(ProcessingMode::of(headers.get(ProcessingMode::HEADER).map(HeaderValue::as_bytes))?)
+    static HEADER: HeaderName = HeaderName::from_static("x-cumulocity-processing-mode");
+    Ok(ProcessingMode::of(headers.get(&HEADER).map(HeaderValue::as_bytes))?)
 }

@@ -24,6 +24,7 @@ use super::operations::operation::Operation;
 use super::operations::requests as operations;
 use super::{App, discovery};
 use crate::http::routes::{Route, route};
+use crate::http::shortcuts::Shortcut;
 
 /// Where locks are taken or memory is changed.
 pub(crate) fn changing() -> impl Iterator<Item = Route<Arc<App>>> {
@@ -120,6 +121,14 @@ fn subscription_routes() -> impl Iterator<Item = Route<Arc<App>>> {
         ),
     ]
     .into_iter()
+}
+
+/// Those of [`others`] that come most often.
+pub(crate) fn shortcuts(app: &Arc<App>) -> [Shortcut; 2] {
+    [
+        Shortcut::post("/measurement/measurements", making::create::<Measurement>, app.clone()),
+        Shortcut::post("/event/events", making::create::<Event>, app.clone()),
+    ]
 }
 
 /// What takes no locks and changes no memory, and so needs no task of its own.

@@ -7,9 +7,8 @@ use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use axum::Router;
 use axum::response::Response;
-use futures_util::{FutureExt as _, TryFutureExt as _};
+use futures_util::FutureExt as _;
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::http::uri::Scheme;
@@ -26,6 +25,7 @@ use super::accept::{self, Accept, ConnectionLimits, secure};
 use super::keep_alive::{GoesOn, IDLE, KeptAlive, Never, Patience, Requests};
 use super::meant_method::take_meant_method;
 use super::paths::drop_empty_segments;
+use super::shortcuts::Handlers;
 use super::unread_answers::Unsent;
 use crate::base::telemetry::{Connected, count};
 
@@ -50,19 +50,21 @@ impl Http {
     }
 
     /// Serves until `stop` ends; then closes the listener and returns when the requests at hand are answered.
-    /// Upgraded connections are not waited for. Requests carry the [`Scheme`] that they came by as an extension.
-    pub async fn serve(self, router: Router, limits: ConnectionLimits, unsent: Unsent, stop: CancellationToken) {
-        let (scheme, kind) = if self.tls.is_some() { (Scheme::HTTPS, "https") } else { (Scheme::HTTP, "http") };
+    /// Upgraded connections are not waited for. Requests over TLS carry their [`Scheme`] as an extension.
+    pub async fn serve(self, handlers: Handlers, limits: ConnectionLimits, unsent: Unsent, stop: CancellationToken) {
+        let is_secure = self.tls.is_some();
         // Done here, since each layer of a router costs every request some boxes.
         let service = service_fn(move |mut request: Request<Incoming>| {
             drop_empty_segments(request.uri_mut());
             take_meant_method(&mut request);
-            request.extensions_mut().insert(scheme.clone());
+            if is_secure {
+                request.extensions_mut().insert(Scheme::HTTPS);
+            }
             let (unsent, may_be_repeated) = (unsent.clone(), request.method().is_safe());
-            tower_service::Service::call(&mut router.clone(), request).map_ok(move |response| {
+            handlers.call(request).map(move |response| {
                 let response = unsent.hold(response, may_be_repeated);
                 count().response(response.status());
-                response
+                Ok(response)
             })
         });
         let connections = TaskTracker::new();
@@ -74,7 +76,7 @@ impl Http {
             };
             let (service, tls, stop) = (service.clone(), self.tls.clone(), stop.child_token());
             let patience = Patience { head: limits.head, places: accept.places.clone(), upgraded: socket.upgraded() };
-            let connected = Connected::new(kind);
+            let connected = Connected::new(if is_secure { "https" } else { "http" });
             connections.spawn(async move {
                 let _connected = connected;
                 match tls {

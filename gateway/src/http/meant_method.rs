@@ -1,16 +1,17 @@
 //! The method of a request, as clients say it that cannot send it.
 
+use hyper::header::HeaderName;
 use hyper::{Method, Request};
 
 /// Names the method that a POST stands for.
-const HEADER: &str = "x-http-method";
+static HEADER: HeaderName = HeaderName::from_static("x-http-method");
 
 /// Clients behind proxies that pass only GET and POST send a POST, and say in a header that they mean PUT or DELETE.
 pub(crate) fn take_meant_method<B>(request: &mut Request<B>) {
     if request.method() != Method::POST {
         return;
     }
-    let Some(meant) = request.headers().get(HEADER) else { return };
+    let Some(meant) = request.headers().get(&HEADER) else { return };
     for method in [Method::PUT, Method::DELETE] {
         if meant.as_bytes().eq_ignore_ascii_case(method.as_str().as_bytes()) {
             *request.method_mut() = method;

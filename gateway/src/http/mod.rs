@@ -14,6 +14,7 @@ pub(crate) mod reply;
 pub(crate) mod request;
 pub(crate) mod routes;
 pub mod shared_state;
+pub mod shortcuts;
 pub(crate) mod socket;
 pub mod unread_answers;
 pub(crate) mod upgrade;

@@ -17,12 +17,12 @@ pub(crate) fn drop_empty_segments(uri: &mut Uri) {
 /// `None` if there is nothing to drop.
 fn cleaned(uri: &Uri) -> Option<Uri> {
     let path = uri.path();
-    let is_clean = path.len() <= 1 || path.split('/').skip(1).all(says_something);
+    let is_clean = path.len() <= 1 || path.as_bytes().split(|byte| *byte == b'/').skip(1).all(says_something);
     if is_clean || KEPT.iter().any(|prefix| path.starts_with(prefix)) {
         return None;
     }
     let mut clean = String::with_capacity(path.len());
-    for segment in path.split('/').filter(|segment| says_something(segment)) {
+    for segment in path.split('/').filter(|segment| says_something(segment.as_bytes())) {
         clean.push('/');
         clean.push_str(segment);
     }
@@ -38,8 +38,8 @@ fn cleaned(uri: &Uri) -> Option<Uri> {
     Uri::from_parts(parts).ok()
 }
 
-fn says_something(segment: &str) -> bool {
-    !matches!(segment, "" | ".")
+fn says_something(segment: &[u8]) -> bool {
+    !matches!(segment, b"" | b".")
 }
 
 #[cfg(test)]

@@ -1,11 +1,13 @@
 //! What handlers take out of a request: its body, the names in its path, its parameters.
 
 use std::borrow::Cow;
+use std::pin::pin;
 use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::{FromRequestParts, Path};
 use bytes::{Bytes, BytesMut};
+use futures_util::future::poll_immediate;
 use http_body_util::BodyExt as _;
 use hyper::header::{CONTENT_ENCODING, CONTENT_LENGTH};
 use hyper::http::request::Parts;
@@ -137,6 +139,11 @@ async fn read(app: &Core, headers: &HeaderMap, body: Body, limit: BodyLimit) -> 
         }
         Ok((read.freeze(), taken))
     };
+    let mut read = pin!(read);
+    // Most bodies come with their heads, and need no timer.
+    if let Some(read) = poll_immediate(&mut read).await {
+        return read;
+    }
     let patience = Duration::from_secs(app.config.limits.request_seconds);
     tokio::time::timeout(patience, read).await.unwrap_or_else(|_| Err(too_late()))
 }

@@ -13,7 +13,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 
 use super::backlog::{self, Attached, Bodies, Held};
-use crate::base::frame::{HEADER_BYTES, Notification};
+use crate::base::frame::{HEADER_BYTES, Notification, blank_line};
 use crate::base::message::{Action, Message, Tenant};
 use crate::base::random::random;
 use crate::store::StoreError;
@@ -56,13 +56,12 @@ fn frame(epoch: u64, id: u64, stored: &str) -> String {
 
 /// The stored form with the line `message-id`, behind what is there.
 fn with_id(mut frame: String, id: u64, stored: &str) -> String {
-    let end = memchr::memchr_iter(b'\n', stored.as_bytes()).find(|at| stored[at + 1..].starts_with('\n'));
-    let (header, body) = end.map_or((stored, ""), |end| (&stored[..end], &stored[end + 2..]));
-    frame.push_str(header);
+    let blank = blank_line(stored.as_bytes());
+    frame.push_str(&stored[..blank.start]);
     frame.push_str("\nmessage-id:");
     frame.push_str(itoa::Buffer::new().format(backlog::message_id(id)));
     frame.push_str("\n\n");
-    frame.push_str(body);
+    frame.push_str(&stored[blank.end..]);
     frame
 }
 

@@ -43,7 +43,8 @@ impl ObjectIds {
         let end = start + count + BLOCK;
         let values = vec![Value::Int(end.cast_signed())];
         let statement = Statement { sql: "UPDATE meta SET v = ? WHERE k = 'object_id'", values };
-        writer.commit_rows(vec![statement]).await?;
+        // Boxed, or every request would carry room for it.
+        Box::pin(writer.commit_rows(vec![statement])).await?;
         *self.block.lock().unwrap_or_else(PoisonError::into_inner) = Block { next: start + count, end };
         Ok(start)
     }

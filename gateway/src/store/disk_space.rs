@@ -1,9 +1,10 @@
 //! How large the database is, and how much room it has.
 
+use std::fs::File;
 use std::io;
 use std::path::Path;
 
-use nix::sys::statvfs::statvfs;
+use nix::sys::statvfs::fstatvfs;
 use sqlx::SqlitePool;
 
 use super::{StoreError, wal_of};
@@ -40,7 +41,12 @@ impl Size {
 
 /// Bytes that the file system still gives to files in `directory`.
 pub(super) fn available(directory: &Path) -> io::Result<u64> {
-    let disk = statvfs(directory)?;
+    available_beside(&File::open(directory)?)
+}
+
+/// The same for an open file, without a walk along its path.
+pub(super) fn available_beside(file: &File) -> io::Result<u64> {
+    let disk = fstatvfs(file)?;
     #[allow(clippy::useless_conversion, reason = "they have 32 bits on some processors")]
     let (blocks, bytes) = (u64::from(disk.blocks_available()), u64::from(disk.fragment_size()));
     Ok(blocks.saturating_mul(bytes))

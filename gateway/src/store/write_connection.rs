@@ -10,7 +10,7 @@ use sqlx::sqlite::SqliteConnection;
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _};
 use tokio::time::Instant;
 
-use super::disk_space::{available, length};
+use super::disk_space::{available_beside, length};
 use super::measurement_index::Recent;
 use super::measurement_series::Noted;
 use super::write_ahead_log::{Log, Mover};
@@ -300,7 +300,7 @@ impl Writing {
     pub async fn warm_up(&mut self) -> Result<(), StoreError> {
         let long = LOG_PAGES * FRAME_BYTES;
         let room =
-            available(&self.directory).map_or(u64::MAX, |available| available.saturating_sub(self.reserve_bytes));
+            available_beside(&self.wal).map_or(u64::MAX, |available| available.saturating_sub(self.reserve_bytes));
         if self.wal_length() >= long || room < 2 * long {
             return Ok(());
         }
@@ -361,7 +361,7 @@ impl Writing {
     /// room, and after that nobody.
     fn has_room(&mut self, transaction: &Transaction) -> Result<bool, StoreError> {
         // Where the system does not tell, SQLite's own error has to do.
-        let Ok(available) = available(&self.directory) else { return Ok(true) };
+        let Ok(available) = available_beside(&self.wal) else { return Ok(true) };
         let (wal, most) = (self.wal_length(), transaction.most_bytes());
         // Mostly it is seen without a look into the database: at worst each page of the WAL is new to the file.
         self.disk_is_low = available < self.reserve_bytes + wal + 2 * most;

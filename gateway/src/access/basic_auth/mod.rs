@@ -1,7 +1,7 @@
 //! Basic authentication whose hot path never meets argon2.
 //!
 //! An argon2id run takes megabytes and tens of milliseconds, so one runs at a time, a bounded line waits for it, requests with the
-//! same header share one run, and its outcome is remembered for a minute under a keyed hash of the header.
+//! same header share one run, and its outcome is remembered for a minute under a salted hash of the header.
 
 #[cfg(test)]
 mod tests;
@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use argon2::password_hash::phc::PasswordHash;
-use aws_lc_rs::hmac;
+use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine as _;
 use base64::alphabet::STANDARD;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
@@ -56,7 +56,7 @@ type Flight = watch::Receiver<Option<Outcome>>;
 pub struct Authenticator(Arc<Inner>);
 
 struct Inner {
-    key: hmac::Key,
+    salt: [u8; 16],
     state: Mutex<State>,
     /// Places of the running verification and of those that wait.
     places: Arc<Semaphore>,
@@ -95,7 +95,7 @@ impl Authenticator {
     #[must_use]
     pub fn new(users: Users) -> Self {
         Self(Arc::new(Inner {
-            key: hmac::Key::new(hmac::HMAC_SHA256, &random::<32>()),
+            salt: random(),
             state: Mutex::new(State {
                 users,
                 generation: 0,
@@ -200,9 +200,8 @@ impl Inner {
     }
 
     fn fingerprint(&self, header: &[u8]) -> Fingerprint {
-        let mut fingerprint = Fingerprint::default();
-        hmac::sign_to_buffer(&self.key, header, &mut fingerprint).expect("invariant: the buffer has the tag's length");
-        fingerprint
+        // It never leaves the process, so an HMAC would only take longer.
+        digest(&SHA256, &[&self.salt, header].concat()).as_ref().try_into().expect("invariant: 32 bytes")
     }
 
     fn check(self: &Arc<Self>, header: &[u8], now: Instant) -> Result<Check, AuthError> {

@@ -6,7 +6,7 @@ use std::collections::HashSet;
 use serde::de::IgnoredAny;
 
 use super::scan::{Cursor, check_nesting_and_strings};
-use super::{Invalid, Limits, is_null, plain, string};
+use super::{Invalid, Limits, is_null, plain};
 
 /// One member of an object.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -137,7 +137,7 @@ pub fn each_member<'a>(
 ) -> Result<(), Invalid> {
     let mut cursor = Cursor::open(object, b'{')?;
     while cursor.peek() == Some(b'"') {
-        let name = string(cursor.value(), "")?;
+        let name = cursor.name()?;
         cursor.skip(b':');
         each(name, cursor.value())?;
         cursor.skip(b',');

@@ -1,8 +1,10 @@
 //! Finds where values end, and what is wrong with them.
 
+use std::borrow::Cow;
+
 use memchr::{memchr, memchr2};
 
-use super::Invalid;
+use super::{Invalid, string};
 
 /// A walk through valid text, which needs no more than the ends of values. On other text it ends somewhere.
 pub(super) struct Cursor<'a> {
@@ -33,7 +35,20 @@ impl<'a> Cursor<'a> {
         found
     }
 
-    /// The next value, which may be the name of a member.
+    /// The name of a member, whose opening quote was peeked at.
+    #[inline]
+    pub(super) fn name(&mut self) -> Result<Cow<'a, str>, Invalid> {
+        let rest = &self.text[self.at + 1..];
+        match first_quote_or_backslash(rest.as_bytes()) {
+            Some(len) if rest.as_bytes()[len] == b'"' => {
+                self.at += len + 2;
+                Ok(Cow::Borrowed(&rest[..len]))
+            }
+            _ => string(self.value(), ""),
+        }
+    }
+
+    /// The next value.
     pub(super) fn value(&mut self) -> &'a str {
         let first = self.peek();
         let rest = &self.text[self.at..];

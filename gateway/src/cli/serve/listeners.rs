@@ -15,6 +15,7 @@ use crate::base::tls::{self, Certificate};
 use crate::dsh::access::endpoint::TlsPorts;
 use crate::http::accept::ConnectionLimits;
 use crate::http::listener::Http;
+use crate::http::shortcuts::Handlers;
 use crate::http::unread_answers::Unsent;
 use crate::mqtt::Server;
 use crate::mqtt::listener::Mqtt;
@@ -122,7 +123,7 @@ impl Listeners {
     /// Serves on all of them until `stop` ends and the requests at hand are answered.
     pub(super) async fn serve(
         self,
-        router: axum::Router,
+        handlers: Handlers,
         mqtt: Server,
         limits: ConnectionLimits,
         unsent: Unsent,
@@ -131,7 +132,7 @@ impl Listeners {
         tokio::spawn(reload_on_hangup(self.hangup, self.certificate, self.client_authorities, stop.clone()));
         let serve = async |listener: Option<Http>| {
             if let Some(listener) = listener {
-                listener.serve(router.clone(), limits, unsent.clone(), stop.clone()).await;
+                listener.serve(handlers.clone(), limits, unsent.clone(), stop.clone()).await;
             }
         };
         let serve_mqtt = async |listener: Option<Mqtt>| {

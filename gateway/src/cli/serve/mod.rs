@@ -25,8 +25,10 @@ use crate::cumulocity::alarms::unavailability;
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::mqtt::Clients;
 use crate::cumulocity::notifications::stored_subscriptions::load_plugins;
+use crate::cumulocity::routes::shortcuts;
 use crate::dsh;
 use crate::http::accept::ConnectionLimits;
+use crate::http::shortcuts::Handlers;
 use crate::http::unread_answers::Unsent;
 use crate::mqtt;
 use crate::operate::plugins::canary;
@@ -132,7 +134,8 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     let clients = Clients::new(app.cumulocity.clone(), app.clone(), router.clone(), base_url);
     let mqtt = mqtt::Server::new(vec![Box::new(dsh::mqtt::Clients(app.dsh.clone())), Box::new(clients)], limits.head);
     let router = router.merge(mqtt::websocket::router(mqtt.clone(), ApiError::from));
-    let serving = tokio::spawn(listeners.serve(router, mqtt.clone(), limits, unsent, stop.clone()));
+    let handlers = Handlers { router, shortcuts: shortcuts(&app.cumulocity).into() };
+    let serving = tokio::spawn(listeners.serve(handlers, mqtt.clone(), limits, unsent, stop.clone()));
     tracing::info!(addresses = %ready, "serving");
     if let Some(file) = &args.ready_file {
         write_ready_file(file, &ready)?;

@@ -87,7 +87,7 @@ async fn prepare<T: Made>(
     T::API.check_sources(app, principal, sources())?;
     let first = app.ids.take(new.len() as u64, &app.writer).await?;
     let now_ms = app.clock.now_ms();
-    let mut line = LineRequest::default();
+    let mut line = LineRequest { messages: Vec::with_capacity(new.len()), ..LineRequest::default() };
     let mut made = Vec::with_capacity(new.len());
     for (id, one) in (first..).zip(new) {
         let body = T::made(id, one.clone(), now_ms).text(app, caller);

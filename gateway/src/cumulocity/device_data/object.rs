@@ -88,7 +88,9 @@ pub fn parse_posted<T>(
 
 /// Whether a body is a collection: its media type says so or, since clients send plain `application/json` too, its shape does.
 fn is_bulk(content_type: Option<&str>, members: &Members<'_>, names: &Names) -> bool {
-    content_type.is_some_and(|media_type| media_type.to_ascii_lowercase().contains(names.collection))
+    let name = names.collection.as_bytes();
+    let is_name = |part: &[u8]| part[0].eq_ignore_ascii_case(&name[0]) && part.eq_ignore_ascii_case(name);
+    content_type.is_some_and(|media_type| media_type.as_bytes().windows(name.len()).any(is_name))
         || (members.get(names.many).is_some() && members.get("source").is_none())
 }
 

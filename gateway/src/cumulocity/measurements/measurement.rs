@@ -3,7 +3,7 @@
 //! An object inside a fragment is a series if its `value` is a number. All else stays as it is, whatever it is called; only a text
 //! as `value` is refused, since a device that sends numbers as texts would never see them in a chart. JSON null is absent.
 
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::hash::{BuildHasher as _, Hash as _, Hasher as _};
 
 use bytes::Bytes;
 use sqlx::sqlite::SqliteRow;
@@ -30,7 +30,7 @@ const PATH: &str = "/measurement/measurements/";
 /// # Errors
 /// Names the first member that is wrong, or all mandatory ones that are missing.
 pub fn parse(members: &Members<'_>) -> Result<NewObject, Invalid> {
-    let mut names = DefaultHasher::new();
+    let mut names = foldhash::quality::FixedState::default().build_hasher();
     let mut has_series = false;
     let check = |fragment: &str, raw: &_| {
         check_fragment(fragment, raw, |series| {

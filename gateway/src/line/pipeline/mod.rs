@@ -39,7 +39,7 @@ use release::{Ask, Releases};
 /// Messages that a turn takes before it stops collecting; also what one call of a plugin gets at most.
 const TURN_MESSAGES: usize = 256;
 /// Requests that are enough for a turn: it is judged while the one before is committed.
-const EARLY_TURN: usize = 32;
+const EARLY_TURN: usize = 64;
 /// Bytes of bodies that a turn takes before it stops collecting.
 const TURN_BYTES: usize = 1 << 20;
 /// Routed messages after which a turn is handed to the writer in parts, and their bytes.
@@ -87,7 +87,7 @@ struct Inner {
     plugins: Plugins,
     writer: Writer,
     limits: PipelineLimits,
-    queues: Mutex<QuickMap<Tenant, Queue>>,
+    queues: Mutex<QuickMap<Tenant, Arc<Queue>>>,
     turns: TaskTracker,
     releases_end: CancellationToken,
 }
@@ -100,18 +100,31 @@ impl Receipts {
     pub async fn outcomes(self) -> Vec<Result<(), Refused>> {
         let mut outcomes = Vec::with_capacity(self.0.len());
         for outcome in self.0 {
-            let outcome = outcome.await.unwrap_or(Err(Refused::Stopping));
-            outcomes.push(outcome.inspect_err(|refused| requests_refused(refused.reason()).increment(1)));
+            outcomes.push(told(outcome).await);
         }
         outcomes
     }
 }
 
+/// What has become of a request. Counts it if it was refused.
+async fn told(outcome: oneshot::Receiver<Result<(), Refused>>) -> Result<(), Refused> {
+    let outcome = outcome.await.unwrap_or(Err(Refused::Stopping));
+    outcome.inspect_err(|refused| requests_refused(refused.reason()).increment(1))
+}
+
 /// What waits for the turns of a tenant.
-#[derive(Clone)]
 struct Queue {
     requests: mpsc::Sender<Asked>,
     asks: mpsc::Sender<Ask>,
+}
+
+impl Queue {
+    /// Of a request that nobody takes, the answer goes with it.
+    async fn push(&self, asked: Asked) {
+        if let Ok(place) = self.requests.reserve().await {
+            place.send(asked);
+        }
+    }
 }
 
 struct Asked {
@@ -167,23 +180,18 @@ impl Pipeline {
     /// Waits while the tenant's queue is full. Dropping the future does not take back a request that is queued.
     pub async fn submit(&self, tenant: &Tenant, request: Request) -> Result<(), Refused> {
         let (answer, outcome) = oneshot::channel();
-        let requests = self.queue(tenant).requests;
-        let outcome = match requests.send(Asked { request, answer }).await {
-            Ok(()) => outcome.await.unwrap_or(Err(Refused::Stopping)),
-            Err(_) => Err(Refused::Stopping),
-        };
-        outcome.inspect_err(|refused| requests_refused(refused.reason()).increment(1))
+        self.queue(tenant).push(Asked { request, answer }).await;
+        told(outcome).await
     }
 
     /// Queues requests, which are carried out in their order, each by itself: what is wrong with one is its own affair. They have their
     /// places when this returns.
     pub async fn queue_all(&self, tenant: &Tenant, all: Vec<Request>) -> Receipts {
-        let requests = self.queue(tenant).requests;
+        let queue = self.queue(tenant);
         let mut outcomes = Vec::with_capacity(all.len());
         for request in all {
             let (answer, outcome) = oneshot::channel();
-            // Of a request that nobody takes, the answer goes with it.
-            let _ = requests.send(Asked { request, answer }).await;
+            queue.push(Asked { request, answer }).await;
             outcomes.push(outcome);
         }
         Receipts(outcomes)
@@ -209,14 +217,14 @@ impl Pipeline {
         self.0.turns.wait().await;
     }
 
-    fn queue(&self, tenant: &Tenant) -> Queue {
+    fn queue(&self, tenant: &Tenant) -> Arc<Queue> {
         let mut queues = self.0.queues.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(queue) = queues.get(tenant) {
             return queue.clone();
         }
         let (requests, admitted) = mpsc::channel(self.0.limits.admission);
         let (asks, asked) = mpsc::channel(self.0.limits.admission);
-        let queue = Queue { requests, asks };
+        let queue = Arc::new(Queue { requests, asks });
         if !self.0.turns.is_closed() {
             queues.insert(tenant.clone(), queue.clone());
             self.0.turns.spawn(turns(self.0.clone(), admitted, asked));
@@ -430,7 +438,7 @@ impl Inner {
 
     /// What the writer commits for each request. One oversized frame refuses its whole request. `newly_held` collects the sources of which a message is held.
     fn changes(&self, turn: Vec<Asked>, routed: Vec<Routed>, newly_held: &mut NewlyHeld) -> Vec<(Change, Answer)> {
-        let mut records: Vec<Result<Vec<Record>, Refused>> = turn.iter().map(|_| Ok(Vec::new())).collect();
+        let mut records: Vec<Result<Vec<Record>, Refused>> = turn.iter().map(|_| Ok(Vec::with_capacity(1))).collect();
         let (mut last, mut notice) = (None, None);
         for mut routed in routed {
             if let Ok(list) = &mut records[routed.request] {

@@ -76,7 +76,7 @@ impl Pipeline {
             by_topic.entry(&route.topic).or_default().push(route.id);
         }
         let (teller, mut told) = mpsc::unbounded_channel();
-        let asks = self.queue(tenant).asks;
+        let asks = self.queue(tenant).asks.clone();
         for (topic, subscriptions) in by_topic {
             let Some(topic) = self.0.topics.get(topic) else { continue };
             // The gateway may be stopping.

@@ -1,0 +1,51 @@
+//! A way past the router for the requests that devices send all the time: it would box and copy each of them several times.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::Request;
+use axum::handler::Handler;
+use axum::response::Response;
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use hyper::Method;
+use hyper::body::Incoming;
+use hyper::header::ORIGIN;
+use tower_service::Service as _;
+
+/// The handler that the router has for a POST to this path.
+pub(crate) struct Shortcut {
+    path: &'static str,
+    call: Box<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync>,
+}
+
+impl Shortcut {
+    pub(crate) fn post<T, S: Clone + Send + Sync + 'static>(
+        path: &'static str,
+        handler: impl Handler<T, S, Future = BoxFuture<'static, Response>>,
+        state: S,
+    ) -> Self {
+        Self { path, call: Box::new(move |request| handler.clone().call(request, state.clone())) }
+    }
+}
+
+/// All that answers requests. Cheap to clone.
+#[derive(Clone)]
+pub struct Handlers {
+    pub(crate) router: Router,
+    pub(crate) shortcuts: Arc<[Shortcut]>,
+}
+
+impl Handlers {
+    pub(super) fn call(&self, request: Request<Incoming>) -> BoxFuture<'static, Response> {
+        // Browsers need the CORS headers that the router adds.
+        if request.method() == Method::POST
+            && !request.headers().contains_key(ORIGIN)
+            && let Some(shortcut) = self.shortcuts.iter().find(|shortcut| shortcut.path == request.uri().path())
+        {
+            return (shortcut.call)(request.map(Body::new));
+        }
+        self.router.clone().call(request).map(|Ok(response)| response).boxed()
+    }
+}
