@@ -4,7 +4,7 @@ use std::fs::File;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::OnceLock;
+use std::sync::{LazyLock, OnceLock};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
@@ -32,11 +32,13 @@ pub(crate) struct Program {
     pub(crate) name: String,
     /// The binary; before it, for one of another processor, the emulator with its options.
     words: Vec<PathBuf>,
+    /// Where its plugins are, once they are compiled.
+    plugins: OnceLock<PathBuf>,
 }
 
 impl Program {
     fn this() -> Self {
-        Self { name: String::new(), words: vec![crate::binary().to_owned()] }
+        Self { name: String::new(), words: vec![crate::binary().to_owned()], plugins: OnceLock::new() }
     }
 
     /// Those that `BENCH_BINARIES` names, as in `native=target/dist/tidegate,arm=qemu-arm -L /usr/arm-linux-gnueabihf PATH`.
@@ -45,7 +47,7 @@ impl Program {
         let program = |entry: &str| {
             let (name, words) = entry.split_once('=')?;
             let words: Vec<PathBuf> = words.split_whitespace().map(PathBuf::from).collect();
-            (!words.is_empty()).then(|| Self { name: name.trim().to_owned(), words })
+            (!words.is_empty()).then(|| Self { name: name.trim().to_owned(), words, plugins: OnceLock::new() })
         };
         let programs: Option<Vec<Self>> = named.split(',').map(program).collect();
         programs.with_context(|| format!("BENCH_BINARIES must be NAME=PATH,NAME=PATH, not {named:?}"))
@@ -58,6 +60,23 @@ impl Program {
     /// The plugins of a binary without a compiler: the folder `compiled` beside it.
     pub(crate) fn compiled(&self) -> Option<PathBuf> {
         Some(self.file().with_file_name("compiled")).filter(|folder| folder.is_dir())
+    }
+
+    /// The setting that gives it the compiled code of the built-in plugins, which is made once.
+    pub(crate) fn compile_plugins(&self) -> Result<(&str, &str)> {
+        let folder = match self.plugins.get().cloned().or_else(|| self.compiled()) {
+            Some(folder) => folder,
+            None => {
+                let folder = self.file().with_file_name("compiled-for-benchmarks");
+                let mut command = Command::new(&self.words[0]);
+                command.args(&self.words[1..]).args(["plugin", "compile", "--built-in", "--out"]).arg(&folder);
+                let said = command.output()?;
+                ensure!(said.status.success(), "plugins do not compile: {}", String::from_utf8_lossy(&said.stderr));
+                folder
+            }
+        };
+        let folder = self.plugins.get_or_init(|| folder).to_str().context("the path of the binary is not UTF-8")?;
+        Ok(("TIDEGATE_PLUGINS__COMPILED_DIR", folder))
     }
 
     /// Of those only the size, the starts and the messages say something.
@@ -86,9 +105,8 @@ impl Gateway {
     /// Starts it with these variables in its environment, and with compiled plugins, as the package has them. It would otherwise
     /// compile them beside the first rounds.
     pub(crate) fn start_with(data: &Path, variables: &[(&str, &str)]) -> Result<Self> {
-        let compiled = compile_plugins()?;
-        let variables = [variables, &[("TIDEGATE_PLUGINS__COMPILED_DIR", compiled)]].concat();
-        Self::start_program(&Program::this(), data, &variables)
+        static THIS: LazyLock<Program> = LazyLock::new(Program::this);
+        Self::start_program(&THIS, data, &[variables, &[THIS.compile_plugins()?]].concat())
     }
 
     pub(crate) fn start_program(program: &Program, data: &Path, variables: &[(&str, &str)]) -> Result<Self> {
@@ -137,22 +155,6 @@ impl Gateway {
     pub(crate) fn stop(self) -> Result<()> {
         self.process.terminate(STOPPED_WITHIN).context("the gateway does not stop cleanly")
     }
-}
-
-/// The folder with the compiled code of the built-in plugins, which is made once.
-fn compile_plugins() -> Result<&'static str> {
-    static FOLDER: OnceLock<PathBuf> = OnceLock::new();
-    let folder = match FOLDER.get().cloned().or_else(|| Program::this().compiled()) {
-        Some(folder) => folder,
-        None => {
-            let folder = crate::binary().with_file_name("compiled-for-benchmarks");
-            let mut command = Command::new(crate::binary());
-            let said = command.args(["plugin", "compile", "--built-in", "--out"]).arg(&folder).output()?;
-            ensure!(said.status.success(), "plugins do not compile: {}", String::from_utf8_lossy(&said.stderr));
-            folder
-        }
-    };
-    FOLDER.get_or_init(|| folder).to_str().context("the path of the binary is not UTF-8")
 }
 
 fn wait_for(ready: &Path, process: &mut Guarded) -> Result<String> {

@@ -108,14 +108,9 @@ impl Place<'_> {
         Ok(figures)
     }
 
-    fn start(&self, data: &Path, commit_delay_ms: u32) -> Result<Gateway> {
-        let delay = commit_delay_ms.to_string();
-        let variables = [
-            ("TIDEGATE_MQTT__ADDR", "127.0.0.1:0"),
-            ("TIDEGATE_LIMITS__PROFILE", self.profile),
-            ("TIDEGATE_STORE__MAX_COMMIT_DELAY_MS", &*delay),
-        ];
-        Gateway::start_program(self.program, data, &variables)
+    fn start(&self, data: &Path, more: &[(&str, &str)]) -> Result<Gateway> {
+        let variables = [("TIDEGATE_MQTT__ADDR", "127.0.0.1:0"), ("TIDEGATE_LIMITS__PROFILE", self.profile)];
+        Gateway::start_program(self.program, data, &[&variables, more].concat())
     }
 
     /// Starts on empty directories, then again on one in which a plugin has been used.
@@ -124,7 +119,7 @@ impl Place<'_> {
         let used = folder.join("0");
         let (mut cold, mut memory) = (Vec::new(), Vec::new());
         for number in 0..starts {
-            let gateway = self.start(&folder.join(number.to_string()), 0)?;
+            let gateway = self.start(&folder.join(number.to_string()), &[])?;
             cold.push(gateway.ready_after.as_secs_f64() * 1e3);
             if number == 0 {
                 memory.extend(self.idle(&gateway, "idle after the first start")?);
@@ -134,11 +129,11 @@ impl Place<'_> {
         }
         let mut warm = Vec::new();
         for _ in 0..starts {
-            let gateway = self.start(&used, 0)?;
+            let gateway = self.start(&used, &[])?;
             warm.push(gateway.ready_after.as_secs_f64() * 1e3);
             gateway.stop()?;
         }
-        let gateway = self.start(&used, 0)?;
+        let gateway = self.start(&used, &[])?;
         memory.extend(self.idle(&gateway, "idle")?);
         gateway.stop()?;
         let (cold, warm) = (median(cold), median(warm));
@@ -169,7 +164,7 @@ impl Place<'_> {
 
     /// Subscriptions with a topic each, and connected consumers of the first ones, each of which has had a message.
     fn crowd(&self, data: &Path) -> Result<[Figure; 2]> {
-        let gateway = self.start(data, 0)?;
+        let gateway = self.start(data, &[])?;
         let mut client = Client::connect(gateway.http)?;
         let mut sources = Vec::new();
         for number in 0..SUBSCRIBED {
@@ -208,7 +203,10 @@ impl Place<'_> {
 
     /// Stored measurements that reach a consumer: what the process has written until all are in the database file, and acknowledged.
     fn written(&self, data: &Path, in_request: usize, commit_delay_ms: u32) -> Result<Figure> {
-        let gateway = self.start(data, commit_delay_ms)?;
+        // Or the code that it compiles meanwhile would count, too.
+        let plugins = self.program.compile_plugins()?;
+        let gateway =
+            self.start(data, &[plugins, ("TIDEGATE_STORE__MAX_COMMIT_DELAY_MS", &commit_delay_ms.to_string())])?;
         let scene = Scene::set_up(gateway.http, IN_BATCH, Some(&type_filter()))?;
         let sent = Arc::new(SendTimes::new());
         let consumer = Consumer::connect(gateway.http, &scene.token, sent.clone())?;
