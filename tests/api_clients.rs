@@ -237,10 +237,12 @@ async fn tokens_outlive_a_restart_and_a_new_key_but_not_their_api_client() {
 #[tokio::test]
 async fn the_command_line_does_the_same() {
     let gateway = Gateway::start().await;
+    gateway.put("/tidegate/v1/streams/weather", &json!({})).await.expect(201);
     let run = |arguments: &[&str]| gateway.run(&[&["api-client"], arguments].concat(), "");
     let topics = ["--publish", "weather/a/#", "--subscribe", "/tt/weather/#", "--subscribe", "news/+/#"];
     let (done, key, said) = run(&[&["add", "plant"], &topics[..]].concat());
     assert!(done && said.contains("not shown again"), "{said}");
+    assert!(said.contains("no stream news") && !said.contains("weather"), "{said}");
     gateway.ask_rest_token(key.trim_end(), &json!({"tenant": "plant"})).await.expect(200);
     let (_, list, _) = run(&["list"]);
     let rows: Vec<Vec<_>> = list.lines().map(|line| line.split_whitespace().collect()).collect();

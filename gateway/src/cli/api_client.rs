@@ -1,5 +1,7 @@
 //! `tidegate api-client`: who may ask for tokens of the Messaging API, and for which topics.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use clap::{Args, Subcommand};
@@ -104,19 +106,19 @@ pub(crate) async fn run(args: ApiClientArgs) -> anyhow::Result<()> {
     let client = args.gateway.client()?;
     match args.command {
         ApiClientCommand::Add { id, topics } => {
-            if exists(&client, &id).await? {
+            if exists(&client, &path(&id)).await? {
                 bail!(
                     "{id} exists already: `api-client allow` changes what it may do, `api-client key` gives it a new key"
                 );
             }
-            client.put(&path(&id), &topics.body()).await?;
+            allow(&client, &id, &topics).await?;
             new_key(&client, &id).await
         }
         ApiClientCommand::Allow { id, topics } => {
-            if !exists(&client, &id).await? {
+            if !exists(&client, &path(&id)).await? {
                 bail!("there is no API client {id}; `api-client add` makes one");
             }
-            client.put(&path(&id), &topics.body()).await?;
+            allow(&client, &id, &topics).await?;
             print(&[format!("{id} has new permissions; the tokens that it has already keep theirs until they expire")])
         }
         ApiClientCommand::Key { id } => new_key(&client, &id).await,
@@ -128,8 +130,21 @@ pub(crate) async fn run(args: ApiClientArgs) -> anyhow::Result<()> {
     }
 }
 
-async fn exists(client: &Client, id: &str) -> anyhow::Result<bool> {
-    match client.get(&path(id)).await {
+/// A stream may be made later, but more likely its name is mistyped.
+async fn allow(client: &Client, id: &str, topics: &Topics) -> anyhow::Result<()> {
+    client.put(&path(id), &topics.body()).await?;
+    let streams: BTreeSet<_> = topics.publish.iter().chain(&topics.subscribe).map(|topic| &topic.stream).collect();
+    for stream in streams {
+        let path = format!("/tidegate/v1/streams/{}", path_segment(stream));
+        if let Ok(false) = exists(client, &path).await {
+            eprint(&format!("warning: there is no stream {stream} yet; PUT {path} makes it"));
+        }
+    }
+    Ok(())
+}
+
+async fn exists(client: &Client, path: &str) -> anyhow::Result<bool> {
+    match client.get(path).await {
         Ok(_) => Ok(true),
         Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(false),
         Err(error) => Err(error.into()),
