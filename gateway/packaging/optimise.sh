@@ -21,16 +21,26 @@ profdata=$(command -v "$(rustc --print target-libdir)/../bin/llvm-profdata" || c
 PATH=$PATH:/usr/sbin
 command -v mosquitto >/dev/null || fail "Mosquitto is missing: 'apt-get install mosquitto' gets it"
 
-# $1: the name of the program; $2: options for the gateway's crates; $3: more for the link. The dependencies are built only once.
+# What works on every message. The other crates are built only once.
+readonly crates=(tidegate bytes flowsdk http httparse hyper mio prost tokio tokio-util tungstenite)
+
+# Cargo does not see with which options they were built, neither here nor in a later build.
+forget() { cargo clean --quiet --locked --profile dist "${crates[@]/#/--package=}"; }
+trap forget EXIT
+
+# $1: the name of the program; $2: options for those crates; $3: more for the link.
 build() {
   cat >"$place/rustc" <<END
 #!/bin/sh
-case "\$*" in *"--crate-name tidegate "*"--crate-type bin"*) exec "\$@" $2 $3 ;; *) exec "\$@" $2 ;; esac
+case "\$CARGO_PKG_NAME \$*" in
+  *"--crate-name tidegate "*"--crate-type bin"*) exec "\$@" $2 $3 ;;
+$(for crate in "${crates[@]}"; do echo "  '$crate '*'--crate-type lib'*) exec \"\$@\" $2 ;;"; done)
+  *) exec "\$@" ;;
+esac
 END
   chmod +x "$place/rustc"
-  # Cargo does not see that the options have changed.
-  rm -rf "$target_dir"/dist/.fingerprint/tidegate-*
-  RUSTC_WORKSPACE_WRAPPER=$place/rustc cargo build --locked --profile dist --bin tidegate
+  forget
+  RUSTC_WRAPPER=$place/rustc cargo build --locked --profile dist --bin tidegate
   cp "$target_dir/dist/tidegate" "$place/$1"
 }
 
