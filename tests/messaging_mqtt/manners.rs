@@ -25,6 +25,8 @@ async fn the_token_alone_says_who_a_client_is() {
     older.subscribe("/tt/s/a", 0).await;
     let mut newer = Mqtt::connect_as(addr, &connect("another name")).await.unwrap();
     assert_eq!(older.next().await, None, "the newer one has the same client id in its token");
+    let is_told = |line: &str| line.contains("a newer connection") && line.contains(r#""one""#);
+    eventually("the token's id in the log", async || site.gateway.stderr().lines().any(is_told).then_some(())).await;
     // No session is resumed, whatever the client asks for.
     let mut other = site.client("two").await;
     publish(&mut other, "/tt/s/a", "1", false).await;

@@ -92,6 +92,11 @@ pub enum Event {
 
 /// One client of a protocol family.
 pub trait Session: Send {
+    /// What the log calls the client, where the id in its CONNECT does not count.
+    fn client_id(&self) -> Option<&str> {
+        None
+    }
+
     /// The longest payload that the client may publish.
     fn payload_bytes(&self) -> usize;
 

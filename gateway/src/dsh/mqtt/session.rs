@@ -56,6 +56,10 @@ impl ClientSession {
 }
 
 impl Session for ClientSession {
+    fn client_id(&self) -> Option<&str> {
+        Some(&self.claims.client_id)
+    }
+
     fn payload_bytes(&self) -> usize {
         PAYLOAD_BYTES
     }
