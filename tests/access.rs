@@ -230,6 +230,10 @@ async fn only_pages_of_named_origins_may_use_the_api_from_a_browser() {
     assert_eq!(created.header("vary"), Some("Origin"));
     let refused = gateway.get("/notification2").anonymous().header("Origin", named).await.expect(401);
     assert_eq!(refused.header("access-control-allow-origin"), Some(named), "a page may read why");
+    for path in ["/measurement/measurements", "/event/events"] {
+        let incomplete = gateway.post(path, &json!({})).header("Origin", named).await.expect(422);
+        assert_eq!(incomplete.header("access-control-allow-origin"), Some(named), "{path}");
+    }
 
     for foreign in ["https://dashboard.example:8443", "http://dashboard.example", "null"] {
         assert_eq!(question(foreign).await.expect(405).header("access-control-allow-origin"), None);

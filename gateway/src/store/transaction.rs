@@ -252,6 +252,12 @@ mod tests {
     use super::*;
 
     #[test]
+    fn rows_in_one_statement_may_take_a_page_each() {
+        let over_half_a_page = Value::Blob(vec![0; 2_100].into());
+        assert!(Statement { sql: "", values: vec![over_half_a_page; 16] }.most_bytes() >= 16 * PAGE_BYTES);
+    }
+
+    #[test]
     fn what_makes_room_is_told_from_what_needs_it() {
         let statements = |sql: &[&'static str]| sql.iter().map(|sql| Statement { sql, values: Vec::new() }).collect();
         let of = |sql: &[&'static str]| Transaction { statements: statements(sql), ..Transaction::default() };
