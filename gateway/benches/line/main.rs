@@ -54,6 +54,8 @@ struct Plan {
     rows: usize,
     in_flight: &'static [usize],
     rounds: usize,
+    /// Of posts that have a target: the median of three varies by more than they are away from it.
+    judged_rounds: usize,
     round: Duration,
     starts: usize,
     /// Requests whose writes are counted.
@@ -129,6 +131,7 @@ impl Plan {
             rows: if quick { 5 } else { 60 },
             in_flight: &[1, 16, 64, 256],
             rounds: 3,
+            judged_rounds: if quick { 3 } else { 21 },
             round: Duration::from_millis(if quick { 500 } else { 3_000 }),
             starts: if quick { 3 } else { 9 },
             messages: if quick { 100 } else { 500 },

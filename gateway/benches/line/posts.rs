@@ -21,7 +21,10 @@ use crate::stats::{median, percentile};
 /// How long the consumer may need for what was posted.
 const DRAINED_WITHIN: Duration = Duration::from_secs(60);
 
-/// A processing mode and what it promises at 64 in flight, as shares of the no-op server's rate.
+/// Requests in flight for which there are targets.
+const JUDGED: usize = 64;
+
+/// A processing mode and what it promises at [`JUDGED`] in flight, as shares of the no-op server's rate.
 struct Mode {
     name: &'static str,
     must: f64,
@@ -57,7 +60,7 @@ pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
     bench.rounds(16, 1)?;
     for in_flight in plan.in_flight {
         note(&format!("posts: {in_flight} in flight"));
-        let rounds = bench.rounds(*in_flight, plan.rounds)?;
+        let rounds = bench.rounds(*in_flight, if *in_flight == JUDGED { plan.judged_rounds } else { plan.rounds })?;
         for (at, mode) in MODES.iter().enumerate() {
             mode.report(*in_flight, rounds.iter().map(|round| (&round[0], &round[1 + at])), report);
         }
@@ -134,7 +137,7 @@ impl Mode {
         let (noops, ours): (Vec<_>, Vec<_>) = rounds.unzip();
         let ratios: Vec<f64> = ours.iter().zip(&noops).map(|(ours, noop)| ours.rate / noop.rate).collect();
         let target =
-            (in_flight == 64).then(|| Target::at_least(median(ratios.iter().copied()), self.must, self.ambition));
+            (in_flight == JUDGED).then(|| Target::at_least(median(ratios.iter().copied()), self.must, self.ambition));
         report.add(Row {
             figure: format!("POST {}, {in_flight} in flight", self.name),
             measured: rate(&ours),

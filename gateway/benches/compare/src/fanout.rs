@@ -29,6 +29,8 @@ const SHAPES: [(Shape, f64); 5] = [
     (Shape { publishers: 50, subscribers: 50, window: 16 }, 0.33),
 ];
 const ROUNDS: usize = 3;
+/// Of one message at a time: the median of three varies by more than the systems differ.
+const PING_PONG_ROUNDS: usize = 21;
 
 /// A server that is measured.
 struct System {
@@ -47,7 +49,8 @@ pub(crate) fn run(quick: bool) -> Result<()> {
     let mut report = Report::default();
     for (shape, most) in SHAPES {
         let mut rounds = [Vec::new(), Vec::new()];
-        for number in 0..=ROUNDS {
+        let count = if shape.window == 1 && !quick { PING_PONG_ROUNDS } else { ROUNDS };
+        for number in 0..=count {
             for at in [number % 2, (number + 1) % 2] {
                 let System { server, address, credentials } = &systems[at];
                 let round = runtime.block_on(clients::round(*address, credentials, shape, time, || server.cpu()))?;
