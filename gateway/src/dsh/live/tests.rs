@@ -31,7 +31,7 @@ fn taken(live: &Live, inbox: &Inbox) -> Vec<String> {
 #[test]
 fn a_client_gets_the_latest_values_and_then_each_message_once() {
     let (live, inbox) = (Live::new("s", usize::MAX), Arc::default());
-    live.load([Arc::unwrap_or_clone(publication("a", Some("1"), true))]);
+    live.load([publication("a", Some("1"), true)]);
     live.forward(publication("a/b", Some("2"), true));
     live.forward(publication("a/c", Some("never seen"), false));
     for filter in ["a/#", "+", "a/b"] {

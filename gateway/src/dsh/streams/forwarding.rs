@@ -25,7 +25,7 @@ impl stream::Streams for Streams {
         }
         let publisher = Publisher::service(tenant.as_str(), &publisher);
         let publication = NewPublication {
-            key: topic.into(),
+            key: topic,
             payload: Some(payload),
             retained,
             qos: if may_be_dropped { Qos::BestEffort } else { Qos::Reliable },
