@@ -211,6 +211,20 @@ async fn pages_of_other_sites_cannot_change_anything() {
     gateway.get("/notification2").header("Origin", "http://evil.example").await.expect(200);
 }
 
+// Some clients log in only after a 401, and on the same connection unless they are told otherwise.
+#[tokio::test]
+async fn a_refusal_says_whether_its_connection_ends() {
+    let gateway = Gateway::start().await;
+    for path in ["/event/events", "/inventory/managedObjects", "/nothing"] {
+        let head = format!("POST {path} HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\n");
+        let before_the_body = raw(gateway.addr, head.as_bytes()).await;
+        assert!(before_the_body.starts_with("HTTP/1.1 40"), "{before_the_body}");
+        assert!(before_the_body.contains("connection: close"), "{before_the_body}");
+        let two = format!("{head}{{}}GET /health/live HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
+        assert!(raw(gateway.addr, two.as_bytes()).await.contains("HTTP/1.1 200"), "{path}");
+    }
+}
+
 // No CORS headers unless `http.cors_origins`.
 #[tokio::test]
 async fn only_pages_of_named_origins_may_use_the_api_from_a_browser() {

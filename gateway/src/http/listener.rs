@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use axum::response::Response;
 use futures_util::FutureExt as _;
-use hyper::Request;
-use hyper::body::Incoming;
+use hyper::body::{Body as _, Incoming};
 use hyper::http::uri::Scheme;
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
+use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
@@ -61,11 +61,19 @@ impl Http {
                 request.extensions_mut().insert(Scheme::HTTPS);
             }
             let (unsent, may_be_repeated) = (unsent.clone(), request.method().is_safe());
-            handlers.call(request).map(move |response| {
+            let has_body = !request.body().is_end_stream();
+            let answer = handlers.call(request);
+            async move {
+                let response = answer.await;
+                // hyper closes a connection on which a body was left unread, but says so only if it sees that before the answer.
+                // Whoever has created something has read it.
+                if has_body && response.status() != StatusCode::CREATED {
+                    tokio::task::yield_now().await;
+                }
                 let response = unsent.hold(response, may_be_repeated);
                 count().response(response.status());
                 Ok(response)
-            })
+            }
         });
         let connections = TaskTracker::new();
         let accept = Accept::new(self.listener, limits);
