@@ -1,7 +1,10 @@
 //! Services write records and read them back.
 
+use std::cell::Cell;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use futures_util::future::join_all;
 use serde_json::{Value, json};
 
 use crate::harness::{Gateway, PASSWORD, eventually};
@@ -201,6 +204,47 @@ async fn who_follows_a_stream_gets_each_record_as_it_comes() {
     let stopping = std::time::Instant::now();
     gateway.stop().await;
     assert!(stopping.elapsed() < std::time::Duration::from_secs(30));
+}
+
+#[tokio::test]
+async fn a_reader_skips_nothing_while_all_partitions_are_written() {
+    const WRITERS: usize = 4;
+    const EACH: usize = 150;
+    let gateway = with_stream(&json!({"partitions": 24})).await;
+    let finished = Cell::new(0);
+    let write = async |writer| {
+        for number in 0..EACH {
+            gateway.post(&records(), &json!({"key": format!("{writer}-{number}"), "payload": "x"})).await.expect(201);
+        }
+        finished.set(finished.get() + 1);
+    };
+    let read = async {
+        let mut marks = Vec::new();
+        loop {
+            let is_last = finished.get() == WRITERS;
+            let path = format!("{}?max=1000&after={}", records(), marks.last().unwrap_or(&0));
+            let page = gateway.get(&path).await.expect(200).json();
+            marks.extend(page["records"].as_array().unwrap().iter().map(|record| record["mark"].as_u64().unwrap()));
+            if is_last {
+                return marks;
+            }
+        }
+    };
+    let (_, marks) = tokio::join!(join_all((0..WRITERS).map(&write)), read);
+    assert_eq!(marks.len(), WRITERS * EACH);
+    assert!(marks.is_sorted_by(|one, next| one < next));
+}
+
+#[tokio::test]
+async fn large_records_come_a_few_at_a_time() {
+    let gateway = with_stream(&json!({})).await;
+    for key in 0..10 {
+        gateway.post(&records(), &json!({"key": key.to_string(), "payload": "x".repeat(512 << 10)})).await.expect(201);
+    }
+    let first = gateway.get(&records()).await.expect(200).json();
+    assert_eq!((keys(&first).len(), &first["more"]), (8, &json!(true)));
+    let (_, query) = first["next"].as_str().unwrap().split_once('?').unwrap();
+    assert_eq!(keys(&gateway.get(&format!("{}?{query}", records())).await.expect(200).json()), ["8", "9"]);
 }
 
 #[tokio::test]

@@ -17,6 +17,8 @@ const PARAMETERS: [&str; 7] = ["origin", "partition", "offset", "after", "key", 
 /// Records of an answer, if the request does not say how many.
 const DEFAULT: usize = 100;
 const MOST: usize = 1000;
+/// Bytes of envelopes after which an answer gets no more records.
+const BYTES: usize = 4 << 20;
 /// Records that are looked at for one answer, so that a rare key does not take for ever.
 const LOOKED_AT: usize = 20_000;
 
@@ -97,7 +99,7 @@ impl Selection {
 
     /// The next records. The selection then begins after them.
     pub(super) async fn next(&mut self, stream: &Stream) -> Result<Page, StoreError> {
-        let (mut records, mut looked_at) = (Vec::new(), 0);
+        let (mut records, mut looked_at, mut bytes) = (Vec::new(), 0, 0);
         loop {
             let wanted = if self.filter.is_some() || self.origin.is_some() { MOST } else { self.most - records.len() };
             let found = match &self.from {
@@ -114,8 +116,9 @@ impl Selection {
                     From::Mark(mark) => *mark = record.mark,
                 }
                 if self.takes(&record) {
+                    bytes += record.key_envelope.len() + record.data_envelope.len();
                     records.push(record);
-                    if records.len() == self.most {
+                    if records.len() == self.most || bytes >= BYTES {
                         return Ok(Page { records, more: true });
                     }
                 }

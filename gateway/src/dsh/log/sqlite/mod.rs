@@ -87,6 +87,7 @@ struct StreamLog {
     is_closed: AtomicBool,
     partitions: RwLock<Partitions>,
     follower: Arc<dyn Follower>,
+    /// All records up to this mark are committed, and their partitions know it.
     newest: watch::Sender<Mark>,
 }
 

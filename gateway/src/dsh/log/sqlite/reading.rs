@@ -32,8 +32,8 @@ impl StreamLog {
 
     pub(super) async fn read_all(&self, after: Mark, most: usize) -> Result<Vec<Record>, StoreError> {
         let mut records = Vec::new();
-        // Beyond this, some of a partition may be missing.
-        let mut end = Mark(u64::MAX);
+        // Beyond this, some of a partition may be missing: commits go on while one partition after the other is read.
+        let mut end = *self.newest.borrow();
         for partition in self.partitions() {
             if partition.newest.load(Ordering::Relaxed).cast_unsigned() <= after.0 {
                 continue;
