@@ -55,6 +55,25 @@ async fn reliable_messages_wait_for_a_slow_client_and_others_are_dropped() {
 }
 
 #[tokio::test]
+async fn a_slow_client_gets_a_topic_in_order_though_a_service_writes_to_it_too() {
+    const MESSAGES: usize = 400;
+    let site = Site::start().await;
+    let (mut sleepy, mut sender) = (sleepy(&site).await, site.client("sender").await);
+    for number in 0..MESSAGES {
+        if number % 3 == 1 {
+            let record = json!({"key": "a", "payload": payload(number), "retained": true});
+            site.gateway.post("/tidegate/v1/streams/s/records", &record).await.expect(201);
+        } else {
+            publish(&mut sender, "/tt/s/a", &payload(number), true).await;
+        }
+    }
+    for number in 0..MESSAGES {
+        assert_eq!(next(&mut sleepy).await.1.trim(), number.to_string());
+    }
+    hears_nothing(&mut sleepy).await;
+}
+
+#[tokio::test]
 async fn who_reads_nothing_at_all_is_disconnected() {
     let site = Site::of(Gateway::setup().config(&format!("{QUICK}stalled_seconds = 1\n"))).await;
     let (_sleepy, mut sender) = (sleepy(&site).await, site.client("sender").await);

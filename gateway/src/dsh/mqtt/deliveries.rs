@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use crate::base::telemetry::messages_dropped;
 use crate::dsh::live::{Inbox, Item, Key, Missed, Tree, may_be_dropped, reached};
-use crate::dsh::log::Place;
+use crate::dsh::log::{Mark, Place, Record};
 use crate::dsh::streams::{Stream, Streams};
 use crate::store::StoreError;
 
@@ -98,17 +98,12 @@ impl Deliveries {
 
     /// Reads some of the messages that the client has missed.
     async fn read(&self, missed: &mut Missed, packets: &mut Vec<Bytes>) -> Result<(), StoreError> {
-        let Some(mut range) = missed.ranges.first_entry() else { return Ok(()) };
-        let (name, origin, partition) = range.key().clone();
-        let (first, last) = *range.get();
-        let records = match self.streams.get(&name) {
-            Some(stream) => stream.read(&Place { origin, partition, offset: first }, RECORDS).await?,
-            None => Vec::new(),
+        let Some((name, _, partition)) = missed.ranges.keys().next().cloned() else { return Ok(()) };
+        let Some(stream) = self.streams.get(&name) else {
+            missed.ranges.pop_first();
+            return Ok(());
         };
-        match records.last() {
-            Some(record) if record.place.offset < last => range.get_mut().0 = record.place.offset + 1,
-            _ => drop(range.remove()),
-        }
+        let records = take_missed(missed, &stream, partition).await?;
         let mut filters = Tree::default();
         // Whoever subscribed later has got the latest values instead.
         for ((stream, filter), subscription) in &self.subscriptions {
@@ -116,10 +111,7 @@ impl Deliveries {
                 *filters.place(filter) = Some(());
             }
         }
-        let Some(stream) = self.streams.get(&name) else { return Ok(()) };
-        for publication in
-            records.iter().filter(|record| record.place.offset <= last).filter_map(|record| record.publication().ok())
-        {
+        for publication in records.iter().filter_map(|record| record.publication().ok()) {
             if !may_be_dropped(&publication) {
                 let Ok(key) = Key::parse(&publication.key) else { continue };
                 let mut topics = BTreeSet::new();
@@ -134,6 +126,33 @@ impl Deliveries {
     pub(super) fn give_up(&self) {
         messages_dropped("stalled_client").increment(self.inbox.waiting() as u64);
     }
+}
+
+/// The next missed records in the partitions of this number, in the order in which they came: several origins may write to one topic.
+async fn take_missed(missed: &mut Missed, stream: &Stream, partition: u32) -> Result<Vec<Record>, StoreError> {
+    let mut records = Vec::new();
+    // Beyond this, some of an origin are not read yet.
+    let mut end = Mark(u64::MAX);
+    let ranges = missed.ranges.iter_mut().filter(|((name, _, number), _)| *name == stream.name && *number == partition);
+    for ((_, origin, _), (first, last)) in ranges {
+        let mut found = stream.read(&Place { origin: origin.clone(), partition, offset: *first }, RECORDS).await?;
+        found.retain(|record| record.place.offset <= *last);
+        match found.last() {
+            Some(record) if record.place.offset < *last => end = end.min(record.mark),
+            Some(_) => {}
+            // Retention has taken them.
+            None => *first = *last + 1,
+        }
+        records.append(&mut found);
+    }
+    records.retain(|record| record.mark <= end);
+    records.sort_unstable_by_key(|record| record.mark);
+    for Record { place, .. } in &records {
+        let of = (stream.name.clone(), place.origin.clone(), partition);
+        missed.ranges.entry(of).and_modify(|(first, _)| *first = place.offset + 1);
+    }
+    missed.ranges.retain(|_, (first, last)| first <= last);
+    Ok(records)
 }
 
 impl Drop for Deliveries {
