@@ -17,7 +17,7 @@ use crate::cumulocity::App;
 
 /// The topics on which devices get operations as JSON.
 pub(super) const JSON_TOPICS: [&str; 2] = ["devicecontrol/notifications", "notification/operations"];
-/// Pause after operations could not be read.
+/// Pause after operations could not be read, or not on one page.
 const AGAIN: Duration = Duration::from_secs(30);
 /// Devices with new operations that a busy session may be behind; then it reads the table.
 const BEHIND: usize = 256;
@@ -41,7 +41,7 @@ pub(super) struct OperationTopic {
     heard: Option<u64>,
     /// Whether there may be new ones.
     more: bool,
-    /// When to look again after a failure.
+    /// When to look again unasked.
     again: Option<Instant>,
 }
 
@@ -134,10 +134,11 @@ impl OperationTopic {
             }
             if is_all || !new.is_empty() {
                 self.more = !is_all;
+                // One may have moved to a page that was read already.
+                self.again = (page > 1).then(|| Instant::now() + AGAIN);
                 break;
             }
         }
-        self.again = None;
         new.iter_mut().for_each(name_device);
         Ok(new)
     }
