@@ -42,7 +42,7 @@ fn size(key: &str, payload: Option<&Bytes>) -> usize {
 impl Latest {
     pub(super) fn put(&mut self, publication: Arc<Publication>, change: u64) {
         let key = publication.key.clone();
-        let tree = self.tree(&key);
+        let tree = self.tree_mut(&key);
         let added = tree.growth(&key) + size(&key, publication.payload.as_ref());
         let earlier = tree.place(&key).replace(Value { publication, change });
         self.bytes = self.bytes + added - earlier.map_or(0, |earlier| earlier.size());
@@ -50,7 +50,7 @@ impl Latest {
 
     /// Whether a value keeps within `limit`. One that replaces another has twice the room, so that known topics go on when it is full.
     pub(super) fn has_room(&self, key: &str, payload: &Bytes, limit: usize) -> bool {
-        let tree = if key.contains('#') { &self.wildcards } else { &self.topics };
+        let tree = self.tree(key);
         let new = size(key, Some(payload));
         match tree.get(key.split('/')).map(Value::size) {
             Some(old) => new <= old || self.bytes + new - old <= limit.saturating_mul(2),
@@ -59,14 +59,22 @@ impl Latest {
     }
 
     pub(super) fn clear(&mut self, key: &str) {
-        let tree = self.tree(key);
+        let tree = self.tree_mut(key);
         let (before, mut removed) = (tree.growth(key), 0);
         tree.change(key, |value| removed = value.take().map_or(0, |value| value.size()));
         removed += tree.growth(key) - before;
         self.bytes -= removed;
     }
 
-    fn tree(&mut self, key: &str) -> &mut Tree<Value> {
+    pub(super) fn get(&self, key: &str) -> Option<&Publication> {
+        self.tree(key).get(key.split('/')).map(|value| &*value.publication)
+    }
+
+    fn tree(&self, key: &str) -> &Tree<Value> {
+        if key.contains('#') { &self.wildcards } else { &self.topics }
+    }
+
+    fn tree_mut(&mut self, key: &str) -> &mut Tree<Value> {
         if key.contains('#') { &mut self.wildcards } else { &mut self.topics }
     }
 

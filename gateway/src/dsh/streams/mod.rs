@@ -180,6 +180,10 @@ impl Streams {
         let gateway = Publisher { origin: EXTERNAL.into(), tenant: DEFAULT_TENANT.into(), name: "tidegate".into() };
         for stream in self.list() {
             for key in stream.log.latest_of(tenant).await? {
+                // Somebody else may have replaced it while the others were deleted.
+                if !stream.live.is_latest_from(&key, tenant) {
+                    continue;
+                }
                 let deletion = NewPublication { key: key.to_string(), qos: Qos::Reliable, ..NewPublication::default() };
                 if let Err(log::Refused::Store(refused)) = stream.publish(&gateway, deletion).await.await {
                     return Err(refused.into());

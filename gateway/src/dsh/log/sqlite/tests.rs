@@ -106,6 +106,24 @@ fn record(key: &str, payload: Option<&[u8]>, retained: bool, qos: i32) -> Envelo
 const FOR_EVER: &str = r#"{"retention":{"seconds":1000000000,"bytes":1000000000}}"#;
 
 #[tokio::test]
+async fn saving_that_nobody_waits_for_any_more_loses_no_latest_value() {
+    const MORE_THAN_A_COMMIT: usize = 600;
+    let dir = TempDir::new().unwrap();
+    let run = Run::start(dir.path(), FOR_EVER).await;
+    for number in 0..MORE_THAN_A_COMMIT {
+        drop(run.append("dsh", 0, record(&number.to_string(), Some(b"x"), true, 1)).await);
+    }
+    run.logs.settle().await;
+    drop(run.logs.0.save().now_or_never());
+    run.append("dsh", 0, record("later", Some(b"x"), true, 1)).await.await.unwrap();
+    run.logs.0.save().await.unwrap();
+    run.stop().await;
+    let run = Run::start(dir.path(), FOR_EVER).await;
+    assert_eq!(run.latest.len(), MORE_THAN_A_COMMIT + 1);
+    run.stop().await;
+}
+
+#[tokio::test]
 async fn records_get_their_offsets_in_order_and_go_on_after_a_restart() {
     let dir = TempDir::new().unwrap();
     let run = Run::start(dir.path(), FOR_EVER).await;

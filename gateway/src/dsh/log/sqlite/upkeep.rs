@@ -7,7 +7,7 @@ use sqlx::Row as _;
 use tokio_util::sync::CancellationToken;
 
 use super::{OFFSET_BITS, Shared, record_id};
-use crate::line::writer::Unfinished;
+use crate::line::writer::{Refused, Unfinished};
 use crate::store::{Statement, StoreError, Value};
 
 /// Pause between two looks.
@@ -50,7 +50,7 @@ struct Kept {
 }
 
 impl Shared {
-    pub(super) async fn round(&self) -> Result<(), Unfinished> {
+    pub(super) async fn round(self: &Arc<Self>) -> Result<(), Unfinished> {
         let deleted: Vec<i64> =
             sqlx::query_scalar("SELECT id FROM stream WHERE name IS NULL").fetch_all(&self.store).await?;
         for stream in deleted {
@@ -84,7 +84,12 @@ impl Shared {
     }
 
     /// Writes down what the log says of latest values and partitions, so that its records may go.
-    pub(super) async fn save(&self) -> Result<(), Unfinished> {
+    pub(super) async fn save(self: &Arc<Self>) -> Result<(), Unfinished> {
+        // Dropped halfway, it would lose what it has taken, and the next one would call that saved.
+        tokio::spawn(self.clone().save_all()).await.unwrap_or(Err(Refused::Stopping.into()))
+    }
+
+    async fn save_all(self: Arc<Self>) -> Result<(), Unfinished> {
         let _saving = self.saving.lock().await;
         let unsaved = std::mem::take(&mut *self.unsaved());
         for statements in unsaved.statements() {
@@ -217,7 +222,11 @@ impl Shared {
     }
 
     /// The topics of a stream whose latest values lie in one of these partitions.
-    pub(super) async fn latest_of(&self, stream: i64, partitions: &[i64]) -> Result<Vec<Arc<str>>, Unfinished> {
+    pub(super) async fn latest_of(
+        self: &Arc<Self>,
+        stream: i64,
+        partitions: &[i64],
+    ) -> Result<Vec<Arc<str>>, Unfinished> {
         if partitions.is_empty() {
             return Ok(Vec::new());
         }
@@ -234,7 +243,7 @@ impl Shared {
     }
 
     /// Deletes all records that these partitions have now.
-    pub(super) async fn purge(&self, partitions: &[i64]) -> Result<(), Unfinished> {
+    pub(super) async fn purge(self: &Arc<Self>, partitions: &[i64]) -> Result<(), Unfinished> {
         if !partitions.is_empty() {
             self.save().await?;
         }
