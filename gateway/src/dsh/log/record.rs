@@ -64,6 +64,14 @@ pub struct Record {
     pub data_envelope: Bytes,
 }
 
+impl Record {
+    /// Bytes of both envelopes.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.key_envelope.len() + self.data_envelope.len()
+    }
+}
+
 /// What a valid record says to MQTT and HTTP clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Publication {

@@ -116,7 +116,7 @@ impl Selection {
                     From::Mark(mark) => *mark = record.mark,
                 }
                 if self.takes(&record) {
-                    bytes += record.key_envelope.len() + record.data_envelope.len();
+                    bytes += record.bytes();
                     records.push(record);
                     if records.len() == self.most || bytes >= BYTES {
                         return Ok(Page { records, more: true });

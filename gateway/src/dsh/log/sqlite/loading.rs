@@ -149,7 +149,7 @@ impl Shared {
                 order.next_offset = order.next_offset.max(found.place.offset + 1);
             }
             newest = newest.max(found.mark);
-            self.unsaved().note_record(id, seq, found.key_envelope.len() + found.data_envelope.len());
+            self.unsaved().note_record(id, seq, found.bytes());
             if keeps_latest && let Ok(publication) = found.publication() {
                 let envelopes = Envelopes { key: found.key_envelope, data: found.data_envelope };
                 changes.push((found.mark, id, publication, envelopes));

@@ -66,7 +66,7 @@ impl StreamLog {
             && let Some(row) = rows.try_next().await?
         {
             let record = record_of(&row, partition)?;
-            bytes += record.key_envelope.len() + record.data_envelope.len();
+            bytes += record.bytes();
             records.push(record);
         }
         Ok(Found { is_cut: bytes >= BYTES || records.len() == most, records })
