@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
-use nix::sys::statvfs::fstatvfs;
+use nix::sys::statvfs::{Statvfs, fstatvfs, statvfs};
 use sqlx::SqlitePool;
 
 use super::{StoreError, wal_of};
@@ -41,15 +41,18 @@ impl Size {
 
 /// Bytes that the file system still gives to files in `directory`.
 pub(super) fn available(directory: &Path) -> io::Result<u64> {
-    available_beside(&File::open(directory)?)
+    Ok(available_on(&statvfs(directory)?))
 }
 
 /// The same for an open file, without a walk along its path.
 pub(super) fn available_beside(file: &File) -> io::Result<u64> {
-    let disk = fstatvfs(file)?;
+    Ok(available_on(&fstatvfs(file)?))
+}
+
+fn available_on(disk: &Statvfs) -> u64 {
     #[allow(clippy::useless_conversion, reason = "they have 32 bits on some processors")]
     let (blocks, bytes) = (u64::from(disk.blocks_available()), u64::from(disk.fragment_size()));
-    Ok(blocks.saturating_mul(bytes))
+    blocks.saturating_mul(bytes)
 }
 
 /// Bytes of a file; 0 if it is not there.
