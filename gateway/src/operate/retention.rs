@@ -115,31 +115,24 @@ impl Retention {
 
     /// Objects of managed objects that are gone; nobody has seen them since.
     async fn forget_gone(&self) -> Result<(), Unfinished> {
-        // The database goes by the clock of the operating system, which may have gone back.
-        let now: i64 = sqlx::query_scalar("SELECT unixepoch()").fetch_one(&self.store).await?;
-        let recent = now - LINGER_SECONDS..=now;
-        let (mut after, mut is_old) = (0, false);
+        let mut after = 0;
         loop {
-            let gone: Vec<(i64, i64)> =
-                sqlx::query_as("SELECT source, since FROM gone WHERE source > ? ORDER BY source LIMIT ?")
-                    .bind(after)
-                    .bind(GONE)
-                    .fetch_all(&self.store)
-                    .await?;
-            let Some((last, _)) = gone.last() else { break };
+            // The database goes by the clock of the operating system, which may have gone back.
+            let page = "SELECT source, abs(unixepoch() - since) > ? FROM gone WHERE source > ? ORDER BY source LIMIT ?";
+            let gone: Vec<(i64, bool)> =
+                sqlx::query_as(page).bind(LINGER_SECONDS).bind(after).bind(GONE).fetch_all(&self.store).await?;
+            let Some((last, _)) = gone.last() else { return Ok(()) };
             after = *last;
-            for (source, since) in gone {
-                is_old |= !recent.contains(&since);
+            let mut emptied = Vec::new();
+            for (source, is_old) in gone {
                 for table in &TABLES {
                     self.empty(table, "orphaned", table.of_source, &[Value::Int(source)]).await?;
                 }
+                emptied.extend(is_old.then_some(source.cast_unsigned()));
             }
+            // By id: the objects of any other would be seen again.
+            self.delete("DELETE FROM gone WHERE source IN (SELECT value FROM json_each(?))", &emptied).await?;
         }
-        if is_old {
-            let recent = vec![Value::Int(*recent.start()), Value::Int(*recent.end())];
-            self.commit("DELETE FROM gone WHERE since NOT BETWEEN ? AND ?", recent).await?;
-        }
-        Ok(())
     }
 
     /// Deletes what the query `some` finds, with these values and a limit, until it finds less than a chunk.
@@ -172,15 +165,16 @@ impl Retention {
             };
         }
         let ids: Vec<i64> = query.bind(CHUNK).fetch_all(&self.store).await?;
-        if !ids.is_empty() {
-            let list: Vec<_> = ids.iter().map(|id| id.cast_unsigned()).collect();
-            self.commit(table.delete, vec![Value::Text(id_list(&list))]).await?;
-        }
+        let ids: Vec<_> = ids.into_iter().map(i64::cast_unsigned).collect();
+        self.delete(table.delete, &ids).await?;
         Ok(ids.len())
     }
 
-    async fn commit(&self, sql: &'static str, values: Vec<Value>) -> Result<(), Refused> {
-        self.writer.commit_rows(vec![Statement { sql, values }]).await
+    async fn delete(&self, sql: &'static str, ids: &[u64]) -> Result<(), Refused> {
+        if ids.is_empty() {
+            return Ok(());
+        }
+        self.writer.commit_rows(vec![Statement { sql, values: vec![Value::Text(id_list(ids))] }]).await
     }
 }
 
@@ -326,5 +320,23 @@ mod tests {
         place.sql("INSERT INTO gone VALUES (9, unixepoch() + 100)").await;
         place.retention.round().await.unwrap();
         assert_eq!(place.numbers("SELECT count(*) FROM gone").await, [0], "the clock has gone back since");
+    }
+
+    #[tokio::test]
+    async fn a_managed_object_that_goes_during_a_round_is_remembered_until_its_objects_are_gone() {
+        let place = Place::at(0).await;
+        let events = vec![ObjectRow { source: 3, ..row(2, "a", 0) }];
+        place.write(Change { measurements: vec![row(1, "a", 0)], events, ..Change::default() }).await;
+        place.sql("INSERT INTO gone VALUES (7, unixepoch() - 100)").await;
+        place
+            .sql(
+                "CREATE TRIGGER meanwhile AFTER DELETE ON measurement
+                 BEGIN INSERT INTO gone VALUES (3, unixepoch() + 1); END",
+            )
+            .await;
+        place.retention.round().await.unwrap();
+        assert_eq!(place.numbers("SELECT source FROM gone").await, [3]);
+        place.retention.round().await.unwrap();
+        assert_eq!(place.numbers("SELECT count(*) FROM event").await, [0]);
     }
 }
