@@ -83,6 +83,7 @@ impl OfTenants {
     /// When it cannot be finished now.
     pub async fn purge(&self, tenant: &Tenant) -> Result<(), Unfinished> {
         let sql = "SELECT EXISTS (SELECT 1 FROM ngsi_type WHERE tenant = ?1)
+                     OR EXISTS (SELECT 1 FROM ngsi_entity WHERE tenant = ?1)
                      OR EXISTS (SELECT 1 FROM ngsi_subscription WHERE tenant = ?1)
                      OR EXISTS (SELECT 1 FROM ngsi_context WHERE tenant = ?1)";
         if !sqlx::query_scalar(sql).bind(tenant.as_str()).fetch_one(&self.store).await? {
@@ -92,7 +93,6 @@ impl OfTenants {
         while self.entities.delete_some(tenant, &self.writer).await? {
             tokio::time::sleep(PAUSE).await;
         }
-        // The types of entities come last: they tell that there is something left.
         let sql = [
             "DELETE FROM ngsi_subscription WHERE tenant = ?",
             "DELETE FROM ngsi_context WHERE tenant = ?",

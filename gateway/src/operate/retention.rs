@@ -28,21 +28,45 @@ const DAY_MS: i64 = 86_400_000;
 
 /// A table that objects are deleted from.
 struct Table {
-    /// Name of its metric's label.
-    name: &'static str,
     /// Its tenants, one after another along the index on tenant and time.
     tenants: &'static str,
-    /// Ids of a tenant's objects between two times, the oldest first.
-    expired: &'static str,
-    /// Ids of a source's objects.
-    of_source: &'static str,
+    /// A tenant's objects between two times, the oldest first.
+    expired: Doomed,
+    /// A source's objects.
+    of_source: Doomed,
+}
+
+/// Objects that have to go for one reason.
+struct Doomed {
+    /// In metrics.
+    table: &'static str,
+    reason: &'static str,
+    /// Their ids, for some values and a limit.
+    select: &'static str,
+    /// For the same values and a list of ids: an object may have changed since it was selected.
     delete: &'static str,
+}
+
+macro_rules! doomed {
+    ($table:literal, $reason:literal, $index:literal, $condition:expr, $order:literal) => {
+        Doomed {
+            table: $table,
+            reason: $reason,
+            select: concat!("SELECT id FROM ", $index, " WHERE ", $condition, $order, " LIMIT ?"),
+            delete: concat!(
+                "DELETE FROM ",
+                $table,
+                " NOT INDEXED WHERE ",
+                $condition,
+                " AND id IN (SELECT value FROM json_each(?))"
+            ),
+        }
+    };
 }
 
 macro_rules! table {
     ($name:literal, $by_source:literal, $also:literal) => {
         Table {
-            name: $name,
             tenants: concat!(
                 "WITH RECURSIVE t(tenant) AS (SELECT min(tenant) FROM ",
                 $name,
@@ -50,9 +74,8 @@ macro_rules! table {
                 $name,
                 " WHERE tenant > t.tenant) FROM t WHERE t.tenant IS NOT NULL) SELECT tenant FROM t WHERE tenant IS NOT NULL"
             ),
-            expired: concat!("SELECT id FROM ", $name, " WHERE tenant = ? AND time >= ? AND time < ?", $also, " ORDER BY time LIMIT ?"),
-            of_source: concat!("SELECT id FROM ", $by_source, " WHERE source = ? LIMIT ?"),
-            delete: concat!("DELETE FROM ", $name, " WHERE id IN (SELECT value FROM json_each(?))"),
+            expired: doomed!($name, "expired", $name, concat!("tenant = ? AND time >= ? AND time < ?", $also), " ORDER BY time"),
+            of_source: doomed!($name, "orphaned", $by_source, "source = ?", ""),
         }
     };
 }
@@ -104,9 +127,8 @@ impl Retention {
         for (table, keep_ms) in TABLES.iter().zip(self.keep_ms) {
             let tenants: Vec<String> = sqlx::query_scalar(table.tenants).fetch_all(&self.store).await?;
             for tenant in tenants {
-                for older in self.clock.older(keep_ms) {
-                    let values = [Value::Text(tenant.clone()), Value::Int(older.start), Value::Int(older.end)];
-                    self.empty(table, "expired", table.expired, &values).await?;
+                while self.expire_some(table, &tenant, keep_ms).await? {
+                    tokio::time::sleep(PAUSE).await;
                 }
             }
         }
@@ -126,38 +148,33 @@ impl Retention {
             let mut emptied = Vec::new();
             for (source, is_old) in gone {
                 for table in &TABLES {
-                    self.empty(table, "orphaned", table.of_source, &[Value::Int(source)]).await?;
+                    while self.delete_chunk(&table.of_source, vec![Value::Int(source)]).await? {
+                        tokio::time::sleep(PAUSE).await;
+                    }
                 }
                 emptied.extend(is_old.then_some(source.cast_unsigned()));
             }
             // By id: the objects of any other would be seen again.
-            self.delete("DELETE FROM gone WHERE source IN (SELECT value FROM json_each(?))", &emptied).await?;
+            self.delete("DELETE FROM gone WHERE source IN (SELECT value FROM json_each(?))", Vec::new(), &emptied)
+                .await?;
         }
     }
 
-    /// Deletes what the query `some` finds, with these values and a limit, until it finds less than a chunk.
-    async fn empty(
-        &self,
-        table: &Table,
-        reason: &'static str,
-        some: &'static str,
-        values: &[Value],
-    ) -> Result<(), Unfinished> {
-        loop {
-            let deleted = self.delete_chunk(table, some, values).await?;
-            metrics::counter!("tidegate_objects_deleted_total", "table" => table.name, "reason" => reason)
-                .increment(deleted as u64);
-            if deleted < CHUNK as usize {
-                return Ok(());
+    /// Returns whether there may be more. The clock is asked each time, since it may be set meanwhile.
+    async fn expire_some(&self, table: &Table, tenant: &str, keep_ms: i64) -> Result<bool, Unfinished> {
+        for older in self.clock.older(keep_ms) {
+            let values = vec![Value::Text(tenant.to_owned()), Value::Int(older.start), Value::Int(older.end)];
+            if self.delete_chunk(&table.expired, values).await? {
+                return Ok(true);
             }
-            tokio::time::sleep(PAUSE).await;
         }
+        Ok(false)
     }
 
-    /// Returns how many rows it has deleted.
-    async fn delete_chunk(&self, table: &Table, some: &'static str, values: &[Value]) -> Result<usize, Unfinished> {
-        let mut query = sqlx::query_scalar(some);
-        for value in values {
+    /// Returns whether there may be more.
+    async fn delete_chunk(&self, doomed: &Doomed, values: Vec<Value>) -> Result<bool, Unfinished> {
+        let mut query = sqlx::query_scalar(doomed.select);
+        for value in &values {
             query = match value {
                 Value::Text(text) => query.bind(text),
                 Value::Int(number) => query.bind(number),
@@ -166,15 +183,18 @@ impl Retention {
         }
         let ids: Vec<i64> = query.bind(CHUNK).fetch_all(&self.store).await?;
         let ids: Vec<_> = ids.into_iter().map(i64::cast_unsigned).collect();
-        self.delete(table.delete, &ids).await?;
-        Ok(ids.len())
+        self.delete(doomed.delete, values, &ids).await?;
+        metrics::counter!("tidegate_objects_deleted_total", "table" => doomed.table, "reason" => doomed.reason)
+            .increment(ids.len() as u64);
+        Ok(ids.len() == CHUNK as usize)
     }
 
-    async fn delete(&self, sql: &'static str, ids: &[u64]) -> Result<(), Refused> {
+    async fn delete(&self, sql: &'static str, mut values: Vec<Value>, ids: &[u64]) -> Result<(), Refused> {
         if ids.is_empty() {
             return Ok(());
         }
-        self.writer.commit_rows(vec![Statement { sql, values: vec![Value::Text(id_list(ids))] }]).await
+        values.push(Value::Text(id_list(ids)));
+        self.writer.commit_rows(vec![Statement { sql, values }]).await
     }
 }
 
@@ -285,10 +305,7 @@ mod tests {
         // The newest come first.
         let rows = (1..=count).map(|id| row(id.cast_unsigned(), "a", count - id)).collect();
         place.write(Change { measurements: rows, ..Change::default() }).await;
-        let table = &TABLES[0];
-        let values = [Value::Text("a".to_owned()), Value::Int(0), Value::Int(DAY_MS)];
-        let deleted = place.retention.delete_chunk(table, table.expired, &values).await.unwrap();
-        assert_eq!(deleted, CHUNK as usize);
+        assert!(place.retention.expire_some(&TABLES[0], "a", DAY_MS).await.unwrap());
         assert_eq!(place.numbers("SELECT id FROM measurement ORDER BY id").await, [1, 2, 3, 4, 5]);
         place.retention.round().await.unwrap();
         assert_eq!(place.numbers("SELECT count(*) FROM measurement").await, [0]);
@@ -338,5 +355,25 @@ mod tests {
         assert_eq!(place.numbers("SELECT source FROM gone").await, [3]);
         place.retention.round().await.unwrap();
         assert_eq!(place.numbers("SELECT count(*) FROM event").await, [0]);
+    }
+
+    #[tokio::test]
+    async fn an_alarm_that_is_reopened_after_it_was_selected_stays() {
+        let place = Place::at(3 * DAY_MS).await;
+        place.sql("INSERT INTO alarm VALUES (1, 'a', 7, 't', 0, 0, 1, 0, 0, 'ACTIVE', 'MAJOR', x'')").await;
+        place.sql("INSERT INTO alarm VALUES (2, 'a', 7, 't', 0, 0, 1, 0, 0, 'CLEARED', 'MAJOR', x'')").await;
+        let values = vec![Value::Text("a".to_owned()), Value::Int(0), Value::Int(DAY_MS)];
+        place.retention.delete(TABLES[2].expired.delete, values, &[1, 2]).await.unwrap();
+        assert_eq!(place.numbers("SELECT id FROM alarm").await, [1]);
+    }
+
+    #[tokio::test]
+    async fn a_deletion_looks_at_no_rows_but_those_that_it_names() {
+        let place = Place::at(0).await;
+        for doomed in TABLES.iter().flat_map(|table| [&table.expired, &table.of_source]) {
+            let plan = sqlx::query_as(sqlx::AssertSqlSafe(format!("EXPLAIN QUERY PLAN {}", doomed.delete)));
+            let (.., first): (i64, i64, i64, String) = plan.fetch_one(&place.retention.store).await.unwrap();
+            assert_eq!(first, format!("SEARCH {} USING INTEGER PRIMARY KEY (rowid=?)", doomed.table));
+        }
     }
 }

@@ -89,8 +89,14 @@ impl Contents {
 
     /// The content of an object, if it has one.
     pub(super) async fn open(self: &Arc<Self>, owner: u64) -> Result<Option<Content>, Problem> {
-        let Some((id, length)) = self.find(owner).await? else { return Ok(None) };
-        Ok(Some(Content { held: self.hold(id.cast_unsigned()).await?, length: length.cast_unsigned() }))
+        while let Some(found @ (id, length)) = self.find(owner).await? {
+            let held = self.hold(id.cast_unsigned()).await?;
+            // It may have been replaced, and deleted, before it was held.
+            if self.find(owner).await? == Some(found) {
+                return Ok(Some(Content { held, length: length.cast_unsigned() }));
+            }
+        }
+        Ok(None)
     }
 
     async fn find(&self, owner: u64) -> sqlx::Result<Option<(i64, i64)>> {
@@ -235,6 +241,12 @@ impl NewContent {
 /// Takes the content away from an object.
 pub(super) fn removal(owner: u64) -> Statement {
     Statement { sql: "DELETE FROM binary WHERE owner = ?", values: vec![Value::Int(owner.cast_signed())] }
+}
+
+/// Takes the content away from an event if that is gone: retention and bulk deletions do not wait for an upload.
+pub(super) fn removal_if_gone(event: u64) -> Statement {
+    let sql = "UPDATE binary SET owner = NULL WHERE owner = ?1 AND NOT EXISTS (SELECT 1 FROM event WHERE id = ?1)";
+    Statement { sql, values: vec![Value::Int(event.cast_signed())] }
 }
 
 impl Content {

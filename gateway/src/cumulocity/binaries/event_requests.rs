@@ -10,7 +10,7 @@ use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode};
 use serde_json::{Value, json};
 
-use super::contents::removal;
+use super::contents::{removal, removal_if_gone};
 use super::download::download;
 use super::upload::{Arriving, UNKNOWN_TYPE, read};
 use crate::access::Role;
@@ -85,7 +85,9 @@ async fn store(
     let before: Event = Event::API.load(app, tenant, Some(id)).await?;
     refuse_second(app, id, replaces).await?;
     let after = before.merge(patch.as_bytes(), app.clock.now_ms(), &limits, app.config.limits.body_bytes)?;
-    change(app, caller, ProcessingMode::Persistent, &after, upload.content.give_to(id)).await?;
+    let mut statements = upload.content.give_to(id);
+    statements.push(removal_if_gone(id));
+    change(app, caller, ProcessingMode::Persistent, &after, statements).await?;
     let url = format!("{}/event/events/{id}/binaries", caller.base_url);
     let shown =
         json!({"self": url, "source": id.to_string(), "type": media_type, "name": name, "length": length}).to_string();

@@ -191,13 +191,19 @@ pub(crate) async fn delete_selected<T: ApiObject>(
     mode: ProcessingMode,
     filter: Filter,
 ) -> Result<Response, ApiError> {
-    let mut walk = Walk::new::<T>(filter, app.ids.take(1, &app.writer).await?);
+    let mut walk = Walk::new::<T>(filter.clone(), app.ids.take(1, &app.writer).await?);
     while mode.stores() {
         let mut store = list_turn(app).await?;
-        let ids = walk.next::<T>(&mut *store, tenant.as_str(), CHUNK).await?;
+        let mut ids = walk.next::<T>(&mut *store, tenant.as_str(), CHUNK).await?;
         drop(store);
         if ids.is_empty() {
             break;
+        }
+        let _held;
+        // An operation that was PENDING may have begun meanwhile.
+        if !filter.statuses.is_empty() {
+            _held = app.objects.lock_all(ids.iter().copied().collect()).await;
+            ids = list::still_selected::<T>(&app.store, tenant.as_str(), &filter, &ids).await?;
         }
         app.writer.commit_rows(vec![T::API.deletion_of(&ids)]).await?;
     }

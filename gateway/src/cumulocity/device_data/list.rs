@@ -173,7 +173,23 @@ pub async fn ids_after<T: Stored>(
     rows.iter().map(|row| Ok((id_column(row, "id")?, id_column(row, "source")?))).collect()
 }
 
-/// Those of `ids` that `filter` selects, by ascending id, up to and including the one whose stored body passes `max_bytes`
+/// Those of `ids` that `filter` selects.
+///
+/// # Errors
+/// When the store fails.
+pub async fn still_selected<T: Stored>(
+    store: impl SqliteExecutor<'_>,
+    tenant: &str,
+    filter: &Filter,
+    ids: &[u64],
+) -> sqlx::Result<Vec<u64>> {
+    let mut sql = QueryBuilder::new("SELECT id");
+    filter.push_where::<T>(tenant, &mut sql);
+    sql.push(" AND id IN (SELECT value FROM json_each(").push_bind(id_list(ids)).push("))");
+    sql.build().fetch_all(store).await?.iter().map(|row| id_column(row, "id")).collect()
+}
+
+/// The objects of `ids` that `filter` selects, by ascending id, up to and including the one whose stored body passes `max_bytes`
 /// together with those before it.
 ///
 /// # Errors
@@ -339,6 +355,7 @@ mod tests {
         let of_7 = Filter { source: Some(7), ..Filter::default() };
         let next = ids_after::<Measurement>(&mut store, "a", &of_7, (1, 5), 9).await.unwrap();
         assert_eq!(next, [(2, 7), (4, 7)]);
+        assert_eq!(still_selected::<Measurement>(&mut store, "a", &of_7, &[3, 4, 6]).await.unwrap(), [4]);
         let ids = async |store: &mut SqliteConnection, max_bytes| -> Vec<u64> {
             let those = those_of::<Measurement>(store, "a", &of_7, &[1, 3, 4, 5], max_bytes).await.unwrap();
             those.iter().map(|one| one.id).collect()

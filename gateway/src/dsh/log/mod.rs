@@ -25,6 +25,15 @@ pub trait Log: Send + Sync {
     /// Takes a record. It has its place among the others of the partition once this returns; the receipt tells when it is safe.
     fn append<'a>(&'a self, origin: &'a Arc<str>, partition: u32, record: Entry) -> BoxFuture<'a, Receipt>;
 
+    /// Takes a record of the gateway's own if `condition` holds once the follower has got all earlier ones. Others wait meanwhile.
+    fn append_if<'a>(
+        &'a self,
+        origin: &'a Arc<str>,
+        partition: u32,
+        record: Entry,
+        condition: &'a (dyn Fn() -> bool + Sync),
+    ) -> BoxFuture<'a, Option<Receipt>>;
+
     /// The records of a partition from a place on: at most `most`, or fewer that are large. None: there are no more.
     fn read<'a>(&'a self, from: &'a Place, most: usize) -> BoxFuture<'a, Result<Vec<Record>, StoreError>>;
 

@@ -16,7 +16,7 @@ pub use self::definition::{Definition, Retention};
 pub use self::publications::{NewPublication, Publisher};
 use super::live::Live;
 use super::log::sqlite::Logs;
-use super::log::{self, EXTERNAL, Follower, Log, Mark, Place, Publication, Qos, Record};
+use super::log::{self, Follower, Log, Mark, Place, Publication, Record};
 use crate::access::DEFAULT_TENANT;
 use crate::base::json::Limits;
 use crate::line::writer::{Refused, Unfinished, Writer};
@@ -177,15 +177,12 @@ impl Streams {
     /// # Errors
     /// When some of it is left; it can be tried again.
     pub async fn purge(&self, tenant: &str) -> Result<(), Unfinished> {
-        let gateway = Publisher { origin: EXTERNAL.into(), tenant: DEFAULT_TENANT.into(), name: "tidegate".into() };
+        let gateway = Publisher::client(DEFAULT_TENANT, "tidegate");
         for stream in self.list() {
             for key in stream.log.latest_of(tenant).await? {
-                // Somebody else may have replaced it while the others were deleted.
-                if !stream.live.is_latest_from(&key, tenant) {
-                    continue;
-                }
-                let deletion = NewPublication { key: key.to_string(), qos: Qos::Reliable, ..NewPublication::default() };
-                if let Err(log::Refused::Store(refused)) = stream.publish(&gateway, deletion).await.await {
+                if let Some(receipt) = stream.delete_latest(&gateway, &key, tenant).await
+                    && let Err(log::Refused::Store(refused)) = receipt.await
+                {
                     return Err(refused.into());
                 }
             }

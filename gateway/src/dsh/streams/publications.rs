@@ -34,6 +34,13 @@ impl Publisher {
         let tenant: Arc<str> = tenant.into();
         Self { origin: tenant.clone(), tenant, name: name.into() }
     }
+
+    fn entry(&self, NewPublication { key, payload, retained, qos, tracing }: NewPublication) -> Entry {
+        let identifier =
+            Identity { tenant: self.tenant.to_string(), publisher: self.name.to_string(), ..Identity::default() };
+        let header = KeyHeader { identifier: Some(identifier), retained, qos: i32::from(qos == Qos::Reliable) };
+        Entry::encode(&self.origin, KeyEnvelope { header: Some(header), key }, &DataEnvelope { payload, tracing })
+    }
 }
 
 /// What is published.
@@ -54,14 +61,15 @@ pub struct NewPublication {
 impl Stream {
     /// Publishes a message. It has its place in the order once this is ready; the receipt tells when it is safe.
     pub fn publish<'a>(&'a self, from: &'a Publisher, message: NewPublication) -> BoxFuture<'a, Receipt> {
-        let NewPublication { key, payload, retained, qos, tracing } = message;
-        let identifier =
-            Identity { tenant: from.tenant.to_string(), publisher: from.name.to_string(), ..Identity::default() };
-        let header = KeyHeader { identifier: Some(identifier), retained, qos: i32::from(qos == Qos::Reliable) };
-        let partition = self.partition(&key);
-        let key = KeyEnvelope { header: Some(header), key };
-        let record = Entry::encode(&from.origin, key, &DataEnvelope { payload, tracing });
-        self.log.append(&from.origin, partition, record)
+        self.log.append(&from.origin, self.partition(&message.key), from.entry(message))
+    }
+
+    /// Deletes a latest value of `origin`, unless somebody else has replaced it.
+    pub(super) async fn delete_latest(&self, from: &Publisher, key: &str, origin: &str) -> Option<Receipt> {
+        let deletion =
+            from.entry(NewPublication { key: key.to_owned(), qos: Qos::Reliable, ..NewPublication::default() });
+        let is_there = || self.live.is_latest_from(key, origin);
+        self.log.append_if(&from.origin, self.partition(key), deletion, &is_there).await
     }
 
     /// Appends a record as a service has made it.

@@ -298,13 +298,18 @@ fn contexts(terms: &Terms) -> (Column, Vec<Statement>) {
 async fn load_plugins(app: Arc<App>, waiting: Vec<Arc<Subscription>>) {
     for subscription in waiting {
         let tenant = &subscription.topic.tenant;
-        let Some(now) = app.routes.get(tenant, subscription.row) else { continue };
+        let Some(before) = app.routes.get(tenant, subscription.row) else { continue };
         let loading = Loading { registry: &app.registry, tenant, stage: Stage::InForce };
-        let loaded = app.stopping.run_until_cancelled(route(loading, &subscription, now.extension.clone())).await;
+        let loaded = app.stopping.run_until_cancelled(route(loading, &subscription, before.extension.clone())).await;
         match loaded {
             None => return,
             Some(Ok(route)) => {
-                app.routes.replace(Arc::new(route));
+                let subscribing = app.subscribing.lock().await;
+                // A PATCH may have brought other plugins meanwhile.
+                if app.routes.get(tenant, subscription.row).is_some_and(|now| Arc::ptr_eq(&now, &before)) {
+                    app.routes.replace(Arc::new(route));
+                }
+                drop(subscribing);
                 app.pipeline.release(tenant, [subscription.row]).await;
             }
             Some(Err(error)) => {

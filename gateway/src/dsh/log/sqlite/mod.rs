@@ -120,6 +120,21 @@ impl Log for Handle {
         self.0.append(origin, partition, record).boxed()
     }
 
+    fn append_if<'a>(
+        &'a self,
+        origin: &'a Arc<str>,
+        partition: u32,
+        record: Entry,
+        condition: &'a (dyn Fn() -> bool + Sync),
+    ) -> BoxFuture<'a, Option<Receipt>> {
+        async move {
+            let mut room = self.0.shared.settle().await?;
+            let own = room.split(1).filter(|_| condition())?;
+            Some(self.0.enqueue(origin, partition, record, own))
+        }
+        .boxed()
+    }
+
     fn read<'a>(&'a self, from: &'a Place, most: usize) -> BoxFuture<'a, Result<Vec<Record>, StoreError>> {
         self.0.read(from, most).boxed()
     }
@@ -142,22 +157,22 @@ impl Log for Handle {
 
     fn close(&self) -> BoxFuture<'_, ()> {
         self.0.is_closed.store(true, Ordering::Release);
-        self.0.shared.settle().boxed()
+        self.0.shared.settle().map(drop).boxed()
     }
 }
 
 impl StreamLog {
     async fn append(self: &Arc<Self>, origin: &Arc<str>, number: u32, entry: Entry) -> Receipt {
-        let (shared, Entry { envelopes, said }) = (&self.shared, entry);
+        let (shared, Entry { envelopes, said }) = (&self.shared, &entry);
         let (bytes, limit) = (envelopes.bytes(), shared.record_bytes);
         if bytes > limit {
             return Receipt::refused(Refused::TooLarge { bytes, limit });
         }
-        if let Err(fault) = &said {
+        if let Err(fault) = said {
             invalid_records(fault.reason()).increment(1);
         }
         if self.keeps_latest
-            && let Ok(Said { key, payload: Some(payload), retained: true, .. }) = &said
+            && let Ok(Said { key, payload: Some(payload), retained: true, .. }) = said
             && !self.follower.has_room(key, payload)
         {
             return Receipt::refused(Refused::LatestFull);
@@ -166,6 +181,11 @@ impl StreamLog {
         let Ok(room) = shared.room.clone().acquire_many_owned(kib).await else {
             return Receipt::refused(Refused::Deleted);
         };
+        self.enqueue(origin, number, entry, room)
+    }
+
+    fn enqueue(self: &Arc<Self>, origin: &Arc<str>, number: u32, entry: Entry, room: OwnedSemaphorePermit) -> Receipt {
+        let (shared, Entry { envelopes, said }) = (&self.shared, entry);
         let (answer, mut receipt) = Receipt::new();
         let partition = self.partition(origin, number);
         let mut order = partition.order();
@@ -285,11 +305,11 @@ fn offset_of(id: i64) -> u64 {
 }
 
 impl Shared {
-    /// Returns once all that was appended before is safe or refused.
-    async fn settle(&self) {
+    /// Returns once all that was appended before is safe or refused. Nothing is appended until the result is dropped.
+    async fn settle(&self) -> Option<OwnedSemaphorePermit> {
         self.awaited.tell();
         // Each record keeps some of the room until then.
-        let _ = self.room.acquire_many(ROOM_KIB as u32).await;
+        self.room.clone().acquire_many_owned(ROOM_KIB as u32).await.ok()
     }
 
     fn queue(&self) -> MutexGuard<'_, Queue> {

@@ -194,6 +194,38 @@ async fn best_effort_comes_at_once_but_never_before_an_older_record() {
 }
 
 #[tokio::test]
+async fn a_retention_that_is_raised_counts_from_the_next_commit_on() {
+    let dir = TempDir::new().unwrap();
+    let run = Run::start(dir.path(), r#"{"retention":{"seconds":1,"bytes":1000000000}}"#).await;
+    for _ in 0..1500 {
+        drop(run.append("dsh", 0, record("k", Some(b"x"), false, 1)).await);
+    }
+    run.logs.settle().await;
+    let sql = "CREATE TRIGGER meanwhile AFTER DELETE ON stream_record
+               BEGIN UPDATE stream SET body = json_set(body, '$.retention.seconds', 7200); END";
+    run.logs.0.writer.commit_rows(vec![Statement { sql, values: Vec::new() }]).await.unwrap();
+    run.clock.advance(HOUR_MS);
+    run.logs.0.round().await.unwrap();
+    assert_eq!(run.all().await.len(), 500);
+    run.stop().await;
+}
+
+#[tokio::test]
+async fn a_condition_sees_all_that_was_appended_before() {
+    let dir = TempDir::new().unwrap();
+    let run = Run::start(dir.path(), FOR_EVER).await;
+    let append_if_there_are = async |count| {
+        let deletion = Entry::read("dsh", record("k", None, false, 1));
+        run.log.append_if(&"dsh".into(), 0, deletion, &|| run.client.keys().len() == count).await
+    };
+    drop(run.append("plant1", 0, record("k", Some(b"new"), true, 1)).await);
+    assert!(append_if_there_are(0).await.is_none());
+    append_if_there_are(1).await.unwrap().await.unwrap();
+    assert_eq!(run.all().await, [("k".to_owned(), Some("new".into())), ("k".to_owned(), None)]);
+    run.stop().await;
+}
+
+#[tokio::test]
 async fn a_deleted_stream_takes_no_records_and_leaves_nothing() {
     let dir = TempDir::new().unwrap();
     let run = Run::start(dir.path(), FOR_EVER).await;

@@ -72,8 +72,7 @@ impl Shared {
         let mut full: Vec<_> = due.iter().map(|kept| kept.stream).filter(|stream| is_full(*stream)).collect();
         full.dedup();
         for kept in due.iter().filter(|kept| too_old(kept, 0)) {
-            let before = self.clock.ago_ms(kept.seconds * 1000);
-            while self.delete_some(kept.partition, before, BYTES).await? > 0 {
+            while self.delete_some(kept.partition, self.kept_from(kept.stream).await?, BYTES).await? > 0 {
                 tokio::time::sleep(PAUSE).await;
             }
         }
@@ -99,6 +98,13 @@ impl Shared {
             }
         }
         Ok(())
+    }
+
+    /// From when on the records of a stream are kept just now: its retention may be raised while old ones are deleted.
+    async fn kept_from(&self, stream: i64) -> sqlx::Result<i64> {
+        let seconds = sqlx::query_scalar("SELECT body ->> '$.retention.seconds' FROM stream WHERE id = ?");
+        let seconds: i64 = seconds.bind(stream).fetch_one(&self.store).await?;
+        Ok(self.clock.ago_ms(seconds * 1000))
     }
 
     async fn kept(&self) -> Result<Vec<Kept>, StoreError> {
