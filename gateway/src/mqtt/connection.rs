@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use flowsdk::mqtt_serde::control_packet::MqttPacket;
 use flowsdk::mqtt_serde::mqttv3::connect::{MqttConnect, Will};
-use futures_util::future::poll_immediate;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -257,14 +256,6 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
                     Ok(true) => {
                         heard_at = Instant::now();
                         if let Some(end) = self.hear().await {
-                            return end;
-                        }
-                        // What needs no commit is done at once.
-                        if asking
-                            && !self.undone.is_empty()
-                            && poll_immediate(self.session.ready()).await.is_some()
-                            && let Some(end) = self.take().await
-                        {
                             return end;
                         }
                     }

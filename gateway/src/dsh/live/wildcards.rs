@@ -35,11 +35,12 @@ pub(super) struct Filter<'a> {
 /// # Errors
 /// What is wrong with it.
 pub fn check_key(key: &str) -> Result<(), &'static str> {
-    // Most are too short to pass a limit, and have no special character.
-    if key.len() < LEVELS && memchr::memchr3(b'#', b'+', 0, key.as_bytes()).is_none() {
-        return Ok(());
-    }
-    Key::parse(key).map(|_| ())
+    if is_plain(key) { Ok(()) } else { Key::parse(key).map(|_| ()) }
+}
+
+/// Most keys are too short to pass a limit, and have no special character.
+fn is_plain(key: &str) -> bool {
+    key.len() < LEVELS && memchr::memchr3(b'#', b'+', 0, key.as_bytes()).is_none()
 }
 
 /// Whether clients can subscribe to this filter.
@@ -67,6 +68,9 @@ impl<'a> Key<'a> {
     /// # Errors
     /// What is wrong with it.
     pub fn parse(key: &'a str) -> Result<Self, &'static str> {
+        if is_plain(key) {
+            return Ok(Self::Topic(key.split('/').collect()));
+        }
         let mut levels = levels(key)?;
         let wildcard = levels.iter().position(|level| *level == "#");
         if levels.iter().enumerate().any(|(at, level)| Some(at) != wildcard && level.contains(['+', '#'])) {

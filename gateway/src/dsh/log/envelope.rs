@@ -118,19 +118,38 @@ impl Entry {
         Self { said: read(origin, &envelopes), envelopes }
     }
 
-    /// Of envelopes that the gateway makes for `origin`.
-    pub(crate) fn encode(origin: &str, key: KeyEnvelope, data: &DataEnvelope) -> Self {
-        let envelopes = Envelopes { key: key.encode_to_vec().into(), data: data.encode_to_vec().into() };
-        Self { said: said(origin, key, &envelopes.data), envelopes }
+    /// Of envelopes that the gateway makes.
+    pub(crate) fn encode(headers: &Headers, key: String, retained: bool, qos: Qos, data: DataEnvelope) -> Self {
+        // In Protocol Buffers, two messages in a row are one with the fields of both.
+        let (header, rest) = (&headers.0[usize::from(retained)][qos as usize], KeyEnvelope { header: None, key });
+        let mut key = Vec::with_capacity(header.len() + rest.encoded_len());
+        key.extend_from_slice(header);
+        rest.encode(&mut key).expect("invariant: a vector has room");
+        let envelopes = Envelopes { key: key.into(), data: data.encode_to_vec().into() };
+        // A latest value must not keep the whole buffer that it arrived in.
+        let payload = if retained { data.payload.as_deref().map(Bytes::copy_from_slice) } else { data.payload };
+        let said = check_key(&rest.key).map(|()| Said { key: rest.key.into(), payload, retained, qos });
+        Self { said: said.map_err(|_| Fault::Topic), envelopes }
+    }
+}
+
+/// How the key envelopes of one publisher begin, by whether they are retained and by their quality of service.
+pub(crate) struct Headers([[Vec<u8>; 2]; 2]);
+
+impl Headers {
+    pub(crate) fn new(tenant: &str, publisher: &str) -> Self {
+        let encode = |retained, qos| {
+            let identifier = Identity { tenant: tenant.into(), publisher: publisher.into(), ..Identity::default() };
+            let header = KeyHeader { identifier: Some(identifier), retained, qos };
+            KeyEnvelope { header: Some(header), key: String::new() }.encode_to_vec()
+        };
+        Self([false, true].map(|retained| [0, 1].map(|qos| encode(retained, qos))))
     }
 }
 
 /// Reads the envelopes of a record that `origin` has written. The payload shares their memory.
 pub(super) fn read(origin: &str, envelopes: &Envelopes) -> Result<Said, Fault> {
-    said(origin, KeyEnvelope::decode(&*envelopes.key).map_err(|_| Fault::Key)?, &envelopes.data)
-}
-
-fn said(origin: &str, KeyEnvelope { header, key }: KeyEnvelope, data: &Bytes) -> Result<Said, Fault> {
+    let KeyEnvelope { header, key } = KeyEnvelope::decode(&*envelopes.key).map_err(|_| Fault::Key)?;
     let header = header.unwrap_or_default();
     let tenant = header.identifier.unwrap_or_default().tenant;
     if tenant.is_empty() {
@@ -140,7 +159,7 @@ fn said(origin: &str, KeyEnvelope { header, key }: KeyEnvelope, data: &Bytes) ->
         return Err(Fault::Foreign);
     }
     check_key(&key).map_err(|_| Fault::Topic)?;
-    let data = DataEnvelope::decode(data.clone()).map_err(|_| Fault::Data)?;
+    let data = DataEnvelope::decode(envelopes.data.clone()).map_err(|_| Fault::Data)?;
     let qos = if header.qos > 0 { Qos::Reliable } else { Qos::BestEffort };
     Ok(Said { key: key.into(), payload: data.payload, retained: header.retained, qos })
 }
@@ -224,10 +243,13 @@ mod tests {
 
     #[test]
     fn what_is_written_is_what_others_write() {
-        let identifier = Identity { tenant: "foo".into(), publisher: "bar".into(), ..Identity::default() };
-        let header = KeyHeader { identifier: Some(identifier), retained: true, qos: 1 };
-        let envelope = KeyEnvelope { header: Some(header), key: "a/b/c".into() };
-        assert_eq!(envelope.encode_to_vec(), vector("key a/b/c, tenant foo"));
+        let headers = Headers::new("foo", "bar");
+        let encode = |retained, qos| Entry::encode(&headers, "a/b/c".into(), retained, qos, DataEnvelope::default());
+        assert_eq!(encode(true, Qos::Reliable).envelopes.key, vector("key a/b/c, tenant foo"));
+        for (retained, qos) in [(false, Qos::BestEffort), (false, Qos::Reliable), (true, Qos::BestEffort)] {
+            let Envelopes { key, data } = encode(retained, qos).envelopes;
+            assert_eq!(said("foo", &key, &data), Ok(("a/b/c".into(), None, retained, qos)));
+        }
         assert_eq!(DataEnvelope::default().encode_to_vec(), vector("data envelope without kind"));
         let empty = DataEnvelope { payload: Some(Bytes::new()), ..DataEnvelope::default() };
         assert_eq!(empty.encode_to_vec(), vector("data envelope, payload present but empty"));

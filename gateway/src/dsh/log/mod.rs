@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, Either, Ready};
 use tokio::sync::{Notify, oneshot, watch};
 
 pub use self::envelope::{Entry, Fault};
@@ -22,8 +22,8 @@ use crate::store::StoreError;
 
 /// The log of one stream, whatever keeps it.
 pub trait Log: Send + Sync {
-    /// Takes a record. It has its place among the others of the partition once this returns; the receipt tells when it is safe.
-    fn append<'a>(&'a self, origin: &'a Arc<str>, partition: u32, record: Entry) -> BoxFuture<'a, Receipt>;
+    /// Takes a record. It has its place among the others of the partition once this is ready; the receipt tells when it is safe.
+    fn append(&self, origin: &Arc<str>, partition: u32, record: Entry) -> Placing;
 
     /// Takes a record of the gateway's own if `condition` holds once the follower has got all earlier ones. Others wait meanwhile.
     fn append_if<'a>(
@@ -52,6 +52,9 @@ pub trait Log: Send + Sync {
     /// Takes no more records. Returns once all that it has taken are safe or refused.
     fn close(&self) -> BoxFuture<'_, ()>;
 }
+
+/// A record that is getting its place. Mostly it has it at once.
+pub type Placing = Either<Ready<Receipt>, BoxFuture<'static, Receipt>>;
 
 /// Gets the publications of a stream.
 pub trait Follower: Send + Sync {

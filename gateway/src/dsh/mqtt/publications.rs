@@ -7,12 +7,11 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use futures_util::FutureExt as _;
-use futures_util::future::BoxFuture;
 use tokio::time::{Sleep, sleep};
 
 use crate::dsh::access::rates::Rates;
 use crate::dsh::access::tokens::MqttClaims;
-use crate::dsh::log::{Qos, Receipt};
+use crate::dsh::log::{Placing, Qos, Receipt};
 use crate::dsh::streams::{NewPublication, Publisher, Stream};
 
 /// A publication for a stream.
@@ -26,7 +25,7 @@ pub(super) struct Publications {
     /// One that comes too early for the client's rate, and the time until it may go on.
     early: Option<(New, Pin<Box<Sleep>>)>,
     /// The one that is getting its place.
-    placing: Option<BoxFuture<'static, Option<Receipt>>>,
+    placing: Option<(Qos, Placing)>,
     /// Those that have theirs, with what tells when they are on the disk, if the client waits for that.
     placed: VecDeque<Option<Receipt>>,
     /// How many are done.
@@ -78,20 +77,15 @@ impl Publications {
             }
             self.early = Some((new, pause));
         }
-        if let Some(placing) = &mut self.placing {
+        if let Some((qos, placing)) = &mut self.placing {
             if let Poll::Ready(receipt) = placing.poll_unpin(context) {
+                // What is refused at once is worth telling in any case.
+                self.placed.push_back((*qos == Qos::Reliable || receipt.is_known()).then_some(receipt));
                 self.placing = None;
-                self.placed.push_back(receipt);
                 return Poll::Ready(());
             }
         } else if let Some((stream, new)) = self.new.pop_front() {
-            let publisher = self.publisher.clone();
-            let placing = async move {
-                let is_awaited = new.qos == Qos::Reliable;
-                // What is refused at once is worth telling in any case.
-                Some(stream.publish(&publisher, new).await).filter(|receipt| is_awaited || receipt.is_known())
-            };
-            self.placing = Some(placing.boxed());
+            self.placing = Some((new.qos, stream.publish(&self.publisher, new)));
             return Poll::Ready(());
         }
         let Some(first) = self.placed.front_mut() else { return Poll::Pending };

@@ -35,7 +35,7 @@ impl ClientSession {
     }
 
     fn read(&self, publication: Publication) -> Result<New, Cow<'static, str>> {
-        let Publication { topic, payload, qos, retained, .. } = publication;
+        let Publication { mut topic, payload, qos, retained, .. } = publication;
         if qos > 1 {
             return Err("it has published with quality of service 2, which the Messaging API does not have".into());
         }
@@ -51,7 +51,8 @@ impl ClientSession {
         // A retained message without a payload clears the latest value.
         let payload = Some(payload).filter(|payload| !(retained && payload.is_empty())).map(Into::into);
         let qos = if qos == 0 { Qos::BestEffort } else { Qos::Reliable };
-        Ok((stream, NewPublication { key: key.into(), payload, retained, qos, ..NewPublication::default() }))
+        topic.drain(..topic.len() - key.len());
+        Ok((stream, NewPublication { key: topic, payload, retained, qos, ..NewPublication::default() }))
     }
 }
 

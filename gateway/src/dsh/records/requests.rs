@@ -48,15 +48,15 @@ pub(crate) async fn create(
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let stream = app.stream(&name)?;
-    let publisher = publisher(principal)?;
+    let origin = origin(principal)?;
     let (receipt, fault) = match NewRecord::parse(&body, &json_limits(&app.config))? {
         NewRecord::Plain(name, publication) => {
-            let name = name.map_or_else(|| publisher.name.clone(), Into::into);
-            (stream.publish(&Publisher { name, ..publisher }, publication).await, None)
+            let publisher = Publisher::service(origin, name.as_deref().unwrap_or(&principal.user));
+            (stream.publish(&publisher, publication).await, None)
         }
         NewRecord::Enveloped(envelopes) => {
-            let fault = envelopes.fault(&publisher.origin);
-            (stream.append(&publisher.origin, envelopes).await, fault)
+            let fault = envelopes.fault(origin);
+            (stream.append(&origin.into(), envelopes).await, fault)
         }
     };
     let Place { origin, partition, offset } = receipt.await?;
@@ -104,12 +104,12 @@ pub(crate) async fn latest(
 }
 
 /// A service writes as its own tenant.
-fn publisher(principal: &Principal) -> Result<Publisher, Problem> {
+fn origin(principal: &Principal) -> Result<&str, Problem> {
     if principal.tenant.as_str() == EXTERNAL {
         let message = "The tenant 'dsh' cannot write records, since its name stands for external clients.";
         return Err(Problem::new(Kind::Forbidden, message));
     }
-    Ok(Publisher::service(principal.tenant.as_str(), &principal.user))
+    Ok(principal.tenant.as_str())
 }
 
 /// A line of JSON for each record, for as long as the client wants.

@@ -4,42 +4,33 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
 
 use super::Stream;
-use crate::dsh::log::envelope::{DataEnvelope, Identity, KeyEnvelope, KeyHeader, inner_key};
-use crate::dsh::log::{EXTERNAL, Entry, Envelopes, Qos, Receipt};
+use crate::dsh::log::envelope::{DataEnvelope, Headers, inner_key};
+use crate::dsh::log::{EXTERNAL, Entry, Envelopes, Placing, Qos, Receipt};
 
-/// Who publishes. Cheap to clone.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// Who publishes.
 pub struct Publisher {
     /// Whose partitions get the records: `dsh`, or a tenant.
-    pub origin: Arc<str>,
-    /// Stands in the envelope.
-    pub tenant: Arc<str>,
-    /// The same.
-    pub name: Arc<str>,
+    origin: Arc<str>,
+    headers: Headers,
 }
 
 impl Publisher {
     /// An external client, over MQTT or HTTP.
     #[must_use]
     pub fn client(tenant: &str, client_id: &str) -> Self {
-        Self { origin: EXTERNAL.into(), tenant: tenant.into(), name: client_id.into() }
+        Self { origin: EXTERNAL.into(), headers: Headers::new(tenant, client_id) }
     }
 
     /// A service on the box.
     #[must_use]
     pub fn service(tenant: &str, name: &str) -> Self {
-        let tenant: Arc<str> = tenant.into();
-        Self { origin: tenant.clone(), tenant, name: name.into() }
+        Self { origin: tenant.into(), headers: Headers::new(tenant, name) }
     }
 
     fn entry(&self, NewPublication { key, payload, retained, qos, tracing }: NewPublication) -> Entry {
-        let identifier =
-            Identity { tenant: self.tenant.to_string(), publisher: self.name.to_string(), ..Identity::default() };
-        let header = KeyHeader { identifier: Some(identifier), retained, qos: i32::from(qos == Qos::Reliable) };
-        Entry::encode(&self.origin, KeyEnvelope { header: Some(header), key }, &DataEnvelope { payload, tracing })
+        Entry::encode(&self.headers, key, retained, qos, DataEnvelope { payload, tracing })
     }
 }
 
@@ -60,7 +51,7 @@ pub struct NewPublication {
 
 impl Stream {
     /// Publishes a message. It has its place in the order once this is ready; the receipt tells when it is safe.
-    pub fn publish<'a>(&'a self, from: &'a Publisher, message: NewPublication) -> BoxFuture<'a, Receipt> {
+    pub fn publish(&self, from: &Publisher, message: NewPublication) -> Placing {
         self.log.append(&from.origin, self.partition(&message.key), from.entry(message))
     }
 

@@ -25,7 +25,7 @@ const BYTES: usize = 1 << 20;
 type UnderWay = (Vec<Waiting>, oneshot::Receiver<Result<(), Refused>>);
 
 /// How long records that nobody waits for wait for company, so that not each of them takes a commit.
-const COMPANY_WAIT: Duration = Duration::from_millis(20);
+const COMPANY_WAIT: Duration = Duration::from_millis(50);
 
 /// Writes what is queued for as long as the gateway runs.
 pub(super) async fn run(shared: Arc<Shared>) {

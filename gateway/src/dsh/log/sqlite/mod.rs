@@ -18,14 +18,14 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use futures_util::FutureExt as _;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, ready};
 use sqlx::SqlitePool;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use self::unsaved::Unsaved;
 use super::envelope::{Entry, Said};
 use super::record::{Envelopes, Mark, Place, Publication, Qos, Record};
-use super::{Answer, Awaited, Follower, Log, Receipt, Refused};
+use super::{Answer, Awaited, Follower, Log, Placing, Receipt, Refused};
 use crate::base::clock::Clock;
 use crate::base::quick_hash::QuickMap;
 use crate::base::telemetry::invalid_records;
@@ -116,8 +116,8 @@ struct Order {
 pub struct Handle(Arc<StreamLog>);
 
 impl Log for Handle {
-    fn append<'a>(&'a self, origin: &'a Arc<str>, partition: u32, record: Entry) -> BoxFuture<'a, Receipt> {
-        self.0.append(origin, partition, record).boxed()
+    fn append(&self, origin: &Arc<str>, partition: u32, record: Entry) -> Placing {
+        self.0.append(origin, partition, record)
     }
 
     fn append_if<'a>(
@@ -162,11 +162,26 @@ impl Log for Handle {
 }
 
 impl StreamLog {
-    async fn append(self: &Arc<Self>, origin: &Arc<str>, number: u32, entry: Entry) -> Receipt {
-        let (shared, Entry { envelopes, said }) = (&self.shared, &entry);
-        let (bytes, limit) = (envelopes.bytes(), shared.record_bytes);
+    fn append(self: &Arc<Self>, origin: &Arc<str>, number: u32, entry: Entry) -> Placing {
+        if let Err(refused) = self.check(&entry) {
+            return ready(Receipt::refused(refused)).left_future();
+        }
+        let kib = (entry.envelopes.bytes() / 1024 + 1).min(ROOM_KIB) as u32;
+        if let Ok(room) = self.shared.room.clone().try_acquire_many_owned(kib) {
+            return ready(self.enqueue(origin, number, entry, room)).left_future();
+        }
+        let (log, origin) = (self.clone(), origin.clone());
+        let enqueue = move |room| match room {
+            Ok(room) => log.enqueue(&origin, number, entry, room),
+            Err(_) => Receipt::refused(Refused::Deleted),
+        };
+        self.shared.room.clone().acquire_many_owned(kib).map(enqueue).boxed().right_future()
+    }
+
+    fn check(&self, Entry { envelopes, said }: &Entry) -> Result<(), Refused> {
+        let (bytes, limit) = (envelopes.bytes(), self.shared.record_bytes);
         if bytes > limit {
-            return Receipt::refused(Refused::TooLarge { bytes, limit });
+            return Err(Refused::TooLarge { bytes, limit });
         }
         if let Err(fault) = said {
             invalid_records(fault.reason()).increment(1);
@@ -175,13 +190,9 @@ impl StreamLog {
             && let Ok(Said { key, payload: Some(payload), retained: true, .. }) = said
             && !self.follower.has_room(key, payload)
         {
-            return Receipt::refused(Refused::LatestFull);
+            return Err(Refused::LatestFull);
         }
-        let kib = (bytes / 1024 + 1).min(ROOM_KIB) as u32;
-        let Ok(room) = shared.room.clone().acquire_many_owned(kib).await else {
-            return Receipt::refused(Refused::Deleted);
-        };
-        self.enqueue(origin, number, entry, room)
+        Ok(())
     }
 
     fn enqueue(self: &Arc<Self>, origin: &Arc<str>, number: u32, entry: Entry, room: OwnedSemaphorePermit) -> Receipt {
