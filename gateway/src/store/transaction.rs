@@ -128,12 +128,12 @@ impl Transaction {
     /// Whether there is nothing to write.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.statements.is_empty()
-            && self.measurements.is_empty()
-            && self.events.is_empty()
-            && self.messages.is_empty()
-            && self.cursors.is_empty()
-            && self.freed.is_empty()
+        self.is_of_messages() && self.messages.is_empty() && self.cursors.is_empty() && self.freed.is_empty()
+    }
+
+    /// Whether it changes nothing but messages and cursors.
+    pub(super) fn is_of_messages(&self) -> bool {
+        self.statements.is_empty() && self.measurements.is_empty() && self.events.is_empty()
     }
 
     /// Whether it makes room: it takes rows away, or says what is not needed any more. The few bytes that it may add for that

@@ -26,6 +26,8 @@ const SPARE_PAGES: u64 = 1024;
 const FRAME_BYTES: u64 = PAGE_BYTES + 24;
 /// So many pages of the log are moved into the database file beside the commits that go on.
 const AHEAD_PAGES: u64 = 500;
+/// The same after a commit of messages alone. They use a few pages again and again, so there is little to move.
+const AHEAD_PAGES_OF_MESSAGES: u64 = 1100;
 /// At this length, in pages, the writer moves the rest itself between two commits, so that the next one begins the log anew.
 const LOG_PAGES: u64 = 1500;
 /// The pause after that has failed.
@@ -146,7 +148,7 @@ impl Writing {
         }
         let relieves = transaction.relieves();
         if !relieves && !self.has_room(transaction)? {
-            self.move_log();
+            self.move_log(AHEAD_PAGES);
             return Err(StoreError::Full);
         }
         fault_points::point("before-commit");
@@ -162,26 +164,26 @@ impl Writing {
         if let Some(flushing) = &mut self.flushing {
             flushing.since.get_or_insert_with(Instant::now);
         }
-        self.move_log();
+        self.move_log(if transaction.is_of_messages() { AHEAD_PAGES_OF_MESSAGES } else { AHEAD_PAGES });
         self.bound_wal().await;
         Ok(())
     }
 
     /// Moves the WAL into the database file before it is long. Left to SQLite, each commit would be held up after which it is
     /// longer than so many pages.
-    fn move_log(&mut self) {
+    fn move_log(&mut self, ahead_pages: u64) {
         let now = Instant::now();
         if self.next_move.is_some_and(|next| now < next) {
             return;
         }
-        let moved = self.try_move_log().map_err(|error| self.failed(error));
+        let moved = self.try_move_log(ahead_pages).map_err(|error| self.failed(error));
         self.next_move = moved.err().map(|error| {
             tracing::warn!(%error, cause = ?error, "the write-ahead log could not be moved into the database");
             now + MOVE_PAUSE
         });
     }
 
-    fn try_move_log(&mut self) -> Result<(), StoreError> {
+    fn try_move_log(&mut self, ahead_pages: u64) -> Result<(), StoreError> {
         let log = Log::of(&self.direct)?;
         // Others may take the room that the WAL owes the file, and with a WAL that cannot be begun anew nobody can make any.
         let owes = self.disk_is_low && log.moved < log.pages;
@@ -189,7 +191,7 @@ impl Writing {
             self.mover.wait()?;
             fault_points::point("end-log");
             Log::checkpoint(&self.direct)?;
-        } else if log.pages.saturating_sub(log.moved) >= AHEAD_PAGES && !self.mover.is_busy()? {
+        } else if log.pages.saturating_sub(log.moved) >= ahead_pages && !self.mover.is_busy()? {
             self.mover.begin();
         }
         Ok(())

@@ -36,8 +36,12 @@ pub(crate) async fn create<T: Made>(
     request: Request,
 ) -> Result<Response, ApiError> {
     let (Received { headers, mode, body: new }, _room) = T::API.receive(&app, request, T::read).await?;
-    let made = make::<T>(&app, &caller, mode, new.as_slice()).await.map_err(|error| new.blamed(error))?;
-    Ok(T::API.created(&caller, &headers, &new, &made))
+    let (line, made) = prepare::<T>(&app, &caller, mode, new.as_slice()).await.map_err(|error| new.blamed(error))?;
+    // Now, while all of it is in the cache: after the commit, the request may go on on another processor.
+    let created = T::API.created(&caller, &headers, &new, &made);
+    drop((headers, new, made));
+    app.pipeline.submit(&caller.principal.tenant, line).await?;
+    Ok(created)
 }
 
 /// Stores and forwards new objects as the mode says, all or none; returns their ids and bodies.

@@ -39,7 +39,7 @@ use release::{Ask, Releases};
 /// Messages that a turn takes before it stops collecting; also what one call of a plugin gets at most.
 const TURN_MESSAGES: usize = 256;
 /// Requests that are enough for a turn: it is judged while the one before is committed.
-const EARLY_TURN: usize = 64;
+const EARLY_TURN: usize = 32;
 /// Bytes of bodies that a turn takes before it stops collecting.
 const TURN_BYTES: usize = 1 << 20;
 /// Routed messages after which a turn is handed to the writer in parts, and their bytes.
