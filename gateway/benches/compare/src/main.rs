@@ -68,6 +68,8 @@ use tidegate_mqtt::TidegateMqtt;
 /// How many consumers get each message.
 const CONSUMERS: [usize; 3] = [1, 4, 16];
 const ROUNDS: usize = 3;
+/// With one consumer: the median of three varies by more than the systems differ.
+const CLOSE_ROUNDS: usize = 11;
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
@@ -102,7 +104,8 @@ fn run(args: &[String]) -> Result<()> {
         note(&format!("{consumers} consumers"));
         // On the disk of the build: a temporary folder may be memory.
         let folder = tempfile::tempdir_in(binary().parent().context("the binary has no folder")?)?;
-        table.add(consumers, measure(folder.path(), consumers, time, only_mqtt)?);
+        let count = if consumers == 1 && !quick { CLOSE_ROUNDS } else { ROUNDS };
+        table.add(consumers, measure(folder.path(), consumers, count, time, only_mqtt)?);
     }
     if only_mqtt {
         return Ok(());
@@ -111,8 +114,8 @@ fn run(args: &[String]) -> Result<()> {
     if quick { table::print(&text) } else { table::replace(&text) }
 }
 
-/// All systems with so many consumers each, or the first alone, one after the other, for as many rounds.
-fn measure(folder: &Path, consumers: usize, time: Duration, only_mqtt: bool) -> Result<Vec<Cell>> {
+/// All systems with so many consumers each, or the first alone, one after the other, for `count` rounds.
+fn measure(folder: &Path, consumers: usize, count: usize, time: Duration, only_mqtt: bool) -> Result<Vec<Cell>> {
     let runtime = runtime::Builder::new_multi_thread().enable_all().build()?;
     let sent = Arc::new(SendTimes::new());
     let mut systems: Vec<Box<dyn System>> =
@@ -124,7 +127,7 @@ fn measure(folder: &Path, consumers: usize, time: Duration, only_mqtt: bool) -> 
         system::round(system.as_ref(), &sent, time / 2).context(system.name())?;
     }
     let mut rounds: Vec<Vec<Round>> = systems.iter().map(|_| Vec::new()).collect();
-    for first in 0..ROUNDS {
+    for first in 0..count {
         // Each time another one begins.
         for at in (0..systems.len()).map(|at| (first + at) % systems.len()) {
             let system = systems[at].as_ref();
