@@ -316,3 +316,16 @@ async fn files_go_with_what_they_belong_to_and_make_room() {
     gateway.get(&format!("/event/events/{id}/binaries")).await.error(404, "");
     eventually("only the other file is left", async || (pieces(&gateway).await == 1).then_some(())).await;
 }
+
+#[tokio::test]
+async fn an_attachment_goes_with_an_event_that_is_deleted_during_its_upload() {
+    let gateway = Gateway::setup().env("TIDEGATE_FAULT", "slow-at:before-commit").start().await;
+    let device = gateway.device("pump").await;
+    for _ in 0..3 {
+        let path = format!("/event/events/{}/binaries", new_event(&gateway, &device).await);
+        let upload = gateway.call("POST", &path).body("text/plain", "it booted");
+        let (deleted, _) = tokio::join!(gateway.delete(&format!("/event/events?source={device}")), upload);
+        deleted.expect(204);
+    }
+    until_no_pieces_are_left(&gateway).await;
+}

@@ -409,7 +409,7 @@ async fn a_start_holds_the_messages_of_plugins_that_are_still_to_be_compiled() {
     // Also when it is killed meanwhile.
     for first in [0, 10] {
         gateway.kill9();
-        fs::remove_dir_all(gateway.data().join("plugin-cache")).unwrap();
+        gateway.forget_compiled();
         gateway.restart_process().await;
         for value in first..first + 10 {
             gateway.measure(&device, "t", value).await;

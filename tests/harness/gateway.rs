@@ -233,6 +233,11 @@ impl Gateway {
         files.map(|file| file.unwrap().file_name().into_string().unwrap()).collect()
     }
 
+    /// Deletes them, as if another release had made them.
+    pub(crate) fn forget_compiled(&self) {
+        fs::remove_dir_all(compiled::cache(&self.data())).unwrap();
+    }
+
     /// The database, of a gateway that is stopped.
     pub(crate) async fn database(&self) -> SqliteConnection {
         SqliteConnectOptions::new().filename(self.data().join("tidegate.db")).connect().await.unwrap()

@@ -91,3 +91,20 @@ async fn what_a_transform_spoils_is_counted_once() {
     queued(&gateway, 0).await;
     assert_eq!(counts(&gateway, SUBSCRIPTION).await, (4, 3));
 }
+
+#[tokio::test]
+async fn plugins_that_are_compiled_after_a_start_do_not_undo_a_patch() {
+    let filters =
+        json!({"filters": [{"plugin": "threshold", "settings": {"value": "/temperature/value", "above": 20}}]});
+    let (mut gateway, mut endpoint) = scene("", &json!({"tidegate": filters})).await;
+    gateway.stop().await;
+    gateway.forget_compiled();
+    gateway.restart_process().await;
+    amend(&gateway, &json!({"tidegate": {}})).await;
+    // It waits for the same code.
+    let other = json!({"context": "mo", "source": {"id": gateway.device("pump").await}, "subscription": "other", "tidegate": filters});
+    gateway.subscribe(&other).await;
+    upsert(&gateway, [1], 10).await;
+    upsert(&gateway, [1], 30).await;
+    assert_eq!(heard(&gateway, &mut endpoint).await.concat(), [10, 30]);
+}

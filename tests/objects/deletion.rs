@@ -155,3 +155,17 @@ async fn what_is_too_old_goes() {
     }
     assert_eq!(left(OPERATIONS).await.len(), 1);
 }
+
+#[tokio::test]
+async fn an_operation_that_begins_is_not_deleted_with_those_that_are_pending() {
+    let gateway = Gateway::setup().env("TIDEGATE_FAULT", "slow-at:before-commit").start().await;
+    let device = gateway.device("pump").await;
+    for _ in 0..5 {
+        let made = gateway.post(OPERATIONS, &operation(&device)).await.expect(201).json();
+        let path = format!("{OPERATIONS}/{}", made["id"].as_str().unwrap());
+        let begin = gateway.put(&path, &json!({"status": "EXECUTING"}));
+        let (begun, deleted) = tokio::join!(begin, gateway.delete(&format!("{OPERATIONS}?status=PENDING")));
+        deleted.expect(204);
+        assert_eq!(gateway.get(&path).await.status, begun.status, "it has begun and stays, or was gone before");
+    }
+}
