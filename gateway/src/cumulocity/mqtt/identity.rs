@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use tokio::sync::Mutex;
 
 use super::requests::{Failure, Requests};
+use super::topic_names::PERSISTENT;
 use crate::base::message::Tenant;
 use crate::cumulocity::App;
 use crate::cumulocity::inventory::external_id::ExternalId;
@@ -15,8 +16,6 @@ use crate::cumulocity::inventory::external_id::ExternalId;
 pub(super) const SERIAL: &str = "c8y_Serial";
 /// The type of devices that do not name one.
 pub(super) const DEVICE_TYPE: &str = "c8y_MQTTDevice";
-/// The usual processing mode.
-pub(super) const PERSISTENT: &str = "PERSISTENT";
 
 /// A device, whether it is known or not.
 pub(super) struct Identity {

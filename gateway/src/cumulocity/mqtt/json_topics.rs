@@ -6,75 +6,20 @@ use std::sync::Arc;
 use hyper::Method;
 use serde_json::{Value, json};
 
-use super::identity::{Identity, PERSISTENT, SERIAL};
+use super::identity::{Identity, SERIAL};
 use super::new_objects::NewObjects;
 use super::requests::Failure;
+use super::topic_names::{Action, INVENTORY, Wanted};
 use crate::base::json::{self, Invalid, Limits, Members, each_element};
 use crate::cumulocity::App;
 use crate::http::request::json_limits;
 
-/// The endpoints: what can be done, and the name of many objects.
-const ENDPOINTS: [(&str, &[Action], &str); 4] = [
-    ("event/events", &[Action::Create, Action::CreateBulk, Action::Update, Action::Delete], "events"),
-    ("alarm/alarms", &[Action::Create, Action::CreateBulk, Action::Update], "alarms"),
-    ("measurement/measurements", &[Action::Create, Action::CreateBulk, Action::Delete], "measurements"),
-    (INVENTORY, &[Action::Create, Action::Update, Action::CreateChild], "managedObjects"),
-];
-const INVENTORY: &str = "inventory/managedObjects";
 /// The member that names the source by its external id.
 const EXTERNAL_SOURCE: &str = "externalSource";
 /// What the source of the client stands in place of.
 const REPLACED: [&str; 2] = ["source", EXTERNAL_SOURCE];
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Action {
-    Create,
-    CreateBulk,
-    /// Of the managed object in the topic.
-    CreateChild,
-    Update,
-    Delete,
-}
-
-/// What a topic asks for.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Wanted {
-    /// The processing mode.
-    pub(super) mode: &'static str,
-    endpoint: &'static str,
-    collection: &'static str,
-    pub(super) action: Action,
-    /// What stands behind the action.
-    id: Option<String>,
-}
-
-/// Splits the processing mode off a topic.
-pub(super) fn mode(topic: &str) -> (&'static str, &str) {
-    const MODES: [(&str, &str); 3] = [("t/", "TRANSIENT"), ("q/", "QUIESCENT"), ("c/", "CEP")];
-    let mode = MODES.iter().find_map(|(prefix, mode)| Some((*mode, topic.strip_prefix(prefix)?)));
-    mode.unwrap_or((PERSISTENT, topic))
-}
-
 impl Wanted {
-    /// What a topic asks for, if it is one of these.
-    pub(super) fn parse(topic: &str) -> Option<Self> {
-        let (mode, topic) = mode(topic.strip_prefix('/').unwrap_or(topic));
-        let (endpoint, actions, collection) = ENDPOINTS
-            .iter()
-            .find(|(endpoint, ..)| topic.strip_prefix(endpoint).is_some_and(|rest| rest.starts_with('/')))?;
-        let rest = &topic[endpoint.len() + 1..];
-        let (action, id) = rest.split_once('/').map_or((rest, None), |(action, id)| (action, Some(id)));
-        let (action, id) = match action {
-            "create" => (Action::Create, id),
-            "createBulk" => (Action::CreateBulk, id),
-            "update" => (Action::Update, id),
-            "delete" => (Action::Delete, id),
-            _ => (Action::CreateChild, Some(rest.strip_suffix("/childDevices/create")?)),
-        };
-        let id = id.map(str::to_owned);
-        actions.contains(&action).then_some(Self { mode, endpoint, collection, action, id })
-    }
-
     /// Whether several of these can be carried out together: each creates one measurement, event, alarm or operation.
     pub(super) fn can_be_joined(&self) -> bool {
         self.action == Action::Create && self.endpoint != INVENTORY
@@ -193,37 +138,4 @@ pub(super) fn error(failure: &Failure, packet_id: Option<u16>) -> Value {
         error["messageId"] = json!(id);
     }
     error
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used, reason = "tests")]
-    use super::*;
-
-    #[test]
-    fn a_topic_names_endpoint_action_and_mode() {
-        let parse = |topic| {
-            let wanted = Wanted::parse(topic)?;
-            Some((wanted.mode, wanted.endpoint, wanted.action, wanted.id))
-        };
-        for topic in ["event/events/create", "/event/events/create"] {
-            assert_eq!(parse(topic), Some(("PERSISTENT", "event/events", Action::Create, None)));
-        }
-        let wanted = ("TRANSIENT", "measurement/measurements", Action::CreateBulk, None);
-        assert_eq!(parse("t/measurement/measurements/createBulk"), Some(wanted));
-        let wanted = ("QUIESCENT", "inventory/managedObjects", Action::Update, Some("a/b".to_owned()));
-        assert_eq!(parse("q/inventory/managedObjects/update/a/b"), Some(wanted));
-        let wanted = ("PERSISTENT", "inventory/managedObjects", Action::CreateChild, Some("pump1".to_owned()));
-        assert_eq!(parse("inventory/managedObjects/pump1/childDevices/create"), Some(wanted));
-        for other in [
-            "event/events",
-            "event/events/1/childDevices/create",
-            "event/eventsX/create",
-            "alarm/alarms/delete/1",
-            "s/us",
-            "x/event/events/create",
-        ] {
-            assert_eq!(parse(other), None, "{other}");
-        }
-    }
 }

@@ -11,8 +11,7 @@ mod row_topics;
 mod session;
 mod smartrest;
 mod topic_consumer;
-#[cfg(test)]
-mod topic_tests;
+mod topic_names;
 
 use std::sync::Arc;
 

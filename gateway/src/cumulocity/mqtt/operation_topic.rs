@@ -10,9 +10,10 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::broadcast::{Receiver, Sender};
 use tokio::time::{Instant, sleep_until};
 
-use super::identity::{Identity, PERSISTENT, SERIAL};
+use super::identity::{Identity, SERIAL};
 use super::requests::{Failure, PAGE};
 use super::smartrest::{ROWS, operation_row};
+use super::topic_names::PERSISTENT;
 use crate::cumulocity::App;
 
 /// The topics on which devices get operations as JSON.

@@ -12,12 +12,12 @@ use serde_json::json;
 use tokio::select;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::identity::{Identity, PERSISTENT};
-use super::json_topics::{self, OwnSource, Wanted};
+use super::identity::Identity;
+use super::json_topics::{self, OwnSource};
 use super::new_objects::NewObjects;
 use super::requests::{Failure, PAYLOAD_BYTES};
-use super::row_topics::RowTopic;
 use super::smartrest::write_row;
+use super::topic_names::{PERSISTENT, RowTopic, Wanted};
 use crate::base::text::decode;
 use crate::cumulocity::App;
 use crate::mqtt::session::Publication;

@@ -1,0 +1,35 @@
+//! A topic of a device asks for one thing at most, and can be put together again from what it asks for.
+#![no_main]
+
+use libfuzzer_sys::fuzz_target;
+
+#[allow(dead_code, reason = "the target needs a part of it")]
+#[path = "../src/cumulocity/mqtt/topic_names.rs"]
+mod topic_names;
+
+use topic_names::{Action, PERSISTENT, RowTopic, Wanted};
+
+/// The first letter of a processing mode stands for it in topics.
+fn prefix(mode: &str, of_persistent: &str) -> String {
+    if mode == PERSISTENT { of_persistent.to_owned() } else { format!("{}/", mode[..1].to_lowercase()) }
+}
+
+fuzz_target!(|topic: &str| {
+    let (json, rows) = (Wanted::parse(topic), RowTopic::parse(topic));
+    assert!(json.is_none() || rows.is_none());
+    if let Some(Wanted { mode, endpoint, action, id, .. }) = json {
+        let id = id.map(|id| format!("/{id}")).unwrap_or_default();
+        let rest = match action {
+            Action::Create => format!("/create{id}"),
+            Action::CreateBulk => format!("/createBulk{id}"),
+            Action::CreateChild => format!("{id}/childDevices/create"),
+            Action::Update => format!("/update{id}"),
+            Action::Delete => format!("/delete{id}"),
+        };
+        assert_eq!(topic.strip_prefix('/').unwrap_or(topic), format!("{}{endpoint}{rest}", prefix(mode, "")));
+    }
+    if let Some(rows) = rows {
+        let again = format!("{}us/{}", prefix(rows.mode, "s/"), rows.children.join("/"));
+        assert_eq!(RowTopic::parse(&again), Some(rows));
+    }
+});
