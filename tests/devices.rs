@@ -1,5 +1,7 @@
 //! Devices over MQTT: what they publish is what the same request over HTTP would have made.
 
+mod topics;
+
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

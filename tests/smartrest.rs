@@ -1,4 +1,6 @@
-//! Devices that send rows: each template, and what the REST API tells of it afterwards.
+//! Devices that send rows, and get their operations as rows.
+
+mod templates;
 
 use flowsdk::mqtt_serde::control_packet::MqttPacket;
 use serde_json::{Value, json};
@@ -53,15 +55,6 @@ async fn gateway() -> Gateway {
     gateway
 }
 
-/// Publishes each row; then the value at the pointer in the answer to a GET is as expected. `@` stands for the id of the device.
-async fn check(gateway: &Gateway, device: &mut Device, cases: Vec<(&str, &str, &str, Value)>) {
-    for (row, path, pointer, expected) in cases {
-        assert_eq!(device.publish("s/us", row).await, [""; 0], "{row}");
-        let answer = gateway.get(&path.replace('@', &device.id)).await.expect(200).json();
-        assert_eq!(answer.pointer(pointer), Some(&expected), "{row}: {answer}");
-    }
-}
-
 // The child makes itself known with its first message, at the same time.
 #[tokio::test]
 async fn a_child_that_is_just_connecting_is_linked() {
@@ -79,132 +72,6 @@ async fn a_child_that_is_just_connecting_is_linked() {
     }
     let children = parent.publish("s/us", "105").await;
     assert_eq!(children, ["s/ds: 106,c0,c1,c2"]);
-}
-
-#[tokio::test]
-async fn every_template_does_what_it_says() {
-    let gateway = gateway().await;
-    let mut device = Device::connect(&gateway).await;
-    let object = "/inventory/managedObjects/@";
-    let cases = vec![
-        ("104,up", object, "/status", json!("up")),
-        ("110,1234,m,1.2", object, "/c8y_Hardware", json!({"serialNumber": "1234", "model": "m", "revision": "1.2"})),
-        ("111,1,2,3,4,5,6,7", object, "/c8y_Mobile/cellId", json!("7")),
-        ("112,50.5,6.4,67,5", object, "/c8y_Position", json!({"lat": 50.5, "lng": 6.4, "alt": 67, "accuracy": 5})),
-        ("113,\"a=1\nb=2\"", object, "/c8y_Configuration/config", json!("a=1\nb=2")),
-        ("114,c8y_Restart,c8y_Command", object, "/c8y_SupportedOperations", json!(["c8y_Restart", "c8y_Command"])),
-        ("115,f,1.0,u", object, "/c8y_Firmware/version", json!("1.0")),
-        ("116,a,1,u,b,2,", object, "/c8y_SoftwareList/1", json!({"name": "b", "version": "2", "url": ""})),
-        ("117,60", object, "/c8y_RequiredAvailability/responseInterval", json!(60)),
-        ("117,5", object, "/c8y_RequiredAvailability/responseInterval", json!(60)),
-        ("118,syslog", object, "/c8y_SupportedLogs", json!(["syslog"])),
-        ("119,modbus", object, "/c8y_SupportedConfigurations", json!(["modbus"])),
-        ("120,t,http://u,n", object, "/c8y_Configuration_t/name", json!("n")),
-        ("121,true,15", object, "/c8y_Profile", json!({"profileId": "15", "profileExecuted": true})),
-        ("122,a,1,,m", object, "/c8y_Agent/maintainer", json!("m")),
-        ("140,a,1,apt,u", object, "/c8y_SoftwareList/0/softwareType", json!("apt")),
-        ("141,b,2,apt,u", object, "/c8y_SoftwareList/1/name", json!("b")),
-        ("142,a,1", object, "/c8y_SoftwareList/0/name", json!("b")),
-        ("143,apt", object, "/c8y_SupportedSoftwareTypes", json!(["apt"])),
-        ("150,ssh", object, "/c8y_RemoteAccessSupportedProtocols", json!(["SSH"])),
-        ("107,c8y_Hardware\n125", object, "/name", json!("MQTT Device dev1")),
-        (
-            "200,f,s,21.50,C",
-            "/measurement/measurements?source=@&type=f",
-            "/measurements/0/f/s",
-            json!({"value": 21.5, "unit": "C"}),
-        ),
-        ("201,t,,f,a,1,kWh,g,b,2", "/measurement/measurements?source=@&type=t", "/measurements/0/g/b/value", json!(2)),
-        (
-            "210,-90,23",
-            "/measurement/measurements?source=@&type=c8y_SignalStrength",
-            "/measurements/0/c8y_SignalStrength/ber/value",
-            json!(23),
-        ),
-        (
-            "211,25\n211,26",
-            "/measurement/measurements?source=@&type=c8y_TemperatureMeasurement&withTotalElements=true",
-            "/statistics/totalElements",
-            json!(2),
-        ),
-        (
-            "212,95",
-            "/measurement/measurements?source=@&type=c8y_Battery",
-            "/measurements/0/c8y_Battery/level/value",
-            json!(95),
-        ),
-        ("301,a", "/alarm/alarms?source=@&type=a", "/alarms/0/severity", json!("CRITICAL")),
-        ("302,b,x", "/alarm/alarms?source=@&type=b", "/alarms/0/text", json!("x")),
-        ("303,c", "/alarm/alarms?source=@&type=c", "/alarms/0/severity", json!("MINOR")),
-        (
-            "304,d,,2013-06-22T17:03:14.000+02:00",
-            "/alarm/alarms?source=@&type=d",
-            "/alarms/0/time",
-            json!("2013-06-22T17:03:14.000+02:00"),
-        ),
-        ("305,a,MINOR", "/alarm/alarms?source=@&type=a", "/alarms/0/severity", json!("MINOR")),
-        ("306,a", "/alarm/alarms?source=@&type=a", "/alarms/0/status", json!("CLEARED")),
-        ("400,t,\"a, b\"", "/event/events?source=@&type=t", "/events/0/text", json!("a, b")),
-        (
-            "401,51.5,6.5",
-            "/event/events?source=@&type=c8y_LocationUpdate",
-            "/events/0/c8y_Position",
-            json!({"lat": 51.5, "lng": 6.5}),
-        ),
-        ("402,1.5,2.5", object, "/c8y_Position", json!({"lat": 1.5, "lng": 2.5})),
-        ("408,,,true,c8y_Relay.left,BOOLEAN,true", object, "/c8y_Relay/left", json!(true)),
-        (
-            "408,,,true,c8y_Relay.left,BOOLEAN,true",
-            "/event/events?source=@&type=c8y_ParameterUpdate&withTotalElements=true",
-            "/statistics/totalElements",
-            json!(1),
-        ),
-        (
-            "407,c8y_ParameterUpdate,c8y_Relay\n307,b,x",
-            "/event/events?source=@&fragmentType=c8y_Relay",
-            "/events",
-            json!([]),
-        ),
-        (
-            "101,c1,child,t",
-            "/inventory/managedObjects/@/childDevices",
-            "/references/0/managedObject/name",
-            json!("child"),
-        ),
-        (
-            "102,s1,systemd,db,up",
-            "/inventory/managedObjects/@/childAdditions",
-            "/references/0/managedObject/serviceType",
-            json!("systemd"),
-        ),
-        (
-            "101,c1\n102,s1,systemd,db,down",
-            "/inventory/managedObjects/@/childAdditions",
-            "/references/0/managedObject/status",
-            json!("down"),
-        ),
-    ];
-    check(&gateway, &mut device, cases).await;
-    assert_eq!(
-        device.publish("s/us", "105\n100").await,
-        ["s/ds: 106,c1", "s/e: 41,100,Device already existing (row 2)"]
-    );
-    let version = format!("s/ds: 601,{}", env!("CARGO_PKG_VERSION"));
-    assert_eq!(device.publish("s/us", "600").await, [version]);
-    device.mqtt.publish("s/us", 0, "123").await;
-    assert_eq!(device.mqtt.message().await.payload, format!("124,{}", device.id).into_bytes());
-    let templates = device.publish("s/us", "602").await.remove(0);
-    assert!(templates.starts_with("s/ds: 603,100,101,") && templates.contains(",532,"), "{templates}");
-    // There are none of its own.
-    assert_eq!(device.mqtt.subscribe("s/dt", 0).await, 0);
-    device.mqtt.publish("s/ut/mine", 0, "").await;
-    assert_eq!(device.mqtt.message().await.payload, b"41,mine");
-
-    // Rows to the topic of a child are about the child.
-    device.publish("s/us/c1", "400,t,of the child").await;
-    let known = gateway.get("/identity/externalIds/c8y_Serial/c1").await.expect(200).json();
-    let path = format!("/event/events?source={}", known["managedObject"]["id"].as_str().unwrap());
-    assert_eq!(gateway.get(&path).await.expect(200).json()["events"][0]["text"], "of the child");
 }
 
 #[tokio::test]
@@ -230,12 +97,10 @@ async fn a_row_that_fails_stops_no_other() {
         ("/event/events?source=@&type=a", "/events/0/text", json!("first")),
         ("/event/events?source=@&type=b", "/events/0/time", json!("2022-03-04T13:41:41.000+05:30")),
     ];
-    check(
-        &gateway,
-        &mut device,
-        cases.into_iter().map(|(path, pointer, value)| ("104,up", path, pointer, value)).collect(),
-    )
-    .await;
+    for (path, pointer, expected) in cases {
+        let answer = gateway.get(&path.replace('@', &device.id)).await.expect(200).json();
+        assert_eq!(answer.pointer(pointer), Some(&expected), "{answer}");
+    }
 }
 
 #[tokio::test]

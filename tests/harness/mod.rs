@@ -16,6 +16,7 @@ mod mqtt;
 mod raw;
 mod server;
 mod tls;
+mod witness;
 mod words;
 
 use std::time::{Duration, Instant};
@@ -34,6 +35,7 @@ pub(crate) use mortal::Mortal;
 pub(crate) use mqtt::Mqtt;
 pub(crate) use raw::{BASIC, exchange, raw, upgrade, upgraded};
 pub(crate) use tls::{Authority, Identity};
+pub(crate) use witness::Witness;
 pub(crate) use words::{TIME, alarm, event, forwarded, measurement, of_object, of_tenant, operation, typed, value_of};
 
 /// How long anything may take before a test fails: long, since many gateways share the machine.

@@ -513,48 +513,6 @@ async fn all_templates_are_listed() {
 }
 
 #[test]
-fn operations_become_rows() {
-    let software =
-        json!([{"name": "a", "version": "1", "url": "u", "action": "install"}, {"name": "b", "action": "delete"}]);
-    let typed = json!([{"name": "a", "version": "1", "softwareType": "apt", "url": "u", "action": "install"}]);
-    let firmware = json!({"name": "f", "version": "1.0", "url": "u"});
-    let patch = json!({"name": "f", "version": "1.1", "url": "u", "isPatch": true, "dependency": "1.0"});
-    let configuration = json!([{"name": "n", "type": "t", "url": "c"}]);
-    let log = json!({"logFile": "l", "dateFrom": "f", "dateTo": "t", "searchText": "", "maximumLines": 1000});
-    let remote = json!({"hostname": "10.0.0.67", "port": 22, "connectionKey": "k"});
-    for (fragment, value, expected) in [
-        ("c8y_Restart", json!({}), "510,dev1"),
-        ("c8y_Command", json!({"text": "echo \"a\"\necho \"b, c\""}), "511,dev1,\"echo \\\"a\\\"\necho \\\"b, c\\\"\""),
-        ("c8y_Configuration", json!({"config": "a=1\nb=2"}), "513,dev1,\"a=1\nb=2\""),
-        ("c8y_Firmware", firmware.clone(), "515,dev1,f,1.0,u"),
-        ("c8y_Firmware", patch, "525,dev1,f,1.1,u,1.0"),
-        ("c8y_SoftwareList", json!([{"name": "a", "version": "1", "url": "u"}, {"name": "b"}]), "516,dev1,a,1,u,b,,"),
-        ("c8y_MeasurementRequestOperation", json!({"requestName": "LOGA"}), "517,dev1,LOGA"),
-        ("c8y_Relay", json!({"relayState": "OPEN"}), "518,dev1,OPEN"),
-        ("c8y_RelayArray", json!(["OPEN", "CLOSED"]), "519,dev1,OPEN,CLOSED"),
-        ("c8y_UploadConfigFile", json!({}), "520,dev1"),
-        ("c8y_DownloadConfigFile", json!({"url": "u"}), "521,dev1,u"),
-        ("c8y_LogfileRequest", log, "522,dev1,l,f,t,,1000"),
-        ("c8y_CommunicationMode", json!({"mode": "SMS"}), "523,dev1,SMS"),
-        ("c8y_DownloadConfigFile", json!({"url": "u", "type": "t"}), "524,dev1,u,t"),
-        ("c8y_UploadConfigFile", json!({"type": "t"}), "526,dev1,t"),
-        (
-            "c8y_DeviceProfile",
-            json!({"firmware": firmware.clone(), "software": software.clone(), "configuration": configuration}),
-            "527,dev1,$FW,f,1.0,u,false,,$SW,a,1,u,install,b,,,delete,$CONF,c,t",
-        ),
-        ("c8y_DeviceProfile", json!({"software": typed}), "527,dev1,$SW,a,1,u,install\n531,dev1,$SW,a,1,apt,u,install"),
-        ("c8y_SoftwareUpdate", software, "528,dev1,a,1,u,install,b,,,delete"),
-        ("c8y_SoftwareUpdate", typed.clone(), "529,dev1,a,1,apt,u,install"),
-        ("c8y_RemoteAccessConnect", remote, "530,dev1,10.0.0.67,22,k"),
-    ] {
-        let operation = json!({"id": "1", "status": "PENDING", "description": "d", fragment: value});
-        assert_eq!(operation_row(&operation, "dev1").as_deref(), Some(expected));
-    }
-    assert_eq!(operation_row(&json!({"id": "1", "my_Operation": {}}), "dev1"), None);
-}
-
-#[test]
 fn new_parameters_become_a_row() {
     let update = |parameters: Value| {
         let mut operation = json!({"id": "1", "c8y_ParameterUpdate": {}, "c8y_ParameterUpdate_P": {}});

@@ -1,0 +1,131 @@
+//! Each topic for JSON in each processing mode, beside the same request over HTTP.
+
+use super::*;
+use crate::harness::{Frame, Witness};
+
+const MODES: [(&str, &str); 4] = [("", "PERSISTENT"), ("t/", "TRANSIENT"), ("q/", "QUIESCENT"), ("c/", "CEP")];
+
+/// What differs between two requests that ask for the same.
+const OF_ITS_OWN: [&str; 4] = ["id", "self", "creationTime", "lastUpdated"];
+
+/// One device that publishes, and its twin for which the same is requested.
+struct Twins {
+    gateway: Gateway,
+    client: Mqtt,
+    ids: [String; 2],
+    witnesses: [Witness; 2],
+}
+
+impl Twins {
+    async fn new() -> Self {
+        let gateway = Gateway::start().await;
+        let mut client = device(&gateway, "twin").await;
+        send(&mut client, "inventory/managedObjects/update", &json!({"name": "pump"})).await;
+        send(&mut device(&gateway, "other").await, "inventory/managedObjects/update", &json!({"name": "pump"})).await;
+        let ids = [object(&gateway, "twin").await, object(&gateway, "other").await];
+        let witnesses = [Witness::of(&gateway, &ids[0]).await, Witness::of(&gateway, &ids[1]).await];
+        // An error would come instead of a PUBACK.
+        assert_eq!(client.subscribe("error", 0).await, 0);
+        Self { gateway, client, ids, witnesses }
+    }
+
+    /// Does it both ways, with the objects of these ids, and compares. Returns the ids in the last messages.
+    async fn both(
+        &mut self,
+        (prefix, mode): (&str, &str),
+        (endpoint, action): (&str, &str),
+        ids: Option<&[String; 2]>,
+        body: impl Fn(Value) -> Value,
+    ) -> [String; 2] {
+        let [published, requested] = ids.map_or_else(Default::default, |ids| ids.clone().map(|id| format!("/{id}")));
+        let topic = format!("{prefix}{endpoint}/{action}{published}");
+        send(&mut self.client, &topic, &body(json!({"id": "1"}))).await;
+        let (path, body) = (format!("/{endpoint}{requested}"), body(json!({"id": self.ids[1]})));
+        let (request, status) = match action {
+            "update" => (self.gateway.put(&path, &body), 200),
+            "delete" => (self.gateway.delete(&path), 204),
+            _ => (self.gateway.post(&path, &body), 201),
+        };
+        request.header("X-Cumulocity-Processing-Mode", mode).await.expect(status);
+        let ([over_mqtt, first], [over_http, second]) = (self.outcome(0).await, self.outcome(1).await);
+        assert_eq!(over_mqtt, over_http, "{topic}");
+        [first, second]
+    }
+
+    /// The messages of one twin and what is stored of their objects, without what has to differ; and the id in the last.
+    async fn outcome(&mut self, twin: usize) -> [String; 2] {
+        let frames = self.witnesses[twin].heard(&self.gateway).await;
+        let json = |frame: &Frame| serde_json::from_str::<Value>(&frame.body).unwrap();
+        let last = json(frames.last().expect("the consumer hears of it"))["id"].as_str().map(str::to_owned);
+        let mut outcome = Vec::new();
+        for frame in &frames {
+            let stored = if frame.action == "DELETE" { None } else { Some(self.gateway.get(&frame.path()).await) };
+            let stored = stored.filter(|answer| answer.status != 404).map(|answer| common(answer.expect(200).json()));
+            outcome.push(json!([frame.news(), common(json(frame)), stored]));
+        }
+        let outcome = Value::from(outcome).to_string();
+        let device = &self.ids[twin];
+        [outcome.replace(&format!("/{device}"), "/@").replace(&format!("\"{device}\""), "@"), last.unwrap_or_default()]
+    }
+}
+
+fn common(mut object: Value) -> Value {
+    if let Some(members) = object.as_object_mut() {
+        members.retain(|name, _| !OF_ITS_OWN.contains(&name.as_str()));
+    }
+    object
+}
+
+#[tokio::test]
+async fn objects_are_created_as_over_http_in_each_mode() {
+    let mut twins = Twins::new().await;
+    for mode in MODES {
+        for endpoint in ["measurement/measurements", "event/events", "alarm/alarms"] {
+            let one = |source: &Value, number: u8| {
+                let kind = format!("{}{number}", mode.1);
+                let mut one = json!({"source": source, "type": kind, "time": TIME, "f": {"s": {"value": 1.50}}});
+                if endpoint != "measurement/measurements" {
+                    (one["text"], one["severity"]) = (json!("x"), json!("MAJOR"));
+                }
+                one
+            };
+            twins.both(mode, (endpoint, "create"), None, |source| one(&source, 0)).await;
+            let collection = endpoint.split_once('/').unwrap().1;
+            let many = |source| json!({collection: [one(&source, 1), one(&source, 2)]});
+            twins.both(mode, (endpoint, "createBulk"), None, many).await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn objects_are_changed_and_deleted_as_over_http() {
+    let mut twins = Twins::new().await;
+    let new = |source| json!({"source": source, "type": "t", "text": "x", "time": TIME, "severity": "MAJOR"});
+    for (endpoint, actions) in [
+        ("event/events", &["update", "delete"][..]),
+        ("alarm/alarms", &["update"]),
+        ("measurement/measurements", &["delete"]),
+    ] {
+        let ids = twins.both(MODES[0], (endpoint, "create"), None, new).await;
+        for action in actions {
+            twins.both(MODES[0], (endpoint, action), Some(&ids), |_| json!({"text": "y"})).await;
+        }
+        let status = if actions.contains(&"delete") { 404 } else { 200 };
+        twins.gateway.get(&format!("/{endpoint}/{}", ids[0])).await.expect(status);
+    }
+    let ids = twins.ids.clone();
+    twins.both(MODES[0], ("inventory/managedObjects", "update"), Some(&ids), |_| json!({"f": [1]})).await;
+}
+
+#[tokio::test]
+async fn managed_objects_are_created_and_told_of() {
+    let Twins { gateway, mut client, .. } = Twins::new().await;
+    gateway.subscribe(&of_tenant("new", &["managedobjects"])).await;
+    let mut consumer = gateway.consumer("new", "me").await;
+    for topic in ["inventory/managedObjects/create", "inventory/managedObjects/twin/childDevices/create"] {
+        send(&mut client, topic, &json!({"name": topic})).await;
+        let frame = consumer.receive().await;
+        assert_eq!((&*frame.news(), &frame.json()["name"]), ("managedobjects CREATE", &json!(topic)));
+        assert_eq!(gateway.get(&frame.path()).await.expect(200).json()["name"], topic);
+    }
+}

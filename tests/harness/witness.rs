@@ -1,0 +1,44 @@
+//! A consumer of all messages of a device, which tells what it has heard since it was last asked.
+
+use super::{Consumer, Frame, Gateway, event, of_object};
+
+pub(crate) struct Witness {
+    device: String,
+    consumer: Consumer,
+}
+
+impl Witness {
+    pub(crate) async fn of(gateway: &Gateway, device: &str) -> Self {
+        let topic = format!("witness{device}");
+        let apis = ["measurements", "events", "alarms", "operations", "managedobjects"];
+        gateway.subscribe(&of_object(&topic, device, &apis)).await;
+        Self { device: device.to_owned(), consumer: gateway.consumer(&topic, "witness").await }
+    }
+
+    /// The messages of all requests that were answered until now: those before an event that marks the end.
+    pub(crate) async fn heard(&mut self, gateway: &Gateway) -> Vec<Frame> {
+        let mark = gateway.post("/event/events", &event(&self.device, "end of hearing", "x"));
+        mark.header("X-Cumulocity-Processing-Mode", "TRANSIENT").await.expect(201);
+        let mut frames = Vec::new();
+        loop {
+            let frame = self.consumer.receive().await;
+            if frame.body.contains("end of hearing") {
+                return frames;
+            }
+            frames.push(frame);
+        }
+    }
+}
+
+impl Frame {
+    /// The API and the action, as in `events CREATE`.
+    pub(crate) fn news(&self) -> String {
+        format!("{} {}", self.description.split('/').nth(2).unwrap(), self.action)
+    }
+
+    /// Where the REST API has the object.
+    pub(crate) fn path(&self) -> String {
+        let link = self.json()["self"].as_str().unwrap().to_owned();
+        format!("/{}", link.splitn(4, '/').nth(3).unwrap())
+    }
+}

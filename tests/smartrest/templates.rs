@@ -1,0 +1,226 @@
+//! Each template: what a consumer receives of it, and what the REST API tells afterwards.
+
+use super::*;
+use crate::harness::{Frame, Witness, alarm, of_tenant};
+
+const CHANGED: &str = "managedobjects UPDATE";
+const MEASURED: &str = "measurements CREATE";
+const HAPPENED: &str = "events CREATE";
+
+/// A device, and a consumer of all its messages.
+struct Scene {
+    gateway: Gateway,
+    device: Device,
+    witness: Witness,
+}
+
+impl Scene {
+    async fn new() -> Self {
+        let gateway = gateway().await;
+        let device = Device::connect(&gateway).await;
+        let witness = Witness::of(&gateway, &device.id).await;
+        Self { gateway, device, witness }
+    }
+
+    /// Publishes a row that is not answered, and of which the consumer hears this.
+    async fn send(&mut self, row: &str, heard: &[&str]) -> Vec<Frame> {
+        assert_eq!(self.device.publish("s/us", row).await, [""; 0], "{row}");
+        let frames = self.witness.heard(&self.gateway).await;
+        assert_eq!(frames.iter().map(Frame::news).collect::<Vec<_>>(), heard, "{row}");
+        frames
+    }
+
+    /// The same for a row after which a message, and the object that it is about, have this value at the pointer: the first that is not
+    /// about the device, if there is one.
+    async fn check(&mut self, row: &str, heard: &[&str], pointer: &str, expected: Value) {
+        let first = self.send(row, heard).await.remove(heard.iter().position(|news| *news != CHANGED).unwrap_or(0));
+        let expected = Some(&expected).filter(|expected| !expected.is_null());
+        assert_eq!(first.json().pointer(pointer), expected, "{row}: {first:?}");
+        let stored = self.gateway.get(&first.path()).await.expect(200).json();
+        assert_eq!(stored.pointer(pointer), expected, "{row}: {stored}");
+    }
+
+    /// Makes an operation, and returns its id and the row for it.
+    async fn order(&mut self, mut operation: Value) -> (String, String) {
+        operation["deviceId"] = json!(self.device.id);
+        let made = self.gateway.post("/devicecontrol/operations", &operation).await.expect(201).json();
+        self.witness.heard(&self.gateway).await;
+        let row = String::from_utf8(self.device.mqtt.message().await.payload).unwrap();
+        (made["id"].as_str().unwrap().to_owned(), row)
+    }
+}
+
+#[tokio::test]
+async fn a_device_describes_itself() {
+    let mut scene = Scene::new().await;
+    for (row, pointer, expected) in [
+        ("104,up", "/status", json!("up")),
+        ("110,1234,m,1.2", "/c8y_Hardware", json!({"serialNumber": "1234", "model": "m", "revision": "1.2"})),
+        ("111,1,2,3,4,5,6,7", "/c8y_Mobile/cellId", json!("7")),
+        ("112,50.5,6.4,67,5", "/c8y_Position", json!({"lat": 50.5, "lng": 6.4, "alt": 67, "accuracy": 5})),
+        ("113,\"a=1\nb=2\"", "/c8y_Configuration/config", json!("a=1\nb=2")),
+        ("114,c8y_Restart,c8y_Command", "/c8y_SupportedOperations", json!(["c8y_Restart", "c8y_Command"])),
+        ("115,f,1.0,u", "/c8y_Firmware/version", json!("1.0")),
+        ("116,a,1,u,b,2,", "/c8y_SoftwareList/1", json!({"name": "b", "version": "2", "url": ""})),
+        ("118,syslog", "/c8y_SupportedLogs", json!(["syslog"])),
+        ("119,modbus", "/c8y_SupportedConfigurations", json!(["modbus"])),
+        ("120,t,http://u,n", "/c8y_Configuration_t/name", json!("n")),
+        ("121,true,15", "/c8y_Profile", json!({"profileId": "15", "profileExecuted": true})),
+        ("122,a,1,,m", "/c8y_Agent/maintainer", json!("m")),
+        ("140,a,1,apt,u", "/c8y_SoftwareList/0/softwareType", json!("apt")),
+        ("141,b,2,apt,u", "/c8y_SoftwareList/1/name", json!("b")),
+        ("142,a,1", "/c8y_SoftwareList/0/name", json!("b")),
+        ("143,apt", "/c8y_SupportedSoftwareTypes", json!(["apt"])),
+        ("150,ssh", "/c8y_RemoteAccessSupportedProtocols", json!(["SSH"])),
+        ("107,c8y_Hardware", "/c8y_Hardware", Value::Null),
+        ("117,60", "/c8y_RequiredAvailability/responseInterval", json!(60)),
+    ] {
+        scene.check(row, &[CHANGED], pointer, expected).await;
+    }
+    // A heartbeat changes nothing, and an interval that is set stays.
+    scene.send("125\n117,5", &[]).await;
+    let object = scene.gateway.get(&format!("/inventory/managedObjects/{}", scene.device.id)).await.expect(200).json();
+    assert_eq!(object["c8y_RequiredAvailability"]["responseInterval"], 60);
+}
+
+#[tokio::test]
+async fn a_device_sends_measurements_alarms_and_events() {
+    let mut scene = Scene::new().await;
+    let (raised, updated) = (&[CHANGED, "alarms CREATE"][..], &[CHANGED, "alarms UPDATE"][..]);
+    let setting = "408,,,true,c8y_Relay.left,BOOLEAN,true";
+    for (row, heard, pointer, expected) in [
+        ("200,f,s,21.50,C", &[MEASURED][..], "/f/s", json!({"value": 21.5, "unit": "C"})),
+        ("201,t,,f,a,1,kWh,g,b,2", &[MEASURED], "/g/b/value", json!(2)),
+        ("210,-90,23", &[MEASURED], "/c8y_SignalStrength/ber/value", json!(23)),
+        ("211,25\n211,26", &[MEASURED, MEASURED], "/c8y_TemperatureMeasurement/T/value", json!(25)),
+        ("212,95", &[MEASURED], "/c8y_Battery/level/value", json!(95)),
+        ("301,a", raised, "/severity", json!("CRITICAL")),
+        ("302,b,x", raised, "/text", json!("x")),
+        ("303,c", raised, "/severity", json!("MINOR")),
+        ("304,d,,2013-06-22T17:03:14.000+02:00", raised, "/time", json!("2013-06-22T17:03:14.000+02:00")),
+        ("305,a,MINOR", updated, "/severity", json!("MINOR")),
+        ("306,a", updated, "/status", json!("CLEARED")),
+        ("400,t,\"a, b\"", &[HAPPENED], "/text", json!("a, b")),
+        ("401,51.5,6.5", &[HAPPENED], "/c8y_Position", json!({"lat": 51.5, "lng": 6.5})),
+        ("402,1.5,2.5", &[HAPPENED, CHANGED], "/c8y_Position", json!({"lat": 1.5, "lng": 2.5})),
+        (setting, &[HAPPENED, CHANGED], "/c8y_Relay/left", json!(true)),
+        ("407,c8y_ParameterUpdate,c8y_Relay", &["events UPDATE"], "/c8y_Relay", Value::Null),
+    ] {
+        scene.check(row, heard, pointer, expected).await;
+    }
+    // Only changes are wanted, and this is none.
+    scene.send(setting, &[]).await;
+    let object = scene.gateway.get(&format!("/inventory/managedObjects/{}", scene.device.id)).await.expect(200).json();
+    assert_eq!((&object["c8y_Position"]["lat"], &object["c8y_Relay"]["left"]), (&json!(1.5), &json!(true)));
+
+    let mut alarm = alarm(&scene.device.id, "e", "MAJOR");
+    alarm["detail"] = json!({});
+    scene.gateway.post("/alarm/alarms", &alarm).await.expect(201);
+    scene.witness.heard(&scene.gateway).await;
+    scene.check("307,e,detail", &["alarms UPDATE"], "/detail", Value::Null).await;
+}
+
+#[tokio::test]
+async fn a_device_tells_how_its_operations_go() {
+    let mut scene = Scene::new().await;
+    for (begin, end, pointer, expected) in [
+        ("501,c8y_Command", "502,c8y_Command,gone", "/failureReason", "gone"),
+        ("501,c8y_Command", "503,c8y_Command,done", "/c8y_Command/result", "done"),
+        ("504,@", "505,@,gone", "/status", "FAILED"),
+        ("504,@", "506,@", "/status", "SUCCESSFUL"),
+        ("504,@", "507", "/status", "FAILED"),
+    ] {
+        let (id, _) = scene.order(json!({"c8y_Command": {"text": "ls"}})).await;
+        scene.check(&begin.replace('@', &id), &["operations UPDATE"], "/status", json!("EXECUTING")).await;
+        scene.check(&end.replace('@', &id), &["operations UPDATE"], pointer, json!(expected)).await;
+    }
+}
+
+#[tokio::test]
+async fn operations_reach_the_device_as_rows() {
+    let mut scene = Scene::new().await;
+    let software =
+        json!([{"name": "a", "version": "1", "url": "u", "action": "install"}, {"name": "b", "action": "delete"}]);
+    let typed = json!([{"name": "a", "version": "1", "softwareType": "apt", "url": "u", "action": "install"}]);
+    let firmware = json!({"name": "f", "version": "1.0", "url": "u"});
+    let patch = json!({"name": "f", "version": "1.1", "url": "u", "isPatch": true, "dependency": "1.0"});
+    let configuration = json!([{"name": "n", "type": "t", "url": "c"}]);
+    let log = json!({"logFile": "l", "dateFrom": "f", "dateTo": "t", "searchText": "", "maximumLines": 1000});
+    let remote = json!({"hostname": "10.0.0.67", "port": 22, "connectionKey": "k"});
+    // One without a template brings no row, or it would come before the next.
+    let own = json!({"deviceId": scene.device.id, "my_Operation": {}});
+    scene.gateway.post("/devicecontrol/operations", &own).await.expect(201);
+    for (fragment, value, expected) in [
+        ("c8y_Restart", json!({}), "510,dev1"),
+        ("c8y_Command", json!({"text": "echo \"a\"\necho \"b, c\""}), "511,dev1,\"echo \\\"a\\\"\necho \\\"b, c\\\"\""),
+        ("c8y_Configuration", json!({"config": "a=1\nb=2"}), "513,dev1,\"a=1\nb=2\""),
+        ("c8y_Firmware", firmware.clone(), "515,dev1,f,1.0,u"),
+        ("c8y_Firmware", patch, "525,dev1,f,1.1,u,1.0"),
+        ("c8y_SoftwareList", json!([{"name": "a", "version": "1", "url": "u"}, {"name": "b"}]), "516,dev1,a,1,u,b,,"),
+        ("c8y_MeasurementRequestOperation", json!({"requestName": "LOGA"}), "517,dev1,LOGA"),
+        ("c8y_Relay", json!({"relayState": "OPEN"}), "518,dev1,OPEN"),
+        ("c8y_RelayArray", json!(["OPEN", "CLOSED"]), "519,dev1,OPEN,CLOSED"),
+        ("c8y_UploadConfigFile", json!({}), "520,dev1"),
+        ("c8y_DownloadConfigFile", json!({"url": "u"}), "521,dev1,u"),
+        ("c8y_LogfileRequest", log, "522,dev1,l,f,t,,1000"),
+        ("c8y_CommunicationMode", json!({"mode": "SMS"}), "523,dev1,SMS"),
+        ("c8y_DownloadConfigFile", json!({"url": "u", "type": "t"}), "524,dev1,u,t"),
+        ("c8y_UploadConfigFile", json!({"type": "t"}), "526,dev1,t"),
+        (
+            "c8y_DeviceProfile",
+            json!({"firmware": firmware.clone(), "software": software.clone(), "configuration": configuration}),
+            "527,dev1,$FW,f,1.0,u,false,,$SW,a,1,u,install,b,,,delete,$CONF,c,t",
+        ),
+        ("c8y_DeviceProfile", json!({"software": typed}), "527,dev1,$SW,a,1,u,install\n531,dev1,$SW,a,1,apt,u,install"),
+        ("c8y_SoftwareUpdate", software, "528,dev1,a,1,u,install,b,,,delete"),
+        ("c8y_SoftwareUpdate", typed.clone(), "529,dev1,a,1,apt,u,install"),
+        ("c8y_RemoteAccessConnect", remote, "530,dev1,10.0.0.67,22,k"),
+    ] {
+        assert_eq!(scene.order(json!({fragment: value})).await.1, expected);
+    }
+    let parameters = json!({"c8y_ParameterUpdate": {}, "c8y_ParameterUpdate_P": {}, "P": {"on": true}});
+    assert_eq!(scene.order(parameters).await.1, "532,dev1,P.on,b,true");
+}
+
+#[tokio::test]
+async fn a_device_has_children_and_services_and_gets_answers() {
+    let Scene { gateway, mut device, .. } = Scene::new().await;
+    gateway.subscribe(&of_tenant("new", &["managedobjects"])).await;
+    let mut consumer = gateway.consumer("new", "me").await;
+    for (rows, collection, member, expected, is_new) in [
+        ("101,c1,child,t", "childDevices", "name", "child", true),
+        ("102,s1,systemd,db,up", "childAdditions", "serviceType", "systemd", true),
+        ("101,c1\n102,s1,systemd,db,down", "childAdditions", "status", "down", false),
+    ] {
+        assert_eq!(device.publish("s/us", rows).await, [""; 0], "{rows}");
+        let path = format!("/inventory/managedObjects/{}/{collection}", device.id);
+        let listed = gateway.get(&path).await.expect(200).json();
+        assert_eq!(listed["references"][0]["managedObject"][member], expected, "{rows}");
+        if is_new {
+            assert_eq!(consumer.receive().await.json()[member], expected, "{rows}");
+        }
+    }
+    let mut other = Mqtt::connect(gateway.listener("mqtt"), "dev2", USER, PASSWORD).await.unwrap();
+    other.publish("s/us", 0, "100,pump,t").await;
+    assert_eq!(consumer.receive().await.json()["name"], "pump");
+    assert_eq!(
+        device.publish("s/us", "105\n100").await,
+        ["s/ds: 106,c1", "s/e: 41,100,Device already existing (row 2)"]
+    );
+    let version = format!("s/ds: 601,{}", env!("CARGO_PKG_VERSION"));
+    assert_eq!(device.publish("s/us", "600").await, [version]);
+    device.mqtt.publish("s/us", 0, "123").await;
+    assert_eq!(device.mqtt.message().await.payload, format!("124,{}", device.id).into_bytes());
+    let templates = device.publish("s/us", "602").await.remove(0);
+    assert!(templates.starts_with("s/ds: 603,100,101,") && templates.contains(",532,"), "{templates}");
+    // There are none of its own.
+    assert_eq!(device.mqtt.subscribe("s/dt", 0).await, 0);
+    device.mqtt.publish("s/ut/mine", 0, "").await;
+    assert_eq!(device.mqtt.message().await.payload, b"41,mine");
+
+    // Rows to the topic of a child are about the child.
+    device.publish("s/us/c1", "400,t,of the child").await;
+    let known = gateway.get("/identity/externalIds/c8y_Serial/c1").await.expect(200).json();
+    let path = format!("/event/events?source={}", known["managedObject"]["id"].as_str().unwrap());
+    assert_eq!(gateway.get(&path).await.expect(200).json()["events"][0]["text"], "of the child");
+}
