@@ -196,9 +196,10 @@ async fn wrong_requests_for_tokens_are_refused_by_name() {
         .json(&json!({"id": "x"}))
         .await
         .error(401, "REST token");
-    for wrong in ["x", &*mqtt, &format!("{rest}x"), &rest[1..]] {
-        gateway.ask_mqtt_token(wrong, &json!({"id": "x"})).await.error(401, "not a token for this");
+    for wrong in ["x", &format!("{rest}x"), &rest[1..]] {
+        gateway.ask_mqtt_token(wrong, &json!({"id": "x"})).await.error(401, "not a token of the Messaging API");
     }
+    gateway.ask_mqtt_token(&mqtt, &json!({"id": "x"})).await.error(401, "This is an MQTT token");
     for (request, status, said) in [
         (json!({}), 400, "id: is required"),
         (json!({"id": ""}), 400, "id: must have 1 to 64"),

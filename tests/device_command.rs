@@ -221,4 +221,5 @@ async fn who_cannot_log_in_learns_why_at_once() {
     gateway.stop().await;
     let (done, _, said) = gateway.run(&command, "");
     assert!(!done && said.contains("the gateway cannot be reached: Connection refused"), "{said}");
+    assert!(said.contains(&format!("port {}", gateway.addr.port())), "{said}");
 }

@@ -199,7 +199,7 @@ async fn only_a_valid_token_opens_what_it_names() {
     gateway.get(path).anonymous().await.error(401, "MQTT token");
     gateway.get(path).await.error(401, "MQTT token");
     let rest = gateway.ask_rest_token(key, &json!({"tenant": "plant"})).await.expect(200).text();
-    gateway.get(path).bearer(&rest).await.error(401, "not a token for this");
+    gateway.get(path).bearer(&rest).await.error(401, "This is a REST token");
     // Nor does it open other paths.
     gateway.get("/inventory/managedObjects").bearer(&scene.token).await.error(401, "");
 

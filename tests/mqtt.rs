@@ -90,16 +90,20 @@ async fn what_a_client_cannot_have_is_not_granted_and_the_log_says_why() {
     let mut reader = Mqtt::connect(addr, "me", "edge/reader", PASSWORD).await.unwrap();
     assert_eq!(reader.subscribe("notification2/pumps", 1).await, 0x80);
     let mut client = user(&gateway, "mosq-1").await;
-    for filter in ["notification2/pumps", "notification2/#", "notification2/a b", "pumps", "#"] {
+    for filter in ["notification2/pumps", "notification2/#", "notification2/a b", "pumps", "#", "/tt/s/#"] {
         assert_eq!(client.subscribe(filter, 1).await, 0x80, "{filter}");
     }
     let token = gateway.token("pumps", "billing").await;
     let mut consumer = Mqtt::connect(addr, "any-id", "", &token).await.unwrap();
     assert_eq!(consumer.subscribe("notification2/other", 1).await, 0x80);
     assert_eq!(consumer.subscribe("notification2/pumps", 1).await, 1);
-    for reason in
-        ["ROLE_NOTIFICATION_2_ADMIN", "mosquitto_sub -i", "without wildcards", "for notification2/pumps alone"]
-    {
+    for reason in [
+        "ROLE_NOTIFICATION_2_ADMIN",
+        "mosquitto_sub -i",
+        "without wildcards",
+        "need an MQTT token",
+        "for notification2/pumps alone",
+    ] {
         eventually(reason, async || gateway.stderr().contains(reason).then_some(())).await;
     }
     // A consumer has nothing to publish. What bridges say of themselves is taken.

@@ -35,6 +35,10 @@ async fn the_token_alone_says_who_a_client_is() {
     let mut wrong = token.clone();
     wrong.replace_range(token.len() - 4.., "AAAA");
     assert_eq!(Mqtt::connect(addr, "one", "anybody", &wrong).await.err(), Some(4));
+    let key = site.gateway.api_client("other", &[], &[]).await;
+    let rest = site.gateway.ask_rest_token(&key, &serde_json::json!({"tenant": "other"})).await.expect(200).text();
+    assert_eq!(Mqtt::connect(addr, "one", "anybody", &rest).await.err(), Some(4));
+    eventually("the reason", async || site.gateway.stderr().contains("This is a REST token").then_some(())).await;
 }
 
 #[tokio::test]

@@ -82,6 +82,25 @@ async fn a_certificate_opens_the_device_that_it_names_and_no_other() {
 }
 
 #[tokio::test]
+async fn a_device_that_has_sent_as_another_user_is_handed_over() {
+    let authority = Authority::new();
+    let gateway = gateway(&authority, "").await;
+    send(&mut user(&gateway, "pump-17").await, "").await;
+    let mut device = connect(&gateway, &authority, &authority.client("pump-17", VALID), "pump-17").await.unwrap();
+    assert_eq!(device.subscribe("s/e", 0).await, 0);
+    device.publish("s/us", 0, "400,e,x").await;
+    let error = String::from_utf8(device.message().await.payload).unwrap();
+    assert!(error.contains("tidegate device register pump-17 --owner-only"), "{error}");
+
+    let hand_over = |serial| gateway.run(&["device", "register", serial, "--owner-only"], "");
+    assert_eq!(hand_over("pump-17").1.trim(), "pump-17 belongs to device_pump-17");
+    send(&mut device, "").await;
+    assert_eq!(gateway.get("/event/events").await.expect(200).json()["events"].as_array().unwrap().len(), 2);
+    let (done, _, said) = hand_over("pump-18");
+    assert!(!done && said.contains("there is no device pump-18"), "{said}");
+}
+
+#[tokio::test]
 async fn a_certificate_that_does_not_fit_is_refused_and_the_log_says_why() {
     let (authority, foreign) = (Authority::new(), Authority::new());
     let gateway = gateway(&authority, "client_tenant = 'plant1'\n[limits]\nusers_per_tenant = 2").await;

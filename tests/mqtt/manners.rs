@@ -107,7 +107,7 @@ async fn clients_without_an_id_do_not_take_over_from_each_other() {
             assert_eq!(other.next().await, None);
         }
     }
-    for reason in ["so set one, as with mosquitto_sub -i", "so set one, as with mosquitto_pub -i"] {
+    for reason in ["so set a fitting one, as with mosquitto_sub -i", "so set one, as with mosquitto_pub -i"] {
         eventually(reason, async || gateway.stderr().contains(reason).then_some(())).await;
     }
 }

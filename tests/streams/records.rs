@@ -157,6 +157,7 @@ async fn a_list_goes_on_where_it_ended_and_finds_what_fits_a_filter() {
         ("partition=4294967296", "partition: is none of the stream's"),
         ("partition=1&after=1", "after: is for all partitions"),
         ("key=a%23", "key: cannot be a filter"),
+        ("key=/tt/s/a/%23", "leave out /tt/s/"),
         ("limit=5", "limit: is not a parameter"),
     ] {
         gateway.get(&format!("{}?{query}", records())).await.error(422, said);

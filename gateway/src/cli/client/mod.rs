@@ -232,7 +232,7 @@ impl Client {
         self.peer.connect(&Reach::Anywhere).await.map_err(|error| {
             let cause = root_cause(&error);
             if !is_caused_by::<rustls::Error>(&error) {
-                return Error::Unreachable(cause);
+                return Error::Unreachable(format!("{cause}, at {} port {}", self.peer.host, self.peer.port));
             }
             match &self.ca {
                 _ if cause == NO_TLS => Error::Url(

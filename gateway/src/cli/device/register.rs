@@ -27,6 +27,9 @@ pub(super) struct RegisterArgs {
     /// Do not wait for the device: take its credentials here and print them. If it had some, those no longer work
     #[arg(long)]
     credentials: bool,
+    /// Only make the device's user the owner of what it has sent under another one, as before it logs in with a certificate
+    #[arg(long, conflicts_with_all = ["credentials", "security_token"])]
+    owner_only: bool,
     /// The security token that the device sends, if it sends one
     #[arg(long, value_name = "TOKEN", conflicts_with = "credentials")]
     security_token: Option<String>,
@@ -37,6 +40,11 @@ pub(super) struct RegisterArgs {
 
 pub(super) async fn run(client: &Client, args: &RegisterArgs) -> anyhow::Result<()> {
     let serial = &args.serial;
+    if args.owner_only {
+        let user = device_user(serial);
+        own(client, serial, &user).await?.with_context(|| format!("there is no device {serial}"))?;
+        return print(&[format!("{serial} belongs to {user}")]);
+    }
     let path = format!("{REQUESTS}/{}", path_segment(serial));
     let is_new = match client.get(&path).await {
         Ok(_) => false,
@@ -54,7 +62,7 @@ pub(super) async fn run(client: &Client, args: &RegisterArgs) -> anyhow::Result<
         }
         let credentials = credentials?;
         let user = member(&credentials, "username")?;
-        own(client, serial, user).await;
+        own_or_warn(client, serial, user).await;
         if args.json {
             return print(&[credentials]);
         }
@@ -68,7 +76,7 @@ pub(super) async fn run(client: &Client, args: &RegisterArgs) -> anyhow::Result<
     ));
     accept(client, serial, &path, args.security_token.as_deref()).await?;
     let user = device_user(serial);
-    own(client, serial, &user).await;
+    own_or_warn(client, serial, &user).await;
     print(&[format!("{serial} is accepted and gets the user {user}")])
 }
 
@@ -111,19 +119,22 @@ async fn accept(client: &Client, serial: &str, path: &str, token: Option<&str>) 
     Ok(accepted.map(drop)?)
 }
 
-/// Makes the user the owner of what the device has sent under another one: its data would be refused.
-async fn own(client: &Client, serial: &str, user: &str) {
-    let owned = async {
-        let Some(id) = find(client, serial).await? else { return Ok(()) };
-        let path = format!("/inventory/managedObjects/{id}");
-        let owner = client.get(&path).await?["owner"].clone();
-        if owner != user {
-            client.put(&path, &json!({"owner": user})).await?;
-            eprint(&format!("the managed object {id} of {serial} belonged to {owner} and now belongs to {user}"));
-        }
-        Ok::<_, Error>(())
-    };
-    if let Err(error) = owned.await {
+/// Makes the user the owner of what the device has sent under another one: its data would be refused. Returns the id of its managed
+/// object, if it has one.
+async fn own(client: &Client, serial: &str, user: &str) -> Result<Option<String>, Error> {
+    let Some(id) = find(client, serial).await? else { return Ok(None) };
+    let path = format!("/inventory/managedObjects/{id}");
+    let owner = client.get(&path).await?["owner"].clone();
+    if owner != user {
+        client.put(&path, &json!({"owner": user})).await?;
+        eprint(&format!("the managed object {id} of {serial} belonged to {owner} and now belongs to {user}"));
+    }
+    Ok(Some(id))
+}
+
+/// A registration that is done stays so.
+async fn own_or_warn(client: &Client, serial: &str, user: &str) {
+    if let Err(error) = own(client, serial, user).await {
         eprint(&format!(
             "{user} may not own the managed object of {serial}, whose data would be refused then: {error}"
         ));

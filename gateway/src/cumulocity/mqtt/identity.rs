@@ -8,6 +8,7 @@ use tokio::sync::Mutex;
 
 use super::requests::{Failure, Requests};
 use super::topic_names::PERSISTENT;
+use crate::access::accounts::device_user;
 use crate::base::message::Tenant;
 use crate::cumulocity::App;
 use crate::cumulocity::inventory::external_id::ExternalId;
@@ -60,10 +61,13 @@ impl Identity {
     fn explain(&self, mut failure: Failure) -> Failure {
         if failure.status == StatusCode::FORBIDDEN {
             let user = self.requests.login.principal().map_or_else(String::new, |principal| principal.user.to_string());
-            failure.message = format!(
-                "The device '{}' belongs to another user. Make '{user}' the owner of its managed object, or give that user roles.",
-                self.serial
-            );
+            let serial = &self.serial;
+            let way_out = if user == device_user(serial) {
+                format!("An administrator hands it over with: tidegate device register {serial} --owner-only")
+            } else {
+                format!("Make '{user}' the owner of its managed object, or give that user roles.")
+            };
+            failure.message = format!("The device '{serial}' belongs to another user. {way_out}");
         }
         failure
     }

@@ -17,7 +17,7 @@ use super::json_topics::{self, OwnSource};
 use super::new_objects::NewObjects;
 use super::requests::{Failure, PAYLOAD_BYTES};
 use super::smartrest::write_row;
-use super::topic_names::{PERSISTENT, RowTopic, Wanted};
+use super::topic_names::{PERSISTENT, RowTopic, Wanted, advice};
 use crate::base::text::decode;
 use crate::cumulocity::App;
 use crate::mqtt::session::Publication;
@@ -231,7 +231,8 @@ async fn other(device: Arc<Identity>, publication: Publication) -> Done {
         topic if topic.starts_with(OF_BROKERS) => Ok(Vec::new()),
         topic => {
             let message = format!(
-                "Devices cannot publish to '{topic}', but to s/us, or to topics such as measurement/measurements/create."
+                "Devices cannot publish to '{topic}', but to s/us, or to topics such as measurement/measurements/create.{}",
+                advice(topic)
             );
             Err(Failure { status: StatusCode::NOT_FOUND, error: "mqtt/Not Found".to_owned(), message })
         }

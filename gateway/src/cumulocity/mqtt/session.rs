@@ -11,6 +11,7 @@ use super::identity::Identity;
 use super::publications::OF_BROKERS;
 use super::requests::{PAYLOAD_BYTES, REVOKED, Requests};
 use super::topic_consumer::{PREFIX, TopicConsumer};
+use super::topic_names::advice;
 use crate::access::{ConsumerClaims, Role};
 use crate::base::message::Tenant;
 use crate::cumulocity::App;
@@ -87,7 +88,9 @@ impl ClientSession {
                 principal.require(Role::Notification2Admin).map_err(|error| error.to_string())?;
                 check_name("subscription", name).map_err(|error| error.to_string())?;
                 check_name("subscriber", &self.client_id).map_err(|error| {
-                    format!("the client id names the consumer, so set one, as with mosquitto_sub -i: {error}")
+                    format!(
+                        "{error}; the client id names the consumer, so set a fitting one, as with mosquitto_sub -i me"
+                    )
                 })?;
                 let topic = |non_persistent| {
                     Arc::new(TopicKey { tenant: principal.tenant.clone(), name: name.into(), non_persistent })
@@ -132,7 +135,11 @@ impl Session for ClientSession {
             }
             let Some(name) = filter.strip_prefix(PREFIX) else {
                 let devices = "s/ds, s/e, error or another topic for devices";
-                return Err(format!("it has to be {PREFIX}SUBSCRIPTION, {devices}, without wildcards").into());
+                return Err(format!(
+                    "it has to be {PREFIX}SUBSCRIPTION, {devices}, without wildcards.{}",
+                    advice(filter)
+                )
+                .into());
             };
             let at = self.consumers.iter().position(|consumer| &*consumer.topic == filter);
             let consumer = match at {

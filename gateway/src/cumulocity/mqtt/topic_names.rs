@@ -81,6 +81,17 @@ impl RowTopic {
     }
 }
 
+/// Where to turn with a topic that is none for users, if it shows what they want. Goes behind a sentence.
+pub(super) fn advice(topic: &str) -> &'static str {
+    if topic.starts_with("/tt/") {
+        " Topics of streams need an MQTT token of the Messaging API as the password."
+    } else if topic.starts_with("devicecontrol/operations") {
+        " The rows 501 to 507 on s/us change the status of operations."
+    } else {
+        ""
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

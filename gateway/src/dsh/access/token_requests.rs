@@ -39,7 +39,7 @@ pub(crate) async fn rest(State(app): AppState, Origin(base_url): Origin, request
     let tenant = text(&members, "tenant").map_err(wrong)?;
     let tenant = tenant.ok_or_else(|| wrong(Invalid::new("tenant", "is required: the id of the API client")))?;
     let Some(client) = app.access.clients.with_key(&tenant, key.as_bytes()) else {
-        return Err(refuse(&app, "api_key", "There is no such tenant, or it has another API key."));
+        return Err(refuse(&app, "api_key", "No API client has the id in 'tenant', or it has another API key."));
     };
     let now = app.clock.now_ms().div_euclid(1_000);
     let claims = wanted_rest(&members, client, now).map_err(wrong)?;

@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
@@ -11,7 +12,7 @@ use super::api_clients::{ApiClient, ApiClients};
 use super::endpoint::Endpoint;
 use super::permissions::Permissions;
 use super::restriction::{Granted, OwnClaims, Restriction};
-use crate::access::{Jwts, SigningKey, Unsound};
+use crate::access::{Jwts, SigningKey};
 
 /// The longest token, in bytes. It has to fit into the head of an HTTP request.
 pub const TOKEN_BYTES: usize = 48 << 10;
@@ -49,9 +50,15 @@ pub struct MqttClaims {
 /// Why a token does not count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
-    /// It was not made by this gateway, or is of the other kind.
-    #[error("This is not a token for this, or another gateway has issued it.")]
+    /// It was not made by this gateway, or for another API.
+    #[error("This is not a token of the Messaging API, or another gateway has issued it.")]
     Foreign,
+    /// An MQTT token is needed.
+    #[error("This is a REST token. Get an MQTT token with it: POST /datastreams/v0/mqtt/token.")]
+    IsRest,
+    /// A REST token is needed.
+    #[error("This is an MQTT token. Get a REST token with the API key: POST /auth/v0/token.")]
+    IsMqtt,
     /// It has ended.
     #[error("The token has expired.")]
     Expired,
@@ -130,7 +137,7 @@ impl Tokens {
     /// # Errors
     /// [`Refused`].
     pub fn verify_rest(&self, token: &str, now: i64) -> Result<RestClaims, Refused> {
-        let payload: RestPayload = self.rest.open(token)?;
+        let payload: RestPayload = self.rest.open(token).map_err(|_| mistaken(token, &self.mqtt, Refused::IsMqtt))?;
         let restriction = Restriction::parse(payload.claims.mqtt_tokens.get()).map_err(|_| Refused::Foreign)?;
         let client = self.client(&payload.tenant_id, payload.generation, payload.exp, now)?;
         Ok(RestClaims { client, exp: payload.exp, restriction })
@@ -166,7 +173,7 @@ impl Tokens {
     /// # Errors
     /// [`Refused`].
     pub fn verify_mqtt(&self, token: &str, now_ms: i64) -> Result<MqttClaims, Refused> {
-        let payload: MqttPayload = self.mqtt.open(token)?;
+        let payload: MqttPayload = self.mqtt.open(token).map_err(|_| mistaken(token, &self.rest, Refused::IsRest))?;
         let permissions = Permissions::parse_claims(payload.claims.get(), "claims").map_err(|_| Refused::Foreign)?;
         self.client(&payload.tenant_id, payload.generation, payload.exp, now_ms.div_euclid(1_000))?;
         Ok(MqttClaims { tenant: payload.tenant_id, client_id: payload.client_id, permissions })
@@ -181,10 +188,9 @@ impl Tokens {
     }
 }
 
-impl From<Unsound> for Refused {
-    fn from(_: Unsound) -> Self {
-        Self::Foreign
-    }
+/// Why a token is not of the kind that is needed: people mix up the two.
+fn mistaken(token: &str, other_kind: &Jwts, if_so: Refused) -> Refused {
+    if other_kind.open::<IgnoredAny>(token).is_ok() { if_so } else { Refused::Foreign }
 }
 
 fn sign(jwts: &Jwts, payload: &impl Serialize) -> Option<String> {
@@ -290,9 +296,9 @@ mod tests {
     fn a_token_counts_for_its_kind_its_gateway_and_its_api_client() {
         let tokens = tokens();
         let token = tokens.issue_rest(rest(client(7), &json!({})), &endpoint()).unwrap();
-        assert_eq!(tokens.verify_mqtt(&token, NOW * 1_000), Err(Refused::Foreign));
+        assert_eq!(tokens.verify_mqtt(&token, NOW * 1_000), Err(Refused::IsRest));
         let access = mqtt(&tokens, &client(7), &Value::Null);
-        assert_eq!(tokens.verify_rest(&access, NOW).unwrap_err(), Refused::Foreign);
+        assert_eq!(tokens.verify_rest(&access, NOW).unwrap_err(), Refused::IsMqtt);
         assert_eq!(self::tokens().verify_mqtt(&access, NOW * 1_000), Err(Refused::Foreign));
         // Another one has the name now.
         let old = mqtt(&tokens, &client(6), &Value::Null);

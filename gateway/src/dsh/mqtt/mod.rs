@@ -31,6 +31,7 @@ impl Door for Clients {
                 Err(error @ (Refused::Expired | Refused::Revoked)) => {
                     return Err(Refusal::new(RefusalCode::NotAuthorized, error.to_string()));
                 }
+                Err(error @ Refused::IsRest) => return Err(Refusal::new(RefusalCode::Credentials, error.to_string())),
                 // It may be the password or the token of somebody else.
                 Err(_) => return Ok(None),
             };

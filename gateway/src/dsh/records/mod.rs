@@ -1,5 +1,6 @@
 //! What services on the box do with the records of streams, over HTTP.
 
+mod keys;
 mod new_record;
 mod rendering;
 pub(crate) mod requests;

@@ -8,8 +8,8 @@ use base64::engine::general_purpose::GeneralPurpose;
 use base64::engine::{DecodePaddingMode, GeneralPurposeConfig};
 use bytes::Bytes;
 
+use super::keys;
 use crate::base::json::{self, Invalid, Limits, Members};
-use crate::dsh::live::check_key;
 use crate::dsh::log::{Envelopes, Qos};
 use crate::dsh::streams::NewPublication;
 
@@ -49,7 +49,7 @@ fn plain(members: &Members<'_>, limits: &Limits) -> Result<NewRecord, Invalid> {
     members.only(&["key", "payload", "encoding", "retained", "qos", "publisher", "tracing"])?;
     let text = |name: &str| members.get(name).map(|raw| json::string(raw, name)).transpose();
     let key = text("key")?.ok_or_else(|| Invalid::new("key", "is missing: the topic below the stream"))?;
-    check_key(&key).map_err(|reason| Invalid::new("key", format!("cannot be a topic: {reason}")))?;
+    keys::topic(&key)?;
     let payload = text("payload")?;
     let payload = match text("encoding")?.as_deref() {
         None | Some("text") => payload.map(|payload| Bytes::from(payload.into_owned())),
@@ -115,6 +115,7 @@ mod tests {
         for (body, said) in [
             ("{}", "key: is missing"),
             (r#"{"key":"a/+"}"#, "key: cannot be a topic"),
+            (r#"{"key":"/tt/s/a"}"#, "key: is the topic below the stream: leave out /tt/s/"),
             (r#"{"key":"a","payload":5}"#, "payload: must be a string"),
             (r#"{"key":"a","payload":"ü","encoding":"base64"}"#, "payload: must be base64"),
             (r#"{"key":"a","encoding":"hex"}"#, "encoding: must be text or base64"),

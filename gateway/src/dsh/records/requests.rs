@@ -17,12 +17,10 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::new_record::NewRecord;
-use super::rendering;
 use super::selection::{Page, Selection};
+use super::{keys, rendering};
 use crate::access::{Principal, Role};
-use crate::base::json::Invalid;
 use crate::dsh::error::Error;
-use crate::dsh::live::check_filter;
 use crate::dsh::log::{EXTERNAL, Mark, Place};
 use crate::dsh::streams::{Publisher, Stream};
 use crate::dsh::{App, AppState};
@@ -97,7 +95,7 @@ pub(crate) async fn latest(
     let stream = app.stream(&name)?;
     let query = query(&uri);
     let filter = parameter(&query, "key").unwrap_or("#");
-    check_filter(filter).map_err(|reason| Invalid::new("key", format!("cannot be a filter: {reason}")))?;
+    keys::filter(filter)?;
     let latest = stream.live.latest(filter);
     let values: Vec<_> = latest.iter().map(|(topic, publication)| rendering::latest(topic, publication)).collect();
     Ok(plain(&json!({"values": values})))

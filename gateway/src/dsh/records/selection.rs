@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use prost::Message as _;
 
+use super::keys;
 use crate::base::json::Invalid;
-use crate::dsh::live::{Key, Tree, check_filter, reached};
+use crate::dsh::live::{Key, Tree, reached};
 use crate::dsh::log::envelope::KeyEnvelope;
 use crate::dsh::log::{EXTERNAL, Mark, Place, Record};
 use crate::dsh::streams::Stream;
@@ -71,7 +72,7 @@ impl Selection {
             (None, None, after) => From::Mark(Mark(after.unwrap_or_default())),
         };
         let filter = text("key").map(|filter| {
-            check_filter(filter).map_err(|reason| Invalid::new("key", format!("cannot be a filter: {reason}")))?;
+            keys::filter(filter)?;
             let mut tree = Tree::default();
             *tree.place(filter) = Some(());
             Ok((filter.to_owned(), tree))

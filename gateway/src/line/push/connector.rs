@@ -47,13 +47,17 @@ impl Connector {
     /// Names the key that would allow it.
     pub(super) fn check(&self, endpoint: &Endpoint) -> Result<(), Invalid> {
         let reach = self.reach(endpoint);
-        if reach.is_empty() {
-            let scheme = endpoint.scheme;
-            let reason = format!("plain {scheme} is for push.allowed_networks only, unless push.allow_plain is set");
-            return Err(Invalid::new("uri", reason));
-        }
-        let Ok(address) = endpoint.host.parse() else { return Ok(()) };
-        reach.check(address).map_err(|error| Invalid::new("uri", self.forbidden(&error, endpoint)))
+        let reason = match endpoint.host.parse() {
+            Ok(address) => reach.check(address).err().map(|error| self.forbidden(&error, endpoint)),
+            Err(_) => reach.is_empty().then(|| {
+                let (scheme, host) = (endpoint.scheme, &endpoint.host);
+                format!(
+                    "plain {scheme} is for push.allowed_networks only: add the address of {host} there, or set push.allow_plain if \
+                     that is a public one"
+                )
+            }),
+        };
+        reason.map_or(Ok(()), |reason| Err(Invalid::new("uri", reason)))
     }
 
     /// A connection to an endpoint, which may be reached at this moment.
@@ -134,6 +138,11 @@ mod tests {
             (config::Push::default(), "https://127.0.0.1", "push.allowed_networks"),
             (config::Push::default(), "https://[::ffff:10.0.0.1]", "10.0.0.1 may not be reached"),
             (config::Push::default(), "http://a.example", "push.allow_plain"),
+            (
+                config::Push::default(),
+                "mqtt://127.0.0.1/t",
+                "127.0.0.1 may not be reached over plain mqtt; it is not in",
+            ),
             (plain, "http://10.0.0.1", "push.allowed_networks"),
             (config::Push::default(), "mqtt://a.example/t", "plain mqtt is for push.allowed_networks only"),
             (config::Push::default(), "mqtts://u:p@[::1]:1/t", "push.allowed_networks"),

@@ -1,0 +1,27 @@
+//! The keys that services name: topics and filters below a stream.
+
+use crate::base::json::Invalid;
+use crate::dsh::access::permissions::split_topic;
+use crate::dsh::live::{check_filter, check_key};
+
+/// Checks the key of a new record.
+pub(super) fn topic(key: &str) -> Result<(), Invalid> {
+    below_stream(key)?;
+    check_key(key).map_err(|reason| Invalid::new("key", format!("cannot be a topic: {reason}")))
+}
+
+/// Checks a key that selects records or latest values.
+pub(super) fn filter(key: &str) -> Result<(), Invalid> {
+    below_stream(key)?;
+    check_filter(key).map_err(|reason| Invalid::new("key", format!("cannot be a filter: {reason}")))
+}
+
+/// A topic as MQTT clients write it would be a valid key, which nobody looks for.
+fn below_stream(key: &str) -> Result<(), Invalid> {
+    match split_topic(key) {
+        Some((stream, _)) => {
+            Err(Invalid::new("key", format!("is the topic below the stream: leave out /tt/{stream}/")))
+        }
+        None => Ok(()),
+    }
+}
