@@ -73,6 +73,66 @@ async fn who_does_what_its_token_does_not_allow_is_disconnected() {
 }
 
 #[tokio::test]
+async fn connections_end_with_their_api_client() {
+    let site = Site::start().await;
+    let key = site.gateway.api_client("gone", &["s/#"], &["s/#"]).await;
+    let connect = async |id| {
+        let token = site.gateway.mqtt_token("gone", &key, id).await;
+        Mqtt::connect(site.gateway.listener("mqtt"), id, "", &token).await.unwrap()
+    };
+    let (mut sender, mut receiver, mut late) = (connect("a").await, connect("b").await, connect("c").await);
+    receiver.subscribe("/tt/s/#", 0).await;
+    site.gateway.delete("/tidegate/v1/api-clients/gone").await.expect(204);
+    // Another one of the same name does not bring them back.
+    site.gateway.api_client("gone", &["s/#"], &["s/#"]).await;
+    sender.publish("/tt/s/a", 1, "1").await;
+    late.send(&MqttSubscribe::new(1, vec![SubscriptionTopic { topic_filter: "/tt/s/#".into(), qos: 0 }])).await;
+    publish(&mut site.client("other").await, "/tt/s/a", "2", false).await;
+    assert_eq!([sender.next().await, late.next().await, receiver.next().await], [None, None, None]);
+}
+
+// Mosquitto's clients would disconnect over it for as long as it is a latest value.
+#[tokio::test]
+async fn a_topic_has_no_character_that_clients_refuse() {
+    let site = Site::start().await;
+    let token = site.token("http").await;
+    for char in ['\n', '\t', '\u{7f}', '\u{85}', '\u{fdd0}', '\u{ffff}', '\u{1fffe}'] {
+        let key = format!("a{char}");
+        let mut client = site.client("one").await;
+        client.publish(&format!("/tt/s/{key}"), 1, "1").await;
+        assert_eq!(client.next().await, None, "{char:?}");
+        let path =
+            format!("/data/v0/single/tt/s/{}", form_urlencoded::byte_serialize(key.as_bytes()).collect::<String>());
+        let refused = site.gateway.call("POST", &path).bearer(&token).body("text/plain", "1").await;
+        assert!((400..500).contains(&refused.status) && refused.text().contains("control character"), "{refused:?}");
+        let record = site.gateway.post("/tidegate/v1/streams/s/records", &json!({"key": key, "payload": "1"}));
+        record.await.error(422, "control character");
+    }
+    publish(&mut site.client("one").await, "/tt/s/k\u{fc}che \u{1f4a7}", "1", true).await;
+}
+
+#[tokio::test]
+async fn the_filters_of_a_client_have_a_limit_in_memory() {
+    let site = Site::start().await;
+    let mut client = site.client("one").await;
+    let deep = |number: usize| format!("/tt/s/{number}{}", "/a".repeat(126));
+    let mut granted = 0;
+    while client.subscribe(&deep(granted), 0).await == 0 {
+        granted += 1;
+        assert!(granted < 500, "each takes 80 KB");
+    }
+    assert!(granted > 300, "{granted}");
+    // The same one takes no more room, however often its latest values are asked for.
+    let again = MqttSubscribe::new(1, vec![SubscriptionTopic { topic_filter: deep(0), qos: 0 }; 50]);
+    client.send_bytes(&again.to_bytes().unwrap().repeat(20)).await;
+    for _ in 0..20 {
+        assert!(matches!(client.next().await, Some(MqttPacket::SubAck3(answer)) if answer.return_codes == [0; 50]));
+    }
+    client.unsubscribe(&deep(0)).await;
+    assert_eq!(client.subscribe(&deep(granted), 0).await, 0);
+}
+
+#[tokio::test]
 async fn the_will_is_dropped() {
     let site = Site::start().await;
     let mut watcher = site.client("watcher").await;

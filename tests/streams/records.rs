@@ -170,9 +170,10 @@ async fn who_follows_a_stream_gets_each_record_as_it_comes() {
 
     let mut gateway = with_stream(&json!({})).await;
     gateway.post(&records(), &json!({"key": "before", "payload": "x"})).await.expect(201);
-    let follow = async |query: &str| {
+    gateway.add_user("edge", "reader", "ROLE_TIDEGATE_STREAM_DATA").await;
+    let follow = async |user: &str, query: &str| {
         let mut socket = tokio::net::TcpStream::connect(gateway.addr).await.unwrap();
-        let (_, login) = crate::harness::basic(crate::harness::USER, PASSWORD);
+        let (_, login) = crate::harness::basic(user, PASSWORD);
         let head =
             format!("GET {}?follow=true{query} HTTP/1.1\r\nHost: x\r\nAuthorization: {login}\r\n\r\n", records());
         socket.write_all(head.as_bytes()).await.unwrap();
@@ -180,8 +181,8 @@ async fn who_follows_a_stream_gets_each_record_as_it_comes() {
         while !lines.next_line().await.unwrap().unwrap().is_empty() {}
         lines
     };
-    let mut from_now = follow("").await;
-    let mut from_start = follow("&after=0&key=%2B").await;
+    let mut from_now = follow("edge/reader", "").await;
+    let mut from_start = follow(crate::harness::USER, "&after=0&key=%2B").await;
     for number in 0..5 {
         gateway.post(&records(), &json!({"key": number.to_string(), "payload": "x"})).await.expect(201);
     }
@@ -199,7 +200,12 @@ async fn who_follows_a_stream_gets_each_record_as_it_comes() {
         }
         assert_eq!(found, expected);
     }
-    // Neither holds up the end of the gateway, nor that of the stream.
+    gateway.put("/user/edge/users/reader", &json!({"roles": []})).await.expect(200);
+    gateway.post(&records(), &json!({"key": "secret", "payload": "x"})).await.expect(201);
+    while let Some(line) = crate::harness::in_time("the end", from_now.next_line()).await.unwrap() {
+        assert!(!line.contains("secret"), "the role is gone");
+    }
+    // Nobody holds up the end of the stream, or that of the gateway.
     gateway.delete(STREAM).await.expect(204);
     while from_start.next_line().await.unwrap().is_some() {}
     let stopping = std::time::Instant::now();

@@ -92,6 +92,12 @@ impl ApiClients {
         self.read().get(id).cloned()
     }
 
+    /// The one that a token was issued to, unless it was deleted since.
+    #[must_use]
+    pub fn current(&self, id: &str, generation: u32) -> Option<Arc<ApiClient>> {
+        self.get(id).filter(|client| client.generation == generation)
+    }
+
     /// The one that has this API key.
     #[must_use]
     pub fn with_key(&self, id: &str, key: &[u8]) -> Option<Arc<ApiClient>> {

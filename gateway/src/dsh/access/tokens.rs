@@ -41,6 +41,8 @@ pub struct RestClaims {
 pub struct MqttClaims {
     /// The API client.
     pub tenant: Box<str>,
+    /// Its [`ApiClient::generation`].
+    pub generation: u32,
     /// The client id; that in a CONNECT packet does not count.
     pub client_id: Box<str>,
     /// What its client may do.
@@ -176,7 +178,8 @@ impl Tokens {
         let payload: MqttPayload = self.mqtt.open(token).map_err(|_| mistaken(token, &self.rest, Refused::IsRest))?;
         let permissions = Permissions::parse_claims(payload.claims.get(), "claims").map_err(|_| Refused::Foreign)?;
         self.client(&payload.tenant_id, payload.generation, payload.exp, now_ms.div_euclid(1_000))?;
-        Ok(MqttClaims { tenant: payload.tenant_id, client_id: payload.client_id, permissions })
+        let MqttPayload { tenant_id: tenant, generation, client_id, .. } = payload;
+        Ok(MqttClaims { tenant, generation, client_id, permissions })
     }
 
     /// The API client of a token, if that still counts.
@@ -184,7 +187,7 @@ impl Tokens {
         if now >= exp {
             return Err(Refused::Expired);
         }
-        self.clients.get(id).filter(|client| client.generation == generation).ok_or(Refused::Revoked)
+        self.clients.current(id, generation).ok_or(Refused::Revoked)
     }
 }
 

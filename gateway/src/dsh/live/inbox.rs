@@ -58,6 +58,13 @@ pub struct LatestValues {
     pub(super) expanded: BTreeSet<String>,
 }
 
+impl LatestValues {
+    /// Those of the subscriptions that ask for them.
+    pub fn filters(&self) -> impl Iterator<Item = &str> {
+        self.filters.iter().map(|filter| &**filter)
+    }
+}
+
 /// Stream, origin, and number.
 pub type Partition = (Arc<str>, Arc<str>, u32);
 

@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 pub use self::inbox::{Inbox, Item, LatestValues, Missed, Partition, may_be_dropped};
 use self::latest::Latest;
-pub use self::tree::Tree;
+pub use self::tree::{Tree, most_bytes};
 use self::wildcards::Filter;
 pub use self::wildcards::{Key, check_filter, check_key, reached};
 use super::access::permissions::PREFIX;

@@ -13,6 +13,11 @@ pub struct Tree<T> {
     pub(super) below: BTreeMap<Box<str>, Tree<T>>,
 }
 
+/// About how many bytes a name takes in a tree with which it shares no level.
+pub fn most_bytes(name: &str) -> usize {
+    Tree::<()>::default().growth(name)
+}
+
 impl<T> Default for Tree<T> {
     fn default() -> Self {
         Self { value: None, below: BTreeMap::new() }

@@ -40,7 +40,7 @@ pub fn check_key(key: &str) -> Result<(), &'static str> {
 
 /// Most keys are too short to pass a limit, and have no special character.
 fn is_plain(key: &str) -> bool {
-    key.len() < LEVELS && memchr::memchr3(b'#', b'+', 0, key.as_bytes()).is_none()
+    key.len() < LEVELS && key.bytes().all(|byte| matches!(byte, b' '..=b'~') && !matches!(byte, b'#' | b'+'))
 }
 
 /// Whether clients can subscribe to this filter.
@@ -51,12 +51,17 @@ pub fn check_filter(filter: &str) -> Result<(), &'static str> {
     Filter::parse(filter).map(|_| ())
 }
 
+/// A client may disconnect over these in a topic (MQTT 3.1.1, 1.5.3), as Mosquitto's do: a latest value with one would lock them out.
+fn ends_connections(char: char) -> bool {
+    char.is_control() || matches!(char, '\u{fdd0}'..='\u{fdef}') || u32::from(char) & 0xfffe == 0xfffe
+}
+
 fn levels(name: &str) -> Result<Vec<&str>, &'static str> {
     if name.len() > BYTES {
         return Err("it is longer than 16 KiB");
     }
-    if name.contains('\0') {
-        return Err("it contains a NUL character");
+    if name.contains(ends_connections) {
+        return Err("it contains a control character, or a noncharacter of Unicode");
     }
     let levels: Vec<_> = name.split('/').take(LEVELS + 1).collect();
     if levels.len() > LEVELS { Err("it has more than 128 levels") } else { Ok(levels) }

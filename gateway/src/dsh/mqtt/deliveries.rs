@@ -7,13 +7,14 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 
 use crate::base::telemetry::messages_dropped;
-use crate::dsh::live::{Inbox, Item, Key, Missed, Tree, may_be_dropped, reached};
+use crate::dsh::live::{Inbox, Item, Key, Missed, Tree, may_be_dropped, most_bytes, reached};
 use crate::dsh::log::{Mark, Place, Record};
 use crate::dsh::streams::{Stream, Streams};
 use crate::store::StoreError;
 
-/// Subscriptions of a client.
+/// Subscriptions of a client, and the memory that their filters may take: enough for all of them with five levels each.
 const SUBSCRIPTIONS: usize = 10_000;
+const FILTER_BYTES: usize = 32 << 20;
 /// Bytes that are taken at a time.
 const BYTES: usize = 64 << 10;
 /// Records that are read from the log at a time.
@@ -24,6 +25,10 @@ pub(super) struct Deliveries {
     inbox: Arc<Inbox>,
     /// By stream and filter.
     subscriptions: BTreeMap<(Arc<str>, Box<str>), Subscription>,
+    /// What their filters take.
+    filter_bytes: usize,
+    /// The same of those whose latest values wait in the inbox, each time that the client has asked for them.
+    unanswered_bytes: usize,
     /// What was begun and does not fit into one packet.
     begun: Option<Item>,
 }
@@ -35,22 +40,37 @@ struct Subscription {
 
 impl Deliveries {
     pub(super) fn new(streams: Arc<Streams>) -> Self {
-        Self { streams, inbox: Arc::default(), subscriptions: BTreeMap::new(), begun: None }
+        let (inbox, subscriptions) = (Arc::default(), BTreeMap::new());
+        Self { streams, inbox, subscriptions, filter_bytes: 0, unanswered_bytes: 0, begun: None }
     }
 
     /// The client wants what fits `filter`, which stands below the stream.
     pub(super) fn subscribe(&mut self, stream: Arc<Stream>, filter: &str) -> Result<(), String> {
-        if self.subscriptions.len() >= SUBSCRIPTIONS {
-            return Err(format!("a client can have at most {SUBSCRIPTIONS} subscriptions"));
+        let (key, bytes) = ((stream.name.clone(), filter.into()), most_bytes(filter));
+        if !self.subscriptions.contains_key(&key) {
+            if self.subscriptions.len() >= SUBSCRIPTIONS {
+                return Err(format!("a client can have at most {SUBSCRIPTIONS} subscriptions"));
+            }
+            if self.filter_bytes + bytes > FILTER_BYTES {
+                return Err("the client's filters have too many levels in all; use fewer, with wildcards".to_owned());
+            }
+            self.filter_bytes += bytes;
         }
+        self.unanswered_bytes += bytes;
         let number = stream.live.subscribe(filter, &self.inbox);
-        self.subscriptions.entry((stream.name.clone(), filter.into())).or_insert(Subscription { stream, number });
+        self.subscriptions.entry(key).or_insert(Subscription { stream, number });
         Ok(())
+    }
+
+    /// Whether the client has to take latest values before it asks for more.
+    pub(super) fn is_held_up(&self) -> bool {
+        self.unanswered_bytes > FILTER_BYTES
     }
 
     pub(super) fn unsubscribe(&mut self, stream: &str, filter: &str) {
         if let Some(subscription) = self.subscriptions.remove(&(stream.into(), filter.into())) {
             subscription.stream.live.unsubscribe(filter, &self.inbox);
+            self.filter_bytes -= most_bytes(filter);
         }
     }
 
@@ -71,6 +91,10 @@ impl Deliveries {
             self.begun = match self.begun.take() {
                 None => match self.inbox.next(BYTES, &mut packets) {
                     None => return Ok(packets),
+                    Some(Item::Latest(latest)) => {
+                        self.unanswered_bytes -= latest.filters().map(most_bytes).sum::<usize>();
+                        Some(Item::Latest(latest))
+                    }
                     begun => begun,
                 },
                 Some(Item::Latest(mut latest)) => {

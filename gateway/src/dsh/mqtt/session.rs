@@ -34,6 +34,12 @@ impl ClientSession {
         Self { app, claims, publications, deliveries }
     }
 
+    /// A connection outlives its token, but not its API client.
+    fn check_client(&self) -> Result<(), Cow<'static, str>> {
+        let client = self.app.access.clients.current(&self.claims.tenant, self.claims.generation);
+        client.map(drop).ok_or("its API client was deleted".into())
+    }
+
     fn read(&self, publication: Publication) -> Result<New, Cow<'static, str>> {
         let Publication { mut topic, payload, qos, retained, .. } = publication;
         if qos > 1 {
@@ -66,13 +72,14 @@ impl Session for ClientSession {
     }
 
     fn publish(&mut self, publication: Publication) -> Result<(), Cow<'static, str>> {
+        self.check_client()?;
         let new = self.read(publication)?;
         self.publications.push(new, &self.app.access.rates, &self.claims);
         Ok(())
     }
 
     fn is_busy(&self) -> bool {
-        self.publications.is_held_up()
+        self.publications.is_held_up() || self.deliveries.is_held_up()
     }
 
     fn keeps_will(&self) -> bool {
@@ -89,6 +96,7 @@ impl Session for ClientSession {
 
     fn subscribe<'a>(&'a mut self, filter: &'a str, _acknowledged: bool) -> BoxFuture<'a, Result<bool, Denied>> {
         async move {
+            self.check_client().map_err(Denied::Connection)?;
             if !self.claims.permissions.may_subscribe(filter) {
                 let reason = format!("its token does not allow to subscribe to {filter:?}");
                 return Err(Denied::Connection(reason.into()));
@@ -123,6 +131,9 @@ impl Session for ClientSession {
 
     fn take(&mut self) -> BoxFuture<'_, Vec<Event>> {
         async {
+            if let Err(reason) = self.check_client() {
+                return vec![Event::End(reason)];
+            }
             let (done, mut end) = self.publications.take();
             let mut events: Vec<_> = std::iter::repeat_with(|| Event::Published).take(done).collect();
             match self.deliveries.take().await {

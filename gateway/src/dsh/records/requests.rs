@@ -19,7 +19,7 @@ use tokio::time::sleep;
 use super::new_record::NewRecord;
 use super::selection::{Page, Selection};
 use super::{keys, rendering};
-use crate::access::{Principal, Role};
+use crate::access::{LastingLogin, Principal, Role};
 use crate::dsh::error::Error;
 use crate::dsh::log::{EXTERNAL, Mark, Place};
 use crate::dsh::streams::{Publisher, Stream};
@@ -76,7 +76,8 @@ pub(crate) async fn list(
     let stream = app.stream(&name)?;
     let mut selection = Selection::parse(&query(&uri))?;
     if selection.follows {
-        return Ok(follow(app, stream, selection));
+        let login = LastingLogin::new(&app.auth, caller.principal);
+        return Ok(follow(app, login, stream, selection));
     }
     let Page { records, more } = selection.next(&stream).await?;
     let next = format!("{}/tidegate/v1/streams/{name}/records?{}", caller.base_url, selection.query());
@@ -110,11 +111,11 @@ fn origin(principal: &Principal) -> Result<&str, Problem> {
     Ok(principal.tenant.as_str())
 }
 
-/// A line of JSON for each record, for as long as the client wants.
-fn follow(app: Arc<App>, stream: Arc<Stream>, mut selection: Selection) -> Response {
+/// A line of JSON for each record, for as long as the client wants them, and may have them.
+fn follow(app: Arc<App>, login: Option<LastingLogin>, stream: Arc<Stream>, mut selection: Selection) -> Response {
     let newest = stream.newest();
     selection.begin(*newest.borrow());
-    let state = Following { app, stream, selection, newest };
+    let state = Following { app, login, stream, selection, newest };
     let lines = stream::unfold(state, async |mut following| {
         let lines = following.next().await?;
         Some((Ok::<_, Infallible>(lines), following))
@@ -127,6 +128,7 @@ fn follow(app: Arc<App>, stream: Arc<Stream>, mut selection: Selection) -> Respo
 
 struct Following {
     app: Arc<App>,
+    login: Option<LastingLogin>,
     stream: Arc<Stream>,
     selection: Selection,
     newest: watch::Receiver<Mark>,
@@ -141,6 +143,7 @@ impl Following {
                 Ok(page) => page,
                 Err(error) => return self.give_up(&error),
             };
+            self.login.as_ref()?.principal()?.require(ROLE).ok()?;
             if !records.is_empty() {
                 let lines: String = records.iter().map(|record| format!("{}\n", rendering::record(record))).collect();
                 return Some(lines.into());
