@@ -241,6 +241,46 @@ async fn what_was_acknowledged_survives_a_kill_in_its_order() {
 }
 
 #[tokio::test]
+async fn a_device_that_is_deleted_while_it_sends_keeps_its_order() {
+    const EVENTS: u16 = 600;
+    let gateway = Gateway::start().await;
+    gateway.subscribe(&of_tenant("all", &["events"])).await;
+    let mut consumer = gateway.consumer("all", "me").await;
+    let mut client = device(&gateway, "pump1").await;
+    // The deletion has to fall into a group that is being read.
+    for _ in 0..5 {
+        send(&mut client, "inventory/managedObjects/update", &json!({})).await;
+        let id = object(&gateway, "pump1").await;
+        let publish = |number: u16| {
+            let event = json!({"type": "t", "text": number.to_string(), "time": TIME}).to_string();
+            MqttPublish::new("event/events/create".into(), 0, event.into(), None, false, false).to_bytes().unwrap()
+        };
+        client.send_bytes(&(0..EVENTS).flat_map(publish).collect::<Vec<_>>()).await;
+        gateway.delete(&format!("/inventory/managedObjects/{id}")).await.expect(204);
+        for number in 0..EVENTS {
+            assert_eq!(consumer.receive().await.json()["text"], number.to_string());
+        }
+    }
+}
+
+#[tokio::test]
+async fn ids_that_name_nothing_are_told_as_such() {
+    let gateway = Gateway::start().await;
+    for id in ["d:", ":", &"x".repeat(300)] {
+        assert_eq!(Mqtt::connect(gateway.listener("mqtt"), id, USER, PASSWORD).await.err(), Some(2), "{id}");
+    }
+    let mut client = device(&gateway, "pump1").await;
+    assert_eq!(client.subscribe("error", 0).await, 0);
+    for topic in
+        ["inventory/managedObjects/update/a b", "event/events/update/\u{e9}?", "event/events/delete/1/binaries"]
+    {
+        client.publish(topic, 0, "{}").await;
+        let error = String::from_utf8(client.message().await.payload).unwrap();
+        assert!(error.contains("Not Found"), "{topic}: {error}");
+    }
+}
+
+#[tokio::test]
 async fn a_connection_ends_with_its_user() {
     let gateway = Gateway::start().await;
     gateway.add_user("edge", "pump", "*").await;
@@ -253,9 +293,14 @@ async fn a_connection_ends_with_its_user() {
     gateway.add_user("edge", "reader", "*").await;
     let mut reader = Mqtt::connect(gateway.listener("mqtt"), "reader", "edge/reader", PASSWORD).await.unwrap();
     assert_eq!(reader.subscribe("notification2/pumps", 1).await, 1);
+    gateway.add_user("edge", "demoted", "*").await;
+    let mut demoted = Mqtt::connect(gateway.listener("mqtt"), "demoted", "edge/demoted", PASSWORD).await.unwrap();
+    assert_eq!(demoted.subscribe("notification2/pumps", 1).await, 1);
+    gateway.put("/user/edge/users/demoted", &json!({"roles": []})).await.expect(200);
     gateway.delete("/user/edge/users/reader").await.expect(204);
     gateway.measure(&id, "t", 2).await;
     assert_eq!(reader.next().await, None, "who is no user any more gets no message");
+    assert_eq!(demoted.next().await, None, "nor who has lost the role");
 
     gateway.put("/user/edge/users/pump", &json!({"roles": []})).await.expect(200);
     assert_eq!(client.subscribe("notification2/pumps", 1).await, 0x80, "the role is gone");

@@ -104,6 +104,36 @@ async fn a_row_that_fails_stops_no_other() {
 }
 
 #[tokio::test]
+async fn a_row_that_would_lose_its_value_or_its_child_is_refused() {
+    let gateway = gateway().await;
+    let mut device = Device::connect(&gateway).await;
+    for (topic, row, error) in [
+        ("s/us", "200,id,a,5", "s/e: 41,200,fragment: 'id' is set by the gateway"),
+        ("s/us", "201,t,,self,a,5", "s/e: 41,201,fragment: 'self' is set by the gateway"),
+        (&format!("s/us/{}", "x".repeat(2_000)), "211,5", "s/e: 41,101,"),
+    ] {
+        let told = device.publish(topic, row).await;
+        assert!(told.len() == 1 && told[0].starts_with(error), "{told:?}");
+    }
+}
+
+#[tokio::test]
+async fn answers_to_one_publication_have_a_limit() {
+    let gateway = gateway().await;
+    let mut device = Device::connect(&gateway).await;
+    let operation = json!({"deviceId": device.id, "c8y_Configuration": {"config": "x".repeat(100_000)}});
+    gateway.post("/devicecontrol/operations", &operation).await.expect(201);
+    device.mqtt.message().await;
+    device.mqtt.publish("s/us", 1, "500\n".repeat(20)).await;
+    let mut told = Vec::new();
+    while let Some(MqttPacket::Publish3(row)) = device.mqtt.next().await {
+        told.push(format!("{}: {}", row.topic_name, String::from_utf8(row.payload).unwrap()));
+    }
+    let count = |beginning: &str| told.iter().filter(|row| row.starts_with(beginning)).count();
+    assert_eq!((count("s/ds: 513,"), count("s/e: 41,500,too much was asked")), (11, 9), "1 MiB, and one more");
+}
+
+#[tokio::test]
 async fn only_the_first_row_of_a_device_names_it() {
     let gateway = gateway().await;
     for (serial, rows, name) in [("dev2", "100,a,t\n100,b,t", "a"), ("dev3", "211,5\n100,b,t", "MQTT Device dev3")] {

@@ -278,6 +278,41 @@ async fn who_does_not_read_its_answers_is_not_listened_to() {
 }
 
 #[tokio::test]
+async fn who_dies_while_it_is_not_listened_to_is_disconnected() {
+    let gateway = Gateway::start().await;
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.set_recv_buffer_size(4096).unwrap();
+    let mut stream = socket.connect(gateway.listener("mqtt")).await.unwrap();
+    let mut connect = MqttConnect::new("me".into(), 2, true);
+    (connect.username, connect.password) = (Some(USER.into()), Some(PASSWORD.into()));
+    stream.write_all(&connect.to_bytes().unwrap()).await.unwrap();
+    // Until the gateway has no room for their answers, and then ends the connection.
+    let pings = [0xC0, 0].repeat(2048);
+    in_time("the end of the connection", async { while stream.write_all(&pings).await.is_ok() {} }).await;
+    assert!(gateway.stderr().contains("the client has read nothing for too long"));
+}
+
+#[tokio::test]
+async fn who_publishes_on_without_acknowledging_is_disconnected_and_not_left_hanging() {
+    let gateway = Gateway::start().await;
+    let mut client = user(&gateway, "me").await;
+    assert_eq!(client.subscribe("s/ds", 1).await, 1);
+    let questions = MqttPublish::new("s/us".into(), 0, "600\n".repeat(4_000).into(), None, false, false);
+    let questions = questions.to_bytes().unwrap();
+    // As many answers as may wait for their acknowledgement,
+    for _ in 0..9 {
+        client.send_bytes(&questions).await;
+        for _ in 0..4_000 {
+            client.message().await;
+        }
+    }
+    // and more publications than may wait for them.
+    client.send_bytes(&questions.repeat(17)).await;
+    assert_eq!(client.next().await, None);
+    assert!(gateway.stderr().contains("too many messages wait for its acknowledgement"));
+}
+
+#[tokio::test]
 async fn a_client_can_have_a_hundred_topics() {
     let gateway = Gateway::start().await;
     let mut client = user(&gateway, "me").await;

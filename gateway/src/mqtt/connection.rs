@@ -61,6 +61,8 @@ enum End {
     Silent,
     /// The client takes nothing of what it is sent.
     Stalled,
+    /// So many messages wait for the client's acknowledgement that nothing can go on.
+    Jammed,
     TakenOver,
     Stopping,
     /// The session wants it.
@@ -76,6 +78,7 @@ impl fmt::Display for End {
             Self::Violated(violation) => violation.fmt(f),
             Self::Silent => f.write_str("nothing was heard for longer than the keep-alive time"),
             Self::Stalled => f.write_str("the client has read nothing for too long"),
+            Self::Jammed => f.write_str("the client publishes on while too many messages wait for its acknowledgement"),
             Self::TakenOver => f.write_str("a newer connection has the same client id"),
             Self::Stopping => f.write_str("the gateway is stopping"),
             Self::Session(reason) => f.write_str(reason),
@@ -150,7 +153,6 @@ where
     };
     let began = Instant::now();
     put_connack(&mut outgoing.out, 0);
-    outgoing.patience = session.patience();
     let will = connect.will.filter(|_| session.keeps_will());
     let mut connection = Connection {
         incoming,
@@ -244,9 +246,15 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
             }
             let reading = self.may_hear();
             let asking = self.outgoing.out.len() < OUT_BYTES && self.unacknowledged.len() < UNACKNOWLEDGED;
+            let mut patience = self.session.patience();
             if !reading {
-                // The client is not silent: it is not listened to.
+                if !asking && self.outgoing.out.is_empty() {
+                    // Its acknowledgements stand behind publications that have to wait for them.
+                    return End::Jammed;
+                }
+                // The client is not silent: it is not listened to. It shows that it lives by taking what it is sent.
                 heard_at = Instant::now();
+                patience = patience.or(silence);
             }
             let Self { incoming, outgoing, session, .. } = &mut *self;
             tokio::select! {
@@ -262,7 +270,7 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
                     Ok(false) => return End::Gone,
                     Err(error) => return End::Lost(error),
                 },
-                drained = outgoing.drain(), if !outgoing.out.is_empty() => match drained {
+                drained = outgoing.drain(patience), if !outgoing.out.is_empty() => match drained {
                     Ok(true) => self.sent().await,
                     Ok(false) => return End::Stalled,
                     Err(error) => return End::Lost(error),
@@ -430,10 +438,16 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
         };
         // At once, since growing by and by would copy it several times.
         self.outgoing.out.reserve(events.iter().map(bytes).sum());
+        let mut is_jammed = false;
         for event in events {
             match event {
+                Event::Message(_) if is_jammed => {}
                 Event::Message(message) => {
-                    let packet_id = message.acknowledged.then(|| self.unacknowledged.take(message.receipt));
+                    let packet_id = message.acknowledged.then(|| self.unacknowledged.take(message.receipt)).flatten();
+                    is_jammed = message.acknowledged && packet_id.is_none();
+                    if is_jammed {
+                        continue;
+                    }
                     put_publish(&mut self.outgoing.out, &message.topic, packet_id, &message.payload);
                     if packet_id.is_none() {
                         self.unsent.push(message.receipt);
@@ -443,6 +457,9 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
                 Event::Published => self.published(),
                 Event::End(reason) => return Some(End::Session(reason)),
             }
+        }
+        if is_jammed {
+            return Some(End::Jammed);
         }
         if self.held_up { self.hear().await } else { None }
     }

@@ -21,16 +21,16 @@ impl PacketIds {
         self.receipts.len() - self.free.len()
     }
 
-    /// An id for a message. There have to be fewer than 65,535 in use.
-    pub(super) fn take(&mut self, receipt: Receipt) -> u16 {
+    /// An id for a message. `None` if all are in use.
+    pub(super) fn take(&mut self, receipt: Receipt) -> Option<u16> {
         let next = u16::try_from(self.receipts.len() + 1).ok();
         if self.free.len() > RESTING || next.is_none() {
-            let id = self.free.pop_front().expect("invariant: some ids are free");
+            let id = self.free.pop_front()?;
             self.receipts[usize::from(id) - 1] = Some(receipt);
-            return id;
+            return Some(id);
         }
         self.receipts.push(Some(receipt));
-        next.expect("invariant: there is a next one")
+        next
     }
 
     /// The client has acknowledged a message; `None` if none has the id.
@@ -43,16 +43,17 @@ impl PacketIds {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
 
     #[test]
     fn an_id_is_used_again_after_a_rest() {
         let mut ids = PacketIds::default();
-        assert_eq!((ids.take((0, 10)), ids.take((0, 11)), ids.len()), (1, 2, 2));
+        assert_eq!((ids.take((0, 10)), ids.take((0, 11)), ids.len()), (Some(1), Some(2), 2));
         assert_eq!((ids.release(1), ids.release(1), ids.release(0), ids.release(3)), (Some((0, 10)), None, None, None));
-        assert_eq!((ids.take((0, 12)), ids.len()), (3, 2), "1 rests");
+        assert_eq!((ids.take((0, 12)), ids.len()), (Some(3), 2), "1 rests");
         for number in 0..1_000 {
-            let id = ids.take((0, number));
+            let id = ids.take((0, number)).unwrap();
             assert_eq!(ids.release(id), Some((0, number)));
         }
         assert_eq!((ids.len(), ids.receipts.len()), (2, 2 + RESTING + 1));
@@ -61,11 +62,12 @@ mod tests {
     #[test]
     fn all_ids_can_be_in_use_but_none_twice() {
         let mut ids = PacketIds::default();
-        let mut taken: Vec<u16> = (0..u64::from(u16::MAX)).map(|number| ids.take((0, number))).collect();
+        let mut taken: Vec<u16> = (0..u64::from(u16::MAX)).filter_map(|number| ids.take((0, number))).collect();
         taken.sort_unstable();
         taken.dedup();
         assert_eq!((taken.len(), taken.first(), taken.last()), (65_535, Some(&1), Some(&u16::MAX)));
+        assert_eq!(ids.take((1, 0)), None);
         assert_eq!(ids.release(700), Some((0, 699)));
-        assert_eq!(ids.take((1, 1)), 700);
+        assert_eq!(ids.take((1, 1)), Some(700));
     }
 }

@@ -136,6 +136,6 @@ pub trait Session: Send {
     /// Waits until [`Session::take`] may have something. Can be dropped and called again at any point.
     fn ready(&mut self) -> BoxFuture<'_, ()>;
 
-    /// What has happened since, fewer than 32,000 messages. Runs to its end.
+    /// What has happened since. Runs to its end.
     fn take(&mut self) -> BoxFuture<'_, Vec<Event>>;
 }

@@ -27,9 +27,7 @@ pub(super) struct Outgoing<S> {
     /// What the socket has not taken yet, behind `sent` bytes that it has.
     pub(super) out: Vec<u8>,
     sent: usize,
-    /// How long the client may take nothing.
-    pub(super) patience: Option<Duration>,
-    /// Since when it has taken nothing of what there is.
+    /// Since when the client has taken nothing of what there is.
     stalled_at: Option<Instant>,
 }
 
@@ -37,7 +35,7 @@ pub(super) struct Outgoing<S> {
 pub(super) fn split<S: AsyncRead + AsyncWrite>(stream: S) -> (Incoming<S>, Outgoing<S>) {
     let (reading, writing) = tokio::io::split(stream);
     let incoming = Incoming { half: reading, read: BytesMut::new(), chunk: *CHUNK.start() };
-    (incoming, Outgoing { half: writing, out: Vec::new(), sent: 0, patience: None, stalled_at: None })
+    (incoming, Outgoing { half: writing, out: Vec::new(), sent: 0, stalled_at: None })
 }
 
 impl<S: AsyncRead> Incoming<S> {
@@ -63,9 +61,9 @@ impl<S: AsyncWrite> Outgoing<S> {
         poll_immediate(self.send()).await.transpose().map(|sent| sent.is_some())
     }
 
-    /// Sends all that is there; false once the client has taken nothing for as long as it may.
-    pub(super) async fn drain(&mut self) -> io::Result<bool> {
-        let Some(patience) = self.patience else { return self.send().await.map(|()| true) };
+    /// Sends all that is there; false once the client has taken nothing for as long as `patience`.
+    pub(super) async fn drain(&mut self, patience: Option<Duration>) -> io::Result<bool> {
+        let Some(patience) = patience else { return self.send().await.map(|()| true) };
         loop {
             let (before, since) = (self.sent, *self.stalled_at.get_or_insert_with(Instant::now));
             match timeout_at(since + patience, self.send()).await {

@@ -12,7 +12,7 @@ use crate::cumulocity::fields::{id_value, missing, push_decimal, push_self, push
 use crate::cumulocity::request::elements;
 
 /// Members that the gateway sets; a client's are ignored.
-const SET_HERE: [&str; 4] = ["id", "self", "creationTime", "lastUpdated"];
+pub(crate) const SET_HERE: [&str; 4] = ["id", "self", "creationTime", "lastUpdated"];
 
 /// How an API calls its objects.
 #[derive(Clone, Copy, Debug)]

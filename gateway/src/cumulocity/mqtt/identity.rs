@@ -51,10 +51,15 @@ impl Identity {
     pub(super) async fn find(&self) -> Result<Option<u64>, Failure> {
         let mut id = self.id.lock().await;
         // It may have been deleted meanwhile.
-        if id.is_none_or(|id| !self.app.sources.exists(&self.tenant, id)) {
+        if id.is_none_or(|id| !self.exists(id)) {
             *id = self.look_up(SERIAL, &self.serial).await.map_err(|failure| self.explain(failure))?;
         }
         Ok(*id)
+    }
+
+    /// Whether the tenant has this managed object.
+    pub(super) fn exists(&self, id: u64) -> bool {
+        self.app.sources.exists(&self.tenant, id)
     }
 
     /// Without a role, a user can use its own devices alone.

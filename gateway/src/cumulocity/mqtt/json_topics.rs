@@ -12,7 +12,7 @@ use super::requests::Failure;
 use super::topic_names::{Action, INVENTORY, Wanted};
 use crate::base::json::{self, Invalid, Limits, Members, each_element};
 use crate::cumulocity::App;
-use crate::http::request::json_limits;
+use crate::http::request::{json_limits, path_segment};
 
 /// The member that names the source by its external id.
 const EXTERNAL_SOURCE: &str = "externalSource";
@@ -83,22 +83,29 @@ impl Wanted {
         Ok(())
     }
 
-    /// The id in the topic. A managed object goes by its external id, too, and is the client's own device without any.
+    /// The id in the topic, as a segment of a path. A managed object goes by its external id, too, and is the client's own device without any.
     async fn object(&self, device: &Identity) -> Result<String, Failure> {
         match &self.id {
             Some(id) if self.endpoint == INVENTORY => {
-                Ok(device.look_up(SERIAL, id).await?.map_or_else(|| id.clone(), |id| id.to_string()))
+                Ok(device.look_up(SERIAL, id).await?.map_or_else(|| path_segment(id).to_string(), |id| id.to_string()))
             }
-            Some(id) => Ok(id.clone()),
+            Some(id) => Ok(path_segment(id).to_string()),
             None if self.endpoint == INVENTORY => Ok(device.find_or_create(None).await?.0.to_string()),
             None => Err(Invalid::new("", "the topic must end with the id of the object").into()),
         }
     }
 }
 
-/// The raw source of what is about the client's own device, once that was looked up.
+/// The id of the client's own device and the raw source that names it, once that was looked up.
 #[derive(Default)]
-pub(super) struct OwnSource(Option<String>);
+pub(super) struct OwnSource(Option<(u64, String)>);
+
+impl OwnSource {
+    /// Whether the device was deleted after that.
+    pub(super) fn is_gone(&self, device: &Identity) -> bool {
+        self.0.as_ref().is_some_and(|(id, _)| !device.exists(*id))
+    }
+}
 
 /// The raw source of an object: the device of the client, unless `externalSource` names another one.
 async fn source<'a>(
@@ -109,10 +116,14 @@ async fn source<'a>(
 ) -> Result<Cow<'a, str>, Failure> {
     let id = match object.get(EXTERNAL_SOURCE) {
         None => {
-            if own.0.is_none() {
-                own.0 = Some(raw_source(device.find_or_create(None).await?.0));
-            }
-            return Ok(own.0.as_deref().unwrap_or_default().into());
+            let (_, raw) = match &mut own.0 {
+                Some(known) => known,
+                unknown => {
+                    let (id, _) = device.find_or_create(None).await?;
+                    unknown.insert((id, raw_source(id)))
+                }
+            };
+            return Ok(raw.as_str().into());
         }
         Some(raw) => {
             let named = Members::of(raw, limits).map_err(|invalid| invalid.within(EXTERNAL_SOURCE))?;

@@ -27,6 +27,7 @@ use super::error::ApiError;
 use super::notifications::token_requests::count_refused;
 use crate::access::accounts::device_user;
 use crate::access::{AuthError, ConsumerClaims, LastingLogin, Principal, Roles, TokenError};
+use crate::base::json::{MAX_NAME_CHARS, is_too_long};
 use crate::base::message::Tenant;
 use crate::mqtt::client_ids::ClientIds;
 use crate::mqtt::refusal::{Refusal, RefusalCode};
@@ -67,7 +68,13 @@ impl Door for Clients {
                 }
                 // A device is the same whatever else its client id says.
                 Identity::User(Principal { tenant, user, .. }) => {
-                    format!("user/{tenant}/{user}/{}", serial(&login.client_id))
+                    let serial = serial(&login.client_id);
+                    if serial.is_empty() || is_too_long(serial) {
+                        let reason =
+                            format!("the client id has to name a device with 1 to {MAX_NAME_CHARS} characters");
+                        return Err(Refusal::new(RefusalCode::ClientId, reason));
+                    }
+                    format!("user/{tenant}/{user}/{serial}")
                 }
             };
             let place = clients.take(&id).await?;

@@ -193,6 +193,7 @@ async fn create(
         });
     }
     let stored = device.requests.queue_each(wanted.mode, &new).await;
+    let is_gone = own.is_gone(&device);
     let rest = async move {
         let mut stored = stored.await.into_iter();
         let mut replies = Vec::new();
@@ -208,7 +209,8 @@ async fn create(
         }
         Done { publications: all.len(), replies }
     };
-    Rest(rest.boxed())
+    // What is made a second time must not be overtaken.
+    Rest(if is_gone { ready(rest.await).boxed() } else { rest.boxed() })
 }
 
 /// Tells what is wrong with a publication.

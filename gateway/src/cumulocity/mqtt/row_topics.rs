@@ -11,12 +11,12 @@ impl RowTopic {
         let first = payloads.first().and_then(Option::as_deref).unwrap_or_default();
         match self.device(client, first).await {
             Ok(device) => carry_out(client, &device, self.mode, payloads).await,
-            Err(failure) => vec![error(&failure.message)],
+            Err(reply) => vec![reply],
         }
     }
 
     /// Whom the rows are about. Who is unknown is made, as the first payload says.
-    async fn device(&self, client: &Identity, payload: &[u8]) -> Result<Device, Failure> {
+    async fn device(&self, client: &Identity, payload: &[u8]) -> Result<Device, Reply> {
         let Some(serial) = self.children.last() else {
             let (id, is_new) = client.find_or_create(new_device(&client.serial, payload)).await?;
             return Ok(Device { id: id.to_string(), serial: client.serial.clone(), is_new });
@@ -34,12 +34,18 @@ impl RowTopic {
                 let row = Some(child_row(serial, described).into_bytes());
                 let refused = carry_out(client, &device, PERSISTENT, &[row]).await;
                 found = client.look_up(SERIAL, serial).await?;
-                if let (None, Some(reply)) = (found, refused.first()) {
-                    return Err(Failure { message: reply.text.clone(), ..Failure::unexpected() });
+                if let (None, Some(reply)) = (found, refused.into_iter().next()) {
+                    return Err(reply);
                 }
             }
             device = Device { is_new, ..known(found.ok_or_else(Failure::unexpected)?, serial) };
         }
         Ok(device)
+    }
+}
+
+impl From<Failure> for Reply {
+    fn from(failure: Failure) -> Self {
+        error(&failure.message)
     }
 }

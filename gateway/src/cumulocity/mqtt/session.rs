@@ -12,7 +12,7 @@ use super::publications::OF_BROKERS;
 use super::requests::{PAYLOAD_BYTES, REVOKED, Requests};
 use super::topic_consumer::{PREFIX, TopicConsumer};
 use super::topic_names::advice;
-use crate::access::{ConsumerClaims, Role};
+use crate::access::{ConsumerClaims, Principal, Role};
 use crate::base::message::Tenant;
 use crate::cumulocity::App;
 use crate::cumulocity::notifications::consumer_login::connecting;
@@ -84,8 +84,7 @@ impl ClientSession {
             }
             Who::Consumer(claims) => Err(format!("the token is for {PREFIX}{} alone", claims.subscription).into()),
             Who::User(requests, _) => {
-                let principal = requests.login.principal().ok_or(REVOKED)?;
-                principal.require(Role::Notification2Admin).map_err(|error| error.to_string())?;
+                let principal = consuming(requests)?;
                 check_name("subscription", name).map_err(|error| error.to_string())?;
                 check_name("subscriber", &self.client_id).map_err(|error| {
                     format!(
@@ -103,6 +102,13 @@ impl ClientSession {
             }
         }
     }
+}
+
+/// The user, if that may have consumers at this moment.
+fn consuming(requests: &Requests) -> Result<Principal, Cow<'static, str>> {
+    let principal = requests.login.principal().ok_or(REVOKED)?;
+    principal.require(Role::Notification2Admin).map_err(|error| error.to_string())?;
+    Ok(principal)
 }
 
 impl Session for ClientSession {
@@ -201,10 +207,11 @@ impl Session for ClientSession {
 
     fn take(&mut self) -> BoxFuture<'_, Vec<Event>> {
         async move {
-            if let Who::User(requests, _) = &self.who
-                && let Some(reason) = requests.given_up()
-            {
-                return vec![Event::End(reason)];
+            if let Who::User(requests, _) = &self.who {
+                let without_role = || self.consumers.first().and_then(|_| consuming(requests).err());
+                if let Some(reason) = requests.given_up().or_else(without_role) {
+                    return vec![Event::End(reason)];
+                }
             }
             let mut events: Vec<Event> =
                 std::iter::repeat_with(|| Event::Published).take(std::mem::take(&mut self.published)).collect();

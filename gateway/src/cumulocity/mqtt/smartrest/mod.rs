@@ -38,6 +38,9 @@ pub(in crate::cumulocity::mqtt) const ROWS: &str = "s/ds";
 pub(in crate::cumulocity::mqtt) const ERRORS: &str = "s/e";
 /// Errors that a device is told of after one publication; after several, at least one for each.
 const MOST_ERRORS: usize = 100;
+/// Rows for the device, and their bytes, after which it gets no more answers to publications that are carried out together.
+const MOST_REPLIES: usize = 4_096;
+const MOST_REPLY_BYTES: usize = 1 << 20;
 
 /// The device, child or service that a publication is about.
 #[derive(Clone)]
@@ -143,6 +146,7 @@ struct Publication<'a, A> {
     new: Vec<(Place, Object)>,
     new_in: Collection,
     replies: Vec<Reply>,
+    reply_bytes: usize,
     errors: usize,
     most_errors: usize,
 }
@@ -158,7 +162,7 @@ struct Place {
 impl<'a, A: Api> Publication<'a, A> {
     fn new(api: &'a A, mode: &'a str) -> Self {
         let (new, replies, new_in) = (Vec::new(), Vec::new(), Collection::Measurements);
-        Self { api, mode, new, new_in, replies, errors: 0, most_errors: MOST_ERRORS }
+        Self { api, mode, new, new_in, replies, reply_bytes: 0, errors: 0, most_errors: MOST_ERRORS }
     }
 
     async fn carry_out(mut self, device: &Device, now: &str, payloads: &[Option<Vec<u8>>]) -> Vec<Reply> {
@@ -233,7 +237,11 @@ impl<'a, A: Api> Publication<'a, A> {
                     }
                     then(answers)?
                 }
+                Task::Reply(_) if self.replies.len() >= MOST_REPLIES || self.reply_bytes >= MOST_REPLY_BYTES => {
+                    return Err("too much was asked at once; ask again when the other answers have come".to_owned());
+                }
                 Task::Reply(rows) => {
+                    self.reply_bytes += rows.iter().map(String::len).sum::<usize>();
                     self.replies.extend(rows.into_iter().map(|text| Reply { topic: ROWS, text }));
                     return Ok(());
                 }

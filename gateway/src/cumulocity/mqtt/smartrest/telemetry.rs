@@ -5,6 +5,7 @@ use serde_json::{Map, Value};
 use super::object::{Object, number};
 use super::parameters::{Parameters, shown};
 use super::task::{Call, Collection, Task};
+use crate::cumulocity::device_data::object::SET_HERE;
 
 /// A measurement, event or alarm of the device.
 fn data(row: &Parameters<'_>, kind: &str, time: &str) -> Object {
@@ -21,8 +22,16 @@ fn value(value: String, unit: Option<&str>) -> Object {
     }
 }
 
+/// The name of a fragment, unless the REST API would drop it, and the value with it.
+fn own_name(fragment: &str) -> Result<&str, String> {
+    if SET_HERE.contains(&fragment) {
+        return Err(format!("fragment: {} is set by the gateway; choose another name", shown(fragment)));
+    }
+    Ok(fragment)
+}
+
 pub(super) fn measurement(row: &mut Parameters<'_>) -> Result<Task, String> {
-    let (fragment, series) = (row.required("fragment")?, row.required("series")?);
+    let (fragment, series) = (own_name(row.required("fragment")?)?, row.required("series")?);
     let value = value(row.required_number("value")?, row.text());
     let time = row.time();
     let fragment_value = Object::default().value(series, value);
@@ -37,6 +46,7 @@ pub(super) fn measurements(row: &mut Parameters<'_>) -> Result<Task, String> {
         if fragment.is_empty() || series.is_empty() {
             return Err("each value needs a fragment and a series".to_owned());
         }
+        let fragment = own_name(fragment)?;
         let number = number(text).ok_or_else(|| format!("{series}: {} is no number", shown(text)))?;
         let value = value(number, Some(unit).filter(|unit| !unit.is_empty()));
         let known = fragments.iter().position(|(name, _)| *name == fragment);
