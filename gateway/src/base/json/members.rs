@@ -135,14 +135,59 @@ pub fn each_member<'a>(
     object: &'a str,
     mut each: impl FnMut(Cow<'a, str>, &'a str) -> Result<(), Invalid>,
 ) -> Result<(), Invalid> {
-    let mut cursor = Cursor::open(object, b'{')?;
-    while cursor.peek() == Some(b'"') {
-        let name = cursor.name()?;
-        cursor.skip(b':');
-        each(name, cursor.value())?;
-        cursor.skip(b',');
+    let mut walk = Walk(Cursor::open(object, b'{')?);
+    while let Some(Member { name, raw }) = walk.member()? {
+        each(name, raw)?;
     }
     Ok(())
+}
+
+/// Calls `each` with the name of every member of `object` that is an object itself, and with a walk through that; otherwise as
+/// [`each_member`], with which the text would be read twice.
+///
+/// # Errors
+/// The first error of `each`, or that the text is no object.
+pub fn each_object<'a>(
+    object: &'a str,
+    mut each: impl FnMut(Cow<'a, str>, &mut Walk<'a>) -> Result<(), Invalid>,
+) -> Result<(), Invalid> {
+    let mut walk = Walk(Cursor::open(object, b'{')?);
+    while let Some(name) = walk.name()? {
+        if walk.0.skip(b'{') {
+            each(name, &mut walk)?;
+            while walk.member()?.is_some() {}
+            walk.0.skip(b'}');
+        } else {
+            walk.0.value();
+        }
+    }
+    Ok(())
+}
+
+/// A place in an object, before a member or at its end.
+pub struct Walk<'a>(Cursor<'a>);
+
+impl<'a> Walk<'a> {
+    /// The next member.
+    ///
+    /// # Errors
+    /// When its name cannot be decoded.
+    #[inline]
+    pub fn member(&mut self) -> Result<Option<Member<'a>>, Invalid> {
+        Ok(self.name()?.map(|name| Member { name, raw: self.0.value() }))
+    }
+
+    /// Goes to the value of the next member.
+    #[inline]
+    fn name(&mut self) -> Result<Option<Cow<'a, str>>, Invalid> {
+        self.0.skip(b',');
+        if self.0.peek() != Some(b'"') {
+            return Ok(None);
+        }
+        let name = self.0.name()?;
+        self.0.skip(b':');
+        Ok(Some(name))
+    }
 }
 
 /// Calls `each` with the raw text of every element of `array`, in order; otherwise as [`each_member`].

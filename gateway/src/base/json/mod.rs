@@ -15,7 +15,7 @@ use std::borrow::Cow;
 
 use memchr::memchr;
 
-pub use self::members::{Member, Members, each_element, each_member};
+pub use self::members::{Member, Members, each_element, each_member, each_object};
 pub use self::numbers::{Number, numbers};
 pub use self::write::{one_line, push_member, push_string_member, write_escaped, write_string};
 

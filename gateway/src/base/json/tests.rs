@@ -278,3 +278,21 @@ fn every_line_break_is_escaped_in_written_strings() {
     let breaks = "\n\r\t\x0b\x0c\x1c\x1e\u{7f}\u{85}\u{2028}\u{2029}\"\\";
     assert_eq!(literal(breaks), r#""\n\r\t\u000b\u000c\u001c\u001e\u007f\u0085\u2028\u2029\"\\""#);
 }
+
+#[test]
+fn objects_within_an_object_are_walked_as_far_as_somebody_wants() {
+    let text = r#"{ "n" : 1 , "a" : { "x" : "}" , "y" : { "z" : [ { } ] } } , "l":[{"x":0}], "e":{},"b\u0062":{"x":2,"y":3},"t":"{" }"#;
+    for (most, expected) in
+        [(0, "a e bb"), (1, r#"a x="}" e bb x=2"#), (9, r#"a x="}" y={ "z" : [ { } ] } e bb x=2 y=3"#)]
+    {
+        let mut found = Vec::new();
+        let walked = each_object(text, |name, members| {
+            found.push(name.into_owned());
+            for _ in 0..most {
+                found.extend(members.member()?.map(|Member { name, raw }| format!("{name}={raw}")));
+            }
+            Ok(())
+        });
+        assert_eq!((walked, &*found.join(" ")), (Ok(()), expected));
+    }
+}

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use sqlx::sqlite::SqliteRow;
 
 use crate::base::json;
-use crate::base::json::{Invalid, Members};
+use crate::base::json::{Invalid, Member, Members};
 use crate::cumulocity::device_data::filter::{Filter, Range, given};
 use crate::cumulocity::device_data::object;
 use crate::cumulocity::device_data::object::{Names, NewObject};
@@ -48,19 +48,14 @@ fn check_fragment(name: &str, raw: &str, mut found: impl FnMut(&str)) -> Result<
     if !is_object(raw) {
         return Ok(());
     }
-    json::each_member(raw, |series, raw| {
-        if !is_object(raw) {
-            return Ok(());
-        }
+    json::each_object(raw, |series, members| {
         check_name(&series)?;
         let mut is_series = false;
-        json::each_member(raw, |name, raw| {
+        while let Some(Member { name, raw }) = members.member()? {
             if name == "value" {
-                is_series = is_number(raw)?;
+                is_series = is_number(raw).map_err(|error| error.within(&series))?;
             }
-            Ok(())
-        })
-        .map_err(|error| error.within(&series))?;
+        }
         if is_series {
             found(&series);
         }

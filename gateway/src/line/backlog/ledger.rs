@@ -130,6 +130,15 @@ impl Ledger {
     /// Records for topics that no consumer has ever connected to are left out, and so are those
     /// for topics whose consumers are all left behind. Non-persistent topics always have room.
     pub fn append(&self, staged: &mut Staged, records: &[Record], skip_full: bool) -> Result<(), NoRoom> {
+        // Most requests have one record, for which there is room: that needs no lists.
+        if let [Record { topic, slot, body, held }] = records
+            && !topic.non_persistent
+            && let Some(topic) = self.topics.get(topic)
+            && making_room::is_free(&topic.log(), staged.touched.get(&topic.id), body.len() as u64)
+        {
+            self.add(staged, topic, *slot, body.clone(), held.as_ref());
+            return Ok(());
+        }
         let wanted = records.iter().filter_map(|record| Some((self.topics.expecting(&record.topic)?, record)));
         let (passing, wanted): (Vec<_>, Vec<_>) = wanted.partition(|(topic, _)| topic.key().non_persistent);
         let mut needs: BTreeMap<i64, (Arc<Topic>, u64)> = BTreeMap::new();

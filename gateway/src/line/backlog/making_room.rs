@@ -23,11 +23,20 @@ pub(super) enum Short {
     Later,
 }
 
+/// Whether `need` bytes fit without anything having to go.
+pub(super) fn is_free(log: &Log, touched: Option<&Touched>, need: u64) -> bool {
+    used(log, touched) + need <= log.policy.quota_bytes
+}
+
+/// Bytes that the topic has after what a batch has `touched` of it.
+fn used(log: &Log, touched: Option<&Touched>) -> u64 {
+    touched.map_or(log.bytes, |touched| log.bytes - touched.freed + touched.bytes)
+}
+
 /// Makes room for `need` bytes of one request in `log`, of which a batch has `touched` something already.
 pub(super) fn make(log: &Log, touched: Option<&Touched>, need: u64) -> Result<Room, Short> {
     let Policy { quota_bytes: quota, on_full, .. } = log.policy;
-    let (appended, freed, cut) = touched.map_or((0, 0, 0), |touched| (touched.bytes, touched.freed, touched.evicted));
-    let used = log.bytes - freed + appended;
+    let (used, cut) = (used(log, touched), touched.map_or(0, |touched| touched.evicted));
     let missing = (used + need).saturating_sub(quota);
     if missing == 0 {
         return Ok(Room::default());

@@ -11,8 +11,10 @@ mod batches;
 mod release;
 
 use std::borrow::Cow;
+use std::cell::LazyCell;
 use std::collections::HashSet;
 use std::future::ready;
+use std::ops::Deref;
 use std::ptr;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -338,7 +340,7 @@ impl Inner {
             Ok(())
         };
         for message in &request.messages {
-            let known = self.plugins.known(message);
+            let known = LazyCell::new(|| self.plugins.known(message));
             let selected = self.routes.all(&message.tenant, (self.select)(message)?).into_iter();
             let selected = selected.map(|(route, kind)| (route, Cow::Borrowed(kind)));
             let of_all = self.routes.of_all().map(|route| (route, message.api.as_str().to_owned().into()));
@@ -361,7 +363,7 @@ impl Inner {
     }
 
     /// Whether the route's filters drop the message, as is known without asking any. So a message costs little where nobody wants it.
-    fn is_dropped(&self, message: &Message, route: &Route, known: &KnownVerdicts) -> bool {
+    fn is_dropped(&self, message: &Message, route: &Route, known: &impl Deref<Target = KnownVerdicts>) -> bool {
         let verdict = |(step, filter)| {
             // A canary is compared with the version in force.
             let is_compared = route.canary_for(World::Filter, step, &message.source).is_some();
