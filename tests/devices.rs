@@ -264,6 +264,37 @@ async fn a_device_that_is_deleted_while_it_sends_keeps_its_order() {
 }
 
 #[tokio::test]
+async fn of_what_comes_together_only_that_for_a_foreign_device_is_refused() {
+    let gateway = Gateway::start().await;
+    gateway.subscribe(&of_tenant("all", &["measurements"])).await;
+    send(&mut device(&gateway, "foreign").await, "inventory/managedObjects/update", &json!({})).await;
+    gateway.add_user("edge", "pump", "ROLE_INVENTORY_CREATE,ROLE_IDENTITY_READ").await;
+    let mut client = Mqtt::connect(gateway.listener("mqtt"), "own", "edge/pump", PASSWORD).await.unwrap();
+    assert_eq!(client.subscribe("error", 0).await, 0);
+    let mut consumer = gateway.consumer("all", "me").await;
+    let publish = |value: u16| {
+        let mut body = measurement(value.into());
+        if value == 2 {
+            body["externalSource"] = json!({"externalId": "foreign"});
+        }
+        MqttPublish::new(
+            "measurement/measurements/create".into(),
+            1,
+            body.to_string().into(),
+            Some(value),
+            false,
+            false,
+        )
+    };
+    client.send_bytes(&(1..=3).flat_map(|value| publish(value).to_bytes().unwrap()).collect::<Vec<_>>()).await;
+    let error: Value = serde_json::from_slice(&client.message().await.payload).unwrap();
+    assert!(error["messageId"] == 2 && error.to_string().contains("ROLE_MEASUREMENT_ADMIN"), "{error}");
+    for value in [1, 3] {
+        assert_eq!(consumer.receive().await.json()["c8y_T"]["T"]["value"], value);
+    }
+}
+
+#[tokio::test]
 async fn ids_that_name_nothing_are_told_as_such() {
     let gateway = Gateway::start().await;
     for id in ["d:", ":", &"x".repeat(300)] {

@@ -1,5 +1,7 @@
 //! How measurements and events are made, whichever way they come.
 
+use std::slice;
+
 use axum::extract::{Request, State};
 use axum::response::Response;
 use bytes::Bytes;
@@ -8,7 +10,7 @@ use super::handlers::ApiObject;
 use super::object::NewObject;
 use super::object_api::Received;
 use crate::base::json::{Invalid, Members};
-use crate::base::message::Action;
+use crate::base::message::{Action, Message};
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::processing_mode::ProcessingMode;
 use crate::cumulocity::{App, AppState, ownership};
@@ -62,12 +64,21 @@ pub(crate) async fn queue_each<T: Made>(
     app: &App,
     caller: &Caller,
     mode: ProcessingMode,
-    new: &[NewObject],
+    new: Vec<NewObject>,
 ) -> impl Future<Output = Vec<Result<(), ApiError>>> + Send + use<T> {
+    // Mostly all pass, and for a device without a role each check asks the database.
+    let all_pass = check::<T>(app, caller, &new).await.is_ok();
+    let first = app.ids.take(new.len() as u64, &app.writer).await;
+    let now_ms = app.clock.now_ms();
     let (mut lines, mut outcomes) = (Vec::with_capacity(new.len()), Vec::with_capacity(new.len()));
-    for one in new.chunks(1) {
-        let prepared = prepare::<T>(app, caller, mode, one).await;
-        outcomes.push(prepared.map(|(line, _)| lines.push(line)));
+    for (at, one) in (0..).zip(new) {
+        let checked = if all_pass { Ok(()) } else { check::<T>(app, caller, slice::from_ref(&one)).await };
+        outcomes.push(checked.and_then(|()| {
+            let mut line = LineRequest { messages: Vec::with_capacity(1), ..LineRequest::default() };
+            add::<T>(app, caller, mode, (first.clone()? + at, now_ms), one, &mut line);
+            lines.push(line);
+            Ok(())
+        }));
     }
     let receipts = app.pipeline.queue_all(&caller.principal.tenant, lines).await;
     async move {
@@ -86,32 +97,51 @@ async fn prepare<T: Made>(
     mode: ProcessingMode,
     new: &[NewObject],
 ) -> Result<(LineRequest, Vec<(u64, Bytes)>), ApiError> {
-    let sources = || new.iter().map(|one| one.source);
-    let principal = ownership::require(app, caller, T::API.admin, sources()).await?;
-    T::API.check_sources(app, principal, sources())?;
+    check::<T>(app, caller, new).await?;
     let first = app.ids.take(new.len() as u64, &app.writer).await?;
     let now_ms = app.clock.now_ms();
     let mut line = LineRequest { messages: Vec::with_capacity(new.len()), ..LineRequest::default() };
-    let mut made = Vec::with_capacity(new.len());
-    for (id, one) in (first..).zip(new) {
-        let body = T::made(id, one.clone(), now_ms).text(app, caller);
-        let (kind, time) = (Some(one.kind.clone()), one.time.clone());
-        line.messages.push(T::API.message(&principal.tenant, Action::Create, one.source, kind, time, body.clone()));
-        if mode.stores() {
-            T::rows(&mut line.change).push(ObjectRow {
-                id,
-                tenant: principal.tenant.clone(),
-                source: one.source,
-                kind: one.kind.clone(),
-                time_ms: one.time_ms,
-                created_ms: now_ms,
-                body: one.rest.clone(),
-                series: one.series,
-            });
-        }
-        made.push((id, body));
-    }
-    // A device whose messages find no room is not silent.
-    app.availability.heard(sources(), &app.clock);
+    let made = (first..).zip(new).map(|(id, one)| {
+        let message = add::<T>(app, caller, mode, (id, now_ms), one.clone(), &mut line);
+        (id, message.body.clone())
+    });
+    let made = made.collect();
     Ok((line, made))
+}
+
+/// Whether the caller may make these, and their devices exist. If so, the devices were heard of, even if their messages find no room.
+async fn check<T: Made>(app: &App, caller: &Caller, new: &[NewObject]) -> Result<(), ApiError> {
+    let sources = || new.iter().map(|one| one.source);
+    let principal = ownership::require(app, caller, T::API.admin, sources()).await?;
+    T::API.check_sources(app, principal, sources())?;
+    app.availability.heard(sources(), &app.clock);
+    Ok(())
+}
+
+/// Adds the message of a new object to a request, and its row if the mode stores it.
+fn add<'a, T: Made>(
+    app: &App,
+    caller: &Caller,
+    mode: ProcessingMode,
+    (id, now_ms): (u64, i64),
+    mut new: NewObject,
+    line: &'a mut LineRequest,
+) -> &'a Message {
+    let (tenant, source, kind) = (&caller.principal.tenant, new.source, new.kind.clone());
+    if mode.stores() {
+        T::rows(&mut line.change).push(ObjectRow {
+            id,
+            tenant: tenant.clone(),
+            source,
+            kind: kind.clone(),
+            time_ms: new.time_ms,
+            created_ms: now_ms,
+            body: new.rest.clone(),
+            series: new.series,
+        });
+    }
+    // The object has it in its body.
+    let time = std::mem::take(&mut new.time);
+    let body = T::made(id, new, now_ms).text(app, caller);
+    line.messages.push_mut(T::API.message(tenant, Action::Create, source, Some(kind), time, body))
 }

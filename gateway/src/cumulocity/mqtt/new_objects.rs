@@ -50,7 +50,7 @@ impl NewObjects {
     /// Makes each by itself: what is wrong with one leaves the others alone. They have their places in the order when this returns; what it
     /// returns ends once they are stored. Alarms can change each other, so they are stored one after another before it returns.
     pub(super) async fn queue_each(
-        &self,
+        self,
         app: &Arc<App>,
         caller: &Caller,
         mode: ProcessingMode,

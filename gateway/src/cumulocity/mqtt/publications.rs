@@ -173,7 +173,7 @@ async fn alone(app: &Arc<App>, device: &Identity, wanted: &Wanted, publication: 
         Some(payload) => wanted.carry_out(app, device, payload).await,
         None => Err(too_long()),
     };
-    outcome.err().map(|failure| refusal(&failure, publication))
+    outcome.err().map(|failure| refusal(&failure, publication.packet_id))
 }
 
 /// Makes the objects of publications that create one each, together.
@@ -192,31 +192,38 @@ async fn create(
             None => Err(too_long()),
         });
     }
-    let stored = device.requests.queue_each(wanted.mode, &new).await;
-    let is_gone = own.is_gone(&device);
-    let rest = async move {
-        let mut stored = stored.await.into_iter();
+    let stored = device.requests.queue_each(wanted.mode, new).await;
+    let outcomes = stored.map(|stored| {
+        let mut stored = stored.into_iter();
+        outcomes
+            .into_iter()
+            .map(move |read| read.and_then(|()| stored.next().expect("invariant: each object has an outcome")))
+    });
+    if own.is_gone(&device) {
+        // The device was deleted while it sent. What came too late makes a new one, and nothing may overtake that.
         let mut replies = Vec::new();
-        for (publication, read) in all.iter().zip(outcomes) {
-            let outcome = read.and_then(|()| stored.next().expect("invariant: each object has an outcome"));
+        for (publication, outcome) in all.iter().zip(outcomes.await) {
             replies.extend(match outcome {
-                // Of a device that is deleted while it sends, what comes next makes a new one.
                 Err(failure) if failure.status == StatusCode::UNPROCESSABLE_ENTITY => {
                     alone(&app, &device, &wanted, publication).await
                 }
-                outcome => outcome.err().map(|failure| refusal(&failure, publication)),
+                outcome => outcome.err().map(|failure| refusal(&failure, publication.packet_id)),
             });
         }
-        Done { publications: all.len(), replies }
-    };
-    // What is made a second time must not be overtaken.
-    Rest(if is_gone { ready(rest.await).boxed() } else { rest.boxed() })
+        return Rest(ready(Done { publications: all.len(), replies }).boxed());
+    }
+    // The next payloads get the memory of these while it is in the processor's cache.
+    let packet_ids: Vec<_> = all.iter().map(|publication| publication.packet_id).collect();
+    let rest = outcomes.map(move |outcomes| {
+        let replies = outcomes.zip(&packet_ids).filter_map(|(outcome, id)| Some(refusal(&outcome.err()?, *id)));
+        Done { publications: packet_ids.len(), replies: replies.collect() }
+    });
+    Rest(rest.boxed())
 }
 
-/// Tells what is wrong with a publication.
-fn refusal(failure: &Failure, publication: &Publication) -> Reply {
-    let error = json_topics::error(failure, publication.packet_id);
-    Reply { topic: ERRORS, payload: error.to_string().into() }
+/// Tells what is wrong with the publication that had this packet id.
+fn refusal(failure: &Failure, packet_id: Option<u16>) -> Reply {
+    Reply { topic: ERRORS, payload: json_topics::error(failure, packet_id).to_string().into() }
 }
 
 /// Carries out a publication that is no JSON for the REST API.
@@ -239,7 +246,7 @@ async fn other(device: Arc<Identity>, publication: Publication) -> Done {
             Err(Failure { status: StatusCode::NOT_FOUND, error: "mqtt/Not Found".to_owned(), message })
         }
     };
-    let replies = outcome.unwrap_or_else(|failure| vec![refusal(&failure, &publication)]);
+    let replies = outcome.unwrap_or_else(|failure| vec![refusal(&failure, publication.packet_id)]);
     Done { publications: 1, replies }
 }
 

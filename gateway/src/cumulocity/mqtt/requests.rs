@@ -116,13 +116,14 @@ impl Requests {
     pub(super) async fn queue_each(
         &self,
         mode: &str,
-        new: &NewObjects,
+        new: NewObjects,
     ) -> impl Future<Output = Vec<Result<(), Failure>>> + Send + use<> {
         let caller = self.caller().await;
         let (stored, requests) = (new.queue_each(&self.app, &caller, known_mode(mode)).await, self.clone());
         async move {
-            let mut outcomes = Vec::new();
-            for stored in stored.await {
+            let stored = stored.await;
+            let mut outcomes = Vec::with_capacity(stored.len());
+            for stored in stored {
                 outcomes.push(requests.outcome(stored).await);
             }
             outcomes

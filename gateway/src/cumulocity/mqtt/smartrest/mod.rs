@@ -123,7 +123,7 @@ impl Api for Requests {
             Ok(read.read(&Members::parse(text.as_bytes(), &self.limits())?)?)
         };
         let mut outcomes: Vec<Result<(), Failure>> = new.iter().map(parse).collect();
-        let made = self.queue_each(mode, &read).await.await;
+        let made = self.queue_each(mode, read).await.await;
         for (outcome, made) in outcomes.iter_mut().filter(|outcome| outcome.is_ok()).zip(made) {
             *outcome = made;
         }
