@@ -51,11 +51,18 @@ mod asked {
     }
 
     /// `TIDEGATE_FAULT=answer-before-commit`: producers are told that a batch is safe before it is. A gateway that does this loses
-    /// messages when it is killed, and the crash test has to notice.
-    pub(crate) async fn answer_before_commit<I>(batch: Vec<I>, answer: impl Fn(I) -> I) -> Vec<I> {
-        if std::env::var("TIDEGATE_FAULT").is_ok_and(|fault| fault == "answer-before-commit") {
+    /// messages when it is killed, and the crash test has to notice. So batches with messages wait for longer than a commit takes on
+    /// a slow machine, and the others not at all: most kills have to fall into that time.
+    pub(crate) async fn answer_before_commit<I>(
+        batch: Vec<I>,
+        has_messages: fn(&I) -> bool,
+        answer: impl Fn(I) -> I,
+    ) -> Vec<I> {
+        if std::env::var("TIDEGATE_FAULT").is_ok_and(|fault| fault == "answer-before-commit")
+            && batch.iter().any(has_messages)
+        {
             let batch = batch.into_iter().map(answer).collect();
-            tokio::time::sleep(Duration::from_millis(5)).await;
+            tokio::time::sleep(SLOW).await;
             batch
         } else {
             batch

@@ -326,13 +326,17 @@ impl Worker {
 
     pub(super) async fn commit(&mut self, batch: Vec<Item>) {
         #[cfg(debug_assertions)]
-        let batch = crate::base::fault_points::answer_before_commit(batch, |item| match item {
-            Item::Change(change, answer) => {
-                let _ = answer.send(Ok(()));
-                Item::Change(change, tokio::sync::oneshot::channel().0)
-            }
-            acknowledge @ Item::Acknowledge(_) => acknowledge,
-        })
+        let batch = crate::base::fault_points::answer_before_commit(
+            batch,
+            |item| matches!(item, Item::Change(change, _) if !change.records.is_empty()),
+            |item| match item {
+                Item::Change(change, answer) => {
+                    let _ = answer.send(Ok(()));
+                    Item::Change(change, tokio::sync::oneshot::channel().0)
+                }
+                acknowledge @ Item::Acknowledge(_) => acknowledge,
+            },
+        )
         .await;
         let mut batch = batch;
         loop {
