@@ -147,8 +147,12 @@ async fn a_forbidden_address_is_refused_or_fails_once_its_name_is_looked_up() {
     let endpoint = Endpoint::start().await;
     for (scheme, secure) in [("http", "https"), ("mqtt", "mqtts")] {
         subscribe(&gateway, &format!("{secure}://localhost:{}/t", endpoint.addr.port()), &json!({})).await;
-        for (scheme, setting) in [(scheme, "push.allow_plain"), (secure, "push.allowed_networks")] {
-            let wanted = subscription(&format!("{scheme}://{}/t", endpoint.addr));
+        for (uri, setting) in [
+            (format!("{scheme}://localhost:{}/t", endpoint.addr.port()), "push.allow_plain"),
+            (format!("{scheme}://{}/t", endpoint.addr), "push.allowed_networks"),
+            (format!("{secure}://{}/t", endpoint.addr), "push.allowed_networks"),
+        ] {
+            let wanted = subscription(&uri);
             problem(gateway.post(SUBSCRIPTIONS, &wanted).await, 400, "BadRequestData", setting);
             problem(patch(&gateway, SUBSCRIPTION, &wanted).await, 400, "BadRequestData", setting);
         }

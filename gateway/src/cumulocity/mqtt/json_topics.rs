@@ -83,13 +83,14 @@ impl Wanted {
         Ok(())
     }
 
-    /// The id in the topic, as a segment of a path. A managed object goes by its external id, too, and is the client's own device without any.
+    /// The id in the topic, as a segment of a path. A managed object goes by its external id, too, and is the client's own device
+    /// without any.
     async fn object(&self, device: &Identity) -> Result<String, Failure> {
         match &self.id {
             Some(id) if self.endpoint == INVENTORY => {
-                Ok(device.look_up(SERIAL, id).await?.map_or_else(|| path_segment(id).to_string(), |id| id.to_string()))
+                Ok(device.look_up(SERIAL, id).await?.map_or_else(|| path_segment(id), |id| id.to_string()))
             }
-            Some(id) => Ok(path_segment(id).to_string()),
+            Some(id) => Ok(path_segment(id)),
             None if self.endpoint == INVENTORY => Ok(device.find_or_create(None).await?.0.to_string()),
             None => Err(Invalid::new("", "the topic must end with the id of the object").into()),
         }
