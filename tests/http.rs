@@ -1,8 +1,12 @@
 //! Requests as clients write them, whatever they are for.
 
-use serde_json::{Value, json};
+use std::time::Duration;
 
-use crate::harness::{Gateway, alarm, event, forwarded, measurement, operation};
+use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+
+use crate::harness::{BASIC, Gateway, alarm, event, forwarded, in_time, measurement, operation};
 
 const OBJECTS: &str = "/inventory/managedObjects";
 const EVENTS: &str = "/event/events";
@@ -223,4 +227,38 @@ async fn a_body_that_is_no_object_is_told_from_a_wrong_one() {
     let mut new = event(&device, "t", "x");
     new["type"] = json!(5);
     assert_eq!(gateway.post(EVENTS, &new).await.expect(201).json()["type"], "5");
+}
+
+/// A connection on which the head of a POST with so many bytes was sent.
+async fn announced(gateway: &Gateway, path: &str, credentials: &str, bytes: usize) -> TcpStream {
+    let mut socket = TcpStream::connect(gateway.addr).await.unwrap();
+    let head = format!("POST {path} HTTP/1.1\r\nHost: x\r\n{credentials}Content-Length: {bytes}\r\n\r\n");
+    socket.write_all(head.as_bytes()).await.unwrap();
+    socket
+}
+
+// As Python's and Java's clients do. The body is more than the buffers of a connection take.
+#[tokio::test]
+async fn a_client_that_sends_all_before_it_reads_learns_why_it_is_refused() {
+    let gateway = Gateway::start().await;
+    let body = vec![b' '; 20 << 20];
+    for (path, credentials, status) in [(MEASUREMENTS, BASIC, 413), (MEASUREMENTS, "", 401), ("/nowhere", BASIC, 404)] {
+        let mut socket = announced(&gateway, path, credentials, body.len()).await;
+        in_time("sending the body", socket.write_all(&body)).await.unwrap();
+        let mut answer = String::new();
+        in_time("the answer", socket.read_to_string(&mut answer)).await.unwrap();
+        assert!(answer.starts_with(&format!("HTTP/1.1 {status} ")), "{answer}");
+    }
+}
+
+#[tokio::test]
+async fn a_client_that_is_refused_cannot_go_on_sending_for_ever() {
+    let gateway = Gateway::start().await;
+    let mut socket = announced(&gateway, MEASUREMENTS, "", 1 << 40).await;
+    in_time("the end of the connection", async {
+        while socket.write_all(&[b' '; 1000]).await.is_ok() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    })
+    .await;
 }

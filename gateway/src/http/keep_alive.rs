@@ -5,6 +5,7 @@
 //! POST that nobody may repeat.
 
 use std::io;
+use std::mem::MaybeUninit;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -20,18 +21,33 @@ use tokio::time::{Instant, Sleep, sleep};
 /// that of `OkHttp` after 5 min.
 pub(super) const IDLE: Duration = Duration::from_secs(10 * 60);
 
+/// How long a client may go on sending a request that was refused, before its connection is closed.
+const LINGER: Duration = Duration::from_secs(5);
+
 /// Marks an answer that goes on for as long as its client wants. Its connection can take no other request, and so has to be closed after it.
 #[derive(Clone, Copy)]
 pub(crate) struct GoesOn;
 
-/// The requests of one connection: odd while one is being answered.
+/// The requests of one connection.
 #[derive(Clone, Default)]
-pub(super) struct Requests(Arc<AtomicU32>);
+pub(super) struct Requests(Arc<State>);
+
+#[derive(Default)]
+struct State {
+    /// Odd while a request is being answered.
+    turns: AtomicU32,
+    is_unread: AtomicBool,
+}
 
 impl Requests {
     /// A request begins to be answered, or is.
     pub(super) fn turn(&self) {
-        self.0.fetch_add(1, Ordering::Relaxed);
+        self.0.turns.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Whether the client may still be sending the request that was answered last.
+    pub(super) fn set_unread(&self, is_unread: bool) {
+        self.0.is_unread.store(is_unread, Ordering::Relaxed);
     }
 }
 
@@ -76,6 +92,8 @@ pub(super) struct KeptAlive<S> {
     seen: u32,
     waiting: Waiting,
     timer: Pin<Box<Sleep>>,
+    /// The sending half is closed, and the timer set for [`LINGER`].
+    is_closed: bool,
     patience: Patience,
 }
 
@@ -93,12 +111,12 @@ enum Waiting {
 impl<S> KeptAlive<S> {
     pub(super) fn new(stream: S, requests: Requests, patience: Patience) -> Self {
         let timer = Box::pin(sleep(patience.head));
-        Self { stream, requests, seen: 0, waiting: Waiting::Head { timed: true }, timer, patience }
+        Self { stream, requests, seen: 0, waiting: Waiting::Head { timed: true }, timer, is_closed: false, patience }
     }
 
     /// Whether a request is being answered, or the connection is none for requests any more.
     fn is_busy(&mut self) -> bool {
-        let state = self.requests.0.load(Ordering::Relaxed);
+        let state = self.requests.0.turns.load(Ordering::Relaxed);
         if state != self.seen {
             self.seen = state;
             self.waiting = Waiting::Nothing;
@@ -155,7 +173,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for KeptAlive<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for KeptAlive<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for KeptAlive<S> {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         // The answer is still on its way.
@@ -169,7 +187,22 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for KeptAlive<S> {
         Pin::new(&mut self.get_mut().stream).poll_flush(context)
     }
 
+    /// Throws away the rest of a refused request first. Most clients send all of it before they read: if it met a closed socket, they would
+    /// report a broken pipe instead of the answer (RFC 9112, 9.6).
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().stream).poll_shutdown(context)
+        let this = self.get_mut();
+        if !this.is_closed {
+            ready!(Pin::new(&mut this.stream).poll_shutdown(context))?;
+            this.is_closed = true;
+            this.timer.as_mut().reset(Instant::now() + LINGER);
+        }
+        let mut waste = [MaybeUninit::uninit(); 16 << 10];
+        while this.requests.0.is_unread.load(Ordering::Relaxed) && this.timer.as_mut().poll(context).is_pending() {
+            let mut waste = ReadBuf::uninit(&mut waste);
+            if ready!(Pin::new(&mut this.stream).poll_read(context, &mut waste)).is_err() || waste.filled().is_empty() {
+                break;
+            }
+        }
+        Poll::Ready(Ok(()))
     }
 }

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use axum::response::Response;
-use futures_util::FutureExt as _;
+use futures_util::TryFutureExt as _;
 use hyper::body::{Body as _, Incoming};
 use hyper::http::uri::Scheme;
 use hyper::server::conn::http1;
@@ -116,11 +116,15 @@ where
     let mut server = http1::Builder::new();
     server.timer(Never).header_read_timeout(IDLE).max_buf_size(HEAD_BYTES);
     let stream = KeptAlive::new(stream, requests.clone(), patience);
-    let service = service_fn(move |request| {
+    let requests = &requests;
+    let service = service_fn(move |request: Request<Incoming>| {
         requests.turn();
-        let requests = requests.clone();
-        service.call(request).inspect(move |answer| {
-            if !answer.as_ref().is_ok_and(|answer| answer.extensions().get::<GoesOn>().is_some()) {
+        let has_body = !request.body().is_end_stream();
+        service.call(request).inspect_ok(move |answer| {
+            let status = answer.status();
+            // Whoever is too late has had their time.
+            requests.set_unread(has_body && status >= StatusCode::BAD_REQUEST && status != StatusCode::REQUEST_TIMEOUT);
+            if answer.extensions().get::<GoesOn>().is_none() {
                 requests.turn();
             }
         })
@@ -131,6 +135,7 @@ where
     let ended = tokio::select! {
         ended = connection.as_mut() => ended,
         () = stop.cancelled() => {
+            requests.set_unread(false);
             connection.as_mut().graceful_shutdown();
             connection.await
         }
