@@ -60,11 +60,12 @@ async fn one_that_goes_on_to_fail_is_soon_back() {
         gateway.measure(&device, "t", value).await;
     }
     let quarantined = async || Some(plugin(&gateway, path).await).filter(|plugin| plugin.get("quarantine").is_some());
-    let first = eventually("the quarantine", quarantined).await;
+    // The fault that begins it is counted a moment later.
+    let is_counted = |plugin: &Value| plugin["usage"]["faults"]["wrong_length"].as_u64() >= Some(3);
+    let first = eventually("the quarantine, after three faults", async || quarantined().await.filter(is_counted)).await;
     assert!(first["quarantine"]["reason"].as_str().unwrap().contains("answers to"), "{first}");
     assert_eq!((&first["heldMessages"], &first["subscriptions"]), (&json!(5), &json!(1)), "{first}");
     let usage = &first["usage"];
-    assert!(usage["faults"]["wrong_length"].as_u64() >= Some(3), "{first}");
     for member in ["calls", "messages", "processorMicroseconds", "memoryBytes"] {
         assert!(usage[member].as_u64() > Some(0), "{member} of {first}");
     }
