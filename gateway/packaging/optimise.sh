@@ -63,5 +63,6 @@ step "the benchmarks"
 
 step "the optimised program"
 # `main` was not optimised when it was counted, so its counts do not fit.
-build tidegate "'-Cprofile-use=$place/counts.profdata'" -Cllvm-args=-no-pgo-warn-mismatch
+# The linker is to keep together what runs often.
+build tidegate "'-Cprofile-use=$place/counts.profdata'" "-Cllvm-args=-no-pgo-warn-mismatch -Clink-arg=-Wl,-z,keep-text-section-prefix"
 echo "$place/tidegate"
