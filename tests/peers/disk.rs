@@ -473,6 +473,18 @@ async fn what_is_answered_is_flushed_before() {
     }
 }
 
+// SQLite by itself makes two for each page.
+#[tokio::test]
+#[ignore = "needs programs that .ci/run installs"]
+async fn a_commit_takes_two_writes() {
+    let seen = traced("commit", 100, Duration::ZERO).await;
+    let commits = seen.split(|seen| seen.what == What::Answered);
+    let mut writes: Vec<_> =
+        commits.map(|commit| commit.iter().filter(|seen| seen.what == What::WalWritten).count()).collect();
+    writes.sort_unstable();
+    assert_eq!(writes[writes.len() / 2], 2, "{writes:?}");
+}
+
 // `store.durability = "second"`: "syncs are at most about a second apart while there is load".
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]

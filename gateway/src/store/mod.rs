@@ -6,6 +6,7 @@
 mod backup;
 mod disk_space;
 mod integrity;
+mod joined_writes;
 mod long_reads;
 mod measurement_index;
 mod measurement_series;
@@ -39,6 +40,9 @@ pub const FILE_NAME: &str = "tidegate.db";
 
 /// Size of a database page in bytes, fixed when the file is created.
 const PAGE_BYTES: u64 = 4096;
+/// The most that the writing connection caches. Most commits end with SQLite looking at each cached page, which takes longer than to read
+/// the few that a larger cache would have kept.
+const WRITER_CACHE_BYTES: u64 = 2 << 20;
 /// How long a statement waits for a lock that another process holds.
 const BUSY_WAIT: Duration = Duration::from_secs(5);
 
@@ -167,7 +171,7 @@ impl Store {
             .serialized(true)
             // The writer sees to it.
             .pragma("wal_autocheckpoint", "0")
-            .pragma("cache_size", cache_size(config.cache_bytes))
+            .pragma("cache_size", cache_size(config.cache_bytes.min(WRITER_CACHE_BYTES)))
             .pragma("temp_store", "MEMORY")
             .connect()
             .await?;

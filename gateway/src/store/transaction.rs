@@ -4,7 +4,7 @@ use bytes::Bytes;
 use rusqlite::types::{ToSqlOutput, ValueRef};
 use rusqlite::{Connection, ToSql, params_from_iter};
 
-use super::{PAGE_BYTES, measurement_series};
+use super::{PAGE_BYTES, joined_writes, measurement_series};
 
 /// Pages of indexes and of other tables that a transaction changes here and there.
 const INDEX_BYTES: u64 = 256 << 10;
@@ -217,8 +217,7 @@ impl Transaction {
             let holes = serde_json::to_string(holes).expect("invariant: numbers always serialize");
             update.execute((hi.cast_signed(), holes, acknowledged_ms, consumer))?;
         }
-        connection.prepare_cached("COMMIT")?.execute([])?;
-        Ok(())
+        joined_writes::commit(connection)
     }
 }
 

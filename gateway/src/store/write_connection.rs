@@ -66,6 +66,8 @@ pub struct Writing {
     recent: Recent,
     series: Noted,
     mover: Mover,
+    /// The WAL was not looked at since the last commit: at how many pages it is to be moved.
+    untended: Option<u64>,
     /// When pages of the WAL are moved again after that has failed.
     next_move: Option<Instant>,
     /// When a WAL that is too long is looked at again.
@@ -115,6 +117,7 @@ impl Writing {
             disk_is_low: false,
             long_reads,
             mover: Mover::start(&file)?,
+            untended: None,
             next_move: None,
             next_checkpoint: None,
             flushing,
@@ -140,9 +143,17 @@ impl Writing {
     ///
     /// The future must be driven to its end: dropped halfway it would leave the transaction open.
     pub async fn commit(&mut self, transaction: &Transaction) -> Result<(), StoreError> {
+        self.commit_alone(transaction).await?;
+        self.tend_log().await;
+        Ok(())
+    }
+
+    /// As [`Writing::commit`], for those who wait for it: [`Writing::tend_log`] is left until they have their answers.
+    pub async fn commit_alone(&mut self, transaction: &Transaction) -> Result<(), StoreError> {
         if transaction.is_empty() {
             return Ok(());
         }
+        self.tend_log().await;
         if let Some(error) = self.disk_failed() {
             return Err(error);
         }
@@ -164,9 +175,16 @@ impl Writing {
         if let Some(flushing) = &mut self.flushing {
             flushing.since.get_or_insert_with(Instant::now);
         }
-        self.move_log(if transaction.is_of_messages() { AHEAD_PAGES_OF_MESSAGES } else { AHEAD_PAGES });
-        self.bound_wal().await;
+        self.untended = Some(if transaction.is_of_messages() { AHEAD_PAGES_OF_MESSAGES } else { AHEAD_PAGES });
         Ok(())
+    }
+
+    /// Keeps the WAL short after a commit, once; the next commit does it at the latest.
+    pub async fn tend_log(&mut self) {
+        if let Some(ahead_pages) = self.untended.take() {
+            self.move_log(ahead_pages);
+            self.bound_wal().await;
+        }
     }
 
     /// Moves the WAL into the database file before it is long. Left to SQLite, each commit would be held up after which it is

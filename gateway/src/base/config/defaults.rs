@@ -399,7 +399,7 @@ pub struct Store {
     pub wal_bytes: u64,
     /// Seconds that the read of a list may take; then it is given up with 503.
     pub read_seconds: u64,
-    /// Bytes of the database that the writing connection keeps in memory; each of those that read keeps half of it.
+    /// Bytes of the database that the writing connection keeps in memory, up to 2 MiB; each of those that read keeps half of it.
     pub cache_bytes: u64,
     /// When a commit is flushed to the disk.
     pub durability: Durability,

@@ -209,7 +209,11 @@ impl Worker {
 
     /// Waits for a command, using the time for housekeeping. `None` as for [`Worker::collect`].
     pub(super) async fn idle(&mut self) -> Option<Command> {
-        while self.writing.disk_failed().is_none() {
+        loop {
+            self.writing.tend_log().await;
+            if self.writing.disk_failed().is_some() {
+                return None;
+            }
             self.health.rests();
             let now = Instant::now();
             let upkeep = (!self.upkeep.warm || !self.upkeep.tidy).then(|| self.upkeep.at.max(now + IDLE));
@@ -246,11 +250,11 @@ impl Worker {
                 self.tidy_up().await;
             }
         }
-        None
     }
 
     /// What even a writer that is never idle does for the files, a little at a time.
     pub(super) async fn keep_up(&mut self) {
+        self.writing.tend_log().await;
         if self.writing.flush_due().is_some_and(|due| due <= Instant::now()) {
             self.flush().await;
         }
@@ -405,7 +409,7 @@ impl Worker {
     /// Commits a sealed batch of so many commands; memory follows.
     pub(super) async fn commit_staged(&mut self, staged: Staged, commands: usize) -> Result<(), StoreError> {
         let began = Instant::now();
-        match self.writing.commit(&staged.transaction).await {
+        match self.writing.commit_alone(&staged.transaction).await {
             Ok(()) => {
                 if !staged.transaction.is_empty() {
                     self.upkeep.tidy = false;

@@ -1,0 +1,180 @@
+//! Few writes for the pages of a commit. SQLite makes two for each: one for its header, one for the page.
+//!
+//! The file gets the same bytes in the same order. Only frames that commit nothing are held back, and only until SQLite does anything
+//! else with the file: the frame that commits is written, behind all others, when SQLite believes it is.
+#![allow(unsafe_code, reason = "SQLite's interface to files is a table of C functions")]
+
+use std::ffi::{c_int, c_void};
+use std::{ptr, slice};
+
+use rusqlite::Connection;
+use rusqlite::ffi::{
+    SQLITE_FCNTL_JOURNAL_POINTER, SQLITE_IOERR, SQLITE_OK, sqlite3_file, sqlite3_file_control, sqlite3_io_methods,
+};
+
+use super::PAGE_BYTES;
+
+/// A frame of the log is a header and a page (sqlite.org/fileformat2.html#walformat).
+const HEADER_BYTES: usize = 24;
+/// So much is written without waiting for more. SQLite's files take less than 128 KiB at a time.
+const ENOUGH_BYTES: usize = 60 << 10;
+
+/// Commits the open transaction.
+pub(super) fn commit(connection: &Connection) -> rusqlite::Result<()> {
+    let mut commit = connection.prepare_cached("COMMIT")?;
+    let mut file: *mut sqlite3_file = ptr::null_mut();
+    // SAFETY: the handle is open, and this request stores one pointer.
+    unsafe {
+        sqlite3_file_control(connection.handle(), ptr::null(), SQLITE_FCNTL_JOURNAL_POINTER, (&raw mut file).cast());
+    }
+    // SAFETY: a connection keeps its log open until it is closed itself, and nobody else uses it during a transaction.
+    let Some(own) = (unsafe { file.as_ref().and_then(|file| file.pMethods.as_ref()) }) else {
+        return commit.execute([]).map(drop);
+    };
+    let methods = sqlite3_io_methods { xWrite: Some(write), xRead: Some(read), xSync: Some(sync), ..*own };
+    let mut log = Log { methods, own, held: Vec::new(), offset: 0 };
+    // SAFETY: as above; the file has its own methods again before `log` goes.
+    unsafe { (*file).pMethods = (&raw mut log).cast() };
+    let committed = commit.execute([]);
+    // SAFETY: as above.
+    unsafe { (*file).pMethods = own };
+    // What is still held after an error has committed nothing.
+    committed.map(drop)
+}
+
+/// The log during a commit.
+#[repr(C)]
+struct Log<'a> {
+    /// First, so that the file's pointer to them leads to the rest.
+    methods: sqlite3_io_methods,
+    own: &'a sqlite3_io_methods,
+    /// What is still to be written, and where.
+    held: Vec<u8>,
+    offset: i64,
+}
+
+impl Log<'_> {
+    /// # Safety
+    /// `file` is that of a [`commit`] under way, which calls one method at a time.
+    unsafe fn of<'a>(file: *mut sqlite3_file) -> &'a mut Self {
+        // SAFETY: `commit` has put a `Log` there, and does not touch it meanwhile.
+        unsafe { &mut *(*file).pMethods.cast::<Self>().cast_mut() }
+    }
+
+    /// Whether these bytes are the header of a frame that commits nothing, or the page behind one.
+    fn may_wait(&self, bytes: &[u8]) -> bool {
+        const PAGE: usize = PAGE_BYTES as usize;
+        match (self.held.len() % (HEADER_BYTES + PAGE), bytes.len()) {
+            // The frame that commits has the size of the database here.
+            (0, HEADER_BYTES) => bytes[4..8] == [0; 4],
+            (HEADER_BYTES, PAGE) => self.held.len() < ENOUGH_BYTES,
+            _ => false,
+        }
+    }
+
+    /// Writes what is held.
+    ///
+    /// # Safety
+    /// `file` is the one that it belongs to.
+    unsafe fn pass_on(&mut self, file: *mut sqlite3_file) -> c_int {
+        if self.held.is_empty() {
+            return SQLITE_OK;
+        }
+        let (bytes, length) = (self.held.as_ptr().cast(), self.held.len() as c_int);
+        // SAFETY: the file's own method, with bytes that are there.
+        let written = self.own.xWrite.map_or(SQLITE_IOERR, |write| unsafe { write(file, bytes, length, self.offset) });
+        self.held.clear();
+        written
+    }
+}
+
+unsafe extern "C" fn write(file: *mut sqlite3_file, bytes: *const c_void, length: c_int, offset: i64) -> c_int {
+    // SAFETY: SQLite calls it for the file that has it as a method, with so many bytes.
+    unsafe {
+        let (log, bytes) = (Log::of(file), slice::from_raw_parts(bytes.cast::<u8>(), length as usize));
+        if log.held.is_empty() || offset != log.offset + log.held.len() as i64 {
+            match log.pass_on(file) {
+                SQLITE_OK => log.offset = offset,
+                error => return error,
+            }
+        }
+        let may_wait = log.may_wait(bytes);
+        log.held.extend_from_slice(bytes);
+        if may_wait { SQLITE_OK } else { log.pass_on(file) }
+    }
+}
+
+unsafe extern "C" fn read(file: *mut sqlite3_file, bytes: *mut c_void, length: c_int, offset: i64) -> c_int {
+    // SAFETY: SQLite calls it for the file that has it as a method; the rest is passed on as it came.
+    unsafe {
+        let log = Log::of(file);
+        match log.pass_on(file) {
+            SQLITE_OK => log.own.xRead.map_or(SQLITE_IOERR, |read| read(file, bytes, length, offset)),
+            error => error,
+        }
+    }
+}
+
+unsafe extern "C" fn sync(file: *mut sqlite3_file, flags: c_int) -> c_int {
+    // SAFETY: as for `read`.
+    unsafe {
+        let log = Log::of(file);
+        match log.pass_on(file) {
+            SQLITE_OK => log.own.xSync.map_or(SQLITE_IOERR, |sync| sync(file, flags)),
+            error => error,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
+    use std::path::Path;
+
+    use super::*;
+    use crate::store::wal_of;
+
+    fn rows(connection: &Connection) -> Vec<(i64, Vec<u8>)> {
+        let mut all = connection.prepare("SELECT id, body FROM t").unwrap();
+        all.query_map([], |row| row.try_into()).unwrap().map(Result::unwrap).collect()
+    }
+
+    /// What a start would find if the process were killed now: SQLite takes only frames whose checksums are right.
+    fn recovered(file: &Path) -> Vec<(i64, Vec<u8>)> {
+        let place = tempfile::tempdir().unwrap();
+        let copy = place.path().join("copy");
+        std::fs::copy(file, &copy).unwrap();
+        std::fs::copy(wal_of(file), wal_of(&copy)).unwrap();
+        rows(&Connection::open(copy).unwrap())
+    }
+
+    // With a small cache, SQLite writes pages before the commit, overwrites their frames in it, and mends their checksums.
+    #[test]
+    fn the_log_is_whole_after_each_commit() {
+        for (synchronous, cache_pages) in [("FULL", 2000), ("FULL", 10), ("NORMAL", 2000), ("NORMAL", 10)] {
+            let place = tempfile::tempdir().unwrap();
+            let file = place.path().join("db");
+            let writer = Connection::open(&file).unwrap();
+            let set_up = format!(
+                "PRAGMA journal_mode = WAL; PRAGMA synchronous = {synchronous}; PRAGMA cache_size = {cache_pages};
+                 PRAGMA wal_autocheckpoint = 300; CREATE TABLE t(id INTEGER PRIMARY KEY, body)"
+            );
+            writer.execute_batch(&set_up).unwrap();
+            let reader = Connection::open(&file).unwrap();
+            for count in [0, 1, 2, 13, 14, 15, 16, 17, 31, 33, 150, 1, 40] {
+                writer.execute_batch("BEGIN IMMEDIATE").unwrap();
+                for _ in 0..count {
+                    writer.execute("INSERT INTO t(body) VALUES (randomblob(3000))", []).unwrap();
+                }
+                let again = "UPDATE t SET body = randomblob(3000) WHERE id > (SELECT max(id) FROM t) - ?";
+                writer.execute(again, [count]).unwrap();
+                let expected = rows(&writer);
+                commit(&writer).unwrap();
+                let case = format!("{count} rows, {synchronous}, {cache_pages} pages");
+                assert!(rows(&reader) == expected, "read: {case}");
+                assert!(recovered(&file) == expected, "recovered: {case}");
+            }
+        }
+    }
+}
