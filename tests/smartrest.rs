@@ -119,18 +119,24 @@ async fn a_row_that_would_lose_its_value_or_its_child_is_refused() {
 
 #[tokio::test]
 async fn answers_to_one_publication_have_a_limit() {
-    let gateway = gateway().await;
-    let mut device = Device::connect(&gateway).await;
-    let operation = json!({"deviceId": device.id, "c8y_Configuration": {"config": "x".repeat(100_000)}});
-    gateway.post("/devicecontrol/operations", &operation).await.expect(201);
-    device.mqtt.message().await;
-    device.mqtt.publish("s/us", 1, "500\n".repeat(20)).await;
-    let mut told = Vec::new();
-    while let Some(MqttPacket::Publish3(row)) = device.mqtt.next().await {
-        told.push(format!("{}: {}", row.topic_name, String::from_utf8(row.payload).unwrap()));
+    // The row that passes a limit is the last that is answered: 1 MiB, or 4,096 answers.
+    for (operations, bytes, asked, answered) in [(1, 100_000, 20, 11), (64, 1, 70, 64)] {
+        let gateway = gateway().await;
+        let mut device = Device::connect(&gateway).await;
+        let operation = json!({"deviceId": device.id, "c8y_Configuration": {"config": "x".repeat(bytes)}});
+        for _ in 0..operations {
+            gateway.post("/devicecontrol/operations", &operation).await.expect(201);
+            device.mqtt.message().await;
+        }
+        device.mqtt.publish("s/us", 1, "500\n".repeat(asked)).await;
+        let mut told = Vec::new();
+        while let Some(MqttPacket::Publish3(row)) = device.mqtt.next().await {
+            told.push(format!("{}: {}", row.topic_name, String::from_utf8(row.payload).unwrap()));
+        }
+        let count = |beginning: &str| told.iter().filter(|row| row.starts_with(beginning)).count();
+        let counts = (count("s/ds: 513,"), count("s/e: 41,500,too much was asked"));
+        assert_eq!(counts, (answered * operations, asked - answered));
     }
-    let count = |beginning: &str| told.iter().filter(|row| row.starts_with(beginning)).count();
-    assert_eq!((count("s/ds: 513,"), count("s/e: 41,500,too much was asked")), (11, 9), "1 MiB, and one more");
 }
 
 #[tokio::test]

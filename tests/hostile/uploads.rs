@@ -59,7 +59,7 @@ async fn hostile_components_are_refused_and_leave_nothing_behind() {
     }
     let bytes = vec![0; 100_000_000];
     let announced = attacker.wasm("a", bytes.clone()).send();
-    // Whoever is refused early may not get to read the answer.
+    // On a slow machine the rest takes longer than a refused client may go on sending.
     let refused = |answer: Result<Answer, _>| answer.is_ok_and(|answer| answer.status != 413);
     assert!(!refused(others.beside("100 MB", announced).await));
     let pieces = Body::chunked(bytes.chunks(1 << 20).map(<[u8]>::to_vec).collect());

@@ -11,7 +11,7 @@ use flowsdk::mqtt_serde::mqttv3::subscribe::{MqttSubscribe, SubscriptionTopic};
 use flowsdk::mqtt_serde::mqttv3::unsubscribe::MqttUnsubscribe;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpSocket;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -253,18 +253,24 @@ async fn a_client_that_never_stops_sending_is_taken_over_too() {
     in_time("the end of the first connection", sending).await.unwrap();
 }
 
+/// A connection with little room in either direction, on which a CONNECT was sent.
+async fn narrow(gateway: &Gateway, keep_alive: u16) -> TcpStream {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.set_recv_buffer_size(4096).unwrap();
+    socket.set_send_buffer_size(4096).unwrap();
+    let mut stream = socket.connect(gateway.listener("mqtt")).await.unwrap();
+    let mut connect = MqttConnect::new("me".into(), keep_alive, true);
+    (connect.username, connect.password) = (Some(USER.into()), Some(PASSWORD.into()));
+    stream.write_all(&connect.to_bytes().unwrap()).await.unwrap();
+    stream
+}
+
 // The answers would fill the memory of the gateway.
 #[tokio::test]
 async fn who_does_not_read_its_answers_is_not_listened_to() {
     const MOST_BYTES: usize = 16 << 20;
     let gateway = Gateway::start().await;
-    let socket = TcpSocket::new_v4().unwrap();
-    socket.set_recv_buffer_size(4096).unwrap();
-    socket.set_send_buffer_size(4096).unwrap();
-    let mut stream = socket.connect(gateway.listener("mqtt")).await.unwrap();
-    let mut connect = MqttConnect::new("me".into(), 0, true);
-    (connect.username, connect.password) = (Some(USER.into()), Some(PASSWORD.into()));
-    stream.write_all(&connect.to_bytes().unwrap()).await.unwrap();
+    let mut stream = narrow(&gateway, 0).await;
     let pings = [0xC0, 0].repeat(2048);
     let mut sent = 0;
     while let Ok(written) = timeout(Duration::from_millis(500), stream.write(&pings[sent % 2..])).await {
@@ -280,12 +286,7 @@ async fn who_does_not_read_its_answers_is_not_listened_to() {
 #[tokio::test]
 async fn who_dies_while_it_is_not_listened_to_is_disconnected() {
     let gateway = Gateway::start().await;
-    let socket = TcpSocket::new_v4().unwrap();
-    socket.set_recv_buffer_size(4096).unwrap();
-    let mut stream = socket.connect(gateway.listener("mqtt")).await.unwrap();
-    let mut connect = MqttConnect::new("me".into(), 2, true);
-    (connect.username, connect.password) = (Some(USER.into()), Some(PASSWORD.into()));
-    stream.write_all(&connect.to_bytes().unwrap()).await.unwrap();
+    let mut stream = narrow(&gateway, 2).await;
     // Until the gateway has no room for their answers, and then ends the connection.
     let pings = [0xC0, 0].repeat(2048);
     in_time("the end of the connection", async { while stream.write_all(&pings).await.is_ok() {} }).await;
