@@ -230,9 +230,9 @@ async fn a_body_that_is_no_object_is_told_from_a_wrong_one() {
 }
 
 /// A connection on which the head of a POST with so many bytes was sent.
-async fn announced(gateway: &Gateway, path: &str, credentials: &str, bytes: usize) -> TcpStream {
+async fn announced(gateway: &Gateway, path: &str, headers: &str, bytes: usize) -> TcpStream {
     let mut socket = TcpStream::connect(gateway.addr).await.unwrap();
-    let head = format!("POST {path} HTTP/1.1\r\nHost: x\r\n{credentials}Content-Length: {bytes}\r\n\r\n");
+    let head = format!("POST {path} HTTP/1.1\r\nHost: x\r\n{headers}Content-Length: {bytes}\r\n\r\n");
     socket.write_all(head.as_bytes()).await.unwrap();
     socket
 }
@@ -242,8 +242,15 @@ async fn announced(gateway: &Gateway, path: &str, credentials: &str, bytes: usiz
 async fn a_client_that_sends_all_before_it_reads_learns_why_it_is_refused() {
     let gateway = Gateway::start().await;
     let body = vec![b' '; 20 << 20];
-    for (path, credentials, status) in [(MEASUREMENTS, BASIC, 413), (MEASUREMENTS, "", 401), ("/nowhere", BASIC, 404)] {
-        let mut socket = announced(&gateway, path, credentials, body.len()).await;
+    let long = format!("Note: {}\r\n", "x".repeat(200_000));
+    for (path, headers, status) in [
+        (MEASUREMENTS, BASIC, 413),
+        (MEASUREMENTS, "", 401),
+        ("/nowhere", BASIC, 404),
+        (MEASUREMENTS, "Content-Length: x\r\n", 400),
+        (MEASUREMENTS, &long, 431),
+    ] {
+        let mut socket = announced(&gateway, path, headers, body.len()).await;
         in_time("sending the body", socket.write_all(&body)).await.unwrap();
         let mut answer = String::new();
         in_time("the answer", socket.read_to_string(&mut answer)).await.unwrap();
@@ -261,4 +268,14 @@ async fn a_client_that_is_refused_cannot_go_on_sending_for_ever() {
         }
     })
     .await;
+}
+
+#[tokio::test]
+async fn a_stop_waits_for_no_client_that_has_its_answer() {
+    let mut gateway = Gateway::start().await;
+    let mut socket = announced(&gateway, MEASUREMENTS, "", 1 << 20).await;
+    in_time("the refusal", socket.read_to_end(&mut Vec::new())).await.unwrap();
+    gateway.stop().await;
+    let log = std::fs::read_to_string(gateway.path("serve.err")).unwrap();
+    assert!(!log.contains("not finished in time"), "{log}");
 }

@@ -16,38 +16,27 @@ use hyper::rt::{self, Timer};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, Sleep, sleep};
+use tokio_util::sync::CancellationToken;
 
 /// How long a connection is kept without a request. The pools of the usual clients give one up before: those of Go and Rust after 90 s,
 /// that of `OkHttp` after 5 min.
 pub(super) const IDLE: Duration = Duration::from_secs(10 * 60);
 
-/// How long a client may go on sending a request that was refused, before its connection is closed.
+/// How long a client may go on sending after the last answer, before its connection is closed.
 const LINGER: Duration = Duration::from_secs(5);
 
 /// Marks an answer that goes on for as long as its client wants. Its connection can take no other request, and so has to be closed after it.
 #[derive(Clone, Copy)]
 pub(crate) struct GoesOn;
 
-/// The requests of one connection.
+/// The requests of one connection: odd while one is being answered.
 #[derive(Clone, Default)]
-pub(super) struct Requests(Arc<State>);
-
-#[derive(Default)]
-struct State {
-    /// Odd while a request is being answered.
-    turns: AtomicU32,
-    is_unread: AtomicBool,
-}
+pub(super) struct Requests(Arc<AtomicU32>);
 
 impl Requests {
     /// A request begins to be answered, or is.
     pub(super) fn turn(&self) {
-        self.0.turns.fetch_add(1, Ordering::Relaxed);
-    }
-
-    /// Whether the client may still be sending the request that was answered last.
-    pub(super) fn set_unread(&self, is_unread: bool) {
-        self.0.is_unread.store(is_unread, Ordering::Relaxed);
+        self.0.fetch_add(1, Ordering::Relaxed);
     }
 }
 
@@ -82,6 +71,8 @@ pub(super) struct Patience {
     pub(super) places: Arc<Semaphore>,
     /// Set once the connection is a WebSocket, which has limits of its own.
     pub(super) upgraded: Arc<AtomicBool>,
+    /// Ends when the gateway stops.
+    pub(super) stop: CancellationToken,
 }
 
 /// A stream that ends when its client is idle for too long.
@@ -92,8 +83,8 @@ pub(super) struct KeptAlive<S> {
     seen: u32,
     waiting: Waiting,
     timer: Pin<Box<Sleep>>,
-    /// The sending half is closed, and the timer set for [`LINGER`].
-    is_closed: bool,
+    /// How long the rest of a request is waited for once the sending half is closed; `None` when the timer is set for that.
+    linger: Option<Duration>,
     patience: Patience,
 }
 
@@ -111,12 +102,20 @@ enum Waiting {
 impl<S> KeptAlive<S> {
     pub(super) fn new(stream: S, requests: Requests, patience: Patience) -> Self {
         let timer = Box::pin(sleep(patience.head));
-        Self { stream, requests, seen: 0, waiting: Waiting::Head { timed: true }, timer, is_closed: false, patience }
+        Self {
+            stream,
+            requests,
+            seen: 0,
+            waiting: Waiting::Head { timed: true },
+            timer,
+            linger: Some(LINGER),
+            patience,
+        }
     }
 
     /// Whether a request is being answered, or the connection is none for requests any more.
     fn is_busy(&mut self) -> bool {
-        let state = self.requests.0.turns.load(Ordering::Relaxed);
+        let state = self.requests.0.load(Ordering::Relaxed);
         if state != self.seen {
             self.seen = state;
             self.waiting = Waiting::Nothing;
@@ -164,7 +163,10 @@ impl<S: AsyncRead + Unpin> AsyncRead for KeptAlive<S> {
             return read;
         }
         if read.is_pending() {
-            return this.poll_patience(context);
+            let ended = ready!(this.poll_patience(context));
+            // It has had its time.
+            this.linger = Some(Duration::ZERO);
+            return Poll::Ready(ended);
         }
         if buffer.filled().len() > before && !matches!(this.waiting, Waiting::Head { .. }) {
             this.waiting = Waiting::Head { timed: false };
@@ -187,17 +189,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for KeptAlive<S> {
         Pin::new(&mut self.get_mut().stream).poll_flush(context)
     }
 
-    /// Throws away the rest of a refused request first. Most clients send all of it before they read: if it met a closed socket, they would
-    /// report a broken pipe instead of the answer (RFC 9112, 9.6).
+    /// Throws away what the client still sends. Most send all of a request before they read: if that met a closed socket, they would
+    /// report a broken pipe instead of the answer that refuses it (RFC 9112, 9.6).
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        if !this.is_closed {
+        if let Some(linger) = this.linger {
             ready!(Pin::new(&mut this.stream).poll_shutdown(context))?;
-            this.is_closed = true;
-            this.timer.as_mut().reset(Instant::now() + LINGER);
+            this.linger = None;
+            this.timer.as_mut().reset(Instant::now() + linger);
         }
+        let is_wanted = !this.patience.stop.is_cancelled() && !this.patience.upgraded.load(Ordering::Relaxed);
         let mut waste = [MaybeUninit::uninit(); 16 << 10];
-        while this.requests.0.is_unread.load(Ordering::Relaxed) && this.timer.as_mut().poll(context).is_pending() {
+        while is_wanted && this.timer.as_mut().poll(context).is_pending() {
             let mut waste = ReadBuf::uninit(&mut waste);
             if ready!(Pin::new(&mut this.stream).poll_read(context, &mut waste)).is_err() || waste.filled().is_empty() {
                 break;

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use axum::response::Response;
-use futures_util::TryFutureExt as _;
+use futures_util::FutureExt as _;
 use hyper::body::{Body as _, Incoming};
 use hyper::http::uri::Scheme;
 use hyper::server::conn::http1;
@@ -82,17 +82,18 @@ impl Http {
                 () = stop.cancelled() => break,
                 socket = accept.next() => socket,
             };
-            let (service, tls, stop) = (service.clone(), self.tls.clone(), stop.child_token());
-            let patience = Patience { head: limits.head, places: accept.places.clone(), upgraded: socket.upgraded() };
+            let (service, tls, places) = (service.clone(), self.tls.clone(), accept.places.clone());
+            let patience =
+                Patience { head: limits.head, places, upgraded: socket.upgraded(), stop: stop.child_token() };
             let connected = Connected::new(if is_secure { "https" } else { "http" });
             connections.spawn(async move {
                 let _connected = connected;
                 match tls {
-                    None => speak(socket, service, patience, stop).await,
+                    None => speak(socket, service, patience).await,
                     Some(tls) => {
-                        let secured = stop.run_until_cancelled(secure(&tls, socket, limits.head)).await;
+                        let secured = patience.stop.run_until_cancelled(secure(&tls, socket, limits.head)).await;
                         if let Some(stream) = secured.flatten() {
-                            speak(stream, service, patience, stop).await;
+                            speak(stream, service, patience).await;
                         }
                     }
                 }
@@ -106,25 +107,21 @@ impl Http {
     }
 }
 
-/// Answers the requests of one connection until it ends, or `stop` does and the request at hand is answered.
-async fn speak<S, V>(stream: S, service: V, patience: Patience, stop: CancellationToken)
+/// Answers the requests of one connection until it ends, or the gateway stops and the request at hand is answered.
+async fn speak<S, V>(stream: S, service: V, patience: Patience)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     V: Service<Request<Incoming>, Response = Response, Error = Infallible>,
 {
-    let (requests, upgraded) = (Requests::default(), patience.upgraded.clone());
+    let (requests, upgraded, stop) = (Requests::default(), patience.upgraded.clone(), patience.stop.clone());
     let mut server = http1::Builder::new();
     server.timer(Never).header_read_timeout(IDLE).max_buf_size(HEAD_BYTES);
     let stream = KeptAlive::new(stream, requests.clone(), patience);
-    let requests = &requests;
-    let service = service_fn(move |request: Request<Incoming>| {
+    let service = service_fn(move |request| {
         requests.turn();
-        let has_body = !request.body().is_end_stream();
-        service.call(request).inspect_ok(move |answer| {
-            let status = answer.status();
-            // Whoever is too late has had their time.
-            requests.set_unread(has_body && status >= StatusCode::BAD_REQUEST && status != StatusCode::REQUEST_TIMEOUT);
-            if answer.extensions().get::<GoesOn>().is_none() {
+        let requests = requests.clone();
+        service.call(request).inspect(move |answer| {
+            if !answer.as_ref().is_ok_and(|answer| answer.extensions().get::<GoesOn>().is_some()) {
                 requests.turn();
             }
         })
@@ -135,7 +132,6 @@ where
     let ended = tokio::select! {
         ended = connection.as_mut() => ended,
         () = stop.cancelled() => {
-            requests.set_unread(false);
             connection.as_mut().graceful_shutdown();
             connection.await
         }
