@@ -264,7 +264,7 @@ async fn without_room_for_the_copy_there_is_no_upgrade() {
     };
     refused("", 1 << 40, "bytes of room beside the database, ").await;
     // A disk that is full when half of the copy is there: no file may grow beyond 50 KiB, or 100 with some shells.
-    refused("trap '' XFSZ; ulimit -f 100;", 0, "disk takes no writes").await;
+    refused("ulimit -f 100;", 0, "disk takes no writes").await;
     gateway.restart_process().await;
     assert_eq!(copies(&gateway).len(), 1);
 }

@@ -232,6 +232,8 @@ struct Signals {
 
 impl Signals {
     fn new() -> io::Result<Self> {
+        // It would end the process when a file reaches `ulimit -f`. This way the write fails, as on a full disk.
+        drop(signal(SignalKind::from_raw(libc::SIGXFSZ))?);
         Ok(Self { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
     }
 
