@@ -1,7 +1,7 @@
 //! Few writes for the pages of a commit. SQLite makes two for each: one for its header, one for the page.
 //!
-//! The file gets the same bytes in the same order. Only frames that commit nothing are held back, and only until SQLite does anything
-//! else with the file: the frame that commits is written, behind all others, when SQLite believes it is.
+//! The file gets the same bytes in the same order. Only frames that commit nothing are held back, and only until SQLite reads the file,
+//! flushes it or writes anything else: the frame that commits is written, behind all others, when SQLite believes it is.
 #![allow(unsafe_code, reason = "SQLite's interface to files is a table of C functions")]
 
 use std::ffi::{c_int, c_void};
@@ -19,7 +19,7 @@ const HEADER_BYTES: usize = 24;
 /// So much is written without waiting for more. SQLite's files take less than 128 KiB at a time.
 const ENOUGH_BYTES: usize = 60 << 10;
 
-/// Commits the open transaction.
+/// Commits the open transaction of a database in WAL mode.
 pub(super) fn commit(connection: &Connection) -> rusqlite::Result<()> {
     let mut commit = connection.prepare_cached("COMMIT")?;
     let mut file: *mut sqlite3_file = ptr::null_mut();
@@ -39,7 +39,9 @@ pub(super) fn commit(connection: &Connection) -> rusqlite::Result<()> {
     // SAFETY: as above.
     unsafe { (*file).pMethods = own };
     // What is still held after an error has committed nothing.
-    committed.map(drop)
+    committed?;
+    assert!(log.held.is_empty(), "invariant: the frame that commits is the last");
+    Ok(())
 }
 
 /// The log during a commit.

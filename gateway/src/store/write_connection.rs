@@ -92,6 +92,7 @@ impl Writing {
         long_reads: LongReads,
     ) -> Result<Self, StoreError> {
         let file = directory.join(FILE_NAME);
+        // It is not there if SQLite could not turn to WAL mode, on which all commits rely.
         let wal = Arc::new(File::open(wal_of(&file)).map_err(|error| StoreError::Database(error.into()))?);
         let flushing = match config.durability {
             Durability::Commit => None,
