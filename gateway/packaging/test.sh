@@ -110,6 +110,7 @@ END
     systemd.unit=check.service >"$root/console" 2>&1 || fail "$(cat "$root/console")"
   cat "$root/said"
   [[ $(tail --lines 1 "$root/said") == 'all is well' ]] || fail "the service is not well"
+  grep --quiet 'takes requests: http 127.0.0.1:8080, mqtt 127.0.0.1:1883;' "$root/said" || fail "the status has other listeners"
   step "done"
 }
 

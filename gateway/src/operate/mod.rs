@@ -5,7 +5,6 @@ mod device_registration;
 mod endpoints;
 pub(crate) mod full_topic_alarms;
 mod health;
-mod listeners;
 mod messaging_management;
 mod metrics;
 mod openapi;
@@ -47,6 +46,8 @@ pub struct App {
     pub trials: Permits<Tenant>,
     /// Renders `/metrics`.
     pub metrics: Metrics,
+    /// What is spoken where, for the status.
+    pub listeners: String,
 }
 
 pub(crate) type AppState = State<Arc<App>>;

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::endpoints::{Endpoints, Failing};
 use super::metrics::{machine_time, size};
-use super::{App, AppState, health, listeners};
+use super::{App, AppState, health};
 use crate::access::Role;
 use crate::base::message::Tenant;
 use crate::base::time::{self, span};
@@ -135,7 +135,7 @@ fn gateway(app: &App, sees_all: bool) -> (String, Troubles) {
     }
     let runs = span(app.clock.running_ms().unsigned_abs() / 1000);
     let version = env!("CARGO_PKG_VERSION");
-    (format!("{summary}: {}; version {version}, started {runs} ago", listeners::told(&app.config)), troubles)
+    (format!("{summary}: {}; version {version}, started {runs} ago", app.listeners), troubles)
 }
 
 fn clock(now: Duration) -> Option<(&'static str, String)> {

@@ -70,6 +70,7 @@ pub(super) async fn build(
     data: &Path,
     metrics: telemetry::Metrics,
     ports: TlsPorts,
+    listeners: String,
 ) -> anyhow::Result<Gateway> {
     let clock = Clock::of(data);
     // What there is, before anything is written, since it may be refused. A first start makes them after the database: a key
@@ -215,6 +216,7 @@ pub(super) async fn build(
         accounts: KeyedLocks::new(),
         trials: trial::permits(),
         metrics,
+        listeners,
     };
     Ok(Gateway { app: Arc::new(app), writer: writing, first_admin, waiting })
 }

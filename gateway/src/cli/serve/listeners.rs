@@ -104,13 +104,23 @@ impl Listeners {
 
     /// What the ready file says.
     pub(super) fn ready(&self) -> serde_json::Value {
+        self.addresses().map(|(name, addr)| (name, addr.to_string())).collect()
+    }
+
+    /// What is spoken where, as `http 127.0.0.1:8080`, and whether MQTT is missing though it was not `asked` to be off.
+    pub(super) fn summary(&self, asked: Option<ListenAddr>) -> String {
+        let missing = (self.mqtt.is_none() && asked.is_none()).then(|| format!("no mqtt: another program had {MQTT}"));
+        self.addresses().map(|(name, addr)| format!("{name} {addr}")).chain(missing).collect::<Vec<_>>().join(", ")
+    }
+
+    fn addresses(&self) -> impl Iterator<Item = (&'static str, SocketAddr)> {
         let addresses = [
             ("http", self.http.as_ref().map(|listener| listener.addr)),
             ("https", self.https.as_ref().map(|listener| listener.addr)),
             ("mqtt", self.mqtt.as_ref().map(|listener| listener.addr)),
             ("mqtts", self.mqtts.as_ref().map(|listener| listener.addr)),
         ];
-        addresses.into_iter().filter_map(|(name, addr)| Some((name, addr?.to_string()))).collect()
+        addresses.into_iter().filter_map(|(name, addr)| Some((name, addr?)))
     }
 
     /// Where clients reach those that speak TLS; `mqtts` is another port for MQTT, unless it is 0.
@@ -246,5 +256,21 @@ mod tests {
         {
             assert_eq!(from_here(bound.parse().unwrap()).to_string(), reached);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+
+    #[tokio::test]
+    async fn mqtt_is_missed_unless_it_was_switched_off() {
+        let mut config = config::Config::default();
+        (config.http.addr, config.mqtt.addr) = ("127.0.0.1:0".parse().unwrap(), Some(ListenAddr::Off));
+        let listeners = Listeners::bind(&config.http, &config.mqtt).await.unwrap();
+        let http = format!("http {}", listeners.http.as_ref().unwrap().addr);
+        assert_eq!(listeners.summary(Some(ListenAddr::Off)), http);
+        assert_eq!(listeners.summary(None), format!("{http}, no mqtt: another program had 127.0.0.1:1883"));
     }
 }

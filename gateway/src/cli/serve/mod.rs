@@ -108,8 +108,8 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     let url = listeners.url(config.http.public_url.as_deref());
     let base_url = config.http.public_url.as_deref().unwrap_or(&url).trim_end_matches('/').to_owned();
     let (ready, mqtt) = (listeners.ready(), listeners.mqtt(config.mqtt.addr));
-    let ports = listeners.tls_ports(config.dsh.mqtts_port);
-    let Gateway { app, mut writer, first_admin, waiting } = build(config, &args.data, metrics, ports).await?;
+    let (ports, summary) = (listeners.tls_ports(config.dsh.mqtts_port), listeners.summary(config.mqtt.addr));
+    let Gateway { app, mut writer, first_admin, waiting } = build(config, &args.data, metrics, ports, summary).await?;
     let loading = tokio::spawn(load_plugins(app.cumulocity.clone(), waiting));
     if tokio::time::timeout(PLUGINS_WAIT, loading).await.is_err() {
         tracing::warn!("plugins are still being loaded; messages for them are held until they are");
