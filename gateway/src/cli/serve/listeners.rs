@@ -257,12 +257,6 @@ mod tests {
             assert_eq!(from_here(bound.parse().unwrap()).to_string(), reached);
         }
     }
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used, reason = "tests")]
-    use super::*;
 
     #[tokio::test]
     async fn mqtt_is_missed_unless_it_was_switched_off() {
