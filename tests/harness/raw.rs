@@ -19,7 +19,7 @@ pub(crate) async fn raw(addr: SocketAddr, request: &[u8]) -> String {
 /// [`raw`] over a connection that is there.
 pub(crate) async fn exchange(mut socket: impl Stream, request: &[u8]) -> String {
     in_time("a raw request", async {
-        // A gateway that refuses a head stops reading.
+        // A gateway that has refused a request reads on only for a while.
         let _ = socket.write_all(request).await;
         let mut answer = Vec::new();
         let _ = socket.read_to_end(&mut answer).await;
