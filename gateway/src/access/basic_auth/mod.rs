@@ -1,7 +1,7 @@
 //! Basic authentication whose hot path never meets argon2.
 //!
 //! An argon2id run takes megabytes and tens of milliseconds, so one runs at a time, a bounded line waits for it, requests with the
-//! same header share one run, and its outcome is remembered for a minute under a salted hash of the header.
+//! same header share one run, and its outcome is remembered for a minute under a keyed hash of the header.
 
 #[cfg(test)]
 mod tests;
@@ -13,11 +13,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use argon2::password_hash::phc::PasswordHash;
-use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine as _;
 use base64::alphabet::STANDARD;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use lru::LruCache;
+use siphasher::sip128::SipHasher24;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::Instant;
 
@@ -48,7 +48,7 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 );
 
 type Outcome = Result<Principal, AuthError>;
-type Fingerprint = [u8; 32];
+type Fingerprint = u128;
 type Flight = watch::Receiver<Option<Outcome>>;
 
 /// Verifies `Authorization: Basic` headers. Clones share users and memory.
@@ -56,7 +56,8 @@ type Flight = watch::Receiver<Option<Outcome>>;
 pub struct Authenticator(Arc<Inner>);
 
 struct Inner {
-    salt: [u8; 16],
+    /// Has a random key, so nobody can make a header that has the fingerprint of another.
+    hasher: SipHasher24,
     state: Mutex<State>,
     /// Places of the running verification and of those that wait.
     places: Arc<Semaphore>,
@@ -95,7 +96,7 @@ impl Authenticator {
     #[must_use]
     pub fn new(users: Users) -> Self {
         Self(Arc::new(Inner {
-            salt: random(),
+            hasher: SipHasher24::new_with_key(&random()),
             state: Mutex::new(State {
                 users,
                 generation: 0,
@@ -200,8 +201,7 @@ impl Inner {
     }
 
     fn fingerprint(&self, header: &[u8]) -> Fingerprint {
-        // It never leaves the process, so an HMAC would only take longer.
-        digest(&SHA256, &[&self.salt, header].concat()).as_ref().try_into().expect("invariant: 32 bytes")
+        self.hasher.hash(header).as_u128()
     }
 
     fn check(self: &Arc<Self>, header: &[u8], now: Instant) -> Result<Check, AuthError> {
@@ -243,8 +243,7 @@ impl Inner {
 impl State {
     fn recall(&mut self, fingerprint: &Fingerprint, now: Instant) -> Option<Outcome> {
         // A client that is heard of stays known, however many others are waiting to be verified. Changes of users forget it.
-        self.accepted.renew(fingerprint, now);
-        self.accepted.recall(fingerprint, now).or_else(|| self.refused.recall(fingerprint, now))
+        self.accepted.renew(fingerprint, now).or_else(|| self.refused.recall(fingerprint, now))
     }
 
     /// Ends a verification and remembers its outcome, unless the users have changed since it began.
@@ -284,12 +283,11 @@ impl Memory {
         (now < *until).then(|| outcome.clone())
     }
 
-    fn renew(&mut self, fingerprint: &Fingerprint, now: Instant) {
-        if let Some((_, until)) = self.0.get_mut(fingerprint)
-            && now < *until
-        {
-            *until = now + REMEMBERED;
-        }
+    /// As [`Memory::recall`]; what is found counts for as long again.
+    fn renew(&mut self, fingerprint: &Fingerprint, now: Instant) -> Option<Outcome> {
+        let (outcome, until) = self.0.get_mut(fingerprint).filter(|(_, until)| now < *until)?;
+        *until = now + REMEMBERED;
+        Some(outcome.clone())
     }
 
     fn drop_where(&mut self, mut gone: impl FnMut(&Principal) -> bool) {

@@ -142,25 +142,19 @@ async fn guessing_does_not_push_out_a_good_login() {
     let auth = authenticator();
     let mut state = auth.0.state();
     let now = Instant::now();
-    state.land(0, [1; 32], &Ok(principal("edge", "admin")), now);
-    for i in 0..20_000_u32 {
-        let mut guess = [2; 32];
-        guess[..4].copy_from_slice(&i.to_le_bytes());
+    state.land(0, 1, &Ok(principal("edge", "admin")), now);
+    for guess in 2..20_000 {
         state.land(0, guess, &Err(AuthError::BadCredentials), now);
     }
     assert_eq!(state.refused.0.len(), REMEMBERED_COUNT.get());
-    assert!(matches!(state.recall(&[1; 32], now), Some(Ok(_))));
+    assert!(matches!(state.recall(&1, now), Some(Ok(_))));
 }
 
 #[test]
 fn memory_is_bounded_and_the_least_recently_used_goes_first() {
     let mut memory = Memory::new();
     let now = Instant::now();
-    let id = |i: usize| {
-        let mut id = Fingerprint::default();
-        id[..8].copy_from_slice(&i.to_le_bytes());
-        id
-    };
+    let id = |i: usize| i as Fingerprint;
     for i in 0..REMEMBERED_COUNT.get() {
         memory.keep(id(i), Err(AuthError::BadCredentials), now);
     }
