@@ -13,14 +13,13 @@ use rusqlite::ffi::{
 };
 
 use super::PAGE_BYTES;
+use super::write_ahead_log::{FRAME_BYTES, HEADER_BYTES};
 
-/// A frame of the log is a header and a page (sqlite.org/fileformat2.html#walformat).
-const HEADER_BYTES: usize = 24;
 /// So much is written without waiting for more. SQLite's files take less than 128 KiB at a time.
 const ENOUGH_BYTES: usize = 60 << 10;
 
-/// Commits the open transaction of a database in WAL mode.
-pub(super) fn commit(connection: &Connection) -> rusqlite::Result<()> {
+/// Commits the open transaction of a database in WAL mode. Returns how many pages the log has then; 0 if nothing was written.
+pub(super) fn commit(connection: &Connection) -> rusqlite::Result<u64> {
     let mut commit = connection.prepare_cached("COMMIT")?;
     let mut file: *mut sqlite3_file = ptr::null_mut();
     // SAFETY: the handle is open, and this request stores one pointer.
@@ -29,10 +28,11 @@ pub(super) fn commit(connection: &Connection) -> rusqlite::Result<()> {
     }
     // SAFETY: a connection keeps its log open until it is closed itself, and nobody else uses it during a transaction.
     let Some(own) = (unsafe { file.as_ref().and_then(|file| file.pMethods.as_ref()) }) else {
-        return commit.execute([]).map(drop);
+        return commit.execute([]).map(|_| 0);
     };
     let methods = sqlite3_io_methods { xWrite: Some(write), xRead: Some(read), xSync: Some(sync), ..*own };
-    let mut log = Log { methods, own, held: Vec::new(), offset: 0 };
+    let held = Vec::with_capacity(ENOUGH_BYTES + 2 * FRAME_BYTES as usize);
+    let mut log = Joined { methods, own, held, offset: 0, end: 0 };
     // SAFETY: as above; the file has its own methods again before `log` goes.
     unsafe { (*file).pMethods = (&raw mut log).cast() };
     let committed = commit.execute([]);
@@ -41,32 +41,34 @@ pub(super) fn commit(connection: &Connection) -> rusqlite::Result<()> {
     // What is still held after an error has committed nothing.
     committed?;
     assert!(log.held.is_empty(), "invariant: the frame that commits is the last");
-    Ok(())
+    Ok(log.end.cast_unsigned() / FRAME_BYTES)
 }
 
 /// The log during a commit.
 #[repr(C)]
-struct Log<'a> {
+struct Joined<'a> {
     /// First, so that the file's pointer to them leads to the rest.
     methods: sqlite3_io_methods,
     own: &'a sqlite3_io_methods,
     /// What is still to be written, and where.
     held: Vec<u8>,
     offset: i64,
+    /// Up to where the file was written.
+    end: i64,
 }
 
-impl Log<'_> {
+impl Joined<'_> {
     /// # Safety
     /// `file` is that of a [`commit`] under way, which calls one method at a time.
     unsafe fn of<'a>(file: *mut sqlite3_file) -> &'a mut Self {
-        // SAFETY: `commit` has put a `Log` there, and does not touch it meanwhile.
+        // SAFETY: `commit` has put a `Joined` there, and does not touch it meanwhile.
         unsafe { &mut *(*file).pMethods.cast::<Self>().cast_mut() }
     }
 
     /// Whether these bytes are the header of a frame that commits nothing, or the page behind one.
     fn may_wait(&self, bytes: &[u8]) -> bool {
         const PAGE: usize = PAGE_BYTES as usize;
-        match (self.held.len() % (HEADER_BYTES + PAGE), bytes.len()) {
+        match (self.held.len() % FRAME_BYTES as usize, bytes.len()) {
             // The frame that commits has the size of the database here.
             (0, HEADER_BYTES) => bytes[4..8] == [0; 4],
             (HEADER_BYTES, PAGE) => self.held.len() < ENOUGH_BYTES,
@@ -85,6 +87,7 @@ impl Log<'_> {
         let (bytes, length) = (self.held.as_ptr().cast(), self.held.len() as c_int);
         // SAFETY: the file's own method, with bytes that are there.
         let written = self.own.xWrite.map_or(SQLITE_IOERR, |write| unsafe { write(file, bytes, length, self.offset) });
+        self.end = self.end.max(self.offset + i64::from(length));
         self.held.clear();
         written
     }
@@ -93,7 +96,7 @@ impl Log<'_> {
 unsafe extern "C" fn write(file: *mut sqlite3_file, bytes: *const c_void, length: c_int, offset: i64) -> c_int {
     // SAFETY: SQLite calls it for the file that has it as a method, with so many bytes.
     unsafe {
-        let (log, bytes) = (Log::of(file), slice::from_raw_parts(bytes.cast::<u8>(), length as usize));
+        let (log, bytes) = (Joined::of(file), slice::from_raw_parts(bytes.cast::<u8>(), length as usize));
         if log.held.is_empty() || offset != log.offset + log.held.len() as i64 {
             match log.pass_on(file) {
                 SQLITE_OK => log.offset = offset,
@@ -109,7 +112,7 @@ unsafe extern "C" fn write(file: *mut sqlite3_file, bytes: *const c_void, length
 unsafe extern "C" fn read(file: *mut sqlite3_file, bytes: *mut c_void, length: c_int, offset: i64) -> c_int {
     // SAFETY: SQLite calls it for the file that has it as a method; the rest is passed on as it came.
     unsafe {
-        let log = Log::of(file);
+        let log = Joined::of(file);
         match log.pass_on(file) {
             SQLITE_OK => log.own.xRead.map_or(SQLITE_IOERR, |read| read(file, bytes, length, offset)),
             error => error,
@@ -120,7 +123,7 @@ unsafe extern "C" fn read(file: *mut sqlite3_file, bytes: *mut c_void, length: c
 unsafe extern "C" fn sync(file: *mut sqlite3_file, flags: c_int) -> c_int {
     // SAFETY: as for `read`.
     unsafe {
-        let log = Log::of(file);
+        let log = Joined::of(file);
         match log.pass_on(file) {
             SQLITE_OK => log.own.xSync.map_or(SQLITE_IOERR, |sync| sync(file, flags)),
             error => error,
@@ -136,6 +139,7 @@ mod tests {
 
     use super::*;
     use crate::store::wal_of;
+    use crate::store::write_ahead_log::Log;
 
     fn rows(connection: &Connection) -> Vec<(i64, Vec<u8>)> {
         let mut all = connection.prepare("SELECT id, body FROM t").unwrap();
@@ -172,8 +176,9 @@ mod tests {
                 let again = "UPDATE t SET body = randomblob(3000) WHERE id > (SELECT max(id) FROM t) - ?";
                 writer.execute(again, [count]).unwrap();
                 let expected = rows(&writer);
-                commit(&writer).unwrap();
+                let pages = commit(&writer).unwrap();
                 let case = format!("{count} rows, {synchronous}, {cache_pages} pages");
+                assert_eq!(pages, if count == 0 { 0 } else { Log::of(&reader).unwrap().pages }, "{case}");
                 assert!(rows(&reader) == expected, "read: {case}");
                 assert!(recovered(&file) == expected, "recovered: {case}");
             }

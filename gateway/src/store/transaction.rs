@@ -173,10 +173,10 @@ impl Transaction {
     }
 
     /// Runs all of it, from BEGIN to COMMIT. On an error the transaction may still be open. The measurements `new_series` have series that
-    /// may be new to their sources.
+    /// may be new to their sources. Returns what [`joined_writes::commit`] does.
     ///
     /// Every text is prepared once: `connection` keeps what it has prepared.
-    pub(super) fn run(&self, connection: &Connection, new_series: &[u64]) -> rusqlite::Result<()> {
+    pub(super) fn run(&self, connection: &Connection, new_series: &[u64]) -> rusqlite::Result<u64> {
         let now_ms = self.now_ms;
         connection.prepare_cached("BEGIN IMMEDIATE")?.execute([])?;
         // First, so that a full store has room for what follows.

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::disk_space::{available_beside, length};
 use super::measurement_index::Recent;
 use super::measurement_series::Noted;
-use super::write_ahead_log::{Log, Mover};
+use super::write_ahead_log::{FRAME_BYTES, Log, Mover};
 use super::{BUSY_WAIT, FILE_NAME, LongReads, PAGE_BYTES, StoreError, Transaction, wal_of};
 use crate::base::config::Durability;
 use crate::base::{config, fault_points};
@@ -22,8 +22,6 @@ use crate::base::{config, fault_points};
 const RELIEF_PAGES: u64 = 1024;
 /// Free pages that stay in the file for the next messages.
 const SPARE_PAGES: u64 = 1024;
-/// A page in the WAL, which has a header for each.
-const FRAME_BYTES: u64 = PAGE_BYTES + 24;
 /// So many pages of the log are moved into the database file beside the commits that go on.
 const AHEAD_PAGES: u64 = 500;
 /// The same after a commit of messages alone. They use a few pages again and again, so there is little to move.
@@ -66,8 +64,7 @@ pub struct Writing {
     recent: Recent,
     series: Noted,
     mover: Mover,
-    /// The WAL was not looked at since the last commit: at how many pages it is to be moved.
-    untended: Option<u64>,
+    untended: Option<Untended>,
     /// When pages of the WAL are moved again after that has failed.
     next_move: Option<Instant>,
     /// When a WAL that is too long is looked at again.
@@ -76,6 +73,13 @@ pub struct Writing {
     waits_for_locks: bool,
     /// What the disk said when it failed.
     disk_failed: Option<String>,
+}
+
+/// The WAL as the last commit has left it, if it was not looked at since.
+struct Untended {
+    pages: u64,
+    /// So many of them that are not in the database file are to be moved there.
+    ahead_pages: u64,
 }
 
 /// Commits that are flushed together, once a second.
@@ -140,17 +144,11 @@ impl Writing {
         self.limit_pages(self.max_pages).await
     }
 
-    /// Commits all rows of `transaction`, or none of them. Blocks the thread for as long as that takes.
+    /// Commits all rows of `transaction`, or none of them. Blocks the thread for as long as that takes. [`Writing::tend_log`] is left
+    /// until those who wait have their answers.
     ///
     /// The future must be driven to its end: dropped halfway it would leave the transaction open.
     pub async fn commit(&mut self, transaction: &Transaction) -> Result<(), StoreError> {
-        self.commit_alone(transaction).await?;
-        self.tend_log().await;
-        Ok(())
-    }
-
-    /// As [`Writing::commit`], for those who wait for it: [`Writing::tend_log`] is left until they have their answers.
-    pub async fn commit_alone(&mut self, transaction: &Transaction) -> Result<(), StoreError> {
         if transaction.is_empty() {
             return Ok(());
         }
@@ -170,22 +168,24 @@ impl Writing {
             result = self.try_commit(transaction).await;
             self.limit_pages(self.max_pages).await?;
         }
-        result?;
+        let pages = result?;
         fault_points::point("after-commit");
         self.recent.add(transaction.measurements.len());
         if let Some(flushing) = &mut self.flushing {
             flushing.since.get_or_insert_with(Instant::now);
         }
-        self.untended = Some(if transaction.is_of_messages() { AHEAD_PAGES_OF_MESSAGES } else { AHEAD_PAGES });
+        let ahead_pages = if transaction.is_of_messages() { AHEAD_PAGES_OF_MESSAGES } else { AHEAD_PAGES };
+        self.untended = Some(Untended { pages, ahead_pages });
         Ok(())
     }
 
     /// Keeps the WAL short after a commit, once; the next commit does it at the latest.
     pub async fn tend_log(&mut self) {
-        if let Some(ahead_pages) = self.untended.take() {
+        let Some(Untended { pages, ahead_pages }) = self.untended.take() else { return };
+        if pages >= ahead_pages || self.disk_is_low {
             self.move_log(ahead_pages);
-            self.bound_wal().await;
         }
+        self.bound_wal().await;
     }
 
     /// Moves the WAL into the database file before it is long. Left to SQLite, each commit would be held up after which it is
@@ -216,7 +216,7 @@ impl Writing {
         Ok(())
     }
 
-    async fn try_commit(&mut self, transaction: &Transaction) -> Result<(), StoreError> {
+    async fn try_commit(&mut self, transaction: &Transaction) -> Result<u64, StoreError> {
         let new_series = self.series.note(&transaction.measurements);
         let committed = transaction.run(&self.direct, &new_series).map_err(|error| self.failed(error));
         if committed.is_err() {

@@ -409,7 +409,7 @@ impl Worker {
     /// Commits a sealed batch of so many commands; memory follows.
     pub(super) async fn commit_staged(&mut self, staged: Staged, commands: usize) -> Result<(), StoreError> {
         let began = Instant::now();
-        match self.writing.commit_alone(&staged.transaction).await {
+        match self.writing.commit(&staged.transaction).await {
             Ok(()) => {
                 if !staged.transaction.is_empty() {
                     self.upkeep.tidy = false;
