@@ -9,6 +9,7 @@ mod plain;
 mod scan;
 #[cfg(test)]
 mod tests;
+mod words;
 mod write;
 
 use std::borrow::Cow;

@@ -2,7 +2,8 @@
 //!
 //! Whatever else comes is left to those who can say what is wrong with it.
 
-use super::scan::{BACKSLASH, CONTROL, QUOTE, means, skip_blanks};
+use super::scan::skip_blanks;
+use super::words::find;
 use super::{Limits, Member};
 
 /// The members of an object with nothing behind it, if all of it is plain and within the limits.
@@ -75,7 +76,7 @@ fn value(bytes: &[u8], at: usize, depth: usize) -> Option<usize> {
 #[inline]
 fn literal(bytes: &[u8], at: usize) -> Option<usize> {
     let at = token(bytes, at, b'"')?;
-    let len = bytes[at..].iter().position(|byte| means(*byte, QUOTE | BACKSLASH | CONTROL))?;
+    let len = find(&bytes[at..], |word| word.is_quote_or_backslash() | word.is_below(0x20))?;
     token(bytes, at + len, b'"')
 }
 

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use memchr::{memchr, memchr2};
 
+use super::words::{Word, find};
 use super::{Invalid, string};
 
 /// A walk through valid text, which needs no more than the ends of values. On other text it ends somewhere.
@@ -66,18 +67,12 @@ impl<'a> Cursor<'a> {
 /// What a byte means to a scan, since a table is faster than comparisons. Bits.
 static MEANINGS: [u8; 256] = {
     let mut meanings = [0; 256];
-    let mut control = 0;
-    while control < 0x20 {
-        meanings[control] = CONTROL;
-        control += 1;
-    }
     meanings[b'"' as usize] = QUOTE;
-    meanings[b'\\' as usize] = BACKSLASH;
     meanings[b',' as usize] = COMMA;
     meanings[b' ' as usize] = BLANK;
-    meanings[b'\t' as usize] |= BLANK;
-    meanings[b'\n' as usize] |= BLANK;
-    meanings[b'\r' as usize] |= BLANK;
+    meanings[b'\t' as usize] = BLANK;
+    meanings[b'\n' as usize] = BLANK;
+    meanings[b'\r' as usize] = BLANK;
     meanings[b'{' as usize] = OPENING;
     meanings[b'[' as usize] = OPENING;
     meanings[b'}' as usize] = CLOSING;
@@ -85,12 +80,10 @@ static MEANINGS: [u8; 256] = {
     meanings
 };
 pub(super) const QUOTE: u8 = 1;
-pub(super) const BACKSLASH: u8 = 2;
-pub(super) const CONTROL: u8 = 4;
-pub(super) const BLANK: u8 = 8;
-const COMMA: u8 = 16;
-const OPENING: u8 = 32;
-const CLOSING: u8 = 64;
+pub(super) const BLANK: u8 = 2;
+const COMMA: u8 = 4;
+const OPENING: u8 = 8;
+const CLOSING: u8 = 16;
 
 /// Whether a byte means one of these.
 #[inline]
@@ -125,12 +118,11 @@ pub(super) fn literal_len(bytes: &[u8]) -> usize {
     bytes.len()
 }
 
-/// Most literals end before a search of many bytes at a time would have begun.
 #[inline]
 fn first_quote_or_backslash(bytes: &[u8]) -> Option<usize> {
     const SHORT: usize = 32;
     let (first, rest) = bytes.split_at(bytes.len().min(SHORT));
-    let found = first.iter().position(|byte| means(*byte, QUOTE | BACKSLASH));
+    let found = find(first, Word::is_quote_or_backslash);
     found.or_else(|| memchr2(b'"', b'\\', rest).map(|found| first.len() + found))
 }
 

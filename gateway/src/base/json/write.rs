@@ -1,6 +1,7 @@
 //! Writes JSON text: strings, members, and whole values on one line.
 
 use super::scan::{BLANK, QUOTE, is_blank, literal_len, means};
+use super::words::{Word, find};
 
 /// Appends valid JSON text to `out` on one line.
 ///
@@ -8,11 +9,11 @@ use super::scan::{BLANK, QUOTE, is_blank, literal_len, means};
 /// (U+007F to U+009F, U+2028, U+2029) become `\u` escapes. Numbers, order and existing escapes stay as they are.
 pub fn one_line(raw: &str, out: &mut Vec<u8>) {
     let bytes = raw.as_bytes();
-    if !has_any(bytes, |byte| !(0x21..0x7f).contains(&byte)) {
+    if find(bytes, |word| word.is_below(0x21) | word.is_above_printable()).is_none() {
         out.extend_from_slice(bytes);
         return;
     }
-    let may_break = has_any(bytes, |byte| byte >= 0x7f);
+    let may_break = find(bytes, Word::is_above_printable).is_some();
     let (mut copied, mut at) = (0, 0);
     while let Some(found) = bytes[at..].iter().position(|byte| means(*byte, QUOTE | BLANK)) {
         at += found;
@@ -31,12 +32,6 @@ pub fn one_line(raw: &str, out: &mut Vec<u8>) {
         at = end;
     }
     out.extend_from_slice(&bytes[copied..]);
-}
-
-/// Looks at all bytes, which the processor does many at a time.
-#[inline]
-fn has_any(bytes: &[u8], wanted: impl Fn(u8) -> bool) -> bool {
-    bytes.iter().fold(false, |found, byte| found | wanted(*byte))
 }
 
 pub(super) fn push_without_line_breaks(literal: &str, out: &mut Vec<u8>) {
@@ -58,8 +53,8 @@ pub fn write_string(text: &str, out: &mut Vec<u8>) {
 
 /// Appends `text` as it stands between the quotes of a literal, for literals made of several parts.
 pub fn write_escaped(text: &str, out: &mut Vec<u8>) {
-    let needs_escape = |byte: u8| !(0x20..0x7f).contains(&byte) | (byte == b'"') | (byte == b'\\');
-    if !has_any(text.as_bytes(), needs_escape) {
+    let needs_escape = |word: Word| word.is_below(0x20) | word.is_above_printable() | word.is_quote_or_backslash();
+    if find(text.as_bytes(), needs_escape).is_none() {
         out.extend_from_slice(text.as_bytes());
         return;
     }

@@ -1,0 +1,81 @@
+//! Searches short texts eight bytes at a time. Names and values mostly end before a vector search would have begun.
+
+const ONES: u64 = u64::MAX / 255;
+const HIGH_BITS: u64 = ONES << 7;
+
+/// Eight bytes, the first one lowest.
+///
+/// Its tests set the highest bit of each byte that they hold for. Borrows and carries may mark others, but only behind the first.
+#[derive(Clone, Copy)]
+pub(super) struct Word(u64);
+
+impl Word {
+    /// For a `limit` of at most 128.
+    #[inline]
+    pub(super) fn is_below(self, limit: u8) -> u64 {
+        self.0.wrapping_sub(ONES * u64::from(limit)) & !self.0
+    }
+
+    #[inline]
+    pub(super) fn is(self, byte: u8) -> u64 {
+        Self(self.0 ^ (ONES * u64::from(byte))).is_below(1)
+    }
+
+    /// DEL, or no ASCII.
+    #[inline]
+    pub(super) fn is_above_printable(self) -> u64 {
+        self.0.wrapping_add(ONES) | self.0
+    }
+
+    #[inline]
+    pub(super) fn is_quote_or_backslash(self) -> u64 {
+        self.is(b'"') | self.is(b'\\')
+    }
+}
+
+/// The place of the first byte that passes the test.
+#[inline]
+pub(super) fn find(bytes: &[u8], test: impl Fn(Word) -> u64) -> Option<usize> {
+    let first = |word: u64| {
+        let marks = test(Word(word)) & HIGH_BITS;
+        (marks != 0).then(|| marks.trailing_zeros() as usize / 8)
+    };
+    let mut rest = bytes;
+    while let Some((word, behind)) = rest.split_first_chunk() {
+        if let Some(at) = first(u64::from_le_bytes(*word)) {
+            return Some(bytes.len() - rest.len() + at);
+        }
+        rest = behind;
+    }
+    match bytes.last_chunk() {
+        // It overlaps with what is known not to pass.
+        Some(last) => first(u64::from_le_bytes(*last)).map(|at| bytes.len() - 8 + at),
+        None => first(bytes.iter().rfold(0, |word, byte| word << 8 | u64::from(*byte))).filter(|at| *at < bytes.len()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_byte_is_found_in_each_place_whatever_follows_it() {
+        let check = |text: &[u8]| {
+            let first = |test: fn(u8) -> bool| text.iter().position(|byte| test(*byte));
+            assert_eq!(find(text, |word| word.is_below(0x20)), first(|byte| byte < 0x20), "{text:?}");
+            assert_eq!(find(text, Word::is_above_printable), first(|byte| byte >= 0x7f), "{text:?}");
+            assert_eq!(find(text, Word::is_quote_or_backslash), first(|byte| b"\"\\".contains(&byte)), "{text:?}");
+        };
+        check(b"");
+        for (length, place) in (1..=17).flat_map(|length| (0..length).map(move |place| (length, place))) {
+            for byte in 0..=u8::MAX {
+                for next in [0, 0x20, b'"', b'#', 0x7e, 0xff] {
+                    let mut text = vec![b'a'; length];
+                    text[place..].fill(next);
+                    text[place] = byte;
+                    check(&text);
+                }
+            }
+        }
+    }
+}
