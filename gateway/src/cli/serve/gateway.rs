@@ -153,7 +153,7 @@ pub(super) async fn build(
     )?;
     pushes.resume(&readers).await?;
     let pipeline = Pipeline::new(
-        select(index.clone(), sources.clone(), config.limits.ancestors, routes.clone(), plugins.clone()),
+        select(index.clone(), sources.clone(), config.limits.ancestors),
         routes.clone(),
         topics.clone(),
         bodies.clone(),

@@ -1,6 +1,6 @@
 //! How measurements and events are made, whichever way they come.
 
-use std::slice;
+use std::{mem, slice};
 
 use axum::extract::{Request, State};
 use axum::response::Response;
@@ -37,8 +37,9 @@ pub(crate) async fn create<T: Made>(
     caller: Caller,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let (Received { headers, mode, body: new }, _room) = T::API.receive(&app, request, T::read).await?;
-    let (line, made) = prepare::<T>(&app, &caller, mode, new.as_slice()).await.map_err(|error| new.blamed(error))?;
+    let (Received { headers, mode, body: mut new }, _room) = T::API.receive(&app, request, T::read).await?;
+    let prepared = prepare::<T>(&app, &caller, mode, new.as_mut_slice()).await;
+    let (line, made) = prepared.map_err(|error| new.blamed(error))?;
     // Now, while all of it is in the cache: after the commit, the request may go on on another processor.
     let created = T::API.created(&caller, &headers, &new, &made);
     drop((headers, new, made));
@@ -53,7 +54,7 @@ pub(crate) async fn make<T: Made>(
     mode: ProcessingMode,
     new: &[NewObject],
 ) -> Result<Vec<(u64, Bytes)>, ApiError> {
-    let (line, made) = prepare::<T>(app, caller, mode, new).await?;
+    let (line, made) = prepare::<T>(app, caller, mode, &mut new.to_vec()).await?;
     app.pipeline.submit(&caller.principal.tenant, line).await?;
     Ok(made)
 }
@@ -90,19 +91,19 @@ pub(crate) async fn queue_each<T: Made>(
     }
 }
 
-/// The request to the line for new objects, their ids and their bodies.
+/// The request to the line for new objects, their ids and their bodies. It leaves empty ones in their places.
 async fn prepare<T: Made>(
     app: &App,
     caller: &Caller,
     mode: ProcessingMode,
-    new: &[NewObject],
+    new: &mut [NewObject],
 ) -> Result<(LineRequest, Vec<(u64, Bytes)>), ApiError> {
     check::<T>(app, caller, new).await?;
     let first = app.ids.take(new.len() as u64, &app.writer).await?;
     let now_ms = app.clock.now_ms();
     let mut line = LineRequest { messages: Vec::with_capacity(new.len()), ..LineRequest::default() };
     let made = (first..).zip(new).map(|(id, one)| {
-        let message = add::<T>(app, caller, mode, (id, now_ms), one.clone(), &mut line);
+        let message = add::<T>(app, caller, mode, (id, now_ms), mem::take(one), &mut line);
         (id, message.body.clone())
     });
     let made = made.collect();
@@ -127,7 +128,9 @@ fn add<'a, T: Made>(
     mut new: NewObject,
     line: &'a mut LineRequest,
 ) -> &'a Message {
-    let (tenant, source, kind) = (&caller.principal.tenant, new.source, new.kind.clone());
+    // The object has type and time in its body.
+    let (kind, time) = (mem::take(&mut new.kind), mem::take(&mut new.time));
+    let (tenant, source) = (&caller.principal.tenant, new.source);
     if mode.stores() {
         T::rows(&mut line.change).push(ObjectRow {
             id,
@@ -140,8 +143,6 @@ fn add<'a, T: Made>(
             series: new.series,
         });
     }
-    // The object has it in its body.
-    let time = std::mem::take(&mut new.time);
     let body = T::made(id, new, now_ms).text(app, caller);
     line.messages.push_mut(T::API.message(tenant, Action::Create, source, Some(kind), time, body))
 }

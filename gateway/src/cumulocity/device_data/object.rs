@@ -26,7 +26,7 @@ pub struct Names {
 }
 
 /// An object as a client sent it.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct NewObject {
     /// The device; whether it exists is for the caller to check.
     pub source: u64,
@@ -57,6 +57,14 @@ impl<T> Posted<T> {
     pub fn as_slice(&self) -> &[T] {
         match self {
             Self::One(one) => std::slice::from_ref(one),
+            Self::Many(many) => many,
+        }
+    }
+
+    /// The same, to be taken apart.
+    pub(crate) fn as_mut_slice(&mut self) -> &mut [T] {
+        match self {
+            Self::One(one) => std::slice::from_mut(one),
             Self::Many(many) => many,
         }
     }
@@ -133,7 +141,9 @@ pub(crate) fn parse<'a>(
     let present = || required.iter().map(|name| (*name, members.get(name).is_some()));
     match (source, kind, time) {
         (Some(source), Some(kind), Some((time, time_ms))) if present().all(|(_, present)| present) => {
-            Ok(NewObject { source, kind: kind.into(), time, time_ms, rest: rest.into(), series: 0 })
+            // With room to spare, `Bytes` would allocate once more.
+            let rest = rest.into_boxed_slice().into();
+            Ok(NewObject { source, kind: kind.into(), time, time_ms, rest, series: 0 })
         }
         _ => Err(missing(&present().collect::<Vec<_>>())),
     }

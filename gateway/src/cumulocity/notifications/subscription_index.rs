@@ -3,7 +3,6 @@
 //! Only tenant, API, action and source are matched here. What looks at a message's content is a plugin. But where many subscriptions
 //! have the same `typeFilter`, and it is known to drop the message, they are passed over as one.
 
-use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::hash::Hash;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -16,9 +15,7 @@ use crate::cumulocity::api::Api;
 use crate::cumulocity::fields::parse_id;
 use crate::cumulocity::inventory::hierarchy::{Sources, TooMany};
 use crate::line::pipeline::Select;
-use crate::line::routes_in_force::Routes;
 use crate::line::writer::Refused;
-use crate::plugin::Plugins;
 
 /// All subscriptions of all tenants.
 #[derive(Default)]
@@ -187,25 +184,10 @@ impl Alike {
 }
 
 /// What the pipeline asks: `ancestors` is how far above a message's source it is looked for subscriptions that follow children.
-pub(crate) fn select(
-    index: Arc<Index>,
-    sources: Arc<Sources>,
-    ancestors: usize,
-    routes: Arc<Routes>,
-    plugins: Plugins,
-) -> Select {
-    Box::new(move |message| {
-        let known = LazyCell::new(|| plugins.known(message));
-        let drops = |one: &Subscription, count: usize| {
-            let Some(route) = routes.get(&message.tenant, one.id) else { return false };
-            // The first one stands for `typeFilter`.
-            let Some(filter) = route.filters.first() else { return false };
-            let drops = plugins.known_verdict(&known, filter) == Some(false);
-            if drops {
-                filter.count_dropped_for(count, &message.source);
-            }
-            drops
-        };
+pub(crate) fn select(index: Arc<Index>, sources: Arc<Sources>, ancestors: usize) -> Select {
+    Box::new(move |message, drops| {
+        // The first filter stands for `typeFilter`.
+        let drops = |one: &Subscription, count| drops(one.id, count);
         index.matching(message, drops, || above(&sources, message, ancestors))
     })
 }

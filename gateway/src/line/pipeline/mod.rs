@@ -63,7 +63,10 @@ pub struct PipelineLimits {
 
 /// Tells which subscriptions take a message, but for what their plugins say: their ids, each with the type under which it takes it. It is
 /// asked in the turn, so that it sees what the requests before have changed.
-pub type Select = Box<dyn Fn(&Message) -> Result<Vec<(u64, &'static str)>, Refused> + Send + Sync>;
+///
+/// Its second argument tells whether the first filter of a subscription is known to drop the message, and counts it as dropped for so many.
+pub type Select =
+    Box<dyn Fn(&Message, &dyn Fn(u64, usize) -> bool) -> Result<Vec<(u64, &'static str)>, Refused> + Send + Sync>;
 
 /// What a producer asks for: all of it or nothing.
 #[derive(Default)]
@@ -341,7 +344,8 @@ impl Inner {
         };
         for message in &request.messages {
             let known = LazyCell::new(|| self.plugins.known(message));
-            let selected = self.routes.all(&message.tenant, (self.select)(message)?).into_iter();
+            let drops = |subscription, count| self.is_dropped_for(message, subscription, count, &known);
+            let selected = self.routes.all(&message.tenant, (self.select)(message, &drops)?).into_iter();
             let selected = selected.map(|(route, kind)| (route, Cow::Borrowed(kind)));
             let of_all = self.routes.of_all().map(|route| (route, message.api.as_str().to_owned().into()));
             for (route, kind) in selected.chain(of_all) {
@@ -360,6 +364,19 @@ impl Inner {
             add(message, held, Routed { is_notice: true, ..Routed::new(at, message.clone(), route, kind) })?;
         }
         Ok(bytes)
+    }
+
+    /// Whether the first filter of a subscription is known to drop the message. If so, that counts for `count` subscriptions.
+    fn is_dropped_for(
+        &self,
+        message: &Message,
+        subscription: u64,
+        count: usize,
+        known: &impl Deref<Target = KnownVerdicts>,
+    ) -> bool {
+        let Some(route) = self.routes.get(&message.tenant, subscription) else { return false };
+        let dropping = route.filters.first().filter(|filter| self.plugins.known_verdict(known, filter) == Some(false));
+        dropping.inspect(|filter| filter.count_dropped_for(count, &message.source)).is_some()
     }
 
     /// Whether the route's filters drop the message, as is known without asking any. So a message costs little where nobody wants it.
