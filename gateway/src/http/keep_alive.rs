@@ -83,8 +83,9 @@ pub(super) struct KeptAlive<S> {
     seen: u32,
     waiting: Waiting,
     timer: Pin<Box<Sleep>>,
-    /// How long the rest of a request is waited for once the sending half is closed; `None` when the timer is set for that.
-    linger: Option<Duration>,
+    /// How long the rest of a request is waited for once the sending half is closed.
+    linger: Duration,
+    is_half_closed: bool,
     patience: Patience,
 }
 
@@ -108,7 +109,8 @@ impl<S> KeptAlive<S> {
             seen: 0,
             waiting: Waiting::Head { timed: true },
             timer,
-            linger: Some(LINGER),
+            linger: LINGER,
+            is_half_closed: false,
             patience,
         }
     }
@@ -165,7 +167,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for KeptAlive<S> {
         if read.is_pending() {
             let ended = ready!(this.poll_patience(context));
             // It has had its time.
-            this.linger = Some(Duration::ZERO);
+            this.linger = Duration::ZERO;
             return Poll::Ready(ended);
         }
         if buffer.filled().len() > before && !matches!(this.waiting, Waiting::Head { .. }) {
@@ -193,10 +195,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for KeptAlive<S> {
     /// report a broken pipe instead of the answer that refuses it (RFC 9112, 9.6).
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        if let Some(linger) = this.linger {
+        if !this.is_half_closed {
             ready!(Pin::new(&mut this.stream).poll_shutdown(context))?;
-            this.linger = None;
-            this.timer.as_mut().reset(Instant::now() + linger);
+            this.is_half_closed = true;
+            this.timer.as_mut().reset(Instant::now() + this.linger);
         }
         let is_wanted = !this.patience.stop.is_cancelled() && !this.patience.upgraded.load(Ordering::Relaxed);
         let mut waste = [MaybeUninit::uninit(); 16 << 10];
