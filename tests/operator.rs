@@ -148,7 +148,8 @@ async fn metrics_count_what_has_happened() {
     assert!((129_000.0..=129_600.0).contains(&left), "{left}");
     assert!(gateway.metric("tidegate_database_bytes").await > 4096.0);
     assert!(gateway.metric("tidegate_wal_bytes").await > 4096.0);
-    assert!(gateway.metric("process_resident_memory_bytes").await > 1e6);
+    let resident = gateway.metric("process_resident_memory_bytes").await;
+    assert!(resident > 1e6 && gateway.metric("tidegate_memory_limit_bytes").await > resident);
     assert_eq!(gateway.metric("tidegate_ready").await, 1.0);
     let counted = async |name: &str, label: &str, value: &str| {
         let text = gateway.get("/metrics").await.expect(200).text();

@@ -93,9 +93,8 @@ fn memory_limit() -> Option<u64> {
     if let Some(bytes) = limit.ok().and_then(|limit| limit.trim().parse().ok()) {
         return Some(bytes);
     }
-    let machine = fs::read_to_string("/proc/meminfo").ok()?;
-    let kib = machine.lines().find_map(|line| line.strip_prefix("MemTotal:")?.strip_suffix("kB"))?;
-    kib.trim().parse::<u64>().ok().map(|kib| kib * 1024)
+    // The service of the package cannot see /proc/meminfo.
+    nix::sys::sysinfo::sysinfo().ok().map(|machine| machine.ram_total())
 }
 
 /// A built-in plugin has its series for all tenants together; those of an uploaded one go with it.
