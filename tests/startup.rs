@@ -117,7 +117,7 @@ async fn a_data_directory_has_one_gateway_and_a_port_one_listener() {
     let http = gateway.addr.to_string();
     let arguments = ["serve", "--data", &elsewhere, "--http", &http].map(str::to_owned);
     let said = sentence(&gateway, &arguments, "third").await;
-    assert!(said.contains(&http) && said.contains("in use"), "{said}");
+    assert!(said.contains(&http) && said.contains("in use") && said.contains("choose another port"), "{said}");
 
     gateway.get("/health/ready").await.expect(200);
 }

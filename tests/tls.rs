@@ -222,7 +222,7 @@ async fn an_allowed_plain_listener_off_loopback_is_warned_of() {
     assert!(!program.wait().await.success());
     let said = program.stderr();
     assert!(said.contains("shows passwords and tokens to the network"), "{said}");
-    assert!(said.contains("cannot listen on 192.0.2.1:8080"), "{said}");
+    assert!(said.contains("cannot listen on 192.0.2.1:8080") && said.contains("an address of this machine"), "{said}");
 }
 
 #[tokio::test]

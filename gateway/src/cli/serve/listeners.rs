@@ -1,9 +1,10 @@
 //! The addresses that the gateway listens on, and its certificate.
 
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
-use anyhow::{Context as _, bail};
+use anyhow::{anyhow, bail};
 use rustls::server::danger::ClientCertVerifier;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_util::sync::CancellationToken;
@@ -53,21 +54,18 @@ impl Listeners {
             let instead = "serve HTTPS (http.https_addr, http.tls_cert and http.tls_key)";
             check_plain("http", addr, http.allow_plain, instead)?;
             let bound = Http::bind(addr, None).await;
-            listeners.http =
-                Some(bound.with_context(|| format!("cannot listen on {addr} (http.addr or serve --http)"))?);
+            listeners.http = Some(bound.map_err(|error| cannot_listen(addr, "http.addr or serve --http", &error))?);
         }
         if let Some(addr) = https_addr {
             let bound = Http::bind(addr, listeners.certificate.clone().map(tls::acceptor)).await;
-            listeners.https =
-                Some(bound.with_context(|| format!("cannot listen on {addr} (http.https_addr or --https)"))?);
+            listeners.https = Some(bound.map_err(|error| cannot_listen(addr, "http.https_addr or --https", &error))?);
         }
         if let Some(addr) = mqtts_addr {
             let clients = listeners.client_authorities.clone().map(|clients| clients as Arc<dyn ClientCertVerifier>);
             let certificate = listeners.certificate.clone();
             let tls = certificate.map(|certificate| tls::mqtt_acceptor(certificate, clients));
             let bound = Mqtt::bind(addr, tls).await;
-            listeners.mqtts =
-                Some(bound.with_context(|| format!("cannot listen on {addr} (mqtt.mqtts_addr or --mqtts)"))?);
+            listeners.mqtts = Some(bound.map_err(|error| cannot_listen(addr, "mqtt.mqtts_addr or --mqtts", &error))?);
         }
         if mqtt.client_ca.is_some() && mqtts_addr.is_none() {
             tracing::warn!("mqtt.client_ca has no effect without mqtt.mqtts_addr: certificates are shown over TLS");
@@ -154,6 +152,19 @@ impl Listeners {
     }
 }
 
+/// Why there is no listener at `addr`, which these `settings` choose.
+fn cannot_listen(addr: SocketAddr, settings: &str, error: &io::Error) -> anyhow::Error {
+    let advice = match error.kind() {
+        io::ErrorKind::AddrInUse => {
+            "; choose another port, or see with 'tidegate status' whether a gateway runs already"
+        }
+        io::ErrorKind::AddrNotAvailable => "; choose an address of this machine",
+        io::ErrorKind::PermissionDenied => "; choose a port from 1024 on, or grant CAP_NET_BIND_SERVICE",
+        _ => "",
+    };
+    anyhow!("cannot listen on {addr} ({settings}): {error}{advice}")
+}
+
 /// Where clients on this machine reach a listener.
 fn from_here(addr: SocketAddr) -> SocketAddr {
     let ip = match addr.ip() {
@@ -188,7 +199,7 @@ async fn plain_mqtt(settings: &config::Mqtt) -> anyhow::Result<Option<Mqtt>> {
     let instead = "serve MQTT over TLS (mqtt.mqtts_addr, http.tls_cert and http.tls_key)";
     check_plain("mqtt", addr, settings.allow_plain, instead)?;
     let bound = Mqtt::bind(addr, None).await;
-    Ok(Some(bound.with_context(|| format!("cannot listen on {addr} (mqtt.addr or serve --mqtt)"))?))
+    Ok(Some(bound.map_err(|error| cannot_listen(addr, "mqtt.addr or serve --mqtt", &error))?))
 }
 
 /// Off loopback, a plain protocol has to be wanted: it shows passwords to the network.
