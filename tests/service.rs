@@ -233,6 +233,9 @@ async fn every_command_has_a_manual_page_and_hidden_ones_have_none() {
     let page = |name: &str| fs::read_to_string(gateway.path("man/man1").join(name)).unwrap_or_default();
     assert!(page("tidegate.1").contains("tidegate\\-serve(1)"), "{}", page("tidegate.1"));
     assert!(page("tidegate-serve.1").contains("\\-\\-login\\-file"), "{}", page("tidegate-serve.1"));
+    assert!(page("tidegate.1").contains("/etc/tidegate/tidegate.toml") && page("tidegate.1").contains("EXIT STATUS"));
+    let synopsis = page("tidegate-listen.1").split(".SH ").find(|part| part.starts_with("SYNOPSIS")).map(str::to_owned);
+    assert!(synopsis.as_ref().is_some_and(|synopsis| synopsis.contains("<NAME>")), "{synopsis:?}");
     assert!(page("tidegate-topics-set.1").contains("\\-\\-quota\\-bytes"));
     for hidden in ["man-pages", "compile-plugin"] {
         assert_eq!(page(&format!("tidegate-{hidden}.1")), "");

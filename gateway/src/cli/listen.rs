@@ -56,7 +56,7 @@ pub(crate) struct ListenArgs {
     /// measurements, which have to be named
     #[arg(long, value_name = "API", value_delimiter = ',', requires = "subscribe")]
     pub(crate) apis: Vec<String>,
-    /// With --subscribe: which types, such as `'temperature' or 'pressure'`
+    /// With --subscribe: which types, such as `"'temperature' or 'pressure'"`
     #[arg(long, value_name = "TEXT", requires = "subscribe")]
     pub(crate) type_filter: Option<String>,
     /// With --subscribe: which fragments the messages keep

@@ -1,12 +1,16 @@
 //! What shells and `man` know of the command line, made from its definition.
 
-use std::fs;
+use std::fs::{self, File};
+use std::io::{self, Write as _};
 use std::path::Path;
 
 use anyhow::Context as _;
 use clap::Command;
 
 use crate::cli::output::print;
+
+/// What the first page says besides the commands, in roff.
+const LAST_SECTIONS: &str = include_str!("manual.roff");
 
 /// The command line without its hidden commands, which completions would offer.
 fn public(all: &Command) -> Command {
@@ -30,7 +34,22 @@ pub(super) fn completions(all: &Command, shell: clap_complete::Shell) -> anyhow:
 /// # Errors
 /// When that is impossible.
 pub(super) fn write_pages(all: &Command, directory: &Path) -> anyhow::Result<()> {
+    let mut public = public(all).disable_help_subcommand(true);
+    public.build();
     fs::create_dir_all(directory)
-        .and_then(|()| clap_mangen::generate_to(public(all), directory))
+        .and_then(|()| write_page(&mut public, directory, LAST_SECTIONS))
         .with_context(|| format!("the manual pages could not be written into {}", directory.display()))
+}
+
+/// Writes the page of a command, which ends with `last`, and those of its subcommands.
+fn write_page(command: &mut Command, directory: &Path, last: &str) -> io::Result<()> {
+    for subcommand in command.get_subcommands_mut().filter(|subcommand| !subcommand.is_hide_set()) {
+        write_page(subcommand, directory, ".SH \"SEE ALSO\"\n.BR tidegate (1)\n")?;
+    }
+    // The synopsis of `--help`, since the one that would be made has options without their values.
+    let usage = command.render_usage().to_string().replacen("Usage: ", "", 1);
+    let page = clap_mangen::Man::new(command.clone().override_usage(usage));
+    let mut file = File::create(directory.join(page.get_filename()))?;
+    page.render(&mut file)?;
+    file.write_all(last.as_bytes())
 }

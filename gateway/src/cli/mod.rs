@@ -36,7 +36,7 @@ use crate::plugin::compiler;
 /// What a shell says of programs that end when nobody reads them any more: 128 and the number of the signal.
 const ENDED_BY_SIGPIPE: u8 = 141;
 
-/// A gateway for the edge: devices in over HTTP, filtered by sandboxed plugins, kept until each consumer has acknowledged.
+/// A gateway for the edge: devices in over HTTP and MQTT, filtered by sandboxed plugins, kept until each consumer has acknowledged.
 #[derive(Parser)]
 #[command(version, about)]
 struct Cli {
