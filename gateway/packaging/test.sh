@@ -34,7 +34,7 @@ stop() { kill "$gateway" && wait "$gateway"; }
 # In namespaces that end with this.
 inside() {
   local -r package=$1 packed=$2
-  local lines said
+  local lines said page link
   root=$(dirname "$packed")/debian
   mkdir -p "$root"
   mount -t tmpfs tmpfs "$root"
@@ -49,6 +49,9 @@ inside() {
   mapfile -t lines < <(sed -n '/^```sh$/,/^```$/{/^```$/q;/^```/!p}' docs/installation.md)
   [[ ${#lines[@]} -eq 5 && ${lines[0]} == 'sudo apt install '* ]] || fail "not the five lines: ${lines[*]}"
   debian bash -c "${lines[0]}"
+  while IFS=: read -r page link; do
+    [[ -e ${page%/*}/$link ]] || fail "${page#"$root"} links to $link, which the package does not have"
+  done < <(grep --recursive --include='*.md' --only-matching --perl-regexp '\]\(\K[^)#:]+(?=[)#])' "$root/usr/share/doc/tidegate")
   systemd-analyze --root="$root" --man=no verify tidegate.service
   systemd-analyze --root="$root" --offline=true --no-pager security tidegate.service | tail -n 1
   start

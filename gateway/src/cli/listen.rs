@@ -52,8 +52,8 @@ pub(crate) struct ListenArgs {
     /// With --subscribe: only messages of this object; without it, the subscription is one of the tenant
     #[arg(long, value_name = "ID", requires = "subscribe", value_parser = object_id)]
     pub(crate) source: Option<u64>,
-    /// With --subscribe: which APIs, such as `measurements,managedobjects`; without it, all: of a tenant these are not the
-    /// measurements, which have to be named
+    /// With --subscribe: which APIs, such as `measurements,managedobjects`; by default all, but measurements only
+    /// with --source
     #[arg(long, value_name = "API", value_delimiter = ',', requires = "subscribe")]
     pub(crate) apis: Vec<String>,
     /// With --subscribe: which types, such as `"'temperature' or 'pressure'"`

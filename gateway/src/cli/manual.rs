@@ -9,6 +9,8 @@ use clap::Command;
 
 use crate::cli::output::print;
 
+/// The footer of every page.
+const SOURCE: &str = concat!(env!("CARGO_PKG_NAME"), " ", env!("CARGO_PKG_VERSION"));
 /// What the first page says besides the commands, in roff.
 const LAST_SECTIONS: &str = include_str!("manual.roff");
 
@@ -48,7 +50,7 @@ fn write_page(command: &mut Command, directory: &Path, last: &str) -> io::Result
     }
     // The synopsis of `--help`, since the one that would be made has options without their values.
     let usage = command.render_usage().to_string().replacen("Usage: ", "", 1);
-    let page = clap_mangen::Man::new(command.clone().override_usage(usage));
+    let page = clap_mangen::Man::new(command.clone().override_usage(usage)).source(SOURCE);
     let mut file = File::create(directory.join(page.get_filename()))?;
     page.render(&mut file)?;
     file.write_all(last.as_bytes())

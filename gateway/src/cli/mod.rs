@@ -46,7 +46,7 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Runs the gateway (what happens without a command, too).
+    /// Runs the gateway; `tidegate` alone does so with the default options.
     Serve(ServeArgs),
     /// Consumes a topic and prints its messages.
     Listen(ListenArgs),
@@ -60,7 +60,7 @@ enum Command {
     Tenant(TenantArgs),
     /// Manages API clients of the Messaging API and what they may do.
     ApiClient(ApiClientArgs),
-    /// Tells whether a running gateway is well.
+    /// Tells whether a running gateway is well; exits with 1 if something needs a look.
     Status(StatusArgs),
     /// Lists topics and changes their settings.
     Topics(TopicsArgs),

@@ -95,7 +95,7 @@ impl Listeners {
             (None, Some(tls), _) => format!("MQTT clients connect to {} with TLS", tls.addr),
             (None, None, Some(_)) => "MQTT is off, but for WebSockets".to_owned(),
             (None, None, None) => {
-                format!("MQTT IS OFF: another program has {MQTT}. Choose another port, as with --mqtt 127.0.0.1:1884")
+                format!("MQTT IS OFF: another program has {MQTT}. Choose another port: serve --mqtt 127.0.0.1:1884")
             }
         }
     }

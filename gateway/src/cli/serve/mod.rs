@@ -136,7 +136,7 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     let router = router.merge(mqtt::websocket::router(mqtt.clone(), ApiError::from));
     let handlers = Handlers { router, shortcuts: shortcuts(&app.cumulocity).into() };
     let serving = tokio::spawn(listeners.serve(handlers, mqtt.clone(), limits, unsent, stop.clone()));
-    tracing::info!(addresses = %ready, "serving");
+    tracing::info!(addresses = %ready, profile = ?app.config.limits.profile, "serving");
     if let Some(file) = &args.ready_file {
         write_ready_file(file, &ready)?;
     }
