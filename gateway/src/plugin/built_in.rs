@@ -60,6 +60,12 @@ pub fn built_ins() -> impl Iterator<Item = (&'static str, World)> {
     COMPONENTS.iter().map(|(name, world, _)| (*name, *world))
 }
 
+/// The digest of a component in the program, as it was noted when that was built: to compute them all would be a third of a start.
+pub(super) fn noted_digest(name: &str) -> Option<&'static str> {
+    let mut noted = include_str!("../../components/DIGESTS").lines().filter_map(|line| line.split_once("  "));
+    noted.find(|(_, file)| file.strip_suffix(".wasm") == Some(name)).map(|(digest, _)| digest)
+}
+
 pub(super) fn replacement(name: &str, dir: &Path, limit: u64) -> Result<Option<Vec<u8>>, String> {
     let unreadable = |error: std::io::Error| format!("its replacement can't be read: {error}");
     let path = dir.join(name).with_extension("wasm");
@@ -73,4 +79,18 @@ pub(super) fn replacement(name: &str, dir: &Path, limit: u64) -> Result<Option<V
     }
     tracing::info!(plugin = name, "the built-in plugin is replaced by a file");
     Ok(Some(wasm))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::plugin::compiled_elsewhere::components;
+    use crate::plugin::digest;
+
+    #[test]
+    fn the_noted_digests_are_those_of_the_components() {
+        for (name, wasm) in components() {
+            assert_eq!(noted_digest(name), Some(&*digest(wasm)), "{name}");
+        }
+    }
 }

@@ -44,7 +44,7 @@ use tokio::sync::OnceCell;
 
 pub use self::answer::{Answered, Fault, Interest, PluginError, Verdict};
 pub use self::built_in::{BuiltIn, built_ins};
-use self::built_in::{COMPONENTS, replacement};
+use self::built_in::{COMPONENTS, noted_digest, replacement};
 pub use self::compiled_code::digest;
 use self::compiler::Compiler;
 use self::describe::Describe;
@@ -445,8 +445,11 @@ impl Plugins {
 impl Inner {
     /// The digests of the components that come with the gateway, and of what replaces them.
     fn built_in_digests(&self) -> impl Iterator<Item = String> {
-        let components = (0..COMPONENTS.len()).filter_map(|at| Some(digest(&self.built_in_wasm(at).ok()?)));
-        components.chain([digest(loader::SCRIPT_RUNNER)])
+        let components = (0..COMPONENTS.len()).filter_map(|at| match self.built_in_wasm(at).ok()? {
+            Wasm::Borrowed(_) => noted_digest(COMPONENTS[at].0).map(str::to_owned),
+            Wasm::Owned(replacement) => Some(digest(&replacement)),
+        });
+        components.chain(noted_digest(SCRIPT_RUNNER_NAME).map(str::to_owned))
     }
 
     /// The component of a built-in plugin, or what replaces it.
