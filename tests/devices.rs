@@ -206,7 +206,8 @@ async fn what_was_acknowledged_survives_a_kill_in_its_order() {
             clients.spawn(async move {
                 let first = round * MESSAGES;
                 for value in first..first + MESSAGES {
-                    client.publish("measurement/measurements/create", 1, measurement(value).to_string()).await;
+                    // Those who are done can bring the kill about meanwhile.
+                    client.try_publish("measurement/measurements/create", measurement(value).to_string()).await;
                 }
                 let mut safe = Vec::new();
                 while let Some(MqttPacket::PubAck3(answer)) = client.next().await {

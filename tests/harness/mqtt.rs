@@ -109,10 +109,15 @@ impl Mqtt {
         id
     }
 
-    /// Publishes what ends the connection, which may happen before all of it is sent.
-    pub(crate) async fn publish_too_much(&mut self, topic: &str, bytes: usize) {
-        let packet = MqttPublish::new(topic.to_owned(), 1, vec![b'x'; bytes], Some(self.next_id()), false, false);
+    /// Publishes with quality of service 1 on a connection that may end before all of it is sent.
+    pub(crate) async fn try_publish(&mut self, topic: &str, payload: impl Into<Vec<u8>>) {
+        let packet = MqttPublish::new(topic.to_owned(), 1, payload.into(), Some(self.next_id()), false, false);
         let _ = self.stream.write_all(&packet.to_bytes().unwrap()).await;
+    }
+
+    /// Publishes what ends the connection.
+    pub(crate) async fn publish_too_much(&mut self, topic: &str, bytes: usize) {
+        self.try_publish(topic, vec![b'x'; bytes]).await;
         assert_eq!(self.next().await, None, "it cannot be acknowledged");
     }
 
