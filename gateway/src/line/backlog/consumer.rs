@@ -80,9 +80,11 @@ impl Consumer {
         connected.moved.send_replace(());
     }
 
-    /// Takes a gap back from its connections; false if they have it already.
-    pub(super) fn withdraw(&mut self, gap: u64) -> bool {
-        self.connected.as_mut().is_none_or(|connected| connected.group.give_up(gap))
+    /// Takes back the newest gap that none of its connections was handed. One that stands for held messages can be older than those
+    /// in flight.
+    pub(super) fn withdraw_gap(&mut self) -> Option<u64> {
+        let Self { gaps, connected, .. } = self;
+        gaps.newest_first().find(|gap| connected.as_mut().is_none_or(|connected| connected.group.give_up(*gap)))
     }
 
     /// What it missed changes. Gaps that it did not have, or that were withdrawn, go to its connections.

@@ -102,9 +102,8 @@ impl Gaps {
         self.0.len() < before
     }
 
-    /// The newest.
-    pub(super) fn last(&self) -> Option<u64> {
-        self.0.last_key_value().map(|(id, _)| *id)
+    pub(super) fn newest_first(&self) -> impl Iterator<Item = u64> + '_ {
+        self.0.keys().rev().copied()
     }
 
     /// Adds a gap, which swallows the one at `grows`. Its id is `id`, or that of the other one if that is newer.

@@ -173,9 +173,9 @@ impl Staged {
             let gaps = missed.iter().map(|missed| topics.gap(missed)).chain((passing && waits).then_some(passed));
             let Some(gap) = gaps.reduce(Gap::and) else { continue };
             // What passes has no id of its own.
-            let newest = missed.last().map(|missed| missed.last).or(consumer.gaps.last());
+            let newest = missed.iter().map(|missed| missed.last).max().or(consumer.gaps.newest_first().next());
             let id = newest.unwrap_or(consumer.cursor.hi.saturating_sub(1));
-            let grows = consumer.gaps.last().filter(|last| consumer.withdraw(*last));
+            let grows = consumer.withdraw_gap();
             let moved = self.moved(topic, name, consumer);
             moved.withdrawn = grows;
             moved.gaps.add(id, gap, grows);

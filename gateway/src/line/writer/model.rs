@@ -5,7 +5,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
-use proptest::sample::Index;
 
 use super::tests::{Gateway, NOW, key, record, records};
 use super::*;
@@ -22,7 +21,7 @@ enum Step {
     Connect(usize, usize),
     Disconnect(usize, usize),
     /// Takes some messages, and acknowledges one of what it has, if it takes none.
-    Claim(usize, usize, usize, Index),
+    Claim(usize, usize, usize, usize),
     Unsubscribe(usize, usize),
     Policy(usize, OnFull, u64),
     Pass(i64),
@@ -39,7 +38,7 @@ fn step() -> impl Strategy<Value = Step> {
         4 => (topic.clone(), releases).prop_map(|(t, releases)| Step::Release(t, releases)),
         5 => (topic.clone(), consumer.clone()).prop_map(|(t, c)| Step::Connect(t, c)),
         2 => (topic.clone(), consumer.clone()).prop_map(|(t, c)| Step::Disconnect(t, c)),
-        14 => (topic.clone(), consumer.clone(), 0usize..3, any::<Index>()).prop_map(|(t, c, n, i)| Step::Claim(t, c, n, i)),
+        14 => (topic.clone(), consumer.clone(), 0usize..3, 0usize..60).prop_map(|(t, c, n, i)| Step::Claim(t, c, n, i)),
         1 => (topic.clone(), consumer).prop_map(|(t, c)| Step::Unsubscribe(t, c)),
         3 => (topic, on_full, 50u64..400).prop_map(|(t, on_full, quota)| Step::Policy(t, on_full, quota)),
         3 => (1i64..60).prop_map(|seconds| Step::Pass(seconds * 1_000)),
@@ -75,7 +74,7 @@ type Handed = (u64, bool);
 impl Consumer {
     /// Messages up to `id` are gone.
     fn miss(&mut self, id: u64, count: u64) {
-        let open = self.gaps.last_key_value().map(|(id, _)| *id).filter(|id| !self.hand.contains(&(*id, true)));
+        let open = self.gaps.keys().copied().rfind(|id| !self.hand.contains(&(*id, true)));
         let (before, missed) = open.and_then(|open| self.gaps.remove_entry(&open)).unwrap_or_default();
         self.gaps.insert(before.max(id), missed + count);
     }
@@ -322,7 +321,7 @@ impl Scene {
         }
     }
 
-    async fn claim(&mut self, topic: usize, consumer: usize, most: usize, index: Index) -> Result<(), TestCaseError> {
+    async fn claim(&mut self, topic: usize, consumer: usize, most: usize, index: usize) -> Result<(), TestCaseError> {
         let Some(attached) = self.attached.get(&(topic, consumer)) else { return Ok(()) };
         let model = &self.topics[topic].consumers[&consumer];
         if most > 0 || model.hand.is_empty() {
@@ -345,7 +344,7 @@ impl Scene {
             self.topics[topic].consumers.get_mut(&consumer).unwrap().hand.extend(claimed);
             return Ok(());
         }
-        let (id, is_gap) = *model.hand.iter().nth(index.index(model.hand.len())).unwrap();
+        let (id, is_gap) = *model.hand.iter().nth(index % model.hand.len()).unwrap();
         let handed = if is_gap { id | 1 << 63 } else { id };
         let settled = attached.acknowledge(handed);
         self.gateway().writer.acknowledge(attached.topic().clone(), name(consumer).as_str().into(), vec![handed]).await;
@@ -399,7 +398,7 @@ impl Scene {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(48))]
 
     /// What a consumer is owed is what it has not acknowledged and what was not dropped by the policy of its topic or for its
     /// age, in order, and gaps say how much that was; what is held is nobody's until it is released; bytes counted are bytes stored; a
@@ -416,5 +415,24 @@ proptest! {
 async fn the_id_of_what_was_held_is_not_given_again() {
     let append = |held| Step::Append(vec![vec![(1, 1, held)]]);
     let steps = vec![Step::Connect(1, 0), append(true), Step::Release(1, vec![None]), Step::Restart, append(false)];
+    Scene::new().await.run(steps).await.unwrap();
+}
+
+// A held message is older than the gap in flight. What goes after it adds to its gap, in the same commit or in a later one.
+#[tokio::test]
+async fn a_gap_behind_one_in_flight_grows() {
+    let append = |len, held| Step::Append(vec![vec![(0, len, held)]]);
+    let steps = vec![
+        Step::Connect(0, 0),
+        Step::Policy(0, OnFull::Park, 100),
+        append(30, true),
+        append(50, false),
+        append(50, false),
+        Step::Claim(0, 0, 2, 0),
+        Step::Policy(0, OnFull::EvictOldest, 100),
+        append(40, false),
+        append(40, false),
+        Step::Claim(0, 0, 2, 0),
+    ];
     Scene::new().await.run(steps).await.unwrap();
 }
