@@ -5,7 +5,6 @@ mod deletion;
 mod filters;
 mod operations;
 
-use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
 use serde_json::{Value, json};

@@ -1,6 +1,7 @@
 //! Alarms: one that is open counts, and its device tells how many it has.
 
 use super::*;
+use crate::harness::Dice;
 
 /// What a device tells of its open alarms.
 fn open(of: &[(&str, u64)]) -> Value {
@@ -162,7 +163,7 @@ async fn a_device_tells_how_many_open_alarms_it_has_before_it_tells_of_the_alarm
     assert_eq!(told(&mut consumer).await.2["end"], true, "nothing else was told");
 }
 
-// A random history of a device's alarms against a naive model; a failure prints the seed.
+// A random history of a device's alarms against a naive model; `TIDEGATE_ALARMS_SEED` repeats a failed run.
 #[tokio::test]
 async fn alarms_follow_a_naive_model_of_them() {
     const SEVERITIES: [&str; 4] = ["CRITICAL", "MAJOR", "MINOR", "WARNING"];
@@ -176,14 +177,9 @@ async fn alarms_follow_a_naive_model_of_them() {
     }
     let gateway = Gateway::start().await;
     let device = gateway.device("pump").await;
-    let seed = RandomState::new().hash_one(0);
-    let mut state = seed | 1;
-    let mut random = |below: usize| {
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
-        usize::try_from(state >> 33).unwrap() % below
-    };
+    let mut dice = Dice::new("TIDEGATE_ALARMS_SEED");
+    let seed = dice.seed();
+    let mut random = |below: usize| usize::try_from(dice.below(below as u64)).unwrap();
     let mut alarms: Vec<Model> = Vec::new();
     for step in 0..200 {
         let (kind, severity, status) = (random(3), SEVERITIES[random(4)], STATUSES[random(3)]);

@@ -85,13 +85,10 @@ mod tests {
 
     use proptest::collection::vec;
     use proptest::prelude::*;
-    use proptest::test_runner::RngSeed;
 
     use super::*;
 
     proptest! {
-        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default() })]
-
         #[test]
         fn it_does_what_a_tree_does(steps in vec((any::<bool>(), prop_oneof![9 => 0..24_u64, 1 => Just(u64::MAX)]), 0..100)) {
             let (mut map, mut tree) = (IdMap::new(), BTreeMap::new());

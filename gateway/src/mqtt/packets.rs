@@ -299,8 +299,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { cases: 256, rng_seed: prop::test_runner::RngSeed::Fixed(1), ..Default::default() })]
-
         #[test]
         fn how_the_bytes_arrive_does_not_matter(
             payloads in prop::collection::vec((0usize..600, prop::option::of(1u16..)), 1..8),

@@ -150,8 +150,6 @@ mod tests {
         [("", "s/", "PERSISTENT"), ("t/", "t/", "TRANSIENT"), ("q/", "q/", "QUIESCENT"), ("c/", "c/", "CEP")];
 
     proptest! {
-        #![proptest_config(ProptestConfig { cases: 256, rng_seed: prop::test_runner::RngSeed::Fixed(1), ..Default::default() })]
-
         #[test]
         fn any_topic_is_known_or_not(topic in "\\PC{0,30}|[stqcu/é]{0,8}|[tqc]?/?(event|alarm)/(events|alarms)/[a-zA-Z/]{0,12}") {
             let _ = (Wanted::parse(&topic), RowTopic::parse(&topic));

@@ -240,8 +240,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
-
         #[test]
         fn a_token_ends_at_the_earliest_of_the_bounds(
             rest in 1..2 * MQTT_SECONDS,

@@ -269,7 +269,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { cases: 500, rng_seed: prop::test_runner::RngSeed::Fixed(1), ..Default::default() })]
+        #![proptest_config(ProptestConfig::with_cases(500))]
 
         #[test]
         fn nothing_is_counted_of_values_that_are_gone(keys in prop::collection::vec("[ab/]{0,6}(/#)?", 1..20)) {

@@ -266,7 +266,7 @@ mod tests {
     const PLAIN: &[&str] = &["a", "b", "s", ""];
 
     proptest! {
-        #![proptest_config(ProptestConfig { cases: 4_000, rng_seed: prop::test_runner::RngSeed::Fixed(1), ..Default::default() })]
+        #![proptest_config(ProptestConfig::with_cases(4_000))]
 
         #[test]
         fn what_is_delivered_fits_key_and_filter(

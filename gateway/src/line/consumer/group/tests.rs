@@ -376,7 +376,7 @@ impl Scene {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 1_000, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(1_000))]
 
     /// Clients that join, leave, take and acknowledge in any order, and restarts: no message is lost, none is in two
     /// shares at once, the order of each source is kept, windows and holes stay bounded, and nobody sleeps over a message.
