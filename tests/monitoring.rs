@@ -200,6 +200,20 @@ async fn status_tells_where_a_well_gateway_listens_and_how_much_room_it_has() {
 }
 
 #[tokio::test]
+async fn commands_that_do_not_get_in_say_what_to_do() {
+    let mut gateway = Gateway::start().await;
+    for command in ["status", "topics"] {
+        let (done, _, said) = gateway.run(&[command, "--user", "edge/nobody"], "");
+        assert!(!done && said.contains("401") && said.contains("\nCheck TIDEGATE_USER"), "{said}");
+    }
+    gateway.stop().await;
+    for command in ["status", "topics"] {
+        let (done, _, said) = gateway.run(&[command], "");
+        assert!(!done && said.contains("\nStart the gateway, or say where it is"), "{said}");
+    }
+}
+
+#[tokio::test]
 async fn status_names_endpoints_brokers_topics_and_plugins_that_need_a_look() {
     let gateway = troubled().await;
     let subscription = json!({

@@ -124,8 +124,10 @@ pub fn main() -> ExitCode {
         Err(error) if error.is::<NobodyReads>() => ExitCode::from(ENDED_BY_SIGPIPE),
         Err(error) => {
             use std::io::Write as _;
+            let advice = error.chain().find_map(|cause| cause.downcast_ref::<client::Error>()?.advice());
+            let advice = advice.map(|advice| format!("\n{advice}")).unwrap_or_default();
             // With stderr gone there is nobody left to tell.
-            let _ = writeln!(std::io::stderr(), "tidegate: {error:#}");
+            let _ = writeln!(std::io::stderr(), "tidegate: {error:#}{advice}");
             ExitCode::FAILURE
         }
     }

@@ -118,6 +118,18 @@ impl Error {
             _ => None,
         }
     }
+
+    /// The way out, where the error does not name it.
+    #[must_use]
+    pub(crate) fn advice(&self) -> Option<&'static str> {
+        match self {
+            Self::Unreachable(_) => Some("Start the gateway, or say where it is with TIDEGATE_URL or --url."),
+            Self::Refused { status: StatusCode::UNAUTHORIZED, .. } => {
+                Some("Check TIDEGATE_USER (tenant/user) and TIDEGATE_PASSWORD.")
+            }
+            _ => None,
+        }
+    }
 }
 
 /// Whether a refusal with `status` may pass by itself: the gateway is starting, full or busy.
