@@ -18,7 +18,7 @@ fn compile(folder: &Path, names: &[&str], options: &[&str]) -> (bool, String, St
     for name in names {
         fs::write(folder.join(name), component(name)).unwrap();
     }
-    let mut command = Command::new(env!("CARGO_BIN_EXE_tidegate"));
+    let mut command = Command::new(crate::harness::binary());
     command.args(["plugin", "compile", "--out", "compiled"]).args(names).args(options).current_dir(folder);
     let output = command.output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();

@@ -298,7 +298,7 @@ async fn it_ends_when_nobody_reads_its_output_and_does_not_acknowledge_that_mess
     let (gateway, device) = subscribed().await;
     gateway.consumer("Sub1", "subA").await.close().await;
     gateway.measure(&device, "t", 1).await;
-    let mut child = Command::new(env!("CARGO_BIN_EXE_tidegate"))
+    let mut child = Command::new(crate::harness::binary())
         .args(["listen", "--subscription", "Sub1", "--subscriber", "subA"])
         .envs(env(&gateway))
         .stdin(Stdio::null())

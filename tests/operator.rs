@@ -347,7 +347,7 @@ async fn status_tells_what_needs_a_look_and_exits_by_it() {
 
 #[test]
 fn a_shell_completes_commands() {
-    let program = env!("CARGO_BIN_EXE_tidegate");
+    let program = crate::harness::binary();
     let script = format!("source <('{program}' completions bash) && complete -p tidegate");
     let output = std::process::Command::new("bash").args(["-c", &script]).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));

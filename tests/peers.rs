@@ -129,7 +129,7 @@ async fn the_first_message_of_the_readme_can_be_pasted() {
     let gateway = Gateway::setup().without_password().start().await;
     // Where a checkout has what `cargo run --release` has built.
     fs::create_dir_all(gateway.path("target/release")).unwrap();
-    symlink(env!("CARGO_BIN_EXE_tidegate"), gateway.path("target/release/tidegate")).unwrap();
+    symlink(crate::harness::binary(), gateway.path("target/release/tidegate")).unwrap();
     let printed = gateway.stdout();
     let export = printed.lines().find(|line| line.trim_start().starts_with("export TIDEGATE_URL")).unwrap();
     let readme = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/README.md"));

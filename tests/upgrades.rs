@@ -248,7 +248,7 @@ async fn without_room_for_the_copy_there_is_no_upgrade() {
     leave(&mut gateway, &endpoint, RELEASED).await;
     let refused = async |before: &str, reserve_bytes: u64, reason: &str| {
         let mut command = Command::new("sh");
-        command.args(["-c", &format!("{before} exec \"$0\" \"$@\""), env!("CARGO_BIN_EXE_tidegate")]);
+        command.args(["-c", &format!("{before} exec \"$0\" \"$@\""), crate::harness::binary()]);
         command.args(gateway.serve_arguments());
         let env = [("TIDEGATE_STORE__RESERVE_BYTES".to_owned(), reserve_bytes.to_string())];
         let mut program = Program::spawn_command(command, &env, &gateway.path("."), reason.split(' ').next().unwrap());

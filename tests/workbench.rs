@@ -19,7 +19,7 @@ fn plugin(arguments: &[&str], component_name: &str, input: &str) -> (bool, Strin
     let place = TempDir::new().unwrap();
     fs::write(place.path().join("mine.wasm"), component(component_name)).unwrap();
     fs::write(place.path().join("input"), input).unwrap();
-    let mut command = Command::new(env!("CARGO_BIN_EXE_tidegate"));
+    let mut command = Command::new(crate::harness::binary());
     command.arg("plugin").args(arguments).current_dir(&place).env("XDG_CACHE_HOME", cache());
     command.stdin(fs::File::open(place.path().join("input")).unwrap());
     run(&mut command)
@@ -141,7 +141,7 @@ fn a_script_needs_nothing_but_its_text() {
         let place = TempDir::new().unwrap();
         fs::write(place.path().join("hot.js"), text).unwrap();
         fs::write(place.path().join("input"), input).unwrap();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_tidegate"));
+        let mut command = Command::new(crate::harness::binary());
         command.args(["plugin", "try", "hot.js", "--settings", r#"{"limit":20}"#]);
         if !text.contains("function filter(") {
             command.args(["--world", "filter"]);

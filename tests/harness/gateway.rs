@@ -254,7 +254,7 @@ impl Gateway {
     /// Another command of the program, by the administrator, with this on standard input.
     pub(crate) fn terminal(&self, arguments: &[&str], input: &str) -> Command {
         fs::write(self.path("input"), input).unwrap();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_tidegate"));
+        let mut command = Command::new(super::binary());
         command.args(arguments).current_dir(self.path(".")).stdin(File::open(self.path("input")).unwrap());
         let url = format!("http://{}", self.addr);
         command.envs([("TIDEGATE_URL", &*url), ("TIDEGATE_USER", USER), ("TIDEGATE_PASSWORD", PASSWORD)]);
@@ -455,7 +455,7 @@ impl Program {
         directory: &Path,
         name: &str,
     ) -> Self {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_tidegate"));
+        let mut command = Command::new(super::binary());
         command.args(arguments);
         Self::spawn_command(command, env, directory, name)
     }

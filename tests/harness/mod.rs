@@ -19,6 +19,7 @@ mod tls;
 mod witness;
 mod words;
 
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 pub(crate) use broker::{Broker, Published, Verdict};
@@ -40,6 +41,14 @@ pub(crate) use words::{TIME, alarm, event, forwarded, measurement, of_object, of
 
 /// How long anything may take before a test fails: long, since many gateways share the machine.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+
+/// The binary under test. `TEST_BINARY` selects another one, such as a release build, or an older version on which a
+/// regression test must fail.
+pub(crate) fn binary() -> &'static str {
+    static PATH: LazyLock<String> =
+        LazyLock::new(|| std::env::var("TEST_BINARY").unwrap_or_else(|_| env!("CARGO_BIN_EXE_tidegate").to_owned()));
+    &PATH
+}
 
 /// Waits until `look` finds something.
 pub(crate) async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {

@@ -32,7 +32,7 @@ async fn the_first_message_comes_when_the_manual_is_pasted() {
     // The default port may be taken.
     let mqtt = gateway.listener("mqtt");
     let there = |name: &str| format!("{name}() {{ command {name} -h {} -p {} \"$@\"; }}\n", mqtt.ip(), mqtt.port());
-    let program = format!("tidegate() {{ '{}' \"$@\"; }}\n", env!("CARGO_BIN_EXE_tidegate"));
+    let program = format!("tidegate() {{ '{}' \"$@\"; }}\n", crate::harness::binary());
     let before = [program, there("mosquitto_pub"), there("mosquitto_sub")].concat();
     let said = paste(&gateway, "messaging-api.md", "The first message", &before);
     assert!(said.contains("/tt/weather/utrecht/t 21.5\n") && said.ends_with("22.5"), "{said}");

@@ -48,7 +48,7 @@ fn configure(gateway: &Gateway) {
     let commands = commands.replace("/etc/prometheus", &place).replace("127.0.0.1:8080", &gateway.addr.to_string());
     let before = format!(
         "set -e\nsudo() {{ \"$@\"; }}\nsystemctl() {{ :; }}\ntidegate() {{ {} \"$@\"; }}\n",
-        env!("CARGO_BIN_EXE_tidegate")
+        crate::harness::binary()
     );
     // A minute is long for a test.
     let after = format!("echo 'global: {{scrape_interval: 1s}}' >> {place}/prometheus.yml");

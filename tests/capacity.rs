@@ -1,0 +1,1 @@
+//! The limits of the store, and what happens when they are reached.

@@ -1,0 +1,1 @@
+//! `tidegate recover`: saving the readable rows of a damaged database.

@@ -1,0 +1,1 @@
+//! What the gateway acknowledges over MQTT, and how it reports what it refuses.
