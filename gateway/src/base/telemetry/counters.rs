@@ -24,6 +24,7 @@ static OFTEN: LazyLock<Often> = LazyLock::new(|| Often {
     messages_redelivered: counter!("tidegate_messages_redelivered_total"),
     messages_acknowledged: counter!("tidegate_messages_acknowledged_total"),
     objects_stored: counter!("tidegate_objects_stored_total"),
+    objects_evicted: counter!("tidegate_objects_evicted_total"),
     records_stored: counter!("tidegate_stream_records_total"),
     commit_seconds: histogram!("tidegate_commit_seconds"),
     commit_commands: histogram!("tidegate_commit_commands"),
@@ -39,6 +40,8 @@ pub(crate) struct Often {
     pub(crate) messages_acknowledged: Counter,
     /// Measurements and events.
     pub(crate) objects_stored: Counter,
+    /// Measurements and events that were deleted early to make room.
+    pub(crate) objects_evicted: Counter,
     /// In the logs of streams.
     pub(crate) records_stored: Counter,
     pub(crate) commit_seconds: Histogram,
