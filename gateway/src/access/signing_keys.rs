@@ -1,11 +1,11 @@
 //! The keys that sign tokens, one per kind, each in a file of its own.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use crate::base::data_dir::KEYS;
+use crate::base::data_dir::{KEYS, create_private_dir};
 use crate::base::random::random;
 
 /// Length of a key: that of the hash of HS256 (RFC 7518, section 3.2).
@@ -132,7 +132,7 @@ fn read(path: &Path) -> Result<SigningKey, KeyError> {
 
 fn create(path: &Path) -> io::Result<()> {
     let directory = path.parent().expect("invariant: a key lies in its directory");
-    DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+    create_private_dir(directory)?;
     let unfinished = path.with_extension("key.new");
     // One that a crash left behind may have any mode.
     match fs::remove_file(&unfinished) {

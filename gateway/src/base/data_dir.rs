@@ -15,12 +15,7 @@ pub(crate) const KEYS: &str = "keys";
 
 /// Takes the data directory, which is created if absent, for this process; `None` when another has it.
 pub(crate) fn lock(data: &Path) -> anyhow::Result<Option<File>> {
-    // Messages and password hashes are nobody else's business.
-    DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(data)
-        .with_context(|| format!("{} could not be created", directory(data)))?;
+    create_private_dir(data).with_context(|| format!("{} could not be created", directory(data)))?;
     // An error would stop containers, whose volumes often belong to somebody else.
     if let Ok(Some(who)) = open_to(data) {
         let data = directory(data);
@@ -34,6 +29,15 @@ pub(crate) fn lock(data: &Path) -> anyhow::Result<Option<File>> {
         Err(TryLockError::WouldBlock) => Ok(None),
         Err(TryLockError::Error(error)) => Err(error).with_context(|| format!("{} cannot be locked", directory(data))),
     }
+}
+
+/// Creates a directory and its missing parents with mode 700, since they hold messages, password hashes and keys. Each
+/// new name is flushed in its parent; otherwise a power cut could take the directory with all that was flushed inside it.
+pub(crate) fn create_private_dir(path: &Path) -> io::Result<()> {
+    let path = std::path::absolute(path)?;
+    let missing = path.ancestors().take_while(|ancestor| !ancestor.exists()).count();
+    DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
+    path.ancestors().skip(1).take(missing).try_for_each(|parent| File::open(parent)?.sync_all())
 }
 
 /// Who else may write to a file or directory than this user and root, if somebody may; as in "belongs to the user 1000".

@@ -16,6 +16,7 @@ pub(crate) mod own_program;
 mod pem;
 pub(crate) mod quick_hash;
 pub(crate) mod random;
+pub(crate) mod supervisor;
 pub mod telemetry;
 pub mod text;
 pub mod time;

@@ -22,7 +22,7 @@ use crate::base::own_program::environment;
 use crate::cli::output::{eprint, print};
 use crate::http::request::path_segment;
 use crate::operate::tenants::ADMIN;
-use crate::store::{FILE_NAME, Statement, Store, Transaction};
+use crate::store::{Effect, FILE_NAME, Statement, Store, Transaction};
 
 /// Where the accounts are.
 #[derive(Args, Debug)]
@@ -288,7 +288,7 @@ async fn users_on_disk(directory: &Directory, tenant: &Tenant, command: &UserCom
             let line = format!("{name}\t{}", account.row.roles);
             Ok(Done { line: Some(line), ..Done::silent(statements) })
         }
-        UserCommand::Remove { name } => Ok(Done::silent(users.remove(name).await?)),
+        UserCommand::Remove { name } => Ok(Done { effect: Effect::Frees, ..Done::silent(users.remove(name).await?) }),
         UserCommand::Password { name } => {
             let password = Password::new();
             let mut account = users.get(name).await?;
@@ -325,7 +325,8 @@ async fn tenants_on_disk(directory: &Directory, command: &TenantCommand) -> anyh
             Ok(Done::shown(statements, password, format!("{name}/{admin}")))
         }
         TenantCommand::Remove { name, purge } => {
-            Ok(Done::silent(tenants.remove(&name.as_str().into(), *purge, now_ms).await?))
+            let statements = tenants.remove(&name.as_str().into(), *purge, now_ms).await?;
+            Ok(Done { effect: Effect::Frees, ..Done::silent(statements) })
         }
         TenantCommand::List => {
             let rows = tenants.list(0, u64::MAX).await?;
@@ -395,8 +396,8 @@ impl Directory {
 
     /// Carries out what was decided.
     async fn close(mut self, done: anyhow::Result<Done>) -> anyhow::Result<()> {
-        let Done { statements, password, line } = done?;
-        self.store.writer.commit(&Transaction { statements, ..Transaction::default() }).await?;
+        let Done { effect, statements, password, line } = done?;
+        self.store.writer.commit(&Transaction { effect, statements, ..Transaction::default() }).await?;
         self.store.close().await?;
         print(line.as_slice())?;
         match password {
@@ -408,6 +409,7 @@ impl Directory {
 
 /// What is left to do on the disk.
 struct Done {
+    effect: Effect,
     statements: Vec<Statement>,
     /// To be shown after the commit, with its user.
     password: Option<(Password, String)>,
@@ -417,7 +419,7 @@ struct Done {
 
 impl Done {
     fn silent(statements: Vec<Statement>) -> Self {
-        Self { statements, password: None, line: None }
+        Self { effect: Effect::Grows, statements, password: None, line: None }
     }
 
     fn shown(statements: Vec<Statement>, password: Password, user: String) -> Self {

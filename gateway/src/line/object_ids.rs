@@ -44,7 +44,7 @@ impl ObjectIds {
         let values = vec![Value::Int(end.cast_signed())];
         let statement = Statement { sql: "UPDATE meta SET v = ? WHERE k = 'object_id'", values };
         // Boxed, or every request would carry room for it.
-        Box::pin(writer.commit_rows(vec![statement])).await?;
+        Box::pin(writer.commit_bookkeeping(vec![statement])).await?;
         *self.block.lock().unwrap_or_else(PoisonError::into_inner) = Block { next: start + count, end };
         Ok(start)
     }

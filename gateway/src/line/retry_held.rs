@@ -15,6 +15,7 @@ use super::routes_in_force::Routes;
 use super::writer::Writer;
 use crate::base::message::Tenant;
 use crate::base::random::chance;
+use crate::base::supervisor::supervised;
 use crate::base::telemetry::messages_dropped;
 
 /// Time between two looks.
@@ -63,7 +64,7 @@ impl Retries {
         for (subscription, tenant) in leading {
             attempts.entry(subscription).or_insert_with(|| {
                 let task = retry(self.pipeline.clone(), tenant, subscription, self.longest_pause);
-                AbortOnDropHandle::new(tokio::spawn(task))
+                AbortOnDropHandle::new(tokio::spawn(supervised("held messages", task)))
             });
         }
     }

@@ -27,7 +27,7 @@ pub async fn load(store: &SqlitePool, plugins: &Plugins) -> Result<(), sqlx::Err
 pub async fn keep(plugins: Plugins, writer: Writer, stopping: CancellationToken) {
     let Some(mut changes) = plugins.quarantine().follow() else { return };
     while let Some(Some(change)) = stopping.run_until_cancelled(changes.recv()).await {
-        if let Err(error) = writer.commit_rows(vec![statement(change)]).await {
+        if let Err(error) = writer.commit_bookkeeping(vec![statement(change)]).await {
             tracing::warn!(%error, "a change of a plugin's quarantine was not written down; a restart will not know it");
         }
     }

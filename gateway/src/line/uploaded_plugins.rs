@@ -415,7 +415,7 @@ impl Registry {
             ],
         };
         let statements = versions.iter().map(delete).collect();
-        self.writer.commit_rows(statements).await?;
+        self.writer.delete_rows(statements).await?;
         self.let_go(tenant, versions).await
     }
 

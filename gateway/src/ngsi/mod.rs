@@ -23,6 +23,7 @@ use self::entities::Entities;
 use self::error::Error;
 use self::subscriptions::index::Index;
 use self::tenants::{OfTenants, Tenants};
+use crate::base::supervisor::supervised;
 use crate::http::shared_state::{Core, HandlerState};
 
 /// The state of the family's handlers.
@@ -67,7 +68,7 @@ impl App {
 
     /// Begins to notify by the clock.
     pub fn start(self: &Arc<Self>) {
-        self.consumers.spawn(subscriptions::timing::run(self.clone()));
+        self.consumers.spawn(supervised("NGSI-LD timers", subscriptions::timing::run(self.clone())));
     }
 }
 

@@ -99,7 +99,7 @@ impl OfTenants {
             "DELETE FROM ngsi_type WHERE tenant = ?",
         ];
         let statement = |sql| Statement { sql, values: vec![Value::Text(tenant.to_string())] };
-        Ok(self.writer.commit_rows(sql.map(statement).into()).await?)
+        Ok(self.writer.delete_rows(sql.map(statement).into()).await?)
     }
 }
 

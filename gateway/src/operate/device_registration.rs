@@ -213,7 +213,8 @@ pub(crate) async fn delete(
     let tenant = &caller.require(Role::DeviceControlAdmin)?.tenant;
     let _held = app.accounts.lock(tenant.clone()).await;
     let device = find(&app, tenant, &id).await?.ok_or_else(missing)?;
-    commit(&app, FORGET, vec![text(tenant.as_str()), text(&device.id)]).await?;
+    let values = vec![text(tenant.as_str()), text(&device.id)];
+    app.writer.delete_rows(vec![Statement { sql: FORGET, values }]).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 

@@ -110,7 +110,7 @@ impl Removal {
         if ids.is_empty() {
             return Ok(false);
         }
-        self.writer.commit_rows(inventory::deletions(&ids)).await?;
+        self.writer.delete_rows(inventory::deletions(&ids)).await?;
         ids.iter().for_each(|id| self.sources.remove(*id));
         Ok(true)
     }
@@ -120,7 +120,7 @@ impl Removal {
             self.writer.set_topic(key, Settings::default()).await?;
         }
         self.writer.set_tenant(tenant.name.clone(), Settings::default()).await?;
-        Ok(self.writer.commit_rows(vec![tenant.settle()]).await?)
+        Ok(self.writer.commit_bookkeeping(vec![tenant.settle()]).await?)
     }
 }
 

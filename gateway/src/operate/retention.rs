@@ -194,7 +194,7 @@ impl Retention {
             return Ok(());
         }
         values.push(Value::Text(id_list(ids)));
-        self.writer.commit_rows(vec![Statement { sql, values }]).await
+        self.writer.delete_rows(vec![Statement { sql, values }]).await
     }
 }
 
@@ -226,7 +226,13 @@ mod tests {
             let ledger = Ledger::load(&mut writer, readers.clone(), backlog, clock.clone()).await.unwrap();
             let limits = ConsumerLimits { topics: 1, consumers: 1, group: GroupLimits { window: 1, members: 1 } };
             let (writer, _) = Writer::spawn(writer, ledger, clock.clone(), limits);
-            let days = config::Retention { measurements_days: 1, events_days: 2, alarms_days: 1, operations_days: 1 };
+            let days = config::Retention {
+                measurements_days: 1,
+                events_days: 2,
+                alarms_days: 1,
+                operations_days: 1,
+                ..Default::default()
+            };
             Self { _dir: dir, retention: Retention::new(&days, readers, writer, clock) }
         }
 

@@ -107,7 +107,7 @@ pub(crate) async fn delete(
     let _subscribing = app.subscribing.lock().await;
     let statements = tenants(&app).remove(&tenant, purge, app.clock.now_ms()).await?;
     let plugins = app.registry.list(&tenant).await?;
-    app.writer.commit_rows(statements).await?;
+    app.writer.delete_rows(statements).await?;
     app.auth.remove_tenant(&tenant);
     for route in app.routes.of(&tenant) {
         app.put_out_of_force(&tenant, route.id);

@@ -105,7 +105,7 @@ pub(crate) async fn delete(
     let tenant = own(&caller, &tenant)?;
     let _held = app.accounts.lock(tenant.clone()).await;
     let statements = users(&app, tenant).remove(&name).await?;
-    app.writer.commit_rows(statements).await?;
+    app.writer.delete_rows(statements).await?;
     app.auth.remove(tenant, &name);
     Ok(StatusCode::NO_CONTENT.into_response())
 }

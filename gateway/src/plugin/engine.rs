@@ -11,6 +11,7 @@ use wasmtime::{Config, Engine, EngineWeak};
 
 use super::{PluginError, PluginLimits};
 use crate::base::config::PluginEngine;
+use crate::base::supervisor::supervised_thread;
 
 /// How exact a deadline is.
 const TICK: Duration = Duration::from_millis(5);
@@ -85,7 +86,7 @@ impl Clock {
         let handle = thread::Builder::new()
             .name("tidegate-epoch".into())
             .stack_size(128 << 10)
-            .spawn(move || shared.tick(&engine))?;
+            .spawn(move || supervised_thread("plugin timer", || shared.tick(&engine)))?;
         Ok(Self { state, ticker: handle.thread().clone(), handle: Mutex::new(Some(handle)) })
     }
 

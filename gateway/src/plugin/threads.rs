@@ -21,6 +21,7 @@ use super::stopwatch::Stopwatch;
 use super::tenant_turns::Turns;
 use super::{Answered, Fault, Instance, PluginError, PluginLimits, Verdict};
 use crate::base::message::Message;
+use crate::base::supervisor::supervised_thread;
 use crate::base::telemetry::at_zero;
 
 /// Host code needs its share of the stack besides the guest's: an overflow there would end the process.
@@ -142,7 +143,7 @@ impl Pool {
                 thread::Builder::new()
                     .name(name)
                     .stack_size(HOST_STACK + limits.stack_bytes)
-                    .spawn(move || work(worker, &inbox))?,
+                    .spawn(move || supervised_thread("plugin thread", || work(worker, &inbox)))?,
             );
             Ok(Lane { permits: Arc::new(Semaphore::new(queue)), orders })
         };

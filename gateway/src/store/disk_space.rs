@@ -8,6 +8,7 @@ use nix::sys::statvfs::{Statvfs, fstatvfs, statvfs};
 use sqlx::SqlitePool;
 
 use super::{StoreError, wal_of};
+use crate::base::config;
 
 /// Sizes in bytes.
 #[derive(Clone, Copy, Debug)]
@@ -36,6 +37,19 @@ impl Size {
         let wal = length(&wal_of(&file));
         let available = file.parent().and_then(|directory| available(directory).ok());
         Ok(Self { database: bytes(pages), free: bytes(free), wal, available })
+    }
+
+    /// Bytes of the pages that hold data.
+    #[must_use]
+    pub fn used(&self) -> u64 {
+        self.database - self.free
+    }
+
+    /// What [`Size::used`] can grow to before `store.max_bytes` or `store.reserve_bytes` is reached.
+    #[must_use]
+    pub fn capacity(&self, config: &config::Store) -> u64 {
+        let growth = self.available.map_or(u64::MAX, |available| available.saturating_sub(config.reserve_bytes));
+        config.max_bytes.min(self.database.saturating_add(growth))
     }
 }
 

@@ -74,7 +74,7 @@ mod tests {
 
     use super::*;
     use crate::base::config;
-    use crate::store::{ObjectRow, Store, StoreError, Writing};
+    use crate::store::{Effect, ObjectRow, Store, StoreError, Writing};
 
     const PAGES: i64 = 1024;
 
@@ -124,7 +124,7 @@ mod tests {
             // Every tenth of them goes.
             let sql = "DELETE FROM measurement WHERE id % 10 = ?";
             let statements = vec![Statement { sql, values: vec![Value::Int(round)] }];
-            writing.commit(&Transaction { statements, ..Transaction::default() }).await.unwrap();
+            writing.commit(&Transaction { effect: Effect::Frees, statements, ..Transaction::default() }).await.unwrap();
         }
         writing.place_measurements().await.unwrap();
         assert!(number(writing, RECENT).await <= WAITING.cast_signed());

@@ -4,7 +4,7 @@
 
 use rusqlite::Connection;
 
-use super::{ObjectRow, Statement};
+use super::ObjectRow;
 
 /// Sources with the names of their series that are remembered; those beyond are looked up in the table again.
 const PLACES: usize = 1 << PLACE_BITS;
@@ -31,13 +31,6 @@ impl Noted {
             row.series != 0 && std::mem::replace(&mut self.0[(key >> (u64::BITS - PLACE_BITS)) as usize], key) != key
         };
         measurements.iter().filter(is_new).map(|row| row.id).collect()
-    }
-
-    /// Whether these statements doubt that a series is still there: then it has to be noted again when it comes.
-    pub(super) fn are_doubted(statements: &[Statement]) -> bool {
-        statements
-            .iter()
-            .any(|statement| statement.sql.starts_with("UPDATE measurement_series SET measurement = -measurement"))
     }
 }
 

@@ -28,7 +28,7 @@ pub use backup::{CopyError, copy, copy_stopped};
 pub use disk_space::Size;
 pub use integrity::check;
 pub use long_reads::LongReads;
-pub use transaction::{CursorRow, MessageRow, ObjectRow, Statement, Transaction, Value};
+pub use transaction::{CursorRow, Effect, MessageRow, ObjectRow, Statement, Transaction, Value};
 pub use write_connection::Writing;
 
 use migrations::MIGRATIONS;

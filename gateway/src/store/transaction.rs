@@ -103,14 +103,31 @@ pub struct CursorRow {
     pub acknowledged_ms: Option<i64>,
 }
 
+/// What a write does to the size of the store, as declared by its author. A commit of several writes has the greatest of
+/// their effects.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Effect {
+    /// Records progress, such as a cursor or a counter, on which later deletions depend. Allowed in a full store.
+    Bookkeeping,
+    /// Deletes data. Allowed in a full store, whose reserve takes the little that it adds, such as a notification.
+    Frees,
+    /// Adds data, so it is refused in a full store.
+    #[default]
+    Grows,
+}
+
 /// The rows of one commit.
 #[derive(Debug, Default)]
 pub struct Transaction {
+    /// Decides whether the limits of the store apply.
+    pub effect: Effect,
+    /// The statements invalidate rows of `measurement_series`, so the writer must forget which series it has recorded.
+    pub invalidates_series: bool,
     /// Time of the messages' admission, ms since the epoch.
     pub now_ms: i64,
     /// Single statements, run first and in order.
     pub statements: Vec<Statement>,
-    /// They move rows from one table to another: what they delete makes no room.
+    /// They move rows from one table to another, which changes many more pages than their values suggest.
     pub moves: bool,
     /// New measurements.
     pub measurements: Vec<ObjectRow>,
@@ -136,32 +153,10 @@ impl Transaction {
         self.statements.is_empty() && self.measurements.is_empty() && self.events.is_empty()
     }
 
-    /// Whether it makes room: it takes rows away, or says what is not needed any more. The few bytes that it may add for that
-    /// (a notification, a cursor, a counter) are what a full store keeps its last room for.
-    #[must_use]
-    pub fn relieves(&self) -> bool {
-        const SMALL: [&str; 6] = [
-            "UPDATE cursor ",
-            "UPDATE meta ",
-            "INSERT OR REPLACE INTO meta(",
-            "INSERT INTO gap(",
-            // Records of streams can only be deleted once their latest values are saved.
-            "INSERT INTO stream_latest(",
-            "UPDATE stream_partition ",
-        ];
-        let is_small = |statement: &Statement| SMALL.iter().any(|small| statement.sql.starts_with(small));
-        let grows = !self.measurements.is_empty() || !self.events.is_empty();
-        !grows && !self.moves && (self.deletes() || self.messages.is_empty() && self.statements.iter().all(is_small))
-    }
-
-    /// Whether its commit shows that there is room again: it made some, or needed some.
+    /// Whether its commit shows that a full store has space again: it either freed some or needed some.
     #[must_use]
     pub fn shows_room(&self) -> bool {
-        !self.freed.is_empty() || self.deletes() || !self.relieves()
-    }
-
-    fn deletes(&self) -> bool {
-        self.statements.iter().any(|statement| statement.sql.starts_with("DELETE"))
+        !self.freed.is_empty() || self.effect != Effect::Bookkeeping
     }
 
     /// Bytes of pages that it takes at most, what it changes in indexes included.
@@ -254,36 +249,5 @@ mod tests {
     fn rows_in_one_statement_may_take_a_page_each() {
         let over_half_a_page = Value::Blob(vec![0; 2_100].into());
         assert!(Statement { sql: "", values: vec![over_half_a_page; 16] }.most_bytes() >= 16 * PAGE_BYTES);
-    }
-
-    #[test]
-    fn what_makes_room_is_told_from_what_needs_it() {
-        let statements = |sql: &[&'static str]| sql.iter().map(|sql| Statement { sql, values: Vec::new() }).collect();
-        let of = |sql: &[&'static str]| Transaction { statements: statements(sql), ..Transaction::default() };
-        let message = || MessageRow { id: 1, topic: 1, slot: 0, body: Bytes::new(), held: None };
-        let settling = Transaction { freed: vec![1], ..of(&["INSERT OR REPLACE INTO meta(k, v) VALUES (?, ?)"]) };
-        let deleting = Transaction { messages: vec![message()], ..of(&["DELETE FROM event WHERE id = ?"]) };
-        let expiring = Transaction { freed: vec![1], ..of(&["INSERT INTO gap(consumer) VALUES (?)"]) };
-        let moving = of(&["UPDATE meta SET v = ? WHERE k = 'message_id'", "UPDATE cursor SET hi = ?"]);
-        let told = Transaction { messages: vec![message()], ..Transaction::default() };
-        for (transaction, relieves, shows_room) in [
-            (&settling, true, true),
-            (&deleting, true, true),
-            (&expiring, true, true),
-            (&moving, true, false),
-            (&told, false, true),
-            (
-                &Transaction {
-                    moves: true,
-                    ..of(&["INSERT INTO measurement_by_source", "DELETE FROM measurement_recent"])
-                },
-                false,
-                true,
-            ),
-            (&of(&["UPDATE event SET body = ?"]), false, true),
-            (&of(&["INSERT INTO consumer(topic) VALUES (?)", "UPDATE meta SET v = ?"]), false, true),
-        ] {
-            assert_eq!((transaction.relieves(), transaction.shows_room()), (relieves, shows_room), "{transaction:?}");
-        }
     }
 }

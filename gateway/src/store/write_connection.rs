@@ -14,7 +14,7 @@ use super::disk_space::{available_beside, length};
 use super::measurement_index::Recent;
 use super::measurement_series::Noted;
 use super::write_ahead_log::{FRAME_BYTES, Log, Mover};
-use super::{BUSY_WAIT, FILE_NAME, LongReads, PAGE_BYTES, StoreError, Transaction, wal_of};
+use super::{BUSY_WAIT, Effect, FILE_NAME, LongReads, PAGE_BYTES, StoreError, Transaction, wal_of};
 use crate::base::config::Durability;
 use crate::base::{config, fault_points};
 
@@ -156,14 +156,14 @@ impl Writing {
         if let Some(error) = self.disk_failed() {
             return Err(error);
         }
-        let relieves = transaction.relieves();
-        if !relieves && !self.has_room(transaction)? {
+        let grows = transaction.effect == Effect::Grows;
+        if grows && !self.has_room(transaction)? {
             self.move_log(AHEAD_PAGES);
             return Err(StoreError::Full);
         }
         fault_points::point("before-commit");
         let mut result = self.try_commit(transaction).await;
-        if relieves && matches!(result, Err(StoreError::Full)) {
+        if !grows && matches!(result, Err(StoreError::Full)) {
             self.limit_pages(self.max_pages + RELIEF_PAGES).await?;
             result = self.try_commit(transaction).await;
             self.limit_pages(self.max_pages).await?;
@@ -222,7 +222,7 @@ impl Writing {
         if committed.is_err() {
             self.roll_back().await;
         }
-        if (committed.is_err() && !new_series.is_empty()) || Noted::are_doubted(&transaction.statements) {
+        if (committed.is_err() && !new_series.is_empty()) || transaction.invalidates_series {
             self.series = Noted::default();
         }
         self.wait_for_locks(!matches!(committed, Err(StoreError::Locked)));

@@ -139,6 +139,7 @@ pub(super) const KEYS: &[(&str, Kind)] = &[
     ("retention.events_days", Kind::Number(1..=36_500)),
     ("retention.alarms_days", Kind::Number(1..=36_500)),
     ("retention.operations_days", Kind::Number(1..=36_500)),
+    ("retention.when_full", Kind::Choice(&["refuse", "delete-oldest"])),
     ("store.max_bytes", Kind::Number(MIB..=1_024 * GIB)),
     ("store.reserve_bytes", Kind::Number(0..=1_024 * GIB)),
     // The log is 4 MiB long at all times.
@@ -149,6 +150,7 @@ pub(super) const KEYS: &[(&str, Kind)] = &[
     ("store.max_commit_delay_ms", Kind::Number(0..=5_000)),
     ("store.durability", Kind::Choice(&["commit", "second"])),
     ("store.backup_before_upgrade", Kind::Flag),
+    ("store.recover_at_start", Kind::Flag),
     ("metrics.public", Kind::Flag),
     ("metrics.topics", Kind::Number(0..=1_000_000)),
     ("metrics.consumers", Kind::Number(0..=1_000_000)),

@@ -337,6 +337,18 @@ pub struct Retention {
     pub alarms_days: u64,
     /// Days after its creation that an operation is deleted.
     pub operations_days: u64,
+    /// Whether measurements and events are deleted early when the store is nearly full.
+    pub when_full: WhenFull,
+}
+
+/// What happens to stored history when the store is nearly full.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum WhenFull {
+    /// History is kept, and a full store refuses new data.
+    Refuse,
+    /// The oldest measurements and events are deleted.
+    DeleteOldest,
 }
 
 /// `dsh`
@@ -407,6 +419,8 @@ pub struct Store {
     pub max_commit_delay_ms: u64,
     /// Whether the database is copied before a newer version converts it.
     pub backup_before_upgrade: bool,
+    /// Whether a start recovers a damaged database instead of refusing it.
+    pub recover_at_start: bool,
 }
 
 /// When commits are flushed to the disk.
@@ -569,7 +583,13 @@ impl Default for Plugins {
 
 impl Default for Retention {
     fn default() -> Self {
-        Self { measurements_days: 60, events_days: 60, alarms_days: 60, operations_days: 60 }
+        Self {
+            measurements_days: 60,
+            events_days: 60,
+            alarms_days: 60,
+            operations_days: 60,
+            when_full: WhenFull::Refuse,
+        }
     }
 }
 
@@ -611,6 +631,7 @@ impl Default for Store {
             durability: Durability::Commit,
             max_commit_delay_ms: 0,
             backup_before_upgrade: false,
+            recover_at_start: false,
         }
     }
 }

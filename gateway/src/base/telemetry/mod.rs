@@ -71,12 +71,12 @@ impl Metrics {
         counters::register();
         process::register();
         let upkeep = handle.clone();
-        tokio::spawn(async move {
+        tokio::spawn(super::supervisor::supervised("metrics", async move {
             loop {
                 tokio::time::sleep(UPKEEP).await;
                 upkeep.run_upkeep();
             }
-        });
+        }));
         Ok(Self(handle))
     }
 

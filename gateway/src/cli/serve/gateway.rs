@@ -17,6 +17,7 @@ use crate::base::locks::KeyedLocks;
 use crate::base::memory;
 use crate::base::message::Tenant;
 use crate::base::own_program::own_program;
+use crate::base::supervisor::supervised;
 use crate::base::telemetry;
 use crate::cumulocity::binaries::contents::Contents;
 use crate::cumulocity::inventory::availability::Availability;
@@ -120,11 +121,17 @@ pub(super) async fn build(
         fan_out_bytes: config.limits.fan_out_bytes,
     };
     let stopping = CancellationToken::new();
-    tokio::spawn(clock.clone().keep(data.to_owned(), store::write_ahead_log(data), stopping.clone()));
+    tokio::spawn(supervised(
+        "clock",
+        clock.clone().keep(data.to_owned(), store::write_ahead_log(data), stopping.clone()),
+    ));
     let retention = Retention::new(&config.retention, readers.clone(), writer.clone(), clock.clone());
-    tokio::spawn(retention.run(stopping.clone()));
+    tokio::spawn(supervised("retention", retention.run(stopping.clone())));
     tokio::spawn(compile_ahead(plugins.clone(), stopping.clone()));
-    tokio::spawn(stored_quarantine::keep(plugins.clone(), writer.clone(), stopping.clone()));
+    tokio::spawn(supervised(
+        "plugin quarantine",
+        stored_quarantine::keep(plugins.clone(), writer.clone(), stopping.clone()),
+    ));
     let record_bytes = config.dsh.record_bytes;
     let logs = Logs::open(readers.clone(), writer.clone(), clock.clone(), record_bytes, stopping.clone()).await?;
     let streams = Arc::new(Streams::load(&readers, writer.clone(), logs, config.dsh.latest_bytes).await?);
@@ -138,9 +145,9 @@ pub(super) async fn build(
         ngsi: ngsi.clone(),
         clock: clock.clone(),
     };
-    tokio::spawn(removal.run(stopping.clone()));
+    tokio::spawn(supervised("tenant removal", removal.run(stopping.clone())));
     let binaries = Arc::new(Contents::new(readers.clone(), writer.clone()));
-    tokio::spawn(binaries.clone().tidy(stopping.clone()));
+    tokio::spawn(supervised("file cleanup", binaries.clone().tidy(stopping.clone())));
     let consumers = TaskTracker::new();
     let pushes = Pushes::new(
         &config,
@@ -168,7 +175,7 @@ pub(super) async fn build(
         writer: writer.clone(),
         longest_pause: Duration::from_secs(config.plugins.retry_seconds),
     };
-    tokio::spawn(retries.run(stopping.clone()));
+    tokio::spawn(supervised("held messages", retries.run(stopping.clone())));
     // A body that finds no room waits for a third of the time that it may take to arrive.
     let body_room = BodyRoom::new(2 * config.limits.bulk_bytes, Duration::from_secs(config.limits.request_seconds) / 3);
     let core = Core {

@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 use super::service_manager;
 use crate::base::client_certificates::ClientAuthorities;
 use crate::base::config::{self, ListenAddr};
+use crate::base::supervisor::supervised;
 use crate::base::tls::{self, Certificate};
 use crate::dsh::access::endpoint::TlsPorts;
 use crate::http::accept::ConnectionLimits;
@@ -137,7 +138,10 @@ impl Listeners {
         unsent: Unsent,
         stop: CancellationToken,
     ) {
-        tokio::spawn(reload_on_hangup(self.hangup, self.certificate, self.client_authorities, stop.clone()));
+        tokio::spawn(supervised(
+            "certificate reload",
+            reload_on_hangup(self.hangup, self.certificate, self.client_authorities, stop.clone()),
+        ));
         let serve = async |listener: Option<Http>| {
             if let Some(listener) = listener {
                 listener.serve(handlers.clone(), limits, unsent.clone(), stop.clone()).await;

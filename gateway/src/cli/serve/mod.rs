@@ -20,6 +20,7 @@ use self::service_manager::Starting;
 use crate::base::config::{Config, ListenAddr, NgsiAuth};
 use crate::base::data_dir::{self, directory, lock};
 use crate::base::own_program::environment;
+use crate::base::supervisor::supervised;
 use crate::base::telemetry;
 use crate::cumulocity::alarms::unavailability;
 use crate::cumulocity::error::ApiError;
@@ -110,7 +111,7 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     let (ready, mqtt) = (listeners.ready(), listeners.mqtt(config.mqtt.addr));
     let (ports, summary) = (listeners.tls_ports(config.dsh.mqtts_port), listeners.summary(config.mqtt.addr));
     let Gateway { app, mut writer, first_admin, waiting } = build(config, &args.data, metrics, ports, summary).await?;
-    let loading = tokio::spawn(load_plugins(app.cumulocity.clone(), waiting));
+    let loading = tokio::spawn(supervised("plugin loading", load_plugins(app.cumulocity.clone(), waiting)));
     if tokio::time::timeout(PLUGINS_WAIT, loading).await.is_err() {
         tracing::warn!("plugins are still being loaded; messages for them are held until they are");
     }
@@ -125,9 +126,9 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
         store_admin(&app, admin.account).await?;
     }
 
-    tokio::spawn(full_topic_alarms::watch(app.cumulocity.clone(), base_url.clone()));
-    tokio::spawn(unavailability::watch(app.cumulocity.clone(), base_url.clone()));
-    tokio::spawn(canary::watch(app.clone()));
+    tokio::spawn(supervised("full topic alarms", full_topic_alarms::watch(app.cumulocity.clone(), base_url.clone())));
+    tokio::spawn(supervised("device availability", unavailability::watch(app.cumulocity.clone(), base_url.clone())));
+    tokio::spawn(supervised("canaries", canary::watch(app.clone())));
     app.ngsi.start();
     let stop = app.dsh.closing.clone();
     let router = routes::router(&app);
@@ -135,13 +136,14 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     let mqtt = mqtt::Server::new(vec![Box::new(dsh::mqtt::Clients(app.dsh.clone())), Box::new(clients)], limits.head);
     let router = router.merge(mqtt::websocket::router(mqtt.clone(), ApiError::from));
     let handlers = Handlers { router, shortcuts: shortcuts(&app.cumulocity).into() };
-    let serving = tokio::spawn(listeners.serve(handlers, mqtt.clone(), limits, unsent, stop.clone()));
+    let serving =
+        tokio::spawn(supervised("listeners", listeners.serve(handlers, mqtt.clone(), limits, unsent, stop.clone())));
     tracing::info!(addresses = %ready, profile = ?app.config.limits.profile, "serving");
     if let Some(file) = &args.ready_file {
         write_ready_file(file, &ready)?;
     }
     starting.ready(&format!("Serves {url}"));
-    tokio::spawn(service_manager::say_it_lives(app.writer.clone()));
+    tokio::spawn(supervised("watchdog", service_manager::say_it_lives(app.writer.clone())));
 
     tokio::select! {
         () = signals.wait() => {}

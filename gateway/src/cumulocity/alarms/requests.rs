@@ -39,7 +39,7 @@ use crate::http::caller::Caller;
 use crate::http::request::{json_limits, list_turn, query, read_body};
 use crate::line::pipeline::Request as LineRequest;
 use crate::line::writer::Refused;
-use crate::store::{Statement, Value};
+use crate::store::{Effect, Statement, Value};
 
 /// Alarms that one commit of a request for many changes, and bytes of their bodies: each may also change a device.
 const CHUNK: u32 = 50;
@@ -428,6 +428,7 @@ impl<'a> Changes<'a> {
                 self.line.change.statements.push(Statement { sql: alarm::REPLACE, values });
             }
             if !self.deleted.is_empty() {
+                self.line.change.effect = if self.rows.is_empty() { Effect::Frees } else { Effect::Grows };
                 self.line.change.statements.push(API.deletion_of(&self.deleted));
             }
         }

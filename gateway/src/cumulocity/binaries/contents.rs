@@ -151,18 +151,18 @@ impl Contents {
         let left = "SELECT (SELECT max(number) FROM binary_piece WHERE binary = id) FROM binary WHERE id = ? AND owner IS NULL";
         while let Some(last) = sqlx::query_scalar::<_, Option<i64>>(left).bind(id).fetch_optional(&self.store).await? {
             let Some(last) = last else {
-                self.commit("DELETE FROM binary WHERE id = ?", vec![Value::Int(id)]).await?;
+                self.delete_rows("DELETE FROM binary WHERE id = ?", vec![Value::Int(id)]).await?;
                 break;
             };
             let values = vec![Value::Int(id), Value::Int(last - CHUNK)];
-            self.commit("DELETE FROM binary_piece WHERE binary = ? AND number > ?", values).await?;
+            self.delete_rows("DELETE FROM binary_piece WHERE binary = ? AND number > ?", values).await?;
             tokio::time::sleep(PAUSE).await;
         }
         Ok(())
     }
 
-    async fn commit(&self, sql: &'static str, values: Vec<Value>) -> Result<(), Refused> {
-        self.writer.commit_rows(vec![Statement { sql, values }]).await
+    async fn delete_rows(&self, sql: &'static str, values: Vec<Value>) -> Result<(), Refused> {
+        self.writer.delete_rows(vec![Statement { sql, values }]).await
     }
 }
 

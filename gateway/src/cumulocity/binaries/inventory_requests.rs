@@ -33,6 +33,7 @@ use crate::cumulocity::request::Id;
 use crate::http::caller::Caller;
 use crate::http::problem::{Kind, Problem};
 use crate::http::request::{json_limits, list_turn, query};
+use crate::line::writer::Change;
 
 const PATH: &str = "/inventory/binaries";
 /// Members that the gateway sets.
@@ -119,7 +120,7 @@ pub(crate) async fn replace(
     let messages = vec![message(tenant, &after, Action::Update, render(&after, &caller))];
     let mut statements = vec![replacement(&after)];
     statements.extend(upload.content.give_to(id));
-    submit(&app, tenant, ProcessingMode::Persistent, messages, statements).await?.told?;
+    submit(&app, tenant, ProcessingMode::Persistent, messages, Change::growing(statements)).await?.told?;
     Ok(answer(&caller, &after, &headers))
 }
 

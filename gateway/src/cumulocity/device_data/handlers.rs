@@ -26,6 +26,7 @@ use crate::cumulocity::{App, AppState};
 use crate::http::caller::Caller;
 use crate::http::request::{list_turn, query};
 use crate::line::pipeline::Request as LineRequest;
+use crate::store::Effect;
 
 /// Objects that one commit deletes.
 const CHUNK: u32 = 1000;
@@ -165,6 +166,7 @@ pub(crate) async fn delete<T: ApiObject>(
     let kind = kind.map(Box::from);
     line.messages.push(T::API.message(tenant, Action::Delete, source, kind, "".into(), deletion(id)));
     if mode.stores() {
+        line.change.effect = Effect::Frees;
         line.change.statements.push(T::API.deletion_of(&[id]));
     }
     app.pipeline.submit(tenant, line).await?;
@@ -205,7 +207,7 @@ pub(crate) async fn delete_selected<T: ApiObject>(
             _held = app.objects.lock_all(ids.iter().copied().collect()).await;
             ids = list::still_selected::<T>(&app.store, tenant.as_str(), &filter, &ids).await?;
         }
-        app.writer.commit_rows(vec![T::API.deletion_of(&ids)]).await?;
+        app.writer.delete_rows(vec![T::API.deletion_of(&ids)]).await?;
     }
     Ok(StatusCode::NO_CONTENT.into_response())
 }

@@ -73,7 +73,7 @@ pub(crate) async fn update(
     let before: Event = API.load_allowed(&app, &caller, API.admin, id).await?;
     let reply = Reply { status: StatusCode::OK, location: None, media: API.names.one };
     let after = before.merge(&patch, app.clock.now_ms(), &json_limits(&app.config), limit)?;
-    let body = change(&app, &caller, mode, &after, Vec::new()).await?;
+    let body = change(&app, &caller, mode, &after, Change::default()).await?;
     Ok(reply.respond(&headers, || body.to_vec()))
 }
 
@@ -83,7 +83,7 @@ pub(crate) async fn change(
     caller: &Caller,
     mode: ProcessingMode,
     after: &Event,
-    more: Vec<Statement>,
+    more: Change,
 ) -> Result<Bytes, ApiError> {
     let tenant = &caller.principal.tenant;
     let body = after.text(app, caller);
@@ -91,7 +91,7 @@ pub(crate) async fn change(
     let kind = Some(after.kind.clone());
     request.messages.push(API.message(tenant, Action::Update, after.source, kind, after.time(), body.clone()));
     if mode.stores() {
-        request.change.statements = more;
+        request.change = more;
         request.change.statements.push(Statement {
             sql: "UPDATE event SET updated = ?, body = ? WHERE id = ?",
             values: vec![

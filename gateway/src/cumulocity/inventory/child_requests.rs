@@ -302,7 +302,7 @@ async fn remove(app: &App, tenant: &Tenant, link: &Link, children: BTreeSet<u64>
         values: ends(link.kind, parent, &children),
     };
     let statements = vec![statement, touch(children.iter().chain([&parent]), app.clock.now_ms())];
-    app.writer.commit_rows(statements).await?;
+    app.writer.delete_rows(statements).await?;
     for child in children {
         app.sources.unlink(link.kind, parent, child);
     }

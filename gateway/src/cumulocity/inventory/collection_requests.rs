@@ -26,6 +26,7 @@ use crate::cumulocity::request::{check_one, elements, processing_mode};
 use crate::cumulocity::{App, AppState};
 use crate::http::caller::Caller;
 use crate::http::request::{json_limits, read_body};
+use crate::line::writer::Change;
 use crate::line::writer::Refused;
 
 /// The array of a collection.
@@ -97,7 +98,7 @@ pub(crate) async fn update(State(app): AppState, caller: Caller, request: Reques
         }
         objects.push(object);
     }
-    let done = submit(&app, tenant, mode, messages, statements).await?;
+    let done = submit(&app, tenant, mode, messages, Change::growing(statements)).await?;
     if done.stored {
         objects.iter().for_each(|object| remember(&app, tenant, object));
     }

@@ -147,7 +147,7 @@ pub(crate) async fn delete(State(app): AppState, caller: Caller, named: Named) -
         sql: "DELETE FROM external_id WHERE tenant = ? AND type = ? AND value = ?",
         values: id.key(tenant),
     };
-    app.writer.commit_rows(vec![statement]).await?;
+    app.writer.delete_rows(vec![statement]).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 

@@ -38,7 +38,7 @@ use crate::http::caller::Caller;
 use crate::http::problem::Problem;
 use crate::http::request::{json_limits, query, read_body};
 use crate::line::pipeline::Request as LineRequest;
-use crate::line::writer::Refused;
+use crate::line::writer::{Change, Refused};
 use crate::store::{Statement, Value};
 
 pub(crate) const PATH: &str = "/inventory/managedObjects";
@@ -93,7 +93,7 @@ pub(crate) async fn create_objects(
     }
     statements.extend(more(first));
     fault_points::point("creating-objects");
-    let done = submit(app, tenant, mode, messages, statements).await?;
+    let done = submit(app, tenant, mode, messages, Change::growing(statements)).await?;
     fault_points::point("created-objects");
     if done.stored {
         objects.iter().for_each(|object| remember(app, tenant, object));
@@ -269,7 +269,7 @@ pub(crate) async fn update(
     };
     after.body = app.availability.complete(after.id, &after.body, &app.clock);
     let messages = vec![message(tenant, &after, Action::Update, render(&after, &caller))];
-    let done = submit(&app, tenant, mode, messages, vec![replacement(&after)]).await?;
+    let done = submit(&app, tenant, mode, messages, Change::growing(vec![replacement(&after)])).await?;
     if done.stored {
         remember(&app, tenant, &after);
     }
@@ -362,7 +362,7 @@ async fn delete_objects(
         messages.push(message(tenant, &object, Action::Delete, deletion(id)));
     }
     let _subscribing = app.subscribing.lock().await;
-    let done = submit(app, tenant, mode, messages, inventory::deletions(doomed)).await?;
+    let done = submit(app, tenant, mode, messages, Change::freeing(inventory::deletions(doomed))).await?;
     if done.stored {
         for id in doomed {
             app.sources.remove(*id);
@@ -463,12 +463,12 @@ pub(crate) async fn submit(
     tenant: &Tenant,
     mode: ProcessingMode,
     messages: Vec<Arc<Message>>,
-    statements: Vec<Statement>,
+    change: Change,
 ) -> Result<Done, ApiError> {
     let mut request = LineRequest { messages, ..LineRequest::default() };
     let stored = mode.stores();
     if stored {
-        request.change.statements = statements;
+        request.change = change;
     }
     match app.pipeline.submit(tenant, request).await {
         Ok(()) => Ok(Done { stored, told: Ok(()) }),

@@ -19,7 +19,8 @@ use crate::cumulocity::request::Id;
 use crate::cumulocity::{App, AppState};
 use crate::http::caller::Caller;
 use crate::http::request::list_turn;
-use crate::store::{Statement, Value};
+use crate::line::writer::Change;
+use crate::store::{Effect, Statement, Value};
 
 /// Measurements that one request looks at.
 const STEP: i64 = 50_000;
@@ -109,8 +110,9 @@ async fn look(app: &App, source: i64, all: &mut Vec<Known>) -> Result<(), ApiErr
         "UPDATE measurement_series SET measurement = -measurement, time = 9223372036854775807, id = 9223372036854775807
                  WHERE source = ? AND measurement > 0
                    AND NOT EXISTS (SELECT 1 FROM measurement WHERE id = measurement_series.measurement)";
-    if let Err(refused) = app.writer.commit_rows(vec![Statement { sql: doubt, values: vec![Value::Int(source)] }]).await
-    {
+    let statements = vec![Statement { sql: doubt, values: vec![Value::Int(source)] }];
+    let change = Change { effect: Effect::Bookkeeping, invalidates_series: true, statements, ..Change::default() };
+    if let Err(refused) = app.writer.commit(change).await {
         tracing::debug!(%refused, "series that may be gone are shown, since the store takes no changes");
         return Ok(());
     }
@@ -153,7 +155,7 @@ async fn look(app: &App, source: i64, all: &mut Vec<Known>) -> Result<(), ApiErr
     if was_all {
         all.retain(|known| !known.is_gone());
     }
-    if let Err(refused) = app.writer.commit_rows(changes).await {
+    if let Err(refused) = app.writer.commit_bookkeeping(changes).await {
         tracing::debug!(%refused, "the next one who asks for the series looks again");
     }
     Ok(())

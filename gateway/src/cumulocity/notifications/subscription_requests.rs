@@ -218,7 +218,7 @@ async fn remove(app: &App, tenant: &Tenant, subscriptions: &[Arc<Subscription>])
         values: vec![Value::Int(subscription.id.cast_signed())],
     };
     let statements = subscriptions.iter().map(deletion).collect();
-    app.writer.commit_rows(statements).await?;
+    app.writer.delete_rows(statements).await?;
     for subscription in subscriptions {
         app.put_out_of_force(tenant, subscription.id);
     }

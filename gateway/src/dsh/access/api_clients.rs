@@ -171,7 +171,7 @@ impl ApiClients {
         let _held = self.changing.lock().await;
         let known = self.get(id).ok_or(ApiClientError::Missing)?;
         let values = vec![Value::Text(id.to_owned())];
-        writer.commit_rows(vec![Statement { sql: "DELETE FROM api_client WHERE id = ?", values }]).await?;
+        writer.delete_rows(vec![Statement { sql: "DELETE FROM api_client WHERE id = ?", values }]).await?;
         self.write().remove(&known.id);
         Ok(())
     }

@@ -165,7 +165,7 @@ impl Streams {
     async fn remove(&self, stream: &Stream) -> Result<(), Refused> {
         stream.log.close().await;
         let values = vec![Value::Int(stream.row)];
-        self.writer.commit_rows(vec![Statement { sql: "UPDATE stream SET name = NULL WHERE id = ?", values }]).await?;
+        self.writer.delete_rows(vec![Statement { sql: "UPDATE stream SET name = NULL WHERE id = ?", values }]).await?;
         self.by_name.write().unwrap_or_else(PoisonError::into_inner).remove(&stream.name);
         stream.deleted.cancel();
         stream.live.delete();

@@ -25,7 +25,7 @@ use crate::base::fault_points;
 use crate::line::backlog::staged_batch::{Room, Touched};
 use crate::line::backlog::topic_key::TopicKey;
 use crate::line::consumer::{Busy, Cursor, GroupLimits, Slot};
-use crate::store::{CursorRow, MessageRow, Statement, StoreError, Transaction, Value, Writing};
+use crate::store::{CursorRow, Effect, MessageRow, Statement, StoreError, Transaction, Value, Writing};
 
 /// Messages that one transaction deletes when a consumer's backlog is given up.
 const GARBAGE_PER_COMMIT: usize = 1000;
@@ -109,7 +109,8 @@ impl Ledger {
         let now_ms = self.topics.now_ms();
         self.next_volatile_id = self.next_volatile_id.max(now_ms.cast_unsigned() << VOLATILE_ID_BITS);
         let garbage = self.garbage.split_off(self.garbage.len().saturating_sub(GARBAGE_PER_COMMIT));
-        let transaction = Transaction { now_ms, freed: garbage.clone(), ..Transaction::default() };
+        let transaction =
+            Transaction { effect: Effect::Bookkeeping, now_ms, freed: garbage.clone(), ..Transaction::default() };
         Staged { transaction, garbage, ..Staged::default() }
     }
 
@@ -201,6 +202,7 @@ impl Ledger {
             }
         }
         if !released.is_empty() {
+            staged.transaction.effect = Effect::Frees;
             let ids = serde_json::to_string(&released).expect("invariant: numbers always serialize");
             staged.transaction.statements.push(Statement {
                 sql: "DELETE FROM msg WHERE id IN (SELECT value FROM json_each(?))",
@@ -329,7 +331,14 @@ impl Ledger {
         let Some(consumer) = parked(&topic.log()) else { return Ok(()) };
         let cursor = CursorRow { consumer, hi: self.next_id, holes: Vec::new(), acknowledged_ms: None };
         let statements = vec![staged_batch::park(consumer, false)];
-        writing.commit(&Transaction { statements, cursors: vec![cursor], ..Transaction::default() }).await?;
+        writing
+            .commit(&Transaction {
+                effect: Effect::Bookkeeping,
+                statements,
+                cursors: vec![cursor],
+                ..Transaction::default()
+            })
+            .await?;
         topic.log().resume(&who.consumer, self.next_id);
         Ok(())
     }
@@ -391,7 +400,8 @@ impl Ledger {
     /// Stores settings and puts them in force. Messages that are over a lower quota stay.
     pub async fn set(&self, writing: &mut Writing, scope: Scope, settings: Settings) -> Result<(), StoreError> {
         let statements = vec![settings::statement(&scope, settings)];
-        writing.commit(&Transaction { statements, ..Transaction::default() }).await?;
+        let effect = if settings == Settings::default() { Effect::Frees } else { Effect::Grows };
+        writing.commit(&Transaction { effect, statements, ..Transaction::default() }).await?;
         self.topics.set(scope, settings);
         Ok(())
     }
@@ -422,7 +432,7 @@ impl Ledger {
         if last {
             statements.push(Statement { sql: "DELETE FROM topic WHERE id = ?", values: vec![Value::Int(topic.id)] });
         }
-        writing.commit(&Transaction { statements, ..Transaction::default() }).await?;
+        writing.commit(&Transaction { effect: Effect::Frees, statements, ..Transaction::default() }).await?;
         fault_points::point("unsubscribe");
         let mut log = topic.log();
         self.garbage.extend(log.give_up(name));

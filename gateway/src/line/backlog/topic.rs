@@ -148,6 +148,13 @@ impl Topic {
         self.log().bytes
     }
 
+    /// Bytes of new messages that still fit into the quota.
+    #[must_use]
+    pub fn free_bytes(&self) -> u64 {
+        let log = self.log();
+        log.policy.quota_bytes.saturating_sub(log.bytes)
+    }
+
     /// Row id.
     #[cfg(test)]
     pub(crate) fn row(&self) -> i64 {

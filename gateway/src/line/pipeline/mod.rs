@@ -33,6 +33,7 @@ use crate::base::fault_points;
 use crate::base::frame::{HEADER_BYTES, stored_form};
 use crate::base::message::{Message, Tenant};
 use crate::base::quick_hash::QuickMap;
+use crate::base::supervisor::supervised;
 use crate::base::telemetry::{messages_dropped, requests_refused};
 use crate::plugin::{Fault, KnownVerdicts, Plugins, World};
 pub use release::Released;
@@ -232,7 +233,7 @@ impl Pipeline {
         let queue = Arc::new(Queue { requests, asks });
         if !self.0.turns.is_closed() {
             queues.insert(tenant.clone(), queue.clone());
-            self.0.turns.spawn(turns(self.0.clone(), admitted, asked));
+            self.0.turns.spawn(supervised("pipeline", turns(self.0.clone(), admitted, asked)));
         }
         queue
     }

@@ -38,6 +38,7 @@ use crate::base::clock::Clock;
 use crate::base::config::Config;
 use crate::base::json::{Invalid, Limits};
 use crate::base::message::Tenant;
+use crate::base::supervisor::supervised;
 use crate::store::{Statement, Value};
 
 /// A push consumer.
@@ -182,7 +183,7 @@ impl Pushes {
         }
         let attached = self.attach(&topic, &consumer).await?;
         let push = Push::new(id, topic, consumer, self.0.clock.now_ms(), target, attached.kicked());
-        self.commit(push.insert()).await?;
+        self.0.writer.commit_rows(vec![push.insert()]).await?;
         Ok(self.begin(push, attached))
     }
 
@@ -214,7 +215,7 @@ impl Pushes {
     fn begin(&self, push: Push, attached: Attached) -> Arc<Push> {
         let push = Arc::new(push);
         self.all().insert(push.id, push.clone());
-        self.0.tasks.spawn(self.clone().serve(push.clone(), attached));
+        self.0.tasks.spawn(supervised("push consumer", self.clone().serve(push.clone(), attached)));
         push
     }
 
@@ -230,7 +231,7 @@ impl Pushes {
             return;
         }
         self.all().remove(&push.id);
-        if let Err(error) = self.commit(push.delete()).await {
+        if let Err(error) = self.0.writer.delete_rows(vec![push.delete()]).await {
             tracing::warn!(%error, consumer = push.consumer, "an unsubscribed push consumer could not be forgotten");
         }
     }
@@ -247,7 +248,9 @@ impl Pushes {
     ) -> Result<(), AttachError> {
         let attached = self.attach(topic, consumer).await?;
         let pushes = self.clone();
-        self.0.tasks.spawn(async move { pushes.notify(notifier, attached, &Status::default()).await });
+        self.0.tasks.spawn(supervised("push consumer", async move {
+            pushes.notify(notifier, attached, &Status::default()).await
+        }));
         Ok(())
     }
 
@@ -289,10 +292,6 @@ impl Pushes {
             Address::Http(uri) => self.0.http.lane(uri.clone(), headers, None),
             Address::Mqtt(address) => self.0.brokers.lane(address.clone(), headers.clone()),
         }
-    }
-
-    async fn commit(&self, statement: Statement) -> Result<(), Refused> {
-        self.0.writer.commit_rows(vec![statement]).await
     }
 
     fn all(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<Push>>> {

@@ -166,7 +166,7 @@ impl Pushing<'_> {
                             let pause = self.note(&failure, &terms).max(terms.cooldown);
                             if let Some(row) = self.notifier.row() {
                                 // What could not be stored comes with the next one.
-                                let _ = self.writer.commit_rows(vec![row]).await;
+                                let _ = self.writer.commit_bookkeeping(vec![row]).await;
                             }
                             pause
                         }

@@ -2,11 +2,15 @@
 
 use crate::line::backlog::{Record, Rejected};
 use crate::line::consumer::Busy;
-use crate::store::{ObjectRow, Statement, StoreError};
+use crate::store::{Effect, ObjectRow, Statement, StoreError};
 
 /// Everything that one request writes; all of it or, but for the messages over a quota, nothing.
 #[derive(Default)]
 pub struct Change {
+    /// Decides whether a full store refuses the change.
+    pub effect: Effect,
+    /// See [`crate::store::Transaction::invalidates_series`].
+    pub invalidates_series: bool,
     /// Rows of the control plane and of objects that are changed in place.
     pub statements: Vec<Statement>,
     /// The statements only add to a log, so nobody holds a lock until they are committed.
@@ -133,13 +137,30 @@ impl From<sqlx::Error> for Unfinished {
 }
 
 impl Change {
+    /// Statements that add or change rows.
+    #[must_use]
+    pub fn growing(statements: Vec<Statement>) -> Self {
+        Self { statements, ..Self::default() }
+    }
+
+    /// Statements that delete data.
+    #[must_use]
+    pub fn freeing(statements: Vec<Statement>) -> Self {
+        Self { effect: Effect::Frees, statements, ..Self::default() }
+    }
+
     /// Whether it changes an object, whose next change waits until this one is committed.
     pub(super) fn is_in_place(&self) -> bool {
         !self.statements.is_empty() && !self.only_appends
     }
 
+    /// Whether it writes anything besides messages.
+    pub(super) fn has_rows(&self) -> bool {
+        !self.statements.is_empty() || !self.measurements.is_empty() || !self.events.is_empty()
+    }
+
     pub(super) fn is_empty(&self) -> bool {
-        self.statements.is_empty() && self.measurements.is_empty() && self.events.is_empty() && self.records.is_empty()
+        !self.has_rows() && self.records.is_empty()
     }
 
     pub(super) fn bytes(&self) -> usize {

@@ -32,7 +32,8 @@ use super::backlog::{Attached, Connecting, FullTopics, Ledger, Release, Scope, S
 use super::consumer::GroupLimits;
 use crate::base::clock::Clock;
 use crate::base::message::Tenant;
-use crate::store::{Statement, StoreError, Writing};
+use crate::base::supervisor::supervised;
+use crate::store::{Effect, Statement, StoreError, Writing};
 
 /// Commands that wait; beyond that their senders wait.
 const QUEUE: usize = 1024;
@@ -104,7 +105,7 @@ impl Writer {
             health: health.clone(),
         };
         let runtime = Handle::current();
-        let task = tokio::task::spawn_blocking(move || runtime.block_on(worker.run()));
+        let task = tokio::task::spawn_blocking(move || runtime.block_on(supervised("writer", worker.run())));
         (Self { commands, health, full }, task)
     }
 
@@ -142,9 +143,19 @@ impl Writer {
         receipt.await.unwrap_or(Err(Refused::Stopping))
     }
 
-    /// Commits rows alone.
+    /// Commits statements that add or change rows. A full store refuses them.
     pub async fn commit_rows(&self, statements: Vec<Statement>) -> Result<(), Refused> {
-        self.commit(Change { statements, ..Change::default() }).await
+        self.commit(Change::growing(statements)).await
+    }
+
+    /// Commits statements that delete data, also in a full store.
+    pub async fn delete_rows(&self, statements: Vec<Statement>) -> Result<(), Refused> {
+        self.commit(Change::freeing(statements)).await
+    }
+
+    /// Commits statements that record progress, also in a full store.
+    pub async fn commit_bookkeeping(&self, statements: Vec<Statement>) -> Result<(), Refused> {
+        self.commit(Change { effect: Effect::Bookkeeping, statements, ..Change::default() }).await
     }
 
     /// Queues acknowledgements; they are committed within about [`ACKNOWLEDGEMENT_WAIT`]. Of non-persistent topics nothing is written.

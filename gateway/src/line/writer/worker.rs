@@ -448,15 +448,22 @@ impl Worker {
     pub(super) fn stage(&self, staged: &mut Staged, item: &Item) -> Result<(), NoRoom> {
         match item {
             Item::Change(change, _) => {
+                let messages_before = staged.transaction.messages.len();
                 let appended = self.ledger.append(staged, &change.records, change.skip_full);
                 match &appended {
                     Err(NoRoom::Later) => return appended,
                     Err(NoRoom::Rejected(refusal)) => self.full.note(refusal),
                     Ok(()) => {}
                 }
-                staged.transaction.statements.extend_from_slice(&change.statements);
-                staged.transaction.measurements.extend_from_slice(&change.measurements);
-                staged.transaction.events.extend_from_slice(&change.events);
+                let transaction = &mut staged.transaction;
+                // Messages that no consumer needs on disk are not written, so a full store must not refuse them.
+                if change.has_rows() || transaction.messages.len() > messages_before {
+                    transaction.effect = transaction.effect.max(change.effect);
+                }
+                transaction.invalidates_series |= change.invalidates_series;
+                transaction.statements.extend_from_slice(&change.statements);
+                transaction.measurements.extend_from_slice(&change.measurements);
+                transaction.events.extend_from_slice(&change.events);
                 appended
             }
             Item::Acknowledge(Acknowledgement { topic, consumer, ids, row }) => {

@@ -188,7 +188,7 @@ impl Library {
     pub(crate) async fn remove(&self, tenant: &Tenant, document: &Document) -> Result<(), Refused> {
         let values = vec![Column::Text(tenant.to_string()), Column::Text(document.id.to_string())];
         let statement = Statement { sql: "DELETE FROM ngsi_context WHERE tenant = ? AND id = ?", values };
-        self.writer.commit_rows(vec![statement]).await?;
+        self.writer.delete_rows(vec![statement]).await?;
         self.write().remove(&(tenant.clone(), document.id.clone()));
         self.compiled().clear();
         Ok(())

@@ -11,7 +11,7 @@ use crate::ngsi::entity::Entity;
 use crate::ngsi::error::Error;
 use crate::ngsi::subscriptions::timing::Throttled;
 use crate::ngsi::subscriptions::{Happened, Subscription, notice};
-use crate::store::{Statement, StoreError, Value};
+use crate::store::{Effect, Statement, StoreError, Value};
 
 /// An entity that is to be another.
 pub(crate) struct Changed {
@@ -66,6 +66,7 @@ pub(crate) async fn prepare(app: &App, tenant: &Tenant, all: Vec<Changed>) -> Re
     let now_ms = app.clock.now_ms();
     let new = all.iter().filter(|changed| changed.before.is_none()).count() as u64;
     let mut row = if new > 0 { app.ids.take(new, &app.writer).await? } else { 0 };
+    let effect = if all.iter().all(|changed| changed.after.is_none()) { Effect::Frees } else { Effect::Grows };
     let (mut statements, mut news, mut kept) = (Vec::new(), Vec::new(), Vec::new());
     for Changed { before, after } in all {
         let old = before.as_ref().map(|stored| &*stored.entity);
@@ -100,7 +101,7 @@ pub(crate) async fn prepare(app: &App, tenant: &Tenant, all: Vec<Changed>) -> Re
         }
         throttled.extend(timed);
     }
-    let change = Change { statements, skip_full: true, ..Change::default() };
+    let change = Change { effect, statements, skip_full: true, ..Change::default() };
     Ok(Prepared { request: Request { notices, change, ..Request::default() }, kept, throttled })
 }
 

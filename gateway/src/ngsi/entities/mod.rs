@@ -82,7 +82,7 @@ impl Entities {
         let list = serde_json::to_string(&names).expect("invariant: texts serialize");
         let sql = "DELETE FROM ngsi_entity WHERE tenant = ? AND name IN (SELECT value FROM json_each(?))";
         writer
-            .commit_rows(vec![Statement { sql, values: vec![Value::Text(tenant.to_string()), Value::Text(list)] }])
+            .delete_rows(vec![Statement { sql, values: vec![Value::Text(tenant.to_string()), Value::Text(list)] }])
             .await?;
         names.iter().for_each(|name| self.keep(tenant, name, None, 0));
         Ok(true)

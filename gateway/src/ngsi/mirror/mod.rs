@@ -16,6 +16,7 @@ use super::App;
 use super::entities::{Changed, Stored, prepare, settle};
 use super::error::Error;
 use crate::access::DEFAULT_TENANT;
+use crate::base::supervisor::supervised;
 use crate::line::backlog::TopicKey;
 use crate::line::push::endpoint::Endpoint;
 use crate::line::push::lane::{Failure, FailureKind, Lane, Notifier, Parcel, Terms};
@@ -46,7 +47,7 @@ pub(super) async fn begin(app: &Arc<App>) -> anyhow::Result<()> {
     let (sender, waiting) = mpsc::unbounded_channel();
     app.pushes.begin_for(&topic, CONSUMER, Arc::new(Mirror(Arc::new(ToEntities(sender))))).await?;
     app.routes.send_everything_to(topic);
-    app.consumers.spawn(run(app.clone(), waiting, is_new));
+    app.consumers.spawn(supervised("NGSI-LD mirror", run(app.clone(), waiting, is_new)));
     Ok(())
 }
 

@@ -18,6 +18,7 @@ use super::{CONSUMER, Subscription, Terms};
 use crate::base::json::Invalid;
 use crate::base::message::Tenant;
 use crate::base::random::random;
+use crate::base::supervisor::supervised;
 use crate::base::time;
 use crate::http::request::Names;
 use crate::line::plugin_loading::{LoadError, Loading, Stage};
@@ -211,7 +212,7 @@ pub(crate) async fn delete(State(app): AppState, asker: Asker, Names(id): Names<
     let _subscribing = app.subscribing.lock().await;
     let subscription = existing(&app, &asker, &id)?;
     let values = vec![Column::Int(subscription.row.cast_signed())];
-    app.writer.commit_rows(vec![Statement { sql: "DELETE FROM ngsi_subscription WHERE id = ?", values }]).await?;
+    app.writer.delete_rows(vec![Statement { sql: "DELETE FROM ngsi_subscription WHERE id = ?", values }]).await?;
     app.subscriptions.remove(&subscription);
     app.routes.remove(&asker.tenant, subscription.row);
     app.writer.unsubscribe(subscription.topic.clone(), CONSUMER).await?;
@@ -246,7 +247,7 @@ pub(crate) async fn resume(app: &Arc<App>) -> anyhow::Result<()> {
         app.subscriptions.insert(subscription);
     }
     if !waiting.is_empty() {
-        app.consumers.spawn(load_plugins(app.clone(), waiting));
+        app.consumers.spawn(supervised("plugin loading", load_plugins(app.clone(), waiting)));
     }
     Ok(())
 }
@@ -262,7 +263,7 @@ impl Known {
         // Nobody else needs what subscriptions have left that are gone.
         let sql = "DELETE FROM ngsi_terms WHERE id NOT IN
                      (SELECT part.value ->> 0 FROM ngsi_subscription, json_each(ngsi_subscription.context) AS part)";
-        app.writer.commit_rows(vec![Statement { sql, values: Vec::new() }]).await?;
+        app.writer.delete_rows(vec![Statement { sql, values: Vec::new() }]).await?;
         let terms = sqlx::query_as("SELECT id, body FROM ngsi_terms").fetch_all(&app.store).await?;
         Ok(Self { terms: terms.into_iter().collect(), made: HashMap::new() })
     }

@@ -150,7 +150,7 @@ async fn lose(app: &App, subscription: &Subscription, reason: &str) {
 
 async fn store_status(app: &App, subscription: &Subscription) {
     // What could not be stored comes with the next one.
-    let _ = app.writer.commit_rows(vec![subscription.status_row()]).await;
+    let _ = app.writer.commit_bookkeeping(vec![subscription.status_row()]).await;
 }
 
 /// Does what is due for a subscription; returns when the next thing is.

@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Handle, Logs, OFFSET_BITS, Partition, Queue, ROOM_KIB, Shared, StreamLog, commits, offset_of, upkeep};
 use crate::base::clock::Clock;
+use crate::base::supervisor::supervised;
 use crate::dsh::log::Follower;
 use crate::dsh::log::record::{Envelopes, Mark, Publication, Record};
 use crate::line::writer::Writer;
@@ -45,8 +46,8 @@ impl Logs {
             saving: tokio::sync::Mutex::default(),
             deleting: tokio::sync::Mutex::default(),
         });
-        tokio::spawn(commits::run(shared.clone()));
-        tokio::spawn(upkeep::run(shared.clone(), stop));
+        tokio::spawn(supervised("stream commits", commits::run(shared.clone())));
+        tokio::spawn(supervised("stream retention", upkeep::run(shared.clone(), stop)));
         Ok(Self(shared))
     }
 

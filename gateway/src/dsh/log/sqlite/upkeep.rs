@@ -92,7 +92,7 @@ impl Shared {
         let _saving = self.saving.lock().await;
         let unsaved = std::mem::take(&mut *self.unsaved());
         for statements in unsaved.statements() {
-            if let Err(refused) = self.writer.commit_rows(statements).await {
+            if let Err(refused) = self.writer.commit_bookkeeping(statements).await {
                 self.unsaved().put_back(unsaved);
                 return Err(refused.into());
             }
@@ -184,7 +184,7 @@ impl Shared {
         let range = vec![Value::Int(*first), Value::Int(*last)];
         let less = vec![Value::Int(bytes), Value::Int(partition)];
         self.writer
-            .commit_rows(vec![
+            .delete_rows(vec![
                 Statement { sql: "DELETE FROM stream_record WHERE id BETWEEN ? AND ?", values: range },
                 Statement { sql: "UPDATE stream_partition SET bytes = bytes - ? WHERE id = ?", values: less },
             ])
@@ -199,7 +199,7 @@ impl Shared {
             self.unsaved().forget(stream);
         }
         let saved = "UPDATE stream_partition SET saved = 1 << 40 WHERE stream = ?";
-        self.writer.commit_rows(vec![Statement { sql: saved, values: vec![Value::Int(stream)] }]).await?;
+        self.writer.commit_bookkeeping(vec![Statement { sql: saved, values: vec![Value::Int(stream)] }]).await?;
         let partitions: Vec<i64> = sqlx::query_scalar("SELECT id FROM stream_partition WHERE stream = ?")
             .bind(stream)
             .fetch_all(&self.store)
@@ -218,11 +218,11 @@ impl Shared {
             if latest.is_none() {
                 let statement = |sql| Statement { sql, values: of_stream() };
                 let rest = ["DELETE FROM stream_partition WHERE stream = ?", "DELETE FROM stream WHERE id = ?"];
-                return Ok(self.writer.commit_rows(rest.map(statement).into()).await?);
+                return Ok(self.writer.delete_rows(rest.map(statement).into()).await?);
             }
             let some =
                 "DELETE FROM stream_latest WHERE rowid IN (SELECT rowid FROM stream_latest WHERE stream = ? LIMIT 100)";
-            self.writer.commit_rows(vec![Statement { sql: some, values: of_stream() }]).await?;
+            self.writer.delete_rows(vec![Statement { sql: some, values: of_stream() }]).await?;
             tokio::time::sleep(PAUSE).await;
         }
     }

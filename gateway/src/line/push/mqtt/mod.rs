@@ -30,6 +30,7 @@ use self::broker::{Answer, Broker, Publication};
 use super::connector::Connector;
 use super::lane::{Failure, FailureKind, Lane, Parcel};
 use crate::base::config;
+use crate::base::supervisor::supervised;
 
 /// Publications of a consumer that may be on their way at once. Many, since the next ones wait for the last acknowledgement, which
 /// some brokers hold back for 40 ms (Nagle's algorithm).
@@ -89,7 +90,10 @@ impl Brokers {
     fn begin(&self, login: Arc<Login>) -> UnboundedSender<Publication> {
         let Shared { connector, timeout, longest_pause, tasks, .. } = &*self.0;
         let (queue, publications) = unbounded_channel();
-        tasks.spawn(Broker::new(login, connector.clone(), *timeout, *longest_pause).run(publications));
+        tasks.spawn(supervised(
+            "MQTT push connection",
+            Broker::new(login, connector.clone(), *timeout, *longest_pause).run(publications),
+        ));
         queue
     }
 }
