@@ -1,11 +1,12 @@
 //! Every published figure of the line, measured in one run on one machine: `cargo bench --bench line`.
 //!
 //! What is measured stands beside what it is compared with, in interleaved rounds; the table ends with each target and whether
-//! it was met. `-- --quick` takes a few minutes; `-- posts`, `-- plugins`, `-- filters`, `-- box`, `-- footprint`,
+//! it was met. `-- --quick` takes a few minutes; `-- posts`, `-- plugins`, `-- filters`, `-- box`, `-- wear`, `-- footprint`,
 //! `-- scale`, `-- lists`, `-- devices` and `-- entities` run one part; `BENCH_BACKLOG` sets the messages that wait at the restart
-//! (1,000,000). `-- soak` is run on its own: `BENCH_MINUTES` (10).
+//! (1,000,000). `-- soak` is run on its own: `BENCH_MINUTES` (10). So is `-- builds`, which compares binaries.
 //! `cargo bench --profile dist --bench line` measures the binary of the packages.
 
+mod builds;
 mod chart;
 mod consumer;
 mod devices;
@@ -31,6 +32,7 @@ mod scene;
 mod sink;
 mod soak;
 mod stats;
+mod wear;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -58,8 +60,8 @@ struct Plan {
     judged_rounds: usize,
     round: Duration,
     starts: usize,
-    /// Requests whose writes are counted.
-    messages: usize,
+    /// How long writes are counted.
+    wear: Duration,
     backlog: u64,
     /// Subscriptions that do not match.
     subscriptions: [usize; 2],
@@ -78,6 +80,8 @@ enum Part {
     Plugins,
     Filters,
     Box,
+    Wear,
+    Builds,
     Footprint,
     Scale,
     Lists,
@@ -96,6 +100,8 @@ impl Plan {
                 "plugins" => parts.push(Part::Plugins),
                 "filters" => parts.push(Part::Filters),
                 "box" => parts.push(Part::Box),
+                "wear" => parts.push(Part::Wear),
+                "builds" => parts.push(Part::Builds),
                 "footprint" => parts.push(Part::Footprint),
                 "scale" => parts.push(Part::Scale),
                 "lists" => parts.push(Part::Lists),
@@ -106,7 +112,7 @@ impl Plan {
                 "--quick" | "--bench" => {}
                 other => {
                     bail!(
-                        "unknown argument {other:?}: --quick, posts, plugins, filters, box, footprint, scale, lists, devices, entities, soak"
+                        "unknown argument {other:?}: --quick, posts, plugins, filters, box, wear, builds, footprint, scale, lists, devices, entities, soak"
                     )
                 }
             }
@@ -117,6 +123,7 @@ impl Plan {
                 Part::Plugins,
                 Part::Filters,
                 Part::Box,
+                Part::Wear,
                 Part::Footprint,
                 Part::Scale,
                 Part::Lists,
@@ -134,7 +141,7 @@ impl Plan {
             judged_rounds: if quick { 3 } else { 21 },
             round: Duration::from_millis(if quick { 500 } else { 3_000 }),
             starts: if quick { 3 } else { 9 },
-            messages: if quick { 100 } else { 500 },
+            wear: Duration::from_secs(if quick { 20 } else { 120 }),
             backlog: variable("BENCH_BACKLOG")?.unwrap_or(if quick { 100_000 } else { 1_000_000 }),
             subscriptions: if quick { [100, 1_000] } else { [1_000, 10_000] },
             crowd: if quick { 100 } else { 1_000 },
@@ -151,6 +158,8 @@ impl Plan {
                 Part::Plugins => plugins::measure(self, report)?,
                 Part::Filters => filters::measure(self, report)?,
                 Part::Box => on_a_box::measure(self, report)?,
+                Part::Wear => wear::measure(self, report)?,
+                Part::Builds => builds::measure(self, report)?,
                 Part::Footprint => footprint::measure(self, report)?,
                 Part::Scale => scale::measure(self, report)?,
                 Part::Lists => {

@@ -21,13 +21,7 @@ pub(crate) struct MqttConsumer(TcpStream);
 impl MqttConsumer {
     /// Its client id is the name of the consumer.
     pub(crate) fn connect(to: SocketAddr, id: &str, subscription: &str) -> Result<Self> {
-        let mut stream = TcpStream::connect_timeout(&to, PATIENCE)?;
-        stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
-        let mut connect = MqttConnect::new(id.to_owned(), 0, false);
-        (connect.username, connect.password) = (Some(USER.to_owned()), Some(PASSWORD.into()));
-        stream.write_all(&connect.to_bytes().map_err(|error| anyhow!("{error:?}"))?)?;
-        expect(&mut stream, CONNACK)?;
+        let mut stream = log_in(to, id)?;
         let filter = format!("notification2/{subscription}");
         let length = u8::try_from(filter.len())?;
         stream.write_all(&[&[0x82, 5 + length, 0, 1, 0, length], filter.as_bytes(), &[1]].concat())?;
@@ -59,6 +53,18 @@ impl MqttConsumer {
         self.0.read_exact(&mut bytes)?;
         Ok(bytes)
     }
+}
+
+/// Opens an MQTT connection with this client id.
+pub(crate) fn log_in(to: SocketAddr, id: &str) -> Result<TcpStream> {
+    let mut stream = TcpStream::connect_timeout(&to, PATIENCE)?;
+    stream.set_nodelay(true)?;
+    stream.set_read_timeout(Some(PATIENCE))?;
+    let mut connect = MqttConnect::new(id.to_owned(), 0, false);
+    (connect.username, connect.password) = (Some(USER.to_owned()), Some(PASSWORD.into()));
+    stream.write_all(&connect.to_bytes().map_err(|error| anyhow!("{error:?}"))?)?;
+    expect(&mut stream, CONNACK)?;
+    Ok(stream)
 }
 
 fn expect<const N: usize>(stream: &mut TcpStream, expected: [u8; N]) -> Result<()> {

@@ -1,5 +1,4 @@
-//! What each binary takes on a box, with the standard and the small profile: memory, the time of a start, and what it writes to the
-//! disk for a message.
+//! What each binary takes on a box, with the standard and the small profile: memory, and the time of a start.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -9,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
 use crate::Plan;
-use crate::consumer::{Consumer, Socket};
+use crate::consumer::Socket;
 use crate::gateway::{Gateway, Program};
 use crate::http::Client;
 use crate::load::Load;
@@ -17,19 +16,13 @@ use crate::measurement::{Request, SendTimes, TYPES, now, type_filter};
 use crate::mqtt_consumer::MqttConsumer;
 use crate::report::{Report, Row, Target, note};
 use crate::scene::{SUBSCRIPTIONS, Scene, device, token};
-use crate::stats::{median, percentile};
+use crate::stats::median;
 
 /// Until a gateway has done what it leaves for when there is nothing else to do.
 const IDLE: Duration = Duration::from_secs(12);
-/// Until its write-ahead log has its length.
-const WARM: Duration = Duration::from_secs(2);
 const SUBSCRIBED: usize = 1_000;
 /// Consumers of each protocol.
 const CONSUMERS: usize = 100;
-/// Single messages come at this rate, as from as many devices.
-const PER_SECOND: f64 = 50.0;
-const IN_BATCH: usize = 100;
-const COMMIT_DELAY_MS: u32 = 1_000;
 const DRAINED_WITHIN: Duration = Duration::from_secs(60);
 
 const PROFILES: [&str; 2] = ["standard", "small"];
@@ -100,17 +93,12 @@ impl Place<'_> {
         if !self.program.is_emulated() {
             figures.extend(self.crowd(&folder.join("crowd"))?);
         }
-        if self.profile == PROFILES[0] {
-            figures.push(self.written(&folder.join("single"), 1, 0)?);
-            figures.push(self.written(&folder.join("delayed"), 1, COMMIT_DELAY_MS)?);
-            figures.push(self.written(&folder.join("batches"), IN_BATCH, 0)?);
-        }
         Ok(figures)
     }
 
-    fn start(&self, data: &Path, more: &[(&str, &str)]) -> Result<Gateway> {
+    fn start(&self, data: &Path) -> Result<Gateway> {
         let variables = [("TIDEGATE_MQTT__ADDR", "127.0.0.1:0"), ("TIDEGATE_LIMITS__PROFILE", self.profile)];
-        Gateway::start_program(self.program, data, &[&variables, more].concat())
+        Gateway::start_program(self.program, data, &variables)
     }
 
     /// Starts on empty directories, then again on one in which a plugin has been used.
@@ -119,7 +107,7 @@ impl Place<'_> {
         let used = folder.join("0");
         let (mut cold, mut memory) = (Vec::new(), Vec::new());
         for number in 0..starts {
-            let gateway = self.start(&folder.join(number.to_string()), &[])?;
+            let gateway = self.start(&folder.join(number.to_string()))?;
             cold.push(gateway.ready_after.as_secs_f64() * 1e3);
             if number == 0 {
                 memory.extend(self.idle(&gateway, "idle after the first start")?);
@@ -129,11 +117,11 @@ impl Place<'_> {
         }
         let mut warm = Vec::new();
         for _ in 0..starts {
-            let gateway = self.start(&used, &[])?;
+            let gateway = self.start(&used)?;
             warm.push(gateway.ready_after.as_secs_f64() * 1e3);
             gateway.stop()?;
         }
-        let gateway = self.start(&used, &[])?;
+        let gateway = self.start(&used)?;
         memory.extend(self.idle(&gateway, "idle")?);
         gateway.stop()?;
         let (cold, warm) = (median(cold), median(warm));
@@ -164,7 +152,7 @@ impl Place<'_> {
 
     /// Subscriptions with a topic each, and connected consumers of the first ones, each of which has had a message.
     fn crowd(&self, data: &Path) -> Result<[Figure; 2]> {
-        let gateway = self.start(data, &[])?;
+        let gateway = self.start(data)?;
         let mut client = Client::connect(gateway.http)?;
         let mut sources = Vec::new();
         for number in 0..SUBSCRIBED {
@@ -181,7 +169,7 @@ impl Place<'_> {
         let time = now();
         let wanted = sources[..2 * CONSUMERS].iter();
         let requests = wanted.map(|source| Request::single(source, TYPES[0], &time, "TRANSIENT")).collect();
-        post(&gateway, &requests, &Arc::new(SendTimes::new()), 2 * CONSUMERS as u64, None)?;
+        post(&gateway, &requests, 2 * CONSUMERS as u64)?;
         for socket in &mut sockets {
             let mut messages = 0;
             while messages == 0 {
@@ -200,38 +188,6 @@ impl Place<'_> {
         let target = Target::at_most(each, IDLE_CLIENT, " KB");
         Ok([crowd, figure("one more idle MQTT consumer", format!("{each:.1} KB"), Some(target))])
     }
-
-    /// Stored measurements that reach a consumer: what the process has written until all are in the database file, and acknowledged.
-    fn written(&self, data: &Path, in_request: usize, commit_delay_ms: u32) -> Result<Figure> {
-        // Or the code that it compiles meanwhile would count, too.
-        let plugins = self.program.compile_plugins()?;
-        let gateway =
-            self.start(data, &[plugins, ("TIDEGATE_STORE__MAX_COMMIT_DELAY_MS", &commit_delay_ms.to_string())])?;
-        let scene = Scene::set_up(gateway.http, IN_BATCH, Some(&type_filter()))?;
-        let sent = Arc::new(SendTimes::new());
-        let consumer = Consumer::connect(gateway.http, &scene.token, sent.clone())?;
-        std::thread::sleep(WARM);
-        let time = now();
-        let single = |source: &String| Request::single(source, TYPES[0], &time, "PERSISTENT");
-        let (requests, per_second) = match in_request {
-            1 => (scene.devices.iter().map(single).collect(), Some(PER_SECOND)),
-            _ => ([Request::numbered(&scene.devices, "PERSISTENT")].into(), None),
-        };
-        let before = gateway.process.written()?;
-        let messages = (self.plan.messages * in_request) as u64;
-        post(&gateway, &requests, &sent, messages, per_second)?;
-        let delays = consumer.take(messages, DRAINED_WITHIN)?.delays;
-        drop(consumer);
-        let written = (gateway.stop_and_tell_written()? - before) as f64 / messages as f64;
-        let how = match (in_request, commit_delay_ms) {
-            (1, 0) => "singly".to_owned(),
-            (1, delay) => format!("singly, max_commit_delay_ms = {delay}"),
-            (count, _) => format!("{count} in a request"),
-        };
-        let [p50, p99] = [0.5, 0.99].map(|rank| percentile(delays.clone(), rank));
-        let measured = format!("{:.1} KB, POST to frame p50 {p50:.0} ms, p99 {p99:.0} ms", written / 1e3);
-        Ok(figure(format!("written for a message, {how}"), measured, None))
-    }
 }
 
 fn topic(number: usize) -> String {
@@ -243,16 +199,9 @@ fn memory(gateway: &Gateway) -> Result<String> {
     Ok(format!("{:.1} MB, {:.1} MB of it in no file", memory.resident, memory.anonymous))
 }
 
-fn post(
-    gateway: &Gateway,
-    requests: &Arc<[Request]>,
-    sent: &Arc<SendTimes>,
-    most: u64,
-    per_second: Option<f64>,
-) -> Result<()> {
-    // Enough for those that wait for a shared commit.
-    let in_flight = if per_second.is_some() { 2 * PER_SECOND as usize } else { 1 };
-    let load = Load { to: gateway.http, requests, sent, in_flight, most, per_second, time: DRAINED_WITHIN };
+fn post(gateway: &Gateway, requests: &Arc<[Request]>, most: u64) -> Result<()> {
+    let sent = &Arc::new(SendTimes::new());
+    let load = Load { to: gateway.http, requests, sent, in_flight: 1, most, per_second: None, time: DRAINED_WITHIN };
     let created = load.run()?.created;
     ensure!(created == most, "{created} of {most} were posted in time");
     Ok(())

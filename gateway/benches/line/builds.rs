@@ -1,0 +1,128 @@
+//! Throughput of several builds side by side, to see what a change costs. `BENCH_BINARIES` names them, the baseline first.
+
+use std::io::{Read as _, Write as _};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, anyhow, ensure};
+use flowsdk::mqtt_serde::control_packet::MqttControlPacket as _;
+use flowsdk::mqtt_serde::mqttv3::publish::MqttPublish;
+
+use crate::Plan;
+use crate::consumer::Consumer;
+use crate::gateway::{Gateway, Program};
+use crate::load::{Load, Posted};
+use crate::measurement::{MOST, Request, SendTimes, TYPES, body, now};
+use crate::mqtt_consumer::log_in;
+use crate::report::{Report, Row, note};
+use crate::scene::Scene;
+use crate::stats::median;
+
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
+const ROUND: Duration = Duration::from_secs(1);
+const PUBACK_BYTES: usize = 4;
+
+#[derive(Clone, Copy, Debug)]
+enum Protocol {
+    Http,
+    Mqtt,
+}
+
+/// Protocol, processing mode, and messages in flight.
+const WORKLOADS: [(Protocol, &str, usize); 6] = [
+    (Protocol::Http, "PERSISTENT", 1),
+    (Protocol::Http, "PERSISTENT", 64),
+    (Protocol::Http, "TRANSIENT", 64),
+    (Protocol::Mqtt, "PERSISTENT", 1),
+    (Protocol::Mqtt, "PERSISTENT", 256),
+    (Protocol::Mqtt, "TRANSIENT", 256),
+];
+
+/// A running gateway with one consumer.
+struct Build {
+    consumer: Consumer,
+    gateway: Gateway,
+    devices: Vec<String>,
+    sent: Arc<SendTimes>,
+}
+
+pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
+    let (folder, programs) = (tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?, Program::all()?);
+    ensure!(programs.len() > 1, "BENCH_BINARIES must name at least two binaries, as in before=PATH,after=PATH");
+    let start = |program: &Program| {
+        let variables = [program.compile_plugins()?, ("TIDEGATE_MQTT__ADDR", "127.0.0.1:0")];
+        let gateway = Gateway::start_program(program, &folder.path().join(&program.name), &variables)?;
+        let Scene { devices, token } = Scene::set_up(gateway.http, plan.devices, None)?;
+        let sent = Arc::new(SendTimes::new());
+        Ok(Build { consumer: Consumer::connect(gateway.http, &token, sent.clone())?, gateway, devices, sent })
+    };
+    let builds = programs.iter().map(start).collect::<Result<Vec<_>>>()?;
+    for (protocol, mode, in_flight) in WORKLOADS {
+        let name = format!("{} {mode}, {in_flight} in flight", format!("{protocol:?}").to_uppercase());
+        note(&format!("builds: {name}"));
+        let mut rates = vec![Vec::new(); builds.len()];
+        for round in 0..plan.judged_rounds {
+            // Each round starts with another build.
+            for at in (0..builds.len()).map(|at| (round + at) % builds.len()) {
+                rates[at].push(builds[at].rate(protocol, mode, in_flight)?);
+            }
+        }
+        let text = |at: usize| format!("{} {:.0}/s", programs[at].name, median(rates[at].iter().copied()));
+        for at in 1..builds.len() {
+            let ratios = rates[at].iter().zip(&rates[0]).map(|(rate, baseline)| rate / baseline).collect();
+            report.add(Row { figure: name.clone(), measured: text(at), beside: text(0), ratios, target: None });
+        }
+    }
+    Ok(())
+}
+
+impl Build {
+    /// Confirmed messages per second in one round. All of them must reach the consumer.
+    fn rate(&self, protocol: Protocol, mode: &str, in_flight: usize) -> Result<f64> {
+        self.sent.clear();
+        let posted = match protocol {
+            Protocol::Http => self.post(mode, in_flight)?,
+            Protocol::Mqtt => self.publish(mode, in_flight)?,
+        };
+        self.consumer.take(posted.created, DRAIN_TIMEOUT)?;
+        Ok(posted.per_second())
+    }
+
+    fn post(&self, mode: &str, in_flight: usize) -> Result<Posted> {
+        let time = now();
+        let requests = self.devices.iter().map(|device| Request::single(device, TYPES[0], &time, mode)).collect();
+        let to = self.gateway.http;
+        Load { to, requests: &requests, sent: &self.sent, in_flight, most: MOST, per_second: None, time: ROUND }.run()
+    }
+
+    /// Publishes at QoS 1 on one connection.
+    fn publish(&self, mode: &str, in_flight: usize) -> Result<Posted> {
+        let mut stream = log_in(self.gateway.mqtt.context("the gateway has no MQTT listener")?, "producer")?;
+        let topic = format!("{}measurement/measurements/create", if mode == "TRANSIENT" { "t/" } else { "" });
+        let payload = body(&self.devices[0], TYPES[0], &now()).into_bytes();
+        let packet = |id| {
+            let publish = MqttPublish::new(topic.clone(), 1, payload.clone(), Some(id), false, false);
+            publish.to_bytes().map(Request::new).map_err(|error| anyhow!("{error:?}"))
+        };
+        let packets = (1..=u16::try_from(in_flight)?).map(packet).collect::<Result<Vec<_>>>()?;
+        let (mut packet, mut batch, mut replies) = (Vec::new(), Vec::new(), vec![0; in_flight * PUBACK_BYTES]);
+        let (started, mut published, mut reply_bytes) = (Instant::now(), 0, 0);
+        loop {
+            let (now, acknowledged) = (Instant::now(), reply_bytes / PUBACK_BYTES);
+            batch.clear();
+            while now - started < ROUND && published < acknowledged + in_flight {
+                packets[published % in_flight].write(published as u64, &mut packet);
+                self.sent.stamp(published as u64, now);
+                batch.extend_from_slice(&packet);
+                published += 1;
+            }
+            if acknowledged == published {
+                return Ok(Posted { created: published as u64, elapsed: started.elapsed() });
+            }
+            stream.write_all(&batch)?;
+            let read = stream.read(&mut replies)?;
+            ensure!(read > 0, "the gateway closed the connection");
+            reply_bytes += read;
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! Flash wear: the bytes that the gateway writes for each stored and delivered measurement, under typical loads.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Result, anyhow, ensure};
+
+use crate::Plan;
+use crate::consumer::Consumer;
+use crate::gateway::{Gateway, Program};
+use crate::load::Load;
+use crate::measurement::{Request, SendTimes, TYPES, now};
+use crate::report::{Report, Row, Target, note};
+use crate::scene::Scene;
+
+const DEVICES: usize = 10;
+/// Time for the gateway to grow its write-ahead log, which it does once after a start.
+const WARM_UP: Duration = Duration::from_secs(3);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
+const SECONDS_PER_YEAR: f64 = 365.0 * 86_400.0;
+
+struct Workload {
+    per_second: f64,
+    has_consumer: bool,
+    commit_delay_ms: u32,
+    max_kb_per_message: Option<f64>,
+}
+
+const DEFAULT: Workload =
+    Workload { per_second: 10.0, has_consumer: true, commit_delay_ms: 0, max_kb_per_message: None };
+
+const WORKLOADS: [Workload; 6] = [
+    Workload { per_second: 1.0, ..DEFAULT },
+    Workload { max_kb_per_message: Some(18.0), ..DEFAULT },
+    Workload { has_consumer: false, ..DEFAULT },
+    Workload { commit_delay_ms: 1000, ..DEFAULT },
+    Workload { per_second: 100.0, ..DEFAULT },
+    Workload { per_second: 100.0, commit_delay_ms: 1000, ..DEFAULT },
+];
+
+/// With several binaries, each is compared with the first.
+pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
+    let (folder, programs) = (tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?, Program::all()?);
+    let mut bytes = Vec::new();
+    for (column, program) in programs.iter().enumerate() {
+        note(&format!("wear: {} for {} s", program.file().display(), plan.wear.as_secs()));
+        program.compile_plugins()?;
+        // The loads are light, and each process has its own counter, so they can run at the same time.
+        let of_program = std::thread::scope(|scope| {
+            let runs = WORKLOADS.iter().enumerate().map(|(row, workload)| {
+                let data = folder.path().join(format!("{column}-{row}"));
+                scope.spawn(move || workload.bytes_per_message(program, &data, plan.wear))
+            });
+            let runs: Vec<_> = runs.collect();
+            runs.into_iter().map(|run| run.join().map_err(|_| anyhow!("a load panicked"))?).collect::<Result<Vec<_>>>()
+        });
+        bytes.push(of_program?);
+    }
+    for (row, workload) in WORKLOADS.iter().enumerate() {
+        for (column, program) in programs.iter().enumerate() {
+            let (kb, first_kb) = (bytes[column][row] / 1e3, bytes[0][row] / 1e3);
+            let terabytes = kb * workload.per_second * SECONDS_PER_YEAR / 1e9;
+            report.add(Row {
+                figure: format!("written, {} {}", workload.name(), program.name).trim_end().to_owned(),
+                measured: format!("{kb:.1} KB a message, {terabytes:.2} TB a year"),
+                beside: if column > 0 { format!("{} {first_kb:.1} KB", programs[0].name) } else { String::new() },
+                ratios: (column > 0).then_some(kb / first_kb).into_iter().collect(),
+                target: workload.max_kb_per_message.map(|max| Target::at_most(kb, max, " KB")),
+            });
+        }
+    }
+    Ok(())
+}
+
+impl Workload {
+    fn name(&self) -> String {
+        let consumer = if self.has_consumer { "" } else { ", no consumer" };
+        let delay =
+            if self.commit_delay_ms > 0 { format!(", delay {} ms", self.commit_delay_ms) } else { String::new() };
+        format!("{}/s{consumer}{delay}", self.per_second)
+    }
+
+    /// Counts until the gateway has stopped, when all messages are acknowledged and in the database file.
+    fn bytes_per_message(&self, program: &Program, data: &Path, time: Duration) -> Result<f64> {
+        let delay = self.commit_delay_ms.to_string();
+        // Without compiled plugins, the code that the gateway compiles meanwhile would count, too.
+        let variables = [
+            program.compile_plugins()?,
+            ("TIDEGATE_MQTT__ADDR", "off"),
+            ("TIDEGATE_STORE__MAX_COMMIT_DELAY_MS", &delay),
+        ];
+        let gateway = Gateway::start_program(program, data, &variables)?;
+        let scene = Scene::set_up(gateway.http, DEVICES, None)?;
+        let sent = Arc::new(SendTimes::new());
+        let connect = || Consumer::connect(gateway.http, &scene.token, sent.clone());
+        let consumer = self.has_consumer.then(connect).transpose()?;
+        std::thread::sleep(WARM_UP);
+        let timestamp = now();
+        let request = |source: &String| Request::single(source, TYPES[0], &timestamp, "PERSISTENT");
+        let requests = scene.devices.iter().map(request).collect();
+        let messages = (self.per_second * time.as_secs_f64()) as u64;
+        let load = Load {
+            to: gateway.http,
+            requests: &requests,
+            sent: &sent,
+            // Enough for the requests that wait for a delayed commit.
+            in_flight: 2 * self.per_second as usize,
+            most: messages,
+            per_second: Some(self.per_second),
+            time: time + DRAIN_TIMEOUT,
+        };
+        let before = gateway.process.written()?;
+        let created = load.run()?.created;
+        ensure!(created == messages, "{created} of {messages} measurements were posted in time");
+        if let Some(consumer) = consumer {
+            consumer.take(messages, DRAIN_TIMEOUT)?;
+        }
+        Ok((gateway.stop_and_tell_written()? - before) as f64 / messages as f64)
+    }
+}
