@@ -1,1 +1,182 @@
-//! The limits of the store, and what happens when they are reached.
+//! The limits of the store, what happens when they are reached, and how much a message writes.
+
+use std::fs;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::harness::{Answer, Gateway, event, eventually, forwarded, measurement, value_of};
+
+const ENTITIES: &str = "/ngsi-ld/v1/entities";
+const EVENTS: &str = "/event/events";
+
+async fn create_entity(gateway: &Gateway, number: u32) -> Answer {
+    let note = json!({"type": "Property", "value": "x".repeat(3000)});
+    gateway.post(ENTITIES, &json!({"id": format!("urn:ngsi-ld:Room:{number}"), "type": "Room", "note": note})).await
+}
+
+fn large_event(device: &str, number: u64) -> Value {
+    event(device, &format!("t{number}"), &"x".repeat(3000))
+}
+
+async fn fill_with_events(gateway: &Gateway, device: &str) {
+    for number in 0..1000 {
+        if gateway.post(EVENTS, &large_event(device, number)).await.status == 507 {
+            return;
+        }
+    }
+    panic!("the store was never full");
+}
+
+#[tokio::test]
+async fn entities_do_not_pass_max_bytes_and_can_be_deleted_from_a_full_store() {
+    let mut gateway = Gateway::with("[store]\nmax_bytes = 1048576").await;
+    let device = gateway.device("pump").await;
+    create_entity(&gateway, 0).await.expect(201);
+    fill_with_events(&gateway, &device).await;
+    for number in 1..20 {
+        create_entity(&gateway, number).await.expect(507);
+    }
+    gateway.get("/health/ready").anonymous().await.expect(503);
+    gateway.delete(&format!("{ENTITIES}/urn:ngsi-ld:Room:0")).await.expect(204);
+    gateway.stop().await;
+    assert!(fs::metadata(gateway.data().join("tidegate.db")).unwrap().len() <= 1 << 20);
+}
+
+/// Restarts the gateway with a reserve that no disk has, and with no free pages to speak of.
+async fn restart_without_space(gateway: &mut Gateway) {
+    gateway.stop().await;
+    let mut database = gateway.database().await;
+    sqlx::raw_sql("PRAGMA incremental_vacuum").execute(&mut database).await.unwrap();
+    sqlx::Connection::close(database).await.unwrap();
+    gateway.set_env("TIDEGATE_STORE__RESERVE_BYTES", &(1u64 << 40).to_string());
+    gateway.restart_process().await;
+}
+
+#[tokio::test]
+async fn entities_do_not_use_the_reserve_of_the_disk() {
+    let mut gateway = Gateway::start().await;
+    restart_without_space(&mut gateway).await;
+    gateway.post("/inventory/managedObjects", &json!({"name": "pump"})).await.expect(507);
+    create_entity(&gateway, 1).await.expect(507);
+}
+
+#[tokio::test]
+async fn everything_can_be_deleted_when_the_disk_has_no_space() {
+    let mut gateway = Gateway::with(crate::ngsi::PUSHES).await;
+    let (device, child) = (gateway.device("pump").await, gateway.device("valve").await);
+    let create = async |collection: &str, body: Value| {
+        let created = gateway.post(collection, &body).await.expect(201).json();
+        format!("{collection}/{}", created["id"].as_str().unwrap())
+    };
+    let event = create(EVENTS, large_event(&device, 0)).await;
+    gateway.call("POST", &format!("{event}/binaries")).body("text/plain", "attached").await.expect(201);
+    let children = format!("/inventory/managedObjects/{device}/childDevices");
+    gateway.post(&children, &json!({"managedObject": {"id": child}})).await.expect(201);
+    let external_id = json!({"externalId": "p1", "type": "serial"});
+    gateway.post(&format!("/identity/globalIds/{device}/externalIds"), &external_id).await.expect(201);
+    gateway.post("/alarm/alarms", &crate::harness::alarm(&device, "hot", "MAJOR")).await.expect(201);
+    gateway.put("/tidegate/v1/streams/weather", &json!({})).await.expect(201);
+    gateway.add_user("plant", "ann", "").await;
+    gateway.add_user("edge", "bob", "").await;
+    create_entity(&gateway, 1).await.expect(201);
+    let paths = [
+        format!("{event}/binaries"),
+        event,
+        create("/measurement/measurements", measurement(&device, "t", 1)).await,
+        create("/notification2/subscriptions", forwarded("Sub1", &device)).await,
+        create("/devicecontrol/newDeviceRequests", json!({"id": "imei1"})).await,
+        format!("/measurement/measurements?source={device}"),
+        format!("/alarm/alarms?source={device}"),
+        format!("{children}/{child}"),
+        "/identity/externalIds/serial/p1".to_owned(),
+        format!("/inventory/managedObjects/{child}"),
+        format!("{ENTITIES}/urn:ngsi-ld:Room:1"),
+        "/tidegate/v1/streams/weather".to_owned(),
+        "/user/edge/users/bob".to_owned(),
+        "/tidegate/v1/tenants/plant".to_owned(),
+    ];
+    restart_without_space(&mut gateway).await;
+    gateway.post(EVENTS, &large_event(&device, 1)).await.expect(507);
+    for path in paths {
+        let answer = gateway.delete(&path).await;
+        assert!((200..300).contains(&answer.status), "DELETE {path}: {}", answer.text());
+    }
+}
+
+#[tokio::test]
+async fn with_delete_oldest_the_oldest_history_makes_room() {
+    const ROUNDS: u64 = 400;
+    let gateway = Gateway::with("[store]\nmax_bytes = 2097152\n[retention]\nwhen_full = 'delete-oldest'").await;
+    let device = gateway.device("pump").await;
+    gateway.post("/alarm/alarms", &crate::harness::alarm(&device, "hot", "MAJOR")).await.expect(201);
+    for number in 0..ROUNDS {
+        let mut large = measurement(&device, "t", number);
+        large["c8y_Ballast"] = json!("x".repeat(3000));
+        for (path, body) in [("/measurement/measurements", large), (EVENTS, large_event(&device, number))] {
+            // Eviction runs in the background, so a burst can outrun it in a store this small.
+            eventually("the store has room", async || (gateway.post(path, &body).await.status == 201).then_some(()))
+                .await;
+        }
+    }
+    let list = async |path: &str, name: &str| {
+        gateway.get(&format!("{path}?pageSize=2000")).await.expect(200).json()[name].as_array().unwrap().clone()
+    };
+    let mut values: Vec<_> = list("/measurement/measurements", "measurements").await.iter().map(value_of).collect();
+    values.sort_unstable();
+    assert_eq!(values, (values[0]..ROUNDS).collect::<Vec<_>>(), "the newest ones are kept");
+    assert!((150..250).contains(&values.len()), "{} measurements are left", values.len());
+    assert!(list(EVENTS, "events").await.len().abs_diff(values.len()) < 20, "events are evicted at the same pace");
+    assert_eq!(list("/alarm/alarms", "alarms").await.len(), 1);
+    assert!(gateway.metric("tidegate_objects_evicted_total").await >= 2.0 * values[0] as f64 - 20.0);
+}
+
+/// Bytes that the process has passed to `write` and its relatives.
+fn bytes_written(gateway: &Gateway) -> u64 {
+    let counters = fs::read_to_string(format!("/proc/{}/io", gateway.id())).unwrap();
+    counters.lines().find_map(|line| line.strip_prefix("wchar: ")).unwrap().parse().unwrap()
+}
+
+// Commits are padded to whole blocks, so what is written is also what the disk gets.
+#[tokio::test]
+async fn a_message_takes_one_commit_and_less_than_18_kb() {
+    const MESSAGES: u64 = 300;
+    let gateway = Gateway::start().await;
+    let device = gateway.device("pump").await;
+    gateway.subscribe(&forwarded("Sub1", &device)).await;
+    let mut consumer = gateway.consumer("Sub1", "reader").await;
+    let wal = gateway.data().join("tidegate.db-wal");
+    eventually("the log is warm", async || (fs::metadata(&wal).unwrap().len() > 4 << 20).then_some(())).await;
+    let commits = async || gateway.metric("tidegate_commit_seconds_count").await;
+    let (commits_before, mut sizes) = (commits().await, Vec::new());
+    for value in 0..MESSAGES {
+        let before = bytes_written(&gateway);
+        gateway.measure(&device, "t", value).await;
+        consumer.receive().await;
+        // Not a wait for anything: the pause between two messages is the subject of this test.
+        tokio::time::sleep(Duration::from_millis(25)).await;
+        sizes.push(bytes_written(&gateway) - before);
+    }
+    // The median leaves out the plugins that are compiled meanwhile; the benchmark has the mean.
+    sizes.sort_unstable();
+    assert!(sizes[sizes.len() / 2] < 18_000, "{} bytes for a message", sizes[sizes.len() / 2]);
+    assert!(commits().await - commits_before < 1.1 * MESSAGES as f64);
+}
+
+#[tokio::test]
+async fn a_delayed_acknowledgement_does_not_make_its_topic_look_full() {
+    let gateway = Gateway::start().await;
+    let device = gateway.device("pump").await;
+    gateway.subscribe(&forwarded("Sub1", &device)).await;
+    let mut consumer = gateway.consumer("Sub1", "reader").await;
+    gateway.put("/tidegate/v1/topics/persistent/Sub1", &json!({"quotaBytes": 65_536})).await.expect(200);
+    for value in 0..5 {
+        let mut large = measurement(&device, "t", value);
+        large["c8y_Ballast"] = json!("x".repeat(40_000));
+        gateway.post_measurement(&large).await.expect(201);
+        consumer.receive().await;
+        consumer.ping().await;
+        // Far less than the second that an acknowledgement can wait.
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+}

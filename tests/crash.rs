@@ -26,7 +26,7 @@ use crate::harness::{
 const SEED: &str = "TIDEGATE_CRASH_SEED";
 const PRODUCERS: usize = 16;
 const SOURCES_EACH: usize = 2;
-/// Acknowledgements that were written this long before the kill hold.
+/// Acknowledgements that were written this long before the kill hold: under load they share the next commit.
 const ACK_HOLDS_AFTER: Duration = Duration::from_millis(250);
 /// Pause of a producer that was refused.
 const REFUSED_PAUSE: Duration = Duration::from_millis(10);

@@ -1,1 +1,247 @@
 //! Damaged files, failing disks and tasks that die.
+
+use std::fs::{self, OpenOptions};
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+
+use serde_json::json;
+use sqlx::Connection as _;
+
+use crate::harness::{Gateway, eventually, forwarded, measurement};
+use crate::storage::check;
+
+const PAGE_BYTES: u64 = 4096;
+const RECORDS: &str = "/tidegate/v1/streams/weather/records";
+
+/// The highest ids that a gateway has assigned.
+#[derive(Debug)]
+struct Ids {
+    message: u64,
+    object: u64,
+    offset: u64,
+}
+
+/// Posts `count` measurements and stream records, and receives the messages.
+async fn produce(gateway: &Gateway, device: &str, count: u64) -> Ids {
+    let mut consumer = gateway.reconnect("Sub1", "reader").await;
+    let mut ids = Ids { message: 0, object: 0, offset: 0 };
+    for value in 0..count {
+        let id = gateway.measure(device, "t", value).await["id"].clone();
+        ids.object = id.as_str().unwrap().parse().unwrap();
+        ids.message = loop {
+            // Messages from before a kill may be delivered again.
+            let frame = consumer.receive().await;
+            if frame.json()["id"] == id {
+                break frame.message_id();
+            }
+        };
+        let stored = gateway.post(RECORDS, &json!({"key": "a", "payload": "1"})).await.expect(201).json();
+        ids.offset = stored["offset"].as_u64().unwrap();
+    }
+    ids
+}
+
+/// A gateway that was killed with many commits only in its write-ahead log, its device, and its last ids.
+async fn killed(config: &str) -> (Gateway, String, Ids) {
+    let mut gateway = Gateway::with(config).await;
+    let device = gateway.device("pump").await;
+    gateway.subscribe(&forwarded("Sub1", &device)).await;
+    gateway.put("/tidegate/v1/streams/weather", &json!({"partitions": 1})).await.expect(201);
+    produce(&gateway, &device, 1).await;
+    gateway.restart().await;
+    // The first idle moment grows the log and checkpoints it. The next commit then starts at the beginning of the file.
+    let index = gateway.data().join("tidegate.db-shm");
+    eventually("the log has been grown and checkpointed", async || {
+        let (frames, checkpointed) = frame_counts(&index);
+        (frames == checkpointed && fs::metadata(wal(&gateway)).unwrap().len() > 4 << 20).then_some(())
+    })
+    .await;
+    // An open read keeps checkpoints from copying what follows into the database file.
+    let options = sqlx::sqlite::SqliteConnectOptions::new().filename(gateway.data().join("tidegate.db"));
+    let mut reader = sqlx::ConnectOptions::connect(&options.read_only(true)).await.unwrap();
+    sqlx::raw_sql("BEGIN; SELECT count(*) FROM msg").execute(&mut reader).await.unwrap();
+    let ids = produce(&gateway, &device, 20).await;
+    gateway.kill9();
+    reader.close().await.unwrap();
+    (gateway, device, ids)
+}
+
+fn wal(gateway: &Gateway) -> PathBuf {
+    gateway.data().join("tidegate.db-wal")
+}
+
+/// The frames in the log and how many of them are checkpointed, from the log's index.
+fn frame_counts(index: &Path) -> (u64, u64) {
+    let index = fs::read(index).unwrap();
+    let word = |at: usize| u32::from_ne_bytes(*index[at..].first_chunk().unwrap()).into();
+    (word(16), word(96))
+}
+
+fn middle_of_log(gateway: &Gateway) -> u64 {
+    frame_counts(&gateway.data().join("tidegate.db-shm")).0 / 2 * (PAGE_BYTES + 24) + 1000
+}
+
+fn flip_a_bit(gateway: &Gateway) {
+    let (file, at) = (OpenOptions::new().read(true).write(true).open(wal(gateway)).unwrap(), middle_of_log(gateway));
+    let mut byte = [0];
+    file.read_exact_at(&mut byte, at).unwrap();
+    file.write_all_at(&[byte[0] ^ 1], at).unwrap();
+    // After a power cut the index is no help.
+    fs::remove_file(gateway.data().join("tidegate.db-shm")).unwrap();
+}
+
+fn cut_in_half(gateway: &Gateway) {
+    OpenOptions::new().write(true).open(wal(gateway)).unwrap().set_len(middle_of_log(gateway)).unwrap();
+}
+
+fn delete_log(gateway: &Gateway) {
+    fs::remove_file(wal(gateway)).unwrap();
+}
+
+async fn loss_is_reported_and_no_id_is_reused(damage: fn(&Gateway), report: &str) {
+    let (mut gateway, device, before) = killed("").await;
+    damage(&gateway);
+    gateway.restart_process().await;
+    let after = produce(&gateway, &device, 1).await;
+    assert!(
+        after.message > before.message && after.object > before.object && after.offset > before.offset,
+        "{after:?} after {before:?}"
+    );
+    assert!(gateway.stderr().contains(report), "{}", gateway.stderr());
+    let (is_well, status, _) = gateway.run(&["status"], "");
+    assert!(!is_well && status.contains(report), "{status}");
+    assert_eq!(gateway.metric("tidegate_store_data_lost").await, 1.0);
+    gateway.get("/health/ready").anonymous().await.expect(200);
+
+    gateway.restart().await;
+    assert_eq!(gateway.stderr().matches(report).count(), 1, "a clean stop ends the report");
+    assert_eq!(gateway.metric("tidegate_store_data_lost").await, 0.0);
+}
+
+#[tokio::test]
+async fn a_flipped_bit_in_the_write_ahead_log_is_reported() {
+    loss_is_reported_and_no_id_is_reused(flip_a_bit, "the write-ahead log is damaged").await;
+}
+
+#[tokio::test]
+async fn a_truncated_write_ahead_log_is_reported() {
+    loss_is_reported_and_no_id_is_reused(cut_in_half, "the write-ahead log is damaged").await;
+}
+
+#[tokio::test]
+async fn a_deleted_write_ahead_log_is_reported() {
+    loss_is_reported_and_no_id_is_reused(delete_log, "the write-ahead log is missing").await;
+}
+
+#[tokio::test]
+async fn check_reports_a_damaged_write_ahead_log() {
+    let (gateway, ..) = killed("").await;
+    flip_a_bit(&gateway);
+    let (is_sound, findings, _) = check(&gateway, &["--data", gateway.data().to_str().unwrap()]).await;
+    assert!(!is_sound && findings.contains("the write-ahead log is damaged"), "{findings}");
+}
+
+// A log that is cut short, without its index, looks like an intact one.
+#[tokio::test]
+async fn message_ids_do_not_go_back_after_a_loss_that_cannot_be_seen() {
+    let (mut gateway, device, before) = killed("").await;
+    cut_in_half(&gateway);
+    fs::remove_file(gateway.data().join("tidegate.db-shm")).unwrap();
+    gateway.restart_process().await;
+    let after = produce(&gateway, &device, 1).await;
+    assert!(after.message > before.message, "{after:?} after {before:?}");
+}
+
+#[tokio::test]
+async fn a_plain_kill_is_no_loss_and_keeps_object_ids_and_offsets_short() {
+    let (mut gateway, device, before) = killed("").await;
+    gateway.restart_process().await;
+    let after = produce(&gateway, &device, 1).await;
+    assert!(after.object < 1_000_000 && after.offset == before.offset + 1, "{after:?} after {before:?}");
+    assert!(!gateway.stderr().contains("write-ahead log"), "{}", gateway.stderr());
+    assert!(gateway.run(&["status"], "").0);
+}
+
+/// Starts a gateway, and then zeroes a page of measurements that it has not read yet. Returns how many there were.
+async fn damaged_while_running(config: &str) -> (Gateway, String, usize) {
+    const MEASUREMENTS: u64 = 300;
+    let mut gateway = Gateway::with(config).await;
+    let device = gateway.device("pump").await;
+    let mut all: Vec<_> = (0..MEASUREMENTS).map(|value| measurement(&device, "t", value)).collect();
+    all[100]["c8y_Marker"] = json!("this page will be zeroed");
+    gateway.post("/measurement/measurements", &json!({"measurements": all})).await.expect(201);
+    gateway.stop().await;
+    let path = gateway.data().join("tidegate.db");
+    let content = fs::read(&path).unwrap();
+    gateway.restart_process().await;
+    let file = OpenOptions::new().write(true).open(path).unwrap();
+    for at in memchr::memmem::find_iter(&content, "this page will be zeroed") {
+        file.write_all_at(&[0; PAGE_BYTES as usize], at as u64 / PAGE_BYTES * PAGE_BYTES).unwrap();
+    }
+    (gateway, device, all.len())
+}
+
+const ALL_MEASUREMENTS: &str = "/measurement/measurements?pageSize=2000";
+
+#[tokio::test]
+async fn damage_fails_readiness_and_status() {
+    let (gateway, device, _) = damaged_while_running("").await;
+    gateway.get(ALL_MEASUREMENTS).await.expect(500);
+    // Commits that avoid the page do not make the database sound.
+    gateway.measure(&device, "t", 1).await;
+    let reason = gateway.get("/health/ready").anonymous().await.expect(503).text();
+    assert!(reason.contains("the database is damaged") && reason.contains("tidegate recover"), "{reason}");
+    let (is_well, status, _) = gateway.run(&["status"], "");
+    assert!(!is_well && status.contains("the database is damaged"), "{status}");
+    assert_eq!(gateway.metric("tidegate_ready").await, 0.0);
+}
+
+#[tokio::test]
+async fn with_recover_at_start_a_damaged_gateway_exits_and_comes_back_with_the_readable_rows() {
+    let (mut gateway, device, stored) = damaged_while_running("[store]\nrecover_at_start = true").await;
+    let _ = gateway.get(ALL_MEASUREMENTS).send().await;
+    let (code, log) = gateway.ended_badly().await;
+    assert!(code == Some(1) && log.contains("the next start will recover it"), "{log}");
+
+    gateway.restart_process().await;
+    let saved = gateway.get(ALL_MEASUREMENTS).await.expect(200).json()["measurements"].as_array().unwrap().len();
+    assert!((stored - 60..stored).contains(&saved), "{saved} of {stored}");
+    gateway.measure(&device, "t", 1).await;
+    gateway.get("/health/ready").anonymous().await.expect(200);
+    let (is_well, status, _) = gateway.run(&["status"], "");
+    assert!(!is_well && status.contains("has been recovered"), "{status}");
+    gateway.restart().await;
+    assert!(gateway.run(&["status"], "").0, "the next start has nothing to recover");
+}
+
+#[tokio::test]
+async fn recover_at_start_handles_damage_that_the_start_finds() {
+    let (mut gateway, _, stored) = damaged_while_running("").await;
+    gateway.stop().await;
+    gateway.set_env("TIDEGATE_STORE__RECOVER_AT_START", "true");
+    gateway.restart_process().await;
+    // On a slow machine the check at the start can run out of time before it reaches the page.
+    if !gateway.stderr().contains("has been recovered") {
+        let _ = gateway.get(ALL_MEASUREMENTS).send().await;
+        gateway.ended_badly().await;
+        gateway.restart_process().await;
+    }
+    let saved = gateway.get(ALL_MEASUREMENTS).await.expect(200).json()["measurements"].as_array().unwrap().len();
+    assert!((stored - 60..stored).contains(&saved), "{saved} of {stored}");
+}
+
+#[tokio::test]
+async fn a_background_task_that_panics_ends_the_process() {
+    for (point, task) in [("judged", "pipeline"), ("records-written", "stream commits")] {
+        let mut gateway = Gateway::start().await;
+        let device = gateway.device("pump").await;
+        gateway.put("/tidegate/v1/streams/weather", &json!({})).await.expect(201);
+        gateway.set_env("TIDEGATE_FAULT", &format!("panic-at:{point}"));
+        gateway.restart().await;
+        let _ = gateway.post_measurement(&measurement(&device, "t", 1)).send().await;
+        let _ = gateway.post(RECORDS, &json!({"key": "a", "payload": "1"})).send().await;
+        let (code, log) = gateway.ended_badly().await;
+        let line = log.lines().find(|line| line.contains("a background task panicked"));
+        assert!(code == Some(1) && line.is_some_and(|line| line.contains(task)), "{log}");
+    }
+}

@@ -70,6 +70,7 @@ async fn a_full_store_refuses_producers_and_lets_everybody_make_room() {
         assert_eq!(value_of(&reader.receive().await.json()), *expected);
     }
     assert_eq!(reader.rest().await, [], "what was refused is not delivered");
+    gateway.owes("Sub1", "reader", 0).await;
     gateway.kill9();
     gateway.restart_process().await;
     let mut reader = gateway.reconnect("Sub1", "reader").await;
@@ -545,8 +546,8 @@ async fn check_finds_what_does_not_fit_together() {
          UPDATE meta SET v = 1 WHERE k = 'object_id'; DELETE FROM meta WHERE k = 'message_id';
          UPDATE subscription SET body = '{' WHERE id = (SELECT min(id) FROM subscription);
          UPDATE external_id SET object = 7; UPDATE managed_object_key SET name = 'valve';
-         DELETE FROM measurement_recent WHERE id = (SELECT min(id) FROM measurement);
-         INSERT INTO measurement_by_source SELECT source, time, id FROM measurement_recent;
+         UPDATE meta SET v = (SELECT min(id) FROM measurement) WHERE k = 'indexed_measurement';
+         INSERT INTO measurement_by_source SELECT source, time, id FROM measurement_unindexed;
          INSERT INTO measurement_by_source VALUES (7, 7, 7);
          INSERT INTO binary(id, owner, length) VALUES (7, 7, 7);
          WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n WHERE i < 30)
@@ -570,6 +571,7 @@ async fn check_finds_what_does_not_fit_together() {
         "a subscription that cannot be read: subscription ",
         "an external id of an object that does not exist: serial p1",
         "a place of a measurement that does not exist: measurement 7",
+        "a measurement that does not match the index by tenant: measurement ",
         "a managed object that lists look for elsewhere: managed object ",
         "a file or attachment that is not whole: of object 7",
         "a file or attachment of an object that does not exist: object 7",

@@ -228,6 +228,45 @@ async fn a_data_directory_on_a_read_only_disk_is_refused() {
     assert!(said.contains("cannot be written") && said.contains("Read-only file system"), "{said}");
 }
 
+#[tokio::test]
+#[ignore = "needs programs that .ci/run installs"]
+async fn a_gateway_starts_on_a_full_disk_and_delivers_what_is_waiting() {
+    for clean_stop in [true, false] {
+        let (mut gateway, disk, device) = on_small_disk("", "size=64m").await;
+        gateway.consumer("Sub1", "reader").await.close().await;
+        for value in 0..100 {
+            gateway.post_measurement(&large(&device, value)).await.expect(201);
+        }
+        if clean_stop {
+            gateway.stop().await;
+        } else {
+            gateway.kill9();
+        }
+        disk.fill();
+        gateway.restart_process().await;
+        gateway.post_measurement(&large(&device, 100)).await.error(507, "the store is full");
+        let mut reader = gateway.reconnect("Sub1", "reader").await;
+        receive_all(&mut reader, &(0..100).collect::<Vec<_>>()).await;
+        gateway.owes("Sub1", "reader", 0).await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs programs that .ci/run installs"]
+async fn a_start_without_any_space_says_that_the_disk_is_full() {
+    let (mut gateway, disk, device) = on_small_disk("", "size=64m").await;
+    gateway.stop().await;
+    let _ = fs::remove_file(gateway.data().join("start-reserve"));
+    let others = disk.fill();
+    let arguments = gateway.serve_arguments();
+    let (started, _, log) =
+        gateway.command(&arguments.iter().map(String::as_str).collect::<Vec<_>>(), &[], "full").await;
+    assert!(!started && log.contains("the disk is full: free a few megabytes"), "{log}");
+    fs::remove_file(others).unwrap();
+    gateway.restart_process().await;
+    gateway.measure(&device, "t", 1).await;
+}
+
 /// strace on a running gateway, until it is dropped.
 struct Trace {
     program: Program,
@@ -288,6 +327,51 @@ async fn a_disk_that_takes_no_writes_refuses_producers_until_it_does() {
     accepted_again(&gateway, &device, 200).await;
     receive_all(&mut reader, &[200]).await;
     nothing_comes_again(&mut gateway, &["reader"]).await;
+}
+
+#[tokio::test]
+#[ignore = "needs programs that .ci/run installs"]
+async fn a_database_file_that_takes_no_writes_fails_readiness_and_bounds_the_log() {
+    let mut gateway = Gateway::with("[store]\nwal_bytes = 8388608").await;
+    let device = gateway.device("pump").await;
+    let database = gateway.data().join("tidegate.db");
+    let arguments = ["-P", database.to_str().unwrap(), "-e", "trace=pwrite64", "-e", "inject=pwrite64:error=EIO"];
+    let failing = Trace::of(&gateway, &arguments).await;
+    let ready = async |gateway: &Gateway| gateway.get("/health/ready").anonymous().await;
+    let mut stored = 0;
+    while stored < 100 {
+        gateway.post_measurement(&large(&device, stored)).await.expect(201);
+        stored += 1;
+    }
+    let reason =
+        eventually("the gateway is not ready", async || Some(ready(&gateway).await).filter(|it| it.status == 503));
+    assert!(reason.await.text().contains("the write-ahead log cannot be copied into the database file"));
+    assert!(!gateway.run(&["status"], "").0);
+    stored += send_until(&gateway, &device, stored, 503, "the disk takes no writes").await.len() as u64;
+    assert!(fs::metadata(gateway.data().join("tidegate.db-wal")).unwrap().len() < 9 << 20);
+
+    failing.end().await;
+    eventually("the gateway is ready again", async || (ready(&gateway).await.status == 200).then_some(())).await;
+    gateway.restart().await;
+    let list = gateway.get("/measurement/measurements?pageSize=1&withTotalElements=true").await.expect(200).json();
+    assert_eq!(list["statistics"]["totalElements"], stored);
+}
+
+#[tokio::test]
+#[ignore = "needs programs that .ci/run installs"]
+async fn reads_that_keep_failing_fail_readiness() {
+    for (error, reason) in [("EIO", "check the disk"), ("ESTALE", "reads from the database keep failing")] {
+        let mut gateway = Gateway::start().await;
+        let device = gateway.device("pump").await;
+        gateway.measure(&device, "t", 1).await;
+        gateway.restart().await;
+        let _failing = Trace::failing(&gateway, "pread64", error).await;
+        for _ in 0..3 {
+            gateway.get("/measurement/measurements").await.expect(500);
+        }
+        let text = gateway.get("/health/ready").anonymous().await.expect(503).text();
+        assert!(text.contains(reason), "{error}: {text}");
+    }
 }
 
 // What is committed takes its room twice, in the log and in the database: a commit for which there is room only once would be the last one.
@@ -463,26 +547,25 @@ async fn traced(durability: &str, count: u64, at_least: Duration) -> Vec<Seen> {
 #[ignore = "needs programs that .ci/run installs"]
 async fn what_is_answered_is_flushed_before() {
     let seen = traced("commit", 100, Duration::ZERO).await;
-    let mut flushed = false;
-    for Seen { what, .. } in seen {
-        match what {
-            What::WalWritten => flushed = false,
-            What::WalFlushed => flushed = true,
-            What::Answered => assert!(flushed, "an answer before the flush"),
-        }
+    for commit in seen.split_inclusive(|seen| seen.what == What::Answered) {
+        let order: Vec<_> = commit.iter().map(|seen| seen.what).collect();
+        let Some(before) = order.strip_suffix(&[What::Answered]) else { continue };
+        // The part of the padding that lies in the next block is written after the flush.
+        let before = before.strip_suffix(&[What::WalWritten]).unwrap_or(before);
+        assert_eq!(before.last(), Some(&What::WalFlushed), "an answer before the flush: {order:?}");
     }
 }
 
-// SQLite by itself makes two for each page.
+// Two for all pages, and three for the padding. SQLite by itself makes two for each page.
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
-async fn a_commit_takes_two_writes() {
+async fn a_commit_takes_five_writes() {
     let seen = traced("commit", 100, Duration::ZERO).await;
     let commits = seen.split(|seen| seen.what == What::Answered);
     let mut writes: Vec<_> =
         commits.map(|commit| commit.iter().filter(|seen| seen.what == What::WalWritten).count()).collect();
     writes.sort_unstable();
-    assert_eq!(writes[writes.len() / 2], 2, "{writes:?}");
+    assert_eq!(writes[writes.len() / 2], 5, "{writes:?}");
 }
 
 // `store.durability = "second"`: "syncs are at most about a second apart while there is load".

@@ -4,6 +4,7 @@ use axum::extract::State;
 use hyper::StatusCode;
 
 use super::{App, AppState};
+use crate::store;
 
 /// The process answers.
 pub(crate) async fn live() -> &'static str {
@@ -23,5 +24,6 @@ pub(crate) fn trouble(app: &App) -> Option<String> {
     if app.stopping.is_cancelled() {
         return Some("the gateway is stopping".to_owned());
     }
-    app.writer.health().err().map(|unwell| unwell.to_string())
+    let write_fault = app.writer.health().err().map(|unwell| unwell.to_string());
+    store::read_fault().map(|fault| fault.to_string()).or(write_fault)
 }

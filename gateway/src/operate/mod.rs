@@ -3,6 +3,7 @@
 mod backup;
 mod device_registration;
 mod endpoints;
+pub mod eviction;
 pub(crate) mod full_topic_alarms;
 mod health;
 mod messaging_management;
@@ -30,6 +31,7 @@ use crate::base::telemetry::Metrics;
 use crate::cumulocity;
 use crate::cumulocity::error::ApiError;
 use crate::http::shared_state::{Core, HandlerState};
+use crate::store::DataLoss;
 use crate::{dsh, ngsi};
 
 /// The state of the operators' handlers: Cumulocity's, and what only they need.
@@ -48,6 +50,8 @@ pub struct App {
     pub metrics: Metrics,
     /// What is spoken where, for the status.
     pub listeners: String,
+    /// What the start found to be lost, for the status.
+    pub data_loss: Option<DataLoss>,
 }
 
 pub(crate) type AppState = State<Arc<App>>;

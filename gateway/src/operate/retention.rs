@@ -41,7 +41,7 @@ struct Doomed {
     /// In metrics.
     table: &'static str,
     reason: &'static str,
-    /// Their ids, for some values and a limit.
+    /// Their ids, for some values and a limit. The times come along, or SQLite would sort a whole view instead of merging it.
     select: &'static str,
     /// For the same values and a list of ids: an object may have changed since it was selected.
     delete: &'static str,
@@ -52,7 +52,7 @@ macro_rules! doomed {
         Doomed {
             table: $table,
             reason: $reason,
-            select: concat!("SELECT id FROM ", $index, " WHERE ", $condition, $order, " LIMIT ?"),
+            select: concat!("SELECT id, time FROM ", $index, " WHERE ", $condition, $order, " LIMIT ?"),
             delete: concat!(
                 "DELETE FROM ",
                 $table,
@@ -65,27 +65,48 @@ macro_rules! doomed {
 }
 
 macro_rules! table {
-    ($name:literal, $by_source:literal, $also:literal) => {
+    ($name:literal, $also:literal) => {
+        table!($name, $name, $name, tenants!($name), $also)
+    };
+    ($name:literal, $by_source:literal, $by_tenant:literal, $tenants:expr, $also:literal) => {
         Table {
-            tenants: concat!(
-                "WITH RECURSIVE t(tenant) AS (SELECT min(tenant) FROM ",
+            tenants: $tenants,
+            expired: doomed!(
                 $name,
-                " UNION ALL SELECT (SELECT min(tenant) FROM ",
-                $name,
-                " WHERE tenant > t.tenant) FROM t WHERE t.tenant IS NOT NULL) SELECT tenant FROM t WHERE tenant IS NOT NULL"
+                "expired",
+                $by_tenant,
+                concat!("tenant = ? AND time >= ? AND time < ?", $also),
+                " ORDER BY time"
             ),
-            expired: doomed!($name, "expired", $name, concat!("tenant = ? AND time >= ? AND time < ?", $also), " ORDER BY time"),
             of_source: doomed!($name, "orphaned", $by_source, "source = ?", ""),
         }
     };
 }
 
+macro_rules! tenants {
+    ($table:literal) => {
+        concat!(
+            "WITH RECURSIVE t(tenant) AS (SELECT min(tenant) FROM ",
+            $table,
+            " UNION ALL SELECT (SELECT min(tenant) FROM ",
+            $table,
+            " WHERE tenant > t.tenant) FROM t WHERE t.tenant IS NOT NULL) SELECT tenant FROM t WHERE tenant IS NOT NULL"
+        )
+    };
+}
+
 const TABLES: [Table; 4] = [
-    table!("measurement", "measurement_place", ""),
-    table!("event", "event", ""),
+    table!(
+        "measurement",
+        "measurement_place",
+        "measurement_of_tenant",
+        concat!(tenants!("measurement_by_tenant"), " UNION SELECT tenant FROM measurement_unindexed"),
+        ""
+    ),
+    table!("event", ""),
     // On the platform, too, an alarm must be cleared before it can be forgotten.
-    table!("alarm", "alarm", " AND status = 'CLEARED'"),
-    table!("operation", "operation", ""),
+    table!("alarm", " AND status = 'CLEARED'"),
+    table!("operation", ""),
 ];
 
 /// Deletes what is too old, or whose managed object is gone.

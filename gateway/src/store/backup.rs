@@ -14,21 +14,13 @@ use sqlx::{ConnectOptions as _, Connection as _};
 
 use super::disk_space::available;
 use super::integrity::refuse_other_versions;
-use super::{LongReads, PAGE_BYTES, StoreError, options};
+use super::{LongReads, PAGE_BYTES, StoreError, options, unclean_stop};
 
 /// Where in the data directory a copy is made, one at a time.
 pub(super) const WORKPLACE: &str = "backup.tmp";
-/// A gateway that goes on from a copy gives none of the ids that were given after the copy was made, so that consumers which
-/// know messages by their id do not take a new one for a repetition.
-const SKIP_IDS: &str = "UPDATE meta SET v = v + CASE k WHEN 'message_id' THEN 1000000000000 ELSE 1000000000 END
-                        WHERE k IN ('message_id', 'object_id')";
-/// The same for records of streams, which services know by their offsets and marks. `saved` is never far behind.
-const SKIP_OFFSETS: [&str; 2] = [
-    "UPDATE stream_partition SET next = max(next, saved) + 1000000000",
-    "UPDATE meta SET v = v + 1000000000 WHERE k = 'record_seq'",
-];
-/// The migration that made streams.
-const STREAMS: i64 = 18;
+/// How far message ids jump in a copy, and how far all other ids and offsets do.
+const MESSAGE_ID_JUMP: i64 = 1_000_000_000_000;
+const OTHER_ID_JUMP: i64 = 1_000_000_000;
 
 /// Why there is no copy.
 #[derive(Debug, thiserror::Error)]
@@ -136,13 +128,17 @@ async fn copy_into(connection: &mut SqliteConnection, target: &Path) -> Result<(
     sqlx::query("VACUUM INTO ?").bind(name).execute(connection).await?;
     let options = SqliteConnectOptions::new().filename(target).synchronous(SqliteSynchronous::Off);
     let mut copy = options.disable_statement_logging().connect().await?;
-    sqlx::query(SKIP_IDS).execute(&mut copy).await?;
-    if refuse_other_versions(&mut copy).await? >= STREAMS {
-        for skip in SKIP_OFFSETS {
-            sqlx::query(skip).execute(&mut copy).await?;
-        }
-    }
+    detach_copy(&mut copy).await?;
     Ok(copy.close().await?)
+}
+
+/// Turns a copy into a cleanly stopped database of its own. A gateway that continues from it reuses none of the ids that
+/// were assigned after the copy was made, since consumers would take a new message with a known id for a duplicate.
+pub(super) async fn detach_copy(copy: &mut SqliteConnection) -> Result<(), StoreError> {
+    unclean_stop::skip_message_ids(copy, MESSAGE_ID_JUMP).await?;
+    unclean_stop::skip_object_ids_and_offsets(copy, OTHER_ID_JUMP).await?;
+    sqlx::query(unclean_stop::CLEAR_RUNNING).execute(copy).await?;
+    Ok(())
 }
 
 /// Removes what a copy has left that was interrupted.

@@ -4,11 +4,17 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
+use nix::fcntl::posix_fallocate;
 use nix::sys::statvfs::{Statvfs, fstatvfs, statvfs};
 use sqlx::SqlitePool;
 
 use super::{StoreError, wal_of};
 use crate::base::config;
+
+/// A stopped gateway keeps disk space in this file, so that it can start again after other programs have filled the disk.
+const START_RESERVE_FILE: &str = "start-reserve";
+/// Enough for the write-ahead log and its index while consumers fetch and acknowledge what is waiting.
+const START_RESERVE_BYTES: u64 = 4 << 20;
 
 /// Sizes in bytes.
 #[derive(Clone, Copy, Debug)]
@@ -51,6 +57,22 @@ impl Size {
         let growth = self.available.map_or(u64::MAX, |available| available.saturating_sub(config.reserve_bytes));
         config.max_bytes.min(self.database.saturating_add(growth))
     }
+}
+
+/// Reserves the space for the next start. Without it, that start only fails if the disk is full by then.
+pub(super) fn keep_start_reserve(directory: &Path) {
+    if let Ok(file) = File::create(directory.join(START_RESERVE_FILE)) {
+        let _ = posix_fallocate(file, 0, START_RESERVE_BYTES.min(available(directory).unwrap_or(0)) as libc::off_t);
+    }
+}
+
+pub(super) fn release_start_reserve(directory: &Path) {
+    let _ = std::fs::remove_file(directory.join(START_RESERVE_FILE));
+}
+
+/// Whether the disk has too little space left for a start.
+pub(super) fn is_exhausted(directory: &Path) -> bool {
+    available(directory).is_ok_and(|bytes| bytes < START_RESERVE_BYTES / 4)
 }
 
 /// Bytes that the file system still gives to files in `directory`.

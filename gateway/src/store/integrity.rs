@@ -17,6 +17,8 @@ use crate::base::data_dir::KEYS;
 const CHECK_TIME: Duration = Duration::from_millis(250);
 /// Steps of SQLite's machine between two looks at the clock.
 const STEPS: i32 = 1000;
+/// The check takes at least this many of those rounds, so that a busy machine still checks a small database whole.
+const MIN_ROUNDS: u32 = 100;
 /// How often a file that changes under a check is checked.
 const ATTEMPTS: usize = 5;
 /// Findings of a kind that are shown.
@@ -31,7 +33,7 @@ struct Rule {
     query: &'static str,
 }
 
-const RULES: [Rule; 17] = [
+const RULES: [Rule; 18] = [
     Rule {
         since: 1,
         broken: "a consumer without its topic",
@@ -79,6 +81,13 @@ const RULES: [Rule; 17] = [
         since: 12,
         broken: "a place of a measurement that does not exist",
         query: "SELECT 'measurement ' || id FROM measurement_place WHERE id NOT IN (SELECT id FROM measurement)",
+    },
+    Rule {
+        since: 22,
+        broken: "a measurement that does not match the index by tenant",
+        query: "SELECT 'measurement ' || id FROM measurement AS m WHERE 1 <> (
+                  SELECT count(*) FROM measurement_of_tenant AS i WHERE i.tenant = m.tenant AND i.time = m.time AND i.id = m.id)
+                UNION ALL SELECT 'measurement ' || id FROM measurement_by_tenant WHERE id NOT IN (SELECT id FROM measurement)",
     },
     Rule {
         since: 14,
@@ -154,8 +163,11 @@ pub(super) async fn refuse_unusable(file: &Path) -> Result<(), StoreError> {
     let usable = async {
         refuse_other_versions(&mut connection).await?;
         // Checks as much as fits into [`CHECK_TIME`].
-        let begun = Instant::now();
-        connection.lock_handle().await?.set_progress_handler(STEPS, move || begun.elapsed() < CHECK_TIME);
+        let (begun, mut rounds) = (Instant::now(), 0);
+        connection.lock_handle().await?.set_progress_handler(STEPS, move || {
+            rounds += 1;
+            rounds < MIN_ROUNDS || begun.elapsed() < CHECK_TIME
+        });
         match sqlx::query_scalar::<_, String>("PRAGMA quick_check(1)").fetch_one(&mut connection).await {
             Ok(found) if found == "ok" => Ok(()),
             Ok(found) => Err(StoreError::Damaged(one_line(&found))),

@@ -32,7 +32,7 @@ pub(super) fn commit(connection: &Connection) -> rusqlite::Result<u64> {
     };
     let methods = sqlite3_io_methods { xWrite: Some(write), xRead: Some(read), xSync: Some(sync), ..*own };
     let held = Vec::with_capacity(ENOUGH_BYTES + 2 * FRAME_BYTES as usize);
-    let mut log = Joined { methods, own, held, offset: 0, end: 0 };
+    let mut log = Joined { methods, own, held, offset: 0, end: 0, has_commit_frame: false };
     // SAFETY: as above; the file has its own methods again before `log` goes.
     unsafe { (*file).pMethods = (&raw mut log).cast() };
     let committed = commit.execute([]);
@@ -55,6 +55,8 @@ struct Joined<'a> {
     offset: i64,
     /// Up to where the file was written.
     end: i64,
+    /// From the commit frame on nothing is held: SQLite splits its padding anywhere, so a piece can look like a header.
+    has_commit_frame: bool,
 }
 
 impl Joined<'_> {
@@ -66,11 +68,15 @@ impl Joined<'_> {
     }
 
     /// Whether these bytes are the header of a frame that commits nothing, or the page behind one.
-    fn may_wait(&self, bytes: &[u8]) -> bool {
+    fn may_wait(&mut self, bytes: &[u8]) -> bool {
         const PAGE: usize = PAGE_BYTES as usize;
         match (self.held.len() % FRAME_BYTES as usize, bytes.len()) {
-            // The frame that commits has the size of the database here.
-            (0, HEADER_BYTES) => bytes[4..8] == [0; 4],
+            _ if self.has_commit_frame => false,
+            (0, HEADER_BYTES) => {
+                // The frame that commits has the size of the database here.
+                self.has_commit_frame = bytes[4..8] != [0; 4];
+                !self.has_commit_frame
+            }
             (HEADER_BYTES, PAGE) => self.held.len() < ENOUGH_BYTES,
             _ => false,
         }
@@ -138,8 +144,8 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::store::wal_of;
     use crate::store::write_ahead_log::Log;
+    use crate::store::{padded_uri, wal_of};
 
     fn rows(connection: &Connection) -> Vec<(i64, Vec<u8>)> {
         let mut all = connection.prepare("SELECT id, body FROM t").unwrap();
@@ -155,13 +161,32 @@ mod tests {
         rows(&Connection::open(copy).unwrap())
     }
 
+    // The pages are mostly zeros, so the end of one looks like the header of a frame that commits nothing.
+    #[test]
+    fn padding_is_written_wherever_it_is_split() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("db");
+        let writer = Connection::open(padded_uri(&file)).unwrap();
+        let set_up = "PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL; PRAGMA wal_autocheckpoint = 0;
+                      CREATE TABLE t(id INTEGER PRIMARY KEY, body); INSERT INTO t VALUES (1, '')";
+        writer.execute_batch(set_up).unwrap();
+        // Frames start at 512 different offsets within a sector.
+        for number in 0..600 {
+            writer.execute_batch("BEGIN IMMEDIATE").unwrap();
+            writer.execute("UPDATE t SET body = unhex(printf('%04x%0100d', ?, 0))", [number]).unwrap();
+            let pages = commit(&writer).unwrap();
+            assert_eq!(std::fs::metadata(wal_of(&file)).unwrap().len(), 32 + pages * FRAME_BYTES);
+        }
+        assert!(recovered(&file) == rows(&writer));
+    }
+
     // With a small cache, SQLite writes pages before the commit, overwrites their frames in it, and mends their checksums.
     #[test]
     fn the_log_is_whole_after_each_commit() {
         for (synchronous, cache_pages) in [("FULL", 2000), ("FULL", 10), ("NORMAL", 2000), ("NORMAL", 10)] {
             let place = tempfile::tempdir().unwrap();
             let file = place.path().join("db");
-            let writer = Connection::open(&file).unwrap();
+            let writer = Connection::open(padded_uri(&file)).unwrap();
             let set_up = format!(
                 "PRAGMA journal_mode = WAL; PRAGMA synchronous = {synchronous}; PRAGMA cache_size = {cache_pages};
                  PRAGMA wal_autocheckpoint = 300; CREATE TABLE t(id INTEGER PRIMARY KEY, body)"

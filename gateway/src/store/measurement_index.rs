@@ -1,12 +1,23 @@
-//! Keeps the index of measurements by source and time.
+//! Maintains the indexes of measurements in batches, to write few pages per commit. A measurement passes three stages:
 //!
-//! With many devices, each commit would write a page of the index for each of them. So new measurements wait in a table of their own,
-//! in the order in which they came, and are moved many at a time. Readers see both tables as one (view `measurement_place`).
+//! 1. Unindexed: its id is above the watermark `indexed_measurement`. A small commit writes no index page at all.
+//! 2. In `measurement_by_tenant` and `measurement_recent`, both of which grow at their end.
+//! 3. Moved from `measurement_recent` to `measurement_by_source`, where each device has pages of its own.
+//!
+//! Readers see all stages through the views `measurement_of_tenant` and `measurement_place`.
 
 use rusqlite::Connection;
 
 use super::{Statement, Transaction, Value};
 
+/// Measurements that may be unindexed. Every list reads all of them.
+const MAX_UNINDEXED: u64 = 256;
+/// Indexes all measurements above the watermark, and raises it.
+pub(super) const INDEX_NEW: [&str; 3] = [
+    "INSERT INTO measurement_recent(id, source, time) SELECT id, source, time FROM measurement_unindexed",
+    "INSERT INTO measurement_by_tenant(tenant, time, id) SELECT tenant, time, id FROM measurement_unindexed",
+    "UPDATE meta SET v = max(v, ifnull((SELECT max(id) FROM measurement), 0)) WHERE k = 'indexed_measurement'",
+];
 /// How many measurements wait: whoever looks for those of a device looks at all of them, which takes half a millisecond.
 const WAITING: u64 = 16_384;
 /// How many of them, about, one commit moves.
@@ -16,6 +27,8 @@ const SAMPLE: u64 = 8;
 
 /// Which measurements wait for their places.
 pub(super) struct Recent {
+    /// Measurements that were added since the watermark was raised.
+    unindexed: u64,
     /// How many; more if some were deleted.
     waiting: u64,
     /// They go by their sources: those that have waited longest have got most company.
@@ -24,13 +37,25 @@ pub(super) struct Recent {
 
 impl Recent {
     pub(super) fn of(connection: &Connection) -> rusqlite::Result<Self> {
-        let mut recent = Self { waiting: 0, next_source: 0 };
+        let unindexed: i64 =
+            connection.query_row("SELECT count(*) FROM measurement_unindexed", [], |row| row.get(0))?;
+        let mut recent = Self { unindexed: unindexed.cast_unsigned(), waiting: 0, next_source: 0 };
         recent.count(connection)?;
         Ok(recent)
     }
 
+    /// Whether a commit with this many measurements has to run [`INDEX_NEW`].
+    pub(super) fn must_index(&self, measurements: usize) -> bool {
+        measurements > 0 && self.unindexed + measurements as u64 > MAX_UNINDEXED
+    }
+
+    /// Counts the measurements of a commit.
     pub(super) fn add(&mut self, measurements: usize) {
-        self.waiting += measurements as u64;
+        let were_indexed = self.must_index(measurements);
+        self.unindexed += measurements as u64;
+        if were_indexed {
+            self.waiting += std::mem::take(&mut self.unindexed);
+        }
     }
 
     pub(super) fn are_too_many(&self) -> bool {
@@ -78,19 +103,22 @@ mod tests {
 
     const PAGES: i64 = 1024;
 
-    /// A measurement of each of 500 devices.
-    async fn store_some(writing: &mut Writing, number: u64) -> Result<(), StoreError> {
-        let row = |device| ObjectRow {
-            id: number * 500 + device + 1,
+    fn row(id: u64, source: u64) -> ObjectRow {
+        ObjectRow {
+            id,
             tenant: "edge".into(),
-            source: device,
+            source,
             kind: "t".into(),
             time_ms: i64::from(u32::MAX),
             created_ms: 0,
             body: Bytes::from_static(b"\"a\":1"),
             series: 0,
-        };
-        let measurements = (0..500).map(row).collect();
+        }
+    }
+
+    /// A measurement of each of 500 devices.
+    async fn store_some(writing: &mut Writing, number: u64) -> Result<(), StoreError> {
+        let measurements = (0..500).map(|device| row(number * 500 + device + 1, device)).collect();
         writing.commit(&Transaction { measurements, ..Transaction::default() }).await
     }
 
@@ -130,6 +158,25 @@ mod tests {
         assert!(number(writing, RECENT).await <= WAITING.cast_signed());
         store.close().await.unwrap();
         refused
+    }
+
+    #[tokio::test]
+    async fn every_measurement_is_in_each_view_once_in_whatever_order_ids_arrive() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut store = Store::open(dir.path(), &config::Store::default()).await.unwrap();
+        let writing = &mut store.writer;
+        for commit in 0..120 {
+            // The second id is below the watermark whenever that has just been raised.
+            let ids = [1000 + commit * 10, 1000 + commit * 10 - 25, 1000 + commit * 10 + 1];
+            let measurements = (0..3).flat_map(|source| ids.map(|id| row(id * 3 + source, source))).collect();
+            writing.commit(&Transaction { measurements, ..Transaction::default() }).await.unwrap();
+            let stored = (commit.cast_signed() + 1) * 9;
+            assert_eq!(number(writing, "SELECT count(*) FROM measurement_place").await, stored);
+            assert_eq!(number(writing, "SELECT count(*) FROM measurement_of_tenant").await, stored);
+            let unindexed = number(writing, "SELECT count(*) FROM measurement_unindexed").await;
+            assert!(unindexed <= MAX_UNINDEXED.cast_signed() && (commit >= 28 || unindexed == stored));
+        }
+        store.close().await.unwrap();
     }
 
     #[tokio::test]

@@ -11,14 +11,19 @@ mod long_reads;
 mod measurement_index;
 mod measurement_series;
 pub(crate) mod migrations;
+mod read_faults;
 mod transaction;
+mod unclean_stop;
 mod upgrade_copy;
+mod wal_inspection;
 mod write_ahead_log;
 mod write_connection;
 
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use sqlx::sqlite::{
     SqliteAutoVacuum, SqliteConnectOptions, SqliteConnection, SqliteJournalMode, SqlitePoolOptions, SqliteSynchronous,
 };
@@ -28,10 +33,13 @@ pub use backup::{CopyError, copy, copy_stopped};
 pub use disk_space::Size;
 pub use integrity::check;
 pub use long_reads::LongReads;
+pub use read_faults::{ReadFault, damage_found, read_fault};
 pub use transaction::{CursorRow, Effect, MessageRow, ObjectRow, Statement, Transaction, Value};
+pub use unclean_stop::DataLoss;
 pub use write_connection::Writing;
 
 use migrations::MIGRATIONS;
+use wal_inspection::WalInspection;
 
 use crate::base::{config, fault_points};
 
@@ -52,10 +60,13 @@ pub enum StoreError {
     /// `store.max_bytes` is reached, or the disk is full.
     #[error("the store is full")]
     Full,
+    /// The disk does not even have the space that opening the database takes.
+    #[error("the disk is full: free a few megabytes on it, then start again")]
+    DiskFull,
     /// The disk takes no writes, as one that is mounted read-only.
     #[error("the disk takes no writes")]
     Unwritable(#[source] Cause),
-    /// Nobody knows what is on the disk: the process must not go on, a start reads what there is.
+    /// Nobody knows what is on the disk: the process must not go on, a start makes what there is durable.
     #[error(
         "the disk failed ({0}), so nobody knows what of the last commit is on it: check the disk, then start again"
     )]
@@ -126,12 +137,20 @@ impl StoreError {
         match (code & 0xff, code) {
             (5 | 6, _) => Self::Locked,
             (9, _) => Self::Interrupted,
-            (11 | 26, _) => Self::Damaged(text),
+            (11 | 26, _) => {
+                read_faults::record_damage(&text);
+                Self::Damaged(text)
+            }
             (13, _) => Self::Full,
             // SQLITE_IOERR_WRITE: before anything was flushed.
             (8, _) | (_, 778) => Self::Unwritable(cause),
-            // SQLITE_IOERR_READ and SQLITE_IOERR_NOMEM leave everything as it was.
-            (10, _) if !matches!(code, 266 | 3082) => Self::DiskFailed(text),
+            // SQLITE_IOERR_READ, SQLITE_IOERR_CORRUPTFS (a read that failed with EIO) and SQLITE_CANTOPEN change nothing.
+            (_, 266 | 8458) | (14, _) => {
+                read_faults::record_read_error(&text);
+                Self::Database(cause)
+            }
+            // Nor does SQLITE_IOERR_NOMEM.
+            (10, _) if code != 3082 => Self::DiskFailed(text),
             _ => Self::Database(cause),
         }
     }
@@ -149,16 +168,34 @@ pub struct Store {
     pub readers: SqlitePool,
     /// Read-only connections for statements that may look at many rows.
     pub long_reads: LongReads,
+    /// Set if commits of the previous run are lost. The caller must report it: the next start will not know.
+    pub data_loss: Option<DataLoss>,
 }
 
 impl Store {
     /// Opens the database in `dir`, creating or migrating it as needed. One that is refused stays as it is.
     pub async fn open(dir: &Path, config: &config::Store) -> Result<Self, StoreError> {
+        disk_space::release_start_reserve(dir);
+        // SQLite reports a full disk in many ways, most of them as an I/O error.
+        Self::open_files(dir, config).await.map_err(|error| match error {
+            StoreError::Full | StoreError::Unwritable(_) | StoreError::DiskFailed(_) | StoreError::Database(_)
+                if disk_space::is_exhausted(dir) =>
+            {
+                StoreError::DiskFull
+            }
+            error => error,
+        })
+    }
+
+    async fn open_files(dir: &Path, config: &config::Store) -> Result<Self, StoreError> {
         let file = dir.join(FILE_NAME);
+        let wal = WalInspection::of(&file);
         integrity::refuse_unusable(&file).await?;
-        let options = options(&file);
-        let mut connection = options
-            .clone()
+        let wal = wal.map_err(wal_error)?;
+        if let Some(wal) = wal.as_ref().filter(|wal| wal.has_commits()) {
+            wal.rewrite(&file, config.durability == config::Durability::Commit).map_err(wal_error)?;
+        }
+        let mut connection = options(Path::new(&padded_uri(&file)))
             .create_if_missing(true)
             .page_size(PAGE_BYTES as u32)
             .auto_vacuum(SqliteAutoVacuum::Incremental)
@@ -177,14 +214,16 @@ impl Store {
             .await?;
         migrate(&mut connection, dir, config).await?;
         backup::remove_leftovers(dir).map_err(|error| StoreError::Unwritable(error.into()))?;
-        let reading = options
+        let data_loss = unclean_stop::begin_run(&mut connection, wal.as_ref(), config.durability).await?;
+        let reading = options(&file)
             .read_only(true)
             .pragma("cache_size", cache_size(config.cache_bytes / 2))
             .pragma("temp_store", "MEMORY");
         let long_reads = LongReads::new(reading.clone(), Duration::from_secs(config.read_seconds));
         let readers = SqlitePoolOptions::new().max_connections(4).min_connections(0).connect_lazy_with(reading);
         let writer = Writing::new(connection, dir.to_owned(), config, long_reads.clone()).await?;
-        Ok(Self { writer, readers, long_reads })
+        read_faults::reset();
+        Ok(Self { writer, readers, long_reads, data_loss })
     }
 
     /// Closes it, with the WAL moved into the database file.
@@ -193,6 +232,19 @@ impl Store {
         self.long_reads.close().await;
         self.writer.close().await
     }
+}
+
+fn wal_error(error: std::io::Error) -> StoreError {
+    match error.kind() {
+        std::io::ErrorKind::PermissionDenied => StoreError::NotPermitted,
+        _ => StoreError::DiskFailed(error.to_string()),
+    }
+}
+
+/// Names `file` for a connection that pads each flushed commit to the end of its 4 KiB block. Otherwise the next commit
+/// would write that block again, and a card that garbles the block it is writing at a power cut would lose both.
+fn padded_uri(file: &Path) -> String {
+    format!("file:{}?psow=0", percent_encode(file.as_os_str().as_bytes(), NON_ALPHANUMERIC))
 }
 
 async fn migrate(connection: &mut SqliteConnection, dir: &Path, config: &config::Store) -> Result<(), StoreError> {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use rusqlite::types::{ToSqlOutput, ValueRef};
 use rusqlite::{Connection, ToSql, params_from_iter};
 
-use super::{PAGE_BYTES, joined_writes, measurement_series};
+use super::{PAGE_BYTES, joined_writes, measurement_index, measurement_series};
 
 /// Pages of indexes and of other tables that a transaction changes here and there.
 const INDEX_BYTES: u64 = 256 << 10;
@@ -168,10 +168,11 @@ impl Transaction {
     }
 
     /// Runs all of it, from BEGIN to COMMIT. On an error the transaction may still be open. The measurements `new_series` have series that
-    /// may be new to their sources. Returns what [`joined_writes::commit`] does.
+    /// may be new to their sources. With `must_index`, all unindexed measurements are indexed.
+    /// Returns what [`joined_writes::commit`] does.
     ///
     /// Every text is prepared once: `connection` keeps what it has prepared.
-    pub(super) fn run(&self, connection: &Connection, new_series: &[u64]) -> rusqlite::Result<u64> {
+    pub(super) fn run(&self, connection: &Connection, new_series: &[u64], must_index: bool) -> rusqlite::Result<u64> {
         let now_ms = self.now_ms;
         connection.prepare_cached("BEGIN IMMEDIATE")?.execute([])?;
         // First, so that a full store has room for what follows.
@@ -191,6 +192,11 @@ impl Transaction {
         for ObjectRow { id, tenant, source, kind, time_ms, body, .. } in ascending(&self.measurements) {
             let (id, source) = (id.cast_signed(), source.cast_signed());
             insert.execute((id, tenant.as_str(), source, kind, time_ms, &**body))?;
+        }
+        if must_index {
+            for sql in measurement_index::INDEX_NEW {
+                connection.prepare_cached(sql)?.execute([])?;
+            }
         }
         measurement_series::add(connection, new_series)?;
         let mut insert = connection.prepare_cached(

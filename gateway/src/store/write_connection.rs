@@ -10,9 +10,10 @@ use sqlx::sqlite::SqliteConnection;
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _};
 use tokio::time::Instant;
 
-use super::disk_space::{available_beside, length};
+use super::disk_space::{available_beside, keep_start_reserve, length};
 use super::measurement_index::Recent;
 use super::measurement_series::Noted;
+use super::unclean_stop::CLEAR_RUNNING;
 use super::write_ahead_log::{FRAME_BYTES, Log, Mover};
 use super::{BUSY_WAIT, Effect, FILE_NAME, LongReads, PAGE_BYTES, StoreError, Transaction, wal_of};
 use crate::base::config::Durability;
@@ -30,6 +31,8 @@ const AHEAD_PAGES_OF_MESSAGES: u64 = 1100;
 const LOG_PAGES: u64 = 1500;
 /// The pause after that has failed.
 const MOVE_PAUSE: Duration = Duration::from_secs(1);
+/// This many checkpoints that fail in a row make a lasting fault.
+const LASTING_FAILURES: u32 = 3;
 /// Pages that the warm-up of the WAL frees again.
 const WARM_PAGES: u64 = LOG_PAGES + 200;
 /// How long a checkpoint waits for readers.
@@ -67,6 +70,8 @@ pub struct Writing {
     untended: Option<Untended>,
     /// When pages of the WAL are moved again after that has failed.
     next_move: Option<Instant>,
+    /// Checkpoints that have failed since the last one succeeded.
+    failed_checkpoints: u32,
     /// When a WAL that is too long is looked at again.
     next_checkpoint: Option<Instant>,
     flushing: Option<Flushing>,
@@ -124,12 +129,17 @@ impl Writing {
             mover: Mover::start(&file)?,
             untended: None,
             next_move: None,
+            failed_checkpoints: 0,
             next_checkpoint: None,
             flushing,
             waits_for_locks: true,
             disk_failed: None,
         };
         writing.fit().await?;
+        // What the start has written must not depend on the log; see `unclean_stop.rs`. On a full disk it has to.
+        if let Err(error @ StoreError::DiskFailed(_)) = writing.checkpoint_now() {
+            return Err(error);
+        }
         Ok(writing)
     }
 
@@ -157,6 +167,9 @@ impl Writing {
             return Err(error);
         }
         let grows = transaction.effect == Effect::Grows;
+        if grows && self.checkpoints_keep_failing() && self.wal_length() > self.wal_bytes {
+            return Err(StoreError::Unwritable("the write-ahead log has reached store.wal_bytes".into()));
+        }
         if grows && !self.has_room(transaction)? {
             self.move_log(AHEAD_PAGES);
             return Err(StoreError::Full);
@@ -164,6 +177,10 @@ impl Writing {
         fault_points::point("before-commit");
         let mut result = self.try_commit(transaction).await;
         if !grows && matches!(result, Err(StoreError::Full)) {
+            // Either the database or the log has reached its end. The log starts over after a checkpoint.
+            if available_beside(&self.wal).is_ok_and(|available| available < self.reserve_bytes.max(FRAME_BYTES)) {
+                let _ = self.checkpoint_now();
+            }
             self.limit_pages(self.max_pages + RELIEF_PAGES).await?;
             result = self.try_commit(transaction).await;
             self.limit_pages(self.max_pages).await?;
@@ -179,8 +196,11 @@ impl Writing {
         Ok(())
     }
 
-    /// Keeps the WAL short after a commit, once; the next commit does it at the latest.
+    /// Keeps the WAL short after a commit, once; the next commit does it at the latest. Also retries a failed checkpoint.
     pub async fn tend_log(&mut self) {
+        if self.has_failed_checkpoints() {
+            self.move_log(AHEAD_PAGES);
+        }
         let Some(Untended { pages, ahead_pages }) = self.untended.take() else { return };
         if pages >= ahead_pages || self.disk_is_low {
             self.move_log(ahead_pages);
@@ -191,15 +211,46 @@ impl Writing {
     /// Moves the WAL into the database file before it is long. Left to SQLite, each commit would be held up after which it is
     /// longer than so many pages.
     fn move_log(&mut self, ahead_pages: u64) {
-        let now = Instant::now();
-        if self.next_move.is_some_and(|next| now < next) {
+        if self.next_move.is_some_and(|next| Instant::now() < next) {
             return;
         }
-        let moved = self.try_move_log(ahead_pages).map_err(|error| self.failed(error));
-        self.next_move = moved.err().map(|error| {
-            tracing::warn!(%error, cause = ?error, "the write-ahead log could not be moved into the database");
-            now + MOVE_PAUSE
-        });
+        if self.has_failed_checkpoints() {
+            // On this thread, so that the outcome is known.
+            let _ = self.checkpoint_now();
+        } else if let Err(error) = self.try_move_log(ahead_pages) {
+            self.checkpoint_failed(error);
+        }
+    }
+
+    fn checkpoint_now(&mut self) -> Result<(), StoreError> {
+        let done = self.mover.wait().and_then(|()| Log::checkpoint(&self.direct));
+        done.map_err(|error| self.checkpoint_failed(error))?;
+        if std::mem::take(&mut self.failed_checkpoints) > 0 {
+            tracing::info!("the write-ahead log is moved into the database again");
+        }
+        self.next_move = None;
+        Ok(())
+    }
+
+    fn checkpoint_failed(&mut self, error: StoreError) -> StoreError {
+        if !self.has_failed_checkpoints() {
+            tracing::warn!(%error, cause = ?error, "the write-ahead log could not be moved into the database; retrying");
+        }
+        self.failed_checkpoints = self.failed_checkpoints.saturating_add(1);
+        self.next_move = Some(Instant::now() + MOVE_PAUSE);
+        self.failed(error)
+    }
+
+    /// Whether the last checkpoint failed, so that [`Writing::tend_log`] should be called even without commits.
+    #[must_use]
+    pub fn has_failed_checkpoints(&self) -> bool {
+        self.failed_checkpoints > 0
+    }
+
+    /// Whether the database file has taken no writes for some seconds. Commits are safe in the log meanwhile.
+    #[must_use]
+    pub fn checkpoints_keep_failing(&self) -> bool {
+        self.failed_checkpoints >= LASTING_FAILURES
     }
 
     fn try_move_log(&mut self, ahead_pages: u64) -> Result<(), StoreError> {
@@ -218,7 +269,8 @@ impl Writing {
 
     async fn try_commit(&mut self, transaction: &Transaction) -> Result<u64, StoreError> {
         let new_series = self.series.note(&transaction.measurements);
-        let committed = transaction.run(&self.direct, &new_series).map_err(|error| self.failed(error));
+        let must_index = self.recent.must_index(transaction.measurements.len());
+        let committed = transaction.run(&self.direct, &new_series, must_index).map_err(|error| self.failed(error));
         if committed.is_err() {
             self.roll_back().await;
         }
@@ -286,8 +338,8 @@ impl Writing {
     /// whether that was all of it.
     pub fn checkpoint(&mut self) -> Result<bool, StoreError> {
         fault_points::point("checkpoint");
-        let log = Log::checkpoint(&self.direct).and_then(|_| Log::of(&self.direct));
-        log.map(|log| log.moved == log.pages).map_err(|error| self.failed(error))
+        self.checkpoint_now()?;
+        Log::of(&self.direct).map(|log| log.moved == log.pages).map_err(|error| self.failed(error))
     }
 
     /// When [`Writing::flush`] is due.
@@ -342,8 +394,11 @@ impl Writing {
 
     /// Moves the WAL into the database file and closes it.
     pub async fn close(self) -> Result<(), StoreError> {
-        let Self { direct, mut connection, mover, .. } = self;
-        drop((direct, mover));
+        let Self { direct, mut connection, mover, directory, wal, .. } = self;
+        drop((direct, mover, wal));
+        if let Err(error) = connection.execute(CLEAR_RUNNING).await {
+            tracing::warn!(%error, "the stop could not be recorded; the next start will treat it as a crash");
+        }
         let (busy, _, _): (bool, i64, i64) =
             sqlx::query_as("PRAGMA wal_checkpoint(TRUNCATE)").fetch_one(&mut connection).await?;
         if busy {
@@ -352,6 +407,7 @@ impl Writing {
             );
         }
         connection.close().await?;
+        keep_start_reserve(&directory);
         Ok(())
     }
 
@@ -421,7 +477,8 @@ impl Writing {
     /// Empties a WAL that has become too long because of a reader, with the long reads held off.
     async fn bound_wal(&mut self) {
         let now = Instant::now();
-        if self.next_checkpoint.is_some_and(|next| now < next) || self.wal_length() <= self.wal_bytes {
+        let must_wait = self.has_failed_checkpoints() || self.next_checkpoint.is_some_and(|next| now < next);
+        if must_wait || self.wal_length() <= self.wal_bytes {
             return;
         }
         self.long_reads.hurry(true);
@@ -436,8 +493,8 @@ impl Writing {
                 Some(now + CHECKPOINT_PAUSE)
             }
             Err(error) => {
-                tracing::warn!(%error, cause = ?error, "the write-ahead log is longer than store.wal_bytes");
-                Some(now + CHECKPOINT_PAUSE)
+                self.checkpoint_failed(error);
+                None
             }
         };
     }

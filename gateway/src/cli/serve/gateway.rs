@@ -12,7 +12,7 @@ use super::first_start::{FirstAdmin, first_admin};
 use crate::access::accounts::load_users;
 use crate::access::{Authenticator, ConsumerTokens, KeyKind, LoginTokens, SigningKey};
 use crate::base::clock::Clock;
-use crate::base::config::{self, Config, Durability};
+use crate::base::config::{self, Config, Durability, WhenFull};
 use crate::base::locks::KeyedLocks;
 use crate::base::memory;
 use crate::base::message::Tenant;
@@ -46,6 +46,7 @@ use crate::line::writer::{ConsumerLimits, Writer};
 use crate::ngsi;
 use crate::ngsi::tenants::OfTenants;
 use crate::operate::App;
+use crate::operate::eviction::Eviction;
 use crate::operate::plugins::trial;
 use crate::operate::removed_tenants::Removal;
 use crate::operate::retention::Retention;
@@ -81,8 +82,11 @@ pub(super) async fn build(
         tracing::warn!("store.durability is second: a power cut takes what was stored in the second before it");
     }
     let unusable = || format!("the database in {} cannot be used", data.display());
-    let Store { writer: mut writing, readers, long_reads } =
+    let Store { writer: mut writing, readers, long_reads, data_loss } =
         Store::open(data, &config.store).await.with_context(unusable)?;
+    if let Some(loss) = &data_loss {
+        tracing::error!("{loss}");
+    }
     let consumer_key = SigningKey::open(data, KeyKind::Consumer)?;
     let login_key = SigningKey::open(data, KeyKind::Login)?;
     let messaging_keys =
@@ -127,6 +131,10 @@ pub(super) async fn build(
     ));
     let retention = Retention::new(&config.retention, readers.clone(), writer.clone(), clock.clone());
     tokio::spawn(supervised("retention", retention.run(stopping.clone())));
+    if config.retention.when_full == WhenFull::DeleteOldest {
+        let eviction = Eviction { store: readers.clone(), writer: writer.clone(), limits: config.store.clone() };
+        tokio::spawn(supervised("eviction", eviction.run(stopping.clone())));
+    }
     tokio::spawn(compile_ahead(plugins.clone(), stopping.clone()));
     tokio::spawn(supervised(
         "plugin quarantine",
@@ -224,6 +232,7 @@ pub(super) async fn build(
         trials: trial::permits(),
         metrics,
         listeners,
+        data_loss,
     };
     Ok(Gateway { app: Arc::new(app), writer: writing, first_admin, waiting })
 }

@@ -18,7 +18,7 @@ impl Range {
 
 impl Filter {
     pub(crate) fn order<T: Stored>(&self) -> &'static str {
-        let is_placed = T::PLACES.is_some() && self.source.is_some();
+        let is_placed = T::INDEX_VIEWS.is_some();
         match (T::in_order_of_time(self), T::NEWEST_FIRST != self.revert) {
             (true, false) if is_placed => " ORDER BY placed_time, placed",
             (true, true) if is_placed => " ORDER BY placed_time DESC, placed DESC",
@@ -32,24 +32,32 @@ impl Filter {
     /// FROM and WHERE.
     pub(crate) fn push_where<T: Stored>(&self, tenant: &str, sql: &mut QueryBuilder<Sqlite>) {
         sql.push(" FROM ");
-        if let Some(places) = T::PLACES
-            && self.source.is_some()
-        {
-            sql.push("(SELECT time AS placed_time, id AS placed FROM ").push(places).push(" WHERE true");
-            self.push_source(sql);
+        if let Some(views) = T::INDEX_VIEWS {
+            sql.push("(SELECT time AS placed_time, id AS placed FROM ");
+            if self.source.is_some() {
+                sql.push(views.by_source).push(" WHERE true");
+                self.push_source(sql);
+            } else {
+                sql.push(views.by_tenant).push(" WHERE tenant = ").push_bind(tenant.to_owned());
+            }
             self.time.push("time", sql);
             // Without a limit, SQLite would leave the order to the outer statement, which would sort all that the device has.
             sql.push(self.order::<T>()).push(" LIMIT -1) CROSS JOIN ").push(T::TABLE).push(" ON id = placed");
         } else {
             sql.push(T::TABLE);
         }
+        self.push_conditions::<T>(tenant, sql);
+    }
+
+    /// WHERE alone. For a table with index views, it leaves out the source.
+    pub(crate) fn push_conditions<T: Stored>(&self, tenant: &str, sql: &mut QueryBuilder<Sqlite>) {
         // The plus keeps SQLite from taking the index on tenant and time where it does not help: a device's rows and the order
         // of ids have better ones.
         let by_time = T::in_order_of_time(self) || self.time.is_given();
         let tenant_column = if by_time && self.source.is_none() { "tenant" } else { "+tenant" };
         sql.push(" WHERE ").push(tenant_column).push(" = ").push_bind(tenant.to_owned());
         sql.push(" AND NOT EXISTS (SELECT 1 FROM gone WHERE gone.source = ").push(T::TABLE).push(".source)");
-        if T::PLACES.is_none() {
+        if T::INDEX_VIEWS.is_none() {
             self.push_source(sql);
         }
         for (column, texts) in [("type", &self.kinds), ("status", &self.statuses), ("severity", &self.severities)] {

@@ -52,8 +52,8 @@ impl From<ListError> for ApiError {
 /// # Errors
 /// When the store fails.
 pub async fn get<T: Stored>(store: impl SqliteExecutor<'_>, tenant: &str, id: u64) -> sqlx::Result<Option<T>> {
-    let mut sql = QueryBuilder::new(format!("SELECT {}", T::COLUMNS));
-    Filter::default().push_where::<T>(tenant, &mut sql);
+    let mut sql = QueryBuilder::new(format!("SELECT {} FROM {}", T::COLUMNS, T::TABLE));
+    Filter::default().push_conditions::<T>(tenant, &mut sql);
     sql.push(" AND id = ").push_bind(id.cast_signed());
     let row = sql.build().fetch_optional(store).await?;
     row.as_ref().map(T::from_row).transpose()
@@ -413,20 +413,25 @@ mod tests {
         let range = Filter { time: Range { from_ms: Some(1), to_ms: Some(2) }, ..any() };
         let both = Filter { source: Some(7), ..range.clone() };
         let open = Filter { resolved: Some(false), ..of_device.clone() };
-        for filter in [&of_device, &Filter { revert: true, ..both.clone() }] {
+        for (filter, index, access) in [
+            (&of_device, "by_source", "(source=?)"),
+            (&Filter { revert: true, ..both.clone() }, "by_source", "(source=? AND time>? AND time<?)"),
+            (&any(), "by_tenant", "(tenant=?)"),
+            (&range, "by_tenant", "(tenant=? AND time>? AND time<?)"),
+        ] {
             let plan = plan::<Measurement>(&mut store, filter).await;
-            let access = if filter.time.is_given() { "(source=? AND time>? AND time<?)" } else { "(source=?)" };
-            let (merged, found) =
-                plan.split_once("SCAN measurement_recent; USE TEMP B-TREE FOR ORDER BY; ").expect(&plan);
-            assert!(merged.contains(&format!("SEARCH measurement_by_source USING PRIMARY KEY {access}")), "{plan}");
+            // Only the bounded stages of the index are sorted, each by itself, and then merged.
+            let (merged, found) = plan.rsplit_once("USE TEMP B-TREE FOR ORDER BY; ").expect(&plan);
+            let sorts = if index == "by_source" { 2 } else { 1 };
+            assert!(merged.contains("MERGE (UNION ALL)") && plan.matches("TEMP").count() == sorts, "{plan}");
             assert!(
-                found.contains("SEARCH measurement USING INTEGER PRIMARY KEY") && !found.contains("TEMP"),
+                merged.contains(&format!("SEARCH measurement_{index} USING PRIMARY KEY {access}; RIGHT")),
                 "{plan}"
             );
+            assert!(merged.contains("SEARCH measurement USING INTEGER PRIMARY KEY (rowid>?)"), "{plan}");
+            assert!(found.contains("SEARCH measurement USING INTEGER PRIMARY KEY (rowid=?)"), "{plan}");
         }
         for (plan, access) in [
-            (plan::<Measurement>(&mut store, &any()).await, "measurement_tenant_time (tenant=?)"),
-            (plan::<Measurement>(&mut store, &range).await, "measurement_tenant_time (tenant=? AND time>? AND time<?)"),
             (plan::<Event>(&mut store, &any()).await, "event_tenant_time (tenant=?)"),
             (plan::<Event>(&mut store, &of_device).await, "event_source_time (source=?)"),
             (plan::<Alarm>(&mut store, &any()).await, "alarm_tenant_time (tenant=?)"),

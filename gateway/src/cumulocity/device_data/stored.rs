@@ -7,6 +7,14 @@ use sqlx::sqlite::SqliteRow;
 
 use crate::cumulocity::device_data::filter::Filter;
 
+/// Names of views with the columns `time` and `id`, and one to search by.
+pub struct IndexViews {
+    /// Has the column `source`.
+    pub by_source: &'static str,
+    /// Has the column `tenant`.
+    pub by_tenant: &'static str,
+}
+
 /// An object that a table holds, with the columns `id`, `tenant`, `source`, `time` and `body`.
 pub trait Stored: Sized + Send + Unpin {
     /// Name of the table.
@@ -17,8 +25,8 @@ pub trait Stored: Sized + Send + Unpin {
     const NEWEST_FIRST: bool;
     /// Only fragments with a series count, which is an object whose `value` is a number.
     const FRAGMENTS_HOLD_SERIES: bool = false;
-    /// By what the rows of a source are found where the table has no index for that: a view with `source`, `time` and `id`.
-    const PLACES: Option<&'static str> = None;
+    /// The views that stand in for the indexes of a table that has none.
+    const INDEX_VIEWS: Option<IndexViews> = None;
 
     /// Whether a list is in the order of time, else in that of creation.
     fn in_order_of_time(_: &Filter) -> bool {

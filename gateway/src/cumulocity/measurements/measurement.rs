@@ -13,7 +13,7 @@ use crate::base::json::{Invalid, Member, Members};
 use crate::cumulocity::device_data::filter::{Filter, Range, given};
 use crate::cumulocity::device_data::object;
 use crate::cumulocity::device_data::object::{Names, NewObject};
-use crate::cumulocity::device_data::stored::{Stored, body_column, id_column, text_column};
+use crate::cumulocity::device_data::stored::{IndexViews, Stored, body_column, id_column, text_column};
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::fields::{check_name, parse_id};
 use crate::cumulocity::paging::{Query, flag_or, parameter};
@@ -141,7 +141,8 @@ impl Stored for Measurement {
     const COLUMNS: &'static str = "id, source, type, body";
     const NEWEST_FIRST: bool = true;
     const FRAGMENTS_HOLD_SERIES: bool = true;
-    const PLACES: Option<&'static str> = Some("measurement_place");
+    const INDEX_VIEWS: Option<IndexViews> =
+        Some(IndexViews { by_source: "measurement_place", by_tenant: "measurement_of_tenant" });
 
     fn from_row(row: &SqliteRow) -> sqlx::Result<Self> {
         Ok(Self {

@@ -16,6 +16,9 @@ pub enum Unwell {
     /// The disk did not take the last commit.
     #[error("{0}")]
     Refusing(Refused),
+    /// Checkpoints keep failing, so the write-ahead log grows.
+    #[error("the write-ahead log cannot be copied into the database file: check the disk and its free space")]
+    CheckpointsFail,
     /// The commit at hand does not end.
     #[error("the disk has not answered for {} s", .0.as_secs())]
     Stuck(Duration),
@@ -30,6 +33,7 @@ struct State {
     /// Since when the writer is at a batch.
     working: Option<Instant>,
     refusing: Option<Refused>,
+    checkpoints_fail: bool,
 }
 
 impl Health {
@@ -65,12 +69,18 @@ impl Health {
             && self.state().refusing.replace(refused).is_none()
     }
 
+    /// Records whether checkpoints keep failing. Returns whether that has just ended.
+    pub(super) fn set_checkpoints_fail(&self, fail: bool) -> bool {
+        std::mem::replace(&mut self.state().checkpoints_fail, fail) && !fail
+    }
+
     pub(super) fn check(&self, now: Instant) -> Result<(), Unwell> {
         let state = self.state();
         let working = state.working.map_or(Duration::ZERO, |since| now.saturating_duration_since(since));
         match &state.refusing {
             _ if working >= STUCK => Err(Unwell::Stuck(working)),
             Some(refused) => Err(Unwell::Refusing(refused.clone())),
+            None if state.checkpoints_fail => Err(Unwell::CheckpointsFail),
             None => Ok(()),
         }
     }

@@ -4,7 +4,7 @@
 //! commands ─▶ collect ─▶ Ledger stages ─▶ Store commits ─▶ Ledger follows, consumers wake ─▶ answers
 //! ```
 //! There is no timer on the way of a producer, unless `store.max_commit_delay_ms` asks for one: a batch is what has queued up while
-//! the last one was committed. Only acknowledgements without company wait up to [`ACKNOWLEDGEMENT_WAIT`] for more (they need no answer).
+//! the last one was committed. Acknowledgements need no answer, so they wait up to a second to share the next commit.
 //! If a batch fails, its commands are committed one at a time, so that only the culprit gets the error.
 
 mod change;
@@ -19,7 +19,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use tokio::runtime::Handle;
-use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
+use tokio::sync::{Notify, OwnedSemaphorePermit, mpsc, oneshot};
 use tokio::time::Instant;
 
 pub use health::Unwell;
@@ -44,6 +44,7 @@ pub struct Writer {
     commands: mpsc::Sender<Command>,
     health: Health,
     full: FullTopics,
+    grew: Arc<Notify>,
 }
 
 /// Where the outcome of a change goes, once it is on disk.
@@ -66,6 +67,7 @@ struct Acknowledgement {
     ids: Vec<u64>,
     /// A row that tells about it, for the same commit. The newest one is enough.
     row: Option<Statement>,
+    queued_at: Instant,
 }
 
 /// Bounds on what consumers may create.
@@ -89,7 +91,9 @@ impl Writer {
     ) -> (Self, tokio::task::JoinHandle<Result<(), StoreError>>) {
         let (commands, queue) = mpsc::channel(QUEUE);
         let (health, full) = (Health::default(), FullTopics::default());
+        let grew = Arc::new(Notify::new());
         let worker = Worker {
+            grew: grew.clone(),
             max_delay: writing.max_commit_delay(),
             writing,
             ledger,
@@ -106,12 +110,17 @@ impl Writer {
         };
         let runtime = Handle::current();
         let task = tokio::task::spawn_blocking(move || runtime.block_on(supervised("writer", worker.run())));
-        (Self { commands, health, full }, task)
+        (Self { commands, health, full, grew }, task)
     }
 
     /// Whether it commits what it is given, as far as the last commits tell.
     pub fn health(&self) -> Result<(), Unwell> {
         self.health.check(Instant::now())
+    }
+
+    /// Resolves when a commit has added data, or was refused for lack of space, since the last call. For a single caller.
+    pub async fn store_grew(&self) {
+        self.grew.notified().await;
     }
 
     /// How many commands wait.
@@ -158,7 +167,7 @@ impl Writer {
         self.commit(Change { effect: Effect::Bookkeeping, statements, ..Change::default() }).await
     }
 
-    /// Queues acknowledgements; they are committed within about [`ACKNOWLEDGEMENT_WAIT`]. Of non-persistent topics nothing is written.
+    /// Queues acknowledgements; they share the next commit, within a second. Of non-persistent topics nothing is written.
     pub async fn acknowledge(&self, topic: Arc<Topic>, consumer: Box<str>, ids: Vec<u64>) {
         self.acknowledge_with(topic, consumer, ids, None).await;
     }
@@ -169,7 +178,8 @@ impl Writer {
             return;
         }
         // A stopping writer takes no more: what was not committed comes again.
-        let _ = self.commands.send(Command::Acknowledge(Acknowledgement { topic, consumer, ids, row })).await;
+        let acknowledgement = Acknowledgement { topic, consumer, ids, row, queued_at: Instant::now() };
+        let _ = self.commands.send(Command::Acknowledge(acknowledgement)).await;
     }
 
     /// Takes the consumer for one connection, creating it at its first connect.

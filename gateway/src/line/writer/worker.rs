@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::sync::{Notify, OwnedSemaphorePermit, mpsc};
 use tokio::time::{Instant, timeout_at};
 
 use super::change::{AttachError, Change, Refused};
@@ -14,7 +14,7 @@ use crate::base::clock::Clock;
 use crate::base::telemetry::{commits_failed, count};
 use crate::base::{fault_points, memory};
 use crate::line::backlog::{Attached, Connecting, FullTopics, Ledger, NoRoom, Rejected, Staged, Topic};
-use crate::store::{Statement, StoreError, Transaction, Writing};
+use crate::store::{Effect, Statement, StoreError, Transaction, Writing};
 
 /// What one commit takes at most.
 pub(super) const BATCH_COMMANDS: usize = 1024;
@@ -27,8 +27,13 @@ pub(super) const ENOUGH_COMMANDS: usize = 256;
 
 pub(super) const ENOUGH_BYTES: usize = 64 << 10;
 
-/// How long acknowledgements wait for company.
-pub(super) const ACKNOWLEDGEMENT_WAIT: Duration = Duration::from_millis(10);
+/// How long acknowledgements wait to share the commit of the next message. A commit of their own doubles the flash wear.
+pub(super) const ACKNOWLEDGEMENT_DELAY: Duration = Duration::from_secs(1);
+
+/// The same once [`ENOUGH_ACKNOWLEDGEMENTS`] are waiting, as when a consumer works off a backlog.
+pub(super) const BUSY_ACKNOWLEDGEMENT_DELAY: Duration = Duration::from_millis(10);
+
+pub(super) const ENOUGH_ACKNOWLEDGEMENTS: usize = 256;
 
 /// How long the writer must have been idle before it warms up the log.
 pub(super) const IDLE: Duration = Duration::from_millis(200);
@@ -75,6 +80,8 @@ pub(super) struct Worker {
     pub(super) owed_at: Instant,
     pub(super) upkeep: Upkeep,
     pub(super) health: Health,
+    /// See [`super::Writer::store_grew`].
+    pub(super) grew: Arc<Notify>,
 }
 
 /// Acknowledgements of one consumer.
@@ -158,6 +165,9 @@ impl Worker {
         let mut bytes = 0;
         // Until then the batch waits for company.
         let mut patience = None;
+        let mut acknowledged = 0;
+        // Set while the batch consists of acknowledgements: when the first one arrived.
+        let mut delayed_since = None;
         while batch.len() < BATCH_COMMANDS && bytes < BATCH_BYTES {
             if !self.max_delay.is_zero() && (batch.len() >= ENOUGH_COMMANDS || bytes >= ENOUGH_BYTES) {
                 patience = None;
@@ -176,6 +186,11 @@ impl Worker {
             };
             match command {
                 Command::Changes { changes, place } => {
+                    let new_bytes = changes.iter().map(|(change, _)| change.bytes()).sum::<usize>();
+                    if delayed_since.take().is_some_and(|since| must_commit_first(&batch, since, new_bytes)) {
+                        self.health.works(Instant::now());
+                        self.commit(std::mem::take(&mut batch)).await;
+                    }
                     self.turn_permits.extend(place);
                     let is_urgent = || changes.iter().any(|(change, _)| change.is_in_place());
                     // Whoever sends nothing waits for what is before it.
@@ -183,14 +198,22 @@ impl Worker {
                         patience = None;
                     } else if batch.is_empty() {
                         patience = Some(Instant::now() + self.max_delay);
+                    } else {
+                        patience = patience.map(|deadline| deadline.min(Instant::now() + self.max_delay));
                     }
-                    bytes += changes.iter().map(|(change, _)| change.bytes()).sum::<usize>();
+                    bytes += new_bytes;
                     batch.extend(changes.into_iter().map(|(change, answer)| Item::Change(change, answer)));
                 }
                 Command::Acknowledge(acknowledgement) => {
                     fault_points::point("ack-received");
                     if batch.is_empty() {
-                        patience = Some(Instant::now() + self.max_delay.max(ACKNOWLEDGEMENT_WAIT));
+                        delayed_since = Some(acknowledgement.queued_at);
+                        patience = Some(acknowledgement.queued_at + self.max_delay.max(ACKNOWLEDGEMENT_DELAY));
+                    }
+                    acknowledged += acknowledgement.ids.len();
+                    if acknowledged >= ENOUGH_ACKNOWLEDGEMENTS {
+                        let delay = self.max_delay.max(BUSY_ACKNOWLEDGEMENT_DELAY);
+                        patience = patience.map(|deadline| deadline.min(Instant::now() + delay));
                     }
                     batch.push(Item::Acknowledge(acknowledgement));
                 }
@@ -210,7 +233,7 @@ impl Worker {
     /// Waits for a command, using the time for housekeeping. `None` as for [`Worker::collect`].
     pub(super) async fn idle(&mut self) -> Option<Command> {
         loop {
-            self.writing.tend_log().await;
+            self.tend_log().await;
             if self.writing.disk_failed().is_some() {
                 return None;
             }
@@ -222,8 +245,9 @@ impl Worker {
             // A gateway that is not ready may get no request that would show that the lock is gone.
             let lock = self.health.is_locked().then(|| now + RETRY_WAIT);
             let rest = self.upkeep.rest_at;
-            let Some(next) = [upkeep, deletion, owed, lock, rest, self.writing.flush_due()].into_iter().flatten().min()
-            else {
+            let checkpoint = self.writing.has_failed_checkpoints().then(|| now + RETRY_WAIT);
+            let deadlines = [upkeep, deletion, owed, lock, rest, checkpoint, self.writing.flush_due()];
+            let Some(next) = deadlines.into_iter().flatten().min() else {
                 return self.queue.recv().await;
             };
             if let Ok(command) = timeout_at(next, self.queue.recv()).await {
@@ -246,15 +270,23 @@ impl Worker {
             } else if rest.is_some_and(|at| at <= now) {
                 self.upkeep.rest_at = None;
                 memory::rest();
-            } else {
+            } else if upkeep.is_some_and(|at| at <= now) {
                 self.tidy_up().await;
             }
         }
     }
 
+    async fn tend_log(&mut self) {
+        self.writing.tend_log().await;
+        if self.health.set_checkpoints_fail(self.writing.checkpoints_keep_failing()) {
+            // Producers may have been refused because the log was too long.
+            self.commits(false);
+        }
+    }
+
     /// What even a writer that is never idle does for the files, a little at a time.
     pub(super) async fn keep_up(&mut self) {
-        self.writing.tend_log().await;
+        self.tend_log().await;
         if self.writing.flush_due().is_some_and(|due| due <= Instant::now()) {
             self.flush().await;
         }
@@ -323,7 +355,7 @@ impl Worker {
         }
         let owed = self.owed.drain();
         let item = |((_, consumer), Owed { topic, ids, row })| {
-            Item::Acknowledge(Acknowledgement { topic, consumer, ids, row })
+            Item::Acknowledge(Acknowledgement { topic, consumer, ids, row, queued_at: Instant::now() })
         };
         owed.map(item).collect()
     }
@@ -377,7 +409,7 @@ impl Worker {
         }
         match item {
             Item::Change(..) => item.answer(Err(refused(error))),
-            Item::Acknowledge(Acknowledgement { topic, consumer, mut ids, row }) => {
+            Item::Acknowledge(Acknowledgement { topic, consumer, mut ids, row, .. }) => {
                 self.owed_at = Instant::now() + RETRY_WAIT;
                 let owed =
                     self.owed.entry((topic.id, consumer)).or_insert_with(|| Owed { topic, ids: Vec::new(), row: None });
@@ -409,7 +441,11 @@ impl Worker {
     /// Commits a sealed batch of so many commands; memory follows.
     pub(super) async fn commit_staged(&mut self, staged: Staged, commands: usize) -> Result<(), StoreError> {
         let began = Instant::now();
-        match self.writing.commit(&staged.transaction).await {
+        let committed = self.writing.commit(&staged.transaction).await;
+        if staged.transaction.effect == Effect::Grows {
+            self.grew.notify_one();
+        }
+        match committed {
             Ok(()) => {
                 if !staged.transaction.is_empty() {
                     self.upkeep.tidy = false;
@@ -466,7 +502,7 @@ impl Worker {
                 transaction.events.extend_from_slice(&change.events);
                 appended
             }
-            Item::Acknowledge(Acknowledgement { topic, consumer, ids, row }) => {
+            Item::Acknowledge(Acknowledgement { topic, consumer, ids, row, .. }) => {
                 staged.transaction.statements.extend(row.clone());
                 staged.acknowledge(topic, consumer, ids.clone());
                 Ok(())
@@ -494,6 +530,13 @@ impl Worker {
         created.map_err(|error| refused(&error))?;
         Ok(self.ledger.attach(who, self.limits.group).expect("invariant: the consumer was just created")?)
     }
+}
+
+/// Whether delayed acknowledgements need a commit before `new_bytes` of messages. They free their topic's quota only once
+/// they are committed, and the delay must not make a topic look full.
+fn must_commit_first(delayed: &[Item], since: Instant, new_bytes: usize) -> bool {
+    let is_tight = |item: &Item| matches!(item, Item::Acknowledge(ack) if ack.topic.free_bytes() < new_bytes as u64);
+    since.elapsed() >= BUSY_ACKNOWLEDGEMENT_DELAY && delayed.iter().any(is_tight)
 }
 
 impl Item {

@@ -1,0 +1,98 @@
+//! Deletes the oldest measurements and events when the store is nearly full (`retention.when_full = "delete-oldest"`).
+//!
+//! "Oldest" is the order of arrival, which is that of the ids. It does not depend on the devices' clocks, and it frees
+//! whole pages.
+
+use std::time::{Duration, Instant};
+
+use sqlx::SqlitePool;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use crate::base::config;
+use crate::base::telemetry::count;
+use crate::line::writer::{Unfinished, Writer};
+use crate::store::{Size, Statement, StoreError, Value};
+
+/// Eviction keeps the store below this percentage of its capacity.
+const HIGH_WATERMARK_PERCENT: u64 = 90;
+/// Rows that one commit deletes at most.
+const MAX_ROWS: u32 = 1000;
+/// Bytes of bodies that one commit deletes at most, beyond its first row.
+const MAX_BYTES: u64 = 4 << 20;
+/// Minimum time between two checks, which keeps eviction from crowding out producers.
+const MIN_INTERVAL: Duration = Duration::from_millis(20);
+/// Maximum time between two checks: other programs can fill the disk, too.
+const MAX_INTERVAL: Duration = Duration::from_secs(10);
+/// A store that stays nearly full evicts all the time, which needs no more than an occasional log line.
+const LOG_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+
+/// The background task that evicts history.
+pub struct Eviction {
+    /// Read connections.
+    pub store: SqlitePool,
+    /// Commits the deletions.
+    pub writer: Writer,
+    /// The limits that make up the capacity.
+    pub limits: config::Store,
+}
+
+impl Eviction {
+    /// Runs until `stop` is cancelled.
+    pub async fn run(self, stop: CancellationToken) {
+        let mut logged_at: Option<Instant> = None;
+        let checks = async {
+            loop {
+                match self.evict_some().await {
+                    Ok(true) if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) => {
+                        logged_at = Some(Instant::now());
+                        tracing::warn!("the store is nearly full; deleting the oldest measurements and events");
+                    }
+                    Ok(true) => {}
+                    Ok(false) => drop(timeout(MAX_INTERVAL, self.writer.store_grew()).await),
+                    Err(error) => {
+                        tracing::warn!(%error, cause = ?error, "the oldest history could not be deleted");
+                        sleep(MAX_INTERVAL).await;
+                    }
+                }
+                sleep(MIN_INTERVAL).await;
+            }
+        };
+        stop.run_until_cancelled(checks).await;
+    }
+
+    /// Deletes one batch if the store is above the watermark. Returns whether it deleted anything.
+    async fn evict_some(&self) -> Result<bool, Unfinished> {
+        let size = Size::of(&self.store).await?;
+        let capacity = size.capacity(&self.limits);
+        // Deleted attachments are removed in the background; their space must not be freed a second time.
+        let pending = sqlx::query_scalar("SELECT ifnull(sum(length), 0) FROM binary WHERE owner IS NULL");
+        let pending: i64 = pending.fetch_one(&self.store).await?;
+        let limit = capacity / 100 * HIGH_WATERMARK_PERCENT + pending.unsigned_abs();
+        let Some(excess) = size.used().checked_sub(limit) else { return Ok(false) };
+        // One percent more than necessary, so that the next message does not cause the next deletion.
+        let ids = self.oldest((excess + capacity / 100).min(MAX_BYTES)).await?;
+        let Some(last_id) = ids.last() else { return Ok(false) };
+        let delete = |sql| Statement { sql, values: vec![Value::Int(*last_id)] };
+        let statements = ["DELETE FROM measurement WHERE id <= ?", "DELETE FROM event WHERE id <= ?"].map(delete);
+        self.writer.delete_rows(statements.into()).await?;
+        count().objects_evicted.increment(ids.len() as u64);
+        Ok(true)
+    }
+
+    /// Ids of the oldest objects, just enough to free `bytes`. An event counts with its attachment.
+    async fn oldest(&self, bytes: u64) -> Result<Vec<i64>, StoreError> {
+        let sql = "SELECT id, length(body) FROM measurement
+                   UNION ALL
+                   SELECT id, length(body) + ifnull((SELECT length FROM binary WHERE owner = event.id), 0) FROM event
+                   ORDER BY id LIMIT ?";
+        let rows: Vec<(i64, i64)> = sqlx::query_as(sql).bind(MAX_ROWS).fetch_all(&self.store).await?;
+        let mut total = 0;
+        let needed = rows.into_iter().take_while(|(_, length)| {
+            let is_needed = total < bytes;
+            total += length.unsigned_abs();
+            is_needed
+        });
+        Ok(needed.map(|(id, _)| id).collect())
+    }
+}

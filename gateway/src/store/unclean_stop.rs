@@ -1,0 +1,97 @@
+//! Finds out at a start how the previous run ended, and makes it safe to continue.
+//!
+//! The row `running` in `meta` is written into the database file itself at every start, and removed at a clean stop. So an
+//! unclean stop is recognised even if the write-ahead log is gone.
+
+use sqlx::sqlite::SqliteConnection;
+use sqlx::{AssertSqlSafe, Connection as _};
+
+use super::StoreError;
+use super::wal_inspection::WalInspection;
+use crate::base::config::Durability;
+
+/// How far ids jump ahead. A write-ahead log holds fewer rows, so no id that was lost with it is used again.
+const ID_JUMP: i64 = 10_000_000;
+
+pub(super) const CLEAR_RUNNING: &str = "DELETE FROM meta WHERE k = 'running'";
+
+/// Why data that was stored before this start is missing.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum DataLoss {
+    /// SQLite could replay only a part of the log.
+    #[error(
+        "the write-ahead log is damaged or cut short, so the last commits before this start are lost; check the disk"
+    )]
+    DamagedLog,
+    /// The same with `store.durability = "second"`, where an ordinary power cut can be the cause.
+    #[error(
+        "the last commits before this start are lost: with store.durability = \"second\" a power cut can do that; if \
+         there was none, check the disk"
+    )]
+    UnflushedLog,
+    /// There is no log, although the last run did not close the database.
+    #[error(
+        "the write-ahead log is missing after an unclean stop, so the last commits before this start are lost, unless \
+         another SQLite program has opened the database since; never delete tidegate.db-wal, or copy tidegate.db \
+         without it"
+    )]
+    MissingLog,
+    /// The database was replaced by the rows that could be saved.
+    #[error(
+        "the database was damaged and has been recovered at this start; the log lists what is lost; check the disk"
+    )]
+    Recovered,
+}
+
+/// Marks the database as in use, and moves ids ahead if the previous run did not stop cleanly. `wal` is the log as it was
+/// before SQLite opened it. The caller must checkpoint afterwards.
+pub(super) async fn begin_run(
+    connection: &mut SqliteConnection,
+    wal: Option<&WalInspection>,
+    durability: Durability,
+) -> Result<Option<DataLoss>, StoreError> {
+    let mut transaction = connection.begin().await?;
+    let marked = sqlx::query("INSERT OR IGNORE INTO meta(k, v) VALUES ('running', 1)").execute(&mut *transaction);
+    let was_running = marked.await?.rows_affected() == 0;
+    let loss = match (wal, durability) {
+        (None, _) if was_running => Some(DataLoss::MissingLog),
+        (Some(wal), Durability::Commit) if wal.has_lost_commits => Some(DataLoss::DamagedLog),
+        (Some(wal), Durability::Second) if wal.has_lost_commits => Some(DataLoss::UnflushedLog),
+        _ => None,
+    };
+    // Versions without the marker leave only the log.
+    if was_running || loss.is_some() || wal.is_some_and(WalInspection::has_commits) {
+        // Not every loss can be seen, and a consumer would drop a new message that has a known id.
+        skip_message_ids(&mut transaction, ID_JUMP).await?;
+        // People read and type these, so they stay short unless a loss is known or expected.
+        if loss.is_some() || durability == Durability::Second {
+            skip_object_ids_and_offsets(&mut transaction, ID_JUMP).await?;
+        }
+    }
+    transaction.commit().await?;
+    Ok(loss)
+}
+
+/// Makes the next message id `distance` higher than any that the database knows.
+pub(super) async fn skip_message_ids(connection: &mut SqliteConnection, distance: i64) -> Result<(), StoreError> {
+    let sql = "UPDATE meta SET v = ? + max(v, ifnull((SELECT max(id) + 1 FROM msg), 0), ifnull((SELECT max(hi) FROM cursor), 0))
+               WHERE k = 'message_id'";
+    sqlx::query(sql).bind(distance).execute(connection).await?;
+    Ok(())
+}
+
+/// Moves object ids, and the offsets and marks of streams, ahead by `distance`. The stored positions of streams lag
+/// behind their records, but by far less than any distance that is used.
+pub(super) async fn skip_object_ids_and_offsets(
+    connection: &mut SqliteConnection,
+    distance: i64,
+) -> Result<(), StoreError> {
+    let mut sql = format!("UPDATE meta SET v = v + {distance} WHERE k IN ('object_id', 'record_seq');");
+    // The copy before an upgrade can be older than streams.
+    let streams = sqlx::query("SELECT 1 FROM sqlite_schema WHERE name = 'stream_partition'");
+    if streams.fetch_optional(&mut *connection).await?.is_some() {
+        sql += &format!("UPDATE stream_partition SET next = max(next, saved) + {distance}");
+    }
+    sqlx::raw_sql(AssertSqlSafe(sql)).execute(connection).await?;
+    Ok(())
+}

@@ -1,0 +1,219 @@
+//! Reads the write-ahead log that an unclean stop has left, before SQLite does.
+//!
+//! SQLite replays the log up to the first frame with a wrong checksum and silently ignores the rest. That is right for a
+//! commit that a power cut interrupted, but it also hides damage. The formats of the log and of its index (`-shm`) are
+//! described at sqlite.org/walformat.html.
+
+use std::fs::{File, OpenOptions};
+use std::io::{self, BufReader, Read};
+use std::ops::Range;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+
+use super::write_ahead_log::{FRAME_BYTES, HEADER_BYTES as FRAME_HEADER_BYTES};
+use super::{beside, wal_of};
+
+const LOG_HEADER_BYTES: usize = 32;
+/// With the lowest bit set, checksums read the data as big-endian words.
+const MAGIC: u32 = 0x377f_0682;
+/// A commit ends with its commit frame and at most one copy of it, which pads the log to the next sector.
+const COMMIT_FRAMES_PER_COMMIT: usize = 2;
+/// The index starts with two copies of its header.
+const INDEX_HEADER_BYTES: usize = 48;
+
+/// Changes whenever the log restarts, so it tells current frames from those of earlier rounds.
+type Salt = [u8; 8];
+
+/// What a write-ahead log contains.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct WalInspection {
+    /// Frames up to and including each of the last valid commit frames, the newest first.
+    commit_ends: [u64; COMMIT_FRAMES_PER_COMMIT + 1],
+    /// The log had more commits than SQLite will replay, and not just one that was being written.
+    pub(super) has_lost_commits: bool,
+}
+
+impl WalInspection {
+    /// Inspects the log of `database`; `None` if there is no log.
+    ///
+    /// This process must not have the database open: closing the index file would release SQLite's locks on it.
+    pub(super) fn of(database: &Path) -> io::Result<Option<Self>> {
+        let log = match File::open(wal_of(database)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            log => log?,
+        };
+        let (mut inspection, salt) = Self::read(BufReader::with_capacity(1 << 16, log))?;
+        // The index knows how long the log was, which reveals a truncated one. The padding frame of the last commit is
+        // not flushed, so a power cut can take that one frame.
+        let indexed = indexed_frames(&beside(database, "-shm"), salt).unwrap_or(0);
+        inspection.has_lost_commits |= indexed > inspection.commit_ends[0] + 1;
+        Ok(Some(inspection))
+    }
+
+    fn read(mut log: impl Read) -> io::Result<(Self, Option<Salt>)> {
+        let mut inspection = Self::default();
+        let mut header = [0; LOG_HEADER_BYTES];
+        if !read_whole(&mut log, &mut header)? {
+            return Ok((inspection, None));
+        }
+        let mut checksum = Checksum { big_endian: word(&header, 0) & 1 == 1, sums: [0, 0] };
+        checksum.add(&header[..24]);
+        let mut is_valid = word(&header, 0) & !1 == MAGIC && checksum.matches(&header[24..]);
+        // Behind a damaged header, the first frame has the salt.
+        let mut salt = is_valid.then(|| salt_at(&header, 16));
+        let (mut frame, mut frames, mut ignored_commit_frames) = (vec![0; FRAME_BYTES as usize], 0, 0);
+        while read_whole(&mut log, &mut frame)? {
+            frames += 1;
+            let is_current = *salt.get_or_insert(salt_at(&frame, 8)) == salt_at(&frame, 8);
+            if is_valid {
+                checksum.add(&frame[..8]);
+                checksum.add(&frame[FRAME_HEADER_BYTES..]);
+                is_valid = is_current && checksum.matches(&frame[16..]);
+            }
+            let is_commit = is_current && word(&frame, 4) != 0;
+            if is_commit && is_valid {
+                inspection.commit_ends.rotate_right(1);
+                inspection.commit_ends[0] = frames;
+            } else if is_commit {
+                ignored_commit_frames += 1;
+            }
+        }
+        inspection.has_lost_commits = ignored_commit_frames > COMMIT_FRAMES_PER_COMMIT;
+        Ok((inspection, salt))
+    }
+
+    /// Whether SQLite will replay anything.
+    pub(super) fn has_commits(&self) -> bool {
+        self.commit_ends[0] > 0
+    }
+
+    /// Writes the last commit again, or all of them, and flushes the log.
+    ///
+    /// After a failed flush, Linux keeps the pages in its cache but marks them clean, so no later flush writes them. The log
+    /// then looks whole, yet has a hole on the disk, and a power cut would take every commit behind the hole.
+    pub(super) fn rewrite(&self, database: &Path, only_last_commit: bool) -> io::Result<()> {
+        let log = OpenOptions::new().read(true).write(true).open(wal_of(database))?;
+        let mut frame = vec![0; FRAME_BYTES as usize];
+        for number in self.frames(only_last_commit) {
+            let offset = LOG_HEADER_BYTES as u64 + number * FRAME_BYTES;
+            log.read_exact_at(&mut frame, offset)?;
+            log.write_all_at(&frame, offset)?;
+        }
+        log.sync_data()
+    }
+
+    fn frames(&self, only_last_commit: bool) -> Range<u64> {
+        let [end, .., before_last_commit] = self.commit_ends;
+        (if only_last_commit { before_last_commit } else { 0 })..end
+    }
+}
+
+/// The number of frames that the index lists, if it is intact, belongs to this log, and has frames that no checkpoint has
+/// copied yet. SQLite never flushes the index, so after a power cut it may be none of that.
+fn indexed_frames(index: &Path, salt: Option<Salt>) -> Option<u64> {
+    let mut start = [0; 2 * INDEX_HEADER_BYTES + 4];
+    File::open(index).ok()?.read_exact(&mut start).ok()?;
+    let native_word = |at: usize| u32::from_ne_bytes(word(&start, at).to_be_bytes());
+    let (frames, checkpointed) = (native_word(16), native_word(2 * INDEX_HEADER_BYTES));
+    let is_intact = start[..INDEX_HEADER_BYTES] == start[INDEX_HEADER_BYTES..2 * INDEX_HEADER_BYTES];
+    (is_intact && salt.is_none_or(|salt| salt == salt_at(&start, 32)) && checkpointed < frames).then_some(frames.into())
+}
+
+/// The running checksum over the header and all frames.
+struct Checksum {
+    big_endian: bool,
+    sums: [u32; 2],
+}
+
+impl Checksum {
+    fn add(&mut self, bytes: &[u8]) {
+        let read = if self.big_endian { u32::from_be_bytes } else { u32::from_le_bytes };
+        let [first, second] = &mut self.sums;
+        for [one, other] in bytes.as_chunks::<4>().0.as_chunks::<2>().0 {
+            *first = first.wrapping_add(read(*one)).wrapping_add(*second);
+            *second = second.wrapping_add(read(*other)).wrapping_add(*first);
+        }
+    }
+
+    fn matches(&self, stored: &[u8]) -> bool {
+        self.sums == [word(stored, 0), word(stored, 4)]
+    }
+}
+
+fn word(bytes: &[u8], at: usize) -> u32 {
+    u32::from_be_bytes(*bytes[at..].first_chunk().expect("invariant: the field lies within its header"))
+}
+
+fn salt_at(bytes: &[u8], at: usize) -> Salt {
+    *bytes[at..].first_chunk().expect("invariant: the field lies within its header")
+}
+
+/// Fills `buffer`; false if the file ends first.
+fn read_whole(file: &mut impl Read, buffer: &mut [u8]) -> io::Result<bool> {
+    match file.read_exact(buffer) {
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(false),
+        read => read.map(|()| true),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
+    use std::sync::LazyLock;
+
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::store::padded_uri;
+
+    const FRAME: usize = FRAME_BYTES as usize;
+
+    /// A log that SQLite wrote with padding, and its length after each commit.
+    static LOG: LazyLock<(Vec<u8>, Vec<usize>)> = LazyLock::new(|| {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("db");
+        let connection = rusqlite::Connection::open(padded_uri(&file)).unwrap();
+        connection.execute_batch("PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL").unwrap();
+        let insert = |bytes| format!("INSERT INTO t VALUES (randomblob({bytes}))");
+        let commits = ["CREATE TABLE t(b)".to_owned()].into_iter().chain([10, 10, 9000, 10, 10, 9000].map(insert));
+        let ends = commits.map(|sql| {
+            connection.execute_batch(&sql).unwrap();
+            std::fs::metadata(wal_of(&file)).unwrap().len() as usize
+        });
+        let ends = ends.collect();
+        (std::fs::read(wal_of(&file)).unwrap(), ends)
+    });
+
+    fn inspect(log: &[u8]) -> WalInspection {
+        WalInspection::read(log).unwrap().0
+    }
+
+    #[test]
+    fn an_intact_log_is_valid_to_its_end() {
+        let (log, ends) = &*LOG;
+        let inspection = inspect(log);
+        let frames = |length: usize| (length / FRAME) as u64;
+        assert!(!inspection.has_lost_commits);
+        assert_eq!(inspection.frames(false), 0..frames(log.len()));
+        assert_eq!(inspection.frames(true), frames(ends[ends.len() - 2])..frames(log.len()));
+    }
+
+    proptest! {
+        #[test]
+        fn a_flipped_bit_before_the_last_two_commits_is_a_loss(at in 0..LOG.1[LOG.1.len() - 3], bit in 0..8) {
+            let mut log = LOG.0.clone();
+            log[at] ^= 1 << bit;
+            prop_assert!(inspect(&log).has_lost_commits);
+        }
+
+        #[test]
+        fn a_torn_last_commit_is_no_loss(at in LOG.1[LOG.1.len() - 2] - FRAME / 2..LOG.0.len(), length in 1..FRAME) {
+            let mut log = LOG.0.clone();
+            let at = at.max(LOG.1[LOG.1.len() - 2] / 4096 * 4096);
+            let end = log.len().min(at + length);
+            log[at..end].fill(0);
+            prop_assert!(!inspect(&log).has_lost_commits);
+        }
+    }
+}
