@@ -4,10 +4,11 @@
 //! commands ─▶ collect ─▶ Ledger stages ─▶ Store commits ─▶ Ledger follows, consumers wake ─▶ answers
 //! ```
 //! There is no timer on the way of a producer, unless `store.max_commit_delay_ms` asks for one: a batch is what has queued up while
-//! the last one was committed. Acknowledgements need no answer, so they wait up to a second to share the next commit.
+//! the last one was committed. Acknowledgements need no answer, so they wait for a commit to share (`delayed_acks.rs`).
 //! If a batch fails, its commands are committed one at a time, so that only the culprit gets the error.
 
 mod change;
+mod delayed_acks;
 mod health;
 #[cfg(test)]
 mod model;
@@ -27,6 +28,7 @@ pub use health::Unwell;
 use health::Health;
 
 pub use self::change::{AttachError, Change, Refused, Unfinished};
+use self::delayed_acks::DelayedAcks;
 use self::worker::{Upkeep, Worker};
 use super::backlog::{Attached, Connecting, FullTopics, Ledger, Release, Scope, Settings, Topic, TopicKey};
 use super::consumer::GroupLimits;
@@ -103,6 +105,7 @@ impl Writer {
             queue,
             next_alone: None,
             turn_permits: Vec::new(),
+            delayed_acks: DelayedAcks::default(),
             owed: HashMap::new(),
             owed_at: Instant::now(),
             upkeep: Upkeep::new(),
@@ -167,7 +170,7 @@ impl Writer {
         self.commit(Change { effect: Effect::Bookkeeping, statements, ..Change::default() }).await
     }
 
-    /// Queues acknowledgements; they share the next commit, within a second. Of non-persistent topics nothing is written.
+    /// Queues acknowledgements; they are committed within a second. Of non-persistent topics nothing is written.
     pub async fn acknowledge(&self, topic: Arc<Topic>, consumer: Box<str>, ids: Vec<u64>) {
         self.acknowledge_with(topic, consumer, ids, None).await;
     }

@@ -8,6 +8,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, mpsc};
 use tokio::time::{Instant, timeout_at};
 
 use super::change::{AttachError, Change, Refused};
+use super::delayed_acks::DelayedAcks;
 use super::health::Health;
 use super::{Acknowledgement, Answer, Command, ConsumerLimits};
 use crate::base::clock::Clock;
@@ -26,14 +27,6 @@ pub(super) const BATCH_BYTES: usize = 4 << 20;
 pub(super) const ENOUGH_COMMANDS: usize = 256;
 
 pub(super) const ENOUGH_BYTES: usize = 64 << 10;
-
-/// How long acknowledgements wait to share the commit of the next message. A commit of their own doubles the flash wear.
-pub(super) const ACKNOWLEDGEMENT_DELAY: Duration = Duration::from_secs(1);
-
-/// The same once [`ENOUGH_ACKNOWLEDGEMENTS`] are waiting, as when a consumer works off a backlog.
-pub(super) const BUSY_ACKNOWLEDGEMENT_DELAY: Duration = Duration::from_millis(10);
-
-pub(super) const ENOUGH_ACKNOWLEDGEMENTS: usize = 256;
 
 /// How long the writer must have been idle before it warms up the log.
 pub(super) const IDLE: Duration = Duration::from_millis(200);
@@ -74,6 +67,7 @@ pub(super) struct Worker {
     pub(super) next_alone: Option<Command>,
     /// Let the tenants' next turns begin; dropped after the commit.
     pub(super) turn_permits: Vec<OwnedSemaphorePermit>,
+    pub(super) delayed_acks: DelayedAcks,
     /// Acknowledgements whose commit failed, by topic row and consumer. They are tried again until they succeed.
     pub(super) owed: HashMap<(i64, Box<str>), Owed>,
     /// When they are tried next.
@@ -165,16 +159,19 @@ impl Worker {
         let mut bytes = 0;
         // Until then the batch waits for company.
         let mut patience = None;
-        let mut acknowledged = 0;
-        // Set while the batch consists of acknowledgements: when the first one arrived.
-        let mut delayed_since = None;
-        while batch.len() < BATCH_COMMANDS && bytes < BATCH_BYTES {
+        // An empty change is a barrier: its sender waits until everything before it is on disk.
+        let mut has_barrier = false;
+        let mut acks = 0;
+        while batch.len() + acks < BATCH_COMMANDS && bytes < BATCH_BYTES {
             if !self.max_delay.is_zero() && (batch.len() >= ENOUGH_COMMANDS || bytes >= ENOUGH_BYTES) {
                 patience = None;
             }
             let command = match self.queue.try_recv() {
                 Ok(command) => command,
-                Err(_) if batch.is_empty() => self.idle().await?,
+                Err(_) if batch.is_empty() => {
+                    acks = 0;
+                    self.idle().await?
+                }
                 Err(_) => {
                     let Some(patience) = patience else { break };
                     // Tenants can only share the commit if their next turns begin before it.
@@ -187,35 +184,24 @@ impl Worker {
             match command {
                 Command::Changes { changes, place } => {
                     let new_bytes = changes.iter().map(|(change, _)| change.bytes()).sum::<usize>();
-                    if delayed_since.take().is_some_and(|since| must_commit_first(&batch, since, new_bytes)) {
-                        self.health.works(Instant::now());
-                        self.commit(std::mem::take(&mut batch)).await;
+                    if batch.is_empty() && self.delayed_acks.must_precede(new_bytes) {
+                        self.commit_delayed_acks().await;
                     }
                     self.turn_permits.extend(place);
                     let is_urgent = || changes.iter().any(|(change, _)| change.is_in_place());
-                    // Whoever sends nothing waits for what is before it.
-                    if self.max_delay.is_zero() || is_urgent() || changes.iter().all(|(change, _)| change.is_empty()) {
+                    has_barrier |= changes.iter().all(|(change, _)| change.is_empty());
+                    if self.max_delay.is_zero() || is_urgent() || has_barrier {
                         patience = None;
                     } else if batch.is_empty() {
                         patience = Some(Instant::now() + self.max_delay);
-                    } else {
-                        patience = patience.map(|deadline| deadline.min(Instant::now() + self.max_delay));
                     }
                     bytes += new_bytes;
                     batch.extend(changes.into_iter().map(|(change, answer)| Item::Change(change, answer)));
                 }
                 Command::Acknowledge(acknowledgement) => {
                     fault_points::point("ack-received");
-                    if batch.is_empty() {
-                        delayed_since = Some(acknowledgement.queued_at);
-                        patience = Some(acknowledgement.queued_at + self.max_delay.max(ACKNOWLEDGEMENT_DELAY));
-                    }
-                    acknowledged += acknowledgement.ids.len();
-                    if acknowledged >= ENOUGH_ACKNOWLEDGEMENTS {
-                        let delay = self.max_delay.max(BUSY_ACKNOWLEDGEMENT_DELAY);
-                        patience = patience.map(|deadline| deadline.min(Instant::now() + delay));
-                    }
-                    batch.push(Item::Acknowledge(acknowledgement));
+                    self.delayed_acks.push(acknowledgement);
+                    acks += 1;
                 }
                 Command::Attach { .. }
                 | Command::Unsubscribe { .. }
@@ -227,7 +213,16 @@ impl Worker {
                 }
             }
         }
+        if has_barrier || self.next_alone.is_some() || acks >= BATCH_COMMANDS || self.delayed_acks.should_join(bytes) {
+            batch.splice(..0, self.delayed_acks.take().into_iter().map(Item::Acknowledge));
+        }
         Some(batch)
+    }
+
+    async fn commit_delayed_acks(&mut self) {
+        self.health.works(Instant::now());
+        let acks = self.delayed_acks.take().into_iter().map(Item::Acknowledge).collect();
+        self.commit(acks).await;
     }
 
     /// Waits for a command, using the time for housekeeping. `None` as for [`Worker::collect`].
@@ -239,6 +234,18 @@ impl Worker {
             }
             self.health.rests();
             let now = Instant::now();
+            if let Some(deadline) = self.delayed_acks.deadline(self.max_delay) {
+                // Housekeeping waits, or a message that is acknowledged already could expire.
+                let until = self.writing.flush_due().map_or(deadline, |due| due.min(deadline));
+                if now < until
+                    && let Ok(Some(command)) = timeout_at(until, self.queue.recv()).await
+                {
+                    return Some(command);
+                }
+                self.commit_delayed_acks().await;
+                self.keep_up().await;
+                continue;
+            }
             let upkeep = (!self.upkeep.warm || !self.upkeep.tidy).then(|| self.upkeep.at.max(now + IDLE));
             let deletion = self.ledger.rest().map(|rest| self.upkeep.at.max(now + rest.max(PAUSE)));
             let owed = (!self.owed.is_empty()).then_some(self.owed_at);
@@ -530,13 +537,6 @@ impl Worker {
         created.map_err(|error| refused(&error))?;
         Ok(self.ledger.attach(who, self.limits.group).expect("invariant: the consumer was just created")?)
     }
-}
-
-/// Whether delayed acknowledgements need a commit before `new_bytes` of messages. They free their topic's quota only once
-/// they are committed, and the delay must not make a topic look full.
-fn must_commit_first(delayed: &[Item], since: Instant, new_bytes: usize) -> bool {
-    let is_tight = |item: &Item| matches!(item, Item::Acknowledge(ack) if ack.topic.free_bytes() < new_bytes as u64);
-    since.elapsed() >= BUSY_ACKNOWLEDGEMENT_DELAY && delayed.iter().any(is_tight)
 }
 
 impl Item {
