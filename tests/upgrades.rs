@@ -194,6 +194,24 @@ async fn a_database_of_each_earlier_format_opens_with_everything_in_it() {
     }
 }
 
+#[tokio::test]
+async fn a_damaged_database_of_each_format_is_recovered_with_everything_in_it() {
+    for format in migrations().await.iter().map(|one| one.version).filter(|one| *one >= RELEASED) {
+        let (mut gateway, mut endpoint) = site("").await;
+        leave(&mut gateway, &endpoint, format).await;
+        let file = gateway.data().join("tidegate.db");
+        let mut content = fs::read(&file).unwrap();
+        // The file header and the pointer map.
+        content[..100].fill(0);
+        content[4096..8192].fill(0);
+        fs::write(&file, content).unwrap();
+        crate::recover::recover(&gateway).await;
+        assert_eq!(format_of(&file).await, format);
+        gateway.restart_process().await;
+        has_everything(&gateway, &mut endpoint, format).await;
+    }
+}
+
 const COPY: &str = "[store]\nbackup_before_upgrade = true\n";
 
 /// The copies in the data directory.

@@ -1,4 +1,4 @@
-//! `tidegate backup` and `tidegate check`: a copy of all that is stored, and whether it is sound.
+//! `tidegate backup`, `tidegate check` and `tidegate recover`: copy, check and repair the database.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -10,10 +10,10 @@ use hyper::Method;
 use tempfile::NamedTempFile;
 
 use super::accounts::{Reached, Target};
-use crate::base::data_dir::lock;
-use crate::cli::output::print;
+use crate::base::data_dir::{self, lock};
+use crate::cli::output::{eprint, print};
 use crate::store;
-use crate::store::FILE_NAME;
+use crate::store::{FILE_NAME, RecoverError};
 
 /// `tidegate backup`
 #[derive(Args, Debug)]
@@ -33,6 +33,14 @@ pub(crate) struct CheckArgs {
     /// Data directory of a gateway that is not running
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
+}
+
+/// `tidegate recover`
+#[derive(Args, Debug)]
+pub(crate) struct RecoverArgs {
+    /// Data directory of a gateway that is not running
+    #[arg(long, value_name = "DIR", default_value = data_dir::DEFAULT)]
+    data: PathBuf,
 }
 
 /// Runs `tidegate backup`. The file is there when it is whole, or not at all.
@@ -92,7 +100,22 @@ pub(crate) async fn check(args: CheckArgs) -> anyhow::Result<()> {
         return print(&[format!("{} is sound", file.display())]);
     }
     print(&findings)?;
-    bail!("{} is not sound; restore a backup", file.display())
+    bail!("{} is not sound; restore a backup, or save its readable rows with `tidegate recover`", file.display())
+}
+
+/// Runs `tidegate recover`: prints what was saved and what is lost.
+///
+/// # Errors
+/// When the gateway is running, or the database could not be recovered.
+pub(crate) async fn recover(RecoverArgs { data }: RecoverArgs) -> anyhow::Result<()> {
+    let failed = || format!("the database in {} was not recovered", data.display());
+    // Taking the lock would create the directory.
+    if !data.is_dir() {
+        return Err(RecoverError::Missing).with_context(failed);
+    }
+    let _lock = lock(&data)?.context("the gateway is running: stop it first")?;
+    let report = store::recover(&data, |step| eprint(&format!("{step} ..."))).await.with_context(failed)?;
+    print(&[report])
 }
 
 /// The data directory of a gateway, which must not run meanwhile.

@@ -22,7 +22,7 @@ use clap::{CommandFactory as _, Parser, Subcommand};
 
 use self::accounts::{TenantArgs, UserArgs};
 use self::api_client::ApiClientArgs;
-use self::database::{BackupArgs, CheckArgs};
+use self::database::{BackupArgs, CheckArgs, RecoverArgs};
 use self::demo::DemoArgs;
 use self::device::DeviceArgs;
 use self::listen::ListenArgs;
@@ -76,6 +76,8 @@ enum Command {
     Backup(BackupArgs),
     /// Checks a backup or the database of a stopped gateway.
     Check(CheckArgs),
+    /// Saves the readable rows of a damaged database in a new one; the gateway must be stopped.
+    Recover(RecoverArgs),
     /// Prints what a shell needs to complete commands and options.
     Completions {
         /// The shell
@@ -116,6 +118,7 @@ pub fn main() -> ExitCode {
         Some(Command::Plugin(args)) => run(plugin::run(args)),
         Some(Command::Backup(args)) => run(database::backup(args)),
         Some(Command::Check(args)) => run(database::check(args)),
+        Some(Command::Recover(args)) => run(database::recover(args)),
         Some(Command::Completions { shell }) => manual::completions(&Cli::command(), shell),
         Some(Command::ManPages { directory }) => manual::write_pages(&Cli::command(), &directory),
     };

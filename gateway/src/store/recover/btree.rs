@@ -1,0 +1,138 @@
+//! Decodes b-tree pages and their records. Every byte may be garbage: what does not add up is `None`.
+
+use std::collections::HashSet;
+
+use rusqlite::types::Value;
+
+use super::pages::{PAGE, Pages, u32_at};
+
+/// The file header comes before the b-tree header of page 1.
+const FILE_HEADER: usize = 100;
+/// Each overflow page starts with the number of the next one.
+const OVERFLOW_BYTES: usize = PAGE - 4;
+
+/// A page of a b-tree.
+pub(super) struct Node {
+    page: Vec<u8>,
+    /// Part of a table with rowids; otherwise of an index or a `WITHOUT ROWID` table.
+    pub(super) has_rowids: bool,
+    is_leaf: bool,
+    header: usize,
+    cells: Vec<usize>,
+}
+
+/// A row or an index entry.
+pub(super) struct Record {
+    pub(super) rowid: Option<i64>,
+    pub(super) values: Vec<Value>,
+    pub(super) overflow_pages: HashSet<u32>,
+    /// Its last overflow page has only zeros, which is damage unless the row holds binary data.
+    pub(super) ends_in_blank_page: bool,
+}
+
+impl Node {
+    pub(super) fn read(pages: &Pages, number: u32) -> Option<Self> {
+        let page = pages.read(number)?;
+        let header = if number == 1 { FILE_HEADER } else { 0 };
+        let (has_rowids, is_leaf) = match page[header] {
+            2 => (false, false),
+            5 => (true, false),
+            10 => (false, true),
+            13 => (true, true),
+            _ => return None,
+        };
+        let u16_at = |at: usize| usize::from(u16::from_be_bytes([page[at], page[at + 1]]));
+        let first = header + if is_leaf { 8 } else { 12 };
+        let end = first + 2 * u16_at(header + 3);
+        if !(end..=PAGE).contains(&u16_at(header + 5)) {
+            return None;
+        }
+        // A pointer into the header is garbage. Out of bounds, it fails like any other bad pointer.
+        let cells = (first..end).step_by(2).map(u16_at).map(|at| if at < end { PAGE } else { at }).collect();
+        Some(Self { page, has_rowids, is_leaf, header, cells })
+    }
+
+    /// The pages below this one, in key order; 0 for a pointer that is unreadable.
+    pub(super) fn children(&self) -> Vec<u32> {
+        if self.is_leaf {
+            return Vec::new();
+        }
+        self.cells.iter().copied().chain([self.header + 8]).map(|at| u32_at(&self.page, at)).collect()
+    }
+
+    /// The records on this page. Interior pages of tables with rowids have none.
+    pub(super) fn records(&self, pages: &Pages) -> Vec<Option<Record>> {
+        if self.has_rowids && !self.is_leaf {
+            return Vec::new();
+        }
+        self.cells.iter().map(|&at| self.record(at, pages)).collect()
+    }
+
+    fn record(&self, at: usize, pages: &Pages) -> Option<Record> {
+        let mut cell = self.page.get(at + if self.is_leaf { 0 } else { 4 }..)?;
+        let length = usize::try_from(i32::try_from(varint(&mut cell)?).ok()?).ok()?;
+        let rowid = if self.has_rowids { Some(varint(&mut cell)?) } else { None };
+        let local = self.local_bytes(length);
+        let mut payload = cell.get(..local)?.to_vec();
+        let (mut overflow_pages, mut ends_in_blank_page) = (HashSet::new(), false);
+        let mut next = if local < length { u32_at(cell, local) } else { 0 };
+        while payload.len() < length {
+            let page = pages.read(next).filter(|_| overflow_pages.insert(next))?;
+            let content = &page[4..4 + OVERFLOW_BYTES.min(length - payload.len())];
+            payload.extend_from_slice(content);
+            ends_in_blank_page = page.iter().all(|&byte| byte == 0);
+            next = u32_at(&page, 0);
+        }
+        (next == 0).then_some(Record { rowid, values: values(&payload)?, overflow_pages, ends_in_blank_page })
+    }
+
+    /// How much of a payload is stored in its cell.
+    fn local_bytes(&self, length: usize) -> usize {
+        let max = if self.has_rowids { PAGE - 35 } else { (PAGE - 12) * 64 / 255 - 23 };
+        let min = (PAGE - 12) * 32 / 255 - 23;
+        if length <= max {
+            return length;
+        }
+        let with_full_overflow_pages = min + (length - min) % OVERFLOW_BYTES;
+        if with_full_overflow_pages <= max { with_full_overflow_pages } else { min }
+    }
+}
+
+fn values(payload: &[u8]) -> Option<Vec<Value>> {
+    let mut rest = payload;
+    let header_length = usize::try_from(varint(&mut rest)?).ok()?;
+    let mut types = payload.get(payload.len() - rest.len()..header_length)?;
+    let mut body = &payload[header_length..];
+    let mut values = Vec::new();
+    while !types.is_empty() {
+        values.push(match usize::try_from(varint(&mut types)?).ok()? {
+            0 => Value::Null,
+            kind @ 1..=6 => {
+                let bytes = body.split_off(..[1, 2, 3, 4, 6, 8][kind - 1])?;
+                let sign = -i64::from(bytes[0] >> 7);
+                Value::Integer(bytes.iter().fold(sign, |number, &byte| (number << 8) | i64::from(byte)))
+            }
+            7 => Value::Real(f64::from_be_bytes(body.split_off(..8)?.try_into().ok()?)),
+            8 => Value::Integer(0),
+            9 => Value::Integer(1),
+            10 | 11 => return None,
+            kind => {
+                let bytes = body.split_off(..(kind - 12) / 2)?.to_vec();
+                if kind % 2 == 0 { Value::Blob(bytes) } else { Value::Text(String::from_utf8(bytes).ok()?) }
+            }
+        });
+    }
+    (body.is_empty() && !values.is_empty()).then_some(values)
+}
+
+fn varint(bytes: &mut &[u8]) -> Option<i64> {
+    let mut number = 0;
+    for _ in 0..8 {
+        let byte = *bytes.split_off_first()?;
+        number = (number << 7) | i64::from(byte & 0x7f);
+        if byte < 0x80 {
+            return Some(number);
+        }
+    }
+    Some((number << 8) | i64::from(*bytes.split_off_first()?))
+}

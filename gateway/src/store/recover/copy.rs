@@ -1,0 +1,224 @@
+//! Fills the new database with the rows that a scan finds.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use rusqlite::types::{Type, Value};
+use rusqlite::{Connection, params_from_iter};
+
+use super::btree::Record;
+use super::free_space::FreeSpace;
+use super::pages::Pages;
+use super::report::{Outcome, TableOutcome};
+use super::scan::{Shape, Source, Tally, Tree};
+use super::schema::{MIGRATIONS_TABLE, Schema};
+use super::tables::{DERIVED, FALLBACK_TABLES, FALLBACKS, Restores, TABLES, Table, UNLISTED, UNREPORTED};
+use super::{Progress, RecoverError, repairs};
+use crate::base::fault_points;
+
+/// Rows between two updates of the progress and of the measurement index.
+const STEP_ROWS: u64 = 16_384;
+
+/// Copies and repairs. `target` has the schema already; the caller flushes it.
+pub(super) fn copy(
+    pages: &Pages,
+    free_space: &FreeSpace,
+    schema: &Schema,
+    target: &Path,
+    progress: &Progress,
+) -> Result<Outcome, RecoverError> {
+    let database = Connection::open(target)?;
+    // After a failure the whole file is thrown away, so it needs no journal.
+    database.execute_batch("PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; PRAGMA cache_size = -8192; BEGIN")?;
+    let known_roots: BTreeSet<u32> = schema.roots.values().copied().collect();
+    let last_root = database.query_row("SELECT max(rootpage) FROM sqlite_schema", [], |row| row.get(0))?;
+    let source = Source { pages, free_space, known_roots: &known_roots, last_root };
+
+    let targets = Target::all(&database, schema)?;
+    for target in &targets {
+        // Migrations insert some rows, which must not displace the saved ones.
+        database.execute(&format!("DELETE FROM \"{}\"", target.name), [])?;
+    }
+    repairs::prepare(&database, schema.version)?;
+    let trees: Vec<_> = targets.iter().map(|target| target.tree(schema)).collect();
+    let mut copied = 0;
+    progress.set("copying rows");
+    let (mut tallies, unidentified_pages) = source.scan(&trees, &mut |index, record| {
+        fault_points::point("recover-row");
+        copied += 1;
+        if copied % STEP_ROWS == 0 {
+            progress.set(format!("copying {}, {copied} rows in all so far", targets[index].label()));
+            repairs::index_measurements(&database, schema.version)?;
+        }
+        targets[index].insert(&database, record)
+    })?;
+    if tallies.iter().all(|tally| tally.rows == 0) {
+        return Err(RecoverError::NothingReadable);
+    }
+
+    progress.set("rebuilding derived data");
+    let mut repaired = restore_from_indexes(&database, source, schema, &targets, &mut tallies)?;
+    repaired.extend(repairs::run(&database, schema.version)?);
+    let mut tables = Vec::new();
+    for (target, tally) in targets.iter().zip(tallies) {
+        if UNREPORTED.iter().all(|table| table.name != target.name) {
+            let count = format!("SELECT count(*) FROM \"{}\"", target.name);
+            let remaining = database.query_row(&count, [], |row| row.get::<_, i64>(0))?.cast_unsigned();
+            let (label, advice) = (target.label().to_owned(), target.table.advice);
+            tables.push(TableOutcome { label, advice, tally, removed: tally.rows.saturating_sub(remaining) });
+        }
+    }
+    let has_users = database.query_row("SELECT EXISTS (SELECT 1 FROM user)", [], |row| row.get(0))?;
+    database.execute_batch("COMMIT")?;
+    Ok(Outcome {
+        tables,
+        repaired,
+        has_users,
+        unidentified_pages,
+        damaged_frames: pages.damaged_frames(),
+        has_unreadable_log: pages.has_unreadable_log(),
+    })
+}
+
+/// Applies the [`FALLBACKS`]. Returns how many rows were restored only in part.
+fn restore_from_indexes(
+    database: &Connection,
+    source: Source,
+    schema: &Schema,
+    targets: &[Target],
+    tallies: &mut [Tally],
+) -> rusqlite::Result<Vec<(&'static str, u64)>> {
+    database.execute_batch(FALLBACK_TABLES)?;
+    let mut partly_restored = Vec::new();
+    for fallback in &FALLBACKS {
+        let table = targets.iter().position(|target| target.name == fallback.table);
+        let (Some(table), Some(&root)) = (table, schema.roots.get(fallback.tree)) else { continue };
+        let tally = &mut tallies[table];
+        if !tally.has_losses() && schema.roots.contains_key(fallback.table) {
+            continue;
+        }
+        let shape = Shape::new(fallback.has_rowids, fallback.types);
+        let tree = Tree { root: Some(root), shape, recognizes: |_| false, grants_access: false };
+        let (mut insert, mut restored) = (database.prepare(fallback.insert)?, 0);
+        let (found, _) = source.scan(&[tree], &mut |_, mut record| {
+            if let Some(rowid) = record.rowid {
+                record.values[0] = Value::Integer(rowid);
+            }
+            restored += insert.execute(params_from_iter(record.values))? as u64;
+            Ok(true)
+        })?;
+        match fallback.restores {
+            Restores::WholeRows => {
+                tally.rows += restored;
+                if !found[0].has_losses() {
+                    (tally.lost_rows, tally.lost_pages) = (0, 0);
+                }
+            }
+            Restores::Partly(description) if restored > 0 => partly_restored.push((description, restored)),
+            Restores::Partly(_) | Restores::Nothing => {}
+        }
+    }
+    Ok(partly_restored)
+}
+
+/// A table of the new database.
+struct Target {
+    name: String,
+    table: Table,
+    shape: Shape,
+    /// The column that is an alias of the rowid, and so is stored as NULL.
+    rowid_column: Option<usize>,
+    /// One statement for each number of values, from `shape.min_columns` on.
+    inserts: Vec<String>,
+}
+
+struct Column {
+    name: String,
+    kind: String,
+    not_null: bool,
+    default: String,
+    is_key: bool,
+}
+
+impl Target {
+    fn all(database: &Connection, schema: &Schema) -> rusqlite::Result<Vec<Self>> {
+        let mut tables = database.prepare(
+            "SELECT name, NOT wr FROM pragma_table_list WHERE schema = 'main' AND type = 'table' AND name NOT GLOB 'sqlite_*'",
+        )?;
+        let mut targets = Vec::new();
+        for table in tables.query_map([], |row| Ok((row.get::<_, String>(0)?, row.get(1)?)))? {
+            let (name, has_rowids) = table?;
+            if name != MIGRATIONS_TABLE && !DERIVED.contains(&&*name) {
+                targets.push(Self::new(database, schema, name, has_rowids)?);
+            }
+        }
+        targets.sort_by_key(|target| TABLES.iter().position(|table| table.name == target.name).unwrap_or(usize::MAX));
+        Ok(targets)
+    }
+
+    fn new(database: &Connection, schema: &Schema, name: String, has_rowids: bool) -> rusqlite::Result<Self> {
+        let table = TABLES.into_iter().chain(UNREPORTED).find(|table| table.name == name).unwrap_or(UNLISTED);
+        // In the order in which they are stored: without rowids, the primary key comes first.
+        let mut columns = database.prepare(
+            "SELECT name, type, \"notnull\", ifnull(dflt_value, 'NULL'), pk > 0 FROM pragma_table_info(?1)
+             ORDER BY iif(?2 OR pk = 0, 1000 + cid, pk)",
+        )?;
+        let columns = columns.query_map((&name, has_rowids), |row| {
+            let (name, kind, default) = (row.get(0)?, row.get(1)?, row.get(3)?);
+            Ok(Column { name, kind, not_null: row.get(2)?, default, is_key: row.get(4)? })
+        })?;
+        let columns = columns.collect::<rusqlite::Result<Vec<_>>>()?;
+        let has_simple_key = has_rowids && columns.iter().filter(|column| column.is_key).count() == 1;
+        let rowid_column =
+            columns.iter().position(|column| has_simple_key && column.is_key && column.kind == "INTEGER");
+        let stored_as = |(index, column): (usize, &Column)| {
+            let kind = match &*column.kind {
+                _ if Some(index) == rowid_column => Type::Null,
+                "INTEGER" => Type::Integer,
+                "TEXT" => Type::Text,
+                "REAL" => Type::Real,
+                _ => Type::Blob,
+            };
+            (kind, !column.not_null)
+        };
+        let min_columns = schema.original_columns.get(&name).map_or(columns.len(), |&count| count.min(columns.len()));
+        let shape = Shape { has_rowids, columns: columns.iter().enumerate().map(stored_as).collect(), min_columns };
+        let names = columns.iter().map(|column| format!("\"{}\"", column.name)).collect::<Vec<_>>().join(", ");
+        let insert = |stored: usize| {
+            let value = |(index, column): (usize, &Column)| {
+                format!("{} AS \"{}\"", if index < stored { "?" } else { &column.default }, column.name)
+            };
+            let values = columns.iter().enumerate().map(value).collect::<Vec<_>>().join(", ");
+            format!("INSERT OR IGNORE INTO \"{name}\"({names}) SELECT * FROM (SELECT {values}) WHERE {}", table.valid)
+        };
+        let inserts = (min_columns..=columns.len()).map(insert).collect();
+        Ok(Self { name, table, shape, rowid_column, inserts })
+    }
+
+    fn label(&self) -> &str {
+        if self.table.label.is_empty() { &self.name } else { self.table.label }
+    }
+
+    fn tree(&self, schema: &Schema) -> Tree {
+        let Table { recognizes, grants_access, .. } = self.table;
+        Tree { root: schema.roots.get(&self.name).copied(), shape: self.shape.clone(), recognizes, grants_access }
+    }
+
+    /// Returns false for a row that is invalid, or whose key is taken.
+    fn insert(&self, database: &Connection, mut record: Record) -> rusqlite::Result<bool> {
+        let is_garbled_text = |value: &Value| matches!(value, Value::Blob(bytes) if str::from_utf8(bytes).is_err());
+        let holds_text = !self.table.is_binary;
+        if holds_text && (record.ends_in_blank_page || record.values.iter().any(is_garbled_text)) {
+            return Ok(false);
+        }
+        if let (Some(column), Some(rowid)) = (self.rowid_column, record.rowid) {
+            // No id is anywhere near these limits, and counters must not overflow.
+            if !(0..1 << 62).contains(&rowid) {
+                return Ok(false);
+            }
+            record.values[column] = Value::Integer(rowid);
+        }
+        let mut insert = database.prepare_cached(&self.inserts[record.values.len() - self.shape.min_columns])?;
+        Ok(insert.execute(params_from_iter(record.values))? > 0)
+    }
+}

@@ -1,0 +1,118 @@
+//! SQLite's two records of what each page is used for: the freelist and the pointer map. Either may be damaged.
+//!
+//! Free pages still hold deleted rows, which must not come back. The pointer map also names the parent of each page, so
+//! it leads from a page to its table even if a page between them is destroyed.
+
+use std::cell::RefCell;
+
+use super::pages::{PAGE, Pages, u32_at};
+
+const ENTRY_BYTES: usize = 5;
+/// A page of the pointer map describes the pages up to the next one.
+const MAP_INTERVAL: u32 = (PAGE / ENTRY_BYTES) as u32 + 1;
+const FIRST_MAP_PAGE: u32 = 2;
+/// SQLite leaves the page at 1 GiB unused, for file locks.
+const LOCK_PAGE: u32 = (1 << 30) / PAGE as u32 + 1;
+const CACHED_MAP_PAGES: usize = 256;
+
+/// An entry of the pointer map.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum PageUse {
+    Root,
+    Free,
+    Overflow,
+    ChildOf(u32),
+}
+
+/// The number of a page of the pointer map, and its content if that is valid.
+type MapPage = (u32, Option<Vec<u8>>);
+
+pub(super) struct FreeSpace<'a> {
+    pages: &'a Pages,
+    /// By page number.
+    on_freelist: Vec<bool>,
+    free_pages: u32,
+    freelist_is_complete: bool,
+    map_cache: RefCell<Vec<MapPage>>,
+}
+
+impl<'a> FreeSpace<'a> {
+    pub(super) fn read(pages: &'a Pages) -> Self {
+        let mut space = Self {
+            pages,
+            on_freelist: vec![false; pages.count() as usize + 1],
+            free_pages: 0,
+            freelist_is_complete: false,
+            map_cache: RefCell::new(vec![(0, None); CACHED_MAP_PAGES]),
+        };
+        space.freelist_is_complete = space.read_freelist() == Some(space.free_pages);
+        space
+    }
+
+    /// Follows the list as far as it is valid. If it gets to the end, returns the length that the file header gives.
+    fn read_freelist(&mut self) -> Option<u32> {
+        let header = self.pages.read(1).filter(|page| page.starts_with(b"SQLite format 3\0"))?;
+        let mut trunk = u32_at(&header, 32);
+        while trunk != 0 {
+            let page = self.pages.read(trunk)?;
+            let leaves = page[8..].get(..(u32_at(&page, 4) as usize).checked_mul(4)?)?;
+            for number in leaves.chunks(4).map(|number| u32_at(number, 0)).chain([trunk]) {
+                let listed = self.on_freelist.get_mut(number as usize).filter(|listed| number > 1 && !**listed)?;
+                *listed = true;
+                self.free_pages += 1;
+            }
+            trunk = u32_at(&page, 0);
+        }
+        Some(u32_at(&header, 36))
+    }
+
+    pub(super) fn free_pages(&self) -> u32 {
+        self.free_pages
+    }
+
+    /// Whether the page is free according to the freelist and to the pointer map; `None` for one that cannot say.
+    pub(super) fn is_free(&self, page: u32) -> [Option<bool>; 2] {
+        let listed = self.on_freelist.get(page as usize) == Some(&true);
+        let by_map = self.use_of(page).map(|used| used == PageUse::Free);
+        [(listed || self.freelist_is_complete).then_some(listed), by_map]
+    }
+
+    /// `None` if the page of the pointer map that has the entry is damaged.
+    pub(super) fn use_of(&self, page: u32) -> Option<PageUse> {
+        if page == 1 {
+            return Some(PageUse::Root);
+        }
+        if page == 0 || page > self.pages.count() || is_reserved(page) {
+            return None;
+        }
+        let group = (page - FIRST_MAP_PAGE) / MAP_INTERVAL;
+        let map_page = FIRST_MAP_PAGE + group * MAP_INTERVAL;
+        let mut cache = self.map_cache.borrow_mut();
+        let cached = &mut cache[group as usize % CACHED_MAP_PAGES];
+        if cached.0 != map_page {
+            // Garbage can look like a valid entry, but not like a whole page of them.
+            let last = self.pages.count().min(map_page.saturating_add(MAP_INTERVAL - 1));
+            let is_valid = |map: &Vec<u8>| {
+                (map_page + 1..=last).all(|page| page == LOCK_PAGE || entry(map, page - map_page).is_some())
+            };
+            *cached = (map_page, self.pages.read(map_page).filter(is_valid));
+        }
+        entry(cached.1.as_ref()?, page - map_page)
+    }
+}
+
+/// Whether SQLite keeps this page for itself, so that it never holds rows.
+pub(super) fn is_reserved(page: u32) -> bool {
+    page == LOCK_PAGE || page % MAP_INTERVAL == FIRST_MAP_PAGE
+}
+
+fn entry(map: &[u8], distance: u32) -> Option<PageUse> {
+    let at = (distance as usize - 1) * ENTRY_BYTES;
+    match (map[at], u32_at(map, at + 1)) {
+        (1, 0) => Some(PageUse::Root),
+        (2, 0) => Some(PageUse::Free),
+        (3 | 4, 1..) => Some(PageUse::Overflow),
+        (5, parent @ 1..) => Some(PageUse::ChildOf(parent)),
+        _ => None,
+    }
+}

@@ -1,0 +1,188 @@
+//! Recovery: copies every readable row of a damaged database into a new one.
+//!
+//! SQLite stops at the first damaged page, and its recovery extension is not part of the bundled library. So the damaged
+//! files are read page by page here, and only the new database is written through SQLite.
+//!
+//! Invariants:
+//! - The damaged files are renamed, but never changed or deleted.
+//! - The new database replaces them only after it has passed [`check`] and is on disk.
+//! - Rows are streamed. Memory grows only with the bookkeeping, by a few bytes per page.
+
+mod btree;
+mod copy;
+mod files;
+mod free_space;
+mod pages;
+mod repairs;
+mod report;
+mod scan;
+mod schema;
+mod tables;
+
+use std::io;
+use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use sqlx::{ConnectOptions as _, Connection as _};
+use tokio::runtime::Handle;
+use tokio::time::{Instant, interval_at};
+
+pub use self::report::Report;
+
+use self::files::Files;
+use self::free_space::FreeSpace;
+use self::pages::Pages;
+use self::schema::Schema;
+use super::backup::detach_copy;
+use super::disk_space::{available, length};
+use super::{FILE_NAME, PAGE_BYTES, StoreError, check, options};
+
+/// A recovery that is over by then reports no progress.
+const FIRST_PROGRESS: Duration = Duration::from_secs(2);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+/// Space for an empty database and the report.
+const MIN_BYTES: u64 = 1 << 20;
+
+/// Why a database was not recovered. Its files still exist.
+#[derive(Debug, thiserror::Error)]
+pub enum RecoverError {
+    /// There is no database file.
+    #[error("there is no {FILE_NAME} to recover; name another directory, or restore a backup")]
+    Missing,
+    /// Not a single row can be read.
+    #[error(
+        "no row of {FILE_NAME} is readable, so nothing can be recovered; restore a backup, or move the directory away"
+    )]
+    NothingReadable,
+    /// The new database would not fit on the disk.
+    #[error(
+        "recovery needs {needed} bytes of free disk space, but only {available} are free; free some space, or copy the \
+         directory to a larger disk and recover it there"
+    )]
+    NoSpace {
+        /// Estimated size of the new database.
+        needed: u64,
+        /// Free bytes on the disk.
+        available: u64,
+    },
+    /// The saved rows break a rule for which there is no repair.
+    #[error("the readable rows could not be made consistent ({0}); restore a backup")]
+    Inconsistent(String),
+    /// The database is not ours to recover, or the new one could not be written.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// The file system refused.
+    #[error("a file could not be read or written")]
+    Io(#[from] io::Error),
+}
+
+impl From<rusqlite::Error> for RecoverError {
+    fn from(error: rusqlite::Error) -> Self {
+        Self::Store(error.into())
+    }
+}
+
+/// The current step, shared with the task that reports it.
+#[derive(Default)]
+struct Progress(Mutex<String>);
+
+impl Progress {
+    fn set(&self, step: impl Into<String>) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = step.into();
+    }
+
+    fn get(&self) -> String {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+/// Recovers the database in the data directory `dir`, or finishes a recovery that was interrupted. A sound database
+/// stays as it is. During long work, `show_progress` gets the current step every few seconds.
+///
+/// The caller holds the directory's lock, and nothing has the database open. An interrupted recovery can leave the
+/// directory without a database, so a start that gets [`StoreError::Lost`] should call this too.
+///
+/// # Errors
+/// [`RecoverError`].
+pub async fn recover(dir: &Path, show_progress: impl Fn(&str)) -> Result<Report, RecoverError> {
+    let progress = Arc::new(Progress::default());
+    let mut work = tokio::task::spawn_blocking({
+        let (dir, progress) = (dir.to_owned(), progress.clone());
+        move || run(&dir, &progress)
+    });
+    let mut ticks = interval_at(Instant::now() + FIRST_PROGRESS, PROGRESS_INTERVAL);
+    loop {
+        tokio::select! {
+            result = &mut work => return result.map_err(io::Error::other)?,
+            _ = ticks.tick() => show_progress(&progress.get()),
+        }
+    }
+}
+
+fn run(dir: &Path, progress: &Progress) -> Result<Report, RecoverError> {
+    if let Some(files) = Files::interrupted(dir)? {
+        return Ok(Report::Recovered(files.finish()?));
+    }
+    let file = dir.join(FILE_NAME);
+    if !file.try_exists()? {
+        return Err(RecoverError::Missing);
+    }
+    let files = Files::next(dir)?;
+    progress.set("checking the database");
+    let pages = Pages::open(&file)?;
+    if is_sound(&file, &pages)? {
+        return Ok(Report::Sound);
+    }
+    let free_space = FreeSpace::read(&pages);
+    // Rebuilt indexes can be a little less dense than the old ones.
+    let used = u64::from(pages.count().saturating_sub(free_space.free_pages())) * PAGE_BYTES;
+    let (needed, available) = (used + used / 10 + MIN_BYTES, available(dir)?);
+    if available < needed {
+        return Err(RecoverError::NoSpace { needed, available });
+    }
+    match build(&pages, &free_space, &files, progress) {
+        Ok(report) => Ok(Report::Recovered(files.install(&report)?)),
+        Err(error) => {
+            files.discard()?;
+            Err(error)
+        }
+    }
+}
+
+fn is_sound(file: &Path, pages: &Pages) -> Result<bool, StoreError> {
+    // SQLite takes an empty file for a new database and deletes its log. It also ignores all commits behind a damaged
+    // frame of the log.
+    if length(file) == 0 || pages.damaged_frames() > 0 {
+        return Ok(false);
+    }
+    match Handle::current().block_on(check(file)) {
+        Ok(findings) => Ok(findings.is_empty()),
+        Err(error @ (StoreError::Newer | StoreError::Foreign | StoreError::Locked | StoreError::NotPermitted)) => {
+            Err(error)
+        }
+        Err(_) => Ok(false),
+    }
+}
+
+/// Writes the new database, and returns the text of the report.
+fn build(pages: &Pages, free_space: &FreeSpace, files: &Files, progress: &Progress) -> Result<String, RecoverError> {
+    progress.set("reading the schema");
+    let schema = Schema::read(pages, free_space)?;
+    let target = files.create()?;
+    Handle::current().block_on(schema.create_in(&target))?;
+    let outcome = copy::copy(pages, free_space, &schema, &target, progress)?;
+    Handle::current().block_on(skip_ids(&target))?;
+    progress.set("checking the new database");
+    match Handle::current().block_on(check(&target))?.into_iter().next() {
+        Some(finding) => Err(RecoverError::Inconsistent(finding)),
+        None => Ok(outcome.render(&files.kept_name())),
+    }
+}
+
+/// Lost rows had ids too, and consumers take a known id for a duplicate.
+async fn skip_ids(file: &Path) -> Result<(), StoreError> {
+    let mut connection = options(file).connect().await?;
+    detach_copy(&mut connection).await?;
+    Ok(connection.close().await?)
+}

@@ -1,0 +1,221 @@
+//! Makes the saved rows consistent: rebuilds derived data, and repairs rows that refer to lost ones.
+//!
+//! Where there is a choice, a repair delivers a message twice rather than not at all.
+
+use rusqlite::Connection;
+
+use crate::base::fault_points;
+
+/// The migration that added `measurement_recent`.
+const MEASUREMENT_INDEX: i64 = 12;
+/// The migration since which the insert trigger indexes only measurements up to a watermark.
+const INDEX_WATERMARK: i64 = 22;
+
+struct Repair {
+    /// The migration that added the tables that it uses.
+    since: i64,
+    /// How the report describes the changed rows; empty if users need not know.
+    description: &'static str,
+    sql: &'static str,
+}
+
+const fn repair(since: i64, description: &'static str, sql: &'static str) -> Repair {
+    Repair { since, description, sql }
+}
+
+const OUT_OF_ORDER: &str = "stream records removed because their order is damaged";
+
+/// In order: later repairs rely on earlier ones.
+const REPAIRS: &[Repair] = &[
+    repair(
+        4,
+        "tenants created again",
+        "INSERT OR IGNORE INTO tenant(name, created)
+         SELECT name, unixepoch() * 1000 FROM (SELECT 'edge' AS name UNION SELECT tenant FROM user)",
+    ),
+    repair(
+        10,
+        "",
+        "INSERT INTO plugin_name(tenant, name, version) SELECT tenant, name, max(version) FROM plugin GROUP BY 1, 2
+         ON CONFLICT DO UPDATE SET version = max(version, excluded.version)",
+    ),
+    // Counters come before the removals below, whose rows still show which ids were used.
+    repair(1, "", "INSERT OR IGNORE INTO meta(k, v) VALUES ('object_id', 1000), ('message_id', 1)"),
+    repair(
+        1,
+        "",
+        "UPDATE meta SET v = max(v, (SELECT ifnull(max(id), 0) + 1 FROM msg), (SELECT ifnull(max(hi), 0) FROM cursor))
+         WHERE k = 'message_id'",
+    ),
+    repair(
+        7,
+        "",
+        "UPDATE meta SET v = max(v, (SELECT ifnull(max(id), 0) + 1 FROM (
+           SELECT max(id) AS id FROM managed_object UNION ALL SELECT max(id) FROM measurement
+           UNION ALL SELECT max(id) FROM event UNION ALL SELECT max(id) FROM alarm UNION ALL SELECT max(id) FROM operation
+           UNION ALL SELECT max(id) FROM subscription UNION ALL SELECT max(id) FROM push)))
+         WHERE k = 'object_id'",
+    ),
+    repair(14, "", "UPDATE meta SET v = max(v, (SELECT ifnull(max(id), 0) + 1 FROM binary)) WHERE k = 'object_id'"),
+    repair(
+        20,
+        "",
+        "UPDATE meta SET v = max(v, (SELECT ifnull(max(id), 0) + 1 FROM ngsi_entity),
+           (SELECT ifnull(max(id), 0) + 1 FROM ngsi_subscription)) WHERE k = 'object_id'",
+    ),
+    repair(
+        18,
+        "",
+        "INSERT INTO meta(k, v) SELECT 'record_seq', ifnull(max(seq), 0) + 1 FROM stream_record WHERE true
+         ON CONFLICT DO UPDATE SET v = max(v, excluded.v)",
+    ),
+    repair(
+        INDEX_WATERMARK,
+        "",
+        "UPDATE meta SET v = (SELECT ifnull(max(id), 0) FROM measurement) WHERE k = 'indexed_measurement'",
+    ),
+    // Topics and consumers.
+    repair(1, "consumers removed because their topic is lost", "DELETE FROM consumer WHERE topic NOT IN (SELECT id FROM topic)"),
+    repair(1, "", "DELETE FROM cursor WHERE consumer NOT IN (SELECT id FROM consumer)"),
+    repair(6, "", "DELETE FROM gap WHERE consumer NOT IN (SELECT id FROM consumer)"),
+    repair(
+        7,
+        "consumers created again for their push endpoints",
+        "INSERT OR IGNORE INTO consumer(topic, name, created)
+         SELECT topic.id, push.consumer, push.created
+         FROM push JOIN topic ON topic.tenant = push.tenant AND topic.name = push.topic WHERE non_persistent = 0",
+    ),
+    repair(
+        1,
+        "consumers that restart at the oldest waiting message, and may get some messages twice",
+        "INSERT OR IGNORE INTO cursor(consumer, hi, holes) SELECT id, 1, '[]' FROM consumer",
+    ),
+    repair(1, "topics removed because their consumers are lost", "DELETE FROM topic WHERE id NOT IN (SELECT topic FROM consumer)"),
+    repair(1, "waiting messages removed because their topic is gone", "DELETE FROM msg WHERE topic NOT IN (SELECT id FROM topic)"),
+    repair(
+        9,
+        "held messages removed because their subscription is unreadable",
+        "DELETE FROM msg WHERE held IS NOT NULL AND iif(json_valid(held), json_type(held, '$.subscription'), NULL) IS NOT 'integer'",
+    ),
+    // Inventory.
+    repair(
+        2,
+        "external ids removed because their managed object is lost",
+        "DELETE FROM external_id WHERE object NOT IN (SELECT id FROM managed_object)",
+    ),
+    repair(
+        2,
+        "child references removed because a managed object is lost",
+        "DELETE FROM link WHERE parent NOT IN (SELECT id FROM managed_object) OR child NOT IN (SELECT id FROM managed_object)",
+    ),
+    repair(
+        14,
+        "files and attachments removed because a piece or their owner is lost",
+        "UPDATE binary SET owner = NULL WHERE owner IS NOT NULL AND (
+           length <> (SELECT ifnull(sum(length(bytes)), 0) FROM binary_piece WHERE binary = id)
+           OR owner NOT IN (SELECT id FROM managed_object) AND owner NOT IN (SELECT id FROM event))",
+    ),
+    repair(14, "", "DELETE FROM binary WHERE owner IS NULL"),
+    repair(14, "", "DELETE FROM binary_piece WHERE binary NOT IN (SELECT id FROM binary)"),
+    // An upsert, because GROUP BY would sort all measurements in a temporary file.
+    repair(
+        16,
+        "",
+        "INSERT INTO measurement_series(source, fragment, name, measurement)
+         SELECT measurement.source, fragment.key, series.key, measurement.id
+         FROM measurement, json_each('{' || body || '}') AS fragment,
+           json_each(CASE fragment.type WHEN 'object' THEN fragment.value ELSE '{}' END) AS series
+         WHERE json_type(CASE series.type WHEN 'object' THEN series.value ELSE '{}' END, '$.value') IN ('integer', 'real')
+         ON CONFLICT DO UPDATE SET measurement = max(measurement, excluded.measurement)",
+    ),
+    // Streams.
+    repair(18, "", "DELETE FROM stream_partition WHERE stream NOT IN (SELECT id FROM stream)"),
+    repair(
+        18,
+        "stream records removed because their stream or partition is lost",
+        "DELETE FROM stream_record WHERE id >> 40 NOT IN (SELECT id FROM stream_partition)",
+    ),
+    repair(
+        18,
+        "latest values removed because their stream or partition is lost",
+        "DELETE FROM stream_latest
+         WHERE stream NOT IN (SELECT id FROM stream) OR record >> 40 NOT IN (SELECT id FROM stream_partition)",
+    ),
+    // First the records whose number is too high, or all later ones would count as too low.
+    repair(
+        18,
+        OUT_OF_ORDER,
+        "DELETE FROM stream_record AS record WHERE seq >= (
+           SELECT seq FROM stream_record WHERE id > record.id AND id < ((record.id >> 40) + 1) << 40 ORDER BY id LIMIT 1)",
+    ),
+    repair(
+        18,
+        OUT_OF_ORDER,
+        "DELETE FROM stream_record WHERE id IN (SELECT id FROM (
+           SELECT id, seq, max(seq) OVER (PARTITION BY id >> 40 ORDER BY id ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) AS highest
+           FROM stream_record) WHERE seq <= ifnull(highest, 0))",
+    ),
+    repair(
+        18,
+        "",
+        "UPDATE stream_partition AS p SET
+           bytes = (SELECT ifnull(sum(length(key) + length(data)), 0) FROM stream_record
+                    WHERE id BETWEEN p.id << 40 AND (p.id << 40) + p.saved - 1),
+           next = max(next, (SELECT ifnull(max(id) - (p.id << 40) + 1, 0) FROM stream_record
+                             WHERE id BETWEEN p.id << 40 AND ((p.id + 1) << 40) - 1))",
+    ),
+    // NGSI-LD.
+    repair(
+        20,
+        "",
+        "INSERT OR IGNORE INTO ngsi_type(tenant, type, entity)
+         SELECT entity.tenant, kind.value, entity.id FROM ngsi_entity AS entity, json_each(entity.body, '$.type') AS kind",
+    ),
+    repair(
+        20,
+        "NGSI-LD subscriptions removed because their context is lost",
+        "DELETE FROM ngsi_subscription WHERE EXISTS (
+           SELECT 1 FROM json_each(context) AS part WHERE part.value ->> 0 NOT IN (SELECT id FROM ngsi_terms))",
+    ),
+    repair(
+        20,
+        "",
+        "INSERT OR IGNORE INTO ngsi_tenant(name) SELECT substr(tenant, length('ngsi-ld:') + 1)
+         FROM (SELECT tenant FROM ngsi_entity UNION SELECT tenant FROM ngsi_subscription) WHERE tenant GLOB 'ngsi-ld:*'",
+    ),
+];
+
+/// Makes the insert trigger index every measurement that is copied, whatever the saved watermark says.
+pub(super) fn prepare(database: &Connection, version: i64) -> rusqlite::Result<()> {
+    if version >= INDEX_WATERMARK {
+        database.execute("INSERT INTO meta(k, v) VALUES ('indexed_measurement', ?)", [i64::MAX])?;
+    }
+    Ok(())
+}
+
+/// Runs all repairs, and returns those that users should know of, with the number of changed rows.
+pub(super) fn run(database: &Connection, version: i64) -> rusqlite::Result<Vec<(&'static str, u64)>> {
+    index_measurements(database, version)?;
+    let mut done: Vec<(&str, u64)> = Vec::new();
+    for repair in REPAIRS.iter().filter(|repair| repair.since <= version) {
+        fault_points::point("recover-repair");
+        let rows = database.execute(repair.sql, [])? as u64;
+        match done.last_mut() {
+            Some((last, sum)) if *last == repair.description => *sum += rows,
+            _ if rows > 0 && !repair.description.is_empty() => done.push((repair.description, rows)),
+            _ => {}
+        }
+    }
+    Ok(done)
+}
+
+/// Moves the measurements copied so far into their index. Doing that in steps needs no temporary file for sorting.
+pub(super) fn index_measurements(database: &Connection, version: i64) -> rusqlite::Result<()> {
+    if version < MEASUREMENT_INDEX {
+        return Ok(());
+    }
+    database.execute_batch(
+        "INSERT INTO measurement_by_source SELECT source, time, id FROM measurement_recent ORDER BY source, time, id;
+         DELETE FROM measurement_recent",
+    )
+}

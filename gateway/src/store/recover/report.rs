@@ -1,0 +1,119 @@
+//! What a recovery tells the user.
+
+use std::fmt;
+
+use super::scan::Tally;
+
+/// The result of a recovery that has not failed.
+#[derive(Debug)]
+pub enum Report {
+    /// The database is sound, and nothing was changed.
+    Sound,
+    /// A new database is in place. The text has several lines, and says what was saved and what is lost.
+    Recovered(String),
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Sound => out.write_str("The database is sound; nothing was changed."),
+            Self::Recovered(text) => out.write_str(text.trim_end()),
+        }
+    }
+}
+
+pub(super) struct Outcome {
+    pub(super) tables: Vec<TableOutcome>,
+    /// Descriptions of repairs, with the number of rows.
+    pub(super) repaired: Vec<(&'static str, u64)>,
+    pub(super) has_users: bool,
+    pub(super) unidentified_pages: usize,
+    pub(super) damaged_frames: u64,
+    pub(super) has_unreadable_log: bool,
+}
+
+pub(super) struct TableOutcome {
+    pub(super) label: String,
+    pub(super) advice: &'static str,
+    pub(super) tally: Tally,
+    /// Rows that were readable, but that a repair has removed.
+    pub(super) removed: u64,
+}
+
+impl TableOutcome {
+    fn has_losses(&self) -> bool {
+        self.tally.has_losses() || self.removed > 0
+    }
+
+    fn lost(&self) -> String {
+        let Tally { rows, pages, lost_rows, lost_pages, .. } = self.tally;
+        let counted = lost_rows + self.removed;
+        let on_pages = format!("{lost_pages} unreadable {}", if lost_pages == 1 { "page" } else { "pages" });
+        match (lost_pages, pages) {
+            (0, _) => counted.to_string(),
+            (_, 0) => format!("unknown ({on_pages})"),
+            _ => format!("about {} ({on_pages})", counted + ((rows + lost_rows) * lost_pages).div_ceil(pages)),
+        }
+    }
+}
+
+impl Outcome {
+    /// `kept` is the new name of the damaged database.
+    pub(super) fn render(&self, kept: &str) -> String {
+        let shown: Vec<_> = self.tables.iter().filter(|table| table.tally.rows > 0 || table.has_losses()).collect();
+        let width = shown.iter().map(|table| table.label.len()).max().unwrap_or_default();
+        let row = |label: &str, saved: &str, lost: &str| format!("{label:<width$}  {saved:>10}  {lost}");
+        let mut lines = vec!["The database was damaged, and has been recovered.".to_owned(), String::new()];
+        lines.push(row("DATA", "SAVED", "LOST"));
+        for table in &shown {
+            lines.push(row(&table.label, &(table.tally.rows - table.removed).to_string(), &table.lost()));
+        }
+        lines.push(String::new());
+        if !self.repaired.is_empty() {
+            lines.push("Repairs:".to_owned());
+            lines.extend(self.repaired.iter().map(|(description, rows)| format!("- {description}: {rows}")));
+            lines.push(String::new());
+        }
+        lines.extend(self.notes());
+        lines.push("New ids continue with much higher numbers, as after a restore.".to_owned());
+        lines.push(format!("The damaged database is kept as {kept}. Delete it when you no longer need it.\n"));
+        lines.join("\n")
+    }
+
+    fn notes(&self) -> Vec<String> {
+        let mut notes = Vec::new();
+        if self.unidentified_pages > 0 {
+            notes.push(format!(
+                "Lost pages whose table is unknown, and so may have held any data: {}.",
+                self.unidentified_pages
+            ));
+        }
+        if self.damaged_frames > 0 {
+            notes.push(format!(
+                "Damaged pages in the write-ahead log: {}. Recent changes to them may be lost, and are not counted above.",
+                self.damaged_frames
+            ));
+        }
+        if self.has_unreadable_log {
+            notes.push(
+                "The write-ahead log is unreadable. Its recent changes are lost, and are not counted above.".to_owned(),
+            );
+        }
+        if notes.is_empty() && !self.tables.iter().any(TableOutcome::has_losses) {
+            notes.push("No data was lost.".to_owned());
+        }
+        for table in &self.tables {
+            let (rows, label) = (table.tally.maybe_deleted.min(table.tally.rows - table.removed), &table.label);
+            if rows > 0 {
+                notes.push(format!("Of the saved {label}, up to {rows} may be outdated or may have been deleted."));
+            }
+            if table.has_losses() && !table.advice.is_empty() {
+                notes.push(table.advice.to_owned());
+            }
+        }
+        if !self.has_users {
+            notes.push("No user is left, so the next start creates edge/admin as a first start does.".to_owned());
+        }
+        notes
+    }
+}

@@ -1,0 +1,250 @@
+//! Finds the pages of b-trees in a damaged file, and hands on their records.
+//!
+//! A page is attributed to a tree in the first of three ways that works:
+//! 1. It is reachable from the tree's root.
+//! 2. The pointer map leads from it to the root.
+//! 3. Its records have the tree's column types, and those of no other tree that lacks pages.
+
+use std::collections::{BTreeSet, HashSet};
+
+use rusqlite::types::{Type, Value};
+
+use super::btree::{Node, Record};
+use super::free_space::{FreeSpace, PageUse, is_reserved};
+use super::pages::Pages;
+
+/// SQLite's limit for the depth of a b-tree.
+const MAX_DEPTH: usize = 20;
+
+/// What the records of a tree look like.
+#[derive(Clone)]
+pub(super) struct Shape {
+    pub(super) has_rowids: bool,
+    /// The type of each stored value, and whether it may be NULL.
+    pub(super) columns: Vec<(Type, bool)>,
+    /// Rows that are older than an `ADD COLUMN` lack its value.
+    pub(super) min_columns: usize,
+}
+
+impl Shape {
+    pub(super) fn new(has_rowids: bool, types: &[Type]) -> Self {
+        Self { has_rowids, columns: types.iter().map(|&kind| (kind, true)).collect(), min_columns: types.len() }
+    }
+
+    fn fits(&self, record: &Record) -> bool {
+        let fits = |(value, &(kind, nullable)): (&Value, &(Type, bool))| {
+            value.data_type() == kind || (nullable && *value == Value::Null)
+        };
+        record.rowid.is_some() == self.has_rowids
+            && (self.min_columns..=self.columns.len()).contains(&record.values.len())
+            && record.values.iter().zip(&self.columns).all(fits)
+    }
+}
+
+/// A tree to look for.
+pub(super) struct Tree {
+    /// `None` if its entry in the schema is lost.
+    pub(super) root: Option<u32>,
+    pub(super) shape: Shape,
+    /// Tells its records from those of other trees with the same column types.
+    pub(super) recognizes: fn(&[Value]) -> bool,
+    /// Its rows grant access, so pages that might be free are not used.
+    pub(super) grants_access: bool,
+}
+
+/// What was found of one tree.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Tally {
+    pub(super) rows: u64,
+    /// The pages that these rows were on.
+    pub(super) pages: u64,
+    /// Unusable rows on readable pages.
+    pub(super) lost_rows: u64,
+    /// Unreadable pages that held rows.
+    pub(super) lost_pages: u64,
+    /// Rows, among those found, from pages that might be free.
+    pub(super) maybe_deleted: u64,
+}
+
+impl Tally {
+    pub(super) fn has_losses(&self) -> bool {
+        self.lost_rows > 0 || self.lost_pages > 0
+    }
+}
+
+/// Takes a record of the tree with this index, and returns whether the record was usable.
+type Sink<'a> = &'a mut dyn FnMut(usize, Record) -> rusqlite::Result<bool>;
+
+/// The damaged file, and what is known of its layout.
+#[derive(Clone, Copy)]
+pub(super) struct Source<'a> {
+    pub(super) pages: &'a Pages,
+    pub(super) free_space: &'a FreeSpace<'a>,
+    /// The roots of all trees in the schema, including those that are not looked for.
+    pub(super) known_roots: &'a BTreeSet<u32>,
+    /// Roots come first in the file, so no page up to this one is free.
+    pub(super) last_root: u32,
+}
+
+impl Source<'_> {
+    /// Returns a tally for each tree, and the number of lost pages that may have belonged to any of them.
+    pub(super) fn scan(self, trees: &[Tree], sink: Sink) -> rusqlite::Result<(Vec<Tally>, usize)> {
+        let mut scan = Scan {
+            source: self,
+            trees,
+            sink,
+            tallies: vec![Tally::default(); trees.len()],
+            unreadable: vec![BTreeSet::new(); trees.len()],
+            states: vec![State::Unvisited; self.pages.count() as usize + 1],
+        };
+        for tree in 0..trees.len() {
+            scan.walk(tree)?;
+        }
+        let is_incomplete = |&tree: &usize| trees[tree].root.is_none() || !scan.unreadable[tree].is_empty();
+        let incomplete: Vec<_> = (0..trees.len()).filter(is_incomplete).collect();
+        let mut interior = HashSet::new();
+        for page in (1..=self.pages.count()).filter(|&page| !is_reserved(page)) {
+            scan.adopt(page, &incomplete, &mut interior)?;
+        }
+        for (index, tree) in trees.iter().enumerate() {
+            let held_rows = |page: &&u32| !tree.shape.has_rowids || !interior.contains(*page);
+            scan.tallies[index].lost_pages = scan.unreadable[index].iter().filter(held_rows).count() as u64;
+        }
+        let unidentified = scan.states.iter().filter(|&&state| state == State::Unidentified).count();
+        Ok((scan.tallies, unidentified))
+    }
+
+    /// The root above a page, if the pointer map is intact all the way up.
+    fn root_of(&self, mut page: u32) -> Option<u32> {
+        for _ in 0..MAX_DEPTH {
+            match self.free_space.use_of(page) {
+                Some(PageUse::ChildOf(parent)) => page = parent,
+                Some(PageUse::Root) => return Some(page),
+                _ => return self.known_roots.contains(&page).then_some(page),
+            }
+        }
+        None
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    Unvisited,
+    Done,
+    Unidentified,
+}
+
+struct Scan<'a, 'b> {
+    source: Source<'a>,
+    trees: &'a [Tree],
+    sink: Sink<'b>,
+    tallies: Vec<Tally>,
+    /// For each tree, its pages that cannot be read.
+    unreadable: Vec<BTreeSet<u32>>,
+    /// By page number.
+    states: Vec<State>,
+}
+
+impl Scan<'_, '_> {
+    /// Reads what is reachable from the root.
+    fn walk(&mut self, tree: usize) -> rusqlite::Result<()> {
+        let mut stack: Vec<u32> = self.trees[tree].root.into_iter().collect();
+        while let Some(page) = stack.pop() {
+            // A damaged pointer can lead in a circle, or to a free page.
+            let is_free = self.source.free_space.is_free(page);
+            let is_free = is_free.contains(&Some(true)) && !is_free.contains(&Some(false));
+            if is_free || self.states.get(page as usize) != Some(&State::Unvisited) {
+                self.unreadable[tree].insert(page);
+            } else if let Some(node) = self.read(tree, page)? {
+                stack.extend(node.children().into_iter().rev());
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads a page that no walk has reached, if it belongs to one of the trees. Notes which pages turn out to be
+    /// `interior` ones.
+    fn adopt(&mut self, page: u32, incomplete: &[usize], interior: &mut HashSet<u32>) -> rusqlite::Result<()> {
+        let Source { pages, free_space, known_roots, last_root } = self.source;
+        if self.states[page as usize] != State::Unvisited {
+            return Ok(());
+        }
+        let (is_free, page_use) = (free_space.is_free(page), free_space.use_of(page));
+        if is_free.contains(&Some(true)) || page_use == Some(PageUse::Overflow) {
+            return Ok(());
+        }
+        let root = self.source.root_of(page);
+        let tree = match self.trees.iter().position(|tree| root.is_some() && tree.root == root) {
+            Some(tree) => {
+                self.read(tree, page)?;
+                tree
+            }
+            None if root.is_some_and(|root| known_roots.contains(&root)) => return Ok(()),
+            None => {
+                let trees = self.trees;
+                let may_own = |tree: &usize| root.is_none() || trees[*tree].root.is_none();
+                let mut candidates: Vec<_> = incomplete.iter().copied().filter(may_own).collect();
+                if candidates.is_empty() || self.unreadable.iter().any(|pages| pages.contains(&page)) {
+                    return Ok(());
+                }
+                let Some(node) = Node::read(pages, page) else {
+                    self.states[page as usize] = State::Unidentified;
+                    return Ok(());
+                };
+                let records: Vec<_> = node.records(pages).into_iter().flatten().collect();
+                candidates.retain(|&tree| {
+                    let Tree { shape, recognizes, .. } = &trees[tree];
+                    !records.is_empty() && records.iter().all(|record| shape.fits(record) && recognizes(&record.values))
+                });
+                let might_be_free = is_free == [None, None] && page > last_root;
+                match candidates[..] {
+                    [] => return Ok(()),
+                    [tree] if !(might_be_free && trees[tree].grants_access) => {
+                        let before = self.tallies[tree];
+                        self.read(tree, page)?;
+                        if might_be_free {
+                            let tally = &mut self.tallies[tree];
+                            tally.maybe_deleted += tally.rows - before.rows;
+                            // Free pages hold old copies of live rows, which are no loss.
+                            tally.lost_rows = before.lost_rows;
+                        }
+                        tree
+                    }
+                    _ => {
+                        self.states[page as usize] = State::Unidentified;
+                        return Ok(());
+                    }
+                }
+            }
+        };
+        if let Some(PageUse::ChildOf(parent)) = page_use {
+            interior.insert(parent);
+        }
+        interior.extend(self.trees[tree].root.filter(|&root| root != page));
+        Ok(())
+    }
+
+    /// Hands on the records of a page, unless it is unreadable or evidently belongs to another tree.
+    fn read(&mut self, tree: usize, page: u32) -> rusqlite::Result<Option<Node>> {
+        let (pages, shape) = (self.source.pages, &self.trees[tree].shape);
+        let node = Node::read(pages, page).filter(|node| node.has_rowids == shape.has_rowids);
+        let records = node.as_ref().map(|node| node.records(pages)).unwrap_or_default();
+        let total = records.len() as u64;
+        let records: Vec<_> = records.into_iter().flatten().filter(|record| shape.fits(record)).collect();
+        if node.is_none() || (total > 0 && records.is_empty()) {
+            self.unreadable[tree].insert(page);
+            return Ok(None);
+        }
+        self.states[page as usize] = State::Done;
+        let mut saved = 0;
+        for record in records {
+            record.overflow_pages.iter().for_each(|&page| self.states[page as usize] = State::Done);
+            saved += u64::from((self.sink)(tree, record)?);
+        }
+        let tally = &mut self.tallies[tree];
+        tally.rows += saved;
+        tally.lost_rows += total - saved;
+        tally.pages += u64::from(total > 0);
+        Ok(node)
+    }
+}

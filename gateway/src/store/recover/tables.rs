@@ -1,0 +1,234 @@
+//! What recovery knows about each table, beyond its definition. A table that is not listed is copied as it is.
+
+use rusqlite::types::Type::{self, Integer, Text};
+use rusqlite::types::Value;
+
+/// Tables that triggers and repairs rebuild from other tables.
+pub(super) const DERIVED: [&str; 7] = [
+    "measurement_by_tenant",
+    "measurement_by_source",
+    "measurement_recent",
+    "measurement_series",
+    "managed_object_key",
+    "managed_object_shape",
+    "ngsi_type",
+];
+
+#[derive(Clone, Copy)]
+pub(super) struct Table {
+    pub(super) name: &'static str,
+    /// What users call its rows.
+    pub(super) label: &'static str,
+    /// An SQL condition that every row meets. Pages have no checksums, and a garbled row could stop a start.
+    pub(super) valid: &'static str,
+    /// Tells its records from those of other tables and indexes with the same column types.
+    pub(super) recognizes: fn(&[Value]) -> bool,
+    pub(super) grants_access: bool,
+    /// Its rows can legitimately end in a page of zeros.
+    pub(super) is_binary: bool,
+    /// What to do about lost rows.
+    pub(super) advice: &'static str,
+}
+
+const fn table(name: &'static str, label: &'static str, valid: &'static str) -> Table {
+    Table { name, label, valid, recognizes: |_| true, grants_access: false, is_binary: false, advice: "" }
+}
+
+const ANY: &str = "true";
+const JSON_BODY: &str = "json_valid(body)";
+const FIELDS_BODY: &str = "json_valid('{' || body || '}')";
+pub(super) const UNLISTED: Table = Table { is_binary: true, ..table("", "", ANY) };
+
+/// In the order of the report.
+pub(super) const TABLES: [Table; 34] = [
+    Table {
+        // Indexes by tenant have three values too, but no NULL.
+        recognizes: |values| values.len() == 4 || values.get(2) == Some(&Value::Null),
+        ..table("tenant", "tenants", ANY)
+    },
+    Table {
+        grants_access: true,
+        advice: "Add lost users again with `tidegate user add`, and register lost devices again.",
+        ..table("user", "users", "hash GLOB '$argon2*' AND NOT instr(hash || roles, char(0)) AND json_valid(profile)")
+    },
+    Table { grants_access: true, ..table("new_device", "device registrations", JSON_BODY) },
+    Table {
+        grants_access: true,
+        is_binary: true,
+        advice: "Add lost API clients again with `tidegate api-client add`.",
+        ..table("api_client", "API clients", "json_valid(acl)")
+    },
+    table("managed_object", "managed objects", FIELDS_BODY),
+    table("external_id", "external ids", ANY),
+    Table { recognizes: |values| matches!(values[1], Value::Integer(0..=2)), ..table("link", "child references", ANY) },
+    table("gone", "pending deletions", ANY),
+    table("measurement", "measurements", FIELDS_BODY),
+    table("event", "events", FIELDS_BODY),
+    table("alarm", "alarms", FIELDS_BODY),
+    table("operation", "operations", FIELDS_BODY),
+    Table {
+        // `measurement_recent` has a time in place of the length.
+        recognizes: |values| matches!(values[2], Value::Integer(0..=0xffff_ffff)),
+        ..table("binary", "files and attachments", ANY)
+    },
+    Table { is_binary: true, ..table("binary_piece", "pieces of files", ANY) },
+    Table {
+        recognizes: |values| starts_with(&values[3], "{\"id\":"),
+        advice: "Create lost subscriptions again: until then, their topics get no new messages.",
+        ..table("subscription", "subscriptions", JSON_BODY)
+    },
+    Table {
+        is_binary: true,
+        advice: "Upload lost plugins again, and give their subscriptions the new versions with `tidegate plugin roll`.",
+        ..table("plugin", "plugin versions", "size = length(body)")
+    },
+    // Looks like several indexes. A repair derives it from the versions that exist.
+    Table { recognizes: |_| false, ..table("plugin_name", "plugin version counters", ANY) },
+    table("plugin_quarantine", "plugin quarantines", ANY),
+    // `managed_object_shape` has a JSON array in place of the name.
+    Table { recognizes: |values| !starts_with(&values[2], "["), ..table("topic", "topics", ANY) },
+    table("topic_setting", "topic settings", ANY),
+    table("tenant_setting", "topic settings of tenants", ANY),
+    // So has `cursor`.
+    Table { recognizes: |values| !starts_with(&values[2], "["), ..table("consumer", "consumers", ANY) },
+    Table {
+        recognizes: |values| starts_with(&values[2], "["),
+        ..table(
+            "cursor",
+            "consumer positions",
+            "CASE WHEN json_valid(holes) THEN json_type(holes) = 'array' AND NOT EXISTS (
+           SELECT 1 FROM (SELECT value, type, lag(value, 1, 0) OVER (ORDER BY key) AS previous FROM json_each(holes))
+           WHERE type <> 'integer' OR value <= previous OR value >= hi) END",
+        )
+    },
+    Table {
+        advice: "Create lost push consumers again; their messages are still waiting.",
+        ..table("push", "push consumers", "json_valid(target)")
+    },
+    table("msg", "waiting messages", ANY),
+    table("gap", "gap messages", ANY),
+    Table { recognizes: |values| !starts_with(&values[3], "{\"id\":"), ..table("stream", "streams", JSON_BODY) },
+    table("stream_partition", "stream partitions", ANY),
+    Table { is_binary: true, ..table("stream_record", "stream records", ANY) },
+    Table { is_binary: true, ..table("stream_latest", "latest values of streams", ANY) },
+    table("ngsi_entity", "NGSI-LD entities", JSON_BODY),
+    Table {
+        advice: "Create lost NGSI-LD subscriptions again.",
+        ..table(
+            "ngsi_subscription",
+            "NGSI-LD subscriptions",
+            "json_valid(context) AND json_valid(body) AND json_valid(plugins)",
+        )
+    },
+    table("ngsi_context", "NGSI-LD contexts", JSON_BODY),
+    table("ngsi_terms", "contexts of NGSI-LD subscriptions", JSON_BODY),
+];
+
+/// Tables whose rows a repair always replaces, so the report leaves them out.
+pub(super) const UNREPORTED: [Table; 2] = [
+    // Looks like several indexes. Repairs derive the counters from the rows that exist.
+    Table { recognizes: |_| false, ..table("meta", "", ANY) },
+    table("ngsi_tenant", "", ANY),
+];
+
+fn starts_with(value: &Value, prefix: &str) -> bool {
+    matches!(value, Value::Text(text) if text.starts_with(prefix))
+}
+
+/// An index or derived table that has a second copy of what identifies the rows of `table`. It is read only if that
+/// table has losses: one lost page of topics, for example, would otherwise cost all their messages.
+pub(super) struct Fallback {
+    pub(super) table: &'static str,
+    pub(super) tree: &'static str,
+    pub(super) has_rowids: bool,
+    pub(super) types: &'static [Type],
+    /// Gets the stored values. The rowid takes the place of the first one, if there is a rowid.
+    pub(super) insert: &'static str,
+    pub(super) restores: Restores,
+}
+
+pub(super) enum Restores {
+    WholeRows,
+    /// Part of each row; the text is for the report.
+    Partly(&'static str),
+    /// It only prepares the next fallback.
+    Nothing,
+}
+
+const fn index(table: &'static str, tree: &'static str, types: &'static [Type], insert: &'static str) -> Fallback {
+    Fallback { table, tree, has_rowids: false, types, insert, restores: Restores::WholeRows }
+}
+
+pub(super) const FALLBACK_TABLES: &str = "CREATE TEMP TABLE old_shape(id INTEGER PRIMARY KEY, tenant, names)";
+
+pub(super) const FALLBACKS: [Fallback; 8] = [
+    index(
+        "topic",
+        "sqlite_autoindex_topic_1",
+        &[Text, Text, Integer],
+        "INSERT OR IGNORE INTO topic(tenant, name, id) VALUES (?, ?, ?)",
+    ),
+    index(
+        "consumer",
+        "sqlite_autoindex_consumer_1",
+        &[Integer, Text, Integer],
+        "INSERT OR IGNORE INTO consumer(topic, name, id, created) VALUES (?, ?, ?, unixepoch() * 1000)",
+    ),
+    index(
+        "link",
+        "link_child",
+        &[Integer, Integer, Integer],
+        "INSERT OR IGNORE INTO link(child, parent, kind) VALUES (?, ?, ?)",
+    ),
+    index(
+        "external_id",
+        "external_id_object",
+        &[Integer, Text, Text, Text],
+        "INSERT OR IGNORE INTO external_id(object, tenant, type, value) VALUES (?, ?, ?, ?)",
+    ),
+    Fallback {
+        has_rowids: true,
+        restores: Restores::Nothing,
+        ..index(
+            "managed_object",
+            "managed_object_shape",
+            &[Type::Null, Text, Text],
+            "INSERT OR IGNORE INTO temp.old_shape SELECT ?1, ?2, ?3 WHERE json_valid(?3)",
+        )
+    },
+    Fallback {
+        restores: Restores::Partly("managed objects restored with only their id, name, type and owner"),
+        ..index(
+            "managed_object",
+            "managed_object_key",
+            &[Text, Integer, Text, Text, Text, Integer],
+            "INSERT OR IGNORE INTO managed_object(tenant, id, type, created, updated, body)
+             SELECT ?1, ?2, ?4, unixepoch() * 1000, unixepoch() * 1000, CAST(substr(fields, 2, length(fields) - 2) AS BLOB)
+             FROM (SELECT json_patch(
+               (SELECT json_group_object(name.value, json('{}')) FROM temp.old_shape AS shape, json_each(shape.names) AS name
+                WHERE shape.id = ?6 AND name.value IN ('c8y_IsDevice', 'c8y_IsDeviceGroup', 'com_cumulocity_model_Agent')),
+               json_object('name', ?3, 'type', ?4, 'owner', ?5)) AS fields)",
+        )
+    },
+    Fallback {
+        restores: Restores::Partly("streams restored with default settings, which you should review"),
+        ..index(
+            "stream",
+            "sqlite_autoindex_stream_1",
+            &[Text, Integer],
+            "INSERT OR IGNORE INTO stream(name, id, created, body) VALUES (?, ?, unixepoch() * 1000,
+               json_object('retention', json_object('seconds', 86400, 'bytes', 104857600)))",
+        )
+    },
+    // Latest values are saved at least every 8 MiB, so the next start finds the unsaved ones by reading that much again.
+    index(
+        "stream_partition",
+        "sqlite_autoindex_stream_partition_1",
+        &[Integer, Text, Integer, Integer],
+        "INSERT OR IGNORE INTO stream_partition(stream, origin, number, id, next, bytes, saved)
+         SELECT ?1, ?2, ?3, ?4, 0, 0, ifnull(min(id) - (?4 << 40), 0) FROM (
+           SELECT id, sum(length(key) + length(data)) OVER (ORDER BY id DESC) - length(key) - length(data) AS newer
+           FROM stream_record WHERE id BETWEEN ?4 << 40 AND ((?4 + 1) << 40) - 1)
+         WHERE newer <= 8 << 20",
+    ),
+];
