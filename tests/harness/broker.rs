@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -63,6 +63,10 @@ struct Shared {
     script: Mutex<VecDeque<Verdict>>,
     /// What is answered when the script is at its end.
     otherwise: Mutex<Verdict>,
+    /// Overrides both for topics below `forbidden/`.
+    forbidden: Mutex<Option<Verdict>>,
+    /// Refuses MQTT 5 as a broker that knows only 3.1.1.
+    lacks_version_5: AtomicBool,
     /// The reason with which logins are refused, or 0.
     refused: Mutex<u8>,
     /// Properties of the answer to a login over MQTT 5.
@@ -85,6 +89,8 @@ impl Broker {
         let shared = Arc::new(Shared {
             script: Mutex::default(),
             otherwise: Mutex::new(Verdict::Take),
+            forbidden: Mutex::default(),
+            lacks_version_5: AtomicBool::new(false),
             refused: Mutex::new(0),
             limits,
             published: sender,
@@ -122,6 +128,16 @@ impl Broker {
     /// How all others are answered from now on.
     pub(crate) fn otherwise(&self, verdict: Verdict) {
         *self.shared.otherwise.lock().unwrap() = verdict;
+    }
+
+    /// Sets the answer to publications whose topic begins with `forbidden/`.
+    pub(crate) fn forbid(&self, verdict: Verdict) {
+        *self.shared.forbidden.lock().unwrap() = Some(verdict);
+    }
+
+    /// Answers CONNECT of MQTT 5 with return code 1 of MQTT 3.1.1 from now on.
+    pub(crate) fn refuse_version_5(&self) {
+        self.shared.lacks_version_5.store(true, Ordering::SeqCst);
     }
 
     /// Refuses logins with this reason from now on; 0: takes them.
@@ -257,6 +273,9 @@ async fn serve(mut stream: Box<dyn Stream>, shared: &Shared) -> io::Result<()> {
     if let Some(real) = shared.real.get() {
         return relay(stream, real[usize::from(level == 5)], (head, content), &login, shared).await;
     }
+    if level == 5 && shared.lacks_version_5.load(Ordering::SeqCst) {
+        return stream.write_all(&[0x20, 2, 0, 1]).await;
+    }
     let refused = *shared.refused.lock().unwrap();
     let mut answer = vec![0x20, 2, 0, refused];
     if level == 5 {
@@ -276,7 +295,8 @@ async fn serve(mut stream: Box<dyn Stream>, shared: &Shared) -> io::Result<()> {
             3 => {
                 let (published, id) = publication(&login, head, &content);
                 let qos = published.qos;
-                let scripted = shared.script.lock().unwrap().pop_front();
+                let forbidden = shared.forbidden.lock().unwrap().filter(|_| published.topic.starts_with("forbidden/"));
+                let scripted = forbidden.or_else(|| shared.script.lock().unwrap().pop_front());
                 let verdict = scripted.unwrap_or_else(|| *shared.otherwise.lock().unwrap());
                 let _ = shared.published.send(published);
                 let acknowledgement = if qos == 2 { 0x50 } else { 0x40 };

@@ -1,5 +1,6 @@
 //! Pushes to a real broker, Mosquitto, that keeps them for a client of its own.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::net::TcpListener;
 use std::process::Command;
@@ -27,6 +28,11 @@ pub(super) fn run(gateway: &Gateway, name: &str, command: &str) -> Program {
 
 impl Mosquitto {
     pub(super) async fn start(gateway: &Gateway, authority: &Authority) -> Self {
+        Self::with(gateway, authority, "").await
+    }
+
+    /// `settings`: further lines of its configuration.
+    async fn with(gateway: &Gateway, authority: &Authority, settings: &str) -> Self {
         for (option, user) in [("-c", "edge"), ("", "watcher"), ("", "guest")] {
             let mut made = run(gateway, "passwd", &format!("mosquitto_passwd -b {option} passwords {user} p@ss"));
             assert!(made.wait().await.success(), "{}", made.stderr());
@@ -37,7 +43,7 @@ impl Mosquitto {
         let [plain, secure] = [plain, secure].map(|listener| listener.local_addr().unwrap().port());
         let [ca, cert, key] = ["ca.pem", "cert.pem", "key.pem"].map(|name| authority.file(name).display().to_string());
         let config = format!(
-            "user root\nallow_anonymous false\npassword_file passwords\nacl_file acl\nlog_dest stderr\nlog_type all\n\
+            "{settings}user root\nallow_anonymous false\npassword_file passwords\nacl_file acl\nlog_dest stderr\nlog_type all\n\
              listener {plain} 127.0.0.1\nlistener {secure} 127.0.0.1\ncafile {ca}\ncertfile {cert}\nkeyfile {key}\n"
         );
         fs::write(gateway.path("mosquitto.conf"), config).unwrap();
@@ -144,6 +150,46 @@ async fn mosquitto_gets_every_message_in_order_and_over_its_restart() {
     })
     .await;
     assert!(seen(&watcher, "secret/t").is_empty());
+    for program in [&mut watcher, &mut broker.program] {
+        program.signal("TERM");
+        program.wait().await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs programs that .ci/run installs"]
+async fn a_neighbour_above_the_packet_limit_of_mosquitto_costs_no_message() {
+    let gateway = Gateway::with("[push]\nallowed_networks = '127.0.0.1'\nretry_seconds = 1\n").await;
+    let mut broker = Mosquitto::with(&gateway, &Authority::new(), "max_packet_size 2000\n").await;
+    let mut watcher = watch(&gateway, &broker).await;
+    let device = gateway.device("pump").await;
+    gateway.subscribe(&forwarded("Sub1", &device)).await;
+    let mut topics = Vec::new();
+    for version in ["mqtt3.1.1", "mqtt5.0"] {
+        for qos in 0..=2 {
+            for (name, padding) in [("large", 3000), ("small", 1)] {
+                let topic = format!("ok/{version}/{qos}/{name}");
+                let uri = format!("mqtt://edge:p%40ss@127.0.0.1:{}/{topic}", broker.plain);
+                let push = json!({"uri": uri, "mqttVersion": version, "qos": qos, "headers": {"X-Padding": "x".repeat(padding)}});
+                let subscriber = format!("{name}{}", topics.len());
+                gateway
+                    .post(PATH, &json!({"subscription": "Sub1", "subscriber": subscriber, "push": push}))
+                    .await
+                    .expect(201);
+                topics.extend((name == "small").then_some(topic));
+            }
+        }
+    }
+    for value in 1..=30 {
+        gateway.measure(&device, "t", value).await;
+    }
+    for topic in &topics {
+        eventually(&format!("30 of 30 messages arrive at {topic}"), async || {
+            let values: BTreeSet<_> = seen(&watcher, topic).into_iter().map(|(_, value)| value).collect();
+            (values.len() == 30).then_some(())
+        })
+        .await;
+    }
     for program in [&mut watcher, &mut broker.program] {
         program.signal("TERM");
         program.wait().await;

@@ -1,5 +1,7 @@
 //! Push consumers whose endpoint is an MQTT broker.
 
+use std::collections::BTreeSet;
+
 use super::*;
 use crate::harness::{Broker, Published, Verdict};
 
@@ -52,10 +54,10 @@ async fn messages_are_published_at_each_quality_of_service_over_both_versions() 
         assert_eq!((one.login.user.as_deref(), one.login.password.as_deref()), (Some("u"), Some("p@s")));
     }
     settled(&gateway, 6.0).await;
-    assert_eq!(broker.connections(), 2, "one for each version");
+    assert_eq!(broker.connections(), 4, "for each version, a shared one and one for QoS 0");
     assert!(!gateway.stderr().contains("p@s") && !gateway.stderr().contains("p%40s"));
     gateway.restart().await;
-    assert_eq!(broker.goodbyes(), 2);
+    assert_eq!(broker.goodbyes(), 4);
     assert!(broker.is_silent_for(SILENCE).await, "all was acknowledged");
     measure(&gateway, &device, 2..=100).await;
     let all = broker.take(99 * 6).await;
@@ -214,5 +216,124 @@ async fn brokers_are_reached_only_where_they_are_allowed_and_trusted() {
             assert!(said.contains("certificate"), "{said}");
         }
         assert!(broker.rest().is_empty());
+    }
+}
+
+/// Reads publications until the topic `ok` has had `count` different messages; returns them in the order of their first arrival.
+async fn arrivals(broker: &mut Broker, count: usize, value: impl Fn(&Published) -> u64) -> Vec<u64> {
+    let mut values = Vec::new();
+    let all = async {
+        while values.len() < count {
+            let published = broker.next().await;
+            if published.topic == "ok" && !values.contains(&value(&published)) {
+                values.push(value(&published));
+            }
+        }
+    };
+    let _ = tokio::time::timeout(crate::harness::PATIENCE / 2, all).await;
+    values
+}
+
+/// The ways in which brokers end a connection over a forbidden topic; 0x87 is "not authorized".
+const CLOSINGS: [(&str, Verdict); 3] =
+    [("mqtt3.1.1", Verdict::Close), ("mqtt5.0", Verdict::Close), ("mqtt5.0", Verdict::Disconnect(0x87))];
+
+#[tokio::test]
+async fn a_neighbour_with_a_forbidden_topic_costs_no_message() {
+    let (gateway, device) = line("").await;
+    for (version, verdict) in CLOSINGS {
+        for (culprit_qos, qos) in [(0, 0), (1, 0), (0, 1), (1, 1), (2, 2)] {
+            let mut broker = Broker::start().await;
+            broker.forbid(verdict);
+            let uri = |topic: &str| format!("mqtt://{}/{topic}", broker.addr);
+            let paths = [
+                publish(&gateway, "culprit", &uri("forbidden/t"), version, culprit_qos).await,
+                publish(&gateway, "neighbour", &uri("ok"), version, qos).await,
+            ];
+            measure(&gateway, &device, 1..=30).await;
+            let case = format!("{version}, {verdict:?}, QoS {culprit_qos} and {qos}");
+            assert_eq!(arrivals(&mut broker, 30, value).await, (1..=30).collect::<Vec<_>>(), "{case}");
+            for path in paths {
+                gateway.delete(&path).await.expect(204);
+            }
+        }
+    }
+    assert!(gateway.stderr().contains("QoS 0 messages may be lost"), "the culprit's losses went unnoticed");
+}
+
+#[tokio::test]
+async fn an_ngsi_ld_neighbour_with_a_forbidden_topic_costs_no_notification() {
+    for (version, verdict) in CLOSINGS {
+        let gateway = Gateway::with(&settings("")).await;
+        let mut broker = Broker::start().await;
+        broker.forbid(verdict);
+        for topic in ["forbidden/t", "ok"] {
+            let uri = format!("mqtt://{}/{topic}", broker.addr);
+            let endpoint = json!({"uri": uri, "notifierInfo": [{"key": "MQTT-Version", "value": version}]});
+            let subscription =
+                json!({"type": "Subscription", "entities": [{"type": "Room"}], "notification": {"endpoint": endpoint}});
+            gateway.post("/ngsi-ld/v1/subscriptions", &subscription).await.expect(201);
+        }
+        for number in 1..=30 {
+            let room =
+                json!({"id": format!("urn:a:{number}"), "type": "Room", "n": {"type": "Property", "value": number}});
+            gateway.post("/ngsi-ld/v1/entities", &room).await.expect(201);
+        }
+        let number = |published: &Published| published.message["body"]["data"][0]["n"]["value"].as_u64().unwrap();
+        assert_eq!(arrivals(&mut broker, 30, number).await, (1..=30).collect::<Vec<_>>(), "{version}, {verdict:?}");
+    }
+}
+
+#[tokio::test]
+async fn the_retries_of_a_culprit_do_not_cut_the_shared_connection() {
+    let (gateway, device) = line("").await;
+    for (version, verdict) in CLOSINGS {
+        let mut broker = Broker::start().await;
+        broker.forbid(verdict);
+        let addr = broker.addr;
+        let culprit = publish(&gateway, "culprit", &format!("mqtt://{addr}/forbidden/t"), version, 1).await;
+        measure(&gateway, &device, 1..=1).await;
+        // The client id tells the shared connection from a dedicated one, also after a reconnect.
+        let attempts = broker.take(3).await;
+        let clients: Vec<_> = attempts.iter().map(|attempt| &attempt.login.client_id).collect();
+        assert!(clients[0] != clients[1] && clients[1] == clients[2], "{version}, {verdict:?}: {clients:?}");
+        gateway.delete(&culprit).await.expect(204);
+    }
+}
+
+#[tokio::test]
+async fn beyond_64_connections_qos_0_consumers_share_one_with_qos_1() {
+    // The second broker has a maximum QoS of 0.
+    for (limits, raised, connections) in [(vec![], 6, 65), (vec![0x24, 0], 0, 71)] {
+        let (gateway, device) = line("").await;
+        let mut broker = Broker::bind(([127, 0, 0, 1], 0).into(), None, limits).await;
+        for number in 0..70 {
+            let topic = format!("T{number}");
+            gateway.subscribe(&forwarded(&topic, &device)).await;
+            let push = json!({"uri": format!("mqtt://{}/{topic}", broker.addr), "qos": 0});
+            gateway.post(PATH, &json!({"subscription": topic, "subscriber": "sub", "push": push})).await.expect(201);
+        }
+        measure(&gateway, &device, 1..=1).await;
+        let published = broker.take(70).await;
+        assert_eq!(published.iter().map(|one| &one.topic).collect::<BTreeSet<_>>().len(), 70);
+        assert_eq!((published.iter().filter(|one| one.qos == 1).count(), broker.connections()), (raised, connections));
+    }
+}
+
+#[tokio::test]
+async fn a_broker_without_mqtt_5_is_answered_with_advice() {
+    let (gateway, device) = line("").await;
+    let (old, strict) = (Broker::start().await, Broker::start().await);
+    old.refuse_version_5();
+    // "Unsupported protocol version".
+    strict.refuse_logins(0x84);
+    let paths = [
+        push(&gateway, "subA", &format!("mqtt://{}/t", old.addr)).await,
+        push(&gateway, "subB", &format!("mqtt://{}/t", strict.addr)).await,
+    ];
+    measure(&gateway, &device, 1..=1).await;
+    for path in paths {
+        let error = trouble(&gateway, &path).await;
+        assert!(error.contains("set mqttVersion") && error.contains("mqtt3.1.1"), "{error}");
     }
 }

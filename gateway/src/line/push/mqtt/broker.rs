@@ -1,6 +1,6 @@
 //! One broker and login: takes publications in order and keeps a connection for them.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,6 +14,7 @@ use super::address::{Login, Version};
 use super::link::{Limits, Link, Opening};
 use super::{v3, v5};
 use crate::base::random::{chance, random};
+use crate::base::telemetry::Throttle;
 use crate::line::push::connector::Connector;
 use crate::line::push::lane::{Failure, FailureKind};
 
@@ -22,12 +23,17 @@ const GOODBYE: Duration = Duration::from_secs(1);
 /// Bytes of a publication beside topic and payload, at most.
 const HEAD_BYTES: usize = 16;
 
+/// Limits the warnings about connections that broke after QoS 0 messages to one per second.
+static QOS_0_WARNINGS: LazyLock<Throttle> = LazyLock::new(|| Throttle::new(1));
+
 /// A message for the broker.
 pub(super) struct Publication {
     /// Its topic.
     pub topic: Box<str>,
     /// Its quality of service.
     pub qos: u8,
+    /// The consumer asked for QoS 0, and uses QoS 1 only to share a connection.
+    pub is_qos_raised: bool,
     /// Its text.
     pub payload: Bytes,
     /// Told how it went.
@@ -36,10 +42,23 @@ pub(super) struct Publication {
 
 /// What becomes of a publication.
 pub(super) enum Answer {
-    /// The broker has acknowledged or refused it.
-    Broker(Result<(), Failure>),
-    /// It was not sent, or the connection broke before there was an answer.
+    /// The broker has acknowledged it or, with QoS 0, it is written.
+    Delivered,
+    /// It has to be sent again.
     Failed(Failure),
+    /// It has to be sent again, and its consumer needs a dedicated connection.
+    Isolate(Failure),
+}
+
+impl From<Result<(), Failure>> for Answer {
+    fn from(acknowledgement: Result<(), Failure>) -> Self {
+        match acknowledgement {
+            Ok(()) => Self::Delivered,
+            // Some brokers close the connection after such a refusal.
+            Err(failure) if failure.kind.is_lasting() || failure.is_of_message => Self::Isolate(failure),
+            Err(failure) => Self::Failed(failure),
+        }
+    }
 }
 
 /// A broker to which somebody logs in.
@@ -123,24 +142,31 @@ impl Broker {
         let mut next = Some(first);
         // When the broker has last acknowledged something, or began to owe it.
         let mut answered = Instant::now();
+        let mut sequence = 0u64;
+        let mut qos_0_topic = None;
         let failure = loop {
-            if let Some(Publication { topic, qos, payload, done }) = next.take() {
-                if let Some(failure) = link.limits.refusal(qos, topic.len() + payload.len()) {
+            if let Some(Publication { topic, qos, is_qos_raised, payload, done }) = next.take() {
+                if is_qos_raised && qos > link.limits.qos {
+                    let failure = Failure::new(FailureKind::Unavailable, "the broker supports only QoS 0");
+                    let _ = done.send(Answer::Isolate(failure));
+                } else if let Some(failure) = link.limits.refusal(qos, topic.len() + payload.len()) {
                     let _ = done.send(Answer::Failed(failure));
                 } else {
                     if waiting.is_empty() {
                         answered = Instant::now();
                     }
                     let sent = link.client.publish(&topic, qos, payload);
-                    waiting.push(async move { (sent.await, done) });
+                    sequence += 1;
+                    waiting.push(async move { (sequence, sent.await, done) });
+                    qos_0_topic = (qos == 0).then_some(topic);
                 }
             }
             tokio::select! {
                 failure = &mut link.driver => break failure,
-                Some((outcome, done)) = waiting.next() => {
+                Some((_, outcome, done)) = waiting.next() => {
                     answered = Instant::now();
                     let lost = || Answer::Failed(Failure::new(FailureKind::Unreachable, "the connection broke"));
-                    let _ = done.send(outcome.map_or_else(lost, Answer::Broker));
+                    let _ = done.send(outcome.map_or_else(lost, Answer::from));
                 }
                 publication = queue.recv() => match publication {
                     Some(publication) => next = Some(publication),
@@ -155,12 +181,28 @@ impl Broker {
         };
         // Ends the connection, and with it the waiting for what is not acknowledged.
         drop(link);
-        // A broker that closes over a message does not say over which. So all count as refused, and their consumers part ways.
-        let unanswered = || {
-            if failure.is_of_message { Answer::Broker(Err(failure.clone())) } else { Answer::Failed(failure.clone()) }
-        };
-        while let Some((outcome, done)) = waiting.next().await {
-            let _ = done.send(outcome.map_or_else(unanswered, Answer::Broker));
+        // With QoS 0 no attempt fails, so this is the only sign of a forbidden topic or an oversized message.
+        if let Some(topic) = qos_0_topic.as_deref()
+            && let Some(suppressed) = QOS_0_WARNINGS.pass(Instant::now().into_std())
+        {
+            let (endpoint, reason) = (&self.login.endpoint, &failure.reason);
+            tracing::warn!(%endpoint, topic, reason, suppressed, "the connection to a broker broke; QoS 0 messages may be lost");
+        }
+        let mut unanswered = Vec::new();
+        while let Some((sequence, outcome, done)) = waiting.next().await {
+            match outcome {
+                Some(acknowledgement) => drop(done.send(acknowledgement.into())),
+                None => unanswered.push((sequence, done)),
+            }
+        }
+        // A broker that closes over a message does not say over which. The oldest unanswered one is the likeliest, and a wrong guess
+        // is corrected at the next close. Isolating all would open a connection per consumer after every outage, so that happens
+        // only if the broker blames a message.
+        let oldest = unanswered.iter().map(|(sequence, _)| *sequence).min();
+        for (sequence, done) in unanswered {
+            let answer =
+                if failure.is_of_message || Some(sequence) == oldest { Answer::Isolate } else { Answer::Failed };
+            let _ = done.send(answer(failure.clone()));
         }
     }
 }

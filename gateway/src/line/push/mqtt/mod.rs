@@ -1,11 +1,14 @@
 //! Pushes over MQTT: each parcel is a publication, and it is there when the broker has acknowledged it.
 //!
 //! ```text
-//! consumers ─▶ Publications (a lane each) ─▶ Broker: a task and a connection for each login ─▶ v3 or v5 ─▶ broker
+//! consumers ─▶ Publications (a lane each) ─▶ Broker: a task for each connection ─▶ v3 or v5 ─▶ broker
 //! ```
 //!
 //! A connection is opened when there is something to send, and stays while a consumer needs it. When it breaks, all that is not
 //! acknowledged has failed: the consumers send it again, each in its order.
+//!
+//! A broker may close the connection over any one message, and discard the messages behind it. So only publications that the broker
+//! acknowledges share the connection of a login: those can be sent again. A consumer with QoS 0 has a dedicated connection.
 
 pub(crate) mod address;
 mod broker;
@@ -16,13 +19,13 @@ mod v5;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use hyper::header::HeaderValue;
-use tokio::sync::mpsc::{UnboundedSender, WeakUnboundedSender, unbounded_channel};
-use tokio::sync::oneshot;
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio_util::task::TaskTracker;
 
 use self::address::{Address, Login};
@@ -35,6 +38,9 @@ use crate::base::supervisor::supervised;
 /// Publications of a consumer that may be on their way at once. Many, since the next ones wait for the last acknowledgement, which
 /// some brokers hold back for 40 ms (Nagle's algorithm).
 const WINDOW: usize = 256;
+/// Dedicated connections for consumers with QoS 0, per login. Brokers limit connections, and there may be thousands of consumers, so
+/// further ones publish with QoS 1 over the shared connection.
+const MAX_QOS_0_CONNECTIONS: usize = 64;
 
 /// Publishes parcels at brokers. Cheap to clone.
 #[derive(Clone)]
@@ -46,16 +52,24 @@ struct Shared {
     longest_pause: Duration,
     tasks: TaskTracker,
     /// Those that are in use.
-    queues: Mutex<HashMap<Arc<Login>, WeakUnboundedSender<Publication>>>,
+    logins: Mutex<HashMap<Login, Weak<Connections>>>,
 }
 
-/// One consumer's way to its broker, whose connection it shares with others of the same login.
+/// What the consumers of one login have in common.
+struct Connections {
+    shared: UnboundedSender<Publication>,
+    qos_0_permits: Arc<Semaphore>,
+}
+
+/// One consumer's way to its broker.
 struct Publications {
     brokers: Brokers,
-    shared: UnboundedSender<Publication>,
-    /// Whether the broker has refused a message of this consumer. Some close the connection then, so it gets one of its own.
-    is_refused: Arc<AtomicBool>,
-    own: OnceLock<UnboundedSender<Publication>>,
+    connections: Arc<Connections>,
+    /// With QoS 0: the right to a dedicated connection, if one was left at the first message.
+    qos_0_permit: OnceLock<Option<OwnedSemaphorePermit>>,
+    /// Set once a message of this consumer was refused, or may have made the broker close the shared connection.
+    is_isolated: Arc<AtomicBool>,
+    dedicated: OnceLock<UnboundedSender<Publication>>,
     address: Address,
     headers: Vec<(Box<str>, HeaderValue)>,
 }
@@ -68,42 +82,53 @@ impl Brokers {
             timeout: Duration::from_secs(settings.timeout_seconds),
             longest_pause: Duration::from_secs(settings.retry_seconds),
             tasks,
-            queues: Mutex::default(),
+            logins: Mutex::default(),
         }))
     }
 
     /// The way to an address; `headers` go with each message.
     pub(super) fn lane(&self, address: Address, headers: Vec<(Box<str>, HeaderValue)>) -> Arc<dyn Lane> {
-        let mut queues = self.0.queues.lock().unwrap_or_else(PoisonError::into_inner);
-        let shared = queues.get(&address.login).and_then(WeakUnboundedSender::upgrade).unwrap_or_else(|| {
-            queues.retain(|_, queue| queue.strong_count() > 0);
-            let login = Arc::new(address.login.clone());
-            let queue = self.begin(login.clone());
-            queues.insert(login, queue.downgrade());
-            queue
+        let mut logins = self.0.logins.lock().unwrap_or_else(PoisonError::into_inner);
+        let connections = logins.get(&address.login).and_then(Weak::upgrade).unwrap_or_else(|| {
+            logins.retain(|_, connections| connections.strong_count() > 0);
+            let qos_0_permits = Arc::new(Semaphore::new(MAX_QOS_0_CONNECTIONS));
+            let connections = Arc::new(Connections { shared: self.begin(&address.login), qos_0_permits });
+            logins.insert(address.login.clone(), Arc::downgrade(&connections));
+            connections
         });
-        let (is_refused, own) = (Arc::default(), OnceLock::new());
-        Arc::new(Publications { brokers: self.clone(), shared, is_refused, own, address, headers })
+        Arc::new(Publications {
+            brokers: self.clone(),
+            connections,
+            qos_0_permit: OnceLock::new(),
+            is_isolated: Arc::default(),
+            dedicated: OnceLock::new(),
+            address,
+            headers,
+        })
     }
 
     /// A connection that lasts as long as somebody holds the queue.
-    fn begin(&self, login: Arc<Login>) -> UnboundedSender<Publication> {
+    fn begin(&self, login: &Login) -> UnboundedSender<Publication> {
         let Shared { connector, timeout, longest_pause, tasks, .. } = &*self.0;
         let (queue, publications) = unbounded_channel();
         tasks.spawn(supervised(
             "MQTT push connection",
-            Broker::new(login, connector.clone(), *timeout, *longest_pause).run(publications),
+            Broker::new(Arc::new(login.clone()), connector.clone(), *timeout, *longest_pause).run(publications),
         ));
         queue
     }
 }
 
 impl Publications {
-    fn queue(&self) -> &UnboundedSender<Publication> {
-        if !self.is_refused.load(Ordering::Relaxed) {
-            return &self.shared;
+    /// The connection for the next message, and the QoS to use on it.
+    fn route(&self) -> (&UnboundedSender<Publication>, u8) {
+        let Address { login, qos, .. } = &self.address;
+        let permit = || self.connections.qos_0_permits.clone().try_acquire_owned().ok();
+        if self.is_isolated.load(Ordering::Relaxed) || (*qos == 0 && self.qos_0_permit.get_or_init(permit).is_some()) {
+            (self.dedicated.get_or_init(|| self.brokers.begin(login)), *qos)
+        } else {
+            (&self.connections.shared, (*qos).max(1))
         }
-        self.own.get_or_init(|| self.brokers.begin(Arc::new(self.address.login.clone())))
     }
 }
 
@@ -117,18 +142,20 @@ impl Lane for Publications {
         let headers = self.headers.iter().filter_map(|(name, value)| Some((&**name, value.to_str().ok()?)));
         let payload = message::message(&parcel, headers).into();
         let (done, result) = oneshot::channel();
-        let (topic, qos) = (self.address.topic.clone(), self.address.qos);
+        let (queue, qos) = self.route();
+        let (topic, is_qos_raised) = (self.address.topic.clone(), qos > self.address.qos);
         // It is lost only if the broker's task has failed.
-        let _ = self.queue().send(Publication { topic, qos, payload, done });
-        let lost = || Failure::new(FailureKind::Unreachable, "the connection was given up");
-        let is_refused = self.is_refused.clone();
+        let _ = queue.send(Publication { topic, qos, is_qos_raised, payload, done });
+        let is_isolated = self.is_isolated.clone();
         Box::pin(async move {
             match result.await {
-                Ok(Answer::Broker(answer)) => answer.inspect_err(|failure| {
-                    is_refused.fetch_or(failure.kind.is_lasting() || failure.is_of_message, Ordering::Relaxed);
-                }),
+                Ok(Answer::Delivered) => Ok(()),
                 Ok(Answer::Failed(failure)) => Err(failure),
-                Err(_) => Err(lost()),
+                Ok(Answer::Isolate(failure)) => {
+                    is_isolated.store(true, Ordering::Relaxed);
+                    Err(failure)
+                }
+                Err(_) => Err(Failure::new(FailureKind::Unreachable, "the connection was given up")),
             }
         })
     }

@@ -1,5 +1,7 @@
 //! Connections that speak MQTT 5.
 
+use std::io::ErrorKind;
+
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use rumqttc::mqttbytes::Error as PacketError;
@@ -14,6 +16,9 @@ use crate::line::push::lane::{Failure, FailureKind};
 /// The reasons by which a broker says that a message itself is wrong.
 const TOO_LARGE: u8 = 0x95;
 const WRONG_FORMAT: u8 = 0x99;
+
+const VERSION_ADVICE: &str =
+    "; if the broker supports only MQTT 3.1.1, set mqttVersion (in NGSI-LD: MQTT-Version) to mqtt3.1.1";
 
 /// Connects and logs in.
 pub(super) async fn open(Opening { login, client_id, connector, timeout }: Opening) -> Result<Link, Failure> {
@@ -51,7 +56,12 @@ pub(super) async fn open(Opening { login, client_id, connector, timeout }: Openi
         match events.poll().await {
             Ok(Event::Incoming(Packet::ConnAck(answer))) => break answer.properties,
             Ok(_) => {}
-            Err(error) => return Err(failure(error)),
+            Err(error) => {
+                let advice = if may_lack_version_5(&error) { VERSION_ADVICE } else { "" };
+                let mut failure = failure(error);
+                failure.reason.push_str(advice);
+                return Err(failure);
+            }
         }
     };
     let driver = async move {
@@ -100,6 +110,22 @@ impl Client for AsyncClient {
 
     fn disconnect(&self) {
         let _ = self.try_disconnect();
+    }
+}
+
+/// Whether a broker without MQTT 5 answers CONNECT this way. Its CONNACK is no valid packet of MQTT 5, and some just close.
+fn may_lack_version_5(error: &ConnectionError) -> bool {
+    use ConnectReturnCode::{RefusedProtocolVersion, UnsupportedProtocolVersion};
+    match error {
+        ConnectionError::ConnectionRefused(reason) | ConnectionError::MqttState(StateError::ConnFail { reason }) => {
+            matches!(reason, RefusedProtocolVersion | UnsupportedProtocolVersion)
+        }
+        // TLS alerts arrive as I/O errors too.
+        ConnectionError::MqttState(StateError::Deserialization(PacketError::Io(error))) => {
+            matches!(error.kind(), ErrorKind::ConnectionReset | ErrorKind::UnexpectedEof)
+        }
+        ConnectionError::MqttState(StateError::ConnectionAborted | StateError::Deserialization(_)) => true,
+        _ => false,
     }
 }
 
