@@ -405,3 +405,18 @@ async fn five_hundred_push_consumers_are_served() {
     let grown = gateway.rss_kib().saturating_sub(before);
     assert!(grown < 50_000, "{grown} KiB");
 }
+
+// RFC 9110, section 10.2.2.
+#[tokio::test]
+async fn a_fetch_follows_relative_redirects() {
+    let gateway = Gateway::with(&settings("[ngsi]\nfetch_contexts = true")).await;
+    let mut server = Endpoint::start().await;
+    let locations =
+        ["/b/c/v2.jsonld".to_owned(), "../v3.jsonld?x=1#top".to_owned(), server.url("/v4").replace("http:", "")];
+    server.script(locations.map(Reply::Redirect));
+    server.otherwise(Reply::Json(json!({"@context": {"Zimmer": "https://ex.org/Room"}})));
+    let entity = json!({"@context": server.url("/a/v1.jsonld"), "id": "urn:a:1", "type": "Zimmer"});
+    gateway.call("POST", "/ngsi-ld/v1/entities").body("application/ld+json", entity.to_string()).await.expect(201);
+    let paths: Vec<_> = server.rest().into_iter().map(|request| request.path).collect();
+    assert_eq!(paths, ["/a/v1.jsonld", "/b/c/v2.jsonld", "/b/v3.jsonld?x=1", "/v4"]);
+}

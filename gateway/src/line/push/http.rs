@@ -20,6 +20,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tower_service::Service;
+use url::Url;
 
 use super::connector::Connector;
 use super::endpoint::Endpoint;
@@ -136,7 +137,7 @@ impl Client {
             }
             let next = head.headers.get(LOCATION).filter(|_| head.status.is_redirection());
             uri = next
-                .and_then(|next| next.to_str().ok()?.parse().ok())
+                .and_then(|next| resolve(&uri, next.to_str().ok()?))
                 .ok_or_else(|| format!("answered {}", head.status))?;
         }
         Err(format!("has more than {REDIRECTS} redirects"))
@@ -159,6 +160,11 @@ impl Client {
             Err(_) => Err(Failure::late(longest)),
         }
     }
+}
+
+/// The target of a redirect. `Location` may be relative to the URI of the request (RFC 9110, section 10.2.2).
+fn resolve(base: &Uri, location: &str) -> Option<Uri> {
+    Url::parse(&base.to_string()).ok()?.join(location).ok()?.as_str().parse().ok()
 }
 
 impl Lane for Posts {
