@@ -64,6 +64,20 @@ impl Manager {
 const ALIVE: &str = "WATCHDOG=1";
 
 #[tokio::test]
+async fn the_unit_reloads_with_nothing_but_a_shell() {
+    let unit = include_str!("../gateway/packaging/debian/tidegate.service");
+    let command = unit.lines().find_map(|line| line.strip_prefix("ExecReload=")).unwrap();
+    let script = command.strip_prefix("/bin/sh -c ").expect("only the shell is on every Debian");
+    // As systemd reads it.
+    let script = script.trim_matches('\'').replace("$$", "$");
+    let manager = Manager::listen();
+    let gateway = manager.gateway(Duration::from_secs(60)).start().await;
+    let environment = [("PATH", "/nonexistent".to_owned()), ("MAINPID", gateway.id().to_string())];
+    assert!(std::process::Command::new("/bin/sh").args(["-c", &script]).envs(environment).status().unwrap().success());
+    manager.hears("RELOADING=1", 1).await;
+}
+
+#[tokio::test]
 async fn the_service_manager_hears_of_each_step_and_gives_a_slow_start_time() {
     let manager = Manager::listen();
     // Two seconds and more for the migrations of a new database.
