@@ -3,7 +3,8 @@
 use serde_json::{Value, json};
 
 use crate::harness::{
-    Call, Gateway, PASSWORD, component, eventually, forwarded, measurement, of_object, typed, value_of,
+    Call, Gateway, PASSWORD, alarm, component, event, eventually, forwarded, measurement, of_object, of_tenant,
+    operation, typed, value_of,
 };
 use crate::registry::upload;
 use crate::trial::of_type;
@@ -178,12 +179,81 @@ async fn the_way_of_a_message_is_told_in_the_terminal() {
         json!({"measurements": [measurement(&device, "t", 21), measurement(&device, "u", 21)], "statistics": {}});
     let (done, out, _) = gateway.run(&["explain", id], &format!("{saved:#}"));
     assert!(done && out.matches("outcome: ").count() == 2 && out.contains("outcome: dropped"), "{out}");
-    let (_, out, _) = run(&measurement("99", "t", 21));
-    assert!(out.contains("selected: no, its source, '99', is neither"), "{out}");
+    let (_, out, _) = run(&json!({"source": "99", "body": {}}));
+    assert!(out.contains("validated: no, ") && out.contains("selected: no, its source, '99', is neither"), "{out}");
     let (done, out, _) = gateway.run(&["plugin", "explain", id, "--json"], "{}");
-    assert!(done && serde_json::from_str::<Value>(&out).unwrap()["outcome"] == "not-selected", "{out}");
+    assert!(done && serde_json::from_str::<Value>(&out).unwrap()["outcome"] == "refused", "{out}");
     let (done, _, error) = gateway.run(&["plugin", "explain", id], "\n");
     assert!(!done && error.contains("standard input is empty"), "{error}");
     let (done, _, error) = gateway.run(&["plugin", "explain", id], "none");
     assert!(!done && error.contains("must be a JSON object"), "{error}");
+}
+
+#[tokio::test]
+async fn a_message_is_refused_exactly_as_its_api_refuses_it() {
+    let gateway = Gateway::start().await;
+    let device = gateway.device("pump").await;
+    let subscription = gateway.subscribe(&of_tenant("Sub1", &["measurements"])).await;
+    let with = |mut body: Value, field: &str, value: Value| {
+        body[field] = value;
+        body
+    };
+    let text_value = with(measurement(&device, "t", 1), "c8y_T", json!({"T": {"value": "25"}}));
+    let tasmota = json!({"Time": "2026-11-01T12:00:00", "AM2301": {"Temperature": 21.5}});
+    let with_serial = json!({"externalIds": [{"type": "c8y_Serial", "externalId": "P-1"}]});
+    for (api, path, valid, invalid) in [
+        (
+            "measurements",
+            "/measurement/measurements",
+            measurement(&device, "t", 1),
+            [text_value.clone(), tasmota, measurement("99", "t", 1)],
+        ),
+        (
+            "events",
+            "/event/events",
+            event(&device, "t", "x"),
+            [
+                measurement(&device, "t", 1),
+                with(event(&device, "t", "x"), "time", json!("noon")),
+                event("99", "t", "x"),
+            ],
+        ),
+        (
+            "alarms",
+            "/alarm/alarms",
+            alarm(&device, "t", "MAJOR"),
+            [event(&device, "t", "x"), alarm(&device, "t", "LOUD"), alarm("99", "t", "MAJOR")],
+        ),
+        (
+            "operations",
+            "/devicecontrol/operations",
+            operation(&device),
+            [json!({}), operation("pump"), operation("99")],
+        ),
+        (
+            "managedobjects",
+            "/inventory/managedObjects",
+            with_serial.clone(),
+            [json!({"name": {}}), json!({"creationTime": "noon"}), with_serial],
+        ),
+    ] {
+        let explained = async |body: &Value| {
+            explain(&gateway, &subscription, &json!({"api": api, "body": body})).await.expect(200).json()
+        };
+        let before = explained(&valid).await;
+        let stored = gateway.post(path, &valid).await.expect(201).json();
+        for body in &invalid {
+            let (explained, answer) = (explained(body).await, gateway.post(path, body).await);
+            let error = answer.json();
+            let refusal = json!({"status": answer.status, "error": error["error"], "message": error["message"]});
+            assert_eq!((&explained["outcome"], &explained["refusal"]), (&json!("refused"), &refusal), "{body}");
+            assert_eq!((&explained["steps"], &explained["frames"]), (&json!([]), &json!([])));
+        }
+        for accepted in [before, explained(&stored).await] {
+            assert_eq!((&accepted["validated"], accepted.get("refusal")), (&json!(true), None), "{accepted}");
+        }
+    }
+    let (done, out, _) = gateway.run(&["explain"], &text_value.to_string());
+    let last = out.lines().last().unwrap();
+    assert!(done && last.starts_with("outcome: refused, the API would answer 422: c8y_T.T.value"), "{out}");
 }

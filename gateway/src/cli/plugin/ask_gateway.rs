@@ -20,6 +20,7 @@ use crate::cli::plugin::arguments::{LATEST, path};
 use crate::http::request::path_segment;
 use crate::operate::plugins::samples;
 use crate::operate::plugins::samples::{Batched, Tally};
+use crate::operate::plugins::validation::Refusal;
 
 /// What is asked for.
 #[derive(Serialize)]
@@ -92,6 +93,10 @@ fn written() -> anyhow::Result<Vec<Box<RawValue>>> {
 #[serde(rename_all = "camelCase")]
 struct Explained {
     message: Value,
+    /// Older gateways do not validate, and do not say so.
+    #[serde(default)]
+    validated: bool,
+    refusal: Option<Refusal>,
     index: Hit,
     steps: Vec<Value>,
     outcome: String,
@@ -177,6 +182,9 @@ pub(crate) async fn explain(client: &Client, asked: &Asked, json: bool) -> anyho
             }
             let space = (!std::mem::take(&mut first)).then(String::new);
             let explained = serde_json::from_str::<Explained>(&answer)?.lines();
+            // Reasons quote the message, which must not move the cursor.
+            let explained =
+                explained.iter().map(|line| line.replace(|c: char| c.is_control() && !"\n\t".contains(c), "\u{fffd}"));
             print(&space.into_iter().chain(head.clone()).chain(explained).collect::<Vec<_>>())?;
         }
     }
@@ -197,6 +205,13 @@ impl Explained {
             cell(&message["type"]),
             cell(&message["time"]),
         )];
+        if let Some(Refusal { status, message, .. }) = &self.refusal {
+            lines.push(format!("outcome: refused, the API would answer {status}: {message}"));
+            return lines;
+        }
+        if !self.validated {
+            lines.push("validated: no, only the complete body of a CREATE is checked".to_owned());
+        }
         lines.push(match &index.reason {
             Some(reason) => format!("selected: no, {reason}"),
             None => format!("selected: as {}", index.types.join(", ")),

@@ -17,8 +17,8 @@ use super::managed_object::{ManagedObject, NewManagedObject};
 use super::relation::{Kind, Relation, Side};
 use super::search::Filter;
 use super::{external_id, managed_object as inventory, search};
+use crate::access::Role;
 use crate::access::accounts::{AccountError, Users};
-use crate::access::{Principal, Role};
 use crate::base::json::Invalid;
 use crate::base::message::{Action, Message, Tenant};
 use crate::base::{fault_points, time};
@@ -74,11 +74,13 @@ pub(crate) async fn create_objects(
     more: impl FnOnce(u64) -> Vec<Statement>,
 ) -> Result<(Vec<ManagedObject>, Done), ApiError> {
     let tenant = &caller.principal.tenant;
-    let limit = app.config.limits.objects_per_tenant;
-    if app.sources.counts(tenant).objects + new.len() > limit {
-        return Err(ApiError::unprocessable(format!("A tenant may have at most {limit} managed objects.")));
+    check_object_limit(app, tenant, new.len())?;
+    let is_own = |new: &NewManagedObject| stored_text(&new.body, "owner").as_deref() == Some(&*caller.principal.user);
+    // External ids of one's own objects need no role.
+    if !new.iter().all(|new| new.external_ids.is_empty() || is_own(new)) {
+        caller.require(Role::IdentityAdmin)?;
     }
-    let _external_ids = reserve_external_ids(app, caller, &new).await?;
+    let _external_ids = reserve_external_ids(app, tenant, &new).await?;
     let first = app.ids.take(new.len() as u64, &app.writer).await?;
     let now_ms = app.clock.now_ms();
     let (mut objects, mut messages, mut statements) = (Vec::new(), Vec::new(), Vec::new());
@@ -101,21 +103,30 @@ pub(crate) async fn create_objects(
     Ok((objects, done))
 }
 
-/// Locks the external ids of new objects, if all are free; each may stand for one of them only. Those of one's own objects need no role.
+/// The checks of [`create_object`] that do not depend on the caller's roles. Creates nothing.
+pub(crate) async fn check_new_object(app: &App, tenant: &Tenant, new: NewManagedObject) -> Result<(), ApiError> {
+    check_object_limit(app, tenant, 1)?;
+    reserve_external_ids(app, tenant, &[new]).await.map(drop)
+}
+
+fn check_object_limit(app: &App, tenant: &Tenant, more: usize) -> Result<(), ApiError> {
+    let limit = app.config.limits.objects_per_tenant;
+    if app.sources.counts(tenant).objects + more > limit {
+        return Err(ApiError::unprocessable(format!("A tenant may have at most {limit} managed objects.")));
+    }
+    Ok(())
+}
+
+/// Locks the external ids of new objects, if all are free; each may stand for one of them only.
 async fn reserve_external_ids(
     app: &App,
-    caller: &Caller,
+    tenant: &Tenant,
     new: &[NewManagedObject],
 ) -> Result<Vec<OwnedMutexGuard<()>>, ApiError> {
     let all = new.iter().enumerate().flat_map(|(at, new)| new.external_ids.iter().map(move |id| (at, id)));
     let (places, ids): (Vec<_>, Vec<_>) = all.map(|(at, id)| (at, id.clone())).unzip();
     if ids.is_empty() {
         return Ok(Vec::new());
-    }
-    let Principal { tenant, user, .. } = &caller.principal;
-    let is_own = |new: &NewManagedObject| stored_text(&new.body, "owner").as_deref() == Some(&**user);
-    if !new.iter().all(|new| new.external_ids.is_empty() || is_own(new)) {
-        caller.require(Role::IdentityAdmin)?;
     }
     let limit = app.config.limits.external_ids_per_object;
     if let Some(at) = new.iter().position(|new| new.external_ids.len() > limit) {

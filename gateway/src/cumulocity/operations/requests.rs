@@ -108,9 +108,7 @@ pub(crate) async fn store(
     let id = app.ids.take(1, &app.writer).await?;
     let operation = operation::parse(body, id, app.clock.now_ms(), &json_limits(&app.config))?;
     ownership::require(app, caller, API.admin, [operation.device]).await?;
-    if !app.sources.exists(tenant, operation.device) {
-        return Err(API.unknown_source("deviceId", operation.device));
-    }
+    check_device(app, tenant, operation.device)?;
     let statement = Statement {
         sql: "INSERT INTO operation(id, tenant, source, type, time, status, body) VALUES (?, ?, ?, ?, ?, ?, ?)",
         values: vec![
@@ -126,6 +124,11 @@ pub(crate) async fn store(
     let body = operation.text(app, caller);
     submit(app, tenant, mode, &operation, Action::Create, body.clone(), statement).await?;
     Ok((id, body))
+}
+
+/// Refuses an operation for a device that the tenant does not have.
+pub(crate) fn check_device(app: &App, tenant: &Tenant, device: u64) -> Result<(), ApiError> {
+    if app.sources.exists(tenant, device) { Ok(()) } else { Err(API.unknown_source("deviceId", device)) }
 }
 
 /// PUT of the status, and of what the device has to say to it.

@@ -15,6 +15,7 @@ use serde_json::Value;
 use super::samples;
 use super::samples::{Content, Meta, Outcome};
 use super::trial::take_permit;
+use super::validation::{self, Refusal};
 use crate::access::Role;
 use crate::base::frame::{HEADER_BYTES, stored_form};
 use crate::base::json::Members;
@@ -36,6 +37,10 @@ use crate::plugin::{Fault, Instance, PluginError, Trial, Verdict, World};
 #[serde(rename_all = "camelCase")]
 struct Explained<'a> {
     message: Meta<'a>,
+    /// Whether it was checked as its API checks a POST.
+    validated: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    refusal: Option<Refusal>,
     index: Hit,
     /// What the plugins said, in the order of the line, as far as the message came.
     steps: Vec<Step>,
@@ -105,10 +110,18 @@ pub(crate) async fn explain(
     let route = parse_id(&id).and_then(|id| app.routes.get(tenant, id)).ok_or_else(missing)?;
     let _permit = take_permit(&app, tenant)?;
     let limits = json_limits(&app.config);
-    let message = Arc::new(samples::message(tenant, &Members::parse(&body, &limits)?, &limits)?);
+    let sample = Members::parse(&body, &limits)?;
+    let message = Arc::new(samples::message(tenant, &sample, &limits)?);
+    let request_body = validation::request_body(&sample, &message);
+    let refusal = match request_body {
+        Some(body) => validation::refusal(&app.cumulocity, &caller, &message, body).await?,
+        None => None,
+    };
     let index = hit(&app, &route, &message)?;
     let mut walk = Walk { message: message.clone(), steps: Vec::new(), outcome: "not-selected" };
-    if !index.types.is_empty() {
+    if refusal.is_some() {
+        walk.outcome = "refused";
+    } else if !index.types.is_empty() {
         walk.through(&app, &route).await?;
     }
     let forwarded = walk.outcome == FORWARDED;
@@ -124,6 +137,8 @@ pub(crate) async fn explain(
     let more: usize = stored.iter().map(Bytes::len).sum();
     let explained = Explained {
         message: Meta::of(&message),
+        validated: request_body.is_some(),
+        refusal,
         index,
         steps: walk.steps,
         instances: "fresh",

@@ -5,3 +5,4 @@ pub(crate) mod explain;
 pub(crate) mod requests;
 pub mod samples;
 pub(crate) mod trial;
+pub(crate) mod validation;

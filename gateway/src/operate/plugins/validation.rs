@@ -1,0 +1,89 @@
+//! Validates a sample for `explain` with the code that validates a POST to its API. Nothing is stored.
+
+use axum::body::to_bytes;
+use axum::response::IntoResponse as _;
+use serde::{Deserialize, Serialize};
+
+use crate::base::json::{Invalid, Members};
+use crate::base::message::{Action, Message};
+use crate::cumulocity::App;
+use crate::cumulocity::alarms::alarm::{self, Alarm};
+use crate::cumulocity::api::Api;
+use crate::cumulocity::device_data::handlers::ApiObject;
+use crate::cumulocity::device_data::making::Made;
+use crate::cumulocity::device_data::object::parse_posted;
+use crate::cumulocity::error::ApiError;
+use crate::cumulocity::events::event::Event;
+use crate::cumulocity::inventory::managed_object;
+use crate::cumulocity::inventory::requests::check_new_object;
+use crate::cumulocity::measurements::measurement::Measurement;
+use crate::cumulocity::operations::operation;
+use crate::cumulocity::operations::requests::check_device;
+use crate::http::caller::Caller;
+use crate::http::request::json_limits;
+
+/// What the API would answer to an invalid message.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct Refusal {
+    #[serde(default)]
+    pub(crate) status: u16,
+    error: String,
+    pub(crate) message: String,
+}
+
+/// The body of the POST that a sample stands for. `None` if it describes only a notification: the body of an update or a deletion is
+/// not that of its request, and a sample with its own source, type or time needs no complete body.
+pub(super) fn request_body<'a>(sample: &Members<'a>, message: &Message) -> Option<&'a str> {
+    let has_overrides = ["source", "type", "time"].into_iter().any(|name| sample.get(name).is_some());
+    sample.get("body").filter(|_| message.action == Action::Create && !has_overrides)
+}
+
+/// Why the API of `message` would refuse `body`, if it would. Roles are not checked, since the sender is not the caller.
+///
+/// # Errors
+/// When the gateway fails, which says nothing about the message.
+pub(super) async fn refusal(
+    app: &App,
+    caller: &Caller,
+    message: &Message,
+    body: &str,
+) -> Result<Option<Refusal>, ApiError> {
+    let api = Api::ALL.into_iter().find(|api| api.as_str() == message.api.as_str());
+    let api = api.expect("invariant: samples name one of these APIs");
+    match validate(app, caller, api, body.as_bytes()).await {
+        Ok(()) => Ok(None),
+        Err(error) if error.is_temporary() => Err(error),
+        Err(error) => {
+            let (head, body) = error.into_response().into_parts();
+            let body = to_bytes(body, usize::MAX).await.expect("invariant: the body is in memory");
+            let refusal = serde_json::from_slice(&body).expect("invariant: errors have an identifier and a message");
+            Ok(Some(Refusal { status: head.status.as_u16(), ..refusal }))
+        }
+    }
+}
+
+async fn validate(app: &App, caller: &Caller, api: Api, body: &[u8]) -> Result<(), ApiError> {
+    let (principal, limits) = (&caller.principal, json_limits(&app.config));
+    match api {
+        Api::Measurements => {
+            of_source::<Measurement>(app, caller, body, |one| Ok(<Measurement as Made>::read(one)?.source))
+        }
+        Api::Events => of_source::<Event>(app, caller, body, |one| Ok(<Event as Made>::read(one)?.source)),
+        Api::Alarms => of_source::<Alarm>(app, caller, body, |one| Ok(alarm::parse(one)?.object.source)),
+        Api::Operations => check_device(app, &principal.tenant, operation::parse(body, 0, 0, &limits)?.device),
+        Api::ManagedObjects => {
+            check_new_object(app, &principal.tenant, managed_object::parse(body, &principal.user, &limits)?).await
+        }
+    }
+}
+
+/// `parse` validates one object, and returns its source.
+fn of_source<T: ApiObject>(
+    app: &App,
+    caller: &Caller,
+    body: &[u8],
+    parse: impl Fn(&Members<'_>) -> Result<u64, Invalid>,
+) -> Result<(), ApiError> {
+    let sources = parse_posted(None, body, &json_limits(&app.config), &T::API.names, parse)?;
+    T::API.check_sources(app, &caller.principal, sources.as_slice().iter().copied())
+}
