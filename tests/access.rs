@@ -239,6 +239,12 @@ async fn only_pages_of_named_origins_may_use_the_api_from_a_browser() {
     assert_eq!(allowed.header("access-control-allow-origin"), Some(named));
     assert_eq!(allowed.header("access-control-allow-headers"), Some("authorization,x-y"));
     assert!(allowed.header("access-control-allow-methods").unwrap().contains("POST"));
+    assert!(allowed.header("access-control-allow-methods").unwrap().contains("PATCH"));
+    let page = gateway.get("/ngsi-ld/v1/entities?type=Room&count=true").header("Origin", named).await.expect(200);
+    let exposed = page.header("access-control-expose-headers").unwrap().to_ascii_lowercase();
+    for name in ["link", "ngsild-results-count", "ngsild-tenant", "retry-after", "location"] {
+        assert!(exposed.split(", ").any(|exposed| exposed == name), "{name} is not in {exposed}");
+    }
     let created = gateway.post("/inventory/managedObjects", &json!({})).header("Origin", named).await.expect(201);
     assert_eq!(created.header("access-control-allow-origin"), Some(named));
     assert_eq!(created.header("vary"), Some("Origin"));

@@ -79,3 +79,21 @@ async fn what_is_no_token_for_the_rest_api_is_refused_with_the_reason() {
     assert!(upgrade(gateway.addr, &format!("/notification2/consumer/?token={good}")).await.contains(" 401 "));
     assert_eq!(Mqtt::connect(gateway.listener("mqtt"), "me", "edge/admin", &good).await.err(), Some(4));
 }
+
+#[tokio::test]
+async fn a_token_cannot_set_a_password() {
+    let gateway = Gateway::start().await;
+    let token = token(&gateway, "edge/admin").await;
+    let password = json!({"password": "second-password"});
+    for call in [
+        gateway.put("/user/currentUser", &password),
+        gateway.put("/user/edge/users/admin", &password),
+        gateway.post("/user/edge/users", &json!({"userName": "ann", "password": "second-password"})),
+        gateway.post("/tidegate/v1/tenants", &json!({"id": "plant1"})),
+    ] {
+        call.bearer(&token).await.error(403, "A token cannot set a password");
+    }
+    gateway.put("/user/currentUser", &json!({"firstName": "Ann"})).bearer(&token).await.expect(200);
+    let with_proof = json!({"currentUserPassword": PASSWORD, "newPassword": "second-password"});
+    gateway.put("/user/currentUser/password", &with_proof).bearer(&token).await.expect(204);
+}

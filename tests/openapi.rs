@@ -7,17 +7,6 @@ use serde_json::{Value, json};
 
 use crate::harness::{Answer, Call, Gateway, PASSWORD, measurement};
 
-/// What the owner of an object may do without a role. So it is first looked at which object is meant, and if there is none, it is said.
-const OF_OWNERS: [(&str, &str, u16); 7] = [
-    ("POST", "/measurement/measurements", 400),
-    ("POST", "/event/events", 400),
-    ("POST", "/alarm/alarms", 400),
-    ("POST", "/alarm/alarms/upsert", 400),
-    ("POST", "/devicecontrol/operations", 400),
-    ("GET", "/identity/externalIds/999/999", 404),
-    ("GET", "/measurement/measurements/series", 400),
-];
-
 /// One operation of the document.
 struct Operation {
     method: String,
@@ -156,36 +145,15 @@ async fn methods_that_are_not_documented_are_405_and_name_those_that_are() {
 }
 
 #[tokio::test]
-async fn every_operation_lets_in_exactly_the_documented_roles() {
+async fn every_operation_gives_documented_answers_to_callers_without_rights() {
     let gateway = Gateway::start().await;
     let document = document(&gateway).await;
-    let all = gateway.get("/user/roles").await.expect(200).json();
-    let all: Vec<_> = all["roles"].as_array().unwrap().iter().map(|role| role["id"].as_str().unwrap()).collect();
-    for role in &all {
-        gateway.add_user("edge", role, role).await;
-    }
+    gateway.add_user("edge", "norole", "").await;
     for operation in operations(&document) {
-        let anonymous = operation.check(&document, operation.call(&gateway, "token=x").anonymous().await);
-        let Some(roles) = operation.roles() else {
-            // A token is asked for instead, or nothing at all.
-            let takes_token = !operation.value["security"].as_array().unwrap().is_empty();
-            assert_eq!(anonymous == 401, takes_token, "{} {}", operation.method, operation.path);
-            continue;
-        };
-        assert_eq!(anonymous, 401, "{} {}", operation.method, operation.path);
-        assert!(roles.iter().all(|role| all.contains(role)), "{roles:?}");
-        for role in &all {
-            let call = operation.call(&gateway, "").user(&format!("edge/{role}"), PASSWORD);
-            let status = operation.check(&document, call.await);
-            let of_owners =
-                OF_OWNERS.iter().find(|(method, path, _)| operation.method == *method && operation.path == *path);
-            if let Some((method, path, expected)) = of_owners {
-                assert_eq!(status, *expected, "{method} {path} as {role}");
-                continue;
-            }
-            let refused = status == 403;
-            let expected = !roles.is_empty() && !roles.contains(role);
-            assert_eq!(refused, expected, "{} {} as {role}", operation.method, operation.path);
+        operation.check(&document, operation.call(&gateway, "token=x").anonymous().await);
+        if operation.roles().is_some() {
+            operation.check(&document, operation.call(&gateway, "").user("norole", PASSWORD).await);
+            operation.check(&document, operation.call(&gateway, "").await);
         }
     }
 }

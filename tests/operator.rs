@@ -308,8 +308,12 @@ async fn the_log_holds_no_secrets_and_no_line_for_each_message() {
     consumer.send("S3cret-In-A-Body").await;
     let mut body = measurement(&device, "t", 7);
     body["c8y_Text"] = json!(SECRETS[0]);
-    for _ in 0..50 {
+    for _ in 0..100 {
         gateway.post_measurement(&body).await.expect(201);
+        gateway.get("/platform").anonymous().await.expect(401);
+    }
+    // Few enough not to be slowed down.
+    for _ in 0..5 {
         gateway.get("/platform").user("edge/admin", SECRETS[1]).await.expect(401);
         assert_eq!(gateway.consumer_with(&format!("{token}x")).await.err(), Some(401));
     }

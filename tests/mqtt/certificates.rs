@@ -1,7 +1,13 @@
 //! Devices that log in with a certificate.
 
+use std::sync::Arc;
+
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::{ClientConfig, RootCertStore};
 use serde_json::json;
 use tokio::io::AsyncReadExt as _;
+use tokio_rustls::TlsConnector;
 
 use super::*;
 use crate::harness::{Answer, Identity, TIME};
@@ -197,4 +203,38 @@ async fn a_file_of_authorities_that_cannot_be_read_stops_the_start() {
     let arguments = ["serve", "--data", "other", "--http", "127.0.0.1:0", "--mqtts", "127.0.0.1:0"];
     let (succeeded, _, said) = gateway.command(&arguments, &env, "other").await;
     assert!(!succeeded && said.contains("mqtt.client_ca ") && said.contains("holds no certificate"), "{said}");
+}
+
+#[tokio::test]
+async fn a_tls_session_is_not_resumed_after_its_ca_was_removed() {
+    for version in rustls::ALL_VERSIONS {
+        let (first, second) = (Authority::new(), Authority::new());
+        let gateway = gateway(&first, "").await;
+        let mut roots = RootCertStore::empty();
+        roots.add(CertificateDer::from_pem_file(first.file("ca.pem")).unwrap()).unwrap();
+        let (certificate, key) = first.client("pump-17", VALID);
+        let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
+            .with_protocol_versions(&[version])
+            .unwrap()
+            .with_root_certificates(roots)
+            .with_client_auth_cert(vec![certificate], key)
+            .unwrap();
+        // The connector keeps sessions, and resumes them if the server agrees.
+        let connector = TlsConnector::from(Arc::new(config));
+        let handshake = async || {
+            let socket = TcpStream::connect(gateway.listener("mqtts")).await.unwrap();
+            connector.connect(ServerName::try_from("127.0.0.1").unwrap(), socket).await
+        };
+        let connect = MqttConnect::new("pump-17".into(), 0, true);
+        Mqtt::over(Box::new(handshake().await.unwrap()), &connect).await.unwrap().disconnect().await;
+
+        fs::copy(second.file("ca.pem"), first.file("ca.pem")).unwrap();
+        gateway.signal("HUP");
+        eventually("the reload", async || gateway.stderr().contains("client_ca was read again").then_some(())).await;
+        // With TLS 1.3, the client learns of the refusal only when it reads.
+        if let Ok(mut stream) = handshake().await {
+            assert_ne!(stream.get_ref().1.handshake_kind(), Some(rustls::HandshakeKind::Resumed), "{version:?}");
+            assert!(stream.read(&mut [0]).await.is_err());
+        }
+    }
 }

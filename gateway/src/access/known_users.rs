@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use argon2::password_hash::phc::PasswordHash;
+use siphasher::sip::SipHasher24;
 
 use super::passwords::parse_hash;
 use super::roles::Roles;
@@ -36,10 +37,15 @@ pub enum UserError {
     Hash(String),
 }
 
+/// Changes whenever a user's password is set, also to the same text. The default value belongs to no user.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PasswordVersion(u64);
+
 /// What is known of one user.
 #[derive(Clone)]
 pub(super) struct User {
     pub(super) hash: Arc<PasswordHash>,
+    pub(super) password: PasswordVersion,
     pub(super) roles: Roles,
 }
 
@@ -70,7 +76,9 @@ impl Users {
         let Some(hash) = parse_hash(&row.hash) else {
             return Err(UserError::Hash(row.name));
         };
-        let user = User { hash: Arc::new(hash), roles: row.roles };
+        // The stored hash contains a random salt, so each new one gives another version.
+        let password = PasswordVersion(SipHasher24::new().hash(row.hash.as_bytes()));
+        let user = User { hash: Arc::new(hash), password, roles: row.roles };
         self.0.entry(row.tenant).or_default().insert(row.name.into(), user);
         Ok(())
     }

@@ -16,18 +16,17 @@ pub struct LastingLogin {
 }
 
 impl LastingLogin {
-    /// For a user who has just been verified; `None` if the user is gone by now.
+    /// `None` if the user was removed or got another password after `principal` was verified.
     #[must_use]
     pub fn new(auth: &Authenticator, principal: Principal) -> Option<Self> {
-        let (hash, _) = auth.user(&principal)?;
-        Some(Self { auth: auth.clone(), principal, hash })
+        let user = auth.user(&principal.tenant, &principal.user)?;
+        (user.password == principal.password).then(|| Self { auth: auth.clone(), principal, hash: user.hash })
     }
 
     /// The user with the roles of now; `None` if the user was removed or has another password.
     #[must_use]
     pub fn principal(&self) -> Option<Principal> {
-        let (hash, roles) = self.auth.user(&self.principal)?;
-        (Arc::ptr_eq(&hash, &self.hash) || hash == self.hash).then(|| Principal { roles, ..self.principal.clone() })
+        self.auth.refresh(&self.principal)
     }
 }
 
@@ -43,14 +42,15 @@ mod tests {
         let row = |hash: &str, roles| UserRow { tenant: "edge".into(), name: "ann".into(), hash: hash.into(), roles };
         let (first, second) = (cheap_hash("x"), cheap_hash("y"));
         let auth = Authenticator::new(Users::load([row(&first, Roles::NONE)]).unwrap());
-        let principal = Principal { tenant: "edge".into(), user: "ann".into(), roles: Roles::NONE };
+        let principal = auth.principal(&"edge".into(), "ann").unwrap();
         let login = LastingLogin::new(&auth, principal.clone()).unwrap();
-        assert_eq!(login.principal(), Some(principal));
+        assert_eq!(login.principal(), Some(principal.clone()));
         let roles = Roles::NONE.with(Role::AlarmRead);
         auth.put(row(&first, roles)).unwrap();
         assert_eq!(login.principal().unwrap().roles, roles);
         auth.put(row(&second, roles)).unwrap();
         assert_eq!(login.principal(), None, "the password has changed");
+        assert!(LastingLogin::new(&auth, principal).is_none(), "it was verified against the old password");
         auth.remove(&"edge".into(), "ann");
         assert_eq!(login.principal(), None);
     }

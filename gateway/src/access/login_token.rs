@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::jwts::{Jwts, is_alive};
 use super::signing_keys::SigningKey;
-use super::{AuthError, Authenticator, LastingLogin, Principal, Roles};
+use super::{AuthError, Authenticator, LastingLogin, Principal};
 use crate::base::clock::Clock;
 
 /// How long a token is valid, as on the platform.
@@ -75,9 +75,11 @@ impl LoginTokens {
         if !is_alive(iat, exp, now_ms, &self.clock) {
             return Err(AuthError::ExpiredToken);
         }
-        let principal = Principal { tenant: ten.as_str().into(), user: sub.into(), roles: Roles::NONE };
-        match auth.user(&principal) {
-            Some((hash, roles)) if self.seal(&hash) == pwd => Ok(Principal { roles, ..principal }),
+        let tenant = ten.as_str().into();
+        match auth.user(&tenant, &sub) {
+            Some(user) if self.seal(&user.hash) == pwd => {
+                Ok(Principal { tenant, user: sub.into(), roles: user.roles, password: user.password })
+            }
             _ => Err(AuthError::RevokedToken),
         }
     }
@@ -92,7 +94,7 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
     use crate::access::passwords::cheap_hash;
-    use crate::access::{ConsumerClaims, ConsumerTokens, MAX_USER_CHARS, Role, UserRow, Users};
+    use crate::access::{ConsumerClaims, ConsumerTokens, MAX_USER_CHARS, Role, Roles, UserRow, Users};
 
     const NOW_MS: i64 = 1_796_000_000_123;
 
@@ -101,7 +103,7 @@ mod tests {
     }
 
     fn login(auth: &Authenticator, tenant: &str, user: &str) -> LastingLogin {
-        LastingLogin::new(auth, Principal { tenant: tenant.into(), user: user.into(), roles: Roles::NONE }).unwrap()
+        LastingLogin::new(auth, auth.principal(&tenant.into(), user).unwrap()).unwrap()
     }
 
     #[tokio::test]
@@ -114,7 +116,7 @@ mod tests {
 
         let roles = Roles::NONE.with(Role::AlarmRead);
         auth.put(row("edge", "ann", &hash, roles)).unwrap();
-        let ann = Principal { tenant: "edge".into(), user: "ann".into(), roles };
+        let ann = Principal { roles, ..auth.principal(&"edge".into(), "ann").unwrap() };
         let end_ms = (NOW_MS / 1_000 + LIFE_SECONDS) * 1_000;
         assert_eq!(verify(&token, end_ms - 1), Ok(ann), "it has the roles of now");
         assert_eq!(verify(&token, end_ms), Err(AuthError::ExpiredToken));

@@ -6,8 +6,10 @@ mod consumer_token;
 mod jwts;
 mod known_users;
 mod lasting_login;
+mod login_throttle;
 mod login_token;
 mod passwords;
+mod peer;
 mod roles;
 mod signing_keys;
 
@@ -17,10 +19,12 @@ pub use basic_auth::{Authenticator, DEFAULT_TENANT};
 pub use consumer_token::{ConsumerClaims, ConsumerTokens, MAX_TOKEN_MINUTES, TokenError};
 pub(crate) use jwts::Jwts;
 pub use jwts::MAX_TOKEN_BYTES;
-pub use known_users::{MAX_USER_CHARS, UserError, UserRow, Users, check_name as check_user_name};
+pub use known_users::{MAX_USER_CHARS, PasswordVersion, UserError, UserRow, Users, check_name as check_user_name};
 pub use lasting_login::LastingLogin;
+pub(crate) use login_throttle::LoginThrottle;
 pub use login_token::LoginTokens;
 pub use passwords::{MAX_PASSWORD_BYTES, MIN_PASSWORD_CHARS, generate_password, hash_password, no_password};
+pub use peer::Peer;
 pub use roles::{Role, Roles, UnknownRole};
 pub use signing_keys::{KeyError, KeyKind, SigningKey};
 
@@ -35,6 +39,8 @@ pub struct Principal {
     pub user: Arc<str>,
     /// What the user may do.
     pub roles: Roles,
+    /// The password that the user had when the credentials were verified.
+    pub password: PasswordVersion,
 }
 
 impl Principal {
@@ -91,6 +97,12 @@ fn whose(role: &Role) -> &'static str {
 }
 
 impl AuthError {
+    /// Whether the client has sent wrong credentials, as opposed to none or a token that has just expired.
+    #[must_use]
+    pub fn is_wrong_credentials(self) -> bool {
+        matches!(self, Self::BadCredentials | Self::ForeignToken | Self::RevokedToken)
+    }
+
     /// The reason in metrics and logs.
     #[must_use]
     pub fn reason(self) -> &'static str {
@@ -117,6 +129,7 @@ mod tests {
             tenant: "edge".into(),
             user: "ann".into(),
             roles: [Role::MeasurementAdmin].into_iter().collect(),
+            password: PasswordVersion::default(),
         };
         assert!(principal.allows(Role::MeasurementAdmin));
         assert_eq!(principal.require(Role::MeasurementAdmin), Ok(()));

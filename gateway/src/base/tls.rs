@@ -12,7 +12,9 @@ use rustls::crypto::CryptoProvider;
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert, WebPkiClientVerifier};
+use rustls::server::{
+    ClientHello, NoServerSessionStorage, ParsedCertificate, ResolvesServerCert, WebPkiClientVerifier,
+};
 use rustls::sign::CertifiedKey;
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, ServerConfig, SignatureScheme,
@@ -67,8 +69,14 @@ pub fn acceptor(certificate: Arc<Certificate>) -> TlsAcceptor {
 /// Takes TLS connections that speak MQTT, whose clients name that as they like, and may show a certificate that `clients` takes.
 #[must_use]
 pub fn mqtt_acceptor(certificate: Arc<Certificate>, clients: Option<Arc<dyn ClientCertVerifier>>) -> TlsAcceptor {
-    let clients = clients.unwrap_or_else(WebPkiClientVerifier::no_client_auth);
-    TlsAcceptor::from(Arc::new(server(certificate, clients)))
+    let Some(clients) = clients else {
+        return TlsAcceptor::from(Arc::new(server(certificate, WebPkiClientVerifier::no_client_auth())));
+    };
+    let mut config = server(certificate, clients);
+    // A resumed session skips the verifier, so it would outlive both the client's certificate and its CA.
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
+    TlsAcceptor::from(Arc::new(config))
 }
 
 fn server(certificate: Arc<Certificate>, clients: Arc<dyn ClientCertVerifier>) -> ServerConfig {

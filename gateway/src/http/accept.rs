@@ -11,6 +11,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use super::socket::{Pace, Socket};
+use crate::access::Peer;
 use crate::base::client_certificates::why_refused;
 use crate::base::telemetry::{Throttle, tls_handshakes_failed};
 
@@ -47,13 +48,13 @@ impl Accept {
     }
 
     /// The next connection. Waits while all places are taken.
-    pub(crate) async fn next(&self) -> Socket {
+    pub(crate) async fn next(&self) -> (Socket, Peer) {
         loop {
             let accepted = async {
                 let place = self.places.clone().acquire_owned().await.map_err(io::Error::other)?;
-                Ok::<_, io::Error>((self.listener.accept().await?.0, place))
+                Ok::<_, io::Error>((self.listener.accept().await?, place))
             };
-            let (stream, place) = match accepted.await {
+            let ((stream, address), place) = match accepted.await {
                 Ok(accepted) => accepted,
                 Err(error) => {
                     tracing::warn!(%error, "a connection could not be accepted");
@@ -63,7 +64,7 @@ impl Accept {
             };
             let pace = Pace::new(self.limits.answer_bytes_per_second, self.limits.head);
             match Socket::new(stream, self.limits.dead, pace, place) {
-                Ok(socket) => return socket,
+                Ok(socket) => return (socket, Peer::new(address.ip())),
                 Err(error) => tracing::debug!(%error, "a connection was gone at once"),
             }
         }
@@ -78,7 +79,12 @@ pub(crate) async fn bind(addr: SocketAddr) -> io::Result<(TcpListener, SocketAdd
 }
 
 /// Shakes hands within `patience`; `None` if that fails.
-pub(crate) async fn secure(tls: &TlsAcceptor, socket: Socket, patience: Duration) -> Option<TlsStream<Socket>> {
+pub(crate) async fn secure(
+    tls: &TlsAcceptor,
+    socket: Socket,
+    peer: &Peer,
+    patience: Duration,
+) -> Option<TlsStream<Socket>> {
     let error = match tokio::time::timeout(patience, tls.accept(socket)).await {
         Ok(Ok(stream)) => return Some(stream),
         Ok(Err(error)) => error,
@@ -88,7 +94,7 @@ pub(crate) async fn secure(tls: &TlsAcceptor, socket: Socket, patience: Duration
     match why_refused(&error) {
         Some(reason) => {
             if let Some(suppressed) = REFUSED.pass(std::time::Instant::now()) {
-                tracing::warn!(%reason, suppressed, "the certificate of a client was refused");
+                tracing::warn!(address = %peer, %reason, suppressed, "the certificate of a client was refused");
             }
         }
         None => tracing::debug!(%error, "a TLS handshake failed"),

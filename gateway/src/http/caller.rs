@@ -1,14 +1,15 @@
 //! The authenticated user of a request, and the base URL for links in its answer.
 
 use axum::extract::FromRequestParts;
-use hyper::Method;
 use hyper::header::{AUTHORIZATION, HOST, HeaderValue, ORIGIN};
+use hyper::http::Extensions;
 use hyper::http::request::Parts;
 use hyper::http::uri::Scheme;
+use hyper::{HeaderMap, Method};
 
 use super::problem::{Kind, Problem};
 use super::shared_state::HandlerState;
-use crate::access::{AuthError, LoginTokens, Principal, Role, Roles};
+use crate::access::{AuthError, LoginTokens, PasswordVersion, Peer, Principal, Role, Roles};
 use crate::base::config::Config;
 use crate::base::message::Tenant;
 
@@ -30,7 +31,8 @@ pub struct Caller {
 impl Caller {
     /// The gateway itself, for what it makes unasked. Links in it begin with `base_url`.
     pub(crate) fn own(tenant: &Tenant, base_url: &str) -> Self {
-        let principal = Principal { tenant: tenant.clone(), user: "tidegate".into(), roles: Roles::NONE };
+        let password = PasswordVersion::default();
+        let principal = Principal { tenant: tenant.clone(), user: "tidegate".into(), roles: Roles::NONE, password };
         Self { principal, base_url: base_url.to_owned() }
     }
 
@@ -52,13 +54,20 @@ impl<S: HandlerState> FromRequestParts<S> for Caller {
         let app = state.core();
         refuse_foreign_origin(&app.config, parts)?;
         let header = parts.headers.get(AUTHORIZATION).map(HeaderValue::as_bytes);
+        let peer = peer(&parts.extensions)?;
         let token = header.and_then(LoginTokens::in_header);
         let verified = match token {
             Some(token) => app.login_tokens.verify(token, &app.auth, app.clock.now_ms()),
-            None => app.auth.basic(header).await,
+            None => app.auth.basic(header, peer).await,
         };
+        match &verified {
+            Ok(_) => {}
+            Err(error) if error.is_wrong_credentials() => {
+                app.refused_logins.count_and_delay(peer, error.reason()).await;
+            }
+            Err(error) => app.refused_logins.count(peer, error.reason()),
+        }
         let principal = verified.map_err(|error| {
-            app.refused_logins.count(error.reason());
             // Clients that send this do not want a browser's own dialog.
             let quiet =
                 parts.headers.get("UseXBasic").is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"true"));
@@ -68,6 +77,21 @@ impl<S: HandlerState> FromRequestParts<S> for Caller {
         })?;
         Ok(Self { principal, base_url: base_url(&app.config, parts)? })
     }
+}
+
+/// The connection that a request came over.
+pub(crate) fn peer(extensions: &Extensions) -> Result<&Peer, Problem> {
+    extensions.get().ok_or_else(|| Problem::internal("The request has no client address."))
+}
+
+/// Refuses a request that would set a password, if it was authenticated with a token. Otherwise a leaked token, which
+/// is valid for an hour, could be turned into permanent access.
+pub(crate) fn require_password_login(headers: &HeaderMap) -> Result<(), Problem> {
+    if headers.get(AUTHORIZATION).is_some_and(|header| LoginTokens::in_header(header.as_bytes()).is_some()) {
+        let message = "Access is denied. A token cannot set a password; log in with user name and password.";
+        return Err(Problem::new(Kind::Forbidden, message));
+    }
+    Ok(())
 }
 
 /// How the gateway is called by somebody of whom nothing else is known.

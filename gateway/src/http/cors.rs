@@ -15,6 +15,10 @@ use hyper::{HeaderMap, Method, StatusCode};
 
 use crate::base::config::Http;
 
+/// The response headers that the APIs use, and that browsers hide from scripts unless they are listed.
+const EXPOSED: &str = "Location, Link, NGSILD-Results-Count, NGSILD-Tenant, Preference-Applied, Retry-After, Allow, \
+                       WWW-Authenticate, Accept-Encoding, Accept-Ranges, Content-Disposition, Content-Range, ETag";
+
 /// Answers the question before a request, and marks the answers to requests.
 pub(crate) async fn answer(State(config): State<Arc<Http>>, request: Request, next: Next) -> Response {
     let headers = request.headers();
@@ -24,7 +28,7 @@ pub(crate) async fn answer(State(config): State<Arc<Http>>, request: Request, ne
     let mut response = if is_question { permission(headers) } else { next.run(request).await };
     let headers = response.headers_mut();
     headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-    headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static("Location"));
+    headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static(EXPOSED));
     headers.append(VARY, HeaderValue::from_static("Origin"));
     response
 }
@@ -33,7 +37,7 @@ pub(crate) async fn answer(State(config): State<Arc<Http>>, request: Request, ne
 fn permission(asked: &HeaderMap) -> Response {
     let mut response = StatusCode::NO_CONTENT.into_response();
     let headers = response.headers_mut();
-    headers.insert(ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("GET, POST, PUT, DELETE"));
+    headers.insert(ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("GET, POST, PUT, PATCH, DELETE"));
     headers.insert(ACCESS_CONTROL_MAX_AGE, HeaderValue::from_static("600"));
     if let Some(wanted) = asked.get(ACCESS_CONTROL_REQUEST_HEADERS) {
         headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, wanted.clone());

@@ -27,6 +27,7 @@ use super::meant_method::take_meant_method;
 use super::paths::drop_empty_segments;
 use super::shortcuts::Handlers;
 use super::unread_answers::Unsent;
+use crate::access::Peer;
 use crate::base::telemetry::{Connected, count};
 
 /// Bytes that are read ahead of a connection; a head that does not fit is 431.
@@ -50,7 +51,7 @@ impl Http {
     }
 
     /// Serves until `stop` ends; then closes the listener and returns when the requests at hand are answered.
-    /// Upgraded connections are not waited for. Requests over TLS carry their [`Scheme`] as an extension.
+    /// Upgraded connections are not waited for. Requests carry their [`Peer`] as an extension, and over TLS their [`Scheme`].
     pub async fn serve(self, handlers: Handlers, limits: ConnectionLimits, unsent: Unsent, stop: CancellationToken) {
         let is_secure = self.tls.is_some();
         // Done here, since each layer of a router costs every request some boxes.
@@ -78,9 +79,9 @@ impl Http {
         let connections = TaskTracker::new();
         let accept = Accept::new(self.listener, limits);
         loop {
-            let socket = tokio::select! {
+            let (socket, peer) = tokio::select! {
                 () = stop.cancelled() => break,
-                socket = accept.next() => socket,
+                accepted = accept.next() => accepted,
             };
             let (service, tls, places) = (service.clone(), self.tls.clone(), accept.places.clone());
             let patience =
@@ -89,11 +90,11 @@ impl Http {
             connections.spawn(async move {
                 let _connected = connected;
                 match tls {
-                    None => speak(socket, service, patience).await,
+                    None => speak(socket, peer, service, patience).await,
                     Some(tls) => {
-                        let secured = patience.stop.run_until_cancelled(secure(&tls, socket, limits.head)).await;
+                        let secured = patience.stop.run_until_cancelled(secure(&tls, socket, &peer, limits.head)).await;
                         if let Some(stream) = secured.flatten() {
-                            speak(stream, service, patience).await;
+                            speak(stream, peer, service, patience).await;
                         }
                     }
                 }
@@ -108,7 +109,7 @@ impl Http {
 }
 
 /// Answers the requests of one connection until it ends, or the gateway stops and the request at hand is answered.
-async fn speak<S, V>(stream: S, service: V, patience: Patience)
+async fn speak<S, V>(stream: S, peer: Peer, service: V, patience: Patience)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     V: Service<Request<Incoming>, Response = Response, Error = Infallible>,
@@ -117,7 +118,9 @@ where
     let mut server = http1::Builder::new();
     server.timer(Never).header_read_timeout(IDLE).max_buf_size(HEAD_BYTES);
     let stream = KeptAlive::new(stream, requests.clone(), patience);
-    let service = service_fn(move |request| {
+    let closing = peer.close_on_drop();
+    let service = service_fn(move |mut request: Request<Incoming>| {
+        request.extensions_mut().insert(peer.clone());
         requests.turn();
         let requests = requests.clone();
         service.call(request).inspect(move |answer| {
@@ -136,6 +139,7 @@ where
             connection.await
         }
     };
+    drop(closing);
     // What is left of it is a WebSocket, if anything.
     upgraded.store(true, Ordering::Relaxed);
     if let Err(error) = ended {

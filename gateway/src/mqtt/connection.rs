@@ -23,6 +23,7 @@ use super::packets::{
 use super::refusal::{Refusal, RefusalCode};
 use super::session::{Denied, Event, Login, Publication, Receipt, Session};
 use super::wire::{Incoming, Outgoing, split};
+use crate::access::Peer;
 use crate::base::random::random;
 use crate::base::telemetry::Throttle;
 
@@ -123,20 +124,20 @@ struct Connection<S> {
 }
 
 /// Serves a client until one side ends it. What was published before is carried out.
-pub(super) async fn serve<S>(stream: S, certificate: Option<String>, server: &Server)
+pub(super) async fn serve<S>(stream: S, peer: Peer, certificate: Option<String>, server: &Server)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send,
 {
     let (mut incoming, mut outgoing) = split(stream);
     let opened = tokio::select! {
         () = server.stopping().cancelled() => return,
-        opened = timeout(server.patience(), open(&mut incoming, certificate, server)) => opened,
+        opened = timeout(server.patience(), open(&mut incoming, &peer, certificate, server)) => opened,
     };
     let (connect, session, place) = match opened {
         Ok(Ok(opened)) => opened,
         Ok(Err(Unopened::Refused(client, Refusal { code, reason }))) => {
             if let Some(suppressed) = REFUSING.pass(std::time::Instant::now()) {
-                tracing::warn!(client, %reason, suppressed, "an MQTT client was refused");
+                tracing::warn!(client, address = %peer, %reason, suppressed, "an MQTT client was refused");
             }
             put_connack(&mut outgoing.out, code as u8);
             let _ = timeout(GOODBYE, outgoing.close()).await;
@@ -185,6 +186,7 @@ where
 /// Reads the CONNECT and finds the session that belongs to it.
 async fn open<S: AsyncRead>(
     incoming: &mut Incoming<S>,
+    peer: &Peer,
     certificate: Option<String>,
     server: &Server,
 ) -> Result<(MqttConnect, Box<dyn Session>, Place), Unopened> {
@@ -218,7 +220,7 @@ async fn open<S: AsyncRead>(
         connect.client_id = format!("auto-{:032x}", u128::from_be_bytes(random()));
     }
     let (user, password) = (connect.username.take(), connect.password.take());
-    let login = Login { client_id: connect.client_id, is_named, user, password, certificate };
+    let login = Login { peer: peer.clone(), client_id: connect.client_id, is_named, user, password, certificate };
     let (session, place) = server.open(&login).await.map_err(|refusal| refused(&login.client_id, refusal))?;
     connect.client_id = login.client_id;
     Ok((connect, session, place))

@@ -33,18 +33,18 @@ impl Mqtt {
     /// Hands connections to the server until `stop` ends.
     pub async fn serve(self, server: Server, limits: ConnectionLimits, stop: CancellationToken) {
         let accept = Accept::new(self.listener, limits);
-        while let Some(socket) = stop.run_until_cancelled(accept.next()).await {
+        while let Some((socket, peer)) = stop.run_until_cancelled(accept.next()).await {
             // Consumers may be busy with a message for long; who is silent for too long is a matter of the keep-alive time.
             socket.upgraded().store(true, Ordering::Relaxed);
             match self.tls.clone() {
-                None => server.connect(socket, None),
+                None => server.connect(socket, peer, None),
                 Some(tls) => {
                     let server = server.clone();
                     tokio::spawn(async move {
-                        if let Some(stream) = secure(&tls, socket, limits.head).await {
+                        if let Some(stream) = secure(&tls, socket, &peer, limits.head).await {
                             let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
                             let certificate = shown.map(|shown| common_name(shown).unwrap_or_default());
-                            server.connect(stream, certificate);
+                            server.connect(stream, peer, certificate);
                         }
                     });
                 }

@@ -11,6 +11,7 @@ use super::client_ids::ClientIds;
 use super::connection;
 use super::refusal::{Refusal, RefusalCode};
 use super::session::{Door, Login, Opened};
+use crate::access::Peer;
 use crate::base::telemetry::Connected;
 
 /// How long connections may take to end when the gateway stops.
@@ -37,14 +38,14 @@ impl Server {
     }
 
     /// Serves a connection, in a task of its own. `certificate`: as in [`Login`].
-    pub(super) fn connect<S>(&self, stream: S, certificate: Option<String>)
+    pub(super) fn connect<S>(&self, stream: S, peer: Peer, certificate: Option<String>)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let server = self.clone();
         self.0.connections.spawn(async move {
             let _connected = Connected::new("mqtt");
-            connection::serve(stream, certificate, &server).await;
+            connection::serve(stream, peer, certificate, &server).await;
         });
     }
 

@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 use axum::Router;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
-use axum::routing::any;
+use axum::routing::get;
 use bytes::{Buf as _, Bytes};
 use futures_util::{SinkExt as _, StreamExt as _};
 use hyper_util::rt::TokioIo;
@@ -17,9 +17,12 @@ use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Error, Message};
 
 use super::Server;
+use crate::http::caller::peer;
 use crate::http::problem::Problem;
 use crate::http::upgrade;
 
+/// The path of the endpoint.
+pub(crate) const PATH: &str = "/mqtt";
 /// The name of MQTT as a subprotocol.
 const SUBPROTOCOL: &str = "mqtt";
 /// Largest message that a client may send. It may cut its packets where it likes.
@@ -32,12 +35,15 @@ pub fn router<E: IntoResponse + 'static>(server: Server, refuse: fn(Problem) -> 
     let connect = move |State(server): State<Server>, request: Request| async move {
         connect(&server, request).unwrap_or_else(|problem| refuse(problem).into_response())
     };
-    Router::new().route("/mqtt", any(connect)).with_state(server)
+    let other_method = move || async move { refuse(Problem::method_not_allowed("GET")).into_response() };
+    Router::new().route(PATH, get(connect).fallback(other_method)).with_state(server)
 }
 
 fn connect(server: &Server, mut request: Request) -> Result<Response, Problem> {
     upgrade::check_request(&request)?;
     let answer = upgrade::answer(&request, Some(SUBPROTOCOL))?;
+    // The HTTP connection counts as closed once it is upgraded.
+    let peer = peer(request.extensions())?.upgraded();
     let upgrade = hyper::upgrade::on(&mut request);
     let server = server.clone();
     tokio::spawn(async move {
@@ -48,7 +54,7 @@ fn connect(server: &Server, mut request: Request) -> Result<Response, Problem> {
             .read_buffer_size(4 << 10)
             .write_buffer_size(0);
         let socket = WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, Some(config)).await;
-        server.connect(Stream { socket, read: Bytes::new() }, None);
+        server.connect(Stream { socket, read: Bytes::new() }, peer, None);
     });
     Ok(answer)
 }

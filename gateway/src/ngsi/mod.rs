@@ -11,6 +11,7 @@ pub(crate) mod request;
 pub mod routes;
 pub(crate) mod subscriptions;
 pub mod tenants;
+mod visibility;
 
 use std::ops::Deref;
 use std::sync::Arc;

@@ -8,7 +8,7 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use hyper::header::{ACCEPT, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue, LINK};
 use hyper::http::request::Parts;
-use hyper::{HeaderMap, Method, StatusCode};
+use hyper::{HeaderMap, StatusCode};
 use serde_json::Value;
 
 use super::App;
@@ -17,7 +17,8 @@ use super::error::{Error, Kind};
 use super::subscriptions::endpoint::Accept;
 use super::subscriptions::notifier::link;
 use super::tenants::{self, HEADER, named};
-use crate::access::{DEFAULT_TENANT, Role};
+use super::visibility::Visibility;
+use crate::access::{DEFAULT_TENANT, Principal, Role};
 use crate::base::config::NgsiAuth;
 use crate::base::json::{Limits, Members};
 use crate::base::message::Tenant;
@@ -28,35 +29,67 @@ use crate::http::request::{json_limits, read_body};
 /// What a link to a context has to say.
 const RELATION: &str = "http://www.w3.org/ns/json-ld#context";
 
+const WRITE_ROLE: Role = Role::InventoryAdmin;
+
 /// Who asks, and for which tenant.
 pub(crate) struct Asker {
     pub(crate) tenant: Tenant,
     /// How the gateway is called from there.
     pub(crate) base_url: String,
+    /// `None` with `ngsi.auth = none`.
+    pub(crate) principal: Option<Principal>,
 }
 
-impl FromRequestParts<Arc<App>> for Asker {
+/// A caller who may read. Each handler takes this or [`WriteAccess`], so the route and method decide which role is
+/// needed.
+pub(crate) struct ReadAccess(pub(crate) Asker);
+
+/// A caller who may create, change and delete.
+pub(crate) struct WriteAccess(pub(crate) Asker);
+
+impl FromRequestParts<Arc<App>> for ReadAccess {
     type Rejection = Error;
 
     async fn from_request_parts(parts: &mut Parts, app: &Arc<App>) -> Result<Self, Error> {
-        let header = parts.headers.get(HEADER).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
-        if app.config.ngsi.auth == NgsiAuth::None {
-            let Origin(base_url) = Origin::from_request_parts(parts, app).await?;
-            let tenant = header.map_or_else(|| Ok(DEFAULT_TENANT.into()), |name| tenants::of_header(&name))?;
-            return Ok(Self { tenant, base_url });
-        }
-        let Caller { principal, base_url } = Caller::from_request_parts(parts, app).await?;
-        let reads = matches!(parts.method, Method::GET | Method::HEAD) || parts.uri.path().ends_with("/query");
-        principal.require(if reads { Role::InventoryRead } else { Role::InventoryAdmin })?;
-        if let Some(name) = header.filter(|name| name != principal.tenant.as_str()) {
-            let reason = format!("{HEADER}: '{name}' is not the tenant of this user");
-            return Err(Error::new(Kind::NonexistentTenant, reason));
-        }
-        Ok(Self { tenant: principal.tenant, base_url })
+        Asker::authorize(parts, app, Role::InventoryRead).await.map(Self)
+    }
+}
+
+impl FromRequestParts<Arc<App>> for WriteAccess {
+    type Rejection = Error;
+
+    async fn from_request_parts(parts: &mut Parts, app: &Arc<App>) -> Result<Self, Error> {
+        Asker::authorize(parts, app, WRITE_ROLE).await.map(Self)
     }
 }
 
 impl Asker {
+    async fn authorize(parts: &mut Parts, app: &Arc<App>, role: Role) -> Result<Self, Error> {
+        let header = parts.headers.get(HEADER).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
+        if app.config.ngsi.auth == NgsiAuth::None {
+            let Origin(base_url) = Origin::from_request_parts(parts, app).await?;
+            let tenant = header.map_or_else(|| Ok(DEFAULT_TENANT.into()), |name| tenants::of_header(&name))?;
+            return Ok(Self { tenant, base_url, principal: None });
+        }
+        let Caller { principal, base_url } = Caller::from_request_parts(parts, app).await?;
+        principal.require(role)?;
+        if let Some(name) = header.filter(|name| name != principal.tenant.as_str()) {
+            let reason = format!("{HEADER}: '{name}' is not the tenant of this user");
+            return Err(Error::new(Kind::NonexistentTenant, reason));
+        }
+        Ok(Self { tenant: principal.tenant.clone(), base_url, principal: Some(principal) })
+    }
+
+    /// Whether the caller could also pass [`WriteAccess`].
+    pub(crate) fn may_write(&self) -> bool {
+        self.principal.as_ref().is_none_or(|principal| principal.allows(WRITE_ROLE))
+    }
+
+    /// Which entities the caller may read.
+    pub(crate) fn visibility(&self) -> Visibility {
+        self.principal.as_ref().map_or(Visibility::All, Visibility::of)
+    }
+
     /// Refuses a tenant that does not exist.
     pub(crate) fn existing(&self, app: &App) -> Result<&Tenant, Error> {
         if app.tenants.has(&self.tenant) {

@@ -6,7 +6,7 @@ use axum::routing::{get, post};
 
 use super::App;
 use super::context::requests as contexts;
-use super::entities::operations::operate;
+use super::entities::operations::{operate, query};
 use super::entities::requests as entities;
 use super::subscriptions::requests as subscriptions;
 use crate::http::routes::{Route, route};
@@ -25,6 +25,7 @@ pub(crate) fn changing() -> impl Iterator<Item = Route<Arc<App>>> {
         route("/ngsi-ld/v1/entities/{id}", "GET, PUT, PATCH, DELETE", entity),
         route("/ngsi-ld/v1/entities/{id}/attrs", "POST, PATCH", attributes),
         route("/ngsi-ld/v1/entities/{id}/attrs/{name}", "PUT, PATCH, DELETE", attribute),
+        route("/ngsi-ld/v1/entityOperations/query", "POST", post(query)),
         route("/ngsi-ld/v1/entityOperations/{operation}", "POST", post(operate)),
         route("/ngsi-ld/v1/subscriptions", "GET, POST", get(subscriptions::list).post(subscriptions::create)),
         route("/ngsi-ld/v1/subscriptions/{id}", "GET, PATCH, DELETE", subscription),

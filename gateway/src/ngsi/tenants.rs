@@ -115,7 +115,7 @@ fn of_name(name: &str) -> Tenant {
     format!("{PREFIX}{name}").as_str().into()
 }
 
-fn named_by_header(tenant: &Tenant) -> Option<&str> {
+pub(super) fn named_by_header(tenant: &Tenant) -> Option<&str> {
     tenant.as_str().strip_prefix(PREFIX)
 }
 

@@ -42,10 +42,8 @@ mod tests {
     use crate::cumulocity::events::event;
     use crate::cumulocity::measurements::measurement;
     use crate::cumulocity::operations::operation;
-    use crate::cumulocity::routes as cumulocity;
-    use crate::dsh::routes as dsh;
-    use crate::ngsi::routes as ngsi;
-    use crate::operate::routes::{changing, others};
+    use crate::mqtt::websocket;
+    use crate::operate::routes::families;
 
     #[tokio::test]
     async fn it_takes_no_room_of_answers_that_are_not_sent() {
@@ -84,12 +82,10 @@ mod tests {
             .iter()
             .map(|(path, item)| (path.clone(), methods(followed(&document, item))))
             .collect();
-        let routed: BTreeMap<_, _> = changing()
-            .chain(others())
-            .map(|route| (route.path, route.allowed))
-            .chain(cumulocity::changing().chain(cumulocity::others()).map(|route| (route.path, route.allowed)))
-            .chain(dsh::changing().chain(dsh::others()).map(|route| (route.path, route.allowed)))
-            .chain(ngsi::changing().map(|route| (route.path, route.allowed)))
+        let routed: BTreeMap<_, _> = families()
+            .into_iter()
+            .flat_map(|family| family.paths)
+            .chain([(websocket::PATH.to_owned(), "GET")])
             .map(|(path, allowed)| (path.replace("{*", "{"), allowed.split(", ").map(str::to_owned).collect()))
             .collect();
         assert_eq!(documented, routed);

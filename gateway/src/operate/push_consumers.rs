@@ -19,7 +19,9 @@ use crate::cumulocity::notifications::subscription::check_name;
 use crate::cumulocity::paging::PageRequest;
 use crate::cumulocity::reply::found;
 use crate::cumulocity::request::listed;
+use crate::dsh::streams::Stream;
 use crate::http::caller::Caller;
+use crate::http::problem::Problem;
 use crate::http::reply::created;
 use crate::http::request::{Names, json_limits, query, read_body};
 use crate::line::backlog::TopicKey;
@@ -39,6 +41,9 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
     let Wanted { topic, consumer, target } = Wanted::parse(&body, tenant, &json_limits(&app.config))?;
     if target.is_stream() {
         caller.require(Role::TidegateStreamData)?;
+        if let Some(stream) = target_stream(&app, &target) {
+            stream.check_tenant(tenant).map_err(Problem::from)?;
+        }
     }
     let _subscribing = app.subscribing.lock().await;
     // The tenant may have been removed since the caller was let in.
@@ -87,6 +92,13 @@ pub(crate) async fn delete(
     let push = find(&app, &caller, &id)?;
     app.writer.unsubscribe(push.topic.clone(), &push.consumer).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+/// The stream that `target` writes to, if it exists.
+fn target_stream(app: &App, target: &Target) -> Option<Arc<Stream>> {
+    let shown = target.shown();
+    let (name, _) = shown["uri"].as_str()?.strip_prefix("stream:")?.split_once('/')?;
+    app.dsh.streams.get(name)
 }
 
 fn find(app: &App, caller: &Caller, id: &str) -> Result<Arc<Push>, ApiError> {

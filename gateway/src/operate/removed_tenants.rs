@@ -18,6 +18,7 @@ use crate::cumulocity::inventory::managed_object as inventory;
 use crate::dsh::streams::Streams;
 use crate::line::backlog::{Settings, Topics};
 use crate::line::writer::{Unfinished, Writer};
+use crate::ngsi::subscriptions::is_notification_queue;
 use crate::ngsi::tenants::OfTenants;
 
 /// Pause between two looks.
@@ -80,8 +81,10 @@ impl Removal {
         let is_past = |ms| removed_ms < self.clock.ago_ms(ms);
         let topics = self.topics.figures(Some(&tenant.name));
         for topic in &topics {
+            // The queue of an NGSI-LD subscription is deleted with the subscription.
+            let is_obsolete = tenant.purge || is_notification_queue(&topic.key);
             for consumer in &topic.consumers {
-                if tenant.purge || (consumer.backlog_messages == 0 && is_past(TURN_MS)) {
+                if is_obsolete || (consumer.backlog_messages == 0 && is_past(TURN_MS)) {
                     self.writer.unsubscribe(topic.key.clone(), &consumer.name).await?;
                 }
             }

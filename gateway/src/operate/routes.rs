@@ -13,17 +13,48 @@ use super::{
 };
 use crate::cumulocity::error::ApiError;
 use crate::http::routes::{Route, route};
+use crate::http::shared_state::HandlerState;
 use crate::http::{cors, routes};
 use crate::{cumulocity, dsh, ngsi};
 
+/// The routes of one protocol family.
+pub(super) struct Family {
+    /// Each path with its methods, which a test compares with the OpenAPI document.
+    #[cfg(test)]
+    pub(super) paths: Vec<(String, &'static str)>,
+    router: Box<dyn FnOnce(&Arc<App>) -> Router>,
+}
+
+impl Family {
+    fn new<S: HandlerState>(
+        changing: impl Iterator<Item = Route<S>>,
+        others: impl Iterator<Item = Route<S>>,
+        state: fn(&Arc<App>) -> S,
+    ) -> Self {
+        let changing: Vec<_> = changing.collect();
+        let others: Vec<_> = others.collect();
+        Self {
+            #[cfg(test)]
+            paths: changing.iter().chain(&others).map(|route| (route.path.to_string(), route.allowed)).collect(),
+            router: Box::new(move |app| routes::router(changing.into_iter(), others.into_iter(), state(app))),
+        }
+    }
+}
+
+/// All routes that [`router`] serves.
+pub(super) fn families() -> [Family; 4] {
+    [
+        Family::new(changing(), others(), Arc::clone),
+        Family::new(cumulocity::routes::changing(), cumulocity::routes::others(), |app| app.cumulocity.clone()),
+        Family::new(dsh::routes::changing(), dsh::routes::others(), |app| app.dsh.clone()),
+        Family::new(ngsi::routes::changing(), std::iter::empty(), |app| app.ngsi.clone()),
+    ]
+}
+
 /// The router of the gateway, for paths without empty segments: the listener drops those.
 pub fn router(app: &Arc<App>) -> Router {
-    let own = routes::router(changing(), others(), app.clone());
-    let cumulocity =
-        routes::router(cumulocity::routes::changing(), cumulocity::routes::others(), app.cumulocity.clone());
-    let dsh = routes::router(dsh::routes::changing(), dsh::routes::others(), app.dsh.clone());
-    let ngsi = routes::router(ngsi::routes::changing(), std::iter::empty(), app.ngsi.clone());
-    let router = own.merge(cumulocity).merge(dsh).merge(ngsi).fallback(nothing_here);
+    let routers = families().into_iter().map(|family| (family.router)(app));
+    let router = routers.fold(Router::new(), Router::merge).fallback(nothing_here);
     if app.config.http.cors_origins.is_none() {
         return router;
     }
@@ -37,7 +68,7 @@ async fn nothing_here(uri: Uri) -> ApiError {
 }
 
 /// Where locks are taken or memory is changed.
-pub(crate) fn changing() -> impl Iterator<Item = Route<Arc<App>>> {
+fn changing() -> impl Iterator<Item = Route<Arc<App>>> {
     let own = route("/tidegate/v1/backup", "POST", post(backup::create));
     subscription_routes().chain(account_routes()).chain(topic_routes()).chain(plugin_routes()).chain([own])
 }
@@ -128,7 +159,7 @@ fn plugin_routes() -> impl Iterator<Item = Route<Arc<App>>> {
 }
 
 /// What takes no locks and changes no memory, and so needs no task of its own.
-pub(crate) fn others() -> impl Iterator<Item = Route<Arc<App>>> {
+fn others() -> impl Iterator<Item = Route<Arc<App>>> {
     [
         route("/tidegate/v1/subscriptions/{id}/explain", "POST", post(explain::explain)),
         route("/tidegate/v1/plugins/{name}/versions/{version}/try", "POST", post(trial::try_out)),

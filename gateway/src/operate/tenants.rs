@@ -19,7 +19,7 @@ use crate::cumulocity::error::ApiError;
 use crate::cumulocity::paging::{PageRequest, parameter};
 use crate::cumulocity::reply::found;
 use crate::cumulocity::request::listed;
-use crate::http::caller::Caller;
+use crate::http::caller::{Caller, require_password_login};
 use crate::http::reply::created;
 use crate::http::request::{Names, json_limits, query, read_body};
 use crate::operate::{App, AppState};
@@ -35,6 +35,7 @@ pub(crate) const ADMIN: &str = "admin";
 pub(crate) async fn create(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
     operator(&caller)?;
     let (Parts { headers, .. }, body) = request.into_parts();
+    require_password_login(&headers)?;
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let Wanted { tenant, admin, password } = Wanted::parse(&body, &json_limits(&app.config))?;
     let made = if password.is_none() { Some(generate_password()) } else { None };
@@ -109,6 +110,7 @@ pub(crate) async fn delete(
     let plugins = app.registry.list(&tenant).await?;
     app.writer.delete_rows(statements).await?;
     app.auth.remove_tenant(&tenant);
+    app.ngsi.subscriptions.remove_all(&tenant);
     for route in app.routes.of(&tenant) {
         app.put_out_of_force(&tenant, route.id);
     }

@@ -17,7 +17,7 @@ use crate::cumulocity::error::ApiError;
 use crate::cumulocity::paging::PageRequest;
 use crate::cumulocity::reply::{Reply, found};
 use crate::cumulocity::request::listed;
-use crate::http::caller::Caller;
+use crate::http::caller::{Caller, peer, require_password_login};
 use crate::http::request::{Names, json_limits, parameter, path_segment, query, read_body};
 use crate::operate::{App, AppState};
 use crate::store::Statement;
@@ -43,6 +43,7 @@ pub(crate) async fn create(
     };
     let account = Account::new(tenant, name, app.auth.hash(password).await?, Roles::NONE)?.with(fields);
     let _held = app.accounts.lock(tenant.clone()).await;
+    check_login(&app, &caller.principal)?;
     let statements = users(&app, tenant).add(&account).await?;
     store(&app, account.clone(), statements).await?;
     let location = Some(link(&caller, &account));
@@ -91,7 +92,7 @@ pub(crate) async fn update(
 ) -> Result<Response, ApiError> {
     let tenant = own(&caller, &tenant)?;
     let (headers, fields) = read(&app, tenant, request).await?;
-    let account = change(&app, tenant, &name, fields).await?;
+    let account = change(&app, &caller.principal, &name, fields).await?;
     let reply = Reply { status: StatusCode::OK, location: None, media: "user" };
     Ok(reply.respond(&headers, || render(&caller, &account).to_string().into_bytes()))
 }
@@ -128,7 +129,7 @@ pub(crate) async fn update_current(
     if fields.roles.is_some() {
         return Err(Invalid::new("roles", "cannot be changed here").into());
     }
-    let account = change(&app, &principal.tenant, &principal.user, fields).await?;
+    let account = change(&app, principal, &principal.user, fields).await?;
     let (media, body) = render_current(&caller, &headers, &account);
     Ok(Reply { status: StatusCode::OK, location: None, media }.respond(&headers, || body))
 }
@@ -156,21 +157,23 @@ pub(crate) async fn update_password(
 /// Gives the user `name` a new password, if the caller knows their own.
 async fn change_password(app: &App, caller: &Principal, name: &str, request: Request) -> Result<Response, ApiError> {
     let Principal { tenant, user, .. } = caller;
-    let (Parts { headers, .. }, body) = request.into_parts();
+    let (Parts { headers, extensions, .. }, body) = request.into_parts();
+    let peer = peer(&extensions)?;
     let body = read_body(app, &headers, body, app.body_limit()).await?;
     let limits = json_limits(&app.config);
     let members = Members::parse(&body, &limits)?;
     let password = |name| json::string(members.get(name).ok_or_else(|| Invalid::new(name, "is required"))?, name);
     let (present, new) = (password("currentUserPassword")?, password("newPassword")?);
-    match app.auth.login(&format!("{tenant}/{user}"), present.as_bytes()).await {
-        Err(AuthError::BadCredentials) => {
+    match app.auth.login(&format!("{tenant}/{user}"), present.as_bytes(), peer).await {
+        Err(error @ AuthError::BadCredentials) => {
+            app.refused_logins.count_and_delay(peer, error.reason()).await;
             return Err(Invalid::new("currentUserPassword", "is not your password").into());
         }
         known => known?,
     };
     let mut fields = UserFields::default();
     fields.password = Some(new.into_owned());
-    change(app, tenant, name, fields).await?;
+    change(app, caller, name, fields).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
@@ -206,11 +209,21 @@ async fn read(app: &App, tenant: &Tenant, request: Request) -> Result<(HeaderMap
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(app, &headers, body, app.body_limit()).await?;
     let fields = UserFields::parse(&body, tenant, &json_limits(&app.config))?;
+    if fields.password.is_some() {
+        require_password_login(&headers)?;
+    }
     Ok((headers, fields))
 }
 
+/// Refuses a caller who was removed or got another password while the request was arriving. A client could otherwise
+/// hold back the body of a request, and use it to undo the password change that was meant to lock it out.
+fn check_login(app: &App, caller: &Principal) -> Result<(), AuthError> {
+    app.auth.refresh(caller).map(drop).ok_or(AuthError::BadCredentials)
+}
+
 /// Changes the user `name` and returns it as it is then.
-async fn change(app: &App, tenant: &Tenant, name: &str, mut fields: UserFields) -> Result<Account, ApiError> {
+async fn change(app: &App, caller: &Principal, name: &str, mut fields: UserFields) -> Result<Account, ApiError> {
+    let tenant = &caller.tenant;
     if fields.name.as_deref().is_some_and(|new| new != name) {
         return Err(Invalid::new("userName", "cannot be changed").into());
     }
@@ -219,6 +232,7 @@ async fn change(app: &App, tenant: &Tenant, name: &str, mut fields: UserFields) 
         None => None,
     };
     let _held = app.accounts.lock(tenant.clone()).await;
+    check_login(app, caller)?;
     let users = users(app, tenant);
     let mut account = users.get(name).await?.with(fields);
     account.row.hash = hash.unwrap_or(account.row.hash);

@@ -14,7 +14,7 @@ macro_rules! files {
 }
 
 /// In order. One that has landed never changes: databases know it by its digest.
-const FILES: [(&str, &str); 20] = files![
+const FILES: [(&str, &str); 21] = files![
     "0001_line",
     "0002_inventory",
     "0003_objects",
@@ -34,6 +34,7 @@ const FILES: [(&str, &str); 20] = files![
     "0018_streams",
     "0019_api_clients",
     "0020_ngsi",
+    "0021_rights",
     "0022_deferred_indexes",
 ];
 
@@ -68,7 +69,7 @@ mod tests {
     }
 
     /// The beginnings of their SHA-384 digests.
-    const LANDED: [(i64, &str); 20] = [
+    const LANDED: [(i64, &str); 21] = [
         (1, "3bb18ae48239"),
         (2, "29c9d020eb80"),
         (3, "e50638eb0372"),
@@ -88,6 +89,7 @@ mod tests {
         (18, "0d5a33971748"),
         (19, "a5c6c26521fb"),
         (20, "776c6750a8aa"),
+        (21, "d3e77b2522ec"),
         (22, "0daf0d4ab921"),
     ];
 }

@@ -118,6 +118,7 @@ impl Tenants<'_> {
             Statement { sql: "DELETE FROM user WHERE tenant = ?", values: vec![tenant()] },
             Statement { sql: "DELETE FROM new_device WHERE tenant = ?", values: vec![tenant()] },
             Statement { sql: "DELETE FROM subscription WHERE tenant = ?", values: vec![tenant()] },
+            Statement { sql: "DELETE FROM ngsi_subscription WHERE tenant = ?", values: vec![tenant()] },
             Statement { sql: "DELETE FROM plugin WHERE tenant = ?", values: vec![tenant()] },
             Statement { sql: "DELETE FROM plugin_name WHERE tenant = ?", values: vec![tenant()] },
             Statement {

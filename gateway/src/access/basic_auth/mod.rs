@@ -2,11 +2,17 @@
 //!
 //! An argon2id run takes megabytes and tens of milliseconds, so one runs at a time, a bounded line waits for it, requests with the
 //! same header share one run, and its outcome is remembered for a minute under a keyed hash of the header.
+//!
+//! A password that has to be checked passes two [`LoginThrottle`] queues: that of its user name at the client's
+//! address, then that of the address. Each name has at most one attempt in the second queue, so guessing at one user
+//! hardly delays the other users behind the same address.
 
 #[cfg(test)]
 mod tests;
 
 use std::collections::HashMap;
+use std::hash::{Hash as _, Hasher as _};
+use std::net::IpAddr;
 use std::num::NonZeroUsize;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -23,7 +29,7 @@ use tokio::time::Instant;
 
 use crate::access::known_users::{User, UserError, UserRow, Users};
 use crate::access::passwords::{hash_password, nobody, verify};
-use crate::access::{AuthError, MAX_PASSWORD_BYTES, MAX_USER_CHARS, Principal, Roles};
+use crate::access::{AuthError, LoginThrottle, MAX_PASSWORD_BYTES, MAX_USER_CHARS, Peer, Principal};
 use crate::base::message::Tenant;
 use crate::base::random::random;
 
@@ -64,6 +70,9 @@ struct Inner {
     /// One verification at a time, in the order of arrival.
     turn: Semaphore,
     verifications: AtomicU64,
+    /// By client address and hash of the user name, whether or not that user exists.
+    by_name: LoginThrottle<(IpAddr, u64)>,
+    by_address: LoginThrottle<IpAddr>,
 }
 
 struct State {
@@ -107,6 +116,8 @@ impl Authenticator {
             places: Arc::new(Semaphore::new(WAITING + 1)),
             turn: Semaphore::new(1),
             verifications: AtomicU64::new(0),
+            by_name: LoginThrottle::new(),
+            by_address: LoginThrottle::new(),
         }))
     }
 
@@ -117,8 +128,54 @@ impl Authenticator {
     ///
     /// # Errors
     /// [`AuthError::Missing`], [`AuthError::BadCredentials`], and [`AuthError::Busy`] when 64 verifications wait already.
-    pub async fn basic(&self, header: Option<&[u8]>) -> Result<Principal, AuthError> {
+    pub async fn basic(&self, header: Option<&[u8]>, peer: &Peer) -> Result<Principal, AuthError> {
         let header = header.ok_or(AuthError::Missing)?;
+        if header.len() > MAX_HEADER_BYTES {
+            return Err(AuthError::BadCredentials);
+        }
+        let fingerprint = self.0.fingerprint(header);
+        let cached = self.0.state().recall(&fingerprint, Instant::now());
+        if let Some(outcome) = cached {
+            let principal = outcome?;
+            if peer.has_accepted(fingerprint) {
+                return Ok(principal);
+            }
+            // An immediate answer from the cache would confirm a guess without its waiting in the queue.
+            if !self.0.by_name.is_throttled(&self.0.name_key(peer, &principal.tenant, &principal.user)) {
+                peer.set_accepted(fingerprint);
+                return Ok(principal);
+            }
+        }
+        // Boxed, to keep it out of the future of every request.
+        let principal = Box::pin(self.verify_throttled(header, fingerprint, peer)).await?;
+        peer.set_accepted(fingerprint);
+        Ok(principal)
+    }
+
+    async fn verify_throttled(&self, header: &[u8], fingerprint: Fingerprint, peer: &Peer) -> Outcome {
+        let login = Login::parse(header).ok_or(AuthError::BadCredentials)?;
+        let mut of_name = self.0.by_name.begin(self.0.name_key(peer, &login.tenant, &login.user));
+        if !of_name.wait(peer).await {
+            return Err(AuthError::Busy);
+        }
+        let cached = self.0.state().recall(&fingerprint, Instant::now());
+        let principal = match cached {
+            Some(outcome) => outcome?,
+            None => {
+                let mut of_address = self.0.by_address.begin(peer.network());
+                if !of_address.wait(peer).await {
+                    return Err(AuthError::Busy);
+                }
+                let principal = self.verify(header).await?;
+                of_address.forgive();
+                principal
+            }
+        };
+        of_name.forgive();
+        Ok(principal)
+    }
+
+    async fn verify(&self, header: &[u8]) -> Outcome {
         match self.0.check(header, Instant::now())? {
             Check::Remembered(outcome) => outcome,
             Check::UnderWay(mut flight) => match flight.wait_for(Option::is_some).await {
@@ -133,16 +190,28 @@ impl Authenticator {
     ///
     /// # Errors
     /// Those of [`Authenticator::basic`].
-    pub async fn login(&self, user: &str, password: &[u8]) -> Result<Principal, AuthError> {
+    pub async fn login(&self, user: &str, password: &[u8], peer: &Peer) -> Result<Principal, AuthError> {
         let credentials = [user.as_bytes(), b":", password].concat();
-        self.basic(Some(format!("Basic {}", BASE64.encode(credentials)).as_bytes())).await
+        self.basic(Some(format!("Basic {}", BASE64.encode(credentials)).as_bytes()), peer).await
     }
 
     /// What is known of a user now.
-    pub(super) fn user(&self, principal: &Principal) -> Option<(Arc<PasswordHash>, Roles)> {
-        let state = self.0.state();
-        let user = state.users.get(&principal.tenant, &principal.user)?;
-        Some((user.hash.clone(), user.roles))
+    pub(super) fn user(&self, tenant: &Tenant, name: &str) -> Option<User> {
+        self.0.state().users.get(tenant, name).cloned()
+    }
+
+    /// A user as it is now. This verifies nothing: the caller has established the identity in another way.
+    #[must_use]
+    pub fn principal(&self, tenant: &Tenant, name: &str) -> Option<Principal> {
+        let User { roles, password, .. } = self.user(tenant, name)?;
+        Some(Principal { tenant: tenant.clone(), user: name.into(), roles, password })
+    }
+
+    /// `principal` with its current roles; `None` if the user was removed or got another password since.
+    #[must_use]
+    pub fn refresh(&self, principal: &Principal) -> Option<Principal> {
+        let user = self.user(&principal.tenant, &principal.user)?;
+        (user.password == principal.password).then(|| Principal { roles: user.roles, ..principal.clone() })
     }
 
     /// Adds or replaces one user and forgets what was remembered of it.
@@ -204,10 +273,13 @@ impl Inner {
         self.hasher.hash(header).as_u128()
     }
 
+    fn name_key(&self, peer: &Peer, tenant: &Tenant, user: &str) -> (IpAddr, u64) {
+        let mut hasher = self.hasher;
+        (tenant.as_str(), user).hash(&mut hasher);
+        (peer.network(), hasher.finish())
+    }
+
     fn check(self: &Arc<Self>, header: &[u8], now: Instant) -> Result<Check, AuthError> {
-        if header.len() > MAX_HEADER_BYTES {
-            return Err(AuthError::BadCredentials);
-        }
         let fingerprint = self.fingerprint(header);
         let mut state = self.state();
         if let Some(outcome) = state.recall(&fingerprint, now) {
@@ -338,7 +410,9 @@ impl Login {
             }
         };
         match (verify(self.password.as_bytes(), hash), user) {
-            (true, Some(user)) => Ok(Principal { tenant: self.tenant, user: self.user, roles: user.roles }),
+            (true, Some(user)) => {
+                Ok(Principal { tenant: self.tenant, user: self.user, roles: user.roles, password: user.password })
+            }
             _ => Err(AuthError::BadCredentials),
         }
     }

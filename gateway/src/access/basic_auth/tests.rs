@@ -3,6 +3,7 @@ use base64::engine::general_purpose::STANDARD as PADDED;
 use base64::engine::general_purpose::STANDARD_NO_PAD as UNPADDED;
 
 use super::*;
+use crate::access::PasswordVersion;
 use crate::access::passwords::cheap_hash;
 use crate::access::roles::{Role, Roles};
 
@@ -21,12 +22,18 @@ fn basic(credentials: impl AsRef<[u8]>) -> Vec<u8> {
     format!("Basic {}", PADDED.encode(credentials)).into_bytes()
 }
 
+/// A connection from an address of its own, so that no throttle applies.
+fn peer() -> Peer {
+    Peer::new(random::<16>().into())
+}
+
 async fn check(auth: &Authenticator, header: impl AsRef<[u8]>) -> Outcome {
-    auth.basic(Some(header.as_ref())).await
+    let principal = auth.basic(Some(header.as_ref()), &peer()).await?;
+    Ok(Principal { password: PasswordVersion::default(), ..principal })
 }
 
 fn principal(tenant: &str, user: &str) -> Principal {
-    Principal { tenant: tenant.into(), user: user.into(), roles: ROLES }
+    Principal { tenant: tenant.into(), user: user.into(), roles: ROLES, password: PasswordVersion::default() }
 }
 
 #[tokio::test]
@@ -53,7 +60,7 @@ async fn scheme_case_spaces_and_padding_do_not_matter() {
 #[tokio::test]
 async fn everything_else_is_bad_credentials() {
     let auth = authenticator();
-    assert_eq!(auth.basic(None).await, Err(AuthError::Missing));
+    assert_eq!(auth.basic(None, &peer()).await, Err(AuthError::Missing));
     let mut headers = vec![
         b"".to_vec(),
         b"Basic".to_vec(),
@@ -179,9 +186,9 @@ async fn a_verification_outlives_the_request_that_started_it() {
     let auth = authenticator();
     let header = basic("admin:secret");
     let held = auth.0.turn.acquire().await.unwrap();
-    let mut first = Box::pin(auth.basic(Some(&header)));
+    let mut first = Box::pin(check(&auth, &header));
     assert!(futures_util::poll!(&mut first).is_pending());
-    let mut second = Box::pin(auth.basic(Some(&header)));
+    let mut second = Box::pin(check(&auth, &header));
     assert!(futures_util::poll!(&mut second).is_pending());
     drop(first);
     drop(held);
@@ -195,7 +202,7 @@ async fn the_waiting_line_is_bounded_and_remembered_logins_pass_it() {
     check(&auth, basic("admin:secret")).await.unwrap();
     let held = auth.0.turn.acquire().await.unwrap();
     let headers: Vec<_> = (0..=WAITING).map(|i| basic(format!("admin:guess{i}"))).collect();
-    let mut waiting: Vec<_> = headers.iter().map(|header| Box::pin(auth.basic(Some(header)))).collect();
+    let mut waiting: Vec<_> = headers.iter().map(|header| Box::pin(check(&auth, header))).collect();
     for request in &mut waiting {
         assert!(futures_util::poll!(request).is_pending());
     }
@@ -257,10 +264,10 @@ async fn an_outcome_from_before_a_change_is_not_remembered_after_it() {
     let auth = authenticator();
     let header = basic("admin:secret");
     let held = auth.0.turn.acquire().await.unwrap();
-    let mut before = Box::pin(auth.basic(Some(&header)));
+    let mut before = Box::pin(check(&auth, &header));
     assert!(futures_util::poll!(&mut before).is_pending());
     auth.remove(&"edge".into(), "admin");
-    let mut after = Box::pin(auth.basic(Some(&header)));
+    let mut after = Box::pin(check(&auth, &header));
     assert!(futures_util::poll!(&mut after).is_pending());
     drop(held);
     assert!(before.await.is_ok(), "it had begun when the user was there");
@@ -276,4 +283,33 @@ async fn a_damaged_row_changes_nothing() {
     assert!(auth.put(damaged).is_err());
     assert!(check(&auth, basic("admin:secret")).await.is_ok());
     assert_eq!(auth.verifications(), 1);
+}
+
+#[tokio::test]
+async fn the_cache_confirms_no_guess_while_a_name_is_throttled() {
+    let auth = authenticator();
+    let from_one_address = || Peer::new([192, 0, 2, 1].into());
+    let (right, other_user) = (basic("admin:secret"), basic("t1/ann:a:b:c"));
+    let established = from_one_address();
+    auth.basic(Some(&right), &established).await.unwrap();
+    check(&auth, &other_user).await.unwrap();
+
+    let held = auth.0.turn.acquire().await.unwrap();
+    let guesser = from_one_address();
+    let guesses: Vec<_> = (0..2 * WAITING).map(|i| basic(format!("admin:guess{i}"))).collect();
+    let mut waiting: Vec<_> = guesses.iter().map(|guess| Box::pin(auth.basic(Some(guess), &guesser))).collect();
+    for guess in &mut waiting {
+        assert!(futures_util::poll!(guess).is_pending());
+    }
+    assert_eq!(auth.0.places.available_permits(), WAITING, "one address takes one position in the argon2 queue");
+
+    let new = from_one_address();
+    let mut queued = Box::pin(auth.basic(Some(&right), &new));
+    assert!(futures_util::poll!(&mut queued).is_pending());
+    for (header, peer) in [(&right, established), (&right, peer()), (&other_user, from_one_address())] {
+        let login = futures_util::poll!(Box::pin(auth.basic(Some(header), &peer)));
+        assert!(matches!(login, std::task::Poll::Ready(Ok(_))));
+    }
+    drop((waiting, held));
+    assert!(queued.await.is_ok());
 }

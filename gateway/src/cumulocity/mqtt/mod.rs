@@ -26,7 +26,7 @@ use super::App;
 use super::error::ApiError;
 use super::notifications::token_requests::count_refused;
 use crate::access::accounts::device_user;
-use crate::access::{AuthError, ConsumerClaims, LastingLogin, Principal, Roles, TokenError};
+use crate::access::{AuthError, ConsumerClaims, LastingLogin, Principal, TokenError};
 use crate::base::json::{MAX_NAME_CHARS, is_too_long};
 use crate::base::message::Tenant;
 use crate::mqtt::client_ids::ClientIds;
@@ -111,7 +111,7 @@ impl Clients {
             match self.app.tokens.verify(token, self.app.clock.now_ms()) {
                 Ok(claims) => return Ok(Some(Identity::Consumer(claims))),
                 Err(error @ TokenError::Expired { .. }) => {
-                    count_refused(&self.app, &error);
+                    count_refused(&self.app, &login.peer, &error).await;
                     return Err(Refusal::new(RefusalCode::Credentials, error.to_string()));
                 }
                 // Passwords may look like this.
@@ -119,17 +119,21 @@ impl Clients {
             }
         }
         let Some(user) = &login.user else {
-            self.app.refused_logins.count(AuthError::Missing.reason());
+            match login.password {
+                Some(_) => self.app.refused_logins.count_and_delay(&login.peer, AuthError::ForeignToken.reason()).await,
+                None => self.app.refused_logins.count(&login.peer, AuthError::Missing.reason()),
+            }
             return Ok(None);
         };
-        match self.app.auth.login(user, password).await {
+        match self.app.auth.login(user, password, &login.peer).await {
             Ok(principal) => Ok(Some(Identity::User(principal))),
+            Err(error @ AuthError::Busy) => {
+                self.app.refused_logins.count(&login.peer, error.reason());
+                Err(Refusal::new(RefusalCode::Unavailable, error.to_string()))
+            }
             Err(error) => {
-                self.app.refused_logins.count(error.reason());
-                match error {
-                    AuthError::Busy => Err(Refusal::new(RefusalCode::Unavailable, error.to_string())),
-                    _ => Ok(None),
-                }
+                self.app.refused_logins.count_and_delay(&login.peer, error.reason()).await;
+                Ok(None)
             }
         }
     }
@@ -137,7 +141,7 @@ impl Clients {
     /// The user of the device that a certificate names.
     async fn certified(&self, login: &Login, name: &str) -> Result<Principal, Refusal> {
         let refused = |reason: String| {
-            self.app.refused_logins.count("certificate");
+            self.app.refused_logins.count(&login.peer, "certificate");
             Refusal::new(RefusalCode::NotAuthorized, reason)
         };
         if name.is_empty() {
@@ -146,6 +150,7 @@ impl Clients {
             ));
         }
         if !login.is_named || serial(&login.client_id) != name {
+            let name = name.escape_debug();
             return Err(refused(format!(
                 "the client's certificate is for '{name}', so the client id has to be d:{name}"
             )));
@@ -154,13 +159,14 @@ impl Clients {
         if !self.app.auth.knows(&tenant) {
             return Err(refused(format!("there is no tenant '{tenant}', which mqtt.client_tenant names")));
         }
-        let principal = Principal { tenant, user: device_user(name).into(), roles: Roles::NONE };
-        if LastingLogin::new(&self.app.auth, principal.clone()).is_none() {
-            self.registration.admit(&principal.tenant, name).await.map_err(|error| match error.is_temporary() {
-                true => Refusal::new(RefusalCode::Unavailable, error.to_string()),
-                false => refused(error.to_string()),
-            })?;
+        let user = device_user(name);
+        if let Some(principal) = self.app.auth.principal(&tenant, &user) {
+            return Ok(principal);
         }
-        Ok(principal)
+        self.registration.admit(&tenant, name).await.map_err(|error| match error.is_temporary() {
+            true => Refusal::new(RefusalCode::Unavailable, error.to_string()),
+            false => refused(error.to_string()),
+        })?;
+        self.app.auth.principal(&tenant, &user).ok_or_else(|| refused("the user of the device was removed".into()))
     }
 }

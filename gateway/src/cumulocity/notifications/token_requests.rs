@@ -8,13 +8,13 @@ use hyper::{StatusCode, Uri};
 
 use super::consumer_login::topic;
 use super::subscription::check_name;
-use crate::access::{AuthError, ConsumerClaims, Role, TokenError};
+use crate::access::{AuthError, ConsumerClaims, Peer, Role, TokenError};
 use crate::base::json;
 use crate::base::json::{Invalid, Members};
 use crate::base::message::Tenant;
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::{App, AppState};
-use crate::http::caller::Caller;
+use crate::http::caller::{Caller, peer};
 use crate::http::request::{json_limits, parameter, query, read_body};
 
 /// What a token lives for when the request does not say.
@@ -74,12 +74,12 @@ pub(crate) async fn get(State(app): AppState, caller: Caller, uri: Uri) -> Resul
 }
 
 /// POST of `/notification2/unsubscribe?token=…`. The token is the credential, even an expired one.
-pub(crate) async fn unsubscribe(State(app): AppState, uri: Uri) -> Result<Response, ApiError> {
-    let claims = match verify(&app, &uri) {
+pub(crate) async fn unsubscribe(State(app): AppState, request: Parts) -> Result<Response, ApiError> {
+    let claims = match verify(&app, &request.uri) {
         Ok(claims) => claims,
         Err(Unverified::Token(TokenError::Expired { claims, .. })) => claims,
         Err(Unverified::Missing) => return Err(ApiError::unprocessable("token: is missing")),
-        Err(error) => return Err(error.refuse(&app)),
+        Err(error) => return Err(error.refuse(&app, peer(&request.extensions)?).await),
     };
     let topic = topic(&claims);
     if app.writer.unsubscribe(topic, &claims.subscriber).await? {
@@ -101,24 +101,26 @@ pub(crate) enum Unverified {
 
 impl Unverified {
     /// The refusal, which is counted.
-    pub(crate) fn refuse(self, app: &App) -> ApiError {
+    pub(crate) async fn refuse(self, app: &App, peer: &Peer) -> ApiError {
         match self {
             Self::Missing => {
-                app.refused_logins.count(AuthError::Missing.reason());
+                app.refused_logins.count(peer, AuthError::Missing.reason());
                 AuthError::Missing.into()
             }
             Self::Token(error) => {
-                count_refused(app, &error);
+                count_refused(app, peer, &error).await;
                 error.into()
             }
         }
     }
 }
 
-/// Counts a login that failed with this error.
-pub(crate) fn count_refused(app: &App, error: &TokenError) {
-    let is_expired = matches!(error, TokenError::Expired { .. });
-    app.refused_logins.count(if is_expired { "token_expired" } else { "token" });
+/// Counts a login that failed with this error, and delays the refusal of a token that is not genuine.
+pub(crate) async fn count_refused(app: &App, peer: &Peer, error: &TokenError) {
+    match error {
+        TokenError::Expired { .. } => app.refused_logins.count(peer, "token_expired"),
+        _ => app.refused_logins.count_and_delay(peer, "token").await,
+    }
 }
 
 /// The claims of the `token` parameter.

@@ -16,6 +16,7 @@ use crate::base::random::random;
 use crate::base::telemetry::Connected;
 use crate::cumulocity::AppState;
 use crate::cumulocity::error::ApiError;
+use crate::http::caller::peer;
 use crate::http::problem::Problem;
 use crate::http::request::query;
 use crate::http::upgrade;
@@ -29,7 +30,11 @@ const NAME_CHARS: usize = 255;
 /// GET with an upgrade. Who may not connect is refused here, with a status, before there is a WebSocket.
 pub(crate) async fn connect(State(app): AppState, mut request: Request) -> Result<Response, ApiError> {
     upgrade::check_request(&request)?;
-    let claims = tokens::verify(&app, request.uri()).map_err(|unverified| unverified.refuse(&app))?;
+    let peer = peer(request.extensions())?.clone();
+    let claims = match tokens::verify(&app, request.uri()) {
+        Ok(claims) => claims,
+        Err(unverified) => return Err(unverified.refuse(&app, &peer).await),
+    };
     let refused = |reason| ApiError::new(StatusCode::UNAUTHORIZED, "security/Unauthorized", reason);
     let who = connecting(&app, &claims, member_name(request.uri())?).map_err(refused)?;
     let answer = upgrade::answer(&request, None)?;

@@ -2,7 +2,6 @@
 //!
 //! Clients send JSON under any Content-Type, and get the bare token.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -14,12 +13,12 @@ use hyper::http::request::Parts;
 
 use super::api_clients::ApiClient;
 use super::restriction::{REST_SECONDS, Restriction, Wanted, no_relexp, seconds, text};
-use super::tokens::{RestClaims, TOKEN_BYTES};
-use crate::access::LoginTokens;
+use super::tokens::{Refused, RestClaims, TOKEN_BYTES};
+use crate::access::{LoginTokens, Peer};
 use crate::base::json::{Invalid, Limits, Members, each_member};
 use crate::dsh::error::Error;
 use crate::dsh::{App, AppState};
-use crate::http::caller::Origin;
+use crate::http::caller::{Origin, peer};
 use crate::http::problem::{Kind, Problem};
 use crate::http::request::read_body;
 
@@ -30,16 +29,19 @@ const MQTT_TOKENS: &str = "datastreams/v0/mqtt/token";
 
 /// POST of `/auth/v0/token`.
 pub(crate) async fn rest(State(app): AppState, Origin(base_url): Origin, request: Request) -> Result<Response, Error> {
-    let (Parts { headers, .. }, body) = request.into_parts();
+    let (Parts { headers, extensions, .. }, body) = request.into_parts();
+    let peer = peer(&extensions)?;
     let Some(key) = headers.get("apikey") else {
-        return Err(refuse(&app, "missing", "The header apikey is missing. It has the API key of the tenant."));
+        return Err(refuse_missing(&app, peer, "The header apikey is missing. It has the API key of the tenant."));
     };
     let body = read(&app, &headers, body).await?;
     let members = Members::parse(&body, &Limits::default()).map_err(wrong)?;
     let tenant = text(&members, "tenant").map_err(wrong)?;
     let tenant = tenant.ok_or_else(|| wrong(Invalid::new("tenant", "is required: the id of the API client")))?;
     let Some(client) = app.access.clients.with_key(&tenant, key.as_bytes()) else {
-        return Err(refuse(&app, "api_key", "No API client has the id in 'tenant', or it has another API key."));
+        app.refused_logins.count_and_delay(peer, "api_key").await;
+        let message = "No API client has the id in 'tenant', or it has another API key.";
+        return Err(Problem::new(Kind::Unauthorized, message).into());
     };
     let now = app.clock.now_ms().div_euclid(1_000);
     let claims = wanted_rest(&members, client, now).map_err(wrong)?;
@@ -76,11 +78,15 @@ fn wanted_rest(members: &Members<'_>, client: Arc<ApiClient>, now: i64) -> Resul
 
 /// POST of `/datastreams/v0/mqtt/token`.
 pub(crate) async fn mqtt(State(app): AppState, Origin(base_url): Origin, request: Request) -> Result<Response, Error> {
-    let (Parts { headers, .. }, body) = request.into_parts();
+    let (Parts { headers, extensions, .. }, body) = request.into_parts();
+    let peer = peer(&extensions)?;
     let now = app.clock.now_ms().div_euclid(1_000);
-    let token =
-        bearer(&headers).ok_or_else(|| refuse(&app, "missing", "A REST token is needed, as Authorization: Bearer."))?;
-    let rest = app.access.tokens.verify_rest(token, now).map_err(|error| refuse(&app, "token", error.to_string()))?;
+    let token = bearer(&headers)
+        .ok_or_else(|| refuse_missing(&app, peer, "A REST token is needed, as Authorization: Bearer."))?;
+    let rest = match app.access.tokens.verify_rest(token, now) {
+        Ok(rest) => rest,
+        Err(error) => return Err(refuse_token(&app, peer, &error).await),
+    };
     let wanted = Wanted::parse(&read(&app, &headers, body).await?).map_err(wrong)?;
     let beyond = |message: String| Error::from(Problem::new(Kind::Forbidden, message));
     if wanted.tenant.as_ref().is_some_and(|tenant| **tenant != *rest.client.id) {
@@ -99,10 +105,24 @@ pub(crate) fn bearer(headers: &HeaderMap) -> Option<&str> {
     str::from_utf8(token).ok()
 }
 
-/// 401, counted as a refused login.
-pub(crate) fn refuse(app: &App, reason: &'static str, message: impl Into<Cow<'static, str>>) -> Error {
-    app.refused_logins.count(reason);
+/// 401 for a request without credentials, counted as a refused login.
+pub(crate) fn refuse_missing(app: &App, peer: &Peer, message: &'static str) -> Error {
+    app.refused_logins.count(peer, "missing");
     Problem::new(Kind::Unauthorized, message).into()
+}
+
+/// 401 for a token that is not valid, counted as a refused login.
+pub(crate) async fn refuse_token(app: &App, peer: &Peer, error: &Refused) -> Error {
+    count_refused_token(app, peer, error).await;
+    Problem::new(Kind::Unauthorized, error.to_string()).into()
+}
+
+/// Tokens expire in normal operation, so only other refusals are delayed.
+pub(crate) async fn count_refused_token(app: &App, peer: &Peer, error: &Refused) {
+    match error {
+        Refused::Expired => app.refused_logins.count(peer, "token"),
+        _ => app.refused_logins.count_and_delay(peer, "token").await,
+    }
 }
 
 /// At the paths of the Messaging API all that is wrong with a request is 400.

@@ -13,10 +13,11 @@ use hyper::http::request::Parts;
 
 use super::App;
 use super::access::permissions::split_topic;
-use super::access::token_requests::{bearer, refuse};
+use super::access::token_requests::{bearer, refuse_missing, refuse_token};
 use super::access::tokens::MqttClaims;
 use super::error::Error;
 use super::streams::Stream;
+use crate::http::caller::peer;
 use crate::http::problem::{Kind, Problem};
 
 /// The client that asks.
@@ -26,11 +27,14 @@ impl FromRequestParts<Arc<App>> for Client {
     type Rejection = Error;
 
     async fn from_request_parts(parts: &mut Parts, app: &Arc<App>) -> Result<Self, Error> {
+        let peer = peer(&parts.extensions)?;
         let Some(token) = bearer(&parts.headers) else {
-            return Err(refuse(app, "missing", "An MQTT token is needed, as Authorization: Bearer."));
+            return Err(refuse_missing(app, peer, "An MQTT token is needed, as Authorization: Bearer."));
         };
-        let verified = app.access.tokens.verify_mqtt(token, app.clock.now_ms());
-        verified.map(Self).map_err(|error| refuse(app, "token", error.to_string()))
+        match app.access.tokens.verify_mqtt(token, app.clock.now_ms()) {
+            Ok(claims) => Ok(Self(claims)),
+            Err(error) => Err(refuse_token(app, peer, &error).await),
+        }
     }
 }
 

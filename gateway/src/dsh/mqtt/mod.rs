@@ -11,6 +11,7 @@ use futures_util::future::BoxFuture;
 
 use self::session::ClientSession;
 use super::App;
+use super::access::token_requests::count_refused_token;
 use super::access::tokens::Refused;
 use crate::mqtt::client_ids::ClientIds;
 use crate::mqtt::refusal::{Refusal, RefusalCode};
@@ -28,10 +29,12 @@ impl Door for Clients {
             };
             let claims = match app.access.tokens.verify_mqtt(token, app.clock.now_ms()) {
                 Ok(claims) => claims,
-                Err(error @ (Refused::Expired | Refused::Revoked)) => {
-                    return Err(Refusal::new(RefusalCode::NotAuthorized, error.to_string()));
+                Err(error @ (Refused::Expired | Refused::Revoked | Refused::IsRest)) => {
+                    count_refused_token(app, &login.peer, &error).await;
+                    let is_wrong_kind = matches!(error, Refused::IsRest);
+                    let code = if is_wrong_kind { RefusalCode::Credentials } else { RefusalCode::NotAuthorized };
+                    return Err(Refusal::new(code, error.to_string()));
                 }
-                Err(error @ Refused::IsRest) => return Err(Refusal::new(RefusalCode::Credentials, error.to_string())),
                 // It may be the password or the token of somebody else.
                 Err(_) => return Ok(None),
             };

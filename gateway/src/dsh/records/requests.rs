@@ -45,7 +45,7 @@ pub(crate) async fn create(
     let principal = caller.require(ROLE)?;
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
-    let stream = app.stream(&name)?;
+    let stream = permitted_stream(&app, &caller, &name)?;
     let origin = origin(principal)?;
     let (receipt, fault) = match NewRecord::parse(&body, &json_limits(&app.config))? {
         NewRecord::Plain(name, publication) => {
@@ -73,7 +73,7 @@ pub(crate) async fn list(
     uri: Uri,
 ) -> Result<Response, Error> {
     caller.require(ROLE)?;
-    let stream = app.stream(&name)?;
+    let stream = permitted_stream(&app, &caller, &name)?;
     let mut selection = Selection::parse(&query(&uri))?;
     if selection.follows {
         let login = LastingLogin::new(&app.auth, caller.principal);
@@ -93,13 +93,20 @@ pub(crate) async fn latest(
     uri: Uri,
 ) -> Result<Response, Error> {
     caller.require(ROLE)?;
-    let stream = app.stream(&name)?;
+    let stream = permitted_stream(&app, &caller, &name)?;
     let query = query(&uri);
     let filter = parameter(&query, "key").unwrap_or("#");
     keys::filter(filter)?;
     let latest = stream.live.latest(filter);
     let values: Vec<_> = latest.iter().map(|(topic, publication)| rendering::latest(topic, publication)).collect();
     Ok(plain(&json!({"values": values})))
+}
+
+/// The stream `name`, if it is open to the caller's tenant.
+fn permitted_stream(app: &App, caller: &Caller, name: &str) -> Result<Arc<Stream>, Error> {
+    let stream = app.stream(name)?;
+    stream.check_tenant(&caller.principal.tenant)?;
+    Ok(stream)
 }
 
 /// A service writes as its own tenant.
@@ -143,7 +150,9 @@ impl Following {
                 Ok(page) => page,
                 Err(error) => return self.give_up(&error),
             };
-            self.login.as_ref()?.principal()?.require(ROLE).ok()?;
+            let principal = self.login.as_ref()?.principal()?;
+            principal.require(ROLE).ok()?;
+            self.stream.check_tenant(&principal.tenant).ok()?;
             if !records.is_empty() {
                 let lines: String = records.iter().map(|record| format!("{}\n", rendering::record(record))).collect();
                 return Some(lines.into());

@@ -1,9 +1,12 @@
 //! What is set for a stream.
 
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use serde_json::{Value, json};
 
+use crate::access::accounts::check_tenant_name;
 use crate::base::json::{self, Invalid, Limits, Members};
 use crate::dsh::log::partitioner::Partitioner;
 
@@ -11,11 +14,13 @@ const PARTITIONS: RangeInclusive<u64> = 1..=128;
 const TOPIC_LEVELS: RangeInclusive<u64> = 1..=128;
 const SECONDS: RangeInclusive<u64> = 1..=1_000_000_000;
 const BYTES: RangeInclusive<u64> = 65_536..=1 << 40;
+/// Names in `tenants`.
+const MAX_TENANTS: usize = 1_000;
 /// What else a client has that sends back what it got.
 const SHOWN: [&str; 3] = ["name", "self", "creationTime"];
 
 /// The settings of a stream.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Definition {
     /// Whether it keeps the latest value of a topic.
     pub can_retain: bool,
@@ -25,6 +30,8 @@ pub struct Definition {
     pub partitioner: Partitioner,
     /// How long records are kept.
     pub retention: Retention,
+    /// The tenants whose services may read and write it; `None` for all tenants.
+    pub tenants: Option<Arc<BTreeSet<String>>>,
 }
 
 /// How long records are kept.
@@ -43,6 +50,7 @@ impl Default for Definition {
             partitions: 4,
             partitioner: Partitioner::TopicLevel(1),
             retention: Retention { seconds: 24 * 60 * 60, bytes: 100 << 20 },
+            tenants: None,
         }
     }
 }
@@ -54,7 +62,7 @@ impl Definition {
     /// Names the member that cannot be.
     pub fn with(mut self, body: &[u8], limits: &Limits) -> Result<Self, Invalid> {
         let members = Members::parse(body, limits)?.without(&SHOWN);
-        members.only(&["canRetain", "partitions", "partitioner", "retention"])?;
+        members.only(&["canRetain", "partitions", "partitioner", "retention", "tenants"])?;
         if let Some(raw) = members.get("canRetain") {
             self.can_retain = json::boolean(raw, "canRetain")?;
         }
@@ -66,6 +74,10 @@ impl Definition {
         }
         if let Some(raw) = members.get("retention") {
             self.retention = self.retention.with(raw, limits).map_err(|error| error.within("retention"))?;
+        }
+        // Unlike in the other fields, null is not the same as absent: it removes the list.
+        if members.iter().any(|member| member.name == "tenants") {
+            self.tenants = members.get("tenants").map(tenants).transpose()?.map(Arc::new);
         }
         Ok(self)
     }
@@ -96,12 +108,16 @@ impl Definition {
             Partitioner::WholeKey => json!({"kind": "kafkaDefault"}),
             Partitioner::TopicLevel(levels) => json!({"kind": "topicLevel", "topicLevel": levels}),
         };
-        json!({
+        let mut json = json!({
             "canRetain": self.can_retain,
             "partitions": self.partitions,
             "partitioner": partitioner,
             "retention": {"seconds": self.retention.seconds, "bytes": self.retention.bytes},
-        })
+        });
+        if let Some(tenants) = &self.tenants {
+            json["tenants"] = json!(**tenants);
+        }
+        json
     }
 }
 
@@ -116,6 +132,18 @@ impl Retention {
             self.bytes = whole(raw, "bytes", BYTES)?;
         }
         Ok(self)
+    }
+}
+
+/// The tenants need not exist yet, so that streams and tenants can be set up in any order.
+fn tenants(raw: &str) -> Result<BTreeSet<String>, Invalid> {
+    let names = serde_json::from_str::<Vec<String>>(raw).ok().filter(|names| names.len() <= MAX_TENANTS);
+    let names = names.ok_or_else(|| {
+        Invalid::new("tenants", format!("must be an array of at most {MAX_TENANTS} tenant names, or null for all"))
+    })?;
+    match names.iter().position(|name| check_tenant_name(name).is_err()) {
+        Some(index) => Err(Invalid::new(&format!("tenants[{index}]"), "must be the name of a tenant, such as 'edge'")),
+        None => Ok(names.into_iter().collect()),
     }
 }
 
@@ -156,7 +184,8 @@ mod tests {
     fn what_is_written_is_read_again() {
         for partitioner in [Partitioner::WholeKey, Partitioner::TopicLevel(3)] {
             let retention = Retention { seconds: 60, bytes: 1 << 20 };
-            let definition = Definition { can_retain: false, partitions: 7, partitioner, retention };
+            let tenants = Some(Arc::new(["edge".to_owned()].into()));
+            let definition = Definition { can_retain: false, partitions: 7, partitioner, retention, tenants };
             assert_eq!(with(&definition.to_json().to_string()), Ok(definition));
         }
         assert_eq!(with("{}"), Ok(Definition::default()));

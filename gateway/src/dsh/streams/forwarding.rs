@@ -20,6 +20,9 @@ impl stream::Streams for Streams {
         if tenant.as_str() == EXTERNAL {
             return refused("the tenant 'dsh' cannot write records".to_owned());
         }
+        if let Err(error) = stream.check_tenant(&tenant) {
+            return refused(error.to_string());
+        }
         if let Err(reason) = check_key(&topic) {
             return refused(format!("the topic cannot be used: {reason}"));
         }

@@ -19,6 +19,8 @@ use super::log::sqlite::Logs;
 use super::log::{self, Follower, Log, Mark, Place, Publication, Record};
 use crate::access::DEFAULT_TENANT;
 use crate::base::json::Limits;
+use crate::base::message::Tenant;
+use crate::http::problem::{Kind, Problem};
 use crate::line::writer::{Refused, Unfinished, Writer};
 use crate::store::{Statement, StoreError, Value};
 
@@ -47,6 +49,23 @@ pub struct Stream {
     definition: RwLock<Definition>,
 }
 
+/// A stream's list of tenants lacks the caller's.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "Access is denied. The stream '{stream}' is not open to the tenant '{tenant}'; a stream administrator can add it \
+     to the stream's 'tenants'."
+)]
+pub struct TenantNotListed {
+    stream: Arc<str>,
+    tenant: Tenant,
+}
+
+impl From<TenantNotListed> for Problem {
+    fn from(error: TenantNotListed) -> Self {
+        Self::new(Kind::Forbidden, error.to_string())
+    }
+}
+
 impl Follower for Live {
     fn forward(&self, publication: Publication) {
         self.forward(publication);
@@ -61,7 +80,20 @@ impl Stream {
     /// What is set for it.
     #[must_use]
     pub fn definition(&self) -> Definition {
-        *self.definition.read().unwrap_or_else(PoisonError::into_inner)
+        self.definition.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Checks that the services of `tenant` may read and write this stream.
+    ///
+    /// # Errors
+    /// When the stream has a list of tenants that lacks this one.
+    pub fn check_tenant(&self, tenant: &Tenant) -> Result<(), TenantNotListed> {
+        match self.definition().tenants {
+            Some(tenants) if !tenants.contains(tenant.as_str()) => {
+                Err(TenantNotListed { stream: self.name.clone(), tenant: tenant.clone() })
+            }
+            _ => Ok(()),
+        }
     }
 
     /// The records of a partition from a place on, at most `most`, or fewer that are large. None: there are no more.
@@ -122,6 +154,13 @@ impl Streams {
         self.by_name.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
     }
 
+    /// The names of the streams that have no list of tenants, and so are open to the services of all tenants.
+    #[must_use]
+    pub fn open_to_all_tenants(&self) -> Vec<Arc<str>> {
+        let open = self.list().into_iter().filter(|stream| stream.definition().tenants.is_none());
+        open.map(|stream| stream.name.clone()).collect()
+    }
+
     /// Puts a stream in force whose row is there.
     async fn open(
         &self,
@@ -147,7 +186,7 @@ impl Streams {
         Ok(stream)
     }
 
-    async fn store(&self, row: i64, name: &str, created_ms: i64, definition: Definition) -> Result<(), Refused> {
+    async fn store(&self, row: i64, name: &str, created_ms: i64, definition: &Definition) -> Result<(), Refused> {
         let body = definition.to_json().to_string();
         let values = vec![Value::Int(row), Value::Text(name.to_owned()), Value::Int(created_ms), Value::Text(body)];
         let sql = "INSERT INTO stream(id, name, created, body) VALUES (?, ?, ?, ?)";

@@ -36,7 +36,7 @@ pub(crate) async fn get(State(app): AppState, caller: Caller, Names(name): Names
     Ok(plain(&render(&caller, &stream)))
 }
 
-/// PUT: makes a stream, or changes how long one keeps its records. What is left out stays, or is the default.
+/// PUT: makes a stream, or changes its retention and tenants. What is left out stays, or is the default.
 pub(crate) async fn put(
     State(app): AppState,
     caller: Caller,
@@ -50,7 +50,7 @@ pub(crate) async fn put(
     let mut next = app.streams.next.lock().await;
     if let Some(stream) = app.streams.get(&name) {
         let earlier = stream.definition();
-        let definition = earlier.with(&body, &json_limits(&app.config))?;
+        let definition = earlier.clone().with(&body, &json_limits(&app.config))?;
         earlier.may_become(&definition)?;
         app.streams.change(&stream, definition).await?;
         return Ok(plain(&render(&caller, &stream)));
@@ -62,7 +62,7 @@ pub(crate) async fn put(
         return Err(Problem::new(Kind::Invalid, message).into());
     }
     let now_ms = app.clock.now_ms();
-    app.streams.store(*next, &name, now_ms, definition).await?;
+    app.streams.store(*next, &name, now_ms, &definition).await?;
     let stream = app.streams.open(*next, &name, now_ms, definition).await?;
     *next += 1;
     Ok(created(&render(&caller, &stream)))

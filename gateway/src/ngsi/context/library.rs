@@ -209,6 +209,14 @@ impl Library {
         by_id.or_else(|| of(&documents, tenant).find(|document| document.url.as_deref() == Some(name)).cloned())
     }
 
+    /// The context with this id that is hosted for any tenant for which `is_active` holds.
+    pub(crate) fn hosted(&self, id: &str, is_active: impl Fn(&Tenant) -> bool) -> Option<Arc<Document>> {
+        let documents = self.documents.read().unwrap_or_else(PoisonError::into_inner);
+        let mut candidates = documents.iter().filter(|(_, document)| &*document.id == id);
+        let found = candidates.find(|((tenant, _), document)| document.kind != Kind::Cached && is_active(tenant));
+        found.map(|(_, document)| document.clone())
+    }
+
     /// Those of a tenant.
     pub(crate) fn list(&self, tenant: &Tenant) -> Vec<Arc<Document>> {
         of(&self.documents.read().unwrap_or_else(PoisonError::into_inner), tenant).cloned().collect()

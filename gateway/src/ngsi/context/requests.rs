@@ -1,24 +1,31 @@
 //! `/ngsi-ld/v1/jsonldContexts`
 
-use axum::extract::{Request, State};
+use axum::extract::{FromRequestParts as _, Request, State};
 use axum::response::Response;
-use hyper::header::LOCATION;
+use hyper::header::{AUTHORIZATION, LOCATION};
+use hyper::http::request::Parts;
 use hyper::{StatusCode, Uri};
 use serde_json::{Value, json};
 
 use super::library::{Document, Kind, PATH};
 use crate::base::json::Members;
+use crate::base::message::Tenant;
 use crate::base::random::random;
 use crate::base::time;
 use crate::http::reply::plain;
 use crate::http::request::{Names, json_limits};
 use crate::ngsi::entities::selection::Parameters;
 use crate::ngsi::error::{Error, Kind as ErrorKind};
-use crate::ngsi::request::{Asker, read};
+use crate::ngsi::request::{Asker, ReadAccess, WriteAccess, read};
+use crate::ngsi::tenants::{HEADER, named_by_header};
 use crate::ngsi::{App, AppState};
 
 /// POST.
-pub(crate) async fn create(State(app): AppState, asker: Asker, request: Request) -> Result<Response, Error> {
+pub(crate) async fn create(
+    State(app): AppState,
+    WriteAccess(asker): WriteAccess,
+    request: Request,
+) -> Result<Response, Error> {
     let (parts, body) = request.into_parts();
     let (text, _) = read(&app, &parts.headers, body).await?;
     let members = Members::parse(&text, &json_limits(&app.config))?;
@@ -36,7 +43,7 @@ pub(crate) async fn create(State(app): AppState, asker: Asker, request: Request)
 }
 
 /// GET of all.
-pub(crate) async fn list(State(app): AppState, asker: Asker, uri: Uri) -> Result<Response, Error> {
+pub(crate) async fn list(State(app): AppState, ReadAccess(asker): ReadAccess, uri: Uri) -> Result<Response, Error> {
     let parameters = Parameters::of(&uri, &["details", "kind"])?;
     let wanted = Kind::named;
     let kind = match parameters.get("kind") {
@@ -54,14 +61,20 @@ pub(crate) async fn list(State(app): AppState, asker: Asker, uri: Uri) -> Result
 }
 
 /// GET of one.
-pub(crate) async fn get(
-    State(app): AppState,
-    asker: Asker,
-    Names(id): Names<String>,
-    uri: Uri,
-) -> Result<Response, Error> {
+///
+/// Notifications link to hosted contexts, and their receivers have no login. So the plain URL of a hosted context
+/// works without one; its id has 128 bits and is listed only to users.
+pub(crate) async fn get(State(app): AppState, Names(id): Names<String>, mut parts: Parts) -> Result<Response, Error> {
+    let is_plain_link = parts.uri.query().is_none()
+        && !parts.headers.contains_key(AUTHORIZATION)
+        && !parts.headers.contains_key(HEADER);
+    let is_active = |tenant: &Tenant| named_by_header(tenant).is_some() || app.auth.knows(tenant);
+    if is_plain_link && let Some(document) = app.contexts.hosted(&id, is_active) {
+        return Ok(plain(&json!({"@context": document.body})));
+    }
+    let ReadAccess(asker) = ReadAccess::from_request_parts(&mut parts, &app).await?;
     let document = existing(&app, &asker, &id)?;
-    if Parameters::of(&uri, &["details"])?.flag("details")? {
+    if Parameters::of(&parts.uri, &["details"])?.flag("details")? {
         return Ok(asker.answer(plain(&describe(&asker, &document))));
     }
     if document.kind == Kind::Cached {
@@ -74,7 +87,7 @@ pub(crate) async fn get(
 /// DELETE, or another fetch.
 pub(crate) async fn delete(
     State(app): AppState,
-    asker: Asker,
+    WriteAccess(asker): WriteAccess,
     Names(id): Names<String>,
     uri: Uri,
 ) -> Result<Response, Error> {

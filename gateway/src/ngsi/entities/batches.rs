@@ -129,7 +129,11 @@ async fn tell(
         if !terms.meaning.is_in_force(happened.now_ms) || !terms.meaning.concerns(happened, &changes) {
             continue;
         }
-        let related = notice::related(app, tenant, &terms.meaning, entity).await?;
+        let visibility = terms.visibility(app, tenant);
+        if !visibility.includes(&app.store, tenant, &entity.id).await? {
+            continue;
+        }
+        let related = notice::related(app, tenant, &visibility, &terms.meaning, entity).await?;
         let news = (action, terms.news(happened, &changes, &related));
         let messages = notice::messages(&subscription, &terms, entity, news, &related);
         if notice::admit(app, &subscription, &messages) {

@@ -8,6 +8,7 @@ use crate::http::request::list_turn;
 use crate::ngsi::App;
 use crate::ngsi::entity::Entity;
 use crate::ngsi::error::{Error, Kind};
+use crate::ngsi::visibility::Visibility;
 
 /// Rows that are read at a time.
 const CHUNK: i64 = 256;
@@ -35,23 +36,27 @@ pub(crate) struct Found {
     pub(crate) total: usize,
 }
 
-/// Reads a page of the entities for which `selects` holds.
+/// Reads a page of the entities that `visibility` includes and for which `selects` holds.
 ///
 /// # Errors
 /// When they cannot be read in time, or are too large.
 pub(crate) async fn find(
     app: &App,
     tenant: &Tenant,
+    visibility: &Visibility,
     page: Page<'_>,
     selects: impl Fn(&Entity) -> bool,
 ) -> Result<Found, Error> {
     let mut store = list_turn(app).await?;
     let (mut found, mut after, mut bytes) = (Found::default(), 0_i64, 0);
     loop {
-        let rows = query(tenant, page.types, after).build().fetch_all(&mut *store).await?;
+        let rows = query(tenant, visibility, page.types, after).build().fetch_all(&mut *store).await?;
         for row in &rows {
             let (id, body): (i64, &str) = (row.try_get(0)?, row.try_get(1)?);
             after = id;
+            if !row.try_get::<bool, _>(2)? {
+                continue;
+            }
             let stored = read(id, body)?;
             if !selects(&stored.entity) {
                 continue;
@@ -74,8 +79,16 @@ pub(crate) async fn find(
     }
 }
 
-fn query<'a>(tenant: &'a Tenant, types: Option<&'a [&'a str]>, after: i64) -> QueryBuilder<Sqlite> {
-    let mut query = QueryBuilder::new("SELECT id, body FROM ngsi_entity WHERE ");
+fn query<'a>(
+    tenant: &'a Tenant,
+    visibility: &Visibility,
+    types: Option<&'a [&'a str]>,
+    after: i64,
+) -> QueryBuilder<Sqlite> {
+    let mut query = QueryBuilder::new("SELECT id, body, ");
+    // A column rather than a condition, because a short chunk means the end of the list.
+    visibility.push_condition(&mut query);
+    query.push(" FROM ngsi_entity WHERE ");
     if let Some(types) = types {
         let types = serde_json::to_string(types).expect("invariant: texts serialize");
         query.push("id IN (SELECT DISTINCT entity FROM ngsi_type WHERE tenant = ").push_bind(tenant.to_string());

@@ -1,7 +1,6 @@
 //! `/ngsi-ld/v1/entityOperations`: many entities in one request.
 
 use std::collections::HashSet;
-use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::response::Response;
@@ -15,12 +14,11 @@ use crate::base::json::{Invalid, Limits, Members, each_element, string};
 use crate::base::message::Tenant;
 use crate::http::reply::plain;
 use crate::http::request::{Names, json_limits};
-use crate::ngsi::context::Context;
 use crate::ngsi::entity::Entity;
 use crate::ngsi::entity::changing::{Existing, create};
 use crate::ngsi::entity::reading::{Fragment, Nulls, Reader, id};
 use crate::ngsi::error::{Error, Kind};
-use crate::ngsi::request::{Asker, accepted, read, written};
+use crate::ngsi::request::{Asker, Document, ReadAccess, WriteAccess, accepted, read, written};
 use crate::ngsi::{App, AppState};
 
 /// What is done with each entity.
@@ -49,21 +47,15 @@ struct Outcome {
     errors: Vec<Value>,
 }
 
-/// POST.
+/// POST of an operation that changes entities.
 pub(crate) async fn operate(
     State(app): AppState,
-    asker: Asker,
+    WriteAccess(asker): WriteAccess,
     Names(name): Names<String>,
     request: Request,
 ) -> Result<Response, Error> {
     let (parts, body) = request.into_parts();
     let (text, is_linked_data) = read(&app, &parts.headers, body).await?;
-    if name == "query" {
-        let inside = Members::parse(&text, &json_limits(&app.config))?.get("@context").map(str::to_owned);
-        let written = written(&parts.headers, inside.as_deref(), is_linked_data)?;
-        let context = app.contexts.context(&asker.tenant, &written).await?;
-        return query(&app, &asker, &parts, &text, &context).await;
-    }
     let parameters = Parameters::of(&parts.uri, &["options", "local"])?;
     parameters.only_options(&["replace", "update", "noOverwrite"])?;
     let kept = if parameters.has_option("noOverwrite") { Existing::Kept } else { Existing::Replaced };
@@ -262,20 +254,21 @@ fn change(
     Ok((Some(entity), kept))
 }
 
-/// What GET does, with the parameters in the body.
-async fn query(
-    app: &Arc<App>,
-    asker: &Asker,
-    parts: &hyper::http::request::Parts,
-    text: &[u8],
-    context: &Context,
+/// POST of `query`: what GET does, with the parameters in the body.
+pub(crate) async fn query(
+    State(app): AppState,
+    ReadAccess(asker): ReadAccess,
+    request: Request,
 ) -> Result<Response, Error> {
+    let (parts, body) = request.into_parts();
+    let Document { text, context, .. } = Document::read(&app, &asker, &parts.headers, body).await?;
+    let context = &*context;
     let body: Value =
-        serde_json::from_slice(text).map_err(|error| Error::new(Kind::InvalidRequest, error.to_string()))?;
+        serde_json::from_slice(&text).map_err(|error| Error::new(Kind::InvalidRequest, error.to_string()))?;
     let known = [Shape::PARAMETERS, &Parameters::OF_PAGES, &["local"]].concat();
     let parameters = Parameters::of(&parts.uri, &known)?;
     let shape = Shape::of(&parameters, context)?.with_attributes(&body, context)?;
     let accept = accepted(&parts.headers, true)?;
     let selections = Selection::of_query(&body, context)?;
-    respond(app, asker, accept, context, &selections, &shape, &parameters).await
+    respond(&app, &asker, accept, context, &selections, &shape, &parameters).await
 }

@@ -10,6 +10,7 @@ use serde_json::json;
 use super::selection::{Parameters, Selection, Shape};
 use super::{Changed, Stored, listing, store};
 use crate::base::json::{Invalid, push_member};
+use crate::http::problem::{Kind as Common, Problem};
 use crate::http::request::Names;
 use crate::ngsi::context::Context;
 use crate::ngsi::entity::changing::{Existing, Outcome, create as new_entity};
@@ -18,9 +19,10 @@ use crate::ngsi::entity::{Entity, Json, Kind};
 use crate::ngsi::error::{Error, Kind as ErrorKind};
 use crate::ngsi::names::{expanded, is_uri};
 use crate::ngsi::query::types::TypeSelection;
-use crate::ngsi::request::{Asker, Document, accepted, context, found};
+use crate::ngsi::request::{Asker, Document, ReadAccess, WriteAccess, accepted, context, found};
 use crate::ngsi::subscriptions::endpoint::Accept;
 use crate::ngsi::subscriptions::notifier::with_context;
+use crate::ngsi::visibility::HIDDEN;
 use crate::ngsi::{App, AppState};
 
 const PATH: &str = "/ngsi-ld/v1/entities";
@@ -37,7 +39,11 @@ pub(crate) fn location(path: &str, id: &str) -> String {
 }
 
 /// POST.
-pub(crate) async fn create(State(app): AppState, asker: Asker, request: Request) -> Result<Response, Error> {
+pub(crate) async fn create(
+    State(app): AppState,
+    WriteAccess(asker): WriteAccess,
+    request: Request,
+) -> Result<Response, Error> {
     let (parts, body) = request.into_parts();
     Parameters::of(&parts.uri, &["local"])?;
     let document = Document::read(&app, &asker, &parts.headers, body).await?;
@@ -53,7 +59,12 @@ pub(crate) async fn create(State(app): AppState, asker: Asker, request: Request)
 }
 
 /// GET of those that a query selects.
-pub(crate) async fn list(State(app): AppState, asker: Asker, uri: Uri, headers: HeaderMap) -> Result<Response, Error> {
+pub(crate) async fn list(
+    State(app): AppState,
+    ReadAccess(asker): ReadAccess,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, Error> {
     let accept = accepted(&headers, true)?;
     let context = context(&app, &asker, &headers).await?;
     let parameters =
@@ -78,7 +89,7 @@ pub(super) async fn respond(
     let page = listing::Page { types: types.as_deref(), ..page };
     let is_meant = |entity: &Entity| selections.iter().any(|selection| selection.selects(entity));
     let selects = |entity: &Entity| is_meant(entity) && shape.members.are_in(entity);
-    let found_here = listing::find(app, asker.existing(app)?, page, selects).await?;
+    let found_here = listing::find(app, asker.existing(app)?, &asker.visibility(), page, selects).await?;
     let mut entities = Vec::new();
     for stored in &found_here.entities {
         entities.push(shape.written(&stored.entity, context, accept, true));
@@ -99,7 +110,7 @@ pub(super) async fn respond(
 /// GET of one.
 pub(crate) async fn get(
     State(app): AppState,
-    asker: Asker,
+    ReadAccess(asker): ReadAccess,
     Names(id): Names<String>,
     uri: Uri,
     headers: HeaderMap,
@@ -108,6 +119,9 @@ pub(crate) async fn get(
     let context = context(&app, &asker, &headers).await?;
     let parameters = Parameters::of(&uri, &[Shape::PARAMETERS, &["type", "local"]].concat())?;
     let shape = Shape::of(&parameters, &context)?;
+    if !asker.visibility().includes(&app.store, &asker.tenant, &id).await? {
+        return Err(Problem::new(Common::Forbidden, HIDDEN).into());
+    }
     let Stored { entity, .. } = existing(&app, &asker, &id, &parameters, &context).await?;
     if !shape.members.are_in(&entity) {
         return Err(Error::not_found(format!("{id} has none of these attributes")));
@@ -118,7 +132,7 @@ pub(crate) async fn get(
 /// PUT: another entity in the place of this one.
 pub(crate) async fn replace(
     State(app): AppState,
-    asker: Asker,
+    WriteAccess(asker): WriteAccess,
     Names(id): Names<String>,
     request: Request,
 ) -> Result<Response, Error> {
@@ -136,7 +150,7 @@ pub(crate) async fn replace(
 /// PATCH: a merge, as deep as it goes.
 pub(crate) async fn merge(
     State(app): AppState,
-    asker: Asker,
+    WriteAccess(asker): WriteAccess,
     Names(id): Names<String>,
     request: Request,
 ) -> Result<Response, Error> {
@@ -150,7 +164,7 @@ pub(crate) async fn merge(
 /// POST of attributes.
 pub(crate) async fn append(
     State(app): AppState,
-    asker: Asker,
+    WriteAccess(asker): WriteAccess,
     Names(id): Names<String>,
     request: Request,
 ) -> Result<Response, Error> {
@@ -164,7 +178,7 @@ pub(crate) async fn append(
 /// PATCH of attributes: each is replaced as a whole.
 pub(crate) async fn update(
     State(app): AppState,
-    asker: Asker,
+    WriteAccess(asker): WriteAccess,
     Names(id): Names<String>,
     request: Request,
 ) -> Result<Response, Error> {
@@ -211,7 +225,7 @@ async fn changed(
 /// PATCH of an attribute: what is left out stays.
 pub(crate) async fn change_attribute(
     State(app): AppState,
-    asker: Asker,
+    WriteAccess(asker): WriteAccess,
     Names((id, name)): Names<(String, String)>,
     request: Request,
 ) -> Result<Response, Error> {
@@ -222,7 +236,7 @@ pub(crate) async fn change_attribute(
 /// PUT of an attribute: one instance in the place of another.
 pub(crate) async fn replace_attribute(
     State(app): AppState,
-    asker: Asker,
+    WriteAccess(asker): WriteAccess,
     Names((id, name)): Names<(String, String)>,
     request: Request,
 ) -> Result<Response, Error> {
@@ -269,7 +283,7 @@ async fn attribute(
 /// DELETE of an attribute, or of one instance.
 pub(crate) async fn delete_attribute(
     State(app): AppState,
-    asker: Asker,
+    WriteAccess(asker): WriteAccess,
     Names((id, name)): Names<(String, String)>,
     uri: Uri,
     headers: HeaderMap,
@@ -296,7 +310,7 @@ pub(crate) async fn delete_attribute(
 /// DELETE of one.
 pub(crate) async fn delete(
     State(app): AppState,
-    asker: Asker,
+    WriteAccess(asker): WriteAccess,
     Names(id): Names<String>,
     uri: Uri,
     headers: HeaderMap,
@@ -310,7 +324,12 @@ pub(crate) async fn delete(
 }
 
 /// DELETE of all that a query selects.
-pub(crate) async fn purge(State(app): AppState, asker: Asker, uri: Uri, headers: HeaderMap) -> Result<Response, Error> {
+pub(crate) async fn purge(
+    State(app): AppState,
+    WriteAccess(asker): WriteAccess,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, Error> {
     let context = context(&app, &asker, &headers).await?;
     let parameters = Parameters::of(&uri, &Selection::PARAMETERS)?;
     let selection = Selection::of(&parameters, &context)?;
@@ -318,7 +337,7 @@ pub(crate) async fn purge(State(app): AppState, asker: Asker, uri: Uri, headers:
     let types = selection.types();
     let page = listing::Page { types: types.as_deref(), offset: 0, limit: PURGED, counts: false };
     loop {
-        let found = listing::find(&app, tenant, page, |entity| selection.selects(entity)).await?;
+        let found = listing::find(&app, tenant, &asker.visibility(), page, |entity| selection.selects(entity)).await?;
         if found.entities.is_empty() {
             return Ok(asker.answer(StatusCode::NO_CONTENT));
         }

@@ -11,10 +11,11 @@ use futures_util::future::BoxFuture;
 use sqlx::Row as _;
 use tokio::sync::{mpsc, oneshot};
 
-use self::reports::{ID, Report, of_object, read};
+use self::reports::{Report, of_object, read};
 use super::App;
 use super::entities::{Changed, Stored, prepare, settle};
 use super::error::Error;
+use super::visibility::MIRRORED_ID as ID;
 use crate::access::DEFAULT_TENANT;
 use crate::base::supervisor::supervised;
 use crate::line::backlog::TopicKey;

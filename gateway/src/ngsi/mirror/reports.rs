@@ -13,9 +13,8 @@ use crate::ngsi::entity::changing::{Existing, create};
 use crate::ngsi::entity::reading::{Fragment, NewAttribute, NewInstance};
 use crate::ngsi::entity::{Attribute, Entity, Json, Kind};
 use crate::ngsi::query::geometry;
+use crate::ngsi::visibility::MIRRORED_ID as ID;
 
-/// What the URIs of the entities begin with.
-pub(super) const ID: &str = "urn:ngsi-ld:ManagedObject:";
 /// The type that all of them have.
 const TYPE: &str = "ManagedObject";
 const POSITION: &str = "c8y_Position";

@@ -5,6 +5,7 @@ pub(crate) mod index;
 pub(crate) mod notice;
 pub(crate) mod notifier;
 pub(crate) mod requests;
+mod secrets;
 pub(crate) mod status;
 pub(crate) mod subscription;
 pub(crate) mod timing;
@@ -29,6 +30,14 @@ use crate::store::Statement;
 /// The consumer of the topic of a subscription.
 pub(crate) const CONSUMER: &str = "notifications";
 
+/// The topic of a subscription is named by this prefix and its row.
+const TOPIC_PREFIX: &str = "ngsi-ld:";
+
+/// Whether `topic` is the queue of a subscription.
+pub(crate) fn is_notification_queue(topic: &TopicKey) -> bool {
+    topic.name.strip_prefix(TOPIC_PREFIX).is_some_and(|row| row.parse::<u64>().is_ok())
+}
+
 /// Bounds the lines on lost notifications in a second.
 static LOSSES: LazyLock<Throttle> = LazyLock::new(|| Throttle::new(20));
 
@@ -43,6 +52,9 @@ pub(crate) struct Terms {
     pub(crate) told_in: Arc<Context>,
     /// What it means.
     pub(crate) meaning: Meaning,
+    /// The user whose rights limit the notifications. `None` if it was created without a login, or before users were
+    /// recorded.
+    pub(crate) subscriber: Option<Arc<str>>,
 }
 
 /// A subscription.
@@ -90,7 +102,8 @@ impl<'a> Happened<'a> {
 impl Subscription {
     /// One that nothing was heard of yet.
     pub(crate) fn new(id: &str, row: u64, tenant: &Tenant, created_ms: i64, terms: Terms, status: Status) -> Self {
-        let topic = TopicKey { tenant: tenant.clone(), name: format!("ngsi-ld:{row}").into(), non_persistent: false };
+        let topic =
+            TopicKey { tenant: tenant.clone(), name: format!("{TOPIC_PREFIX}{row}").into(), non_persistent: false };
         Self {
             id: id.into(),
             row,

@@ -10,6 +10,7 @@ use crate::ngsi::App;
 use crate::ngsi::entity::changing::Change;
 use crate::ngsi::entity::rendering::{Members, Object, Related, Shown, View};
 use crate::ngsi::entity::{Attribute, Entity, Instance, Kind};
+use crate::ngsi::visibility::Visibility;
 use crate::store::StoreError;
 
 pub(super) const API: ApiName = ApiName::new("entities", "entities".len());
@@ -19,6 +20,12 @@ const RELATED: usize = 100;
 pub(crate) const CONTEXT: &str = "@context";
 
 impl Terms {
+    /// Which entities notifications may contain: those that the subscriber may read at this moment.
+    pub(crate) fn visibility(&self, app: &App, tenant: &Tenant) -> Visibility {
+        let Some(subscriber) = &self.subscriber else { return Visibility::All };
+        app.auth.principal(tenant, subscriber).as_ref().map_or(Visibility::NoDevices, Visibility::of)
+    }
+
     fn view<'a>(&'a self, related: &'a Related) -> View<'a> {
         let meaning = &self.meaning;
         View {
@@ -117,6 +124,7 @@ impl Terms {
 pub(crate) async fn related(
     app: &App,
     tenant: &Tenant,
+    visibility: &Visibility,
     meaning: &Meaning,
     entity: &Entity,
 ) -> Result<Related, StoreError> {
@@ -127,7 +135,9 @@ pub(crate) async fn related(
             if found.len() == RELATED || found.contains_key(&*id) || *id == *entity.id {
                 continue;
             }
-            if let Some(stored) = app.entities.get(tenant, &id).await? {
+            if visibility.includes(&app.store, tenant, &id).await?
+                && let Some(stored) = app.entities.get(tenant, &id).await?
+            {
                 next.extend(objects(&stored.entity));
                 found.insert(id.into(), stored.entity);
             }

@@ -12,14 +12,17 @@ use serde_json::{Map, Value, json};
 use sqlx::Row as _;
 
 use super::notifier::SubscriptionNotifier;
+use super::secrets;
 use super::status::Status;
 use super::subscription::{Meaning, cleaned, translated};
 use super::{CONSUMER, Subscription, Terms};
+use crate::access::AuthError;
 use crate::base::json::Invalid;
 use crate::base::message::Tenant;
 use crate::base::random::random;
 use crate::base::supervisor::supervised;
 use crate::base::time;
+use crate::http::problem::{Kind as Common, Problem};
 use crate::http::request::Names;
 use crate::line::plugin_loading::{LoadError, Loading, Stage};
 use crate::line::routes_in_force::Route;
@@ -33,8 +36,9 @@ use crate::ngsi::entity::NULL;
 use crate::ngsi::error::{Error, Kind};
 use crate::ngsi::names::is_uri;
 use crate::ngsi::query::values::ValueQuery;
-use crate::ngsi::request::{Asker, Document, accepted, context, found};
+use crate::ngsi::request::{Asker, Document, ReadAccess, WriteAccess, accepted, context, found};
 use crate::ngsi::subscriptions::endpoint::{Accept, Address};
+use crate::ngsi::visibility::{Visibility, has_mirrored_entities};
 use crate::ngsi::{App, AppState};
 use crate::plugin::World;
 use crate::store::{Statement, Value as Column};
@@ -42,7 +46,11 @@ use crate::store::{Statement, Value as Column};
 const PATH: &str = "/ngsi-ld/v1/subscriptions";
 
 /// POST.
-pub(crate) async fn create(State(app): AppState, asker: Asker, request: Request) -> Result<Response, Error> {
+pub(crate) async fn create(
+    State(app): AppState,
+    WriteAccess(asker): WriteAccess,
+    request: Request,
+) -> Result<Response, Error> {
     let (parts, body) = request.into_parts();
     Parameters::of(&parts.uri, &["local"])?;
     let document = Document::read(&app, &asker, &parts.headers, body).await?;
@@ -59,7 +67,8 @@ pub(crate) async fn create(State(app): AppState, asker: Asker, request: Request)
         Some(id) => Arc::new(document.context.at(&format!("{}{}{id}", asker.base_url, library::PATH))),
         None => document.context.clone(),
     };
-    let terms = read(&app, &asker.tenant, members, context).await?;
+    let subscriber = asker.principal.as_ref().map(|principal| principal.user.clone());
+    let terms = read(&app, &asker.tenant, members, context, subscriber).await?;
     check(&app, &terms)?;
     app.tenants.create(&asker.tenant).await?;
     let row = app.ids.take(1, &app.writer).await?;
@@ -68,6 +77,10 @@ pub(crate) async fn create(State(app): AppState, asker: Asker, request: Request)
     let loading = Loading { registry: &app.registry, tenant: &asker.tenant, stage: Stage::Asked };
     let route = route(loading, &subscription, extension).await?;
     let _subscribing = app.subscribing.lock().await;
+    // The tenant may have been removed since the caller logged in.
+    if asker.principal.is_some() && !app.auth.knows(&asker.tenant) {
+        return Err(AuthError::BadCredentials.into());
+    }
     loading.still_there(route.extension.plugins()).await?;
     let limit = app.config.limits.subscriptions_per_tenant;
     if app.subscriptions.count(&asker.tenant) >= limit {
@@ -99,14 +112,19 @@ pub(crate) async fn create(State(app): AppState, asker: Asker, request: Request)
 }
 
 /// GET of a page.
-pub(crate) async fn list(State(app): AppState, asker: Asker, uri: Uri, headers: HeaderMap) -> Result<Response, Error> {
+pub(crate) async fn list(
+    State(app): AppState,
+    ReadAccess(asker): ReadAccess,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, Error> {
     let accept = accepted(&headers, false)?;
     let context = context(&app, &asker, &headers).await?;
     let parameters = Parameters::of(&uri, &[&Parameters::OF_PAGES[..], &["options", "local", "sysAttrs"]].concat())?;
     let page @ Page { offset, limit, .. } = parameters.page()?;
     let all = app.subscriptions.list(asker.existing(&app)?);
     let shown = all.iter().skip(offset).take(limit);
-    let shown: Vec<_> = shown.map(|one| render(&app, one, &context, accept, &parameters).to_string()).collect();
+    let shown: Vec<_> = shown.map(|one| render(&app, &asker, one, &context, accept, &parameters).to_string()).collect();
     let mut answer = found(accept, &context, format!("[{}]", shown.join(",")));
     parameters.tell(PATH, page, all.len(), answer.headers_mut());
     apply_preference(&headers, answer.headers_mut());
@@ -116,7 +134,7 @@ pub(crate) async fn list(State(app): AppState, asker: Asker, uri: Uri, headers: 
 /// GET of one.
 pub(crate) async fn get(
     State(app): AppState,
-    asker: Asker,
+    ReadAccess(asker): ReadAccess,
     Names(id): Names<String>,
     uri: Uri,
     headers: HeaderMap,
@@ -125,7 +143,7 @@ pub(crate) async fn get(
     let context = context(&app, &asker, &headers).await?;
     let parameters = Parameters::of(&uri, &["options", "local", "sysAttrs"])?;
     let subscription = existing(&app, &asker, &id)?;
-    let body = render(&app, &subscription, &context, accept, &parameters).to_string();
+    let body = render(&app, &asker, &subscription, &context, accept, &parameters).to_string();
     let mut answer = found(accept, &context, body);
     apply_preference(&headers, answer.headers_mut());
     Ok(asker.answer(answer))
@@ -146,7 +164,7 @@ fn apply_preference(asked: &HeaderMap, answer: &mut HeaderMap) {
 /// PATCH: each member is replaced as a whole.
 pub(crate) async fn update(
     State(app): AppState,
-    asker: Asker,
+    WriteAccess(asker): WriteAccess,
     Names(id): Names<String>,
     request: Request,
 ) -> Result<Response, Error> {
@@ -161,6 +179,7 @@ pub(crate) async fn update(
     }
     let extension = new.remove("tidegate").map(|_| Extension::of(&document.text)).transpose()?;
     let old = subscription.terms();
+    let subscriber = subscriber_after_change(&app, &asker, &old).await?;
     restore_uri(&mut new, &old);
     check_query(&mut new, &document.context, &old)?;
     let is_due = new.contains_key("expiresAt");
@@ -172,7 +191,7 @@ pub(crate) async fn update(
             members.insert(name, value);
         }
     }
-    let terms = read(&app, &asker.tenant, members, old.context.clone()).await?;
+    let terms = read(&app, &asker.tenant, members, old.context.clone(), subscriber).await?;
     if is_due {
         check(&app, &terms)?;
     } else {
@@ -187,10 +206,11 @@ pub(crate) async fn update(
     };
     let (context, mut statements) = contexts(&terms);
     statements.push(Statement {
-        sql: "UPDATE ngsi_subscription SET body = ?, context = ? WHERE id = ?",
+        sql: "UPDATE ngsi_subscription SET body = ?, context = ?, subscriber = ? WHERE id = ?",
         values: vec![
             Column::Text(json!(terms.members).to_string()),
             context,
+            subscriber_column(&terms),
             Column::Int(subscription.row.cast_signed()),
         ],
     });
@@ -207,8 +227,30 @@ pub(crate) async fn update(
     Ok(asker.answer(StatusCode::NO_CONTENT))
 }
 
+/// Whose rights apply to a subscription once `asker` has changed it.
+///
+/// A user who may not read all devices must not gain the rights of another subscriber by redirecting that user's
+/// notifications, including those that are already queued.
+async fn subscriber_after_change(app: &App, asker: &Asker, old: &Terms) -> Result<Option<Arc<str>>, Error> {
+    let Some(principal) = &asker.principal else { return Ok(old.subscriber.clone()) };
+    if asker.visibility() == Visibility::All || old.subscriber.as_ref() == Some(&principal.user) {
+        return Ok(old.subscriber.clone());
+    }
+    if app.config.ngsi.mirror || has_mirrored_entities(&app.store, &asker.tenant).await? {
+        let message = "Access is denied. This subscription belongs to another user and may deliver data of devices. \
+                       Changing it needs ROLE_INVENTORY_READ, ROLE_MEASUREMENT_READ, ROLE_EVENT_READ and \
+                       ROLE_ALARM_READ.";
+        return Err(Problem::new(Common::Forbidden, message).into());
+    }
+    Ok(Some(principal.user.clone()))
+}
+
 /// DELETE, with all that was not delivered.
-pub(crate) async fn delete(State(app): AppState, asker: Asker, Names(id): Names<String>) -> Result<Response, Error> {
+pub(crate) async fn delete(
+    State(app): AppState,
+    WriteAccess(asker): WriteAccess,
+    Names(id): Names<String>,
+) -> Result<Response, Error> {
     let _subscribing = app.subscribing.lock().await;
     let subscription = existing(&app, &asker, &id)?;
     let values = vec![Column::Int(subscription.row.cast_signed())];
@@ -221,7 +263,7 @@ pub(crate) async fn delete(State(app): AppState, asker: Asker, Names(id): Names<
 
 /// Goes on with the subscriptions of earlier runs.
 pub(crate) async fn resume(app: &Arc<App>) -> anyhow::Result<()> {
-    let sql = "SELECT id, tenant, name, context, body, plugins, status, created FROM ngsi_subscription ORDER BY id";
+    let sql = "SELECT id, tenant, name, context, body, plugins, status, created, subscriber FROM ngsi_subscription ORDER BY id";
     let mut waiting = Vec::new();
     let mut known = Known::load(app).await?;
     for row in sqlx::query(sql).fetch_all(&app.store).await? {
@@ -231,7 +273,8 @@ pub(crate) async fn resume(app: &Arc<App>) -> anyhow::Result<()> {
         let members: Map<String, Value> = serde_json::from_str(row.try_get(4)?)?;
         let meaning = Meaning::read(&members, &context);
         let meaning = meaning.with_context(|| format!("subscription {name} of {tenant} cannot be read"))?;
-        let terms = Terms { members, context, told_in, meaning };
+        let subscriber = row.try_get::<Option<&str>, _>(8)?.map(Arc::from);
+        let terms = Terms { members, context, told_in, meaning, subscriber };
         let status = serde_json::from_str(row.try_get(6)?).unwrap_or_default();
         let subscription = Subscription::new(name, id.cast_unsigned(), &tenant, row.try_get(7)?, terms, status);
         let subscription = Arc::new(subscription);
@@ -345,14 +388,20 @@ async fn route(
 }
 
 /// What a client wants, in the terms of `context`.
-async fn read(app: &App, tenant: &Tenant, members: Map<String, Value>, context: Arc<Context>) -> Result<Terms, Error> {
+async fn read(
+    app: &App,
+    tenant: &Tenant,
+    members: Map<String, Value>,
+    context: Arc<Context>,
+    subscriber: Option<Arc<str>>,
+) -> Result<Terms, Error> {
     let told_in = match members.get("jsonldContext") {
         None => context.clone(),
         Some(url @ Value::String(text)) if is_uri(text) => app.contexts.context(tenant, url).await?,
         Some(_) => return Err(Error::bad("jsonldContext: must be a URL")),
     };
     let meaning = Meaning::read(&members, &context)?;
-    Ok(Terms { members, context, told_in, meaning })
+    Ok(Terms { members, context, told_in, meaning, subscriber })
 }
 
 /// Refuses what would never be sent.
@@ -400,8 +449,8 @@ fn object(document: &Document) -> Result<Map<String, Value>, Error> {
 
 fn insert(subscription: &Subscription, terms: &Terms, context: Column, extension: &Extension) -> Statement {
     Statement {
-        sql: "INSERT INTO ngsi_subscription(id, tenant, name, context, body, plugins, status, created)
-              VALUES (?, ?, ?, ?, ?, ?, '{}', ?)",
+        sql: "INSERT INTO ngsi_subscription(id, tenant, name, context, body, plugins, status, created, subscriber)
+              VALUES (?, ?, ?, ?, ?, ?, '{}', ?, ?)",
         values: vec![
             Column::Int(subscription.row.cast_signed()),
             Column::Text(subscription.topic.tenant.to_string()),
@@ -410,8 +459,13 @@ fn insert(subscription: &Subscription, terms: &Terms, context: Column, extension
             Column::Text(json!(terms.members).to_string()),
             Column::Text(plugins(extension)),
             Column::Int(subscription.created_ms),
+            subscriber_column(terms),
         ],
     }
+}
+
+fn subscriber_column(terms: &Terms) -> Column {
+    terms.subscriber.as_ref().map_or(Column::Null, |user| Column::Text(user.to_string()))
 }
 
 fn plugins(extension: &Extension) -> String {
@@ -431,6 +485,7 @@ fn restore_uri(new: &mut Map<String, Value>, old: &Terms) {
 /// A subscription as a client sees it, in the terms of `context`.
 fn render(
     app: &App,
+    asker: &Asker,
     subscription: &Subscription,
     context: &Arc<Context>,
     accept: Accept,
@@ -459,6 +514,9 @@ fn render(
     let route = app.routes.get(&subscription.topic.tenant, subscription.row);
     if let Some(extension) = route.as_ref().and_then(|route| route.extension.rendered()) {
         shown.insert("tidegate".to_owned(), serde_json::to_value(extension).unwrap_or_default());
+    }
+    if !asker.may_write() {
+        secrets::hide(&mut shown);
     }
     if parameters.has_option("sysAttrs") {
         shown.insert("createdAt".to_owned(), time::text(subscription.created_ms).into());

@@ -209,13 +209,15 @@ async fn periodic(app: &App, subscription: &Subscription) -> Result<Vec<Arc<Mess
     let types: Option<Vec<Vec<&str>>> = selectors.iter().map(|selector| selector.types.necessary()).collect();
     let types = types.map(|types| types.concat()).filter(|types| !types.is_empty());
     let page = Page { types: types.as_deref(), offset: 0, limit: app.config.limits.bulk_count, counts: false };
-    let found = find(app, &subscription.topic.tenant, page, |entity| terms.meaning.selects(entity)).await?;
+    let tenant = &subscription.topic.tenant;
+    let visibility = terms.visibility(app, tenant);
+    let found = find(app, tenant, &visibility, page, |entity| terms.meaning.selects(entity)).await?;
     if found.total > page.limit {
         lose(app, subscription, "more entities match than limits.bulk_count; the newest are left out").await;
     }
     let mut messages = Vec::new();
     for Stored { entity, .. } in &found.entities {
-        let related = notice::related(app, &subscription.topic.tenant, &terms.meaning, entity).await?;
+        let related = notice::related(app, tenant, &visibility, &terms.meaning, entity).await?;
         let news = (Action::Update, terms.state(entity, &related));
         let own = notice::messages(subscription, &terms, entity, news, &related);
         if notice::admit(app, subscription, &own) {

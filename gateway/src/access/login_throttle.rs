@@ -1,0 +1,185 @@
+//! Backoff for failed logins.
+//!
+//! Attempts with the same key run one at a time, in order of arrival, and each waits out the delay that earlier
+//! failures have earned. So parallel connections gain nothing. No attempt is rejected, so a client with the right
+//! password is delayed but never locked out. A queue holds at most one attempt per open connection.
+
+use std::hash::Hash;
+use std::num::NonZeroUsize;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use lru::LruCache;
+use tokio::sync::OwnedMutexGuard;
+use tokio::time::{Instant, sleep_until};
+
+use super::Peer;
+
+/// Failures that cause no delay: people mistype.
+const FREE_FAILURES: u32 = 10;
+/// Each further failure adds this much to the delay, up to [`MAX_DELAY`].
+const DELAY_STEP: Duration = Duration::from_millis(50);
+/// Kept short, because legitimate clients behind the same address share the queue.
+const MAX_DELAY: Duration = Duration::from_secs(1);
+/// Failures are forgotten after this long without a new one. A success does not reset them, or a client could
+/// alternate its guesses with a login of its own.
+const RESET_AFTER: Duration = Duration::from_secs(60);
+/// Keys that are tracked, about 250 bytes each. The least recently used one is evicted.
+const MAX_KEYS: NonZeroUsize = NonZeroUsize::new(8_192).expect("not zero");
+
+/// Failure counts and queues by key.
+pub(crate) struct LoginThrottle<K: Hash + Eq>(Mutex<LruCache<K, Arc<Entry>>>);
+
+#[derive(Default)]
+struct Entry {
+    /// Fair: tokio hands it over in order of arrival.
+    queue: Arc<tokio::sync::Mutex<()>>,
+    counts: Mutex<Counts>,
+}
+
+#[derive(Default)]
+struct Counts {
+    failures: u32,
+    last_failure: Option<Instant>,
+    /// Attempts that have no outcome yet.
+    pending: u32,
+}
+
+/// One login attempt. Dropping it counts as a failure unless [`Attempt::forgive`] was called, so a client cannot avoid
+/// the count by disconnecting as soon as it can tell the outcome.
+pub(crate) struct Attempt {
+    entry: Arc<Entry>,
+    is_failure: bool,
+    /// Released after the failure is counted, so that the next attempt sees it.
+    lock: Option<OwnedMutexGuard<()>>,
+}
+
+impl<K: Hash + Eq> LoginThrottle<K> {
+    pub(crate) fn new() -> Self {
+        Self(Mutex::new(LruCache::sparse(MAX_KEYS)))
+    }
+
+    /// Registers an attempt.
+    pub(crate) fn begin(&self, key: K) -> Attempt {
+        let entry = lock(&self.0).get_or_insert(key, Arc::default).clone();
+        lock(&entry.counts).pending += 1;
+        Attempt { entry, is_failure: true, lock: None }
+    }
+
+    /// Whether `key` has used up its free failures, counting attempts that may still fail.
+    pub(super) fn is_throttled(&self, key: &K) -> bool {
+        lock(&self.0).get(key).is_some_and(|entry| {
+            let counts = lock(&entry.counts);
+            counts.recent_failures().saturating_add(counts.pending) > FREE_FAILURES
+        })
+    }
+}
+
+impl Attempt {
+    /// Waits for earlier attempts and for the backoff. Returns false if the client disconnects meanwhile.
+    pub(crate) async fn wait(&mut self, peer: &Peer) -> bool {
+        let wait = async {
+            self.lock = Some(self.entry.queue.clone().lock_owned().await);
+            // Read once, so that failures counted meanwhile cannot hold this attempt back for ever.
+            let deadline = lock(&self.entry.counts).backoff_end();
+            if let Some(deadline) = deadline {
+                sleep_until(deadline).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = wait => true,
+            () = peer.closed() => false,
+        }
+    }
+
+    /// Ends the attempt without counting a failure.
+    pub(super) fn forgive(mut self) {
+        self.is_failure = false;
+    }
+
+    /// Failures of this key so far, if they are enough to delay this attempt.
+    pub(crate) fn excess_failures(&self) -> Option<u32> {
+        Some(lock(&self.entry.counts).recent_failures()).filter(|failures| *failures > FREE_FAILURES)
+    }
+}
+
+impl Drop for Attempt {
+    fn drop(&mut self) {
+        let mut counts = lock(&self.entry.counts);
+        counts.pending -= 1;
+        if self.is_failure {
+            counts.failures = counts.recent_failures().saturating_add(1);
+            counts.last_failure = Some(Instant::now());
+        }
+    }
+}
+
+impl Counts {
+    fn recent_failures(&self) -> u32 {
+        if self.last_failure.is_some_and(|last| last.elapsed() < RESET_AFTER) { self.failures } else { 0 }
+    }
+
+    fn backoff_end(&self) -> Option<Instant> {
+        let steps = self.recent_failures().checked_sub(FREE_FAILURES).filter(|steps| *steps > 0)?;
+        Some(self.last_failure? + DELAY_STEP.saturating_mul(steps).min(MAX_DELAY))
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use std::net::Ipv4Addr;
+
+    use super::*;
+
+    fn peer() -> Peer {
+        Peer::new(Ipv4Addr::LOCALHOST.into())
+    }
+
+    #[test]
+    fn the_delay_grows_to_its_limit_and_is_forgotten() {
+        let now = Instant::now();
+        let delay = |failures, last: Instant| {
+            Counts { failures, last_failure: Some(last), pending: 0 }.backoff_end().map(|end| end - last)
+        };
+        assert_eq!(delay(FREE_FAILURES, now), None);
+        assert_eq!(delay(FREE_FAILURES + 2, now), Some(2 * DELAY_STEP));
+        assert_eq!(delay(u32::MAX, now), Some(MAX_DELAY));
+        assert_eq!(delay(u32::MAX, now.checked_sub(RESET_AFTER).unwrap()), None);
+    }
+
+    #[test]
+    fn pending_and_abandoned_attempts_count_and_successful_ones_do_not() {
+        let throttle = LoginThrottle::new();
+        let begin_many = || (0..=FREE_FAILURES).map(|_| throttle.begin(1)).collect::<Vec<_>>();
+        let pending = begin_many();
+        assert!(throttle.is_throttled(&1) && !throttle.is_throttled(&2));
+        pending.into_iter().for_each(Attempt::forgive);
+        assert!(!throttle.is_throttled(&1));
+        drop(begin_many());
+        throttle.begin(1).forgive();
+        assert!(throttle.is_throttled(&1));
+    }
+
+    #[test]
+    fn the_number_of_keys_is_bounded() {
+        let throttle = LoginThrottle::new();
+        (0..2 * MAX_KEYS.get()).for_each(|key| drop(throttle.begin(key)));
+        assert_eq!(lock(&throttle.0).len(), MAX_KEYS.get());
+    }
+
+    #[tokio::test]
+    async fn a_closed_connection_leaves_the_queue() {
+        let throttle = LoginThrottle::new();
+        let mut first = throttle.begin(1);
+        assert!(first.wait(&peer()).await);
+        let gone = peer();
+        drop(gone.close_on_drop());
+        assert!(!throttle.begin(1).wait(&gone).await);
+    }
+}

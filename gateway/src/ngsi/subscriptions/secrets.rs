@@ -1,0 +1,56 @@
+//! Hides the parts of a subscription that can hold credentials from users who may only read it.
+
+use serde_json::{Map, Value, json};
+
+const MASK: &str = "***";
+/// The keys of `notifierInfo` whose values the gateway defines.
+const PUBLIC_KEYS: [&str; 2] = ["MQTT-Version", "MQTT-QoS"];
+
+/// Masks a rendered subscription.
+pub(super) fn hide(subscription: &mut Map<String, Value>) {
+    let endpoint = subscription.get_mut("notification").and_then(|notification| notification.get_mut("endpoint"));
+    if let Some(endpoint) = endpoint {
+        hide_in_endpoint(endpoint);
+    }
+    if let Some(extension) = subscription.get_mut("tidegate") {
+        hide_settings(extension);
+    }
+}
+
+fn hide_in_endpoint(endpoint: &mut Value) {
+    if let Some(Value::String(uri)) = endpoint.get_mut("uri") {
+        *uri = masked_uri(uri);
+    }
+    for (list, public_keys) in [("receiverInfo", &[][..]), ("notifierInfo", &PUBLIC_KEYS)] {
+        for pair in endpoint.get_mut(list).and_then(Value::as_array_mut).into_iter().flatten() {
+            let key = pair["key"].as_str().unwrap_or_default();
+            if !public_keys.iter().any(|public| public.eq_ignore_ascii_case(key)) {
+                *pair = json!({"key": key, "value": MASK});
+            }
+        }
+    }
+}
+
+/// Masks the query, and the user name as well as the password: some brokers take an access token as the user name.
+fn masked_uri(uri: &str) -> String {
+    let Some((scheme, rest)) = uri.split_once("://") else { return MASK.to_owned() };
+    let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+    let rest = authority.rsplit_once('@').map_or_else(|| rest.to_owned(), |(_, host)| format!("{MASK}@{host}{path}"));
+    match rest.split_once('?') {
+        Some((before, _)) => format!("{scheme}://{before}?{MASK}"),
+        None => format!("{scheme}://{rest}"),
+    }
+}
+
+/// Masks the settings of all plugins. Those of a metadata plugin, for example, can set an `Authorization` header.
+fn hide_settings(value: &mut Value) {
+    match value {
+        Value::Array(elements) => elements.iter_mut().for_each(hide_settings),
+        Value::Object(fields) => {
+            for (name, field) in fields {
+                if name == "settings" { *field = MASK.into() } else { hide_settings(field) }
+            }
+        }
+        _ => {}
+    }
+}
