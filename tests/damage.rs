@@ -220,12 +220,6 @@ async fn recover_at_start_handles_damage_that_the_start_finds() {
     gateway.stop().await;
     gateway.set_env("TIDEGATE_STORE__RECOVER_AT_START", "true");
     gateway.restart_process().await;
-    // On a slow machine the check at the start can run out of time before it reaches the page.
-    if !gateway.stderr().contains("has been recovered") {
-        let _ = gateway.get(ALL_MEASUREMENTS).send().await;
-        gateway.ended_badly().await;
-        gateway.restart_process().await;
-    }
     let saved = gateway.get(ALL_MEASUREMENTS).await.expect(200).json()["measurements"].as_array().unwrap().len();
     assert!((stored - 60..stored).contains(&saved), "{saved} of {stored}");
 }

@@ -387,6 +387,9 @@ impl Directory {
         let Config { limits, store, .. } = Config::load(config, environment())?;
         let lock = lock(data)?.context("the gateway is running, use --url")?;
         let store = Store::open(data, &store).await.context("the database cannot be used")?;
+        if let Some(loss) = &store.data_loss {
+            crate::cli::output::eprint(&format!("tidegate: {loss}"));
+        }
         Ok(Self { store, limits, _lock: lock })
     }
 

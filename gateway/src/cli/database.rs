@@ -78,11 +78,17 @@ pub(crate) async fn backup(args: BackupArgs) -> anyhow::Result<()> {
 /// # Errors
 /// When anything is, or the database cannot be read.
 pub(crate) async fn check(args: CheckArgs) -> anyhow::Result<()> {
+    let mut findings = Vec::new();
     let (file, _lock) = match (args.file, args.data) {
         (Some(file), _) => (file, None),
         (None, data) => {
             let data = data.context("a file or --data must say what to check")?;
-            (data.join(FILE_NAME), Some(hold(&data)?))
+            let lock = hold(&data)?;
+            if store::has_damaged_log(&data) {
+                findings
+                    .push("the write-ahead log is damaged or cut short: a start would lose its last commits".into());
+            }
+            (data.join(FILE_NAME), Some(lock))
         }
     };
     if file.is_dir() {
@@ -95,7 +101,7 @@ pub(crate) async fn check(args: CheckArgs) -> anyhow::Result<()> {
     if file.metadata()?.len() == 0 {
         bail!("{} is empty: it holds no database", file.display());
     }
-    let findings = store::check(&file).await.with_context(|| format!("{} is not sound", file.display()))?;
+    findings.extend(store::check(&file).await.with_context(|| format!("{} is not sound", file.display()))?);
     if findings.is_empty() {
         return print(&[format!("{} is sound", file.display())]);
     }

@@ -38,6 +38,7 @@ pub use read_faults::{ReadFault, damage_found, read_fault};
 pub use recover::{RecoverError, Report, recover};
 pub use transaction::{CursorRow, Effect, MessageRow, ObjectRow, Statement, Transaction, Value};
 pub use unclean_stop::DataLoss;
+pub use wal_inspection::has_damaged_log;
 pub use write_connection::Writing;
 
 use migrations::MIGRATIONS;
@@ -88,7 +89,7 @@ pub enum StoreError {
     )]
     Lost,
     /// Some of the file is not what SQLite wrote.
-    #[error("the database is damaged ({0}); `tidegate check` says more; restore a backup")]
+    #[error("the database is damaged ({0}); `tidegate check` says more; restore a backup, or run `tidegate recover`")]
     Damaged(String),
     /// Somebody else holds a lock on the file.
     #[error("another program has locked the database; close it, then try again")]

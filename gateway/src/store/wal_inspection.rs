@@ -11,7 +11,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use super::write_ahead_log::{FRAME_BYTES, HEADER_BYTES as FRAME_HEADER_BYTES};
-use super::{beside, wal_of};
+use super::{FILE_NAME, beside, wal_of};
 
 const LOG_HEADER_BYTES: usize = 32;
 /// With the lowest bit set, checksums read the data as big-endian words.
@@ -106,6 +106,12 @@ impl WalInspection {
         let [end, .., before_last_commit] = self.commit_ends;
         (if only_last_commit { before_last_commit } else { 0 })..end
     }
+}
+
+/// Whether a start in the data directory `dir` would lose commits. The caller holds its lock and has no database open.
+#[must_use]
+pub fn has_damaged_log(dir: &Path) -> bool {
+    WalInspection::of(&dir.join(FILE_NAME)).is_ok_and(|log| log.is_some_and(|log| log.has_lost_commits))
 }
 
 /// The number of frames that the index lists, if it is intact, belongs to this log, and has frames that no checkpoint has

@@ -8,6 +8,7 @@ use anyhow::{Context as _, bail};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use super::database;
 use super::first_start::{FirstAdmin, first_admin};
 use crate::access::accounts::load_users;
 use crate::access::{Authenticator, ConsumerTokens, KeyKind, LoginTokens, SigningKey};
@@ -83,10 +84,7 @@ pub(super) async fn build(
     }
     let unusable = || format!("the database in {} cannot be used", data.display());
     let Store { writer: mut writing, readers, long_reads, data_loss } =
-        Store::open(data, &config.store).await.with_context(unusable)?;
-    if let Some(loss) = &data_loss {
-        tracing::error!("{loss}");
-    }
+        database::open(data, &config.store).await.with_context(unusable)?;
     let consumer_key = SigningKey::open(data, KeyKind::Consumer)?;
     let login_key = SigningKey::open(data, KeyKind::Login)?;
     let messaging_keys =

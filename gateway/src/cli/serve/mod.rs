@@ -1,5 +1,6 @@
 //! `tidegate serve`: puts the modules together, runs them, and stops them in order.
 
+mod database;
 mod first_start;
 mod gateway;
 mod listeners;
@@ -110,7 +111,12 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     let base_url = config.http.public_url.as_deref().unwrap_or(&url).trim_end_matches('/').to_owned();
     let (ready, mqtt) = (listeners.ready(), listeners.mqtt(config.mqtt.addr));
     let (ports, summary) = (listeners.tls_ports(config.dsh.mqtts_port), listeners.summary(config.mqtt.addr));
-    let Gateway { app, mut writer, first_admin, waiting } = build(config, &args.data, metrics, ports, summary).await?;
+    let recovers = config.store.recover_at_start;
+    let Gateway { app, mut writer, first_admin, waiting } =
+        match build(config, &args.data, metrics, ports, summary).await {
+            Ok(gateway) => gateway,
+            Err(error) => return Err(database::after_failed_start(error, &args.data, recovers)),
+        };
     let loading = tokio::spawn(supervised("plugin loading", load_plugins(app.cumulocity.clone(), waiting)));
     if tokio::time::timeout(PLUGINS_WAIT, loading).await.is_err() {
         tracing::warn!("plugins are still being loaded; messages for them are held until they are");
@@ -147,6 +153,7 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
 
     tokio::select! {
         () = signals.wait() => {}
+        error = database::needs_recovery(&args.data, recovers) => return Err(error),
         // It never ends by itself but for this: nobody knows any more what is on the disk.
         ended = &mut writer => return ended?.map_err(Into::into),
     }

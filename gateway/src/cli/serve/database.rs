@@ -1,0 +1,74 @@
+//! Opens the database for `serve`, and recovers it if `store.recover_at_start` allows.
+
+use std::fs::{self, File};
+use std::future::pending;
+use std::path::Path;
+
+use anyhow::{Context as _, anyhow};
+
+use crate::base::config::{self, Durability};
+use crate::store::{self, DataLoss, ReadFault, RecoverError, Report, Store, StoreError};
+
+/// A running gateway leaves this file when it finds damage, because the quick check of a start may not reach that page.
+const DAMAGE_MARKER: &str = "damage-found";
+const WILL_RECOVER: &str = "the database is damaged; the next start will recover it (store.recover_at_start)";
+
+/// Opens the store, and logs any loss of data.
+pub(super) async fn open(data: &Path, config: &config::Store) -> anyhow::Result<Store> {
+    let marker = data.join(DAMAGE_MARKER);
+    // A recovery also saves the commits behind a damaged frame of the log. With `second`, power cuts leave such frames.
+    let is_suspect = || marker.exists() || config.durability == Durability::Commit && store::has_damaged_log(data);
+    let mut recovered = config.recover_at_start && is_suspect() && recover(data).await?;
+    let mut store = match Store::open(data, config).await {
+        // An interrupted recovery leaves no database.
+        Err(error @ (StoreError::Damaged(_) | StoreError::Lost)) if config.recover_at_start => {
+            tracing::error!(%error, "recovering the database, as store.recover_at_start asks");
+            recovered |= recover(data).await?;
+            Store::open(data, config).await?
+        }
+        opened => opened?,
+    };
+    let _ = fs::remove_file(marker);
+    if recovered {
+        store.data_loss = Some(DataLoss::Recovered);
+    }
+    if let Some(loss) = &store.data_loss {
+        tracing::error!("{loss}");
+    }
+    Ok(store)
+}
+
+/// Returns false if the database turns out to be sound, as after a read error that did not last.
+async fn recover(data: &Path) -> anyhow::Result<bool> {
+    let report = store::recover(data, |step| tracing::info!("recovery: {step}")).await;
+    let report = report.context("it is damaged and could not be recovered")?;
+    report.to_string().lines().filter(|line| !line.is_empty()).for_each(|line| tracing::warn!("recovery: {line}"));
+    Ok(!matches!(report, Report::Sound))
+}
+
+/// With `recover_at_start`, resolves once damage is found, with the error that the gateway should exit with.
+pub(super) async fn needs_recovery(data: &Path, recover_at_start: bool) -> anyhow::Error {
+    if recover_at_start {
+        store::damage_found().await;
+        // If the disk takes no writes, a restart would change nothing, and this process can still deliver what is readable.
+        if request_recovery(data) {
+            return anyhow!(WILL_RECOVER);
+        }
+    }
+    pending().await
+}
+
+/// A start can also meet damage after it has opened the database, while it loads topics, users or devices.
+pub(super) fn after_failed_start(error: anyhow::Error, data: &Path, recover_at_start: bool) -> anyhow::Error {
+    let is_damaged = matches!(store::read_fault(), Some(ReadFault::Damaged(_)));
+    let recovery_failed = error.chain().any(|cause| cause.is::<RecoverError>());
+    if recover_at_start && is_damaged && !recovery_failed && request_recovery(data) {
+        return error.context(WILL_RECOVER);
+    }
+    error
+}
+
+fn request_recovery(data: &Path) -> bool {
+    let created = File::create(data.join(DAMAGE_MARKER));
+    created.inspect_err(|error| tracing::error!(%error, "the damaged database cannot be marked for recovery")).is_ok()
+}
