@@ -1,1 +1,219 @@
-//! Simulated power cuts.
+//! Simulated power cuts: everything that the gateway has confirmed must survive one. See `docs/power-cuts.md`.
+//!
+//! A scenario runs the real process under strace while the workloads of all promises use it. The result is a history of
+//! disk operations and confirmations. For each cut in that history, the disk model builds an image, the real gateway
+//! starts on it, and each promise checks what had been confirmed before the cut.
+#![cfg(target_os = "linux")]
+
+mod client;
+mod cuts;
+mod disk;
+mod history;
+mod machine;
+mod promises;
+mod recorder;
+mod scenarios;
+mod strace;
+mod verify;
+
+use std::collections::BTreeMap;
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+use std::time::Instant;
+use std::{env, fs, thread};
+
+use self::cuts::Cut;
+use self::disk::{Disk, Image};
+use self::history::{Event, History, Phase};
+use self::machine::{Machine, write_image};
+use self::promises::PROMISES;
+use self::scenarios::{CONTROL, SCENARIOS, Scenario};
+use self::verify::{Outcome, verify};
+use crate::harness::{Dice, binary};
+
+const SEED: &str = "POWER_CUT_SEED";
+const DEFAULT_CUTS: usize = 100;
+/// A longer run records each scenario several times, since threads interleave differently each time.
+const MAX_CUTS_PER_RECORDING: usize = 25;
+const WORKERS: usize = 2;
+
+/// One recording of a scenario, and the cuts in it.
+struct Job {
+    scenario: &'static Scenario,
+    cuts: usize,
+    dice: Dice,
+}
+
+/// Spreads the cuts evenly over the selected scenarios.
+fn plan(mut dice: Dice) -> Vec<Job> {
+    let total = env::var("POWER_CUT_COUNT").map_or(DEFAULT_CUTS, |count| count.parse().expect("POWER_CUT_COUNT"));
+    let prefix = env::var("POWER_CUT_SCENARIO").unwrap_or_default();
+    let selected: Vec<_> = SCENARIOS.iter().filter(|scenario| scenario.name.starts_with(&prefix)).collect();
+    assert!(!selected.is_empty(), "POWER_CUT_SCENARIO is none of {:?}", SCENARIOS.each_ref().map(|it| it.name));
+    let share = |total: usize, parts: usize, index: usize| (total + index) / parts;
+    let mut jobs = vec![Job { scenario: &CONTROL, cuts: 1, dice: dice.split() }];
+    for (index, scenario) in selected.iter().enumerate() {
+        let cuts = share(total, selected.len(), index);
+        let recordings = cuts.div_ceil(MAX_CUTS_PER_RECORDING);
+        let job = |index| Job { scenario, cuts: share(cuts, recordings, index), dice: dice.split() };
+        jobs.extend((0..recordings).map(job));
+    }
+    jobs
+}
+
+#[derive(Default)]
+struct Totals {
+    images: usize,
+    in_start: usize,
+    in_checkpoint: usize,
+    checked: usize,
+    lost: usize,
+    failed_images: usize,
+}
+
+impl Totals {
+    fn add(&mut self, cut: &Cut, outcome: &Outcome) {
+        self.images += 1;
+        self.in_start += usize::from(cut.phase == Phase::Start);
+        self.in_checkpoint += usize::from(cut.phase == Phase::Checkpoint);
+        self.checked += outcome.checked;
+        self.lost += outcome.lost.values().sum::<usize>();
+        self.failed_images += usize::from(!outcome.problems.is_empty());
+    }
+}
+
+#[derive(Default)]
+struct Summary {
+    scenarios: BTreeMap<&'static str, Totals>,
+    /// Without the control.
+    total: Totals,
+}
+
+impl Summary {
+    fn print(&self) {
+        report("| scenario | images | in a start | in a checkpoint | confirmations checked | lost | failed images |");
+        report("|---|---|---|---|---|---|---|");
+        let row = |name: &'static str| Some((name, self.scenarios.get(name)?));
+        let rows = SCENARIOS.iter().filter_map(|scenario| row(scenario.name));
+        for (name, totals) in rows.chain([("total", &self.total)]).chain(row(CONTROL.name)) {
+            let Totals { images, in_start, in_checkpoint, checked, lost, failed_images } = totals;
+            report(&format!(
+                "| {name} | {images} | {in_start} | {in_checkpoint} | {checked} | {lost} | {failed_images} |"
+            ));
+        }
+    }
+}
+
+/// Writes past the output capture of the test runner, so that a long run shows its progress.
+fn report(line: &str) {
+    writeln!(std::io::stderr(), "{line}").unwrap();
+}
+
+fn block_on<T>(work: impl Future<Output = T>) -> T {
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(work)
+}
+
+/// Applies operations to the disk. For the control, flushes have no effect.
+fn advance(disk: &mut Disk, events: &[Event], ignore_flushes: bool) {
+    for event in events {
+        match event {
+            Event::Disk(disk::Operation::FlushEnded { .. }) if ignore_flushes => {}
+            Event::Disk(operation) => disk.apply(operation),
+            _ => {}
+        }
+    }
+}
+
+async fn run_job(machine: &Machine, job: Job, summary: &Mutex<Summary>) {
+    let Job { scenario, cuts, mut dice } = job;
+    let (began, is_control) = (Instant::now(), scenario.name == CONTROL.name);
+    let history = scenario.record(machine, &mut dice).await;
+    let recording_seconds = began.elapsed().as_secs_f32();
+    let (mut disk, mut position) = (Disk::new(&Image::new()), history.first_cut);
+    advance(&mut disk, &history.events[..position], false);
+    let mut failed = 0;
+    for cut in cuts::choose(&history, scenario, cuts, &mut dice) {
+        advance(&mut disk, &history.events[position..cut.position], is_control);
+        position = cut.position;
+        let image_dice = dice.split();
+        let image = disk.after_cut(cut.damage, &mut image_dice.clone());
+        let outcome = verify(machine, scenario, &image, &history.events[..position]).await;
+        if is_control {
+            // This proves that the check of each promise can fail.
+            for name in PROMISES.iter().map(|promise| promise.name) {
+                assert!(outcome.lost.contains_key(name), "without flushes, {name} lost nothing: {outcome:#?}");
+            }
+        } else if !outcome.problems.is_empty() {
+            report(&format!("FAILED: {}, {cut:?}\n  {}", scenario.name, outcome.problems.join("\n  ")));
+            failed += 1;
+            // A history has tens of megabytes, so only the first failure of a recording is kept.
+            if failed == 1 {
+                keep(scenario, &history, &cut, &image, &outcome, image_dice.seed());
+            }
+        }
+        let mut summary = summary.lock().unwrap();
+        summary.scenarios.entry(scenario.name).or_default().add(&cut, &outcome);
+        if !is_control {
+            summary.total.add(&cut, &outcome);
+        }
+    }
+    let (done, seconds) = (summary.lock().unwrap().total.images, began.elapsed().as_secs_f32() - recording_seconds);
+    report(&format!(
+        "{done:5} images so far; {}: recorded in {recording_seconds:.1} s, {cuts} images in {seconds:.1} s",
+        scenario.name
+    ));
+}
+
+/// Saves a failed cut for [`replay`]. The seed alone cannot repeat it, because each recording is different.
+fn keep(scenario: &Scenario, history: &History, cut: &Cut, image: &Image, outcome: &Outcome, seed: u64) {
+    let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("power-cuts/{}-{seed}", scenario.name));
+    write_image(&directory.join("image"), image);
+    let saved = (scenario.name, cut, &history.events[..cut.position]);
+    fs::write(directory.join("cut.json"), serde_json::to_vec(&saved).unwrap()).unwrap();
+    fs::write(directory.join("gateway.log"), &outcome.log).unwrap();
+    report(&format!(
+        "  The image and the gateway's log are in {0}. To repeat this cut:\n  \
+         TEST_BINARY={1} POWER_CUT_REPLAY={0} {SEED}={seed} cargo test --test e2e power_cut:: -- --ignored",
+        directory.display(),
+        binary(),
+    ));
+}
+
+async fn replay(directory: PathBuf, mut dice: Dice) {
+    let saved = fs::read(directory.join("cut.json")).expect("POWER_CUT_REPLAY");
+    let (name, cut, events): (String, Cut, Vec<Event>) = serde_json::from_slice(&saved).unwrap();
+    let scenario = SCENARIOS.iter().find(|scenario| scenario.name == name).unwrap();
+    let mut disk = Disk::new(&Image::new());
+    advance(&mut disk, &events, false);
+    let image = disk.after_cut(cut.damage, &mut dice);
+    assert!(image == machine::read_image(&directory.join("image")), "{SEED} is wrong, or the kept image was changed");
+    let outcome = verify(&Machine::new().await, scenario, &image, &events).await;
+    assert!(outcome.problems.is_empty(), "{name}, {cut:?}\n  {}\n{}", outcome.problems.join("\n  "), outcome.log);
+}
+
+#[test]
+#[ignore = "needs programs that .ci/run installs"]
+fn nothing_confirmed_is_lost() {
+    let dice = Dice::new(SEED);
+    if let Some(directory) = env::var_os("POWER_CUT_REPLAY") {
+        return block_on(replay(directory.into(), dice));
+    }
+    report(&format!("{SEED}={}", dice.seed()));
+    let (jobs, summary) = (Mutex::new(plan(dice).into_iter()), Mutex::default());
+    let next_job = || jobs.lock().unwrap().next();
+    let work = async || {
+        let machine = Machine::new().await;
+        while let Some(job) = next_job() {
+            run_job(&machine, job, &summary).await;
+        }
+    };
+    thread::scope(|scope| {
+        for _ in 0..WORKERS {
+            scope.spawn(|| block_on(work()));
+        }
+    });
+    let summary = summary.into_inner().unwrap();
+    summary.print();
+    assert_eq!(summary.total.failed_images, 0, "some images failed; see FAILED above");
+}

@@ -56,7 +56,7 @@ UPDATE meta SET v = 6 WHERE k = 'message_id';
 "#;
 
 /// What later formats have besides, with the path where it is read and what is found there.
-const LATER_ROWS: [(i64, &str, &str, &str); 5] = [
+pub(crate) const LATER_ROWS: [(i64, &str, &str, &str); 5] = [
     (
         14,
         r#"INSERT INTO managed_object(id, tenant, type, created, updated, body) VALUES (1010, 'edge', 'text/plain', 1793534400000, 1793534400000,
@@ -115,6 +115,11 @@ async fn migrations() -> Migrator {
 /// Stops the gateway, and gives it the database that a version with the migrations up to `format` has left.
 async fn leave(gateway: &mut Gateway, endpoint: &Endpoint, format: i64) {
     gateway.stop().await;
+    write_old_database(gateway, &endpoint.url("/in"), format).await;
+}
+
+/// Replaces the database of a stopped gateway with one of `format`, whose push consumer sends to `push_url`.
+pub(crate) async fn write_old_database(gateway: &Gateway, push_url: &str, format: i64) {
     let mut database = gateway.database().await;
     let hash: String =
         sqlx::query_scalar("SELECT hash FROM user WHERE name = 'admin'").fetch_one(&mut database).await.unwrap();
@@ -127,7 +132,7 @@ async fn leave(gateway: &mut Gateway, endpoint: &Endpoint, format: i64) {
     let mut all = migrations().await;
     all.migrations.to_mut().retain(|one| one.version <= format);
     all.run(&mut database).await.unwrap();
-    let mut rows = RELEASED_ROWS.replace("HASH", &hash).replace("URI", &endpoint.url("/in"));
+    let mut rows = RELEASED_ROWS.replace("HASH", &hash).replace("URI", push_url);
     LATER_ROWS.iter().filter(|(since, ..)| *since <= format).for_each(|(_, more, ..)| rows.push_str(more));
     sqlx::raw_sql(AssertSqlSafe(rows)).execute(&mut database).await.unwrap();
     database.close().await.unwrap();

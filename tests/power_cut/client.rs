@@ -1,0 +1,89 @@
+//! The administrator's client. It returns errors, because a gateway may die under load or lack data after a cut.
+
+use std::panic::AssertUnwindSafe;
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use flowsdk::mqtt_serde::control_packet::MqttPacket;
+use futures_util::FutureExt as _;
+use serde_json::Value;
+
+use crate::harness::{Answer, Call, Consumer, Gateway, Mqtt, USER, eventually, in_time};
+
+pub(super) struct Client<'a> {
+    pub(super) gateway: &'a Gateway,
+    pub(super) password: String,
+}
+
+/// Sends a request, and fails unless the status is 2xx.
+pub(super) async fn succeed(call: Call) -> Result<Answer> {
+    let answer = in_time("an answer", call.send()).await.map_err(|error| anyhow!(error))?;
+    ensure!((200..300).contains(&answer.status), "status {}: {:.300}", answer.status, answer.text());
+    Ok(answer)
+}
+
+/// Turns a panic into an error. The harness panics when a connection fails or an answer takes too long.
+pub(super) async fn without_panic(work: impl Future<Output = Result<()>>) -> Result<()> {
+    AssertUnwindSafe(work).catch_unwind().await.unwrap_or_else(|_| Err(anyhow!("panicked; see the test's output")))
+}
+
+/// Publishes with QoS 1, and waits for the PUBACK.
+pub(super) async fn publish(mqtt: &mut Mqtt, topic: &str, payload: String) -> Result<()> {
+    mqtt.try_publish(topic, payload).await;
+    match mqtt.next().await {
+        Some(MqttPacket::PubAck3(_)) => Ok(()),
+        other => bail!("no PUBACK but {other:?}"),
+    }
+}
+
+/// A string field of a JSON object.
+pub(super) fn text(object: &Value, field: &str) -> Result<String> {
+    Ok(object[field].as_str().with_context(|| format!("no {field} in {object}"))?.to_owned())
+}
+
+impl Client<'_> {
+    /// Returns the body of the answer; null if it has none.
+    async fn send(&self, call: Call, path: &str) -> Result<Value> {
+        let answer = succeed(call.user(USER, &self.password)).await.with_context(|| path.to_owned())?;
+        Ok(if answer.body.is_empty() { Value::Null } else { answer.json() })
+    }
+
+    pub(super) async fn get(&self, path: &str) -> Result<Value> {
+        self.send(self.gateway.get(path), path).await
+    }
+
+    pub(super) async fn post(&self, path: &str, body: &Value) -> Result<Value> {
+        self.send(self.gateway.post(path, body), path).await
+    }
+
+    pub(super) async fn put(&self, path: &str, body: &Value) -> Result<Value> {
+        self.send(self.gateway.put(path, body), path).await
+    }
+
+    pub(super) async fn delete(&self, path: &str) -> Result<Value> {
+        self.send(self.gateway.delete(path), path).await
+    }
+
+    /// The array in an answer, at this JSON pointer.
+    pub(super) async fn list(&self, path: &str, pointer: &str) -> Result<Vec<Value>> {
+        match self.get(path).await?.pointer_mut(pointer).map(Value::take) {
+            Some(Value::Array(items)) => Ok(items),
+            other => bail!("{path}: no list but {other:?}"),
+        }
+    }
+
+    /// Creates a device, and returns its id.
+    pub(super) async fn device(&self) -> Result<String> {
+        text(&self.post("/inventory/managedObjects", &serde_json::json!({"c8y_IsDevice": {}})).await?, "id")
+    }
+
+    pub(super) async fn mqtt(&self, client_id: &str, password: &str) -> Result<Mqtt> {
+        let connected = Mqtt::connect(self.gateway.listener("mqtt"), client_id, USER, password).await;
+        connected.map_err(|code| anyhow!("the MQTT connection was refused with code {code}"))
+    }
+
+    /// Connects as soon as the gateway has closed the consumer's previous connection.
+    pub(super) async fn consumer(&self, token: &str) -> Result<Consumer> {
+        let connect = async || Some(self.gateway.consumer_with(token).await).filter(|it| !matches!(it, Err(409)));
+        eventually("the consumer connects", connect).await.map_err(|status| anyhow!("the consumer got status {status}"))
+    }
+}

@@ -1,0 +1,47 @@
+//! The result of a recording: disk operations and confirmations in one order.
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::disk::Operation;
+
+pub(super) struct History {
+    /// They begin with an empty disk.
+    pub(super) events: Vec<Event>,
+    /// The events before this position only set the scenario up.
+    pub(super) first_cut: usize,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Event {
+    Disk(Operation),
+    /// The gateway wrote this to standard output.
+    Printed(String),
+    /// The gateway accepted a request with this password of the administrator.
+    LoggedIn(String),
+    /// A promise has created what its workload needs.
+    Prepared {
+        promise: String,
+        setup: Value,
+    },
+    /// A client has received a confirmation, so many milliseconds after the recording began.
+    Confirmed {
+        promise: String,
+        fact: Value,
+        time_ms: u64,
+    },
+    Began(Phase),
+}
+
+/// What the gateway is doing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Phase {
+    /// From the launch until the first answer. This includes an upgrade.
+    Start,
+    /// A consumer receives waiting messages, and no client writes.
+    Redelivery,
+    Load,
+    /// The part of [`Phase::Load`] in which the database file has unflushed writes.
+    Checkpoint,
+    Stop,
+}

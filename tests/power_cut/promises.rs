@@ -1,0 +1,57 @@
+//! What the gateway promises to keep. Each promise is a module with three functions:
+//!
+//! - `prepare` creates what the workload needs, and returns its ids and tokens.
+//! - `run` is the workload. It records each confirmation that it receives.
+//! - `check` runs after a cut that came later than `prepare`. It looks for each confirmation before the cut, and
+//!   returns an error for any other violation, such as a reused id.
+
+mod entities;
+pub(super) mod messages;
+mod mqtt;
+mod rest;
+mod streams;
+mod tokens;
+mod upgrade;
+
+use anyhow::Result;
+use futures_util::future::LocalBoxFuture;
+use serde_json::Value;
+
+use super::client::Client;
+use super::recorder::Workload;
+use super::verify::Check;
+
+pub(super) struct Promise {
+    pub(super) name: &'static str,
+    pub(super) prepare: for<'a> fn(&'a Client<'_>) -> LocalBoxFuture<'a, Result<Value>>,
+    pub(super) run: for<'a> fn(&'a Workload<'_>) -> LocalBoxFuture<'a, Result<()>>,
+    pub(super) check: for<'a> fn(&'a mut Check<'_>) -> LocalBoxFuture<'a, Result<()>>,
+}
+
+macro_rules! promise {
+    ($module:ident) => {
+        Promise {
+            name: stringify!($module),
+            prepare: |client| Box::pin($module::prepare(client)),
+            run: |workload| Box::pin($module::run(workload)),
+            check: |check| Box::pin($module::check(check)),
+        }
+    };
+}
+
+/// Every scenario runs and checks all of these.
+pub(super) const PROMISES: &[Promise] =
+    &[promise!(rest), promise!(mqtt), MESSAGES, promise!(streams), promise!(entities), promise!(tokens)];
+
+pub(super) const MESSAGES: Promise = promise!(messages);
+
+/// It has no workload, because an earlier release has confirmed its data.
+pub(super) const UPGRADE: Promise = Promise {
+    name: "upgrade",
+    prepare: |_| unreachable!("the scenario brings the database"),
+    run: |_| unreachable!("the scenario brings the database"),
+    check: |check| Box::pin(upgrade::check(check)),
+};
+
+/// Higher than the number of any round. A check uses it for what it creates after the cut.
+const AFTER_CUT: u64 = 1_000_000;

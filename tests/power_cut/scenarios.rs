@@ -1,0 +1,164 @@
+//! What the gateway goes through before the power fails.
+
+use std::os::unix::process::ExitStatusExt as _;
+use std::time::Duration;
+
+use serde_json::json;
+
+use super::history::Phase::{Checkpoint, Load, Redelivery, Start, Stop};
+use super::history::{History, Phase};
+use super::machine::{DATA, Machine, directories};
+use super::promises::{MESSAGES, PROMISES, UPGRADE, messages};
+use super::recorder::Recorder;
+use super::strace::Flushes;
+use crate::harness::Dice;
+
+pub(super) struct Scenario {
+    pub(super) name: &'static str,
+    script: Script,
+    /// The phases that random cuts fall into, in rotation.
+    pub(super) cut_in: &'static [Phase],
+    /// For the recording and for the start after the cut.
+    pub(super) config: &'static str,
+    pub(super) login_file: bool,
+    /// The cut garbles a page that is being written.
+    pub(super) garble: bool,
+    /// Data that was confirmed less than this before the cut may be lost.
+    pub(super) grace_ms: u64,
+}
+
+#[derive(Clone, Copy)]
+enum Script {
+    /// So many rounds of load on an installed gateway.
+    Steady(u64),
+    /// Load that lasts several seconds.
+    Paced,
+    /// On a disk that has only these directories.
+    FirstStart(&'static [&'static str]),
+    /// From the database whose newest migration has this number.
+    Upgrade(i64),
+    /// A flush fails, and the gateway exits and is restarted.
+    FailedFlush,
+    /// The gateway is killed between writing a commit and flushing it, and is restarted.
+    Killed,
+}
+
+const STEADY: Scenario = Scenario {
+    name: "steady",
+    script: Script::Steady(40),
+    cut_in: &[Checkpoint, Load, Checkpoint, Stop, Load],
+    config: "",
+    login_file: false,
+    garble: false,
+    grace_ms: 0,
+};
+const STARTING: Scenario = Scenario { cut_in: &[Start, Start, Start, Load], ..STEADY };
+const RESTARTING: Scenario = Scenario { cut_in: &[Start, Load], ..STEADY };
+
+pub(super) static SCENARIOS: [Scenario; 10] = [
+    STEADY,
+    Scenario { name: "garbled-block", garble: true, cut_in: &[Load, Load, Checkpoint], ..STEADY },
+    Scenario {
+        name: "durability-second",
+        script: Script::Paced,
+        cut_in: &[Load],
+        config: "[store]\ndurability = 'second'",
+        // One second, plus a flush on a busy machine.
+        grace_ms: 3000,
+        ..STEADY
+    },
+    Scenario { name: "first-start-new-directory", script: Script::FirstStart(&[]), ..STARTING },
+    Scenario { name: "first-start-empty-directory", script: Script::FirstStart(&[DATA]), ..STARTING },
+    Scenario {
+        name: "first-start-login-file",
+        script: Script::FirstStart(&[DATA, "etc"]),
+        login_file: true,
+        ..STARTING
+    },
+    Scenario {
+        name: "upgrade-0012",
+        script: Script::Upgrade(12),
+        config: "[store]\nbackup_before_upgrade = true",
+        ..STARTING
+    },
+    Scenario { name: "upgrade-0020", script: Script::Upgrade(20), ..STARTING },
+    Scenario { name: "failed-flush", script: Script::FailedFlush, ..RESTARTING },
+    Scenario { name: "killed", script: Script::Killed, ..RESTARTING },
+];
+
+/// The model ignores the flushes of this scenario, so every promise must find a loss.
+pub(super) static CONTROL: Scenario =
+    Scenario { name: "control: flushes ignored", script: Script::Steady(10), ..STEADY };
+
+/// Enough for each workload to do all that it does, and too few for a checkpoint, which would hide a missing flush.
+const FEW_ROUNDS: u64 = 5;
+
+impl Scenario {
+    pub(super) async fn record(&self, machine: &Machine, dice: &mut Dice) -> History {
+        let image = match self.script {
+            Script::FirstStart(existing) => directories(existing),
+            Script::Upgrade(format) => machine.installed_earlier(format).await,
+            _ => machine.installed(),
+        };
+        let mut recorder = Recorder::new(machine, self, &image);
+        if let Script::Upgrade(format) = self.script {
+            recorder.assume(&UPGRADE, json!({"format": format, "copy": self.config.contains("backup_before_upgrade")}));
+        }
+        recorder.start(Flushes::Slow).await;
+        match self.script {
+            Script::FirstStart(_) | Script::Upgrade(_) => {
+                recorder.begin(Load);
+                recorder.prepare().await;
+                recorder.load(FEW_ROUNDS).await;
+            }
+            Script::Steady(rounds) => {
+                recorder.prepare().await;
+                recorder.end_setup();
+                recorder.begin(Load);
+                recorder.load(rounds).await;
+            }
+            Script::Paced => {
+                // The setup must not be among what the cut may take.
+                recorder.prepare().await;
+                recorder.stop().await;
+                recorder.start(Flushes::Slow).await;
+                recorder.end_setup();
+                // A phase of its own gets a cut at its end, when the first ids of this process are still unflushed.
+                recorder.begin(Load);
+                recorder.load(1).await;
+                recorder.begin(Load);
+                for _ in 0..12 {
+                    tokio::time::sleep(Duration::from_millis(350)).await;
+                    recorder.load(2).await;
+                }
+            }
+            Script::FailedFlush | Script::Killed => {
+                recorder.prepare().await;
+                recorder.stop().await;
+                self.crash(&mut recorder, dice).await;
+                recorder.end_setup();
+                recorder.start(Flushes::Slow).await;
+                recorder.begin(Redelivery);
+                messages::receive_waiting(&recorder.workload(&MESSAGES, 0..0)).await.unwrap();
+                recorder.begin(Load);
+                recorder.load(FEW_ROUNDS).await;
+            }
+        }
+        recorder.stop().await;
+        recorder.finish()
+    }
+
+    /// Runs a gateway under load until a flush ends it.
+    async fn crash(&self, recorder: &mut Recorder<'_>, dice: &mut Dice) {
+        // More than any thread flushes during a start, so it is the flush of a commit.
+        let flush = 25 + dice.below(15);
+        let is_killed = matches!(self.script, Script::Killed);
+        recorder.start(if is_killed { Flushes::KillAt(flush) } else { Flushes::FailAt(flush) }).await;
+        // With only that workload, the unflushed commit has a message, which the next process then delivers.
+        let loaded = recorder.try_load(if is_killed { &[MESSAGES] } else { PROMISES }, 1000).await;
+        assert!(loaded.is_err(), "the gateway survived flush {flush}");
+        let status = recorder.wait_for_exit().await;
+        let expected = if is_killed { status.signal() == Some(libc::SIGKILL) } else { status.code() == Some(1) };
+        assert!(expected, "the gateway ended with {status}");
+    }
+}
