@@ -271,6 +271,7 @@ async fn lost_topics_consumers_devices_and_counters_cost_no_message() {
     let device = get(&format!("/inventory/managedObjects/{}", site.device)).await;
     assert_eq!((&device["name"], &device["c8y_IsDevice"]), (&json!("pump"), &json!({})));
     assert_eq!(device["childDevices"]["references"].as_array().unwrap().len(), 1);
+    assert_eq!(get(STREAM).await["tenants"], json!(["edge"]));
     assert_eq!(get(&format!("{STREAM}/latest")).await["values"].as_array().unwrap().len(), 4);
 }
 

@@ -211,13 +211,13 @@ pub(super) const FALLBACKS: [Fallback; 8] = [
         )
     },
     Fallback {
-        restores: Restores::Partly("streams restored with default settings, which you should review"),
+        restores: Restores::Partly("streams restored with default settings, and open only to the tenant edge"),
         ..index(
             "stream",
             "sqlite_autoindex_stream_1",
             &[Text, Integer],
             "INSERT OR IGNORE INTO stream(name, id, created, body) VALUES (?, ?, unixepoch() * 1000,
-               json_object('retention', json_object('seconds', 86400, 'bytes', 104857600)))",
+               json_object('tenants', json_array('edge'), 'retention', json_object('seconds', 86400, 'bytes', 104857600)))",
         )
     },
     // Latest values are saved at least every 8 MiB, so the next start finds the unsaved ones by reading that much again.
