@@ -37,7 +37,12 @@ pub(crate) fn create_private_dir(path: &Path) -> io::Result<()> {
     let path = std::path::absolute(path)?;
     let missing = path.ancestors().take_while(|ancestor| !ancestor.exists()).count();
     DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
-    path.ancestors().skip(1).take(missing).try_for_each(|parent| File::open(parent)?.sync_all())
+    let mut flushes = path.ancestors().skip(1).map(|parent| File::open(parent)?.sync_all());
+    if missing == 0 {
+        // A killed process may have created it without the flush. But the parent need not be readable for this user.
+        let _ = flushes.next();
+    }
+    flushes.take(missing).collect()
 }
 
 /// Who else may write to a file or directory than this user and root, if somebody may; as in "belongs to the user 1000".

@@ -194,9 +194,9 @@ impl Store {
         let file = dir.join(FILE_NAME);
         let wal = WalInspection::of(&file);
         integrity::refuse_unusable(&file).await?;
-        let wal = wal.map_err(wal_error)?;
+        let wal = wal.map_err(|error| wal_error(&error))?;
         if let Some(wal) = wal.as_ref().filter(|wal| wal.has_commits()) {
-            wal.rewrite(&file, config.durability == config::Durability::Commit).map_err(wal_error)?;
+            wal.rewrite(&file, config.durability == config::Durability::Commit).map_err(|error| wal_error(&error))?;
         }
         let mut connection = options(Path::new(&padded_uri(&file)))
             .create_if_missing(true)
@@ -237,7 +237,7 @@ impl Store {
     }
 }
 
-fn wal_error(error: std::io::Error) -> StoreError {
+fn wal_error(error: &std::io::Error) -> StoreError {
     match error.kind() {
         std::io::ErrorKind::PermissionDenied => StoreError::NotPermitted,
         _ => StoreError::DiskFailed(error.to_string()),
