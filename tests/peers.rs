@@ -112,6 +112,17 @@ async fn paste(gateway: &Gateway, commands: &str, last: &str) -> String {
     shell.stdout()
 }
 
+/// Pastes a tutorial, which has to show a message and leave no subscription or consumer that could fill a topic later.
+async fn paste_tutorial(gateway: &Gateway, commands: &str) -> String {
+    const END: &str = "end of the tutorial";
+    let binary = crate::harness::binary();
+    let left = format!("{binary} subscriptions 2>&1\n{binary} consumers 2>&1\necho {END}");
+    let printed = paste(gateway, &format!("{commands}\n{left}"), END).await;
+    assert!(printed.contains(MESSAGE), "{printed}");
+    assert!(printed.contains("there are no subscriptions\nthere are no consumers\n"), "{printed}");
+    printed
+}
+
 // "The first start prints lines that can be pasted, and pasting them works."
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
@@ -120,7 +131,7 @@ async fn what_the_first_start_prints_can_be_pasted() {
     let printed = gateway.stdout();
     let lines: Vec<_> = printed.lines().filter_map(|line| line.strip_prefix("  ")).collect();
     assert!(lines.iter().any(|line| line.contains("listen --subscription")), "{printed}");
-    paste(&gateway, &lines.join("\n"), MESSAGE).await;
+    paste_tutorial(&gateway, &lines.join("\n")).await;
 }
 
 #[tokio::test]
@@ -135,11 +146,11 @@ async fn the_first_message_of_the_readme_can_be_pasted() {
     let readme = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/README.md"));
     let section = readme.split("\n## The first message\n").nth(1).unwrap().split("\n## ").next().unwrap();
     let blocks: Vec<_> = section.split("```sh\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
-    assert_eq!(blocks.len(), 3);
+    assert_eq!(blocks.len(), 4);
     // Other tests run at the same time, so MQTT is not where the clients look for it.
     let mqtt = gateway.listener("mqtt");
     let clients = ["mosquitto_pub", "mosquitto_sub"]
         .map(|name| format!("{name}() {{ command {name} -h {} -p {} \"$@\"; }}\n", mqtt.ip(), mqtt.port()));
-    let printed = paste(&gateway, &format!("{}{export}\n{}", clients.concat(), blocks.concat()), MESSAGE).await;
+    let printed = paste_tutorial(&gateway, &format!("{}{export}\n{}", clients.concat(), blocks.concat())).await;
     assert!(printed.contains("\nCREATE\nmessage-id:"), "{printed}");
 }

@@ -47,7 +47,7 @@ inside() {
   step "a first notification, by the lines of docs/installation.md"
   # shellcheck disable=SC2016 # These begin and end code in Markdown.
   mapfile -t lines < <(sed -n '/^```sh$/,/^```$/{/^```$/q;/^```/!p}' docs/installation.md)
-  [[ ${#lines[@]} -eq 5 && ${lines[0]} == 'sudo apt install '* ]] || fail "not the five lines: ${lines[*]}"
+  [[ ${#lines[@]} -eq 6 && ${lines[0]} == 'sudo apt install '* ]] || fail "not the six lines: ${lines[*]}"
   debian bash -c "${lines[0]}"
   while IFS=: read -r page link; do
     [[ -e ${page%/*}/$link ]] || fail "${page#"$root"} links to $link, which the package does not have"
@@ -67,6 +67,8 @@ inside() {
   step "an upgrade, with a message that waits and a setting that was changed"
   # shellcheck disable=SC2016 # That shell has the login.
   local -r login='export $(cat /var/lib/tidegate/admin.env);'
+  # The first lines have removed their subscription and consumer.
+  debian bash -c "$login ${lines[2]}"
   debian bash -c "$login tidegate device send pump1 200,c8y_Temperature,T,99.5,C"
   sed -i 's/^#format = .*/format = "json"/' "$root/etc/tidegate/tidegate.toml"
   dpkg-deb --raw-extract "$package" "$root/newer"

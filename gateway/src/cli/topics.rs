@@ -90,6 +90,18 @@ pub(crate) struct SubscriptionsArgs {
     /// Prints the answers of the gateway as JSON, each subscription with its canary
     #[arg(long)]
     json: bool,
+    #[command(subcommand)]
+    command: Option<SubscriptionsCommand>,
+}
+
+#[derive(Subcommand, Debug)]
+enum SubscriptionsCommand {
+    /// Deletes all subscriptions that feed a topic; its consumers and waiting messages stay
+    Remove {
+        /// The topic: the name of the subscriptions
+        #[arg(long, value_name = "NAME")]
+        topic: String,
+    },
 }
 
 /// Runs `tidegate topics`.
@@ -153,9 +165,20 @@ pub(crate) async fn consumers(args: ConsumersArgs) -> anyhow::Result<()> {
 /// # Errors
 /// As [`topics`].
 pub(crate) async fn subscriptions(args: SubscriptionsArgs) -> anyhow::Result<()> {
-    let SubscriptionsArgs { gateway, json } = args;
+    let SubscriptionsArgs { gateway, json, command } = args;
     let client = gateway.client()?;
     let mut subscriptions = client.pages("/notification2/subscriptions", "subscriptions").await?;
+    if let Some(SubscriptionsCommand::Remove { topic }) = command {
+        subscriptions.retain(|one| one["subscription"] == *topic);
+        if subscriptions.is_empty() {
+            bail!("there is no subscription '{topic}'; `tidegate subscriptions` lists them");
+        }
+        for id in subscriptions.iter().map(|one| text(&one["id"])) {
+            client.delete(&format!("/notification2/subscriptions/{}", path_segment(id))).await?;
+            print(&[format!("subscription {id} of {topic} is deleted")])?;
+        }
+        return Ok(());
+    }
     for subscription in subscriptions.iter_mut().filter(|one| plugins(one).next().is_some()) {
         let id = subscription_id(text(&subscription["id"])).map_err(anyhow::Error::msg)?;
         match client.get(&rollout::path(id)).await {

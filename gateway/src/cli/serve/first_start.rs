@@ -92,9 +92,11 @@ To see a message pass, paste this into a second terminal, in the same directory:
   export TIDEGATE_URL={url} TIDEGATE_USER={DEFAULT_TENANT}/{ADMIN} TIDEGATE_PASSWORD={password}{trust}
   {program} listen --subscription pumps --subscriber me --subscribe --apis measurements --count 0
   {program} device send pump1 200,c8y_Temperature,T,21.5,C
-  {program} listen --subscription pumps --subscriber me --count 1
+  {program} listen --subscription pumps --subscriber me --count 1 --unsubscribe
+  {program} subscriptions remove --topic pumps
 
 The device 'pump1' has sent a temperature over MQTT. It waited on disk until the consumer 'me' came back and acknowledged it.
+The consumer and the subscription are removed again, so that no messages pile up for them.
 "#
     )
 }
