@@ -67,6 +67,7 @@ pub(crate) async fn troubled() -> Gateway {
     }
     consumer.receive().await;
     consumer.close().await;
+    gateway.put("/tidegate/v1/streams/weather", &json!({})).await.expect(201);
     gateway.get("/metrics").anonymous().await.expect(401);
     gateway
 }

@@ -101,6 +101,7 @@ async fn the_reference_lists_exactly_the_metrics() {
     let mut subscription = forwarded("Sub1", &gateway.device("valve").await);
     subscription["tidegate"] = json!({"filters": [{"plugin": "mine"}]});
     gateway.subscribe(&subscription).await;
+    gateway.put("/tidegate/v1/streams/weather", &json!({})).await.expect(201);
     let documented = documented();
     let shown = eventually("retention has looked once", async || {
         let shown = shown(&gateway.get("/metrics").await.expect(200).text());

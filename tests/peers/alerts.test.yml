@@ -39,6 +39,21 @@ tests:
       - {series: 'tidegate_database_free_bytes{job="tidegate", instance="good"}', values: 50x90}
       - {series: 'tidegate_disk_available_bytes{job="tidegate", instance="bad"}', values: 9x90}
       - {series: 'tidegate_disk_available_bytes{job="tidegate", instance="good"}', values: 10x90}
+      # A store that is nearly full matters unless it deletes its oldest data.
+      - {series: 'tidegate_store_used_bytes{job="tidegate", instance="bad"}', values: 90x90}
+      - {series: 'tidegate_store_used_bytes{job="tidegate", instance="good"}', values: 90x90}
+      - {series: 'tidegate_store_capacity_bytes{job="tidegate", instance="bad"}', values: 99x90}
+      - {series: 'tidegate_store_capacity_bytes{job="tidegate", instance="good"}', values: 100x90}
+      - {series: 'tidegate_store_deletes_oldest{job="tidegate", instance="bad"}', values: 0x90}
+      - {series: 'tidegate_store_deletes_oldest{job="tidegate", instance="good"}', values: 1x90}
+      - {series: 'tidegate_store_full_in_seconds{job="tidegate", instance="bad"}', values: 86400x90}
+      - {series: 'tidegate_store_full_in_seconds{job="tidegate", instance="good"}', values: 2000000x90}
+      - {series: 'tidegate_stream_latest_bytes{job="tidegate", instance="bad", stream="weather"}', values: 90x90}
+      - {series: 'tidegate_stream_latest_bytes{job="tidegate", instance="good", stream="weather"}', values: 50x90}
+      - {series: 'tidegate_stream_latest_limit_bytes{job="tidegate", instance="bad"}', values: 100x90}
+      - {series: 'tidegate_stream_latest_limit_bytes{job="tidegate", instance="good"}', values: 100x90}
+      - {series: 'tidegate_publications_refused_total{job="tidegate", instance="bad", reason="invalid_row"}', values: 0+1x90}
+      - {series: 'tidegate_publications_refused_total{job="tidegate", instance="good", reason="row_warning"}', values: 0+1x90}
       - {series: 'process_resident_memory_bytes{job="tidegate", instance="bad"}', values: 95x90}
       - {series: 'process_resident_memory_bytes{job="tidegate", instance="good"}', values: 50x90}
       - {series: 'tidegate_memory_limit_bytes{job="tidegate", instance="bad"}', values: 100x90}
@@ -91,6 +106,9 @@ tests:
           - {labels: '{alertname="TidegateCommitsFail"}', value: 1}
           - {labels: '{alertname="TidegateDatabaseNearlyFull"}', value: 1}
           - {labels: '{alertname="TidegateDiskNearlyFull"}', value: 1}
+          - {labels: '{alertname="TidegateStoreFullSoon"}', value: 1}
+          - {labels: '{alertname="TidegateLatestValuesNearlyFull"}', value: 1}
+          - {labels: '{alertname="TidegatePublicationsRefused"}', value: 1}
           - {labels: '{alertname="TidegateMemoryNearlyFull"}', value: 1}
           - {labels: '{alertname="TidegateOutOfDescriptors"}', value: 1}
           - {labels: '{alertname="TidegateClockWrong"}', value: 1}

@@ -41,6 +41,14 @@ groups:
             With the reason quota, `tidegate consumers` shows the consumer whose messages fill the topic: start it or remove it. With any
             other one, `tidegate status` says what is wrong with the disk or the database.
 
+      - alert: TidegatePublicationsRefused
+        expr: sum by (job, instance, reason) (increase(tidegate_publications_refused_total{reason!="row_warning"}[15m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: Tidegate on {{ $labels.instance }} refuses MQTT publications ({{ $labels.reason }}), and their senders may not notice.
+          description: >-
+            `tidegate status` shows the client, topic and payload of the latest one, and why it was refused. docs/mqtt.md explains the reasons.
+
       - alert: TidegateTopicNearlyFull
         expr: tidegate_topic_bytes / tidegate_topic_quota_bytes > 0.8 and tidegate_topic_refuses_when_full == 1
         for: 5m
@@ -63,12 +71,12 @@ groups:
             Start the consumer. If that takes longer, keep messages for longer: `tidegate topics set {{ $labels.topic }} --ttl-seconds N`.
 
       - alert: TidegateMessagesLost
-        expr: sum by (job, instance, reason) (increase(tidegate_messages_dropped_total{reason=~"expired|plugin_fault"}[10m])) > 0
+        expr: sum by (job, instance, reason) (increase(tidegate_messages_dropped_total{reason=~"expired|full|plugin_fault"}[10m])) > 0
         labels: {severity: critical}
         annotations:
           summary: Consumers of Tidegate on {{ $labels.instance }} will not get some messages ({{ $labels.reason }}).
           description: >-
-            expired: `tidegate consumers` shows who is behind; start or remove that consumer. plugin_fault: `tidegate plugin list` shows which
+            expired, full: `tidegate consumers` shows who is behind; start or remove that consumer. plugin_fault: `tidegate plugin list` shows which
             plugin fails; upload a corrected version.
 
       - alert: TidegateConsumerLags
@@ -145,18 +153,35 @@ groups:
             full: make room on the disk or raise store.max_bytes. unwritable: `dmesg` and `mount` show whether the disk is read-only.
             locked: close the program that has the database open. failed: the log has the error.
 
+      # Above 80 %, or above 98 % if the store deletes its oldest data to make room.
       - alert: TidegateDatabaseNearlyFull
-        expr: (tidegate_database_bytes - tidegate_database_free_bytes) / tidegate_database_limit_bytes > 0.8
+        expr: tidegate_store_used_bytes / tidegate_store_capacity_bytes > 0.8 + 0.18 * tidegate_store_deletes_oldest
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The database of Tidegate on {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its limit.
+          summary: The database of Tidegate on {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its capacity.
           description: >-
-            When it is full, nothing is stored any more. Keep data for fewer days (`retention` in the configuration), let consumers catch up, or
-            raise store.max_bytes.
+            When it is full, nothing is stored any more. Keep data for fewer days (`retention` in the configuration), let consumers catch up,
+            raise store.max_bytes, free space on the disk, or set retention.when_full = "delete-oldest".
+
+      - alert: TidegateStoreFullSoon
+        expr: tidegate_store_full_in_seconds < 7 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: The database of Tidegate on {{ $labels.instance }} will be full in about {{ $value | humanizeDuration }}.
+          description: >-
+            Lower retention.measurements_days, raise store.max_bytes, free space on the disk, or set retention.when_full = "delete-oldest".
+
+      - alert: TidegateLatestValuesNearlyFull
+        expr: tidegate_stream_latest_bytes / on (job, instance) group_left tidegate_stream_latest_limit_bytes > 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The latest values of the stream {{ $labels.stream }} on {{ $labels.instance }} are {{ $value | humanizePercentage }} full.
+          description: When they are full, retained messages for new topics are refused. Clear some latest values, or raise dsh.latest_bytes.
 
       - alert: TidegateDiskNearlyFull
-        expr: tidegate_disk_available_bytes < tidegate_database_limit_bytes - tidegate_database_bytes
+        expr: tidegate_disk_available_bytes < tidegate_database_limit_bytes - tidegate_database_bytes and tidegate_store_deletes_oldest == 0
         for: 10m
         labels: {severity: warning}
         annotations:

@@ -1,6 +1,38 @@
 //! The processing mode of a request.
 
 use crate::base::json::Invalid;
+use crate::line::backlog::MissedTopics;
+use crate::line::pipeline::Request;
+
+/// How a request is carried out: its mode, and what a full topic does to it.
+#[derive(Clone, Debug)]
+pub struct Processing {
+    pub(crate) mode: ProcessingMode,
+    /// Set for MQTT publications. They are acknowledged although a topic is full, so the other topics must get their messages.
+    pub(crate) missed: Option<MissedTopics>,
+}
+
+impl Processing {
+    /// That of an HTTP request without the header.
+    pub(crate) fn persistent() -> Self {
+        Self { mode: ProcessingMode::Persistent, missed: None }
+    }
+
+    /// Whether the object is kept in the operational store.
+    pub(crate) fn stores(&self) -> bool {
+        self.mode.stores()
+    }
+
+    /// The same for the object at `index` in a group whose objects succeed or fail one by one.
+    pub(crate) fn for_object(&self, index: usize) -> Self {
+        Self { mode: self.mode, missed: self.missed.as_ref().map(|missed| missed.for_request(index)) }
+    }
+
+    /// An empty request to the pipeline.
+    pub(crate) fn into_request(self) -> Request {
+        Request { missed: self.missed, ..Request::default() }
+    }
+}
 
 /// What becomes of an object, from the header `X-Cumulocity-Processing-Mode`. Subscriptions hear of it in every mode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

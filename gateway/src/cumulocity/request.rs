@@ -5,13 +5,14 @@ use std::convert::Infallible;
 use axum::extract::FromRequestParts;
 use hyper::HeaderMap;
 use hyper::header::{HeaderName, HeaderValue};
+use hyper::http::Extensions;
 use hyper::http::request::Parts;
 use serde_json::Value;
 
 use super::error::ApiError;
 use super::fields::{missing, parse_id};
 use super::paging::{Envelope, PageRequest, Query};
-use super::processing_mode::ProcessingMode;
+use super::processing_mode::{Processing, ProcessingMode};
 use crate::base::json;
 use crate::base::json::{Invalid, Limits, Members};
 use crate::cumulocity::App;
@@ -80,8 +81,9 @@ pub(crate) fn elements<'a, T>(
     elements.into_iter().enumerate().map(read).collect()
 }
 
-/// What becomes of the objects of a request.
-pub(crate) fn processing_mode(headers: &HeaderMap) -> Result<ProcessingMode, ApiError> {
+/// What becomes of the objects of a request. Only requests made for MQTT publications have the extension `MissedTopics`.
+pub(crate) fn processing_mode(headers: &HeaderMap, extensions: &Extensions) -> Result<Processing, ApiError> {
     static HEADER: HeaderName = HeaderName::from_static("x-cumulocity-processing-mode");
-    Ok(ProcessingMode::of(headers.get(&HEADER).map(HeaderValue::as_bytes))?)
+    let mode = ProcessingMode::of(headers.get(&HEADER).map(HeaderValue::as_bytes))?;
+    Ok(Processing { mode, missed: extensions.get().cloned() })
 }

@@ -11,18 +11,17 @@ use hyper::header::CONTENT_TYPE;
 use metrics::{counter, gauge};
 
 use super::endpoints::Endpoints;
+use super::store_usage::StoreUsage;
 use super::{App, AppState, health};
 use crate::access::Role;
+use crate::base::config::WhenFull;
 use crate::base::telemetry::label;
 use crate::cumulocity::error::ApiError;
 use crate::http::caller::Caller;
 use crate::http::problem::Problem;
 use crate::line::backlog::{ConsumerFigures, OnFull, TopicFigures, TopicKey};
 use crate::plugin::{Fault, Plugins};
-use crate::store::Size;
 
-/// How long a scrape waits for the sizes of the database; it goes without them then.
-const SIZE_WAIT: Duration = Duration::from_secs(2);
 /// The text format of Prometheus (docs of the exposition formats).
 const TEXT_FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
@@ -36,9 +35,9 @@ pub(crate) async fn get(State(app): AppState, request: Request) -> Result<Respon
             caller.require(Role::TidegateMetricsRead)?;
         }
     }
-    let size = size(&app).await;
+    let usage = StoreUsage::read(&app).await;
     // With thousands of series it takes milliseconds, which others would wait for.
-    let render = move || app.metrics.render(|| observe(&app, size.as_ref()));
+    let render = move || app.metrics.render(|| observe(&app, usage));
     let text = tokio::task::spawn_blocking(render).await.map_err(|error| {
         tracing::error!(%error, "the metrics could not be rendered");
         Problem::internal("the metrics could not be rendered")
@@ -46,13 +45,8 @@ pub(crate) async fn get(State(app): AppState, request: Request) -> Result<Respon
     Ok(([(CONTENT_TYPE, TEXT_FORMAT)], text).into_response())
 }
 
-/// The size of the database; `None` if it cannot be had soon.
-pub(super) async fn size(app: &App) -> Option<Size> {
-    tokio::time::timeout(SIZE_WAIT, Size::of(&app.store)).await.ok().and_then(Result::ok)
-}
-
 /// Sets the gauges of the moment.
-fn observe(app: &App, size: Option<&Size>) {
+fn observe(app: &App, usage: Option<StoreUsage>) {
     gauge!("tidegate_ready").set(if health::trouble(app).is_none() { 1.0 } else { 0.0 });
     gauge!("tidegate_writer_queue_commands").set(app.writer.waiting() as f64);
     observe_plugins(&app.plugins);
@@ -60,7 +54,16 @@ fn observe(app: &App, size: Option<&Size>) {
         gauge!("tidegate_admission_queue_requests", "tenant" => label(tenant.as_str())).set(requests as f64);
     }
     gauge!("tidegate_database_limit_bytes").set(app.config.store.max_bytes as f64);
-    if let Some(size) = size {
+    let deletes_oldest = app.config.retention.when_full == WhenFull::DeleteOldest;
+    gauge!("tidegate_store_deletes_oldest").set(f64::from(u8::from(deletes_oldest)));
+    gauge!("tidegate_stream_latest_limit_bytes").set(app.config.dsh.latest_bytes as f64);
+    for stream in app.dsh.streams.list() {
+        gauge!("tidegate_stream_latest_bytes", "stream" => label(&stream.name)).set(stream.live.used_bytes() as f64);
+    }
+    if let Some(StoreUsage { size, used, capacity, full_in }) = usage {
+        gauge!("tidegate_store_used_bytes").set(used as f64);
+        gauge!("tidegate_store_capacity_bytes").set(capacity as f64);
+        gauge!("tidegate_store_full_in_seconds").set(full_in.map_or(f64::INFINITY, |time| time.as_secs_f64()));
         gauge!("tidegate_database_bytes").set(size.database as f64);
         gauge!("tidegate_database_free_bytes").set(size.free as f64);
         gauge!("tidegate_wal_bytes").set(size.wal as f64);

@@ -16,6 +16,7 @@ pub(crate) mod reply;
 pub mod retention;
 pub mod routes;
 mod status;
+pub(crate) mod store_usage;
 pub(crate) mod tenants;
 mod topics;
 mod users;

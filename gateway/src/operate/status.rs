@@ -1,21 +1,24 @@
 //! `/tidegate/v1/status`: whether the gateway is well, and by name what needs a look.
 //!
-//! Everything is in memory but the size of the database, so that it answers while the disk takes no writes, and with thousands of topics.
+//! Everything is in memory but the size and growth of the database, so that it answers while the disk takes no writes, and with thousands of topics.
 
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum::extract::State;
 use axum::response::Response;
 use serde_json::{Value, json};
 
 use super::endpoints::{Endpoints, Failing};
-use super::metrics::{machine_time, size};
+use super::metrics::machine_time;
+use super::store_usage::StoreUsage;
 use super::{App, AppState, health};
-use crate::access::Role;
+use crate::access::{Principal, Role};
+use crate::base::config::{Config, WhenFull};
 use crate::base::message::Tenant;
+use crate::base::telemetry::{RefusalReason, RefusalSummary, objects_evicted, refusal_summaries};
 use crate::base::time::{self, span};
 use crate::cumulocity::error::ApiError;
 use crate::http::caller::Caller;
@@ -24,12 +27,17 @@ use crate::http::reply::plain;
 use crate::line::backlog::{ConsumerFigures, OnFull, TopicFigures, TopicKey};
 use crate::ngsi::subscriptions::Subscription;
 use crate::plugin::{PluginId, Quarantined};
-use crate::store::Size;
 
 /// Troubles of a part that are told one by one; the others are counted, so that all fits on a screen.
 const TOLD: usize = 5;
 /// Percent of a limit from which on something is nearly full.
 const NEARLY_FULL: u64 = 80;
+/// The same for a store that deletes its oldest data from 90 % on: it only gets this full if there is nothing left to delete.
+const EVICTION_FAILS: u64 = 98;
+/// How far ahead a full store is a trouble: enough for somebody to come after a weekend.
+const FULL_SOON: Duration = Duration::from_secs(7 * 86_400);
+/// How long a refused publication is a trouble: long enough for a check that runs every few minutes to see it.
+const RECENT_REFUSAL: Duration = Duration::from_secs(15 * 60);
 /// A consumer is behind when a message has waited for so long, or for a quarter of its time to live if that is shorter.
 const BEHIND_MS: u64 = 3_600_000;
 /// A clock before 2026 was never set: no version of the gateway is that old.
@@ -55,10 +63,9 @@ pub(crate) async fn get(State(app): AppState, caller: Caller) -> Result<Response
     if !sees_all {
         principal.require(Role::TenantStatisticsRead)?;
     }
-    let size = if sees_all { size(&app).await } else { None };
-    let own = principal.tenant.clone();
+    let usage = if sees_all { StoreUsage::read(&app).await } else { None };
     // With thousands of topics it takes milliseconds, which others would wait for.
-    let look = move || lines(&app, &own, sees_all, size.as_ref());
+    let look = move || lines(&app, &caller.principal, sees_all, usage);
     let lines = tokio::task::spawn_blocking(look).await.map_err(|error| {
         tracing::error!(%error, "the status could not be found out");
         Problem::internal("the status could not be found out")
@@ -70,18 +77,30 @@ pub(crate) async fn get(State(app): AppState, caller: Caller) -> Result<Response
     })))
 }
 
-fn lines(app: &App, own: &Tenant, sees_all: bool, size: Option<&Size>) -> Vec<Line> {
+fn lines(app: &App, principal: &Principal, sees_all: bool, usage: Option<StoreUsage>) -> Vec<Line> {
+    let own = &principal.tenant;
     let wanted = (!sees_all).then_some(own);
     let figures = app.topics.figures(wanted);
     let endpoints = Endpoints::of(app, &figures);
     let names = Names { own, subscriptions: &endpoints.subscriptions };
     let mut lines = part("gateway", gateway(app, sees_all));
+    let mut refused = refusal_summaries();
+    refused.retain(|summary| sees_all || summary.tenant.as_ref() == Some(own));
+    lines.extend(part("publications", publications(refused, principal, &names, Instant::now())));
     lines.extend(part("topics", topics(&figures, &names)));
     lines.extend(part("consumers", consumers(&figures, &endpoints.failing_consumers(), &names)));
     lines.extend(part("endpoints", outside(&endpoints, &names)));
     lines.extend(part("plugins", plugins(&app.plugins.quarantine().list(wanted), &names)));
     if sees_all {
-        lines.extend(part("disk", disk(size, app.config.store.max_bytes)));
+        let used = app
+            .dsh
+            .streams
+            .list()
+            .iter()
+            .map(|stream| (stream.name.clone(), stream.live.used_bytes() as u64))
+            .collect();
+        lines.extend(part("streams", streams(used, app.config.dsh.latest_bytes as u64)));
+        lines.extend(part("disk", disk(usage, &app.config, objects_evicted())));
     }
     lines
 }
@@ -143,10 +162,63 @@ fn clock(now: Duration) -> Option<(&'static str, String)> {
     (now < CLOCK).then(|| ("clock", format!("it is {shown} by the clock of the machine: set it")))
 }
 
+/// Refused MQTT publications. Recent ones are troubles; after that, the summary keeps the latest.
+fn publications(
+    mut all: Vec<RefusalSummary>,
+    principal: &Principal,
+    names: &Names<'_>,
+    now: Instant,
+) -> (String, Troubles) {
+    all.sort_by_key(|summary| Reverse(summary.latest_at));
+    let age = |summary: &RefusalSummary| now.saturating_duration_since(summary.latest_at);
+    let label = |RefusalSummary { tenant, reason, count, .. }: &RefusalSummary| {
+        names.within(tenant.as_ref().unwrap_or(names.own), &format!("{count} {}", reason.as_str()))
+    };
+    let latest = |summary: &RefusalSummary| {
+        // An example is message data, which the roles for metrics and statistics do not open.
+        let reads_messages = summary.tenant.as_ref() == Some(names.own) && principal.allows(Role::Notification2Admin);
+        let ago = format!("the latest {} ago", span(age(summary).as_secs()));
+        if reads_messages || principal.allows(Role::TidegateOperator) {
+            format!("{ago}: {}", summary.example)
+        } else {
+            ago
+        }
+    };
+    // A row with a warning was stored.
+    let is_trouble =
+        |summary: &&RefusalSummary| age(summary) < RECENT_REFUSAL && summary.reason != RefusalReason::RowWarning;
+    let trouble =
+        |summary: &RefusalSummary| ("refused", format!("{} since the start; {}", label(summary), latest(summary)));
+    let summary = all.first().map(|newest| {
+        let counts: Vec<_> = all.iter().map(label).collect();
+        format!("{} since the start; {}", first_few(&counts), latest(newest))
+    });
+    (summary.unwrap_or_default(), all.iter().filter(is_trouble).map(trouble).collect())
+}
+
+/// How full the latest values of each stream are.
+fn streams(mut used: Vec<(Arc<str>, u64)>, limit: u64) -> (String, Troubles) {
+    if used.is_empty() {
+        return (String::new(), Vec::new());
+    }
+    used.sort_by_key(|(_, bytes)| Reverse(*bytes));
+    let trouble = |(name, bytes): &(Arc<str>, u64)| {
+        let about = format!(
+            "the latest values of {name} use {} % of {}; full, it refuses new topics: clear some, or raise dsh.latest_bytes",
+            percent(*bytes, limit),
+            in_units(limit)
+        );
+        ("filling", about)
+    };
+    let shares: Vec<_> = used.iter().map(|(name, bytes)| format!("{name} {} %", percent(*bytes, limit))).collect();
+    let summary = format!("latest values, of {} each: {}", in_units(limit), first_few(&shares));
+    (summary, used.iter().filter(|(_, bytes)| percent(*bytes, limit) >= NEARLY_FULL).map(trouble).collect())
+}
+
 fn topics(all: &[TopicFigures], names: &Names<'_>) -> (String, Troubles) {
     let mut troubles = Vec::new();
     for topic in all {
-        let percent = topic.bytes.saturating_mul(100) / topic.policy.quota_bytes.max(1);
+        let percent = percent(topic.bytes, topic.policy.quota_bytes);
         // The others make room by themselves.
         let refuses = topic.policy.on_full == OnFull::Reject && !topic.key.non_persistent;
         if percent >= NEARLY_FULL && refuses {
@@ -267,24 +339,54 @@ fn plugins(quarantined: &[(Tenant, PluginId, Quarantined)], names: &Names<'_>) -
     ("none is in quarantine".to_owned(), quarantined.iter().map(trouble).collect())
 }
 
-fn disk(size: Option<&Size>, limit: u64) -> (String, Troubles) {
-    let Some(size) = size else {
+/// `evicted`: the objects that were deleted early to make room.
+fn disk(usage: Option<StoreUsage>, config: &Config, evicted: u64) -> (String, Troubles) {
+    let Some(StoreUsage { size, used, capacity, full_in }) = usage else {
         return (String::new(), vec![("silent", "the database did not tell its size in time".to_owned())]);
     };
-    let used = size.database.saturating_sub(size.free);
-    let percent = used.saturating_mul(100) / limit.max(1);
+    let (limit, percent) = (config.store.max_bytes, percent(used, capacity));
     let mut about = format!("the database uses {} of {}", in_units(used), in_units(limit));
-    let mut troubles = Vec::new();
     if let Some(available) = size.available {
         about += &format!(", the disk has {} free", in_units(available));
-        if available < limit.saturating_sub(size.database) {
-            troubles.push(("scarce", format!("{about}: less than the database may still grow")));
-        }
     }
-    if percent >= NEARLY_FULL {
-        troubles.push(("filling", about.clone()));
+    about += &format!("; {percent} % full");
+    if let Some(time) = full_in {
+        about += &format!(", and full in about {} at the current growth", span(time.as_secs()));
+    }
+    if evicted > 0 {
+        about += &format!("; {evicted} of the oldest measurements and events were deleted to make room");
+    }
+    let add_capacity = if capacity < limit { "free space on the disk" } else { "raise store.max_bytes" };
+    let mut troubles = Vec::new();
+    if config.retention.when_full == WhenFull::DeleteOldest {
+        if percent >= EVICTION_FAILS {
+            troubles.push((
+                "filling",
+                format!("{about}: deleting the oldest data does not make enough room; {add_capacity}"),
+            ));
+        }
+        return (about, troubles);
+    }
+    if size.available.is_some_and(|available| available < limit.saturating_sub(size.database)) {
+        troubles.push(("scarce", format!("{about}: the disk has less than the database may still grow")));
+    }
+    if percent >= NEARLY_FULL || full_in.is_some_and(|time| time <= FULL_SOON) {
+        let ways_out = "lower retention.measurements_days, or set retention.when_full = \"delete-oldest\"";
+        troubles.push(("filling", format!("{about}: {add_capacity}, {ways_out}")));
     }
     (about, troubles)
+}
+
+fn percent(part: u64, whole: u64) -> u64 {
+    part.saturating_mul(100) / whole.max(1)
+}
+
+/// A list that fits on a line.
+fn first_few(items: &[String]) -> String {
+    match items.split_at_checked(TOLD) {
+        Some((first, more)) if !more.is_empty() => format!("{} and {} more", first.join(", "), more.len()),
+        _ => items.join(", "),
+    }
 }
 
 /// Bytes, in a unit that leaves few digits.
@@ -310,7 +412,9 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
+    use crate::access::Roles;
     use crate::line::backlog::{HeldFigures, Policy};
+    use crate::store::Size;
 
     const HOUR: u64 = 3_600_000;
 
@@ -407,16 +511,47 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_with_less_room_than_the_database_may_take_needs_a_look() {
-        let size = |database, available| Size { database, free: 100 << 20, wal: 0, available: Some(available) };
+    fn a_store_needs_a_look_when_it_is_nearly_full_or_will_be_full_soon() {
+        let mut config = Config::default();
+        config.store.max_bytes = 1 << 30;
+        let usage = |database, available| {
+            StoreUsage::new(Size { database, free: 100 << 20, wal: 0, available: Some(available) }, &config)
+        };
         let states =
-            |size: Option<Size>| disk(size.as_ref(), 1 << 30).1.into_iter().map(|(state, _)| state).collect::<Vec<_>>();
-        assert_eq!(states(Some(size(200 << 20, 1 << 30))), [""; 0]);
-        assert_eq!(states(Some(size(200 << 20, 800 << 20))), ["scarce"]);
-        assert_eq!(states(Some(size(1_000 << 20, 1 << 30))), ["filling"]);
-        assert_eq!(states(None), ["silent"]);
-        let (about, _) = disk(Some(&size(200 << 20, 5 << 40)), 1 << 30);
-        assert_eq!(about, "the database uses 100 MiB of 1.0 GiB, the disk has 5.0 TiB free");
+            |usage, config: &Config| disk(usage, config, 0).1.into_iter().map(|(state, _)| state).collect::<Vec<_>>();
+        let (roomy, nearly_full) = (usage(200 << 20, 5 << 40), usage(1_000 << 20, 1 << 30));
+        assert_eq!(states(Some(roomy), &config), [""; 0]);
+        assert_eq!(states(Some(usage(200 << 20, 800 << 20)), &config), ["scarce"]);
+        assert_eq!(states(Some(usage(800 << 20, 20 << 20)), &config), ["scarce", "filling"]);
+        assert_eq!(states(Some(nearly_full), &config), ["filling"]);
+        assert_eq!(states(Some(StoreUsage { full_in: Some(FULL_SOON), ..roomy }), &config), ["filling"]);
+        assert_eq!(states(Some(StoreUsage { full_in: Some(FULL_SOON * 2), ..roomy }), &config), [""; 0]);
+        assert_eq!(states(None, &config), ["silent"]);
+        let expected = "the database uses 100 MiB of 1.0 GiB, the disk has 5.0 TiB free; 9 % full";
+        assert_eq!(disk(Some(roomy), &config, 0).0, expected);
+        config.retention.when_full = WhenFull::DeleteOldest;
+        assert_eq!(states(Some(nearly_full), &config), [""; 0]);
+        assert_eq!(states(Some(StoreUsage { used: 1 << 30, ..nearly_full }), &config), ["filling"]);
+        assert!(disk(Some(nearly_full), &config, 7).0.contains("; 7 of the oldest measurements and events"));
+    }
+
+    #[test]
+    fn a_refusal_is_a_trouble_for_a_while_and_then_stays_in_the_summary() {
+        let (start, tenant) = (Instant::now(), Tenant::from("edge"));
+        let principal = Principal { roles: Roles::all_of(&tenant), ..Caller::own(&tenant, "").principal };
+        let shown = |reason, after| {
+            let (tenant, example) = (Some(tenant.clone()), "example".to_owned());
+            let summary = RefusalSummary { tenant, reason, count: 3, latest_at: start, example };
+            publications(vec![summary], &principal, &names(), start + after)
+        };
+        let about = "3 invalid_row since the start; the latest 5 s ago: example".to_owned();
+        assert_eq!(shown(RefusalReason::InvalidRow, Duration::from_secs(5)).1, [("refused", about)]);
+        let (summary, troubles) = shown(RefusalReason::InvalidRow, RECENT_REFUSAL);
+        assert!(
+            troubles.is_empty() && summary.starts_with("3 invalid_row") && summary.ends_with("example"),
+            "{summary}"
+        );
+        assert_eq!(shown(RefusalReason::RowWarning, Duration::ZERO).1, []);
     }
 
     #[test]

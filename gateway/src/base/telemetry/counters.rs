@@ -1,14 +1,27 @@
 //! What is counted and timed where it happens. Handles of what happens often are looked up once; everything that can be known
 //! before it happens stands at 0 from the start, so that a rate sees the first time.
 
-use std::sync::LazyLock;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, LazyLock};
 
 use hyper::StatusCode;
+use metrics::atomics::AtomicU64;
 use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
 
+use super::refusals::RefusalReason;
+
 const IGNORED: [&str; 3] = ["unknown", "garbage", "binary"];
-const DROPPED: [&str; 8] =
-    ["expired", "evicted", "parked", "lag", "plugin_fault", "subscription_deleted", "slow_client", "stalled_client"];
+const DROPPED: [&str; 9] = [
+    "expired",
+    "evicted",
+    "parked",
+    "full",
+    "lag",
+    "plugin_fault",
+    "subscription_deleted",
+    "slow_client",
+    "stalled_client",
+];
 const LOGINS: [&str; 6] = ["credentials", "missing", "busy", "token", "token_expired", "certificate"];
 const REFUSED: [&str; 9] =
     ["quota", "frame", "fan_out", "ancestors", "full", "unwritable", "locked", "failed", "stopping"];
@@ -18,13 +31,16 @@ const LOST: [&str; 2] = ["no_room", "slow"];
 const INVALID_RECORDS: [&str; 5] = ["key", "data", "anonymous", "foreign", "topic"];
 const CONNECTIONS: [&str; 4] = ["http", "https", "mqtt", "websocket"];
 
+/// Outside the recorder, whose counters cannot be read back: the status shows this one.
+static EVICTED: LazyLock<Arc<AtomicU64>> = LazyLock::new(Arc::default);
+
 static OFTEN: LazyLock<Often> = LazyLock::new(|| Often {
     messages_appended: counter!("tidegate_messages_appended_total"),
     messages_delivered: counter!("tidegate_messages_delivered_total"),
     messages_redelivered: counter!("tidegate_messages_redelivered_total"),
     messages_acknowledged: counter!("tidegate_messages_acknowledged_total"),
     objects_stored: counter!("tidegate_objects_stored_total"),
-    objects_evicted: counter!("tidegate_objects_evicted_total"),
+    objects_evicted: Counter::from_arc(EVICTED.clone()),
     records_stored: counter!("tidegate_stream_records_total"),
     commit_seconds: histogram!("tidegate_commit_seconds"),
     commit_commands: histogram!("tidegate_commit_commands"),
@@ -55,6 +71,11 @@ pub(crate) fn count() -> &'static Often {
     &OFTEN
 }
 
+/// The value of [`Often::objects_evicted`].
+pub(crate) fn objects_evicted() -> u64 {
+    EVICTED.load(Ordering::Relaxed)
+}
+
 impl Often {
     /// An answer over HTTP.
     pub(crate) fn response(&self, status: StatusCode) {
@@ -74,6 +95,9 @@ pub(super) fn register() {
     at_zero(push_requests, &PUSHES);
     at_zero(answers_lost, &LOST);
     at_zero(invalid_records, &INVALID_RECORDS);
+    for reason in RefusalReason::ALL {
+        reason.counter().increment(0);
+    }
     unsent_bytes().set(0.0);
     tls_handshakes_failed().increment(0);
     canaries_rolled_back().increment(0);

@@ -7,7 +7,9 @@
 //! `docs/metrics.md` has the one table of all metrics. Its texts are the help texts of the output.
 
 mod counters;
+mod log_escaping;
 mod process;
+mod refusals;
 mod throttle;
 
 use std::time::Duration;
@@ -20,10 +22,13 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 
 pub(crate) use counters::{
     Connected, UnsentBytes, acknowledgements_ignored, answers_lost, at_zero, canaries_rolled_back, commits_failed,
-    count, invalid_records, logins_refused, messages_dropped, push_requests, requests_refused, tls_handshakes_failed,
+    count, invalid_records, logins_refused, messages_dropped, objects_evicted, push_requests, requests_refused,
+    tls_handshakes_failed,
 };
+pub(crate) use refusals::{EXAMPLE_BYTES, RefusalReason, RefusalSummary, RefusedPublication, refusal_summaries};
 pub(crate) use throttle::Throttle;
 
+use self::log_escaping::{EscapedFields, EscapedJson};
 use super::config::{Log, LogFormat};
 
 const REFERENCE: &str = include_str!("../../../../docs/metrics.md");
@@ -39,13 +44,17 @@ const UPKEEP: Duration = Duration::from_secs(5);
 /// Starts logging to stderr and collecting metrics. Once per process, on its runtime.
 pub fn start(log: &Log) -> anyhow::Result<Metrics> {
     let filter: Targets = log.filter.parse().with_context(|| format!("log.filter '{}' is not a filter", log.filter))?;
-    let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
+    log_escaping::escape_panics();
+    let lines = tracing_subscriber::fmt::layer();
     let started = match log.format {
         LogFormat::Text => {
+            let lines = lines.with_writer(std::io::stderr).fmt_fields(EscapedFields);
             let lines = lines.with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr()));
             tracing_subscriber::registry().with(filter).with(lines).try_init()
         }
-        LogFormat::Json => tracing_subscriber::registry().with(filter).with(lines.json()).try_init(),
+        LogFormat::Json => {
+            tracing_subscriber::registry().with(filter).with(lines.json().with_writer(|| EscapedJson)).try_init()
+        }
     };
     started.map_err(|error| anyhow::anyhow!("the log could not be started: {error}"))?;
     Metrics::start().context("metrics could not be started")
@@ -93,6 +102,7 @@ pub(crate) fn observed(observe: impl FnOnce()) -> String {
     metrics::with_local_recorder(&recorder, || {
         describe();
         process::observe();
+        metrics::counter!("tidegate_objects_evicted_total").absolute(objects_evicted());
         observe();
     });
     recorder.handle().render()

@@ -10,6 +10,7 @@ use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use hyper::header::CONTENT_TYPE;
+use hyper::http::Extensions;
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode, Uri};
 use serde_json::json;
@@ -31,7 +32,7 @@ use crate::cumulocity::inventory::availability::{self, with_fragments};
 use crate::cumulocity::inventory::requests as inventory;
 use crate::cumulocity::ownership;
 use crate::cumulocity::paging::flag;
-use crate::cumulocity::processing_mode::ProcessingMode;
+use crate::cumulocity::processing_mode::Processing;
 use crate::cumulocity::reply::Reply;
 use crate::cumulocity::request::Id;
 use crate::cumulocity::{App, AppState};
@@ -77,7 +78,7 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
 pub(crate) async fn make(
     app: &Arc<App>,
     caller: &Caller,
-    mode: ProcessingMode,
+    mode: Processing,
     new: &[NewAlarm],
 ) -> Result<Vec<(u64, Bytes)>, ApiError> {
     let principal = ownership::require(app, caller, API.admin, new.iter().map(|one| one.object.source)).await?;
@@ -173,8 +174,8 @@ pub(crate) async fn update(
 /// PUT of the status of all that the parameters select; there has to be one, lest all alarms change by accident.
 pub(crate) async fn update_all(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
     let tenant = &caller.require(API.admin)?.tenant;
-    let (Parts { headers, uri, .. }, body) = request.into_parts();
-    let mode = API.mode(&headers)?;
+    let (Parts { headers, extensions, uri, .. }, body) = request.into_parts();
+    let mode = API.mode(&headers, &extensions)?;
     let filter = API.selection(&app, &query(&uri))?;
     if (Filter { revert: false, ..filter.clone() }) == Filter::default() {
         return Err(ApiError::unprocessable("At least one query parameter is needed to select alarms."));
@@ -183,7 +184,7 @@ pub(crate) async fn update_all(State(app): AppState, caller: Caller, request: Re
     let status = alarm::parse_status(&body, &json_limits(&app.config))?;
     let mut chunks = Chunks::new(&app, tenant, filter).await?;
     while let Some(alarms) = chunks.next().await? {
-        let mut changes = Changes::new(&app, &caller, tenant, mode);
+        let mut changes = Changes::new(&app, &caller, tenant, mode.clone());
         for before in alarms {
             if let Some(after) = before.with_status(status, app.clock.now_ms())? {
                 changes.change(Some(&before), after)?;
@@ -200,15 +201,16 @@ pub(crate) async fn delete_all(
     caller: Caller,
     uri: Uri,
     headers: HeaderMap,
+    extensions: Extensions,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.require(API.admin)?.tenant;
-    let mode = API.mode(&headers)?;
+    let mode = API.mode(&headers, &extensions)?;
     let filter = API.deletion(&app, &query(&uri))?;
     let mut chunks = Chunks::new(&app, tenant, filter).await?;
     while mode.stores()
         && let Some(alarms) = chunks.next().await?
     {
-        let mut changes = Changes::new(&app, &caller, tenant, mode);
+        let mut changes = Changes::new(&app, &caller, tenant, mode.clone());
         alarms.iter().for_each(|alarm| changes.delete(alarm));
         changes.submit().await?;
     }
@@ -275,7 +277,7 @@ pub(super) struct Changes<'a> {
     app: &'a Arc<App>,
     caller: &'a Caller,
     tenant: &'a Tenant,
-    mode: ProcessingMode,
+    mode: Processing,
     now_ms: i64,
     /// Open alarms by device and type, as they are after the changes; `None`: it is known that there is none.
     open: HashMap<(u64, Box<str>), Option<Alarm>>,
@@ -291,11 +293,12 @@ pub(super) struct Changes<'a> {
 }
 
 impl<'a> Changes<'a> {
-    fn new(app: &'a Arc<App>, caller: &'a Caller, tenant: &'a Tenant, mode: ProcessingMode) -> Self {
+    fn new(app: &'a Arc<App>, caller: &'a Caller, tenant: &'a Tenant, mode: Processing) -> Self {
         Self {
             app,
             caller,
             tenant,
+            line: mode.clone().into_request(),
             mode,
             now_ms: app.clock.now_ms(),
             open: HashMap::new(),
@@ -304,13 +307,12 @@ impl<'a> Changes<'a> {
             rows: BTreeMap::new(),
             deleted: Vec::new(),
             bytes: 0,
-            line: LineRequest::default(),
         }
     }
 
     /// Changes of the gateway's own, which have to come to pass whatever topic is full.
     pub(super) fn own(app: &'a Arc<App>, caller: &'a Caller) -> Self {
-        let mut changes = Self::new(app, caller, &caller.principal.tenant, ProcessingMode::Persistent);
+        let mut changes = Self::new(app, caller, &caller.principal.tenant, Processing::persistent());
         changes.line.change.skip_full = true;
         changes
     }

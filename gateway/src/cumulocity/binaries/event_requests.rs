@@ -21,7 +21,7 @@ use crate::cumulocity::error::ApiError;
 use crate::cumulocity::events::event::Event;
 use crate::cumulocity::events::requests::change;
 use crate::cumulocity::fields::scalar_text;
-use crate::cumulocity::processing_mode::ProcessingMode;
+use crate::cumulocity::processing_mode::Processing;
 use crate::cumulocity::reply::Reply;
 use crate::cumulocity::request::Id;
 use crate::cumulocity::{App, AppState};
@@ -88,7 +88,7 @@ async fn store(
     let after = before.merge(patch.as_bytes(), app.clock.now_ms(), &limits, app.config.limits.body_bytes)?;
     let mut statements = upload.content.give_to(id);
     statements.push(removal_if_gone(id));
-    change(app, caller, ProcessingMode::Persistent, &after, Change::growing(statements)).await?;
+    change(app, caller, Processing::persistent(), &after, Change::growing(statements)).await?;
     let url = format!("{}/event/events/{id}/binaries", caller.base_url);
     let shown =
         json!({"self": url, "source": id.to_string(), "type": media_type, "name": name, "length": length}).to_string();
@@ -132,7 +132,7 @@ pub(crate) async fn delete(State(app): AppState, caller: Caller, Id(id): Id) -> 
         let patch = json!({FRAGMENT: null}).to_string();
         let (now_ms, limit) = (app.clock.now_ms(), app.config.limits.body_bytes);
         let after = event.merge(patch.as_bytes(), now_ms, &json_limits(&app.config), limit)?;
-        change(&app, &caller, ProcessingMode::Persistent, &after, Change::freeing(vec![removal(event.id)])).await?;
+        change(&app, &caller, Processing::persistent(), &after, Change::freeing(vec![removal(event.id)])).await?;
     }
     Ok(StatusCode::NO_CONTENT.into_response())
 }

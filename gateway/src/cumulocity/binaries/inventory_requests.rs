@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use axum::extract::{Request, State};
 use axum::response::Response;
+use hyper::http::Extensions;
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode, Uri};
 use serde_json::json;
@@ -27,7 +28,7 @@ use crate::cumulocity::inventory::requests::{
 use crate::cumulocity::inventory::search::{list as stored, parse_ids};
 use crate::cumulocity::ownership;
 use crate::cumulocity::paging::{Envelope, MAX_BYTES, PageRequest, Query, parameter};
-use crate::cumulocity::processing_mode::ProcessingMode;
+use crate::cumulocity::processing_mode::Processing;
 use crate::cumulocity::reply::{Reply, found};
 use crate::cumulocity::request::Id;
 use crate::http::caller::Caller;
@@ -67,7 +68,7 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
     let body = [b"{", &body[..], b"}"].concat();
     let give = |id| upload.content.give_to(id);
     let new = parse(&body, &caller.principal.user, &json_limits(&app.config))?;
-    let (object, done) = create_object(&app, &caller, ProcessingMode::Persistent, new, give).await?;
+    let (object, done) = create_object(&app, &caller, Processing::persistent(), new, give).await?;
     done.told?;
     Ok(answer(&caller, &object, &headers))
 }
@@ -120,7 +121,7 @@ pub(crate) async fn replace(
     let messages = vec![message(tenant, &after, Action::Update, render(&after, &caller))];
     let mut statements = vec![replacement(&after)];
     statements.extend(upload.content.give_to(id));
-    submit(&app, tenant, ProcessingMode::Persistent, messages, Change::growing(statements)).await?.told?;
+    submit(&app, tenant, Processing::persistent(), messages, Change::growing(statements)).await?.told?;
     Ok(answer(&caller, &after, &headers))
 }
 
@@ -153,7 +154,7 @@ pub(crate) async fn delete(
     if !app.binaries.exists(object.id).await? {
         return Err(missing());
     }
-    requests::delete(State(app), caller, Id(id), uri, headers).await
+    requests::delete(State(app), caller, Id(id), uri, headers, Extensions::new()).await
 }
 
 /// GET of a page, filtered by `ids`, `type` and `owner`. It always tells how many pages there are.

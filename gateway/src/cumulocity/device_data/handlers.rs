@@ -5,6 +5,7 @@ use std::sync::Arc;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
+use hyper::http::Extensions;
 use hyper::{HeaderMap, StatusCode, Uri};
 
 use super::filter::Filter;
@@ -19,13 +20,12 @@ use crate::cumulocity::error::ApiError;
 use crate::cumulocity::fields::deletion;
 use crate::cumulocity::ownership;
 use crate::cumulocity::paging::{Envelope, MAX_BYTES, PageRequest, Query};
-use crate::cumulocity::processing_mode::ProcessingMode;
+use crate::cumulocity::processing_mode::Processing;
 use crate::cumulocity::reply::found;
 use crate::cumulocity::request::Id;
 use crate::cumulocity::{App, AppState};
 use crate::http::caller::Caller;
 use crate::http::request::{list_turn, query};
-use crate::line::pipeline::Request as LineRequest;
 use crate::store::Effect;
 
 /// Objects that one commit deletes.
@@ -156,13 +156,14 @@ pub(crate) async fn delete<T: ApiObject>(
     caller: Caller,
     Id(id): Id,
     headers: HeaderMap,
+    extensions: Extensions,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.require(T::API.admin)?.tenant;
-    let mode = T::API.mode(&headers)?;
+    let mode = T::API.mode(&headers, &extensions)?;
     let _held = app.objects.lock(T::API.id(id)?).await;
     let object: T = T::API.load(&app, tenant, id).await?;
     let (id, source, kind) = object.subject();
-    let mut line = LineRequest::default();
+    let mut line = mode.clone().into_request();
     let kind = kind.map(Box::from);
     line.messages.push(T::API.message(tenant, Action::Delete, source, kind, "".into(), deletion(id)));
     if mode.stores() {
@@ -179,9 +180,10 @@ pub(crate) async fn delete_all<T: ApiObject>(
     caller: Caller,
     uri: Uri,
     headers: HeaderMap,
+    extensions: Extensions,
 ) -> Result<Response, ApiError> {
     let principal = caller.require(T::API.admin)?;
-    let mode = T::API.mode(&headers)?;
+    let mode = T::API.mode(&headers, &extensions)?;
     let filter = T::API.deletion(&app, &query(&uri))?;
     delete_selected::<T>(&app, &principal.tenant, mode, filter).await
 }
@@ -190,7 +192,7 @@ pub(crate) async fn delete_all<T: ApiObject>(
 pub(crate) async fn delete_selected<T: ApiObject>(
     app: &App,
     tenant: &Tenant,
-    mode: ProcessingMode,
+    mode: Processing,
     filter: Filter,
 ) -> Result<Response, ApiError> {
     let mut walk = Walk::new::<T>(filter.clone(), app.ids.take(1, &app.writer).await?);

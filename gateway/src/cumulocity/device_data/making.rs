@@ -12,7 +12,7 @@ use super::object_api::Received;
 use crate::base::json::{Invalid, Members};
 use crate::base::message::{Action, Message};
 use crate::cumulocity::error::ApiError;
-use crate::cumulocity::processing_mode::ProcessingMode;
+use crate::cumulocity::processing_mode::Processing;
 use crate::cumulocity::{App, AppState, ownership};
 use crate::http::caller::Caller;
 use crate::line::pipeline::Request as LineRequest;
@@ -51,7 +51,7 @@ pub(crate) async fn create<T: Made>(
 pub(crate) async fn make<T: Made>(
     app: &App,
     caller: &Caller,
-    mode: ProcessingMode,
+    mode: Processing,
     new: &[NewObject],
 ) -> Result<Vec<(u64, Bytes)>, ApiError> {
     let (line, made) = prepare::<T>(app, caller, mode, &mut new.to_vec()).await?;
@@ -64,7 +64,7 @@ pub(crate) async fn make<T: Made>(
 pub(crate) async fn queue_each<T: Made>(
     app: &App,
     caller: &Caller,
-    mode: ProcessingMode,
+    mode: Processing,
     new: Vec<NewObject>,
 ) -> impl Future<Output = Vec<Result<(), ApiError>>> + Send + use<T> {
     // Mostly all pass, and for a device without a role each check asks the database.
@@ -72,11 +72,11 @@ pub(crate) async fn queue_each<T: Made>(
     let first = app.ids.take(new.len() as u64, &app.writer).await;
     let now_ms = app.clock.now_ms();
     let (mut lines, mut outcomes) = (Vec::with_capacity(new.len()), Vec::with_capacity(new.len()));
-    for (at, one) in (0..).zip(new) {
+    for (at, one) in new.into_iter().enumerate() {
         let checked = if all_pass { Ok(()) } else { check::<T>(app, caller, slice::from_ref(&one)).await };
         outcomes.push(checked.and_then(|()| {
-            let mut line = LineRequest { messages: Vec::with_capacity(1), ..LineRequest::default() };
-            add::<T>(app, caller, mode, (first.clone()? + at, now_ms), one, &mut line);
+            let mut line = LineRequest { messages: Vec::with_capacity(1), ..mode.for_object(at).into_request() };
+            add::<T>(app, caller, &mode, (first.clone()? + at as u64, now_ms), one, &mut line);
             lines.push(line);
             Ok(())
         }));
@@ -95,15 +95,15 @@ pub(crate) async fn queue_each<T: Made>(
 async fn prepare<T: Made>(
     app: &App,
     caller: &Caller,
-    mode: ProcessingMode,
+    mode: Processing,
     new: &mut [NewObject],
 ) -> Result<(LineRequest, Vec<(u64, Bytes)>), ApiError> {
     check::<T>(app, caller, new).await?;
     let first = app.ids.take(new.len() as u64, &app.writer).await?;
     let now_ms = app.clock.now_ms();
-    let mut line = LineRequest { messages: Vec::with_capacity(new.len()), ..LineRequest::default() };
+    let mut line = LineRequest { messages: Vec::with_capacity(new.len()), ..mode.clone().into_request() };
     let made = (first..).zip(new).map(|(id, one)| {
-        let message = add::<T>(app, caller, mode, (id, now_ms), mem::take(one), &mut line);
+        let message = add::<T>(app, caller, &mode, (id, now_ms), mem::take(one), &mut line);
         (id, message.body.clone())
     });
     let made = made.collect();
@@ -123,7 +123,7 @@ async fn check<T: Made>(app: &App, caller: &Caller, new: &[NewObject]) -> Result
 fn add<'a, T: Made>(
     app: &App,
     caller: &Caller,
-    mode: ProcessingMode,
+    mode: &Processing,
     (id, now_ms): (u64, i64),
     mut new: NewObject,
     line: &'a mut LineRequest,

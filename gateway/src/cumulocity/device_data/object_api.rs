@@ -7,6 +7,7 @@ use axum::extract::Request;
 use axum::response::Response;
 use bytes::Bytes;
 use hyper::header::CONTENT_TYPE;
+use hyper::http::Extensions;
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode};
 
@@ -22,7 +23,7 @@ use crate::cumulocity::device_data::stored::{Stored, id_list};
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::ownership;
 use crate::cumulocity::paging::Query;
-use crate::cumulocity::processing_mode::ProcessingMode;
+use crate::cumulocity::processing_mode::Processing;
 use crate::cumulocity::reply::Reply;
 use crate::cumulocity::request::{check_one, processing_mode};
 use crate::http::body_room::Taken;
@@ -51,7 +52,7 @@ pub(crate) struct ObjectApi {
 /// A request that changes something, with its body as `T`.
 pub(crate) struct Received<T> {
     pub(crate) headers: HeaderMap,
-    pub(crate) mode: ProcessingMode,
+    pub(crate) mode: Processing,
     pub(crate) body: T,
 }
 
@@ -73,8 +74,8 @@ impl ObjectApi {
     }
 
     /// What becomes of the objects of a request.
-    pub(crate) fn mode(&self, headers: &HeaderMap) -> Result<ProcessingMode, ApiError> {
-        processing_mode(headers)
+    pub(crate) fn mode(&self, headers: &HeaderMap, extensions: &Extensions) -> Result<Processing, ApiError> {
+        processing_mode(headers, extensions)
     }
 
     /// Reads a POST: one object, or many at once. The room of the body is to be held until the request is answered.
@@ -84,8 +85,8 @@ impl ObjectApi {
         request: Request,
         one: impl Fn(&Members<'_>) -> Result<T, Invalid>,
     ) -> Result<(Received<Posted<T>>, Taken), ApiError> {
-        let (Parts { headers, .. }, body) = request.into_parts();
-        let mode = self.mode(&headers)?;
+        let (Parts { headers, extensions, .. }, body) = request.into_parts();
+        let mode = self.mode(&headers, &extensions)?;
         let (body, room) = read_and_hold(app, &headers, body, app.bulk_limit()).await?;
         let content_type = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
         let posted = parse_posted(content_type, &body, &json_limits(&app.config), &self.names, one)?;
@@ -97,8 +98,8 @@ impl ObjectApi {
 
     /// Reads a request that makes or changes one object. Whether the caller may do that is to be seen when its source is known.
     pub(crate) async fn receive_one(&self, app: &App, request: Request) -> Result<Received<Bytes>, ApiError> {
-        let (Parts { headers, .. }, body) = request.into_parts();
-        let mode = self.mode(&headers)?;
+        let (Parts { headers, extensions, .. }, body) = request.into_parts();
+        let mode = self.mode(&headers, &extensions)?;
         let body = read_body(app, &headers, body, app.body_limit()).await?;
         Ok(Received { headers, mode, body })
     }
@@ -170,6 +171,10 @@ impl ObjectApi {
         id: Option<u64>,
     ) -> Result<T, ApiError> {
         let found: Result<T, _> = self.load(app, &caller.principal.tenant, id).await;
+        // A failed read says nothing about the owner, so it must not turn into 403.
+        if found.as_ref().is_err_and(ApiError::is_temporary) {
+            return found;
+        }
         ownership::require(app, caller, role, found.iter().map(|one| one.subject().1)).await?;
         found
     }

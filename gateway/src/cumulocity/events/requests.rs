@@ -16,13 +16,12 @@ use crate::cumulocity::device_data::making::Made;
 use crate::cumulocity::device_data::object::NewObject;
 use crate::cumulocity::device_data::object_api::{ObjectApi, Received};
 use crate::cumulocity::error::ApiError;
-use crate::cumulocity::processing_mode::ProcessingMode;
+use crate::cumulocity::processing_mode::Processing;
 use crate::cumulocity::reply::Reply;
 use crate::cumulocity::request::Id;
 use crate::cumulocity::{App, AppState};
 use crate::http::caller::Caller;
 use crate::http::request::json_limits;
-use crate::line::pipeline::Request as LineRequest;
 use crate::line::writer::Change;
 use crate::store::{ObjectRow, Statement, Value};
 
@@ -81,13 +80,13 @@ pub(crate) async fn update(
 pub(crate) async fn change(
     app: &App,
     caller: &Caller,
-    mode: ProcessingMode,
+    mode: Processing,
     after: &Event,
     more: Change,
 ) -> Result<Bytes, ApiError> {
     let tenant = &caller.principal.tenant;
     let body = after.text(app, caller);
-    let mut request = LineRequest::default();
+    let mut request = mode.clone().into_request();
     let kind = Some(after.kind.clone());
     request.messages.push(API.message(tenant, Action::Update, after.source, kind, after.time(), body.clone()));
     if mode.stores() {

@@ -8,6 +8,7 @@ use std::convert::Infallible;
 use axum::extract::{FromRequestParts, Request, State};
 use axum::response::{IntoResponse, Response};
 use hyper::header::CONTENT_TYPE;
+use hyper::http::Extensions;
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode, Uri};
 
@@ -25,7 +26,7 @@ use crate::cumulocity::error::ApiError;
 use crate::cumulocity::fields::parse_id;
 use crate::cumulocity::ownership;
 use crate::cumulocity::paging::{Envelope, MAX_BYTES, PageRequest};
-use crate::cumulocity::processing_mode::ProcessingMode;
+use crate::cumulocity::processing_mode::{Processing, ProcessingMode};
 use crate::cumulocity::reply::{Reply, found};
 use crate::cumulocity::request::processing_mode;
 use crate::cumulocity::{App, AppState};
@@ -87,8 +88,8 @@ pub(crate) async fn create(
     request: Request,
 ) -> Result<Response, ApiError> {
     ownership::require(&app, &caller, Role::InventoryAdmin, link.parent).await?;
-    let (Parts { headers, .. }, body) = request.into_parts();
-    let mode = processing_mode(&headers)?;
+    let (Parts { headers, extensions, .. }, body) = request.into_parts();
+    let mode = processing_mode(&headers, &extensions)?;
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let content_type = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
     let posted = children::parse_posted(content_type, &body, &json_limits(&app.config))?;
@@ -111,7 +112,7 @@ pub(crate) async fn create(
             Ok(created(&caller, &child, &headers))
         }
         Posted::Reference(child) => {
-            check_mode(mode)?;
+            check_mode(&mode)?;
             ownership::require(&app, &caller, Role::InventoryAdmin, [child]).await?;
             add(&app, tenant, link.kind, parent, BTreeSet::from([child])).await?;
             let child = load(&app, tenant, Some(child)).await?;
@@ -125,7 +126,7 @@ pub(crate) async fn create(
             }))
         }
         Posted::References(children) => {
-            check_mode(mode)?;
+            check_mode(&mode)?;
             ownership::require(&app, &caller, Role::InventoryAdmin, children.iter().copied()).await?;
             add(&app, tenant, link.kind, parent, children.iter().copied().collect()).await?;
             let base = &caller.base_url;
@@ -145,7 +146,7 @@ pub(crate) async fn create(
 }
 
 /// Nobody is told of a link, so nothing would be left of one that is not stored.
-fn check_mode(mode: ProcessingMode) -> Result<(), ApiError> {
+fn check_mode(mode: &Processing) -> Result<(), ApiError> {
     if mode.stores() {
         return Ok(());
     }
@@ -264,9 +265,10 @@ pub(crate) async fn delete(
     caller: Caller,
     link: Link,
     headers: HeaderMap,
+    extensions: Extensions,
 ) -> Result<Response, ApiError> {
     caller.require(Role::InventoryAdmin)?;
-    check_mode(processing_mode(&headers)?)?;
+    check_mode(&processing_mode(&headers, &extensions)?)?;
     let child = link.child.ok_or_else(missing)?;
     remove(&app, &caller.principal.tenant, &link, BTreeSet::from([child])).await
 }
@@ -279,8 +281,8 @@ pub(crate) async fn delete_many(
     request: Request,
 ) -> Result<Response, ApiError> {
     caller.require(Role::InventoryAdmin)?;
-    let (Parts { headers, .. }, body) = request.into_parts();
-    check_mode(processing_mode(&headers)?)?;
+    let (Parts { headers, extensions, .. }, body) = request.into_parts();
+    check_mode(&processing_mode(&headers, &extensions)?)?;
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let children = children::parse_references(&body, &json_limits(&app.config))?;
     remove(&app, &caller.principal.tenant, &link, children.into_iter().collect()).await

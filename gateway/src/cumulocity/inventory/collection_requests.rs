@@ -39,8 +39,8 @@ const MOST_NEW: usize = 50;
 /// POST.
 pub(crate) async fn create(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
     caller.require(Role::InventoryAdmin).or_else(|_| caller.require(Role::InventoryCreate))?;
-    let (Parts { headers, .. }, body) = request.into_parts();
-    let mode = processing_mode(&headers)?;
+    let (Parts { headers, extensions, .. }, body) = request.into_parts();
+    let mode = processing_mode(&headers, &extensions)?;
     let body = read_body(&app, &headers, body, app.bulk_limit()).await?;
     let limits = json_limits(&app.config);
     let members = Members::parse(&body, &limits)?;
@@ -62,8 +62,8 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
 /// PUT: changes the objects that the body names by their ids, all or none.
 pub(crate) async fn update(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::InventoryAdmin)?.tenant;
-    let (Parts { headers, .. }, body) = request.into_parts();
-    let mode = processing_mode(&headers)?;
+    let (Parts { headers, extensions, .. }, body) = request.into_parts();
+    let mode = processing_mode(&headers, &extensions)?;
     let (limits, config) = (json_limits(&app.config), &app.config.limits);
     let body = read_body(&app, &headers, body, app.bulk_limit()).await?;
     let members = Members::parse(&body, &limits)?;

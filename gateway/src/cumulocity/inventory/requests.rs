@@ -7,6 +7,7 @@ use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use hyper::header::CONTENT_TYPE;
+use hyper::http::Extensions;
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode, Uri};
 use tokio::sync::OwnedMutexGuard;
@@ -30,7 +31,7 @@ use crate::cumulocity::fields::deletion;
 use crate::cumulocity::notifications::subscription_requests::forget_sources;
 use crate::cumulocity::ownership;
 use crate::cumulocity::paging::{Envelope, MAX_BYTES, PageRequest, flag};
-use crate::cumulocity::processing_mode::ProcessingMode;
+use crate::cumulocity::processing_mode::Processing;
 use crate::cumulocity::reply::{Reply, found};
 use crate::cumulocity::request::{Id, processing_mode};
 use crate::cumulocity::{App, AppState};
@@ -56,7 +57,7 @@ pub(crate) fn created(caller: &Caller, object: &ManagedObject, headers: &HeaderM
 pub(crate) async fn create_object(
     app: &App,
     caller: &Caller,
-    mode: ProcessingMode,
+    mode: Processing,
     new: NewManagedObject,
     more: impl FnOnce(u64) -> Vec<Statement>,
 ) -> Result<(ManagedObject, Done), ApiError> {
@@ -69,7 +70,7 @@ pub(crate) async fn create_object(
 pub(crate) async fn create_objects(
     app: &App,
     caller: &Caller,
-    mode: ProcessingMode,
+    mode: Processing,
     new: Vec<NewManagedObject>,
     more: impl FnOnce(u64) -> Vec<Statement>,
 ) -> Result<(Vec<ManagedObject>, Done), ApiError> {
@@ -262,8 +263,8 @@ pub(crate) async fn update(
     request: Request,
 ) -> Result<Response, ApiError> {
     ownership::require(&app, &caller, Role::InventoryAdmin, id).await?;
-    let (Parts { headers, .. }, body) = request.into_parts();
-    let mode = processing_mode(&headers)?;
+    let (Parts { headers, extensions, .. }, body) = request.into_parts();
+    let mode = processing_mode(&headers, &extensions)?;
     let limit = app.config.limits.body_bytes;
     let patch = read_body(&app, &headers, body, app.body_limit()).await?;
     let tenant = &caller.principal.tenant;
@@ -299,9 +300,10 @@ pub(crate) async fn delete(
     Id(id): Id,
     uri: Uri,
     headers: HeaderMap,
+    extensions: Extensions,
 ) -> Result<Response, ApiError> {
     ownership::require(&app, &caller, Role::InventoryAdmin, id).await?;
-    let mode = processing_mode(&headers)?;
+    let mode = processing_mode(&headers, &extensions)?;
     let query = query(&uri);
     let wish = Wish { cascade: flag(&query, "cascade"), force: flag(&query, "forceCascade") };
     let tenant = &caller.principal.tenant;
@@ -363,7 +365,7 @@ async fn doomed(app: &App, tenant: &Tenant, id: u64, wish: Wish) -> Result<BTree
 async fn delete_objects(
     app: &App,
     tenant: &Tenant,
-    mode: ProcessingMode,
+    mode: Processing,
     root: u64,
     doomed: &BTreeSet<u64>,
 ) -> Result<(), ApiError> {
@@ -472,12 +474,12 @@ pub(crate) struct Done {
 pub(crate) async fn submit(
     app: &App,
     tenant: &Tenant,
-    mode: ProcessingMode,
+    mode: Processing,
     messages: Vec<Arc<Message>>,
     change: Change,
 ) -> Result<Done, ApiError> {
-    let mut request = LineRequest { messages, ..LineRequest::default() };
     let stored = mode.stores();
+    let mut request = LineRequest { messages, ..mode.into_request() };
     if stored {
         request.change = change;
     }

@@ -93,7 +93,12 @@ impl DeviceSession {
                 && let Some(suppressed) = UNHEARD.pass(std::time::Instant::now())
             {
                 let (device, error) = (&self.device.serial, String::from_utf8_lossy(&payload));
-                tracing::warn!(device, %error, suppressed, "what a device has published was refused, and it does not listen to {topic}");
+                tracing::warn!(
+                    device,
+                    ?error,
+                    suppressed,
+                    "what a device has published was refused, and it does not listen to {topic}"
+                );
             }
         }
         // Behind the errors: a device may disconnect as soon as everything is acknowledged.

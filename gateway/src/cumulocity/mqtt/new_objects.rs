@@ -16,7 +16,7 @@ use crate::cumulocity::device_data::object::NewObject;
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::events::event::Event;
 use crate::cumulocity::measurements::measurement::Measurement;
-use crate::cumulocity::processing_mode::ProcessingMode;
+use crate::cumulocity::processing_mode::Processing;
 use crate::http::caller::Caller;
 
 /// Objects of one API that are read and not made yet.
@@ -53,15 +53,15 @@ impl NewObjects {
         self,
         app: &Arc<App>,
         caller: &Caller,
-        mode: ProcessingMode,
+        mode: Processing,
     ) -> BoxFuture<'static, Vec<Result<(), ApiError>>> {
         match self {
             Self::Measurements(new) => making::queue_each::<Measurement>(app, caller, mode, new).await.boxed(),
             Self::Events(new) => making::queue_each::<Event>(app, caller, mode, new).await.boxed(),
             Self::Alarms(new) => {
                 let mut outcomes = Vec::with_capacity(new.len());
-                for one in new.chunks(1) {
-                    outcomes.push(alarms::make(app, caller, mode, one).await.map(drop));
+                for (index, one) in new.chunks(1).enumerate() {
+                    outcomes.push(alarms::make(app, caller, mode.for_object(index), one).await.map(drop));
                 }
                 ready(outcomes).boxed()
             }
@@ -69,7 +69,7 @@ impl NewObjects {
     }
 
     /// Makes them, all or none.
-    pub(super) async fn make(&self, app: &Arc<App>, caller: &Caller, mode: ProcessingMode) -> Result<(), ApiError> {
+    pub(super) async fn make(&self, app: &Arc<App>, caller: &Caller, mode: Processing) -> Result<(), ApiError> {
         let made = match self {
             Self::Measurements(new) => making::make::<Measurement>(app, caller, mode, new).await,
             Self::Events(new) => making::make::<Event>(app, caller, mode, new).await,

@@ -15,9 +15,10 @@ use tokio_util::task::AbortOnDropHandle;
 use super::identity::Identity;
 use super::json_topics::{self, OwnSource};
 use super::new_objects::NewObjects;
-use super::requests::{Failure, PAYLOAD_BYTES};
-use super::smartrest::write_row;
+use super::requests::{Example, Failure, PAYLOAD_BYTES, UNKNOWN_TOPIC};
+use super::smartrest::{Publisher, write_row};
 use super::topic_names::{PERSISTENT, RowTopic, Wanted, advice};
+use crate::base::telemetry::{EXAMPLE_BYTES, RefusalReason};
 use crate::base::text::decode;
 use crate::cumulocity::App;
 use crate::mqtt::session::Publication;
@@ -66,6 +67,8 @@ pub(super) struct Publications {
     /// The oldest first.
     under_way: VecDeque<AbortOnDropHandle<Done>>,
     done: Done,
+    /// For each publication that is not reported as done yet, whether it has QoS 0.
+    unfinished: VecDeque<bool>,
     /// Whether the connection has to end.
     pub(super) has_failed: bool,
 }
@@ -73,13 +76,15 @@ pub(super) struct Publications {
 impl Publications {
     pub(super) fn new(app: Arc<App>, device: Arc<Identity>) -> Self {
         let (waiting, under_way) = (VecDeque::new(), VecDeque::new());
-        Self { app, device, waiting, beginning: None, under_way, done: Done::default(), has_failed: false }
+        let (done, unfinished) = (Done::default(), VecDeque::new());
+        Self { app, device, waiting, beginning: None, under_way, done, unfinished, has_failed: false }
     }
 
     pub(super) fn push(&mut self, mut publication: Publication) {
         // Files that people publish may be UTF-16, or begin with a byte order mark. What is no text is refused later.
         let text = |payload| decode(payload).map_or_else(FromUtf8Error::into_bytes, String::into_bytes);
         publication.payload = publication.payload.map(text);
+        self.unfinished.push_back(publication.qos == 0);
         self.waiting.push_back(publication);
     }
 
@@ -114,6 +119,7 @@ impl Publications {
 
     /// What is done since.
     pub(super) fn take(&mut self) -> Done {
+        self.unfinished.drain(..self.done.publications);
         std::mem::take(&mut self.done)
     }
 
@@ -135,8 +141,10 @@ impl Publications {
             let done = match (wanted, rows) {
                 (Some(wanted), _) => return json(app, device, wanted, all).await,
                 (None, Some(topic)) => {
+                    let name = std::mem::take(&mut all[0].topic);
                     let payloads: Vec<_> = all.into_iter().map(|publication| publication.payload).collect();
-                    let replies = topic.carry_out(&device, &payloads).await.into_iter();
+                    let replies =
+                        topic.carry_out(Publisher { client: &device, topic: &name }, &payloads).await.into_iter();
                     let replies = replies.map(|reply| Reply { topic: reply.topic, payload: reply.text.into() });
                     Done { publications: payloads.len(), replies: replies.collect() }
                 }
@@ -146,6 +154,24 @@ impl Publications {
         }
         .boxed()
     }
+}
+
+impl Drop for Publications {
+    /// Clients send again what was not acknowledged, but not with QoS 0.
+    fn drop(&mut self) {
+        let lost = self.unfinished.iter().skip(self.done.publications).filter(|is_qos0| **is_qos0).count();
+        if lost > 0 {
+            let why = self.device.requests.given_up().unwrap_or("the connection ended first".into());
+            let example = self.waiting.iter().rfind(|publication| publication.qos == 0);
+            let (topic, payload) = example.map_or(("", &[][..]), |one| (&*one.topic, payload_of(one)));
+            let example = Example { client: &self.device.serial, topic, payload };
+            self.device.requests.count(RefusalReason::Interrupted, &why, example, lost);
+        }
+    }
+}
+
+fn payload_of(publication: &Publication) -> &[u8] {
+    publication.payload.as_deref().unwrap_or_default()
 }
 
 /// Whether a publication can begin while so many groups before it are under way: new objects can, since they go through the line in order.
@@ -173,7 +199,8 @@ async fn alone(app: &Arc<App>, device: &Identity, wanted: &Wanted, publication: 
         Some(payload) => wanted.carry_out(app, device, payload).await,
         None => Err(too_long()),
     };
-    outcome.err().map(|failure| refusal(&failure, publication.packet_id))
+    let missed = device.requests.take_missed();
+    Some(refuse(device, &outcome.err().or(missed)?, publication).await)
 }
 
 /// Makes the objects of publications that create one each, together.
@@ -184,45 +211,83 @@ async fn create(
     mut new: NewObjects,
     all: Vec<Publication>,
 ) -> Rest {
-    let mut outcomes = Vec::with_capacity(all.len());
+    let (publications, mut replies) = (all.len(), Vec::new());
+    // The publications of the objects in `new`.
+    let mut valid = Vec::with_capacity(publications);
     let mut own = OwnSource::default();
-    for publication in &all {
-        outcomes.push(match &publication.payload {
+    for publication in all {
+        let read = match &publication.payload {
             Some(payload) => wanted.read(&app, &device, &mut own, payload, &mut new).await,
             None => Err(too_long()),
-        });
+        };
+        match read {
+            Ok(()) => valid.push(publication),
+            Err(failure) => replies.push(refuse(&device, &failure, &publication).await),
+        }
+    }
+    // Reading may have created the device.
+    if let Some(first) = valid.first()
+        && let Some(missed) = device.requests.take_missed()
+    {
+        replies.push(refuse(&device, &missed, first).await);
     }
     let stored = device.requests.queue_each(wanted.mode, new).await;
-    let outcomes = stored.map(|stored| {
-        let mut stored = stored.into_iter();
-        outcomes
-            .into_iter()
-            .map(move |read| read.and_then(|()| stored.next().expect("invariant: each object has an outcome")))
-    });
     if own.is_gone(&device) {
         // The device was deleted while it sent. What came too late makes a new one, and nothing may overtake that.
-        let mut replies = Vec::new();
-        for (publication, outcome) in all.iter().zip(outcomes.await) {
+        for (publication, outcome) in valid.iter().zip(stored.await) {
             replies.extend(match outcome {
+                Ok(()) => None,
                 Err(failure) if failure.status == StatusCode::UNPROCESSABLE_ENTITY => {
                     alone(&app, &device, &wanted, publication).await
                 }
-                outcome => outcome.err().map(|failure| refusal(&failure, publication.packet_id)),
+                Err(failure) => Some(refuse(&device, &failure, publication).await),
             });
         }
-        return Rest(ready(Done { publications: all.len(), replies }).boxed());
+        return Rest(ready(Done { publications, replies }).boxed());
     }
-    // The next payloads get the memory of these while it is in the processor's cache.
-    let packet_ids: Vec<_> = all.iter().map(|publication| publication.packet_id).collect();
-    let rest = outcomes.map(move |outcomes| {
-        let replies = outcomes.zip(&packet_ids).filter_map(|(outcome, id)| Some(refusal(&outcome.err()?, *id)));
-        Done { publications: packet_ids.len(), replies: replies.collect() }
-    });
+    // The next payloads get the memory of these while it is in the processor's cache, so only their starts are kept.
+    let topic = valid.first_mut().map(|first| std::mem::take(&mut first.topic)).unwrap_or_default();
+    let starts: Vec<_> = valid.iter().map(|one| (one.packet_id, PayloadStart::of(payload_of(one)))).collect();
+    let rest = async move {
+        for (outcome, (packet_id, start)) in stored.await.into_iter().zip(starts) {
+            if let Err(failure) = outcome {
+                replies.push(refuse_payload(&device, &failure, &topic, start.bytes(), packet_id).await);
+            }
+        }
+        Done { publications, replies }
+    };
     Rest(rest.boxed())
 }
 
-/// Tells what is wrong with the publication that had this packet id.
-fn refusal(failure: &Failure, packet_id: Option<u16>) -> Reply {
+/// As much of a payload as the example of a refusal needs, without an allocation.
+struct PayloadStart([u8; EXAMPLE_BYTES], usize);
+
+impl PayloadStart {
+    fn of(payload: &[u8]) -> Self {
+        let (mut bytes, length) = ([0; EXAMPLE_BYTES], payload.len().min(EXAMPLE_BYTES));
+        bytes[..length].copy_from_slice(&payload[..length]);
+        Self(bytes, length)
+    }
+
+    fn bytes(&self) -> &[u8] {
+        &self.0[..self.1]
+    }
+}
+
+async fn refuse(device: &Identity, failure: &Failure, publication: &Publication) -> Reply {
+    refuse_payload(device, failure, &publication.topic, payload_of(publication), publication.packet_id).await
+}
+
+/// Counts a refusal and returns the error for the device. Never returns if the failure may be the gateway's fault.
+async fn refuse_payload(
+    device: &Identity,
+    failure: &Failure,
+    topic: &str,
+    payload: &[u8],
+    packet_id: Option<u16>,
+) -> Reply {
+    let example = Example { client: &device.serial, topic, payload };
+    device.requests.refuse(failure, RefusalReason::InvalidJson, example, 1).await;
     Reply { topic: ERRORS, payload: json_topics::error(failure, packet_id).to_string().into() }
 }
 
@@ -243,10 +308,13 @@ async fn other(device: Arc<Identity>, publication: Publication) -> Done {
                 "Devices cannot publish to '{topic}', but to s/us, or to topics such as measurement/measurements/create.{}",
                 advice(topic)
             );
-            Err(Failure { status: StatusCode::NOT_FOUND, error: "mqtt/Not Found".to_owned(), message })
+            Err(Failure { status: StatusCode::NOT_FOUND, error: UNKNOWN_TOPIC.to_owned(), message })
         }
     };
-    let replies = outcome.unwrap_or_else(|failure| vec![refusal(&failure, publication.packet_id)]);
+    let replies = match outcome {
+        Ok(replies) => replies,
+        Err(failure) => vec![refuse(&device, &failure, &publication).await],
+    };
     Done { publications: 1, replies }
 }
 

@@ -16,11 +16,16 @@ use tower_service::Service as _;
 use super::new_objects::NewObjects;
 use crate::access::LastingLogin;
 use crate::base::json::{Invalid, Limits};
+use crate::base::message::Tenant;
+use crate::base::telemetry::{RefusalReason, RefusedPublication, requests_refused};
 use crate::cumulocity::App;
 use crate::cumulocity::error::ApiError;
-use crate::cumulocity::processing_mode::ProcessingMode;
+use crate::cumulocity::processing_mode::{Processing, ProcessingMode};
 use crate::http::caller::Caller;
+use crate::http::problem::Kind;
 use crate::http::request::json_limits;
+use crate::line::backlog::{MissedTopics, Rejected};
+use crate::line::writer::Refused;
 
 /// Longest payload that a device can publish, as on the platform.
 pub(super) const PAYLOAD_BYTES: usize = 16_184;
@@ -32,6 +37,9 @@ const ANSWER_BYTES: usize = 64 << 20;
 /// Why nothing is done for a user any more.
 pub(super) const REVOKED: &str = "the user was removed, or has another password";
 
+/// The identifier of the error for a topic that devices cannot publish to.
+pub(super) const UNKNOWN_TOPIC: &str = "mqtt/Not Found";
+
 /// The REST API, as a user sees it.
 #[derive(Clone)]
 pub(super) struct Requests {
@@ -39,8 +47,12 @@ pub(super) struct Requests {
     api: Router,
     /// Who asks.
     pub(super) login: LastingLogin,
+    /// Of the user. Still known after the user was removed.
+    tenant: Option<Tenant>,
     base_url: String,
     given_up: Arc<GivenUp>,
+    /// The full topics that missed messages since [`Requests::take_missed`] was last called.
+    missed: MissedTopics,
 }
 
 /// Why the connection has to end: what was published cannot be carried out now, and the client has to send it again.
@@ -48,6 +60,14 @@ pub(super) struct Requests {
 struct GivenUp {
     reason: OnceLock<Cow<'static, str>>,
     told: CancellationToken,
+}
+
+/// What the status shows of a refused publication.
+#[derive(Clone, Copy)]
+pub(super) struct Example<'a> {
+    pub(super) client: &'a str,
+    pub(super) topic: &'a str,
+    pub(super) payload: &'a [u8],
 }
 
 /// What the API answers instead of doing what it was asked for.
@@ -65,12 +85,35 @@ impl Failure {
         let message = "The request failed.".to_owned();
         Self { status: StatusCode::INTERNAL_SERVER_ERROR, error: "general/internalError".to_owned(), message }
     }
+
+    /// The client has sent something wrong.
+    pub(super) fn invalid(message: impl Into<String>) -> Self {
+        Self::of_kind(Kind::Invalid, message)
+    }
+
+    pub(super) fn of_kind(kind: Kind, message: impl Into<String>) -> Self {
+        Self { status: kind.status(), error: kind.identifier().to_owned(), message: message.into() }
+    }
+
+    /// Why the publication can be acknowledged despite this failure; `invalid` is the reason for bad input.
+    ///
+    /// This is an allowlist. Anything else may be the gateway's fault, so it gives `None` and must not be acknowledged.
+    fn refusal_reason(&self, invalid: RefusalReason) -> Option<RefusalReason> {
+        match self.status.as_u16() {
+            403 => Some(RefusalReason::Forbidden),
+            404 if self.error == UNKNOWN_TOPIC => Some(RefusalReason::UnknownTopic),
+            413 => Some(RefusalReason::TooLarge),
+            400 | 404 | 405 | 409 | 415 | 422 => Some(invalid),
+            // The data is stored, and all other topics have the message.
+            500 if self.error == Kind::BacklogQuota.identifier() => Some(RefusalReason::TopicFull),
+            _ => None,
+        }
+    }
 }
 
 impl From<Invalid> for Failure {
     fn from(invalid: Invalid) -> Self {
-        let message = invalid.to_string();
-        Self { status: StatusCode::UNPROCESSABLE_ENTITY, error: "undefined/validationError".to_owned(), message }
+        Self::invalid(invalid.to_string())
     }
 }
 
@@ -81,21 +124,31 @@ impl From<ApiError> for Failure {
     }
 }
 
-/// The mode that the topic of a publication names.
-fn known_mode(name: &str) -> ProcessingMode {
-    ProcessingMode::of(Some(name.as_bytes())).expect("invariant: topics name modes that there are")
+/// `mode` is the one that the topic of a publication names.
+fn processing(mode: &str, missed: &MissedTopics) -> Processing {
+    let mode = ProcessingMode::of(Some(mode.as_bytes())).expect("invariant: topics name modes that there are");
+    Processing { mode, missed: Some(missed.clone()) }
+}
+
+/// Counts a request whose messages full topics have missed, and has the alarms of those topics raised.
+fn report_missed(app: &App, topics: &[(usize, Rejected)]) -> Option<Failure> {
+    let refused = Refused::Rejected(topics.first()?.1.clone());
+    requests_refused(refused.reason()).increment(1);
+    topics.iter().for_each(|(_, rejected)| app.writer.full().note(rejected));
+    Some(ApiError::from(refused).into())
 }
 
 impl Requests {
     /// `base_url` begins the links in what is made.
     pub(super) fn new(app: Arc<App>, api: Router, login: LastingLogin, base_url: String) -> Self {
-        Self { app, api, login, base_url, given_up: Arc::default() }
+        let tenant = login.principal().map(|principal| principal.tenant);
+        Self { app, api, login, tenant, base_url, given_up: Arc::default(), missed: MissedTopics::default() }
     }
 
     /// Carries out a request. `mode` is the value of `X-Cumulocity-Processing-Mode`. An empty answer is `null`.
     ///
-    /// There is never an answer for a user who was removed, nor for what cannot be stored now. The connection ends then, so that what
-    /// was published is not acknowledged; see [`Requests::given_up`].
+    /// There is never an answer for a user who was removed: the connection ends then, see [`Requests::given_up`]. A full topic
+    /// does not fail the request, see [`Requests::take_missed`].
     pub(super) async fn send(&self, mode: &str, method: Method, path: &str, body: Vec<u8>) -> Result<Value, Failure> {
         self.exchange(mode, Request::builder().method(method).uri(path).header(ACCEPT, "application/json"), body).await
     }
@@ -108,38 +161,37 @@ impl Requests {
     /// Makes objects, all or none, as a request would.
     pub(super) async fn make(&self, mode: &str, new: &NewObjects) -> Result<(), Failure> {
         let caller = self.caller().await;
-        self.outcome(new.make(&self.app, &caller, known_mode(mode)).await).await
+        Ok(new.make(&self.app, &caller, processing(mode, &self.missed)).await?)
     }
 
     /// Makes objects, each by itself, as so many requests would. They have their places in the order when this returns; what it returns
-    /// ends once they are stored.
+    /// ends once they are stored. An object whose message a full topic has missed is stored, too, but has that as its failure.
     pub(super) async fn queue_each(
         &self,
         mode: &str,
         new: NewObjects,
     ) -> impl Future<Output = Vec<Result<(), Failure>>> + Send + use<> {
         let caller = self.caller().await;
-        let (stored, requests) = (new.queue_each(&self.app, &caller, known_mode(mode)).await, self.clone());
+        // Several groups are in flight at a time, so each has its own list.
+        let (app, missed) = (self.app.clone(), MissedTopics::default());
+        let stored = new.queue_each(&self.app, &caller, processing(mode, &missed)).await;
         async move {
-            let stored = stored.await;
-            let mut outcomes = Vec::with_capacity(stored.len());
-            for stored in stored {
-                outcomes.push(requests.outcome(stored).await);
+            let mut outcomes: Vec<_> = stored.await.into_iter().map(|stored| stored.map_err(Failure::from)).collect();
+            for topics in missed.take().chunk_by(|one, next| one.0 == next.0) {
+                outcomes[topics[0].0] = report_missed(&app, topics).map_or(Ok(()), Err);
             }
             outcomes
         }
     }
 
+    /// What to tell the client if full topics have missed messages of its requests since the last call.
+    pub(super) fn take_missed(&self) -> Option<Failure> {
+        report_missed(&self.app, &self.missed.take())
+    }
+
     /// The limits of what is read.
     pub(super) fn limits(&self) -> Limits {
         json_limits(&self.app.config)
-    }
-
-    async fn outcome(&self, made: Result<(), ApiError>) -> Result<(), Failure> {
-        match made {
-            Ok(()) => Ok(()),
-            Err(error) => self.refused(error.into()).await,
-        }
     }
 
     async fn caller(&self) -> Caller {
@@ -151,13 +203,14 @@ impl Requests {
 
     async fn exchange(&self, mode: &str, mut request: Builder, body: Vec<u8>) -> Result<Value, Failure> {
         let caller = self.caller().await;
-        let changes = request.method_ref() != Some(&Method::GET);
         let failed = |message: String| Failure { message, ..Failure::unexpected() };
         if !body.is_empty() {
             request = request.header(CONTENT_TYPE, "application/json");
         }
-        let request = request.header("X-Cumulocity-Processing-Mode", mode).extension(caller);
-        let request = request.body(Body::from(body)).map_err(|error| failed(error.to_string()))?;
+        let request =
+            request.header("X-Cumulocity-Processing-Mode", mode).extension(caller).extension(self.missed.clone());
+        // Only the path can be wrong, and the client has chosen the ids in it.
+        let request = request.body(Body::from(body)).map_err(|error| Failure::invalid(error.to_string()))?;
         let Ok(answer) = self.api.clone().call(request).await;
         let status = answer.status();
         let body = to_bytes(answer.into_body(), ANSWER_BYTES).await.map_err(|error| failed(error.to_string()))?;
@@ -166,16 +219,25 @@ impl Requests {
             return Ok(answer);
         }
         let text = |member: &str| answer[member].as_str().unwrap_or_default().to_owned();
-        let failure = Failure { status, error: text("error"), message: text("message") };
-        if changes { self.refused(failure).await } else { Err(failure) }
+        Err(Failure { status, error: text("error"), message: text("message") })
     }
 
-    /// The answer to a change that was refused.
-    async fn refused<T>(&self, failure: Failure) -> Result<T, Failure> {
-        if matches!(failure.status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::INSUFFICIENT_STORAGE) {
-            return self.give_up(failure.message).await;
+    /// Counts a failure as the refusal of `count` publications or rows, which can then be acknowledged. `invalid` is the reason
+    /// for bad input.
+    ///
+    /// Every failure of a publication passes here before the client is answered. Unless it is known to be the client's fault, or a
+    /// full topic, this ends the connection and never returns.
+    pub(super) async fn refuse(&self, failure: &Failure, invalid: RefusalReason, example: Example<'_>, count: usize) {
+        match failure.refusal_reason(invalid) {
+            Some(reason) => self.count(reason, &failure.message, example, count),
+            None => self.give_up(failure.message.clone()).await,
         }
-        Err(failure)
+    }
+
+    /// Counts publications or rows for the metrics and the status.
+    pub(super) fn count(&self, reason: RefusalReason, why: &str, example: Example<'_>, count: usize) {
+        let Example { client, topic, payload } = example;
+        RefusedPublication { reason, tenant: self.tenant.as_ref(), client, topic, payload, why }.record(count as u64);
     }
 
     /// A token with which the user can send requests over HTTP; `None` if it was removed.
@@ -185,6 +247,7 @@ impl Requests {
         app.login_tokens.issue(&self.login, host.unwrap_or_default(), app.clock.now_ms())
     }
 
+    /// Ends the connection without any further acknowledgement. Never returns, so later publications cannot overtake this one.
     async fn give_up<T>(&self, reason: impl Into<Cow<'static, str>>) -> T {
         let _ = self.given_up.reason.set(reason.into());
         self.given_up.told.cancel();
@@ -200,5 +263,22 @@ impl Requests {
     pub(super) fn given_up(&self) -> Option<Cow<'static, str>> {
         let reason = self.given_up.reason.get().cloned();
         reason.or_else(|| self.login.principal().is_none().then_some(REVOKED.into()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_failure_of_the_gateway_can_be_acknowledged() {
+        let reason = |failure: Failure| failure.refusal_reason(RefusalReason::InvalidRow);
+        for refused in [Refused::Full, Refused::Unwritable, Refused::Locked, Refused::Failed, Refused::Stopping] {
+            assert_eq!(reason(ApiError::from(refused).into()), None);
+        }
+        for status in [401, 408, 429].into_iter().chain(500..600).flat_map(StatusCode::from_u16) {
+            assert_eq!(reason(Failure { status, ..Failure::unexpected() }), None, "{status}");
+        }
+        assert_eq!(reason(Failure::invalid("no")), Some(RefusalReason::InvalidRow));
     }
 }

@@ -1,22 +1,26 @@
 //! SmartREST via MQTT: the topic names the device that rows are about, `s/us` the client's own and `s/us/SERIAL` a child.
 
-use super::identity::{Identity, SERIAL};
+use super::identity::SERIAL;
 use super::requests::Failure;
-use super::smartrest::{Device, Reply, carry_out, child_row, error, new_device};
+use super::smartrest::{Device, Publisher, Reply, carry_out, child_row, error, new_device};
 use super::topic_names::{PERSISTENT, RowTopic};
 
 impl RowTopic {
     /// Carries out the rows of publications, of which those are none that were too long.
-    pub(super) async fn carry_out(&self, client: &Identity, payloads: &[Option<Vec<u8>>]) -> Vec<Reply> {
+    pub(super) async fn carry_out(&self, publisher: Publisher<'_>, payloads: &[Option<Vec<u8>>]) -> Vec<Reply> {
         let first = payloads.first().and_then(Option::as_deref).unwrap_or_default();
-        match self.device(client, first).await {
-            Ok(device) => carry_out(client, &device, self.mode, payloads).await,
-            Err(reply) => vec![reply],
+        match self.device(publisher, first).await {
+            Ok(device) => carry_out(publisher, &device, self.mode, payloads).await,
+            Err(NoDevice { failure, reply }) => {
+                publisher.refuse(&failure, first, payloads.len()).await;
+                vec![reply]
+            }
         }
     }
 
     /// Whom the rows are about. Who is unknown is made, as the first payload says.
-    async fn device(&self, client: &Identity, payload: &[u8]) -> Result<Device, Reply> {
+    async fn device(&self, publisher: Publisher<'_>, payload: &[u8]) -> Result<Device, NoDevice> {
+        let client = publisher.client;
         let Some(serial) = self.children.last() else {
             let (id, is_new) = client.find_or_create(new_device(&client.serial, payload)).await?;
             return Ok(Device { id: id.to_string(), serial: client.serial.clone(), is_new });
@@ -32,10 +36,13 @@ impl RowTopic {
             if is_new {
                 let described = if at + 1 == self.children.len() { new_device(serial, payload) } else { None };
                 let row = Some(child_row(serial, described).into_bytes());
-                let refused = carry_out(client, &device, PERSISTENT, &[row]).await;
+                let refused = carry_out(publisher, &device, PERSISTENT, &[row]).await;
                 found = client.look_up(SERIAL, serial).await?;
-                if let (None, Some(reply)) = (found, refused.into_iter().next()) {
-                    return Err(reply);
+                if let (None, Some(reply)) = (found, refused.into_iter().next_back()) {
+                    return Err(NoDevice {
+                        failure: Failure::invalid(format!("the child '{serial}' cannot be created")),
+                        reply,
+                    });
                 }
             }
             device = Device { is_new, ..known(found.ok_or_else(Failure::unexpected)?, serial) };
@@ -44,8 +51,14 @@ impl RowTopic {
     }
 }
 
-impl From<Failure> for Reply {
+/// Why the device of a topic was neither found nor created, and the row that tells the client.
+struct NoDevice {
+    failure: Failure,
+    reply: Reply,
+}
+
+impl From<Failure> for NoDevice {
     fn from(failure: Failure) -> Self {
-        error(&failure.message)
+        Self { reply: error(&failure.message), failure }
     }
 }

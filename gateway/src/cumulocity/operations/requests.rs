@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use axum::extract::{Request, State};
 use axum::response::Response;
 use bytes::Bytes;
+use hyper::http::Extensions;
 use hyper::{HeaderMap, StatusCode, Uri};
 
 use super::operation::Operation;
@@ -18,13 +19,12 @@ use crate::cumulocity::device_data::handlers::{ApiObject, Page, delete_selected}
 use crate::cumulocity::device_data::object_api::{ObjectApi, Received};
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::ownership;
-use crate::cumulocity::processing_mode::ProcessingMode;
+use crate::cumulocity::processing_mode::Processing;
 use crate::cumulocity::reply::Reply;
 use crate::cumulocity::request::Id;
 use crate::cumulocity::{App, AppState};
 use crate::http::caller::Caller;
 use crate::http::request::{json_limits, query};
-use crate::line::pipeline::Request as LineRequest;
 use crate::store::{Statement, Value};
 
 const API: &ObjectApi = &ObjectApi {
@@ -80,9 +80,10 @@ pub(crate) async fn delete_all(
     caller: Caller,
     uri: Uri,
     headers: HeaderMap,
+    extensions: Extensions,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.require(API.admin)?.tenant;
-    let mode = API.mode(&headers)?;
+    let mode = API.mode(&headers, &extensions)?;
     let query = query(&uri);
     let filter = agents::narrowed(&app, &query, API.deletion(&app, &query)?).await?;
     delete_selected::<Operation>(&app, tenant, mode, filter).await
@@ -98,12 +99,7 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
 }
 
 /// Stores and forwards a new operation, whichever way it came; returns its id and body.
-pub(crate) async fn store(
-    app: &App,
-    caller: &Caller,
-    mode: ProcessingMode,
-    body: &[u8],
-) -> Result<(u64, Bytes), ApiError> {
+pub(crate) async fn store(app: &App, caller: &Caller, mode: Processing, body: &[u8]) -> Result<(u64, Bytes), ApiError> {
     let tenant = &caller.principal.tenant;
     let id = app.ids.take(1, &app.writer).await?;
     let operation = operation::parse(body, id, app.clock.now_ms(), &json_limits(&app.config))?;
@@ -161,13 +157,13 @@ pub(crate) async fn update(
 async fn submit(
     app: &App,
     tenant: &Tenant,
-    mode: ProcessingMode,
+    mode: Processing,
     operation: &Operation,
     action: Action,
     body: Bytes,
     statement: Statement,
 ) -> Result<(), ApiError> {
-    let mut line = LineRequest::default();
+    let mut line = mode.clone().into_request();
     if mode.stores() {
         line.change.statements.push(statement);
     }

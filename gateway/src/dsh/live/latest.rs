@@ -40,6 +40,10 @@ fn size(key: &str, payload: Option<&Bytes>) -> usize {
 }
 
 impl Latest {
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     pub(super) fn put(&mut self, publication: Arc<Publication>, change: u64) {
         let key = publication.key.clone();
         let tree = self.tree_mut(&key);

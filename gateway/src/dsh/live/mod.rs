@@ -90,6 +90,11 @@ impl Live {
         self.state().latest.has_room(key, payload, self.latest_bytes)
     }
 
+    /// The bytes of the latest values, as they count towards `dsh.latest_bytes`.
+    pub fn used_bytes(&self) -> usize {
+        self.state().latest.bytes()
+    }
+
     /// Whether the latest value of exactly this key is from this origin.
     pub fn is_latest_from(&self, key: &str, origin: &str) -> bool {
         self.state().latest.get(key).is_some_and(|latest| *latest.place.origin == *origin)

@@ -6,10 +6,10 @@ use std::time::Instant;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::gap_messages::Gaps;
+use super::gap_messages::{self, Gaps};
 use crate::base::quick_hash::QuickMap;
 use crate::line::backlog::rate_meter::Meter;
-use crate::line::consumer::{Cursor, Group};
+use crate::line::consumer::{Cursor, Group, Listed, MemberId};
 
 /// By name.
 pub(super) type Consumers = QuickMap<Box<str>, Consumer>;
@@ -47,6 +47,43 @@ pub(super) struct Connected {
     pub(super) kicked: CancellationToken,
     /// Wakes the members when one of them has made something possible for another.
     pub(super) moved: watch::Sender<()>,
+    /// Gaps that the group does not have yet. Offering one before the group reaches its id would send it ahead of older messages.
+    pub(super) later_gaps: BTreeSet<u64>,
+}
+
+impl Connected {
+    /// [`Group::claim`], with the later gaps merged into the topic's messages.
+    pub(super) fn claim<I>(
+        &mut self,
+        member: MemberId,
+        most: usize,
+        bytes: usize,
+        list: impl FnOnce(u64) -> I,
+    ) -> Vec<u64>
+    where
+        I: Iterator<Item = Listed>,
+    {
+        let Self { group, later_gaps, .. } = self;
+        // These are older than the cursor, or the group has jumped over them because later messages expired.
+        while let Some(&id) = later_gaps.first().filter(|id| **id < group.next()) {
+            later_gaps.remove(&id);
+            group.offer(gap_messages::listed(id));
+        }
+        let mut gaps = later_gaps.iter().copied().peekable();
+        let mut messages = list(group.next()).peekable();
+        let merged = std::iter::from_fn(move || {
+            let gap = gaps.next_if(|gap| messages.peek().is_none_or(|message| *gap < message.id));
+            gap.map(gap_messages::listed).or_else(|| messages.next())
+        });
+        let claimed = group.claim(member, most, bytes, |_| merged);
+        later_gaps.retain(|id| *id >= group.next());
+        claimed
+    }
+
+    /// Takes a gap back unless a connection was handed it.
+    fn withdraw_gap(&mut self, id: u64) -> bool {
+        self.later_gaps.remove(&id) || self.group.give_up(id)
+    }
 }
 
 impl Consumer {
@@ -84,15 +121,20 @@ impl Consumer {
     /// in flight.
     pub(super) fn withdraw_gap(&mut self) -> Option<u64> {
         let Self { gaps, connected, .. } = self;
-        gaps.newest_first().find(|gap| connected.as_mut().is_none_or(|connected| connected.group.give_up(*gap)))
+        gaps.newest_first().find(|gap| connected.as_mut().is_none_or(|connected| connected.withdraw_gap(*gap)))
     }
 
     /// What it missed changes. Gaps that it did not have, or that were withdrawn, go to its connections.
     pub(super) fn set_gaps(&mut self, gaps: Gaps, withdrawn: Option<u64>) {
         if let Some(connected) = &mut self.connected {
             let new = |id| !self.gaps.contains(id) || withdrawn == Some(id);
-            for gap in gaps.listed().filter(|gap| new(gap.id)) {
-                connected.group.offer(gap);
+            connected.later_gaps.retain(|id| gaps.contains(*id));
+            for id in gaps.newest_first().filter(|id| new(*id)) {
+                if id < connected.group.next() {
+                    connected.group.offer(gap_messages::listed(id));
+                } else {
+                    connected.later_gaps.insert(id);
+                }
                 connected.moved.send_replace(());
             }
         }

@@ -56,7 +56,8 @@ impl Attached {
         let connected = connected.get_or_insert_with(|| {
             let holes = cursor.holes.iter().filter_map(|id| position(entries, *id)).map(|at| entries[at].listed());
             Connected {
-                group: Group::new(who.kind, limits, cursor.hi, holes.chain(gaps.listed())),
+                group: Group::new(who.kind, limits, cursor.hi, holes),
+                later_gaps: gaps.newest_first().collect(),
                 kicked: CancellationToken::new(),
                 moved: watch::Sender::new(()),
             }
@@ -104,7 +105,7 @@ impl Attached {
             let start = entries.partition_point(|entry| entry.id < next);
             entries.range(start..).map(Entry::listed)
         };
-        let mut claimed = connected.group.claim(self.member, most, bytes, list);
+        let mut claimed = connected.claim(self.member, most, bytes, list);
         let again = claimed.iter().filter(|id| counts.returned.remove(id)).count() as u64;
         counts.delivered += claimed.len() as u64;
         counts.redelivered += again;

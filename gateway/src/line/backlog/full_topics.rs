@@ -110,3 +110,29 @@ impl FullTopics {
         refusals.drain().map(|(_, refusal)| refusal).collect()
     }
 }
+
+/// Attached to a request that must not fail because of a full topic: the topics with room get its messages, and the full
+/// ones are reported here before the request is answered. Clones share the list.
+#[derive(Clone, Debug, Default)]
+pub struct MissedTopics {
+    list: Arc<Mutex<Vec<(usize, Rejected)>>>,
+    index: usize,
+}
+
+impl MissedTopics {
+    /// The same list, for the request at `index` in a group of requests.
+    #[must_use]
+    pub fn for_request(&self, index: usize) -> Self {
+        Self { list: self.list.clone(), index }
+    }
+
+    pub(super) fn push(&self, rejected: Rejected) {
+        self.list.lock().unwrap_or_else(PoisonError::into_inner).push((self.index, rejected));
+    }
+
+    /// Empties the list. Each entry has the index of its request.
+    #[must_use]
+    pub fn take(&self) -> Vec<(usize, Rejected)> {
+        std::mem::take(&mut self.list.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}

@@ -2,6 +2,7 @@
 //!
 //! A gap takes the place and the id of the newest message that it stands for, so it comes before what follows. It counts to no
 //! quota. While it was not handed out it grows, so that a consumer has at most one more than its connections have in flight.
+//! Messages that a full topic never got have no id, so their gap takes a new one and follows the backlog.
 
 use std::collections::BTreeMap;
 
@@ -28,6 +29,11 @@ pub fn message_id(id: u64) -> u64 {
 /// Whether a gap is handed out as `id`.
 pub(super) fn is_gap(id: u64) -> bool {
     id & GAP != 0
+}
+
+/// A gap as a group takes it.
+pub(super) fn listed(id: u64) -> Listed {
+    Listed { id, slot: SLOT, len: 0 }
 }
 
 /// What a consumer missed and has not acknowledged. Times of day, ms since the epoch.
@@ -70,11 +76,6 @@ pub(super) struct Gaps(BTreeMap<u64, Gap>);
 impl Gaps {
     pub(super) fn contains(&self, id: u64) -> bool {
         self.0.contains_key(&id)
-    }
-
-    /// As a group takes them.
-    pub(super) fn listed(&self) -> impl Iterator<Item = Listed> + '_ {
-        self.0.keys().map(|id| Listed { id: *id, slot: SLOT, len: 0 })
     }
 
     /// Marks those of `ids`, which a group handed out, that are gaps.

@@ -1,6 +1,6 @@
 //! What the writer knows of the backlog: it stages a batch, and changes memory only after the batch is committed.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -125,14 +125,14 @@ impl Ledger {
         }
     }
 
-    /// Stages all of a request's records, or none of them if one topic has no room; with `skip_full` those for which there is. What
-    /// has to go to make room goes with them.
+    /// Stages all of a request's records, or none of them if one topic has no room. With `skip_full` or
+    /// [`Record::missed`], only the full topics miss them. What has to go to make room goes with them.
     ///
     /// Records for topics that no consumer has ever connected to are left out, and so are those
     /// for topics whose consumers are all left behind. Non-persistent topics always have room.
     pub fn append(&self, staged: &mut Staged, records: &[Record], skip_full: bool) -> Result<(), NoRoom> {
         // Most requests have one record, for which there is room: that needs no lists.
-        if let [Record { topic, slot, body, held }] = records
+        if let [Record { topic, slot, body, held, .. }] = records
             && !topic.non_persistent
             && let Some(topic) = self.topics.get(topic)
             && making_room::is_free(&topic.log(), staged.touched.get(&topic.id), body.len() as u64)
@@ -147,7 +147,9 @@ impl Ledger {
             needs.entry(topic.id).or_insert_with(|| (topic.clone(), 0)).1 += record.body.len() as u64;
         }
         let mut rooms = Vec::new();
-        let mut full = HashSet::new();
+        let mut full = Vec::new();
+        let mut reports = Vec::new();
+        let missed = records.first().and_then(|record| record.missed.as_ref());
         for (topic, need) in needs.into_values() {
             // Whoever tells of a refusal looks at the topic.
             let room = making_room::make(&topic.log(), staged.touched.get(&topic.id), need);
@@ -155,9 +157,12 @@ impl Ledger {
                 Ok(room) if room == Room::default() => {}
                 Ok(room) => rooms.push((topic, room)),
                 Err(Short::Later) => return Err(NoRoom::Later),
-                Err(Short::Full { .. }) if skip_full || topic.key().is_of_subscription() => drop(full.insert(topic.id)),
+                Err(Short::Full { .. }) if skip_full || topic.key().is_of_subscription() => full.push(topic.id),
                 Err(Short::Full { used, quota }) => {
-                    return Err(NoRoom::Rejected(Rejected::new(&self.topics, topic.key(), used, quota, need)));
+                    let rejected = Rejected::new(&self.topics, topic.key(), used, quota, need);
+                    let Some(missed) = missed else { return Err(NoRoom::Rejected(rejected)) };
+                    reports.push((missed.clone(), rejected));
+                    full.push(topic.id);
                 }
             }
         }
@@ -165,10 +170,13 @@ impl Ledger {
             staged.give_up(&topic, room, self.next_id + staged.appended.len() as u64);
         }
         staged.non_persistent.extend(passing.into_iter().map(|(topic, record)| (topic, record.clone())));
-        for (topic, Record { slot, body, held, .. }) in
-            wanted.into_iter().filter(|(topic, _)| !full.contains(&topic.id))
-        {
-            self.add(staged, topic, *slot, body.clone(), held.as_ref());
+        staged.reports.append(&mut reports);
+        for (topic, Record { slot, body, held, .. }) in wanted {
+            if full.contains(&topic.id) {
+                staged.skipped.entry(topic.id).or_insert((topic, 0)).1 += 1;
+            } else {
+                self.add(staged, topic, *slot, body.clone(), held.as_ref());
+            }
         }
         Ok(())
     }
@@ -225,7 +233,8 @@ impl Ledger {
 
     fn close(&self, staged: &mut Staged) {
         let now_ms = staged.transaction.now_ms;
-        staged.seal(&self.topics);
+        staged.seal(&self.topics, self.next_id + staged.appended.len() as u64);
+        staged.transaction.statements.extend(staged.gap_id.map(|id| floor(id + 1)));
         let note = self.topics.steady().1.to_note(now_ms, !staged.appended.is_empty() || !self.ageing);
         staged.transaction.statements.extend(note.map(Note::statement));
         staged.note = note;
@@ -266,7 +275,10 @@ impl Ledger {
 
     /// The batch is on disk: memory follows, and consumers are woken.
     pub fn committed(&mut self, staged: Staged) {
-        self.next_id += staged.appended.len() as u64;
+        self.next_id += staged.appended.len() as u64 + u64::from(staged.gap_id.is_some());
+        for (missed, rejected) in staged.reports {
+            missed.push(rejected);
+        }
         let judged = staged.appended.iter().filter(|appended| appended.held.is_none());
         self.bodies.push(judged.map(|appended| (appended.id, appended.body.clone())));
         self.ageing |= !staged.appended.is_empty() || !staged.non_persistent.is_empty();
@@ -286,6 +298,9 @@ impl Ledger {
         for touched in staged.touched.into_values() {
             touched.topic.cut(touched.cut());
             missed_messages::count(Reason::Parked, touched.messages * touched.topic.log().parked as u64);
+            if touched.skipped > 0 {
+                missed_messages::count(Reason::Full, touched.skipped * touched.topic.consumers() as u64);
+            }
         }
         if let Some((topic, released)) = staged.released {
             topic.log().unhold(released);

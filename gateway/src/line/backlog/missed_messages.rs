@@ -13,6 +13,8 @@ pub(super) enum Reason {
     Evicted,
     /// The consumer lagged, and there had to be room.
     Parked,
+    /// The topic was full when they arrived, so it never got them.
+    Full,
 }
 
 impl Reason {
@@ -22,6 +24,7 @@ impl Reason {
             Self::Expired => "expired",
             Self::Evicted => "evicted",
             Self::Parked => "parked",
+            Self::Full => "full",
         }
     }
 }
@@ -30,10 +33,10 @@ impl FromStr for Reason {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        [Self::Expired, Self::Evicted, Self::Parked]
+        [Self::Expired, Self::Evicted, Self::Parked, Self::Full]
             .into_iter()
             .find(|reason| reason.as_str() == text)
-            .ok_or("none of expired, evicted and parked")
+            .ok_or("none of expired, evicted, parked and full")
     }
 }
 

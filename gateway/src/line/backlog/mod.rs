@@ -29,7 +29,7 @@ mod topics;
 
 pub use bodies::Bodies;
 pub use consumer_connection::{Attached, Connecting};
-pub use full_topics::{FullTopics, Holder, Rejected};
+pub use full_topics::{FullTopics, Holder, MissedTopics, Rejected};
 pub use gap_messages::message_id;
 pub use held_messages::{Held, HeldFigures, HoldingSubscription};
 pub use ledger::{BacklogLimits, Ledger};
@@ -58,6 +58,8 @@ pub struct Record {
     pub body: Bytes,
     /// There if it still has to be judged.
     pub held: Option<Held>,
+    /// If set and the topic is full, only that topic misses the message, and is reported here.
+    pub missed: Option<MissedTopics>,
 }
 
 /// What becomes of a held message.

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::backlog_time::Note;
 use super::consumer::Consumer;
+use super::full_topics::{MissedTopics, Rejected};
 use super::gap_messages::{Gap, Gaps};
 use super::missed_messages::{Missed, Reason};
 use super::topic::Topic;
@@ -33,6 +34,13 @@ pub struct Staged {
     /// Messages that are held no longer.
     pub(super) released: Option<(Arc<Topic>, Vec<u64>)>,
     pub(super) note: Option<Note>,
+    /// How many messages each full topic misses, by its row id. Separate from `touched` until the batch is sealed, because
+    /// a request that needs room in a touched topic may have to start a new batch.
+    pub(super) skipped: QuickMap<i64, (Arc<Topic>, u64)>,
+    /// What to report to producers once the batch is committed.
+    pub(super) reports: Vec<(MissedTopics, Rejected)>,
+    /// The message id that the batch uses up for gaps of skipped messages, which never had an id.
+    pub(super) gap_id: Option<u64>,
 }
 
 pub(super) struct Appended {
@@ -125,11 +133,15 @@ impl Staged {
         }
     }
 
-    /// Adds the rows that follow. What the batch acknowledges is not missed, wherever it stood.
-    pub(super) fn seal(&mut self, topics: &Topics) {
+    /// Adds the rows that follow. What the batch acknowledges is not missed, wherever it stood. `next_id` is the first
+    /// id after those of the batch's messages.
+    pub(super) fn seal(&mut self, topics: &Topics, next_id: u64) {
+        for (topic, messages) in std::mem::take(&mut self.skipped).into_values() {
+            self.touched(&topic).skipped = messages;
+        }
         let touched = std::mem::take(&mut self.touched);
         touched.values().filter(|touched| touched.cut() > 0).for_each(|touched| self.cut(touched));
-        touched.values().for_each(|touched| self.tell(touched, topics));
+        touched.values().for_each(|touched| self.tell(touched, topics, next_id));
         let mut gaps = gap_messages::Rows::default();
         let mut released: QuickMap<u64, u16> = QuickMap::default();
         for (consumer, moved) in &self.moved {
@@ -156,26 +168,36 @@ impl Staged {
     }
 
     /// Where it is switched on, each consumer of a topic is to be told what it missed.
-    fn tell(&mut self, touched: &Touched, topics: &Topics) {
+    fn tell(&mut self, touched: &Touched, topics: &Topics, next_id: u64) {
         let topic = &touched.topic;
         let mut log = topic.log();
         let passing = touched.messages > 0 && log.parked + touched.parked > 0;
-        if !(passing || touched.gives_up) || !(log.policy.gap_messages || topics.asks_for_gaps(topic.key())) {
+        let has_losses = passing || touched.gives_up || touched.skipped > 0;
+        if !has_losses || !(log.policy.gap_messages || topics.asks_for_gaps(topic.key())) {
             return;
         }
         // What is appended now is missed by those who are left behind, too.
         let now_ms = topics.day_time(self.transaction.now_ms);
         let passed = Gap { reason: Reason::Parked, missed: touched.messages, first_ms: now_ms, last_ms: now_ms };
+        let skipped = (touched.skipped > 0).then_some(Gap { reason: Reason::Full, missed: touched.skipped, ..passed });
         for (name, consumer) in &mut log.consumers {
             let moved = self.moved.get(&consumer.id);
             let waits = consumer.parked || moved.is_some_and(|moved| moved.parked == Some(Parked::Waits));
             let missed = moved.map_or(&[][..], |moved| &moved.missed);
             let gaps = missed.iter().map(|missed| topics.gap(missed)).chain((passing && waits).then_some(passed));
-            let Some(gap) = gaps.reduce(Gap::and) else { continue };
+            let Some(gap) = gaps.chain(skipped).reduce(Gap::and) else { continue };
             // What passes has no id of its own.
             let newest = missed.iter().map(|missed| missed.last).max().or(consumer.gaps.newest_first().next());
             let id = newest.unwrap_or(consumer.cursor.hi.saturating_sub(1));
+            let is_only_skipped = missed.is_empty() && !waits;
             let grows = consumer.withdraw_gap();
+            let id = if is_only_skipped {
+                // The gap follows the backlog. It keeps its id as it grows, or a topic that stays full would never send it.
+                let kept = grows.filter(|id| moved.is_none_or(|moved| moved.gaps.contains(*id)));
+                kept.unwrap_or_else(|| *self.gap_id.insert(next_id))
+            } else {
+                id
+            };
             let moved = self.moved(topic, name, consumer);
             moved.withdrawn = grows;
             moved.gaps.add(id, gap, grows);
@@ -253,12 +275,14 @@ pub(crate) struct Touched {
     pub(super) parked: usize,
     /// Whether anything goes that was not acknowledged.
     pub(super) gives_up: bool,
+    /// Messages that it misses because it is full.
+    pub(super) skipped: u64,
 }
 
 impl Touched {
     fn new(topic: &Arc<Topic>) -> Self {
         let topic = topic.clone();
-        Self { topic, messages: 0, bytes: 0, expired: 0, evicted: 0, freed: 0, parked: 0, gives_up: false }
+        Self { topic, messages: 0, bytes: 0, expired: 0, evicted: 0, freed: 0, parked: 0, gives_up: false, skipped: 0 }
     }
 
     /// Nothing below is left.

@@ -24,7 +24,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::backlog::{Bodies, Held, Record, TopicKey, Topics};
+use super::backlog::{Bodies, Held, MissedTopics, Record, TopicKey, Topics};
 use super::consumer::{self, Slot};
 use super::routes_in_force::{Route, Routes};
 use super::subscription_extension::OnFault;
@@ -79,6 +79,8 @@ pub struct Request {
     pub notices: Vec<(u64, Arc<Message>)>,
     /// The objects' rows. The pipeline adds the records.
     pub change: Change,
+    /// If set, a full topic does not fail the request: only that topic misses its messages, and is reported here.
+    pub missed: Option<MissedTopics>,
 }
 
 /// The upper half of the line. Cheap to clone.
@@ -477,7 +479,12 @@ impl Inner {
         let mut changes = Vec::with_capacity(turn.len());
         for (admitted, records) in turn.into_iter().zip(records) {
             match records {
-                Ok(records) => changes.push((Change { records, ..admitted.request.change }, admitted.answer)),
+                Ok(mut records) => {
+                    for record in &mut records {
+                        record.missed.clone_from(&admitted.request.missed);
+                    }
+                    changes.push((Change { records, ..admitted.request.change }, admitted.answer));
+                }
                 Err(refused) => {
                     // A producer that has gone away does not need its answer.
                     let _ = admitted.answer.send(Err(refused));
@@ -516,7 +523,7 @@ impl Inner {
         };
         let topic = routed.route.topic.clone();
         self.check_frame(&topic, &body)?;
-        Ok(Some(Record { topic, slot: consumer::slot(&message.source), body, held }))
+        Ok(Some(Record { topic, slot: consumer::slot(&message.source), body, held, missed: None }))
     }
 
     fn check_frame(&self, topic: &TopicKey, body: &Bytes) -> Result<(), Refused> {

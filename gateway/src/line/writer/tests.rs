@@ -61,7 +61,7 @@ pub(super) fn key(name: &str) -> Arc<TopicKey> {
 }
 
 pub(super) fn record(topic: &Arc<TopicKey>, len: usize) -> Record {
-    Record { topic: topic.clone(), slot: 7, body: Bytes::from(vec![b'x'; len]), held: None }
+    Record { topic: topic.clone(), slot: 7, body: Bytes::from(vec![b'x'; len]), held: None, missed: None }
 }
 
 pub(super) fn held(subscription: u64) -> Held {

@@ -14,12 +14,18 @@ pub(super) struct Row<'a> {
 }
 
 /// Reads the rows of a payload. After a quote that is not closed there are none, since what follows may belong to the text.
-pub(super) fn rows(mut payload: &[u8]) -> impl Iterator<Item = Row<'_>> {
+pub(super) fn rows(payload: &[u8]) -> impl Iterator<Item = Row<'_>> {
+    rows_with_text(payload).map(|(row, _)| row)
+}
+
+/// As [`rows`], each with the bytes that it was read from.
+pub(super) fn rows_with_text(mut payload: &[u8]) -> impl Iterator<Item = (Row<'_>, &[u8])> {
     std::iter::from_fn(move || {
         while !payload.is_empty() {
+            let start = payload;
             let row = take_row(&mut payload);
             if row.fault.is_some() || !row.fields.is_empty() {
-                return Some(row);
+                return Some((row, start[..start.len() - payload.len()].trim_ascii_end()));
             }
         }
         None

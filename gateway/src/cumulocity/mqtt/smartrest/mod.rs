@@ -28,10 +28,12 @@ use self::parameters::Parameters;
 use self::task::{Call, Collection, Task};
 use super::identity::{DEVICE_TYPE, Identity, default_name};
 use super::new_objects::NewObjects;
-use super::requests::{Failure, PAYLOAD_BYTES, Requests};
+use super::requests::{Example, Failure, PAYLOAD_BYTES};
 use crate::base::json::Members;
+use crate::base::telemetry::RefusalReason;
 use crate::base::time;
 use crate::cumulocity::fields::PATH;
+use crate::http::problem::Kind;
 
 /// Where devices get operations and replies as rows.
 pub(in crate::cumulocity::mqtt) const ROWS: &str = "s/ds";
@@ -41,6 +43,24 @@ const MOST_ERRORS: usize = 100;
 /// Rows for the device, and their bytes, after which it gets no more answers to publications that are carried out together.
 const MOST_REPLIES: usize = 4_096;
 const MOST_REPLY_BYTES: usize = 1 << 20;
+
+/// The client that has published rows, and the topic.
+#[derive(Clone, Copy)]
+pub(in crate::cumulocity::mqtt) struct Publisher<'a> {
+    pub(in crate::cumulocity::mqtt) client: &'a Identity,
+    pub(in crate::cumulocity::mqtt) topic: &'a str,
+}
+
+impl<'a> Publisher<'a> {
+    /// Counts refused rows or payloads. Never returns if the failure may be the gateway's fault.
+    pub(in crate::cumulocity::mqtt) async fn refuse(self, failure: &Failure, text: &'a [u8], count: usize) {
+        self.client.requests.refuse(failure, RefusalReason::InvalidRow, self.example(text), count).await;
+    }
+
+    fn example(self, payload: &'a [u8]) -> Example<'a> {
+        Example { client: &self.client.serial, topic: self.topic, payload }
+    }
+}
 
 /// The device, child or service that a publication is about.
 #[derive(Clone)]
@@ -91,15 +111,15 @@ pub(in crate::cumulocity::mqtt) fn error(text: &str) -> Reply {
 }
 
 /// Carries out the rows of payloads in their order and returns what the device should get. A payload that was too long is none. `mode`
-/// is the value of `X-Cumulocity-Processing-Mode`. A row that fails does not stop the others.
+/// is the value of `X-Cumulocity-Processing-Mode`. A row that is refused does not stop the others.
 pub(in crate::cumulocity::mqtt) async fn carry_out(
-    client: &Identity,
+    publisher: Publisher<'_>,
     device: &Device,
     mode: &str,
     payloads: &[Option<Vec<u8>>],
 ) -> Vec<Reply> {
-    let now = time::text(client.app.clock.now_ms());
-    Publication::new(&client.requests, mode).carry_out(device, &now, payloads).await
+    let now = time::text(publisher.client.app.clock.now_ms());
+    Publication::new(&publisher, mode).carry_out(device, &now, payloads).await
 }
 
 /// What answers requests: the REST API, or a test.
@@ -113,17 +133,27 @@ trait Api: Sync {
     ) -> impl Future<Output = Vec<Result<(), Failure>>> + Send;
 
     fn send(&self, mode: &str, call: Call) -> impl Future<Output = Result<Value, Failure>> + Send;
+
+    /// What to tell the device if full topics have missed messages of the requests since the last call.
+    fn take_missed(&self) -> Option<Failure>;
+
+    /// Counts a refused row. Never returns if the failure may be the gateway's fault.
+    fn refuse_row(&self, failure: &Failure, row: &[u8]) -> impl Future<Output = ()> + Send;
+
+    /// Counts a row that was carried out, but probably not as the device meant it.
+    fn warn(&self, warning: &str, row: &[u8]);
 }
 
-impl Api for Requests {
+impl Api for Publisher<'_> {
     async fn make(&self, mode: &str, collection: Collection, new: &[Object]) -> Vec<Result<(), Failure>> {
+        let requests = &self.client.requests;
         let mut read = NewObjects::of(collection.name()).expect("invariant: both are made without requests");
         let parse = |object: &Object| {
             let text = object.to_string();
-            Ok(read.read(&Members::parse(text.as_bytes(), &self.limits())?)?)
+            Ok(read.read(&Members::parse(text.as_bytes(), &requests.limits())?)?)
         };
         let mut outcomes: Vec<Result<(), Failure>> = new.iter().map(parse).collect();
-        let made = self.queue_each(mode, read).await.await;
+        let made = requests.queue_each(mode, read).await.await;
         for (outcome, made) in outcomes.iter_mut().filter(|outcome| outcome.is_ok()).zip(made) {
             *outcome = made;
         }
@@ -133,9 +163,21 @@ impl Api for Requests {
     async fn send(&self, mode: &str, call: Call) -> Result<Value, Failure> {
         let Call { method, path, body } = call;
         if method == Method::GET {
-            return self.send(mode, method, &path, body.into_bytes()).await;
+            return self.client.requests.send(mode, method, &path, body.into_bytes()).await;
         }
-        self.change(mode, method, &path, body.into_bytes()).await.map(|()| Value::Null)
+        self.client.requests.change(mode, method, &path, body.into_bytes()).await.map(|()| Value::Null)
+    }
+
+    fn take_missed(&self) -> Option<Failure> {
+        self.client.requests.take_missed()
+    }
+
+    async fn refuse_row(&self, failure: &Failure, row: &[u8]) {
+        self.refuse(failure, row, 1).await;
+    }
+
+    fn warn(&self, warning: &str, row: &[u8]) {
+        self.client.requests.count(RefusalReason::RowWarning, warning, self.example(row), 1);
     }
 }
 
@@ -143,7 +185,7 @@ struct Publication<'a, A> {
     api: &'a A,
     mode: &'a str,
     /// New objects that were not sent yet, with their rows.
-    new: Vec<(Place, Object)>,
+    new: Vec<(Place<'a>, Object)>,
     new_in: Collection,
     replies: Vec<Reply>,
     reply_bytes: usize,
@@ -153,10 +195,11 @@ struct Publication<'a, A> {
 
 /// A row, for messages.
 #[derive(Clone, Debug, Default)]
-struct Place {
+struct Place<'a> {
     /// From 1; none for the only row of a payload.
     number: Option<usize>,
     template: String,
+    text: &'a [u8],
 }
 
 impl<'a, A: Api> Publication<'a, A> {
@@ -165,20 +208,27 @@ impl<'a, A: Api> Publication<'a, A> {
         Self { api, mode, new, new_in, replies, reply_bytes: 0, errors: 0, most_errors: MOST_ERRORS }
     }
 
-    async fn carry_out(mut self, device: &Device, now: &str, payloads: &[Option<Vec<u8>>]) -> Vec<Reply> {
+    async fn carry_out(mut self, device: &Device, now: &str, payloads: &'a [Option<Vec<u8>>]) -> Vec<Reply> {
         self.most_errors = MOST_ERRORS.max(payloads.len());
+        // The device may just have been created.
+        if let Some(missed) = self.api.take_missed() {
+            let text = payloads.first().and_then(Option::as_deref).unwrap_or_default();
+            self.fail(&Place { text, ..Place::default() }, &missed).await;
+        }
         // The first row can have made the device, and no other.
         let known = Device { is_new: false, ..device.clone() };
         let mut device = device;
         for payload in payloads {
             let Some(payload) = payload else {
-                self.fail(&Place::default(), &format!("the payload is longer than {PAYLOAD_BYTES} bytes"));
+                let failure =
+                    Failure::of_kind(Kind::TooLarge, format!("the payload is longer than {PAYLOAD_BYTES} bytes"));
+                self.fail(&Place::default(), &failure).await;
                 device = &known;
                 continue;
             };
             let has_several = csv::rows(payload).nth(1).is_some();
-            for (at, row) in csv::rows(payload).enumerate() {
-                self.row(has_several.then_some(at + 1), &row, device, now).await;
+            for (at, (row, text)) in csv::rows_with_text(payload).enumerate() {
+                self.row(has_several.then_some(at + 1), &row, text, device, now).await;
                 device = &known;
             }
             device = &known;
@@ -191,20 +241,22 @@ impl<'a, A: Api> Publication<'a, A> {
         self.replies
     }
 
-    async fn row(&mut self, number: Option<usize>, row: &Row<'_>, device: &Device, now: &str) {
+    async fn row(&mut self, number: Option<usize>, row: &Row<'_>, text: &'a [u8], device: &Device, now: &str) {
         let (template, fields) =
             row.fields.split_first().map_or(("", &[][..]), |(template, fields)| (&**template, fields));
-        let place = Place { number, template: template.chars().take(40).collect() };
+        let place = Place { number, template: template.chars().take(40).collect(), text };
         if let Some(fault) = row.fault {
-            return self.fail(&place, fault);
+            return self.fail(&place, &Failure::invalid(fault)).await;
         }
         let mut parameters = Parameters::new(fields, device, now);
         let task = match templates::task(template, &mut parameters) {
             Ok(task) => task,
-            Err(error) => return self.fail(&place, &parameters.explain(error)),
+            Err(error) if error == templates::DEVICE_EXISTS => return self.reply(&place, &error),
+            Err(error) => return self.fail(&place, &Failure::invalid(parameters.explain(error))).await,
         };
         for note in parameters.notes() {
-            self.fail(&place, &note);
+            self.api.warn(&note, text);
+            self.reply(&place, &note);
         }
         if let Task::Create(collection, object) = task {
             if self.new_in != collection {
@@ -215,19 +267,20 @@ impl<'a, A: Api> Publication<'a, A> {
             return;
         }
         self.create().await;
-        if let Err(error) = self.run(task).await {
-            self.fail(&place, &error);
+        let failure = self.run(task).await.err();
+        for failure in [self.api.take_missed(), failure].into_iter().flatten() {
+            self.fail(&place, &failure).await;
         }
     }
 
-    async fn run(&mut self, mut task: Task) -> Result<(), String> {
+    async fn run(&mut self, mut task: Task) -> Result<(), Failure> {
         loop {
             task = match task {
                 Task::Done => return Ok(()),
                 Task::Create(collection, object) => Task::Send(vec![Call::post(collection.path(), &object)]),
                 Task::Make(call, if_taken) => match self.api.send(self.mode, call).await {
                     Err(failure) if failure.status == StatusCode::CONFLICT => *if_taken,
-                    made => return made.map(drop).map_err(|failure| reason(&failure)),
+                    made => return made.map(drop),
                 },
                 Task::Send(calls) => Task::ask(calls, |_| Ok(Task::Done)),
                 Task::Ask(calls, then) => {
@@ -235,10 +288,12 @@ impl<'a, A: Api> Publication<'a, A> {
                     for call in calls {
                         answers.push(self.ask(call).await?);
                     }
-                    then(answers)?
+                    then(answers).map_err(Failure::invalid)?
                 }
                 Task::Reply(_) if self.replies.len() >= MOST_REPLIES || self.reply_bytes >= MOST_REPLY_BYTES => {
-                    return Err("too much was asked at once; ask again when the other answers have come".to_owned());
+                    return Err(Failure::invalid(
+                        "too much was asked at once; ask again when the other answers have come",
+                    ));
                 }
                 Task::Reply(rows) => {
                     self.reply_bytes += rows.iter().map(String::len).sum::<usize>();
@@ -249,11 +304,11 @@ impl<'a, A: Api> Publication<'a, A> {
         }
     }
 
-    async fn ask(&self, call: Call) -> Result<Value, String> {
+    async fn ask(&self, call: Call) -> Result<Value, Failure> {
         let is_question = call.method == Method::GET;
         match self.api.send(self.mode, call).await {
             Err(failure) if is_question && failure.status == StatusCode::NOT_FOUND => Ok(Value::Null),
-            answer => answer.map_err(|failure| reason(&failure)),
+            answer => answer,
         }
     }
 
@@ -266,13 +321,19 @@ impl<'a, A: Api> Publication<'a, A> {
         let outcomes = self.api.make(self.mode, self.new_in, &new).await;
         for (place, outcome) in places.iter().zip(outcomes) {
             if let Err(failure) = outcome {
-                self.fail(place, &reason(&failure));
+                self.fail(place, &failure).await;
             }
         }
     }
 
+    /// Counts a refused row and tells the device. Never returns if the failure may be the gateway's fault.
+    async fn fail(&mut self, place: &Place<'_>, failure: &Failure) {
+        self.api.refuse_row(failure, place.text).await;
+        self.reply(place, &reason(failure));
+    }
+
     /// Tells the device what is wrong with a row.
-    fn fail(&mut self, place: &Place, error: &str) {
+    fn reply(&mut self, place: &Place<'_>, error: &str) {
         self.errors += 1;
         if self.errors > self.most_errors {
             return;

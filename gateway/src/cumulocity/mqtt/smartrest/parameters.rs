@@ -17,11 +17,13 @@ pub(super) struct Parameters<'r> {
     pub(super) now: &'r str,
     /// What stands where a time should.
     no_time: Option<&'r str>,
+    /// A unit that consists of digits.
+    numeric_unit: Option<&'r str>,
 }
 
 impl<'r> Parameters<'r> {
     pub(super) fn new(fields: &'r [Cow<'r, str>], device: &'r Device, now: &'r str) -> Self {
-        Self { fields: fields.iter(), device, now, no_time: None }
+        Self { fields: fields.iter(), device, now, no_time: None, numeric_unit: None }
     }
 
     /// The next one; none if it is empty.
@@ -50,6 +52,13 @@ impl<'r> Parameters<'r> {
         }
         self.no_time = Some(text);
         self.now
+    }
+
+    /// Notes a unit that is probably the fraction of a value with a decimal comma.
+    pub(super) fn check_unit(&mut self, unit: Option<&'r str>) -> Option<&'r str> {
+        let numeric = unit.filter(|unit| unit.bytes().all(|byte| byte.is_ascii_digit()));
+        self.numeric_unit = self.numeric_unit.or(numeric);
+        unit
     }
 
     /// All further ones but empty ones.
@@ -87,7 +96,10 @@ impl<'r> Parameters<'r> {
             .rest()
             .next()
             .map(|more| format!("the template has no parameter for {}; a text with a comma needs quotes", shown(more)));
-        no_time.into_iter().chain(unread).collect()
+        let unit = self
+            .numeric_unit
+            .map(|unit| format!("{} was stored as the unit; a value needs a decimal point, not a comma", shown(unit)));
+        unit.into_iter().chain(no_time).chain(unread).collect()
     }
 
     /// Completes the reason why the row is not carried out: who leaves out the time moves all that comes after it.

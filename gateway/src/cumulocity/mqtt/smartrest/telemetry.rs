@@ -32,7 +32,8 @@ fn own_name(fragment: &str) -> Result<&str, String> {
 
 pub(super) fn measurement(row: &mut Parameters<'_>) -> Result<Task, String> {
     let (fragment, series) = (own_name(row.required("fragment")?)?, row.required("series")?);
-    let value = value(row.required_number("value")?, row.text());
+    let (number, unit) = (row.required_number("value")?, row.text());
+    let value = value(number, row.check_unit(unit));
     let time = row.time();
     let fragment_value = Object::default().value(series, value);
     Ok(Task::Create(Collection::Measurements, data(row, fragment, time).value(fragment, fragment_value)))
@@ -48,7 +49,7 @@ pub(super) fn measurements(row: &mut Parameters<'_>) -> Result<Task, String> {
         }
         let fragment = own_name(fragment)?;
         let number = number(text).ok_or_else(|| format!("{series}: {} is no number", shown(text)))?;
-        let value = value(number, Some(unit).filter(|unit| !unit.is_empty()));
+        let value = value(number, row.check_unit(Some(unit).filter(|unit| !unit.is_empty())));
         let known = fragments.iter().position(|(name, _)| *name == fragment);
         let at = known.unwrap_or_else(|| {
             fragments.push((fragment, Object::default()));

@@ -14,7 +14,7 @@ const TEMPLATES: &[(u16, Make)] = &[
     (100, |row| {
         // A device that was unknown has been made with them.
         let _name_and_type = (row.text(), row.text());
-        if row.device.is_new { Ok(Task::Done) } else { Err("Device already existing".to_owned()) }
+        if row.device.is_new { Ok(Task::Done) } else { Err(DEVICE_EXISTS.to_owned()) }
     }),
     (101, inventory::child),
     (102, inventory::service),
@@ -91,6 +91,9 @@ const TEMPLATES: &[(u16, Make)] = &[
     (600, |_| Ok(Task::Reply(vec![concat!("601,", env!("CARGO_PKG_VERSION")).to_owned()]))),
     (602, |_| Ok(Task::Reply(vec![known()]))),
 ];
+
+/// The answer to template 100 for a known device. Many devices send that row at every start, so it is not counted as refused.
+pub(super) const DEVICE_EXISTS: &str = "Device already existing";
 
 /// What a template makes of its parameters.
 pub(super) fn task(template: &str, row: &mut Parameters<'_>) -> Result<Task, String> {

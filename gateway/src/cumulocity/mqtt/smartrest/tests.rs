@@ -17,6 +17,14 @@ struct Script {
 }
 
 impl Api for Script {
+    fn take_missed(&self) -> Option<Failure> {
+        None
+    }
+
+    async fn refuse_row(&self, _: &Failure, _: &[u8]) {}
+
+    fn warn(&self, _: &str, _: &[u8]) {}
+
     async fn make(&self, mode: &str, collection: Collection, new: &[Object]) -> Vec<Result<(), Failure>> {
         let mut outcomes = Vec::new();
         for object in new {
@@ -207,6 +215,14 @@ async fn a_device_has_children_and_services() {
 struct Changing(Script, Script);
 
 impl Api for Changing {
+    fn take_missed(&self) -> Option<Failure> {
+        None
+    }
+
+    async fn refuse_row(&self, _: &Failure, _: &[u8]) {}
+
+    fn warn(&self, _: &str, _: &[u8]) {}
+
     async fn send(&self, mode: &str, call: Call) -> Result<Value, Failure> {
         let is_over = self.0.seen.lock().unwrap().iter().any(|call| !call.starts_with("GET"));
         if is_over { &self.1 } else { &self.0 }.send(mode, call).await

@@ -1,0 +1,184 @@
+//! MQTT publications that were refused or lost: how many for each reason, and the latest example.
+//!
+//! MQTT 3.1.1 cannot refuse a publication, so its sender usually sees success and only this record shows the loss. It is bounded:
+//! one entry for each tenant and reason, with texts of limited length.
+
+use std::collections::HashMap;
+use std::sync::{LazyLock, Mutex, PoisonError};
+use std::time::Instant;
+
+use metrics::{Counter, counter};
+
+use super::log_escaping::escape;
+use crate::base::message::Tenant;
+
+/// Characters of a client id, topic or payload in an example.
+const EXAMPLE_CHARS: usize = 64;
+/// Bytes of a payload that are enough for an example, and for recognising a secret that starts at its end.
+pub(crate) const EXAMPLE_BYTES: usize = 96;
+const WHY_CHARS: usize = 400;
+/// A secret may follow these, in any case. `eyj` starts a JSON Web Token.
+const SECRET_MARKERS: [&str; 10] = ["pass", "pwd", "psk", "secret", "token", "key", "auth", "cred", "://", "eyj"];
+/// A run of this many letters and digits that has both is taken for a key.
+const KEY_CHARS: usize = 16;
+
+static LATEST: LazyLock<Mutex<HashMap<(Option<Tenant>, RefusalReason), RefusalSummary>>> =
+    LazyLock::new(Mutex::default);
+
+/// The label `reason` of the metric; `docs/mqtt.md` explains each.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum RefusalReason {
+    InvalidRow,
+    InvalidJson,
+    TooLarge,
+    UnknownTopic,
+    Forbidden,
+    TopicFull,
+    LatestFull,
+    Interrupted,
+    RowWarning,
+}
+
+impl RefusalReason {
+    pub(super) const ALL: [Self; 9] = [
+        Self::InvalidRow,
+        Self::InvalidJson,
+        Self::TooLarge,
+        Self::UnknownTopic,
+        Self::Forbidden,
+        Self::TopicFull,
+        Self::LatestFull,
+        Self::Interrupted,
+        Self::RowWarning,
+    ];
+
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::InvalidRow => "invalid_row",
+            Self::InvalidJson => "invalid_json",
+            Self::TooLarge => "too_large",
+            Self::UnknownTopic => "unknown_topic",
+            Self::Forbidden => "forbidden",
+            Self::TopicFull => "topic_full",
+            Self::LatestFull => "latest_full",
+            Self::Interrupted => "interrupted",
+            Self::RowWarning => "row_warning",
+        }
+    }
+
+    pub(super) fn counter(self) -> Counter {
+        counter!("tidegate_publications_refused_total", "reason" => self.as_str())
+    }
+}
+
+/// A publication, or a row of one, that was not carried out as its sender meant it.
+pub(crate) struct RefusedPublication<'a> {
+    pub(crate) reason: RefusalReason,
+    /// `None` for clients of streams, which belong to the whole gateway.
+    pub(crate) tenant: Option<&'a Tenant>,
+    pub(crate) client: &'a str,
+    pub(crate) topic: &'a str,
+    /// Empty if it is not known.
+    pub(crate) payload: &'a [u8],
+    pub(crate) why: &'a str,
+}
+
+/// The refusals of one tenant for one reason since the start.
+#[derive(Clone, Debug)]
+pub(crate) struct RefusalSummary {
+    pub(crate) tenant: Option<Tenant>,
+    pub(crate) reason: RefusalReason,
+    pub(crate) count: u64,
+    pub(crate) latest_at: Instant,
+    /// One line, escaped and without secrets. It is the tenant's data all the same.
+    pub(crate) example: String,
+}
+
+impl RefusedPublication<'_> {
+    /// Counts `count` refusals, with this one as their example.
+    pub(crate) fn record(&self, count: u64) {
+        let (tenant, reason, example) = (self.tenant.cloned(), self.reason, self.example());
+        reason.counter().increment(count);
+        let mut latest = LATEST.lock().unwrap_or_else(PoisonError::into_inner);
+        let key = (tenant.clone(), reason);
+        let count = count + latest.get(&key).map_or(0, |earlier| earlier.count);
+        latest.insert(key, RefusalSummary { tenant, reason, count, latest_at: Instant::now(), example });
+    }
+
+    fn example(&self) -> String {
+        // The topic can say that the payload is a secret, as in `wifi/password`. The row 70 holds a device's credentials.
+        let payload = String::from_utf8_lossy(self.payload);
+        let topic_secret = secret_start(self.topic);
+        let payload_secret =
+            if topic_secret.is_some() || payload.starts_with("70,") { Some(0) } else { secret_start(&payload) };
+        // Error messages quote parts of the topic or payload; that of a full topic quotes only names.
+        let quotes_secret = payload_secret.is_some() && self.reason != RefusalReason::TopicFull;
+        let why_secret = self.why.find(['\'', '"']).filter(|_| quotes_secret);
+        let mut example = format!("client '{}'", excerpt(self.client, None, EXAMPLE_CHARS));
+        for (name, text, secret) in [("topic", self.topic, topic_secret), ("payload", &*payload, payload_secret)] {
+            if !text.is_empty() {
+                example += &format!(", {name} '{}'", excerpt(text, secret, EXAMPLE_CHARS));
+            }
+        }
+        format!("{example}: {}", excerpt(self.why, why_secret, WHY_CHARS))
+    }
+}
+
+/// All refusals since the start, in no particular order.
+pub(crate) fn refusal_summaries() -> Vec<RefusalSummary> {
+    LATEST.lock().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+}
+
+/// The offset from which `text` may hold a secret.
+fn secret_start(text: &str) -> Option<usize> {
+    let lowercase = text.to_ascii_lowercase();
+    let marked = SECRET_MARKERS.iter().filter_map(|marker| Some(lowercase.find(marker)? + marker.len()));
+    let is_key = |word: &&str| {
+        word.len() >= KEY_CHARS && word.contains(|c: char| c.is_ascii_digit()) && word.contains(char::is_alphabetic)
+    };
+    let key = text.split(|c: char| !c.is_ascii_alphanumeric()).find(is_key).and_then(|word| text.find(word));
+    marked.chain(key).min()
+}
+
+/// The start of `text`, escaped: at most `max_chars` characters, and nothing from the offset `secret` on.
+fn excerpt(text: &str, secret: Option<usize>, max_chars: usize) -> String {
+    let limit = text.char_indices().nth(max_chars).map_or(text.len(), |(offset, _)| offset);
+    let end = secret.map_or(limit, |secret| secret.min(limit));
+    format!("{}{}", escape(&text[..end]), if end < text.len() { "…" } else { "" })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn example(topic: &str, payload: &str, why: &str) -> String {
+        let (reason, payload) = (RefusalReason::InvalidRow, payload.as_bytes());
+        RefusedPublication { reason, tenant: None, client: "pump\n1", topic, payload, why }.example()
+    }
+
+    #[test]
+    fn an_example_is_one_short_line() {
+        let row = "200,c8y_TemperatureMeasurement,T,warm";
+        let expected = format!(r"client 'pump\n1', topic 's/us', payload '{row}': 'warm' is no number");
+        assert_eq!(example("s/us", row, "'warm' is no number"), expected);
+        let long = "ä\x1b".repeat(10_000);
+        let shown = example(&long, &long, &long);
+        assert!(shown.len() < 2_500 && !shown.contains(char::is_control), "{shown}");
+    }
+
+    #[test]
+    fn an_example_ends_before_a_secret() {
+        for (topic, payload) in [
+            ("config", r#"{"PassWord":"hunter2"}"#),
+            ("wifi/password", "hunter2"),
+            ("token/hunter2", "1"),
+            ("s/us", "70,edge,device_1,hunter2"),
+            ("s/us", "115,fw,1,https://me:hunter2@host/"),
+            ("s/us", "71,eyJhunter2"),
+            ("s/us", "999,a1b2hunter2c3d4e5f6"),
+        ] {
+            let shown = example(topic, payload, "value: 'hunter2' is no number");
+            assert!(!shown.contains("hunter2") && shown.ends_with("value: …"), "{shown}");
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! How full the store is, and when it will be full.
+//!
+//! The growth of each hour is kept in the table `meta`, so the forecast survives restarts. The rows hold differences without
+//! times, so neither a stopped gateway nor a clock jump distorts them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use sqlx::SqlitePool;
+
+use crate::base::config::{Config, WhenFull};
+use crate::cumulocity::App;
+use crate::line::writer::Unfinished;
+use crate::store::{Size, Statement, Value};
+
+const HOUR: Duration = Duration::from_secs(3_600);
+const DAY: Duration = Duration::from_secs(86_400);
+/// Hours of growth that are kept: several days, so that the rhythm of a working day evens out.
+const KEPT_HOURS: i64 = 72;
+/// There is no forecast from fewer hours.
+const MIN_HOURS: usize = 6;
+/// The hours with the most and with the least growth that are ignored, each. A short burst can touch two.
+const OUTLIERS: usize = 2;
+/// How long the status and the metrics wait for the database; they go without its figures then.
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The store at one moment.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct StoreUsage {
+    pub(crate) size: Size,
+    /// Bytes of the pages in use.
+    pub(crate) used: u64,
+    /// Bytes that can be used before `store.max_bytes` or the disk ends.
+    pub(crate) capacity: u64,
+    /// `None` if the store does not grow, will stop growing in time, or makes room by itself.
+    pub(crate) full_in: Option<Duration>,
+}
+
+impl StoreUsage {
+    /// Without a forecast.
+    pub(crate) fn new(size: Size, config: &Config) -> Self {
+        Self { size, used: size.used(), capacity: size.capacity(&config.store), full_in: None }
+    }
+
+    /// `None` if the database does not tell its size soon.
+    pub(crate) async fn read(app: &App) -> Option<Self> {
+        let size = tokio::time::timeout(READ_TIMEOUT, Size::of(&app.store)).await.ok()?.ok()?;
+        let mut usage = Self::new(size, &app.config);
+        if app.config.retention.when_full == WhenFull::Refuse {
+            let forecast = tokio::time::timeout(READ_TIMEOUT, usage.forecast(app)).await;
+            usage.full_in = forecast.ok().and_then(Result::ok).flatten();
+        }
+        Some(usage)
+    }
+
+    async fn forecast(&self, app: &App) -> sqlx::Result<Option<Duration>> {
+        let growth: Vec<i64> = read_growth(&app.store).await?.into_iter().map(|(_, bytes)| bytes).collect();
+        if growth.len() < MIN_HOURS {
+            return Ok(None);
+        }
+        // The first to arrive, not the earliest time: one device with a wrong clock would decide that.
+        let oldest = sqlx::query_scalar("SELECT time FROM measurement ORDER BY id LIMIT 1");
+        let oldest_ms: Option<i64> = oldest.fetch_optional(&app.store).await?;
+        let retention = Duration::from_secs(app.config.retention.measurements_days.saturating_mul(DAY.as_secs()));
+        let age = |ms: i64| Duration::from_millis(app.clock.now_ms().saturating_sub(ms).max(0).cast_unsigned());
+        let expiry_starts_in = oldest_ms.map(|ms| retention.saturating_sub(age(ms)));
+        Ok(time_until_full(&growth, self.capacity.saturating_sub(self.used), expiry_starts_in))
+    }
+}
+
+/// When `free` bytes are used up. `growth` has the bytes of each hour, the oldest first.
+///
+/// Growth ends when retention starts to delete measurements, in `expiry_starts_in`. Once it does, `growth` includes its effect.
+fn time_until_full(growth: &[i64], free: u64, expiry_starts_in: Option<Duration>) -> Option<Duration> {
+    // Growth that has ended should not raise an alarm for days.
+    let last_day = &growth[growth.len().saturating_sub(24)..];
+    let per_hour = trimmed_mean(growth)?.min(trimmed_mean(last_day)?);
+    let per_hour = u64::try_from(per_hour).ok().filter(|bytes| *bytes > 0)?;
+    let full_in = Duration::from_secs(free.saturating_mul(HOUR.as_secs()) / per_hour);
+    let levels_off = expiry_starts_in.is_some_and(|start| start > HOUR && start < full_in);
+    (!levels_off).then_some(full_in)
+}
+
+fn trimmed_mean(growth: &[i64]) -> Option<i64> {
+    if growth.len() < MIN_HOURS {
+        return None;
+    }
+    let mut sorted = growth.to_vec();
+    sorted.sort_unstable();
+    let usual = &sorted[OUTLIERS..sorted.len() - OUTLIERS];
+    Some(usual.iter().copied().fold(0, i64::saturating_add) / usual.len() as i64)
+}
+
+/// The number of each hour and its growth in bytes, the oldest first.
+async fn read_growth(store: &SqlitePool) -> sqlx::Result<Vec<(i64, i64)>> {
+    let sql = "SELECT CAST(substr(k, 8) AS INTEGER) AS hour, v FROM meta WHERE k GLOB 'growth_*' ORDER BY hour";
+    sqlx::query_as(sql).fetch_all(store).await
+}
+
+/// Records the growth of each hour until the gateway stops.
+pub(crate) async fn record_growth(app: Arc<App>) {
+    let hours = async {
+        let mut before = lasting_bytes(&app).await;
+        loop {
+            tokio::time::sleep(HOUR).await;
+            let now = lasting_bytes(&app).await;
+            if let (Some(before), Some(now)) = (before, now)
+                && let Err(error) = store_growth(&app, now - before).await
+            {
+                tracing::debug!(%error, "the growth of the store could not be recorded");
+            }
+            before = now;
+        }
+    };
+    app.stopping.run_until_cancelled(hours).await;
+}
+
+/// The bytes in use without waiting messages, which quotas limit and consumers take away again.
+async fn lasting_bytes(app: &App) -> Option<i64> {
+    let used = Size::of(&app.store).await.ok()?.used();
+    let topics = app.topics.figures(None);
+    let waiting: u64 = topics.iter().filter(|topic| !topic.key.non_persistent).map(|topic| topic.bytes).sum();
+    Some(used.cast_signed() - waiting.cast_signed())
+}
+
+async fn store_growth(app: &App, bytes: i64) -> Result<(), Unfinished> {
+    let hour = read_growth(&app.store).await?.last().map_or(0, |(hour, _)| hour + 1);
+    let key = |hour: i64| Value::Text(format!("growth_{hour}"));
+    let statements = vec![
+        Statement {
+            sql: "INSERT OR REPLACE INTO meta(k, v) VALUES (?, ?)",
+            values: vec![key(hour), Value::Int(bytes)],
+        },
+        Statement { sql: "DELETE FROM meta WHERE k = ?", values: vec![key(hour - KEPT_HOURS)] },
+    ];
+    Ok(app.writer.commit_bookkeeping(statements).await?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn hours_left(growth: &[i64], expiry_in_hours: Option<u32>) -> Option<u64> {
+        time_until_full(growth, 10_000, expiry_in_hours.map(|hours| HOUR * hours)).map(|time| time.as_secs() / 3_600)
+    }
+
+    #[test]
+    fn steady_growth_is_extrapolated_after_six_hours() {
+        assert_eq!(hours_left(&[100; 5], None), None);
+        assert_eq!(hours_left(&[100; 6], None), Some(100));
+        assert_eq!(hours_left(&[0; 72], None), None);
+        assert_eq!(hours_left(&[-100; 72], None), None);
+    }
+
+    #[test]
+    fn a_burst_or_a_deletion_does_not_change_the_forecast() {
+        assert_eq!(hours_left(&[0, 0, 0, 0, 9_000, 9_000], None), None);
+        assert_eq!(hours_left(&[100, 9_000, 9_000, 100, 100, 100, -50_000, 100], None), Some(100));
+    }
+
+    #[test]
+    fn growth_during_working_hours_counts_and_growth_that_has_ended_does_not() {
+        let shifts: Vec<i64> = (0..72).map(|hour| if hour % 24 < 8 { 300 } else { 0 }).collect();
+        assert_eq!(hours_left(&shifts, None), Some(111));
+        assert_eq!(hours_left(&[&[300; 48][..], &[0; 24]].concat(), None), None);
+    }
+
+    #[test]
+    fn retention_ends_the_growth_only_if_it_starts_in_time() {
+        assert_eq!(hours_left(&[100; 24], Some(99)), None);
+        assert_eq!(hours_left(&[100; 24], Some(101)), Some(100));
+        assert_eq!(hours_left(&[100; 24], Some(0)), Some(100), "it grows although retention deletes");
+    }
+}
