@@ -81,3 +81,16 @@ async fn a_new_list_stops_running_readers_and_push_consumers() {
     gateway.put(STREAM, &json!({"tenants": ["edge", "plant1"]})).await.expect(200);
     eventually("the message that waited arrives", async || is_pushed().await.then_some(())).await;
 }
+
+#[tokio::test]
+async fn the_status_warns_of_a_stream_without_a_list_once_there_is_a_second_tenant() {
+    const WARNING: &str = "services of all tenants can read and write weather";
+    let gateway = Gateway::start().await;
+    let warns = || gateway.run(&["status"], "").1.contains(WARNING);
+    gateway.put(STREAM, &json!({})).await.expect(201);
+    assert!(!warns());
+    gateway.tenant("plant1").await;
+    assert!(warns());
+    gateway.put(STREAM, &json!({"tenants": ["edge", "plant1"]})).await.expect(200);
+    assert!(!warns());
+}

@@ -99,6 +99,12 @@ impl Users {
         self.0.contains_key(tenant)
     }
 
+    /// The number of tenants that have users.
+    #[must_use]
+    pub fn tenants(&self) -> usize {
+        self.0.len()
+    }
+
     /// Whether there is no user at all.
     #[must_use]
     pub fn is_empty(&self) -> bool {

@@ -11,7 +11,6 @@ use serde_json::json;
 use sqlx::SqlitePool;
 use tokio::time::Instant;
 
-use super::store_usage;
 use crate::base::message::{Action, Tenant};
 use crate::cumulocity::App;
 use crate::cumulocity::alarms::requests as alarms;
@@ -34,12 +33,8 @@ const ROOM_PERCENT: u64 = 20;
 /// Types of these alarms begin so; the topic's name follows, so that two full topics have two alarms.
 const KIND: &str = "tidegate_BacklogQuota_";
 
-/// Runs until the gateway stops. Links in what it makes begin with `base_url`. Also records how fast the store fills.
+/// Runs until the gateway stops. Links in what it makes begin with `base_url`.
 pub(crate) async fn watch(app: Arc<App>, base_url: String) {
-    tokio::join!(store_usage::record_growth(app.clone()), watch_topics(app, base_url));
-}
-
-async fn watch_topics(app: Arc<App>, base_url: String) {
     let known = open(&app.store).await.unwrap_or_else(|error| {
         tracing::warn!(%error, "the open alarms of full topics could not be read, and will not be cleared");
         HashMap::new()

@@ -55,6 +55,7 @@ fn observe(app: &App, usage: Option<StoreUsage>) {
     }
     gauge!("tidegate_database_limit_bytes").set(app.config.store.max_bytes as f64);
     let deletes_oldest = app.config.retention.when_full == WhenFull::DeleteOldest;
+    gauge!("tidegate_store_data_lost").set(f64::from(u8::from(app.data_loss.is_some())));
     gauge!("tidegate_store_deletes_oldest").set(f64::from(u8::from(deletes_oldest)));
     gauge!("tidegate_stream_latest_limit_bytes").set(app.config.dsh.latest_bytes as f64);
     for stream in app.dsh.streams.list() {

@@ -17,12 +17,14 @@ use crate::http::shared_state::HandlerState;
 use crate::http::{cors, routes};
 use crate::{cumulocity, dsh, ngsi};
 
+type RouterFactory = Box<dyn FnOnce(&Arc<App>) -> Router>;
+
 /// The routes of one protocol family.
 pub(super) struct Family {
     /// Each path with its methods, which a test compares with the OpenAPI document.
     #[cfg(test)]
     pub(super) paths: Vec<(String, &'static str)>,
-    router: Box<dyn FnOnce(&Arc<App>) -> Router>,
+    router: RouterFactory,
 }
 
 impl Family {

@@ -40,6 +40,8 @@ const FULL_SOON: Duration = Duration::from_secs(7 * 86_400);
 const RECENT_REFUSAL: Duration = Duration::from_secs(15 * 60);
 /// A consumer is behind when a message has waited for so long, or for a quarter of its time to live if that is shorter.
 const BEHIND_MS: u64 = 3_600_000;
+/// How long after the start a loss of data counts as trouble. Nothing can repair it, so it has to end by itself.
+const DATA_LOSS_SHOWN_MS: i64 = 24 * 3_600_000;
 /// A clock before 2026 was never set: no version of the gateway is that old.
 const CLOCK: Duration = Duration::from_secs(1_767_225_600);
 
@@ -99,7 +101,9 @@ fn lines(app: &App, principal: &Principal, sees_all: bool, usage: Option<StoreUs
             .iter()
             .map(|stream| (stream.name.clone(), stream.live.used_bytes() as u64))
             .collect();
-        lines.extend(part("streams", streams(used, app.config.dsh.latest_bytes as u64)));
+        let (summary, mut troubles) = streams(used, app.config.dsh.latest_bytes as u64);
+        troubles.extend(open_streams(app));
+        lines.extend(part("streams", (summary, troubles)));
         lines.extend(part("disk", disk(usage, &app.config, objects_evicted())));
     }
     lines
@@ -148,6 +152,9 @@ impl Names<'_> {
 fn gateway(app: &App, sees_all: bool) -> (String, Troubles) {
     let mut troubles: Troubles = health::trouble(app).map(|reason| ("unready", reason)).into_iter().collect();
     troubles.extend(clock(machine_time()));
+    if let Some(loss) = app.data_loss.as_ref().filter(|_| app.clock.running_ms() < DATA_LOSS_SHOWN_MS) {
+        troubles.push(("lost", loss.to_string()));
+    }
     let summary = "takes requests".to_owned();
     if !sees_all {
         return (summary, troubles);
@@ -337,6 +344,17 @@ fn plugins(quarantined: &[(Tenant, PluginId, Quarantined)], names: &Names<'_>) -
         ("quarantined", format!("{} since {}", names.within(tenant, &plugin.to_string()), time::text(why.since_ms)))
     };
     ("none is in quarantine".to_owned(), quarantined.iter().map(trouble).collect())
+}
+
+/// Once there is a second tenant, its services can use every stream that has no list of tenants.
+fn open_streams(app: &App) -> Option<(&'static str, String)> {
+    let open: Vec<_> = app.dsh.streams.open_to_all_tenants().iter().map(ToString::to_string).collect();
+    (!open.is_empty() && app.auth.has_several_tenants()).then(|| {
+        (
+            "open",
+            format!("services of all tenants can read and write {}: set `tenants` in each stream", first_few(&open)),
+        )
+    })
 }
 
 /// `evicted`: the objects that were deleted early to make room.

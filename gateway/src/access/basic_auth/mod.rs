@@ -246,6 +246,12 @@ impl Authenticator {
         self.0.state().users.knows(tenant)
     }
 
+    /// Whether there is a tenant besides `edge`.
+    #[must_use]
+    pub fn has_several_tenants(&self) -> bool {
+        self.0.state().users.tenants() > 1
+    }
+
     /// The hash of a new password. Waits its turn among the logins, since it costs what one of them does.
     ///
     /// # Errors

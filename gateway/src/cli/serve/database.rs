@@ -61,7 +61,7 @@ pub(super) async fn needs_recovery(data: &Path, recover_at_start: bool) -> anyho
 /// A start can also meet damage after it has opened the database, while it loads topics, users or devices.
 pub(super) fn after_failed_start(error: anyhow::Error, data: &Path, recover_at_start: bool) -> anyhow::Error {
     let is_damaged = matches!(store::read_fault(), Some(ReadFault::Damaged(_)));
-    let recovery_failed = error.chain().any(|cause| cause.is::<RecoverError>());
+    let recovery_failed = error.downcast_ref::<RecoverError>().is_some();
     if recover_at_start && is_damaged && !recovery_failed && request_recovery(data) {
         return error.context(WILL_RECOVER);
     }

@@ -34,7 +34,7 @@ use crate::http::shortcuts::Handlers;
 use crate::http::unread_answers::Unsent;
 use crate::mqtt;
 use crate::operate::plugins::canary;
-use crate::operate::{App, full_topic_alarms, routes};
+use crate::operate::{App, full_topic_alarms, routes, store_usage};
 use crate::store::StoreError;
 
 /// How long the start waits for plugins: longer than it takes where none has to be compiled.
@@ -134,6 +134,7 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
 
     tokio::spawn(supervised("full topic alarms", full_topic_alarms::watch(app.cumulocity.clone(), base_url.clone())));
     tokio::spawn(supervised("device availability", unavailability::watch(app.cumulocity.clone(), base_url.clone())));
+    tokio::spawn(supervised("store growth", store_usage::record_growth(app.cumulocity.clone())));
     tokio::spawn(supervised("canaries", canary::watch(app.clone())));
     app.ngsi.start();
     let stop = app.dsh.closing.clone();
