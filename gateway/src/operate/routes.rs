@@ -19,8 +19,6 @@ use crate::{cumulocity, dsh, ngsi};
 
 type RouterFactory = Box<dyn FnOnce(&Arc<App>) -> Router>;
 
-type RouterBuilder = Box<dyn FnOnce(&Arc<App>) -> Router>;
-
 /// The routes of one protocol family.
 pub(super) struct Family {
     /// Each path with its methods, which a test compares with the OpenAPI document.
