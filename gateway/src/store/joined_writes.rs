@@ -13,7 +13,7 @@ use rusqlite::ffi::{
 };
 
 use super::PAGE_BYTES;
-use super::write_ahead_log::{FRAME_BYTES, HEADER_BYTES};
+use super::wal_format::{FRAME_BYTES, FRAME_HEADER_BYTES, committed_pages};
 
 /// So much is written without waiting for more. SQLite's files take less than 128 KiB at a time.
 const ENOUGH_BYTES: usize = 60 << 10;
@@ -72,12 +72,11 @@ impl Joined<'_> {
         const PAGE: usize = PAGE_BYTES as usize;
         match (self.held.len() % FRAME_BYTES as usize, bytes.len()) {
             _ if self.has_commit_frame => false,
-            (0, HEADER_BYTES) => {
-                // The frame that commits has the size of the database here.
-                self.has_commit_frame = bytes[4..8] != [0; 4];
+            (0, FRAME_HEADER_BYTES) => {
+                self.has_commit_frame = committed_pages(bytes).is_some();
                 !self.has_commit_frame
             }
-            (HEADER_BYTES, PAGE) => self.held.len() < ENOUGH_BYTES,
+            (FRAME_HEADER_BYTES, PAGE) => self.held.len() < ENOUGH_BYTES,
             _ => false,
         }
     }

@@ -16,6 +16,7 @@ mod recover;
 mod transaction;
 mod unclean_stop;
 mod upgrade_copy;
+mod wal_format;
 mod wal_inspection;
 mod write_ahead_log;
 mod write_connection;

@@ -10,19 +10,15 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-use super::write_ahead_log::{FRAME_BYTES, HEADER_BYTES as FRAME_HEADER_BYTES};
+use super::wal_format::{
+    FRAME_BYTES, FrameValidator, LOG_HEADER_BYTES, Salt, committed_pages, frame_salt, salt_at, u32_at,
+};
 use super::{FILE_NAME, beside, wal_of};
 
-const LOG_HEADER_BYTES: usize = 32;
-/// With the lowest bit set, checksums read the data as big-endian words.
-const MAGIC: u32 = 0x377f_0682;
 /// A commit ends with its commit frame and at most one copy of it, which pads the log to the next sector.
 const COMMIT_FRAMES_PER_COMMIT: usize = 2;
 /// The index starts with two copies of its header.
 const INDEX_HEADER_BYTES: usize = 48;
-
-/// Changes whenever the log restarts, so it tells current frames from those of earlier rounds.
-type Salt = [u8; 8];
 
 /// What a write-ahead log contains.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -56,22 +52,17 @@ impl WalInspection {
         if !read_whole(&mut log, &mut header)? {
             return Ok((inspection, None));
         }
-        let mut checksum = Checksum { big_endian: word(&header, 0) & 1 == 1, sums: [0, 0] };
-        checksum.add(&header[..24]);
-        let mut is_valid = word(&header, 0) & !1 == MAGIC && checksum.matches(&header[24..]);
+        // Dropped at the first invalid frame, where SQLite stops.
+        let mut validator = FrameValidator::new(&header);
         // Behind a damaged header, the first frame has the salt.
-        let mut salt = is_valid.then(|| salt_at(&header, 16));
+        let mut salt = validator.as_ref().map(|validator| validator.salt);
         let (mut frame, mut frames, mut ignored_commit_frames) = (vec![0; FRAME_BYTES as usize], 0, 0);
         while read_whole(&mut log, &mut frame)? {
             frames += 1;
-            let is_current = *salt.get_or_insert(salt_at(&frame, 8)) == salt_at(&frame, 8);
-            if is_valid {
-                checksum.add(&frame[..8]);
-                checksum.add(&frame[FRAME_HEADER_BYTES..]);
-                is_valid = is_current && checksum.matches(&frame[16..]);
-            }
-            let is_commit = is_current && word(&frame, 4) != 0;
-            if is_commit && is_valid {
+            let is_current = *salt.get_or_insert(frame_salt(&frame)) == frame_salt(&frame);
+            validator.take_if(|validator| !validator.validate(&frame));
+            let is_commit = is_current && committed_pages(&frame).is_some();
+            if is_commit && validator.is_some() {
                 inspection.commit_ends.rotate_right(1);
                 inspection.commit_ends[0] = frames;
             } else if is_commit {
@@ -119,39 +110,10 @@ pub fn has_damaged_log(dir: &Path) -> bool {
 fn indexed_frames(index: &Path, salt: Option<Salt>) -> Option<u64> {
     let mut start = [0; 2 * INDEX_HEADER_BYTES + 4];
     File::open(index).ok()?.read_exact(&mut start).ok()?;
-    let native_word = |at: usize| u32::from_ne_bytes(word(&start, at).to_be_bytes());
+    let native_word = |at: usize| u32::from_ne_bytes(u32_at(&start, at).to_be_bytes());
     let (frames, checkpointed) = (native_word(16), native_word(2 * INDEX_HEADER_BYTES));
     let is_intact = start[..INDEX_HEADER_BYTES] == start[INDEX_HEADER_BYTES..2 * INDEX_HEADER_BYTES];
     (is_intact && salt.is_none_or(|salt| salt == salt_at(&start, 32)) && checkpointed < frames).then_some(frames.into())
-}
-
-/// The running checksum over the header and all frames.
-struct Checksum {
-    big_endian: bool,
-    sums: [u32; 2],
-}
-
-impl Checksum {
-    fn add(&mut self, bytes: &[u8]) {
-        let read = if self.big_endian { u32::from_be_bytes } else { u32::from_le_bytes };
-        let [first, second] = &mut self.sums;
-        for [one, other] in bytes.as_chunks::<4>().0.as_chunks::<2>().0 {
-            *first = first.wrapping_add(read(*one)).wrapping_add(*second);
-            *second = second.wrapping_add(read(*other)).wrapping_add(*first);
-        }
-    }
-
-    fn matches(&self, stored: &[u8]) -> bool {
-        self.sums == [word(stored, 0), word(stored, 4)]
-    }
-}
-
-fn word(bytes: &[u8], at: usize) -> u32 {
-    u32::from_be_bytes(*bytes[at..].first_chunk().expect("invariant: the field lies within its header"))
-}
-
-fn salt_at(bytes: &[u8], at: usize) -> Salt {
-    *bytes[at..].first_chunk().expect("invariant: the field lies within its header")
 }
 
 /// Fills `buffer`; false if the file ends first.

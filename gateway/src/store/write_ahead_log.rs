@@ -7,12 +7,9 @@ use std::thread::{self, JoinHandle};
 use nix::errno::Errno;
 use rusqlite::{Connection, OpenFlags, Row};
 
-use super::{PAGE_BYTES, StoreError};
+use super::StoreError;
 use crate::base::fault_points;
 
-/// A frame of the log is a header and a page (sqlite.org/fileformat2.html#walformat).
-pub(super) const HEADER_BYTES: usize = 24;
-pub(super) const FRAME_BYTES: u64 = HEADER_BYTES as u64 + PAGE_BYTES;
 /// The writer shares the fate of the thread.
 const PANICKED: &str = "a checkpoint panicked";
 

@@ -4,7 +4,8 @@ use std::collections::HashSet;
 
 use rusqlite::types::Value;
 
-use super::pages::{PAGE, Pages, u32_at};
+use super::pages::{PAGE, Pages};
+use crate::store::wal_format::u32_at;
 
 /// The file header comes before the b-tree header of page 1.
 const FILE_HEADER: usize = 100;

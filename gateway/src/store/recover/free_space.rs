@@ -5,7 +5,8 @@
 
 use std::cell::RefCell;
 
-use super::pages::{PAGE, Pages, u32_at};
+use super::pages::{PAGE, Pages};
+use crate::store::wal_format::u32_at;
 
 const ENTRY_BYTES: usize = 5;
 /// A page of the pointer map describes the pages up to the next one.

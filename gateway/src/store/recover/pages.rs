@@ -8,13 +8,10 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
+use crate::store::wal_format::{FRAME_HEADER_BYTES, FrameValidator, LOG_HEADER_BYTES, committed_pages, u32_at};
 use crate::store::{PAGE_BYTES, wal_of};
 
 pub(super) const PAGE: usize = PAGE_BYTES as usize;
-const LOG_HEADER: usize = 32;
-const FRAME_HEADER: usize = 24;
-/// The lowest bit of the magic number says whether checksums are big-endian.
-const LOG_MAGIC: u32 = 0x377f_0682;
 
 /// The pages of a damaged database, numbered from 1.
 pub(super) struct Pages {
@@ -79,44 +76,34 @@ impl Pages {
 }
 
 impl LogIndex {
-    /// Unlike SQLite, this continues behind an invalid frame: a checksum depends only on the frame and on the checksum
-    /// stored before it. The log ends with the last transaction that is whole, so one that a power cut tore is ignored.
+    /// Unlike SQLite, this continues behind an invalid frame. The log ends with the last transaction that is whole, so
+    /// one that a power cut tore is ignored.
     fn read(log: &File, length: u64) -> Self {
         let mut index = Self::default();
-        let mut header = [0; LOG_HEADER];
-        let is_read = log.read_exact_at(&mut header, 0).is_ok();
-        let big_endian = header[3] & 1 == 1;
-        let mut previous = checksum([0, 0], &header[..24], big_endian);
-        if !is_read || u32_at(&header, 0) & !1 != LOG_MAGIC || previous != stored_checksum(&header, 24) {
-            index.has_damaged_header = length > LOG_HEADER as u64;
+        let mut header = [0; LOG_HEADER_BYTES];
+        let validator = log.read_exact_at(&mut header, 0).ok().and_then(|()| FrameValidator::new(&header));
+        let Some(mut validator) = validator else {
+            index.has_damaged_header = length > LOG_HEADER_BYTES as u64;
             return index;
-        }
+        };
         let (mut pending, mut invalid, mut is_whole) = (HashMap::new(), 0, true);
-        let mut frame = vec![0; FRAME_HEADER + PAGE];
+        let mut frame = vec![0; FRAME_HEADER_BYTES + PAGE];
         let mut last_commit = Vec::new();
-        for offset in (LOG_HEADER as u64..length).step_by(frame.len()) {
-            let is_valid = log.read_exact_at(&mut frame, offset).is_ok() && frame[8..16] == header[16..24] && {
-                let of_header = checksum(previous, &frame[..8], big_endian);
-                checksum(of_header, &frame[FRAME_HEADER..], big_endian) == stored_checksum(&frame, 16)
-            };
-            previous = stored_checksum(&frame, 16);
-            if !is_valid {
+        for offset in (LOG_HEADER_BYTES as u64..length).step_by(frame.len()) {
+            if log.read_exact_at(&mut frame, offset).is_err() || !validator.validate(&frame) {
                 invalid += 1;
                 is_whole = false;
                 continue;
             }
-            let page_count = u32_at(&frame, 4);
             // SQLite may pad a commit with a copy of its last frame, which says nothing about the frames before.
-            let is_padding =
-                last_commit.get(..8) == Some(&frame[..8]) && last_commit[FRAME_HEADER..] == frame[FRAME_HEADER..];
+            let is_padding = last_commit.get(..8) == Some(&frame[..8])
+                && last_commit[FRAME_HEADER_BYTES..] == frame[FRAME_HEADER_BYTES..];
             last_commit.clear();
             if is_padding {
                 continue;
             }
-            pending.insert(u32_at(&frame, 0), offset + FRAME_HEADER as u64);
-            if page_count == 0 {
-                continue;
-            }
+            pending.insert(u32_at(&frame, 0), offset + FRAME_HEADER_BYTES as u64);
+            let Some(page_count) = committed_pages(&frame) else { continue };
             last_commit.clone_from(&frame);
             if std::mem::replace(&mut is_whole, true) {
                 index.offsets.extend(pending.drain());
@@ -126,22 +113,4 @@ impl LogIndex {
         }
         index
     }
-}
-
-fn checksum([mut first, mut second]: [u32; 2], bytes: &[u8], big_endian: bool) -> [u32; 2] {
-    let word = if big_endian { u32::from_be_bytes } else { u32::from_le_bytes };
-    for &[a, b, c, d, e, f, g, h] in bytes.as_chunks::<8>().0 {
-        first = first.wrapping_add(word([a, b, c, d])).wrapping_add(second);
-        second = second.wrapping_add(word([e, f, g, h])).wrapping_add(first);
-    }
-    [first, second]
-}
-
-fn stored_checksum(bytes: &[u8], at: usize) -> [u32; 2] {
-    [u32_at(bytes, at), u32_at(bytes, at + 4)]
-}
-
-/// The big-endian number at `at`; 0, which is no page number, if that is out of bounds.
-pub(super) fn u32_at(bytes: &[u8], at: usize) -> u32 {
-    bytes.get(at..).and_then(<[u8]>::first_chunk).map_or(0, |bytes| u32::from_be_bytes(*bytes))
 }

@@ -1,0 +1,69 @@
+//! The file format of SQLite's write-ahead log (sqlite.org/fileformat2.html#walformat): a header, then frames of one page each.
+
+use super::PAGE_BYTES;
+
+pub(super) const LOG_HEADER_BYTES: usize = 32;
+pub(super) const FRAME_HEADER_BYTES: usize = 24;
+pub(super) const FRAME_BYTES: u64 = FRAME_HEADER_BYTES as u64 + PAGE_BYTES;
+/// With the lowest bit set, checksums read the data as big-endian words.
+const MAGIC: u32 = 0x377f_0682;
+
+/// Changes whenever the log restarts, so it tells current frames from those of earlier rounds.
+pub(super) type Salt = [u8; 8];
+
+/// Validates the frames of a log, in their order.
+pub(super) struct FrameValidator {
+    pub(super) salt: Salt,
+    big_endian: bool,
+    /// The checksum that is stored in the previous frame, or in the header.
+    previous: [u32; 2],
+}
+
+impl FrameValidator {
+    /// `None` if the header of the log is damaged.
+    pub(super) fn new(header: &[u8; LOG_HEADER_BYTES]) -> Option<Self> {
+        let magic = u32_at(header, 0);
+        let validator =
+            Self { salt: salt_at(header, 16), big_endian: magic & 1 == 1, previous: stored_checksum(header, 24) };
+        (magic & !1 == MAGIC && validator.checksum([0, 0], &header[..24]) == validator.previous).then_some(validator)
+    }
+
+    /// Whether the next frame is current and intact. A checksum depends only on its frame and on the checksum stored
+    /// before it, so frames behind an invalid one can be valid.
+    pub(super) fn validate(&mut self, frame: &[u8]) -> bool {
+        let previous = std::mem::replace(&mut self.previous, stored_checksum(frame, 16));
+        frame_salt(frame) == self.salt
+            && self.checksum(self.checksum(previous, &frame[..8]), &frame[FRAME_HEADER_BYTES..]) == self.previous
+    }
+
+    fn checksum(&self, [mut first, mut second]: [u32; 2], bytes: &[u8]) -> [u32; 2] {
+        let word = if self.big_endian { u32::from_be_bytes } else { u32::from_le_bytes };
+        for &[a, b, c, d, e, f, g, h] in bytes.as_chunks::<8>().0 {
+            first = first.wrapping_add(word([a, b, c, d])).wrapping_add(second);
+            second = second.wrapping_add(word([e, f, g, h])).wrapping_add(first);
+        }
+        [first, second]
+    }
+}
+
+/// The pages that the database has after this frame's commit; `None` if the frame does not end a commit.
+pub(super) fn committed_pages(frame: &[u8]) -> Option<u32> {
+    Some(u32_at(frame, 4)).filter(|pages| *pages > 0)
+}
+
+pub(super) fn frame_salt(frame: &[u8]) -> Salt {
+    salt_at(frame, 8)
+}
+
+pub(super) fn salt_at(bytes: &[u8], at: usize) -> Salt {
+    *bytes[at..].first_chunk().expect("invariant: the salt lies within its header")
+}
+
+fn stored_checksum(bytes: &[u8], at: usize) -> [u32; 2] {
+    [u32_at(bytes, at), u32_at(bytes, at + 4)]
+}
+
+/// The big-endian number at `at`; 0, which is no page number, if that is out of bounds.
+pub(super) fn u32_at(bytes: &[u8], at: usize) -> u32 {
+    bytes.get(at..).and_then(<[u8]>::first_chunk).map_or(0, |bytes| u32::from_be_bytes(*bytes))
+}
