@@ -22,8 +22,9 @@ const SECRET_MARKERS: [&str; 10] = ["pass", "pwd", "psk", "secret", "token", "ke
 /// A run of this many letters and digits that has both is taken for a key.
 const KEY_CHARS: usize = 16;
 
-static LATEST: LazyLock<Mutex<HashMap<(Option<Tenant>, RefusalReason), RefusalSummary>>> =
-    LazyLock::new(Mutex::default);
+type Summaries = HashMap<(Option<Tenant>, RefusalReason), RefusalSummary>;
+
+static LATEST: LazyLock<Mutex<Summaries>> = LazyLock::new(Mutex::default);
 
 /// The label `reason` of the metric; `docs/mqtt.md` explains each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
