@@ -107,7 +107,7 @@ impl Summary {
 
 /// Writes past the output capture of the test runner, so that a long run shows its progress.
 fn report(line: &str) {
-    writeln!(std::io::stderr(), "{line}").unwrap();
+    let _ = writeln!(std::io::stderr(), "{line}");
 }
 
 fn block_on<T>(work: impl Future<Output = T>) -> T {

@@ -86,7 +86,8 @@ pub enum StoreError {
     Foreign,
     /// There was a database.
     #[error(
-        "{FILE_NAME} is empty or gone, but the keys beside it are there; restore a backup, or move the directory away"
+        "{FILE_NAME} is empty or gone, but the keys beside it are there; restore a backup, or move the directory away; \
+         if `tidegate recover` was interrupted, run it again"
     )]
     Lost,
     /// Some of the file is not what SQLite wrote.

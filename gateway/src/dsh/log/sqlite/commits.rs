@@ -12,6 +12,7 @@ use tokio::time::sleep;
 use super::{Shared, Waiting};
 use crate::base::fault_points;
 use crate::base::telemetry::count;
+use crate::base::telemetry::{RefusalReason, RefusedPublication};
 use crate::dsh::log::record::Mark;
 use crate::line::writer::{Change, Refused};
 use crate::store::{Statement, Value};
@@ -58,7 +59,11 @@ fn refuse(records: Vec<Waiting>, refused: &Refused) {
         if record.publication.is_some() {
             record.partition.order().held -= 1;
         }
-        let _ = record.answer.send(Err(refused.clone().into()));
+        // Nobody waits for the outcome of a QoS 0 publication, so only this count shows its loss.
+        if record.answer.send(Err(refused.clone().into())).is_err() {
+            let (reason, why) = (RefusalReason::Interrupted, &refused.to_string());
+            RefusedPublication { reason, tenant: None, client: "", topic: "", payload: &[], why }.record(1);
+        }
     }
 }
 
