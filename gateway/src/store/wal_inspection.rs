@@ -169,9 +169,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_flipped_bit_before_the_last_two_commits_is_a_loss(at in 0..LOG.1[LOG.1.len() - 3], bit in 0..8) {
+        fn a_flipped_bit_before_the_last_two_commits_is_a_loss(at in 0..LOG.1[LOG.1.len() - 3], bit in 0..8u8) {
             let mut log = LOG.0.clone();
-            log[at] ^= 1 << bit;
+            log[at] ^= 1u8 << bit;
             prop_assert!(inspect(&log).has_lost_commits);
         }
 
