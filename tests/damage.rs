@@ -134,11 +134,41 @@ async fn a_deleted_write_ahead_log_is_reported() {
 }
 
 #[tokio::test]
-async fn check_reports_a_damaged_write_ahead_log() {
+async fn offline_commands_report_a_damaged_log_and_leave_it_for_recover() {
+    for damage in [flip_a_bit, cut_in_half] {
+        let (mut gateway, device, before) = killed("").await;
+        damage(&gateway);
+        let data = gateway.data().into_os_string().into_string().unwrap();
+        for command in [&["check"][..], &["backup", "copy.db"], &["user", "list"], &["check"]] {
+            let (succeeded, _, error) = gateway.command(&[command, &["--data", &data]].concat(), &[], command[0]).await;
+            assert!(!succeeded && error.contains("the write-ahead log is damaged"), "{command:?}: {error}");
+        }
+        let (succeeded, report, error) = gateway.command(&["recover", "--data", &data], &[], "recover").await;
+        assert!(succeeded && report.contains("write-ahead log"), "{report}{error}");
+        gateway.restart_process().await;
+        let after = produce(&gateway, &device, 1).await;
+        assert!(after.object > before.object && after.offset > before.offset, "{after:?} after {before:?}");
+    }
+}
+
+#[tokio::test]
+async fn check_reports_a_deleted_log() {
     let (gateway, ..) = killed("").await;
-    flip_a_bit(&gateway);
+    delete_log(&gateway);
     let (is_sound, findings, _) = check(&gateway, &["--data", gateway.data().to_str().unwrap()]).await;
-    assert!(!is_sound && findings.contains("the write-ahead log is damaged"), "{findings}");
+    assert!(!is_sound && findings.contains("the write-ahead log is missing"), "{findings}");
+}
+
+#[tokio::test]
+async fn recover_reports_how_much_of_a_truncated_file_is_missing() {
+    let (mut gateway, ..) = killed("").await;
+    gateway.restart_process().await;
+    gateway.stop().await;
+    let file = OpenOptions::new().write(true).open(gateway.data().join("tidegate.db")).unwrap();
+    file.set_len(file.metadata().unwrap().len() - 3 * PAGE_BYTES).unwrap();
+    let (succeeded, report, error) =
+        gateway.command(&["recover", "--data", gateway.data().to_str().unwrap()], &[], "recover").await;
+    assert!(succeeded && report.contains("cut short by 3 pages"), "{report}{error}");
 }
 
 // A log that is cut short, without its index, looks like an intact one.

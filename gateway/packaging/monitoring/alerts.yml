@@ -153,9 +153,9 @@ groups:
             full: make room on the disk or raise store.max_bytes. unwritable: `dmesg` and `mount` show whether the disk is read-only.
             locked: close the program that has the database open. failed: the log has the error.
 
-      # Above 80 %, or above 98 % if the store deletes its oldest data to make room.
+      # Above 80 %, or above 93 % if the store deletes its oldest data to make room.
       - alert: TidegateDatabaseNearlyFull
-        expr: tidegate_store_used_bytes / tidegate_store_capacity_bytes > 0.8 + 0.18 * tidegate_store_deletes_oldest
+        expr: tidegate_store_used_bytes / tidegate_store_capacity_bytes > 0.8 + 0.13 * tidegate_store_deletes_oldest
         for: 5m
         labels: {severity: warning}
         annotations:

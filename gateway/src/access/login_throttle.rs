@@ -13,7 +13,7 @@ use lru::LruCache;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, sleep_until};
 
-use super::Peer;
+use super::ClientConnection;
 
 /// Failures that cause no delay: people mistype.
 const FREE_FAILURES: u32 = 10;
@@ -77,7 +77,7 @@ impl<K: Hash + Eq> LoginThrottle<K> {
 
 impl Attempt {
     /// Waits for earlier attempts and for the backoff. Returns false if the client disconnects meanwhile.
-    pub(crate) async fn wait(&mut self, peer: &Peer) -> bool {
+    pub(crate) async fn wait(&mut self, peer: &ClientConnection) -> bool {
         let wait = async {
             self.lock = Some(self.entry.queue.clone().lock_owned().await);
             // Read once, so that failures counted meanwhile cannot hold this attempt back for ever.
@@ -137,8 +137,8 @@ mod tests {
 
     use super::*;
 
-    fn peer() -> Peer {
-        Peer::new(Ipv4Addr::LOCALHOST.into())
+    fn peer() -> ClientConnection {
+        ClientConnection::new(Ipv4Addr::LOCALHOST.into())
     }
 
     #[test]

@@ -24,7 +24,7 @@ pub use lasting_login::LastingLogin;
 pub(crate) use login_throttle::LoginThrottle;
 pub use login_token::LoginTokens;
 pub use passwords::{MAX_PASSWORD_BYTES, MIN_PASSWORD_CHARS, generate_password, hash_password, no_password};
-pub use peer::Peer;
+pub use peer::ClientConnection;
 pub use roles::{Role, Roles, UnknownRole};
 pub use signing_keys::{KeyError, KeyKind, SigningKey};
 

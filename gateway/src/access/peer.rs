@@ -9,7 +9,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// One client connection. Clones refer to the same connection.
 #[derive(Clone)]
-pub struct Peer(Arc<Inner>);
+pub struct ClientConnection(Arc<Inner>);
 
 struct Inner {
     address: IpAddr,
@@ -18,7 +18,7 @@ struct Inner {
     closed: CancellationToken,
 }
 
-impl Peer {
+impl ClientConnection {
     /// A new connection from `address`.
     #[must_use]
     pub fn new(address: IpAddr) -> Self {
@@ -60,7 +60,7 @@ impl Peer {
 }
 
 /// The IP address.
-impl fmt::Display for Peer {
+impl fmt::Display for ClientConnection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.address.fmt(f)
     }
@@ -73,7 +73,7 @@ mod tests {
 
     #[test]
     fn ipv6_is_grouped_by_prefix_and_ipv4_by_address() {
-        let network = |address: &str| Peer::new(address.parse().unwrap()).network();
+        let network = |address: &str| ClientConnection::new(address.parse().unwrap()).network();
         assert_eq!(network("2001:db8:0:1::1"), network("2001:db8:0:1:ffff::2"));
         assert_ne!(network("2001:db8:0:1::1"), network("2001:db8:0:2::1"));
         assert_eq!(network("::ffff:192.0.2.1"), network("192.0.2.1"));

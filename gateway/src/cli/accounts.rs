@@ -22,7 +22,7 @@ use crate::base::own_program::environment;
 use crate::cli::output::{eprint, print};
 use crate::http::request::path_segment;
 use crate::operate::tenants::ADMIN;
-use crate::store::{Effect, FILE_NAME, Statement, Store, Transaction};
+use crate::store::{Effect, FILE_NAME, Statement, Store, Transaction, has_damaged_log};
 
 /// Where the accounts are.
 #[derive(Args, Debug)]
@@ -378,14 +378,8 @@ struct Directory {
 
 impl Directory {
     async fn open(data: &Path, config: Option<&Path>) -> anyhow::Result<Self> {
-        if !data.join(FILE_NAME).is_file() {
-            bail!(
-                "{} holds no database: name another directory with --data, or start the gateway once",
-                data.display()
-            );
-        }
         let Config { limits, store, .. } = Config::load(config, environment())?;
-        let lock = lock(data)?.context("the gateway is running, use --url")?;
+        let lock = hold_database(data, "the gateway is running, use --url")?;
         let store = Store::open(data, &store).await.context("the database cannot be used")?;
         if let Some(loss) = &store.data_loss {
             crate::cli::output::eprint(&format!("tidegate: {loss}"));
@@ -457,4 +451,20 @@ impl Password {
             Ok(())
         }
     }
+}
+
+/// Locks the data directory of a stopped gateway for a command. `if_running` is the error if the gateway runs.
+pub(super) fn hold_database(data: &Path, if_running: &'static str) -> anyhow::Result<File> {
+    if !data.join(FILE_NAME).try_exists().with_context(|| format!("{} cannot be read", data.display()))? {
+        bail!("{} holds no database: name another directory with --data, or start the gateway once", data.display());
+    }
+    let lock = lock(data)?.context(if_running)?;
+    // Opening the database would destroy the evidence, and the commits that a recovery can still save.
+    if has_damaged_log(data) {
+        bail!(
+            "the write-ahead log is damaged or cut short: run `tidegate recover` to save what is left of it, or start the \
+             gateway to continue without its last commits"
+        );
+    }
+    Ok(lock)
 }

@@ -9,11 +9,13 @@ use clap::Args;
 use hyper::Method;
 use tempfile::NamedTempFile;
 
-use super::accounts::{Reached, Target};
+use super::accounts::{Reached, Target, hold_database};
 use crate::base::data_dir::{self, lock};
 use crate::cli::output::{eprint, print};
 use crate::store;
 use crate::store::{FILE_NAME, RecoverError};
+
+const RUNNING: &str = "the gateway is running: stop it, or make a backup with --url";
 
 /// `tidegate backup`
 #[derive(Args, Debug)]
@@ -62,7 +64,7 @@ pub(crate) async fn backup(args: BackupArgs) -> anyhow::Result<()> {
             client.download(Method::POST, "/tidegate/v1/backup", Bytes::new(), copy).await?;
         }
         Reached::Directory(data) => {
-            let _lock = hold(&data)?;
+            let _lock = hold_database(&data, RUNNING)?;
             store::copy_stopped(&data.join(FILE_NAME), unfinished.path()).await?;
         }
     }
@@ -83,10 +85,11 @@ pub(crate) async fn check(args: CheckArgs) -> anyhow::Result<()> {
         (Some(file), _) => (file, None),
         (None, data) => {
             let data = data.context("a file or --data must say what to check")?;
-            let lock = hold(&data)?;
-            if store::has_damaged_log(&data) {
-                findings
-                    .push("the write-ahead log is damaged or cut short: a start would lose its last commits".into());
+            let lock = hold_database(&data, RUNNING)?;
+            if store::has_missing_log(&data).await {
+                findings.push(
+                    "the write-ahead log is missing after an unclean stop, so the last commits may be lost".into(),
+                );
             }
             (data.join(FILE_NAME), Some(lock))
         }
@@ -122,12 +125,4 @@ pub(crate) async fn recover(RecoverArgs { data }: RecoverArgs) -> anyhow::Result
     let _lock = lock(&data)?.context("the gateway is running: stop it first")?;
     let report = store::recover(&data, |step| eprint(&format!("{step} ..."))).await.with_context(failed)?;
     print(&[report])
-}
-
-/// The data directory of a gateway, which must not run meanwhile.
-fn hold(data: &Path) -> anyhow::Result<File> {
-    if !data.join(FILE_NAME).is_file() {
-        bail!("{} holds no database: name another directory with --data", data.display());
-    }
-    lock(data)?.context("the gateway is running: stop it, or make a backup with --url")
 }

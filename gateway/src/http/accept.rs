@@ -11,7 +11,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use super::socket::{Pace, Socket};
-use crate::access::Peer;
+use crate::access::ClientConnection;
 use crate::base::client_certificates::why_refused;
 use crate::base::telemetry::{Throttle, tls_handshakes_failed};
 
@@ -48,7 +48,7 @@ impl Accept {
     }
 
     /// The next connection. Waits while all places are taken.
-    pub(crate) async fn next(&self) -> (Socket, Peer) {
+    pub(crate) async fn next(&self) -> (Socket, ClientConnection) {
         loop {
             let accepted = async {
                 let place = self.places.clone().acquire_owned().await.map_err(io::Error::other)?;
@@ -64,7 +64,7 @@ impl Accept {
             };
             let pace = Pace::new(self.limits.answer_bytes_per_second, self.limits.head);
             match Socket::new(stream, self.limits.dead, pace, place) {
-                Ok(socket) => return (socket, Peer::new(address.ip())),
+                Ok(socket) => return (socket, ClientConnection::new(address.ip())),
                 Err(error) => tracing::debug!(%error, "a connection was gone at once"),
             }
         }
@@ -82,7 +82,7 @@ pub(crate) async fn bind(addr: SocketAddr) -> io::Result<(TcpListener, SocketAdd
 pub(crate) async fn secure(
     tls: &TlsAcceptor,
     socket: Socket,
-    peer: &Peer,
+    peer: &ClientConnection,
     patience: Duration,
 ) -> Option<TlsStream<Socket>> {
     let error = match tokio::time::timeout(patience, tls.accept(socket)).await {

@@ -9,7 +9,7 @@ use hyper::{HeaderMap, Method};
 
 use super::problem::{Kind, Problem};
 use super::shared_state::HandlerState;
-use crate::access::{AuthError, LoginTokens, PasswordVersion, Peer, Principal, Role, Roles};
+use crate::access::{AuthError, ClientConnection, LoginTokens, PasswordVersion, Principal, Role, Roles};
 use crate::base::config::Config;
 use crate::base::message::Tenant;
 
@@ -80,7 +80,7 @@ impl<S: HandlerState> FromRequestParts<S> for Caller {
 }
 
 /// The connection that a request came over.
-pub(crate) fn peer(extensions: &Extensions) -> Result<&Peer, Problem> {
+pub(crate) fn peer(extensions: &Extensions) -> Result<&ClientConnection, Problem> {
     extensions.get().ok_or_else(|| Problem::internal("The request has no client address."))
 }
 

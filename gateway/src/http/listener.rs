@@ -27,7 +27,7 @@ use super::meant_method::take_meant_method;
 use super::paths::drop_empty_segments;
 use super::shortcuts::Handlers;
 use super::unread_answers::Unsent;
-use crate::access::Peer;
+use crate::access::ClientConnection;
 use crate::base::telemetry::{Connected, count};
 
 /// Bytes that are read ahead of a connection; a head that does not fit is 431.
@@ -51,7 +51,7 @@ impl Http {
     }
 
     /// Serves until `stop` ends; then closes the listener and returns when the requests at hand are answered.
-    /// Upgraded connections are not waited for. Requests carry their [`Peer`] as an extension, and over TLS their [`Scheme`].
+    /// Upgraded connections are not waited for. Requests carry their [`ClientConnection`] as an extension, and over TLS their [`Scheme`].
     pub async fn serve(self, handlers: Handlers, limits: ConnectionLimits, unsent: Unsent, stop: CancellationToken) {
         let is_secure = self.tls.is_some();
         // Done here, since each layer of a router costs every request some boxes.
@@ -109,7 +109,7 @@ impl Http {
 }
 
 /// Answers the requests of one connection until it ends, or the gateway stops and the request at hand is answered.
-async fn speak<S, V>(stream: S, peer: Peer, service: V, patience: Patience)
+async fn speak<S, V>(stream: S, peer: ClientConnection, service: V, patience: Patience)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     V: Service<Request<Incoming>, Response = Response, Error = Infallible>,

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use crate::access::{LoginThrottle, Peer};
+use crate::access::{ClientConnection, LoginThrottle};
 use crate::base::telemetry::{Throttle, logins_refused};
 
 /// Log lines per second about addresses that are slowed down.
@@ -27,7 +27,7 @@ impl Default for RefusedLogins {
 
 impl RefusedLogins {
     /// Counts a refusal that is part of normal operation, such as a request before the challenge or an expired token.
-    pub(crate) fn count(&self, peer: &Peer, reason: &'static str) {
+    pub(crate) fn count(&self, peer: &ClientConnection, reason: &'static str) {
         logins_refused(reason).increment(1);
         if let Some(suppressed) = self.refusal_lines.pass(Instant::now()) {
             tracing::warn!(address = %peer, reason, suppressed, "a login was refused");
@@ -38,7 +38,7 @@ impl RefusedLogins {
     ///
     /// This delays only the answer, which is enough for keys and tokens, since they are too long to guess. Passwords
     /// are also throttled before they are checked, by the [`crate::access::Authenticator`].
-    pub(crate) async fn count_and_delay(&self, peer: &Peer, reason: &'static str) {
+    pub(crate) async fn count_and_delay(&self, peer: &ClientConnection, reason: &'static str) {
         self.count(peer, reason);
         let mut attempt = self.backoff.begin(peer.network());
         // Boxed, to keep the timers out of the future of every successful request.

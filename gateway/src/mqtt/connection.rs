@@ -23,7 +23,7 @@ use super::packets::{
 use super::refusal::{Refusal, RefusalCode};
 use super::session::{Denied, Event, Login, Publication, Receipt, Session};
 use super::wire::{Incoming, Outgoing, split};
-use crate::access::Peer;
+use crate::access::ClientConnection;
 use crate::base::random::random;
 use crate::base::telemetry::Throttle;
 
@@ -124,7 +124,7 @@ struct Connection<S> {
 }
 
 /// Serves a client until one side ends it. What was published before is carried out.
-pub(super) async fn serve<S>(stream: S, peer: Peer, certificate: Option<String>, server: &Server)
+pub(super) async fn serve<S>(stream: S, peer: ClientConnection, certificate: Option<String>, server: &Server)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send,
 {
@@ -186,7 +186,7 @@ where
 /// Reads the CONNECT and finds the session that belongs to it.
 async fn open<S: AsyncRead>(
     incoming: &mut Incoming<S>,
-    peer: &Peer,
+    peer: &ClientConnection,
     certificate: Option<String>,
     server: &Server,
 ) -> Result<(MqttConnect, Box<dyn Session>, Place), Unopened> {

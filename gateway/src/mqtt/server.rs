@@ -11,7 +11,7 @@ use super::client_ids::ClientIds;
 use super::connection;
 use super::refusal::{Refusal, RefusalCode};
 use super::session::{Door, Login, Opened};
-use crate::access::Peer;
+use crate::access::ClientConnection;
 use crate::base::telemetry::Connected;
 
 /// How long connections may take to end when the gateway stops.
@@ -38,7 +38,7 @@ impl Server {
     }
 
     /// Serves a connection, in a task of its own. `certificate`: as in [`Login`].
-    pub(super) fn connect<S>(&self, stream: S, peer: Peer, certificate: Option<String>)
+    pub(super) fn connect<S>(&self, stream: S, peer: ClientConnection, certificate: Option<String>)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {

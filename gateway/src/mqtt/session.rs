@@ -9,12 +9,12 @@ use futures_util::future::BoxFuture;
 
 use super::client_ids::{ClientIds, Place};
 use super::refusal::Refusal;
-use crate::access::Peer;
+use crate::access::ClientConnection;
 
 /// What a client says of itself.
 pub struct Login {
     /// Its connection.
-    pub peer: Peer,
+    pub peer: ClientConnection,
     /// Its id; made up by the server if the client has none.
     pub client_id: String,
     /// Whether the client has named itself.

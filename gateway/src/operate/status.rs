@@ -33,7 +33,7 @@ const TOLD: usize = 5;
 /// Percent of a limit from which on something is nearly full.
 const NEARLY_FULL: u64 = 80;
 /// The same for a store that deletes its oldest data from 90 % on: it only gets this full if there is nothing left to delete.
-const EVICTION_FAILS: u64 = 98;
+const EVICTION_FAILS: u64 = 93;
 /// How far ahead a full store is a trouble: enough for somebody to come after a weekend.
 const FULL_SOON: Duration = Duration::from_secs(7 * 86_400);
 /// How long a refused publication is a trouble: long enough for a check that runs every few minutes to see it.
@@ -380,7 +380,7 @@ fn disk(usage: Option<StoreUsage>, config: &Config, evicted: u64) -> (String, Tr
         if percent >= EVICTION_FAILS {
             troubles.push((
                 "filling",
-                format!("{about}: deleting the oldest data does not make enough room; {add_capacity}"),
+                format!("{about}: deleting the oldest data does not make enough room; remove forgotten consumers, or {add_capacity}"),
             ));
         }
         return (about, troubles);

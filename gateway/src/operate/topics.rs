@@ -162,6 +162,7 @@ pub(crate) async fn readable(app: &App, caller: &Caller, wanted: Option<&str>) -
             return Err(AuthError::NotAllowed(Role::TidegateOperator).into());
         }
     }
+    app.writer.flush_acknowledgements().await;
     existing(app, caller, wanted).await
 }
 

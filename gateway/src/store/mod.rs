@@ -36,9 +36,9 @@ pub use disk_space::Size;
 pub use integrity::check;
 pub use long_reads::LongReads;
 pub use read_faults::{ReadFault, damage_found, read_fault};
-pub use recover::{RecoverError, Report, recover};
+pub use recover::{RecoverError, RecoveryReport, recover};
 pub use transaction::{CursorRow, Effect, MessageRow, ObjectRow, Statement, Transaction, Value};
-pub use unclean_stop::DataLoss;
+pub use unclean_stop::{DataLoss, has_missing_log};
 pub use wal_inspection::has_damaged_log;
 pub use write_connection::Writing;
 

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
-/// This many read errors in a row make a lasting fault,
+/// This many read errors in a row make a lasting fault.
 const LASTING_ERRORS: u32 = 3;
-/// which is over once there has been none for this long.
+/// A lasting fault ends after this long without a read error.
 const QUIET_PERIOD: Duration = Duration::from_secs(60);
 
 static FAULTS: LazyLock<watch::Sender<Faults>> = LazyLock::new(watch::Sender::default);

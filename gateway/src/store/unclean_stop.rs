@@ -3,11 +3,13 @@
 //! The row `running` in `meta` is written into the database file itself at every start, and removed at a clean stop. So an
 //! unclean stop is recognised even if the write-ahead log is gone.
 
-use sqlx::sqlite::SqliteConnection;
-use sqlx::{AssertSqlSafe, Connection as _};
+use std::path::Path;
 
-use super::StoreError;
+use sqlx::sqlite::SqliteConnection;
+use sqlx::{AssertSqlSafe, ConnectOptions as _, Connection as _};
+
 use super::wal_inspection::WalInspection;
+use super::{FILE_NAME, StoreError, options, wal_of};
 use crate::base::config::Durability;
 
 /// How far ids jump ahead. A write-ahead log holds fewer rows, so no id that was lost with it is used again.
@@ -38,7 +40,8 @@ pub enum DataLoss {
     MissingLog,
     /// The database was replaced by the rows that could be saved.
     #[error(
-        "the database was damaged and has been recovered at this start; the log lists what is lost; check the disk"
+        "the database was damaged and has been recovered at this start; the newest damaged-N.txt in the data directory \
+         lists what is lost; check the disk"
     )]
     Recovered,
 }
@@ -70,6 +73,17 @@ pub(super) async fn begin_run(
     }
     transaction.commit().await?;
     Ok(loss)
+}
+
+/// Whether the database in `dir` was not closed and has no write-ahead log. Changes nothing.
+pub async fn has_missing_log(dir: &Path) -> bool {
+    let file = dir.join(FILE_NAME);
+    let is_marked = async {
+        let mut connection = options(&file).read_only(true).immutable(true).connect().await?;
+        let marker = sqlx::query("SELECT 1 FROM meta WHERE k = 'running'").fetch_optional(&mut connection).await?;
+        connection.close().await.map(|()| marker.is_some())
+    };
+    !wal_of(&file).exists() && is_marked.await.unwrap_or(false)
 }
 
 /// Makes the next message id `distance` higher than any that the database knows.

@@ -29,7 +29,7 @@ use tokio::time::Instant;
 
 use crate::access::known_users::{User, UserError, UserRow, Users};
 use crate::access::passwords::{hash_password, nobody, verify};
-use crate::access::{AuthError, LoginThrottle, MAX_PASSWORD_BYTES, MAX_USER_CHARS, Peer, Principal};
+use crate::access::{AuthError, ClientConnection, LoginThrottle, MAX_PASSWORD_BYTES, MAX_USER_CHARS, Principal};
 use crate::base::message::Tenant;
 use crate::base::random::random;
 
@@ -128,7 +128,7 @@ impl Authenticator {
     ///
     /// # Errors
     /// [`AuthError::Missing`], [`AuthError::BadCredentials`], and [`AuthError::Busy`] when 64 verifications wait already.
-    pub async fn basic(&self, header: Option<&[u8]>, peer: &Peer) -> Result<Principal, AuthError> {
+    pub async fn basic(&self, header: Option<&[u8]>, peer: &ClientConnection) -> Result<Principal, AuthError> {
         let header = header.ok_or(AuthError::Missing)?;
         if header.len() > MAX_HEADER_BYTES {
             return Err(AuthError::BadCredentials);
@@ -152,7 +152,7 @@ impl Authenticator {
         Ok(principal)
     }
 
-    async fn verify_throttled(&self, header: &[u8], fingerprint: Fingerprint, peer: &Peer) -> Outcome {
+    async fn verify_throttled(&self, header: &[u8], fingerprint: Fingerprint, peer: &ClientConnection) -> Outcome {
         let login = Login::parse(header).ok_or(AuthError::BadCredentials)?;
         let mut of_name = self.0.by_name.begin(self.0.name_key(peer, &login.tenant, &login.user));
         if !of_name.wait(peer).await {
@@ -190,7 +190,7 @@ impl Authenticator {
     ///
     /// # Errors
     /// Those of [`Authenticator::basic`].
-    pub async fn login(&self, user: &str, password: &[u8], peer: &Peer) -> Result<Principal, AuthError> {
+    pub async fn login(&self, user: &str, password: &[u8], peer: &ClientConnection) -> Result<Principal, AuthError> {
         let credentials = [user.as_bytes(), b":", password].concat();
         self.basic(Some(format!("Basic {}", BASE64.encode(credentials)).as_bytes()), peer).await
     }
@@ -279,7 +279,7 @@ impl Inner {
         self.hasher.hash(header).as_u128()
     }
 
-    fn name_key(&self, peer: &Peer, tenant: &Tenant, user: &str) -> (IpAddr, u64) {
+    fn name_key(&self, peer: &ClientConnection, tenant: &Tenant, user: &str) -> (IpAddr, u64) {
         let mut hasher = self.hasher;
         (tenant.as_str(), user).hash(&mut hasher);
         (peer.network(), hasher.finish())

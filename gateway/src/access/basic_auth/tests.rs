@@ -23,8 +23,8 @@ fn basic(credentials: impl AsRef<[u8]>) -> Vec<u8> {
 }
 
 /// A connection from an address of its own, so that no throttle applies.
-fn peer() -> Peer {
-    Peer::new(random::<16>().into())
+fn peer() -> ClientConnection {
+    ClientConnection::new(random::<16>().into())
 }
 
 async fn check(auth: &Authenticator, header: impl AsRef<[u8]>) -> Outcome {
@@ -288,7 +288,7 @@ async fn a_damaged_row_changes_nothing() {
 #[tokio::test]
 async fn the_cache_confirms_no_guess_while_a_name_is_throttled() {
     let auth = authenticator();
-    let from_one_address = || Peer::new([192, 0, 2, 1].into());
+    let from_one_address = || ClientConnection::new([192, 0, 2, 1].into());
     let (right, other_user) = (basic("admin:secret"), basic("t1/ann:a:b:c"));
     let established = from_one_address();
     auth.basic(Some(&right), &established).await.unwrap();

@@ -18,7 +18,8 @@ const EXAMPLE_CHARS: usize = 64;
 pub(crate) const EXAMPLE_BYTES: usize = 96;
 const WHY_CHARS: usize = 400;
 /// A secret may follow these, in any case. `eyj` starts a JSON Web Token.
-const SECRET_MARKERS: [&str; 10] = ["pass", "pwd", "psk", "secret", "token", "key", "auth", "cred", "://", "eyj"];
+const SECRET_MARKERS: [&str; 11] =
+    ["bearer", "pass", "pwd", "psk", "secret", "token", "key", "auth", "cred", "://", "eyj"];
 /// A run of this many letters and digits that has both is taken for a key.
 const KEY_CHARS: usize = 16;
 

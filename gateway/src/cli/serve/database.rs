@@ -7,7 +7,7 @@ use std::path::Path;
 use anyhow::{Context as _, anyhow};
 
 use crate::base::config::{self, Durability};
-use crate::store::{self, DataLoss, ReadFault, RecoverError, Report, Store, StoreError};
+use crate::store::{self, DataLoss, ReadFault, RecoverError, RecoveryReport, Store, StoreError};
 
 /// A running gateway leaves this file when it finds damage, because the quick check of a start may not reach that page.
 const DAMAGE_MARKER: &str = "damage-found";
@@ -43,7 +43,7 @@ async fn recover(data: &Path) -> anyhow::Result<bool> {
     let report = store::recover(data, |step| tracing::info!("recovery: {step}")).await;
     let report = report.context("it is damaged and could not be recovered")?;
     report.to_string().lines().filter(|line| !line.is_empty()).for_each(|line| tracing::warn!("recovery: {line}"));
-    Ok(!matches!(report, Report::Sound))
+    Ok(!matches!(report, RecoveryReport::Sound))
 }
 
 /// With `recover_at_start`, resolves once damage is found, with the error that the gateway should exit with.

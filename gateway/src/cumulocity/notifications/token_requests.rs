@@ -8,7 +8,7 @@ use hyper::{StatusCode, Uri};
 
 use super::consumer_login::topic;
 use super::subscription::check_name;
-use crate::access::{AuthError, ConsumerClaims, Peer, Role, TokenError};
+use crate::access::{AuthError, ClientConnection, ConsumerClaims, Role, TokenError};
 use crate::base::json;
 use crate::base::json::{Invalid, Members};
 use crate::base::message::Tenant;
@@ -101,7 +101,7 @@ pub(crate) enum Unverified {
 
 impl Unverified {
     /// The refusal, which is counted.
-    pub(crate) async fn refuse(self, app: &App, peer: &Peer) -> ApiError {
+    pub(crate) async fn refuse(self, app: &App, peer: &ClientConnection) -> ApiError {
         match self {
             Self::Missing => {
                 app.refused_logins.count(peer, AuthError::Missing.reason());
@@ -116,7 +116,7 @@ impl Unverified {
 }
 
 /// Counts a login that failed with this error, and delays the refusal of a token that is not genuine.
-pub(crate) async fn count_refused(app: &App, peer: &Peer, error: &TokenError) {
+pub(crate) async fn count_refused(app: &App, peer: &ClientConnection, error: &TokenError) {
     match error {
         TokenError::Expired { .. } => app.refused_logins.count(peer, "token_expired"),
         _ => app.refused_logins.count_and_delay(peer, "token").await,

@@ -14,7 +14,7 @@ use hyper::http::request::Parts;
 use super::api_clients::ApiClient;
 use super::restriction::{REST_SECONDS, Restriction, Wanted, no_relexp, seconds, text};
 use super::tokens::{Refused, RestClaims, TOKEN_BYTES};
-use crate::access::{LoginTokens, Peer};
+use crate::access::{ClientConnection, LoginTokens};
 use crate::base::json::{Invalid, Limits, Members, each_member};
 use crate::dsh::error::Error;
 use crate::dsh::{App, AppState};
@@ -106,19 +106,19 @@ pub(crate) fn bearer(headers: &HeaderMap) -> Option<&str> {
 }
 
 /// 401 for a request without credentials, counted as a refused login.
-pub(crate) fn refuse_missing(app: &App, peer: &Peer, message: &'static str) -> Error {
+pub(crate) fn refuse_missing(app: &App, peer: &ClientConnection, message: &'static str) -> Error {
     app.refused_logins.count(peer, "missing");
     Problem::new(Kind::Unauthorized, message).into()
 }
 
 /// 401 for a token that is not valid, counted as a refused login.
-pub(crate) async fn refuse_token(app: &App, peer: &Peer, error: &Refused) -> Error {
+pub(crate) async fn refuse_token(app: &App, peer: &ClientConnection, error: &Refused) -> Error {
     count_refused_token(app, peer, error).await;
     Problem::new(Kind::Unauthorized, error.to_string()).into()
 }
 
 /// Tokens expire in normal operation, so only other refusals are delayed.
-pub(crate) async fn count_refused_token(app: &App, peer: &Peer, error: &Refused) {
+pub(crate) async fn count_refused_token(app: &App, peer: &ClientConnection, error: &Refused) {
     match error {
         Refused::Expired => app.refused_logins.count(peer, "token"),
         _ => app.refused_logins.count_and_delay(peer, "token").await,

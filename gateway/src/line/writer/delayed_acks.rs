@@ -11,13 +11,13 @@ use super::Acknowledgement;
 
 /// Without any commit to share, acknowledgements get their own after this time.
 const MAX_DELAY: Duration = Duration::from_secs(1);
-/// They join a commit once the oldest has waited this long,
+/// Acknowledgements join a commit once the oldest has waited this long.
 const JOIN_AFTER: Duration = Duration::from_millis(200);
-/// or once there are this many. More acknowledged messages would no longer fit into one page.
+/// They also join once this many are waiting. More acknowledged messages would no longer fit into one page.
 const JOIN_COUNT: usize = 4;
-/// This many are worth a commit of their own, as when a consumer works off a backlog,
+/// This many acknowledgements get their own commit, as when a consumer works off a backlog.
 const BUSY_COUNT: usize = 256;
-/// which comes after this time.
+/// The delay before the commit that [`BUSY_COUNT`] triggers.
 const BUSY_DELAY: Duration = Duration::from_millis(10);
 
 /// Acknowledgements that are not committed yet, the oldest first.
@@ -46,13 +46,13 @@ impl DelayedAcks {
 
     /// Whether they should be part of a commit with `new_bytes` of messages.
     pub(super) fn should_join(&self, new_bytes: usize) -> bool {
-        self.count >= JOIN_COUNT || self.have_waited(JOIN_AFTER) || self.hold_quota(new_bytes)
+        self.count >= JOIN_COUNT || self.have_waited(JOIN_AFTER) || self.topic_needs_space(new_bytes)
     }
 
     /// Whether they must be committed before `new_bytes` of messages. They free their topic's quota only once they are
     /// committed, and the delay must not make a topic look full.
     pub(super) fn must_precede(&self, new_bytes: usize) -> bool {
-        self.have_waited(BUSY_DELAY) && self.hold_quota(new_bytes)
+        self.have_waited(BUSY_DELAY) && self.topic_needs_space(new_bytes)
     }
 
     fn is_busy(&self) -> bool {
@@ -63,7 +63,7 @@ impl DelayedAcks {
         self.acks.first().is_some_and(|ack| ack.queued_at.elapsed() >= time)
     }
 
-    fn hold_quota(&self, new_bytes: usize) -> bool {
+    fn topic_needs_space(&self, new_bytes: usize) -> bool {
         self.acks.iter().any(|ack| ack.topic.free_bytes() < new_bytes as u64)
     }
 }

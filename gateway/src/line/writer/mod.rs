@@ -18,10 +18,11 @@ mod worker;
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, OwnedSemaphorePermit, mpsc, oneshot};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 pub use health::Unwell;
 
@@ -39,6 +40,8 @@ use crate::store::{Effect, Statement, StoreError, Writing};
 
 /// Commands that wait; beyond that their senders wait.
 const QUEUE: usize = 1024;
+/// See [`Writer::flush_acknowledgements`].
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Sends commands to the writer. Cheap to clone.
 #[derive(Clone)]
@@ -220,6 +223,11 @@ impl Writer {
     pub async fn wait_until_written(&self) {
         // A writer that is stopping settles nothing more.
         let _ = self.commit(Change::default()).await;
+    }
+
+    /// Commits delayed acknowledgements, so that a backlog that is read next reflects them. Gives up if the disk is slow.
+    pub async fn flush_acknowledgements(&self) {
+        let _ = timeout(FLUSH_TIMEOUT, self.wait_until_written()).await;
     }
 
     /// The topics that have refused messages.

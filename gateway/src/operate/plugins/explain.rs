@@ -15,7 +15,7 @@ use serde_json::Value;
 use super::samples;
 use super::samples::{Content, Meta, Outcome};
 use super::trial::take_permit;
-use super::validation::{self, Refusal};
+use super::validation::{self, ValidationFailure};
 use crate::access::Role;
 use crate::base::frame::{HEADER_BYTES, stored_form};
 use crate::base::json::Members;
@@ -40,7 +40,7 @@ struct Explained<'a> {
     /// Whether it was checked as its API checks a POST.
     validated: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
-    refusal: Option<Refusal>,
+    refusal: Option<ValidationFailure>,
     index: Hit,
     /// What the plugins said, in the order of the line, as far as the message came.
     steps: Vec<Step>,

@@ -24,7 +24,7 @@ use crate::http::request::json_limits;
 
 /// What the API would answer to an invalid message.
 #[derive(Debug, Deserialize, Serialize)]
-pub(crate) struct Refusal {
+pub(crate) struct ValidationFailure {
     #[serde(default)]
     pub(crate) status: u16,
     error: String,
@@ -47,7 +47,7 @@ pub(super) async fn refusal(
     caller: &Caller,
     message: &Message,
     body: &str,
-) -> Result<Option<Refusal>, ApiError> {
+) -> Result<Option<ValidationFailure>, ApiError> {
     let api = Api::ALL.into_iter().find(|api| api.as_str() == message.api.as_str());
     let api = api.expect("invariant: samples name one of these APIs");
     match validate(app, caller, api, body.as_bytes()).await {
@@ -57,7 +57,7 @@ pub(super) async fn refusal(
             let (head, body) = error.into_response().into_parts();
             let body = to_bytes(body, usize::MAX).await.expect("invariant: the body is in memory");
             let refusal = serde_json::from_slice(&body).expect("invariant: errors have an identifier and a message");
-            Ok(Some(Refusal { status: head.status.as_u16(), ..refusal }))
+            Ok(Some(ValidationFailure { status: head.status.as_u16(), ..refusal }))
         }
     }
 }

@@ -9,7 +9,7 @@ use rusqlite::{Connection, params_from_iter};
 use super::btree::Record;
 use super::free_space::FreeSpace;
 use super::pages::Pages;
-use super::report::{Outcome, TableOutcome};
+use super::report::{RecoverySummary, TableOutcome};
 use super::scan::{Shape, Source, Tally, Tree};
 use super::schema::{MIGRATIONS_TABLE, Schema};
 use super::tables::{DERIVED, FALLBACK_TABLES, FALLBACKS, Restores, TABLES, Table, UNLISTED, UNREPORTED};
@@ -26,7 +26,7 @@ pub(super) fn copy(
     schema: &Schema,
     target: &Path,
     progress: &Progress,
-) -> Result<Outcome, RecoverError> {
+) -> Result<RecoverySummary, RecoverError> {
     let database = Connection::open(target)?;
     // After a failure the whole file is thrown away, so it needs no journal.
     database.execute_batch("PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; PRAGMA cache_size = -8192; BEGIN")?;
@@ -70,11 +70,12 @@ pub(super) fn copy(
     }
     let has_users = database.query_row("SELECT EXISTS (SELECT 1 FROM user)", [], |row| row.get(0))?;
     database.execute_batch("COMMIT")?;
-    Ok(Outcome {
+    Ok(RecoverySummary {
         tables,
         repaired,
         has_users,
         unidentified_pages,
+        missing_pages: pages.missing(),
         damaged_frames: pages.damaged_frames(),
         has_unreadable_log: pages.has_unreadable_log(),
     })

@@ -28,7 +28,7 @@ use sqlx::{ConnectOptions as _, Connection as _};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, interval_at};
 
-pub use self::report::Report;
+pub use self::report::RecoveryReport;
 
 use self::files::Files;
 use self::free_space::FreeSpace;
@@ -105,7 +105,7 @@ impl Progress {
 ///
 /// # Errors
 /// [`RecoverError`].
-pub async fn recover(dir: &Path, show_progress: impl Fn(&str)) -> Result<Report, RecoverError> {
+pub async fn recover(dir: &Path, show_progress: impl Fn(&str)) -> Result<RecoveryReport, RecoverError> {
     let progress = Arc::new(Progress::default());
     let mut work = tokio::task::spawn_blocking({
         let (dir, progress) = (dir.to_owned(), progress.clone());
@@ -120,9 +120,9 @@ pub async fn recover(dir: &Path, show_progress: impl Fn(&str)) -> Result<Report,
     }
 }
 
-fn run(dir: &Path, progress: &Progress) -> Result<Report, RecoverError> {
+fn run(dir: &Path, progress: &Progress) -> Result<RecoveryReport, RecoverError> {
     if let Some(files) = Files::interrupted(dir)? {
-        return Ok(Report::Recovered(files.finish()?));
+        return Ok(RecoveryReport::Recovered(files.finish()?));
     }
     let file = dir.join(FILE_NAME);
     if !file.try_exists()? {
@@ -132,7 +132,7 @@ fn run(dir: &Path, progress: &Progress) -> Result<Report, RecoverError> {
     progress.set("checking the database");
     let pages = Pages::open(&file)?;
     if is_sound(&file, &pages)? {
-        return Ok(Report::Sound);
+        return Ok(RecoveryReport::Sound);
     }
     let free_space = FreeSpace::read(&pages);
     // Rebuilt indexes can be a little less dense than the old ones.
@@ -142,7 +142,7 @@ fn run(dir: &Path, progress: &Progress) -> Result<Report, RecoverError> {
         return Err(RecoverError::NoSpace { needed, available });
     }
     match build(&pages, &free_space, &files, progress) {
-        Ok(report) => Ok(Report::Recovered(files.install(&report)?)),
+        Ok(report) => Ok(RecoveryReport::Recovered(files.install(&report)?)),
         Err(error) => {
             files.discard()?;
             Err(error)
@@ -153,7 +153,7 @@ fn run(dir: &Path, progress: &Progress) -> Result<Report, RecoverError> {
 fn is_sound(file: &Path, pages: &Pages) -> Result<bool, StoreError> {
     // SQLite takes an empty file for a new database and deletes its log. It also ignores all commits behind a damaged
     // frame of the log.
-    if length(file) == 0 || pages.damaged_frames() > 0 {
+    if length(file) == 0 || pages.has_damaged_log() {
         return Ok(false);
     }
     match Handle::current().block_on(check(file)) {

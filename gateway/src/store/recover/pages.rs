@@ -9,6 +9,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use crate::store::wal_format::{FRAME_HEADER_BYTES, FrameValidator, LOG_HEADER_BYTES, committed_pages, u32_at};
+use crate::store::wal_inspection::WalInspection;
 use crate::store::{PAGE_BYTES, wal_of};
 
 pub(super) const PAGE: usize = PAGE_BYTES as usize;
@@ -18,6 +19,8 @@ pub(super) struct Pages {
     file: File,
     log: Option<(File, LogIndex)>,
     count: u32,
+    /// A start would lose commits of the log.
+    has_lost_commits: bool,
 }
 
 /// What the committed frames of a log contain.
@@ -45,7 +48,19 @@ impl Pages {
         };
         let in_file = u32::try_from(file.metadata()?.len().div_ceil(PAGE_BYTES)).unwrap_or(u32::MAX - 1);
         let count = log.as_ref().and_then(|(_, index)| index.page_count).unwrap_or(in_file);
-        Ok(Self { file, log, count })
+        let has_lost_commits = WalInspection::of(path).is_ok_and(|log| log.is_some_and(|log| log.has_lost_commits));
+        Ok(Self { file, log, count, has_lost_commits })
+    }
+
+    /// How many pages the file is shorter than its header says.
+    pub(super) fn missing(&self) -> u32 {
+        let header = self.read(1).filter(|page| page.starts_with(b"SQLite format 3\0"));
+        header.map_or(0, |page| u32_at(&page, 28).saturating_sub(self.count))
+    }
+
+    /// Whether SQLite would ignore commits in the log.
+    pub(super) fn has_damaged_log(&self) -> bool {
+        self.has_lost_commits || self.damaged_frames() > 0
     }
 
     pub(super) fn count(&self) -> u32 {
@@ -57,9 +72,11 @@ impl Pages {
         self.log.as_ref().map_or(0, |(_, index)| index.damaged_frames)
     }
 
-    /// Without its header, current frames of the log cannot be told from outdated ones, so none is used.
+    /// Without its header, current frames of the log cannot be told from outdated ones, so none is used. Nor is
+    /// anything left of the end of a log that was cut short.
     pub(super) fn has_unreadable_log(&self) -> bool {
         self.log.as_ref().is_some_and(|(_, index)| index.has_damaged_header)
+            || self.has_lost_commits && self.damaged_frames() == 0
     }
 
     /// `None` if there is no such page, or the disk cannot read it.

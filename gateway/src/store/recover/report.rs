@@ -6,14 +6,14 @@ use super::scan::Tally;
 
 /// The result of a recovery that has not failed.
 #[derive(Debug)]
-pub enum Report {
+pub enum RecoveryReport {
     /// The database is sound, and nothing was changed.
     Sound,
     /// A new database is in place. The text has several lines, and says what was saved and what is lost.
     Recovered(String),
 }
 
-impl fmt::Display for Report {
+impl fmt::Display for RecoveryReport {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Sound => out.write_str("The database is sound; nothing was changed."),
@@ -22,12 +22,14 @@ impl fmt::Display for Report {
     }
 }
 
-pub(super) struct Outcome {
+pub(super) struct RecoverySummary {
     pub(super) tables: Vec<TableOutcome>,
     /// Descriptions of repairs, with the number of rows.
     pub(super) repaired: Vec<(&'static str, u64)>,
     pub(super) has_users: bool,
     pub(super) unidentified_pages: usize,
+    /// Cut off the end of the file.
+    pub(super) missing_pages: u32,
     pub(super) damaged_frames: u64,
     pub(super) has_unreadable_log: bool,
 }
@@ -57,7 +59,7 @@ impl TableOutcome {
     }
 }
 
-impl Outcome {
+impl RecoverySummary {
     /// `kept` is the new name of the damaged database.
     pub(super) fn render(&self, kept: &str) -> String {
         let shown: Vec<_> = self.tables.iter().filter(|table| table.tally.rows > 0 || table.has_losses()).collect();
@@ -82,6 +84,12 @@ impl Outcome {
 
     fn notes(&self) -> Vec<String> {
         let mut notes = Vec::new();
+        if self.missing_pages > 0 {
+            notes.push(format!(
+                "The file is cut short by {} pages of 4 KiB. Their rows are lost, and may be missing from the counts above.",
+                self.missing_pages
+            ));
+        }
         if self.unidentified_pages > 0 {
             notes.push(format!(
                 "Lost pages whose table is unknown, and so may have held any data: {}.",
@@ -96,7 +104,7 @@ impl Outcome {
         }
         if self.has_unreadable_log {
             notes.push(
-                "The write-ahead log is unreadable. Its recent changes are lost, and are not counted above.".to_owned(),
+                "The write-ahead log is unreadable or cut short. Its recent changes are lost, and are not counted above.".to_owned(),
             );
         }
         if notes.is_empty() && !self.tables.iter().any(TableOutcome::has_losses) {

@@ -89,7 +89,7 @@ pub(super) const TABLES: [Table; 34] = [
     Table { recognizes: |values| !starts_with(&values[2], "["), ..table("topic", "topics", ANY) },
     table("topic_setting", "topic settings", ANY),
     table("tenant_setting", "topic settings of tenants", ANY),
-    // So has `cursor`.
+    // `cursor` has the same column types, but a JSON array in place of the name.
     Table { recognizes: |values| !starts_with(&values[2], "["), ..table("consumer", "consumers", ANY) },
     Table {
         recognizes: |values| starts_with(&values[2], "["),
