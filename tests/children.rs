@@ -503,6 +503,7 @@ async fn subscriptions_follow_children_of_every_kind_to_any_depth() {
     assert_eq!(rest_of_all([&mut children, &mut plain, &mut all]).await, []);
 
     // The tree is there after a start, and what is cut off is followed no more.
+    gateway.owes("Children", "subA", 0).await;
     gateway.kill9();
     gateway.restart_process().await;
     let mut children = gateway.reconnect("Children", "subA").await;
