@@ -91,6 +91,7 @@ async fn busy(setup: Setup) -> (Gateway, String) {
     consumer.receive().await;
     consumer.ping().await;
     consumer.close().await;
+    gateway.owes("Sub1", "subA", 2).await;
     (gateway, device)
 }
 

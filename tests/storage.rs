@@ -439,7 +439,9 @@ async fn a_damaged_database_is_refused() {
     fs::write(refused.file(), &sound[..sound.len() / 2 / PAGE * PAGE]).unwrap();
     refused.expect("the database is damaged (database disk image is malformed); `tidegate check` says more").await;
     // One page of each kind, which its first byte tells: inner ones and leaves, of tables and of indexes.
-    let pages: BTreeMap<u8, usize> = (2..sound.len() / PAGE).map(|page| (sound[page * PAGE], page)).collect();
+    let mut pages: BTreeMap<u8, usize> = (2..sound.len() / PAGE).map(|page| (sound[page * PAGE], page)).collect();
+    // A free page, which a migration can leave, holds no data.
+    pages.remove(&0);
     assert!(pages.len() > 1, "{pages:?}");
     for page in pages.into_values() {
         let mut damaged = sound.clone();

@@ -115,7 +115,7 @@ mod tests {
         let sql = "INSERT INTO msg(id, topic, slot, ts, body) VALUES (1, 1, 0, 0, zeroblob(?))";
         run(sql, vec![Value::Int(1 << 20)]).await;
         let full = Size::of(&readers).await.unwrap();
-        assert!(full.database >= before.database + (1 << 20), "{before:?} {full:?}");
+        assert!(full.used() >= before.used() + (1 << 20), "{before:?} {full:?}");
         assert!(full.wal > 1 << 20 && full.available.is_some_and(|bytes| bytes > 0), "{full:?}");
         run("DELETE FROM msg", Vec::new()).await;
         let empty = Size::of(&readers).await.unwrap();

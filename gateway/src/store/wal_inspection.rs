@@ -60,7 +60,10 @@ impl WalInspection {
         while read_whole(&mut log, &mut frame)? {
             frames += 1;
             let is_current = *salt.get_or_insert(frame_salt(&frame)) == frame_salt(&frame);
-            validator.take_if(|validator| !validator.validate(&frame));
+            if validator.take_if(|validator| !validator.validate(&frame)).is_some() {
+                // Not counted: it may be the padding of the last complete commit, whose end is never flushed.
+                continue;
+            }
             let is_commit = is_current && committed_pages(&frame).is_some();
             if is_commit && validator.is_some() {
                 inspection.commit_ends.rotate_right(1);

@@ -202,7 +202,9 @@ async fn the_waiting_line_is_bounded_and_remembered_logins_pass_it() {
     check(&auth, basic("admin:secret")).await.unwrap();
     let held = auth.0.turn.acquire().await.unwrap();
     let headers: Vec<_> = (0..=WAITING).map(|i| basic(format!("admin:guess{i}"))).collect();
-    let mut waiting: Vec<_> = headers.iter().map(|header| Box::pin(check(&auth, header))).collect();
+    // Unconstrained, or the task's budget would end before the last ones have taken their places.
+    let mut waiting: Vec<_> =
+        headers.iter().map(|header| Box::pin(tokio::task::unconstrained(check(&auth, header)))).collect();
     for request in &mut waiting {
         assert!(futures_util::poll!(request).is_pending());
     }
