@@ -20,7 +20,7 @@ use crate::cli::plugin::arguments::{LATEST, path};
 use crate::http::request::path_segment;
 use crate::operate::plugins::samples;
 use crate::operate::plugins::samples::{Batched, Tally};
-use crate::operate::plugins::validation::Refusal;
+use crate::operate::plugins::validation::ValidationFailure;
 
 /// What is asked for.
 #[derive(Serialize)]
@@ -96,7 +96,7 @@ struct Explained {
     /// Older gateways do not validate, and do not say so.
     #[serde(default)]
     validated: bool,
-    refusal: Option<Refusal>,
+    refusal: Option<ValidationFailure>,
     index: Hit,
     steps: Vec<Value>,
     outcome: String,
@@ -205,7 +205,7 @@ impl Explained {
             cell(&message["type"]),
             cell(&message["time"]),
         )];
-        if let Some(Refusal { status, message, .. }) = &self.refusal {
+        if let Some(ValidationFailure { status, message, .. }) = &self.refusal {
             lines.push(format!("outcome: refused, the API would answer {status}: {message}"));
             return lines;
         }
