@@ -105,7 +105,7 @@ async fn everything_can_be_deleted_when_the_disk_has_no_space() {
 }
 
 #[tokio::test]
-async fn with_delete_oldest_the_oldest_history_makes_room() {
+async fn delete_oldest_evicts_the_oldest_history() {
     const ROUNDS: u64 = 400;
     let gateway = Gateway::with("[store]\nmax_bytes = 2097152\n[retention]\nwhen_full = 'delete-oldest'").await;
     let device = gateway.device("pump").await;

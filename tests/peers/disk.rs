@@ -66,6 +66,12 @@ impl Drop for SmallDisk {
     }
 }
 
+/// The compiled code of uploaded plugins. The built-in ones are compiled ten seconds after the start, whatever a test does.
+fn compiled_uploads(gateway: &Gateway) -> Vec<String> {
+    let built_in = include_str!("../../gateway/components/DIGESTS");
+    gateway.compiled().into_iter().filter(|file| !built_in.contains(file.split('-').next().unwrap())).collect()
+}
+
 fn large(device: &str, value: u64) -> Value {
     let mut large = measurement(device, "t", value);
     large["c8y_Ballast"] = json!("x".repeat(8000));
@@ -175,7 +181,7 @@ async fn a_plugin_that_finds_the_disk_full_leaves_nothing_behind_and_is_taken_wh
     let (gateway, disk, device) = on_small_disk("[store]\nreserve_bytes = 4194304", "size=32m").await;
     let wasm = filter_with(&"x".repeat(3 << 20));
     let upload = || gateway.call("POST", "/tidegate/v1/plugins?name=mine").body("application/wasm", wasm.clone());
-    let (mut reader, compiled) = (gateway.consumer("Sub1", "reader").await, gateway.compiled());
+    let (mut reader, compiled) = (gateway.consumer("Sub1", "reader").await, compiled_uploads(&gateway));
     for value in 0..200 {
         gateway.post_measurement(&large(&device, value)).await.expect(201);
     }
@@ -197,13 +203,13 @@ async fn a_plugin_that_finds_the_disk_full_leaves_nothing_behind_and_is_taken_wh
         let (uploaded, ()) = tokio::join!(upload(), measure);
         uploaded.error(507, "the store is full");
         gateway.get(PLUGIN).await.error(404, "no plugin 'mine'");
-        assert_eq!(gateway.compiled(), compiled, "{room}");
+        assert_eq!(compiled_uploads(&gateway), compiled, "{room}");
     }
     receive_all(&mut reader, &(200..221).collect::<Vec<_>>()).await;
 
     fs::remove_file(others).unwrap();
     assert_eq!(upload().await.expect(201).json()["version"], 1);
-    assert_eq!(gateway.compiled().len(), compiled.len() + 1);
+    assert_eq!(compiled_uploads(&gateway).len(), compiled.len() + 1);
     let mut filtered = forwarded("Sub2", &device);
     filtered["tidegate"] = json!({"filters": [{"plugin": "mine", "settings": 1}]});
     gateway.subscribe(&filtered).await;
@@ -332,7 +338,7 @@ async fn a_disk_that_takes_no_writes_refuses_producers_until_it_does() {
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
 async fn a_database_file_that_takes_no_writes_fails_readiness_and_bounds_the_log() {
-    let mut gateway = Gateway::with("[store]\nwal_bytes = 8388608").await;
+    let mut gateway = Gateway::with("[store]\nwal_bytes = 16777216").await;
     let device = gateway.device("pump").await;
     let database = gateway.data().join("tidegate.db");
     let arguments = ["-P", database.to_str().unwrap(), "-e", "trace=pwrite64", "-e", "inject=pwrite64:error=EIO"];
@@ -348,7 +354,7 @@ async fn a_database_file_that_takes_no_writes_fails_readiness_and_bounds_the_log
     assert!(reason.await.text().contains("the write-ahead log cannot be copied into the database file"));
     assert!(!gateway.run(&["status"], "").0);
     stored += send_until(&gateway, &device, stored, 503, "the disk takes no writes").await.len() as u64;
-    assert!(fs::metadata(gateway.data().join("tidegate.db-wal")).unwrap().len() < 9 << 20);
+    assert!(fs::metadata(gateway.data().join("tidegate.db-wal")).unwrap().len() < 17 << 20);
 
     failing.end().await;
     eventually("the gateway is ready again", async || (ready(&gateway).await.status == 200).then_some(())).await;
@@ -550,9 +556,9 @@ async fn what_is_answered_is_flushed_before() {
     for commit in seen.split_inclusive(|seen| seen.what == What::Answered) {
         let order: Vec<_> = commit.iter().map(|seen| seen.what).collect();
         let Some(before) = order.strip_suffix(&[What::Answered]) else { continue };
-        // The part of the padding that lies in the next block is written after the flush.
-        let before = before.strip_suffix(&[What::WalWritten]).unwrap_or(before);
-        assert_eq!(before.last(), Some(&What::WalFlushed), "an answer before the flush: {order:?}");
+        // Only the padding in the next block is written after the flush: the rest of a frame's header, and of its page.
+        let writes_since_flush = before.iter().rev().position(|what| *what == What::WalFlushed);
+        assert!(writes_since_flush.is_some_and(|writes| writes <= 2), "an answer before the flush: {order:?}");
     }
 }
 
