@@ -23,19 +23,22 @@ const SECONDS_PER_YEAR: f64 = 365.0 * 86_400.0;
 struct Workload {
     per_second: f64,
     has_consumer: bool,
+    /// Each request has a measurement of every device.
+    is_bulk: bool,
     commit_delay_ms: u32,
     max_kb_per_message: Option<f64>,
 }
 
 const DEFAULT: Workload =
-    Workload { per_second: 10.0, has_consumer: true, commit_delay_ms: 0, max_kb_per_message: None };
+    Workload { per_second: 10.0, has_consumer: true, is_bulk: false, commit_delay_ms: 0, max_kb_per_message: None };
 
-const WORKLOADS: [Workload; 6] = [
+const WORKLOADS: [Workload; 7] = [
     Workload { per_second: 1.0, ..DEFAULT },
     Workload { max_kb_per_message: Some(18.0), ..DEFAULT },
     Workload { has_consumer: false, ..DEFAULT },
     Workload { commit_delay_ms: 1000, ..DEFAULT },
     Workload { per_second: 100.0, ..DEFAULT },
+    Workload { per_second: 100.0, is_bulk: true, ..DEFAULT },
     Workload { per_second: 100.0, commit_delay_ms: 1000, ..DEFAULT },
 ];
 
@@ -78,7 +81,8 @@ impl Workload {
         let consumer = if self.has_consumer { "" } else { ", no consumer" };
         let delay =
             if self.commit_delay_ms > 0 { format!(", delay {} ms", self.commit_delay_ms) } else { String::new() };
-        format!("{}/s{consumer}{delay}", self.per_second)
+        let bulk = if self.is_bulk { format!(", {DEVICES} in a request") } else { String::new() };
+        format!("{}/s{bulk}{consumer}{delay}", self.per_second)
     }
 
     /// Counts until the gateway has stopped, when all messages are acknowledged and in the database file.
@@ -98,7 +102,11 @@ impl Workload {
         std::thread::sleep(WARM_UP);
         let timestamp = now();
         let request = |source: &String| Request::single(source, TYPES[0], &timestamp, "PERSISTENT");
-        let requests = scene.devices.iter().map(request).collect();
+        let requests = if self.is_bulk {
+            [Request::numbered(&scene.devices, "PERSISTENT")].into()
+        } else {
+            scene.devices.iter().map(request).collect()
+        };
         let messages = (self.per_second * time.as_secs_f64()) as u64;
         let load = Load {
             to: gateway.http,
