@@ -269,3 +269,25 @@ async fn a_background_task_that_panics_ends_the_process() {
         assert!(code == Some(1) && line.is_some_and(|line| line.contains(task)), "{log}");
     }
 }
+
+#[tokio::test]
+async fn a_partition_that_is_lost_as_a_whole_does_not_reuse_its_offsets() {
+    let mut gateway = Gateway::start().await;
+    let options = sqlx::sqlite::SqliteConnectOptions::new().filename(gateway.data().join("tidegate.db"));
+    let (stream, record) = ("/tidegate/v1/streams/new", json!({"key": "a", "payload": "1"}));
+    gateway.put(stream, &json!({})).await.expect(201);
+    gateway.restart().await;
+    let mut offsets = Vec::new();
+    for _ in 0..3 {
+        // An open read keeps checkpoints from copying the record into the database file.
+        let mut reader = sqlx::ConnectOptions::connect(&options.clone().read_only(true)).await.unwrap();
+        sqlx::raw_sql("BEGIN; SELECT count(*) FROM msg").execute(&mut reader).await.unwrap();
+        let stored = gateway.post(&format!("{stream}/records"), &record).await.expect(201).json();
+        offsets.push(stored["offset"].as_u64().unwrap());
+        gateway.kill9();
+        reader.close().await.unwrap();
+        delete_log(&gateway);
+        gateway.restart_process().await;
+    }
+    assert!(offsets.is_sorted_by(|earlier, later| earlier < later), "{offsets:?}");
+}

@@ -104,7 +104,11 @@ pub(super) async fn skip_object_ids_and_offsets(
     // The copy before an upgrade can be older than streams.
     let streams = sqlx::query("SELECT 1 FROM sqlite_schema WHERE name = 'stream_partition'");
     if streams.fetch_optional(&mut *connection).await?.is_some() {
-        sql += &format!("UPDATE stream_partition SET next = max(next, saved) + {distance}");
+        // A partition is created with its first record, so it may be lost as a whole.
+        sql += &format!(
+            "UPDATE stream_partition SET next = max(next, saved) + {distance};
+             INSERT INTO meta(k, v) VALUES ('first_offset', {distance}) ON CONFLICT DO UPDATE SET v = v + {distance}"
+        );
     }
     sqlx::raw_sql(AssertSqlSafe(sql)).execute(connection).await?;
     Ok(())

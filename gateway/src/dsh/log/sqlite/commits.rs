@@ -124,11 +124,12 @@ impl Shared {
                 new_partitions.push(partition.row);
                 let origin = Value::Text(partition.origin.to_string());
                 let number = Value::Int(partition.number.into());
+                let next = Value::Int(self.first_offset.cast_signed());
                 statements.push(Statement {
                     // It is there if this change follows the first one closely.
                     sql: "INSERT OR IGNORE INTO stream_partition(id, stream, origin, number, next, saved, bytes)
-                          VALUES (?, ?, ?, ?, 0, 0, 0)",
-                    values: vec![Value::Int(partition.row), Value::Int(log.row), origin, number],
+                          VALUES (?, ?, ?, ?, ?, 0, 0)",
+                    values: vec![Value::Int(partition.row), Value::Int(log.row), origin, number, next],
                 });
             }
         }

@@ -33,6 +33,8 @@ impl Logs {
         let next_seq = sqlx::query_scalar("SELECT v FROM meta WHERE k = 'record_seq'").fetch_one(&store).await?;
         let next_partition: i64 =
             sqlx::query_scalar("SELECT ifnull(max(id), 0) + 1 FROM stream_partition").fetch_one(&store).await?;
+        let first_offset: Option<i64> =
+            sqlx::query_scalar("SELECT v FROM meta WHERE k = 'first_offset'").fetch_optional(&store).await?;
         let shared = Arc::new(Shared {
             store,
             writer,
@@ -43,6 +45,7 @@ impl Logs {
             room: Arc::new(Semaphore::new(ROOM_KIB)),
             unsaved: Mutex::default(),
             next_partition: next_partition.into(),
+            first_offset: first_offset.unwrap_or(0).cast_unsigned(),
             saving: tokio::sync::Mutex::default(),
             deleting: tokio::sync::Mutex::default(),
         });

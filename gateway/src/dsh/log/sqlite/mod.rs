@@ -53,6 +53,8 @@ struct Shared {
     room: Arc<Semaphore>,
     unsaved: Mutex<Unsaved>,
     next_partition: AtomicI64,
+    /// Where new partitions begin. Above 0 after a loss of data, which may have taken a whole partition.
+    first_offset: u64,
     /// Held while that is saved.
     saving: tokio::sync::Mutex<()>,
     /// Held while records are deleted, since partitions count their bytes.
@@ -256,7 +258,7 @@ impl StreamLog {
         let mut partitions = self.partitions.write().unwrap_or_else(PoisonError::into_inner);
         let made = partitions.entry(key).or_insert_with(|| {
             let row = self.shared.next_partition.fetch_add(1, Ordering::Relaxed);
-            Arc::new(Partition::new(row, origin.clone(), number, 0, false))
+            Arc::new(Partition::new(row, origin.clone(), number, self.shared.first_offset, false))
         });
         made.clone()
     }
