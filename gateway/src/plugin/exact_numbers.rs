@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 
-use crate::base::json::{Number, numbers};
+use crate::base::json::{Number, compare_numbers, numbers};
 
 /// Digits that every number of JavaScript keeps.
 const DIGITS: usize = 15;
@@ -46,7 +46,7 @@ pub(super) fn restored(before: &str, after: String) -> Result<String, String> {
 /// Which of the numbers it is that JavaScript cannot tell apart.
 fn original<'a>(same: &[&Number<'a>], path: u64) -> Result<&'a str, String> {
     let first = same[0];
-    if same.iter().all(|number| value(number.text) == value(first.text)) {
+    if same.iter().all(|number| compare_numbers(number.text, first.text).is_eq()) {
         return Ok(first.text);
     }
     let found = same.iter().find(|number| number.path == path);
@@ -86,23 +86,11 @@ fn may_be_rounded(text: &str) -> bool {
 /// Whether JavaScript writes another number than it has read.
 fn is_rounded(number: &str) -> bool {
     let float: f64 = number.parse().unwrap_or_default();
-    float != 0.0 && value(&format!("{float:e}")) != value(number)
+    float != 0.0 && (float.is_infinite() || compare_numbers(&format!("{float:e}"), number).is_ne())
 }
 
 fn bits(number: &str) -> u64 {
     number.parse().map_or(0, f64::to_bits)
-}
-
-/// What all ways to write a number have in common: its sign, its digits without zeros at the ends, and the power of ten before them.
-fn value(number: &str) -> Option<(bool, String, i64)> {
-    let (mantissa, exponent) = number.split_once(['e', 'E']).unwrap_or((number, "0"));
-    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
-    let whole = whole.trim_start_matches('-');
-    let digits = [whole, fraction].concat();
-    let significant = digits.trim_start_matches('0');
-    let zeros = i64::try_from(digits.len() - significant.len()).ok()?;
-    let power = exponent.parse::<i64>().ok()?.checked_add(i64::try_from(whole.len()).ok()? - zeros)?;
-    Some((number.starts_with('-'), significant.trim_end_matches('0').to_owned(), power))
 }
 
 #[cfg(test)]

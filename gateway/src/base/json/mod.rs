@@ -3,6 +3,7 @@
 //! A body is parsed once, its values stay raw text. What a module needs from a value it reads with [`string`], [`number`] and
 //! [`boolean`]; what it passes on it copies with [`one_line`].
 
+mod compare;
 mod members;
 mod numbers;
 mod plain;
@@ -16,6 +17,7 @@ use std::borrow::Cow;
 
 use memchr::memchr;
 
+pub(crate) use self::compare::compare_numbers;
 pub use self::members::{Member, Members, each_element, each_member, each_object};
 pub use self::numbers::{Number, numbers};
 pub use self::write::{one_line, push_member, push_string_member, write_escaped, write_string};
