@@ -4,7 +4,7 @@
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 
-use crate::harness::{Gateway, eventually, forwarded, operation, value_of};
+use crate::harness::{Gateway, Mqtt, claims, eventually, forwarded, operation, value_of};
 
 const DAY: i64 = 86_400_000;
 const YEAR: i64 = 365 * DAY;
@@ -174,6 +174,36 @@ async fn a_clock_that_is_set_while_the_gateway_is_stopped_takes_nothing_away() {
     site.gateway.restart_process().await;
     site.store().await;
     site.has_everything().await;
+}
+
+#[tokio::test]
+async fn tokens_of_the_messaging_api_keep_their_lifetime() {
+    let mut site = Site::new(0).await;
+    let key = site.gateway.api_client("plant", &["weather/#"], &[]).await;
+    let in_an_hour = ms_since_1970() / 1_000 + 3_600;
+    let restricted = json!({"tenant": "plant", "claims": {"datastreams/v0/mqtt/token": {"exp": in_an_hour}}});
+    let rest = site.gateway.ask_rest_token(&key, &restricted).await.expect(200).text();
+    let request = json!({"id": "one"});
+    let old = site.gateway.ask_mqtt_token(&rest, &request).await.expect(200).text();
+    site.set(40 * DAY).await;
+    for _ in 0..2 {
+        Mqtt::connect(site.gateway.listener("mqtt"), "one", "", &old).await.unwrap();
+        site.gateway
+            .call("POST", "/data/v0/single/tt/weather/a")
+            .bearer(&old)
+            .body("text/plain", "1")
+            .await
+            .expect(200);
+        let new = claims(&site.gateway.ask_mqtt_token(&rest, &request).await.expect(200).text());
+        let lifetime = new["exp"].as_i64().unwrap() - new["iat"].as_i64().unwrap();
+        assert!((3_400..=3_602).contains(&lifetime), "the restriction still holds: {lifetime}");
+        site.gateway.restart().await;
+    }
+
+    // A token from after the jump gains nothing from it.
+    let exp = in_an_hour + 40 * DAY / 1_000;
+    let rest = site.gateway.ask_rest_token(&key, &json!({"tenant": "plant", "exp": exp})).await.expect(200).text();
+    assert_eq!(claims(&site.gateway.ask_mqtt_token(&rest, &request).await.expect(200).text())["exp"], exp);
 }
 
 #[tokio::test]

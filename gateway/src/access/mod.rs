@@ -17,8 +17,8 @@ use std::sync::Arc;
 
 pub use basic_auth::{Authenticator, DEFAULT_TENANT};
 pub use consumer_token::{ConsumerClaims, ConsumerTokens, MAX_TOKEN_MINUTES, TokenError};
-pub(crate) use jwts::Jwts;
 pub use jwts::MAX_TOKEN_BYTES;
+pub(crate) use jwts::{Jwts, is_alive};
 pub use known_users::{MAX_USER_CHARS, PasswordVersion, UserError, UserRow, Users, check_name as check_user_name};
 pub use lasting_login::LastingLogin;
 pub(crate) use login_throttle::LoginThrottle;

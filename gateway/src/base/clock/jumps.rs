@@ -49,6 +49,20 @@ impl Jumps {
         let recent = self.0.iter().rev().take_while(|jump| jump.at_ms > now_ms.saturating_sub(within_ms));
         recent.fold(0, |sum: i64, jump| sum.saturating_add(jump.by_ms))
     }
+
+    /// By how much the clock was set forward since it showed `then_ms`.
+    pub(super) fn forward_since_ms(&self, then_ms: i64) -> i64 {
+        // `at_ms` includes this jump and all later ones. Without them, it is what the clock showed just before the jump.
+        let mut total_ms: i64 = 0;
+        for jump in self.0.iter().rev() {
+            let with_jump_ms = total_ms.saturating_add(jump.by_ms);
+            if jump.at_ms.saturating_sub(with_jump_ms) < then_ms {
+                break;
+            }
+            total_ms = with_jump_ms;
+        }
+        total_ms
+    }
 }
 
 #[cfg(test)]
@@ -64,6 +78,16 @@ mod tests {
         jumps.add(YEAR, 50 * YEAR);
         assert_eq!(jumps.forward_ms(50 * YEAR + DAY, DAY + 1), YEAR);
         assert_eq!(jumps.forward_ms(50 * YEAR + DAY, DAY), 0);
+    }
+
+    #[test]
+    fn only_jumps_after_a_time_count_for_it() {
+        let mut jumps = Jumps::default();
+        jumps.add(YEAR, 51 * YEAR);
+        jumps.add(DAY, 51 * YEAR + 3 * DAY);
+        assert_eq!(jumps.forward_since_ms(50 * YEAR - 1), YEAR + DAY);
+        assert_eq!(jumps.forward_since_ms(51 * YEAR), DAY);
+        assert_eq!(jumps.forward_since_ms(51 * YEAR + 3 * DAY), 0);
     }
 
     #[test]

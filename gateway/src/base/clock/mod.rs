@@ -142,6 +142,12 @@ impl Clock {
         setting.jumps.forward_ms(now_ms, within_ms)
     }
 
+    /// By how much the time of day was set forward since it was `then_ms`.
+    #[must_use]
+    pub fn forward_since_ms(&self, then_ms: i64) -> i64 {
+        self.read().1.jumps.forward_since_ms(then_ms)
+    }
+
     /// What has an earlier time than this is older than `age_ms`, also if the time of day was set forward since.
     #[must_use]
     pub fn ago_ms(&self, age_ms: i64) -> i64 {

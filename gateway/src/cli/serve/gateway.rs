@@ -208,7 +208,7 @@ pub(super) async fn build(
         config,
     };
     let core = Arc::new(core);
-    let access = Access::load(&core.config.dsh, &core.store, messaging_keys, ports).await?;
+    let access = Access::load(&core.config.dsh, &core.store, messaging_keys, ports, clock.clone()).await?;
     let dsh = dsh::App { core: core.clone(), streams, access, closing: CancellationToken::new() };
     let ngsi = ngsi::App::load(core.clone(), &ngsi).await?;
     let cumulocity = cumulocity::App {

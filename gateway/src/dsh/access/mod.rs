@@ -19,7 +19,9 @@ use self::endpoint::{Endpoint, TlsPorts};
 use self::rates::Rates;
 use self::tokens::Tokens;
 use crate::access::SigningKey;
+use crate::base::clock::Clock;
 use crate::base::config;
+use crate::base::locks::KeyedLocks;
 
 /// Who may do what.
 pub struct Access {
@@ -29,6 +31,8 @@ pub struct Access {
     pub tokens: Tokens,
     /// How much clients may publish.
     pub rates: Rates,
+    /// By client: held by the MQTT connection whose publications come first.
+    pub publishers: KeyedLocks<String>,
     ports: TlsPorts,
 }
 
@@ -42,12 +46,14 @@ impl Access {
         store: &SqlitePool,
         [rest_key, mqtt_key]: [SigningKey; 2],
         ports: TlsPorts,
+        clock: Clock,
     ) -> anyhow::Result<Self> {
         let clients = Arc::new(ApiClients::load(store).await?);
         Ok(Self {
-            tokens: Tokens::new(&rest_key, &mqtt_key, clients.clone()),
+            tokens: Tokens::new(&rest_key, &mqtt_key, clients.clone(), clock),
             clients,
             rates: Rates::new(settings.messages_per_second),
+            publishers: KeyedLocks::new(),
             ports,
         })
     }

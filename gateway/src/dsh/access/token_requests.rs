@@ -49,7 +49,7 @@ pub(crate) async fn rest(State(app): AppState, Origin(base_url): Origin, request
         let message = format!("claims.{MQTT_TOKENS}.claims[{place}]: is more than the API client may do");
         return Err(Problem::new(Kind::Forbidden, message).into());
     }
-    bare(app.access.tokens.issue_rest(claims, &app.access.endpoint(&base_url)))
+    bare(app.access.tokens.issue_rest(claims, &app.access.endpoint(&base_url), now))
 }
 
 /// What a REST token gets that is asked for at `now`.

@@ -12,7 +12,8 @@ use super::api_clients::{ApiClient, ApiClients};
 use super::endpoint::Endpoint;
 use super::permissions::Permissions;
 use super::restriction::{Granted, OwnClaims, Restriction};
-use crate::access::{Jwts, SigningKey};
+use crate::access::{Jwts, SigningKey, is_alive};
+use crate::base::clock::Clock;
 
 /// The longest token, in bytes. It has to fit into the head of an HTTP request.
 pub const TOKEN_BYTES: usize = 48 << 10;
@@ -23,6 +24,7 @@ pub struct Tokens {
     rest: Jwts,
     mqtt: Jwts,
     clients: Arc<ApiClients>,
+    clock: Clock,
 }
 
 /// Whose a REST token is, and what it allows.
@@ -78,6 +80,8 @@ struct RestPayload {
     iss: String,
     claims: RestScopes,
     exp: i64,
+    /// Missing in the tokens of earlier versions, which therefore expire by `exp` alone.
+    iat: Option<i64>,
     tenant_id: Box<str>,
 }
 
@@ -114,14 +118,15 @@ struct Ports {
 
 impl Tokens {
     /// Uses the keys of [`crate::access::KeyKind::MessagingRest`] and [`crate::access::KeyKind::MessagingMqtt`].
+    /// Setting `clock` forward does not shorten the lifetime of a token.
     #[must_use]
-    pub fn new(rest: &SigningKey, mqtt: &SigningKey, clients: Arc<ApiClients>) -> Self {
-        Self { rest: Jwts::typed(rest, TOKEN_BYTES), mqtt: Jwts::typed(mqtt, TOKEN_BYTES), clients }
+    pub fn new(rest: &SigningKey, mqtt: &SigningKey, clients: Arc<ApiClients>, clock: Clock) -> Self {
+        Self { rest: Jwts::typed(rest, TOKEN_BYTES), mqtt: Jwts::typed(mqtt, TOKEN_BYTES), clients, clock }
     }
 
-    /// A REST token; `None` if it would be longer than [`TOKEN_BYTES`].
+    /// A REST token, issued at `now`; `None` if it would be longer than [`TOKEN_BYTES`].
     #[must_use]
-    pub fn issue_rest(&self, claims: RestClaims, endpoint: &Endpoint) -> Option<String> {
+    pub fn issue_rest(&self, claims: RestClaims, endpoint: &Endpoint, now: i64) -> Option<String> {
         let RestClaims { client, exp, restriction } = claims;
         let payload = RestPayload {
             generation: client.generation,
@@ -129,6 +134,7 @@ impl Tokens {
             iss: ISSUER.to_owned(),
             claims: RestScopes { mqtt_tokens: raw(&restriction) },
             exp,
+            iat: Some(now),
             tenant_id: (*client.id).into(),
         };
         sign(&self.rest, &payload)
@@ -140,9 +146,13 @@ impl Tokens {
     /// [`Refused`].
     pub fn verify_rest(&self, token: &str, now: i64) -> Result<RestClaims, Refused> {
         let payload: RestPayload = self.rest.open(token).map_err(|_| mistaken(token, &self.mqtt, Refused::IsMqtt))?;
-        let restriction = Restriction::parse(payload.claims.mqtt_tokens.get()).map_err(|_| Refused::Foreign)?;
-        let client = self.client(&payload.tenant_id, payload.generation, payload.exp, now)?;
-        Ok(RestClaims { client, exp: payload.exp, restriction })
+        let mut restriction = Restriction::parse(payload.claims.mqtt_tokens.get()).map_err(|_| Refused::Foreign)?;
+        self.check_expiry(payload.iat.unwrap_or(payload.exp), payload.exp, now.saturating_mul(1_000))?;
+        let client = self.client(&payload.tenant_id, payload.generation)?;
+        // These deadlines bound new MQTT tokens, so they have to move with the clock.
+        let shift = payload.iat.map_or(0, |iat| self.clock.forward_since_ms(iat.saturating_mul(1_000)) / 1_000);
+        restriction.exp = restriction.exp.map(|exp| exp.saturating_add(shift));
+        Ok(RestClaims { client, exp: payload.exp.saturating_add(shift), restriction })
     }
 
     /// An MQTT token for `client_id`; `None` if it would be longer than [`TOKEN_BYTES`].
@@ -177,16 +187,18 @@ impl Tokens {
     pub fn verify_mqtt(&self, token: &str, now_ms: i64) -> Result<MqttClaims, Refused> {
         let payload: MqttPayload = self.mqtt.open(token).map_err(|_| mistaken(token, &self.rest, Refused::IsRest))?;
         let permissions = Permissions::parse_claims(payload.claims.get(), "claims").map_err(|_| Refused::Foreign)?;
-        self.client(&payload.tenant_id, payload.generation, payload.exp, now_ms.div_euclid(1_000))?;
+        self.check_expiry(payload.iat, payload.exp, now_ms)?;
+        self.client(&payload.tenant_id, payload.generation)?;
         let MqttPayload { tenant_id: tenant, generation, client_id, .. } = payload;
         Ok(MqttClaims { tenant, generation, client_id, permissions })
     }
 
-    /// The API client of a token, if that still counts.
-    fn client(&self, id: &str, generation: u32, exp: i64, now: i64) -> Result<Arc<ApiClient>, Refused> {
-        if now >= exp {
-            return Err(Refused::Expired);
-        }
+    fn check_expiry(&self, iat: i64, exp: i64, now_ms: i64) -> Result<(), Refused> {
+        if is_alive(iat, exp, now_ms, &self.clock) { Ok(()) } else { Err(Refused::Expired) }
+    }
+
+    /// The API client of a token, unless it was deleted.
+    fn client(&self, id: &str, generation: u32) -> Result<Arc<ApiClient>, Refused> {
         self.clients.current(id, generation).ok_or(Refused::Revoked)
     }
 }
@@ -234,7 +246,7 @@ mod tests {
 
     fn tokens() -> Tokens {
         let clients = Arc::new(ApiClients::new([client(7)]));
-        Tokens::new(&SigningKey::ephemeral(), &SigningKey::ephemeral(), clients)
+        Tokens::new(&SigningKey::ephemeral(), &SigningKey::ephemeral(), clients, Clock::manual(NOW * 1_000))
     }
 
     fn endpoint() -> Endpoint {
@@ -260,12 +272,12 @@ mod tests {
     #[test]
     fn a_rest_token_has_the_claims_that_clients_read() {
         let tokens = tokens();
-        let token = tokens.issue_rest(rest(client(7), &json!({"id": "d1", "relexp": 60})), &endpoint()).unwrap();
+        let token = tokens.issue_rest(rest(client(7), &json!({"id": "d1", "relexp": 60})), &endpoint(), NOW).unwrap();
         assert_eq!(
             payload(&token),
             json!({
-                "gen": 7, "endpoint": "box:8443", "iss": "tidegate", "exp": NOW + 60, "tenant-id": "plant",
-                "claims": {"datastreams/v0/mqtt/token": {"id": "d1", "relexp": 60}},
+                "gen": 7, "endpoint": "box:8443", "iss": "tidegate", "exp": NOW + 60, "iat": NOW,
+                "tenant-id": "plant", "claims": {"datastreams/v0/mqtt/token": {"id": "d1", "relexp": 60}},
             })
         );
         let claims = tokens.verify_rest(&token, NOW + 59).unwrap();
@@ -298,7 +310,7 @@ mod tests {
     #[test]
     fn a_token_counts_for_its_kind_its_gateway_and_its_api_client() {
         let tokens = tokens();
-        let token = tokens.issue_rest(rest(client(7), &json!({})), &endpoint()).unwrap();
+        let token = tokens.issue_rest(rest(client(7), &json!({})), &endpoint(), NOW).unwrap();
         assert_eq!(tokens.verify_mqtt(&token, NOW * 1_000), Err(Refused::IsRest));
         let access = mqtt(&tokens, &client(7), &Value::Null);
         assert_eq!(tokens.verify_rest(&access, NOW).unwrap_err(), Refused::IsMqtt);
@@ -311,6 +323,6 @@ mod tests {
     #[test]
     fn what_does_not_fit_into_a_request_is_not_issued() {
         let long = json!({"dshclc": {"x": "x".repeat(TOKEN_BYTES)}});
-        assert!(tokens().issue_rest(rest(client(7), &long), &endpoint()).is_none());
+        assert!(tokens().issue_rest(rest(client(7), &long), &endpoint(), NOW).is_none());
     }
 }
