@@ -2,8 +2,10 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::{Algorithm, EncodingKey, Header};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::harness::{Answer, Gateway, Mqtt, PASSWORD, upgrade};
 
@@ -78,6 +80,27 @@ async fn what_is_no_token_for_the_rest_api_is_refused_with_the_reason() {
     // Nor is it good for anything else.
     assert!(upgrade(gateway.addr, &format!("/notification2/consumer/?token={good}")).await.contains(" 401 "));
     assert_eq!(Mqtt::connect(gateway.listener("mqtt"), "me", "edge/admin", &good).await.err(), Some(4));
+}
+
+// thin-edge.io compares the issuer with the host that it has connected to.
+#[tokio::test]
+async fn the_issuer_is_the_host_without_a_port() {
+    for (url, host) in
+        [("https://box.local:8443/a", "box.local"), ("https://[::1]:8443", "[::1]"), ("https://[::1]", "[::1]")]
+    {
+        let gateway = Gateway::with(&format!("[http]\npublic_url = '{url}'")).await;
+        let token = token(&gateway, "edge/admin").await;
+        let payload = URL_SAFE_NO_PAD.decode(token.split('.').nth(1).unwrap()).unwrap();
+        let mut claims: Value = serde_json::from_slice(&payload).unwrap();
+        assert_eq!(claims["iss"], host);
+
+        // As earlier versions have issued it.
+        claims["iss"] = format!("{host}:8443").into();
+        let key = EncodingKey::from_secret(&std::fs::read(gateway.data().join("keys/login.key")).unwrap()).unwrap();
+        let mut header = Header::new(Algorithm::HS256);
+        header.typ = None;
+        get(&gateway, "/user/currentUser", &jsonwebtoken::encode(&header, &claims, &key).unwrap()).await.expect(200);
+    }
 }
 
 #[tokio::test]

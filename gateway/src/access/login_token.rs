@@ -17,7 +17,7 @@ const LIFE_SECONDS: i64 = 3_600;
 /// The claims on the wire, with the platform's names for tenant and user.
 #[derive(Serialize, Deserialize)]
 struct Payload {
-    /// The gateway's host, which thin-edge.io reads.
+    /// The gateway's host without a port: thin-edge.io compares it with the host that it was configured with.
     iss: String,
     sub: String,
     ten: String,
@@ -49,12 +49,14 @@ impl LoginTokens {
         is_bearer.then(|| token.trim_ascii())
     }
 
-    /// A token for an hour from `now_ms` on, milliseconds since the epoch; `None` if the login does not hold any more. `host` is the
-    /// gateway's, as clients know it.
+    /// A token for an hour from `now_ms` on, milliseconds since the epoch; `None` if the login does not hold any more.
+    /// `authority` is `HOST[:PORT]` of the gateway, as clients know it.
     #[must_use]
-    pub fn issue(&self, login: &LastingLogin, host: &str, now_ms: i64) -> Option<String> {
+    pub fn issue(&self, login: &LastingLogin, authority: &str, now_ms: i64) -> Option<String> {
         let Principal { tenant, user, .. } = login.principal()?;
         let now = now_ms.div_euclid(1_000);
+        let has_port = |(_, port): &(&str, &str)| port.parse::<u16>().is_ok();
+        let host = authority.rsplit_once(':').filter(has_port).map_or(authority, |(host, _)| host);
         Some(self.jwts.sign(&Payload {
             iss: host.to_owned(),
             sub: user.to_string(),
