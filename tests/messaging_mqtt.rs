@@ -1,7 +1,9 @@
 //! The Messaging API over MQTT, as its clients meet it.
 
 mod crash;
+mod logins;
 mod manners;
+mod rate_limit;
 mod slow;
 mod wildcards;
 

@@ -1,7 +1,10 @@
 //! The MQTT server: who gets in, what the protocol asks for, and consumers of Notifications 2.0.
 
 mod certificates;
+mod client_ids;
+mod logins;
 mod manners;
+mod version_3_1;
 
 use std::fs;
 
@@ -14,6 +17,14 @@ use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 
 use crate::harness::{Authority, Gateway, Mqtt, PASSWORD, USER, eventually, forwarded};
+
+/// Protocol names and levels.
+const V3_1: (&str, u8) = ("MQIsdp", 3);
+const V3_1_1: (&str, u8) = ("MQTT", 4);
+
+async fn logged(gateway: &Gateway, text: &str) {
+    eventually(text, async || gateway.stderr().contains(text).then_some(())).await;
+}
 
 /// A gateway with a device that the topic `pumps` is about.
 async fn pumps() -> (Gateway, String) {
@@ -33,7 +44,8 @@ async fn who_is_refused_learns_why_as_mqtt_says_it() {
     let addr = gateway.listener("mqtt");
     assert_eq!(Mqtt::connect(addr, "me", USER, "wrong").await.err(), Some(4));
     assert_eq!(Mqtt::connect_as(addr, &MqttConnect::new("me".into(), 0, true)).await.err(), Some(4), "no credentials");
-    assert_eq!(Mqtt::connect_as(addr, &MqttConnect::new(String::new(), 0, false)).await.err(), Some(2));
+    let no_id = Mqtt::connect_packet(V3_1_1, 0xC0, &["", USER, PASSWORD]);
+    assert_eq!(Mqtt::connect_with_bytes(addr, &no_id).await.err(), Some(2));
     eventually("the log", async || gateway.stderr().contains("no such user, a wrong password").then_some(())).await;
 
     // Level 5 is MQTT 5; a bridge of Mosquitto sets the highest bit of level 4.
@@ -90,20 +102,16 @@ async fn what_a_client_cannot_have_is_not_granted_and_the_log_says_why() {
     let mut reader = Mqtt::connect(addr, "me", "edge/reader", PASSWORD).await.unwrap();
     assert_eq!(reader.subscribe("notification2/pumps", 1).await, 0x80);
     let mut client = user(&gateway, "mosq-1").await;
-    for filter in ["notification2/pumps", "notification2/#", "notification2/a b", "pumps", "#", "/tt/s/#"] {
+    for filter in ["notification2/#", "notification2/a b", "pumps", "#", "/tt/s/#"] {
         assert_eq!(client.subscribe(filter, 1).await, 0x80, "{filter}");
     }
     let token = gateway.token("pumps", "billing").await;
     let mut consumer = Mqtt::connect(addr, "any-id", "", &token).await.unwrap();
     assert_eq!(consumer.subscribe("notification2/other", 1).await, 0x80);
     assert_eq!(consumer.subscribe("notification2/pumps", 1).await, 1);
-    for reason in [
-        "ROLE_NOTIFICATION_2_ADMIN",
-        "mosquitto_sub -i",
-        "without wildcards",
-        "need an MQTT token",
-        "for notification2/pumps alone",
-    ] {
+    for reason in
+        ["ROLE_NOTIFICATION_2_ADMIN", "without wildcards", "need an MQTT token", "for notification2/pumps alone"]
+    {
         eventually(reason, async || gateway.stderr().contains(reason).then_some(())).await;
     }
     // A consumer has nothing to publish. What bridges say of themselves is taken.

@@ -8,6 +8,10 @@ use libfuzzer_sys::fuzz_target;
 #[path = "../src/mqtt/packets.rs"]
 mod packets;
 
+#[allow(dead_code, reason = "the target needs a part of it")]
+#[path = "../src/mqtt/connect.rs"]
+mod connect;
+
 const PAYLOAD_BYTES: usize = 50;
 
 /// The packets in a stream that arrives in pieces of this size, and whether it ends with a violation.
@@ -27,7 +31,7 @@ fn cut(stream: &[u8], piece: usize) -> (Vec<packets::Received>, bool) {
 }
 
 fuzz_target!(|stream: &[u8]| {
-    let _ = packets::protocol(&mut BytesMut::from(stream));
+    let _ = connect::read(&mut BytesMut::from(stream));
     let whole = cut(stream, stream.len().max(1));
     for piece in [1, 3] {
         assert_eq!(cut(stream, piece), whole);

@@ -42,8 +42,29 @@ impl Mqtt {
 
     /// Connects over a stream that is there.
     pub(crate) async fn over(stream: Box<dyn Stream>, connect: &MqttConnect) -> Result<Self, u8> {
+        Self::over_with_bytes(stream, &connect.to_bytes().unwrap()).await
+    }
+
+    /// Connects with a CONNECT that the codec would not write.
+    pub(crate) async fn connect_with_bytes(addr: SocketAddr, connect: &[u8]) -> Result<Self, u8> {
+        Self::over_with_bytes(Box::new(TcpStream::connect(addr).await.unwrap()), connect).await
+    }
+
+    /// A CONNECT with a keep-alive time of 60 s. `protocol` is the name and the level; `fields` begin with the client id.
+    pub(crate) fn connect_packet((name, level): (&str, u8), flags: u8, fields: &[&str]) -> Vec<u8> {
+        let string = |text: &str| [&u16::try_from(text.len()).unwrap().to_be_bytes(), text.as_bytes()].concat();
+        let mut body = [string(name), vec![level, flags, 0, 60]].concat();
+        body.extend(fields.iter().flat_map(|field| string(field)));
+        let length = match body.len() {
+            length @ ..128 => vec![length as u8],
+            length => vec![length as u8 | 0x80, u8::try_from(length >> 7).unwrap()],
+        };
+        [vec![0x10], length, body].concat()
+    }
+
+    async fn over_with_bytes(stream: Box<dyn Stream>, connect: &[u8]) -> Result<Self, u8> {
         let mut client = Self { stream, read: BytesMut::new(), last_id: 0 };
-        client.send(connect).await;
+        client.send_bytes(connect).await;
         match client.next().await {
             Some(MqttPacket::ConnAck3(answer)) if answer.return_code == 0 => Ok(client),
             Some(MqttPacket::ConnAck3(answer)) => {

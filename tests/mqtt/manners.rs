@@ -101,15 +101,12 @@ async fn clients_without_an_id_do_not_take_over_from_each_other() {
             device.publish(MEASUREMENTS, 1, measurement(1)).await;
             assert_eq!(value(client).await, 1);
         } else {
-            // Neither a device nor a consumer can do without a name.
-            assert_eq!(client.subscribe("notification2/all", 1).await, 0x80);
+            // A device cannot do without a name.
             other.publish(MEASUREMENTS, 1, measurement(1)).await;
             assert_eq!(other.next().await, None);
         }
     }
-    for reason in ["so set a fitting one, as with mosquitto_sub -i", "so set one, as with mosquitto_pub -i"] {
-        eventually(reason, async || gateway.stderr().contains(reason).then_some(())).await;
-    }
+    logged(&gateway, "so set one, as with mosquitto_pub -i").await;
 }
 
 #[tokio::test]

@@ -9,25 +9,25 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use flowsdk::mqtt_serde::control_packet::MqttPacket;
-use flowsdk::mqtt_serde::mqttv3::connect::{MqttConnect, Will};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::Server;
 use super::client_ids::Place;
+use super::connect::{self, Connect, ConnectError, Will};
 use super::packet_ids::PacketIds;
 use super::packets::{
-    Answer, Cutter, PUBLISH_HEAD, Received, Violation, protocol, put_answer, put_connack, put_pingresp, put_publish,
+    Answer, Cutter, PUBLISH_HEAD, Received, Version, Violation, put_answer, put_connack, put_pingresp, put_publish,
     put_suback,
 };
-use super::refusal::{Refusal, RefusalCode};
-use super::session::{Denied, Event, Login, Publication, Receipt, Session};
+use super::refusal::{REFUSING, Refusal, RefusalCode, log_refusal};
+use super::session::{Denied, Drain, Event, Login, Publication, Receipt, Session};
 use super::wire::{Incoming, Outgoing, split};
 use crate::access::ClientConnection;
 use crate::base::random::random;
 use crate::base::telemetry::Throttle;
 
-/// Publications that a session has not carried out yet, and bytes of their payloads; then the client is not read from.
+/// Publications that a session has not carried out yet, and bytes of their topics and payloads; then the client is not read from.
 const UNDONE: usize = 1_024;
 const UNDONE_BYTES: usize = 256 << 10;
 /// Bytes that wait for the socket; then the session is asked for nothing more. With so many bytes of answers, the client is not read
@@ -45,11 +45,12 @@ const LAST_PUBLICATIONS: Duration = Duration::from_secs(60);
 const GOODBYE: Duration = Duration::from_secs(2);
 /// The code in SUBACK for a topic that the client does not get.
 const NOT_GRANTED: u8 = 0x80;
-/// Lines in a second on clients that come and go, and on what they are refused.
+/// Bridges publish their own state below this prefix. That is acknowledged and ignored, or they would reconnect for ever.
+const BROKER_TOPICS: &str = "$SYS/";
+/// Lines in a second on clients that come and go.
 const LINES: u32 = 20;
 
 static COMING_AND_GOING: LazyLock<Throttle> = LazyLock::new(|| Throttle::new(LINES));
-static REFUSING: LazyLock<Throttle> = LazyLock::new(|| Throttle::new(LINES));
 
 /// Why a connection has ended.
 enum End {
@@ -64,7 +65,10 @@ enum End {
     Stalled,
     /// So many messages wait for the client's acknowledgement that nothing can go on.
     Jammed,
-    TakenOver,
+    TakenOver {
+        /// Whether the client may have sent more than was read.
+        has_unread: bool,
+    },
     Stopping,
     /// The session wants it.
     Session(Cow<'static, str>),
@@ -80,7 +84,7 @@ impl fmt::Display for End {
             Self::Silent => f.write_str("nothing was heard for longer than the keep-alive time"),
             Self::Stalled => f.write_str("the client has read nothing for too long"),
             Self::Jammed => f.write_str("the client publishes on while too many messages wait for its acknowledgement"),
-            Self::TakenOver => f.write_str("a newer connection has the same client id"),
+            Self::TakenOver { .. } => f.write_str("a newer connection has the same client id"),
             Self::Stopping => f.write_str("the gateway is stopping"),
             Self::Session(reason) => f.write_str(reason),
         }
@@ -92,24 +96,31 @@ struct Undone {
     /// What the client is told then.
     answer: Option<(Answer, u16)>,
     bytes: usize,
+    /// The session has not got it. It is here because acknowledgements have to keep their order.
+    is_ignored: bool,
 }
 
 /// Why there is no session.
 enum Unopened {
+    /// The client id, if it is known, and the CONNACK.
     Refused(String, Refusal),
-    Ended(End),
+    /// There is no valid CONNECT to answer.
+    Malformed(String),
+    /// The peer has sent nothing, as health checks do.
+    Empty,
 }
 
 struct Connection<S> {
     incoming: Incoming<S>,
     outgoing: Outgoing<S>,
     cutter: Cutter,
+    version: Version,
     session: Box<dyn Session>,
     /// For the log.
     client: String,
     /// Publications that the session has not carried out, the oldest first.
     undone: VecDeque<Undone>,
-    /// Of their payloads.
+    /// Of their topics and payloads.
     undone_bytes: usize,
     /// Whether packets that have arrived wait until the session is less busy.
     held_up: bool,
@@ -131,26 +142,18 @@ where
     let (mut incoming, mut outgoing) = split(stream);
     let opened = tokio::select! {
         () = server.stopping().cancelled() => return,
-        opened = timeout(server.patience(), open(&mut incoming, &peer, certificate, server)) => opened,
+        opened = open(&mut incoming, &peer, certificate, server) => opened,
     };
     let (connect, session, place) = match opened {
-        Ok(Ok(opened)) => opened,
-        Ok(Err(Unopened::Refused(client, Refusal { code, reason }))) => {
-            if let Some(suppressed) = REFUSING.pass(std::time::Instant::now()) {
-                tracing::warn!(client, address = %peer, %reason, suppressed, "an MQTT client was refused");
-            }
+        Ok(opened) => opened,
+        Err(Unopened::Refused(client, Refusal { code, reason })) => {
+            log_refusal(&client, &peer, &reason);
             put_connack(&mut outgoing.out, code as u8);
             let _ = timeout(GOODBYE, outgoing.close()).await;
             return;
         }
-        Ok(Err(Unopened::Ended(end))) => {
-            tracing::debug!(reason = %end, "an MQTT connection ended before its CONNECT");
-            return;
-        }
-        Err(_) => {
-            tracing::debug!("an MQTT connection ended: no CONNECT came in time");
-            return;
-        }
+        Err(Unopened::Malformed(reason)) => return log_refusal("", &peer, &reason),
+        Err(Unopened::Empty) => return tracing::debug!("an MQTT connection ended before its CONNECT"),
     };
     let began = Instant::now();
     put_connack(&mut outgoing.out, 0);
@@ -158,7 +161,8 @@ where
     let mut connection = Connection {
         incoming,
         outgoing,
-        cutter: Cutter::default(),
+        cutter: Cutter::new(connect.version),
+        version: connect.version,
         client: session.client_id().map_or(connect.client_id, str::to_owned),
         session,
         undone: VecDeque::new(),
@@ -179,8 +183,14 @@ where
     if matches!(end, End::Stalled) {
         connection.session.stalled();
     }
-    connection.finish(will.filter(|_| !matches!(end, End::Disconnected | End::Stopping))).await;
-    drop(place);
+    let will = will.filter(|_| !matches!(end, End::Disconnected | End::Stopping));
+    if connection.session.is_throttled() {
+        let has_unread = matches!(end, End::TakenOver { has_unread: true });
+        connection.drain(will, Drain { place, stopping: server.stopping().clone(), has_unread }).await;
+    } else {
+        connection.finish(will).await;
+        drop(place);
+    }
 }
 
 /// Reads the CONNECT and finds the session that belongs to it.
@@ -189,41 +199,48 @@ async fn open<S: AsyncRead>(
     peer: &ClientConnection,
     certificate: Option<String>,
     server: &Server,
-) -> Result<(MqttConnect, Box<dyn Session>, Place), Unopened> {
-    let violated = |violation| Unopened::Ended(End::Violated(violation));
-    let mut spoken = false;
-    let mut connect = loop {
-        if !spoken && let Some((protocol, level)) = protocol(&mut incoming.read).map_err(violated)? {
-            if !matches!((&*protocol, level), ("MQTT", 4) | ("MQIsdp", 3)) {
-                let reason = format!("{protocol:?} level {level} is not spoken here: use MQTT 3.1.1 (level 4)");
-                return Err(Unopened::Refused(String::new(), Refusal::new(RefusalCode::Version, reason)));
-            }
-            spoken = true;
-        }
-        if spoken && let Some(received) = Cutter::default().next(&mut incoming.read, 0).map_err(violated)? {
-            let Received::Packet(MqttPacket::Connect3(connect)) = received else {
-                return Err(violated(Violation("the first packet is not a CONNECT".to_owned())));
-            };
-            break connect;
-        }
-        if !incoming.fill().await.map_err(|error| Unopened::Ended(End::Lost(error)))? {
-            return Err(Unopened::Ended(End::Gone));
-        }
-    };
-    let refused = |client: &str, refusal| Unopened::Refused(client.to_owned(), refusal);
+) -> Result<(Connect, Box<dyn Session>, Place), Unopened> {
+    let deadline = Instant::now() + server.patience();
+    let mut connect = read_connect(incoming, deadline).await?;
     let is_named = !connect.client_id.is_empty();
     if !is_named {
-        if !connect.clean_session {
-            let reason = "a client without an id needs a clean session";
-            return Err(refused("", Refusal::new(RefusalCode::ClientId, reason)));
-        }
         connect.client_id = format!("auto-{:032x}", u128::from_be_bytes(random()));
     }
-    let (user, password) = (connect.username.take(), connect.password.take());
-    let login = Login { peer: peer.clone(), client_id: connect.client_id, is_named, user, password, certificate };
-    let (session, place) = server.open(&login).await.map_err(|refusal| refused(&login.client_id, refusal))?;
-    connect.client_id = login.client_id;
-    Ok((connect, session, place))
+    let login = Login {
+        peer: peer.clone(),
+        client_id: connect.client_id.clone(),
+        is_named,
+        clean_session: connect.clean_session,
+        user: connect.user.take(),
+        password: connect.password.take(),
+        certificate,
+    };
+    let too_slow = |_| Err(Refusal::new(RefusalCode::Unavailable, "the login took longer than limits.request_seconds"));
+    match timeout_at(deadline, server.open(&login)).await.unwrap_or_else(too_slow) {
+        Ok((session, place)) => Ok((connect, session, place)),
+        Err(refusal) => Err(Unopened::Refused(if is_named { connect.client_id } else { String::new() }, refusal)),
+    }
+}
+
+async fn read_connect<S: AsyncRead>(incoming: &mut Incoming<S>, deadline: Instant) -> Result<Connect, Unopened> {
+    loop {
+        match connect::read(&mut incoming.read) {
+            Ok(Some(connect)) => return Ok(connect),
+            Ok(None) => {}
+            Err(ConnectError::UnsupportedVersion(reason)) => {
+                return Err(Unopened::Refused(String::new(), Refusal::new(RefusalCode::Version, reason)));
+            }
+            Err(ConnectError::Malformed(violation)) => return Err(Unopened::Malformed(violation.to_string())),
+        }
+        let reason = match timeout_at(deadline, incoming.fill()).await {
+            Ok(Ok(true)) => continue,
+            Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => error.to_string(),
+            _ if incoming.read.is_empty() => return Err(Unopened::Empty),
+            Ok(_) => "the connection ended in the middle of its CONNECT".to_owned(),
+            Err(_) => "its CONNECT was not complete within limits.request_seconds".to_owned(),
+        };
+        return Err(Unopened::Malformed(reason));
+    }
 }
 
 impl<S: AsyncRead + AsyncWrite> Connection<S> {
@@ -304,7 +321,7 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
                     Ok(Ok(true)) => {}
                     Ok(Ok(false)) => return End::Gone,
                     Ok(Err(error)) => return End::Lost(error),
-                    Err(_) => break,
+                    Err(_) => return End::TakenOver { has_unread: false },
                 }
             } else if self.undone.is_empty()
                 || timeout_at(until, self.session.ready()).await.is_err()
@@ -316,7 +333,7 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
                 return end;
             }
         }
-        End::TakenOver
+        End::TakenOver { has_unread: true }
     }
 
     /// Acts on all packets that have arrived.
@@ -382,7 +399,11 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
                                 let (client, topic) = (&self.client, &wanted.topic_filter);
                                 tracing::warn!(client, topic, %reason, suppressed, "an MQTT client does not get a topic");
                             }
-                            NOT_GRANTED
+                            match self.version {
+                                // It has no failure code, and prescribes a positive answer instead.
+                                Version::V3_1 => 0,
+                                Version::V3_1_1 => NOT_GRANTED,
+                            }
                         }
                     });
                 }
@@ -421,11 +442,18 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
             }
             _ => None,
         };
-        let bytes = publication.payload.as_ref().map_or(0, Vec::len);
+        if publication.topic.starts_with(BROKER_TOPICS) {
+            self.undone.push_back(Undone { answer, bytes: 0, is_ignored: true });
+            if self.undone.len() == 1 {
+                self.published();
+            }
+            return None;
+        }
+        let bytes = publication.topic.len() + publication.payload.as_ref().map_or(0, Vec::len);
         if let Err(reason) = self.session.publish(publication) {
             return Some(End::Session(reason));
         }
-        self.undone.push_back(Undone { answer, bytes });
+        self.undone.push_back(Undone { answer, bytes, is_ignored: false });
         self.undone_bytes += bytes;
         None
     }
@@ -482,11 +510,15 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
         true
     }
 
+    /// Acknowledges the oldest publication, and the ignored ones that follow it.
     fn published(&mut self) {
-        let Some(Undone { answer, bytes }) = self.undone.pop_front() else { return };
-        self.undone_bytes -= bytes;
-        if let Some((answer, id)) = answer {
-            put_answer(&mut self.outgoing.out, answer, id);
+        let mut done = self.undone.pop_front();
+        while let Some(Undone { answer, bytes, .. }) = done {
+            self.undone_bytes -= bytes;
+            if let Some((answer, id)) = answer {
+                put_answer(&mut self.outgoing.out, answer, id);
+            }
+            done = self.undone.pop_front_if(|next| next.is_ignored);
         }
     }
 
@@ -499,12 +531,23 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
         }
     }
 
-    /// Carries out what was published, the will at last; says goodbye.
-    async fn finish(mut self, will: Option<Will>) {
-        if let Some(Will { topic, message, .. }) = will {
+    fn publish_will(&mut self, will: Option<Will>) {
+        if let Some(Will { topic, message }) = will {
             let payload = Some(message).filter(|message| message.len() <= self.session.payload_bytes());
             self.publish(Publication { topic, payload, packet_id: None, qos: 0, retained: false });
         }
+    }
+
+    /// As [`Connection::finish`] for publications that wait for a rate limit: the client does not have to wait for them.
+    /// The socket is shut down but kept, so that the connection limit also bounds the sessions that are draining.
+    async fn drain(mut self, will: Option<Will>, drain: Drain) {
+        self.publish_will(will);
+        let _ = tokio::join!(timeout(GOODBYE, self.outgoing.close()), self.session.drain(drain));
+    }
+
+    /// Carries out what was published, the will at last; says goodbye.
+    async fn finish(mut self, will: Option<Will>) {
+        self.publish_will(will);
         let carried_out = async {
             while !self.undone.is_empty() {
                 self.session.ready().await;

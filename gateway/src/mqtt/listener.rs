@@ -5,12 +5,16 @@ use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 
 use tokio::net::TcpListener;
+use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use super::Server;
+use super::refusal::log_refusal;
+use crate::base::client_certificates::why_refused;
 use crate::base::common_name::common_name;
-use crate::http::accept::{self, Accept, ConnectionLimits, secure};
+use crate::base::telemetry::tls_handshakes_failed;
+use crate::http::accept::{self, Accept, ConnectionLimits};
 
 /// A bound listener.
 pub struct Mqtt {
@@ -41,14 +45,40 @@ impl Mqtt {
                 Some(tls) => {
                     let server = server.clone();
                     tokio::spawn(async move {
-                        if let Some(stream) = secure(&tls, socket, &peer, limits.head).await {
-                            let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-                            let certificate = shown.map(|shown| common_name(shown).unwrap_or_default());
-                            server.connect(stream, peer, certificate);
+                        let handshake = timeout(limits.head, tls.accept(socket)).await;
+                        match handshake.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+                            Ok(stream) => {
+                                let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+                                let certificate = shown.map(|shown| common_name(shown).unwrap_or_default());
+                                server.connect(stream, peer, certificate);
+                            }
+                            Err(error) => {
+                                tls_handshakes_failed().increment(1);
+                                match handshake_failure(&error) {
+                                    Some(reason) => log_refusal("", &peer, &reason),
+                                    None => tracing::debug!(%error, "a TLS handshake failed"),
+                                }
+                            }
                         }
                     });
                 }
             }
         }
     }
+}
+
+/// Why a TLS handshake failed; `None` if the peer only went away or stayed silent, as health checks do.
+fn handshake_failure(error: &io::Error) -> Option<String> {
+    if let Some(reason) = why_refused(error) {
+        return Some(format!("its certificate is not accepted: {reason}"));
+    }
+    Some(match error.get_ref()?.downcast_ref::<rustls::Error>()? {
+        rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType) => {
+            "it does not use TLS, which this port requires".to_owned()
+        }
+        rustls::Error::AlertReceived(alert) => {
+            format!("it has aborted the TLS handshake ({alert:?}); check that it trusts the gateway's certificate")
+        }
+        other => format!("the TLS handshake failed: {other}"),
+    })
 }

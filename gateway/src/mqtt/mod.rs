@@ -1,7 +1,8 @@
-//! The MQTT 3.1.1 server: sockets, packets, and one loop for all connections. What a client may do is up to the session that a
+//! The MQTT 3.1 and 3.1.1 server: sockets, packets, and one loop for all connections. What a client may do is up to the session that a
 //! protocol family opens for it.
 
 pub mod client_ids;
+mod connect;
 mod connection;
 pub mod listener;
 mod packet_ids;

@@ -10,10 +10,18 @@ use flowsdk::mqtt_serde::parser::{ParseError, ParseOk, parse_remaining_length};
 const PUBLISH: u8 = 0x30;
 const AT_LEAST_ONCE: u8 = 0x02;
 const RETAIN: u8 = 0x01;
-/// Longest CONNECT: a password may be a token of 64 KiB, and there is some room for the rest.
-const CONNECT_BYTES: usize = 80 << 10;
-/// Longest packet that is neither a PUBLISH nor a CONNECT: some hundred topics.
+const QOS: u8 = 0x06;
+const DUP: u8 = 0x08;
+/// Longest packet that is not a PUBLISH: some hundred topics.
 const OTHER_BYTES: usize = 64 << 10;
+
+/// The protocol version of a connection.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Version {
+    V3_1,
+    #[default]
+    V3_1_1,
+}
 
 /// What the client has done that MQTT forbids. The connection has to end.
 #[derive(Debug, PartialEq, Eq)]
@@ -51,9 +59,14 @@ pub(super) enum Received {
 pub(super) struct Cutter {
     /// Bytes of a payload that is too long, which are still to come.
     skip: usize,
+    version: Version,
 }
 
 impl Cutter {
+    pub(super) fn new(version: Version) -> Self {
+        Self { skip: 0, version }
+    }
+
     /// The next packet in `read`, if it is there as a whole. Payloads above `payload_bytes` are left out, so that a client does not
     /// have to be disconnected for them, which would make it send them again for ever.
     pub(super) fn next(&mut self, read: &mut BytesMut, payload_bytes: usize) -> Result<Option<Received>, Violation> {
@@ -63,6 +76,9 @@ impl Cutter {
         if self.skip > 0 || read.len() < 2 {
             return Ok(None);
         }
+        if self.version == Version::V3_1 {
+            read[0] = without_unused_flags(read[0]);
+        }
         // By far the most of what consumers send.
         if let Some(&[0x40, 2, high, low]) = read.first_chunk()
             && (high, low) != (0, 0)
@@ -70,14 +86,7 @@ impl Cutter {
             read.advance(4);
             return Ok(Some(Received::Acknowledged(u16::from_be_bytes([high, low]))));
         }
-        let (length, length_bytes) = match parse_remaining_length(&read[1..]) {
-            Ok(parsed) => parsed,
-            Err(ParseError::More(..) | ParseError::BufferTooShort | ParseError::BufferEmpty) if read.len() < 5 => {
-                return Ok(None);
-            }
-            Err(error) => return Err(error.into()),
-        };
-        let head = 1 + length_bytes;
+        let Some((head, length)) = fixed_header(read)? else { return Ok(None) };
         if read[0] & 0xF0 == PUBLISH {
             // Topic, packet id and payload.
             if length > payload_bytes {
@@ -88,7 +97,7 @@ impl Cutter {
                     return self.too_long(read, head, before, length);
                 }
             }
-        } else if length > if read[0] >> 4 == 1 { CONNECT_BYTES } else { OTHER_BYTES } {
+        } else if length > OTHER_BYTES {
             return Err(Violation(format!("a packet of {length} bytes is too long")));
         }
         if read.len() < head + length {
@@ -125,30 +134,25 @@ impl Cutter {
     }
 }
 
-/// The protocol that a client speaks, as its CONNECT says; `None` while that has not arrived. A bridge sets the highest bit of the
-/// level, which is cleared here, so that the rest reads as usual.
-pub(super) fn protocol(read: &mut BytesMut) -> Result<Option<(String, u8)>, Violation> {
-    let Some(first) = read.first() else { return Ok(None) };
-    if *first != 0x10 {
-        return Err(Violation("the first packet is not a CONNECT".to_owned()));
+/// The length of the fixed header at the start of `read`, and of the rest of its packet; `None` until it has arrived.
+pub(super) fn fixed_header(read: &[u8]) -> Result<Option<(usize, usize)>, Violation> {
+    let Some(length) = read.get(1..).filter(|length| !length.is_empty()) else { return Ok(None) };
+    match parse_remaining_length(length) {
+        Ok((length, length_bytes)) => Ok(Some((1 + length_bytes, length))),
+        Err(ParseError::More(..) | ParseError::BufferTooShort | ParseError::BufferEmpty) if read.len() < 5 => Ok(None),
+        Err(error) => Err(error.into()),
     }
-    // The length has up to four bytes, of which the last has no highest bit.
-    let Some(last) = read.iter().skip(1).take(4).position(|byte| byte & 0x80 == 0) else {
-        return if read.len() < 5 { Ok(None) } else { Err(Violation("a length has more than four bytes".to_owned())) };
-    };
-    let name = last + 2;
-    let Some(length) = read.get(name..name + 2) else { return Ok(None) };
-    let length = usize::from(u16::from_be_bytes([length[0], length[1]]));
-    if length > 6 {
-        return Err(Violation("the name of the protocol is not MQTT".to_owned()));
+}
+
+/// The first byte of an MQTT 3.1 packet, as 3.1.1 requires it. Version 3.1 ignores the flags that a packet does not use,
+/// and sets DUP when it repeats a PUBREL, SUBSCRIBE or UNSUBSCRIBE.
+fn without_unused_flags(first: u8) -> u8 {
+    match first & 0xF0 {
+        PUBLISH if first & QOS == 0 => first & !DUP,
+        PUBLISH => first,
+        kind @ (0x60 | 0x80 | 0xA0) => kind | AT_LEAST_ONCE,
+        kind => kind,
     }
-    let level = name + 2 + length;
-    if read.len() <= level {
-        return Ok(None);
-    }
-    read[level] &= 0x7F;
-    let protocol = String::from_utf8_lossy(&read[name + 2..level]).into_owned();
-    Ok(Some((protocol, read[level])))
 }
 
 fn put_length(out: &mut Vec<u8>, mut length: usize) {
@@ -278,20 +282,6 @@ mod tests {
     }
 
     #[test]
-    fn the_level_of_a_bridge_is_read_without_its_highest_bit() {
-        let mut read = BytesMut::from(&b"\x10\x10\x00\x04MQTT\x84\x02\x00\x3c\x00\x04edge"[..]);
-        assert_eq!(protocol(&mut read).unwrap(), Some(("MQTT".to_owned(), 4)));
-        assert!(matches!(
-            Cutter::default().next(&mut read, 0).unwrap(),
-            Some(Received::Packet(MqttPacket::Connect3(connect))) if connect.client_id == "edge"
-        ));
-        let mut five = BytesMut::from(&b"\x10\x10\x00\x04MQTT\x05"[..]);
-        assert_eq!(protocol(&mut five).unwrap(), Some(("MQTT".to_owned(), 5)));
-        assert!(protocol(&mut BytesMut::from(&b"GET / HTTP/1.1"[..])).is_err());
-        assert_eq!(protocol(&mut BytesMut::from(&b"\x10\x10\x00\x04MQ"[..])).unwrap(), None);
-    }
-
-    #[test]
     fn long_packets_and_lengths_are_refused_before_they_arrive() {
         for start in [&b"\x82\xff\xff\xff\x7f"[..], b"\x10\xff\xff\xff\x7f", b"\x30\xff\xff\xff\xff\x01"] {
             assert!(Cutter::default().next(&mut BytesMut::from(start), 1000).is_err(), "{start:?}");
@@ -314,7 +304,6 @@ mod tests {
         #[test]
         fn any_bytes_are_read_or_refused(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             let mut read = BytesMut::from(&bytes[..]);
-            let _ = protocol(&mut read);
             let mut cutter = Cutter::default();
             while let Ok(Some(_)) = cutter.next(&mut read, 50) {}
         }

@@ -1,6 +1,14 @@
 //! Why a client gets no session.
 
 use std::borrow::Cow;
+use std::sync::LazyLock;
+use std::time::Instant;
+
+use crate::access::ClientConnection;
+use crate::base::telemetry::Throttle;
+
+/// Limits the log lines about refused clients and subscriptions.
+pub(super) static REFUSING: LazyLock<Throttle> = LazyLock::new(|| Throttle::new(20));
 
 /// Why a client is not let in.
 #[derive(Debug)]
@@ -30,5 +38,12 @@ impl Refusal {
     /// A refusal with its reason.
     pub fn new(code: RefusalCode, reason: impl Into<Cow<'static, str>>) -> Self {
         Self { code, reason: reason.into() }
+    }
+}
+
+/// Logs why a client could not connect. `client` is empty if its id is not known.
+pub(super) fn log_refusal(client: &str, peer: &ClientConnection, reason: &str) {
+    if let Some(suppressed) = REFUSING.pass(Instant::now()) {
+        tracing::warn!(client, address = %peer, %reason, suppressed, "an MQTT client was refused");
     }
 }

@@ -56,10 +56,13 @@ impl Server {
                 return Ok(opened);
             }
         }
-        Err(Refusal::new(
-            RefusalCode::Credentials,
-            "no such user, a wrong password, or a token that is none of this gateway",
-        ))
+        let reason = match (&login.user, &login.password) {
+            (None, None) => "it has sent no user name, password or certificate",
+            (None, Some(_)) => "it has sent no user name, and its password is not a token of this gateway",
+            (Some(_), None) => "it has sent a user name but no password",
+            (Some(_), Some(_)) => "no such user, a wrong password, or a token that is none of this gateway",
+        };
+        Err(Refusal::new(RefusalCode::Credentials, reason))
     }
 
     pub(super) fn patience(&self) -> Duration {

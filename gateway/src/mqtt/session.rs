@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use tokio_util::sync::CancellationToken;
 
 use super::client_ids::{ClientIds, Place};
 use super::refusal::Refusal;
@@ -19,12 +20,23 @@ pub struct Login {
     pub client_id: String,
     /// Whether the client has named itself.
     pub is_named: bool,
-    /// The user name.
+    /// The clean-session flag.
+    pub clean_session: bool,
+    /// The user name, unless it is missing or empty.
     pub user: Option<String>,
-    /// The password.
+    /// The password, unless it is missing or empty.
     pub password: Option<Vec<u8>>,
     /// The common name in the certificate that the client has shown; empty if that has none.
     pub certificate: Option<String>,
+}
+
+impl Login {
+    /// The password as a token: without the line break of a file that it was read from, or the NUL that ends a C string.
+    #[must_use]
+    pub fn token(&self) -> Option<&str> {
+        let password = str::from_utf8(self.password.as_deref()?).ok()?;
+        Some(password.trim_matches(|char: char| char.is_ascii_whitespace() || char == '\0'))
+    }
 }
 
 /// The session of a client, and its hold on the client id.
@@ -93,6 +105,16 @@ pub enum Event {
     End(Cow<'static, str>),
 }
 
+/// What a session needs to finish its publications after its connection has ended.
+pub struct Drain {
+    /// The next connection with this client id waits until this is dropped.
+    pub place: Place,
+    /// Cancelled when the gateway stops.
+    pub stopping: CancellationToken,
+    /// Whether a newer connection took over before everything that the client had sent was read.
+    pub has_unread: bool,
+}
+
 /// One client of a protocol family.
 pub trait Session: Send {
     /// What the log calls the client, where the id in its CONNECT does not count.
@@ -112,6 +134,16 @@ pub trait Session: Send {
     /// Whether the client is not to be heard until a publication is done.
     fn is_busy(&self) -> bool {
         false
+    }
+
+    /// Whether publications wait for a rate limit. If the connection ends then, [`Session::drain`] finishes them.
+    fn is_throttled(&self) -> bool {
+        false
+    }
+
+    /// Carries out the publications that wait for a rate limit, however long that takes. They are not acknowledged.
+    fn drain(&mut self, _drain: Drain) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
     }
 
     /// Whether the client's will is carried out.

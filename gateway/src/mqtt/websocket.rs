@@ -10,6 +10,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use bytes::{Buf as _, Bytes};
 use futures_util::{SinkExt as _, StreamExt as _};
+use hyper::header::SEC_WEBSOCKET_PROTOCOL;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_tungstenite::WebSocketStream;
@@ -23,8 +24,9 @@ use crate::http::upgrade;
 
 /// The path of the endpoint.
 pub(crate) const PATH: &str = "/mqtt";
-/// The name of MQTT as a subprotocol.
+/// The subprotocols of MQTT 3.1.1 and 3.1. Either is accepted for both versions.
 const SUBPROTOCOL: &str = "mqtt";
+const SUBPROTOCOL_3_1: &str = "mqttv3.1";
 /// Largest message that a client may send. It may cut its packets where it likes.
 const MESSAGE_BYTES: usize = 1 << 20;
 /// Largest message that a client is sent, so that one who reads slowly is seen to read.
@@ -41,7 +43,10 @@ pub fn router<E: IntoResponse + 'static>(server: Server, refuse: fn(Problem) -> 
 
 fn connect(server: &Server, mut request: Request) -> Result<Response, Problem> {
     upgrade::check_request(&request)?;
-    let answer = upgrade::answer(&request, Some(SUBPROTOCOL))?;
+    let mut answer = upgrade::answer(&request, Some(SUBPROTOCOL))?;
+    if !answer.headers().contains_key(SEC_WEBSOCKET_PROTOCOL) {
+        answer = upgrade::answer(&request, Some(SUBPROTOCOL_3_1))?;
+    }
     // The HTTP connection counts as closed once it is upgraded.
     let peer = peer(request.extensions())?.upgraded();
     let upgrade = hyper::upgrade::on(&mut request);
@@ -111,6 +116,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Stream<S> {
 fn failed(error: Error) -> io::Error {
     match error {
         Error::Io(error) => error,
+        Error::Capacity(error) => io::Error::new(io::ErrorKind::InvalidData, error),
         other => io::Error::other(other),
     }
 }

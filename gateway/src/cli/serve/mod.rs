@@ -25,7 +25,7 @@ use crate::base::supervisor::supervised;
 use crate::base::telemetry;
 use crate::cumulocity::alarms::unavailability;
 use crate::cumulocity::error::ApiError;
-use crate::cumulocity::mqtt::Clients;
+use crate::cumulocity::mqtt::{Clients, remove_temporary_consumers};
 use crate::cumulocity::notifications::stored_subscriptions::load_plugins;
 use crate::cumulocity::routes::shortcuts;
 use crate::dsh;
@@ -139,6 +139,7 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     app.ngsi.start();
     let stop = app.dsh.closing.clone();
     let router = routes::router(&app);
+    remove_temporary_consumers(&app.cumulocity).await;
     let clients = Clients::new(app.cumulocity.clone(), app.clone(), router.clone(), base_url);
     let mqtt = mqtt::Server::new(vec![Box::new(dsh::mqtt::Clients(app.dsh.clone())), Box::new(clients)], limits.head);
     let router = router.merge(mqtt::websocket::router(mqtt.clone(), ApiError::from));

@@ -10,6 +10,7 @@ mod requests;
 mod row_topics;
 mod session;
 mod smartrest;
+mod temporary_consumer;
 mod topic_consumer;
 mod topic_names;
 
@@ -34,6 +35,7 @@ use crate::mqtt::refusal::{Refusal, RefusalCode};
 use crate::mqtt::session::{Door, Login, Opened, Session};
 
 pub(crate) use self::operation_topic::announcements;
+pub use self::temporary_consumer::remove_temporary_consumers;
 
 /// Makes users for devices that have shown a certificate.
 pub trait Registration: Send + Sync {
@@ -68,6 +70,13 @@ impl Door for Clients {
                 }
                 // A device is the same whatever else its client id says.
                 Identity::User(Principal { tenant, user, .. }) => {
+                    // A token names its consumer, but a user's session is found by the client id.
+                    if !login.is_named && !login.clean_session {
+                        return Err(Refusal::new(
+                            RefusalCode::ClientId,
+                            "a client without an id needs a clean session",
+                        ));
+                    }
                     let serial = serial(&login.client_id);
                     if serial.is_empty() || is_too_long(serial) {
                         let reason =
@@ -79,9 +88,7 @@ impl Door for Clients {
             };
             let place = clients.take(&id).await?;
             let session = match identity {
-                Identity::Consumer(claims) => {
-                    ClientSession::of_token(self.app.clone(), &login.client_id, claims).await?
-                }
+                Identity::Consumer(claims) => ClientSession::of_token(self.app.clone(), login, claims).await?,
                 Identity::User(principal) => {
                     let tenant = principal.tenant.clone();
                     let Some(user) = LastingLogin::new(&self.app.auth, principal) else { return Ok(None) };
@@ -107,7 +114,7 @@ impl Clients {
             return Ok(Some(Identity::User(self.certified(login, name).await?)));
         }
         let password = login.password.as_deref().unwrap_or_default();
-        if let Some(token) = str::from_utf8(password).ok().filter(|password| password.matches('.').count() == 2) {
+        if let Some(token) = login.token().filter(|token| token.matches('.').count() == 2) {
             match self.app.tokens.verify(token, self.app.clock.now_ms()) {
                 Ok(claims) => return Ok(Some(Identity::Consumer(claims))),
                 Err(error @ TokenError::Expired { .. }) => {

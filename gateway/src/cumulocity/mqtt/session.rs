@@ -8,8 +8,8 @@ use futures_util::future::{BoxFuture, pending, select_all};
 
 use super::device_session::DeviceSession;
 use super::identity::Identity;
-use super::publications::OF_BROKERS;
 use super::requests::{PAYLOAD_BYTES, REVOKED, Requests};
+use super::temporary_consumer::{is_name_char, is_temporary, temporary_name};
 use super::topic_consumer::{PREFIX, TopicConsumer};
 use super::topic_names::advice;
 use crate::access::{ConsumerClaims, Principal, Role};
@@ -24,16 +24,17 @@ use crate::mqtt::session::{Denied, Event, Login, Publication, Receipt, Session};
 
 /// Topics that a client can have at a time.
 const TOPICS: usize = 100;
+/// Longest name of a consumer.
+const NAME_CHARS: usize = 255;
 
 pub(super) struct ClientSession {
     app: Arc<App>,
     client_id: Box<str>,
+    clean_session: bool,
     who: Who,
     consumers: Vec<TopicConsumer>,
     /// Of the next consumer.
     number: u32,
-    /// Publications that are done.
-    published: usize,
     /// Why the connection has to end.
     end: Option<Cow<'static, str>>,
 }
@@ -48,10 +49,10 @@ enum Who {
 impl ClientSession {
     /// The session of an exclusive consumer has it from now on, so that a second client is refused at once. A shared one has its share
     /// when it subscribes, since messages would wait for a client that never does.
-    pub(super) async fn of_token(app: Arc<App>, client_id: &str, claims: ConsumerClaims) -> Result<Self, Refusal> {
-        let who = connecting(&app, &claims, client_id.into())
+    pub(super) async fn of_token(app: Arc<App>, login: &Login, claims: ConsumerClaims) -> Result<Self, Refusal> {
+        let who = connecting(&app, &claims, login.client_id.as_str().into())
             .map_err(|reason| Refusal::new(RefusalCode::Credentials, reason))?;
-        let mut session = Self::new(app, client_id, Who::Consumer(claims));
+        let mut session = Self::new(app, login, Who::Consumer(claims));
         if who.kind == Kind::Exclusive {
             let refused = |reason| Refusal::new(RefusalCode::NotAuthorized, reason);
             session.attach(who).await.map_err(refused)?;
@@ -62,11 +63,39 @@ impl ClientSession {
     pub(super) fn of_user(app: Arc<App>, login: &Login, tenant: Tenant, requests: Requests) -> Self {
         let identity = || Identity::new(app.clone(), tenant, requests.clone(), &login.client_id);
         let device = login.is_named.then(|| Box::new(DeviceSession::new(app.clone(), identity())));
-        Self::new(app, &login.client_id, Who::User(requests, device))
+        Self::new(app, login, Who::User(requests, device))
     }
 
-    fn new(app: Arc<App>, client_id: &str, who: Who) -> Self {
-        Self { app, client_id: client_id.into(), who, consumers: Vec::new(), number: 0, published: 0, end: None }
+    fn new(app: Arc<App>, login: &Login, who: Who) -> Self {
+        let (client_id, clean_session) = (login.client_id.as_str().into(), login.clean_session);
+        Self { app, client_id, clean_session, who, consumers: Vec::new(), number: 0, end: None }
+    }
+
+    /// The name of a user's consumer. An id of letters and digits, as tokens name consumers too, is durable whatever the
+    /// clean-session flag says. Other ids follow the flag: libraries make up a new one for each run, and durable consumers
+    /// that nobody returns to would fill the topic.
+    fn consumer_name(&self) -> Result<Box<str>, Cow<'static, str>> {
+        let id = &self.client_id;
+        if self.clean_session && check_name("subscriber", id).is_err() {
+            Ok(temporary_name(id))
+        } else if id.len() <= NAME_CHARS && id.chars().all(is_name_char) {
+            Ok(id.clone())
+        } else {
+            Err(format!(
+                "without a clean session the client id names the consumer, so it can have at most {NAME_CHARS} letters, \
+                 digits and - _ . : @"
+            )
+            .into())
+        }
+    }
+
+    /// A clean session discards the durable consumer that the client id had on this topic, unless that is in use.
+    async fn discard_durable_consumer(&mut self, topic: &Arc<TopicKey>) -> Result<(), Cow<'static, str>> {
+        let consumers = self.app.topics.topic_figures(topic).map(|topic| topic.consumers).unwrap_or_default();
+        if consumers.iter().any(|consumer| consumer.name == self.client_id && consumer.clients == 0) {
+            self.app.writer.unsubscribe(topic.clone(), &self.client_id).await.map_err(|error| error.to_string())?;
+        }
+        Ok(())
     }
 
     async fn attach(&mut self, who: Connecting) -> Result<&mut TopicConsumer, Cow<'static, str>> {
@@ -86,18 +115,13 @@ impl ClientSession {
             Who::User(requests, _) => {
                 let principal = consuming(requests)?;
                 check_name("subscription", name).map_err(|error| error.to_string())?;
-                check_name("subscriber", &self.client_id).map_err(|error| {
-                    format!(
-                        "{error}; the client id names the consumer, so set a fitting one, as with mosquitto_sub -i me"
-                    )
-                })?;
                 let topic = |non_persistent| {
                     Arc::new(TopicKey { tenant: principal.tenant.clone(), name: name.into(), non_persistent })
                 };
                 // Two topics can have this name, and only a token can say which is meant.
                 let routes = &self.app.routes;
                 let non_persistent = routes.feed(&topic(true)) && !routes.feed(&topic(false));
-                let (consumer, member) = (self.client_id.clone(), self.client_id.clone());
+                let (consumer, member) = (self.consumer_name()?, self.client_id.clone());
                 Ok(Connecting { topic: topic(non_persistent), consumer, kind: Kind::Exclusive, member })
             }
         }
@@ -123,7 +147,6 @@ impl Session for ClientSession {
     fn publish(&mut self, publication: Publication) -> Result<(), Cow<'static, str>> {
         match &mut self.who {
             Who::User(_, Some(device)) => device.publish(publication),
-            _ if publication.topic.starts_with(OF_BROKERS) => self.published += 1,
             Who::User(_, None) => {
                 return Err("the client id names the device, so set one, as with mosquitto_pub -i d:pump1".into());
             }
@@ -155,6 +178,9 @@ impl Session for ClientSession {
                 }
                 None => {
                     let who = self.wanted(name)?;
+                    if is_temporary(&who.consumer) {
+                        self.discard_durable_consumer(&who.topic).await?;
+                    }
                     self.attach(who).await?
                 }
             };
@@ -165,7 +191,7 @@ impl Session for ClientSession {
     }
 
     fn unsubscribe(&mut self, filter: &str) {
-        // What the client has not acknowledged comes again when it subscribes anew.
+        // A durable consumer stays: what the client has not acknowledged is redelivered when it resubscribes.
         self.consumers.retain(|consumer| &*consumer.topic != filter);
         if let Who::User(_, Some(device)) = &mut self.who {
             device.unsubscribe(filter);
@@ -186,7 +212,7 @@ impl Session for ClientSession {
     }
 
     fn ready(&mut self) -> BoxFuture<'_, ()> {
-        if self.published > 0 || self.end.is_some() {
+        if self.end.is_some() {
             return async {}.boxed();
         }
         let consumers = self.consumers.iter_mut().map(|consumer| consumer.ready().boxed());
@@ -213,8 +239,7 @@ impl Session for ClientSession {
                     return vec![Event::End(reason)];
                 }
             }
-            let mut events: Vec<Event> =
-                std::iter::repeat_with(|| Event::Published).take(std::mem::take(&mut self.published)).collect();
+            let mut events = Vec::new();
             if let Some(gone) = self.consumers.extract_if(.., |consumer| consumer.is_gone()).last() {
                 // The client connects anew, and begins with what comes from then on.
                 self.end = Some(format!("{} was unsubscribed", gone.topic).into());

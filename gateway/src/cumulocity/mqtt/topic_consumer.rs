@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::temporary_consumer::{TemporaryConsumer, is_temporary};
 use crate::cumulocity::App;
 use crate::line::backlog::Connecting;
 use crate::line::delivery::Delivery;
@@ -25,14 +26,19 @@ pub(super) struct TopicConsumer {
     delivery: Delivery,
     /// Whether the topic may hold something that was not looked at yet.
     more: bool,
+    _temporary: Option<TemporaryConsumer>,
 }
 
 impl TopicConsumer {
     pub(super) async fn attach(app: &App, who: Connecting, number: u32) -> Result<Self, AttachError> {
         let topic = format!("{PREFIX}{}", who.topic.name).into();
         let attached = app.writer.attach(who).await?;
+        let (key, name) = (attached.topic().key(), attached.consumer());
+        // The consumers of a non-persistent topic end with their connections anyway.
+        let temporary =
+            (is_temporary(name) && !key.non_persistent).then(|| TemporaryConsumer::new(app, key.clone(), name.into()));
         let delivery = Delivery::new(attached, app.bodies.clone(), &app.epochs);
-        Ok(Self { number, topic, acknowledged: true, subscribed: false, delivery, more: true })
+        Ok(Self { number, topic, acknowledged: true, subscribed: false, delivery, more: true, _temporary: temporary })
     }
 
     /// Whether the consumer was unsubscribed, which ends it.

@@ -24,7 +24,7 @@ impl Door for Clients {
     fn open<'a>(&'a self, login: &'a Login, clients: &'a ClientIds) -> BoxFuture<'a, Result<Option<Opened>, Refusal>> {
         async move {
             let Self(app) = self;
-            let Some(token) = login.password.as_deref().and_then(|password| str::from_utf8(password).ok()) else {
+            let Some(token) = login.token() else {
                 return Ok(None);
             };
             let claims = match app.access.tokens.verify_mqtt(token, app.clock.now_ms()) {

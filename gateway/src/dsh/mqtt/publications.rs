@@ -4,15 +4,17 @@ use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, MaybeDone, maybe_done};
+use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Sleep, sleep};
 
 use crate::base::telemetry::{RefusalReason, RefusedPublication};
+use crate::dsh::App;
 use crate::dsh::access::permissions::PREFIX;
-use crate::dsh::access::rates::Rates;
 use crate::dsh::access::tokens::MqttClaims;
 use crate::dsh::log::{Placing, Qos, Receipt, Refused};
 use crate::dsh::streams::{NewPublication, Publisher, Stream};
@@ -30,13 +32,20 @@ struct Sent {
 
 /// The publications of a client. They get their places in their order, and are done in it.
 pub(super) struct Publications {
+    app: Arc<App>,
+    claims: Arc<MqttClaims>,
     publisher: Publisher,
     /// The API client and the client id.
     client: String,
-    /// Those that have no place yet, the oldest first.
+    /// The client's lock. An earlier connection holds it until its publications are done, so that these cannot overtake them.
+    lock: MaybeDone<BoxFuture<'static, OwnedMutexGuard<()>>>,
+    /// Those that wait for the lock or the rate limit, the oldest first. The connection bounds them: it stops reading.
+    waiting: VecDeque<New>,
+    /// Until the rate allows the next one.
+    delay: Option<Pin<Box<Sleep>>>,
+    is_rate_limited: bool,
+    /// Those that have passed the rate limit and have no place yet, the oldest first.
     new: VecDeque<New>,
-    /// One that comes too early for the client's rate, and the time until it may go on.
-    early: Option<(New, Pin<Box<Sleep>>)>,
     /// The one that is getting its place.
     placing: Option<(Sent, Placing)>,
     /// Those that have theirs, with what tells when they are on the disk, if the client waits for that.
@@ -47,31 +56,88 @@ pub(super) struct Publications {
 }
 
 impl Publications {
-    pub(super) fn new(claims: &MqttClaims) -> Self {
-        let publisher = Publisher::client(&claims.tenant, &claims.client_id);
-        let (new, placed) = (VecDeque::new(), VecDeque::new());
+    pub(super) fn new(app: Arc<App>, claims: Arc<MqttClaims>) -> Self {
         let client = format!("{}/{}", claims.tenant, claims.client_id);
-        Self { publisher, client, new, early: None, placing: None, placed, done: 0, failure: None }
-    }
-
-    /// Takes the next one, which counts for the client's rate.
-    pub(super) fn push(&mut self, new: New, rates: &Rates, claims: &MqttClaims) {
-        match rates.take(claims) {
-            Ok(()) => self.new.push_back(new),
-            Err(pause) => self.early = Some((new, Box::pin(sleep(pause)))),
+        let (locks, key) = (app.clone(), client.clone());
+        Self {
+            publisher: Publisher::client(&claims.tenant, &claims.client_id),
+            app,
+            claims,
+            client,
+            lock: maybe_done(async move { locks.access.publishers.lock(key).await }.boxed()),
+            waiting: VecDeque::new(),
+            delay: None,
+            is_rate_limited: true,
+            new: VecDeque::new(),
+            placing: None,
+            placed: VecDeque::new(),
+            done: 0,
+            failure: None,
         }
     }
 
-    /// Whether the client has to wait before it publishes more.
-    pub(super) fn is_held_up(&self) -> bool {
-        self.early.is_some()
+    /// Takes the next one, which counts for the client's rate.
+    pub(super) fn push(&mut self, new: New) {
+        self.waiting.push_back(new);
+        // No waker is needed: the connection calls `poll_ready` next.
+        self.admit(&mut Context::from_waker(Waker::noop()));
+    }
+
+    /// Whether some wait for the rate limit, or for those of an earlier connection.
+    pub(super) fn is_throttled(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    /// Whether no earlier connection of the client has publications left.
+    pub(super) fn is_first(&self) -> bool {
+        matches!(self.lock, MaybeDone::Done(_))
+    }
+
+    /// Lets all pass at once. They would be lost if the gateway stopped before their time.
+    pub(super) fn lift_rate_limit(&mut self) {
+        (self.is_rate_limited, self.delay) = (false, None);
     }
 
     /// Ready once some are done.
-    pub(super) fn poll_ready(&mut self, context: &mut Context<'_>, rates: &Rates, claims: &MqttClaims) -> Poll<()> {
+    pub(super) fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        self.admit(context);
         // All that can do so get their places first, so that they share a commit.
-        while self.step(context, rates, claims).is_ready() {}
+        while self.step(context).is_ready() {}
         if self.done > 0 || self.failure.is_some() { Poll::Ready(()) } else { Poll::Pending }
+    }
+
+    /// Ready once all are done, or one has failed.
+    pub(super) fn poll_drained(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let _ = self.poll_ready(context);
+        let is_empty =
+            self.waiting.is_empty() && self.new.is_empty() && self.placing.is_none() && self.placed.is_empty();
+        if is_empty || self.failure.is_some() { Poll::Ready(()) } else { Poll::Pending }
+    }
+
+    /// Gives up those that still wait. Those with QoS 0 are counted, since the client does not send them again.
+    pub(super) fn discard_waiting(&mut self) {
+        let why = self.failure.as_deref().unwrap_or("its API client was deleted");
+        let mut lost = self.waiting.drain(..).filter(|(_, new)| new.qos == Qos::BestEffort);
+        let Some((stream, new)) = lost.next() else { return };
+        let (topic, payload) =
+            (&format!("{PREFIX}/{}/{}", stream.name, new.key), new.payload.as_deref().unwrap_or_default());
+        RefusedPublication {
+            reason: RefusalReason::Interrupted,
+            tenant: None,
+            client: &self.client,
+            topic,
+            payload,
+            why,
+        }
+        .record(1 + lost.count() as u64);
+    }
+
+    /// Reports that the connection ended with publications unread. How many is not known.
+    pub(super) fn count_unread(&self) {
+        let why =
+            "it connected again while its queue for the rate limit was full; publications beyond the queue are lost";
+        let reason = RefusalReason::Interrupted;
+        RefusedPublication { reason, tenant: None, client: &self.client, topic: "", payload: &[], why }.record(1);
     }
 
     /// How many are done since the last call, and why no more will be.
@@ -80,16 +146,26 @@ impl Publications {
         (std::mem::take(&mut self.done), self.failure.clone())
     }
 
-    fn step(&mut self, context: &mut Context<'_>, rates: &Rates, claims: &MqttClaims) -> Poll<()> {
+    /// Moves on as many of those that wait as the rate allows.
+    fn admit(&mut self, context: &mut Context<'_>) {
+        if self.failure.is_some() || self.lock.poll_unpin(context).is_pending() {
+            return;
+        }
+        while !self.waiting.is_empty() {
+            if self.delay.as_mut().is_some_and(|delay| delay.poll_unpin(context).is_pending()) {
+                return;
+            }
+            let delay = if self.is_rate_limited { self.app.access.rates.take(&self.claims).err() } else { None };
+            self.delay = delay.map(|delay| Box::pin(sleep(delay)));
+            if self.delay.is_none() {
+                self.new.extend(self.waiting.pop_front());
+            }
+        }
+    }
+
+    fn step(&mut self, context: &mut Context<'_>) -> Poll<()> {
         if self.failure.is_some() {
             return Poll::Pending;
-        }
-        if let Some((new, mut pause)) = self.early.take() {
-            if pause.poll_unpin(context).is_ready() {
-                self.push(new, rates, claims);
-                return Poll::Ready(());
-            }
-            self.early = Some((new, pause));
         }
         if let Some((_, placing)) = &mut self.placing {
             if let Poll::Ready(receipt) = placing.poll_unpin(context)

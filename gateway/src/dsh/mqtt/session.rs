@@ -2,7 +2,9 @@
 
 use std::borrow::Cow;
 use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -16,21 +18,23 @@ use crate::dsh::access::tokens::MqttClaims;
 use crate::dsh::live::{check_filter, check_key};
 use crate::dsh::log::Qos;
 use crate::dsh::streams::NewPublication;
-use crate::mqtt::session::{Denied, Event, Publication, Receipt, Session};
+use crate::mqtt::session::{Denied, Drain, Event, Publication, Receipt, Session};
 
 /// Longest payload of a publication.
 const PAYLOAD_BYTES: usize = 128 << 10;
 
 pub(super) struct ClientSession {
     app: Arc<App>,
-    claims: MqttClaims,
+    claims: Arc<MqttClaims>,
     publications: Publications,
     deliveries: Deliveries,
 }
 
 impl ClientSession {
     pub(super) fn new(app: Arc<App>, claims: MqttClaims) -> Self {
-        let (publications, deliveries) = (Publications::new(&claims), Deliveries::new(app.streams.clone()));
+        let claims = Arc::new(claims);
+        let publications = Publications::new(app.clone(), claims.clone());
+        let deliveries = Deliveries::new(app.streams.clone());
         Self { app, claims, publications, deliveries }
     }
 
@@ -74,12 +78,42 @@ impl Session for ClientSession {
     fn publish(&mut self, publication: Publication) -> Result<(), Cow<'static, str>> {
         self.check_client()?;
         let new = self.read(publication)?;
-        self.publications.push(new, &self.app.access.rates, &self.claims);
+        self.publications.push(new);
         Ok(())
     }
 
     fn is_busy(&self) -> bool {
-        self.publications.is_held_up() || self.deliveries.is_held_up()
+        self.deliveries.is_held_up()
+    }
+
+    fn is_throttled(&self) -> bool {
+        self.publications.is_throttled()
+    }
+
+    fn drain(&mut self, Drain { place, stopping, has_unread }: Drain) -> BoxFuture<'_, ()> {
+        async move {
+            // Ends the subscriptions.
+            self.deliveries = Deliveries::new(self.app.streams.clone());
+            if has_unread {
+                self.publications.count_unread();
+            }
+            let (mut place, mut stopping) = (Some(place), pin!(stopping.cancelled().fuse()));
+            poll_fn(|context| {
+                if self.check_client().is_err() {
+                    return Poll::Ready(());
+                }
+                if stopping.poll_unpin(context).is_ready() {
+                    self.publications.lift_rate_limit();
+                }
+                let drained = self.publications.poll_drained(context);
+                // The next connection may begin once no earlier one is draining, so a client has at most two queues.
+                place.take_if(|_| self.publications.is_first());
+                drained
+            })
+            .await;
+            self.publications.discard_waiting();
+        }
+        .boxed()
     }
 
     fn keeps_will(&self) -> bool {
@@ -123,7 +157,7 @@ impl Session for ClientSession {
 
     fn ready(&mut self) -> BoxFuture<'_, ()> {
         poll_fn(move |context| {
-            let published = self.publications.poll_ready(context, &self.app.access.rates, &self.claims);
+            let published = self.publications.poll_ready(context);
             if published.is_ready() { published } else { self.deliveries.poll_filled(context) }
         })
         .boxed()

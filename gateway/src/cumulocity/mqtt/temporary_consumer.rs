@@ -1,0 +1,76 @@
+//! Consumers that end with the connection of their MQTT client, because it has asked for a clean session.
+//!
+//! They are ordinary consumers of a persistent topic, so a slow client misses nothing while it is connected. Their names
+//! contain [`MARK`], which no other consumer's can; by that, a start finds those that a crash has left behind.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::runtime::Handle;
+
+use crate::base::random::random;
+use crate::cumulocity::App;
+use crate::line::backlog::TopicKey;
+use crate::line::writer::{Refused, Writer};
+
+const MARK: char = '~';
+/// Characters of the client id in a name.
+const ID_CHARS: usize = 64;
+/// Between attempts to remove a consumer while the store fails.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Removes the consumer when it is dropped.
+pub(super) struct TemporaryConsumer {
+    writer: Writer,
+    topic: Arc<TopicKey>,
+    name: Box<str>,
+}
+
+impl TemporaryConsumer {
+    pub(super) fn new(app: &App, topic: Arc<TopicKey>, name: Box<str>) -> Self {
+        Self { writer: app.writer.clone(), topic, name }
+    }
+}
+
+impl Drop for TemporaryConsumer {
+    fn drop(&mut self) {
+        if let Ok(runtime) = Handle::try_current() {
+            runtime.spawn(remove(self.writer.clone(), self.topic.clone(), self.name.clone()));
+        }
+    }
+}
+
+/// Whether a client id may have this character in the name of a consumer. These are safe in URLs and terminals.
+pub(super) fn is_name_char(char: char) -> bool {
+    char.is_ascii_alphanumeric() || matches!(char, '-' | '_' | '.' | ':' | '@')
+}
+
+/// A new name for a temporary consumer. It is unique, so that removing it cannot affect the client's next connection.
+pub(super) fn temporary_name(client_id: &str) -> Box<str> {
+    let id: String = client_id.chars().take(ID_CHARS).map(|char| if is_name_char(char) { char } else { '_' }).collect();
+    format!("{id}{MARK}{:08x}", u32::from_be_bytes(random())).into()
+}
+
+/// Whether this name is one of [`temporary_name`].
+pub(super) fn is_temporary(name: &str) -> bool {
+    name.contains(MARK)
+}
+
+/// Removes the temporary consumers of an earlier run. Call it before clients can connect.
+pub async fn remove_temporary_consumers(app: &App) {
+    for topic in app.topics.figures(None) {
+        for consumer in topic.consumers.into_iter().filter(|consumer| is_temporary(&consumer.name)) {
+            // A store that takes no writes must not prevent the start.
+            if app.writer.unsubscribe(topic.key.clone(), &consumer.name).await.is_err() {
+                tokio::spawn(remove(app.writer.clone(), topic.key.clone(), consumer.name));
+            }
+        }
+    }
+}
+
+async fn remove(writer: Writer, topic: Arc<TopicKey>, name: Box<str>) {
+    // If the gateway is stopping, the next start removes it.
+    while !matches!(writer.unsubscribe(topic.clone(), &name).await, Ok(_) | Err(Refused::Stopping)) {
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+}

@@ -1,0 +1,205 @@
+//! The first packet of a connection.
+//!
+//! It is parsed here and not by flowsdk, because widely used clients depart from MQTT 3.1.1 in ways that are unambiguous
+//! and harmless, and because an operator needs to know exactly why a client cannot connect.
+
+use bytes::BytesMut;
+
+use super::packets::{Version, Violation, fixed_header};
+
+const CONNECT: u8 = 0x10;
+/// Longest CONNECT: a password may be a token of 64 KiB, and there is some room for the rest.
+const CONNECT_BYTES: usize = 80 << 10;
+/// The bit that Mosquitto's bridges set in the protocol level.
+const BRIDGE: u8 = 0x80;
+
+const RESERVED: u8 = 0x01;
+const CLEAN_SESSION: u8 = 0x02;
+const WILL: u8 = 0x04;
+const WILL_QOS: u8 = 0x18;
+const PASSWORD: u8 = 0x40;
+const USER: u8 = 0x80;
+
+/// A CONNECT packet. Empty credentials count as absent: clients differ in which of the two they send for "none".
+pub(super) struct Connect {
+    pub(super) version: Version,
+    pub(super) clean_session: bool,
+    /// Seconds; 0 turns it off.
+    pub(super) keep_alive: u16,
+    pub(super) client_id: String,
+    pub(super) will: Option<Will>,
+    pub(super) user: Option<String>,
+    pub(super) password: Option<Vec<u8>>,
+}
+
+/// The last will of a client.
+pub(super) struct Will {
+    pub(super) topic: String,
+    pub(super) message: Vec<u8>,
+}
+
+/// Why the first packet is not accepted.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum ConnectError {
+    /// The client gets CONNACK 1.
+    UnsupportedVersion(String),
+    /// The connection is closed without a CONNACK.
+    Malformed(Violation),
+}
+
+impl From<Violation> for ConnectError {
+    fn from(violation: Violation) -> Self {
+        Self::Malformed(violation)
+    }
+}
+
+/// Takes the CONNECT from the start of `input`; `None` until all of it has arrived.
+pub(super) fn read(input: &mut BytesMut) -> Result<Option<Connect>, ConnectError> {
+    let first = match input[..] {
+        [] => return Ok(None),
+        [0x16, 0x03, ..] => return Err(malformed("it starts a TLS handshake; use the port of mqtt.mqtts_addr")),
+        [first, ..] if first & 0xF0 == CONNECT => first,
+        [b'G', b'E', b'T', b' ', ..] => {
+            return Err(malformed("it sends HTTP; MQTT over WebSocket is at the path /mqtt of the HTTP port"));
+        }
+        _ => return Err(malformed("the first packet is not a CONNECT")),
+    };
+    let Some((header, length)) = fixed_header(input)? else { return Ok(None) };
+    if length > CONNECT_BYTES {
+        return Err(malformed(format!("its CONNECT has {length} bytes, at most {CONNECT_BYTES} are allowed")));
+    }
+    if input.len() < header + length {
+        return Ok(None);
+    }
+    let packet = input.split_to(header + length);
+    parse(first, Fields(&packet[header..])).map(Some)
+}
+
+fn parse(first: u8, mut fields: Fields<'_>) -> Result<Connect, ConnectError> {
+    let name = fields.bytes("protocol name")?;
+    let [level] = fields.array("protocol level")?;
+    let version = match (name, level & !BRIDGE) {
+        (b"MQIsdp", 3) => Version::V3_1,
+        (b"MQTT", 4) => Version::V3_1_1,
+        (b"MQTT", 5) => return Err(unsupported("MQTT 5")),
+        (name, _) if name.len() > b"MQIsdp".len() => return Err(malformed("the name of the protocol is not MQTT")),
+        (name, level) => return Err(unsupported(&format!("\"{}\" level {level}", name.escape_ascii()))),
+    };
+    let [flags] = fields.array("connect flags")?;
+    // MQTT 3.1 ignores these bits.
+    if version == Version::V3_1_1 && (first != CONNECT || flags & RESERVED != 0) {
+        return Err(malformed("its CONNECT has a reserved flag set"));
+    }
+    let keep_alive = u16::from_be_bytes(fields.array("keep-alive time")?);
+    let client_id = fields.text("client id")?;
+    // Some embedded clients set the QoS and retain bits of the will although they have none.
+    let will = if flags & WILL == 0 { None } else { will(flags, &mut fields)? };
+    // MQTT 3.1 allows a flag without its field. A password without the user name flag is what rumqttc sends for an empty
+    // user name, as in KPN's SDK; MQTT 5 allows that, too.
+    let has = |flag: u8, fields: &Fields<'_>| flags & flag != 0 && !(version == Version::V3_1 && fields.0.is_empty());
+    let user = if has(USER, &fields) { fields.text("user name")? } else { String::new() };
+    let password = if has(PASSWORD, &fields) { fields.bytes("password")? } else { &[] };
+    if !fields.0.is_empty() {
+        return Err(malformed(format!("its CONNECT has {} bytes more than its flags announce", fields.0.len())));
+    }
+    Ok(Connect {
+        version,
+        clean_session: flags & CLEAN_SESSION != 0,
+        keep_alive,
+        client_id,
+        will,
+        user: (!user.is_empty()).then_some(user),
+        password: (!password.is_empty()).then(|| password.to_vec()),
+    })
+}
+
+/// An empty topic stands for no will: that is what a client sends whose will setting was left blank.
+fn will(flags: u8, fields: &mut Fields<'_>) -> Result<Option<Will>, ConnectError> {
+    let (topic, message) = (fields.text("will topic")?, fields.bytes("will message")?.to_vec());
+    if flags & WILL_QOS == WILL_QOS {
+        return Err(malformed("its will has QoS 3"));
+    }
+    if topic.contains(['+', '#']) {
+        return Err(malformed("its will topic has a wildcard"));
+    }
+    Ok((!topic.is_empty()).then_some(Will { topic, message }))
+}
+
+/// The unread part of a CONNECT.
+struct Fields<'a>(&'a [u8]);
+
+impl<'a> Fields<'a> {
+    fn array<const N: usize>(&mut self, field: &str) -> Result<[u8; N], ConnectError> {
+        let (array, rest) = self.0.split_first_chunk().ok_or_else(|| too_short(field))?;
+        self.0 = rest;
+        Ok(*array)
+    }
+
+    fn bytes(&mut self, field: &str) -> Result<&'a [u8], ConnectError> {
+        let length = u16::from_be_bytes(self.array(field)?);
+        self.0.split_off(..usize::from(length)).ok_or_else(|| too_short(field))
+    }
+
+    fn text(&mut self, field: &str) -> Result<String, ConnectError> {
+        match str::from_utf8(self.bytes(field)?) {
+            Ok(text) if text.contains('\0') => Err(malformed(format!("its {field} contains a NUL character"))),
+            Ok(text) => Ok(text.to_owned()),
+            Err(_) => Err(malformed(format!("its {field} is not UTF-8"))),
+        }
+    }
+}
+
+fn malformed(reason: impl Into<String>) -> ConnectError {
+    Violation(reason.into()).into()
+}
+
+fn too_short(field: &str) -> ConnectError {
+    malformed(format!("its CONNECT is too short for the {field}"))
+}
+
+fn unsupported(protocol: &str) -> ConnectError {
+    ConnectError::UnsupportedVersion(format!("{protocol} is not supported: use MQTT 3.1.1 or 3.1"))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use flowsdk::mqtt_serde::control_packet::MqttControlPacket as _;
+    use flowsdk::mqtt_serde::mqttv3::connect::{self as flowsdk_connect, MqttConnect};
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn a_valid_connect_is_read_once_it_is_complete(
+            client_id in "[^\\x00]{0,60}",
+            will in prop::option::of(("[a-z/]{1,9}", any::<Vec<u8>>())),
+            login in prop::option::of(("[^\\x00]{1,9}", prop::collection::vec(any::<u8>(), 1..200))),
+            keep_alive: u16,
+        ) {
+            let mut sent = MqttConnect::new(client_id, keep_alive, true);
+            sent.will = will.clone().map(|(topic, message)| flowsdk_connect::Will { retain: true, qos: 1, topic, message });
+            (sent.username, sent.password) = login.unzip();
+            let bytes = sent.to_bytes().unwrap();
+            for end in 0..bytes.len() {
+                prop_assert!(read(&mut BytesMut::from(&bytes[..end])).unwrap().is_none());
+            }
+            let mut input = BytesMut::from(&[&bytes[..], b"\xc0\x00"].concat()[..]);
+            let connect = read(&mut input).unwrap().unwrap();
+            prop_assert_eq!(&input[..], b"\xc0\x00");
+            prop_assert_eq!(connect.will.map(|will| (will.topic, will.message)), will);
+            prop_assert_eq!(
+                (connect.client_id, connect.keep_alive, connect.user, connect.password),
+                (sent.client_id, keep_alive, sent.username, sent.password)
+            );
+        }
+
+        #[test]
+        fn a_complete_packet_is_accepted_or_refused(rest in prop::collection::vec(prop_oneof![0..3u8, any::<u8>()], 0..40)) {
+            let header = [CONNECT, u8::try_from(7 + rest.len()).unwrap()];
+            let packet = [&header[..], b"\x00\x04MQTT\x04", &rest].concat();
+            prop_assert!(!matches!(read(&mut BytesMut::from(&packet[..])), Ok(None)));
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! Publications that wait for `dsh.messages_per_second`.
+
+use std::ops::Range;
+use std::time::{Duration, Instant};
+
+use flowsdk::mqtt_serde::control_packet::MqttControlPacket as _;
+use tokio::time::timeout;
+
+use super::*;
+use crate::harness::eventually;
+
+const REFUSED: &str = "tidegate_publications_refused_total";
+
+async fn site(rate: u32) -> Site {
+    Site::of(Gateway::setup().config(&format!("[dsh]\nmessages_per_second = {rate}\n"))).await
+}
+
+async fn burst(client: &mut Mqtt, numbers: Range<usize>) {
+    let packet = |number: usize| MqttPublish::new("/tt/s/a".into(), 0, number.to_string().into(), None, false, false);
+    client.send_bytes(&numbers.flat_map(|number| packet(number).to_bytes().unwrap()).collect::<Vec<_>>()).await;
+}
+
+async fn records(site: &Site) -> usize {
+    let answer = site.gateway.get("/tidegate/v1/streams/s/records?origin=dsh&max=1000").await.expect(200).json();
+    answer["records"].as_array().unwrap().len()
+}
+
+#[tokio::test]
+async fn pings_are_answered_while_publications_wait() {
+    let site = site(20).await;
+    let mut client = site.client("one").await;
+    client.subscribe("/tt/s/a", 0).await;
+    burst(&mut client, 0..80).await;
+    client.send(&MqttPingReq::new()).await;
+    let mut arrived = 0;
+    let mut before_pong = None;
+    while arrived < 80 || before_pong.is_none() {
+        match client.next().await.unwrap() {
+            MqttPacket::PingResp3(_) => before_pong = Some(arrived),
+            MqttPacket::Publish3(message) if message.payload == arrived.to_string().as_bytes() => arrived += 1,
+            other => panic!("{other:?} after {arrived} messages"),
+        }
+    }
+    assert!(before_pong.unwrap() < 40, "PINGRESP came after {before_pong:?} messages");
+}
+
+#[tokio::test]
+async fn a_new_connection_neither_loses_nor_overtakes_waiting_publications() {
+    let site = site(10).await;
+    let mut watcher = site.client("watcher").await;
+    watcher.subscribe("/tt/s/a", 0).await;
+    let mut first = site.client("one").await;
+    let began = Instant::now();
+    burst(&mut first, 0..100).await;
+    first.send_bytes(b"\xe0\x00").await;
+    let mut second = site.client("one").await;
+    let arrived_at_connack = records(&site).await;
+    burst(&mut second, 100..103).await;
+    drop(second);
+    for number in 0..103 {
+        assert_eq!(next(&mut watcher).await.1, number.to_string());
+    }
+    assert!(arrived_at_connack < 90, "the new connection has waited for {arrived_at_connack} messages");
+    assert!(began.elapsed() > Duration::from_secs(9), "reconnecting does not lift the limit");
+}
+
+#[tokio::test]
+async fn waiting_publications_are_stored_when_the_gateway_stops() {
+    let mut site = site(1).await;
+    let (mut gone, mut connected) = (site.client("gone").await, site.client("connected").await);
+    for client in [&mut gone, &mut connected] {
+        burst(client, 0..100).await;
+        hears_nothing(client).await;
+    }
+    gone.disconnect().await;
+    site.gateway.restart().await;
+    assert_eq!(records(&site).await, 200);
+}
+
+#[tokio::test]
+async fn waiting_publications_end_with_their_api_client_and_are_counted() {
+    let site = site(1).await;
+    let mut client = site.client("one").await;
+    burst(&mut client, 0..100).await;
+    client.disconnect().await;
+    site.gateway.delete("/tidegate/v1/api-clients/plant").await.expect(204);
+    eventually("all are stored or counted", async || {
+        let lost = site.gateway.metric(REFUSED).await as usize;
+        (lost > 0 && lost + records(&site).await == 100).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn the_queue_is_bounded_and_what_a_takeover_cuts_off_is_reported() {
+    let site = site(1).await;
+    // Few large messages, and many small ones.
+    let flood = async |id: &str, payload_bytes: usize| {
+        let packet = MqttPublish::new("/tt/s/a".into(), 0, vec![b'x'; payload_bytes], None, false, false);
+        let packet = packet.to_bytes().unwrap();
+        let chunk = packet.repeat(200_000 / packet.len());
+        let (mut client, mut sent) = (site.client(id).await, 0);
+        while timeout(Duration::from_millis(500), client.send_bytes(&chunk)).await.is_ok() {
+            sent += chunk.len();
+            assert!(sent < 16 << 20, "the gateway reads on");
+        }
+        client
+    };
+    let _clients = (flood("large", 50_000).await, flood("small", 1).await);
+    hears_nothing(&mut site.client("small").await).await;
+    assert_eq!(site.gateway.metric(REFUSED).await, 1.0);
+}
+
+#[tokio::test]
+async fn a_client_has_at_most_two_queues() {
+    let site = site(1).await;
+    for _ in 0..2 {
+        let mut client = site.client("one").await;
+        burst(&mut client, 0..100).await;
+        client.disconnect().await;
+    }
+    let third = Mqtt::connect(site.gateway.listener("mqtt"), "one", "", &site.token("one").await).await;
+    assert_eq!(third.err(), Some(3));
+}

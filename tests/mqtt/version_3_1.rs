@@ -1,0 +1,64 @@
+//! Where MQTT 3.1 differs from 3.1.1.
+
+use futures_util::{SinkExt as _, StreamExt as _};
+
+use super::*;
+
+async fn connect(gateway: &Gateway, id: &str) -> Mqtt {
+    let connect = Mqtt::connect_packet(V3_1, 0xC2, &[id, USER, PASSWORD]);
+    Mqtt::connect_with_bytes(gateway.listener("mqtt"), &connect).await.unwrap()
+}
+
+#[tokio::test]
+async fn the_websocket_subprotocol_of_3_1_is_accepted() {
+    let gateway = Gateway::start().await;
+    let mut request = format!("ws://{}/mqtt", gateway.addr).into_client_request().unwrap();
+    request.headers_mut().insert("Sec-WebSocket-Protocol", "mqttv3.1".parse().unwrap());
+    let stream = TcpStream::connect(gateway.addr).await.unwrap();
+    let (mut socket, answer) = client_async(request, stream).await.unwrap();
+    assert_eq!(answer.headers()["Sec-WebSocket-Protocol"], "mqttv3.1");
+    // No clean session: 3.1 has no session-present flag, so that byte is 0 in any case.
+    socket.send(Message::binary(Mqtt::connect_packet(V3_1, 0xC0, &["me", USER, PASSWORD]))).await.unwrap();
+    assert_eq!(socket.next().await.unwrap().unwrap(), Message::binary(vec![0x20, 2, 0, 0]));
+}
+
+#[tokio::test]
+async fn a_refused_subscription_gets_no_failure_code() {
+    let (gateway, device) = pumps().await;
+    let mut client = connect(&gateway, "me").await;
+    assert_eq!(client.subscribe("notification2/#", 1).await, 0);
+    logged(&gateway, "an MQTT client does not get a topic").await;
+    assert_eq!(client.subscribe("notification2/pumps", 1).await, 1);
+    gateway.measure(&device, "t", 1).await;
+    assert_eq!(client.receive().await.json()["type"], "t");
+}
+
+#[tokio::test]
+async fn repeated_packets_may_have_the_dup_flag() {
+    let gateway = Gateway::start().await;
+    let mut client = connect(&gateway, "pump1").await;
+    let subscribe = b"\x8a\x08\x00\x01\x00\x03s/e\x01";
+    client.send_bytes(subscribe).await;
+    assert!(matches!(client.next().await, Some(MqttPacket::SubAck3(answer)) if answer.return_codes == [1]));
+    client.send_bytes(b"\x38\x09\x00\x04s/us999").await;
+    assert_eq!(client.message().await.topic_name, "s/e");
+    client.send_bytes(b"\xaa\x07\x00\x02\x00\x03s/e").await;
+    assert!(matches!(client.next().await, Some(MqttPacket::UnsubAck3(_))));
+    client.send_bytes(b"\x6a\x02\x00\x03").await;
+    assert!(matches!(client.next().await, Some(MqttPacket::PubComp3(_))));
+
+    let mut newer = user(&gateway, "pump2").await;
+    newer.send_bytes(subscribe).await;
+    assert_eq!(newer.next().await, None, "3.1.1 forbids it");
+}
+
+#[tokio::test]
+async fn connect_may_have_unused_flags_and_omit_flagged_fields() {
+    let gateway = Gateway::start().await;
+    let addr = gateway.listener("mqtt");
+    let mut unused = Mqtt::connect_packet(V3_1, 0xC3, &["an-id-of-more-than-23-characters", USER, PASSWORD]);
+    unused[0] |= 0x02;
+    Mqtt::connect_with_bytes(addr, &unused).await.unwrap();
+    let omitted = Mqtt::connect_packet(V3_1, 0xC2, &["me"]);
+    assert_eq!(Mqtt::connect_with_bytes(addr, &omitted).await.err(), Some(4), "it is read as having no credentials");
+}
