@@ -101,6 +101,19 @@ impl Authority {
         (certificate.der().clone(), PrivateKeyDer::Pkcs8(key.serialize_der().into()))
     }
 
+    /// A self-signed certificate that is marked as a CA, as `tedge cert create` makes it, and the same in PEM form.
+    pub(crate) fn self_signed(name: &str, until: i32) -> (Identity, String) {
+        let key = KeyPair::generate().unwrap();
+        let mut params = CertificateParams::default();
+        params.distinguished_name = DistinguishedName::new();
+        params.distinguished_name.push(DnType::CommonName, name);
+        params.distinguished_name.push(DnType::OrganizationName, "Thin Edge");
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.not_after = date_time_ymd(until, 12, 31);
+        let certificate = params.self_signed(&key).unwrap();
+        ((certificate.der().clone(), PrivateKeyDer::Pkcs8(key.serialize_der().into())), certificate.pem())
+    }
+
     /// A TLS connection to the gateway that offers `protocols`, or why there is none.
     pub(crate) async fn connect(&self, addr: SocketAddr, protocols: &[&[u8]]) -> std::io::Result<TlsStream<TcpStream>> {
         self.connect_as(addr, protocols, None).await

@@ -238,3 +238,45 @@ async fn a_tls_session_is_not_resumed_after_its_ca_was_removed() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_self_signed_certificate_logs_in_if_it_is_listed() {
+    let authority = Authority::new();
+    let (listed, listed_pem) = Authority::self_signed("edge1", VALID);
+    let (expired, expired_pem) = Authority::self_signed("edge2", EXPIRED);
+    let (same_name, _) = Authority::self_signed("edge1", VALID);
+    let ca = fs::read_to_string(authority.file("ca.pem")).unwrap();
+    fs::write(authority.file("ca.pem"), [ca, listed_pem, expired_pem].concat()).unwrap();
+    let gateway = gateway(&authority, "").await;
+
+    send(&mut connect(&gateway, &authority, &listed, "edge1").await.unwrap(), "").await;
+    gateway.get("/identity/externalIds/c8y_Serial/edge1").await.expect(200);
+    assert_eq!(connect(&gateway, &authority, &listed, "edge2").await.err(), Some(5));
+    for (certificate, reason) in [(expired, "certificate expired"), (same_name, "is not listed in mqtt.client_ca")] {
+        let mut stream = authority.connect_as(gateway.listener("mqtts"), &[], Some(&certificate)).await.unwrap();
+        assert!(stream.read(&mut [0]).await.is_err(), "{reason}");
+        logged(&gateway, reason).await;
+    }
+}
+
+#[tokio::test]
+async fn an_empty_password_does_not_override_the_certificate() {
+    let authority = Authority::new();
+    let gateway = gateway(&authority, "").await;
+    let mut connect = MqttConnect::new("pump-17".into(), 0, true);
+    (connect.username, connect.password) = (Some(String::new()), Some(Vec::new()));
+    send(&mut connect_as(&gateway, &authority, &authority.client("pump-17", VALID), &connect).await.unwrap(), "").await;
+}
+
+#[tokio::test]
+async fn a_server_certificate_that_rustls_refuses_gets_a_warning() {
+    const WARNING: &str = "is marked as a CA, so clients that use rustls refuse it";
+    let authority = Authority::new();
+    let gateway = gateway(&authority, "").await;
+    assert!(!gateway.stderr().contains(WARNING));
+    let ((_, key), certificate) = Authority::self_signed("localhost", VALID);
+    fs::write(authority.file("cert.pem"), certificate).unwrap();
+    fs::write(authority.file("key.pem"), rcgen::KeyPair::try_from(&key).unwrap().serialize_pem()).unwrap();
+    gateway.signal("HUP");
+    logged(&gateway, WARNING).await;
+}

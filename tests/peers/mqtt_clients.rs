@@ -4,12 +4,19 @@
 use std::fs;
 use std::net::TcpListener;
 use std::process::Command;
+use std::sync::Arc;
 
+use flowsdk::mqtt_serde::mqttv3::connect::MqttConnect;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::{ClientConfig, RootCertStore};
 use serde_json::json;
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
 
 use super::mosquitto::run;
 use super::peer::{Peer, Site};
-use crate::harness::{Authority, Gateway, PASSWORD, TIME, eventually, of_tenant};
+use crate::harness::{Authority, Gateway, Mqtt, PASSWORD, TIME, eventually, of_tenant};
 
 const MEASUREMENTS: &str = "measurement/measurements/create";
 
@@ -117,6 +124,103 @@ async fn certificates_are_made_and_used_as_the_documents_say() {
         let measurements = gateway.get(&path).await.expect(200).json();
         assert!(!broker.stderr().contains("Error"), "{}{}", broker.stderr(), gateway.stderr());
         (measurements["measurements"] != json!([])).then_some(())
+    })
+    .await;
+}
+
+/// The commands in a page of the manual that create certificates.
+fn openssl_commands(page: &str) -> Vec<String> {
+    let page = fs::read_to_string(format!("{}/docs/{page}", env!("CARGO_MANIFEST_DIR"))).unwrap();
+    let code: String = page.split("```").skip(1).step_by(2).collect();
+    let code = code.replace("\\\n", " ").replace("|\n", "|");
+    let is_wanted =
+        |line: &&str| ["openssl req", "openssl x509", "> device.ext"].iter().any(|part| line.contains(part));
+    code.lines().filter(is_wanted).map(str::to_owned).collect()
+}
+
+// KPN's SDK and thin-edge.io use rustls, which is stricter than OpenSSL.
+#[tokio::test]
+#[ignore = "needs programs that .ci/run installs"]
+async fn every_certificate_of_the_manual_works_with_rustls() {
+    let place = tempfile::tempdir().unwrap();
+    let pages = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/docs")).unwrap();
+    let pages = pages.map(|page| page.unwrap().file_name().into_string().unwrap()).filter(|page| page.ends_with(".md"));
+    let commands: Vec<_> = pages.flat_map(|page| openssl_commands(&page)).collect();
+    // Stands for `tedge cert create-csr`.
+    let request = "openssl req -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -keyout edge1-key.pem \
+                   -subj /CN=edge1 -out edge1.csr";
+    let script = format!("{request}\n{}", commands.join("\n"));
+    let made = Command::new("sh").args(["-ec", &script]).current_dir(place.path()).output().unwrap();
+    assert!(made.status.success(), "{made:?}");
+    assert_eq!(script.matches(" -days ").count(), 4, "each certificate is used below:\n{script}");
+
+    let file = |name: &str| place.path().join(name).display().to_string();
+    let gateway = Gateway::with(&format!(
+        "[http]\nhttps_addr = '127.0.0.1:0'\ntls_cert = '{}'\ntls_key = '{}'\n\
+         [mqtt]\nmqtts_addr = '127.0.0.1:0'\nclient_ca = '{}'",
+        file("cert.pem"),
+        file("key.pem"),
+        file("devices.pem")
+    ))
+    .await;
+    for (device, host) in [("pump17", "localhost"), ("edge1", "127.0.0.1")] {
+        let mut roots = RootCertStore::empty();
+        roots.add(CertificateDer::from_pem_file(file("cert.pem")).unwrap()).unwrap();
+        let certificate = CertificateDer::from_pem_file(file(&format!("{device}.pem"))).unwrap();
+        let key = PrivateKeyDer::from_pem_file(file(&format!("{device}-key.pem"))).unwrap();
+        let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(roots)
+            .with_client_auth_cert(vec![certificate], key)
+            .unwrap();
+        let connector = TlsConnector::from(Arc::new(config));
+        let handshake = async |listener| {
+            let socket = TcpStream::connect(gateway.listener(listener)).await.unwrap();
+            connector.connect(host.try_into().unwrap(), socket).await.unwrap()
+        };
+        handshake("https").await;
+        Mqtt::over(Box::new(handshake("mqtts").await), &MqttConnect::new(device.into(), 0, true)).await.unwrap();
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs programs that .ci/run installs"]
+async fn mosquitto_sub_consumes_with_its_default_client_id_in_both_versions() {
+    let gateway = gateway().await;
+    let (addr, device) = (gateway.listener("mqtt"), gateway.device("pump").await);
+    let login = format!("-h {} -p {} -u edge/admin -P '{PASSWORD}'", addr.ip(), addr.port());
+    for version in ["mqttv311", "mqttv31"] {
+        let mut receiver =
+            run(&gateway, "sub", &format!("mosquitto_sub {login} -V {version} -t notification2/pumps -C 1"));
+        eventually("a message has arrived", async || {
+            gateway.measure(&device, "t", 1).await;
+            receiver.exited()
+        })
+        .await;
+        assert!(receiver.stdout().contains("/edge/measurements/"), "{version}: {}", receiver.stderr());
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs programs that .ci/run installs"]
+async fn a_bridge_with_default_settings_publishes_to_a_stream() {
+    let gateway = Gateway::start().await;
+    gateway.put("/tidegate/v1/streams/s", &json!({})).await.expect(201);
+    let token = gateway.mqtt_token("plant", &gateway.api_client("plant", &["s/#"], &[]).await, "bridge1").await;
+    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let config = format!(
+        "listener {port} 127.0.0.1\nallow_anonymous true\nlog_dest stderr\nconnection edge\naddress {}\n\
+         remote_username any\nremote_password {token}\ntopic # out 1 hall/ /tt/s/\n",
+        gateway.listener("mqtt")
+    );
+    fs::write(gateway.path("bridge.conf"), config).unwrap();
+    let _broker = run(&gateway, "broker", "mosquitto -c bridge.conf");
+    eventually("a message has passed the bridge", async || {
+        run(&gateway, "pub", &format!("mosquitto_pub -p {port} -q 1 -t hall/temp -m 21.5")).wait().await;
+        assert!(!gateway.stderr().contains("disconnected"), "{}", gateway.stderr());
+        let records = gateway.get("/tidegate/v1/streams/s/records?origin=dsh").await.expect(200).json();
+        (records["records"] != json!([])).then_some(())
     })
     .await;
 }

@@ -16,7 +16,14 @@ use super::tls::{AUTHORITY_AS_SERVER, authorities, provider};
 #[derive(Debug)]
 pub struct ClientAuthorities {
     file: PathBuf,
-    current: RwLock<Arc<dyn ClientCertVerifier>>,
+    current: RwLock<Arc<Trusted>>,
+}
+
+#[derive(Debug)]
+struct Trusted {
+    chains: Arc<dyn ClientCertVerifier>,
+    /// The certificates in the file. A client may also present one of these itself.
+    listed: Vec<CertificateDer<'static>>,
 }
 
 impl ClientAuthorities {
@@ -25,7 +32,7 @@ impl ClientAuthorities {
     /// # Errors
     /// For the operator, when there is no authority in it.
     pub fn load(file: &Path) -> anyhow::Result<Self> {
-        Ok(Self { file: file.to_owned(), current: RwLock::new(verifier(file)?) })
+        Ok(Self { file: file.to_owned(), current: RwLock::new(read(file)?) })
     }
 
     /// Reads the file again, for new connections.
@@ -33,19 +40,20 @@ impl ClientAuthorities {
     /// # Errors
     /// Those of [`ClientAuthorities::load`]; the present authorities stay then.
     pub fn reload(&self) -> anyhow::Result<()> {
-        let new = verifier(&self.file)?;
+        let new = read(&self.file)?;
         *self.current.write().unwrap_or_else(PoisonError::into_inner) = new;
         Ok(())
     }
 
-    fn current(&self) -> Arc<dyn ClientCertVerifier> {
+    fn current(&self) -> Arc<Trusted> {
         self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
-fn verifier(file: &Path) -> anyhow::Result<Arc<dyn ClientCertVerifier>> {
-    let (roots, _) = authorities("mqtt.client_ca", file)?;
-    Ok(WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider()).build()?)
+fn read(file: &Path) -> anyhow::Result<Arc<Trusted>> {
+    let (roots, listed) = authorities("mqtt.client_ca", file)?;
+    let chains = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider()).build()?;
+    Ok(Arc::new(Trusted { chains, listed }))
 }
 
 impl ClientCertVerifier for ClientAuthorities {
@@ -64,7 +72,15 @@ impl ClientCertVerifier for ClientAuthorities {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.current().verify_client_cert(certificate, intermediates, now)
+        let trusted = self.current();
+        match trusted.chains.verify_client_cert(certificate, intermediates, now) {
+            // `tedge cert create` marks its self-signed certificate as a CA, which webpki refuses for a client. webpki has
+            // checked the validity period before that, and the handshake proves that the client has the key.
+            Err(error) if error.to_string().contains(AUTHORITY_AS_SERVER) && trusted.listed.contains(certificate) => {
+                Ok(ClientCertVerified::assertion())
+            }
+            verified => verified,
+        }
     }
 
     fn verify_tls12_signature(
@@ -73,7 +89,7 @@ impl ClientCertVerifier for ClientAuthorities {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.current().verify_tls12_signature(message, certificate, signature)
+        self.current().chains.verify_tls12_signature(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
@@ -82,11 +98,11 @@ impl ClientCertVerifier for ClientAuthorities {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.current().verify_tls13_signature(message, certificate, signature)
+        self.current().chains.verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.current().supported_verify_schemes()
+        self.current().chains.supported_verify_schemes()
     }
 }
 
@@ -102,7 +118,10 @@ pub fn why_refused(error: &io::Error) -> Option<String> {
         _ if text.contains("UnsupportedCertVersion") => {
             "it is of version 1 of X.509; give it an extension, as docs/mqtt.md does".to_owned()
         }
-        _ if text.contains(AUTHORITY_AS_SERVER) => "it is that of an authority, not of a device".to_owned(),
+        _ if text.contains(AUTHORITY_AS_SERVER) => {
+            "it is marked as a CA, as self-signed certificates often are, and is not listed in mqtt.client_ca"
+                .to_owned()
+        }
         _ => text,
     })
 }

@@ -7,7 +7,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use anyhow::{Context as _, bail};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{WebPkiServerVerifier, verify_server_name};
+use rustls::client::{WebPkiServerVerifier, verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -193,6 +193,16 @@ fn alpn() -> Vec<Vec<u8>> {
     vec![b"http/1.1".to_vec()]
 }
 
+/// Whether webpki refuses a server that presents this certificate because it is marked as a CA.
+fn is_ca(certificate: &CertificateDer<'_>) -> bool {
+    let algorithms = provider().signature_verification_algorithms.all;
+    // webpki checks the certificate itself before it looks for an issuer, so no roots are needed.
+    let verified = ParsedCertificate::try_from(certificate).and_then(|parsed| {
+        verify_server_cert_signed_by_trust_anchor(&parsed, &RootCertStore::empty(), &[], UnixTime::now(), algorithms)
+    });
+    verified.is_err_and(|error| error.to_string().contains(AUTHORITY_AS_SERVER))
+}
+
 fn certified_key(cert: &Path, key: &Path) -> anyhow::Result<CertifiedKey> {
     let in_cert = || format!("http.tls_cert {}", cert.display());
     let chain = pem::certificates(cert).with_context(in_cert)?;
@@ -207,7 +217,16 @@ fn certified_key(cert: &Path, key: &Path) -> anyhow::Result<CertifiedKey> {
         bail!("{}: line {line}: the certificate that begins here is damaged", in_cert());
     }
     match with(chain.iter().map(|one| one.der.clone()).collect()) {
-        Ok(certified) => Ok(certified),
+        Ok(certified) => {
+            if certified.cert.first().is_some_and(is_ca) {
+                tracing::warn!(
+                    "{} is marked as a CA, so clients that use rustls refuse it ({AUTHORITY_AS_SERVER}); create it with \
+                     -addext basicConstraints=critical,CA:FALSE",
+                    in_cert()
+                );
+            }
+            Ok(certified)
+        }
         Err(Error::InconsistentKeys(_)) => {
             if let Some(own) = chain.iter().skip(1).find(|one| with(vec![one.der.clone()]).is_ok()) {
                 bail!(
