@@ -1,12 +1,16 @@
 //! NGSI-LD: entities, subscriptions to them, and notifications over MQTT and HTTP.
 
 mod contexts;
+mod discovery;
 mod entities;
 pub(crate) mod kills;
 mod limits;
+mod many;
 mod metadata;
 mod mirror;
 mod notifications;
+mod purge;
+mod queries;
 mod queue;
 mod timing;
 pub(crate) mod vectors;

@@ -227,7 +227,7 @@ async fn damage_to_pages_without_rows_costs_no_row() {
     let interior = site.pages("pagetype = 'internal' AND name IN ('measurement', 'event', 'msg', 'stream_record')");
     let indexes = site.pages(
         "name IN (SELECT name FROM sqlite_schema WHERE type = 'index') OR name GLOB 'managed_object_*'
-         OR name GLOB 'measurement_*' OR name = 'ngsi_type'",
+         OR name GLOB 'measurement_*' OR name GLOB 'ngsi_type*'",
     );
     let schema = site.pages("name IN ('sqlite_schema', '_sqlx_migrations')");
     let pointer_map = [2, 822];

@@ -97,7 +97,7 @@ pub(crate) const LATER_ROWS: [(i64, &str, &str, &str); 5] = [
         r#"INSERT INTO ngsi_entity(id, tenant, name, body) VALUES (1012, 'edge', 'urn:ngsi-ld:Pump:1',
              '{"id":"urn:ngsi-ld:Pump:1","type":["https://uri.etsi.org/ngsi-ld/default-context/Pump"],"created":1793534400000,"modified":1793534400000,"attributes":[{"name":"https://uri.etsi.org/ngsi-ld/default-context/flow","instances":[{"type":"Property","value":3,"created":1793534400000,"modified":1793534400000}]}]}');
            INSERT INTO ngsi_type(tenant, type, entity) VALUES ('edge', 'https://uri.etsi.org/ngsi-ld/default-context/Pump', 1012);"#,
-        "/ngsi-ld/v1/entities/urn:ngsi-ld:Pump:1",
+        "/ngsi-ld/v1/entities?local=true",
         r#""value":3"#,
     ),
 ];

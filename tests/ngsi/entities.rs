@@ -140,7 +140,7 @@ async fn a_mistake_selects_changes_and_deletes_nothing_else() {
     let operation = |name: &str| format!("/ngsi-ld/v1/entityOperations/{name}");
     let other = json!([{"id": "urn:ngsi-ld:Room:1", "type": "Room"}]);
     let misspelt = gateway.post(&operation("upsert?options=updat"), &other).await;
-    problem(misspelt, 400, "BadRequestData", "'updat' is no option");
+    problem(misspelt, 400, "InvalidRequest", "'updat' is not an option");
     for query in [json!({}), json!({"type": "Query", "entities": {}}), json!({"q": "a", "entitites": []})] {
         assert_eq!(gateway.post(&operation("query"), &query).await.status, 400, "{query}");
     }

@@ -30,6 +30,11 @@ pub(crate) fn is_name(text: &str) -> bool {
     text.starts_with(char::is_alphabetic) && text.chars().all(belongs)
 }
 
+/// Whether this names a field of every entity rather than an attribute.
+pub(crate) fn is_system_name(name: &str) -> bool {
+    ["id", "type", "scope", "createdAt", "modifiedAt", "deletedAt"].contains(&name)
+}
+
 /// A name of a type or an attribute, expanded.
 ///
 /// # Errors

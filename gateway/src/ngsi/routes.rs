@@ -7,13 +7,14 @@ use axum::routing::{get, post};
 use super::App;
 use super::context::requests as contexts;
 use super::entities::operations::{operate, query};
-use super::entities::requests as entities;
+use super::entities::purge::purge;
+use super::entities::{discovery, requests as entities};
 use super::subscriptions::requests as subscriptions;
 use crate::http::routes::{Route, route};
 
 /// Where locks are taken or memory is changed.
 pub(crate) fn changing() -> impl Iterator<Item = Route<Arc<App>>> {
-    let all = get(entities::list).post(entities::create).delete(entities::purge);
+    let all = get(entities::list).post(entities::create).delete(purge);
     let entity = get(entities::get).put(entities::replace).patch(entities::merge).delete(entities::delete);
     let attributes = post(entities::append).patch(entities::update);
     let attribute = axum::routing::put(entities::replace_attribute)
@@ -27,6 +28,10 @@ pub(crate) fn changing() -> impl Iterator<Item = Route<Arc<App>>> {
         route("/ngsi-ld/v1/entities/{id}/attrs/{name}", "PUT, PATCH, DELETE", attribute),
         route("/ngsi-ld/v1/entityOperations/query", "POST", post(query)),
         route("/ngsi-ld/v1/entityOperations/{operation}", "POST", post(operate)),
+        route("/ngsi-ld/v1/types", "GET", get(discovery::list_types)),
+        route("/ngsi-ld/v1/types/{*type}", "GET", get(discovery::get_type)),
+        route("/ngsi-ld/v1/attributes", "GET", get(discovery::list_attributes)),
+        route("/ngsi-ld/v1/attributes/{*name}", "GET", get(discovery::get_attribute)),
         route("/ngsi-ld/v1/subscriptions", "GET, POST", get(subscriptions::list).post(subscriptions::create)),
         route("/ngsi-ld/v1/subscriptions/{id}", "GET, PATCH, DELETE", subscription),
         route("/ngsi-ld/v1/jsonldContexts", "GET, POST", get(contexts::list).post(contexts::create)),

@@ -48,6 +48,11 @@ impl Visibility {
         Ok(query.build_query_scalar().fetch_one(store).await?)
     }
 
+    /// Whether no entity of the tenant can be hidden.
+    pub(crate) async fn includes_all(&self, store: &SqlitePool, tenant: &Tenant) -> Result<bool, StoreError> {
+        Ok(*self == Self::All || !has_mirrored_entities(store, tenant).await?)
+    }
+
     /// Appends an SQL expression that is true for the rows of `ngsi_entity` that may be read.
     pub(crate) fn push_condition(&self, query: &mut QueryBuilder<Sqlite>) {
         if *self == Self::All {
@@ -70,6 +75,7 @@ impl Visibility {
 
 /// Whether the tenant has any mirrored entity.
 pub(crate) async fn has_mirrored_entities(store: &SqlitePool, tenant: &Tenant) -> Result<bool, StoreError> {
-    let query = sqlx::query_scalar("SELECT EXISTS (SELECT 1 FROM ngsi_entity WHERE tenant = ? AND name GLOB ?)");
-    Ok(query.bind(tenant.as_str()).bind(format!("{MIRRORED_ID}[0-9]*")).fetch_one(store).await?)
+    // A range of the index: `:` is the character after the digits.
+    let sql = "SELECT EXISTS (SELECT 1 FROM ngsi_entity WHERE tenant = ?1 AND name >= ?2 || '0' AND name < ?2 || ':')";
+    Ok(sqlx::query_scalar(sql).bind(tenant.as_str()).bind(MIRRORED_ID).fetch_one(store).await?)
 }

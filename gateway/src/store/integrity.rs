@@ -33,7 +33,7 @@ struct Rule {
     query: &'static str,
 }
 
-const RULES: [Rule; 18] = [
+const RULES: [Rule; 19] = [
     Rule {
         since: 1,
         broken: "a consumer without its topic",
@@ -88,6 +88,13 @@ const RULES: [Rule; 18] = [
         query: "SELECT 'measurement ' || id FROM measurement AS m WHERE 1 <> (
                   SELECT count(*) FROM measurement_of_tenant AS i WHERE i.tenant = m.tenant AND i.time = m.time AND i.id = m.id)
                 UNION ALL SELECT 'measurement ' || id FROM measurement_by_tenant WHERE id NOT IN (SELECT id FROM measurement)",
+    },
+    Rule {
+        since: 24,
+        broken: "a count of NGSI-LD entities that does not match the index by type",
+        query: "SELECT DISTINCT 'type ' || quote(type) || ' of ' || tenant FROM (
+                  SELECT tenant, type, entities FROM ngsi_type_block UNION ALL SELECT tenant, type, -1 FROM ngsi_type)
+                GROUP BY tenant, type HAVING sum(entities) <> 0",
     },
     Rule {
         since: 14,

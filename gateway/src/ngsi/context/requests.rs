@@ -14,7 +14,7 @@ use crate::base::random::random;
 use crate::base::time;
 use crate::http::reply::plain;
 use crate::http::request::{Names, json_limits};
-use crate::ngsi::entities::selection::Parameters;
+use crate::ngsi::entities::parameters::Parameters;
 use crate::ngsi::error::{Error, Kind as ErrorKind};
 use crate::ngsi::request::{Asker, ReadAccess, WriteAccess, read};
 use crate::ngsi::tenants::{HEADER, named_by_header};

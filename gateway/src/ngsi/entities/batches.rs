@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::Stored;
+use super::index::{ANY_TYPE, json_list};
 use crate::base::message::{Action, Message, Tenant};
 use crate::line::pipeline::Request;
 use crate::line::writer::Change;
@@ -170,7 +171,7 @@ fn write(
         });
     }
     if before.is_none_or(|before| before.entity.types != entity.types) {
-        let types = serde_json::to_string(&entity.types).expect("invariant: texts serialize");
+        let types = json_list(&entity.types.iter().map(|name| &**name).chain([ANY_TYPE]).collect::<Vec<_>>());
         statements.push(Statement { sql: "DELETE FROM ngsi_type WHERE entity = ?", values: vec![id.clone()] });
         statements.push(Statement {
             sql: "INSERT INTO ngsi_type(tenant, type, entity) SELECT ?, value, ? FROM json_each(?)",

@@ -1,106 +1,82 @@
-//! Entities that a query selects, in the order in which they were made.
+//! Pages of entities, in the order of their creation.
 
-use sqlx::{QueryBuilder, Row as _, Sqlite};
-
-use super::{Stored, read};
-use crate::base::message::Tenant;
-use crate::http::request::list_turn;
+use super::scan::{Candidates, Match, Scan, Search};
+use super::{Stored, index};
 use crate::ngsi::App;
-use crate::ngsi::entity::Entity;
 use crate::ngsi::error::{Error, Kind};
-use crate::ngsi::visibility::Visibility;
 
-/// Rows that are read at a time.
-const CHUNK: i64 = 256;
-/// Bytes of the entities of one answer.
-const BYTES: usize = 32 << 20;
+/// The most stored bytes of the entities in one response.
+const MAX_BYTES: usize = 32 << 20;
 
-/// Where to look, and which part of what is found is wanted.
+/// The part of a list that a client asks for.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Page<'a> {
-    /// Expanded types of which each entity has one; `None`: any.
-    pub(crate) types: Option<&'a [&'a str]>,
-    /// Entities that are passed over.
+pub(crate) struct Page {
     pub(crate) offset: usize,
-    /// Entities at most.
     pub(crate) limit: usize,
-    /// Whether to count the others.
+    /// Whether to count the whole list.
     pub(crate) counts: bool,
 }
 
-/// What was found.
 #[derive(Debug, Default)]
 pub(crate) struct Found {
     pub(crate) entities: Vec<Stored>,
-    /// How many there are; without a count only whether there are more than the page has.
+    /// The length of the whole list. Unless [`Page::counts`] is set, it only shows whether there is a next page.
     pub(crate) total: usize,
+    bytes: usize,
 }
 
-/// Reads a page of the entities that `visibility` includes and for which `selects` holds.
+impl Found {
+    /// Adds the next entity of the list.
+    fn push(&mut self, found: Match, page: Page) -> Result<(), Error> {
+        self.total += 1;
+        if self.total > page.offset && self.entities.len() < page.limit {
+            self.bytes += found.bytes;
+            if self.bytes > MAX_BYTES {
+                let reason = format!("the entities have more than {MAX_BYTES} bytes; ask for fewer with limit");
+                return Err(Error::new(Kind::TooManyResults, reason));
+            }
+            self.entities.push(found.stored);
+        }
+        Ok(())
+    }
+}
+
+/// Reads a page of a search.
 ///
 /// # Errors
-/// When they cannot be read in time, or are too large.
-pub(crate) async fn find(
-    app: &App,
-    tenant: &Tenant,
-    visibility: &Visibility,
-    page: Page<'_>,
-    selects: impl Fn(&Entity) -> bool,
-) -> Result<Found, Error> {
-    let mut store = list_turn(app).await?;
-    let (mut found, mut after, mut bytes) = (Found::default(), 0_i64, 0);
-    loop {
-        let rows = query(tenant, visibility, page.types, after).build().fetch_all(&mut *store).await?;
-        for row in &rows {
-            let (id, body): (i64, &str) = (row.try_get(0)?, row.try_get(1)?);
-            after = id;
-            if !row.try_get::<bool, _>(2)? {
-                continue;
-            }
-            let stored = read(id, body)?;
-            if !selects(&stored.entity) {
-                continue;
-            }
-            found.total += 1;
-            if found.total > page.offset && found.entities.len() < page.limit {
-                bytes += body.len();
-                if bytes > BYTES {
-                    let reason = format!("the entities have more than {BYTES} bytes; ask for fewer with limit");
-                    return Err(Error::new(Kind::TooManyResults, reason));
-                }
-                found.entities.push(stored);
-            } else if found.total > page.offset && !page.counts {
-                return Ok(found);
-            }
-        }
-        if rows.len() < CHUNK as usize {
-            return Ok(found);
-        }
+/// When the entities cannot be read in time, or are too large.
+pub(crate) async fn find(app: &App, search: &Search, page: Page) -> Result<Found, Error> {
+    if let (Candidates::Types(types), None) = (&search.candidates, &search.filter)
+        && search.visibility.includes_all(&app.store, &search.tenant).await?
+    {
+        return find_in_index(app, search, types, page).await;
     }
+    let (mut scan, mut found) = (Scan::new(app, search), Found::default());
+    while (page.counts || found.total <= page.offset + page.limit)
+        && let Some(matches) = scan.next().await?
+    {
+        matches.into_iter().try_for_each(|one| found.push(one, page))?;
+    }
+    Ok(found)
 }
 
-fn query<'a>(
-    tenant: &'a Tenant,
-    visibility: &Visibility,
-    types: Option<&'a [&'a str]>,
-    after: i64,
-) -> QueryBuilder<Sqlite> {
-    let mut query = QueryBuilder::new("SELECT id, body, ");
-    // A column rather than a condition, because a short chunk means the end of the list.
-    visibility.push_condition(&mut query);
-    query.push(" FROM ngsi_entity WHERE ");
-    if let Some(types) = types {
-        let types = serde_json::to_string(types).expect("invariant: texts serialize");
-        query.push("id IN (SELECT DISTINCT entity FROM ngsi_type WHERE tenant = ").push_bind(tenant.to_string());
-        query
-            .push(" AND type IN (SELECT value FROM json_each(")
-            .push_bind(types)
-            .push(")) AND entity > ")
-            .push_bind(after);
-        query.push(" ORDER BY entity LIMIT ").push_bind(CHUNK).push(")");
-    } else {
-        query.push("tenant = ").push_bind(tenant.to_string()).push(" AND id > ").push_bind(after);
+/// Reads only the entities of the page, because every entity of `types` is in the list.
+async fn find_in_index(app: &App, search: &Search, types: &[Box<str>], page: Page) -> Result<Found, Error> {
+    let mut store = app.long_reads.begin_step().await?;
+    let count = if page.counts { Some(index::count(&mut store, &search.tenant, types).await?) } else { None };
+    let first = match (page.limit, page.offset) {
+        (0, _) => None,
+        (_, 0) => Some(0),
+        (_, offset) => index::row_at(&mut store, &search.tenant, types, offset).await?,
+    };
+    drop(store);
+    let mut found = Found { total: page.offset, ..Found::default() };
+    if let Some(first) = first {
+        // One entity past the page shows whether there is a next page.
+        let mut scan = Scan::new(app, search).range(first, page.limit + 1);
+        while let Some(matches) = scan.next().await? {
+            matches.into_iter().try_for_each(|one| found.push(one, page))?;
+        }
     }
-    query.push(" ORDER BY id LIMIT ").push_bind(CHUNK);
-    query
+    Ok(Found { total: count.unwrap_or(found.total), ..found })
 }

@@ -1,9 +1,16 @@
 //! Entities: rows of the database, of which the last that were used are kept in memory.
 
 mod batches;
+pub(crate) mod discovery;
+mod index;
 pub(crate) mod listing;
 pub(crate) mod operations;
+pub(crate) mod parameters;
+pub(crate) mod purge;
+mod query_body;
+mod representation;
 pub(crate) mod requests;
+pub(crate) mod scan;
 pub(crate) mod selection;
 
 use std::collections::BTreeSet;
@@ -12,7 +19,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use lru::LruCache;
 use sqlx::{Row as _, SqlitePool};
-use tokio::sync::OwnedMutexGuard;
+use tokio::sync::{OwnedMutexGuard, Semaphore};
 
 pub(crate) use self::batches::{Changed, prepare, settle, store};
 use super::entity::Entity;
@@ -28,6 +35,9 @@ const CACHED_BYTES: usize = 8 << 10;
 /// Entities that one commit deletes.
 const DELETED: i64 = 1_000;
 
+/// Steps of long scans that run at the same time.
+const SCAN_STEPS: usize = 2;
+
 type Key = (Tenant, Box<str>);
 
 /// The entities of all tenants.
@@ -36,6 +46,7 @@ pub(crate) struct Entities {
     /// Held from the read of an entity until its change is on the disk.
     locks: KeyedLocks<Key>,
     cache: Mutex<LruCache<Key, Stored>>,
+    scan_steps: Arc<Semaphore>,
 }
 
 /// An entity with its row.
@@ -47,7 +58,8 @@ pub(crate) struct Stored {
 
 impl Entities {
     pub(crate) fn new(store: SqlitePool) -> Self {
-        Self { store, locks: KeyedLocks::new(), cache: Mutex::new(LruCache::new(CACHED)) }
+        let (cache, scan_steps) = (Mutex::new(LruCache::new(CACHED)), Arc::new(Semaphore::new(SCAN_STEPS)));
+        Self { store, locks: KeyedLocks::new(), cache, scan_steps }
     }
 
     /// Keeps others from changing these entities.
@@ -79,11 +91,13 @@ impl Entities {
         if names.is_empty() {
             return Ok(false);
         }
-        let list = serde_json::to_string(&names).expect("invariant: texts serialize");
-        let sql = "DELETE FROM ngsi_entity WHERE tenant = ? AND name IN (SELECT value FROM json_each(?))";
-        writer
-            .delete_rows(vec![Statement { sql, values: vec![Value::Text(tenant.to_string()), Value::Text(list)] }])
-            .await?;
+        let sql = [
+            "DELETE FROM ngsi_type WHERE entity IN (
+               SELECT id FROM ngsi_entity WHERE tenant = ? AND name IN (SELECT value FROM json_each(?)))",
+            "DELETE FROM ngsi_entity WHERE tenant = ? AND name IN (SELECT value FROM json_each(?))",
+        ];
+        let values = vec![Value::Text(tenant.to_string()), Value::Text(index::json_list(&names))];
+        writer.delete_rows(sql.map(|sql| Statement { sql, values: values.clone() }).into()).await?;
         names.iter().for_each(|name| self.keep(tenant, name, None, 0));
         Ok(true)
     }

@@ -7,8 +7,11 @@ use axum::response::Response;
 use hyper::StatusCode;
 use serde_json::{Value, json};
 
-use super::requests::respond;
-use super::selection::{Parameters, Selection, Shape};
+use super::parameters::Parameters;
+use super::query_body::QueryBody;
+use super::representation::Representation;
+use super::requests::{existing_attributes, respond};
+use super::selection::Selection;
 use super::{Changed, Stored, store};
 use crate::base::json::{Invalid, Limits, Members, each_element, string};
 use crate::base::message::Tenant;
@@ -18,7 +21,7 @@ use crate::ngsi::entity::Entity;
 use crate::ngsi::entity::changing::{Existing, create};
 use crate::ngsi::entity::reading::{Fragment, Nulls, Reader, id};
 use crate::ngsi::error::{Error, Kind};
-use crate::ngsi::request::{Asker, Document, ReadAccess, WriteAccess, accepted, read, written};
+use crate::ngsi::request::{Asker, Document, ReadAccess, WriteAccess, read, written};
 use crate::ngsi::{App, AppState};
 
 /// What is done with each entity.
@@ -57,16 +60,18 @@ pub(crate) async fn operate(
     let (parts, body) = request.into_parts();
     let (text, is_linked_data) = read(&app, &parts.headers, body).await?;
     let parameters = Parameters::of(&parts.uri, &["options", "local"])?;
-    parameters.only_options(&["replace", "update", "noOverwrite"])?;
-    let kept = if parameters.has_option("noOverwrite") { Existing::Kept } else { Existing::Replaced };
-    let operation = match &*name {
-        "create" => Operation::Create,
-        "upsert" => Operation::Upsert(parameters.has_option("update").then_some(Existing::Replaced)),
-        "update" => Operation::Update(kept),
-        "merge" => Operation::Merge,
-        "delete" => Operation::Delete,
+    let existing = existing_attributes(&parameters);
+    let updates = parameters.has_option("update") || existing == Existing::Kept;
+    let (operation, options): (_, &[&str]) = match &*name {
+        "create" => (Operation::Create, &[]),
+        "upsert" if updates => (Operation::Upsert(Some(existing)), &["update", "noOverwrite"]),
+        "upsert" => (Operation::Upsert(None), &["replace"]),
+        "update" => (Operation::Update(existing), &["update", "noOverwrite"]),
+        "merge" => (Operation::Merge, &[]),
+        "delete" => (Operation::Delete, &[]),
         _ => return Err(Error::not_found(format!("there is no operation '{name}'"))),
     };
+    parameters.only_options(options)?;
     if is_linked_data {
         // Each element has a context of its own, and none may stand beside them.
         written(&parts.headers, Some("null"), true)?;
@@ -262,13 +267,10 @@ pub(crate) async fn query(
 ) -> Result<Response, Error> {
     let (parts, body) = request.into_parts();
     let Document { text, context, .. } = Document::read(&app, &asker, &parts.headers, body).await?;
-    let context = &*context;
-    let body: Value =
-        serde_json::from_slice(&text).map_err(|error| Error::new(Kind::InvalidRequest, error.to_string()))?;
-    let known = [Shape::PARAMETERS, &Parameters::OF_PAGES, &["local"]].concat();
+    let body = QueryBody::parse(&text)?;
+    let known = [Representation::PARAMETERS, &Parameters::OF_PAGES, &["local"]].concat();
     let parameters = Parameters::of(&parts.uri, &known)?;
-    let shape = Shape::of(&parameters, context)?.with_attributes(&body, context)?;
-    let accept = accepted(&parts.headers, true)?;
-    let selections = Selection::of_query(&body, context)?;
-    respond(&app, &asker, accept, context, &selections, &shape, &parameters).await
+    let selection = Selection::of_body(&body, parameters.flag("local")?, &context)?;
+    let representation = Representation::of(&parameters, Some(&body), &parts.headers, context)?;
+    respond(&app, &asker, selection, &representation, &parameters, "/ngsi-ld/v1/entityOperations/query").await
 }

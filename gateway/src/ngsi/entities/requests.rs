@@ -7,21 +7,23 @@ use hyper::{HeaderMap, StatusCode, Uri};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use serde_json::json;
 
-use super::selection::{Parameters, Selection, Shape};
+use super::parameters::Parameters;
+use super::representation::{Representation, format};
+use super::selection::Selection;
 use super::{Changed, Stored, listing, store};
 use crate::base::json::{Invalid, push_member};
+use crate::base::time;
 use crate::http::problem::{Kind as Common, Problem};
 use crate::http::request::Names;
 use crate::ngsi::context::Context;
 use crate::ngsi::entity::changing::{Existing, Outcome, create as new_entity};
 use crate::ngsi::entity::reading::{Fragment, NewInstance, Nulls, Reader};
+use crate::ngsi::entity::rendering::Format;
 use crate::ngsi::entity::{Entity, Json, Kind};
 use crate::ngsi::error::{Error, Kind as ErrorKind};
 use crate::ngsi::names::{expanded, is_uri};
 use crate::ngsi::query::types::TypeSelection;
-use crate::ngsi::request::{Asker, Document, ReadAccess, WriteAccess, accepted, context, found};
-use crate::ngsi::subscriptions::endpoint::Accept;
-use crate::ngsi::subscriptions::notifier::with_context;
+use crate::ngsi::request::{Asker, Document, ReadAccess, WriteAccess, context};
 use crate::ngsi::visibility::HIDDEN;
 use crate::ngsi::{App, AppState};
 
@@ -30,8 +32,6 @@ const PATH: &str = "/ngsi-ld/v1/entities";
 const SEGMENT: &AsciiSet = &CONTROLS.add(b' ').add(b'/').add(b'?').add(b'#').add(b'%').add(b'"').add(b'<').add(b'>');
 /// The attribute that is none.
 const SCOPE: &str = "scope";
-/// Entities that one commit deletes.
-const PURGED: usize = 500;
 
 /// Where something is that a request has made.
 pub(crate) fn location(path: &str, id: &str) -> String {
@@ -65,46 +65,28 @@ pub(crate) async fn list(
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Error> {
-    let accept = accepted(&headers, true)?;
     let context = context(&app, &asker, &headers).await?;
-    let parameters =
-        Parameters::of(&uri, &[&Selection::PARAMETERS, Shape::PARAMETERS, &Parameters::OF_PAGES].concat())?;
-    let (selection, shape) = (Selection::of(&parameters, &context)?, Shape::of(&parameters, &context)?);
-    respond(&app, &asker, accept, &context, &[selection], &shape, &parameters).await
+    let known = [Selection::PARAMETERS, Representation::PARAMETERS, &Parameters::OF_PAGES].concat();
+    let parameters = Parameters::of(&uri, &known)?;
+    let representation = Representation::of(&parameters, None, &headers, context.clone())?;
+    respond(&app, &asker, Selection::of(&parameters, &context)?, &representation, &parameters, PATH).await
 }
 
-/// A page of entities.
+/// Answers with a page of entities, and links to other pages at `path`.
 pub(super) async fn respond(
     app: &App,
     asker: &Asker,
-    accept: Accept,
-    context: &Context,
-    selections: &[Selection],
-    shape: &Shape,
+    selection: Selection,
+    representation: &Representation,
     parameters: &Parameters<'_>,
+    path: &str,
 ) -> Result<Response, Error> {
     let page = parameters.page()?;
-    let types: Option<Vec<_>> = selections.iter().map(Selection::types).collect();
-    let types = types.map(|types| types.concat());
-    let page = listing::Page { types: types.as_deref(), ..page };
-    let is_meant = |entity: &Entity| selections.iter().any(|selection| selection.selects(entity));
-    let selects = |entity: &Entity| is_meant(entity) && shape.members.are_in(entity);
-    let found_here = listing::find(app, asker.existing(app)?, &asker.visibility(), page, selects).await?;
-    let mut entities = Vec::new();
-    for stored in &found_here.entities {
-        entities.push(shape.written(&stored.entity, context, accept, true));
-    }
-    let entities = entities.join(",");
-    let body = match accept {
-        Accept::GeoJson => {
-            let features = format!("{{\"type\":\"FeatureCollection\",\"features\":[{entities}]}}");
-            with_context(&features, context.reference())
-        }
-        _ => format!("[{entities}]"),
-    };
-    let mut answer = found(accept, context, body);
-    parameters.tell(PATH, page, found_here.total, answer.headers_mut());
-    Ok(asker.answer(answer))
+    asker.existing(app)?;
+    let found = listing::find(app, &selection.showing(&representation.members).search(asker), page).await?;
+    let mut response = representation.list(&found.entities);
+    parameters.tell(path, page, found.total, response.headers_mut());
+    Ok(asker.answer(response))
 }
 
 /// GET of one.
@@ -115,18 +97,18 @@ pub(crate) async fn get(
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Error> {
-    let accept = accepted(&headers, true)?;
     let context = context(&app, &asker, &headers).await?;
-    let parameters = Parameters::of(&uri, &[Shape::PARAMETERS, &["type", "local"]].concat())?;
-    let shape = Shape::of(&parameters, &context)?;
+    let parameters = Parameters::of(&uri, &[Representation::PARAMETERS, &["type", "local"]].concat())?;
+    let representation = Representation::of(&parameters, None, &headers, context.clone())?;
     if !asker.visibility().includes(&app.store, &asker.tenant, &id).await? {
         return Err(Problem::new(Common::Forbidden, HIDDEN).into());
     }
     let Stored { entity, .. } = existing(&app, &asker, &id, &parameters, &context).await?;
-    if !shape.members.are_in(&entity) {
+    if representation.members.required().is_some_and(|names| names.iter().all(|name| entity.attribute(name).is_none()))
+    {
         return Err(Error::not_found(format!("{id} has none of these attributes")));
     }
-    Ok(asker.answer(found(accept, &context, shape.written(&entity, &context, accept, false))))
+    Ok(asker.answer(representation.one(&entity)))
 }
 
 /// PUT: another entity in the place of this one.
@@ -136,7 +118,7 @@ pub(crate) async fn replace(
     Names(id): Names<String>,
     request: Request,
 ) -> Result<Response, Error> {
-    changed(app, asker, id, request, Nulls::Refused, |entity, mut new, _, now_ms| {
+    changed(app, asker, id, request, Write::Replace, |entity, mut new, _, now_ms| {
         new.id.get_or_insert_with(|| entity.id.clone());
         if new.types.is_empty() {
             new.types.clone_from(&entity.types);
@@ -154,8 +136,8 @@ pub(crate) async fn merge(
     Names(id): Names<String>,
     request: Request,
 ) -> Result<Response, Error> {
-    changed(app, asker, id, request, Nulls::Anywhere, |entity, mut new, parameters, now_ms| {
-        complete(entity, &mut new, parameters);
+    changed(app, asker, id, request, Write::Merge, |entity, mut new, parameters, now_ms| {
+        complete(entity, &mut new, parameters)?;
         Ok(entity.add(&new, Existing::Merged, now_ms)?)
     })
     .await
@@ -168,9 +150,8 @@ pub(crate) async fn append(
     Names(id): Names<String>,
     request: Request,
 ) -> Result<Response, Error> {
-    changed(app, asker, id, request, Nulls::Refused, |entity, new, parameters, now_ms| {
-        let existing = if parameters.has_option("noOverwrite") { Existing::Kept } else { Existing::Replaced };
-        Ok(entity.add(&new, existing, now_ms)?)
+    changed(app, asker, id, request, Write::Append, |entity, new, parameters, now_ms| {
+        Ok(entity.add(&new, existing_attributes(parameters), now_ms)?)
     })
     .await
 }
@@ -182,10 +163,10 @@ pub(crate) async fn update(
     Names(id): Names<String>,
     request: Request,
 ) -> Result<Response, Error> {
-    changed(app, asker, id, request, Nulls::Attributes, |entity, new, _, now_ms| {
+    changed(app, asker, id, request, Write::Update, |entity, new, parameters, now_ms| {
         let has_none = new.scopes.is_some() && entity.scopes.is_empty();
         let scopes = new.scopes.clone().filter(|_| !has_none);
-        let mut outcome = entity.add(&Fragment { scopes, ..new }, Existing::Replaced, now_ms)?;
+        let mut outcome = entity.add(&Fragment { scopes, ..new }, existing_attributes(parameters), now_ms)?;
         if has_none {
             outcome.not_updated.push((SCOPE.into(), "the entity has none that could be replaced"));
         }
@@ -194,20 +175,55 @@ pub(crate) async fn update(
     .await
 }
 
+/// What becomes of attributes that the entity has already.
+pub(super) fn existing_attributes(parameters: &Parameters<'_>) -> Existing {
+    if parameters.has_option("noOverwrite") { Existing::Kept } else { Existing::Replaced }
+}
+
+/// The requests that change an entity.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Write {
+    Replace,
+    Merge,
+    Append,
+    Update,
+}
+
+impl Write {
+    fn nulls(self) -> Nulls {
+        match self {
+            Self::Replace | Self::Append => Nulls::Refused,
+            Self::Merge => Nulls::Anywhere,
+            Self::Update => Nulls::Attributes,
+        }
+    }
+}
+
+/// The parameters of a write. A format is only checked, because the body shows which one it has.
+fn write_parameters<'u>(uri: &'u Uri, names: &[&str], options: &[&str]) -> Result<Parameters<'u>, Error> {
+    let parameters = Parameters::of(uri, &[&["type", "local", "options", "format"], names].concat())?;
+    parameters.only_options(&[&Format::NAMES, options].concat())?;
+    format(&parameters)?;
+    Ok(parameters)
+}
+
 /// Changes an entity by what a body says of it.
 async fn changed(
     app: std::sync::Arc<App>,
     asker: Asker,
     id: String,
     request: Request,
-    nulls: Nulls,
+    write: Write,
     change: impl FnOnce(&mut Entity, Fragment, &Parameters<'_>, i64) -> Result<Outcome, Error>,
 ) -> Result<Response, Error> {
     let (parts, body) = request.into_parts();
-    let parameters = Parameters::of(&parts.uri, &["type", "local", "options", "format", "observedAt", "lang"])?;
-    parameters.only_options(&["noOverwrite", "normalized", "concise", "simplified", "keyValues"])?;
+    let parameters = match write {
+        Write::Replace => write_parameters(&parts.uri, &[], &[])?,
+        Write::Merge => write_parameters(&parts.uri, &["observedAt", "lang"], &[])?,
+        Write::Append | Write::Update => write_parameters(&parts.uri, &[], &["noOverwrite"])?,
+    };
     let document = Document::read(&app, &asker, &parts.headers, body).await?;
-    let new = fragment(&document, nulls)?;
+    let new = fragment(&document, write.nulls())?;
     if new.id.as_deref().is_some_and(|new| new != id) {
         return Err(Error::bad("id: cannot be changed"));
     }
@@ -262,7 +278,7 @@ async fn attribute(
     change: impl FnOnce(&mut Entity, &str, &NewInstance, i64) -> Result<bool, Error>,
 ) -> Result<Response, Error> {
     let (parts, body) = request.into_parts();
-    let parameters = Parameters::of(&parts.uri, &["type", "local", "options", "format"])?;
+    let parameters = write_parameters(&parts.uri, &[], &[])?;
     let document = Document::read(&app, &asker, &parts.headers, body).await?;
     let attribute = attribute_name(&document.context, &name)?;
     let mut raw = Vec::new();
@@ -323,35 +339,6 @@ pub(crate) async fn delete(
     Ok(asker.answer(StatusCode::NO_CONTENT))
 }
 
-/// DELETE of all that a query selects.
-pub(crate) async fn purge(
-    State(app): AppState,
-    WriteAccess(asker): WriteAccess,
-    uri: Uri,
-    headers: HeaderMap,
-) -> Result<Response, Error> {
-    let context = context(&app, &asker, &headers).await?;
-    let parameters = Parameters::of(&uri, &Selection::PARAMETERS)?;
-    let selection = Selection::of(&parameters, &context)?;
-    let tenant = asker.existing(&app)?;
-    let types = selection.types();
-    let page = listing::Page { types: types.as_deref(), offset: 0, limit: PURGED, counts: false };
-    loop {
-        let found = listing::find(&app, tenant, &asker.visibility(), page, |entity| selection.selects(entity)).await?;
-        if found.entities.is_empty() {
-            return Ok(asker.answer(StatusCode::NO_CONTENT));
-        }
-        let ids = || found.entities.iter().map(|stored| &*stored.entity.id);
-        let _held = app.entities.lock(tenant, ids()).await;
-        let mut gone = Vec::new();
-        for id in ids() {
-            let before = app.entities.get(tenant, id).await?;
-            gone.extend(before.map(|before| Changed { before: Some(before), after: None }));
-        }
-        store(&app, tenant, gone).await?;
-    }
-}
-
 /// Changes an entity that exists, with nobody else doing so.
 async fn with_entity<T>(
     app: &App,
@@ -407,7 +394,10 @@ fn no_attribute(id: &str, name: &str) -> Error {
 }
 
 /// Adds what a merge says for all attributes: a time, and the language of plain texts.
-fn complete(entity: &Entity, new: &mut Fragment, parameters: &Parameters<'_>) {
+fn complete(entity: &Entity, new: &mut Fragment, parameters: &Parameters<'_>) -> Result<(), Error> {
+    if parameters.get("observedAt").is_some_and(|text| !text.ends_with('Z') || time::parse(text).is_err()) {
+        return Err(Error::bad("observedAt: must be a time in UTC, as 2026-01-31T12:00:00Z"));
+    }
     for attribute in &mut new.attributes {
         let Some(old) = entity.attribute(&attribute.name) else { continue };
         for instance in &mut attribute.instances {
@@ -427,4 +417,5 @@ fn complete(entity: &Entity, new: &mut Fragment, parameters: &Parameters<'_>) {
             }
         }
     }
+    Ok(())
 }

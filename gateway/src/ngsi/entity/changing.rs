@@ -1,10 +1,12 @@
 //! How requests change entities, and what has changed.
 
-use serde_json::Value;
+use std::borrow::Cow;
+use std::collections::BTreeMap;
 
+use super::json::fields;
 use super::reading::{Fragment, NewAttribute, NewInstance};
 use super::{Attribute, Entity, Instance, Json, Kind, NULL};
-use crate::base::json::Invalid;
+use crate::base::json::{Invalid, push_member, string};
 use crate::ngsi::names::is_uri;
 use crate::ngsi::query::geometry;
 
@@ -198,27 +200,24 @@ fn merged(old: &Json, new: &Json) -> Json {
     if !new.as_str().starts_with('{') || !old.as_str().starts_with('{') && !new.as_str().contains(NULL) {
         return new.clone();
     }
-    let mut value = old.value();
-    merge(&mut value, new.value());
-    Json::from(&value)
+    Json::new(&merge(old.as_str(), new.as_str()))
 }
 
-fn merge(old: &mut Value, new: Value) {
-    let Value::Object(members) = new else {
-        *old = new;
-        return;
-    };
-    if !old.is_object() {
-        *old = Value::Object(serde_json::Map::new());
+/// Works on text, so that numbers keep their digits.
+fn merge<'a>(old: &str, new: &'a str) -> Cow<'a, str> {
+    if !new.starts_with('{') {
+        return new.into();
     }
-    let Value::Object(old) = old else { return };
-    for (name, value) in members {
-        if value.as_str() == Some(NULL) {
-            old.remove(&name);
-        } else {
-            merge(old.entry(name).or_insert(Value::Null), value);
+    let mut merged: BTreeMap<_, _> = fields(old).into_iter().map(|(name, value)| (name, Cow::from(value))).collect();
+    for (name, value) in fields(new) {
+        let old = merged.remove(&name).unwrap_or_default();
+        if !string(value, "").is_ok_and(|text| text == NULL) {
+            merged.insert(name, merge(&old, value));
         }
     }
+    let mut object = Vec::new();
+    merged.iter().for_each(|(name, value)| push_member(name, value, &mut object));
+    format!("{{{}}}", String::from_utf8_lossy(&object)).into()
 }
 
 /// What has changed, by attribute. One can be there twice: with an instance that is gone, and another that is not the same.

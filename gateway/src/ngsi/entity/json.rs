@@ -1,10 +1,13 @@
 //! A JSON value as text on one line, so that numbers keep their digits and members their order.
 
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use crate::base::json::{one_line, write_string};
+use crate::base::json::{compare_numbers, each_element, each_member, one_line, string, write_string};
 
 /// What stands in the place of what is to be deleted, or was.
 pub(crate) const NULL: &str = "urn:ngsi-ld:null";
@@ -36,9 +39,9 @@ impl Json {
         self.0.get()
     }
 
-    /// The tree.
+    /// The tree, with numbers rounded to 64 bits. Null if a number is too large for that.
     pub(crate) fn value(&self) -> Value {
-        serde_json::from_str(self.as_str()).expect("invariant: that is JSON")
+        serde_json::from_str(self.as_str()).unwrap_or_default()
     }
 
     /// The strings that it is or has: one, or those of an array.
@@ -64,23 +67,61 @@ impl From<&Value> for Json {
 
 impl PartialEq for Json {
     fn eq(&self, other: &Self) -> bool {
-        self.as_str() == other.as_str() || is_same(&self.value(), &other.value())
+        is_same(self.as_str(), other.as_str())
     }
 }
 
-/// Whether two values mean the same: 1 is 1.0.
-fn is_same(one: &Value, other: &Value) -> bool {
-    match (one, other) {
-        (Value::Number(one), Value::Number(other)) => one == other || one.as_f64() == other.as_f64(),
-        (Value::Array(one), Value::Array(other)) => {
+/// Whether two JSON texts mean the same: 1 is 1.0, and the order of fields does not count.
+fn is_same(one: &str, other: &str) -> bool {
+    if one == other {
+        return true;
+    }
+    match (one.as_bytes().first(), other.as_bytes().first()) {
+        (Some(b'"'), Some(b'"')) => string(one, "") == string(other, ""),
+        (Some(b'['), Some(b'[')) => {
+            let (one, other) = (elements(one), elements(other));
             one.len() == other.len() && one.iter().zip(other).all(|(one, other)| is_same(one, other))
         }
-        (Value::Object(one), Value::Object(other)) => {
-            let same = |(name, value): (&String, _)| other.get(name).is_some_and(|other| is_same(value, other));
-            one.len() == other.len() && one.iter().all(same)
+        (Some(b'{'), Some(b'{')) => {
+            let [one, other] = [one, other].map(|object| BTreeMap::from_iter(fields(object)));
+            one.keys().eq(other.keys()) && one.values().zip(other.values()).all(|(one, other)| is_same(one, other))
         }
-        _ => one == other,
+        _ => is_number(one) && is_number(other) && compare_numbers(one, other).is_eq(),
     }
+}
+
+/// Whether a valid JSON text is a number.
+pub(crate) fn is_number(text: &str) -> bool {
+    text.starts_with(|first: char| first == '-' || first.is_ascii_digit())
+}
+
+/// The fields of a valid JSON text, with their values as text. Empty unless it is an object.
+pub(crate) fn fields(text: &str) -> Vec<(Cow<'_, str>, &str)> {
+    let mut all = Vec::new();
+    if text.starts_with('{') {
+        let _ = each_member(text, |name, value| {
+            all.push((name, value));
+            Ok(())
+        });
+    }
+    all
+}
+
+/// One of [`fields`].
+pub(crate) fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
+    fields(text).into_iter().rfind(|(known, _)| known == name).map(|(_, value)| value)
+}
+
+/// The elements of a valid JSON text, as text. Empty unless it is an array.
+pub(crate) fn elements(text: &str) -> Vec<&str> {
+    let mut all = Vec::new();
+    if text.starts_with('[') {
+        let _ = each_element(text, |element| {
+            all.push(element);
+            Ok(())
+        });
+    }
+    all
 }
 
 #[cfg(test)]

@@ -1,7 +1,9 @@
 //! Entities as they are stored: with expanded names, and values as text.
 
 pub(crate) mod changing;
+pub(crate) mod geojson;
 pub(crate) mod json;
+mod language;
 pub(crate) mod reading;
 pub(crate) mod rendering;
 

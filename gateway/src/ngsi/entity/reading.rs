@@ -192,8 +192,13 @@ impl<'a> Reader<'a> {
             .enumerate()
             .find(|(at, one)| instances[..*at].iter().any(|other: &NewInstance| other.dataset == one.dataset));
         if let Some((_, twice)) = twice {
-            let dataset = twice.dataset.as_deref().unwrap_or(NONE);
-            return Err(Invalid::new(name, format!("has two instances of the data set {dataset}")));
+            let reason = match &twice.dataset {
+                Some(dataset) => format!("has two instances with the datasetId {dataset}"),
+                None => "is read as a list of instances, of which two have no datasetId. If the array is the value, \
+                         write {\"type\":\"Property\",\"value\":[...]}"
+                    .to_owned(),
+            };
+            return Err(Invalid::new(name, reason));
         }
         Ok(NewAttribute { name: self.context.expand(name).into(), instances })
     }
@@ -230,7 +235,7 @@ impl<'a> Reader<'a> {
         }
         let kind = NewInstance::kind_of(&value);
         if kind != Kind::GeoProperty && PLACES.contains(&name) {
-            return Err(Invalid::new("", "must be a GeoJSON geometry"));
+            geometry::parse(&value.value())?;
         }
         let value = self.value(if kind == Kind::GeoProperty { kind } else { Kind::Property }, raw)?;
         Ok(NewInstance { value: Some(value), ..NewInstance::default() })
@@ -281,7 +286,12 @@ impl<'a> Reader<'a> {
             let member = kind.map_or("value", |kind| kind.members().0);
             return Err(Invalid::new(member, "is missing"));
         }
-        if PLACES.contains(&name) && instance.value.is_some() && instance.kind != Some(Kind::GeoProperty) {
+        if let Some(value) = instance.value.as_ref().filter(|_| PLACES.contains(&name))
+            && instance.kind != Some(Kind::GeoProperty)
+        {
+            if !instance.is_typed {
+                geometry::parse(&value.value()).map_err(|invalid| invalid.within("value"))?;
+            }
             return Err(Invalid::new("type", "must be GeoProperty"));
         }
         if name == PROOF && instance.value.as_ref().is_some_and(|value| !value.as_str().starts_with('{')) {

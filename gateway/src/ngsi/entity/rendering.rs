@@ -3,10 +3,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use serde_json::Value;
-
 use super::reading::NONE;
-use super::{Entity, Instance, Json, Kind, NULL};
+use super::{Entity, Instance, Json, Kind, NULL, language};
 use crate::base::json::{Invalid, push_member, push_string_member};
 use crate::base::time;
 use crate::ngsi::context::Context;
@@ -25,6 +23,8 @@ pub(crate) enum Format {
 }
 
 impl Format {
+    pub(crate) const NAMES: [&'static str; 4] = ["normalized", "concise", "simplified", "keyValues"];
+
     /// The format of this name.
     pub(crate) fn named(name: &str) -> Option<Self> {
         match name {
@@ -102,12 +102,12 @@ impl Members {
         }
     }
 
-    /// Whether an entity has any of the attributes that are asked for.
-    pub(crate) fn are_in(&self, entity: &Entity) -> bool {
+    /// The attributes of which an entity needs one to be shown at all.
+    pub(crate) fn required(&self) -> Option<&[Box<str>]> {
         match self {
-            Self::Attributes(names) => names.iter().any(|name| entity.attribute(name).is_some()),
-            Self::Pick(names) => names.iter().any(|name| OWN.contains(&&**name) || entity.attribute(name).is_some()),
-            Self::All | Self::Omit(_) => true,
+            Self::Attributes(names) => Some(names),
+            Self::Pick(names) if !names.iter().any(|name| OWN.contains(&&**name)) => Some(names),
+            _ => None,
         }
     }
 }
@@ -233,7 +233,6 @@ impl<'a> View<'a> {
     fn instance(&self, shown: &Shown<'_>) -> String {
         let Shown { instance, previous, deleted_ms } = *shown;
         let (kind, is_deleted) = (instance.kind, deleted_ms.is_some());
-        let (member, before) = kind.members();
         let value = match deleted_ms {
             Some(_) if kind == Kind::LanguageProperty && self.format != Format::Simplified => {
                 format!("{{\"{NONE}\":\"{NULL}\"}}")
@@ -241,21 +240,12 @@ impl<'a> View<'a> {
             Some(_) => format!("\"{NULL}\""),
             None => self.value(kind, &instance.value),
         };
+        // With a language, a LanguageProperty is shown as a Property.
+        let ranges = self.language.filter(|_| kind == Kind::LanguageProperty && !is_deleted);
+        let chosen = ranges.and_then(|ranges| language::choose(instance.value.as_str(), ranges));
+        let (kind, value) = chosen.as_ref().map_or((kind, value), |(_, text)| (Kind::Property, (*text).to_owned()));
+        let (member, before) = kind.members();
         let mut object = Object::default();
-        if kind == Kind::LanguageProperty
-            && let Some((text, language)) =
-                self.language.filter(|_| !is_deleted).and_then(|wanted| text_in(&value, wanted))
-        {
-            if self.format == Format::Simplified {
-                return text;
-            }
-            if self.format == Format::Normalized {
-                object.push_text("type", Kind::Property.name());
-            }
-            object.push("value", &text);
-            object.push_text("lang", &language);
-            return object.finish();
-        }
         if self.format == Format::Simplified {
             return match kind {
                 Kind::LanguageProperty | Kind::VocabProperty | Kind::JsonProperty if !is_deleted => {
@@ -271,8 +261,12 @@ impl<'a> View<'a> {
             object.push_text("type", kind.name());
         }
         object.push(member, &value);
+        if let Some((language, _)) = &chosen {
+            object.push_text("lang", language);
+        }
         if let Some(previous) = previous {
-            object.push(before, &self.value(kind, previous));
+            let text = ranges.and_then(|ranges| language::choose(previous.as_str(), ranges));
+            object.push(before, &text.map_or_else(|| self.value(kind, previous), |(_, text)| text.to_owned()));
         }
         if let Some(dataset) = &instance.dataset {
             object.push_text("datasetId", dataset);
@@ -283,7 +277,7 @@ impl<'a> View<'a> {
             {
                 object.push("entity", &entities);
             }
-            self.rest(instance, &mut object);
+            self.rest(instance, chosen.is_some(), &mut object);
         }
         self.times(instance.created_ms, instance.modified_ms, &mut object);
         if let Some(deleted_ms) = deleted_ms.filter(|_| self.system) {
@@ -310,8 +304,8 @@ impl<'a> View<'a> {
     }
 
     /// What is said about a value.
-    fn rest(&self, instance: &Instance, object: &mut Object) {
-        for (name, value) in &instance.details {
+    fn rest(&self, instance: &Instance, has_language: bool, object: &mut Object) {
+        for (name, value) in instance.details.iter().filter(|(name, _)| !has_language || &**name != "lang") {
             if matches!(&**name, "objectType" | "entityTypeSealed") {
                 let names = value.texts();
                 object.push_texts(name, &names.iter().map(|name| self.context.compact(name)).collect::<Vec<_>>());
@@ -346,22 +340,6 @@ impl<'a> View<'a> {
             object.push_text("modifiedAt", &time::text(modified_ms));
         }
     }
-}
-
-/// The text of a map in a language, or else in the one that needs no name, or else in any; and which it is.
-fn text_in(map: &str, wanted: &str) -> Option<(String, String)> {
-    let map: serde_json::Map<String, Value> = serde_json::from_str(map).ok()?;
-    let preferred = wanted.split(',').map(|range| range.split(';').next().unwrap_or_default().trim());
-    let by_name = |name: &str| {
-        let same = |known: &&String| known.eq_ignore_ascii_case(name) || name == "*";
-        map.keys().find(same).or_else(|| {
-            let (primary, _) = name.split_once('-')?;
-            map.keys().find(|known| known.eq_ignore_ascii_case(primary))
-        })
-    };
-    let language = preferred.filter_map(by_name).next().or_else(|| map.get_key_value(NONE).map(|(name, _)| name));
-    let language = language.or_else(|| map.keys().next())?;
-    Some((map[language].to_string(), language.clone()))
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
 //! Places: GeoJSON, and how places lie to each other.
 
+use std::borrow::Cow;
+
 use geo::algorithm::line_measures::{Distance as _, Euclidean, Haversine};
 use geo::{
     Coord, Geometry, LineString, MapCoords as _, MultiLineString, MultiPoint, MultiPolygon, Point, Polygon, Relate as _,
@@ -48,10 +50,22 @@ impl GeoQuery {
             Some(parsed) => parsed.as_ref().map_err(|_| Invalid::new("coordinates", "must be an array"))?,
             None => coordinates,
         };
-        let reference = parse(&json!({"type": kind, "coordinates": coordinates})).map_err(|_| {
-            Invalid::new("coordinates", format!("must be those of a {kind}, with at most {POINTS} points"))
-        })?;
+        let reference = parse(&json!({"type": kind, "coordinates": coordinates}));
+        let reference = reference.map_err(|error| Invalid::new("coordinates", error.reason))?;
         Ok(Self { property: property.into(), relation, reference })
+    }
+
+    /// Refuses the distances that the standard's grammar does not have. Stored subscriptions may still use them.
+    pub(crate) fn strict(self) -> Result<Self, Invalid> {
+        match self.relation {
+            Relation::Near { most: Some(_), least: Some(_) } => {
+                Err(Invalid::new("georel", "near takes either maxDistance or minDistance, not both"))
+            }
+            Relation::Near { most, least } if most.or(least).is_some_and(f64::is_infinite) => {
+                Err(Invalid::new("georel", "the distance must be a finite number of metres"))
+            }
+            _ => Ok(self),
+        }
     }
 
     /// Whether the entity is there. One of several places is enough.
@@ -98,6 +112,10 @@ impl Relation {
             let metres = metres(place, reference);
             return most.is_none_or(|most| metres <= most) && least.is_none_or(|least| metres >= least);
         }
+        // The topology of a polygon that crosses itself is undefined, but it still equals itself.
+        if place == reference {
+            return !matches!(self, Self::Overlaps | Self::Disjoint);
+        }
         let matrix = place.relate(reference);
         match self {
             Self::Within => matrix.is_within(),
@@ -139,40 +157,51 @@ pub(crate) fn parse(value: &Value) -> Result<Geometry<f64>, Invalid> {
         Some("MultiPolygon") => {
             each(coordinates, |one| polygon(one, &mut left)).map(|polygons| MultiPolygon(polygons).into())
         }
-        _ => None,
+        _ => Err("the type must be Point, LineString, Polygon, MultiPoint, MultiLineString or MultiPolygon".into()),
     };
-    geometry.ok_or_else(|| {
-        Invalid::new("", format!("must be a GeoJSON geometry of at most {POINTS} points, and no GeometryCollection"))
-    })
+    geometry.map_err(|cause| Invalid::new("", format!("must be a GeoJSON geometry: {cause}")))
 }
 
-fn each<T>(value: &Value, read: impl FnMut(&Value) -> Option<T>) -> Option<Vec<T>> {
-    value.as_array().filter(|all| !all.is_empty())?.iter().map(read).collect()
+/// Why coordinates are invalid.
+type Cause = Cow<'static, str>;
+
+fn each<T>(value: &Value, read: impl FnMut(&Value) -> Result<T, Cause>) -> Result<Vec<T>, Cause> {
+    let list = value.as_array().filter(|list| !list.is_empty());
+    list.ok_or("the coordinates are missing, or not nested as the type requires")?.iter().map(read).collect()
 }
 
 /// A longitude and a latitude, and perhaps a height, which does not count.
-fn coord(value: &Value, left: &mut usize) -> Option<Coord<f64>> {
-    *left = left.checked_sub(1)?;
-    let numbers = each(value, Value::as_f64)?;
-    match numbers[..] {
-        [x, y] | [x, y, _] if (-180.0..=180.0).contains(&x) && (-90.0..=90.0).contains(&y) => Some(Coord { x, y }),
-        _ => None,
+fn coord(value: &Value, left: &mut usize) -> Result<Coord<f64>, Cause> {
+    const POSITION: &str = "a position is an array of two or three numbers";
+    *left = left.checked_sub(1).ok_or_else(|| format!("at most {POINTS} points are allowed"))?;
+    match each(value, |number| number.as_f64().ok_or(POSITION.into()))?[..] {
+        [x, _] | [x, _, _] if x.abs() > 180.0 => Err(format!("the longitude {x} is not between -180 and 180").into()),
+        [_, y] | [_, y, _] if y.abs() > 90.0 => {
+            Err(format!("the latitude {y} is not between -90 and 90; a position is [longitude, latitude]").into())
+        }
+        [x, y] | [x, y, _] => Ok(Coord { x, y }),
+        _ => Err(POSITION.into()),
     }
 }
 
-fn coords(value: &Value, left: &mut usize) -> Option<Vec<Coord<f64>>> {
+fn coords(value: &Value, left: &mut usize) -> Result<Vec<Coord<f64>>, Cause> {
     each(value, |one| coord(one, left))
 }
 
-fn line(value: &Value, least: usize, left: &mut usize) -> Option<LineString<f64>> {
-    coords(value, left).filter(|coords| coords.len() >= least).map(LineString)
+fn line(value: &Value, min_points: usize, left: &mut usize) -> Result<LineString<f64>, Cause> {
+    let coords = coords(value, left)?;
+    if coords.len() < min_points {
+        return Err("a line needs at least 2 points, and the ring of a polygon 4".into());
+    }
+    Ok(LineString(coords))
 }
 
-/// A ring ends where it begins.
-fn polygon(value: &Value, left: &mut usize) -> Option<Polygon<f64>> {
-    let rings = each(value, |one| line(one, 4, left).filter(LineString::is_closed))?;
-    let mut rings = rings.into_iter();
-    Some(Polygon::new(rings.next()?, rings.collect()))
+fn polygon(value: &Value, left: &mut usize) -> Result<Polygon<f64>, Cause> {
+    let mut rings = each(value, |one| line(one, 4, left))?;
+    if !rings.iter().all(LineString::is_closed) {
+        return Err("the ring of a polygon must end with its first point".into());
+    }
+    Ok(Polygon::new(rings.remove(0), rings))
 }
 
 #[cfg(test)]

@@ -29,6 +29,11 @@ impl TypeSelection {
         self.0.iter().any(|all| all.iter().all(|wanted| types.contains(wanted)))
     }
 
+    /// Whether one type is enough for each alternative, so that [`TypeSelection::necessary`] is exact.
+    pub(crate) fn is_union(&self) -> bool {
+        self.0.iter().all(|all| all.len() <= 1)
+    }
+
     /// A type for each alternative, which every entity that it selects has. `None`: any type will do.
     pub(crate) fn necessary(&self) -> Option<Vec<&str>> {
         self.0.iter().map(|all| all.first().map(|name| &**name)).collect()

@@ -5,13 +5,13 @@ use std::cmp::Ordering;
 
 use percent_encoding::percent_decode_str;
 use regex_lite::Regex;
-use serde_json::Value;
 
-use crate::base::json::Invalid;
+use crate::base::json::{Invalid, boolean, compare_numbers, string};
 use crate::base::time;
 use crate::ngsi::context::Context;
+use crate::ngsi::entity::json::{elements, field, fields, is_number};
 use crate::ngsi::entity::{Attribute, Entity, Instance, Json, Kind, find};
-use crate::ngsi::names::{expanded, is_uri};
+use crate::ngsi::names::{expanded, is_system_name};
 
 /// Terms of a query at most, and brackets within each other.
 const TERMS: usize = 200;
@@ -75,12 +75,12 @@ enum Wanted {
 #[derive(Clone, Debug, PartialEq)]
 enum Operand {
     Flag(bool),
-    Number(f64),
-    /// With the time that it may be, and what it stands for in a vocabulary.
+    /// As it is written, so that every digit counts.
+    Number(Box<str>),
+    /// With the time that it stands for, if it is one.
     Text {
         text: Box<str>,
         time_ms: Option<i64>,
-        expanded: Box<str>,
     },
 }
 
@@ -124,6 +124,32 @@ impl ValueQuery {
         Some(if translated == text { written.to_owned() } else { translated.replace('%', "%25") })
     }
 
+    /// Applies `expandValues` and `jsonKeys`, each a comma-separated list of attributes. Texts that are compared with an
+    /// attribute of the first list also match what they stand for in `context`, unless it is in the second list too.
+    ///
+    /// # Errors
+    /// When a list has an invalid name.
+    pub(crate) fn expand_values(
+        &mut self,
+        expand_values: Option<&str>,
+        json_keys: Option<&str>,
+        context: &Context,
+    ) -> Result<(), Invalid> {
+        let names = |list: Option<&str>, parameter: &str| -> Result<Vec<String>, Invalid> {
+            let names = list.into_iter().flat_map(|list| list.split(','));
+            names.map(|name| Ok(expanded(context, name.trim(), parameter)?.into_owned())).collect()
+        };
+        let (mut attributes, json_keys) = (names(expand_values, "expandValues")?, names(json_keys, "jsonKeys")?);
+        attributes.retain(|name| !json_keys.contains(name));
+        self.0.expand_values(&attributes, context);
+        Ok(())
+    }
+
+    /// Whether a term is about an attribute, and not all are about system attributes such as `createdAt`.
+    pub(crate) fn names_an_attribute(&self) -> bool {
+        self.0.names_an_attribute()
+    }
+
     /// Whether the entity is as asked.
     pub(crate) fn selects(&self, entity: &Entity) -> bool {
         self.0.holds(entity)
@@ -151,6 +177,33 @@ impl Node {
             Self::Term(term) => term.holds(entity),
         }
     }
+
+    fn names_an_attribute(&self) -> bool {
+        match self {
+            Self::All(nodes) | Self::Any(nodes) => nodes.iter().any(Self::names_an_attribute),
+            Self::Term(term) => term.path.first().is_some_and(|step| !is_system_name(&step.written)),
+        }
+    }
+
+    fn expand_values(&mut self, attributes: &[String], context: &Context) {
+        match self {
+            Self::All(nodes) | Self::Any(nodes) => {
+                nodes.iter_mut().for_each(|node| node.expand_values(attributes, context));
+            }
+            Self::Term(Term { path, test: Test::Is { wanted, .. }, .. })
+                if path.iter().any(|step| attributes.iter().any(|name| **name == *step.expanded)) =>
+            {
+                // The short form stays, because only VocabProperties are stored expanded.
+                let expanded = wanted.iter().filter_map(|wanted| match wanted {
+                    Wanted::One(Operand::Text { text, .. }) => Some(Wanted::One(Operand::text(&context.expand(text)))),
+                    _ => None,
+                });
+                let expanded: Vec<_> = expanded.collect();
+                wanted.extend(expanded);
+            }
+            Self::Term(_) => {}
+        }
+    }
 }
 
 impl Term {
@@ -162,7 +215,7 @@ impl Term {
             _ => None,
         };
         if let Some(time) = times.filter(|_| rest.is_empty()) {
-            return self.test.holds(&[Value::String(time::text(time))], false);
+            return self.test.holds(&[Json::text(&time::text(time)).as_str()]);
         }
         find(&entity.attributes, &first.expanded).is_some_and(|attribute| self.holds_for(attribute, rest))
     }
@@ -173,62 +226,63 @@ impl Term {
 
     fn holds_within(&self, instance: &Instance, rest: &[Step]) -> bool {
         let [next, rest @ ..] = rest else {
+            // The target of a relationship is either equal or not (GS CIM 009, 4.9).
+            if matches!(instance.kind, Kind::Relationship | Kind::ListRelationship)
+                && matches!(self.test, Test::Order { .. } | Test::Fits { .. })
+            {
+                return false;
+            }
             let values = targets(instance, &self.inner);
-            return !values.is_empty() && self.test.holds(&values, instance.kind == Kind::VocabProperty);
+            return !values.is_empty() && self.test.holds(&values);
         };
         if let Some(attribute) = find(&instance.attributes, &next.expanded) {
             return self.holds_for(attribute, rest);
         }
         let detail = match &*next.written {
-            "createdAt" => Some(Value::String(time::text(instance.created_ms))),
-            "modifiedAt" => Some(Value::String(time::text(instance.modified_ms))),
-            "datasetId" => instance.dataset.as_deref().map(Value::from),
-            name => instance.detail(name).map(Json::value),
+            "createdAt" => Some(Json::text(&time::text(instance.created_ms))),
+            "modifiedAt" => Some(Json::text(&time::text(instance.modified_ms))),
+            "datasetId" => instance.dataset.as_deref().map(Json::text),
+            name => instance.detail(name).cloned(),
         };
-        detail.filter(|_| rest.is_empty()).is_some_and(|value| self.test.holds(&[value], false))
+        detail.filter(|_| rest.is_empty()).is_some_and(|value| self.test.holds(&[value.as_str()]))
     }
 }
 
-/// What an instance says there: the elements of an array are as good as the whole.
-fn targets(instance: &Instance, inner: &[Box<str>]) -> Vec<Value> {
-    let value = instance.value.value();
-    let found = if instance.kind == Kind::LanguageProperty && inner.iter().any(|name| &**name == "*") {
-        value.as_object().map(|map| Value::Array(map.values().cloned().collect()))
-    } else {
-        inner.iter().try_fold(&value, |value, name| value.get(&**name)).cloned()
-    };
-    match found {
+/// The JSON texts at the path `inner` of an instance's value. An array stands for each of its elements.
+fn targets<'a>(instance: &'a Instance, inner: &[Box<str>]) -> Vec<&'a str> {
+    let value = instance.value.as_str();
+    let flatten = |value: &'a str| if value.starts_with('[') { elements(value) } else { vec![value] };
+    if instance.kind == Kind::LanguageProperty && inner.iter().any(|name| &**name == "*") {
+        return fields(value).into_iter().flat_map(|(_, texts)| flatten(texts)).collect();
+    }
+    match inner.iter().try_fold(value, |value, name| field(value, name)) {
         None => Vec::new(),
-        Some(Value::Array(all)) if !all.is_empty() => {
-            all.iter().flat_map(|one| one.as_array().map_or_else(|| vec![one.clone()], Clone::clone)).collect()
-        }
-        Some(one) => vec![one],
+        Some(empty @ "[]") => vec![empty],
+        Some(value) => flatten(value).into_iter().flat_map(flatten).collect(),
     }
 }
 
 impl Test {
-    fn holds(&self, values: &[Value], is_vocabulary: bool) -> bool {
+    fn holds(&self, values: &[&str]) -> bool {
         match self {
             Self::Exists => true,
             Self::Is { wanted, negated } => {
-                let is = |value| wanted.iter().any(|wanted| wanted.holds(value, is_vocabulary));
-                values.iter().any(is) != *negated
+                values.iter().any(|value| wanted.iter().any(|wanted| wanted.holds(value))) != *negated
             }
             Self::Order { orders, than } => {
                 values.iter().any(|value| than.compare(value).is_some_and(|order| orders.contains(&order)))
             }
             Self::Fits { pattern, negated } => {
-                let mut texts = values.iter().filter_map(Value::as_str).peekable();
-                texts.peek().is_some() && texts.any(|text| pattern.is_match(text)) != *negated
+                let mut texts = values.iter().filter_map(|value| string(value, "").ok()).peekable();
+                texts.peek().is_some() && texts.any(|text| pattern.is_match(&text)) != *negated
             }
         }
     }
 }
 
 impl Wanted {
-    fn holds(&self, value: &Value, is_vocabulary: bool) -> bool {
+    fn holds(&self, value: &str) -> bool {
         match self {
-            Self::One(Operand::Text { expanded, .. }) if is_vocabulary => value.as_str() == Some(expanded),
             Self::One(operand) => operand.compare(value) == Some(Ordering::Equal),
             Self::Range(from, to) => {
                 let within = |operand: &Operand, outside| operand.compare(value).is_some_and(|order| order != outside);
@@ -239,18 +293,22 @@ impl Wanted {
 }
 
 impl Operand {
-    /// How a value lies to this; `None` where they are of different kinds.
-    fn compare(&self, value: &Value) -> Option<Ordering> {
+    fn text(text: &str) -> Self {
+        Self::Text { time_ms: time::parse(text).ok(), text: text.into() }
+    }
+
+    /// How a JSON text compares with this operand; `None` if their types differ.
+    fn compare(&self, value: &str) -> Option<Ordering> {
         // As in `{"@type": "DateTime", "@value": ...}`.
-        let value = value.get("@value").unwrap_or(value);
-        match (self, value) {
-            (Self::Flag(flag), Value::Bool(value)) => (value == flag).then_some(Ordering::Equal),
-            (Self::Number(number), Value::Number(value)) => value.as_f64()?.partial_cmp(number),
-            (Self::Text { text, time_ms, .. }, Value::String(value)) => {
-                let times = time_ms.zip(time::parse(value).ok());
-                Some(times.map_or_else(|| value.as_str().cmp(text), |(wanted, value)| value.cmp(&wanted)))
+        let value = field(value, "@value").unwrap_or(value);
+        match self {
+            Self::Flag(flag) => (boolean(value, "").ok()? == *flag).then_some(Ordering::Equal),
+            Self::Number(number) => is_number(value).then(|| compare_numbers(value, number)),
+            Self::Text { text, time_ms } => {
+                let value = string(value, "").ok()?;
+                let by_time = time_ms.and_then(|wanted| Some(time::parse(&value).ok()?.cmp(&wanted)));
+                Some(by_time.unwrap_or_else(|| (*value).cmp(text)))
             }
-            _ => None,
         }
     }
 }
@@ -371,14 +429,11 @@ impl<'a> Parser<'a> {
                 "" => return Err(self.wrong("lacks a value")),
                 "true" => return Ok(Operand::Flag(true)),
                 "false" => return Ok(Operand::Flag(false)),
-                word => match word.parse::<f64>() {
-                    Ok(number) if number.is_finite() => return Ok(Operand::Number(number)),
-                    _ => word.to_owned(),
-                },
+                word if word.parse().is_ok_and(f64::is_finite) => return Ok(Operand::Number(word.into())),
+                word => word.to_owned(),
             }
         };
-        let expanded = if is_uri(&text) { text.as_str().into() } else { self.context.expand(&text).into() };
-        Ok(Operand::Text { time_ms: time::parse(&text).ok(), expanded, text: text.into() })
+        Ok(Operand::text(&text))
     }
 
     /// A JSON string.
@@ -444,6 +499,24 @@ pub(crate) fn regex(pattern: &str) -> Result<Regex, Invalid> {
     regex.map_err(|error| Invalid::new("", format!("'{pattern}' is no regular expression: {error}")))
 }
 
+/// Refuses a `*` directly after another repetition. It is no POSIX regular expression, but [`regex`] has to accept it for
+/// stored subscriptions.
+pub(crate) fn refuse_double_repetition(pattern: &str) -> Result<(), Invalid> {
+    let (mut chars, mut in_class, mut after_repetition) = (pattern.chars(), false, false);
+    while let Some(char) = chars.next() {
+        match char {
+            '\\' => drop(chars.next()),
+            '[' | ']' => in_class = char == '[',
+            '*' if after_repetition => {
+                return Err(Invalid::new("", format!("'{pattern}' repeats a repetition; write .* for any text")));
+            }
+            _ => {}
+        }
+        after_repetition = !in_class && matches!(char, '*' | '+' | '?');
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
@@ -504,8 +577,7 @@ mod tests {
             "street[fr]==\"Rue\"",
             "street[*]==\"Weg\"",
             "street",
-            "use==museum",
-            "use==\"museum\"",
+            "use==https://uri.etsi.org/ngsi-ld/default-context/museum",
             "address[city]==\"Paris\"",
             "address[place.floor]>2",
             "missing|open",
@@ -526,7 +598,7 @@ mod tests {
             "tags==2",
             "isIn==urn:ngsi-ld:House:8",
             "street[de]",
-            "use==monument",
+            "use==museum",
             "missing;open",
             "temperature.observedAt>2026-05-14T07:00:00+02:00",
             "temperature.missing",

@@ -22,7 +22,7 @@ use crate::line::push::lane::{self, Failure, FailureKind, Notifier, Parcel};
 use crate::line::push::mqtt::message::message;
 use crate::line::routes_in_force::Routes;
 use crate::ngsi::App;
-use crate::ngsi::entity::Json;
+use crate::ngsi::entity::geojson::feature;
 use crate::ngsi::entity::rendering::Object;
 use crate::ngsi::tenants;
 use crate::plugin::{Fault, Instance, Plugins};
@@ -254,26 +254,6 @@ pub(crate) fn with_context(object: &str, url: &str) -> String {
     let context = String::from_utf8(context).expect("invariant: that was text before");
     let comma = if object.len() > 2 { "," } else { "" };
     format!("{}{comma}{context}}}", &object[..object.len() - 1])
-}
-
-/// An entity as a GeoJSON feature, which lies where one of its properties says.
-pub(crate) fn feature(entity: &str, property: &str) -> String {
-    let limits = Limits { members: usize::MAX, ..Limits::default() };
-    let Ok(members) = Members::of(entity, &limits) else { return entity.to_owned() };
-    let place = members.get(property).map(|raw| Json::new(raw).value());
-    let place = place
-        .map(|place| place.get("value").cloned().unwrap_or(place))
-        .filter(|place| place.get("coordinates").is_some());
-    let mut feature = Object::default();
-    if let Some(id) = members.get("id") {
-        feature.push("id", id);
-    }
-    feature.push_text("type", "Feature");
-    feature.push("geometry", &place.unwrap_or_default().to_string());
-    let mut properties = Object::default();
-    members.iter().filter(|member| member.name != "id").for_each(|member| properties.push(&member.name, member.raw));
-    feature.push("properties", &properties.finish());
-    feature.finish()
 }
 
 #[cfg(test)]

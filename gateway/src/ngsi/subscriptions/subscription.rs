@@ -102,7 +102,7 @@ pub(crate) struct Selector {
 }
 
 impl Selector {
-    fn selects(&self, entity: &Entity) -> bool {
+    pub(crate) fn selects(&self, entity: &Entity) -> bool {
         self.types.selects(&entity.types)
             && (self.ids.is_empty() || self.ids.contains(&entity.id))
             && self.pattern.as_ref().is_none_or(|pattern| pattern.is_match(&entity.id))

@@ -13,6 +13,8 @@ use crate::line::pipeline::Request;
 use crate::ngsi::App;
 use crate::ngsi::entities::Stored;
 use crate::ngsi::entities::listing::{Page, find};
+use crate::ngsi::entities::scan::{Filter, Search};
+use crate::ngsi::entities::selection::candidates;
 use crate::ngsi::error::Error;
 
 /// Entities of which news are held back for one subscription; with one more, they go at once.
@@ -206,12 +208,16 @@ async fn look_after(app: &App, subscription: &Subscription) -> Option<i64> {
 async fn periodic(app: &App, subscription: &Subscription) -> Result<Vec<Arc<Message>>, Error> {
     let terms = subscription.terms();
     let selectors = terms.meaning.selectors.as_deref().unwrap_or_default();
-    let types: Option<Vec<Vec<&str>>> = selectors.iter().map(|selector| selector.types.necessary()).collect();
-    let types = types.map(|types| types.concat()).filter(|types| !types.is_empty());
-    let page = Page { types: types.as_deref(), offset: 0, limit: app.config.limits.bulk_count, counts: false };
+    let page = Page { offset: 0, limit: app.config.limits.bulk_count, counts: false };
     let tenant = &subscription.topic.tenant;
     let visibility = terms.visibility(app, tenant);
-    let found = find(app, tenant, &visibility, page, |entity| terms.meaning.selects(entity)).await?;
+    let filter: Filter = {
+        let terms = terms.clone();
+        Arc::new(move |entity| terms.meaning.selects(entity))
+    };
+    let candidates = candidates(selectors);
+    let search = Search { tenant: tenant.clone(), visibility: visibility.clone(), candidates, filter: Some(filter) };
+    let found = find(app, &search, page).await?;
     if found.total > page.limit {
         lose(app, subscription, "more entities match than limits.bulk_count; the newest are left out").await;
     }

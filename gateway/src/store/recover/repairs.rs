@@ -171,6 +171,7 @@ const REPAIRS: &[Repair] = &[
         "INSERT OR IGNORE INTO ngsi_type(tenant, type, entity)
          SELECT entity.tenant, kind.value, entity.id FROM ngsi_entity AS entity, json_each(entity.body, '$.type') AS kind",
     ),
+    repair(24, "", "INSERT OR IGNORE INTO ngsi_type(tenant, type, entity) SELECT tenant, '', id FROM ngsi_entity"),
     repair(
         20,
         "NGSI-LD subscriptions removed because their context is lost",

@@ -4,7 +4,7 @@ use rusqlite::types::Type::{self, Integer, Text};
 use rusqlite::types::Value;
 
 /// Tables that triggers and repairs rebuild from other tables.
-pub(super) const DERIVED: [&str; 7] = [
+pub(super) const DERIVED: [&str; 8] = [
     "measurement_by_tenant",
     "measurement_by_source",
     "measurement_recent",
@@ -12,6 +12,7 @@ pub(super) const DERIVED: [&str; 7] = [
     "managed_object_key",
     "managed_object_shape",
     "ngsi_type",
+    "ngsi_type_block",
 ];
 
 #[derive(Clone, Copy)]

@@ -1,0 +1,220 @@
+//! `/ngsi-ld/v1/types` and `/ngsi-ld/v1/attributes`: which types and attributes the current entities have.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::response::Response;
+use hyper::{HeaderMap, Uri};
+use serde_json::{Value, json};
+
+use super::index;
+use super::parameters::Parameters;
+use super::scan::{Candidates, Scan, Search};
+use crate::http::request::Names;
+use crate::ngsi::context::Context;
+use crate::ngsi::entity::Entity;
+use crate::ngsi::error::{Error, Kind};
+use crate::ngsi::names::expanded;
+use crate::ngsi::request::{Asker, ReadAccess, accepted, context, found};
+use crate::ngsi::subscriptions::endpoint::Accept;
+use crate::ngsi::{App, AppState};
+
+/// The most pairs of a type and an attribute in one summary.
+const MAX_PAIRS: usize = 100_000;
+
+/// GET `types`
+pub(crate) async fn list_types(
+    State(app): AppState,
+    ReadAccess(caller): ReadAccess,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, Error> {
+    let request = Discovery::new(&app, caller, &headers).await?;
+    let details = Parameters::of(&uri, &["details", "local"])?.flag("details")?;
+    let search = request.search(None);
+    let types = if !details && search.visibility.includes_all(&app.store, &search.tenant).await? {
+        let names = index::types(&mut *app.long_reads.begin_step().await?, &search.tenant).await?;
+        names.into_iter().map(|name| (name.into(), TypeSummary::default())).collect()
+    } else {
+        Summary::of(&app, &search).await?.types
+    };
+    let describe = |name: &str, summary: &TypeSummary| {
+        json!({
+            "id": name, "type": "EntityType", "typeName": request.context.compact(name),
+            "attributeNames": request.compact_all(summary.attributes.keys()),
+        })
+    };
+    Ok(request.respond(if details {
+        types.iter().map(|(name, summary)| describe(name, summary)).collect()
+    } else {
+        let names = request.compact_all(types.keys());
+        json!({"id": "urn:ngsi-ld:EntityTypeList:local", "type": "EntityTypeList", "typeList": names})
+    }))
+}
+
+/// GET `types/{type}`
+pub(crate) async fn get_type(
+    State(app): AppState,
+    ReadAccess(caller): ReadAccess,
+    Names(written): Names<String>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, Error> {
+    let request = Discovery::new(&app, caller, &headers).await?;
+    Parameters::of(&uri, &["local"])?;
+    let name = expanded(&request.context, &written, "type")?;
+    let summary = Summary::of(&app, &request.search(Some(&[&name]))).await?;
+    let summary = summary.types.get(&*name);
+    let summary = summary.ok_or_else(|| Error::not_found(format!("no entity has the type {written}")))?;
+    let details = summary.attributes.iter().map(|(name, kinds)| {
+        json!({"id": name, "type": "Attribute", "attributeName": request.context.compact(name), "attributeTypes": kinds})
+    });
+    Ok(request.respond(json!({
+        "id": name, "type": "EntityTypeInfo", "typeName": request.context.compact(&name),
+        "entityCount": summary.entities, "attributeDetails": details.collect::<Value>(),
+    })))
+}
+
+/// GET `attributes`
+pub(crate) async fn list_attributes(
+    State(app): AppState,
+    ReadAccess(caller): ReadAccess,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, Error> {
+    let request = Discovery::new(&app, caller, &headers).await?;
+    let details = Parameters::of(&uri, &["details", "local"])?.flag("details")?;
+    let attributes = Summary::of(&app, &request.search(None)).await?.attributes;
+    Ok(request.respond(if details {
+        attributes.iter().map(|(name, summary)| request.attribute(name, summary)).collect()
+    } else {
+        let names = request.compact_all(attributes.keys());
+        json!({"id": "urn:ngsi-ld:AttributeList:local", "type": "AttributeList", "attributeList": names})
+    }))
+}
+
+/// GET `attributes/{name}`
+pub(crate) async fn get_attribute(
+    State(app): AppState,
+    ReadAccess(caller): ReadAccess,
+    Names(written): Names<String>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, Error> {
+    let request = Discovery::new(&app, caller, &headers).await?;
+    Parameters::of(&uri, &["local"])?;
+    let name = expanded(&request.context, &written, "attribute")?;
+    let summary = Summary::of(&app, &request.search(None)).await?;
+    let summary = summary.attributes.get(&*name);
+    let summary = summary.ok_or_else(|| Error::not_found(format!("no entity has the attribute {written}")))?;
+    let mut body = request.attribute(&name, summary);
+    body["attributeCount"] = summary.instances.into();
+    body["attributeTypes"] = json!(summary.kinds);
+    Ok(request.respond(body))
+}
+
+/// What the four requests have in common.
+struct Discovery {
+    caller: Asker,
+    accept: Accept,
+    context: Arc<Context>,
+}
+
+impl Discovery {
+    async fn new(app: &App, caller: Asker, headers: &HeaderMap) -> Result<Self, Error> {
+        let accept = accepted(headers, false)?;
+        caller.existing(app)?;
+        Ok(Self { accept, context: context(app, &caller, headers).await?, caller })
+    }
+
+    fn search(&self, types: Option<&[&str]>) -> Search {
+        let (tenant, visibility) = (self.caller.tenant.clone(), self.caller.visibility());
+        Search { tenant, visibility, candidates: Candidates::of_types(types), filter: None }
+    }
+
+    fn compact_all<'n>(&self, names: impl IntoIterator<Item = &'n Box<str>>) -> Value {
+        names.into_iter().map(|name| self.context.compact(name)).collect()
+    }
+
+    fn attribute(&self, name: &str, summary: &AttributeSummary) -> Value {
+        json!({
+            "id": name, "type": "Attribute", "attributeName": self.context.compact(name),
+            "typeNames": self.compact_all(&summary.types),
+        })
+    }
+
+    fn respond(&self, mut body: Value) -> Response {
+        if self.accept == Accept::JsonLd {
+            let objects = match &mut body {
+                Value::Array(objects) => &mut objects[..],
+                object => std::slice::from_mut(object),
+            };
+            objects.iter_mut().for_each(|object| object["@context"] = self.context.reference().into());
+        }
+        self.caller.answer(found(self.accept, &self.context, body.to_string()))
+    }
+}
+
+/// Types and attributes by their expanded names.
+#[derive(Default)]
+struct Summary {
+    types: BTreeMap<Box<str>, TypeSummary>,
+    attributes: BTreeMap<Box<str>, AttributeSummary>,
+    pairs: usize,
+}
+
+#[derive(Default)]
+struct TypeSummary {
+    entities: usize,
+    /// With the kinds of their instances.
+    attributes: BTreeMap<Box<str>, BTreeSet<&'static str>>,
+}
+
+#[derive(Default)]
+struct AttributeSummary {
+    instances: usize,
+    kinds: BTreeSet<&'static str>,
+    types: BTreeSet<Box<str>>,
+}
+
+impl Summary {
+    async fn of(app: &App, search: &Search) -> Result<Self, Error> {
+        let (mut scan, mut summary) = (Scan::new(app, search), Self::default());
+        while let Some(matches) = scan.next().await? {
+            matches.iter().try_for_each(|found| summary.add(&found.stored.entity))?;
+        }
+        Ok(summary)
+    }
+
+    fn add(&mut self, entity: &Entity) -> Result<(), Error> {
+        for attribute in &entity.attributes {
+            let summary = entry(&mut self.attributes, &attribute.name);
+            summary.instances += attribute.instances.len();
+            summary.kinds.extend(attribute.instances.iter().map(|instance| instance.kind.name()));
+        }
+        for name in &entity.types {
+            let summary = entry(&mut self.types, name);
+            summary.entities += 1;
+            for attribute in &entity.attributes {
+                let kinds = entry(&mut summary.attributes, &attribute.name);
+                if kinds.is_empty() {
+                    entry(&mut self.attributes, &attribute.name).types.insert(name.clone());
+                    self.pairs += 1;
+                }
+                kinds.extend(attribute.instances.iter().map(|instance| instance.kind.name()));
+            }
+            if self.pairs > MAX_PAIRS {
+                let reason = format!(
+                    "the entities have more than {MAX_PAIRS} combinations of a type and an attribute; ask for types/{{type}}"
+                );
+                return Err(Error::new(Kind::TooManyResults, reason));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn entry<'m, T: Default>(map: &'m mut BTreeMap<Box<str>, T>, name: &str) -> &'m mut T {
+    map.entry(name.into()).or_default()
+}

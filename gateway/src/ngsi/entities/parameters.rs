@@ -1,0 +1,156 @@
+//! The query parameters of a request, and the headers for paging.
+
+use std::borrow::Cow;
+
+use hyper::header::{CONTENT_TYPE, LINK};
+use hyper::{HeaderMap, Uri};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+
+use super::listing::Page;
+use crate::http::request::{parameter, query};
+use crate::ngsi::error::{Error, Kind};
+
+const DEFAULT_LIMIT: usize = 20;
+const MAX_LIMIT: usize = 1_000;
+const COUNT_HEADER: &str = "NGSILD-Results-Count";
+
+/// Parameters with comma-separated values. Many HTTP libraries repeat a parameter to send a list.
+const LISTS: [&str; 11] =
+    ["id", "type", "attrs", "pick", "omit", "options", "datasetId", "drop", "keep", "expandValues", "jsonKeys"];
+
+/// Parameters of the standard that Tidegate does not have. They can also be fields of a query's body.
+pub(super) const UNSUPPORTED: [&str; 16] = [
+    "join",
+    "joinLevel",
+    "containedBy",
+    "orderBy",
+    "orderFrom",
+    "orderGeometry",
+    "collation",
+    "ordering",
+    "entityMap",
+    "entityMapLifetime",
+    "splitEntities",
+    "temporalQ",
+    "timerel",
+    "timeAt",
+    "endTimeAt",
+    "timeproperty",
+];
+
+/// What a link has to escape in the value of a parameter.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'*').remove(b':');
+
+/// The parameters of a request, each once.
+pub(crate) struct Parameters<'a>(Vec<(Cow<'a, str>, Cow<'a, str>)>);
+
+impl<'a> Parameters<'a> {
+    pub(crate) const OF_PAGES: [&'static str; 3] = ["limit", "offset", "count"];
+
+    /// # Errors
+    /// Names a parameter that is not in `known`, or that has two values.
+    pub(crate) fn of(uri: &'a Uri, known: &[&str]) -> Result<Self, Error> {
+        let mut all: Vec<(Cow<'a, str>, Cow<'a, str>)> = Vec::new();
+        for (name, value) in query(uri) {
+            if !known.contains(&&*name) {
+                return Err(if UNSUPPORTED.contains(&&*name) {
+                    Error::bad(format!("{name}: is not supported"))
+                } else {
+                    Error::new(Kind::InvalidRequest, format!("'{name}' is not a parameter of this request"))
+                });
+            }
+            match all.iter_mut().find(|(known, _)| *known == name) {
+                None => all.push((name, value)),
+                Some((_, first)) if *first == value => {}
+                Some((_, list)) if LISTS.contains(&&*name) => list.to_mut().extend([",", &value]),
+                Some(_) => return Err(Error::new(Kind::InvalidRequest, format!("{name}: is given twice"))),
+            }
+        }
+        let parameters = Self(all);
+        parameters.flag("local")?;
+        Ok(parameters)
+    }
+
+    /// A parameter that is not empty.
+    pub(crate) fn get(&self, name: &str) -> Option<&str> {
+        parameter(&self.0, name)
+    }
+
+    /// The elements of a list.
+    pub(super) fn list(&self, name: &str) -> Option<Vec<&str>> {
+        self.get(name).map(|list| list.split(',').map(str::trim).collect())
+    }
+
+    /// A boolean. Python clients write it with a capital letter.
+    pub(crate) fn flag(&self, name: &str) -> Result<bool, Error> {
+        match self.get(name).map(str::to_ascii_lowercase).as_deref() {
+            None | Some("false") => Ok(false),
+            Some("true") => Ok(true),
+            Some(_) => Err(Error::bad(format!("{name}: must be true or false"))),
+        }
+    }
+
+    /// For parameters that would select more if they were left out, as when a script's variable is not set.
+    pub(super) fn refuse_empty(&self, names: &[&str]) -> Result<(), Error> {
+        match self.0.iter().find(|(name, value)| value.is_empty() && names.contains(&&**name)) {
+            Some((name, _)) => Err(Error::bad(format!("{name}: is empty; leave it out"))),
+            None => Ok(()),
+        }
+    }
+
+    /// Refuses options that a request does not have.
+    pub(crate) fn only_options(&self, known: &[&str]) -> Result<(), Error> {
+        match self.list("options").into_iter().flatten().find(|option| !known.contains(option)) {
+            Some(option) => {
+                Err(Error::new(Kind::InvalidRequest, format!("options: '{option}' is not an option of this request")))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Whether `options` has this one.
+    pub(crate) fn has_option(&self, option: &str) -> bool {
+        self.list("options").is_some_and(|options| options.contains(&option))
+    }
+
+    /// The page that the client asks for.
+    pub(crate) fn page(&self) -> Result<Page, Error> {
+        let number = |name: &str, default: usize| match self.get(name).map(str::parse) {
+            None => Ok(default),
+            Some(Ok(number)) => Ok(number),
+            Some(Err(_)) => Err(Error::bad(format!("{name}: must be a number"))),
+        };
+        let (limit, counts) = (number("limit", DEFAULT_LIMIT)?, self.flag("count")?);
+        if limit > MAX_LIMIT || limit == 0 && !counts {
+            return Err(Error::bad(format!("limit: must be 1 to {MAX_LIMIT}, or 0 with count=true")));
+        }
+        // No list is that long, and the sum of offset and limit must not overflow on 32 bits.
+        let offset = number("offset", 0)?.min(i32::MAX as usize);
+        Ok(Page { offset, limit, counts })
+    }
+
+    /// Adds the links to the previous and the next page, and the count, to the headers of a response.
+    pub(crate) fn tell(&self, path: &str, page: Page, total: usize, headers: &mut HeaderMap) {
+        let media_type = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
+        let media_type = media_type.unwrap_or("application/json").to_owned();
+        let mut link = |offset: usize, relation: &str| {
+            let others = self.0.iter().filter(|(name, _)| !["limit", "offset"].contains(&&**name));
+            let mut query: Vec<_> = others.map(|(name, value)| (&**name, value.to_string())).collect();
+            query.extend([("limit", page.limit.to_string()), ("offset", offset.to_string())]);
+            query.sort_unstable();
+            let query: Vec<_> =
+                query.iter().map(|(name, value)| format!("{name}={}", utf8_percent_encode(value, ESCAPED))).collect();
+            let link = format!("<{path}?{}>;rel=\"{relation}\";type=\"{media_type}\"", query.join("&"));
+            headers.extend(link.parse().ok().map(|link| (LINK, link)));
+        };
+        if page.limit > 0 && page.offset > 0 {
+            link(page.offset.saturating_sub(page.limit), "prev");
+        }
+        if page.limit > 0 && total > page.offset + page.limit {
+            link(page.offset + page.limit, "next");
+        }
+        if page.counts {
+            headers.insert(COUNT_HEADER, total.into());
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! `DELETE /ngsi-ld/v1/entities`: deletes the entities that a query selects, or some of their attributes.
+
+use axum::extract::State;
+use axum::response::Response;
+use hyper::{HeaderMap, StatusCode, Uri};
+
+use super::parameters::Parameters;
+use super::scan::Scan;
+use super::selection::Selection;
+use super::{Changed, store};
+use crate::ngsi::AppState;
+use crate::ngsi::context::Context;
+use crate::ngsi::entity::Entity;
+use crate::ngsi::error::Error;
+use crate::ngsi::names::{expanded, is_system_name};
+use crate::ngsi::request::{WriteAccess, context};
+
+/// What a purge deletes of each entity.
+enum Target {
+    Entity,
+    /// `drop`
+    Attributes(Vec<Box<str>>),
+    /// `keep`
+    OtherAttributes(Vec<Box<str>>),
+}
+
+impl Target {
+    fn of(parameters: &Parameters<'_>, context: &Context) -> Result<Self, Error> {
+        let names = |parameter: &str, list: Vec<&str>| {
+            let expand = |name: &str| {
+                if is_system_name(name) {
+                    return Err(Error::bad(format!("{parameter}: '{name}' is not an attribute, and always stays")));
+                }
+                Ok(expanded(context, name, parameter)?.into())
+            };
+            list.into_iter().map(expand).collect::<Result<_, _>>()
+        };
+        match (parameters.list("drop"), parameters.list("keep")) {
+            (None, None) => Ok(Self::Entity),
+            (Some(drop), None) => names("drop", drop).map(Self::Attributes),
+            (None, Some(keep)) => names("keep", keep).map(Self::OtherAttributes),
+            (Some(_), Some(_)) => Err(Error::bad("drop and keep cannot be combined")),
+        }
+    }
+
+    /// What is left of an entity.
+    fn remainder(&self, entity: &Entity) -> Option<Entity> {
+        let (names, stay) = match self {
+            Self::Entity => return None,
+            Self::Attributes(names) => (names, false),
+            Self::OtherAttributes(names) => (names, true),
+        };
+        let mut entity = entity.clone();
+        entity.attributes.retain(|attribute| names.contains(&attribute.name) == stay);
+        Some(entity)
+    }
+}
+
+/// Commits each step of the scan on its own. A purge that was interrupted can be repeated.
+pub(crate) async fn purge(
+    State(app): AppState,
+    WriteAccess(caller): WriteAccess,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, Error> {
+    let context = context(&app, &caller, &headers).await?;
+    let known = [Selection::PARAMETERS, &["attrs", "drop", "keep"]].concat();
+    let parameters = Parameters::of(&uri, &known)?;
+    parameters.refuse_empty(&known)?;
+    let selection = Selection::of(&parameters, &context)?;
+    let target = Target::of(&parameters, &context)?;
+    let tenant = caller.existing(&app)?;
+    let search = selection.clone().search(&caller);
+    let mut scan = Scan::new(&app, &search).without_deadline();
+    while let Some(matches) = scan.next().await? {
+        let ids = || matches.iter().map(|found| &*found.stored.entity.id);
+        let _locks = app.entities.lock(tenant, ids()).await;
+        let (mut changes, now_ms) = (Vec::new(), app.clock.now_ms());
+        for id in ids() {
+            // The entity may have changed between the scan and the lock.
+            let current = app.entities.get(tenant, id).await?;
+            let Some(before) = current.filter(|stored| selection.selects(&stored.entity)) else { continue };
+            let after = target.remainder(&before.entity);
+            if after.as_ref().is_none_or(|after| after.attributes.len() < before.entity.attributes.len()) {
+                let after = after.map(|after| Entity { modified_ms: now_ms, ..after });
+                changes.push(Changed { before: Some(before), after });
+            }
+        }
+        if !changes.is_empty() {
+            store(&app, tenant, changes).await?;
+        }
+    }
+    Ok(caller.answer(StatusCode::NO_CONTENT))
+}

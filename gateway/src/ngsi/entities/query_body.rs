@@ -1,0 +1,58 @@
+//! The body of `POST entityOperations/query`, whose fields mirror the parameters of `GET entities`.
+
+use serde_json::{Map, Value};
+
+use super::parameters::UNSUPPORTED;
+use crate::base::json::Invalid;
+
+const FIELDS: [&str; 14] = [
+    "type",
+    "@context",
+    "entities",
+    "attrs",
+    "pick",
+    "omit",
+    "q",
+    "geoQ",
+    "csf",
+    "scopeQ",
+    "lang",
+    "datasetId",
+    "expandValues",
+    "jsonKeys",
+];
+
+pub(super) struct QueryBody(Map<String, Value>);
+
+impl QueryBody {
+    /// # Errors
+    /// Names a field that a query does not have.
+    pub(super) fn parse(text: &[u8]) -> Result<Self, Invalid> {
+        let body = Self(serde_json::from_slice(text).map_err(|error| Invalid::unreadable("", error.to_string()))?);
+        if let Some(name) = body.0.keys().find(|name| !FIELDS.contains(&name.as_str())) {
+            let is_standard = UNSUPPORTED.contains(&name.as_str());
+            return Err(Invalid::new(name, if is_standard { "is not supported" } else { "is not a field of a query" }));
+        }
+        if body.text("type")?.is_some_and(|name| name != "Query") {
+            return Err(Invalid::new("type", "must be Query; the types of entities belong in entities"));
+        }
+        Ok(body)
+    }
+
+    /// A field that is not null. Generated clients send null for fields that are not set.
+    pub(super) fn get(&self, name: &str) -> Option<&Value> {
+        self.0.get(name).filter(|value| !value.is_null())
+    }
+
+    pub(super) fn text(&self, name: &str) -> Result<Option<&str>, Invalid> {
+        let refused = || Invalid::new(name, "must be a string that is not empty");
+        self.get(name).map(|value| value.as_str().filter(|text| !text.is_empty()).ok_or_else(refused)).transpose()
+    }
+
+    pub(super) fn list(&self, name: &str) -> Result<Option<Vec<&str>>, Invalid> {
+        let Some(value) = self.get(name) else { return Ok(None) };
+        let list = value.as_array().filter(|list| !list.is_empty());
+        let list = list.and_then(|list| list.iter().map(Value::as_str).collect());
+        list.map(Some).ok_or_else(|| Invalid::new(name, "must be an array of at least one string"))
+    }
+}

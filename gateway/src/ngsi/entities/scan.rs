@@ -1,0 +1,187 @@
+//! Reads entities in the order of their creation, in short steps.
+//!
+//! A step holds a database connection only while it copies rows, and parses and filters them on a blocking thread. So
+//! a scan of any length holds up neither the write-ahead log nor the requests of other APIs. Each step sees the entities
+//! as they are at that moment.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::TryStreamExt as _;
+use sqlx::{QueryBuilder, Row as _};
+
+use super::index::{self, ANY_TYPE};
+use super::{Stored, read};
+use crate::base::message::Tenant;
+use crate::http::problem::Problem;
+use crate::ngsi::App;
+use crate::ngsi::entity::Entity;
+use crate::ngsi::error::Error;
+use crate::ngsi::visibility::Visibility;
+use crate::store::StoreError;
+
+/// A step ends at the first of these limits, after at least one entity.
+const STEP_ROWS: usize = 256;
+const STEP_BYTES: usize = 1 << 20;
+const STEP_TIME: Duration = Duration::from_millis(50);
+/// A scan may take this many times `store.read_seconds`, since it keeps no transaction open.
+const TIMEOUT_FACTOR: u32 = 6;
+
+/// The entities that a scan reads.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Candidates {
+    /// Those with one of these expanded types.
+    Types(Vec<Box<str>>),
+    Ids(Vec<Box<str>>),
+}
+
+impl Candidates {
+    /// Those with one of `types`, or all.
+    pub(crate) fn of_types(types: Option<&[&str]>) -> Self {
+        let mut types: Vec<Box<str>> = types.unwrap_or(&[ANY_TYPE]).iter().copied().map(Box::from).collect();
+        types.sort_unstable();
+        types.dedup();
+        Self::Types(types)
+    }
+}
+
+/// A condition that only the entity itself can answer.
+pub(crate) type Filter = Arc<dyn Fn(&Entity) -> bool + Send + Sync>;
+
+/// The candidates that a user may read and that pass a filter.
+#[derive(Clone)]
+pub(crate) struct Search {
+    pub(crate) tenant: Tenant,
+    pub(crate) visibility: Visibility,
+    pub(crate) candidates: Candidates,
+    pub(crate) filter: Option<Filter>,
+}
+
+/// An entity that a scan has found.
+pub(super) struct Match {
+    pub(super) stored: Stored,
+    /// Its size in the database.
+    pub(super) bytes: usize,
+}
+
+pub(super) struct Scan<'a> {
+    app: &'a App,
+    search: &'a Search,
+    /// The last row that was examined.
+    after: i64,
+    /// The rows of [`Candidates::Ids`], once they are looked up.
+    rows_of_ids: Option<Vec<i64>>,
+    /// The most candidates that the scan still examines, if it is known to be short.
+    remaining: Option<usize>,
+    deadline: Option<Instant>,
+}
+
+impl<'a> Scan<'a> {
+    pub(super) fn new(app: &'a App, search: &'a Search) -> Self {
+        let remaining = match &search.candidates {
+            Candidates::Ids(ids) => Some(ids.len()),
+            Candidates::Types(_) => None,
+        };
+        let deadline = Some(Instant::now() + app.long_reads.limit() * TIMEOUT_FACTOR);
+        Self { app, search, after: 0, rows_of_ids: None, remaining, deadline }
+    }
+
+    /// Examines only `count` candidates, from the row `first` on.
+    pub(super) fn range(self, first: i64, count: usize) -> Self {
+        Self { after: first - 1, remaining: Some(count), ..self }
+    }
+
+    /// For work that must not stop half done.
+    pub(super) fn without_deadline(self) -> Self {
+        Self { deadline: None, ..self }
+    }
+
+    /// The matches of the next step, which may be none. `None` at the end.
+    pub(super) async fn next(&mut self) -> Result<Option<Vec<Match>>, Error> {
+        if self.deadline.is_some_and(|deadline| Instant::now() > deadline) {
+            let reason = "The query took too long. Narrow it by type or id, or raise store.read_seconds.";
+            return Err(Problem::unavailable(reason).into());
+        }
+        // Long scans take turns, so that many of them cannot occupy all processors.
+        let permit = match self.remaining {
+            None => self.app.entities.scan_steps.clone().acquire_owned().await.ok(),
+            Some(_) => None,
+        };
+        let rows = self.read_rows().await?;
+        if rows.is_empty() {
+            return Ok(None);
+        }
+        let filter = self.search.filter.clone();
+        let step = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            examine(&rows, filter.as_ref())
+        });
+        let step = step.await.map_err(|_| Problem::internal("the query failed"))??;
+        self.after = step.last_row;
+        self.remaining = self.remaining.map(|remaining| remaining - step.examined);
+        Ok(Some(step.matches))
+    }
+
+    async fn read_rows(&mut self) -> Result<Vec<Row>, Error> {
+        let Search { tenant, visibility, candidates, .. } = self.search;
+        let limit = self.remaining.map_or(STEP_ROWS, |remaining| remaining.min(STEP_ROWS));
+        if limit == 0 {
+            return Ok(Vec::new());
+        }
+        let mut store = self.app.long_reads.begin_step().await?;
+        let ids = match candidates {
+            Candidates::Types(types) => index::rows_after(&mut store, tenant, types, self.after, limit).await?,
+            Candidates::Ids(ids) => {
+                let rows = match &mut self.rows_of_ids {
+                    Some(rows) => rows,
+                    unknown => unknown.insert(index::rows_of(&mut store, tenant, ids).await?),
+                };
+                rows[rows.partition_point(|row| *row <= self.after)..].iter().take(limit).copied().collect()
+            }
+        };
+        // A hidden or deleted entity still gives a row, so that the scan moves past it.
+        let mut query = QueryBuilder::new("SELECT wanted.value, CASE WHEN ");
+        visibility.push_condition(&mut query);
+        query.push(" THEN body END FROM json_each(").push_bind(index::json_list(&ids));
+        query.push(") AS wanted LEFT JOIN ngsi_entity ON ngsi_entity.id = wanted.value");
+        let mut found = query.build().fetch(&mut *store);
+        let (mut rows, mut bytes) = (Vec::with_capacity(ids.len()), 0);
+        while bytes < STEP_BYTES
+            && let Some(row) = found.try_next().await?
+        {
+            let row = Row { id: row.try_get(0)?, body: row.try_get(1)? };
+            bytes += row.body.as_ref().map_or(0, String::len);
+            rows.push(row);
+        }
+        Ok(rows)
+    }
+}
+
+struct Row {
+    id: i64,
+    body: Option<String>,
+}
+
+#[derive(Default)]
+struct Step {
+    matches: Vec<Match>,
+    examined: usize,
+    last_row: i64,
+}
+
+fn examine(rows: &[Row], filter: Option<&Filter>) -> Result<Step, StoreError> {
+    let (started, mut step) = (Instant::now(), Step::default());
+    for Row { id, body } in rows {
+        if let Some(body) = body {
+            let stored = read(*id, body)?;
+            if filter.is_none_or(|filter| filter(&stored.entity)) {
+                step.matches.push(Match { stored, bytes: body.len() });
+            }
+        }
+        (step.examined, step.last_row) = (step.examined + 1, *id);
+        if started.elapsed() > STEP_TIME {
+            break;
+        }
+    }
+    Ok(step)
+}

@@ -1,0 +1,32 @@
+//! Entities as GeoJSON features.
+
+use super::json::{elements, field, fields};
+use super::reading::NONE;
+use super::rendering::Object;
+
+/// Turns a rendered entity into a feature whose geometry is the attribute `property`.
+pub(crate) fn feature(entity: &str, property: &str) -> String {
+    let (mut feature, mut properties, mut geometry) = (Object::default(), Object::default(), None);
+    for (name, value) in fields(entity) {
+        if name == property {
+            geometry = geometry_of(value);
+        }
+        if name == "id" { feature.push("id", value) } else { properties.push(&name, value) }
+    }
+    feature.push_text("type", "Feature");
+    feature.push("geometry", geometry.unwrap_or("null"));
+    feature.push("properties", &properties.finish());
+    feature.finish()
+}
+
+/// The geometry of an attribute in any format. Of several instances, the default one counts.
+fn geometry_of(attribute: &str) -> Option<&str> {
+    let instance = if attribute.starts_with('[') {
+        elements(attribute).into_iter().find(|instance| field(instance, "datasetId").is_none())?
+    } else if let Some(by_dataset) = field(attribute, "dataset") {
+        field(by_dataset, NONE)?
+    } else {
+        attribute
+    };
+    Some(field(instance, "value").unwrap_or(instance)).filter(|value| field(value, "coordinates").is_some())
+}

@@ -1,0 +1,43 @@
+//! Chooses one text of a LanguageProperty by the parameter `lang`.
+
+use std::borrow::Cow;
+
+use super::json::fields;
+use super::reading::NONE;
+
+/// The best language of a `languageMap`, and its value. `ranges` has the syntax of `Accept-Language`. Without a match,
+/// the result is the text without a language, or else any.
+pub(super) fn choose<'m>(map: &'m str, ranges: &str) -> Option<(Cow<'m, str>, &'m str)> {
+    let mut texts = fields(map);
+    texts.sort_unstable();
+    let tags: Vec<&str> = texts.iter().map(|(tag, _)| &**tag).collect();
+    let best = by_weight(ranges).into_iter().find_map(|range| position(&tags, range));
+    let index = best.or_else(|| tags.iter().position(|tag| *tag == NONE)).unwrap_or(0);
+    texts.into_iter().nth(index)
+}
+
+/// The acceptable ranges, the most wanted first.
+fn by_weight(ranges: &str) -> Vec<&str> {
+    let weighted = ranges.split(',').map(|range| {
+        let (range, weight) = range.split_once(';').unwrap_or((range, ""));
+        (range.trim(), weight.trim().strip_prefix("q=").and_then(|weight| weight.parse().ok()).unwrap_or(1.0_f32))
+    });
+    let mut weighted: Vec<_> = weighted.filter(|(_, weight)| *weight > 0.0).collect();
+    weighted.sort_by(|(_, one), (_, other)| other.total_cmp(one));
+    weighted.into_iter().map(|(range, _)| range).collect()
+}
+
+/// Finds the tag that equals `range`, or else a more specific one, and then tries the same without the last subtag.
+fn position(tags: &[&str], mut range: &str) -> Option<usize> {
+    loop {
+        let extends = |tag: &&str| {
+            tag.split_at_checked(range.len())
+                .is_some_and(|(start, rest)| start.eq_ignore_ascii_case(range) && rest.starts_with('-'))
+        };
+        let equal = tags.iter().position(|tag| range == "*" || tag.eq_ignore_ascii_case(range));
+        if let Some(found) = equal.or_else(|| tags.iter().position(extends)) {
+            return Some(found);
+        }
+        range = range.rsplit_once('-')?.0;
+    }
+}

@@ -1,0 +1,221 @@
+//! What queries select, how they show it, and what they refuse.
+
+use super::*;
+
+const QUERY: &str = "/ngsi-ld/v1/entityOperations/query";
+const GEO_JSON: &str = "application/geo+json";
+
+pub(super) fn url(parameters: &[(&str, &str)]) -> String {
+    format!("{ENTITIES}?{}", form_urlencoded::Serializer::new(String::new()).extend_pairs(parameters).finish())
+}
+
+pub(super) fn ids(answer: Answer) -> Vec<String> {
+    let entities = answer.expect(200).json();
+    entities.as_array().unwrap().iter().map(|entity| entity["id"].as_str().unwrap().to_owned()).collect()
+}
+
+/// Sends text, because `Value` would round long numbers.
+async fn send(gateway: &Gateway, method: &str, path: &str, body: &str) -> Answer {
+    gateway.call(method, path).body("application/json", body.to_owned()).await
+}
+
+#[tokio::test]
+async fn numbers_are_compared_and_changed_with_all_their_digits() {
+    let (gateway, mut endpoint) = scene("", &json!({"q": "iccid==8949020000012345678"})).await;
+    for (id, iccid) in [(1, "8949020000012345678"), (2, "8949020000012345686"), (3, "89490200000123456780001")] {
+        let body = format!(r#"{{"id":"urn:a:{id}","type":"Room","temperature":{id},"iccid":{iccid}}}"#);
+        send(&gateway, "POST", ENTITIES, &body).await.expect(201);
+    }
+    assert_eq!(heard(&gateway, &mut endpoint).await, [[1]]);
+    for (query, expected) in [
+        ("iccid==8949020000012345678", &["urn:a:1"][..]),
+        ("iccid==8949020000012345678.0", &["urn:a:1"]),
+        ("iccid>8949020000012345678", &["urn:a:2", "urn:a:3"]),
+        ("iccid==8949020000012345679..89490200000123456780000", &["urn:a:2"]),
+    ] {
+        assert_eq!(ids(gateway.get(&url(&[("q", query)])).await), expected, "{query}");
+    }
+
+    let path = format!("{ENTITIES}/urn:a:2");
+    for (change, expected) in [
+        (r#"{"iccid":8949020000012345687}"#, r#""iccid":8949020000012345687"#),
+        (r#"{"sim":{"id":89490200000123456780001,"far":1e999}}"#, "89490200000123456780001"),
+        (r#"{"sim":{"price":1.50}}"#, r#""sim":{"far":1e999,"id":89490200000123456780001,"price":1.50}"#),
+    ] {
+        send(&gateway, "PATCH", &path, change).await.expect(204);
+        let shown = gateway.get(&format!("{path}?format=simplified")).await.expect(200).text();
+        assert!(shown.contains(expected), "{shown}");
+    }
+}
+
+#[tokio::test]
+async fn relationships_and_vocabularies_match_as_the_standard_says() {
+    let gateway = Gateway::start().await;
+    let entity = json!({"id": "urn:a:1", "type": "A", "r": {"object": "urn:x:b"}, "use": {"vocab": "museum"}});
+    gateway.post(ENTITIES, &entity).await.expect(201);
+    for (parameters, count) in [
+        (&[("q", "r==\"urn:x:b\"")][..], 1),
+        (&[("q", "r!=\"urn:a\"")], 1),
+        (&[("q", "r>\"urn:a\"")], 0),
+        (&[("q", "r~=urn")], 0),
+        (&[("q", "use==museum")], 0),
+        (&[("q", "use==museum"), ("expandValues", "r,use")], 1),
+        (&[("q", "use!=museum"), ("expandValues", "use")], 0),
+        (&[("q", "use==museum"), ("expandValues", "use"), ("jsonKeys", "use")], 0),
+    ] {
+        assert_eq!(ids(gateway.get(&url(parameters)).await).len(), count, "{parameters:?}");
+    }
+    assert_eq!(ids(gateway.post(QUERY, &json!({"q": "use==museum", "expandValues": "use"})).await).len(), 1);
+}
+
+#[tokio::test]
+async fn the_body_of_a_query_works_like_parameters() {
+    let gateway = Gateway::start().await;
+    let entity = json!({
+        "id": "urn:a:1", "type": "A", "t": [{"value": 1}, {"value": 2, "datasetId": "urn:d:1"}],
+        "name": {"languageMap": {"de": "Hof", "nl": "Hoeve"}},
+    });
+    gateway.post(ENTITIES, &entity).await.expect(201);
+    let query = async |parameters: &str, fields: Value| {
+        let body = laid_over(json!({"type": "Query", "entities": [{"type": "A"}]}), &fields);
+        gateway.post(&format!("{QUERY}?format=simplified{parameters}"), &body).await
+    };
+    for (fields, expected) in [
+        (json!({"omit": ["t", "type"], "lang": "nl"}), json!({"id": "urn:a:1", "name": "Hoeve"})),
+        (json!({"pick": ["t"], "datasetId": ["urn:d:1"], "q": null}), json!({"t": 2})),
+    ] {
+        assert_eq!(query("", fields).await.expect(200).json(), json!([expected]));
+    }
+    for (parameters, fields, cause) in [
+        ("", json!({"q": 42}), "q: must be a string"),
+        ("", json!({"attrs": []}), "attrs: must be an array"),
+        ("", json!({"pick": "t"}), "pick: must be an array"),
+        ("", json!({"type": "A"}), "type: must be Query"),
+        ("", json!({"join": "inline"}), "join: is not supported"),
+        ("", json!({"geoQ": {"geoProperty": "home"}}), "geoQ.geoProperty: is not a field"),
+        ("&lang=de", json!({"lang": "nl"}), "lang: differs"),
+    ] {
+        problem(query(parameters, fields).await, 400, "BadRequestData", cause);
+    }
+    let with_ids =
+        |count| json!({"entities": [{"type": "A", "id": Vec::from_iter((1..=count).map(|n| format!("urn:a:{n}")))}]});
+    assert_eq!(ids(query("", with_ids(10_000)).await), ["urn:a:1"]);
+    problem(query("", with_ids(10_001)).await, 400, "BadRequestData", "at most 10000");
+}
+
+#[tokio::test]
+async fn a_language_is_chosen_by_weight_and_by_prefix() {
+    let gateway = Gateway::start().await;
+    let map = json!({"de": "Hof", "en-GB": "Farm", "fr": "Ferme", "nl": "Hoeve"});
+    let name = json!({"languageMap": map, "observedAt": "2026-01-01T00:00:00Z"});
+    gateway.post(ENTITIES, &json!({"id": "urn:a:1", "type": "A", "name": name})).await.expect(201);
+    for (ranges, language) in
+        [("en", "en-GB"), ("EN-us", "en-GB"), ("fr;q=0.2,nl;q=0.9", "nl"), ("nl-BE,fr", "nl"), ("pt,fr;q=0", "de")]
+    {
+        let found = gateway.get(&url(&[("type", "A"), ("lang", ranges)])).await.expect(200).json();
+        let expected =
+            json!({"type": "Property", "value": map[language], "lang": language, "observedAt": name["observedAt"]});
+        assert_eq!(found[0]["name"], expected, "{ranges}");
+    }
+}
+
+#[tokio::test]
+async fn a_feature_has_the_geometry_of_the_default_instance() {
+    let gateway = Gateway::start().await;
+    let point = |x: u8| json!({"type": "Point", "coordinates": [x, 1]});
+    let location = json!([{"value": point(9), "datasetId": "urn:d:1"}, {"value": point(1)}]);
+    gateway.post(ENTITIES, &json!({"id": "urn:a:1", "type": "A", "location": location})).await.expect(201);
+    let get = |query: &str| gateway.get(&format!("{ENTITIES}/urn:a:1?{query}")).header("Accept", GEO_JSON);
+    for (query, geometry) in [
+        ("", point(1)),
+        ("format=concise", point(1)),
+        ("format=simplified", point(1)),
+        ("geometryProperty=ngsi-ld:location&datasetId=urn:d:1", point(9)),
+        ("geometryProperty=home", Value::Null),
+    ] {
+        let feature = get(query).await.expect(200).json();
+        assert_eq!((&feature["geometry"], &feature["@context"]), (&geometry, &json!(CORE)), "{query}");
+    }
+    let plain = get("").header("Prefer", "body=json").await.expect(200);
+    assert!(plain.header("link").unwrap().contains(CORE) && plain.json().get("@context").is_none());
+}
+
+#[tokio::test]
+async fn a_polygon_that_crosses_itself_equals_itself() {
+    let gateway = Gateway::start().await;
+    let points = json!([[[0, 0], [2, 2], [2, 0], [0, 2], [0, 0]]]);
+    let entity = json!({"id": "urn:a:1", "type": "A", "location": {"type": "Polygon", "coordinates": points}});
+    gateway.post(ENTITIES, &entity).await.expect(201);
+    for (georel, count) in [("equals", 1), ("within", 1), ("intersects", 1), ("disjoint", 0)] {
+        let query = url(&[("georel", georel), ("geometry", "Polygon"), ("coordinates", &points.to_string())]);
+        assert_eq!(ids(gateway.get(&query).await).len(), count, "{georel}");
+    }
+}
+
+#[tokio::test]
+async fn lists_can_be_written_in_each_usual_way() {
+    let gateway = Gateway::start().await;
+    gateway.post(ENTITIES, &json!({"id": "urn:a:1", "type": "A", "a": 1, "b": 2, "c": 3})).await.expect(201);
+    for query in ["type=A&pick=a,b", "type=A&pick=a%7Cb", "type=B&type=A&pick=a&pick=b"] {
+        let found = gateway.get(&format!("{ENTITIES}?{query}&options=keyValues")).await.expect(200).json();
+        assert_eq!(found, json!([{"a": 1, "b": 2}]), "{query}");
+    }
+}
+
+#[tokio::test]
+async fn no_parameter_is_ignored() {
+    let gateway = Gateway::start().await;
+    gateway.post(ENTITIES, &room()).await.expect(201);
+    let near = |georel: &str| format!("georel=near;{georel}&geometry=Point&coordinates=%5B1,1%5D");
+    for (query, kind, cause) in [
+        ("q=createdAt", "BadRequestData", "system attributes"),
+        ("local=false", "BadRequestData", "needs one of"),
+        ("type=Room&local=yes", "BadRequestData", "local: must be true or false"),
+        ("type=*&local=false", "BadRequestData", "local=false"),
+        ("type=Room&attrs=id,type", "BadRequestData", "attrs: must name an attribute"),
+        ("type=Room&idPattern=a**", "BadRequestData", "idPattern"),
+        ("type=Room&csf=))", "BadRequestData", "csf"),
+        ("type=Room&datasetId=gps", "BadRequestData", "datasetId"),
+        ("type=Room&geometryProperty=location", "BadRequestData", GEO_JSON),
+        ("type=Room&orderBy=name", "BadRequestData", "orderBy: is not supported"),
+        (&near("maxDistance==inf"), "BadRequestData", "finite"),
+        (&near("maxDistance==5;minDistance==1"), "BadRequestData", "not both"),
+        ("type=Room&format=x", "InvalidRequest", "format: 'x'"),
+        ("type=Room&q=a&q=b", "InvalidRequest", "q: is given twice"),
+    ] {
+        problem(gateway.get(&format!("{ENTITIES}?{query}")).await, 400, kind, cause);
+    }
+    let entity = "entities/urn:ngsi-ld:Room:1";
+    for (method, path, kind, cause) in [
+        ("PUT", format!("{entity}?options=noOverwrite"), "InvalidRequest", "noOverwrite"),
+        ("PATCH", format!("{entity}?options=noOverwrite"), "InvalidRequest", "noOverwrite"),
+        ("PATCH", format!("{entity}?observedAt=today"), "BadRequestData", "observedAt"),
+        ("POST", format!("{entity}/attrs?lang=en"), "InvalidRequest", "lang"),
+        ("PATCH", format!("{entity}/attrs/temperature?format=x"), "InvalidRequest", "format"),
+        ("POST", "entityOperations/upsert?options=update,replace".into(), "InvalidRequest", "replace"),
+        ("POST", "entityOperations/merge?options=noOverwrite".into(), "InvalidRequest", "noOverwrite"),
+    ] {
+        let answer = gateway.call(method, &format!("/ngsi-ld/v1/{path}")).json(&json!({"temperature": 0})).await;
+        problem(answer, 400, kind, cause);
+    }
+    let colder = json!({"id": "urn:ngsi-ld:Room:1", "type": "Room", "temperature": 0});
+    patch(&gateway, &format!("/ngsi-ld/v1/{entity}/attrs?options=noOverwrite"), &colder).await.expect(207);
+    gateway.post(&format!("{UPSERT}?options=noOverwrite"), &json!([colder])).await.expect(207);
+    assert_eq!(gateway.get(&format!("/ngsi-ld/v1/{entity}")).await.expect(200).json(), room());
+}
+
+#[tokio::test]
+async fn errors_in_values_name_their_cause() {
+    let gateway = Gateway::start().await;
+    let far_north = json!({"type": "Point", "coordinates": [10, 100]});
+    for (attributes, cause) in [
+        (json!({"location": far_north}), "latitude 100"),
+        (json!({"location": {"value": far_north}}), "latitude 100"),
+        (json!({"home": {"type": "GeoProperty", "value": far_north}}), "latitude 100"),
+        (json!({"location": {"type": "Polygon", "coordinates": [[[0, 0], [1, 0], [1, 1], [0, 1]]]}}), "first point"),
+        (json!({"info": [{"name": "a", "value": "4"}, {"name": "b", "value": "5"}]}), "If the array is the value"),
+    ] {
+        let entity = laid_over(json!({"id": "urn:a:1", "type": "A"}), &attributes);
+        problem(gateway.post(ENTITIES, &entity).await, 400, "BadRequestData", cause);
+    }
+}
