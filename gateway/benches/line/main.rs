@@ -2,7 +2,7 @@
 //!
 //! What is measured stands beside what it is compared with, in interleaved rounds; the table ends with each target and whether
 //! it was met. `-- --quick` takes a few minutes; `-- posts`, `-- plugins`, `-- filters`, `-- box`, `-- wear`, `-- footprint`,
-//! `-- scale`, `-- lists`, `-- devices` and `-- entities` run one part; `BENCH_BACKLOG` sets the messages that wait at the restart
+//! `-- scale`, `-- lists`, `-- devices`, `-- entities` and `-- queries` run one part; `BENCH_BACKLOG` sets the messages that wait at the restart
 //! (1,000,000). `-- soak` is run on its own: `BENCH_MINUTES` (10). So is `-- builds`, which compares binaries.
 //! `cargo bench --profile dist --bench line` measures the binary of the packages.
 
@@ -11,6 +11,7 @@ mod chart;
 mod consumer;
 mod devices;
 mod entities;
+mod entity_queries;
 mod filters;
 mod footprint;
 mod gateway;
@@ -67,7 +68,7 @@ struct Plan {
     subscriptions: [usize; 2],
     /// Consumers that are connected at once.
     crowd: usize,
-    /// Devices of the two inventories whose lists are compared.
+    /// Devices, or entities, of the two gateways whose lists are compared.
     inventory: [usize; 2],
     /// Measurements of the two histories whose lists are compared.
     measurements: [usize; 2],
@@ -87,6 +88,7 @@ enum Part {
     Lists,
     Devices,
     Entities,
+    Queries,
     Soak,
 }
 
@@ -107,12 +109,13 @@ impl Plan {
                 "lists" => parts.push(Part::Lists),
                 "devices" => parts.push(Part::Devices),
                 "entities" => parts.push(Part::Entities),
+                "queries" => parts.push(Part::Queries),
                 "soak" => parts.push(Part::Soak),
                 // Cargo adds `--bench`.
                 "--quick" | "--bench" => {}
                 other => {
                     bail!(
-                        "unknown argument {other:?}: --quick, posts, plugins, filters, box, wear, builds, footprint, scale, lists, devices, entities, soak"
+                        "unknown argument {other:?}: --quick, posts, plugins, filters, box, wear, builds, footprint, scale, lists, devices, entities, queries, soak"
                     )
                 }
             }
@@ -129,6 +132,7 @@ impl Plan {
                 Part::Lists,
                 Part::Devices,
                 Part::Entities,
+                Part::Queries,
             ];
         }
         let minutes: f64 = variable("BENCH_MINUTES")?.unwrap_or(10.0);
@@ -168,6 +172,7 @@ impl Plan {
                 }
                 Part::Devices => devices::measure(self, report)?,
                 Part::Entities => entities::measure(self, report)?,
+                Part::Queries => entity_queries::measure(self, report)?,
                 Part::Soak => soak::measure(self, report)?,
             }
         }
