@@ -248,6 +248,8 @@ pub(crate) fn changes<'a>(before: Option<&'a Entity>, after: Option<&'a Entity>)
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
+    use serde_json::Value;
+
     use super::*;
     use crate::base::json::{Limits, Members};
     use crate::ngsi::context::Context;
