@@ -1,5 +1,7 @@
 //! Guests that misbehave: "messages of other subscriptions go on, the fault is logged and counted, memory stays flat".
 
+mod numbers;
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};

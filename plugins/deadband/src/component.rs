@@ -4,6 +4,8 @@
 use std::cell::RefCell;
 
 use exports::tidegate::plugin::filtering::{BodyForm, Guest, Interest, Message, MetaFields, State, Value};
+use kit::Reading;
+use tidegate::plugin::body_access;
 
 use crate::Deadband;
 
@@ -31,7 +33,11 @@ impl Guest for Component {
     fn evaluate(batch: Vec<Message>) -> Vec<Result<bool, String>> {
         FILTER.with_borrow_mut(|filter| {
             let filter = filter.as_mut().expect("invariant: the host configures before it evaluates");
-            batch.iter().map(|message| Ok(filter.passes(source(message), number(message)))).collect()
+            let passes = |(index, message)| {
+                let fetch = |pointer: &str| json(index, pointer);
+                Ok(filter.passes(source(message), number(message).map(|rounded| Reading { rounded, fetch: &fetch })))
+            };
+            (0..).zip(&batch).map(passes).collect()
         })
     }
 }
@@ -44,6 +50,14 @@ fn source(message: &Message) -> &str {
 fn number(message: &Message) -> Option<f64> {
     match message.values.as_deref() {
         Some([Value::Number(number)]) => Some(*number),
+        _ => None,
+    }
+}
+
+/// The object or array that a pointer finds in a message of the batch.
+fn json(index: u32, pointer: &str) -> Option<String> {
+    match body_access::get(index, pointer) {
+        Value::Json(text) => Some(text),
         _ => None,
     }
 }

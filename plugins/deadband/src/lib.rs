@@ -5,7 +5,7 @@
 #[cfg(target_arch = "wasm32")]
 mod component;
 
-use kit::{Missing, PerSource, Pointer};
+use kit::{Missing, Number, PerSource, Pointer, Reading};
 use serde::Deserialize;
 
 #[derive(Debug, Deserialize)]
@@ -21,8 +21,9 @@ struct Settings {
 #[derive(Debug)]
 pub struct Deadband {
     settings: Settings,
+    band: Number,
     /// The value that passed last.
-    last: PerSource<Option<f64>>,
+    last: PerSource<Option<Number>>,
 }
 
 impl Deadband {
@@ -30,12 +31,13 @@ impl Deadband {
     ///
     /// # Errors
     /// What is wrong with them, for their author.
-    pub fn parse(settings: &str) -> Result<Self, String> {
-        let settings: Settings = kit::settings(settings)?;
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let settings: Settings = kit::settings(text)?;
         if settings.band < 0.0 {
             return Err("`band` must not be negative".to_owned());
         }
-        Ok(Self { settings, last: PerSource::default() })
+        let band = Number::in_field(settings.band, text, "band");
+        Ok(Self { settings, band, last: PerSource::default() })
     }
 
     /// Where in the body the value is.
@@ -45,14 +47,17 @@ impl Deadband {
     }
 
     /// Whether a message passes.
-    pub fn passes(&mut self, source: &str, value: Option<f64>) -> bool {
+    pub fn passes(&mut self, source: &str, value: Option<Reading<'_>>) -> bool {
         let Some(value) = value else {
             return self.settings.missing.passes();
         };
         let last = self.last.of(source);
-        let passes = last.is_none_or(|last| (value - last).abs() > self.settings.band);
+        let (pointer, band) = (&self.settings.value, self.band);
+        let passes = last.is_none_or(|last| {
+            value.compare(pointer, last, band).is_gt() || value.compare(pointer, last, -band).is_lt()
+        });
         if passes {
-            *last = Some(value);
+            *last = Some(value.exact(pointer));
         }
         passes
     }

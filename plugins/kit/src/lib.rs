@@ -1,10 +1,16 @@
-//! What the example plugins share: how settings are read, and what is kept for each source.
+//! What the example plugins share: reading settings, exact numbers, and state for each source.
+
+mod decimal;
+mod number;
 
 use std::num::NonZeroUsize;
 
 use lru::LruCache;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+
+pub use self::decimal::Decimal;
+pub use self::number::{Number, Reading};
 
 /// The most sources that a plugin remembers.
 pub const MAX_SOURCES: usize = 10_000;
@@ -33,6 +39,12 @@ impl Pointer {
     #[must_use]
     pub fn member(&self, name: &str) -> String {
         format!("{}/{name}", self.0)
+    }
+
+    /// The pointer of the enclosing object or array, and the unescaped name or index within it.
+    fn split_last(&self) -> (&str, String) {
+        let (parent, name) = self.0.rsplit_once('/').unwrap_or_default();
+        (parent, name.replace("~1", "/").replace("~0", "~"))
     }
 }
 

@@ -6,7 +6,7 @@
 #[cfg(target_arch = "wasm32")]
 mod component;
 
-use kit::{Missing, PerSource, Pointer};
+use kit::{Missing, Number, PerSource, Pointer, Reading};
 use serde::Deserialize;
 
 #[derive(Debug, Deserialize)]
@@ -35,17 +35,17 @@ enum Pass {
 
 #[derive(Debug, Clone, Copy)]
 enum Limit {
-    Above(f64),
-    Below(f64),
+    Above(Number),
+    Below(Number),
 }
 
 impl Limit {
     /// A value that has been beyond the limit has to come back by more than `hysteresis`.
-    fn is_beyond(self, value: f64, has_been: bool, hysteresis: f64) -> bool {
-        let slack = if has_been { hysteresis } else { 0.0 };
+    fn is_beyond(self, value: Reading<'_>, pointer: &Pointer, has_been: bool, hysteresis: Number) -> bool {
+        let slack = if has_been { hysteresis } else { Number::ZERO };
         match self {
-            Self::Above(limit) => value > limit - slack,
-            Self::Below(limit) => value < limit + slack,
+            Self::Above(limit) => value.compare(pointer, limit, -slack).is_gt(),
+            Self::Below(limit) => value.compare(pointer, limit, slack).is_lt(),
         }
     }
 }
@@ -55,6 +55,7 @@ impl Limit {
 pub struct Threshold {
     settings: Settings,
     limit: Limit,
+    hysteresis: Number,
     /// On which side each source was; `None` before its first message.
     beyond: PerSource<Option<bool>>,
 }
@@ -65,18 +66,19 @@ impl Threshold {
     ///
     /// # Errors
     /// What is wrong with them, for their author.
-    pub fn parse(settings: &str) -> Result<Self, String> {
-        let settings: Settings = kit::settings(settings)?;
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let settings: Settings = kit::settings(text)?;
         let limit = match (settings.above, settings.below) {
-            (Some(limit), None) => Limit::Above(limit),
-            (None, Some(limit)) => Limit::Below(limit),
+            (Some(limit), None) => Limit::Above(Number::in_field(limit, text, "above")),
+            (None, Some(limit)) => Limit::Below(Number::in_field(limit, text, "below")),
             (Some(_), Some(_)) => return Err("only one of `above` and `below` may be set".to_owned()),
             (None, None) => return Err("either `above` or `below` is needed".to_owned()),
         };
         if settings.hysteresis < 0.0 {
             return Err("`hysteresis` must not be negative".to_owned());
         }
-        Ok(Self { settings, limit, beyond: PerSource::default() })
+        let hysteresis = Number::in_field(settings.hysteresis, text, "hysteresis");
+        Ok(Self { settings, limit, hysteresis, beyond: PerSource::default() })
     }
 
     /// Where in the body the value is.
@@ -86,13 +88,13 @@ impl Threshold {
     }
 
     /// Whether a message passes.
-    pub fn passes(&mut self, source: &str, value: Option<f64>) -> bool {
+    pub fn passes(&mut self, source: &str, value: Option<Reading<'_>>) -> bool {
         let Some(value) = value else {
             return self.settings.missing.passes();
         };
         let side = self.beyond.of(source);
         let before = *side;
-        let now = self.limit.is_beyond(value, before == Some(true), self.settings.hysteresis);
+        let now = self.limit.is_beyond(value, &self.settings.value, before == Some(true), self.hysteresis);
         *side = Some(now);
         match self.settings.pass {
             Pass::Beyond => now,

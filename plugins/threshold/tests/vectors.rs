@@ -1,11 +1,13 @@
 //! The vectors, natively.
 
+use kit::Reading;
 use threshold::Threshold;
 
 #[test]
 fn vectors() {
     vectors::filter("threshold", Threshold::parse, |filter, message| {
-        let value = message.number(filter.pointer());
+        let fetch = |pointer: &str| message.json(pointer);
+        let value = message.number(filter.pointer()).map(|rounded| Reading { rounded, fetch: &fetch });
         filter.passes(&message.source, value)
     });
 }

@@ -5,11 +5,9 @@
 
 #[cfg(target_arch = "wasm32")]
 mod component;
-mod decimal;
 mod find;
 
-use decimal::Decimal;
-use kit::Pointer;
+use kit::{Decimal, Pointer};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 

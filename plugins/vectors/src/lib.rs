@@ -36,6 +36,12 @@ impl Message {
     pub fn number(&self, pointer: &str) -> Option<f64> {
         self.body.pointer(pointer)?.as_f64()
     }
+
+    /// The JSON text that the pointer finds.
+    #[must_use]
+    pub fn json(&self, pointer: &str) -> Option<String> {
+        self.body.pointer(pointer).map(Value::to_string)
+    }
 }
 
 #[derive(Deserialize)]

@@ -1,18 +1,23 @@
 //! Numbers as they are written, so that 36.6 × 1.8 + 32 is 97.88 and not 97.88000000000001.
 
+use std::cmp::Ordering;
+
 /// Digits that every 64-bit float keeps, and so what factors like 0.5555555555555556 are good for.
 const FLOAT_DIGITS: u32 = 15;
 
 /// `digits` × 10^`exponent`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Decimal {
+pub struct Decimal {
     digits: i128,
     exponent: i32,
 }
 
 impl Decimal {
+    pub(crate) const ZERO: Self = Self { digits: 0, exponent: 0 };
+
     /// A JSON number; `None` if it has too many digits.
-    pub(crate) fn parse(text: &str) -> Option<Self> {
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
         let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
         let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
         let digits = [whole, fraction].concat().parse().ok()?;
@@ -21,16 +26,33 @@ impl Decimal {
     }
 
     /// The shortest text of a float is what somebody has written.
-    pub(crate) fn of(float: f64) -> Option<Self> {
+    #[must_use]
+    pub fn of(float: f64) -> Option<Self> {
         Self::parse(&format!("{float:e}"))
     }
 
-    pub(crate) fn times(self, other: Self) -> Option<Self> {
+    /// The product; `None` if it has too many digits.
+    #[must_use]
+    pub fn times(self, other: Self) -> Option<Self> {
         let digits = self.digits.checked_mul(other.digits)?;
         Some(Self { digits, exponent: self.exponent.checked_add(other.exponent)? })
     }
 
-    pub(crate) fn plus(self, other: Self) -> Option<Self> {
+    pub(crate) fn negated(self) -> Option<Self> {
+        Some(Self { digits: self.digits.checked_neg()?, ..self })
+    }
+
+    /// How it compares with zero.
+    pub(crate) fn sign(self) -> Ordering {
+        self.digits.cmp(&0)
+    }
+
+    /// The sum; `None` if it has too many digits.
+    #[must_use]
+    pub fn plus(self, other: Self) -> Option<Self> {
+        if other.digits == 0 {
+            return Some(self);
+        }
         let exponent = self.exponent.min(other.exponent);
         let digits = self.digits_at(exponent)?.checked_add(other.digits_at(exponent)?)?;
         Some(Self { digits, exponent })
@@ -46,7 +68,8 @@ impl Decimal {
     }
 
     /// As text with so many decimals, halves away from zero; `None` if that takes too many digits.
-    pub(crate) fn with_decimals(self, decimals: usize) -> Option<String> {
+    #[must_use]
+    pub fn with_decimals(self, decimals: usize) -> Option<String> {
         let last = -i32::try_from(decimals).ok()?;
         let digits = if self.exponent >= last {
             self.digits_at(last)?
@@ -61,7 +84,8 @@ impl Decimal {
     }
 
     /// As text with as many digits as it needs, but no more than a float keeps or `like` has.
-    pub(crate) fn shortest(self, like: Self) -> String {
+    #[must_use]
+    pub fn shortest(self, like: Self) -> String {
         let most = like.count().max(FLOAT_DIGITS);
         let mut rounded = self.without(self.count().saturating_sub(most));
         while rounded.digits != 0 && rounded.digits % 10 == 0 {
