@@ -1,5 +1,7 @@
 //! Starting, stopping, and what goes wrong on the way.
 
+mod lists;
+
 use std::fs;
 use std::io::Write as _;
 use std::path::Path;

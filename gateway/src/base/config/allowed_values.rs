@@ -181,6 +181,11 @@ pub(super) fn nearest(key: &str) -> &'static str {
 }
 
 impl Kind {
+    /// Whether a value has several items: a string with commas between them or, in a file, a list.
+    pub(super) fn is_list(&self) -> bool {
+        matches!(self, Self::Origins | Self::Networks | Self::Filter)
+    }
+
     /// Whether `value` is of this kind and in its range.
     pub(super) fn accepts(&self, value: &Value, medium: Medium) -> bool {
         match (self, &value.kind) {
@@ -194,6 +199,11 @@ impl Kind {
             (Self::Flag, ValueKind::Boolean(_)) => true,
             (Self::Flag, ValueKind::String(text)) if medium == Medium::Environment => {
                 matches!(text.as_str(), "true" | "false")
+            }
+            // Without a filter, nothing at all would be logged.
+            (Self::Filter, ValueKind::Array(items)) if items.is_empty() => false,
+            (_, ValueKind::Array(items)) if self.is_list() => {
+                items.iter().all(|item| matches!(item.kind, ValueKind::String(_)) && self.accepts(item, medium))
             }
             (Self::Url, ValueKind::String(text)) => is_url(text),
             (Self::Origins, ValueKind::String(text)) => text.split(',').all(|origin| is_origin(origin.trim())),
@@ -219,10 +229,10 @@ impl fmt::Display for Kind {
                 f.write_str("an http or https URL without query and fragment, as in https://gateway.example:8443/edge1")
             }
             Self::Origins => f.write_str(
-                "http or https origins, separated by commas, as in https://a.example,https://b.example:8443",
+                "http or https origins, in a list or separated by commas, as in https://a.example,https://b.example:8443",
             ),
             Self::Networks => {
-                f.write_str("networks or IP addresses, separated by commas, as in 10.0.0.0/8,fd00::/8,192.168.1.7")
+                f.write_str("networks or IP addresses, in a list or separated by commas, as in 10.0.0.0/8,fd00::/8,192.168.1.7")
             }
             Self::Path => f.write_str("a path"),
             Self::Tenant => f.write_str("the name of a tenant: lower-case letters and digits"),

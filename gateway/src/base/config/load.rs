@@ -90,10 +90,11 @@ impl Config {
             };
             let mut values = Vec::new();
             flatten("", source.collect().map_err(syntax)?, &mut values);
-            let beside = paths_beside(path, &values);
+            let beside = paths_beside(path, &values).into_iter().map(|(key, path)| (key, Some(path)));
+            let replaced: Vec<_> = beside.chain(values.iter().filter_map(joined_list)).collect();
             check(values, Medium::File, |_| origin.clone())?;
             builder = builder.add_source(source);
-            for (key, found) in beside {
+            for (key, found) in replaced {
                 let found = Merged::builder().set_override(key, found).map_err(merge)?;
                 builder = builder.add_source(found.build().map_err(merge)?);
             }
@@ -109,6 +110,13 @@ impl Config {
         let merged = Merged::builder().add_source(defaults).add_source(set).build().map_err(merge)?;
         merged.try_deserialize().map_err(merge)
     }
+}
+
+/// A list as the comma-separated string that the environment uses too. An empty list leaves the key unset.
+fn joined_list((key, value): &(String, Value)) -> Option<(String, Option<String>)> {
+    let ValueKind::Array(items) = &value.kind else { return None };
+    let items: Vec<_> = items.iter().map(Value::to_string).collect();
+    Some((key.clone(), (!items.is_empty()).then(|| items.join(","))))
 }
 
 /// The relative paths in a file that lead to nothing from the working directory, and to something from the folder of the file.
@@ -201,7 +209,15 @@ fn check(mut values: Vec<(String, Value)>, medium: Medium, origin: impl Fn(&str)
                 return Err(ConfigError::UnknownKey { origin, key, nearest });
             }
         };
-        return Err(ConfigError::Value { origin: origin(&key), key, expected, found: found(&value) });
+        let found = match (kind(&key), &value.kind) {
+            (Some(kind), ValueKind::Array(items)) if kind.is_list() => {
+                let is_wrong = |item: &&Value| matches!(item.kind, ValueKind::Array(_)) || !kind.accepts(item, medium);
+                let wrong = items.iter().find(is_wrong);
+                wrong.map_or_else(|| "an empty list".to_owned(), |item| format!("a list with {}", found(item)))
+            }
+            _ => found(&value),
+        };
+        return Err(ConfigError::Value { origin: origin(&key), key, expected, found });
     }
     Ok(())
 }
@@ -464,6 +480,28 @@ mod tests {
         for bad in ["", "*", "a", "https://a/", "https://a,", "https://a/b", "https://a https://b"] {
             let error = env_error("TIDEGATE_HTTP__CORS_ORIGINS", bad);
             assert!(error.contains("http.cors_origins must be http or https origins"), "{error}");
+        }
+    }
+
+    #[test]
+    fn lists_are_the_same_as_comma_separated_strings() {
+        let text = |[origins, networks, filter]: [&str; 3]| {
+            format!("[http]\ncors_origins = {origins}\n[push]\nallowed_networks = {networks}\n[log]\nfilter = {filter}")
+        };
+        let lists = text(["['http://a', 'http://b']", "['10.0.0.0/8', '::1']", "['warn', 'tidegate=debug']"]);
+        let strings = text(["'http://a,http://b'", "'10.0.0.0/8,::1'", "'warn,tidegate=debug'"]);
+        assert_eq!(from_file(&lists).unwrap(), from_file(&strings).unwrap());
+        assert_eq!(from_file(&text(["[]", "[]", "['info']"])).unwrap(), Config::default());
+        let config = from_both(&lists, &[("TIDEGATE_PUSH__ALLOWED_NETWORKS", "127.0.0.1")]).unwrap();
+        assert_eq!(config.push.allowed_networks.as_deref(), Some("127.0.0.1"));
+        for (wrong, end) in [
+            (["['http://a', 'b']", "[]", "'info'"], "not a list with \"b\""),
+            (["[]", "[10]", "'info'"], "not a list with 10"),
+            (["[]", "[['::1']]", "'info'"], "not a list with a list"),
+            (["[]", "[]", "[]"], "not an empty list"),
+        ] {
+            let error = file_error(&text(wrong));
+            assert!(error.ends_with(end), "{error}");
         }
     }
 
