@@ -6,7 +6,7 @@ use std::collections::HashSet;
 use serde::de::IgnoredAny;
 
 use super::scan::{Cursor, check_nesting_and_strings};
-use super::{Invalid, Limits, is_null, plain};
+use super::{Invalid, Limits, is_null, plain, syntax_errors};
 
 /// One member of an object.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,8 +38,8 @@ impl<'a> Members<'a> {
     /// Parses what is not plain, or wrong.
     pub(super) fn parse_text(text: &'a str, limits: &Limits) -> Result<Self, Invalid> {
         // Before the parser, whose error would echo the whole text of another kind of value.
-        Cursor::open(text, b'{').map_err(|error| Invalid { is_unreadable: true, ..error })?;
-        serde_json::from_str::<IgnoredAny>(text).map_err(|error| Invalid::unreadable("", error.to_string()))?;
+        Cursor::open(text, b'{').map_err(|error| syntax_errors::no_object(text, &error))?;
+        serde_json::from_str::<IgnoredAny>(text).map_err(|error| syntax_errors::explain(text, &error))?;
         check_nesting_and_strings(text, limits.depth)?;
         Self::of(text, limits)
     }

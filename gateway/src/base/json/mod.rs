@@ -8,6 +8,7 @@ mod members;
 mod numbers;
 mod plain;
 mod scan;
+mod syntax_errors;
 #[cfg(test)]
 mod tests;
 mod words;

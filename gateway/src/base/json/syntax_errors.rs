@@ -1,0 +1,35 @@
+//! Adds the likely cause to syntax errors that people and small devices often make.
+
+use super::Invalid;
+
+/// The error for text that does not start with `{`.
+pub(super) fn no_object(text: &str, error: &Invalid) -> Invalid {
+    let start = text.len() - text.trim_start_matches([' ', '\t', '\n', '\r']).len();
+    let Some(cause) = cause(text.as_bytes(), start) else { return Invalid::unreadable("", &*error.reason) };
+    let line = text[..start].matches('\n').count() + 1;
+    Invalid::unreadable("", format!("{}, but line {line} starts with something else: {cause}", error.reason))
+}
+
+/// The parser's error, which has the line and column, with its cause.
+pub(super) fn explain(text: &str, error: &serde_json::Error) -> Invalid {
+    let line_start: usize = text.split_inclusive('\n').take(error.line().saturating_sub(1)).map(str::len).sum();
+    let at = (line_start + error.column()).saturating_sub(1);
+    match cause(text.as_bytes(), at).filter(|_| error.is_syntax()) {
+        Some(cause) => Invalid::unreadable("", format!("{error}: {cause}")),
+        None => Invalid::unreadable("", error.to_string()),
+    }
+}
+
+/// Why the byte at `at` is probably there.
+fn cause(text: &[u8], at: usize) -> Option<String> {
+    match text.split_at_checked(at)? {
+        (_, [b'#', ..] | [b'/', b'/' | b'*', ..]) => Some("JSON does not allow comments".to_owned()),
+        (_, [byte, ..]) if byte.is_ascii_control() && !byte.is_ascii_whitespace() => {
+            Some(format!("remove the control character U+{byte:04X}"))
+        }
+        ([.., b'0'..=b'9', b','], [b'0'..=b'9', ..]) => {
+            Some("a number needs a decimal point, not a decimal comma".to_owned())
+        }
+        _ => None,
+    }
+}
