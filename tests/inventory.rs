@@ -1,5 +1,7 @@
 //! Managed objects (Cumulocity OpenAPI, "Managed objects").
 
+mod inputs;
+
 use serde_json::json;
 
 use crate::harness::{Gateway, PASSWORD, raw};

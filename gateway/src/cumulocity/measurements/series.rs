@@ -10,6 +10,8 @@ pub(super) struct Point<'a> {
     pub(super) fragment: &'a str,
     pub(super) series: Cow<'a, str>,
     pub(super) value: f64,
+    /// The value as it was written.
+    pub(super) text: &'a str,
     /// Empty without one.
     pub(super) unit: Cow<'a, str>,
 }
@@ -27,20 +29,20 @@ pub(super) fn each_point(
             return Ok(());
         }
         json::each_member(raw, |series, raw| match value_and_unit(raw) {
-            Some((value, unit)) => each(Point { fragment: &fragment, series, value, unit }),
+            Some(((value, text), unit)) => each(Point { fragment: &fragment, series, value, text, unit }),
             None => Ok(()),
         })
     })
 }
 
-fn value_and_unit(raw: &str) -> Option<(f64, Cow<'_, str>)> {
+fn value_and_unit(raw: &str) -> Option<((f64, &str), Cow<'_, str>)> {
     if !raw.starts_with('{') {
         return None;
     }
     let (mut value, mut unit) = (None, Cow::default());
     let walked = json::each_member(raw, |name, raw| {
         match &*name {
-            "value" => value = json::number(raw, "").ok(),
+            "value" => value = json::number(raw, "").ok().map(|value| (value, raw)),
             "unit" => unit = json::string(raw, "").unwrap_or_default(),
             _ => {}
         }
@@ -58,7 +60,7 @@ mod tests {
         let body = r#"{"type":"t","c8y_T":{"T":{"value":1.5,"unit":"C"},"note":7,"U":{"value":null},"V":{"unit":"C"}},
             "a.b":{"c d":{"unit":2,"value":-3e2}},"T":{"value":7},"list":[{"value":1}],"deep":{"a":{"b":{"value":1}}}}"#;
         let mut found = Vec::new();
-        let walked = each_point(body, |Point { fragment, series, value, unit }| {
+        let walked = each_point(body, |Point { fragment, series, value, unit, .. }| {
             found.push(format!("{fragment}/{series}={value}{unit}"));
             Ok(())
         });

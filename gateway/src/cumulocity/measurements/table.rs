@@ -35,7 +35,9 @@ pub(super) fn render(
             push_field(&name, &mut table);
             table.push(',');
             push_field(&format!("{}.{}", point.fragment, point.series), &mut table);
-            let _ = write!(table, ",{},", point.value);
+            let rounded = point.value.to_string();
+            let is_exact = json::compare_numbers(&rounded, point.text).is_eq();
+            let _ = write!(table, ",{},", if is_exact { &rounded } else { point.text });
             push_field(&point.unit, &mut table);
             table.push('\n');
             if table.len() > max_bytes {

@@ -121,8 +121,7 @@ fn push_comparison(property: &Property, comparison: Comparison, value: &Value<'_
     let column = column(property).unwrap_or("NULL");
     match (property, value) {
         (Property::Id, Value::Number(id)) => {
-            let id = id.whole().clamp(i64::MIN.into(), i64::MAX.into()) as i64;
-            sql.push(column).push(operator).push_bind(id);
+            sql.push(column).push(operator).push_bind(id.id());
         }
         (Property::Created | Property::Updated, Value::Time(ms)) => {
             sql.push(column).push(operator).push_bind(*ms);

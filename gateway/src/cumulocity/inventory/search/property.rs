@@ -43,7 +43,7 @@ pub enum Value<'a> {
     /// null, or for sorting that there is no value.
     Null,
     /// A number.
-    Number(Number),
+    Number(Number<'a>),
     /// A string, by its characters' codes.
     Text(Cow<'a, str>),
     /// false or true.
@@ -52,55 +52,63 @@ pub enum Value<'a> {
     Time(i64),
 }
 
-/// A number. Whole ones are compared with all their digits.
-#[derive(Clone, Copy, Debug)]
-pub struct Number {
-    rounded: f64,
-    whole: i128,
-}
+/// A number as it was written. All its digits count.
+#[derive(Clone, Debug)]
+pub struct Number<'a>(Cow<'a, str>);
 
-impl Number {
+impl<'a> Number<'a> {
     /// Reads a JSON number.
     #[must_use]
-    pub fn parse(text: &str) -> Option<Self> {
+    pub fn parse(text: &'a str) -> Option<Self> {
         text.trim_start_matches('-').starts_with(|first: char| first.is_ascii_digit()).then_some(())?;
-        // Minus zero is zero.
-        let rounded = text.parse::<f64>().ok()? + 0.0;
-        Some(Self { rounded, whole: text.parse().unwrap_or(rounded as i128) })
+        text.parse::<f64>().ok().map(|_| Self(text.into()))
     }
 
-    /// The number without its fraction.
+    /// The number as an id in the database. One that is too large counts as the largest.
     #[must_use]
-    pub fn whole(self) -> i128 {
-        self.whole
+    pub fn id(&self) -> i64 {
+        self.0.parse().unwrap_or(i64::MAX)
+    }
+
+    fn into_owned(self) -> Number<'static> {
+        Number(self.0.into_owned().into())
+    }
+
+    /// Sorting keeps a value of each object in memory, so a very long number is rounded for it.
+    fn sorted(self) -> Number<'static> {
+        if self.0.len() <= SORTED_BYTES {
+            return self.into_owned();
+        }
+        let rounded = self.0.parse::<f64>().unwrap_or_default().clamp(f64::MIN, f64::MAX);
+        Number(format!("{rounded:e}").into())
     }
 }
 
-impl From<u64> for Number {
+impl From<u64> for Number<'_> {
     fn from(number: u64) -> Self {
-        Self { rounded: number as f64, whole: number.into() }
+        Self(number.to_string().into())
     }
 }
 
-impl Ord for Number {
+impl Ord for Number<'_> {
     fn cmp(&self, other: &Self) -> Ordering {
-        self.rounded.total_cmp(&other.rounded).then(self.whole.cmp(&other.whole))
+        json::compare_numbers(&self.0, &other.0)
     }
 }
 
-impl PartialOrd for Number {
+impl PartialOrd for Number<'_> {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl PartialEq for Number {
+impl PartialEq for Number<'_> {
     fn eq(&self, other: &Self) -> bool {
         self.cmp(other).is_eq()
     }
 }
 
-impl Eq for Number {}
+impl Eq for Number<'_> {}
 
 impl<'a> Value<'a> {
     /// Reads a JSON value; objects and arrays are none.
@@ -131,7 +139,7 @@ impl<'a> Value<'a> {
     fn sorted(self) -> Value<'static> {
         match self {
             Self::Null => Value::Null,
-            Self::Number(number) => Value::Number(number),
+            Self::Number(number) => Value::Number(number.sorted()),
             Self::Text(text) => Value::Text(text[..text.floor_char_boundary(SORTED_BYTES)].to_owned().into()),
             Self::Boolean(boolean) => Value::Boolean(boolean),
             Self::Time(ms) => Value::Time(ms),
@@ -184,7 +192,8 @@ impl Property {
             "true" => Some(Value::Boolean(true)),
             "false" => Some(Value::Boolean(false)),
             // As in `2.5d` and `5f`.
-            text => Number::parse(text.trim_end_matches(['d', 'f', 'l', 'D', 'F', 'L'])).map(Value::Number),
+            text => Number::parse(text.trim_end_matches(['d', 'f', 'l', 'D', 'F', 'L']))
+                .map(|number| Value::Number(number.into_owned())),
         };
         Ok(word.unwrap_or_else(|| Value::Text(text.into())))
     }
@@ -275,7 +284,7 @@ mod tests {
     }
 
     fn number(text: &str) -> Value<'static> {
-        Value::Number(Number::parse(text).unwrap())
+        Value::Number(Number::parse(text).unwrap().into_owned())
     }
 
     #[test]
@@ -313,6 +322,8 @@ mod tests {
         assert_eq!((sorted("empty", false), sorted("none", true)), (Value::Null, Value::Null));
         let long = format!(r#"{{"name":"{}"}}"#, "é".repeat(1000));
         assert_eq!(Property::named("name").sorted(&seen(&long), false), Value::Text("é".repeat(128).into()));
+        let long = format!(r#"{{"n":1.{}1}}"#, "0".repeat(1000));
+        assert_eq!(Property::named("n").sorted(&seen(&long), false), number("1"));
     }
 
     #[test]
@@ -359,7 +370,7 @@ mod tests {
     proptest! {
         #[test]
         fn whole_numbers_are_in_their_order(a in any::<i128>(), b in any::<i64>()) {
-            let [left, right] = [a.to_string(), b.to_string()].map(|text| Number::parse(&text).unwrap());
+            let [left, right] = [a.to_string(), b.to_string()].map(|text| number(&text));
             prop_assert_eq!(left.cmp(&right), a.cmp(&b.into()));
         }
     }

@@ -1,0 +1,48 @@
+//! Long numbers in queries, and JSON with the mistakes that people and small devices make.
+
+use crate::harness::Gateway;
+
+const OBJECTS: &str = "/inventory/managedObjects";
+
+#[tokio::test]
+async fn queries_compare_and_sort_numbers_with_all_their_digits() {
+    let gateway = Gateway::start().await;
+    for (name, iccid) in [
+        ("c", "8949020000012345686.0"),
+        ("b", "8949020000012345678.5"),
+        ("a", "8.949020000012345678e18"),
+        ("e", "1000000000000000000000000000000000000000002"),
+        ("d", "1000000000000000000000000000000000000000001"),
+    ] {
+        let object = format!(r#"{{"name":"{name}","iccid":{iccid}}}"#);
+        gateway.call("POST", OBJECTS).body("application/json", object).await.expect(201);
+    }
+    for (query, expected) in [
+        ("$filter=iccid eq 8949020000012345678", "a"),
+        ("$filter=iccid eq 8949020000012345686", "c"),
+        ("$filter=iccid le 8949020000012345678.5", "ba"),
+        ("$filter=iccid gt 1000000000000000000000000000000000000000001", "e"),
+        ("$filter=has(iccid) $orderby=iccid", "abcde"),
+    ] {
+        let found = gateway.get(&format!("{OBJECTS}?query={}", query.replace(' ', "%20"))).await.expect(200).json();
+        let names = found["managedObjects"].as_array().unwrap().iter().map(|object| object["name"].as_str().unwrap());
+        assert_eq!(names.collect::<String>(), expected, "{query}");
+    }
+}
+
+#[tokio::test]
+async fn a_json_syntax_error_names_its_line_and_cause() {
+    let gateway = Gateway::start().await;
+    for (body, line, cause) in [
+        ("// pump\n{}", "line 1", "JSON does not allow comments"),
+        ("\r\n\r\n# pump\r\n{}", "line 3", "JSON does not allow comments"),
+        ("{\n\"a\": 1, /* ä */\n\"b\": 2}", "line 2", "JSON does not allow comments"),
+        ("{}\n// end", "line 2", "JSON does not allow comments"),
+        ("{\"a\":1}\0", "line 1", "control character U+0000"),
+        ("{\"name\":\"a\x1b\"}", "line 1", "control character U+001B"),
+        ("{\"a\":\n{\"value\":21,5}}", "line 2", "not a decimal comma"),
+    ] {
+        let error = gateway.call("POST", OBJECTS).body("application/json", body).await.expect(400).text();
+        assert!(error.contains(line) && error.contains(cause), "{body:?}: {error}");
+    }
+}
