@@ -1,5 +1,5 @@
-//! The owner of a managed object needs no role for it: not to read, change and delete it, not to send and read its data, and not to
-//! read and add its external ids.
+//! The owner of a managed object needs no role for it: not to read, change and delete it, not to send and read its data, not to
+//! read and add its external ids, and not to link it to or unlink it from other objects of the same owner.
 
 use std::collections::BTreeSet;
 

@@ -259,7 +259,7 @@ pub(crate) async fn get(
     Ok(found(&headers, "managedobjectreference", body))
 }
 
-/// DELETE of one link; the child stays.
+/// DELETE of one link; the child stays. The owner of both ends needs no role.
 pub(crate) async fn delete(
     State(app): AppState,
     caller: Caller,
@@ -267,7 +267,7 @@ pub(crate) async fn delete(
     headers: HeaderMap,
     extensions: Extensions,
 ) -> Result<Response, ApiError> {
-    caller.require(Role::InventoryAdmin)?;
+    ownership::require(&app, &caller, Role::InventoryAdmin, link.parent.into_iter().chain(link.child)).await?;
     check_mode(&processing_mode(&headers, &extensions)?)?;
     let child = link.child.ok_or_else(missing)?;
     remove(&app, &caller.principal.tenant, &link, BTreeSet::from([child])).await
@@ -280,11 +280,13 @@ pub(crate) async fn delete_many(
     link: Link,
     request: Request,
 ) -> Result<Response, ApiError> {
-    caller.require(Role::InventoryAdmin)?;
+    ownership::require(&app, &caller, Role::InventoryAdmin, link.parent).await?;
     let (Parts { headers, extensions, .. }, body) = request.into_parts();
     check_mode(&processing_mode(&headers, &extensions)?)?;
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let children = children::parse_references(&body, &json_limits(&app.config))?;
+    ownership::require(&app, &caller, Role::InventoryAdmin, link.parent.into_iter().chain(children.iter().copied()))
+        .await?;
     remove(&app, &caller.principal.tenant, &link, children.into_iter().collect()).await
 }
 
