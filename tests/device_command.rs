@@ -59,7 +59,7 @@ async fn each_line_of_standard_input_is_a_row() {
     let (done, _, said) = device(&gateway, &["send", "pump2"], "\u{feff}211,1\r\n\r\n400,a,\"b\r\n211,2\r\n211,3");
     assert!(!done && said.contains(": 41,400,\"a quote is not closed"), "{said}");
     assert_eq!(temperatures(&gateway, "pump2").await, [json!(1), json!(2), json!(3)]);
-    let long = "x".repeat(20_000);
+    let long = "x".repeat(140_000);
     assert!(device(&gateway, &["send", "pump2"], &long).2.contains("is longer than"));
 }
 

@@ -92,7 +92,7 @@ async fn what_comes_together_is_stored_together_and_what_is_wrong_is_told() {
         let id = client.publish("measurement/measurements/create", 1, body.to_string()).await;
         wrong = if value == 150 { id } else { wrong };
     }
-    client.publish("measurement/measurements/create", 1, "x".repeat(16_185)).await;
+    client.publish("measurement/measurements/create", 1, "x".repeat(131_073)).await;
     client.publish("nonsense", 1, "{}").await;
     let mut errors = Vec::new();
     let mut answered = 0;
@@ -104,7 +104,7 @@ async fn what_comes_together_is_stored_together_and_what_is_wrong_is_told() {
         }
     }
     assert_eq!(errors[0]["messageId"], json!(wrong));
-    assert!(errors[1]["message"].as_str().unwrap().contains("longer than 16184 bytes"), "{errors:?}");
+    assert!(errors[1]["message"].as_str().unwrap().contains("longer than 131072 bytes"), "{errors:?}");
     assert!(errors[2]["message"].as_str().unwrap().contains("'nonsense'"), "{errors:?}");
     for value in (1..=300).filter(|value| *value != 150) {
         assert_eq!(consumer.receive().await.json()["c8y_T"]["T"]["value"], value);

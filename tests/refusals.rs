@@ -277,15 +277,15 @@ async fn refusals_are_counted_by_reason_and_status_shows_the_latest() {
     let gateway = Gateway::start().await;
     let mut client = connect(&gateway, "pump1", USER).await;
     // Neither the row 100 of a known device nor a warning is a trouble.
-    send(&mut client, "s/us", "100\n100\n200,c8y_Temperature,T,21,5").await;
+    send(&mut client, "s/us", "100\n100\n200,c8y_Temperature,T,21,1").await;
     let (is_well, printed) = status(&gateway);
-    assert!(is_well && printed.contains("'5' was stored as the unit; a value needs a decimal point"), "{printed}");
+    assert!(is_well && printed.contains("'1' was stored as the unit"), "{printed}");
 
     client.publish("hall/temp", 0, "20.5").await;
     send(&mut client, "hall/temp", "21.5").await;
     send(&mut client, "s/us", &"999\n".repeat(200)).await;
     send(&mut client, "s/us", "211,1\n211,warm\n211,2").await;
-    send(&mut client, "s/us", &temperature_rows(0..3_000)).await;
+    send(&mut client, "s/us", &temperature_rows(0..30_000)).await;
     send(&mut client, "measurement/measurements/create", "{\"a\":\x1b[2J,\"password\":\"hunter2\"}").await;
     gateway.add_user("edge", "reader", "ROLE_INVENTORY_READ,ROLE_IDENTITY_READ").await;
     send(&mut connect(&gateway, "pump1", "edge/reader").await, "s/us", "211,3").await;
@@ -295,7 +295,7 @@ async fn refusals_are_counted_by_reason_and_status_shows_the_latest() {
     for (reason, count, example) in [
         ("unknown_topic", 2, "client 'pump1', topic 'hall/temp', payload '21.5': Devices cannot publish to"),
         ("invalid_row", 201, "topic 's/us', payload '211,warm': temperature: 'warm' is no number"),
-        ("too_large", 1, "topic 's/us': the payload is longer than 16184 bytes"),
+        ("too_large", 1, "topic 's/us': the payload is longer than 131072 bytes"),
         ("invalid_json", 1, r#"payload '{"a":\u001b[2J,"pass…'"#),
         ("forbidden", 1, "payload '211,3': Access is denied"),
     ] {

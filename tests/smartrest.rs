@@ -1,5 +1,6 @@
 //! Devices that send rows, and get their operations as rows.
 
+mod inputs;
 mod templates;
 
 use flowsdk::mqtt_serde::control_packet::MqttPacket;
@@ -90,8 +91,8 @@ async fn a_row_that_fails_stops_no_other() {
         assert!(error.trim_end_matches('"').ends_with(&format!("(row {row})")), "{error}");
     }
     // If it was not acknowledged, the device would send it again for ever.
-    let errors = device.publish("s/us", &format!("400,big,\"{}\"", "x".repeat(17_000))).await;
-    assert_eq!(errors, ["s/e: 41,,the payload is longer than 16184 bytes"]);
+    let errors = device.publish("s/us", &format!("400,big,\"{}\"", "x".repeat(140_000))).await;
+    assert_eq!(errors, ["s/e: 41,,the payload is longer than 131072 bytes; send fewer rows at a time"]);
     let cases = [
         ("/measurement/measurements?source=@&withTotalElements=true", "/statistics/totalElements", json!(2)),
         ("/event/events?source=@&type=a", "/events/0/text", json!("first")),

@@ -1,5 +1,7 @@
 //! thin-edge.io: what it publishes is accepted, and its operations come to their end.
 
+mod recovery;
+
 use flowsdk::mqtt_serde::control_packet::MqttPacket;
 use serde_json::{Value, json};
 

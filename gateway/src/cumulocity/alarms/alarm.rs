@@ -11,7 +11,7 @@ use sqlx::{Row as _, SqliteExecutor};
 
 use crate::base::json::{Invalid, Limits, Member, Members};
 use crate::base::{json, time};
-use crate::cumulocity::device_data::filter::{Filter, texts_parameter};
+use crate::cumulocity::device_data::filter::{Filter, text_parameter, texts_parameter};
 use crate::cumulocity::device_data::merge::{Rules, merge};
 use crate::cumulocity::device_data::object;
 use crate::cumulocity::device_data::object::{Names, NewObject};
@@ -30,6 +30,7 @@ pub const PARAMETERS: &[&str] = &[
     "withSourceAdditions",
     "withSourceChildren",
     "type",
+    "exactType",
     "status",
     "severity",
     "resolved",
@@ -164,8 +165,14 @@ pub(crate) fn word(raw: &str, field: &str, words: &[&'static str]) -> Result<&'s
 /// Names the parameter whose value cannot be used.
 pub fn filter(query: &Query<'_>) -> Result<Filter, ApiError> {
     let words = |name| texts_parameter(query, name).iter().map(|word| word.to_ascii_uppercase().into()).collect();
+    // `type` is a comma-separated list, so it cannot name a type that has a comma, or blanks at its ends.
+    let kinds = match (text_parameter(query, "exactType")?, texts_parameter(query, "type")) {
+        (None, kinds) => kinds,
+        (Some(kind), kinds) if kinds.is_empty() => vec![kind],
+        (Some(_), _) => return Err(Invalid::new("exactType", "cannot be combined with type").into()),
+    };
     Ok(Filter {
-        kinds: texts_parameter(query, "type"),
+        kinds,
         statuses: words("status"),
         severities: words("severity"),
         resolved: parameter(query, "resolved").map(|_| flag_or(query, "resolved", true)),

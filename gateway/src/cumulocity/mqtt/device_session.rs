@@ -83,7 +83,7 @@ impl DeviceSession {
         if self.publications.has_failed {
             return vec![Event::End("a publication was not carried out".into())];
         }
-        let Done { publications, replies } = self.publications.take();
+        let Done { publications, replies, resend } = self.publications.take();
         let mut events = Vec::with_capacity(publications + replies.len());
         for Reply { topic, payload } in replies {
             if let Some((topic, acknowledged)) = self.replies.iter().find(|(wanted, _)| *wanted == topic) {
@@ -104,6 +104,9 @@ impl DeviceSession {
         // Behind the errors: a device may disconnect as soon as everything is acknowledged.
         events.extend(std::iter::repeat_with(|| Event::Published).take(publications));
         for operations in &mut self.operations {
+            if let Some(device) = resend {
+                operations.resend(device);
+            }
             match operations.take().await {
                 Ok(new) => events.extend(new.iter().filter_map(|operation| {
                     Some(Event::Message(Delivered {

@@ -1,10 +1,11 @@
 //! Operations for a device that is connected: read from their table, and again whenever there are new ones.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hyper::Method;
+use serde::Deserialize;
+use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::broadcast::{Receiver, Sender};
@@ -14,6 +15,7 @@ use super::identity::{Identity, SERIAL};
 use super::requests::{Failure, PAGE};
 use super::smartrest::{ROWS, operation_row};
 use super::topic_names::PERSISTENT;
+use crate::base::json;
 use crate::cumulocity::App;
 
 /// The topics on which devices get operations as JSON.
@@ -36,8 +38,8 @@ pub(super) struct OperationTopic {
     pub(super) topic: Arc<str>,
     pub(super) acknowledged: bool,
     announced: Receiver<u64>,
-    /// The pending operations that were sent.
-    sent: HashSet<u64>,
+    /// The pending operations that were sent, each with its device.
+    sent: HashMap<u64, u64>,
     /// A device that has a new one, and may be this one.
     heard: Option<u64>,
     /// Whether there may be new ones.
@@ -56,7 +58,7 @@ impl OperationTopic {
             topic: topic.into(),
             acknowledged,
             announced,
-            sent: HashSet::new(),
+            sent: HashMap::new(),
             heard: None,
             more: true,
             again: None,
@@ -85,8 +87,15 @@ impl OperationTopic {
     /// Whether the device is this one, or below it.
     async fn concerns(&self, device: u64) -> bool {
         let Ok(Some(own)) = self.device.find().await else { return false };
-        let most = self.app.config.limits.ancestors;
-        device == own || self.app.sources.above(device, most).is_ok_and(|above| above.contains(&own))
+        is_within(&self.app, device, own)
+    }
+
+    /// Sends the pending operations of a device and its children again. On `s/ds`, they are the replies to the row that asked.
+    pub(super) fn resend(&mut self, device: u64) {
+        if &*self.topic != ROWS {
+            self.sent.retain(|_, target| !is_within(&self.app, *target, device));
+            self.more = true;
+        }
     }
 
     /// Begins with new operations: a device that gets rows asks for those that wait.
@@ -95,19 +104,19 @@ impl OperationTopic {
     }
 
     /// The next operations, in the order of their creation.
-    pub(super) async fn take(&mut self) -> Result<Vec<Value>, Failure> {
+    pub(super) async fn take(&mut self) -> Result<Vec<Operation>, Failure> {
         self.read(true).await
     }
 
     /// An operation as the topic has it. Not every one can be a row.
-    pub(super) fn payload(&self, operation: &Value) -> Option<Vec<u8>> {
+    pub(super) fn payload(&self, operation: &Operation) -> Option<Vec<u8>> {
         if &*self.topic != ROWS {
-            return Some(operation.to_string().into());
+            return operation.to_json();
         }
-        operation_row(operation, operation["externalSource"]["externalId"].as_str()?).map(String::into_bytes)
+        operation_row(&operation.parsed, operation.serial()?).map(String::into_bytes)
     }
 
-    async fn read(&mut self, is_taken: bool) -> Result<Vec<Value>, Failure> {
+    async fn read(&mut self, is_taken: bool) -> Result<Vec<Operation>, Failure> {
         if !std::mem::take(&mut self.more) {
             return Ok(Vec::new());
         }
@@ -120,12 +129,15 @@ impl OperationTopic {
         for page in 1.. {
             let path =
                 format!("/devicecontrol/operations?agentId={own}&status=PENDING&pageSize={PAGE}&currentPage={page}");
-            let mut answer = self.device.requests.send(PERSISTENT, Method::GET, &path, Vec::new()).await?;
-            let Some(operations) = answer["operations"].as_array_mut() else { return Err(Failure::unexpected()) };
+            let answer = self.device.requests.read(PERSISTENT, &path).await?;
+            let Page { operations } = serde_json::from_str(&answer).map_err(|_| Failure::unexpected())?;
+            let mut operations: Vec<_> = operations.into_iter().map(Operation::new).collect();
             let read = operations.len();
-            let listed: HashSet<u64> = operations.iter().map(id).collect();
+            let listed: HashMap<_, _> = operations.iter().map(|one| (one.id("id"), one.id("deviceId"))).collect();
             // Not by their ids: a lower one may be stored later.
-            new.extend(operations.drain(..).filter(|operation| is_taken && !self.sent.contains(&id(operation))));
+            new.extend(
+                operations.drain(..).filter(|operation| is_taken && !self.sent.contains_key(&operation.id("id"))),
+            );
             let is_all = read < PAGE;
             if is_all && page == 1 {
                 self.sent = listed;
@@ -140,23 +152,55 @@ impl OperationTopic {
                 break;
             }
         }
-        new.iter_mut().for_each(name_device);
         Ok(new)
     }
 }
 
-fn id(operation: &Value) -> u64 {
-    operation["id"].as_str().and_then(|id| id.parse().ok()).unwrap_or_default()
+/// Whether `device` is `ancestor`, or below it.
+fn is_within(app: &App, device: u64, ancestor: u64) -> bool {
+    let max = app.config.limits.ancestors;
+    device == ancestor || app.sources.above(device, max).is_ok_and(|above| above.contains(&ancestor))
 }
 
-/// Adds `externalSource`, from which devices know whether an operation is for them or for one of their children.
-fn name_device(operation: &mut Value) {
-    let ids = operation["deviceExternalIDs"]["externalIds"].as_array();
-    let serial = ids.and_then(|ids| ids.iter().find(|id| id["type"] == SERIAL)).cloned();
-    if let Some(serial) = serial {
-        operation["externalSource"] = json!({"externalId": serial["externalId"], "type": SERIAL});
+#[derive(Deserialize)]
+struct Page {
+    operations: Vec<Box<RawValue>>,
+}
+
+/// A pending operation, as the REST API lists it.
+pub(super) struct Operation {
+    /// Keeps all digits of numbers, unlike `parsed`.
+    text: Box<RawValue>,
+    parsed: Value,
+}
+
+impl Operation {
+    fn new(text: Box<RawValue>) -> Self {
+        Self { parsed: serde_json::from_str(text.get()).unwrap_or_default(), text }
     }
-    if let Some(members) = operation.as_object_mut() {
-        members.remove("deviceExternalIDs");
+
+    fn id(&self, field: &str) -> u64 {
+        self.parsed[field].as_str().and_then(|id| id.parse().ok()).unwrap_or_default()
+    }
+
+    fn serial(&self) -> Option<&str> {
+        let ids = self.parsed["deviceExternalIDs"]["externalIds"].as_array()?;
+        ids.iter().find(|id| id["type"] == SERIAL)?["externalId"].as_str()
+    }
+
+    /// Adds `externalSource`, from which devices know whether an operation is for them or for one of their children.
+    fn to_json(&self) -> Option<Vec<u8>> {
+        const SOURCE: &str = "externalSource";
+        let (serial, mut fields) = (self.serial(), Vec::new());
+        let copied = json::each_member(self.text.get(), |name, raw| {
+            if name != "deviceExternalIDs" && (name != SOURCE || serial.is_none()) {
+                json::push_member(&name, raw, &mut fields);
+            }
+            Ok(())
+        });
+        if let Some(serial) = serial {
+            json::push_member(SOURCE, &json!({"externalId": serial, "type": SERIAL}).to_string(), &mut fields);
+        }
+        copied.ok().map(|()| [b"{", &*fields, b"}"].concat())
     }
 }

@@ -16,7 +16,7 @@ use super::identity::Identity;
 use super::json_topics::{self, OwnSource};
 use super::new_objects::NewObjects;
 use super::requests::{Example, Failure, PAYLOAD_BYTES, UNKNOWN_TOPIC};
-use super::smartrest::{Publisher, write_row};
+use super::smartrest::{Publisher, Response, write_row};
 use super::topic_names::{PERSISTENT, RowTopic, Wanted, advice};
 use crate::base::telemetry::{EXAMPLE_BYTES, RefusalReason};
 use crate::base::text::decode;
@@ -52,6 +52,8 @@ pub(super) struct Done {
     /// How many.
     pub(super) publications: usize,
     pub(super) replies: Vec<Reply>,
+    /// The device whose pending operations must be sent again as JSON, with those of its children.
+    pub(super) resend: Option<u64>,
 }
 
 /// The rest of what publications ask for: it waits until they are stored.
@@ -143,10 +145,11 @@ impl Publications {
                 (None, Some(topic)) => {
                     let name = std::mem::take(&mut all[0].topic);
                     let payloads: Vec<_> = all.into_iter().map(|publication| publication.payload).collect();
+                    let Response { replies, resend } =
+                        topic.carry_out(Publisher { client: &device, topic: &name }, &payloads).await;
                     let replies =
-                        topic.carry_out(Publisher { client: &device, topic: &name }, &payloads).await.into_iter();
-                    let replies = replies.map(|reply| Reply { topic: reply.topic, payload: reply.text.into() });
-                    Done { publications: payloads.len(), replies: replies.collect() }
+                        replies.into_iter().map(|reply| Reply { topic: reply.topic, payload: reply.text.into() });
+                    Done { publications: payloads.len(), replies: replies.collect(), resend }
                 }
                 (None, None) => other(device, all.remove(0)).await,
             };
@@ -190,7 +193,7 @@ async fn json(app: Arc<App>, device: Arc<Identity>, wanted: Wanted, all: Vec<Pub
     for publication in &all {
         replies.extend(alone(&app, &device, &wanted, publication).await);
     }
-    Rest(ready(Done { publications: all.len(), replies }).boxed())
+    Rest(ready(Done { publications: all.len(), replies, resend: None }).boxed())
 }
 
 /// Carries out one publication, and returns what the device should hear of it.
@@ -243,7 +246,7 @@ async fn create(
                 Err(failure) => Some(refuse(&device, &failure, publication).await),
             });
         }
-        return Rest(ready(Done { publications, replies }).boxed());
+        return Rest(ready(Done { publications, replies, resend: None }).boxed());
     }
     // The next payloads get the memory of these while it is in the processor's cache, so only their starts are kept.
     let topic = valid.first_mut().map(|first| std::mem::take(&mut first.topic)).unwrap_or_default();
@@ -254,7 +257,7 @@ async fn create(
                 replies.push(refuse_payload(&device, &failure, &topic, start.bytes(), packet_id).await);
             }
         }
-        Done { publications, replies }
+        Done { publications, replies, resend: None }
     };
     Rest(rest.boxed())
 }
@@ -315,7 +318,7 @@ async fn other(device: Arc<Identity>, publication: Publication) -> Done {
         Ok(replies) => replies,
         Err(failure) => vec![refuse(&device, &failure, &publication).await],
     };
-    Done { publications: 1, replies }
+    Done { publications: 1, replies, resend: None }
 }
 
 /// The credentials of a new device, once it is accepted; until then it has to ask again.

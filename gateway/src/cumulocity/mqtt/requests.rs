@@ -5,7 +5,7 @@ use std::future::pending;
 use std::sync::{Arc, OnceLock};
 
 use axum::Router;
-use axum::body::{Body, to_bytes};
+use axum::body::{Body, Bytes, to_bytes};
 use hyper::header::{ACCEPT, CONTENT_TYPE};
 use hyper::http::request::Builder;
 use hyper::{Method, Request, StatusCode};
@@ -27,8 +27,9 @@ use crate::http::request::json_limits;
 use crate::line::backlog::{MissedTopics, Rejected};
 use crate::line::writer::Refused;
 
-/// Longest payload that a device can publish, as on the platform.
-pub(super) const PAYLOAD_BYTES: usize = 16_184;
+/// Longest payload that a device can publish. Cumulocity's limit is 16,184 bytes, but MQTT 3.1.1 cannot refuse a publication, so a
+/// file with a few hundred rows would be lost unnoticed. Each connection may buffer this much.
+pub(super) const PAYLOAD_BYTES: usize = 128 << 10;
 /// The longest page of a list.
 pub(super) const PAGE: usize = 2_000;
 /// Longest answer that is read: a page of operations.
@@ -150,7 +151,14 @@ impl Requests {
     /// There is never an answer for a user who was removed: the connection ends then, see [`Requests::given_up`]. A full topic
     /// does not fail the request, see [`Requests::take_missed`].
     pub(super) async fn send(&self, mode: &str, method: Method, path: &str, body: Vec<u8>) -> Result<Value, Failure> {
-        self.exchange(mode, Request::builder().method(method).uri(path).header(ACCEPT, "application/json"), body).await
+        let request = Request::builder().method(method).uri(path).header(ACCEPT, "application/json");
+        Ok(serde_json::from_slice(&self.exchange(mode, request, body).await?).unwrap_or_default())
+    }
+
+    /// As [`Requests::send`] for a GET, but returns the JSON text, in which numbers have all their digits.
+    pub(super) async fn read(&self, mode: &str, path: &str) -> Result<String, Failure> {
+        let answer = self.exchange(mode, Request::get(path).header(ACCEPT, "application/json"), Vec::new()).await?;
+        String::from_utf8(answer.into()).map_err(|_| Failure::unexpected())
     }
 
     /// As [`Requests::send`], for changes whose answer nobody reads.
@@ -201,7 +209,7 @@ impl Requests {
         }
     }
 
-    async fn exchange(&self, mode: &str, mut request: Builder, body: Vec<u8>) -> Result<Value, Failure> {
+    async fn exchange(&self, mode: &str, mut request: Builder, body: Vec<u8>) -> Result<Bytes, Failure> {
         let caller = self.caller().await;
         let failed = |message: String| Failure { message, ..Failure::unexpected() };
         if !body.is_empty() {
@@ -214,10 +222,10 @@ impl Requests {
         let Ok(answer) = self.api.clone().call(request).await;
         let status = answer.status();
         let body = to_bytes(answer.into_body(), ANSWER_BYTES).await.map_err(|error| failed(error.to_string()))?;
-        let answer: Value = serde_json::from_slice(&body).unwrap_or_default();
         if status.is_success() {
-            return Ok(answer);
+            return Ok(body);
         }
+        let answer: Value = serde_json::from_slice(&body).unwrap_or_default();
         let text = |member: &str| answer[member].as_str().unwrap_or_default().to_owned();
         Err(Failure { status, error: text("error"), message: text("message") })
     }

@@ -2,18 +2,18 @@
 
 use super::identity::SERIAL;
 use super::requests::Failure;
-use super::smartrest::{Device, Publisher, Reply, carry_out, child_row, error, new_device};
+use super::smartrest::{Device, Publisher, Reply, Response, carry_out, child_row, error, new_device};
 use super::topic_names::{PERSISTENT, RowTopic};
 
 impl RowTopic {
     /// Carries out the rows of publications, of which those are none that were too long.
-    pub(super) async fn carry_out(&self, publisher: Publisher<'_>, payloads: &[Option<Vec<u8>>]) -> Vec<Reply> {
+    pub(super) async fn carry_out(&self, publisher: Publisher<'_>, payloads: &[Option<Vec<u8>>]) -> Response {
         let first = payloads.first().and_then(Option::as_deref).unwrap_or_default();
         match self.device(publisher, first).await {
             Ok(device) => carry_out(publisher, &device, self.mode, payloads).await,
             Err(NoDevice { failure, reply }) => {
                 publisher.refuse(&failure, first, payloads.len()).await;
-                vec![reply]
+                Response { replies: vec![reply], resend: None }
             }
         }
     }
@@ -38,7 +38,7 @@ impl RowTopic {
                 let row = Some(child_row(serial, described).into_bytes());
                 let refused = carry_out(publisher, &device, PERSISTENT, &[row]).await;
                 found = client.look_up(SERIAL, serial).await?;
-                if let (None, Some(reply)) = (found, refused.into_iter().next_back()) {
+                if let (None, Some(reply)) = (found, refused.replies.into_iter().next_back()) {
                     return Err(NoDevice {
                         failure: Failure::invalid(format!("the child '{serial}' cannot be created")),
                         reply,

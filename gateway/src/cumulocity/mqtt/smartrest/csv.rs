@@ -4,11 +4,23 @@ use std::borrow::Cow;
 
 use memchr::memchr3;
 
+/// A field of a row. It is borrowed from the payload unless it was quoted.
+pub(super) type Field<'a> = Cow<'a, str>;
+
+#[allow(clippy::ptr_arg, reason = "the variant is the answer")]
+pub(super) fn is_quoted(field: &Field<'_>) -> bool {
+    matches!(field, Cow::Owned(_))
+}
+
+/// Programs in C often publish the terminator of a string along with it.
+const TRAILING_NUL: &str =
+    "the row ends with the control character U+0000 (NUL); publish the text without its terminator";
+
 /// A row that is not empty.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Row<'a> {
     /// Without empty ones at the end.
-    pub(super) fields: Vec<Cow<'a, str>>,
+    pub(super) fields: Vec<Field<'a>>,
     /// Why the row cannot be used. The fields then only tell which row it is.
     pub(super) fault: Option<&'static str>,
 }
@@ -40,6 +52,11 @@ fn take_row<'a>(rest: &mut &'a [u8]) -> Row<'a> {
             *rest = &[];
             break;
         };
+        let ends_row = !rest.starts_with(b",");
+        if rest.starts_with(b"\0") || ends_row && matches!(field, Cow::Borrowed([.., 0])) {
+            row.fault = Some(TRAILING_NUL);
+            *rest = &rest[rest.iter().take_while(|byte| **byte == 0).count()..];
+        }
         let text = match field {
             Cow::Borrowed(bytes) => str::from_utf8(bytes).map(Cow::Borrowed).ok(),
             Cow::Owned(bytes) => String::from_utf8(bytes).map(Cow::Owned).ok(),
@@ -64,7 +81,9 @@ fn take_row<'a>(rest: &mut &'a [u8]) -> Row<'a> {
 fn take_field<'a>(rest: &mut &'a [u8]) -> Option<Cow<'a, [u8]>> {
     *rest = without_blanks(rest);
     let (field, after) = if let Some(quoted) = rest.strip_prefix(b"\"") {
-        let (text, after) = take_quoted(quoted)?;
+        let (text, after) = [Quoting::Backslash, Quoting::Doubled, Quoting::Careless]
+            .into_iter()
+            .find_map(|quoting| take_quoted(quoted, quoting))?;
         (Cow::Owned(text), after)
     } else {
         let (text, after) = rest.split_at(memchr3(b',', b'\n', b'\r', rest).unwrap_or(rest.len()));
@@ -74,15 +93,25 @@ fn take_field<'a>(rest: &mut &'a [u8]) -> Option<Cow<'a, [u8]>> {
     Some(field)
 }
 
-/// Reads up to the closing quote. Inner quotes are written `\"` or `""`; one that nothing but a comma or the end of the row could
-/// follow closes the text, and any other is a careless inner one. Before a quote, `\\` is a backslash.
-fn take_quoted(quoted: &[u8]) -> Option<(Vec<u8>, &[u8])> {
+/// How a quoted field writes the quotes in its text. The first of these that fits the whole field is used.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Quoting {
+    /// As Cumulocity documents it: `\"` is a quote, and before a quote `\\` is a backslash.
+    Backslash,
+    /// RFC 4180, as thin-edge.io writes it: `""` is a quote, and backslashes are ordinary characters.
+    Doubled,
+    /// Both forms, and quotes that are not escaped at all.
+    Careless,
+}
+
+/// Reads up to the closing quote, which is followed by a comma or the end of the row. `None` if the field is not quoted this way.
+fn take_quoted(quoted: &[u8], quoting: Quoting) -> Option<(Vec<u8>, &[u8])> {
     let (mut text, mut rest, mut backslashes) = (Vec::new(), quoted, 0_usize);
     loop {
         let (byte, after) = rest.split_first()?;
         rest = after;
         if *byte != b'"' {
-            backslashes = if *byte == b'\\' { backslashes + 1 } else { 0 };
+            backslashes = if *byte == b'\\' && quoting != Quoting::Doubled { backslashes + 1 } else { 0 };
             text.push(*byte);
             continue;
         }
@@ -90,10 +119,12 @@ fn take_quoted(quoted: &[u8]) -> Option<(Vec<u8>, &[u8])> {
         let is_escaped = backslashes % 2 == 1;
         backslashes = 0;
         if !is_escaped {
-            if let Some(after) = rest.strip_prefix(b"\"") {
+            if let Some(after) = rest.strip_prefix(b"\"").filter(|_| quoting != Quoting::Backslash) {
                 rest = after;
-            } else if let after @ ([] | [b',' | b'\n' | b'\r', ..]) = without_blanks(rest) {
+            } else if let after @ ([] | [b',' | b'\n' | b'\r' | 0, ..]) = without_blanks(rest) {
                 return Some((text, after));
+            } else if quoting != Quoting::Careless {
+                return None;
             }
         }
         text.push(b'"');
@@ -152,7 +183,7 @@ mod tests {
 
     #[test]
     fn rows_are_read_as_devices_write_them() {
-        let cases: [(&[u8], &[&[&str]]); 20] = [
+        let cases: [(&[u8], &[&[&str]]); 24] = [
             (b"", &[]),
             (b"\n\r\n,,\n", &[]),
             (b"100", &[&["100"]]),
@@ -170,6 +201,10 @@ mod tests {
             (b"400,t,\"say \"hi\" now\"", &[&["400", "t", "say \"hi\" now"]]),
             (b"400,t,5\" pipe", &[&["400", "t", "5\" pipe"]]),
             (b"400,t,\"C:\\new, C:\\\\\"", &[&["400", "t", "C:\\new, C:\\"]]),
+            (br#"400,t,"{""p"":""a\""b""}""#, &[&["400", "t", r#"{"p":"a\"b"}"#]]),
+            (b"506,1,\"C:\\\"\n400,t,\"x\"", &[&["506", "1", "C:\\"], &["400", "t", "x"]]),
+            (b"301,t\0\n211,5", &[&["301", "t\0", &format!("! {TRAILING_NUL}")], &["211", "5"]]),
+            (b"301,\"t\"\0\0\n211,5", &[&["301", "t", &format!("! {TRAILING_NUL}")], &["211", "5"]]),
             (b"400,t,\"\",x", &[&["400", "t", "", "x"]]),
             (b"200,f,s,5,\xb0C\n211,5", &[&["200", "f", "s", "5", "! is not UTF-8"], &["211", "5"]]),
             (b"400,\"\xff\",t", &[&["400", "", "t", "! is not UTF-8"]]),
@@ -209,6 +244,13 @@ mod tests {
             row.extend(fields);
             while row.pop_if(|field| field.is_empty()).is_some() {}
             prop_assert_eq!(read(again.as_bytes()), [row.clone(), row], "{}", written);
+        }
+
+        #[test]
+        fn plain_csv_with_json_is_read_again(value in "[ab\"\\\\, \n]{0,8}") {
+            let text = serde_json::json!({"p": value}).to_string();
+            let row = format!("400,\"{}\",x", text.replace('"', "\"\""));
+            prop_assert_eq!(read(row.as_bytes()), [["400", &*text, "x"]]);
         }
 
         #[test]

@@ -8,7 +8,9 @@ use super::csv::write_row;
 use super::object::Object;
 use super::parameters::{Parameters, shown};
 use super::task::{Call, Task};
+use super::telemetry::later_than;
 use super::{Device, object_path};
+use crate::base::time;
 use crate::cumulocity::inventory::external_id::ExternalId;
 use crate::cumulocity::mqtt::identity::{SERIAL, default_name};
 use crate::cumulocity::mqtt::requests::PAGE;
@@ -154,6 +156,7 @@ fn key(package: &Value) -> [String; 2] {
 pub(super) fn required_interval(row: &mut Parameters<'_>) -> Result<Task, String> {
     const FRAGMENT: &str = "c8y_RequiredAvailability";
     let minutes = row.required("interval")?;
+    row.refuse_decimal_comma("interval")?;
     let minutes: i64 = minutes.parse().map_err(|_| format!("interval: {} is no whole number", shown(minutes)))?;
     let path = row.device.path();
     Ok(Task::ask_one(Call::get(&path, &[]), move |device| {
@@ -168,8 +171,13 @@ pub(super) fn required_interval(row: &mut Parameters<'_>) -> Result<Task, String
 pub(super) fn configuration(row: &mut Parameters<'_>) -> Result<Task, String> {
     let (kind, url) = (row.required("type")?, row.required("url")?);
     let configuration = Object::default().text("name", row.text().unwrap_or(kind)).text("type", kind);
-    let configuration = configuration.text("url", url).text("time", row.time());
-    Ok(row.update(&Object::default().value(&format!("c8y_Configuration_{kind}"), configuration)))
+    let (name, time) = (format!("c8y_Configuration_{kind}"), row.time());
+    let update = row.update(&Object::default().value(&name, configuration.text("url", url).text("time", time)));
+    let Some(later) = later_than(row, time) else { return Ok(update) };
+    Ok(Task::ask_one(Call::get(&row.device.path(), &[]).optional(), move |device| {
+        let stored = device[&name]["time"].as_str().and_then(|time| time::parse_partial(time).ok());
+        Ok(if stored.is_some_and(|(ms, _)| later.contains(&ms)) { Task::Done } else { update })
+    }))
 }
 
 pub(super) fn agent(row: &mut Parameters<'_>) -> Result<Task, String> {

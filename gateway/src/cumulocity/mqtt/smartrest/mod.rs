@@ -2,7 +2,10 @@
 //!
 //! A row becomes the requests to the REST API that do the same, so that nothing depends on how a device speaks.
 
+mod control_characters;
 mod csv;
+mod decimal_comma;
+mod device_parameters;
 mod inventory;
 mod object;
 mod operation_rows;
@@ -24,7 +27,7 @@ use self::csv::Row;
 pub(in crate::cumulocity::mqtt) use self::csv::write_row;
 use self::object::Object;
 pub(in crate::cumulocity::mqtt) use self::operation_rows::operation_row;
-use self::parameters::Parameters;
+use self::parameters::{Parameters, excerpt};
 use self::task::{Call, Collection, Task};
 use super::identity::{DEVICE_TYPE, Identity, default_name};
 use super::new_objects::NewObjects;
@@ -90,9 +93,18 @@ pub(in crate::cumulocity::mqtt) struct Reply {
     pub(in crate::cumulocity::mqtt) text: String,
 }
 
+/// What the device gets for its rows.
+#[derive(Debug, Default)]
+pub(in crate::cumulocity::mqtt) struct Response {
+    pub(in crate::cumulocity::mqtt) replies: Vec<Reply>,
+    /// The device whose pending operations must be sent again as JSON, with those of its children.
+    pub(in crate::cumulocity::mqtt) resend: Option<u64>,
+}
+
 /// The name and the type that a device gives itself, if its first publication begins with template 100.
 pub(in crate::cumulocity::mqtt) fn new_device(serial: &str, payload: &[u8]) -> Option<(String, String)> {
     let first = csv::rows(payload).next().filter(|row| row.fault.is_none())?;
+    control_characters::check(&first.fields).ok()?;
     let field = |at: usize| first.fields.get(at).filter(|field| !field.is_empty()).map(ToString::to_string);
     let is_creation = first.fields.first().is_some_and(|template| template == "100");
     let name = || field(1).unwrap_or_else(|| default_name(serial));
@@ -117,7 +129,7 @@ pub(in crate::cumulocity::mqtt) async fn carry_out(
     device: &Device,
     mode: &str,
     payloads: &[Option<Vec<u8>>],
-) -> Vec<Reply> {
+) -> Response {
     let now = time::text(publisher.client.app.clock.now_ms());
     Publication::new(&publisher, mode).carry_out(device, &now, payloads).await
 }
@@ -133,6 +145,9 @@ trait Api: Sync {
     ) -> impl Future<Output = Vec<Result<(), Failure>>> + Send;
 
     fn send(&self, mode: &str, call: Call) -> impl Future<Output = Result<Value, Failure>> + Send;
+
+    /// The answer to a GET, as JSON text.
+    fn read(&self, mode: &str, call: Call) -> impl Future<Output = Result<String, Failure>> + Send;
 
     /// What to tell the device if full topics have missed messages of the requests since the last call.
     fn take_missed(&self) -> Option<Failure>;
@@ -161,11 +176,15 @@ impl Api for Publisher<'_> {
     }
 
     async fn send(&self, mode: &str, call: Call) -> Result<Value, Failure> {
-        let Call { method, path, body } = call;
+        let Call { method, path, body, .. } = call;
         if method == Method::GET {
             return self.client.requests.send(mode, method, &path, body.into_bytes()).await;
         }
         self.client.requests.change(mode, method, &path, body.into_bytes()).await.map(|()| Value::Null)
+    }
+
+    async fn read(&self, mode: &str, call: Call) -> Result<String, Failure> {
+        self.client.requests.read(mode, &call.path).await
     }
 
     fn take_missed(&self) -> Option<Failure> {
@@ -191,6 +210,7 @@ struct Publication<'a, A> {
     reply_bytes: usize,
     errors: usize,
     most_errors: usize,
+    resend: bool,
 }
 
 /// A row, for messages.
@@ -205,10 +225,10 @@ struct Place<'a> {
 impl<'a, A: Api> Publication<'a, A> {
     fn new(api: &'a A, mode: &'a str) -> Self {
         let (new, replies, new_in) = (Vec::new(), Vec::new(), Collection::Measurements);
-        Self { api, mode, new, new_in, replies, reply_bytes: 0, errors: 0, most_errors: MOST_ERRORS }
+        Self { api, mode, new, new_in, replies, reply_bytes: 0, errors: 0, most_errors: MOST_ERRORS, resend: false }
     }
 
-    async fn carry_out(mut self, device: &Device, now: &str, payloads: &'a [Option<Vec<u8>>]) -> Vec<Reply> {
+    async fn carry_out(mut self, device: &Device, now: &str, payloads: &'a [Option<Vec<u8>>]) -> Response {
         self.most_errors = MOST_ERRORS.max(payloads.len());
         // The device may just have been created.
         if let Some(missed) = self.api.take_missed() {
@@ -220,8 +240,10 @@ impl<'a, A: Api> Publication<'a, A> {
         let mut device = device;
         for payload in payloads {
             let Some(payload) = payload else {
-                let failure =
-                    Failure::of_kind(Kind::TooLarge, format!("the payload is longer than {PAYLOAD_BYTES} bytes"));
+                let failure = Failure::of_kind(
+                    Kind::TooLarge,
+                    format!("the payload is longer than {PAYLOAD_BYTES} bytes; send fewer rows at a time"),
+                );
                 self.fail(&Place::default(), &failure).await;
                 device = &known;
                 continue;
@@ -238,15 +260,18 @@ impl<'a, A: Api> Publication<'a, A> {
             let text = format!("{} more errors are not shown", self.errors - self.most_errors);
             self.replies.push(error(&text));
         }
-        self.replies
+        Response { replies: self.replies, resend: device.id.parse().ok().filter(|_| self.resend) }
     }
 
     async fn row(&mut self, number: Option<usize>, row: &Row<'_>, text: &'a [u8], device: &Device, now: &str) {
         let (template, fields) =
             row.fields.split_first().map_or(("", &[][..]), |(template, fields)| (&**template, fields));
-        let place = Place { number, template: template.chars().take(40).collect(), text };
+        let place = Place { number, template: excerpt(template), text };
         if let Some(fault) = row.fault {
             return self.fail(&place, &Failure::invalid(fault)).await;
+        }
+        if let Err(error) = control_characters::check(&row.fields) {
+            return self.fail(&place, &Failure::invalid(error)).await;
         }
         let mut parameters = Parameters::new(fields, device, now);
         let task = match templates::task(template, &mut parameters) {
@@ -290,6 +315,11 @@ impl<'a, A: Api> Publication<'a, A> {
                     }
                     then(answers).map_err(Failure::invalid)?
                 }
+                Task::Read(call, then) => then(self.api.read(self.mode, call).await?),
+                Task::Resend(rows) => {
+                    self.resend = true;
+                    Task::Reply(rows)
+                }
                 Task::Reply(_) if self.replies.len() >= MOST_REPLIES || self.reply_bytes >= MOST_REPLY_BYTES => {
                     return Err(Failure::invalid(
                         "too much was asked at once; ask again when the other answers have come",
@@ -305,9 +335,10 @@ impl<'a, A: Api> Publication<'a, A> {
     }
 
     async fn ask(&self, call: Call) -> Result<Value, Failure> {
-        let is_question = call.method == Method::GET;
+        let (is_question, is_optional) = (call.method == Method::GET, call.is_optional);
         match self.api.send(self.mode, call).await {
             Err(failure) if is_question && failure.status == StatusCode::NOT_FOUND => Ok(Value::Null),
+            Err(failure) if is_optional && failure.status == StatusCode::FORBIDDEN => Ok(Value::Null),
             answer => answer,
         }
     }

@@ -31,7 +31,7 @@ pub(super) fn pending(device: &Device) -> Task {
             let serial = if is_own { Some(own_serial.clone()) } else { serial(&operation["deviceExternalIDs"]) };
             operation_row(operation, &serial?)
         });
-        Ok(Task::Reply(rows.collect()))
+        Ok(Task::Resend(rows.collect()))
     })
 }
 

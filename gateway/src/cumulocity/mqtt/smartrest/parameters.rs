@@ -1,34 +1,47 @@
 //! The parameters of a row.
 
-use std::borrow::Cow;
 use std::slice::Iter;
 
 use super::Device;
+use super::csv::Field;
+use super::decimal_comma::{SplitNumber, no_number};
 use super::object::{Object, number};
 use super::task::{Call, Task};
 use crate::base::time;
 
 /// What a row has behind the number of its template, read from left to right.
 pub(super) struct Parameters<'r> {
-    fields: Iter<'r, Cow<'r, str>>,
+    fields: Iter<'r, Field<'r>>,
+    /// The field that was read last.
+    last: Option<&'r Field<'r>>,
     /// Whom the row is about.
     pub(super) device: &'r Device,
     /// When it arrived.
     pub(super) now: &'r str,
     /// What stands where a time should.
     no_time: Option<&'r str>,
-    /// A unit that consists of digits.
-    numeric_unit: Option<&'r str>,
+    /// A value with the unit `1`, which may also be a number with a decimal comma.
+    ambiguous_unit: Option<SplitNumber<'r>>,
 }
 
 impl<'r> Parameters<'r> {
-    pub(super) fn new(fields: &'r [Cow<'r, str>], device: &'r Device, now: &'r str) -> Self {
-        Self { fields: fields.iter(), device, now, no_time: None, numeric_unit: None }
+    pub(super) fn new(fields: &'r [Field<'r>], device: &'r Device, now: &'r str) -> Self {
+        Self { fields: fields.iter(), last: None, device, now, no_time: None, ambiguous_unit: None }
     }
 
     /// The next one; none if it is empty.
     pub(super) fn text(&mut self) -> Option<&'r str> {
-        self.fields.next().map(|field| &**field).filter(|text| !text.is_empty())
+        self.last = self.fields.next();
+        self.last.map(|field| &**field).filter(|text| !text.is_empty())
+    }
+
+    /// The fields that have not been read yet.
+    pub(super) fn unread(&self) -> &'r [Field<'r>] {
+        self.fields.as_slice()
+    }
+
+    pub(super) fn is_at_end(&self) -> bool {
+        self.unread().is_empty()
     }
 
     pub(super) fn required(&mut self, name: &str) -> Result<&'r str, String> {
@@ -36,7 +49,7 @@ impl<'r> Parameters<'r> {
     }
 
     pub(super) fn number(&mut self, name: &str) -> Result<Option<String>, String> {
-        let number = |text| number(text).ok_or_else(|| format!("{name}: {} is no number", shown(text)));
+        let number = |text| number(text).ok_or_else(|| no_number(name, text));
         self.text().map(number).transpose()
     }
 
@@ -54,11 +67,38 @@ impl<'r> Parameters<'r> {
         self.now
     }
 
-    /// Notes a unit that is probably the fraction of a value with a decimal comma.
-    pub(super) fn check_unit(&mut self, unit: Option<&'r str>) -> Option<&'r str> {
-        let numeric = unit.filter(|unit| unit.bytes().all(|byte| byte.is_ascii_digit()));
-        self.numeric_unit = self.numeric_unit.or(numeric);
-        unit
+    /// As [`Parameters::time`], directly after the number `name`.
+    pub(super) fn time_after(&mut self, name: &str) -> Result<&'r str, String> {
+        match self.split_number() {
+            Some(split) if !split.ends_with_timestamp() => Err(split.error(name)),
+            _ => Ok(self.time()),
+        }
+    }
+
+    /// The unit directly after the number `name`.
+    pub(super) fn unit_after(&mut self, name: &str) -> Result<Option<&'r str>, String> {
+        match self.split_number() {
+            // `1` is the standard unit of counts and ratios.
+            Some(split) if split.fraction == "1" => self.ambiguous_unit = Some(split),
+            Some(split) => return Err(format!("{}; a numeric unit needs quotes", split.error(name))),
+            None => {}
+        }
+        Ok(self.text())
+    }
+
+    /// Refuses a row such as `200,f,s,21,1,C`, in which the real unit has moved to the position of the time.
+    pub(super) fn refuse_shifted_unit(&self, name: &str) -> Result<(), String> {
+        let is_unit = self.no_time.is_some_and(|text| !text.starts_with(|first: char| first.is_ascii_digit()));
+        self.ambiguous_unit.filter(|_| is_unit).map_or(Ok(()), |split| Err(split.error(name)))
+    }
+
+    /// Refuses digits after the number `name` that was just read, where the template expects no number.
+    pub(super) fn refuse_decimal_comma(&self, name: &str) -> Result<(), String> {
+        self.split_number().map_or(Ok(()), |split| Err(split.error(name)))
+    }
+
+    fn split_number(&self) -> Option<SplitNumber<'r>> {
+        SplitNumber::of(self.last?, self.unread().first()?)
     }
 
     /// All further ones but empty ones.
@@ -69,7 +109,7 @@ impl<'r> Parameters<'r> {
     /// All further ones in groups of `N`; what the last one lacks is empty.
     pub(super) fn groups<const N: usize>(&mut self) -> Vec<[&'r str; N]> {
         let fields = std::mem::take(&mut self.fields);
-        let group = |group: &'r [Cow<'r, str>]| std::array::from_fn(|at| group.get(at).map_or("", |field| &**field));
+        let group = |group: &'r [Field<'r>]| std::array::from_fn(|at| group.get(at).map_or("", |field| &**field));
         fields.as_slice().chunks(N).map(group).collect()
     }
 
@@ -96,9 +136,10 @@ impl<'r> Parameters<'r> {
             .rest()
             .next()
             .map(|more| format!("the template has no parameter for {}; a text with a comma needs quotes", shown(more)));
-        let unit = self
-            .numeric_unit
-            .map(|unit| format!("{} was stored as the unit; a value needs a decimal point, not a comma", shown(unit)));
+        let unit = self.ambiguous_unit.map(|_| {
+            "'1' was stored as the unit; if it is one, put it in quotes; a value needs a decimal point, not a comma"
+                .to_owned()
+        });
         unit.into_iter().chain(no_time).chain(unread).collect()
     }
 
@@ -118,9 +159,21 @@ impl<'r> Parameters<'r> {
 
 /// A field as messages quote it.
 pub(super) fn shown(text: &str) -> String {
-    const MOST_CHARS: usize = 40;
-    match text.char_indices().nth(MOST_CHARS) {
-        Some((end, _)) => format!("'{}…'", &text[..end]),
-        None => format!("'{text}'"),
+    let ellipsis = if text.chars().nth(SHOWN_CHARS).is_some() { "…" } else { "" };
+    format!("'{}{ellipsis}'", excerpt(text))
+}
+
+const SHOWN_CHARS: usize = 40;
+
+/// The start of a field, with control characters escaped: a device may stop reading an error at a NUL.
+pub(super) fn excerpt(text: &str) -> String {
+    let mut excerpt = String::new();
+    for char in text.chars().take(SHOWN_CHARS) {
+        if char.is_control() {
+            excerpt.extend(char.escape_debug());
+        } else {
+            excerpt.push(char);
+        }
     }
+    excerpt
 }

@@ -13,6 +13,8 @@ pub(super) struct Call {
     pub(super) path: String,
     /// Empty for none.
     pub(super) body: String,
+    /// Whether the row goes on without the answer if the user may not read it.
+    pub(super) is_optional: bool,
 }
 
 impl Call {
@@ -24,15 +26,19 @@ impl Call {
             let start = path.len();
             path = Serializer::for_suffix(path, start).extend_pairs(parameters).finish();
         }
-        Self { method: Method::GET, path, body: String::new() }
+        Self { method: Method::GET, path, body: String::new(), is_optional: false }
+    }
+
+    pub(super) fn optional(self) -> Self {
+        Self { is_optional: true, ..self }
     }
 
     pub(super) fn post(path: impl Into<String>, body: &Object) -> Self {
-        Self { method: Method::POST, path: path.into(), body: body.to_string() }
+        Self { method: Method::POST, path: path.into(), body: body.to_string(), is_optional: false }
     }
 
     pub(super) fn put(path: impl Into<String>, body: &Object) -> Self {
-        Self { method: Method::PUT, path: path.into(), body: body.to_string() }
+        Self { method: Method::PUT, path: path.into(), body: body.to_string(), is_optional: false }
     }
 }
 
@@ -75,8 +81,12 @@ pub(super) enum Task {
     Send(Vec<Call>),
     /// Sends requests whose answers tell what to do next.
     Ask(Vec<Call>, Then),
+    /// Sends a GET whose answer, as JSON text, tells what to do next. A [`Value`] would round long numbers.
+    Read(Call, Box<dyn FnOnce(String) -> Task + Send>),
     /// Sends rows to the device.
     Reply(Vec<String>),
+    /// Sends the pending operations again: these rows, and all of them as JSON.
+    Resend(Vec<String>),
 }
 
 impl Task {

@@ -1,14 +1,22 @@
 //! Templates 2xx to 4xx: measurements, alarms and events.
 
-use serde_json::{Map, Value};
+use std::ops::Range;
 
+use serde_json::Value;
+
+use super::decimal_comma::{SplitNumber, no_number};
 use super::object::{Object, number};
 use super::parameters::{Parameters, shown};
 use super::task::{Call, Collection, Task};
+use crate::base::json::Limits;
+use crate::base::time;
 use crate::cumulocity::device_data::object::SET_HERE;
 
+/// A time further in the future comes from a wrong clock, and must not keep later reports from being stored.
+const MAX_CLOCK_LEAD_MS: i64 = 3_600_000;
+
 /// A measurement, event or alarm of the device.
-fn data(row: &Parameters<'_>, kind: &str, time: &str) -> Object {
+pub(super) fn data(row: &Parameters<'_>, kind: &str, time: &str) -> Object {
     let source = Object::default().text("id", &row.device.id);
     Object::default().value("source", source).text("type", kind).text("time", time)
 }
@@ -32,9 +40,9 @@ fn own_name(fragment: &str) -> Result<&str, String> {
 
 pub(super) fn measurement(row: &mut Parameters<'_>) -> Result<Task, String> {
     let (fragment, series) = (own_name(row.required("fragment")?)?, row.required("series")?);
-    let (number, unit) = (row.required_number("value")?, row.text());
-    let value = value(number, row.check_unit(unit));
+    let value = value(row.required_number("value")?, row.unit_after("value")?);
     let time = row.time();
+    row.refuse_shifted_unit("value")?;
     let fragment_value = Object::default().value(series, value);
     Ok(Task::Create(Collection::Measurements, data(row, fragment, time).value(fragment, fragment_value)))
 }
@@ -43,19 +51,24 @@ pub(super) fn measurement(row: &mut Parameters<'_>) -> Result<Task, String> {
 pub(super) fn measurements(row: &mut Parameters<'_>) -> Result<Task, String> {
     let (kind, time) = (row.required("type")?, row.time());
     let mut fragments: Vec<(&str, Object)> = Vec::new();
-    for [fragment, series, text, unit] in row.groups() {
+    while !row.is_at_end() {
+        let [fragment, series, text] = std::array::from_fn(|_| row.text().unwrap_or_default());
         if fragment.is_empty() || series.is_empty() {
             return Err("each value needs a fragment and a series".to_owned());
         }
         let fragment = own_name(fragment)?;
-        let number = number(text).ok_or_else(|| format!("{series}: {} is no number", shown(text)))?;
-        let value = value(number, row.check_unit(Some(unit).filter(|unit| !unit.is_empty())));
+        let number = number(text).ok_or_else(|| no_number(series, text))?;
+        let value = value(number, row.unit_after(series)?);
         let known = fragments.iter().position(|(name, _)| *name == fragment);
         let at = known.unwrap_or_else(|| {
             fragments.push((fragment, Object::default()));
             fragments.len() - 1
         });
         fragments[at].1 = std::mem::take(&mut fragments[at].1).value(series, value);
+        // The search above is quadratic, so stop as soon as the measurement is too large.
+        if fragments.len() > Limits::default().members {
+            return Err(format!("a measurement can have at most {} fragments", Limits::default().members));
+        }
     }
     if fragments.is_empty() {
         return Err("the parameter 'fragment' is missing".to_owned());
@@ -75,7 +88,7 @@ pub(super) fn signal_strength(row: &mut Parameters<'_>) -> Result<Task, String> 
     if series.is_empty() {
         return Err("one of the parameters 'rssi' and 'ber' is needed".to_owned());
     }
-    let time = row.time();
+    let time = row.time_after("ber")?;
     Ok(Task::Create(Collection::Measurements, data(row, NAME, time).value(NAME, series)))
 }
 
@@ -88,7 +101,7 @@ pub(super) fn sensor(
     unit: &str,
 ) -> Result<Task, String> {
     let series = Object::default().value(series, value(row.required_number(parameter)?, Some(unit)));
-    let time = row.time();
+    let time = row.time_after(parameter)?;
     Ok(Task::Create(Collection::Measurements, data(row, name, time).value(name, series)))
 }
 
@@ -104,7 +117,7 @@ pub(super) fn alarm(row: &mut Parameters<'_>, severity: &str) -> Result<Task, St
 pub(super) fn change_alarm(row: &Parameters<'_>, kind: &str, change: Object) -> Task {
     let missing = format!("the device has no open alarm of type {}", shown(kind));
     let list = |status| {
-        let parameters = [("source", &*row.device.id), ("type", kind), ("status", status), ("pageSize", "1")];
+        let parameters = [("source", &*row.device.id), ("exactType", kind), ("status", status), ("pageSize", "1")];
         Call::get("/alarm/alarms", &parameters)
     };
     Task::ask(vec![list("ACTIVE"), list("ACKNOWLEDGED")], move |answers| {
@@ -121,6 +134,9 @@ pub(super) fn event(row: &mut Parameters<'_>, kind: &str, text: &str) -> Object 
 
 /// `c8y_Position`
 pub(super) fn position(row: &mut Parameters<'_>) -> Result<Object, String> {
+    if let Some(split) = SplitNumber::in_position(row.unread()) {
+        return Err(split.error("lat"));
+    }
     let mut position = Object::default();
     for name in ["lat", "lng", "alt", "accuracy"] {
         if let Some(number) = row.number(name)? {
@@ -130,14 +146,46 @@ pub(super) fn position(row: &mut Parameters<'_>) -> Result<Object, String> {
     Ok(position)
 }
 
-/// An event that tells where the device is; the device itself can show it, too.
+/// An event that tells where the device is; the device itself can show it, too, unless it has reported a later position.
 pub(super) fn location(row: &mut Parameters<'_>, is_shown: bool) -> Result<Task, String> {
+    const KIND: &str = "c8y_LocationUpdate";
     let position = Object::default().value("c8y_Position", position(row)?);
-    let event = event(row, "c8y_LocationUpdate", "Location updated").with(&position);
+    let time = row.time();
+    let event = data(row, KIND, time).text("text", "Location updated").with(&position);
     if !is_shown {
         return Ok(Task::Create(Collection::Events, event));
     }
-    Ok(Task::Send(vec![Call::post(Collection::Events.path(), &event), Call::put(row.device.path(), &position)]))
+    let (event, update) = (Call::post(Collection::Events.path(), &event), Call::put(row.device.path(), &position));
+    Ok(with_later_events(row, KIND, time, 1, |later| {
+        Task::Send(if later.is_empty() { vec![event, update] } else { vec![event] })
+    }))
+}
+
+/// The times, in milliseconds, of reports that supersede one with the time `time`. `None` if the row has no time of its own.
+pub(super) fn later_than(row: &Parameters<'_>, time: &str) -> Option<Range<i64>> {
+    if time == row.now {
+        return None;
+    }
+    let ms = |text| time::parse_partial(text).ok().map(|(ms, _)| ms);
+    Some(ms(time)? + 1..ms(row.now)? + MAX_CLOCK_LEAD_MS).filter(|range| !range.is_empty())
+}
+
+/// Calls `then` with up to `count` events of a type that supersede a row with the time `time`: devices send late what they could not
+/// send in time. A user who may not read events gets none.
+pub(super) fn with_later_events(
+    row: &Parameters<'_>,
+    kind: &str,
+    time: &str,
+    count: usize,
+    then: impl FnOnce(Vec<Value>) -> Task + Send + 'static,
+) -> Task {
+    let Some(later) = later_than(row, time) else { return then(Vec::new()) };
+    let (from, to, count) = (time::text(later.start), time::text(later.end), count.to_string());
+    let parameters =
+        [("source", &*row.device.id), ("type", kind), ("dateFrom", &from), ("dateTo", &to), ("pageSize", &count)];
+    Task::ask_one(Call::get(Collection::Events.path(), &parameters).optional(), |answer| {
+        Ok(then(answer["events"].as_array().cloned().unwrap_or_default()))
+    })
 }
 
 /// Removes fragments of the newest event of a type.
@@ -149,68 +197,4 @@ pub(super) fn change_event(row: &mut Parameters<'_>) -> Result<Task, String> {
         let id = answer["events"][0]["id"].as_str().ok_or(missing)?;
         Ok(Task::Send(vec![Call::put(format!("/event/events/{id}"), &removed)]))
     }))
-}
-
-/// An event with settings of the device, which are also stored there. With change detection, only those that are new.
-pub(super) fn device_parameters(row: &mut Parameters<'_>) -> Result<Task, String> {
-    const KIND: &str = "c8y_ParameterUpdate";
-    let text = row.text().map(str::to_owned);
-    let time = row.time();
-    let only_changes = row.text() == Some("true");
-    let mut settings = Vec::new();
-    for [path, kind, text] in row.groups() {
-        settings.push((names(path)?, setting(path, kind, text)?));
-    }
-    let Some((first, _)) = settings.first() else { return Err("the parameter 'path' is missing".to_owned()) };
-    let text = text.unwrap_or_else(|| format!("Parameter '{}' was updated", first[0]));
-    let event = data(row, KIND, time).text("text", &text);
-    let path = row.device.path();
-    Ok(Task::ask_one(Call::get(&path, &[]), move |device| {
-        let known = |names: &[String]| names.iter().try_fold(&device, |value, name| value.get(name));
-        settings.retain(|(names, value)| !only_changes || known(names) != Some(value));
-        if settings.is_empty() {
-            return Ok(Task::Done);
-        }
-        let (mut told, mut stored) = (Map::new(), Map::new());
-        for (names, value) in settings {
-            let name = &names[0];
-            let before = device.get(name).cloned().unwrap_or_default();
-            set(stored.entry(name.clone()).or_insert(before), &names[1..], value.clone());
-            set(told.entry(name.clone()).or_insert(Value::Null), &names[1..], value);
-        }
-        let [told, stored] = [told, stored]
-            .map(|members| members.iter().fold(Object::default(), |object, (name, value)| object.value(name, value)));
-        Ok(Task::Send(vec![Call::post(Collection::Events.path(), &event.with(&told)), Call::put(path, &stored)]))
-    }))
-}
-
-/// The names between the dots of a path.
-fn names(path: &str) -> Result<Vec<String>, String> {
-    const MOST: usize = 10;
-    let names: Vec<String> = path.split('.').map(str::to_owned).collect();
-    if names.len() > MOST || names.iter().any(String::is_empty) {
-        return Err(format!("path: {} must be names with dots between them, at most {MOST}", shown(path)));
-    }
-    Ok(names)
-}
-
-fn setting(path: &str, kind: &str, text: &str) -> Result<Value, String> {
-    let value = match (kind.to_ascii_uppercase().as_str(), text) {
-        (_, "") => Some(Value::Null),
-        ("BOOLEAN", _) => text.parse().ok().map(Value::Bool),
-        ("NUMBER" | "INTEGER" | "UNSIGNED", _) => number(text).and_then(|number| number.parse().ok()),
-        _ => Some(text.into()),
-    };
-    value.ok_or_else(|| format!("{path}: {} does not fit the type {}", shown(text), shown(kind)))
-}
-
-fn set(object: &mut Value, names: &[String], value: Value) {
-    let Some((name, deeper)) = names.split_first() else {
-        *object = value;
-        return;
-    };
-    if !object.is_object() {
-        *object = Map::new().into();
-    }
-    set(&mut object[name], deeper, value);
 }

@@ -5,7 +5,7 @@ use super::object::Object;
 use super::operations::Outcome;
 use super::parameters::Parameters;
 use super::task::{Collection, Task};
-use super::{inventory, operation_rows, operations, telemetry};
+use super::{device_parameters, inventory, operation_rows, operations, telemetry};
 
 type Make = fn(&mut Parameters<'_>) -> Result<Task, String>;
 
@@ -79,7 +79,7 @@ const TEMPLATES: &[(u16, Make)] = &[
     (401, |row| telemetry::location(row, false)),
     (402, |row| telemetry::location(row, true)),
     (407, telemetry::change_event),
-    (408, telemetry::device_parameters),
+    (408, device_parameters::update),
     (500, |row| Ok(operations::pending(row.device))),
     (501, |row| operations::oldest(row, "PENDING", Outcome::Executing)),
     (502, |row| operations::oldest(row, "EXECUTING", Outcome::Failed)),

@@ -17,6 +17,10 @@ struct Script {
 }
 
 impl Api for Script {
+    async fn read(&self, mode: &str, call: Call) -> Result<String, Failure> {
+        self.send(mode, call).await.map(|answer| answer.to_string())
+    }
+
     fn take_missed(&self) -> Option<Failure> {
         None
     }
@@ -50,7 +54,8 @@ impl Script {
     /// The requests of a payload, and then the replies.
     async fn publish(&self, payload: &str) -> Vec<String> {
         let device = Device { id: "7".to_owned(), serial: "dev1".to_owned(), is_new: false };
-        let replies = Publication::new(self, "PERSISTENT").carry_out(&device, NOW, &[Some(payload.into())]).await;
+        let replies =
+            Publication::new(self, "PERSISTENT").carry_out(&device, NOW, &[Some(payload.into())]).await.replies;
         let mut all: Vec<String> = std::mem::take(&mut *self.seen.lock().unwrap());
         all.extend(replies.into_iter().map(|reply| format!("{}: {}", reply.topic, reply.text)));
         all
@@ -97,6 +102,7 @@ async fn a_device_tells_of_itself() {
                 r#"PUT @ {"c8y_Configuration_t":{"name":"t","type":"t","url":"http://u","time":"NOW"}}"#,
             ]),
             ("120,t,u,n,2020-07-22T17:03:14.000+02:00", &[
+                "GET @ ",
                 r#"PUT @ {"c8y_Configuration_t":{"name":"n","type":"t","url":"u","time":"2020-07-22T17:03:14.000+02:00"}}"#,
             ]),
             ("122,a,1,,m", &[r#"PUT @ {"c8y_Agent":{"name":"a","version":"1","maintainer":"m"}}"#]),
@@ -215,6 +221,10 @@ async fn a_device_has_children_and_services() {
 struct Changing(Script, Script);
 
 impl Api for Changing {
+    async fn read(&self, mode: &str, call: Call) -> Result<String, Failure> {
+        self.send(mode, call).await.map(|answer| answer.to_string())
+    }
+
     fn take_missed(&self) -> Option<Failure> {
         None
     }
@@ -244,7 +254,7 @@ async fn a_child_that_is_made_at_the_same_time_is_linked() {
     let look_up = "GET /identity/externalIds/c8y_Serial/c1 ";
     let link = r#"POST /inventory/managedObjects/7/childDevices {"managedObject":{"id":"8"}}"#;
     let api = Changing(before(), Script { answers: made, ..Script::default() });
-    let replies = Publication::new(&api, "PERSISTENT").carry_out(&device, NOW, &[Some("101,c1".into())]).await;
+    let replies = Publication::new(&api, "PERSISTENT").carry_out(&device, NOW, &[Some("101,c1".into())]).await.replies;
     assert_eq!(replies, []);
     assert_eq!(*api.1.seen.lock().unwrap(), [look_up, link]);
 
@@ -298,12 +308,12 @@ async fn a_device_measures() {
 #[tokio::test]
 async fn a_device_raises_alarms_and_events() {
     let answers = vec![
-        ("GET /alarm/alarms?source=7&type=t&status=ACTIVE", Ok(json!({"alarms": []}))),
-        ("GET /alarm/alarms?source=7&type=t&status=ACKNOWLEDGED", Ok(json!({"alarms": [{"id": "5"}]}))),
+        ("GET /alarm/alarms?source=7&exactType=t&status=ACTIVE", Ok(json!({"alarms": []}))),
+        ("GET /alarm/alarms?source=7&exactType=t&status=ACKNOWLEDGED", Ok(json!({"alarms": [{"id": "5"}]}))),
         ("GET /event/events?source=7&type=t", Ok(json!({"events": [{"id": "6"}]}))),
     ];
-    let active = "GET /alarm/alarms?source=7&type=t&status=ACTIVE&pageSize=1 ";
-    let acknowledged = "GET /alarm/alarms?source=7&type=t&status=ACKNOWLEDGED&pageSize=1 ";
+    let active = "GET /alarm/alarms?source=7&exactType=t&status=ACTIVE&pageSize=1 ";
+    let acknowledged = "GET /alarm/alarms?source=7&exactType=t&status=ACKNOWLEDGED&pageSize=1 ";
     check(
         &Script { answers, ..Script::default() },
         &[

@@ -1,0 +1,82 @@
+//! Recognises numbers with a decimal comma, which splits them into two fields and shifts the rest of the row.
+
+use super::csv::{Field, is_quoted};
+use super::parameters::shown;
+use crate::base::time;
+
+/// Two neighbouring fields that look like one number with a comma.
+#[derive(Clone, Copy)]
+pub(super) struct SplitNumber<'r> {
+    whole: &'r str,
+    pub(super) fraction: &'r str,
+}
+
+impl<'r> SplitNumber<'r> {
+    /// Finds `21,5`, `1,5e-3`, `1.234,5` and `1,234.5`. Quotes show that the fields are meant to be separate.
+    pub(super) fn of(whole: &'r Field<'r>, fraction: &'r Field<'r>) -> Option<Self> {
+        let has_thousands = |text: &str| text.split_once('.').is_some_and(|(a, b)| is_first_group(a) && is_group(b));
+        let ends_thousands = |text: &str| text.split_once('.').is_some_and(|(a, b)| is_group(a) && is_digits(b));
+        let is_split = (is_integer(whole) || has_thousands(whole)) && is_fraction(fraction)
+            || is_first_group(whole) && ends_thousands(fraction);
+        (is_split && !is_quoted(whole) && !is_quoted(fraction)).then_some(Self { whole, fraction })
+    }
+
+    /// Finds a decimal comma in the fields `lat,lng,alt,accuracy`. All of them are numbers, so only an implausible position shows it.
+    pub(super) fn in_position(fields: &'r [Field<'r>]) -> Option<Self> {
+        let pair = |at: usize| Self::of(fields.get(at)?, fields.get(at + 1)?).filter(|pair| is_integer(pair.whole));
+        let first = pair(0).filter(|pair| unsigned(pair.whole).parse().is_ok_and(|degrees: u8| degrees <= 90))?;
+        let is_no_longitude = first.fraction.parse::<f64>().is_ok_and(|degrees| degrees > 360.0);
+        // No receiver reports whole degrees together with an altitude and an accuracy, except zeros for "unknown".
+        let is_known = |pair: Self| pair.whole != "0" || pair.fraction != "0";
+        (is_no_longitude || is_known(first) && pair(2).is_some_and(is_known)).then_some(first)
+    }
+
+    /// Whether the second field is rather a time: Unix time in seconds or milliseconds, `20260101` or `20260101120000`.
+    pub(super) fn ends_with_timestamp(self) -> bool {
+        match self.fraction.len() {
+            8 => time::parse_partial(self.fraction).is_ok(),
+            10 | 13 => self.fraction.starts_with('1'),
+            14 => self.fraction.starts_with("20"),
+            _ => false,
+        }
+    }
+
+    /// The error for the parameter `name`.
+    pub(super) fn error(self, name: &str) -> String {
+        format!("{name}: {} {ADVICE}", shown(&format!("{},{}", self.whole, self.fraction)))
+    }
+}
+
+const ADVICE: &str = "looks like a number with a decimal comma; write a decimal point and no thousands separator";
+
+/// The error for a field that should be a number.
+pub(super) fn no_number(name: &str, text: &str) -> String {
+    let has_comma = text.contains(',') && text.replace([',', '.'], "").parse::<f64>().is_ok();
+    format!("{name}: {} {}", shown(text), if has_comma { ADVICE } else { "is no number" })
+}
+
+fn is_digits(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+fn unsigned(text: &str) -> &str {
+    text.strip_prefix(['-', '+']).unwrap_or(text)
+}
+
+fn is_integer(text: &str) -> bool {
+    is_digits(unsigned(text))
+}
+
+fn is_fraction(text: &str) -> bool {
+    let (digits, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
+    is_digits(digits) && is_integer(exponent)
+}
+
+/// Whether it can stand before the first thousands separator.
+fn is_first_group(text: &str) -> bool {
+    is_integer(text) && unsigned(text).len() <= 3 && !unsigned(text).starts_with('0')
+}
+
+fn is_group(text: &str) -> bool {
+    is_digits(text) && text.len() == 3
+}

@@ -1,0 +1,148 @@
+//! Template 408: an event with settings of the device, which are also stored in the device.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde_json::Value;
+
+use super::decimal_comma::no_number;
+use super::object::{Object, number};
+use super::parameters::{Parameters, shown};
+use super::task::{Call, Collection, Task};
+use super::telemetry::{data, with_later_events};
+use crate::base::json::{self, compare_numbers};
+
+const KIND: &str = "c8y_ParameterUpdate";
+/// How many later events are searched for a newer value of a setting.
+const LATER_EVENTS: usize = 100;
+
+struct Setting {
+    path: Vec<String>,
+    /// As JSON text.
+    value: String,
+}
+
+/// With change detection, only settings that differ from those of the device count.
+pub(super) fn update(row: &mut Parameters<'_>) -> Result<Task, String> {
+    let text = row.text().map(str::to_owned);
+    let time = row.time();
+    let only_changes = row.text() == Some("true");
+    let mut settings = Vec::new();
+    while !row.is_at_end() {
+        settings.push(setting(row)?);
+    }
+    let Some(first) = settings.first() else { return Err("the parameter 'path' is missing".to_owned()) };
+    let text = text.unwrap_or_else(|| format!("Parameter '{}' was updated", first.path[0]));
+    let event = data(row, KIND, time).text("text", &text);
+    let path = row.device.path();
+    let store = move |device: String, later: &[Value]| {
+        if only_changes {
+            let mut current = Tree::Text(device.clone());
+            settings.retain(|setting| !current.at(&setting.path).equals(&setting.value));
+        }
+        if settings.is_empty() {
+            return Task::Done;
+        }
+        let (mut reported, mut stored, mut device) = (Tree::default(), Tree::default(), Tree::Text(device));
+        for Setting { path, value } in settings {
+            if !later.iter().any(|event| path.iter().try_fold(event, |value, name| value.get(name)).is_some()) {
+                // A PUT replaces whole fragments, so the rest of this one has to be sent along.
+                stored.fields().entry(path[0].clone()).or_insert_with(|| std::mem::take(device.at(&path[..1])));
+                *stored.at(&path) = Tree::Text(value.clone());
+            }
+            *reported.at(&path) = Tree::Text(value);
+        }
+        let [reported, stored] = [reported, stored].map(|mut tree| object(tree.fields()));
+        let mut calls = vec![Call::post(Collection::Events.path(), &event.with(&reported))];
+        calls.extend((!stored.is_empty()).then(|| Call::put(path, &stored)));
+        Task::Send(calls)
+    };
+    let read = Call::get(&row.device.path(), &[]);
+    Ok(with_later_events(row, KIND, time, LATER_EVENTS, |later| {
+        Task::Read(read, Box::new(move |device| store(device, &later)))
+    }))
+}
+
+/// Reads `path,type,value`.
+fn setting(row: &mut Parameters<'_>) -> Result<Setting, String> {
+    let [path, kind, text] = std::array::from_fn(|_| row.text().unwrap_or_default());
+    let names = names(path)?;
+    let misfit = || format!("{path}: {} does not fit the type {}", shown(text), shown(kind));
+    let value = match (kind.to_ascii_uppercase().as_str(), text) {
+        (_, "") => "null".to_owned(),
+        ("BOOLEAN", _) => text.parse::<bool>().map_err(|_| misfit())?.to_string(),
+        ("NUMBER" | "INTEGER" | "UNSIGNED", _) => {
+            row.refuse_decimal_comma(path)?;
+            number(text).ok_or_else(|| if text.contains(',') { no_number(path, text) } else { misfit() })?
+        }
+        _ => Value::from(text).to_string(),
+    };
+    Ok(Setting { path: names, value })
+}
+
+/// The names between the dots of a path.
+fn names(path: &str) -> Result<Vec<String>, String> {
+    const MAX: usize = 10;
+    let names: Vec<String> = path.split('.').map(str::to_owned).collect();
+    if names.len() > MAX || names.iter().any(String::is_empty) {
+        return Err(format!("path: {} must be names with dots between them, at most {MAX}", shown(path)));
+    }
+    Ok(names)
+}
+
+/// JSON that is only parsed along the paths that are used, so that all numbers keep their digits.
+enum Tree {
+    /// Empty for a value that is missing.
+    Text(String),
+    Object(BTreeMap<String, Tree>),
+}
+
+impl Default for Tree {
+    fn default() -> Self {
+        Self::Text(String::new())
+    }
+}
+
+impl Tree {
+    /// The fields of an object. Any other value is replaced by an empty object.
+    fn fields(&mut self) -> &mut BTreeMap<String, Self> {
+        if let Self::Text(text) = self {
+            let mut fields = BTreeMap::new();
+            let _is_object = json::each_member(text, |name, raw| {
+                fields.insert(name.into_owned(), Self::Text(raw.to_owned()));
+                Ok(())
+            });
+            *self = Self::Object(fields);
+        }
+        let Self::Object(fields) = self else { unreachable!("it has just become an object") };
+        fields
+    }
+
+    /// The value at a path, which is created if necessary.
+    fn at(&mut self, path: &[String]) -> &mut Self {
+        path.iter().fold(self, |tree, name| tree.fields().entry(name.clone()).or_default())
+    }
+
+    /// Whether it is the scalar with this JSON text, however that is spelt.
+    fn equals(&self, other: &str) -> bool {
+        let Self::Text(own) = self else { return false };
+        let is_number = |text: &str| text.starts_with(|first: char| first == '-' || first.is_ascii_digit());
+        if is_number(own) && is_number(other) {
+            return compare_numbers(own, other).is_eq();
+        }
+        own == other || json::string(own, "").is_ok_and(|own| json::string(other, "") == Ok(own))
+    }
+}
+
+impl fmt::Display for Tree {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Text(text) => f.write_str(text),
+            Self::Object(fields) => object(fields).fmt(f),
+        }
+    }
+}
+
+fn object(fields: &BTreeMap<String, Tree>) -> Object {
+    fields.iter().fold(Object::default(), |object, (name, value)| object.value(name, value))
+}
