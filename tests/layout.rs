@@ -54,7 +54,9 @@ fn imports(module: &[String], text: &str, known: &BTreeMap<Vec<String>, String>)
     let statements = code.split(';').filter_map(|statement| {
         let (before, path) = statement.split_once("use ")?;
         let line = before.rsplit('\n').next().unwrap().trim();
-        (line.is_empty() || line.starts_with("pub")).then_some(path)
+        // An error message may also continue with "; use ...".
+        let is_path = path.split_once("::").is_some_and(|(first, _)| !first.contains(char::is_whitespace));
+        (is_path && (line.is_empty() || line.starts_with("pub"))).then_some(path)
     });
     let paths = statements.flat_map(expanded).filter_map(|path| {
         let mut segments: Vec<String> = path.split("::").map(|segment| segment.trim().to_owned()).collect();
