@@ -56,7 +56,7 @@ UPDATE meta SET v = 6 WHERE k = 'message_id';
 "#;
 
 /// What later formats have besides, with the path where it is read and what is found there.
-pub(crate) const LATER_ROWS: [(i64, &str, &str, &str); 5] = [
+pub(crate) const LATER_ROWS: [(i64, &str, &str, &str); 6] = [
     (
         14,
         r#"INSERT INTO managed_object(id, tenant, type, created, updated, body) VALUES (1010, 'edge', 'text/plain', 1793534400000, 1793534400000,
@@ -100,6 +100,7 @@ pub(crate) const LATER_ROWS: [(i64, &str, &str, &str); 5] = [
         "/ngsi-ld/v1/entities?local=true",
         r#""value":3"#,
     ),
+    (24, "INSERT INTO ngsi_type(tenant, type, entity) VALUES ('edge', '', 1012);", "/ngsi-ld/v1/types", r#"["Pump"]"#),
 ];
 
 /// A gateway that may push to 127.0.0.1, and the endpoint of its push consumer.

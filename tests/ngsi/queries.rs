@@ -160,6 +160,14 @@ async fn lists_can_be_written_in_each_usual_way() {
         let found = gateway.get(&format!("{ENTITIES}?{query}&options=keyValues")).await.expect(200).json();
         assert_eq!(found, json!([{"a": 1, "b": 2}]), "{query}");
     }
+    for query in ["attrs=d", "pick=d,scope", "omit=id,type,a,b,c"] {
+        problem(
+            gateway.get(&format!("{ENTITIES}/urn:a:1?{query}")).await,
+            404,
+            "ResourceNotFound",
+            "none of the fields",
+        );
+    }
 }
 
 #[tokio::test]

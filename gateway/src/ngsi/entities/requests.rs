@@ -104,9 +104,8 @@ pub(crate) async fn get(
         return Err(Problem::new(Common::Forbidden, HIDDEN).into());
     }
     let Stored { entity, .. } = existing(&app, &asker, &id, &parameters, &context).await?;
-    if representation.members.required().is_some_and(|names| names.iter().all(|name| entity.attribute(name).is_none()))
-    {
-        return Err(Error::not_found(format!("{id} has none of these attributes")));
+    if !representation.members.show_any_of(&entity) {
+        return Err(Error::not_found(format!("{id} has none of the fields that attrs, pick or omit ask for")));
     }
     Ok(asker.answer(representation.one(&entity)))
 }

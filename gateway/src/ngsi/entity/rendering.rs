@@ -102,7 +102,13 @@ impl Members {
         }
     }
 
-    /// The attributes of which an entity needs one to be shown at all.
+    /// Whether anything that the client asks for is in the entity.
+    pub(crate) fn show_any_of(&self, entity: &Entity) -> bool {
+        let has_own = self.has("id") || self.has("type") || self.has("scope") && !entity.scopes.is_empty();
+        has_own && self.required().is_none() || entity.attributes.iter().any(|attribute| self.has(&attribute.name))
+    }
+
+    /// The attributes of which an entity needs one to be listed.
     pub(crate) fn required(&self) -> Option<&[Box<str>]> {
         match self {
             Self::Attributes(names) => Some(names),
