@@ -376,7 +376,7 @@ async fn a_client_cannot_forge_log_lines_or_control_the_terminal() {
         send(&mut client, "s/us", &format!("200,a,b,\"{FORGED}\"")).await;
         // Another call site, which logs the client id.
         let mut client = connect(&gateway, "bidi\u{202e}", USER).await;
-        assert_eq!(client.subscribe("notification2/pumps", 1).await, 0x80);
+        assert_eq!(client.subscribe("notification2/#", 1).await, 0x80);
         let log = eventually("both are logged", async || {
             Some(gateway.stderr()).filter(|log| log.contains("ERROR forged") && log.contains("does not get a topic"))
         })

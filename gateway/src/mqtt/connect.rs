@@ -57,7 +57,9 @@ impl From<Violation> for ConnectError {
 pub(super) fn read(input: &mut BytesMut) -> Result<Option<Connect>, ConnectError> {
     let first = match input[..] {
         [] => return Ok(None),
-        [0x16, 0x03, ..] => return Err(malformed("it starts a TLS handshake; use the port of mqtt.mqtts_addr")),
+        [0x16, 0x03, ..] => {
+            return Err(malformed("it starts a TLS handshake, which needs the port of mqtt.mqtts_addr"));
+        }
         [first, ..] if first & 0xF0 == CONNECT => first,
         [b'G', b'E', b'T', b' ', ..] => {
             return Err(malformed("it sends HTTP; MQTT over WebSocket is at the path /mqtt of the HTTP port"));
