@@ -59,7 +59,9 @@ fn observe(app: &App, usage: Option<StoreUsage>) {
     gauge!("tidegate_store_deletes_oldest").set(f64::from(u8::from(deletes_oldest)));
     gauge!("tidegate_stream_latest_limit_bytes").set(app.config.dsh.latest_bytes as f64);
     for stream in app.dsh.streams.list() {
-        gauge!("tidegate_stream_latest_bytes", "stream" => label(&stream.name)).set(stream.live.used_bytes() as f64);
+        let usage = stream.live.latest_usage();
+        gauge!("tidegate_stream_latest_bytes", "stream" => label(&stream.name)).set(usage.bytes as f64);
+        gauge!("tidegate_stream_latest_values", "stream" => label(&stream.name)).set(usage.values as f64);
     }
     if let Some(StoreUsage { size, used, capacity, full_in }) = usage {
         gauge!("tidegate_store_used_bytes").set(used as f64);

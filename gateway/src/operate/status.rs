@@ -21,6 +21,7 @@ use crate::base::message::Tenant;
 use crate::base::telemetry::{RefusalReason, RefusalSummary, objects_evicted, refusal_summaries};
 use crate::base::time::{self, span};
 use crate::cumulocity::error::ApiError;
+use crate::dsh::live::LatestUsage;
 use crate::http::caller::Caller;
 use crate::http::problem::Problem;
 use crate::http::reply::plain;
@@ -94,13 +95,8 @@ fn lines(app: &App, principal: &Principal, sees_all: bool, usage: Option<StoreUs
     lines.extend(part("endpoints", outside(&endpoints, &names)));
     lines.extend(part("plugins", plugins(&app.plugins.quarantine().list(wanted), &names)));
     if sees_all {
-        let used = app
-            .dsh
-            .streams
-            .list()
-            .iter()
-            .map(|stream| (stream.name.clone(), stream.live.used_bytes() as u64))
-            .collect();
+        let used =
+            app.dsh.streams.list().iter().map(|stream| (stream.name.clone(), stream.live.latest_usage())).collect();
         let (summary, mut troubles) = streams(used, app.config.dsh.latest_bytes as u64);
         troubles.extend(open_streams(app));
         lines.extend(part("streams", (summary, troubles)));
@@ -204,22 +200,24 @@ fn publications(
 }
 
 /// How full the latest values of each stream are.
-fn streams(mut used: Vec<(Arc<str>, u64)>, limit: u64) -> (String, Troubles) {
+fn streams(mut used: Vec<(Arc<str>, LatestUsage)>, limit: u64) -> (String, Troubles) {
     if used.is_empty() {
         return (String::new(), Vec::new());
     }
-    used.sort_by_key(|(_, bytes)| Reverse(*bytes));
-    let trouble = |(name, bytes): &(Arc<str>, u64)| {
+    used.sort_by_key(|(_, usage)| Reverse(usage.bytes));
+    let share = |usage: &LatestUsage| percent(usage.bytes as u64, limit);
+    let trouble = |(name, usage): &(Arc<str>, LatestUsage)| {
         let about = format!(
-            "the latest values of {name} use {} % of {}; full, it refuses new topics: clear some, or raise dsh.latest_bytes",
-            percent(*bytes, limit),
-            in_units(limit)
+            "the latest values of {name} use {} % of {} for {}; full, it refuses new topics: clear some, or raise dsh.latest_bytes",
+            share(usage),
+            in_units(limit),
+            counted(usage.values, "topic")
         );
         ("filling", about)
     };
-    let shares: Vec<_> = used.iter().map(|(name, bytes)| format!("{name} {} %", percent(*bytes, limit))).collect();
+    let shares: Vec<_> = used.iter().map(|(name, usage)| format!("{name} {} %", share(usage))).collect();
     let summary = format!("latest values, of {} each: {}", in_units(limit), first_few(&shares));
-    (summary, used.iter().filter(|(_, bytes)| percent(*bytes, limit) >= NEARLY_FULL).map(trouble).collect())
+    (summary, used.iter().filter(|(_, usage)| share(usage) >= NEARLY_FULL).map(trouble).collect())
 }
 
 fn topics(all: &[TopicFigures], names: &Names<'_>) -> (String, Troubles) {

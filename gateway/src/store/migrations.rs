@@ -14,7 +14,7 @@ macro_rules! files {
 }
 
 /// In order. One that has landed never changes: databases know it by its digest.
-const FILES: [(&str, &str); 22] = files![
+const FILES: [(&str, &str); 23] = files![
     "0001_line",
     "0002_inventory",
     "0003_objects",
@@ -36,6 +36,7 @@ const FILES: [(&str, &str); 22] = files![
     "0020_ngsi",
     "0021_rights",
     "0022_deferred_indexes",
+    "0023_key_index",
     "0024_entity_counts",
 ];
 
@@ -70,7 +71,7 @@ mod tests {
     }
 
     /// The beginnings of their SHA-384 digests.
-    const LANDED: [(i64, &str); 22] = [
+    const LANDED: [(i64, &str); 23] = [
         (1, "3bb18ae48239"),
         (2, "29c9d020eb80"),
         (3, "e50638eb0372"),
@@ -92,6 +93,7 @@ mod tests {
         (20, "776c6750a8aa"),
         (21, "d3e77b2522ec"),
         (22, "0daf0d4ab921"),
+        (23, "e8d95ceeb26c"),
         (24, "3175adebc017"),
     ];
 }

@@ -12,6 +12,8 @@ use crate::power_cut::client::{Client, publish, text};
 use crate::power_cut::recorder::Workload;
 use crate::power_cut::verify::Check;
 
+/// The keys of a bulk request, which is stored as a whole or not at all.
+const BATCH_KEYS: [&str; 2] = ["first", "second"];
 const STREAM: &str = "/tidegate/v1/streams/cuts";
 const CLIENT_ID: &str = "publisher";
 
@@ -46,6 +48,10 @@ pub(super) async fn run(load: &Workload<'_>) -> Result<()> {
         }
         let receipt = load.client.post(&format!("{STREAM}/records"), &body).await?;
         load.confirm(Record { key, payload, position: Some(position(&receipt)) });
+        let batch = BATCH_KEYS.map(|key| json!({"key": key, "payload": round.to_string(), "qos": 1}));
+        let receipts = load.client.post(&format!("{STREAM}/records"), &json!(batch)).await?;
+        let (key, position) = (BATCH_KEYS[0].to_owned(), Some(position(&receipts["records"][0])));
+        load.confirm(Record { key, payload: Some(round.to_string()), position });
         publish(&mut mqtt, "/tt/cuts/mqtt/a", round.to_string()).await?;
         load.confirm(Record { key: "mqtt/a".to_owned(), payload: Some(round.to_string()), position: None });
     }
@@ -63,6 +69,9 @@ pub(super) async fn check(check: &mut Check<'_>) -> Result<()> {
         };
         check.expect(&confirmation, log.iter().any(matches));
     }
+    let payloads: Vec<_> = log.iter().filter(|it| it["key"] == BATCH_KEYS[0]).map(|it| &it["payload"]).collect();
+    let others = check.client.list(&format!("{STREAM}/records?max=1000&key={}", BATCH_KEYS[1]), "/records").await?;
+    ensure!(others.iter().map(|it| &it["payload"]).eq(payloads), "a bulk request was stored in part");
     let mut expected = BTreeMap::new();
     for record in &log {
         match record["payload"].as_str() {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
 use hyper::HeaderMap;
 use hyper::header::{ACCEPT, CONTENT_TYPE};
 use hyper::http::request::Parts;
@@ -80,8 +81,7 @@ fn select(app: &App, client: &Client, encoding: Encoding, filters: &[String]) ->
     }
     let mut answer = vec![b'['];
     for (topic, latest) in &found {
-        let Some(payload) = &latest.payload else { continue };
-        let Some(text) = encoding.encode(payload) else {
+        let Some(text) = encoding.encode(&Bytes::copy_from_slice(&latest.payload)) else {
             let message = format!("The value of {topic} is not text; ask for it with the content-type base64.");
             return Err(Problem::new(Kind::NotAcceptable, message).into());
         };
@@ -92,7 +92,11 @@ fn select(app: &App, client: &Client, encoding: Encoding, filters: &[String]) ->
         write_string(text, &mut answer);
         answer.push(b'}');
         if answer.len() > ANSWER_BYTES {
-            let message = format!("The values have more than {ANSWER_BYTES} bytes; use narrower filters.");
+            let message = format!(
+                "The values have more than {ANSWER_BYTES} bytes. Use narrower filters, or subscribe over MQTT, which \
+                 has no such limit. A user with ROLE_TIDEGATE_STREAM_DATA can read them in pages: \
+                 GET /tidegate/v1/streams/STREAM/latest?max=1000."
+            );
             return Err(Problem::too_large(message).into());
         }
     }

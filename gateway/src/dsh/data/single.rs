@@ -74,7 +74,7 @@ pub(crate) async fn get(
         not_acceptable("Accept must name one of text/plain, application/json, application/octet-stream and base64.")
     })?;
     let (stream, key) = find(&app, &topic)?;
-    let latest = stream.live.latest(key).into_iter().find_map(|(_, latest)| latest.payload.clone());
+    let latest = stream.live.latest(key).into_iter().next().map(|(_, latest)| Bytes::copy_from_slice(&latest.payload));
     let payload = latest.ok_or_else(|| Error::not_found(format!("{topic} has no latest value.")))?;
     let body = encoding.encode(&payload);
     let body =

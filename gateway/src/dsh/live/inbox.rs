@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use futures_util::task::AtomicWaker;
 
+use super::latest::Cursor;
 use super::tree::Tree;
 use crate::dsh::log::{Publication, Qos};
 
@@ -50,9 +51,9 @@ pub struct LatestValues {
     pub(super) filters: Vec<Box<str>>,
     /// The change of the stream that was the last one before; the client gets later ones as they come.
     pub(super) until: u64,
-    /// How far the client has got: this filter, behind this topic.
+    /// How far the client has got: this filter, from this cursor on.
     pub(super) filter: usize,
-    pub(super) after: Option<Arc<str>>,
+    pub(super) cursor: Option<Cursor>,
     /// The filters before that one, and the topics of wildcard publications that they have found.
     pub(super) done: Tree<()>,
     pub(super) expanded: BTreeSet<String>,
@@ -134,7 +135,7 @@ impl Inbox {
                     filters,
                     until,
                     filter: 0,
-                    after: None,
+                    cursor: None,
                     done: Tree::default(),
                     expanded: BTreeSet::new(),
                 }));

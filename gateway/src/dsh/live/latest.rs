@@ -1,42 +1,50 @@
-//! The latest values of a stream, in the order of their topics, so that a client can be given many by and by.
+//! The latest values of a stream: the memory that they take, and which of them a filter gets.
 
-use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::collections::HashMap;
 use std::sync::Arc;
 
-use bytes::Bytes;
-
-use super::tree::Tree;
+use super::values::{LatestValue, ValueSet, memory};
 use super::wildcards::{Filter, Key, expand};
 use crate::dsh::log::Publication;
 
-/// About what a value takes in memory besides its key and its payload.
-const VALUE_BYTES: usize = 256;
-
-/// The latest value of a key, and which change of the stream made it that.
-#[derive(Debug)]
-struct Value {
-    publication: Arc<Publication>,
-    change: u64,
-}
-
-impl Value {
-    fn size(&self) -> usize {
-        size(&self.publication.key, self.publication.payload.as_ref())
-    }
-}
-
 #[derive(Default)]
 pub(super) struct Latest {
-    topics: Tree<Value>,
+    topics: ValueSet,
     /// Those of wildcard publications, which stand for topics that have no value of their own.
-    wildcards: Tree<Value>,
-    /// About what all of them take in memory.
+    wildcards: ValueSet,
+    /// The memory that all of them take.
     bytes: usize,
 }
 
-fn size(key: &str, payload: Option<&Bytes>) -> usize {
-    VALUE_BYTES + key.len() + payload.map_or(0, Bytes::len)
+/// A value that a filter gets.
+pub(super) struct Match {
+    pub(super) value: Arc<LatestValue>,
+    /// For a wildcard publication, the topic below the stream: each level with a `/` in front, as there may be none.
+    pub(super) expanded: Option<String>,
+}
+
+/// Where a scan continues. It names a key, not a position, so it stays valid while values come and go.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Cursor {
+    /// In a pass over wildcard publications, the position of their `#`.
+    pub wildcard_level: Option<usize>,
+    /// The last key that was examined.
+    pub key: Arc<str>,
+}
+
+impl Cursor {
+    pub(super) fn after(value: &LatestValue) -> Self {
+        Self { wildcard_level: value.key.split('/').position(|level| level == "#"), key: value.key.clone() }
+    }
+}
+
+/// Whether a value of `new` bytes fits beside `used`. One that replaces another has twice the limit, so that known
+/// topics keep working in a full stream.
+fn fits(used: usize, old: Option<usize>, new: usize, limit: usize) -> bool {
+    match old {
+        Some(old) => new <= old || used + new - old <= limit.saturating_mul(2),
+        None => used + new <= limit,
+    }
 }
 
 impl Latest {
@@ -44,157 +52,126 @@ impl Latest {
         self.bytes
     }
 
-    pub(super) fn put(&mut self, publication: Arc<Publication>, change: u64) {
-        let key = publication.key.clone();
-        let tree = self.tree_mut(&key);
-        let added = tree.growth(&key) + size(&key, publication.payload.as_ref());
-        let earlier = tree.place(&key).replace(Value { publication, change });
-        self.bytes = self.bytes + added - earlier.map_or(0, |earlier| earlier.size());
+    pub(super) fn count(&self) -> usize {
+        self.topics.len() + self.wildcards.len()
     }
 
-    /// Whether a value keeps within `limit`. One that replaces another has twice the room, so that known topics go on when it is full.
-    pub(super) fn has_room(&self, key: &str, payload: &Bytes, limit: usize) -> bool {
-        let tree = self.tree(key);
-        let new = size(key, Some(payload));
-        match tree.get(key.split('/')).map(Value::size) {
-            Some(old) => new <= old || self.bytes + new - old <= limit.saturating_mul(2),
-            None => self.bytes + tree.growth(key) + new <= limit,
-        }
+    pub(super) fn put(&mut self, publication: Publication, change: u64) {
+        let value = LatestValue::new(publication, change);
+        self.bytes += value.memory();
+        let replaced = self.set_mut(&value.key).insert(value);
+        self.bytes -= replaced.map_or(0, |replaced| replaced.memory());
     }
 
     pub(super) fn clear(&mut self, key: &str) {
-        let tree = self.tree_mut(key);
-        let (before, mut removed) = (tree.growth(key), 0);
-        tree.change(key, |value| removed = value.take().map_or(0, |value| value.size()));
-        removed += tree.growth(key) - before;
-        self.bytes -= removed;
+        self.bytes -= self.set_mut(key).remove(key).map_or(0, |removed| removed.memory());
     }
 
-    pub(super) fn get(&self, key: &str) -> Option<&Publication> {
-        self.tree(key).get(key.split('/')).map(|value| &*value.publication)
+    /// The position of the first change that would exceed `limit` if all were applied in order. A change is a key with
+    /// the length of its payload, or with `None` if it clears the value.
+    pub(super) fn first_over_limit(&self, changes: &[(&str, Option<usize>)], limit: usize) -> Option<usize> {
+        let (mut used, mut changed) = (self.bytes, HashMap::new());
+        for (position, &(key, payload_bytes)) in changes.iter().enumerate() {
+            let old = changed.get(key).copied().unwrap_or_else(|| self.get(key).map(LatestValue::memory));
+            let new = payload_bytes.map(|bytes| memory(key, bytes));
+            if new.is_some_and(|new| !fits(used, old, new, limit)) {
+                return Some(position);
+            }
+            used = used + new.unwrap_or(0) - old.unwrap_or(0);
+            // Spares a single publication the allocation.
+            if position + 1 < changes.len() {
+                changed.insert(key, new);
+            }
+        }
+        None
     }
 
-    fn tree(&self, key: &str) -> &Tree<Value> {
-        if key.contains('#') { &self.wildcards } else { &self.topics }
+    pub(super) fn get(&self, key: &str) -> Option<&LatestValue> {
+        if key.contains('#') { &self.wildcards } else { &self.topics }.get(key).map(Arc::as_ref)
     }
 
-    fn tree_mut(&mut self, key: &str) -> &mut Tree<Value> {
+    fn set_mut(&mut self, key: &str) -> &mut ValueSet {
         if key.contains('#') { &mut self.wildcards } else { &mut self.topics }
     }
 
-    /// Up to `most` values of ordinary topics behind the topic `after`, none of which is younger than the change `until`.
-    pub(super) fn topics(
+    /// Adds the values that `filter` gets to `found`, except those that were stored after the change `until`.
+    ///
+    /// There is a pass over the wildcard publications for each position that their `#` can have, then one over the
+    /// ordinary topics. At most `steps` keys are examined. Returns where to continue, or `None` at the end.
+    pub(super) fn scan(
         &self,
         filter: &Filter<'_>,
-        after: Option<&str>,
+        cursor: Option<&Cursor>,
         until: u64,
-        most: usize,
-    ) -> Vec<Arc<Publication>> {
-        let after: Option<Vec<_>> = after.map(|after| after.split('/').collect());
-        let mut found = Found { until, most, values: Vec::new() };
-        found.walk(&self.topics, &filter.levels, filter.is_open, after.as_deref());
-        found.values
-    }
-
-    /// The values of wildcard publications, each under the levels of the topic that `filter` gets it under. Where there are several for
-    /// one, it is the one with the longest prefix, or else the newest; a topic that has a value of its own has none of them.
-    pub(super) fn wildcards<'a>(
-        &'a self,
-        filter: &Filter<'a>,
-        until: u64,
-    ) -> BTreeMap<Vec<&'a str>, &'a Arc<Publication>> {
-        let mut best: BTreeMap<_, (usize, &Value)> = BTreeMap::new();
-        let mut nodes = vec![&self.wildcards];
-        for number in 0..=filter.levels.len() {
-            for value in nodes.iter().filter_map(|node| node.at("#")).flat_map(|node| {
-                node.value.iter().chain(node.below.values().filter_map(|suffix| suffix.value.as_ref()))
-            }) {
-                let Ok(Key::Wildcard { prefix, suffix }) = Key::parse(&value.publication.key) else { continue };
-                let Some(topic) = expand(&prefix, suffix, filter) else { continue };
-                if value.change > until || self.topics.get(topic.iter().copied()).is_some() {
-                    continue;
-                }
-                let rank = |(length, value): &(usize, &Value)| (*length, value.change);
-                let this = (prefix.len(), value);
-                let best = best.entry(topic).or_insert(this);
-                if rank(&this) > rank(best) {
-                    *best = this;
+        mut steps: usize,
+        found: &mut Vec<Match>,
+    ) -> Option<Cursor> {
+        let mut after = cursor.map(|cursor| &*cursor.key);
+        if let Some(first) = cursor.map_or(Some(0), |cursor| cursor.wildcard_level) {
+            let mut after = after.take();
+            for level in (first..=filter.levels.len()).take_while(|_| self.wildcards.len() > 0) {
+                let levels = [&filter.levels[..level], &["#"]].concat();
+                let visit = |value| found.extend(self.expansion(value, filter, until));
+                if let Some(key) = self.wildcards.scan((&levels, true), after.take(), &mut steps, visit) {
+                    return Some(Cursor { wildcard_level: Some(level), key });
                 }
             }
-            let Some(level) = filter.levels.get(number) else { break };
-            nodes = match *level {
-                "+" => nodes
-                    .iter()
-                    .flat_map(|node| &node.below)
-                    .filter(|(name, _)| &***name != "#")
-                    .map(|(_, node)| node)
-                    .collect(),
-                level => nodes.iter().filter_map(|node| node.at(level)).collect(),
-            };
         }
-        best.into_iter().map(|(topic, (_, value))| (topic, &value.publication)).collect()
+        let last = self.topics.scan((&filter.levels, filter.is_open), after, &mut steps, |value| {
+            if value.change <= until {
+                found.push(Match { value: value.clone(), expanded: None });
+            }
+        });
+        last.map(|key| Cursor { wildcard_level: None, key })
+    }
+
+    /// A wildcard publication under the topic that `filter` gets it as. Of several for one topic, the one with the
+    /// longest prefix counts, then the newest; a topic that has a value of its own gets none.
+    fn expansion(&self, value: &Arc<LatestValue>, filter: &Filter<'_>, until: u64) -> Option<Match> {
+        let (topic, rank) = expand_value(value, filter).filter(|_| value.change <= until)?;
+        if !topic.is_empty() && self.topics.get(&topic.join("/")).is_some() {
+            return None;
+        }
+        let is_better = |key: &str| {
+            let rival = self.wildcards.get(key).filter(|rival| rival.change <= until);
+            let expanded = rival.and_then(|rival| expand_value(rival, filter));
+            expanded.is_some_and(|(rival_topic, rival_rank)| rival_topic == topic && rival_rank > rank)
+        };
+        for length in rank.0..=topic.len() {
+            let key = [&topic[..length], &["#"]].concat().join("/");
+            if is_better(&key) || topic.last().is_some_and(|suffix| is_better(&format!("{key}/{suffix}"))) {
+                return None;
+            }
+        }
+        Some(Match { value: value.clone(), expanded: Some(topic.iter().flat_map(|level| ["/", level]).collect()) })
     }
 }
 
-struct Found {
-    until: u64,
-    most: usize,
-    values: Vec<Arc<Publication>>,
-}
-
-impl Found {
-    /// Takes what a filter with these levels left finds below `node`. `after` is what is left of the topic before, if that is below, too.
-    fn walk(&mut self, node: &Tree<Value>, levels: &[&str], is_open: bool, after: Option<&[&str]>) {
-        let next = levels.first().copied();
-        if next.is_none()
-            && after.is_none()
-            && let Some(value) = node.value.as_ref().filter(|value| value.change <= self.until)
-        {
-            self.values.push(value.publication.clone());
-        }
-        let rest = levels.get(1..).unwrap_or_default();
-        let (first, after) = after.and_then(<[_]>::split_first).unzip();
-        match next {
-            None if !is_open => {}
-            None | Some("+") => {
-                // A name is only compared, never made.
-                let from = first.copied().unwrap_or_default();
-                for (level, node) in node.below.range::<str, _>((Bound::Included(from), Bound::Unbounded)) {
-                    if self.values.len() >= self.most {
-                        return;
-                    }
-                    let after = after.filter(|_| Some(&**level) == first.copied());
-                    self.walk(node, rest, is_open, after);
-                }
-            }
-            Some(level) if first.is_none_or(|first| level >= *first) => {
-                let after = after.filter(|_| Some(level) == first.copied());
-                node.at(level).into_iter().for_each(|node| self.walk(node, rest, is_open, after));
-            }
-            Some(_) => {}
-        }
-    }
+/// The levels of the topic under which `filter` gets a wildcard publication, and its rank among those for that topic.
+fn expand_value<'a>(value: &'a LatestValue, filter: &Filter<'a>) -> Option<(Vec<&'a str>, (usize, u64))> {
+    let Ok(Key::Wildcard { prefix, suffix }) = Key::parse(&value.key) else { return None };
+    Some((expand(&prefix, suffix, filter)?, (prefix.len(), value.change)))
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
-    use std::collections::BTreeSet;
+    use std::collections::{BTreeMap, BTreeSet};
 
     use proptest::prelude::*;
 
     use super::*;
     use crate::dsh::log::{Place, Qos};
 
-    fn value(key: &str) -> Arc<Publication> {
-        Arc::new(Publication {
+    fn value(key: &str) -> Publication {
+        Publication {
             key: key.into(),
             payload: Some(key.to_owned().into()),
             retained: true,
             qos: Qos::Reliable,
             place: Place { origin: "dsh".into(), partition: 0, offset: 0 },
             time_ms: 0,
-        })
+        }
     }
 
     fn stored(keys: &[&str]) -> Latest {
@@ -205,22 +182,29 @@ mod tests {
         latest
     }
 
-    fn all(latest: &Latest, filter: &str, at_a_time: usize) -> Vec<String> {
+    fn scan(latest: &Latest, filter: &str, until: u64, steps: usize) -> Vec<Match> {
         let filter = Filter::parse(filter).unwrap();
-        let (mut found, mut after) = (Vec::new(), None);
+        let (mut found, mut cursor) = (Vec::new(), None);
         loop {
-            let next = latest.topics(&filter, after.as_deref(), u64::MAX, at_a_time);
-            assert!(next.len() <= at_a_time);
-            let Some(last) = next.last() else { return found };
-            after = Some(last.key.clone());
-            found.extend(next.iter().map(|value| value.key.to_string()));
+            let before = found.len();
+            cursor = latest.scan(&filter, cursor.as_ref(), until, steps, &mut found);
+            assert!(found.len() - before <= steps);
+            if cursor.is_none() {
+                return found;
+            }
         }
     }
 
+    fn all(latest: &Latest, filter: &str, steps: usize) -> Vec<String> {
+        scan(latest, filter, u64::MAX, steps).iter().map(|found| found.value.key.to_string()).collect()
+    }
+
+    /// Topics and keys, sorted.
     fn wildcards(latest: &Latest, filter: &str) -> Vec<(String, String)> {
-        let filter = Filter::parse(filter).unwrap();
-        let found = latest.wildcards(&filter, u64::MAX);
-        found.iter().map(|(topic, value)| (topic.join("/"), value.key.to_string())).collect()
+        let pair = |found: Match| Some((found.expanded?.get(1..)?.to_owned(), found.value.key.to_string()));
+        let mut pairs: Vec<_> = scan(latest, filter, u64::MAX, 1).into_iter().filter_map(pair).collect();
+        pairs.sort();
+        pairs
     }
 
     #[test]
@@ -235,8 +219,18 @@ mod tests {
             assert_eq!(all("#"), ["", "/x", "a", "a/", "a/b", "a/b/c", "a-b", "b", "b/b"]);
             assert_eq!(all("c/#"), [""; 0]);
         }
-        let filter = Filter::parse("#").unwrap();
-        assert_eq!(latest.topics(&filter, None, 2, 100).len(), 3, "younger ones are left out");
+        assert_eq!(scan(&latest, "#", 2, 100).len(), 3, "younger ones are left out");
+    }
+
+    #[test]
+    fn a_scan_skips_levels_that_cannot_match() {
+        let mut latest = Latest::default();
+        (0..3_000).for_each(|number| latest.put(value(&format!("site{}/dev{number}/temp", number % 3)), 0));
+        for (filter, count) in [("site1/dev1000/temp", 1), ("+/dev1000/#", 1), ("+", 0), ("site9/#", 0)] {
+            let mut found = Vec::new();
+            assert_eq!(latest.scan(&Filter::parse(filter).unwrap(), None, 0, 10, &mut found), None, "{filter}");
+            assert_eq!(found.len(), count, "{filter}");
+        }
     }
 
     #[test]
@@ -257,19 +251,28 @@ mod tests {
 
     #[test]
     fn new_values_need_room_and_others_never_do() {
-        let payload = |bytes| Bytes::from(vec![b'x'; bytes]);
+        let is_accepted =
+            |latest: &Latest, key, bytes, limit| latest.first_over_limit(&[(key, Some(bytes))], limit).is_none();
         let mut latest = stored(&["a/b", "a/#"]);
-        let limit = latest.bytes + 1_000;
-        assert!(latest.has_room("a/c", &payload(100), limit));
-        assert!(!latest.has_room("a/c", &payload(1_000), limit));
-        assert!(!latest.has_room("a/c/d/e", &payload(0), limit), "new levels need room, too");
+        let limit = latest.bytes + 1_100;
+        assert!(is_accepted(&latest, "a/c", 100, limit));
+        assert!(!is_accepted(&latest, "a/c", 1_000, limit));
         for known in ["a/b", "a/#"] {
-            assert!(latest.has_room(known, &payload(2_000), limit));
-            assert!(!latest.has_room(known, &payload(2 * limit), limit));
-            assert!(latest.has_room(known, &payload(0), 0), "it does not grow");
+            assert!(is_accepted(&latest, known, 2_000, limit));
+            assert!(!is_accepted(&latest, known, 2 * limit, limit));
+            assert!(is_accepted(&latest, known, 0, 0), "it does not grow");
         }
         latest.clear("a/b");
-        assert!(latest.has_room("a/c", &payload(1_000), limit));
+        assert!(is_accepted(&latest, "a/c", 1_000, limit));
+    }
+
+    #[test]
+    fn several_changes_count_together() {
+        let (latest, limit) = (Latest::default(), 2 * memory("a", 100));
+        let [a, b, c] = ["a", "b", "c"].map(|key| (key, Some(100)));
+        assert_eq!(latest.first_over_limit(&[a, b, c], limit), Some(2));
+        assert_eq!(latest.first_over_limit(&[a, a, a, b], limit), None);
+        assert_eq!(latest.first_over_limit(&[a, b, ("a", None), c, a], limit), Some(4));
     }
 
     proptest! {
@@ -288,8 +291,33 @@ mod tests {
         }
 
         #[test]
+        fn each_topic_gets_the_best_wildcard_publication(
+            keys in prop::collection::btree_set("([ab!]?/){0,3}#(/[ab]?)?|[ab/]{0,4}", 1..20),
+            filter in "([ab+]/){0,3}[ab+#]",
+            steps in 1usize..5,
+        ) {
+            let keys: Vec<_> = keys.iter().map(String::as_str).collect();
+            let (latest, parsed) = (stored(&keys), Filter::parse(&filter).unwrap());
+            let mut best = BTreeMap::new();
+            for key in &keys {
+                if let Some((topic, rank)) = expand_value(latest.get(key).unwrap(), &parsed)
+                    && (topic.is_empty() || !keys.contains(&&*topic.join("/")))
+                {
+                    let entry = best.entry(topic).or_insert((rank, *key));
+                    *entry = (*entry).max((rank, *key));
+                }
+            }
+            let mut expected: Vec<_> = best.values().map(|(_, key)| (*key).to_owned()).collect();
+            let mut found = all(&latest, &filter, steps);
+            found.retain(|key| key.contains('#'));
+            expected.sort();
+            found.sort();
+            prop_assert_eq!(found, expected);
+        }
+
+        #[test]
         fn in_pieces_as_at_once(
-            keys in prop::collection::btree_set("[ab/]{0,6}", 1..20),
+            keys in prop::collection::btree_set("[ab /]{0,6}", 1..20),
             filter in "([ab+]/){0,3}[ab+#]",
             at_a_time in 1usize..5,
         ) {

@@ -3,6 +3,7 @@
 mod inbox;
 mod latest;
 mod tree;
+mod values;
 mod wildcards;
 
 use std::collections::BTreeMap;
@@ -11,8 +12,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 
 pub use self::inbox::{Inbox, Item, LatestValues, Missed, Partition, may_be_dropped};
-use self::latest::Latest;
+pub use self::latest::Cursor;
+use self::latest::{Latest, Match};
 pub use self::tree::{Tree, most_bytes};
+pub use self::values::LatestValue;
+use self::values::compare_keys;
 use self::wildcards::Filter;
 pub use self::wildcards::{Key, check_filter, check_key, reached};
 use super::access::permissions::PREFIX;
@@ -20,8 +24,26 @@ use super::log::Publication;
 use crate::base::telemetry::messages_dropped;
 use crate::mqtt::publish_packet;
 
-/// Latest values that are looked for at a time, since nothing else happens to the stream meanwhile.
+/// Keys of latest values that are examined at a time, since nothing else happens to the stream meanwhile.
 const AT_A_TIME: usize = 256;
+/// Keys that are examined for one page, so that a filter with few matches does not cost a pass over all values.
+const PAGE_STEPS: usize = 20_000;
+/// Bytes of topics and payloads after which a page gets no more values.
+const PAGE_BYTES: usize = 4 << 20;
+
+/// A latest value, with the whole topic that a client gets it under.
+pub type TopicValue = (String, Arc<LatestValue>);
+
+/// How full the latest values of a stream are.
+#[derive(Clone, Copy, Debug)]
+pub struct LatestUsage {
+    /// How many there are.
+    pub values: usize,
+    /// The memory that they take.
+    pub bytes: usize,
+    /// `dsh.latest_bytes`
+    pub limit_bytes: usize,
+}
 
 /// The live side of one stream.
 pub struct Live {
@@ -52,11 +74,6 @@ impl Live {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes the latest values of an earlier run.
-    pub fn load(&self, latest: impl IntoIterator<Item = Publication>) {
-        latest.into_iter().for_each(|publication| self.forward(publication));
-    }
-
     /// Takes each publication once, in the order of its partition: it may become the latest value, and goes to all who have subscribed
     /// to it. Its key has passed [`check_key`]. Never waits.
     pub fn forward(&self, publication: Publication) {
@@ -64,7 +81,7 @@ impl Live {
         let mut state = self.state();
         let mut dropped = 0;
         receivers(&state.subscribers, &key, |topic, mut inboxes| {
-            let packet = self.packet(topic, &publication, false);
+            let packet = self.packet(topic, &publication);
             if inboxes.len() > 1 {
                 // A client may have subscribed to the topic in several ways.
                 inboxes.sort_unstable_by_key(|inbox| Arc::as_ptr(inbox));
@@ -77,7 +94,7 @@ impl Live {
         if publication.payload.is_none() {
             state.latest.clear(&publication.key);
         } else if publication.retained {
-            state.latest.put(Arc::new(publication), change);
+            state.latest.put(publication, change);
         }
         drop(state);
         if dropped > 0 {
@@ -85,19 +102,21 @@ impl Live {
         }
     }
 
-    /// Whether a latest value finds room. What still waits for its commit is not counted.
-    pub fn has_room(&self, key: &str, payload: &Bytes) -> bool {
-        self.state().latest.has_room(key, payload, self.latest_bytes)
+    /// The position of the first change that the latest values have no room for. A change is a key with the length of
+    /// its payload, or with `None` if it clears the value. What still waits for its commit is not counted.
+    pub fn first_over_limit(&self, changes: &[(&str, Option<usize>)]) -> Option<usize> {
+        self.state().latest.first_over_limit(changes, self.latest_bytes)
     }
 
-    /// The bytes of the latest values, as they count towards `dsh.latest_bytes`.
-    pub fn used_bytes(&self) -> usize {
-        self.state().latest.bytes()
+    /// How full the latest values are.
+    pub fn latest_usage(&self) -> LatestUsage {
+        let latest = &self.state().latest;
+        LatestUsage { values: latest.count(), bytes: latest.bytes(), limit_bytes: self.latest_bytes }
     }
 
     /// Whether the latest value of exactly this key is from this origin.
     pub fn is_latest_from(&self, key: &str, origin: &str) -> bool {
-        self.state().latest.get(key).is_some_and(|latest| *latest.place.origin == *origin)
+        self.state().latest.get(key).is_some_and(|latest| *latest.origin == *origin)
     }
 
     /// The stream is deleted: tells all who have subscribed to it.
@@ -107,9 +126,13 @@ impl Live {
         state.subscribers.each(&mut |inboxes| inboxes.iter().for_each(|inbox| inbox.lose_stream()));
     }
 
-    /// A message for clients; `retained` says that it is the latest value and not a new one.
-    pub fn packet(&self, topic: &[&str], publication: &Publication, retained: bool) -> Bytes {
-        publish_packet(&self.topic(topic), publication.payload.as_deref().unwrap_or_default(), retained)
+    /// A new message for clients.
+    pub fn packet(&self, topic: &[&str], publication: &Publication) -> Bytes {
+        publish_packet(&self.topic(topic), publication.payload.as_deref().unwrap_or_default(), false)
+    }
+
+    fn with_topic(&self, Match { value, expanded }: Match) -> TopicValue {
+        (expanded.map_or_else(|| self.topic(&[&value.key]), |expanded| self.topic(&[]) + &expanded), value)
     }
 
     /// The topic as clients see it.
@@ -151,47 +174,74 @@ impl Live {
 
     /// The next messages with latest values; false if there are no more.
     pub fn next_latest(&self, wanted: &mut LatestValues, packets: &mut Vec<Bytes>) -> bool {
-        let LatestValues { filters, until, filter: number, after, done, expanded, .. } = wanted;
+        let LatestValues { filters, until, filter: number, cursor, done, expanded, .. } = wanted;
         let Some(name) = filters.get(*number) else { return false };
         let Ok(filter) = Filter::parse(name) else { return false };
-        let state = self.state();
-        if after.is_none() {
-            for (topic, publication) in state.latest.wildcards(&filter, *until) {
-                if expanded.insert(self.topic(&topic)) {
-                    packets.push(self.packet(&topic, publication, true));
-                }
+        let mut matches = Vec::new();
+        *cursor = self.state().latest.scan(&filter, cursor.as_ref(), *until, AT_A_TIME, &mut matches);
+        for found in matches {
+            let is_new = match &found.expanded {
+                Some(topic) => expanded.insert(topic.clone()),
+                None => *number == 0 || !finds(done, &found.value.key),
+            };
+            if is_new {
+                let (topic, value) = self.with_topic(found);
+                packets.push(publish_packet(&topic, &value.payload, true));
             }
         }
-        let found = state.latest.topics(&filter, after.as_deref(), *until, AT_A_TIME);
-        drop(state);
-        for publication in &found {
-            if !finds(done, &publication.key) {
-                packets.push(self.packet(&[&publication.key], publication, true));
-            }
-        }
-        *after = found.last().map(|publication| publication.key.clone());
-        if after.is_none() {
+        if cursor.is_none() {
             *done.place(name) = Some(());
             *number += 1;
         }
         true
     }
 
-    /// The latest value of each topic that `filter` selects below the stream, under the whole topic. Wildcard publications are expanded.
+    /// The latest value of each topic that `filter` selects below the stream: first the expanded wildcard publications,
+    /// then the others, each in the order of their topics.
     #[must_use]
-    pub fn latest(&self, filter: &str) -> Vec<(String, Arc<Publication>)> {
+    pub fn latest(&self, filter: &str) -> Vec<TopicValue> {
         let Ok(filter) = Filter::parse(filter) else { return Vec::new() };
-        let state = self.state();
-        let expanded = state.latest.wildcards(&filter, u64::MAX).into_iter();
-        let mut all: Vec<_> = expanded.map(|(topic, publication)| (self.topic(&topic), publication.clone())).collect();
-        drop(state);
-        let mut after: Option<Arc<str>> = None;
+        let (mut matches, mut cursor) = (Vec::new(), None);
         loop {
-            let found = self.state().latest.topics(&filter, after.as_deref(), u64::MAX, AT_A_TIME);
-            let Some(last) = found.last() else { return all };
-            after = Some(last.key.clone());
-            all.extend(found.into_iter().map(|publication| (self.topic(&[&publication.key]), publication)));
+            cursor = self.state().latest.scan(&filter, cursor.as_ref(), u64::MAX, AT_A_TIME, &mut matches);
+            if cursor.is_none() {
+                break;
+            }
         }
+        let expanded = matches.partition_point(|found| found.expanded.is_some());
+        let mut all: Vec<_> = matches.into_iter().map(|found| self.with_topic(found)).collect();
+        all[..expanded].sort_by(|(one, _), (other, _)| compare_keys(one, other));
+        // Between two steps of the scan, another wildcard publication may have taken over a topic.
+        all.dedup_by(|(one, _), (other, _)| one == other);
+        all
+    }
+
+    /// Up to `max` of those values from `cursor` on, and the cursor of the next page unless this is the last one.
+    #[must_use]
+    pub fn latest_page(
+        &self,
+        filter: &str,
+        mut cursor: Option<Cursor>,
+        max: usize,
+    ) -> (Vec<TopicValue>, Option<Cursor>) {
+        let Ok(filter) = Filter::parse(filter) else { return (Vec::new(), None) };
+        let (mut page, mut bytes, mut matches) = (Vec::<TopicValue>::new(), 0, Vec::new());
+        for _ in 0..PAGE_STEPS / AT_A_TIME {
+            cursor = self.state().latest.scan(&filter, cursor.as_ref(), u64::MAX, AT_A_TIME, &mut matches);
+            for found in matches.drain(..) {
+                if page.len() == max || bytes >= PAGE_BYTES {
+                    let cursor = page.last().map(|(_, last)| Cursor::after(last));
+                    return (page, cursor);
+                }
+                let (topic, value) = self.with_topic(found);
+                bytes += topic.len() + value.payload.len();
+                page.push((topic, value));
+            }
+            if cursor.is_none() {
+                break;
+            }
+        }
+        (page, cursor)
     }
 }
 

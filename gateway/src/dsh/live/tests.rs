@@ -31,7 +31,7 @@ fn taken(live: &Live, inbox: &Inbox) -> Vec<String> {
 #[test]
 fn a_client_gets_the_latest_values_and_then_each_message_once() {
     let (live, inbox) = (Live::new("s", usize::MAX), Arc::default());
-    live.load([publication("a", Some("1"), true)]);
+    live.forward(publication("a", Some("1"), true));
     live.forward(publication("a/b", Some("2"), true));
     live.forward(publication("a/c", Some("never seen"), false));
     for filter in ["a/#", "+", "a/b"] {
@@ -83,6 +83,19 @@ fn the_latest_values_of_a_filter_are_found_under_whole_topics() {
     let latest = live.latest("#");
     assert_eq!((latest.len(), &*latest[0].0, &*latest[1].0), (1_001, "/tt/s", "/tt/s/a/0"));
     assert_eq!(live.latest("b/c")[0].0, "/tt/s/b/c");
-    assert_eq!(live.latest("a/7")[0].1.payload, Some("1".into()));
+    assert_eq!(&*live.latest("a/7")[0].1.payload, b"1");
     assert!(live.latest("a/#/b").is_empty(), "there is no such filter");
+}
+
+#[test]
+fn a_page_ends_after_a_bounded_search_and_the_next_one_continues() {
+    let live = Live::new("s", usize::MAX);
+    for number in 0..PAGE_STEPS {
+        live.forward(publication(&format!("{number:05}/common"), Some("1"), true));
+    }
+    live.forward(publication("last/rare", Some("2"), true));
+    let (page, cursor) = live.latest_page("+/rare", None, 10);
+    assert!(page.is_empty() && cursor.is_some());
+    let (page, cursor) = live.latest_page("+/rare", cursor, 10);
+    assert_eq!((&*page[0].0, cursor), ("/tt/s/last/rare", None));
 }

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
-/// About what the first level below another one takes in memory, and each further one.
-const FIRST_BYTES: usize = 640;
-const FURTHER_BYTES: usize = 112;
+/// About what a level takes in memory if it is the only one below its parent.
+const LEVEL_BYTES: usize = 640;
 
 /// A level, with what is below it. As deep as the longest name, so names have to be checked first.
 #[derive(Debug)]
@@ -15,7 +14,7 @@ pub struct Tree<T> {
 
 /// About how many bytes a name takes in a tree with which it shares no level.
 pub fn most_bytes(name: &str) -> usize {
-    Tree::<()>::default().growth(name)
+    name.split('/').map(|level| LEVEL_BYTES + level.len()).sum()
 }
 
 impl<T> Default for Tree<T> {
@@ -29,10 +28,6 @@ impl<T> Tree<T> {
         self.below.get(level)
     }
 
-    pub(super) fn get<'a>(&self, name: impl IntoIterator<Item = &'a str>) -> Option<&T> {
-        name.into_iter().try_fold(self, Self::at)?.value.as_ref()
-    }
-
     /// The place of a name, which is made if it is not there.
     pub fn place(&mut self, name: &str) -> &mut Option<T> {
         let mut node = self;
@@ -43,21 +38,6 @@ impl<T> Tree<T> {
             node = node.below.get_mut(level).expect("invariant: it was just made");
         }
         &mut node.value
-    }
-
-    /// About how many bytes it grows by if this name gets a place.
-    pub(super) fn growth(&self, name: &str) -> usize {
-        let mut node = Some(self);
-        let bytes = name.split('/').map(|level| {
-            let parent = node;
-            node = parent.and_then(|parent| parent.at(level));
-            match parent {
-                _ if node.is_some() => 0,
-                Some(parent) if !parent.below.is_empty() => FURTHER_BYTES + level.len(),
-                _ => FIRST_BYTES + level.len(),
-            }
-        });
-        bytes.sum()
     }
 
     /// Calls `visit` with each value.
@@ -90,8 +70,8 @@ mod tests {
         for name in ["a/b/c", "a/b", "a//", "x"] {
             *tree.place(name) = Some(name.len());
         }
-        assert_eq!(tree.get("a/b/c".split('/')), Some(&5));
-        assert_eq!(tree.get("a".split('/')), None);
+        let get = |name: &str| name.split('/').try_fold(&tree, Tree::at).and_then(|node| node.value);
+        assert_eq!((get("a/b/c"), get("a")), (Some(5), None));
         tree.change("a/b/x", |_| panic!("it was never there"));
         for name in ["a/b", "a/b/c", "x", "a//"] {
             tree.change(name, |value| assert_eq!(value.take(), Some(name.len())));

@@ -126,9 +126,7 @@ impl Entry {
         key.extend_from_slice(header);
         rest.encode(&mut key).expect("invariant: a vector has room");
         let envelopes = Envelopes { key: key.into(), data: data.encode_to_vec().into() };
-        // A latest value must not keep the whole buffer that it arrived in.
-        let payload = if retained { data.payload.as_deref().map(Bytes::copy_from_slice) } else { data.payload };
-        let said = check_key(&rest.key).map(|()| Said { key: rest.key.into(), payload, retained, qos });
+        let said = check_key(&rest.key).map(|()| Said { key: rest.key.into(), payload: data.payload, retained, qos });
         Self { said: said.map_err(|_| Fault::Topic), envelopes }
     }
 }
@@ -186,6 +184,16 @@ impl Envelopes {
 /// The key within a key envelope, which decides on the partition; empty if there is none.
 pub(crate) fn inner_key(envelope: &Bytes) -> String {
     KeyEnvelope::decode(envelope.clone()).map_or_else(|_| String::new(), |envelope| envelope.key)
+}
+
+/// The key within a key envelope, without the cost of decoding and checking its header.
+pub(super) fn key_only(envelope: &[u8]) -> Option<String> {
+    #[derive(Message)]
+    struct KeyOnly {
+        #[prost(string, tag = "2")]
+        key: String,
+    }
+    KeyOnly::decode(envelope).ok().map(|envelope| envelope.key)
 }
 
 #[cfg(test)]

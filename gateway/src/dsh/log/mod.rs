@@ -1,6 +1,7 @@
 //! The logs of streams: records in partitions, each in its envelopes.
 
 pub(crate) mod envelope;
+mod key_signature;
 pub mod partitioner;
 pub mod record;
 pub mod sqlite;
@@ -10,7 +11,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 
-use bytes::Bytes;
 use futures_util::future::{BoxFuture, Either, Ready};
 use tokio::sync::{Notify, oneshot, watch};
 
@@ -25,6 +25,13 @@ pub trait Log: Send + Sync {
     /// Takes a record. It has its place among the others of the partition once this is ready; the receipt tells when it is safe.
     fn append(&self, origin: &Arc<str>, partition: u32, record: Entry) -> Placing;
 
+    /// Takes records, each with the number of its partition, as one unit: all of them are stored, in one commit, or none.
+    fn append_all<'a>(
+        &'a self,
+        origin: &'a Arc<str>,
+        records: Vec<(u32, Entry)>,
+    ) -> BoxFuture<'a, Result<Vec<Place>, BatchError>>;
+
     /// Takes a record of the gateway's own if `condition` holds once the follower has got all earlier ones. Others wait meanwhile.
     fn append_if<'a>(
         &'a self,
@@ -37,8 +44,8 @@ pub trait Log: Send + Sync {
     /// The records of a partition from a place on: at most `most`, or fewer that are large. None: there are no more.
     fn read<'a>(&'a self, from: &'a Place, most: usize) -> BoxFuture<'a, Result<Vec<Record>, StoreError>>;
 
-    /// The records of all partitions that came after `mark`, in that order; as many as [`Log::read`] finds.
-    fn read_all(&self, after: Mark, most: usize) -> BoxFuture<'_, Result<Vec<Record>, StoreError>>;
+    /// The next records that may match a query, in the order in which they came; as many as [`Log::read`] finds.
+    fn search<'a>(&'a self, query: Query<'a>, max: usize) -> BoxFuture<'a, Result<SearchResult, StoreError>>;
 
     /// How far all partitions have come.
     fn newest(&self) -> watch::Receiver<Mark>;
@@ -53,6 +60,52 @@ pub trait Log: Send + Sync {
     fn close(&self) -> BoxFuture<'_, ()>;
 }
 
+/// Where a reader continues.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Position {
+    /// In one partition, at this offset.
+    Place(Place),
+    /// In all partitions, after this mark.
+    Mark(Mark),
+}
+
+/// The records that a reader looks for.
+#[derive(Clone, Copy, Debug)]
+pub struct Query<'a> {
+    /// Where to begin.
+    pub from: &'a Position,
+    /// Only the partitions of this origin.
+    pub origin: Option<&'a str>,
+    /// An MQTT filter. The log may leave out records whose keys do not match it; the reader has to check the others.
+    pub filter: Option<&'a str>,
+}
+
+/// One step of a search.
+#[derive(Debug)]
+pub struct SearchResult {
+    /// The records that were found.
+    pub records: Vec<Record>,
+    /// Where the next step begins. It can be far beyond the last record.
+    pub next: Position,
+    /// Whether the search has not reached the end of the log.
+    pub more: bool,
+}
+
+/// Why the records of a batch are not in the log.
+#[derive(Debug)]
+pub struct BatchError {
+    /// The position of the record that caused it, if it was one record.
+    pub record: Option<usize>,
+    /// The reason.
+    pub refused: Refused,
+}
+
+impl From<Refused> for BatchError {
+    fn from(refused: Refused) -> Self {
+        Self { record: None, refused }
+    }
+}
+
 /// A record that is getting its place. Mostly it has it at once.
 pub type Placing = Either<Ready<Receipt>, BoxFuture<'static, Receipt>>;
 
@@ -61,8 +114,9 @@ pub trait Follower: Send + Sync {
     /// Takes each one once, in the order of its partition; those that change latest values in one order for all partitions. Never waits.
     fn forward(&self, publication: Publication);
 
-    /// Whether it can keep this latest value.
-    fn has_room(&self, key: &str, payload: &Bytes) -> bool;
+    /// The position of the first of these changes of latest values that it has no room for. A change is a key with the
+    /// length of its payload, or with `None` if it clears the value.
+    fn first_over_limit(&self, changes: &[(&str, Option<usize>)]) -> Option<usize>;
 }
 
 /// Tells where a record is once it is safe.

@@ -27,7 +27,7 @@ fn beginning(key: &str, levels: u32) -> &str {
 }
 
 /// `MurmurHash2` as Kafka's clients compute it, with their seed.
-fn murmur2(bytes: &[u8]) -> u32 {
+pub(super) fn murmur2(bytes: &[u8]) -> u32 {
     const FACTOR: u32 = 0x5bd1_e995;
     let mut hash = 0x9747_b28c ^ bytes.len() as u32;
     let (words, rest) = bytes.as_chunks::<4>();

@@ -140,7 +140,7 @@ impl Deliveries {
                 let Ok(key) = Key::parse(&publication.key) else { continue };
                 let mut topics = BTreeSet::new();
                 reached(&filters, &key, &mut |topic, ()| topics.extend([topic.to_vec()]));
-                packets.extend(topics.iter().map(|topic| stream.live.packet(topic, &publication, false)));
+                packets.extend(topics.iter().map(|topic| stream.live.packet(topic, &publication)));
             }
         }
         Ok(())

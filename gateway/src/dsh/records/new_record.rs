@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::keys;
 use crate::base::json::{self, Invalid, Limits, Members};
 use crate::dsh::log::{Envelopes, Qos};
-use crate::dsh::streams::NewPublication;
+use crate::dsh::streams::{NewPublication, NewRecord};
 
 /// Takes base64 with padding and without.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
@@ -21,28 +21,18 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 /// Longest name of a publisher, in bytes.
 const PUBLISHER_BYTES: usize = 1024;
 
-/// What a service sends.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum NewRecord {
-    /// To be put into envelopes. The name is that of the publisher, if it has one of its own.
-    Plain(Option<String>, NewPublication),
-    /// To be passed on byte for byte.
-    Enveloped(Envelopes),
-}
-
-impl NewRecord {
-    pub(super) fn parse(body: &[u8], limits: &Limits) -> Result<Self, Invalid> {
-        let members = Members::parse(body, limits)?;
-        if members.get("keyEnvelope").is_none() && members.get("dataEnvelope").is_none() {
-            return plain(&members, limits);
-        }
-        members.only(&["keyEnvelope", "dataEnvelope"])?;
-        let envelope = |name| {
-            let raw = members.get(name).ok_or_else(|| Invalid::new(name, "is missing; a record has both envelopes"))?;
-            decode(&json::string(raw, name)?, name)
-        };
-        Ok(Self::Enveloped(Envelopes { key: envelope("keyEnvelope")?, data: envelope("dataEnvelope")? }))
+/// Reads one JSON object.
+pub(super) fn parse(body: &[u8], limits: &Limits) -> Result<NewRecord, Invalid> {
+    let members = Members::parse(body, limits)?;
+    if members.get("keyEnvelope").is_none() && members.get("dataEnvelope").is_none() {
+        return plain(&members, limits);
     }
+    members.only(&["keyEnvelope", "dataEnvelope"])?;
+    let envelope = |name| {
+        let raw = members.get(name).ok_or_else(|| Invalid::new(name, "is missing; a record has both envelopes"))?;
+        decode(&json::string(raw, name)?, name)
+    };
+    Ok(NewRecord::Enveloped(Envelopes { key: envelope("keyEnvelope")?, data: envelope("dataEnvelope")? }))
 }
 
 fn plain(members: &Members<'_>, limits: &Limits) -> Result<NewRecord, Invalid> {
@@ -89,7 +79,7 @@ mod tests {
     use super::*;
 
     fn parse(body: &str) -> Result<NewRecord, Invalid> {
-        NewRecord::parse(body.as_bytes(), &Limits::default())
+        super::parse(body.as_bytes(), &Limits::default())
     }
 
     #[test]

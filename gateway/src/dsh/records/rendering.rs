@@ -1,4 +1,4 @@
-//! Records and publications as JSON.
+//! Records and latest values as JSON.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -6,8 +6,9 @@ use prost::Message as _;
 use serde_json::{Value, json};
 
 use crate::base::time;
+use crate::dsh::live::TopicValue;
 use crate::dsh::log::envelope::{DataEnvelope, KeyEnvelope};
-use crate::dsh::log::{Publication, Qos, Record};
+use crate::dsh::log::{Fault, Place, Qos, Record};
 
 /// A record, with both envelopes byte for byte. What they say stands beside them, as a service would send it.
 pub(super) fn record(record: &Record) -> Value {
@@ -41,18 +42,27 @@ pub(super) fn record(record: &Record) -> Value {
     body
 }
 
+/// Where a new record is, and why clients get nothing of it.
+pub(super) fn receipt(Place { origin, partition, offset }: &Place, fault: Option<Fault>) -> Value {
+    let mut body = json!({"origin": &**origin, "partition": partition, "offset": offset});
+    if let Some(fault) = fault {
+        body["fault"] = fault.to_string().into();
+    }
+    body
+}
+
 /// The latest value of a topic.
-pub(super) fn latest(topic: &str, publication: &Publication) -> Value {
+pub(super) fn latest((topic, value): &TopicValue) -> Value {
     let mut body = json!({
         "topic": topic,
-        "key": &*publication.key,
-        "qos": i32::from(publication.qos == Qos::Reliable),
-        "origin": &*publication.place.origin,
-        "partition": publication.place.partition,
-        "offset": publication.place.offset,
-        "time": time::text(publication.time_ms),
+        "key": &*value.key,
+        "qos": i32::from(value.qos == Qos::Reliable),
+        "origin": &*value.origin,
+        "partition": value.partition,
+        "offset": value.offset,
+        "time": time::text(value.time_ms),
     });
-    put_payload(&mut body, publication.payload.as_deref());
+    put_payload(&mut body, Some(&value.payload));
     body
 }
 

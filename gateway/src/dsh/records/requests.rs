@@ -16,26 +16,27 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::new_record::NewRecord;
+use super::bulk::{Bulk, Format};
+use super::latest_page::PageRequest;
 use super::selection::{Page, Selection};
-use super::{keys, rendering};
+use super::{keys, new_record, rendering};
 use crate::access::{LastingLogin, Principal, Role};
 use crate::dsh::error::Error;
-use crate::dsh::log::{EXTERNAL, Mark, Place};
-use crate::dsh::streams::{Publisher, Stream};
+use crate::dsh::log::{BatchError, EXTERNAL, Fault, Mark};
+use crate::dsh::streams::{NewRecord, Stream};
 use crate::dsh::{App, AppState};
 use crate::http::caller::Caller;
 use crate::http::keep_alive::GoesOn;
 use crate::http::problem::{Kind, Problem};
 use crate::http::reply::plain;
-use crate::http::request::{Names, json_limits, parameter, query, read_body};
+use crate::http::request::{Names, json_limits, parameter, query, read_body, too_large};
 use crate::store::StoreError;
 
 const ROLE: Role = Role::TidegateStreamData;
 /// An answer that goes on says so when nothing comes, so that both ends notice if the other is gone.
 const SIGN_OF_LIFE: Duration = Duration::from_secs(20);
 
-/// POST of a record. Its answer follows the commit.
+/// POST of one record or of several. Its answer follows the commit.
 pub(crate) async fn create(
     State(app): AppState,
     caller: Caller,
@@ -44,25 +45,50 @@ pub(crate) async fn create(
 ) -> Result<Response, Error> {
     let principal = caller.require(ROLE)?;
     let (Parts { headers, .. }, body) = request.into_parts();
-    let body = read_body(&app, &headers, body, app.body_limit()).await?;
+    // Only the body tells whether it is one record.
+    let (single_limit, bulk_limit) = (app.body_limit(), app.bulk_limit());
+    let limit = if bulk_limit.bytes > single_limit.bytes { bulk_limit } else { single_limit };
+    let body = read_body(&app, &headers, body, limit).await?;
     let stream = permitted_stream(&app, &caller, &name)?;
-    let origin = origin(principal)?;
-    let (receipt, fault) = match NewRecord::parse(&body, &json_limits(&app.config))? {
-        NewRecord::Plain(name, publication) => {
-            let publisher = Publisher::service(origin, name.as_deref().unwrap_or(&principal.user));
-            (stream.publish(&publisher, publication).await, None)
-        }
-        NewRecord::Enveloped(envelopes) => {
-            let fault = envelopes.fault(origin);
-            (stream.append(&origin.into(), envelopes).await, fault)
+    let (origin, limits) = (origin(principal)?, json_limits(&app.config));
+    let answer = match Format::of(&headers, &body) {
+        Some(_) if body.len() > bulk_limit.bytes => return Err(too_large(bulk_limit).into()),
+        Some(format) => append_bulk(&stream, origin, &principal.user, Bulk::parse(format, &body, &limits)?).await?,
+        None if body.len() > single_limit.bytes => return Err(too_large(single_limit).into()),
+        None => {
+            let record = new_record::parse(&body, &limits)?;
+            let fault = fault_of(&record, origin);
+            rendering::receipt(&stream.append(origin, &principal.user, record).await.await?, fault)
         }
     };
-    let Place { origin, partition, offset } = receipt.await?;
-    let mut body = json!({"origin": &*origin, "partition": partition, "offset": offset});
-    if let Some(fault) = fault {
-        body["fault"] = fault.to_string().into();
+    Ok((StatusCode::CREATED, plain(&answer)).into_response())
+}
+
+async fn append_bulk(stream: &Stream, origin: &str, user: &str, bulk: Bulk) -> Result<Value, Problem> {
+    let Bulk { format, records, locations } = bulk;
+    let faults: Vec<_> = records.iter().map(|record| fault_of(record, origin)).collect();
+    let places = stream.append_all(origin, user, records).await.map_err(|BatchError { record, refused }| {
+        let mut problem = Problem::from(refused);
+        if let Some(record) = record {
+            problem.message = format!("{}: {}", locations[record], problem.message).into();
+        }
+        problem
+    })?;
+    let receipts: Vec<_> = places.iter().zip(faults).map(|(place, fault)| rendering::receipt(place, fault)).collect();
+    let mut answer = match &receipts[..] {
+        // This body is also a single record, whose sender may expect the answer to that.
+        [only] if format == Format::Lines => only.clone(),
+        _ => json!({}),
+    };
+    answer["records"] = receipts.into();
+    Ok(answer)
+}
+
+fn fault_of(record: &NewRecord, origin: &str) -> Option<Fault> {
+    match record {
+        NewRecord::Plain(..) => None,
+        NewRecord::Enveloped(envelopes) => envelopes.fault(origin),
     }
-    Ok((StatusCode::CREATED, plain(&body)).into_response())
 }
 
 /// GET of records, or of all that come.
@@ -85,7 +111,7 @@ pub(crate) async fn list(
     Ok(plain(&json!({"records": records, "more": more, "next": next})))
 }
 
-/// GET of latest values.
+/// GET of latest values: all of them, or a page.
 pub(crate) async fn latest(
     State(app): AppState,
     caller: Caller,
@@ -97,9 +123,18 @@ pub(crate) async fn latest(
     let query = query(&uri);
     let filter = parameter(&query, "key").unwrap_or("#");
     keys::filter(filter)?;
-    let latest = stream.live.latest(filter);
-    let values: Vec<_> = latest.iter().map(|(topic, publication)| rendering::latest(topic, publication)).collect();
-    Ok(plain(&json!({"values": values})))
+    let Some(PageRequest { after, max }) = PageRequest::parse(&query)? else {
+        let values: Vec<_> = stream.live.latest(filter).iter().map(rendering::latest).collect();
+        return Ok(plain(&json!({"values": values})));
+    };
+    let (values, after) = stream.live.latest_page(filter, after, max);
+    let mut page = json!({"more": after.is_some()});
+    page["values"] = values.iter().map(rendering::latest).collect();
+    if after.is_some() {
+        let query = PageRequest { after, max }.query(filter);
+        page["next"] = format!("{}/tidegate/v1/streams/{name}/latest?{query}", caller.base_url).into();
+    }
+    Ok(plain(&page))
 }
 
 /// The stream `name`, if it is open to the caller's tenant.

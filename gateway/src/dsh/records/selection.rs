@@ -9,7 +9,7 @@ use super::keys;
 use crate::base::json::Invalid;
 use crate::dsh::live::{Key, Tree, reached};
 use crate::dsh::log::envelope::KeyEnvelope;
-use crate::dsh::log::{EXTERNAL, Mark, Place, Record};
+use crate::dsh::log::{EXTERNAL, Mark, Place, Position, Query, Record, SearchResult};
 use crate::dsh::streams::Stream;
 use crate::http::request::parameter;
 use crate::store::StoreError;
@@ -20,12 +20,12 @@ const DEFAULT: usize = 100;
 const MOST: usize = 1000;
 /// Bytes of envelopes after which an answer gets no more records.
 const BYTES: usize = 4 << 20;
-/// Records that are looked at for one answer, so that a rare key does not take for ever.
+/// Records that are looked at for one answer, so that a filter that the index cannot narrow does not take for ever.
 const LOOKED_AT: usize = 20_000;
 
 /// What to read, and from where on.
 pub(super) struct Selection {
-    from: From,
+    from: Position,
     /// Whose records, where all partitions are read.
     origin: Option<Arc<str>>,
     filter: Option<(String, Tree<()>)>,
@@ -36,11 +36,6 @@ pub(super) struct Selection {
     has_start: bool,
 }
 
-enum From {
-    Place(Place),
-    Mark(Mark),
-}
-
 /// Some of what was asked for.
 pub(super) struct Page {
     pub(super) records: Vec<Record>,
@@ -48,11 +43,27 @@ pub(super) struct Page {
     pub(super) more: bool,
 }
 
+/// Refuses parameters of other names.
+pub(super) fn check_names(query: &[(Cow<'_, str>, Cow<'_, str>)], names: &[&str]) -> Result<(), Invalid> {
+    match query.iter().find(|(name, _)| !names.contains(&&**name)) {
+        Some((name, _)) => Err(Invalid::new(name, format!("is not a parameter; there are {}", names.join(", ")))),
+        None => Ok(()),
+    }
+}
+
+/// The parameter `max`.
+pub(super) fn page_size(query: &[(Cow<'_, str>, Cow<'_, str>)]) -> Result<usize, Invalid> {
+    match parameter(query, "max").map(str::parse::<u64>) {
+        None => Ok(DEFAULT),
+        Some(Ok(max @ 1..=1000)) => Ok(max as usize),
+        Some(Ok(_)) => Err(Invalid::new("max", format!("must be from 1 to {MOST}"))),
+        Some(Err(_)) => Err(Invalid::new("max", "must be a whole number")),
+    }
+}
+
 impl Selection {
     pub(super) fn parse(query: &[(Cow<'_, str>, Cow<'_, str>)]) -> Result<Self, Invalid> {
-        if let Some((name, _)) = query.iter().find(|(name, _)| !PARAMETERS.contains(&&**name)) {
-            return Err(Invalid::new(name, format!("is not a parameter; there are {}", PARAMETERS.join(", "))));
-        }
+        check_names(query, &PARAMETERS)?;
         let text = |name: &str| parameter(query, name);
         let number = |name: &str| text(name).map(str::parse::<u64>).transpose();
         let whole = |name| number(name).map_err(|_| Invalid::new(name, "must be a whole number"));
@@ -63,13 +74,13 @@ impl Selection {
                 return Err(Invalid::new("after", "is for all partitions; name an offset instead"));
             }
             (None, Some(_), _) => return Err(Invalid::new("offset", "needs a partition")),
-            (Some(partition), offset, None) => From::Place(Place {
+            (Some(partition), offset, None) => Position::Place(Place {
                 origin: origin.clone().unwrap_or_else(|| EXTERNAL.into()),
                 partition: u32::try_from(partition)
                     .map_err(|_| Invalid::new("partition", "is none of the stream's"))?,
                 offset: offset.unwrap_or_default(),
             }),
-            (None, None, after) => From::Mark(Mark(after.unwrap_or_default())),
+            (None, None, after) => Position::Mark(Mark(after.unwrap_or_default())),
         };
         let filter = text("key").map(|filter| {
             keys::filter(filter)?;
@@ -77,11 +88,7 @@ impl Selection {
             *tree.place(filter) = Some(());
             Ok((filter.to_owned(), tree))
         });
-        let most = match whole("max")? {
-            None => DEFAULT,
-            Some(most @ 1..=1000) => most as usize,
-            Some(_) => return Err(Invalid::new("max", format!("must be from 1 to {MOST}"))),
-        };
+        let most = page_size(query)?;
         let follows = match text("follow") {
             None | Some("false") => false,
             Some("true") => true,
@@ -94,7 +101,7 @@ impl Selection {
     /// Without a place to begin at, only what comes from now on is followed.
     pub(super) fn begin(&mut self, newest: Mark) {
         if !self.has_start {
-            self.from = From::Mark(newest);
+            self.from = Position::Mark(newest);
         }
     }
 
@@ -102,19 +109,16 @@ impl Selection {
     pub(super) async fn next(&mut self, stream: &Stream) -> Result<Page, StoreError> {
         let (mut records, mut looked_at, mut bytes) = (Vec::new(), 0, 0);
         loop {
-            let wanted = if self.filter.is_some() || self.origin.is_some() { MOST } else { self.most - records.len() };
-            let found = match &self.from {
-                From::Place(place) => stream.read(place, wanted).await?,
-                From::Mark(mark) => stream.read_all(*mark, wanted).await?,
-            };
-            if found.is_empty() {
-                return Ok(Page { records, more: false });
-            }
+            // Once the filter has dropped some, many more may have to be looked at.
+            let max = if looked_at > records.len() { MOST } else { self.most - records.len() };
+            let filter = self.filter.as_ref().map(|(filter, _)| filter.as_str());
+            let query = Query { from: &self.from, origin: self.origin.as_deref(), filter };
+            let SearchResult { records: found, next, more } = stream.search(query, max).await?;
             looked_at += found.len();
             for record in found {
                 match &mut self.from {
-                    From::Place(place) => place.offset = record.place.offset + 1,
-                    From::Mark(mark) => *mark = record.mark,
+                    Position::Place(place) => place.offset = record.place.offset + 1,
+                    Position::Mark(mark) => *mark = record.mark,
                 }
                 if self.takes(&record) {
                     bytes += record.bytes();
@@ -124,16 +128,14 @@ impl Selection {
                     }
                 }
             }
-            if looked_at >= LOOKED_AT {
-                return Ok(Page { records, more: true });
+            self.from = next;
+            if !more || looked_at >= LOOKED_AT {
+                return Ok(Page { records, more });
             }
         }
     }
 
     fn takes(&self, record: &Record) -> bool {
-        if self.origin.as_ref().is_some_and(|origin| *origin != record.place.origin) {
-            return false;
-        }
         let Some((_, filter)) = &self.filter else { return true };
         let Ok(KeyEnvelope { key, .. }) = KeyEnvelope::decode(record.key_envelope.clone()) else { return false };
         let mut is_reached = false;
@@ -147,12 +149,12 @@ impl Selection {
     pub(super) fn query(&self) -> String {
         let mut query = form_urlencoded::Serializer::new(String::new());
         match &self.from {
-            From::Place(place) => {
+            Position::Place(place) => {
                 query.append_pair("origin", &place.origin);
                 query.append_pair("partition", &place.partition.to_string());
                 query.append_pair("offset", &place.offset.to_string());
             }
-            From::Mark(mark) => {
+            Position::Mark(mark) => {
                 if let Some(origin) = &self.origin {
                     query.append_pair("origin", origin);
                 }

@@ -17,7 +17,7 @@ const BYTES: RangeInclusive<u64> = 65_536..=1 << 40;
 /// Names in `tenants`.
 const MAX_TENANTS: usize = 1_000;
 /// What else a client has that sends back what it got.
-const SHOWN: [&str; 3] = ["name", "self", "creationTime"];
+const SHOWN: [&str; 4] = ["name", "self", "creationTime", "latest"];
 
 /// The settings of a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]

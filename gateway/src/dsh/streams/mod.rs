@@ -8,15 +8,14 @@ pub(crate) mod requests;
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
 
-use bytes::Bytes;
 use sqlx::{Row as _, SqlitePool};
 use tokio_util::sync::CancellationToken;
 
 pub use self::definition::{Definition, Retention};
-pub use self::publications::{NewPublication, Publisher};
+pub use self::publications::{NewPublication, NewRecord, Publisher};
 use super::live::Live;
 use super::log::sqlite::Logs;
-use super::log::{self, Follower, Log, Mark, Place, Publication, Record};
+use super::log::{self, Follower, Log, Mark, Place, Publication, Query, Record, SearchResult};
 use crate::access::DEFAULT_TENANT;
 use crate::base::json::Limits;
 use crate::base::message::Tenant;
@@ -71,8 +70,8 @@ impl Follower for Live {
         self.forward(publication);
     }
 
-    fn has_room(&self, key: &str, payload: &Bytes) -> bool {
-        self.has_room(key, payload)
+    fn first_over_limit(&self, changes: &[(&str, Option<usize>)]) -> Option<usize> {
+        self.first_over_limit(changes)
     }
 }
 
@@ -104,12 +103,12 @@ impl Stream {
         self.log.read(from, most).await
     }
 
-    /// As [`Stream::read`], of all partitions, in the order in which they came.
+    /// The next records that may match a query, in the order in which they came; as many as [`Stream::read`] finds.
     ///
     /// # Errors
     /// When they cannot be read.
-    pub async fn read_all(&self, after: Mark, most: usize) -> Result<Vec<Record>, StoreError> {
-        self.log.read_all(after, most).await
+    pub async fn search(&self, query: Query<'_>, max: usize) -> Result<SearchResult, StoreError> {
+        self.log.search(query, max).await
     }
 
     /// How far its records have come.
@@ -170,8 +169,7 @@ impl Streams {
         definition: Definition,
     ) -> Result<Arc<Stream>, StoreError> {
         let (name, live): (Arc<str>, _) = (name.into(), Arc::new(Live::new(name, self.latest_bytes)));
-        let (log, latest) = self.logs.of_stream(row, definition.can_retain, live.clone()).await?;
-        live.load(latest);
+        let log = self.logs.of_stream(row, definition.can_retain, live.clone()).await?;
         let stream = Stream {
             name: name.clone(),
             live,

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::Stream;
 use crate::dsh::log::envelope::{DataEnvelope, Headers, inner_key};
-use crate::dsh::log::{EXTERNAL, Entry, Envelopes, Placing, Qos, Receipt};
+use crate::dsh::log::{BatchError, EXTERNAL, Entry, Envelopes, Place, Placing, Qos, Receipt};
 
 /// Who publishes.
 pub struct Publisher {
@@ -49,6 +49,15 @@ pub struct NewPublication {
     pub tracing: BTreeMap<String, String>,
 }
 
+/// What a service writes.
+#[derive(Debug, PartialEq, Eq)]
+pub enum NewRecord {
+    /// To be put into envelopes. The name is that of the publisher, if it has one of its own.
+    Plain(Option<String>, NewPublication),
+    /// To be passed on byte for byte.
+    Enveloped(Envelopes),
+}
+
 impl Stream {
     /// Publishes a message. It has its place in the order once this is ready; the receipt tells when it is safe.
     pub fn publish(&self, from: &Publisher, message: NewPublication) -> Placing {
@@ -63,10 +72,39 @@ impl Stream {
         self.log.append_if(&from.origin, self.partition(key), deletion, &is_there).await
     }
 
-    /// Appends a record as a service has made it.
-    pub async fn append(&self, origin: &Arc<str>, record: Envelopes) -> Receipt {
-        let partition = self.partition(&inner_key(&record.key));
-        self.log.append(origin, partition, Entry::read(origin, record)).await
+    /// Appends a record of a service of the tenant `origin`. `user` is the publisher unless the record names one.
+    pub fn append(&self, origin: &str, user: &str, record: NewRecord) -> Placing {
+        let service = Publisher::service(origin, user);
+        let (partition, entry) = self.entry(&service, record);
+        self.log.append(&service.origin, partition, entry)
+    }
+
+    /// As [`Stream::append`], for several records in one commit. Returns their places once they are on the disk.
+    ///
+    /// # Errors
+    /// When one of them is refused; then none is stored.
+    pub async fn append_all(
+        &self,
+        origin: &str,
+        user: &str,
+        records: Vec<NewRecord>,
+    ) -> Result<Vec<Place>, BatchError> {
+        let service = Publisher::service(origin, user);
+        let entries = records.into_iter().map(|record| self.entry(&service, record)).collect();
+        self.log.append_all(&service.origin, entries).await
+    }
+
+    /// The partition of a service's record, and its entry for the log.
+    fn entry(&self, service: &Publisher, record: NewRecord) -> (u32, Entry) {
+        match record {
+            NewRecord::Plain(None, publication) => (self.partition(&publication.key), service.entry(publication)),
+            NewRecord::Plain(Some(name), publication) => {
+                (self.partition(&publication.key), Publisher::service(&service.origin, &name).entry(publication))
+            }
+            NewRecord::Enveloped(envelopes) => {
+                (self.partition(&inner_key(&envelopes.key)), Entry::read(&service.origin, envelopes))
+            }
+        }
     }
 
     fn partition(&self, key: &str) -> u32 {

@@ -12,6 +12,7 @@ use crate::base::json::Invalid;
 use crate::base::time;
 use crate::dsh::AppState;
 use crate::dsh::error::Error;
+use crate::dsh::live::LatestUsage;
 use crate::http::caller::Caller;
 use crate::http::problem::{Kind, Problem};
 use crate::http::reply::{created, plain};
@@ -94,10 +95,12 @@ fn check_name(name: &str) -> Result<(), Invalid> {
 }
 
 fn render(caller: &Caller, stream: &Stream) -> Value {
+    let LatestUsage { values, bytes, limit_bytes } = stream.live.latest_usage();
     let mut body = json!({
         "name": &*stream.name,
         "self": format!("{}{PATH}/{}", caller.base_url, stream.name),
         "creationTime": time::text(stream.created_ms),
+        "latest": {"values": values, "bytes": bytes, "limitBytes": limit_bytes},
     });
     if let (Value::Object(body), Value::Object(definition)) = (&mut body, stream.definition().to_json()) {
         body.extend(definition);

@@ -3,8 +3,8 @@
 use rusqlite::types::Type::{self, Integer, Text};
 use rusqlite::types::Value;
 
-/// Tables that triggers and repairs rebuild from other tables.
-pub(super) const DERIVED: [&str; 8] = [
+/// Tables that triggers, repairs or the running gateway rebuild from other tables.
+pub(super) const DERIVED: [&str; 9] = [
     "measurement_by_tenant",
     "measurement_by_source",
     "measurement_recent",
@@ -13,6 +13,7 @@ pub(super) const DERIVED: [&str; 8] = [
     "managed_object_shape",
     "ngsi_type",
     "ngsi_type_block",
+    "stream_key_index",
 ];
 
 #[derive(Clone, Copy)]

@@ -17,7 +17,7 @@ use crate::dsh::log::record::Mark;
 use crate::line::writer::{Change, Refused};
 use crate::store::{Statement, Value};
 
-/// Records of one change at most.
+/// Records of one change at most, except that a batch is never split.
 pub(super) const RECORDS: usize = 1024;
 /// Bytes after which no more are added to it.
 const BYTES: usize = 1 << 20;
@@ -110,7 +110,8 @@ impl Shared {
             bytes += record.envelopes.bytes();
             fits
         });
-        let count = fits.count();
+        let mut count = fits.count();
+        count += queue.records[count..].iter().take_while(|record| record.joins_previous).count();
         // Whoever waits for one of the others may have said so.
         self.awaited.is_so.store(count < queue.records.len(), Ordering::Release);
         queue.records.drain(..count).collect()
@@ -151,10 +152,11 @@ impl Shared {
             let id = partition.id(*offset);
             unsaved.note_record(id, *seq, envelopes.bytes());
             if let Some(publication) = publication.as_deref().filter(|_| log.keeps_latest) {
-                unsaved.note_latest(log.row, id, publication, envelopes);
+                unsaved.note_latest(log.row, id, envelopes.bytes(), publication);
             }
         }
         drop(unsaved);
+        self.has_new_records.store(true, Ordering::Release);
         for of_one_log in records.chunk_by(|one, next| Arc::ptr_eq(&one.log, &next.log)) {
             let last = &of_one_log[of_one_log.len() - 1];
             last.log.newest.send_replace(Mark(last.seq.cast_unsigned()));

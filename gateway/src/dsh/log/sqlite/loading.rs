@@ -1,6 +1,6 @@
 //! What a start finds: partitions, latest values as they were saved, and what the log has said since.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, RwLock};
 
@@ -10,11 +10,14 @@ use sqlx::{Row as _, SqlitePool};
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::{Handle, Logs, OFFSET_BITS, Partition, Queue, ROOM_KIB, Shared, StreamLog, commits, offset_of, upkeep};
+use super::{
+    Handle, Logs, OFFSET_BITS, Partition, Queue, ROOM_KIB, Shared, StreamLog, changes_latest, commits, key_index,
+    offset_of, upkeep,
+};
 use crate::base::clock::Clock;
 use crate::base::supervisor::supervised;
 use crate::dsh::log::Follower;
-use crate::dsh::log::record::{Envelopes, Mark, Publication, Record};
+use crate::dsh::log::record::{Mark, Record};
 use crate::line::writer::Writer;
 use crate::store::StoreError;
 
@@ -48,13 +51,15 @@ impl Logs {
             first_offset: first_offset.unwrap_or(0).cast_unsigned(),
             saving: tokio::sync::Mutex::default(),
             deleting: tokio::sync::Mutex::default(),
+            has_new_records: true.into(),
         });
         tokio::spawn(supervised("stream commits", commits::run(shared.clone())));
+        tokio::spawn(supervised("stream key index", key_index::run(shared.clone(), stop.clone())));
         tokio::spawn(supervised("stream retention", upkeep::run(shared.clone(), stop)));
         Ok(Self(shared))
     }
 
-    /// The log of the stream with this row, with the latest values that it had. `keeps_latest`: it has some.
+    /// The log of the stream with this row. With `keeps_latest`, the follower first gets the latest values that it had.
     ///
     /// # Errors
     /// When it cannot be read.
@@ -63,10 +68,12 @@ impl Logs {
         row: i64,
         keeps_latest: bool,
         follower: Arc<dyn Follower>,
-    ) -> Result<(Handle, Vec<Publication>), StoreError> {
+    ) -> Result<Handle, StoreError> {
         let partitions = self.0.partitions(row).await?;
-        let mut latest = if keeps_latest { self.0.saved_latest(row, &partitions).await? } else { BTreeMap::new() };
-        let newest = self.0.catch_up(row, keeps_latest, &partitions, &mut latest).await?;
+        if keeps_latest {
+            self.0.load_latest(row, &partitions, &*follower).await?;
+        }
+        let newest = self.0.catch_up(row, keeps_latest, &partitions, &*follower).await?;
         let partitions = partitions.into_values();
         let log = StreamLog {
             shared: self.0.clone(),
@@ -77,7 +84,7 @@ impl Logs {
             follower,
             newest: watch::Sender::new(newest),
         };
-        Ok((Handle(Arc::new(log)), latest.into_values().collect()))
+        Ok(Handle(Arc::new(log)))
     }
 }
 
@@ -107,22 +114,22 @@ impl Shared {
         rows.iter().map(partition).collect()
     }
 
-    async fn saved_latest(
+    async fn load_latest(
         &self,
         stream: i64,
         partitions: &HashMap<i64, Arc<Partition>>,
-    ) -> Result<BTreeMap<Arc<str>, Publication>, StoreError> {
-        let mut latest = BTreeMap::new();
+        follower: &dyn Follower,
+    ) -> Result<(), StoreError> {
         let mut rows = sqlx::query("SELECT record, 0, time, key, data FROM stream_latest WHERE stream = ?")
             .bind(stream)
             .fetch(&self.store);
         while let Some(row) = rows.try_next().await? {
             // What is in the table was valid when it was saved.
             if let Some(publication) = record(&row, partitions)?.and_then(|record| record.publication().ok()) {
-                latest.insert(publication.key.clone(), publication);
+                follower.forward(publication);
             }
         }
-        Ok(latest)
+        Ok(())
     }
 
     /// Reads what came after the last time that partitions and latest values were saved. Returns the mark of the last record.
@@ -131,7 +138,7 @@ impl Shared {
         stream: i64,
         keeps_latest: bool,
         partitions: &HashMap<i64, Arc<Partition>>,
-        latest: &mut BTreeMap<Arc<str>, Publication>,
+        follower: &dyn Follower,
     ) -> Result<Mark, StoreError> {
         let mut changes = Vec::new();
         let mut newest = Mark(self.queue().next_seq.cast_unsigned() - 1);
@@ -154,20 +161,15 @@ impl Shared {
             }
             newest = newest.max(found.mark);
             self.unsaved().note_record(id, seq, found.bytes());
-            if keeps_latest && let Ok(publication) = found.publication() {
-                let envelopes = Envelopes { key: found.key_envelope, data: found.data_envelope };
-                changes.push((found.mark, id, publication, envelopes));
+            if keeps_latest && let Some(publication) = found.publication().ok().filter(changes_latest) {
+                changes.push((found.mark, id, found.bytes(), publication));
             }
         }
         drop(rows);
         changes.sort_unstable_by_key(|(mark, ..)| *mark);
-        for (_, id, publication, envelopes) in changes {
-            self.unsaved().note_latest(stream, id, &publication, &envelopes);
-            if publication.payload.is_none() {
-                latest.remove(&publication.key);
-            } else if publication.retained {
-                latest.insert(publication.key.clone(), publication);
-            }
+        for (_, id, bytes, publication) in changes {
+            self.unsaved().note_latest(stream, id, bytes, &publication);
+            follower.forward(publication);
         }
         let mut queue = self.queue();
         queue.next_seq = queue.next_seq.max(newest.0.cast_signed() + 1);

@@ -7,6 +7,7 @@
 //! now and then (`upkeep.rs`), since each of them would change a page of its own; a start reads the rest from the log.
 
 mod commits;
+mod key_index;
 mod loading;
 mod reading;
 #[cfg(test)]
@@ -14,6 +15,7 @@ mod tests;
 mod unsaved;
 mod upkeep;
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
@@ -25,7 +27,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use self::unsaved::Unsaved;
 use super::envelope::{Entry, Said};
 use super::record::{Envelopes, Mark, Place, Publication, Qos, Record};
-use super::{Answer, Awaited, Follower, Log, Placing, Receipt, Refused};
+use super::{Answer, Awaited, BatchError, Follower, Log, Placing, Query, Receipt, Refused, SearchResult};
 use crate::base::clock::Clock;
 use crate::base::quick_hash::QuickMap;
 use crate::base::telemetry::invalid_records;
@@ -57,8 +59,11 @@ struct Shared {
     first_offset: u64,
     /// Held while that is saved.
     saving: tokio::sync::Mutex<()>,
-    /// Held while records are deleted, since partitions count their bytes.
+    /// Held while records are deleted, since partitions count their bytes; and while they are indexed, so that no block
+    /// of the index outlives its records.
     deleting: tokio::sync::Mutex<()>,
+    /// Whether the key index may have a block to add.
+    has_new_records: AtomicBool,
 }
 
 struct Queue {
@@ -77,7 +82,10 @@ struct Waiting {
     /// What clients get after the commit. `None`: they have it already, or it says nothing to them.
     publication: Option<Box<Publication>>,
     answer: Answer,
-    _room: OwnedSemaphorePermit,
+    /// Whether it has to be in the same commit as the record before it.
+    joins_previous: bool,
+    /// The last record of a batch holds the permit for all of them.
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
 /// The log of one stream.
@@ -122,6 +130,14 @@ impl Log for Handle {
         self.0.append(origin, partition, record)
     }
 
+    fn append_all<'a>(
+        &'a self,
+        origin: &'a Arc<str>,
+        records: Vec<(u32, Entry)>,
+    ) -> BoxFuture<'a, Result<Vec<Place>, BatchError>> {
+        self.0.append_all(origin, records).boxed()
+    }
+
     fn append_if<'a>(
         &'a self,
         origin: &'a Arc<str>,
@@ -141,8 +157,8 @@ impl Log for Handle {
         self.0.read(from, most).boxed()
     }
 
-    fn read_all(&self, after: Mark, most: usize) -> BoxFuture<'_, Result<Vec<Record>, StoreError>> {
-        self.0.read_all(after, most).boxed()
+    fn search<'a>(&'a self, query: Query<'a>, max: usize) -> BoxFuture<'a, Result<SearchResult, StoreError>> {
+        self.0.search(query, max).boxed()
     }
 
     fn newest(&self) -> watch::Receiver<Mark> {
@@ -168,7 +184,7 @@ impl StreamLog {
         if let Err(refused) = self.check(&entry) {
             return ready(Receipt::refused(refused)).left_future();
         }
-        let kib = (entry.envelopes.bytes() / 1024 + 1).min(ROOM_KIB) as u32;
+        let kib = queue_kib(&entry).min(ROOM_KIB) as u32;
         if let Ok(room) = self.shared.room.clone().try_acquire_many_owned(kib) {
             return ready(self.enqueue(origin, number, entry, room)).left_future();
         }
@@ -180,21 +196,96 @@ impl StreamLog {
         self.shared.room.clone().acquire_many_owned(kib).map(enqueue).boxed().right_future()
     }
 
-    fn check(&self, Entry { envelopes, said }: &Entry) -> Result<(), Refused> {
-        let (bytes, limit) = (envelopes.bytes(), self.shared.record_bytes);
-        if bytes > limit {
-            return Err(Refused::TooLarge { bytes, limit });
+    async fn append_all(
+        self: &Arc<Self>,
+        origin: &Arc<str>,
+        records: Vec<(u32, Entry)>,
+    ) -> Result<Vec<Place>, BatchError> {
+        let (mut changes, mut positions) = (Vec::new(), Vec::new());
+        for (position, (_, entry)) in records.iter().enumerate() {
+            self.check_size(entry).map_err(|refused| BatchError { record: Some(position), refused })?;
+            if let Some(change) = self.change_of_latest(entry) {
+                changes.push(change);
+                positions.push(position);
+            }
         }
-        if let Err(fault) = said {
-            invalid_records(fault.reason()).increment(1);
+        if let Some(change) = self.follower.first_over_limit(&changes) {
+            return Err(BatchError { record: Some(positions[change]), refused: Refused::LatestFull });
         }
-        if self.keeps_latest
-            && let Ok(Said { key, payload: Some(payload), retained: true, .. }) = said
-            && !self.follower.has_room(key, payload)
-        {
-            return Err(Refused::LatestFull);
+        records.iter().for_each(|(_, entry)| count_fault(entry));
+        let kib = records.iter().map(|(_, entry)| queue_kib(entry)).sum::<usize>().min(ROOM_KIB);
+        let room = self.shared.room.clone().acquire_many_owned(kib as u32).await.map_err(|_| Refused::Deleted)?;
+        let mut places = Vec::with_capacity(records.len());
+        for receipt in self.enqueue_all(origin, records, room)? {
+            places.push(receipt.await?);
         }
-        Ok(())
+        Ok(places)
+    }
+
+    fn check(&self, entry: &Entry) -> Result<(), Refused> {
+        self.check_size(entry)?;
+        count_fault(entry);
+        match self.change_of_latest(entry) {
+            Some(change) if self.follower.first_over_limit(&[change]).is_some() => Err(Refused::LatestFull),
+            _ => Ok(()),
+        }
+    }
+
+    fn check_size(&self, entry: &Entry) -> Result<(), Refused> {
+        let (bytes, limit) = (entry.envelopes.bytes(), self.shared.record_bytes);
+        if bytes > limit { Err(Refused::TooLarge { bytes, limit }) } else { Ok(()) }
+    }
+
+    /// The key whose latest value a record sets or clears, and the length of the new payload.
+    fn change_of_latest<'a>(&self, entry: &'a Entry) -> Option<(&'a str, Option<usize>)> {
+        let Said { key, payload, retained, .. } = entry.said.as_ref().ok().filter(|_| self.keeps_latest)?;
+        (*retained || payload.is_none()).then(|| (&**key, payload.as_ref().map(bytes::Bytes::len)))
+    }
+
+    /// Queues a batch with no other record in between. Nothing of it reaches clients before its commit.
+    fn enqueue_all(
+        self: &Arc<Self>,
+        origin: &Arc<str>,
+        records: Vec<(u32, Entry)>,
+        room: OwnedSemaphorePermit,
+    ) -> Result<Vec<Receipt>, Refused> {
+        let mut partitions = BTreeMap::new();
+        for (number, _) in &records {
+            partitions.entry(*number).or_insert_with(|| self.partition(origin, *number));
+        }
+        // Locked in the order of their numbers, so that two batches cannot deadlock.
+        let mut orders: BTreeMap<_, _> = partitions.iter().map(|(number, one)| (*number, (one, one.order()))).collect();
+        if self.is_closed.load(Ordering::Acquire) {
+            return Err(Refused::Deleted);
+        }
+        let (count, time_ms, mut room) = (records.len(), self.shared.clock.now_ms(), Some(room));
+        let mut receipts = Vec::with_capacity(count);
+        let mut queue = self.shared.queue();
+        for (position, (number, Entry { envelopes, said })) in records.into_iter().enumerate() {
+            let (partition, order) = orders.get_mut(&number).expect("invariant: each partition was locked above");
+            let (offset, seq) = (order.next_offset, queue.next_seq);
+            let publication = said.ok().map(|said| self.publication(said, partition.place(offset), time_ms));
+            order.next_offset += 1;
+            order.held += usize::from(publication.is_some());
+            queue.next_seq += 1;
+            let (answer, receipt) = Receipt::new();
+            receipts.push(receipt);
+            queue.records.push(Waiting {
+                log: self.clone(),
+                partition: Arc::clone(partition),
+                offset,
+                seq,
+                time_ms,
+                envelopes,
+                publication: publication.map(Box::new),
+                answer,
+                joins_previous: position > 0,
+                _permit: room.take_if(|_| position + 1 == count),
+            });
+        }
+        drop((queue, orders));
+        self.shared.awaited.tell();
+        Ok(receipts)
     }
 
     fn enqueue(self: &Arc<Self>, origin: &Arc<str>, number: u32, entry: Entry, room: OwnedSemaphorePermit) -> Receipt {
@@ -228,7 +319,8 @@ impl StreamLog {
             envelopes,
             publication: publication.map(Box::new),
             answer,
-            _room: room,
+            joins_previous: false,
+            _permit: Some(room),
         });
         let (is_first, is_full) = (queue.records.len() == 1, queue.records.len() >= commits::RECORDS);
         drop((queue, order));
@@ -274,6 +366,17 @@ impl StreamLog {
     }
 }
 
+/// What a record counts towards [`ROOM_KIB`].
+fn queue_kib(entry: &Entry) -> usize {
+    entry.envelopes.bytes() / 1024 + 1
+}
+
+fn count_fault(entry: &Entry) {
+    if let Err(fault) = &entry.said {
+        invalid_records(fault.reason()).increment(1);
+    }
+}
+
 /// What clients may get before it is written.
 fn may_be_lost(publication: &Publication) -> bool {
     publication.qos == Qos::BestEffort && !changes_latest(publication)
@@ -302,9 +405,9 @@ impl Partition {
         record_id(self.row + 1, 0)
     }
 
-    /// Of the record with this offset.
+    /// Of the record with this offset. Readers can name any offset, and a higher one would reach into other partitions.
     fn id(&self, offset: u64) -> i64 {
-        record_id(self.row, offset)
+        if offset >> OFFSET_BITS == 0 { record_id(self.row, offset) } else { self.end() }
     }
 }
 

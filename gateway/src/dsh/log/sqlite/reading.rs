@@ -1,5 +1,6 @@
 //! Reads records back: of one partition by offset, or of all in the order in which they came.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures_util::TryStreamExt as _;
@@ -7,60 +8,106 @@ use sqlx::Row as _;
 
 use super::loading::record_of;
 use super::{Partition, StreamLog, offset_of};
+use crate::dsh::log::key_signature::KeyPattern;
 use crate::dsh::log::record::{Mark, Place, Record};
+use crate::dsh::log::{Position, Query, SearchResult};
 use crate::store::StoreError;
 
 /// Bytes after which a read adds no more records.
 const BYTES: usize = 4 << 20;
 
-/// Records of one partition.
-struct Found {
+/// What one step through a partition has found.
+struct Step {
     records: Vec<Record>,
-    /// There may be more.
-    is_cut: bool,
+    /// The offset at which the next step begins.
+    next: u64,
+    /// Unless the partition has ended: it has no further match up to this mark.
+    searched_to: Option<Mark>,
 }
 
 impl StreamLog {
     pub(super) async fn read(&self, from: &Place, most: usize) -> Result<Vec<Record>, StoreError> {
-        let partitions = self.partitions();
-        let partition = partitions.iter().find(|one| one.origin == from.origin && one.number == from.partition);
-        match partition {
-            Some(partition) => Ok(self.read_partition(partition, from.offset, most).await?.records),
+        match self.partition_at(from) {
+            Some(partition) => Ok(self.step(&partition, from.offset, None, most).await?.records),
             None => Ok(Vec::new()),
         }
     }
 
-    pub(super) async fn read_all(&self, after: Mark, most: usize) -> Result<Vec<Record>, StoreError> {
-        let mut records = Vec::new();
-        // Beyond this, some of a partition may be missing: commits go on while one partition after the other is read.
-        let mut end = *self.newest.borrow();
-        for partition in self.partitions() {
-            if partition.newest.load(Ordering::Relaxed).cast_unsigned() <= after.0 {
-                continue;
-            }
-            let offset = self.first_after(&partition, after).await?;
-            let mut found = self.read_partition(&partition, offset, most).await?;
-            if found.is_cut
-                && let Some(last) = found.records.last()
-            {
-                end = end.min(last.mark);
-            }
-            records.append(&mut found.records);
-        }
-        records.sort_unstable_by_key(|record| record.mark);
-        records.retain(|record| record.mark <= end);
-        records.truncate(most);
-        Ok(records)
+    pub(super) async fn search(&self, query: Query<'_>, max: usize) -> Result<SearchResult, StoreError> {
+        let pattern = query.filter.and_then(KeyPattern::of_filter);
+        let place = match query.from {
+            Position::Mark(after) => return self.search_all(*after, query.origin, pattern, max).await,
+            Position::Place(place) => place,
+        };
+        let Some(partition) = self.partition_at(place) else {
+            return Ok(SearchResult { records: Vec::new(), next: query.from.clone(), more: false });
+        };
+        let Step { records, next, searched_to } = self.step(&partition, place.offset, pattern, max).await?;
+        Ok(SearchResult { records, next: Position::Place(partition.place(next)), more: searched_to.is_some() })
     }
 
-    async fn read_partition(&self, partition: &Partition, from: u64, most: usize) -> Result<Found, StoreError> {
-        let mut rows = sqlx::query(
-            "SELECT id, seq, time, key, data FROM stream_record WHERE id >= ? AND id < ? ORDER BY id LIMIT ?",
-        )
-        .bind(partition.id(from))
-        .bind(partition.end())
-        .bind(i64::try_from(most).unwrap_or(i64::MAX))
-        .fetch(&self.shared.store);
+    /// Merges the partitions by mark. The one that is furthest behind takes the next step, so that none is searched much
+    /// further than the last record of the result.
+    async fn search_all(
+        &self,
+        after: Mark,
+        origin: Option<&str>,
+        pattern: Option<KeyPattern>,
+        max: usize,
+    ) -> Result<SearchResult, StoreError> {
+        // Beyond this, some of a partition may be missing: commits go on while one partition after the other is read.
+        let committed = *self.newest.borrow();
+        let (mut open, mut newest) = (Vec::new(), after);
+        for partition in self.partitions() {
+            let last = Mark(partition.newest.load(Ordering::Relaxed).cast_unsigned());
+            if last > after && origin.is_none_or(|origin| *origin == *partition.origin) {
+                newest = newest.max(last.min(committed));
+                open.push((after, self.first_after(&partition, after).await?, partition));
+            }
+        }
+        let (mut records, mut end) = (Vec::new(), newest);
+        while let Some((searched_to, offset, partition)) =
+            open.iter_mut().filter(|(searched_to, ..)| *searched_to < end).min_by_key(|(searched_to, ..)| *searched_to)
+        {
+            let mut step = self.step(partition, *offset, pattern, max).await?;
+            (*searched_to, *offset) = (step.searched_to.unwrap_or(end), step.next);
+            step.records.retain(|record| record.mark <= end);
+            records.append(&mut step.records);
+            end = keep_first(&mut records, max).unwrap_or(end);
+        }
+        Ok(SearchResult { records, next: Position::Mark(end), more: end < newest })
+    }
+
+    fn partition_at(&self, place: &Place) -> Option<Arc<Partition>> {
+        self.partitions().into_iter().find(|one| one.origin == place.origin && one.number == place.partition)
+    }
+
+    /// Reads on in a partition: all records, or with a pattern those that the key index does not rule out.
+    async fn step(
+        &self,
+        partition: &Partition,
+        from: u64,
+        pattern: Option<KeyPattern>,
+        max: usize,
+    ) -> Result<Step, StoreError> {
+        let (query, searched) = match pattern {
+            None => {
+                let sql =
+                    "SELECT id, seq, time, key, data FROM stream_record WHERE id >= ? AND id < ? ORDER BY id LIMIT ?";
+                let limit = i64::try_from(max).unwrap_or(i64::MAX);
+                (sqlx::query(sql).bind(partition.id(from)).bind(partition.end()).bind(limit), None)
+            }
+            Some(pattern) => {
+                let range = partition.id(from)..partition.end();
+                let Some((ids, last)) = self.shared.find_candidates(range, pattern, max).await? else {
+                    return Ok(Step { records: Vec::new(), next: from, searched_to: None });
+                };
+                let sql = "SELECT id, seq, time, key, data FROM stream_record
+                           WHERE id IN (SELECT value FROM json_each(?)) ORDER BY id";
+                (sqlx::query(sql).bind(serde_json::json!(ids).to_string()), Some(offset_of(last) + 1))
+            }
+        };
+        let mut rows = query.fetch(&self.shared.store);
         let (mut records, mut bytes) = (Vec::new(), 0);
         while bytes < BYTES
             && let Some(row) = rows.try_next().await?
@@ -69,11 +116,21 @@ impl StreamLog {
             bytes += record.bytes();
             records.push(record);
         }
-        Ok(Found { is_cut: bytes >= BYTES || records.len() == most, records })
+        drop(rows);
+        let after_records = records.last().map_or(from, |last| last.place.offset + 1);
+        let (next, searched_to) = match searched {
+            _ if bytes >= BYTES || records.len() == max => (after_records, records.last().map(|last| last.mark)),
+            Some(next) => (next, self.at(partition, next).await?.map(|(_, mark)| Mark(mark.0.saturating_sub(1)))),
+            None => (after_records, None),
+        };
+        Ok(Step { records, next, searched_to })
     }
 
     /// The offset of the first record after `mark`. Who follows the stream is near its end, so the search begins there.
     async fn first_after(&self, partition: &Partition, mark: Mark) -> Result<u64, StoreError> {
+        if mark == Mark(0) {
+            return Ok(0);
+        }
         let end = partition.order().next_offset;
         let (mut low, mut high, mut step) = (0, end, 1);
         while low < high {
@@ -99,4 +156,16 @@ impl StreamLog {
         };
         row.as_ref().map(place).transpose()
     }
+}
+
+/// Sorts records by mark and keeps as many as one read returns. Returns the mark of the last one if they fill a read.
+fn keep_first(records: &mut Vec<Record>, max: usize) -> Option<Mark> {
+    records.sort_by_key(|record| record.mark);
+    let mut bytes = 0;
+    let last = records.iter().enumerate().position(|(position, record)| {
+        bytes += record.bytes();
+        position + 1 >= max || bytes >= BYTES
+    })?;
+    records.truncate(last + 1);
+    Some(records[last].mark)
 }

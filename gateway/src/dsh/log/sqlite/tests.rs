@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::*;
 use crate::base::config;
+use crate::dsh::log::Position;
 use crate::dsh::log::envelope::{DataEnvelope, Identity, KeyEnvelope, KeyHeader};
 use crate::line::backlog::{BacklogLimits, Ledger};
 use crate::line::consumer::GroupLimits;
@@ -28,8 +29,8 @@ impl Follower for Client {
         self.0.lock().unwrap().push(publication);
     }
 
-    fn has_room(&self, _: &str, _: &Bytes) -> bool {
-        true
+    fn first_over_limit(&self, _: &[(&str, Option<usize>)]) -> Option<usize> {
+        None
     }
 }
 
@@ -68,7 +69,10 @@ impl Run {
         stop.cancel();
         let logs = Logs::open(readers, writer, clock.clone(), 1 << 20, stop).await.unwrap();
         let client = Arc::<Client>::default();
-        let (log, latest) = logs.of_stream(1, true, client.clone()).await.unwrap();
+        let log = logs.of_stream(1, true, client.clone()).await.unwrap();
+        let loaded = std::mem::take(&mut *client.0.lock().unwrap());
+        let latest: BTreeMap<_, _> = loaded.into_iter().map(|one| (one.key.clone(), one)).collect();
+        let latest = latest.into_values().filter(|one| one.payload.is_some()).collect();
         Self { logs, log, client, latest, writing, clock }
     }
 
@@ -82,9 +86,13 @@ impl Run {
         self.log.append(&origin.into(), partition, Entry::read(origin, record)).await
     }
 
+    async fn read_all(&self, after: Mark, max: usize) -> Vec<Record> {
+        self.log.search(Query { from: &Position::Mark(after), origin: None, filter: None }, max).await.unwrap().records
+    }
+
     /// Key and payload of all records, in the order in which they came.
     async fn all(&self) -> Vec<(String, Option<Bytes>)> {
-        let records = self.log.read_all(Mark(0), 10_000).await.unwrap();
+        let records = self.read_all(Mark(0), 10_000).await;
         assert!(records.is_sorted_by(|one, next| one.mark < next.mark));
         records.iter().map(|record| said(&record.publication().unwrap())).collect()
     }
@@ -161,13 +169,10 @@ async fn readers_find_what_came_after_a_mark_wherever_it_lies() {
         last = Some(run.append(origin, number % 3, record(&number.to_string(), Some(b"x"), false, 1)).await);
     }
     last.unwrap().await.unwrap();
-    let all = run.log.read_all(Mark(0), 1000).await.unwrap();
+    let all = run.read_all(Mark(0), 1000).await;
     assert_eq!(all.len(), 200);
     for (at, record) in all.iter().enumerate() {
-        assert_eq!(
-            run.log.read_all(record.mark, 5).await.unwrap(),
-            all[at + 1..].iter().take(5).cloned().collect::<Vec<_>>()
-        );
+        assert_eq!(run.read_all(record.mark, 5).await, all[at + 1..].iter().take(5).cloned().collect::<Vec<_>>());
     }
     assert_eq!(*run.log.newest().borrow(), all[199].mark);
     run.stop().await;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::{OFFSET_BITS, changes_latest, offset_of};
 use crate::base::quick_hash::QuickMap;
-use crate::dsh::log::record::{Envelopes, Publication};
+use crate::dsh::log::record::Publication;
 use crate::store::{Statement, Value};
 
 /// Latest values of one commit at most, and the bytes after which no more are added to it.
@@ -24,10 +24,10 @@ pub(super) struct Unsaved {
     next_seq: i64,
 }
 
+/// The record with a latest value. It is not deleted before it is saved, so its contents need not be kept in memory.
 struct Latest {
     record: i64,
-    time_ms: i64,
-    envelopes: Envelopes,
+    bytes: usize,
 }
 
 impl Unsaved {
@@ -40,9 +40,9 @@ impl Unsaved {
     }
 
     /// Has to be told in the order of marks.
-    pub(super) fn note_latest(&mut self, stream: i64, record: i64, publication: &Publication, envelopes: &Envelopes) {
+    pub(super) fn note_latest(&mut self, stream: i64, record: i64, bytes: usize, publication: &Publication) {
         if changes_latest(publication) {
-            let latest = Latest { record, time_ms: publication.time_ms, envelopes: envelopes.clone() };
+            let latest = Latest { record, bytes };
             self.latest.insert((stream, publication.key.clone()), publication.payload.is_some().then_some(latest));
         }
     }
@@ -76,9 +76,12 @@ impl Unsaved {
     pub(super) fn statements(&self) -> Vec<Vec<Statement>> {
         let mut commits = Vec::new();
         let (mut commit, mut bytes) = (Vec::new(), 0);
-        for ((stream, topic), latest) in &self.latest {
+        // Sorted, so that a commit changes few pages of the table's index.
+        let mut sorted: Vec<_> = self.latest.iter().collect();
+        sorted.sort_unstable_by_key(|(key, _)| *key);
+        for ((stream, topic), latest) in sorted {
             commit.push(save(*stream, topic, latest.as_ref()));
-            bytes += latest.as_ref().map_or(0, |latest| latest.envelopes.bytes());
+            bytes += latest.as_ref().map_or(0, |latest| latest.bytes);
             if commit.len() == VALUES || bytes >= BYTES {
                 commits.push(std::mem::take(&mut commit));
                 bytes = 0;
@@ -99,17 +102,13 @@ impl Unsaved {
 
 fn save(stream: i64, topic: &str, latest: Option<&Latest>) -> Statement {
     let mut values = vec![Value::Int(stream), Value::Text(topic.to_owned())];
-    let Some(Latest { record, time_ms, envelopes }) = latest else {
+    let Some(Latest { record, .. }) = latest else {
         return Statement { sql: "DELETE FROM stream_latest WHERE stream = ? AND topic = ?", values };
     };
-    values.extend([
-        Value::Int(*record),
-        Value::Int(*time_ms),
-        Value::Blob(envelopes.key.clone()),
-        Value::Blob(envelopes.data.clone()),
-    ]);
+    values.push(Value::Int(*record));
     Statement {
-        sql: "INSERT INTO stream_latest(stream, topic, record, time, key, data) VALUES (?, ?, ?, ?, ?, ?)
+        sql: "INSERT INTO stream_latest(stream, topic, record, time, key, data)
+              SELECT ?, ?, id, time, key, data FROM stream_record WHERE id = ?
               ON CONFLICT(stream, topic) DO UPDATE
               SET record = excluded.record, time = excluded.time, key = excluded.key, data = excluded.data",
         values,

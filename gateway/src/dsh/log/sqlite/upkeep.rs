@@ -182,10 +182,13 @@ impl Shared {
             return Ok(0);
         };
         let range = vec![Value::Int(*first), Value::Int(*last)];
+        // A block has the id of its last record, so it goes with that.
+        let blocks = range.clone();
         let less = vec![Value::Int(bytes), Value::Int(partition)];
         self.writer
             .delete_rows(vec![
                 Statement { sql: "DELETE FROM stream_record WHERE id BETWEEN ? AND ?", values: range },
+                Statement { sql: "DELETE FROM stream_key_index WHERE id BETWEEN ? AND ?", values: blocks },
                 Statement { sql: "UPDATE stream_partition SET bytes = bytes - ? WHERE id = ?", values: less },
             ])
             .await?;

@@ -1,0 +1,222 @@
+//! Latest values in one ordered set, and how a filter walks through it.
+//!
+//! The set has an entry for each key and none for its levels, since a node for each level would take several times the
+//! memory of a small value. Keys sort level by level, so all keys below a level are adjacent and can be skipped at once.
+
+use std::borrow::Borrow;
+use std::cmp::Ordering;
+use std::collections::BTreeSet;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use crate::dsh::log::{Publication, Qos};
+
+/// The reference counts in front of the contents of an `Arc`.
+const ARC_BYTES: usize = 2 * size_of::<usize>();
+/// A value's share of the B-tree's nodes when they are half full, as keys that arrive in order leave them.
+const SLOT_BYTES: usize = 24;
+/// Sorts after `/` and before every other character of a key.
+const AFTER_SEPARATOR: char = '\u{1}';
+
+/// The latest value of a key.
+#[derive(Debug)]
+pub struct LatestValue {
+    /// The topic below the stream, or the key of a wildcard publication.
+    pub key: Arc<str>,
+    /// A copy, so that the value does not keep alive the buffer that it arrived in.
+    pub payload: Box<[u8]>,
+    /// How it was delivered.
+    pub qos: Qos,
+    /// The origin of its record.
+    pub origin: Arc<str>,
+    /// The partition of its record.
+    pub partition: u32,
+    /// The offset of its record.
+    pub offset: u64,
+    /// When it arrived, ms since the epoch.
+    pub time_ms: i64,
+    /// The number of the stream's change that stored it.
+    pub(super) change: u64,
+}
+
+impl LatestValue {
+    pub(super) fn new(Publication { key, payload, qos, place, time_ms, .. }: Publication, change: u64) -> Self {
+        let payload = payload.as_deref().unwrap_or_default().into();
+        let (origin, partition, offset) = (place.origin, place.partition, place.offset);
+        Self { key, payload, qos, origin, partition, offset, time_ms, change }
+    }
+
+    pub(super) fn memory(&self) -> usize {
+        memory(&self.key, self.payload.len())
+    }
+}
+
+/// The memory that a value with this key and a payload of this length takes.
+pub(super) fn memory(key: &str, payload_bytes: usize) -> usize {
+    let blocks = [ARC_BYTES + size_of::<LatestValue>(), ARC_BYTES + key.len(), payload_bytes];
+    SLOT_BYTES + blocks.into_iter().map(allocated).sum::<usize>()
+}
+
+/// The resident size of an allocation. mimalloc has four size classes for each power of two; of a large block, only the
+/// pages that were written are resident.
+fn allocated(bytes: usize) -> usize {
+    bytes.next_multiple_of((bytes.next_power_of_two() / 8).clamp(16, 4096))
+}
+
+/// What the set is ordered by. A trait object lets a plain `&str` be looked up in an order other than that of `str`.
+trait Keyed {
+    fn key(&self) -> &str;
+}
+
+impl Keyed for &str {
+    fn key(&self) -> &str {
+        self
+    }
+}
+
+impl Ord for dyn Keyed + '_ {
+    fn cmp(&self, other: &Self) -> Ordering {
+        compare_keys(self.key(), other.key())
+    }
+}
+
+impl PartialOrd for dyn Keyed + '_ {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for dyn Keyed + '_ {
+    fn eq(&self, other: &Self) -> bool {
+        self.key() == other.key()
+    }
+}
+
+impl Eq for dyn Keyed + '_ {}
+
+/// Compares level by level, which is the same as sorting `/` before all other characters.
+pub(super) fn compare_keys(one: &str, other: &str) -> Ordering {
+    let rank = |byte: u8| if byte == b'/' { 0 } else { byte };
+    let (one, other) = (one.as_bytes(), other.as_bytes());
+    let mut at = 0;
+    while at < one.len() && at < other.len() {
+        if one[at] != other[at] {
+            return rank(one[at]).cmp(&rank(other[at]));
+        }
+        at += 1;
+    }
+    one.len().cmp(&other.len())
+}
+
+struct Slot(Arc<LatestValue>);
+
+impl Keyed for Slot {
+    fn key(&self) -> &str {
+        &self.0.key
+    }
+}
+
+impl<'a> Borrow<dyn Keyed + 'a> for Slot {
+    fn borrow(&self) -> &(dyn Keyed + 'a) {
+        self
+    }
+}
+
+impl Ord for Slot {
+    fn cmp(&self, other: &Self) -> Ordering {
+        compare_keys(self.key(), other.key())
+    }
+}
+
+impl PartialOrd for Slot {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Slot {
+    fn eq(&self, other: &Self) -> bool {
+        self.key() == other.key()
+    }
+}
+
+impl Eq for Slot {}
+
+/// Values by key.
+#[derive(Default)]
+pub(super) struct ValueSet(BTreeSet<Slot>);
+
+impl ValueSet {
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(super) fn get(&self, key: &str) -> Option<&Arc<LatestValue>> {
+        self.0.get(&key as &dyn Keyed).map(|slot| &slot.0)
+    }
+
+    /// Returns the value that it replaces.
+    pub(super) fn insert(&mut self, value: LatestValue) -> Option<Arc<LatestValue>> {
+        self.0.replace(Slot(Arc::new(value))).map(|slot| slot.0)
+    }
+
+    pub(super) fn remove(&mut self, key: &str) -> Option<Arc<LatestValue>> {
+        self.0.take(&key as &dyn Keyed).map(|slot| slot.0)
+    }
+
+    /// Visits the values after the key `after` that match a filter with these levels, followed by `#` if `is_open`.
+    ///
+    /// Each key that is examined uses up one of `steps`, which must not be 0. If none is left, returns the key after
+    /// which the scan continues.
+    pub(super) fn scan<'a>(
+        &'a self,
+        (levels, is_open): (&[&str], bool),
+        after: Option<&str>,
+        steps: &mut usize,
+        mut visit: impl FnMut(&'a Arc<LatestValue>),
+    ) -> Option<Arc<str>> {
+        let from = |start: Bound<&dyn Keyed>| self.0.range::<dyn Keyed, _>((start, Bound::Unbounded));
+        let mut slots = from(after.as_ref().map_or(Bound::Unbounded, |after| Bound::Excluded(after as &dyn Keyed)));
+        loop {
+            let Slot(value) = slots.next()?;
+            match examine(levels, is_open, &value.key) {
+                Step::Visit => visit(value),
+                Step::Next => {}
+                Step::Seek(key) => slots = from(Bound::Included(&key.as_str())),
+                Step::End => return None,
+            }
+            *steps -= 1;
+            if *steps == 0 {
+                return Some(value.key.clone());
+            }
+        }
+    }
+}
+
+/// What a scan does at a key.
+enum Step {
+    Visit,
+    Next,
+    /// Nothing matches before this key.
+    Seek(String),
+    /// No later key matches.
+    End,
+}
+
+fn examine(filter: &[&str], is_open: bool, key: &str) -> Step {
+    // `start` is where the next level begins, so the levels that have matched end one byte before it.
+    let skip_matched = |start: usize| match start.checked_sub(1) {
+        Some(end) => Step::Seek(format!("{}{AFTER_SEPARATOR}", &key[..end])),
+        None => Step::End,
+    };
+    let (mut levels, mut start) = (key.split('/'), 0);
+    for &wanted in filter {
+        let Some(level) = levels.next() else { return Step::Next };
+        match if wanted == "+" { Ordering::Equal } else { level.cmp(wanted) } {
+            Ordering::Less => return Step::Seek(format!("{}{wanted}", &key[..start])),
+            Ordering::Greater => return skip_matched(start),
+            Ordering::Equal => start += level.len() + 1,
+        }
+    }
+    if is_open || levels.next().is_none() { Step::Visit } else { skip_matched(start) }
+}

@@ -1,0 +1,108 @@
+//! 64-bit signatures of keys, by which a search rules out most records without reading them.
+//!
+//! Signatures are stored, so their format must not change:
+//!
+//! | bits | content |
+//! |---|---|
+//! | 0 to 47 | a byte for each of the first six levels: its hash, never 0; 0 if the key has no such level |
+//! | 48 to 63 | the hash of the whole key, never 0 |
+//!
+//! A wildcard publication has only the levels before its `#`, and 0 in place of the whole key.
+
+use super::partitioner::murmur2;
+
+const LEVELS: usize = 6;
+const WHOLE_KEY_SHIFT: usize = 8 * LEVELS;
+
+/// Stands for a missing record, or one without a key. It matches a filter no more often than any other signature.
+pub(super) const NO_KEY: u64 = u64::MAX;
+
+/// The signature of a record's key.
+pub(super) fn signature(key: &str) -> u64 {
+    let whole_key = if key.contains('#') { 0 } else { hash_key(key) };
+    hash_levels(key) | whole_key
+}
+
+fn hash_key(key: &str) -> u64 {
+    u64::from(murmur2(key.as_bytes()) % 0xffff + 1) << WHOLE_KEY_SHIFT
+}
+
+/// The bytes of the levels before a `#`, with 0 for each `+`.
+fn hash_levels(name: &str) -> u64 {
+    let mut bits = 0;
+    for (position, level) in name.split('/').take(LEVELS).enumerate() {
+        match level {
+            "#" => break,
+            "+" => {}
+            _ => bits |= u64::from(murmur2(level.as_bytes()) % 0xff + 1) << (8 * position),
+        }
+    }
+    bits
+}
+
+/// 0xff for each level that has a hash.
+fn level_mask(bits: u64) -> u64 {
+    (0..LEVELS).map(|position| 0xff << (8 * position)).filter(|byte| bits & byte != 0).sum()
+}
+
+/// The bits that the signatures of all keys that match a filter have in common.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct KeyPattern {
+    bits: u64,
+    mask: u64,
+}
+
+impl KeyPattern {
+    /// `None` if signatures cannot rule out any key for this filter.
+    pub(super) fn of_filter(filter: &str) -> Option<Self> {
+        if !filter.contains(['+', '#']) {
+            return Some(Self { bits: signature(filter), mask: u64::MAX });
+        }
+        let bits = hash_levels(filter);
+        (bits != 0).then(|| Self { bits, mask: level_mask(bits) })
+    }
+
+    /// False only if no key with this signature matches the filter.
+    pub(super) fn may_match(self, signature: u64) -> bool {
+        let differences = (signature ^ self.bits) & self.mask;
+        differences == 0 || (signature >> WHOLE_KEY_SHIFT == 0 && differences & level_mask(signature) == 0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::dsh::live::{Key, Tree, reached};
+
+    #[test]
+    fn the_stored_format_does_not_change() {
+        assert_eq!(signature("site5/dev0/temp"), 0xc2c7_0000_0005_2f94);
+        assert_eq!(signature("site5/#/temp"), 0x94);
+    }
+
+    #[test]
+    fn few_other_keys_pass() {
+        let signatures: Vec<_> = (0..100_000).map(|number| signature(&format!("site5/dev{number}/temp"))).collect();
+        for (filter, max) in [("site5/dev7/temp", 1), ("site5/dev7/#", 500), ("+/dev7/+", 500), ("site6/#", 0)] {
+            let pattern = KeyPattern::of_filter(filter).unwrap();
+            let passed = signatures.iter().filter(|signature| pattern.may_match(**signature)).count();
+            assert!(passed <= max, "{filter}: {passed}");
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(5_000))]
+
+        #[test]
+        fn no_matching_key_is_ruled_out(key in "(a?/){0,7}(a?|#|#/a?)", filter in "([a+]?/){0,7}[a+#]?") {
+            let (mut tree, mut matches) = (Tree::default(), false);
+            *tree.place(&filter) = Some(());
+            reached(&tree, &Key::parse(&key).unwrap(), &mut |_, ()| matches = true);
+            let passes = KeyPattern::of_filter(&filter).is_none_or(|pattern| pattern.may_match(signature(&key)));
+            prop_assert!(passes || !matches);
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! The key index: a signature of each record's key (`key_signature.rs`), in blocks that follow the log.
+//!
+//! An index that is sorted by key would change a page for each key in each commit. This one only grows at the end of a
+//! partition, by 8 bytes for each record, and a background task writes it, so commits of records do not touch it.
+//!
+//! Invariants:
+//! - A block has the id of its last record, and a signature for each id up to that one; gaps hold [`NO_KEY`].
+//! - A partition has no unindexed record before the end of its last block.
+//! - A block is deleted in the same commit as its last record.
+//!
+//! A search computes the signatures of the records after the last block from the log. So its result does not depend on
+//! how far the index is: after an upgrade, a crash or a recovery it is only slower until the task has caught up.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use sqlx::Row as _;
+use tokio_util::sync::CancellationToken;
+
+use super::{OFFSET_BITS, Shared, record_id};
+use crate::dsh::log::envelope::key_only;
+use crate::dsh::log::key_signature::{KeyPattern, NO_KEY, signature};
+use crate::line::writer::{Change, Refused, Unfinished};
+use crate::store::{Statement, StoreError, Value};
+
+/// Ids in a block. A search reads up to this many records of each partition from the log.
+const BLOCK_IDS: i64 = 1024;
+/// Blocks that one commit writes, and that one step of a search reads.
+const BATCH_BLOCKS: usize = 32;
+/// Longer key envelopes are read one by one, so that reading a block takes bounded memory.
+const SHORT_KEY_BYTES: usize = 2048;
+const SIGNATURE_BYTES: usize = size_of::<u64>();
+/// Interval between two checks for new records.
+const INTERVAL: Duration = Duration::from_secs(2);
+
+struct Block {
+    last: i64,
+    /// Little-endian.
+    signatures: Vec<u8>,
+}
+
+impl Block {
+    fn first(&self) -> i64 {
+        self.last + 1 - (self.signatures.len() / SIGNATURE_BYTES) as i64
+    }
+}
+
+/// Indexes new records for as long as the gateway runs. After a failure it waits for further records: a store that is
+/// full or damaged would only fail again.
+pub(super) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
+    while stop.run_until_cancelled(tokio::time::sleep(INTERVAL)).await.is_some() {
+        if !shared.has_new_records.swap(false, Ordering::AcqRel) {
+            continue;
+        }
+        match stop.run_until_cancelled(shared.index_new_records()).await {
+            None | Some(Ok(()) | Err(Unfinished::Write(Refused::Full | Refused::Stopping))) => {}
+            Some(Err(error)) => {
+                tracing::warn!(%error, cause = ?error, "the keys of stream records could not be indexed");
+            }
+        }
+    }
+}
+
+impl Shared {
+    /// Adds all blocks that are complete.
+    pub(super) async fn index_new_records(&self) -> Result<(), Unfinished> {
+        while self.index_batch().await? == BATCH_BLOCKS {}
+        Ok(())
+    }
+
+    /// Returns the number of blocks that it has added.
+    async fn index_batch(&self) -> Result<usize, Unfinished> {
+        let _deleting = self.deleting.lock().await;
+        // The first and the last unindexed record of each partition that has enough of them for a block.
+        let unindexed = sqlx::query_as(
+            "SELECT first, last FROM (
+               SELECT (SELECT min(id) FROM stream_record WHERE id < high
+                       AND id >= ifnull((SELECT max(id) + 1 FROM stream_key_index WHERE id >= low AND id < high), low)) AS first,
+                      (SELECT max(id) FROM stream_record WHERE id >= low AND id < high) AS last
+               FROM (SELECT id << ?1 AS low, (id + 1) << ?1 AS high FROM stream_partition
+                     WHERE stream IN (SELECT id FROM stream WHERE name IS NOT NULL)))
+             WHERE last - first + 1 >= ?2",
+        );
+        let unindexed: Vec<(i64, i64)> = unindexed.bind(OFFSET_BITS).bind(BLOCK_IDS).fetch_all(&self.store).await?;
+        let mut statements = Vec::new();
+        for (mut next, last) in unindexed {
+            let end = record_id((last >> OFFSET_BITS) + 1, 0);
+            while statements.len() < BATCH_BLOCKS && last - next + 1 >= BLOCK_IDS {
+                let Some(block) = self.compute_block(next..end).await? else { break };
+                next = block.last + 1;
+                statements.push(Statement {
+                    sql: "INSERT INTO stream_key_index(id, signatures) VALUES (?, ?)",
+                    values: vec![Value::Int(block.last), Value::Blob(block.signatures.into())],
+                });
+            }
+        }
+        let blocks = statements.len();
+        if blocks > 0 {
+            self.writer.commit(Change { statements, only_appends: true, ..Change::default() }).await?;
+        }
+        Ok(blocks)
+    }
+
+    /// Searches the start of a range of ids in one partition. Returns up to `max` ids of records that may match, and the
+    /// last id that was searched; `None` if the range has no records.
+    pub(super) async fn find_candidates(
+        &self,
+        ids: Range<i64>,
+        pattern: KeyPattern,
+        max: usize,
+    ) -> Result<Option<(Vec<i64>, i64)>, StoreError> {
+        let stored =
+            sqlx::query_as("SELECT id, signatures FROM stream_key_index WHERE id >= ? AND id < ? ORDER BY id LIMIT ?");
+        let stored = stored.bind(ids.start).bind(ids.end).bind(BATCH_BLOCKS as i64).fetch_all(&self.store).await?;
+        let mut blocks: Vec<_> = stored.into_iter().map(|(last, signatures)| Block { last, signatures }).collect();
+        if blocks.is_empty() {
+            blocks.extend(self.compute_block(ids.clone()).await?);
+        }
+        let mut candidates = Vec::new();
+        for block in &blocks {
+            for (id, signature) in (block.first()..).zip(block.signatures.as_chunks().0) {
+                if pattern.may_match(u64::from_le_bytes(*signature)) && id >= ids.start {
+                    candidates.push(id);
+                    if candidates.len() == max {
+                        return Ok(Some((candidates, id)));
+                    }
+                }
+            }
+        }
+        Ok(blocks.last().map(|block| (candidates, block.last)))
+    }
+
+    /// Computes the block that begins with the first record in a range of ids; `None` if there is no record.
+    async fn compute_block(&self, ids: Range<i64>) -> Result<Option<Block>, StoreError> {
+        // One row for all keys: handing over a row for each would take longer than writing the records did.
+        let row = sqlx::query(
+            "SELECT first, group_concat(id - first), group_concat(length(key)),
+                    unhex(group_concat(iif(length(key) > ?4, '', hex(key)), ''))
+             FROM (SELECT min(id) AS first FROM stream_record WHERE id >= ?1 AND id < ?2)
+             CROSS JOIN stream_record ON id >= first AND id < min(first + ?3, ?2)",
+        );
+        let row = row.bind(ids.start).bind(ids.end).bind(BLOCK_IDS).bind(SHORT_KEY_BYTES as i64);
+        let row = row.fetch_one(&self.store).await?;
+        let (Some(first), Some(positions), Some(lengths)) =
+            (row.try_get::<Option<i64>, _>(0)?, row.try_get::<Option<&str>, _>(1)?, row.try_get::<Option<&str>, _>(2)?)
+        else {
+            return Ok(None);
+        };
+        let mut short_keys = row.try_get::<Option<&[u8]>, _>(3)?.unwrap_or_default();
+        let of_envelope = |envelope: &[u8]| key_only(envelope).map_or(NO_KEY, |key| signature(&key));
+        let mut signatures = vec![NO_KEY; BLOCK_IDS as usize];
+        let mut count = 0;
+        for (position, length) in numbers(positions).into_iter().zip(numbers(lengths)) {
+            let found = if length > SHORT_KEY_BYTES {
+                let key =
+                    sqlx::query_scalar("SELECT key FROM stream_record WHERE id = ?").bind(first + position as i64);
+                key.fetch_optional(&self.store).await?.map(|key: Vec<u8>| of_envelope(&key))
+            } else {
+                short_keys.split_off(..length).map(of_envelope)
+            };
+            // Only a damaged table returns an id outside of the range.
+            if let Some(signature) = signatures.get_mut(position) {
+                *signature = found.unwrap_or(NO_KEY);
+                count = count.max(position + 1);
+            }
+        }
+        let signatures = signatures[..count].iter().flat_map(|signature| signature.to_le_bytes()).collect();
+        Ok((count > 0).then(|| Block { last: first + count as i64 - 1, signatures }))
+    }
+}
+
+fn numbers(list: &str) -> Vec<usize> {
+    list.split(',').map(|number| number.parse().unwrap_or(usize::MAX)).collect()
+}

@@ -1,0 +1,120 @@
+//! Several records in one request: a JSON array, or JSON Lines.
+
+use std::fmt;
+
+use hyper::HeaderMap;
+use hyper::header::CONTENT_TYPE;
+use serde::de::IgnoredAny;
+use serde_json::Deserializer;
+use serde_json::value::RawValue;
+
+use super::new_record;
+use crate::base::json::{Invalid, Limits, each_element};
+use crate::dsh::streams::NewRecord;
+
+const LINES_MEDIA_TYPES: [&str; 4] =
+    ["application/x-ndjson", "application/ndjson", "application/jsonl", "application/x-jsonlines"];
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Format {
+    Array,
+    /// Any whitespace may separate the objects, or none: `curl -d @FILE` removes line breaks, and `jq` adds some.
+    Lines,
+}
+
+impl Format {
+    /// `None` for a single record. The body decides where it can, since tools send media types of their own.
+    pub(super) fn of(headers: &HeaderMap, body: &[u8]) -> Option<Self> {
+        if body.trim_ascii_start().first()? == &b'[' {
+            return Some(Self::Array);
+        }
+        let media_type = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()?.split(';').next());
+        let is_declared =
+            LINES_MEDIA_TYPES.iter().any(|name| name.eq_ignore_ascii_case(media_type.unwrap_or("").trim()));
+        let mut values = Deserializer::from_slice(body).into_iter::<IgnoredAny>();
+        let has_second = matches!(values.next(), Some(Ok(_))) && values.next().is_some();
+        (is_declared || has_second).then_some(Self::Lines)
+    }
+}
+
+/// Where a record is in the body, for errors.
+#[derive(Clone, Copy)]
+pub(super) enum Location {
+    /// From 0.
+    Index(usize),
+    /// The line and the number of the record, both from 1. They differ if not each line has one record.
+    Line(usize, usize),
+}
+
+impl fmt::Display for Location {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Index(index) => write!(formatter, "records[{index}]"),
+            Self::Line(line, number) if line == number => write!(formatter, "line {line}"),
+            Self::Line(line, number) => write!(formatter, "line {line} (record {number})"),
+        }
+    }
+}
+
+impl Location {
+    fn blame(self, error: Invalid) -> Invalid {
+        match self {
+            Self::Index(_) => error.within(&self.to_string()),
+            Self::Line(..) => Invalid { field: self.to_string(), reason: error.to_string(), ..error },
+        }
+    }
+}
+
+pub(super) struct Bulk {
+    pub(super) format: Format,
+    pub(super) records: Vec<NewRecord>,
+    /// One for each record.
+    pub(super) locations: Vec<Location>,
+}
+
+impl Bulk {
+    pub(super) fn parse(format: Format, body: &[u8], limits: &Limits) -> Result<Self, Invalid> {
+        let text = str::from_utf8(body).map_err(|error| {
+            let line = 1 + line_breaks(&body[..error.valid_up_to()]);
+            Invalid::unreadable(&format!("line {line}"), "is not UTF-8; convert the text to that encoding")
+        })?;
+        let mut bulk = Self { format, records: Vec::new(), locations: Vec::new() };
+        match format {
+            Format::Array => {
+                serde_json::from_str::<IgnoredAny>(text).map_err(|error| Invalid::unreadable("", error.to_string()))?;
+                each_element(text, |raw| bulk.push(raw, Location::Index(bulk.records.len()), limits))?;
+            }
+            Format::Lines => bulk.push_lines(text, limits)?,
+        }
+        Ok(bulk)
+    }
+
+    fn push_lines(&mut self, text: &str, limits: &Limits) -> Result<(), Invalid> {
+        let mut values = Deserializer::from_str(text).into_iter::<&RawValue>();
+        let (mut line, mut counted) = (1, 0);
+        loop {
+            let start = text.len() - text[values.byte_offset()..].trim_ascii_start().len();
+            line += line_breaks(&text.as_bytes()[counted..start]);
+            counted = start;
+            let location = Location::Line(line, self.records.len() + 1);
+            let Some(value) = values.next() else { return Ok(()) };
+            let raw = value.map_err(|error| location.blame(Invalid::unreadable("", error.to_string())))?;
+            self.push(raw.get(), location, limits)?;
+        }
+    }
+
+    fn push(&mut self, raw: &str, location: Location, limits: &Limits) -> Result<(), Invalid> {
+        if self.records.len() == limits.elements {
+            let limit = limits.elements;
+            let reason = format!("a request can have at most {limit} records (limits.bulk_count); split it up");
+            return Err(Invalid::new("", reason));
+        }
+        self.records.push(new_record::parse(raw.as_bytes(), limits).map_err(|error| location.blame(error))?);
+        self.locations.push(location);
+        Ok(())
+    }
+}
+
+fn line_breaks(bytes: &[u8]) -> usize {
+    memchr::memchr_iter(b'\n', bytes).count()
+}

@@ -1,0 +1,50 @@
+//! The parameters that ask for a page of latest values.
+
+use std::borrow::Cow;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+
+use super::selection::{check_names, page_size};
+use crate::base::json::Invalid;
+use crate::dsh::live::{Cursor, check_key};
+use crate::http::request::parameter;
+
+pub(super) struct PageRequest {
+    pub(super) after: Option<Cursor>,
+    pub(super) max: usize,
+}
+
+impl PageRequest {
+    /// `None` if the request asks for all values at once.
+    pub(super) fn parse(query: &[(Cow<'_, str>, Cow<'_, str>)]) -> Result<Option<Self>, Invalid> {
+        let after = parameter(query, "after");
+        if after.is_none() && parameter(query, "max").is_none() {
+            return Ok(None);
+        }
+        check_names(query, &["key", "after", "max"])?;
+        let invalid = || Invalid::new("after", "is not a cursor; follow the address in `next` of the previous page");
+        let after = after.map(|text| decode(text).ok_or_else(invalid)).transpose()?;
+        Ok(Some(Self { after, max: page_size(query)? }))
+    }
+
+    pub(super) fn query(&self, filter: &str) -> String {
+        let mut query = form_urlencoded::Serializer::new(String::new());
+        query.append_pair("key", filter).append_pair("max", &self.max.to_string());
+        query.extend_pairs(self.after.as_ref().map(|cursor| ("after", encode(cursor)))).finish()
+    }
+}
+
+/// Base64, so that clients do not rely on the contents, and so that the longest key fits into a request line.
+fn encode(Cursor { wildcard_level, key }: &Cursor) -> String {
+    let level = wildcard_level.map(|level| level.to_string()).unwrap_or_default();
+    URL_SAFE_NO_PAD.encode(format!("{level}:{key}"))
+}
+
+fn decode(text: &str) -> Option<Cursor> {
+    let text = String::from_utf8(URL_SAFE_NO_PAD.decode(text).ok()?).ok()?;
+    let (level, key) = text.split_once(':')?;
+    check_key(key).ok()?;
+    let wildcard_level = if level.is_empty() { None } else { Some(level.parse().ok()?) };
+    Some(Cursor { wildcard_level, key: key.into() })
+}
