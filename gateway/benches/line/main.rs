@@ -2,8 +2,9 @@
 //!
 //! What is measured stands beside what it is compared with, in interleaved rounds; the table ends with each target and whether
 //! it was met. `-- --quick` takes a few minutes; `-- posts`, `-- plugins`, `-- filters`, `-- box`, `-- wear`, `-- footprint`,
-//! `-- scale`, `-- lists`, `-- devices`, `-- entities` and `-- queries` run one part; `BENCH_BACKLOG` sets the messages that wait at the restart
-//! (1,000,000). `-- soak` is run on its own: `BENCH_MINUTES` (10). So is `-- builds`, which compares binaries.
+//! `-- scale`, `-- lists`, `-- devices`, `-- entities`, `-- queries` and `-- streams` run one part; `BENCH_BACKLOG` sets the
+//! messages that wait at the restart (1,000,000). `-- soak` is run on its own: `BENCH_MINUTES` (10). So is `-- builds`, which
+//! compares binaries. `BENCH_BINARY` names a binary to measure instead of that of this build.
 //! `cargo bench --profile dist --bench line` measures the binary of the packages.
 
 mod builds;
@@ -33,6 +34,7 @@ mod scene;
 mod sink;
 mod soak;
 mod stats;
+mod streams;
 mod wear;
 
 use std::path::{Path, PathBuf};
@@ -72,6 +74,8 @@ struct Plan {
     inventory: [usize; 2],
     /// Measurements of the two histories whose lists are compared.
     measurements: [usize; 2],
+    /// Latest values of the two streams that are compared; their logs are compared at ten times as many records.
+    latest_values: [usize; 2],
     soak: Duration,
 }
 
@@ -89,6 +93,7 @@ enum Part {
     Devices,
     Entities,
     Queries,
+    Streams,
     Soak,
 }
 
@@ -110,12 +115,13 @@ impl Plan {
                 "devices" => parts.push(Part::Devices),
                 "entities" => parts.push(Part::Entities),
                 "queries" => parts.push(Part::Queries),
+                "streams" => parts.push(Part::Streams),
                 "soak" => parts.push(Part::Soak),
                 // Cargo adds `--bench`.
                 "--quick" | "--bench" => {}
                 other => {
                     bail!(
-                        "unknown argument {other:?}: --quick, posts, plugins, filters, box, wear, builds, footprint, scale, lists, devices, entities, queries, soak"
+                        "unknown argument {other:?}: --quick, posts, plugins, filters, box, wear, builds, footprint, scale, lists, devices, entities, queries, streams, soak"
                     )
                 }
             }
@@ -133,6 +139,7 @@ impl Plan {
                 Part::Devices,
                 Part::Entities,
                 Part::Queries,
+                Part::Streams,
             ];
         }
         let minutes: f64 = variable("BENCH_MINUTES")?.unwrap_or(10.0);
@@ -151,6 +158,7 @@ impl Plan {
             crowd: if quick { 100 } else { 1_000 },
             measurements: if quick { [10_000, 100_000] } else { [100_000, 1_000_000] },
             inventory: if quick { [1_000, 10_000] } else { [10_000, 100_000] },
+            latest_values: if quick { [1_000, 10_000] } else { [10_000, 100_000] },
             soak: Duration::from_secs_f64(minutes * 60.0),
         })
     }
@@ -173,6 +181,7 @@ impl Plan {
                 Part::Devices => devices::measure(self, report)?,
                 Part::Entities => entities::measure(self, report)?,
                 Part::Queries => entity_queries::measure(self, report)?,
+                Part::Streams => streams::measure(self, report)?,
                 Part::Soak => soak::measure(self, report)?,
             }
         }

@@ -1,6 +1,6 @@
 //! A consumer over MQTT that takes one message after the other.
 
-use std::io::{Read as _, Write as _};
+use std::io::{Read, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
@@ -31,37 +31,44 @@ impl MqttConsumer {
 
     /// Waits for a message and acknowledges it.
     pub(crate) fn take(&mut self) -> Result<()> {
-        let [kind] = self.read()?;
+        let (kind, packet) = read_packet(&mut self.0)?;
         ensure!(kind & 0xf0 == PUBLISH, "a packet of kind {kind:x} in place of a message");
-        let (mut length, mut shift) = (0, 0);
-        loop {
-            let [byte] = self.read()?;
-            length |= usize::from(byte & 0x7f) << shift;
-            shift += 7;
-            if byte & 0x80 == 0 {
-                break;
-            }
-        }
-        let mut packet = vec![0; length];
-        self.0.read_exact(&mut packet)?;
         let topic = usize::from(u16::from_be_bytes([packet[0], packet[1]]));
         Ok(self.0.write_all(&[&PUBACK, &packet[2 + topic..4 + topic]].concat())?)
     }
+}
 
-    fn read<const N: usize>(&mut self) -> Result<[u8; N]> {
-        let mut bytes = [0; N];
-        self.0.read_exact(&mut bytes)?;
-        Ok(bytes)
+/// The first byte of the next packet, and what follows its length.
+pub(crate) fn read_packet(stream: &mut impl Read) -> Result<(u8, Vec<u8>)> {
+    let mut next_byte = || {
+        let mut byte = [0];
+        stream.read_exact(&mut byte).map(|()| byte[0])
+    };
+    let (kind, mut length, mut shift) = (next_byte()?, 0, 0);
+    loop {
+        let byte = next_byte()?;
+        length |= usize::from(byte & 0x7f) << shift;
+        shift += 7;
+        if byte & 0x80 == 0 {
+            break;
+        }
     }
+    let mut packet = vec![0; length];
+    stream.read_exact(&mut packet)?;
+    Ok((kind, packet))
 }
 
 /// Opens an MQTT connection with this client id.
 pub(crate) fn log_in(to: SocketAddr, id: &str) -> Result<TcpStream> {
+    log_in_with(to, id, USER, PASSWORD)
+}
+
+pub(crate) fn log_in_with(to: SocketAddr, id: &str, user: &str, password: &str) -> Result<TcpStream> {
     let mut stream = TcpStream::connect_timeout(&to, PATIENCE)?;
     stream.set_nodelay(true)?;
     stream.set_read_timeout(Some(PATIENCE))?;
     let mut connect = MqttConnect::new(id.to_owned(), 0, false);
-    (connect.username, connect.password) = (Some(USER.to_owned()), Some(PASSWORD.into()));
+    (connect.username, connect.password) = (Some(user.to_owned()), Some(password.into()));
     stream.write_all(&connect.to_bytes().map_err(|error| anyhow!("{error:?}"))?)?;
     expect(&mut stream, CONNACK)?;
     Ok(stream)

@@ -1,0 +1,275 @@
+//! Streams at a tenth and at full size: latest values, the history of one key, and bulk writes.
+//!
+//! Data is written over MQTT, which every release supports, so `BENCH_BINARY` can name an older one.
+
+use std::io::{BufReader, Read as _, Write as _};
+use std::net::TcpStream;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, anyhow, ensure};
+use flowsdk::mqtt_serde::control_packet::MqttControlPacket as _;
+use flowsdk::mqtt_serde::mqttv3::publish::MqttPublish;
+use flowsdk::mqtt_serde::mqttv3::subscribe::{MqttSubscribe, SubscriptionTopic};
+use serde_json::{Value, json};
+
+use crate::Plan;
+use crate::gateway::{Gateway, USER};
+use crate::http::{Answer, Client, get, post};
+use crate::mqtt_consumer::{log_in_with, read_packet};
+use crate::report::{Report, Row, note};
+use crate::stats::median;
+
+const STREAM: &str = "/tidegate/v1/streams/s";
+const SETTINGS: [(&str, &str); 3] = [
+    ("TIDEGATE_MQTT__ADDR", "127.0.0.1:0"),
+    ("TIDEGATE_DSH__MESSAGES_PER_SECOND", "1000000"),
+    ("TIDEGATE_DSH__LATEST_BYTES", "1073741824"),
+];
+const PAYLOAD: [u8; 64] = [b'x'; 64];
+/// Values in a page, records in a bulk request, and publications in one write to the socket.
+const BATCH: usize = 1_000;
+const PUBACK_BYTES: usize = 4;
+/// The gateway counts as idle after it has used next to no CPU for this long. Its background tasks run more often.
+const QUIET: Duration = Duration::from_millis(2_500);
+const QUIET_CPU: Duration = Duration::from_millis(50);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// A name, a unit, and the value; `None` if the binary lacks the feature.
+type Metric = (&'static str, &'static str, Option<f64>);
+
+pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
+    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?;
+    let data = |name: &str, count: usize| folder.path().join(format!("{name}-{count}"));
+    let values = plan.latest_values;
+    compare(report, "values", values, |count| latest_values(plan, &data("values", count), count))?;
+    compare(report, "records", values.map(|count| 10 * count), |count| records(plan, &data("records", count), count))?;
+    posts(plan, &data("posts", 0), report)
+}
+
+/// Measures both sizes, and adds a row for each metric.
+fn compare(
+    report: &mut Report,
+    noun: &str,
+    [small, large]: [usize; 2],
+    measure: impl Fn(usize) -> Result<Vec<Metric>>,
+) -> Result<()> {
+    note(&format!("streams: {small} and {large} {noun}"));
+    for ((name, unit, tenth), (_, _, full)) in measure(small)?.into_iter().zip(measure(large)?) {
+        report.add(Row {
+            figure: format!("streams, {large} {noun}: {name}"),
+            measured: text(full, unit),
+            beside: format!("{small} {noun}: {}", text(tenth, unit)),
+            ratios: full.zip(tenth).map(|(full, tenth)| full / tenth).into_iter().collect(),
+            target: None,
+        });
+    }
+    Ok(())
+}
+
+fn text(value: Option<f64>, unit: &str) -> String {
+    value.map_or("missing".to_owned(), |value| format!("{value:.*} {unit}", usize::from(value < 100.0)))
+}
+
+fn latest_values(plan: &Plan, data: &Path, count: usize) -> Result<Vec<Metric>> {
+    let (gateway, token) = start(data)?;
+    // A first start also creates the database and hashes a password.
+    gateway.stop()?;
+    let gateway = Gateway::start_with(data, &SETTINGS)?;
+    let empty = gateway.process.memory()?.anonymous;
+    let per_value =
+        |gateway: &Gateway| Ok::<_, anyhow::Error>((gateway.process.memory()?.anonymous - empty) * 1e6 / count as f64);
+    publish(&gateway, &token, 0..2, true)?;
+    let has_pages = read(&mut Client::connect(gateway.http)?, &format!("{STREAM}/latest?max=1"))?["more"] == true;
+    publish(&gateway, &token, 2..count, true)?;
+    wait_until_idle(&gateway)?;
+    let written = per_value(&gateway)?;
+    gateway.stop()?;
+    let gateway = Gateway::start_with(data, &SETTINGS)?;
+    let restarted = per_value(&gateway)?;
+    let mut client = Client::connect(gateway.http)?;
+    let counted = read(&mut client, STREAM)?["latest"]["bytes"].as_f64().map(|bytes| bytes / count as f64);
+    let page =
+        has_pages.then(|| walk(&mut client, &format!("{STREAM}/latest?max={BATCH}"), "values", count)).transpose()?;
+    let subscribe = (0..plan.rounds).map(|_| subscribe(&gateway, &token, count)).collect::<Result<Vec<_>>>()?;
+    Ok(vec![
+        ("memory per value, after writing", "B", Some(written)),
+        ("memory per value, after a restart", "B", Some(restarted)),
+        ("counted per value", "B", counted),
+        ("restart", "ms", Some(gateway.ready_after.as_secs_f64() * 1e3)),
+        ("a page of 1000", "ms", page.map(median)),
+        ("subscribe to #", "ms", Some(median(subscribe))),
+    ])
+}
+
+fn records(plan: &Plan, data: &Path, count: usize) -> Result<Vec<Metric>> {
+    let (gateway, token) = start(data)?;
+    let (began, cpu, disk) = (Instant::now(), gateway.process.cpu(), gateway.process.written()?);
+    publish(&gateway, &token, 0..count, false)?;
+    let took = began.elapsed();
+    // Indexing is part of what a write costs.
+    wait_until_idle(&gateway)?;
+    let (cpu, disk) = (gateway.process.cpu().saturating_sub(cpu), gateway.process.written()? - disk);
+    let mut client = Client::connect(gateway.http)?;
+    let mut search = |key: &str| -> Result<(f64, f64)> {
+        let mut rounds: Vec<Vec<f64>> = Vec::new();
+        // A binary without an index takes long enough for one round.
+        while rounds.len() < plan.rounds && rounds.last().is_none_or(|requests| requests.len() < 3) {
+            rounds.push(walk(&mut client, &format!("{STREAM}/records?key={key}"), "records", 1)?);
+        }
+        Ok((median(rounds.iter().map(|requests| requests.iter().sum())), rounds[0].len() as f64))
+    };
+    let key = topic(count - 1);
+    let ((exact, requests), (filter, _)) = (search(&key)?, search(&key.replace("temp", "%23"))?);
+    Ok(vec![
+        ("write over MQTT", "ms", Some(took.as_secs_f64() * 1e3)),
+        ("write over MQTT, CPU", "ms", Some(cpu.as_secs_f64() * 1e3)),
+        ("written to the disk per record", "B", Some(disk as f64 / count as f64)),
+        ("?key= of one record", "ms", Some(exact)),
+        ("?key= of one record, requests", "", Some(requests)),
+        ("?key=site/device/# of one record", "ms", Some(filter)),
+    ])
+}
+
+/// Records per second on one connection, in bulk and one by one.
+fn posts(plan: &Plan, data: &Path, report: &mut Report) -> Result<()> {
+    let (gateway, _) = start(data)?;
+    let mut client = Client::connect(gateway.http)?;
+    let payload = String::from_utf8_lossy(&PAYLOAD);
+    let record = |number| json!({"key": topic(number), "payload": payload, "qos": 1});
+    let mut rate = |body: Value, records: usize| -> Result<Option<f64>> {
+        let request = post(USER, &format!("{STREAM}/records"), "", &body.to_string());
+        let (began, mut stored) = (Instant::now(), 0);
+        while began.elapsed() < plan.round {
+            match exchange(&mut client, &request)? {
+                (400, _) if body.is_array() && stored == 0 => return Ok(None),
+                (status, text) => ensure!(status == 201, "{status}: {text}"),
+            }
+            stored += records;
+        }
+        Ok(Some(stored as f64 / began.elapsed().as_secs_f64()))
+    };
+    let (mut single, mut bulk) = (Vec::new(), Vec::new());
+    for _ in 0..plan.rounds {
+        single.extend(rate(record(0), 1)?);
+        bulk.extend(rate((0..BATCH).map(record).collect(), BATCH)?);
+    }
+    report.add(Row {
+        figure: format!("streams: POSTs of {BATCH} records"),
+        ratios: bulk.iter().zip(&single).map(|(bulk, single)| bulk / single).collect(),
+        measured: text((!bulk.is_empty()).then(|| median(bulk)), "records/s"),
+        beside: format!("one by one: {}", text(Some(median(single)), "records/s")),
+        target: None,
+    });
+    Ok(())
+}
+
+fn topic(number: usize) -> String {
+    format!("site{}/dev{}/temp", number % 10, number / 10)
+}
+
+/// A gateway with the stream, and an MQTT token for all of it.
+fn start(data: &Path) -> Result<(Gateway, String)> {
+    let gateway = Gateway::start_with(data, &SETTINGS)?;
+    let mut client = Client::connect(gateway.http)?;
+    let acl = ["publish", "subscribe"].map(|action| json!({"action": action, "stream": "s", "topic": "#"}));
+    for (path, body) in [
+        (STREAM, json!({"retention": {"bytes": 1_u64 << 30}})),
+        ("/tidegate/v1/api-clients/plant", json!({"acl": acl})),
+    ] {
+        succeed(&mut client, &post(USER, path, "", &body.to_string()).replacen("POST", "PUT", 1))?;
+    }
+    let key = client.create("/tidegate/v1/api-clients/plant/key", &json!({}))?;
+    let mut token = |path: &str, header: String, body: Value| {
+        let body = body.to_string();
+        let head =
+            format!("POST {path} HTTP/1.1\r\nHost: tidegate.local\r\n{header}\r\nContent-Length: {}", body.len());
+        succeed(&mut client, &format!("{head}\r\n\r\n{body}"))
+    };
+    let key = key["apikey"].as_str().context("no API key")?;
+    let rest = token("/auth/v0/token", format!("apikey: {key}"), json!({"tenant": "plant"}))?;
+    let request = json!({"tenant": "plant", "id": "bench"});
+    Ok((gateway, token("/datastreams/v0/mqtt/token", format!("Authorization: Bearer {rest}"), request)?))
+}
+
+fn exchange(client: &mut Client, request: &str) -> Result<(u16, String)> {
+    let answer = client.exchange(request.as_bytes())?;
+    let Answer { status, body } = Answer::parse(&answer)?.context("incomplete answer")?;
+    Ok((status, String::from_utf8_lossy(&answer[body]).into_owned()))
+}
+
+fn succeed(client: &mut Client, request: &str) -> Result<String> {
+    let (status, body) = exchange(client, request)?;
+    ensure!(matches!(status, 200 | 201), "{}: {status} {body}", request.lines().next().unwrap_or_default());
+    Ok(body)
+}
+
+fn read(client: &mut Client, path: &str) -> Result<Value> {
+    Ok(serde_json::from_str(&succeed(client, &get(USER, path))?)?)
+}
+
+/// Reads all pages of a list that has `count` items in `field`. Returns the milliseconds of each request.
+fn walk(client: &mut Client, path: &str, field: &str, count: usize) -> Result<Vec<f64>> {
+    let (mut request, mut times, mut found) = (get(USER, path), Vec::new(), 0);
+    loop {
+        let began = Instant::now();
+        let body = succeed(client, &request)?;
+        times.push(began.elapsed().as_secs_f64() * 1e3);
+        let page: Value = serde_json::from_str(&body)?;
+        found += page[field].as_array().context("no list")?.len();
+        if page["more"] != true {
+            ensure!(found == count, "{path}: {found} {field} instead of {count}");
+            return Ok(times);
+        }
+        let next = page["next"].as_str().and_then(|next| Some(&next[next.find(STREAM)?..]));
+        request = get(USER, next.context("no address of the next page")?);
+    }
+}
+
+fn connect(gateway: &Gateway, token: &str) -> Result<TcpStream> {
+    log_in_with(gateway.mqtt.context("the gateway has no MQTT listener")?, "bench", "bench", token)
+}
+
+/// Publishes to these topics at QoS 1, with up to two batches in flight.
+fn publish(gateway: &Gateway, token: &str, numbers: std::ops::Range<usize>, retain: bool) -> Result<()> {
+    let (mut stream, mut packets, mut in_flight) = (connect(gateway, token)?, Vec::new(), 0);
+    for first in numbers.clone().step_by(BATCH) {
+        let batch = first..numbers.end.min(first + BATCH);
+        packets.clear();
+        for number in batch.clone() {
+            let (topic, id) = (format!("/tt/s/{}", topic(number)), u16::try_from(number % (2 * BATCH) + 1)?);
+            let packet = MqttPublish::new(topic, 1, PAYLOAD.to_vec(), Some(id), retain, false).to_bytes();
+            packets.extend(packet.map_err(|error| anyhow!("{error:?}"))?);
+        }
+        stream.write_all(&packets)?;
+        stream.read_exact(&mut vec![0; in_flight * PUBACK_BYTES])?;
+        in_flight = batch.len();
+    }
+    Ok(stream.read_exact(&mut vec![0; in_flight * PUBACK_BYTES])?)
+}
+
+/// Milliseconds from SUBSCRIBE until the last latest value has arrived.
+fn subscribe(gateway: &Gateway, token: &str, count: usize) -> Result<f64> {
+    let mut stream = connect(gateway, token)?;
+    let request = MqttSubscribe::new(1, vec![SubscriptionTopic { topic_filter: "/tt/s/#".to_owned(), qos: 0 }]);
+    let began = Instant::now();
+    stream.write_all(&request.to_bytes().map_err(|error| anyhow!("{error:?}"))?)?;
+    let mut stream = BufReader::with_capacity(1 << 16, stream);
+    // The SUBACK, and the values.
+    for _ in 0..=count {
+        read_packet(&mut stream)?;
+    }
+    Ok(began.elapsed().as_secs_f64() * 1e3)
+}
+
+fn wait_until_idle(gateway: &Gateway) -> Result<()> {
+    let deadline = Instant::now() + IDLE_TIMEOUT;
+    loop {
+        let before = gateway.process.cpu();
+        std::thread::sleep(QUIET);
+        if gateway.process.cpu().saturating_sub(before) < QUIET_CPU {
+            return Ok(());
+        }
+        ensure!(Instant::now() < deadline, "the gateway is still busy after {IDLE_TIMEOUT:?}");
+    }
+}
