@@ -43,3 +43,95 @@ async fn a_subscriber_to_entities_hears_of_devices_of_other_protocols() {
     })
     .await;
 }
+
+/// A device, with a subscriber to its position.
+struct Tracker {
+    gateway: Gateway,
+    endpoint: Endpoint,
+    id: String,
+}
+
+impl Tracker {
+    async fn start() -> Self {
+        let watch = json!({"entities": [{"type": "ManagedObject"}], "watchedAttributes": ["location"]});
+        let (gateway, endpoint) = scene("[ngsi]\nmirror = true", &watch).await;
+        let id = gateway.device("tracker").await;
+        Self { gateway, endpoint, id }
+    }
+
+    async fn update(&self, fields: Value) {
+        self.gateway.put(&format!("/inventory/managedObjects/{}", self.id), &fields).await.expect(200);
+    }
+
+    /// Posts an event or an alarm.
+    async fn report(&self, path: &str, age_seconds: i64, fields: Value) {
+        let time = jiff::Timestamp::now() - jiff::SignedDuration::from_secs(age_seconds);
+        let report = json!({"source": {"id": self.id}, "type": "moved", "text": "new", "time": format!("{time:.3}")});
+        self.gateway.post(path, &laid_over(report, &fields)).await.expect(201);
+    }
+
+    /// The latitudes that the subscriber got since the last call.
+    async fn moves(&mut self) -> Vec<Value> {
+        queued(&self.gateway, 0).await;
+        let latitude = |body: Value| body["data"][0]["location"]["value"]["coordinates"][1].clone();
+        self.endpoint.rest().iter().map(|pushed| latitude(pushed.json())).collect()
+    }
+
+    async fn entity(&self) -> Value {
+        queued(&self.gateway, 0).await;
+        self.gateway.get(&format!("{ENTITIES}/urn:ngsi-ld:ManagedObject:{}", self.id)).await.expect(200).json()
+    }
+}
+
+const EVENTS: &str = "/event/events";
+
+fn at(latitude: u32) -> Value {
+    json!({"c8y_Position": {"lat": latitude, "lng": 11}})
+}
+
+#[tokio::test]
+async fn an_unrelated_change_of_a_device_does_not_bring_back_its_old_position() {
+    let mut tracker = Tracker::start().await;
+    tracker.update(at(52)).await;
+    tracker.report(EVENTS, 0, at(48)).await;
+    tracker.report("/alarm/alarms", 0, json!({"type": "lowBattery", "severity": "MAJOR"})).await;
+    assert_eq!(tracker.moves().await, [52, 48]);
+    tracker.gateway.restart().await;
+    tracker.update(json!({"name": "renamed"})).await;
+    assert_eq!(tracker.entity().await["name"]["value"], "renamed");
+    tracker.update(at(53)).await;
+    assert_eq!(tracker.moves().await, [53]);
+
+    tracker.gateway.delete(&format!("/inventory/managedObjects/{}", tracker.id)).await.expect(204);
+    queued(&tracker.gateway, 0).await;
+    let mut database = tracker.gateway.database().await;
+    let rows: i64 = sqlx::query_scalar("SELECT count(*) FROM ngsi_mirror").fetch_one(&mut database).await.unwrap();
+    assert_eq!(rows, 0);
+}
+
+#[tokio::test]
+async fn a_late_position_does_not_replace_a_newer_one() {
+    let mut tracker = Tracker::start().await;
+    tracker.update(at(52)).await;
+    tracker.report(EVENTS, 600, at(40)).await;
+    assert_eq!(tracker.moves().await, [52]);
+    // Template 402 of SmartREST sends an event, and then updates the device.
+    for (age_seconds, latitude) in [(0, 48), (300, 41)] {
+        tracker.report(EVENTS, age_seconds, at(latitude)).await;
+        tracker.update(at(latitude)).await;
+    }
+    assert_eq!(tracker.moves().await, [48]);
+    assert!(tracker.entity().await["location"]["observedAt"].is_string());
+}
+
+#[tokio::test]
+async fn unchanged_fields_of_a_device_do_not_replace_newer_values() {
+    let tracker = Tracker::start().await;
+    tracker.update(json!({"door": "old", "note": "old"})).await;
+    tracker.report(EVENTS, 0, json!({"type": "door"})).await;
+    let attributes = format!("{ENTITIES}/{}/attrs", tracker.entity().await["id"].as_str().unwrap());
+    patch(&tracker.gateway, &attributes, &json!({"note": {"type": "Property", "value": "new"}})).await.expect(204);
+    tracker.update(json!({"name": "new"})).await;
+    let entity = tracker.entity().await;
+    assert_eq!(["door", "note", "name"].map(|name| entity[name]["value"].clone()), ["new"; 3]);
+}

@@ -38,6 +38,7 @@ const FILES: [(&str, &str); 23] = files![
     "0022_deferred_indexes",
     "0023_key_index",
     "0024_entity_counts",
+    "0025_mirror_history",
 ];
 
 pub(crate) static MIGRATIONS: LazyLock<Migrator> =
@@ -95,5 +96,6 @@ mod tests {
         (22, "0daf0d4ab921"),
         (23, "e8d95ceeb26c"),
         (24, "3175adebc017"),
+        (25, "3d11b005d0c0"),
     ];
 }

@@ -1,5 +1,6 @@
 //! What devices report over the gateway's other APIs, as entities: a durable consumer of everything, whose endpoint are the entities.
 
+mod history;
 mod reports;
 
 use std::collections::HashMap;
@@ -11,6 +12,7 @@ use futures_util::future::BoxFuture;
 use sqlx::Row as _;
 use tokio::sync::{mpsc, oneshot};
 
+use self::history::History;
 use self::reports::{Report, of_object, read};
 use super::App;
 use super::entities::{Changed, Stored, prepare, settle};
@@ -117,7 +119,7 @@ async fn run(app: Arc<App>, mut waiting: mpsc::UnboundedReceiver<Sent>, is_new: 
 
 /// Makes entities of all managed objects, or of those that have none.
 async fn fill(app: &App, all: bool) -> Result<(), Error> {
-    let sql = "SELECT id, tenant, body FROM managed_object WHERE id > ? AND (? OR NOT EXISTS
+    let sql = "SELECT id, tenant, body, updated FROM managed_object WHERE id > ? AND (? OR NOT EXISTS
                  (SELECT 1 FROM ngsi_entity WHERE tenant = managed_object.tenant AND name = ? || managed_object.id))
                ORDER BY id LIMIT ?";
     let (mut after, mut count) = (0_i64, 0);
@@ -126,8 +128,8 @@ async fn fill(app: &App, all: bool) -> Result<(), Error> {
         let mut reports = Vec::with_capacity(rows.len());
         for row in &rows {
             after = row.try_get(0)?;
-            let body = String::from_utf8_lossy(row.try_get(2)?);
-            reports.extend(of_object(row.try_get::<&str, _>(1)?, &after.to_string(), &format!("{{{body}}}")));
+            let body = format!("{{{}}}", String::from_utf8_lossy(row.try_get(2)?));
+            reports.extend(of_object(row.try_get::<&str, _>(1)?, &after.to_string(), &body, Some(row.try_get(3)?)));
         }
         for part in reports.chunk_by(|one, next| one.tenant == next.tenant) {
             carry_out(app, part).await?;
@@ -144,11 +146,14 @@ async fn fill(app: &App, all: bool) -> Result<(), Error> {
 
 /// What the managed object of a report says of itself.
 async fn object(app: &App, report: &Report) -> Result<Option<Report>, Error> {
-    let id = report.entity.strip_prefix(ID).unwrap_or_default();
-    let sql = "SELECT body FROM managed_object WHERE id = ? AND tenant = ?";
-    let body = sqlx::query_scalar(sql).bind(id.parse::<i64>().ok()).bind(report.tenant.as_str());
-    let body: Option<Vec<u8>> = body.fetch_optional(&app.store).await?;
-    Ok(body.and_then(|body| of_object(report.tenant.as_str(), id, &format!("{{{}}}", String::from_utf8_lossy(&body)))))
+    let Some(id) = report.object() else { return Ok(None) };
+    let sql = "SELECT body, updated FROM managed_object WHERE id = ? AND tenant = ?";
+    let query = sqlx::query_as(sql).bind(id).bind(report.tenant.as_str());
+    let row: Option<(Vec<u8>, i64)> = query.fetch_optional(&app.store).await?;
+    Ok(row.and_then(|(body, updated_ms)| {
+        let body = format!("{{{}}}", String::from_utf8_lossy(&body));
+        of_object(report.tenant.as_str(), &id.to_string(), &body, Some(updated_ms))
+    }))
 }
 
 /// Carries out reports of one tenant in their order, each with notifications of its own.
@@ -157,21 +162,37 @@ async fn carry_out(app: &App, reports: &[Report]) -> Result<(), Error> {
     let _held = app.entities.lock(tenant, reports.iter().map(|report| &*report.entity)).await;
     let mut throttled = Vec::new();
     let (mut requests, mut stored) = (Vec::new(), HashMap::<&str, (Option<Stored>, usize)>::new());
+    // The histories that this batch has changed, which are not in the database yet.
+    let mut histories = HashMap::<i64, History>::new();
     for report in reports {
+        let Some(id) = report.object() else { continue };
         let before = match stored.get(&*report.entity) {
             Some((known, _)) => known.clone(),
             None => app.entities.get(tenant, &report.entity).await?,
         };
         let now_ms = app.clock.now_ms();
+        let mut history = History::default();
+        if before.as_ref().is_some_and(|before| report.needs_history(&before.entity)) {
+            history = match histories.get(&id) {
+                Some(history) => history.clone(),
+                None => History::load(&app.store, id).await?,
+            };
+        }
+        let old_history = history.clone();
         // Whoever reports for the first time says what it is, too.
         let object = if before.is_none() && !report.is_whole() { object(app, report).await? } else { None };
-        let object = object.and_then(|object| object.applied(None, now_ms).transpose()).transpose()?;
+        let object = object.and_then(|object| object.applied(None, &mut history, now_ms).transpose()).transpose()?;
         let old = before.as_ref().map(|stored| &*stored.entity).or(object.as_ref());
-        let after = report.applied(old, now_ms)?;
-        if before.as_ref().map(|stored| &*stored.entity) == after.as_ref() {
+        let after = report.applied(old, &mut history, now_ms)?;
+        let has_new_history = history != old_history;
+        if before.as_ref().map(|stored| &*stored.entity) == after.as_ref() && !has_new_history {
             continue;
         }
-        let prepared = prepare(app, tenant, vec![Changed { before, after }]).await?;
+        let mut prepared = prepare(app, tenant, vec![Changed { before, after }]).await?;
+        if has_new_history {
+            prepared.request.change.statements.push(history.statement(id));
+            histories.insert(id, history);
+        }
         requests.push(prepared.request);
         throttled.push(prepared.throttled);
         stored.extend(prepared.kept.into_iter().map(|kept| (&*report.entity, (kept.stored, kept.bytes))));

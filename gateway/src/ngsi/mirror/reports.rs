@@ -4,6 +4,7 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 
+use super::history::History;
 use crate::base::frame::Notification;
 use crate::base::json::{self, Invalid, Limits, Members, string};
 use crate::base::message::{Action, Tenant};
@@ -11,7 +12,7 @@ use crate::base::time;
 use crate::ngsi::context::Context;
 use crate::ngsi::entity::changing::{Existing, create};
 use crate::ngsi::entity::reading::{Fragment, NewAttribute, NewInstance};
-use crate::ngsi::entity::{Attribute, Entity, Json, Kind};
+use crate::ngsi::entity::{Entity, Instance, Json, Kind};
 use crate::ngsi::query::geometry;
 use crate::ngsi::visibility::MIRRORED_ID as ID;
 
@@ -99,6 +100,8 @@ pub(super) struct Report {
     /// Its URI.
     pub(super) entity: Box<str>,
     is_whole: bool,
+    /// By the gateway's clock: `lastUpdated` of a managed object, or `creationTime` of an event.
+    stored_ms: Option<i64>,
     /// `None`: it is gone.
     says: Option<Fragment>,
 }
@@ -109,12 +112,47 @@ impl Report {
         self.is_whole
     }
 
-    /// The entity that follows from it. What was observed before what is known changes nothing.
-    pub(super) fn applied(&self, before: Option<&Entity>, now_ms: i64) -> Result<Option<Entity>, Invalid> {
-        let Some(says) = &self.says else { return Ok(None) };
-        let Some(before) = before else { return create(says, now_ms).map(Some) };
-        let mut says = says.clone();
-        says.attributes.retain(|new| !before.attribute(&new.name).is_some_and(|known| is_older(new, known, now_ms)));
+    /// The id of the managed object.
+    pub(super) fn object(&self) -> Option<i64> {
+        self.entity.strip_prefix(ID)?.parse().ok()
+    }
+
+    /// Whether [`Report::applied`] needs the object's history. Ordinary measurements do not, which saves a read.
+    pub(super) fn needs_history(&self, before: &Entity) -> bool {
+        let has_no_time = |new| known(before, new).is_some_and(|known| observed_ms(known).is_none());
+        let mut attributes = self.says.iter().flat_map(|says| &says.attributes);
+        self.is_whole || attributes.any(|new| is_position(new) || has_no_time(new))
+    }
+
+    /// The entity that follows from it. An older value never replaces a newer one.
+    pub(super) fn applied(
+        &self,
+        before: Option<&Entity>,
+        history: &mut History,
+        now_ms: i64,
+    ) -> Result<Option<Entity>, Invalid> {
+        let Some(all) = &self.says else { return Ok(None) };
+        let mut says = all.clone();
+        if self.is_whole {
+            let fields = all.attributes.iter().filter_map(|new| Some((&*new.name, value(new)?)));
+            let changed = history.record_version(fields, self.stored_ms.unwrap_or(now_ms), now_ms);
+            // A value that an event has already brought keeps its `observedAt`.
+            let is_known = |new: &NewAttribute| {
+                before.and_then(|before| known(before, new)).is_some_and(|known| Some(&known.value) == value(new))
+            };
+            says.attributes.retain(|new| changed.contains(&&*new.name) && !is_known(new));
+        } else if let Some(before) = before {
+            says.attributes.retain(|new| {
+                let is_late = is_older(new, before, history, now_ms);
+                if let (true, Some(position), Some(arrived_ms)) =
+                    (is_late && is_position(new), value(new), self.stored_ms)
+                {
+                    history.record_late_position(position, arrived_ms);
+                }
+                !is_late
+            });
+        }
+        let Some(before) = before else { return create(all, now_ms).map(Some) };
         let mut entity = before.clone();
         entity.add(&says, Existing::Replaced, now_ms)?;
         if entity != *before {
@@ -124,16 +162,40 @@ impl Report {
     }
 }
 
-/// What is known from the future is no reason: a clock was wrong.
-fn is_older(new: &NewAttribute, known: &Attribute, now_ms: i64) -> bool {
-    let time = |value: Option<&Json>| value.and_then(|value| time::parse(value.texts().first()?).ok());
+/// Whether an observation is older than the entity's value. A value from the future does not count: a clock was wrong.
+fn is_older(new: &NewAttribute, entity: &Entity, history: &History, now_ms: i64) -> bool {
     let observed = |instance: &NewInstance| {
         let (_, value) = instance.details.iter().find(|(name, _)| &**name == "observedAt")?;
-        time(value.as_ref())
+        time_ms(value.as_ref()?)
     };
-    let new = new.instances.first().and_then(observed);
-    let known = known.instance(None).and_then(|known| time(known.detail("observedAt")));
-    new.zip(known).is_some_and(|(new, known)| new < known && known <= now_ms + CLOCKS_MS)
+    let new_ms = new.instances.first().and_then(observed);
+    let known_ms = known(entity, new).and_then(|known| observed_ms(known).or_else(|| history.changed_ms(&new.name)));
+    new_ms.zip(known_ms).is_some_and(|(new_ms, known_ms)| new_ms < known_ms && known_ms <= now_ms + CLOCKS_MS)
+}
+
+/// The instance of the entity that `new` would replace.
+fn known<'a>(entity: &'a Entity, new: &NewAttribute) -> Option<&'a Instance> {
+    entity.attribute(&new.name)?.instance(None)
+}
+
+fn value(attribute: &NewAttribute) -> Option<&Json> {
+    attribute.instances.first()?.value.as_ref()
+}
+
+fn is_position(attribute: &NewAttribute) -> bool {
+    attribute.instances.iter().any(|instance| instance.kind == Some(Kind::GeoProperty))
+}
+
+fn observed_ms(instance: &Instance) -> Option<i64> {
+    time_ms(instance.detail("observedAt")?)
+}
+
+fn time_ms(value: &Json) -> Option<i64> {
+    time::parse(value.texts().first()?).ok()
+}
+
+fn time_field(members: &Members<'_>, name: &str) -> Option<i64> {
+    time::parse(&string(members.get(name)?, name).ok()?).ok()
 }
 
 /// What a stored notification says. `None`: nothing of an entity.
@@ -145,30 +207,30 @@ pub(super) fn read(stored: &Bytes) -> Option<Report> {
     let body = str::from_utf8(&body).ok()?;
     match api {
         "managedobjects" if is_deletion => {
-            Some(Report { tenant: tenant.into(), entity: format!("{ID}{source}").into(), is_whole: true, says: None })
+            Some(Report { is_whole: true, says: None, ..report(tenant, source, None, Vec::new()) })
         }
-        "managedobjects" => of_object(tenant, source, body),
+        "managedobjects" => of_object(tenant, source, body, None),
         "measurements" | "events" | "alarms" if !is_deletion => {
             let members = members(body)?;
-            let time = string(members.get("time")?, "time").ok()?;
-            let observed = Json::text(&time::text(time::parse(&time).ok()?));
+            let observed = Json::text(&time::text(time_field(&members, "time")?));
+            let stored_ms = time_field(&members, "creationTime").filter(|_| api == "events");
             let attributes = if api == "measurements" { series(&members) } else { happening(&members, api) };
             let observed_at = |attribute: NewAttribute| observed_at(attribute, &observed);
             let attributes: Vec<_> = attributes.into_iter().map(observed_at).collect();
-            (!attributes.is_empty()).then(|| report(tenant, source, None, attributes))
+            (!attributes.is_empty()).then(|| Report { stored_ms, ..report(tenant, source, None, attributes) })
         }
         _ => None,
     }
 }
 
-/// What a managed object says of itself.
-pub(super) fn of_object(tenant: &str, id: &str, body: &str) -> Option<Report> {
+/// What a managed object says of itself. A row of the database has `updated_ms` beside the body.
+pub(super) fn of_object(tenant: &str, id: &str, body: &str, updated_ms: Option<i64>) -> Option<Report> {
     let members = members(body)?;
     let own = members.iter().filter(|member| !NO_ATTRIBUTES.contains(&&*member.name) && member.raw != "null");
     let attributes = own.map(|member| attribute(&member.name, Kind::Property, Json::new(member.raw)));
     let kind = members.get("type").and_then(|raw| string(raw, "type").ok());
     let report = report(tenant, id, kind.as_deref(), attributes.chain(position(&members)).collect());
-    Some(Report { is_whole: true, ..report })
+    Some(Report { is_whole: true, stored_ms: updated_ms.or_else(|| time_field(&members, "lastUpdated")), ..report })
 }
 
 fn report(tenant: &str, source: &str, kind: Option<&str>, attributes: Vec<NewAttribute>) -> Report {
@@ -182,7 +244,7 @@ fn report(tenant: &str, source: &str, kind: Option<&str>, attributes: Vec<NewAtt
         unique.push(attribute);
     }
     let says = Fragment { id: Some(id.clone()), types, scopes: None, attributes: unique };
-    Report { tenant: tenant.into(), entity: id, is_whole: false, says: Some(says) }
+    Report { tenant: tenant.into(), entity: id, is_whole: false, stored_ms: None, says: Some(says) }
 }
 
 fn members(body: &str) -> Option<Members<'_>> {
@@ -294,7 +356,7 @@ mod tests {
         for (api, body) in [("managedobjects", object), ("measurements", measurement), ("alarms", alarm)] {
             let report = report(api, Action::Create, &body).unwrap();
             assert_eq!(report.tenant.as_str(), "t1");
-            entity = report.applied(entity.as_ref(), 1).unwrap();
+            entity = report.applied(entity.as_ref(), &mut History::default(), 1).unwrap();
         }
         let at = "2026-12-01T09:00:00.000Z";
         let wanted = json!({
@@ -317,7 +379,7 @@ mod tests {
     #[test]
     fn of_names_that_become_one_the_last_counts() {
         let report = report("managedobjects", Action::Create, &json!({"c8y.Level": 1, "c8y_Level": 2})).unwrap();
-        let shown = shown(&report.applied(None, 1).unwrap().unwrap());
+        let shown = shown(&report.applied(None, &mut History::default(), 1).unwrap().unwrap());
         assert_eq!(shown["c8y_Level"]["value"], 2);
     }
 
@@ -327,20 +389,27 @@ mod tests {
             let body = json!({"time": time, "c8y_T": {"T": {"value": value}}});
             report("measurements", Action::Create, &body).unwrap()
         };
-        let newer = measured("2026-12-01T10:00:00Z", 2).applied(None, 1).unwrap();
+        let newer = measured("2026-12-01T10:00:00Z", 2).applied(None, &mut History::default(), 1).unwrap();
         let later_ms = time::parse("2026-12-01T12:00:00Z").unwrap();
-        let older = measured("2026-12-01T09:59:59Z", 1).applied(newer.as_ref(), later_ms).unwrap();
+        let older =
+            measured("2026-12-01T09:59:59Z", 1).applied(newer.as_ref(), &mut History::default(), later_ms).unwrap();
         assert_eq!(older, newer);
-        assert_ne!(measured("2026-12-01T10:00:01Z", 2).applied(newer.as_ref(), 2).unwrap(), newer);
-        let now_ms = time::parse("2026-12-01T10:00:00Z").unwrap();
-        let wrong = measured("2030-01-01T00:00:00Z", 3).applied(None, now_ms).unwrap();
         assert_ne!(
-            measured("2026-12-01T10:00:00Z", 2).applied(wrong.as_ref(), now_ms).unwrap(),
+            measured("2026-12-01T10:00:01Z", 2).applied(newer.as_ref(), &mut History::default(), 2).unwrap(),
+            newer
+        );
+        let now_ms = time::parse("2026-12-01T10:00:00Z").unwrap();
+        let wrong = measured("2030-01-01T00:00:00Z", 3).applied(None, &mut History::default(), now_ms).unwrap();
+        assert_ne!(
+            measured("2026-12-01T10:00:00Z", 2).applied(wrong.as_ref(), &mut History::default(), now_ms).unwrap(),
             wrong,
             "a wrong clock"
         );
         assert_eq!(
-            report("managedobjects", Action::Delete, &json!({})).unwrap().applied(newer.as_ref(), 3).unwrap(),
+            report("managedobjects", Action::Delete, &json!({}))
+                .unwrap()
+                .applied(newer.as_ref(), &mut History::default(), 3)
+                .unwrap(),
             None
         );
         for (api, action) in

@@ -1,0 +1,131 @@
+//! What the mirror last saw of a managed object.
+//!
+//! A notification of a managed object has all its fields, also if only one changed or the gateway merely counted an
+//! alarm. Applying them all would replace newer values, such as a position from an event, with old ones. The fields
+//! have no times either, so the history records when each one changed.
+
+use std::collections::BTreeMap;
+
+use aws_lc_rs::digest::{SHA256, digest};
+use serde::{Deserialize, Serialize};
+use sqlx::SqlitePool;
+
+use crate::ngsi::entity::Json;
+use crate::store::{Statement, Value};
+
+/// How long after a position event an update of the object with that position counts as the same report, as in
+/// SmartREST's template 402.
+const SAME_REPORT_MS: i64 = 60_000;
+
+/// The history of one managed object. It is stored in the same commit as the entity.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct History {
+    /// `lastUpdated` of the last version that changed a field.
+    updated_ms: i64,
+    /// By the name of the attribute.
+    fields: BTreeMap<Box<str>, TimedValue>,
+    /// The position of the last event that was out of date, with the time of its arrival.
+    late_position: Option<TimedValue>,
+}
+
+/// The digest of a value, and a time in ms since the epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct TimedValue(u64, i64);
+
+impl History {
+    pub(super) async fn load(store: &SqlitePool, object: i64) -> sqlx::Result<Self> {
+        let query = sqlx::query_scalar("SELECT body FROM ngsi_mirror WHERE object = ?").bind(object);
+        let body: Option<String> = query.fetch_optional(store).await?;
+        // Without a history, all fields of the next version count as changed.
+        Ok(body.and_then(|body| serde_json::from_str(&body).ok()).unwrap_or_default())
+    }
+
+    /// Stores the history, unless the object has been deleted in the meantime: a trigger deletes the row with it.
+    pub(super) fn statement(&self, object: i64) -> Statement {
+        let body = serde_json::to_string(self).expect("invariant: a history serializes");
+        Statement {
+            sql: "INSERT OR REPLACE INTO ngsi_mirror(object, body) SELECT id, ? FROM managed_object WHERE id = ?",
+            values: vec![Value::Text(body), Value::Int(object)],
+        }
+    }
+
+    /// Records a version of the object, and returns the names of the fields that it changes.
+    pub(super) fn record_version<'a>(
+        &mut self,
+        fields: impl Iterator<Item = (&'a str, &'a Json)>,
+        updated_ms: i64,
+        now_ms: i64,
+    ) -> Vec<&'a str> {
+        // Older versions are redelivered after a crash. A recorded time in the future means that the clock was set back.
+        if updated_ms < self.updated_ms && self.updated_ms <= now_ms {
+            return Vec::new();
+        }
+        let (mut current, mut changed) = (BTreeMap::new(), Vec::new());
+        for (name, value) in fields {
+            let digest = digest_of(value);
+            let unchanged = self.fields.get(name).copied().filter(|TimedValue(known, _)| *known == digest);
+            let repeats_event = |TimedValue(late, arrived_ms): &mut TimedValue| {
+                *late == digest && updated_ms.saturating_sub(*arrived_ms) <= SAME_REPORT_MS
+            };
+            let recorded = match unchanged {
+                Some(recorded) => recorded,
+                // The entity does not take the value, so the time of its own value stays.
+                None if self.late_position.take_if(repeats_event).is_some() => {
+                    TimedValue(digest, self.changed_ms(name).unwrap_or_default())
+                }
+                None => {
+                    changed.push(name);
+                    TimedValue(digest, updated_ms)
+                }
+            };
+            current.insert(name.into(), recorded);
+        }
+        if current != self.fields {
+            (self.fields, self.updated_ms) = (current, updated_ms);
+        }
+        changed
+    }
+
+    /// Records the position of an event that is older than the entity's.
+    pub(super) fn record_late_position(&mut self, position: &Json, arrived_ms: i64) {
+        self.late_position = Some(TimedValue(digest_of(position), arrived_ms));
+    }
+
+    /// When a field of the object last changed.
+    pub(super) fn changed_ms(&self, name: &str) -> Option<i64> {
+        self.fields.get(name).map(|TimedValue(_, changed_ms)| *changed_ms)
+    }
+}
+
+fn digest_of(value: &Json) -> u64 {
+    let digest = digest(&SHA256, value.as_str().as_bytes());
+    u64::from_be_bytes(*digest.as_ref().first_chunk().expect("invariant: SHA-256 has 32 bytes"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn changes(history: &mut History, value: &str, updated_ms: i64, now_ms: i64) -> bool {
+        !history.record_version([("a", &Json::new(value))].into_iter(), updated_ms, now_ms).is_empty()
+    }
+
+    #[test]
+    fn a_redelivered_version_is_skipped_unless_the_clock_was_set_back() {
+        let mut history = History::default();
+        assert!(changes(&mut history, "1", 10, 30) && changes(&mut history, "2", 20, 30));
+        assert!(!changes(&mut history, "1", 10, 40) && !changes(&mut history, "2", 20, 40));
+        assert!(changes(&mut history, "3", 5, 6));
+        assert_eq!(history.changed_ms("a"), Some(5));
+    }
+
+    #[test]
+    fn only_an_update_soon_after_a_late_event_repeats_it() {
+        for (delay_ms, is_change) in [(SAME_REPORT_MS, false), (SAME_REPORT_MS + 1, true)] {
+            let mut history = History::default();
+            history.record_late_position(&Json::new("1"), 100);
+            assert_eq!(changes(&mut history, "1", 100 + delay_ms, i64::MAX), is_change);
+        }
+    }
+}
