@@ -1,7 +1,7 @@
 //! How full the store is, and when it will be full.
 //!
 //! The growth of each hour is kept in the table `meta`, so the forecast survives restarts. The rows hold differences without
-//! times, so neither a stopped gateway nor a clock jump distorts them.
+//! times, so neither a stopped gateway nor a clock jump distorts them. An hour is one of running time, and can span restarts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +15,8 @@ use crate::store::{Size, Statement, Value};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 const DAY: Duration = Duration::from_secs(86_400);
+/// When the unfinished hour is first saved after a start.
+const FIRST_CHECKPOINT: Duration = Duration::from_secs(60);
 /// Hours of growth that are kept: several days, so that the rhythm of a working day evens out.
 const KEPT_HOURS: i64 = 72;
 /// There is no forecast from fewer hours.
@@ -97,19 +99,61 @@ async fn read_growth(store: &SqlitePool) -> sqlx::Result<Vec<(i64, i64)>> {
     sqlx::query_as(sql).fetch_all(store).await
 }
 
+/// The part of an hour that has been measured so far.
+#[derive(Clone, Copy, Debug, Default)]
+struct PartialHour {
+    elapsed: Duration,
+    bytes: i64,
+}
+
+impl PartialHour {
+    async fn load(store: &SqlitePool) -> sqlx::Result<Self> {
+        let sql = "SELECT ifnull(max(v) FILTER (WHERE k = 'partial_growth_seconds'), 0),
+                          ifnull(max(v) FILTER (WHERE k = 'partial_growth_bytes'), 0) FROM meta";
+        let (seconds, bytes): (i64, i64) = sqlx::query_as(sql).fetch_one(store).await?;
+        Ok(Self { elapsed: Duration::from_secs(seconds.try_into().unwrap_or_default()), bytes })
+    }
+
+    fn statement(self) -> Statement {
+        Statement {
+            sql: "INSERT OR REPLACE INTO meta(k, v) VALUES ('partial_growth_seconds', ?), ('partial_growth_bytes', ?)",
+            values: vec![Value::Int(self.elapsed.as_secs().cast_signed()), Value::Int(self.bytes)],
+        }
+    }
+
+    /// The time to the next measurement. It doubles from the start on, so at least half of a short run is saved, and a
+    /// long run writes once an hour.
+    fn next_interval(self, uptime: Duration) -> Duration {
+        uptime.max(FIRST_CHECKPOINT).min(HOUR.saturating_sub(self.elapsed))
+    }
+}
+
 /// Records the growth of each hour until the gateway stops.
 pub(crate) async fn record_growth(app: Arc<App>) {
     let hours = async {
+        let mut partial = PartialHour::load(&app.store).await.unwrap_or_default();
         let mut before = lasting_bytes(&app).await;
+        let mut uptime = Duration::ZERO;
         loop {
-            tokio::time::sleep(HOUR).await;
+            let interval = partial.next_interval(uptime);
+            tokio::time::sleep(interval).await;
+            uptime += interval;
             let now = lasting_bytes(&app).await;
-            if let (Some(before), Some(now)) = (before, now)
-                && let Err(error) = store_growth(&app, now - before).await
-            {
+            let Some((before, now)) = std::mem::replace(&mut before, now).zip(now) else {
+                // The next interval may be zero, if the hour is already complete.
+                tokio::time::sleep(FIRST_CHECKPOINT).await;
+                continue;
+            };
+            partial.elapsed += interval;
+            partial.bytes = partial.bytes.saturating_add(now - before);
+            let stored = if partial.elapsed >= HOUR {
+                store_growth(&app, std::mem::take(&mut partial).bytes).await
+            } else {
+                app.writer.commit_bookkeeping(vec![partial.statement()]).await.map_err(Unfinished::from)
+            };
+            if let Err(error) = stored {
                 tracing::debug!(%error, "the growth of the store could not be recorded");
             }
-            before = now;
         }
     };
     app.stopping.run_until_cancelled(hours).await;
@@ -132,6 +176,7 @@ async fn store_growth(app: &App, bytes: i64) -> Result<(), Unfinished> {
             values: vec![key(hour), Value::Int(bytes)],
         },
         Statement { sql: "DELETE FROM meta WHERE k = ?", values: vec![key(hour - KEPT_HOURS)] },
+        PartialHour::default().statement(),
     ];
     Ok(app.writer.commit_bookkeeping(statements).await?)
 }
@@ -142,6 +187,18 @@ mod tests {
 
     fn hours_left(growth: &[i64], expiry_in_hours: Option<u32>) -> Option<u64> {
         time_until_full(growth, 10_000, expiry_in_hours.map(|hours| HOUR * hours)).map(|time| time.as_secs() / 3_600)
+    }
+
+    #[test]
+    fn an_unfinished_hour_is_saved_at_doubling_intervals() {
+        let (mut partial, mut uptime) = (PartialHour::default(), Duration::ZERO);
+        let minutes = [(); 9].map(|()| {
+            let interval = partial.next_interval(uptime);
+            uptime += interval;
+            partial.elapsed = Some(partial.elapsed + interval).filter(|elapsed| *elapsed < HOUR).unwrap_or_default();
+            uptime.as_secs() / 60
+        });
+        assert_eq!(minutes, [1, 2, 4, 8, 16, 32, 60, 120, 180]);
     }
 
     #[test]
