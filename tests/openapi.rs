@@ -126,7 +126,8 @@ async fn methods_that_are_not_documented_are_405_and_name_those_that_are() {
         let of_path = operations.iter().filter(|operation| &operation.path == path);
         let documented: BTreeSet<_> = of_path.map(|operation| operation.method.as_str()).collect();
         for method in ["GET", "POST", "PUT", "DELETE", "PATCH", "OPTIONS", "TRACE", "BREW"] {
-            if documented.contains(method) {
+            // NGSI-LD responds to OPTIONS on every path; `ngsi::contexts::protocol` tests that.
+            if documented.contains(method) || method == "OPTIONS" && path.starts_with("/ngsi-ld/") {
                 continue;
             }
             let answer = gateway.call(method, path).await;

@@ -195,6 +195,7 @@ const TABLE: &[(&str, &str, Access)] = &[
     ("POST", "/ngsi-ld/v1/jsonldContexts", Roles("INVENTORY_ADMIN")),
     ("GET", "/ngsi-ld/v1/jsonldContexts/{id}", Roles("INVENTORY_READ")),
     ("DELETE", "/ngsi-ld/v1/jsonldContexts/{id}", Roles("INVENTORY_ADMIN")),
+    ("GET", "/ngsi-ld/v1/info/sourceIdentity", Roles("INVENTORY_READ")),
 ];
 
 /// [`TABLE`] by method and path.

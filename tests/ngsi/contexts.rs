@@ -1,7 +1,12 @@
 //! JSON-LD contexts: those that are built in, come with a subscription, or are fetched.
 
+mod protocol;
+mod storing;
+
 use super::*;
 use crate::harness::Authority;
+
+const LISTED_CORE: &str = "https://uri.etsi.org/ngsi-ld/v1/ngsi-ld-core-context.jsonld";
 
 #[tokio::test]
 async fn every_version_of_the_core_context_is_built_in() {
@@ -31,7 +36,7 @@ async fn the_context_within_a_subscription_is_hosted_and_others_may_change_its_q
     let own =
         json!({"warm": "https://uri.etsi.org/ngsi-ld/default-context/temperature", "temperature": "https://ex.org/t"});
     subscribe_in(&gateway, "nothing", &own).await.expect(400);
-    assert_eq!(gateway.get(CONTEXTS).await.expect(200).json(), json!([]));
+    assert_eq!(gateway.get(CONTEXTS).await.expect(200).json(), json!([LISTED_CORE]));
     subscribe_in(&gateway, &endpoint.url("/"), &own).await.expect(201);
     let hosted = gateway.get(&format!("{CONTEXTS}?kind=ImplicitlyCreated")).await.expect(200).json();
     let url = hosted[0].as_str().unwrap();
@@ -72,7 +77,6 @@ async fn a_context_is_fetched_once_if_that_is_switched_on() {
     problem(read(&gateway, &untrusted.url("/")).await, 504, "LdContextNotAvailable", "certificate");
     for (reply, cause) in [
         (Reply::Status(404), "answered 404"),
-        (Reply::Json(json!({})), "has no @context"),
         (Reply::Endless, "length limit"),
         (Reply::Redirect(url.clone()), "more than 3 redirects"),
     ] {

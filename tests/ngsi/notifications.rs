@@ -1,5 +1,7 @@
 //! Subscriptions, and how their notifications outlive trouble.
 
+mod fields;
+
 use std::collections::BTreeMap;
 
 use super::*;

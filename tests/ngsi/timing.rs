@@ -99,3 +99,42 @@ async fn the_end_of_a_subscription_drops_its_queue_whatever_that_waits_for() {
         assert_eq!(heard(&gateway, &mut endpoint).await, [[2]]);
     }
 }
+
+#[tokio::test]
+async fn periodic_notifications_come_on_a_gateway_that_restarts_more_often_than_the_period() {
+    const PERIOD: Duration = Duration::from_secs(3);
+    let began = Instant::now();
+    let (mut gateway, mut endpoint) = scene("", &json!({"timeInterval": PERIOD.as_secs()})).await;
+    let mut hourly = Endpoint::start().await;
+    subscribe(&gateway, &hourly.url("/"), &json!({"id": "urn:a:hourly", "timeInterval": 3_600})).await;
+    upsert(&gateway, [1], 1).await;
+    let mut ids = std::collections::HashSet::new();
+    for _ in 0..30 {
+        tokio::time::sleep(PERIOD / 6).await;
+        gateway.restart().await;
+        // A delivery that the restart interrupts is repeated with the same id.
+        ids.extend(endpoint.rest().iter().map(|pushed| pushed.json()["id"].to_string()));
+        if ids.len() >= 2 {
+            break;
+        }
+    }
+    assert!(ids.len() >= 2, "{} notifications in {:?}", ids.len(), began.elapsed());
+    assert!(began.elapsed() >= 2 * PERIOD && hourly.rest().is_empty(), "a restart must not make a notification due");
+}
+
+#[tokio::test]
+async fn an_hour_of_store_growth_can_span_restarts() {
+    let mut gateway = Gateway::start().await;
+    gateway.stop().await;
+    let mut database = gateway.database().await;
+    let earlier_runs =
+        "INSERT OR REPLACE INTO meta VALUES ('partial_growth_seconds', 3599), ('partial_growth_bytes', 1 << 30)";
+    sqlx::query(earlier_runs).execute(&mut database).await.unwrap();
+    gateway.restart_process().await;
+    let mut read = async |key: &str| -> Option<i64> {
+        sqlx::query_scalar("SELECT v FROM meta WHERE k = ?").bind(key).fetch_optional(&mut database).await.unwrap()
+    };
+    let growth = eventually("the hour is complete", async || read("growth_0").await).await;
+    assert!(growth.abs_diff(1 << 30) < 1 << 20, "{growth}");
+    assert_eq!(read("partial_growth_seconds").await, Some(0));
+}

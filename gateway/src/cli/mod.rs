@@ -3,6 +3,7 @@
 mod accounts;
 mod api_client;
 pub(crate) mod client;
+mod context;
 mod database;
 mod demo;
 mod device;
@@ -22,6 +23,7 @@ use clap::{CommandFactory as _, Parser, Subcommand};
 
 use self::accounts::{TenantArgs, UserArgs};
 use self::api_client::ApiClientArgs;
+use self::context::ContextArgs;
 use self::database::{BackupArgs, CheckArgs, RecoverArgs};
 use self::demo::DemoArgs;
 use self::device::DeviceArgs;
@@ -60,6 +62,8 @@ enum Command {
     Tenant(TenantArgs),
     /// Manages API clients of the Messaging API and what they may do.
     ApiClient(ApiClientArgs),
+    /// Stores, lists, shows and removes the JSON-LD contexts of NGSI-LD.
+    Context(ContextArgs),
     /// Tells whether a running gateway is well; exits with 1 if something needs a look.
     Status(StatusArgs),
     /// Lists topics and changes their settings.
@@ -110,6 +114,7 @@ pub fn main() -> ExitCode {
         Some(Command::User(args)) => run(accounts::users(args)),
         Some(Command::Tenant(args)) => run(accounts::tenants(args)),
         Some(Command::ApiClient(args)) => run(api_client::run(args)),
+        Some(Command::Context(args)) => run(context::run(args)),
         Some(Command::Status(args)) => run(status::run(args)),
         Some(Command::Topics(args)) => run(topics::topics(args)),
         Some(Command::Subscriptions(args)) => run(topics::subscriptions(args)),

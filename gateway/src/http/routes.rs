@@ -40,7 +40,7 @@ pub(crate) fn router<S: HandlerState>(
     };
     let changing = changing.fold(Router::new(), add);
     let others = others.fold(Router::new(), add);
-    others.merge(changing.route_layer(middleware::from_fn(to_the_end::<S>))).with_state(state)
+    S::add_middleware(others.merge(changing.route_layer(middleware::from_fn(to_the_end::<S>))).with_state(state))
 }
 
 /// Carries a request out to its end even if the client goes away, since hyper would drop it: memory follows its commit, and

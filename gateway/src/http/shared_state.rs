@@ -78,4 +78,9 @@ pub trait HandlerState: Clone + Send + Sync + 'static {
 
     /// What it shares with the others.
     fn core(&self) -> &Core;
+
+    /// Adds the middleware that applies to all routes of the family.
+    fn add_middleware(router: axum::Router) -> axum::Router {
+        router
+    }
 }

@@ -4,6 +4,8 @@ pub(crate) mod context;
 pub(crate) mod entities;
 pub(crate) mod entity;
 pub mod error;
+mod identity;
+mod middleware;
 mod mirror;
 pub(crate) mod names;
 pub(crate) mod query;
@@ -11,6 +13,7 @@ pub(crate) mod request;
 pub mod routes;
 pub(crate) mod subscriptions;
 pub mod tenants;
+pub(crate) mod unsupported;
 mod visibility;
 
 use std::ops::Deref;
@@ -88,5 +91,9 @@ impl HandlerState for Arc<App> {
 
     fn core(&self) -> &Core {
         &self.core
+    }
+
+    fn add_middleware(router: axum::Router) -> axum::Router {
+        router.route_layer(axum::middleware::from_fn(middleware::complete_response))
     }
 }

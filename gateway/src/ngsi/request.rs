@@ -200,30 +200,30 @@ pub(crate) async fn context(app: &App, asker: &Asker, headers: &HeaderMap) -> Re
     app.contexts.context(&asker.tenant, &written).await
 }
 
-/// What the client wants an answer to be written in.
+/// The media type that the client prefers for the response (RFC 9110, 12.5.1).
 pub(crate) fn accepted(headers: &HeaderMap, has_places: bool) -> Result<Accept, Error> {
-    let mut wanted: Vec<(Accept, f32)> = Vec::new();
-    let mut is_open = true;
+    let mut ranges: Vec<(String, f32)> = Vec::new();
     for value in headers.get_all(ACCEPT) {
         for range in String::from_utf8_lossy(value.as_bytes()).to_ascii_lowercase().split(',') {
-            is_open = false;
             let mut parts = range.split(';').map(str::trim);
-            let name = parts.next().unwrap_or_default();
-            let weight = parts.find_map(|part| part.strip_prefix("q=")?.parse().ok()).unwrap_or(1.0);
-            let matches = |known: &str| name == known || name == "*/*" || name == "application/*";
-            let known = Accept::ALL.into_iter().filter(|(_, accept)| has_places || *accept != Accept::GeoJson);
-            wanted
-                .extend(known.filter(|(known, _)| weight > 0.0 && matches(known)).map(|(_, accept)| (accept, weight)));
+            let name = parts.next().unwrap_or_default().to_owned();
+            ranges.push((name, parts.find_map(|part| part.strip_prefix("q=")?.parse().ok()).unwrap_or(1.0)));
         }
     }
-    if is_open {
+    if ranges.is_empty() {
         return Ok(Accept::Json);
     }
-    // Of equal ones, the first that there is.
-    let place = |accept| Accept::ALL.iter().position(|(_, known)| *known == accept);
-    let best = wanted
-        .into_iter()
-        .max_by(|(one, weight), (other, more)| weight.total_cmp(more).then_with(|| place(*other).cmp(&place(*one))));
+    // The most specific range decides, so a wildcard does not bring back a type that has `q=0`.
+    let weight = |media_type: &str| {
+        [media_type, "application/*", "*/*"].into_iter().find_map(|wanted| {
+            ranges.iter().filter(|(name, _)| name == wanted).map(|(_, weight)| *weight).max_by(f32::total_cmp)
+        })
+    };
+    let available = Accept::ALL.into_iter().filter(|(_, accept)| has_places || *accept != Accept::GeoJson);
+    let acceptable =
+        available.filter_map(|(name, accept)| Some((accept, weight(name).filter(|weight| *weight > 0.0)?)));
+    // `max_by` returns the last of equal weights, and the standard prefers the first.
+    let best = acceptable.rev().max_by(|(_, one), (_, other)| one.total_cmp(other));
     let reason = "Accept: application/json and application/ld+json are available.";
     best.map(|(accept, _)| accept).ok_or_else(|| Problem::new(Common::NotAcceptable, reason).into())
 }

@@ -36,6 +36,7 @@ pub(crate) fn changing() -> impl Iterator<Item = Route<Arc<App>>> {
         route("/ngsi-ld/v1/subscriptions/{id}", "GET, PATCH, DELETE", subscription),
         route("/ngsi-ld/v1/jsonldContexts", "GET, POST", get(contexts::list).post(contexts::create)),
         route("/ngsi-ld/v1/jsonldContexts/{*id}", "GET, DELETE", get(contexts::get).delete(contexts::delete)),
+        route("/ngsi-ld/v1/info/sourceIdentity", "GET", get(super::identity::get)),
     ]
     .into_iter()
 }

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use axum::response::{IntoResponse as _, Response};
 use axum::routing::{delete, get, post, put};
 use axum::{Router, middleware};
-use hyper::Uri;
+use hyper::{HeaderMap, Uri};
 
 use super::plugins::{canary, explain, requests as plugins, trial};
 use super::{
@@ -64,9 +65,12 @@ pub fn router(app: &Arc<App>) -> Router {
 }
 
 /// 404. Clients tell by the identifier whether a microservice is installed.
-async fn nothing_here(uri: Uri) -> ApiError {
+async fn nothing_here(uri: Uri, headers: HeaderMap) -> Response {
+    if let Some(response) = ngsi::unsupported::response(uri.path(), &headers) {
+        return response;
+    }
     let api = if uri.path().starts_with("/service/") { "microservice" } else { "general" };
-    ApiError::not_found(api, "There is nothing at this path.")
+    ApiError::not_found(api, "There is nothing at this path.").into_response()
 }
 
 /// Where locks are taken or memory is changed.

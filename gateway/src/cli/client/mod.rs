@@ -18,7 +18,7 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
-use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue, SEC_WEBSOCKET_PROTOCOL};
+use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, HeaderName, HeaderValue, SEC_WEBSOCKET_PROTOCOL};
 use hyper::{Method, Request, Response, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
@@ -180,6 +180,8 @@ pub(crate) struct Client {
     /// The path under which the gateway lives, without a trailing slash.
     prefix: String,
     authorization: HeaderValue,
+    /// Sent with every HTTP request.
+    extra_header: Option<Arc<(HeaderName, HeaderValue)>>,
     /// User and password, for what is no HTTP.
     login: Arc<(String, String)>,
     /// The file of `--ca`, for errors.
@@ -215,9 +217,16 @@ impl Client {
             peer: Peer { host, port: uri.port_u16().unwrap_or(port), tls },
             prefix: uri.path().trim_end_matches('/').to_owned(),
             authorization,
+            extra_header: None,
             login: Arc::new((user.to_owned(), password.to_owned())),
             ca: args.ca.clone(),
         })
+    }
+
+    /// The same client, which also sends this header.
+    #[must_use]
+    pub(crate) fn with_header(self, name: HeaderName, value: HeaderValue) -> Self {
+        Self { extra_header: Some(Arc::new((name, value))), ..self }
     }
 
     /// Opens a WebSocket at `path`, which starts with a slash and may carry a query, for this subprotocol.
@@ -455,7 +464,7 @@ impl Connection {
     ) -> Result<(String, Response<Incoming>), Error> {
         // The query may hold a token, which no error may show.
         let name = format!("{method} {}", path.split('?').next().unwrap_or(path));
-        let request = Request::builder()
+        let mut request = Request::builder()
             .method(method)
             .uri(format!("{}{path}", client.prefix))
             .header(HOST, &client.authority)
@@ -464,6 +473,7 @@ impl Connection {
             .header(CONTENT_TYPE, media_type)
             .body(Full::new(body))
             .map_err(|_| Error::Url("the path holds characters that a URL cannot carry"))?;
+        request.headers_mut().extend(client.extra_header.as_deref().cloned());
         self.sender.ready().await.map_err(unreachable)?;
         Ok((name, self.sender.send_request(request).await.map_err(unreachable)?))
     }
@@ -519,7 +529,7 @@ fn json(request: String, body: &[u8]) -> Result<Value, Error> {
 fn message(body: &[u8]) -> String {
     const SHOWN_CHARS: usize = 200;
     if let Ok(Value::Object(error)) = serde_json::from_slice(body)
-        && let Some(message) = error.get("message").and_then(Value::as_str)
+        && let Some(message) = error.get("message").or_else(|| error.get("detail")).and_then(Value::as_str)
     {
         return message.to_owned();
     }

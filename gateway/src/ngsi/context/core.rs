@@ -4,6 +4,8 @@ use std::borrow::Cow;
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
+use serde_json::Value;
+
 /// Names that no context knows lie here.
 pub(crate) const DEFAULT_VOCABULARY: &str = "https://uri.etsi.org/ngsi-ld/default-context/";
 /// What the terms of [`OWN`] begin with.
@@ -18,6 +20,9 @@ const URL: &str = "https://uri.etsi.org/ngsi-ld/v1/ngsi-ld-core-context";
 const VERSIONS: [&str; 8] = ["", "-v1.3", "-v1.4", "-v1.5", "-v1.6", "-v1.7", "-v1.8", "-v1.9"];
 /// The one that answers name where a client has named none.
 pub(crate) const DEFAULT_URL: &str = "https://uri.etsi.org/ngsi-ld/v1/ngsi-ld-core-context-v1.8.jsonld";
+
+/// The one in the list of contexts. ngsildclient's `cleanup()` tries to delete every entry but this.
+pub(super) const LISTED_URL: &str = "https://uri.etsi.org/ngsi-ld/v1/ngsi-ld-core-context.jsonld";
 
 /// Terms with the name that they have in the vocabulary of NGSI-LD.
 const OWN: &str = "Attribute AttributeList ContextSourceIdentity ContextSourceNotification ContextSourceRegistration Date DateTime \
@@ -85,6 +90,15 @@ static TERMS: LazyLock<HashMap<&str, String>> = LazyLock::new(|| {
 
 static NAMES: LazyLock<HashMap<&str, &str>> =
     LazyLock::new(|| TERMS.iter().map(|(term, iri)| (iri.as_str(), *term)).collect());
+
+/// The terms as a JSON-LD context. Unlike ETSI's file, it has no type coercions: the gateway does not use them.
+pub(super) fn document() -> Value {
+    let keywords = [("@vocab", DEFAULT_VOCABULARY), ("id", "@id"), ("type", "@type")];
+    let prefixes = PREFIXES.map(|(iri, prefix)| (prefix, iri));
+    let mut terms: Vec<_> = TERMS.iter().map(|(term, iri)| (*term, iri.as_str())).collect();
+    terms.sort_unstable();
+    keywords.into_iter().chain(prefixes).chain(terms).collect()
+}
 
 /// What a term stands for.
 pub(super) fn expand(term: &str) -> Option<&'static str> {

@@ -29,7 +29,14 @@ pub(super) fn parts(context: &Value) -> Result<Vec<Part<'_>>, Error> {
         match part {
             Value::String(url) if core::is_url(url) => {}
             Value::String(url) => parts.push(Part::Url(url)),
-            Value::Object(terms) => parts.push(Part::Terms(terms)),
+            Value::Object(terms) => {
+                match terms.get("@import") {
+                    Some(Value::String(url)) if !core::is_url(url) => parts.push(Part::Url(url)),
+                    None | Some(Value::String(_)) => {}
+                    Some(_) => return Err(Error::bad("@context: @import must be a URL")),
+                }
+                parts.push(Part::Terms(terms));
+            }
             Value::Null => {}
             _ => return Err(Error::bad("@context: must be a URL, an object of terms, or an array of both")),
         }

@@ -1,22 +1,27 @@
-//! The contexts that can be had here: those that clients host, those that an operator has preloaded, and those that were fetched.
+//! All contexts that the gateway knows: those stored for a tenant, and the preloaded and core contexts, which all
+//! tenants share.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::num::NonZeroUsize;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use anyhow::Context as _;
 use lru::LruCache;
-use serde_json::Value;
+use serde_json::{Map, Value};
 use sqlx::{Row as _, SqlitePool};
 
 use super::document::{Part, define, parts};
-use super::{Context, id_of};
+use super::{Context, core, id_of};
 use crate::base::clock::Clock;
 use crate::base::message::Tenant;
+use crate::http::request::path_segment;
 use crate::line::push::Pushes;
 use crate::line::writer::{Refused, Writer};
 use crate::ngsi::error::{Error, Kind as ErrorKind};
+use crate::ngsi::names::is_uri;
+use crate::ngsi::tenants::named_by_header;
 use crate::store::{Statement, Value as Column};
 
 /// Where hosted contexts lie.
@@ -30,13 +35,15 @@ const DOCUMENTS: usize = 64;
 
 /// Contexts of a tenant at most, of all kinds.
 const CONTEXTS: usize = 1_000;
+/// The longest URL under which a client can store a context.
+const URL_BYTES: usize = 2_048;
 
 /// How a context came here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     /// A client has put it here.
     Hosted,
-    /// It was fetched.
+    /// A copy of the document at another URL: fetched, uploaded, preloaded or built in.
     Cached,
     /// A subscription came with it.
     ImplicitlyCreated,
@@ -57,7 +64,28 @@ impl Kind {
     }
 }
 
-/// A context of a tenant.
+/// Where the gateway has a context from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Source {
+    /// The database. Only these contexts belong to a tenant and can be deleted.
+    Stored,
+    /// The directory `ngsi.contexts`.
+    Preloaded,
+    /// The core context.
+    BuiltIn,
+}
+
+impl Source {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Stored => "stored",
+            Self::Preloaded => "preloaded",
+            Self::BuiltIn => "built-in",
+        }
+    }
+}
+
+/// A context document.
 #[derive(Debug)]
 pub(crate) struct Document {
     /// Names it in URLs of this gateway.
@@ -66,16 +94,42 @@ pub(crate) struct Document {
     pub(crate) url: Option<Box<str>>,
     /// How it came here.
     pub(crate) kind: Kind,
-    /// What stands behind `@context`.
-    pub(crate) body: Value,
+    pub(crate) source: Source,
+    /// What stands behind `@context`. The spellings of a URL that were stored together share it.
+    pub(crate) body: Arc<Value>,
     /// When it came, ms since the epoch.
     pub(crate) created_ms: i64,
-    /// When it was last used, and how often since the start.
-    pub(crate) used: Mutex<(Option<i64>, u64)>,
+    /// When it was last used, and how often since the start. Not counted for shared contexts, since the counts would
+    /// reveal the activity of other tenants.
+    used: Mutex<(Option<i64>, u64)>,
+}
+
+impl Document {
+    fn shared(url: &str, source: Source, body: Value, created_ms: i64) -> Arc<Self> {
+        let (id, url, body) = (id_of(url).into(), Some(url.into()), Arc::new(body));
+        Arc::new(Self { id, url, kind: Kind::Cached, source, body, created_ms, used: Mutex::default() })
+    }
+
+    /// The time of the last request that used it, and the number of such requests. `None` for shared contexts.
+    pub(crate) fn usage(&self) -> Option<(Option<i64>, u64)> {
+        (self.source == Source::Stored).then(|| *self.used.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+/// The terms of a context, and the documents that they come from.
+struct CompiledContext {
+    context: Arc<Context>,
+    documents: Vec<Arc<Document>>,
+}
+
+/// A part of a context that still has to be read.
+enum Pending {
+    Url(String),
+    Terms(Map<String, Value>),
 }
 
 /// By tenant, and as they were written.
-type Compiled = LruCache<(Tenant, Box<str>), Arc<Context>>;
+type Compiled = LruCache<(Tenant, Box<str>), CompiledContext>;
 type Documents = BTreeMap<(Tenant, Box<str>), Arc<Document>>;
 
 /// All contexts.
@@ -84,10 +138,14 @@ pub(crate) struct Library {
     clock: Clock,
     /// With `ngsi.fetch_contexts`.
     fetcher: Option<Pushes>,
-    /// `ngsi.contexts`
-    preloaded: HashMap<Box<str>, Value>,
+    /// The preloaded contexts and the core context, by URL.
+    shared: BTreeMap<Box<str>, Arc<Document>>,
     documents: RwLock<Documents>,
+    /// Held from the check of the limit until memory follows the commit.
+    changing: tokio::sync::Mutex<()>,
     compiled: Mutex<Compiled>,
+    /// Counts changes of `documents`, so that terms compiled from a replaced document are not cached.
+    generation: AtomicU64,
     core: Arc<Context>,
 }
 
@@ -108,17 +166,30 @@ impl Library {
                 id: id.clone(),
                 url: row.try_get::<Option<&str>, _>(2)?.map(Box::from),
                 kind: Kind::named(row.try_get(3)?).unwrap_or(Kind::Hosted),
-                body: serde_json::from_str(row.try_get(4)?)?,
+                source: Source::Stored,
+                body: Arc::new(serde_json::from_str(row.try_get(4)?)?),
                 created_ms: row.try_get(5)?,
                 used: Mutex::default(),
             };
             documents.insert((row.try_get::<&str, _>(0)?.into(), id), Arc::new(document));
         }
+        let now_ms = clock.now_ms();
+        let mut shared = BTreeMap::new();
+        for (url, body) in preloaded.map_or_else(|| Ok(HashMap::new()), preload)? {
+            // Files cannot redefine the core context.
+            if !core::is_url(&url) {
+                shared.insert(url.clone(), Document::shared(&url, Source::Preloaded, body, now_ms));
+            }
+        }
+        let built_in = Document::shared(core::LISTED_URL, Source::BuiltIn, core::document(), now_ms);
+        shared.insert(core::LISTED_URL.into(), built_in);
         Ok(Self {
             writer,
             clock,
             fetcher,
-            preloaded: preloaded.map_or_else(|| Ok(HashMap::new()), preload)?,
+            shared,
+            changing: tokio::sync::Mutex::default(),
+            generation: AtomicU64::default(),
             documents: RwLock::new(documents),
             compiled: Mutex::new(LruCache::new(COMPILED)),
             core: Arc::default(),
@@ -140,148 +211,187 @@ impl Library {
         }
         let key = (tenant.clone(), Box::from(written.to_string()));
         if let Some(known) = self.compiled().get(&key) {
-            return Ok(known.clone());
+            self.count_use(&known.documents);
+            return Ok(known.context.clone());
         }
         let url = if let [Part::Url(url)] = all[..] { url } else { "" };
+        let generation = self.generation.load(Ordering::SeqCst);
         let mut terms = HashMap::new();
-        self.collect(tenant, written, &mut terms).await?;
+        let documents = self.collect(tenant, written, &mut terms).await?;
+        self.count_use(&documents);
         let context = Arc::new(Context::new(url, terms));
-        self.compiled().put(key, context.clone());
+        let mut compiled = self.compiled();
+        if self.generation.load(Ordering::SeqCst) == generation {
+            compiled.put(key, CompiledContext { context: context.clone(), documents });
+        }
         Ok(context)
     }
 
-    /// Adds a context, or replaces the one of this id.
-    pub(crate) async fn add(
+    /// Adds a context that the gateway serves under a URL of its own.
+    pub(crate) async fn host(&self, tenant: &Tenant, id: &str, kind: Kind, body: Value) -> Result<(), Error> {
+        self.add(tenant, vec![(id.into(), None)], kind, body).await.map(drop)
+    }
+
+    /// Stores `body` as the document at each of `urls`, replacing earlier copies. All or none.
+    pub(crate) async fn store_copies(
         &self,
         tenant: &Tenant,
-        id: &str,
-        url: Option<&str>,
+        urls: &[&str],
+        body: Value,
+    ) -> Result<Vec<Arc<Document>>, Error> {
+        let names = urls.iter().map(|url| (id_of(url).into(), Some(Box::from(*url))));
+        self.add(tenant, names.collect(), Kind::Cached, body).await
+    }
+
+    /// Adds or replaces one context for each id and URL in `names`.
+    async fn add(
+        &self,
+        tenant: &Tenant,
+        names: Vec<(Box<str>, Option<Box<str>>)>,
         kind: Kind,
         body: Value,
-    ) -> Result<Arc<Document>, Error> {
-        if self.get(tenant, id).is_none() && self.list(tenant).len() >= CONTEXTS {
-            let reason = format!("there are {CONTEXTS} contexts; delete one of {PATH} first");
+    ) -> Result<Vec<Arc<Document>>, Error> {
+        let _changing = self.changing.lock().await;
+        let count = {
+            let documents = self.read();
+            let new = names.iter().filter(|(id, _)| !documents.contains_key(&(tenant.clone(), id.clone()))).count();
+            (new > 0).then(|| of(&documents, tenant).count() + new)
+        };
+        if count.is_some_and(|count| count > CONTEXTS) {
+            let reason = format!("a tenant can have {CONTEXTS} contexts; delete one of {PATH} first");
             return Err(Error::new(ErrorKind::TooManyResults, reason));
         }
         let text = |text: &str| Column::Text(text.to_owned());
-        let created_ms = self.clock.now_ms();
-        let statement = Statement {
-            sql: "INSERT OR REPLACE INTO ngsi_context(tenant, id, url, kind, body, created) VALUES (?, ?, ?, ?, ?, ?)",
-            values: vec![
-                text(tenant.as_str()),
-                text(id),
-                url.map_or(Column::Null, text),
-                text(kind.name()),
-                Column::Text(body.to_string()),
-                Column::Int(created_ms),
-            ],
-        };
-        self.writer.commit_rows(vec![statement]).await?;
-        let (id, url) = (Box::from(id), url.map(Box::from));
-        let document = Arc::new(Document { id, url, kind, body, created_ms, used: Mutex::default() });
-        self.write().insert((tenant.clone(), document.id.clone()), document.clone());
-        self.compiled().clear();
-        Ok(document)
+        let (json, body, created_ms) = (body.to_string(), Arc::new(body), self.clock.now_ms());
+        let (mut statements, mut added) = (Vec::new(), Vec::new());
+        for (id, url) in names {
+            statements.push(Statement {
+                sql: "INSERT OR REPLACE INTO ngsi_context(tenant, id, url, kind, body, created)
+                      VALUES (?, ?, ?, ?, ?, ?)",
+                values: vec![
+                    text(tenant.as_str()),
+                    text(&id),
+                    url.as_deref().map_or(Column::Null, text),
+                    text(kind.name()),
+                    text(&json),
+                    Column::Int(created_ms),
+                ],
+            });
+            let (source, body, used) = (Source::Stored, body.clone(), Mutex::default());
+            added.push(Arc::new(Document { id, url, kind, source, body, created_ms, used }));
+        }
+        self.writer.commit_rows(statements).await?;
+        self.write().extend(added.iter().map(|document| ((tenant.clone(), document.id.clone()), document.clone())));
+        self.invalidate();
+        Ok(added)
     }
 
-    /// Forgets a context.
+    /// Deletes a stored context.
     pub(crate) async fn remove(&self, tenant: &Tenant, document: &Document) -> Result<(), Refused> {
+        let _changing = self.changing.lock().await;
         let values = vec![Column::Text(tenant.to_string()), Column::Text(document.id.to_string())];
         let statement = Statement { sql: "DELETE FROM ngsi_context WHERE tenant = ? AND id = ?", values };
         self.writer.delete_rows(vec![statement]).await?;
         self.write().remove(&(tenant.clone(), document.id.clone()));
-        self.compiled().clear();
+        self.invalidate();
         Ok(())
     }
 
-    /// Fetches one that was fetched before.
-    pub(crate) async fn reload(&self, tenant: &Tenant, document: &Document) -> Result<(), Error> {
-        let url = document.url.as_deref().unwrap_or_default();
-        let body = self.fetch(url).await?;
-        self.add(tenant, &document.id, Some(url), Kind::Cached, body).await?;
-        Ok(())
+    /// Fetches the document at `url` and stores it for the tenant, replacing an earlier copy.
+    pub(crate) async fn fetch(&self, tenant: &Tenant, url: &str) -> Result<Arc<Document>, Error> {
+        let Some(fetcher) = &self.fetcher else {
+            return Err(unavailable(tenant, url, "the gateway does not fetch contexts (ngsi.fetch_contexts)"));
+        };
+        let text = fetcher.fetch(url, "application/ld+json, application/json;q=0.9").await;
+        let text = text.map_err(|reason| unavailable(tenant, url, &reason))?;
+        let invalid = |reason: &str| Error::bad(format!("@context: the document at {url} is invalid: {reason}"));
+        let body = of_document(&text).map_err(|reason| invalid(&format!("it {reason}")))?;
+        // A stored copy that cannot be used would hide a corrected original.
+        check_terms(&body).map_err(|error| invalid(error.detail()))?;
+        Ok(self.store_copies(tenant, &[url], body).await?.remove(0))
     }
 
-    /// A tenant's context by its id, or by the URL that it was fetched from.
+    /// Finds a context by its id or URL. A tenant's copy takes precedence over a preloaded one.
     pub(crate) fn get(&self, tenant: &Tenant, name: &str) -> Option<Arc<Document>> {
-        let documents = self.documents.read().unwrap_or_else(PoisonError::into_inner);
-        let by_id = documents.get(&(tenant.clone(), name.into())).cloned();
-        by_id.or_else(|| of(&documents, tenant).find(|document| document.url.as_deref() == Some(name)).cloned())
+        let name = if core::is_url(name) { core::LISTED_URL } else { name };
+        let documents = self.read();
+        let by_id = |id: &str| documents.get(&(tenant.clone(), id.into()));
+        let found = by_id(name)
+            .or_else(|| of(&documents, tenant).find(|document| document.url.as_deref() == Some(name)))
+            // The gateway can be reached under many host names, so only the path identifies a hosted context.
+            .or_else(|| by_id(name.split_once(PATH)?.1))
+            .or_else(|| self.shared.get(name))
+            .or_else(|| self.shared.values().find(|document| &*document.id == name));
+        found.cloned()
     }
 
     /// The context with this id that is hosted for any tenant for which `is_active` holds.
     pub(crate) fn hosted(&self, id: &str, is_active: impl Fn(&Tenant) -> bool) -> Option<Arc<Document>> {
-        let documents = self.documents.read().unwrap_or_else(PoisonError::into_inner);
+        let documents = self.read();
         let mut candidates = documents.iter().filter(|(_, document)| &*document.id == id);
         let found = candidates.find(|((tenant, _), document)| document.kind != Kind::Cached && is_active(tenant));
         found.map(|(_, document)| document.clone())
     }
 
-    /// Those of a tenant.
+    /// All contexts that a tenant can use, its own first.
     pub(crate) fn list(&self, tenant: &Tenant) -> Vec<Arc<Document>> {
-        of(&self.documents.read().unwrap_or_else(PoisonError::into_inner), tenant).cloned().collect()
+        let documents = self.read();
+        let is_replaced = |shared: &Document| documents.contains_key(&(tenant.clone(), shared.id.clone()));
+        of(&documents, tenant).chain(self.shared.values().filter(|shared| !is_replaced(shared))).cloned().collect()
     }
 
-    /// All terms of a context and of those that it leads to.
+    /// Adds the terms of a context and of those that it refers to; returns the documents that were read.
     async fn collect(
         &self,
         tenant: &Tenant,
         context: &Value,
         terms: &mut HashMap<Box<str>, Box<str>>,
-    ) -> Result<(), Error> {
-        // What is still to be read, the next last; documents are asked for only once, lest they lead to each other for ever.
-        let mut waiting: Vec<Value> = vec![context.clone()];
-        let mut seen: HashSet<String> = HashSet::new();
-        while let Some(next) = waiting.pop() {
-            if let Value::Object(definitions) = &next {
-                define(terms, definitions)?;
-                continue;
-            }
-            let mut more = Vec::new();
-            for part in parts(&next)? {
-                match part {
-                    Part::Terms(definitions) => more.push(Value::Object(definitions.clone())),
-                    Part::Url(url) if seen.insert(url.to_owned()) => {
-                        if seen.len() > DOCUMENTS {
-                            return Err(Error::bad(format!("@context: leads to more than {DOCUMENTS} documents")));
-                        }
-                        more.push(self.document(tenant, url).await?);
-                    }
-                    Part::Url(_) => {}
-                }
-            }
-            waiting.extend(more.into_iter().rev());
-        }
-        Ok(())
-    }
-
-    /// What stands behind `@context` in the document at a URL.
-    async fn document(&self, tenant: &Tenant, url: &str) -> Result<Value, Error> {
-        let id = url.split_once(PATH).map_or(url, |(_, id)| id);
-        if let Some(document) = self.get(tenant, id) {
-            let mut used = document.used.lock().unwrap_or_else(PoisonError::into_inner);
-            *used = (Some(self.clock.now_ms()), used.1 + 1);
-            return Ok(document.body.clone());
-        }
-        if let Some(preloaded) = self.preloaded.get(url) {
-            return Ok(preloaded.clone());
-        }
-        let body = self.fetch(url).await?;
-        self.add(tenant, &id_of(url), Some(url), Kind::Cached, body.clone()).await?;
-        Ok(body)
-    }
-
-    async fn fetch(&self, url: &str) -> Result<Value, Error> {
-        let unavailable = |reason: String| Error::new(ErrorKind::LdContextNotAvailable, format!("{url}: {reason}"));
-        let Some(fetcher) = &self.fetcher else {
-            return Err(unavailable(
-                "this context is not here, and none is fetched; POST it to /ngsi-ld/v1/jsonldContexts, put it into the folder \
-                 ngsi.contexts, or set ngsi.fetch_contexts"
-                    .to_owned(),
-            ));
+    ) -> Result<Vec<Arc<Document>>, Error> {
+        let reversed_parts = |context: &Value| -> Result<Vec<Pending>, Error> {
+            let owned = |part| match part {
+                Part::Url(url) => Pending::Url(url.to_owned()),
+                Part::Terms(definitions) => Pending::Terms(Map::clone(definitions)),
+            };
+            Ok(parts(context)?.into_iter().rev().map(owned).collect())
         };
-        let text = fetcher.fetch(url, "application/ld+json, application/json;q=0.9").await.map_err(unavailable)?;
-        of_document(&text).map_err(unavailable)
+        let mut stack = reversed_parts(context)?;
+        // Each document is read once, since documents may refer to each other.
+        let (mut seen, mut documents) = (HashSet::new(), Vec::new());
+        while let Some(next) = stack.pop() {
+            match next {
+                Pending::Terms(definitions) => define(terms, &definitions)?,
+                Pending::Url(url) if seen.insert(url.clone()) => {
+                    if seen.len() > DOCUMENTS {
+                        return Err(Error::bad(format!("@context: leads to more than {DOCUMENTS} documents")));
+                    }
+                    let document = match self.get(tenant, &url) {
+                        Some(document) => document,
+                        None => self.fetch(tenant, &url).await?,
+                    };
+                    stack.extend(reversed_parts(&document.body)?);
+                    documents.push(document);
+                }
+                Pending::Url(_) => {}
+            }
+        }
+        Ok(documents)
+    }
+
+    fn count_use(&self, documents: &[Arc<Document>]) {
+        for document in documents.iter().filter(|document| document.source == Source::Stored) {
+            let now_ms = self.clock.now_ms();
+            let mut used = document.used.lock().unwrap_or_else(PoisonError::into_inner);
+            *used = (Some(now_ms), used.1 + 1);
+        }
+    }
+
+    fn invalidate(&self) {
+        self.generation.fetch_add(1, Ordering::SeqCst);
+        self.compiled().clear();
+    }
+
+    fn read(&self) -> RwLockReadGuard<'_, Documents> {
+        self.documents.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, Documents> {
@@ -296,6 +406,45 @@ impl Library {
 /// The id under which a context is to be hosted, if it has no URL by which notifications could name it.
 pub(crate) fn implicit_id(context: &Context, written: &Value) -> Result<Option<String>, Error> {
     Ok((context.url.is_empty() && !parts(written)?.is_empty()).then(|| id_of(&written.to_string())))
+}
+
+/// Checks a context without the documents that it refers to, so that documents can be stored in any order.
+pub(crate) fn check_terms(context: &Value) -> Result<(), Error> {
+    let mut terms = HashMap::new();
+    parts(context)?.into_iter().try_for_each(|part| match part {
+        Part::Terms(definitions) => define(&mut terms, definitions),
+        Part::Url(_) => Ok(()),
+    })
+}
+
+/// Checks that a client can store a context under `url`.
+pub(crate) fn check_url(url: &str) -> Result<(), String> {
+    if !is_uri(url) || url.len() > URL_BYTES {
+        Err(format!("must be an absolute URL of at most {URL_BYTES} bytes, such as https://example.org/rooms.jsonld"))
+    } else if core::is_url(url) {
+        Err("is the core context, which is built in and cannot be replaced".to_owned())
+    } else {
+        Ok(())
+    }
+}
+
+/// The 504 for a context that is neither stored nor can be fetched, with commands that store it.
+fn unavailable(tenant: &Tenant, url: &str, reason: &str) -> Error {
+    let detail = match check_url(url) {
+        Err(rule) => format!("{url}: a reference to a context {rule}"),
+        Ok(()) => {
+            let quoted = |text: &str| format!("'{}'", text.replace('\'', r"'\''"));
+            let tenant = named_by_header(tenant).map(|name| format!(" --tenant={}", quoted(name))).unwrap_or_default();
+            format!(
+                "{url}: {reason}. Download the document elsewhere, then run `tidegate context add FILE {}{tenant}`, or \
+                 POST it to `{}?url={}`",
+                quoted(url),
+                PATH.trim_end_matches('/'),
+                path_segment(url),
+            )
+        }
+    };
+    Error::new(ErrorKind::LdContextNotAvailable, detail)
 }
 
 fn of<'a>(documents: &'a Documents, tenant: &Tenant) -> impl Iterator<Item = &'a Arc<Document>> {

@@ -100,7 +100,7 @@ impl Context {
 }
 
 /// An id that nothing else has.
-fn id_of(text: &str) -> String {
+pub(super) fn id_of(text: &str) -> String {
     digest(&SHA256, text.as_bytes()).as_ref()[..16].iter().map(|byte| format!("{byte:02x}")).collect()
 }
 

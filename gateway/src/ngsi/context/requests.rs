@@ -7,7 +7,7 @@ use hyper::http::request::Parts;
 use hyper::{StatusCode, Uri};
 use serde_json::{Value, json};
 
-use super::library::{Document, Kind, PATH};
+use super::library::{Document, Kind, PATH, Source, check_terms, check_url};
 use crate::base::json::Members;
 use crate::base::message::Tenant;
 use crate::base::random::random;
@@ -20,26 +20,60 @@ use crate::ngsi::request::{Asker, ReadAccess, WriteAccess, read};
 use crate::ngsi::tenants::{HEADER, named_by_header};
 use crate::ngsi::{App, AppState};
 
-/// POST.
+/// URLs under which one request can store a context.
+const MAX_URLS: usize = 16;
+
+/// POST: hosts a context under a new URL or, with `url`, stores it as a copy of the document at that URL.
 pub(crate) async fn create(
     State(app): AppState,
     WriteAccess(asker): WriteAccess,
     request: Request,
 ) -> Result<Response, Error> {
     let (parts, body) = request.into_parts();
+    let urls = original_urls(&parts.uri)?;
     let (text, _) = read(&app, &parts.headers, body).await?;
     let members = Members::parse(&text, &json_limits(&app.config))?;
-    let context = members.get("@context").ok_or_else(|| Error::bad("@context: is missing"))?;
+    let context =
+        members.get("@context").ok_or_else(|| Error::new(ErrorKind::InvalidRequest, "@context: is missing"))?;
     let context: Value = serde_json::from_str(context).map_err(|error| Error::bad(error.to_string()))?;
-    if !context.is_object() && !context.is_array() {
+    // A copied document may also consist of a single reference.
+    if !(context.is_object() || context.is_array() || context.is_string() && !urls.is_empty()) {
         return Err(Error::bad("@context: must be an object of terms, or an array of objects and URLs"));
     }
-    // Whether it can be used shows now rather than later.
-    app.contexts.context(&asker.tenant, &context).await?;
-    app.tenants.create(&asker.tenant).await?;
-    let id = format!("{:032x}", u128::from_be_bytes(random()));
-    app.contexts.add(&asker.tenant, &id, None, Kind::Hosted, context).await?;
+    let id = if urls.is_empty() {
+        // Whether it can be used shows now rather than later.
+        app.contexts.context(&asker.tenant, &context).await?;
+        app.tenants.create(&asker.tenant).await?;
+        let id = format!("{:032x}", u128::from_be_bytes(random()));
+        app.contexts.host(&asker.tenant, &id, Kind::Hosted, context).await?;
+        id
+    } else {
+        check_terms(&context)?;
+        app.tenants.create(&asker.tenant).await?;
+        let urls: Vec<_> = urls.iter().map(String::as_str).collect();
+        app.contexts.store_copies(&asker.tenant, &urls, context).await?[0].id.to_string()
+    };
     Ok(asker.answer((StatusCode::CREATED, [(LOCATION, format!("{PATH}{id}"))])))
+}
+
+/// The distinct values of the repeatable parameter `url`.
+fn original_urls(uri: &Uri) -> Result<Vec<String>, Error> {
+    let mut urls: Vec<String> = Vec::new();
+    for (name, url) in form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()) {
+        if name != "url" {
+            return Err(Error::new(ErrorKind::InvalidRequest, format!("'{name}' is no parameter of this request")));
+        }
+        check_url(&url).map_err(|reason| Error::bad(format!("url: {reason}")))?;
+        if !urls.iter().any(|known| *known == url) {
+            urls.push(url.into_owned());
+        }
+        if urls.len() > MAX_URLS {
+            return Err(Error::bad(format!(
+                "url: a request can have {MAX_URLS} URLs; send the others in a second one"
+            )));
+        }
+    }
+    Ok(urls)
 }
 
 /// GET of all.
@@ -70,18 +104,14 @@ pub(crate) async fn get(State(app): AppState, Names(id): Names<String>, mut part
         && !parts.headers.contains_key(HEADER);
     let is_active = |tenant: &Tenant| named_by_header(tenant).is_some() || app.auth.knows(tenant);
     if is_plain_link && let Some(document) = app.contexts.hosted(&id, is_active) {
-        return Ok(plain(&json!({"@context": document.body})));
+        return Ok(plain(&json!({"@context": *document.body})));
     }
     let ReadAccess(asker) = ReadAccess::from_request_parts(&mut parts, &app).await?;
     let document = existing(&app, &asker, &id)?;
     if Parameters::of(&parts.uri, &["details"])?.flag("details")? {
         return Ok(asker.answer(plain(&describe(&asker, &document))));
     }
-    if document.kind == Kind::Cached {
-        let reason = "this context is a copy of one that lies elsewhere; ask there, or with details=true";
-        return Err(Error::new(ErrorKind::OperationNotSupported, reason));
-    }
-    Ok(asker.answer(plain(&json!({"@context": document.body}))))
+    Ok(asker.answer(plain(&json!({"@context": *document.body}))))
 }
 
 /// DELETE, or another fetch.
@@ -91,21 +121,40 @@ pub(crate) async fn delete(
     Names(id): Names<String>,
     uri: Uri,
 ) -> Result<Response, Error> {
-    let document = existing(&app, &asker, &id)?;
     if Parameters::of(&uri, &["reload"])?.flag("reload")? {
-        if document.kind != Kind::Cached {
-            return Err(Error::bad("reload: is for contexts that were fetched"));
+        reload(&app, &asker, &id).await?;
+        return Ok(asker.answer(StatusCode::NO_CONTENT));
+    }
+    let document = existing(&app, &asker, &id)?;
+    match document.source {
+        Source::Stored => app.contexts.remove(&asker.tenant, &document).await?,
+        Source::Preloaded => {
+            return Err(Error::bad(
+                "this context is preloaded; remove it from index.json in ngsi.contexts and restart the gateway",
+            ));
         }
-        app.contexts.reload(&asker.tenant, &document).await?;
-    } else {
-        app.contexts.remove(&asker.tenant, &document).await?;
+        Source::BuiltIn => return Err(Error::bad("the core context is built in and cannot be deleted")),
     }
     Ok(asker.answer(StatusCode::NO_CONTENT))
 }
 
+async fn reload(app: &App, asker: &Asker, id: &str) -> Result<(), Error> {
+    let document = find(app, asker.existing(app)?, id);
+    match document.as_ref().and_then(|document| Some((document.source, document.url.as_deref()?))) {
+        // ETSI publishes a new version under a new URL, so the built-in copy is never out of date.
+        Some((Source::BuiltIn, _)) => Ok(()),
+        Some((_, url)) => app.contexts.fetch(&asker.tenant, url).await.map(drop),
+        None => Err(Error::bad(format!("reload: there is no context '{id}' of the kind Cached"))),
+    }
+}
+
 fn existing(app: &App, asker: &Asker, id: &str) -> Result<std::sync::Arc<Document>, Error> {
-    let document = app.contexts.get(asker.existing(app)?, id);
-    document.ok_or_else(|| Error::not_found(format!("there is no context '{id}'")))
+    find(app, asker.existing(app)?, id).ok_or_else(|| Error::not_found(format!("there is no context '{id}'")))
+}
+
+/// Also finds a URL that the client did not percent-encode, whose `//` the listener has reduced to `/`.
+fn find(app: &App, tenant: &Tenant, id: &str) -> Option<std::sync::Arc<Document>> {
+    app.contexts.get(tenant, id).or_else(|| app.contexts.get(tenant, &id.replacen(":/", "://", 1)))
 }
 
 fn url(asker: &Asker, document: &Document) -> String {
@@ -113,16 +162,20 @@ fn url(asker: &Asker, document: &Document) -> String {
 }
 
 fn describe(asker: &Asker, document: &Document) -> Value {
-    let (last_ms, hits) = *document.used.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     let mut described = json!({
         "URL": url(asker, document),
         "localId": document.id,
         "kind": document.kind.name(),
+        "createdAt": time::text(document.created_ms),
+        // What earlier versions of the standard call `createdAt`.
         "timestamp": time::text(document.created_ms),
-        "numberOfHits": hits,
+        "extraInfo": {"source": document.source.name()},
     });
-    if let Some(last_ms) = last_ms {
-        described["lastUsage"] = time::text(last_ms).into();
+    if let Some((last_ms, hits)) = document.usage() {
+        described["numberOfHits"] = hits.into();
+        if let Some(last_ms) = last_ms {
+            described["lastUsage"] = time::text(last_ms).into();
+        }
     }
     described
 }

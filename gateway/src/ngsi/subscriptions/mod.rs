@@ -9,6 +9,7 @@ mod secrets;
 pub(crate) mod status;
 pub(crate) mod subscription;
 pub(crate) mod timing;
+mod unsupported;
 
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Instant;

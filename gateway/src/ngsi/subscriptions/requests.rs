@@ -15,7 +15,7 @@ use super::notifier::SubscriptionNotifier;
 use super::secrets;
 use super::status::Status;
 use super::subscription::{Meaning, cleaned, translated};
-use super::{CONSUMER, Subscription, Terms};
+use super::{CONSUMER, Subscription, Terms, timing, unsupported};
 use crate::access::AuthError;
 use crate::base::json::Invalid;
 use crate::base::message::Tenant;
@@ -52,7 +52,7 @@ pub(crate) async fn create(
     request: Request,
 ) -> Result<Response, Error> {
     let (parts, body) = request.into_parts();
-    Parameters::of(&parts.uri, &["local"])?;
+    Parameters::of(&parts.uri, &["local"])?.flag("local")?;
     let document = Document::read(&app, &asker, &parts.headers, body).await?;
     let mut members = cleaned(object(&document)?);
     let id = match members.remove("id") {
@@ -69,6 +69,7 @@ pub(crate) async fn create(
     };
     let subscriber = asker.principal.as_ref().map(|principal| principal.user.clone());
     let terms = read(&app, &asker.tenant, members, context, subscriber).await?;
+    unsupported::check(&terms.members)?;
     check(&app, &terms)?;
     app.tenants.create(&asker.tenant).await?;
     let row = app.ids.take(1, &app.writer).await?;
@@ -93,7 +94,7 @@ pub(crate) async fn create(
     }
     // Only now, so that a subscription that is refused leaves none behind.
     if let Some(id) = implicit.filter(|id| app.contexts.get(&asker.tenant, id).is_none()) {
-        app.contexts.add(&asker.tenant, &id, None, library::Kind::ImplicitlyCreated, document.written).await?;
+        app.contexts.host(&asker.tenant, &id, library::Kind::ImplicitlyCreated, document.written).await?;
     }
     begin(&app, &subscription).await?;
     let terms = subscription.terms();
@@ -121,11 +122,14 @@ pub(crate) async fn list(
     let accept = accepted(&headers, false)?;
     let context = context(&app, &asker, &headers).await?;
     let parameters = Parameters::of(&uri, &[&Parameters::OF_PAGES[..], &["options", "local", "sysAttrs"]].concat())?;
+    // filip sends `options=count`, which comes from NGSI-v2.
+    let system = wants_system_attributes(&parameters, &["sysAttrs", "count"])?;
     let page @ Page { offset, limit, .. } = parameters.page()?;
     let all = app.subscriptions.list(asker.existing(&app)?);
     let shown = all.iter().skip(offset).take(limit);
-    let shown: Vec<_> = shown.map(|one| render(&app, &asker, one, &context, accept, &parameters).to_string()).collect();
+    let shown: Vec<_> = shown.map(|one| render(&app, &asker, one, &context, accept, system).to_string()).collect();
     let mut answer = found(accept, &context, format!("[{}]", shown.join(",")));
+    let page = Page { counts: page.counts || parameters.has_option("count"), ..page };
     parameters.tell(PATH, page, all.len(), answer.headers_mut());
     apply_preference(&headers, answer.headers_mut());
     Ok(asker.answer(answer))
@@ -141,12 +145,19 @@ pub(crate) async fn get(
 ) -> Result<Response, Error> {
     let accept = accepted(&headers, false)?;
     let context = context(&app, &asker, &headers).await?;
-    let parameters = Parameters::of(&uri, &["options", "local", "sysAttrs"])?;
+    let system = wants_system_attributes(&Parameters::of(&uri, &["options", "local", "sysAttrs"])?, &["sysAttrs"])?;
     let subscription = existing(&app, &asker, &id)?;
-    let body = render(&app, &asker, &subscription, &context, accept, &parameters).to_string();
+    let body = render(&app, &asker, &subscription, &context, accept, system).to_string();
     let mut answer = found(accept, &context, body);
     apply_preference(&headers, answer.headers_mut());
     Ok(asker.answer(answer))
+}
+
+/// Checks the parameters of a GET; returns whether they ask for `createdAt`.
+fn wants_system_attributes(parameters: &Parameters<'_>, options: &[&str]) -> Result<bool, Error> {
+    parameters.only_options(options)?;
+    parameters.flag("local")?;
+    Ok(parameters.flag("sysAttrs")? || parameters.has_option("sysAttrs"))
 }
 
 /// Says that an answer is as a client of an earlier version wants it, since subscriptions look the same in all of them (`Prefer`, RFC 7240).
@@ -169,7 +180,7 @@ pub(crate) async fn update(
     request: Request,
 ) -> Result<Response, Error> {
     let (parts, body) = request.into_parts();
-    Parameters::of(&parts.uri, &["local"])?;
+    Parameters::of(&parts.uri, &["local"])?.flag("local")?;
     let document = Document::read(&app, &asker, &parts.headers, body).await?;
     let mut new = cleaned(object(&document)?);
     let _subscribing = app.subscribing.lock().await;
@@ -192,6 +203,7 @@ pub(crate) async fn update(
         }
     }
     let terms = read(&app, &asker.tenant, members, old.context.clone(), subscriber).await?;
+    unsupported::check_changes(&old.members, &terms.members)?;
     if is_due {
         check(&app, &terms)?;
     } else {
@@ -250,7 +262,9 @@ pub(crate) async fn delete(
     State(app): AppState,
     WriteAccess(asker): WriteAccess,
     Names(id): Names<String>,
+    uri: Uri,
 ) -> Result<Response, Error> {
+    Parameters::of(&uri, &["local"])?.flag("local")?;
     let _subscribing = app.subscribing.lock().await;
     let subscription = existing(&app, &asker, &id)?;
     let values = vec![Column::Int(subscription.row.cast_signed())];
@@ -273,11 +287,15 @@ pub(crate) async fn resume(app: &Arc<App>) -> anyhow::Result<()> {
         let members: Map<String, Value> = serde_json::from_str(row.try_get(4)?)?;
         let meaning = Meaning::read(&members, &context);
         let meaning = meaning.with_context(|| format!("subscription {name} of {tenant} cannot be read"))?;
+        if let Err(error) = unsupported::check(&members) {
+            tracing::warn!(subscription = name, %tenant, reason = error.detail(), "a stored field has no effect");
+        }
         let subscriber = row.try_get::<Option<&str>, _>(8)?.map(Arc::from);
         let terms = Terms { members, context, told_in, meaning, subscriber };
         let status = serde_json::from_str(row.try_get(6)?).unwrap_or_default();
         let subscription = Subscription::new(name, id.cast_unsigned(), &tenant, row.try_get(7)?, terms, status);
         let subscription = Arc::new(subscription);
+        timing::resume(app, &subscription);
         let extension: Extension = serde_json::from_str(row.try_get(5)?)?;
         if extension.plugins().next().is_some() {
             waiting.push(subscription.clone());
@@ -489,7 +507,7 @@ fn render(
     subscription: &Subscription,
     context: &Arc<Context>,
     accept: Accept,
-    parameters: &Parameters<'_>,
+    system: bool,
 ) -> Value {
     let terms = subscription.terms();
     let now_ms = app.clock.now_ms();
@@ -518,7 +536,7 @@ fn render(
     if !asker.may_write() {
         secrets::hide(&mut shown);
     }
-    if parameters.has_option("sysAttrs") {
+    if system {
         shown.insert("createdAt".to_owned(), time::text(subscription.created_ms).into());
     }
     if accept == Accept::JsonLd {

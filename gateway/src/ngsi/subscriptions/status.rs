@@ -41,6 +41,11 @@ impl Status {
         (self.last, self.failed_at) = (Some(now_ms), Some(now_ms));
     }
 
+    /// The time of the last attempt.
+    pub(crate) fn last_attempt_ms(&self) -> Option<i64> {
+        self.last
+    }
+
     /// Stores it for the subscription `row`, unless a later one has overtaken it on the way to the disk.
     pub(crate) fn statement(&self, row: u64) -> Statement {
         let status = serde_json::to_string(self).expect("invariant: numbers serialize");

@@ -105,6 +105,19 @@ fn millis(duration: Duration) -> i64 {
     duration.as_millis().try_into().unwrap_or(i64::MAX / 2)
 }
 
+/// Continues the period that was running when the gateway stopped. The downtime counts.
+///
+/// The period began with the last notification, or with the subscription. Both times are stored anyway, so a schedule
+/// costs no extra writes.
+pub(super) fn resume(app: &App, subscription: &Subscription) {
+    let Some(interval_ms) = subscription.terms().meaning.interval.map(millis) else { return };
+    let began_ms = subscription.status().last_attempt_ms().unwrap_or(subscription.created_ms);
+    let elapsed_ms = app.clock.now_ms().saturating_sub(began_ms);
+    // After the clock was set back, the elapsed time is unknown. One early notification is better than none.
+    let elapsed_ms = if elapsed_ms < 0 { interval_ms } else { elapsed_ms };
+    subscription.waiting().period_ms = Some(app.clock.running_ms() - elapsed_ms);
+}
+
 /// Runs until the gateway stops.
 pub(crate) async fn run(app: Arc<App>) {
     let mut pause = Duration::ZERO;

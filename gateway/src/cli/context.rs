@@ -1,0 +1,124 @@
+//! `tidegate context`: the JSON-LD contexts of NGSI-LD.
+
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context as _;
+use bytes::Bytes;
+use clap::{Args, Subcommand};
+use hyper::Method;
+use hyper::header::{HeaderName, HeaderValue};
+use serde_json::Value;
+
+use super::client::{Client, ClientArgs};
+use crate::cli::output::{cell, print, table};
+use crate::http::request::path_segment;
+use crate::ngsi::tenants::HEADER as TENANT_HEADER;
+
+const PATH: &str = "/ngsi-ld/v1/jsonldContexts";
+
+/// `tidegate context`
+#[derive(Args, Debug)]
+pub(crate) struct ContextArgs {
+    #[command(flatten)]
+    gateway: ClientArgs,
+    /// With ngsi.auth = none: the tenant that clients name in NGSILD-Tenant
+    #[arg(long, global = true, value_name = "NAME")]
+    tenant: Option<String>,
+    #[command(subcommand)]
+    command: ContextCommand,
+}
+
+#[derive(Subcommand, Debug)]
+enum ContextCommand {
+    /// Stores a context under its original URL, replacing an earlier copy
+    Add {
+        /// The JSON-LD document, or - for standard input
+        file: PathBuf,
+        /// Each URL by which clients refer to it
+        #[arg(required = true, value_name = "URL")]
+        urls: Vec<String>,
+    },
+    /// Lists all contexts that the gateway knows
+    List {
+        /// Prints them as JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Prints a context
+    Show {
+        /// Its URL or id
+        #[arg(value_name = "URL")]
+        context: String,
+    },
+    /// Removes stored contexts; existing subscriptions keep their terms
+    Remove {
+        /// Their URLs or ids
+        #[arg(required = true, value_name = "URL")]
+        contexts: Vec<String>,
+    },
+}
+
+/// Runs `tidegate context`.
+///
+/// # Errors
+/// When the file cannot be read, or the gateway refuses the request or cannot be reached.
+pub(crate) async fn run(args: ContextArgs) -> anyhow::Result<()> {
+    let mut client = args.gateway.client()?;
+    if let Some(tenant) = &args.tenant {
+        let tenant = HeaderValue::from_bytes(tenant.as_bytes()).context("--tenant has a control character")?;
+        client = client.with_header(HeaderName::try_from(TENANT_HEADER)?, tenant);
+    }
+    match args.command {
+        ContextCommand::Add { file, urls } => add(&client, &file, &urls).await,
+        ContextCommand::List { json } => list(&client, json).await,
+        ContextCommand::Show { context } => print(&[format!("{:#}", download(&client, &path(&context)).await?)]),
+        ContextCommand::Remove { contexts } => {
+            for context in contexts {
+                client.delete(&path(&context)).await?;
+                print(&[format!("removed {context}")])?;
+            }
+            Ok(())
+        }
+    }
+}
+
+async fn add(client: &Client, file: &Path, urls: &[String]) -> anyhow::Result<()> {
+    let document = read(file).with_context(|| format!("{} cannot be read", file.display()))?;
+    let query: Vec<_> = urls.iter().map(|url| format!("url={}", path_segment(url))).collect();
+    client.upload(&format!("{PATH}?{}", query.join("&")), "application/json", document.into()).await?;
+    print(&urls.iter().map(|url| format!("stored {url}")).collect::<Vec<_>>())
+}
+
+/// The text of a file or of standard input, in UTF-8 whatever an editor has saved.
+fn read(file: &Path) -> anyhow::Result<String> {
+    let mut bytes = Vec::new();
+    if file == Path::new("-") {
+        std::io::stdin().read_to_end(&mut bytes)?;
+    } else {
+        bytes = std::fs::read(file)?;
+    }
+    Ok(crate::base::text::decode(bytes)?)
+}
+
+async fn list(client: &Client, json: bool) -> anyhow::Result<()> {
+    let contexts = download(client, &format!("{PATH}?details=true")).await?;
+    if json {
+        return print(&[contexts]);
+    }
+    let row = |context: &Value| {
+        [&context["URL"], &context["kind"], &context["extraInfo"]["source"], &context["numberOfHits"]].map(cell).into()
+    };
+    print(&table(&["URL", "KIND", "SOURCE", "USES"], 3, contexts.as_array().into_iter().flatten().map(row)))
+}
+
+/// Contexts and their list can exceed the size limit of [`Client::get`].
+async fn download(client: &Client, path: &str) -> anyhow::Result<Value> {
+    let mut body = Vec::new();
+    client.download(Method::GET, path, Bytes::new(), &mut body).await?;
+    serde_json::from_slice(&body).context("the gateway's response is not JSON")
+}
+
+fn path(context: &str) -> String {
+    format!("{PATH}/{}", path_segment(context))
+}

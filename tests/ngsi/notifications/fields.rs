@@ -1,0 +1,53 @@
+//! Each field and parameter of a subscription either works or is refused.
+
+use sqlx::Connection as _;
+
+use super::*;
+
+fn geo_query(field: &str) -> Value {
+    json!({"geoQ": {"georel": "near;maxDistance==9", "geometry": "Point", "coordinates": [1, 1], field: "home"}})
+}
+
+#[tokio::test]
+async fn fields_without_effect_are_refused() {
+    let (gateway, endpoint) = scene("", &json!({"ngsildConformance": "1.9"})).await;
+    let misspelt = json!({"notification": {"endpoint": {"notifierInfo": [{"key": "MQTT_QoS", "value": "1"}]}}});
+    for (fields, status, kind, cause) in [
+        (json!({"ngsildConformance": "1.6"}), 422, "OperationNotSupported", "version 1.6"),
+        (geo_query("geoProperty"), 400, "BadRequestData", "geoQ.geoProperty"),
+        (misspelt, 400, "BadRequestData", "MQTT_QoS"),
+    ] {
+        let wanted = laid_over(subscription(&endpoint.url("/")), &fields);
+        problem(patch(&gateway, SUBSCRIPTION, &wanted).await, status, kind, cause);
+        problem(gateway.post(SUBSCRIPTIONS, &laid_over(wanted, &json!({"id": "urn:a:2"}))).await, status, kind, cause);
+    }
+    amend(&gateway, &laid_over(geo_query("geoproperty"), &json!({"ngsildConformance": "1.10"}))).await;
+}
+
+#[tokio::test]
+async fn parameters_of_subscriptions_are_not_ignored() {
+    let (gateway, _endpoint) = scene("", &json!({})).await;
+    assert!(gateway.get(&format!("{SUBSCRIPTION}?sysAttrs=true")).await.expect(200).json()["createdAt"].is_string());
+    let counted = gateway.get(&format!("{SUBSCRIPTIONS}?options=count")).await.expect(200);
+    assert_eq!(counted.header("ngsild-results-count"), Some("1"));
+    problem(gateway.get(&format!("{SUBSCRIPTIONS}?options=concise")).await, 400, "BadRequestData", "'concise'");
+    problem(gateway.get(&format!("{SUBSCRIPTION}?local=maybe")).await, 400, "BadRequestData", "local");
+    problem(gateway.delete(&format!("{SUBSCRIPTION}?dryRun=true")).await, 400, "InvalidRequest", "'dryRun'");
+    gateway.get(SUBSCRIPTION).await.expect(200);
+}
+
+#[tokio::test]
+async fn a_stored_subscription_with_fields_that_are_now_refused_keeps_working() {
+    let (mut gateway, mut endpoint) = scene("", &json!({})).await;
+    gateway.stop().await;
+    let mut database = gateway.database().await;
+    let fields = json!({"ngsildConformance": "1.6", "q": "temperature>0", "expandValues": "no name", "jsonKeys": ","});
+    let update = sqlx::query("UPDATE ngsi_subscription SET body = json_patch(body, ?)").bind(fields.to_string());
+    update.execute(&mut database).await.unwrap();
+    database.close().await.unwrap();
+    gateway.restart_process().await;
+    logged(&gateway, &["has no effect", "Subscription:S"]).await;
+    amend(&gateway, &laid_over(fields, &json!({"description": "still works"}))).await;
+    upsert(&gateway, [1], 5).await;
+    assert_eq!(heard(&gateway, &mut endpoint).await, [[5]]);
+}
