@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::AppState;
 use super::context::id_of;
-use super::entities::selection::Parameters;
+use super::entities::parameters::Parameters;
 use super::error::Error;
 use super::request::{ReadAccess, accepted, context, found};
 use super::subscriptions::endpoint::Accept;

@@ -15,6 +15,7 @@ async fn fields_without_effect_are_refused() {
     for (fields, status, kind, cause) in [
         (json!({"ngsildConformance": "1.6"}), 422, "OperationNotSupported", "version 1.6"),
         (geo_query("geoProperty"), 400, "BadRequestData", "geoQ.geoProperty"),
+        (json!({"expandValues": "a b"}), 400, "BadRequestData", "expandValues"),
         (misspelt, 400, "BadRequestData", "MQTT_QoS"),
     ] {
         let wanted = laid_over(subscription(&endpoint.url("/")), &fields);
@@ -50,4 +51,24 @@ async fn a_stored_subscription_with_fields_that_are_now_refused_keeps_working() 
     amend(&gateway, &laid_over(fields, &json!({"description": "still works"}))).await;
     upsert(&gateway, [1], 5).await;
     assert_eq!(heard(&gateway, &mut endpoint).await, [[5]]);
+}
+
+#[tokio::test]
+async fn expand_values_and_json_keys_apply_to_the_query() {
+    let (gateway, mut endpoint) = scene("", &json!({"q": "usage==\"office\""})).await;
+    let iri = "https://uri.etsi.org/ngsi-ld/default-context/office";
+    let room = json!({"id": "urn:ngsi-ld:Room:1", "type": "Room", "temperature": 0, "usage": iri});
+    gateway.post(ENTITIES, &room).await.expect(201);
+    for (temperature, fields) in [(1, json!({"expandValues": "floor, usage"})), (2, json!({"jsonKeys": "usage"}))] {
+        amend(&gateway, &fields).await;
+        let path = format!("{ENTITIES}/urn:ngsi-ld:Room:1");
+        patch(&gateway, &path, &json!({"temperature": temperature})).await.expect(204);
+    }
+    assert_eq!(heard(&gateway, &mut endpoint).await, [[1]]);
+    // The names are translated like those in `q`.
+    let context = json!({"@context": {"use": "https://uri.etsi.org/ngsi-ld/default-context/usage"}});
+    let hosted = gateway.post(CONTEXTS, &context).await.expect(201);
+    let url = format!("http://{}{}", gateway.addr, hosted.header("location").unwrap());
+    let shown = gateway.get(SUBSCRIPTION).header("Link", &link(&url)).await.expect(200).json();
+    assert_eq!([&shown["expandValues"], &shown["jsonKeys"]], ["floor,use", "use"]);
 }

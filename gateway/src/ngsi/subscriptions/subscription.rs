@@ -14,7 +14,7 @@ use crate::ngsi::entity::Entity;
 use crate::ngsi::entity::changing::Change;
 use crate::ngsi::entity::reading::NONE;
 use crate::ngsi::entity::rendering::{Format, Members};
-use crate::ngsi::names::{expanded, is_uri};
+use crate::ngsi::names::{expanded, is_name, is_uri};
 use crate::ngsi::query::geometry::GeoQuery;
 use crate::ngsi::query::scopes::ScopeQuery;
 use crate::ngsi::query::types::TypeSelection;
@@ -211,13 +211,18 @@ impl Meaning {
         };
         let expires = text("expiresAt")?
             .map(|text| time::parse(text).map_err(|error| Invalid::new("expiresAt", error.to_string())));
+        let mut values = text("q")?.map(|query| ValueQuery::parse_encoded(query, context)).transpose()?;
+        if let Some(query) = &mut values {
+            // Requests with an invalid list are refused in `unsupported`. A stored subscription must still load.
+            let _ = query.expand_values(text("expandValues")?, text("jsonKeys")?, context);
+        }
         Ok(Self {
             selectors,
             watched,
             triggers: triggers(members)?,
             interval,
             throttling,
-            values: text("q")?.map(|query| ValueQuery::parse_encoded(query, context)).transpose()?,
+            values,
             place: members
                 .get("geoQ")
                 .map(|query| place(query, context).map_err(|error| error.within("geoQ")))
@@ -352,6 +357,12 @@ pub(crate) fn translated(members: &Map<String, Value>, from: &Context, to: &Arc<
         }
     }
     each(members.get_mut("watchedAttributes"), &name);
+    for list in ["expandValues", "jsonKeys"] {
+        if let Some(Value::String(names)) = members.get_mut(list) {
+            let translated = |one: &str| if is_name(one) { name(one) } else { one.to_owned() };
+            *names = names.split(',').map(str::trim).map(translated).collect::<Vec<_>>().join(",");
+        }
+    }
     if let Some(Value::String(query)) = members.get_mut("q")
         && let Some(translated) = ValueQuery::translated(query, from, to)
     {

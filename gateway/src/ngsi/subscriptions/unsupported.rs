@@ -6,6 +6,7 @@
 use serde_json::{Map, Value};
 
 use crate::ngsi::error::{Error, Kind};
+use crate::ngsi::names::is_name;
 
 /// The version of NGSI-LD that notifications follow.
 const VERSION: (u64, u64) = (1, 9);
@@ -30,6 +31,9 @@ fn check_field(name: &str, value: &Value) -> Result<(), Error> {
             let mut names = value.as_object().into_iter().flat_map(Map::keys);
             let Some(unknown) = names.find(|name| !GEO_QUERY_FIELDS.contains(&name.as_str())) else { return Ok(()) };
             Err(Error::bad(format!("geoQ.{unknown}: is unknown; geoQ has {}", GEO_QUERY_FIELDS.join(", "))))
+        }
+        "expandValues" | "jsonKeys" if !value.as_str().unwrap_or_default().split(',').map(str::trim).all(is_name) => {
+            Err(Error::bad(format!("{name}: must be names of attributes, separated by commas")))
         }
         "notification" => check_notification(value),
         _ => Ok(()),
