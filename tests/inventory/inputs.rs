@@ -39,7 +39,7 @@ async fn a_json_syntax_error_names_its_line_and_cause() {
         ("{\n\"a\": 1, /* ä */\n\"b\": 2}", "line 2", "JSON does not allow comments"),
         ("{}\n// end", "line 2", "JSON does not allow comments"),
         ("{\"a\":1}\0", "line 1", "control character U+0000"),
-        ("{\"name\":\"a\x1b\"}", "line 1", "control character U+001B"),
+        ("\x1b[0m{}", "line 1", "control character U+001B"),
         ("{\"a\":\n{\"value\":21,5}}", "line 2", "not a decimal comma"),
     ] {
         let error = gateway.call("POST", OBJECTS).body("application/json", body).await.expect(400).text();

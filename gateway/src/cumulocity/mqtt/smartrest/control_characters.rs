@@ -1,7 +1,7 @@
 //! Refuses control characters in names, types and ids. They are invisible, so nobody would find what is stored under such a name.
 
 use super::csv::Field;
-use super::parameters::shown;
+use super::excerpt::shown;
 
 /// Checks the fields of a row, of which the first is the number of the template.
 pub(super) fn check(fields: &[Field<'_>]) -> Result<(), String> {

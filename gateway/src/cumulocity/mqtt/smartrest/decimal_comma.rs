@@ -1,7 +1,7 @@
 //! Recognises numbers with a decimal comma, which splits them into two fields and shifts the rest of the row.
 
 use super::csv::{Field, is_quoted};
-use super::parameters::shown;
+use super::excerpt::shown;
 use crate::base::time;
 
 /// Two neighbouring fields that look like one number with a comma.

@@ -6,8 +6,9 @@ use std::fmt;
 use serde_json::Value;
 
 use super::decimal_comma::no_number;
+use super::excerpt::shown;
 use super::object::{Object, number};
-use super::parameters::{Parameters, shown};
+use super::parameters::Parameters;
 use super::task::{Call, Collection, Task};
 use super::telemetry::{data, with_later_events};
 use crate::base::json::{self, compare_numbers};

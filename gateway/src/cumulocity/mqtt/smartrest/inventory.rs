@@ -5,8 +5,9 @@ use std::collections::HashSet;
 use serde_json::Value;
 
 use super::csv::write_row;
+use super::excerpt::shown;
 use super::object::Object;
-use super::parameters::{Parameters, shown};
+use super::parameters::Parameters;
 use super::task::{Call, Task};
 use super::telemetry::later_than;
 use super::{Device, object_path};

@@ -3,10 +3,11 @@
 use serde_json::Value;
 
 use super::Device;
+use super::excerpt::shown;
 use super::inventory::serial;
 use super::object::Object;
 use super::operation_rows::operation_row;
-use super::parameters::{Parameters, shown};
+use super::parameters::Parameters;
 use super::task::{Call, Task};
 use crate::cumulocity::fields::parse_id;
 use crate::cumulocity::mqtt::requests::PAGE;

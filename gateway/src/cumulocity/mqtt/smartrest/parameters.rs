@@ -5,6 +5,7 @@ use std::slice::Iter;
 use super::Device;
 use super::csv::Field;
 use super::decimal_comma::{SplitNumber, no_number};
+use super::excerpt::shown;
 use super::object::{Object, number};
 use super::task::{Call, Task};
 use crate::base::time;
@@ -155,25 +156,4 @@ impl<'r> Parameters<'r> {
     pub(super) fn update(&self, change: &Object) -> Task {
         Task::Send(vec![Call::put(self.device.path(), change)])
     }
-}
-
-/// A field as messages quote it.
-pub(super) fn shown(text: &str) -> String {
-    let ellipsis = if text.chars().nth(SHOWN_CHARS).is_some() { "…" } else { "" };
-    format!("'{}{ellipsis}'", excerpt(text))
-}
-
-const SHOWN_CHARS: usize = 40;
-
-/// The start of a field, with control characters escaped: a device may stop reading an error at a NUL.
-pub(super) fn excerpt(text: &str) -> String {
-    let mut excerpt = String::new();
-    for char in text.chars().take(SHOWN_CHARS) {
-        if char.is_control() {
-            excerpt.extend(char.escape_debug());
-        } else {
-            excerpt.push(char);
-        }
-    }
-    excerpt
 }

@@ -5,8 +5,9 @@ use std::ops::Range;
 use serde_json::Value;
 
 use super::decimal_comma::{SplitNumber, no_number};
+use super::excerpt::shown;
 use super::object::{Object, number};
-use super::parameters::{Parameters, shown};
+use super::parameters::Parameters;
 use super::task::{Call, Collection, Task};
 use crate::base::json::Limits;
 use crate::base::time;

@@ -1,0 +1,22 @@
+//! Fields as error messages show them.
+
+const SHOWN_CHARS: usize = 40;
+
+/// A field as messages quote it.
+pub(super) fn shown(text: &str) -> String {
+    let ellipsis = if text.chars().nth(SHOWN_CHARS).is_some() { "…" } else { "" };
+    format!("'{}{ellipsis}'", excerpt(text))
+}
+
+/// The start of a field, with control characters escaped: a device may stop reading an error at a NUL.
+pub(super) fn excerpt(text: &str) -> String {
+    let mut excerpt = String::new();
+    for char in text.chars().take(SHOWN_CHARS) {
+        if char.is_control() {
+            excerpt.extend(char.escape_debug());
+        } else {
+            excerpt.push(char);
+        }
+    }
+    excerpt
+}
