@@ -14,7 +14,7 @@ macro_rules! files {
 }
 
 /// In order. One that has landed never changes: databases know it by its digest.
-const FILES: [(&str, &str); 23] = files![
+const FILES: [(&str, &str); 24] = files![
     "0001_line",
     "0002_inventory",
     "0003_objects",
@@ -72,7 +72,7 @@ mod tests {
     }
 
     /// The beginnings of their SHA-384 digests.
-    const LANDED: [(i64, &str); 23] = [
+    const LANDED: [(i64, &str); 24] = [
         (1, "3bb18ae48239"),
         (2, "29c9d020eb80"),
         (3, "e50638eb0372"),
