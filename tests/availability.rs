@@ -1,5 +1,7 @@
 //! Devices that are watched for silence (Cumulocity, "Device availability").
 
+mod restarts;
+
 use serde_json::{Value, json};
 
 use crate::harness::{Call, Gateway, alarm, event, eventually, measurement};

@@ -25,6 +25,7 @@ use crate::base::supervisor::supervised;
 use crate::base::telemetry;
 use crate::cumulocity::alarms::unavailability;
 use crate::cumulocity::error::ApiError;
+use crate::cumulocity::inventory::availability::silence;
 use crate::cumulocity::mqtt::{Clients, remove_temporary_consumers};
 use crate::cumulocity::notifications::stored_subscriptions::load_plugins;
 use crate::cumulocity::routes::shortcuts;
@@ -134,6 +135,7 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
 
     tokio::spawn(supervised("full topic alarms", full_topic_alarms::watch(app.cumulocity.clone(), base_url.clone())));
     tokio::spawn(supervised("device availability", unavailability::watch(app.cumulocity.clone(), base_url.clone())));
+    app.consumers.spawn(supervised("device silence", silence::carry_over(app.cumulocity.clone())));
     tokio::spawn(supervised("store growth", store_usage::record_growth(app.cumulocity.clone())));
     tokio::spawn(supervised("canaries", canary::watch(app.clone())));
     app.ngsi.start();

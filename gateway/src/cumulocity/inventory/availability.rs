@@ -3,6 +3,8 @@
 //! When a device sent its last message is in memory, so that a message writes nothing. The stored object follows when the status
 //! changes, and at least every hour while messages come.
 
+pub(crate) mod silence;
+
 use std::borrow::Cow;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};

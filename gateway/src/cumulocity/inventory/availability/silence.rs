@@ -1,0 +1,124 @@
+//! Adds up a device's silence across restarts, so that it gets its alarm on a box that restarts more often than the
+//! device's interval.
+//!
+//! Only running time counts, since the gateway receives nothing while it is off. The table `meta` has that time as one
+//! counter, and for each silent device the counter's value when its silence began. Only devices that have sent nothing
+//! since the start are recorded: messages stay free of writes, and the task ends once each device has sent one or has
+//! its alarm.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use serde_json::json;
+
+use super::Availability;
+use crate::cumulocity::App;
+use crate::line::writer::Refused;
+use crate::store::{Statement, Value};
+
+/// How often devices that have sent a message are removed from the record.
+const PERIOD: Duration = Duration::from_secs(1);
+/// A device is recorded after an eighth of its interval, or after this time. One that sends sooner causes no write.
+const MAX_RECORD_DELAY_MS: i64 = 60_000;
+
+/// What is stored, and how far this run has added to it.
+struct Record {
+    /// [`crate::base::clock::Clock::running_ms`] before the listeners opened.
+    started_ms: i64,
+    /// The counter at that moment.
+    base_ms: i64,
+    /// The devices that have a row.
+    devices: HashSet<u64>,
+    /// How much of this run the stored counter includes.
+    saved_ms: i64,
+}
+
+/// Restores the silence from earlier runs, and records that of this run. Call it before the listeners open.
+pub(crate) fn carry_over(app: Arc<App>) -> impl Future<Output = ()> {
+    let started_ms = app.clock.running_ms();
+    async move {
+        let mut record = match Record::restore(&app, started_ms).await {
+            Ok(record) => record,
+            Err(error) => return tracing::warn!(%error, "the silence of devices in earlier runs could not be read"),
+        };
+        let mut is_stopping = false;
+        while !is_stopping {
+            is_stopping = app.stopping.run_until_cancelled(tokio::time::sleep(PERIOD)).await.is_none();
+            let silent = app.availability.silent_since(started_ms);
+            match record.save(&app, &silent, is_stopping).await {
+                Ok(()) if silent.is_empty() => return,
+                Ok(()) => {}
+                Err(error) => tracing::debug!(%error, "the silence of devices could not be recorded"),
+            }
+        }
+    }
+}
+
+impl Record {
+    async fn restore(app: &App, started_ms: i64) -> sqlx::Result<Self> {
+        let counter = sqlx::query_scalar("SELECT v FROM meta WHERE k = 'silence_counter'");
+        let base_ms: i64 = counter.fetch_optional(&app.store).await?.unwrap_or_default();
+        let rows = sqlx::query_as("SELECT CAST(substr(k, 8) AS INTEGER), v FROM meta WHERE k GLOB 'silent_*'");
+        let rows: Vec<(u64, i64)> = rows.fetch_all(&app.store).await?;
+        for (id, since_ms) in &rows {
+            app.availability.extend_silence(*id, base_ms.saturating_sub(*since_ms).max(0), started_ms);
+        }
+        Ok(Self { started_ms, base_ms, devices: rows.into_iter().map(|(id, _)| id).collect(), saved_ms: 0 })
+    }
+
+    /// `silent` has the interval of each device that is still silent.
+    async fn save(&mut self, app: &App, silent: &HashMap<u64, i64>, is_stopping: bool) -> Result<(), Refused> {
+        let uptime_ms = app.clock.running_ms() - self.started_ms;
+        let is_due = |interval_ms: i64| is_stopping || uptime_ms >= (interval_ms / 8).min(MAX_RECORD_DELAY_MS);
+        let added = silent.iter().filter(|(id, interval_ms)| !self.devices.contains(id) && is_due(**interval_ms));
+        let added: Vec<u64> = added.map(|(id, _)| *id).collect();
+        let removed: Vec<u64> = self.devices.iter().copied().filter(|id| !silent.contains_key(id)).collect();
+        // Saving at doubling intervals takes few writes, and a power cut loses at most half of a run.
+        let is_counter_due = !self.devices.is_empty() && (is_stopping || uptime_ms >= 2 * self.saved_ms);
+        if added.is_empty() && removed.is_empty() && !is_counter_due {
+            return Ok(());
+        }
+        let statements = vec![
+            Statement {
+                sql: "INSERT OR REPLACE INTO meta(k, v) SELECT 'silent_' || value, ? FROM json_each(?)",
+                values: vec![Value::Int(self.base_ms), Value::Text(json!(added).to_string())],
+            },
+            Statement {
+                sql: "DELETE FROM meta WHERE k IN (SELECT 'silent_' || value FROM json_each(?))",
+                values: vec![Value::Text(json!(removed).to_string())],
+            },
+            Statement {
+                sql: "INSERT OR REPLACE INTO meta(k, v) VALUES ('silence_counter', ?)",
+                values: vec![Value::Int(self.base_ms.saturating_add(uptime_ms))],
+            },
+        ];
+        app.writer.commit_bookkeeping(statements).await?;
+        self.devices.retain(|id| silent.contains_key(id));
+        self.devices.extend(added);
+        self.saved_ms = uptime_ms;
+        Ok(())
+    }
+}
+
+impl Availability {
+    /// The intervals of the devices that have no alarm yet and have sent nothing since `started_ms`.
+    fn silent_since(&self, started_ms: i64) -> HashMap<u64, i64> {
+        let devices = self.read();
+        let silent = devices
+            .iter()
+            .filter(|(_, device)| !device.has_alarm() && device.heard_ms.load(Ordering::Relaxed) <= started_ms);
+        silent.filter_map(|(id, device)| Some((*id, device.interval_ms.filter(|ms| *ms > 0)?))).collect()
+    }
+
+    /// Moves a device's last message back by `earlier_ms`, unless one has arrived since `started_ms`.
+    fn extend_silence(&self, id: u64, earlier_ms: i64, started_ms: i64) {
+        if let Some(device) = self.read().get(&id) {
+            let earlier = |heard_ms: i64| {
+                (heard_ms <= started_ms).then(|| heard_ms.saturating_sub(earlier_ms).max(super::LONG_AGO_MS))
+            };
+            let _ = device.heard_ms.fetch_update(Ordering::Relaxed, Ordering::Relaxed, earlier);
+        }
+    }
+}
