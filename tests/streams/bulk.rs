@@ -9,7 +9,7 @@ use crate::harness::{Call, Gateway, Mqtt};
 const STREAM: &str = "/tidegate/v1/streams/s";
 const RECORDS: &str = "/tidegate/v1/streams/s/records";
 const LINES: &str = "application/x-ndjson";
-/// What curl sends unless it is told otherwise.
+/// The default of curl.
 const FORM: &str = "application/x-www-form-urlencoded";
 
 async fn with_stream(config: &str) -> Gateway {

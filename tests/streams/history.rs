@@ -52,7 +52,7 @@ async fn upgraded_with_long_log() -> (Gateway, Endpoint) {
     let (mut gateway, endpoint) =
         (Gateway::with("[push]\nallowed_networks = '127.0.0.1'").await, Endpoint::start().await);
     gateway.stop().await;
-    write_old_database(&gateway, &endpoint.url("/in"), 21).await;
+    write_old_database(&gateway, &endpoint.url("/in"), 20).await;
     let mut database = gateway.database().await;
     let sql = format!(
         "WITH RECURSIVE n(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM n WHERE n < 99999)
