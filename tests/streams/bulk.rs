@@ -66,7 +66,7 @@ async fn an_array_is_stored_in_order_and_reaches_subscribers() {
 #[tokio::test]
 async fn json_lines_are_read_as_tools_write_them() {
     let gateway = with_stream("").await;
-    let (a, b) = (r#"{"key":"a","payload":"1"}"#, r#"{"key":"b","payload":"2"}"#);
+    let (a, b) = (r#"{"key":"a","payload":"1"}"#, r#"{"key":"b","payload":"2","qos":1.0}"#);
     let bodies = [
         format!("{a}\n{b}\n"),
         format!("\u{feff}{a}\r\n\r\n{b}"),

@@ -48,8 +48,9 @@ fn plain(members: &Members<'_>, limits: &Limits) -> Result<NewRecord, Invalid> {
     };
     let retained = members.get("retained").map(|raw| json::boolean(raw, "retained")).transpose()?;
     let qos = match members.get("qos") {
-        None | Some("0") => Qos::BestEffort,
-        Some("1") => Qos::Reliable,
+        // Data frames write a column of whole numbers with a decimal point if some of them are missing.
+        None | Some("0" | "0.0") => Qos::BestEffort,
+        Some("1" | "1.0") => Qos::Reliable,
         Some(_) => return Err(Invalid::new("qos", "must be 0 or 1")),
     };
     let publisher = text("publisher")?;
