@@ -5,7 +5,8 @@ from urllib.parse import urlsplit
 
 from ngsi_checks import ENDPOINT, LOGIN, TENANT, URL, equal, numbers, raises, wait_until
 from ngsildclient import CORE_CONTEXT, AsyncClient, Client, Entity, NgsiAlreadyExistsError, SubscriptionBuilder
-from ngsildclient.api.exceptions import NgsiOperationNotSupportedError, NgsiResourceNotFoundError
+from ngsildclient.api.exceptions import NgsiResourceNotFoundError
+from requests import HTTPError
 
 ADDRESS = urlsplit(URL)
 FIRST = "urn:ngsi-ld:Room:1"
@@ -62,7 +63,7 @@ def queries(client):
     equal(numbers(client.alt.query(query)), [7])
     client.delete_where(type="Room", q="temperature>200")
     equal(client.count(type="Room"), 200)
-    with raises(NgsiOperationNotSupportedError, "temporal"):
+    with raises(HTTPError, "OperationNotSupported"):
         client.temporal.get(FIRST)
 
 
@@ -103,9 +104,9 @@ def types(client):
 
 
 def purge(client):
-    # The client deletes page by page while it advances the offset, so one call skips entities beyond the first page.
-    for _ in range(3):
-        client.purge()
+    # The client advances its offset while it deletes, so it can only purge one page of each type.
+    assert client.delete([room(number, 0) for number in range(100, 201)]).ok
+    client.purge()
     equal(client.types.list(), [])
 
 

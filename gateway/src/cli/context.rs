@@ -107,7 +107,8 @@ async fn list(client: &Client, json: bool) -> anyhow::Result<()> {
         return print(&[contexts]);
     }
     let row = |context: &Value| {
-        [&context["URL"], &context["kind"], &context["extraInfo"]["source"], &context["numberOfHits"]].map(cell).into()
+        let source = context["extraInfo"]["source"].as_str().unwrap_or("stored").to_owned();
+        vec![cell(&context["URL"]), cell(&context["kind"]), source, cell(&context["numberOfHits"])]
     };
     print(&table(&["URL", "KIND", "SOURCE", "USES"], 3, contexts.as_array().into_iter().flatten().map(row)))
 }

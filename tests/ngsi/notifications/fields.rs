@@ -31,7 +31,7 @@ async fn parameters_of_subscriptions_are_not_ignored() {
     assert!(gateway.get(&format!("{SUBSCRIPTION}?sysAttrs=true")).await.expect(200).json()["createdAt"].is_string());
     let counted = gateway.get(&format!("{SUBSCRIPTIONS}?options=count")).await.expect(200);
     assert_eq!(counted.header("ngsild-results-count"), Some("1"));
-    problem(gateway.get(&format!("{SUBSCRIPTIONS}?options=concise")).await, 400, "BadRequestData", "'concise'");
+    problem(gateway.get(&format!("{SUBSCRIPTIONS}?options=concise")).await, 400, "InvalidRequest", "'concise'");
     problem(gateway.get(&format!("{SUBSCRIPTION}?local=maybe")).await, 400, "BadRequestData", "local");
     problem(gateway.delete(&format!("{SUBSCRIPTION}?dryRun=true")).await, 400, "InvalidRequest", "'dryRun'");
     gateway.get(SUBSCRIPTION).await.expect(200);

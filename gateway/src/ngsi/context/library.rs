@@ -300,7 +300,7 @@ impl Library {
     /// Fetches the document at `url` and stores it for the tenant, replacing an earlier copy.
     pub(crate) async fn fetch(&self, tenant: &Tenant, url: &str) -> Result<Arc<Document>, Error> {
         let Some(fetcher) = &self.fetcher else {
-            return Err(unavailable(tenant, url, "the gateway does not fetch contexts (ngsi.fetch_contexts)"));
+            return Err(unavailable(tenant, url, "this context is not here, and ngsi.fetch_contexts is off"));
         };
         let text = fetcher.fetch(url, "application/ld+json, application/json;q=0.9").await;
         let text = text.map_err(|reason| unavailable(tenant, url, &reason))?;

@@ -169,8 +169,10 @@ fn describe(asker: &Asker, document: &Document) -> Value {
         "createdAt": time::text(document.created_ms),
         // What earlier versions of the standard call `createdAt`.
         "timestamp": time::text(document.created_ms),
-        "extraInfo": {"source": document.source.name()},
     });
+    if document.source != Source::Stored {
+        described["extraInfo"] = json!({"source": document.source.name()});
+    }
     if let Some((last_ms, hits)) = document.usage() {
         described["numberOfHits"] = hits.into();
         if let Some(last_ms) = last_ms {

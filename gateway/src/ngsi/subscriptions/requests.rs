@@ -52,7 +52,7 @@ pub(crate) async fn create(
     request: Request,
 ) -> Result<Response, Error> {
     let (parts, body) = request.into_parts();
-    Parameters::of(&parts.uri, &["local"])?.flag("local")?;
+    Parameters::of(&parts.uri, &["local"])?;
     let document = Document::read(&app, &asker, &parts.headers, body).await?;
     let mut members = cleaned(object(&document)?);
     let id = match members.remove("id") {
@@ -156,7 +156,6 @@ pub(crate) async fn get(
 /// Checks the parameters of a GET; returns whether they ask for `createdAt`.
 fn wants_system_attributes(parameters: &Parameters<'_>, options: &[&str]) -> Result<bool, Error> {
     parameters.only_options(options)?;
-    parameters.flag("local")?;
     Ok(parameters.flag("sysAttrs")? || parameters.has_option("sysAttrs"))
 }
 
@@ -180,7 +179,7 @@ pub(crate) async fn update(
     request: Request,
 ) -> Result<Response, Error> {
     let (parts, body) = request.into_parts();
-    Parameters::of(&parts.uri, &["local"])?.flag("local")?;
+    Parameters::of(&parts.uri, &["local"])?;
     let document = Document::read(&app, &asker, &parts.headers, body).await?;
     let mut new = cleaned(object(&document)?);
     let _subscribing = app.subscribing.lock().await;
@@ -264,7 +263,7 @@ pub(crate) async fn delete(
     Names(id): Names<String>,
     uri: Uri,
 ) -> Result<Response, Error> {
-    Parameters::of(&uri, &["local"])?.flag("local")?;
+    Parameters::of(&uri, &["local"])?;
     let _subscribing = app.subscribing.lock().await;
     let subscription = existing(&app, &asker, &id)?;
     let values = vec![Column::Int(subscription.row.cast_signed())];
