@@ -1,6 +1,9 @@
 //! Streams at a tenth and at full size: latest values, the history of one key, and bulk writes.
 //!
 //! Data is written over MQTT, which every release supports, so `BENCH_BINARY` can name an older one.
+//!
+//! Memory per value is the growth of the whole process divided by the count. It includes SQLite's cache and other fixed
+//! costs of several MB, which dominate at the smaller size.
 
 use std::io::{BufReader, Read as _, Write as _};
 use std::net::TcpStream;

@@ -73,30 +73,34 @@ impl Unsaved {
     }
 
     /// What saves it, a commit each. Only the last one says that it is saved: a start that finds the others reads the log over them.
-    pub(super) fn statements(&self) -> Vec<Vec<Statement>> {
-        let mut commits = Vec::new();
-        let (mut commit, mut bytes) = (Vec::new(), 0);
+    pub(super) fn statements(&self) -> impl Iterator<Item = Vec<Statement>> {
         // Sorted, so that a commit changes few pages of the table's index.
         let mut sorted: Vec<_> = self.latest.iter().collect();
         sorted.sort_unstable_by_key(|(key, _)| *key);
-        for ((stream, topic), latest) in sorted {
-            commit.push(save(*stream, topic, latest.as_ref()));
-            bytes += latest.as_ref().map_or(0, |latest| latest.bytes);
-            if commit.len() == VALUES || bytes >= BYTES {
-                commits.push(std::mem::take(&mut commit));
-                bytes = 0;
+        let (mut sorted, mut is_done) = (sorted.into_iter(), false);
+        // One commit at a time, since the statements for all values would take almost as much memory as the values.
+        std::iter::from_fn(move || {
+            let (mut commit, mut bytes) = (Vec::new(), 0);
+            for ((stream, topic), latest) in sorted.by_ref() {
+                commit.push(save(*stream, topic, latest.as_ref()));
+                bytes += latest.as_ref().map_or(0, |latest| latest.bytes);
+                if commit.len() == VALUES || bytes >= BYTES {
+                    return Some(commit);
+                }
             }
-        }
-        commit.extend(self.partitions.iter().map(|(partition, (next, bytes))| Statement {
-            sql: "UPDATE stream_partition SET saved = ?, bytes = bytes + ? WHERE id = ?",
-            values: vec![Value::Int(next.cast_signed()), Value::Int(*bytes as i64), Value::Int(*partition)],
-        }));
-        if self.next_seq > 0 {
-            let sql = "UPDATE meta SET v = max(v, ?) WHERE k = 'record_seq'";
-            commit.push(Statement { sql, values: vec![Value::Int(self.next_seq)] });
-        }
-        commits.push(commit);
-        commits
+            if std::mem::replace(&mut is_done, true) {
+                return None;
+            }
+            commit.extend(self.partitions.iter().map(|(partition, (next, bytes))| Statement {
+                sql: "UPDATE stream_partition SET saved = ?, bytes = bytes + ? WHERE id = ?",
+                values: vec![Value::Int(next.cast_signed()), Value::Int(*bytes as i64), Value::Int(*partition)],
+            }));
+            if self.next_seq > 0 {
+                let sql = "UPDATE meta SET v = max(v, ?) WHERE k = 'record_seq'";
+                commit.push(Statement { sql, values: vec![Value::Int(self.next_seq)] });
+            }
+            Some(commit)
+        })
     }
 }
 

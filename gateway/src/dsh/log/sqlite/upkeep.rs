@@ -91,13 +91,17 @@ impl Shared {
     async fn save_all(self: Arc<Self>) -> Result<(), Unfinished> {
         let _saving = self.saving.lock().await;
         let unsaved = std::mem::take(&mut *self.unsaved());
+        let mut outcome = Ok(());
         for statements in unsaved.statements() {
-            if let Err(refused) = self.writer.commit_bookkeeping(statements).await {
-                self.unsaved().put_back(unsaved);
-                return Err(refused.into());
+            outcome = self.writer.commit_bookkeeping(statements).await;
+            if outcome.is_err() {
+                break;
             }
         }
-        Ok(())
+        if outcome.is_err() {
+            self.unsaved().put_back(unsaved);
+        }
+        Ok(outcome?)
     }
 
     /// From when on the records of a stream are kept just now: its retention may be raised while old ones are deleted.
