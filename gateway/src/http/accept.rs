@@ -2,7 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::net::TcpListener;
@@ -12,14 +12,10 @@ use tokio_rustls::server::TlsStream;
 
 use super::socket::{Pace, Socket};
 use crate::access::ClientConnection;
-use crate::base::client_certificates::why_refused;
-use crate::base::telemetry::{Throttle, tls_handshakes_failed};
+use crate::base::telemetry::tls_handshakes_failed;
 
 /// Pause after a failed accept, as when the process is out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-
-/// Lines in a second on certificates that are refused.
-static REFUSED: LazyLock<Throttle> = LazyLock::new(|| Throttle::new(5));
 
 /// Bounds on connections.
 #[derive(Clone, Copy, Debug)]
@@ -78,26 +74,11 @@ pub(crate) async fn bind(addr: SocketAddr) -> io::Result<(TcpListener, SocketAdd
     Ok((listener, addr))
 }
 
-/// Shakes hands within `patience`; `None` if that fails.
-pub(crate) async fn secure(
-    tls: &TlsAcceptor,
-    socket: Socket,
-    peer: &ClientConnection,
-    patience: Duration,
-) -> Option<TlsStream<Socket>> {
-    let error = match tokio::time::timeout(patience, tls.accept(socket)).await {
-        Ok(Ok(stream)) => return Some(stream),
-        Ok(Err(error)) => error,
-        Err(late) => late.into(),
-    };
-    tls_handshakes_failed().increment(1);
-    match why_refused(&error) {
-        Some(reason) => {
-            if let Some(suppressed) = REFUSED.pass(std::time::Instant::now()) {
-                tracing::warn!(address = %peer, %reason, suppressed, "the certificate of a client was refused");
-            }
-        }
-        None => tracing::debug!(%error, "a TLS handshake failed"),
-    }
-    None
+/// Completes the TLS handshake within `timeout`, and counts a failure.
+pub(crate) async fn handshake(tls: &TlsAcceptor, socket: Socket, timeout: Duration) -> io::Result<TlsStream<Socket>> {
+    let result = tokio::time::timeout(timeout, tls.accept(socket)).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
+    result.inspect_err(|error| {
+        tls_handshakes_failed().increment(1);
+        tracing::debug!(%error, "a TLS handshake failed");
+    })
 }

@@ -21,7 +21,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::accept::{self, Accept, ConnectionLimits, secure};
+use super::accept::{self, Accept, ConnectionLimits, handshake};
 use super::keep_alive::{GoesOn, IDLE, KeptAlive, Never, Patience, Requests};
 use super::meant_method::take_meant_method;
 use super::paths::drop_empty_segments;
@@ -92,8 +92,8 @@ impl Http {
                 match tls {
                     None => speak(socket, peer, service, patience).await,
                     Some(tls) => {
-                        let secured = patience.stop.run_until_cancelled(secure(&tls, socket, &peer, limits.head)).await;
-                        if let Some(stream) = secured.flatten() {
+                        let secured = patience.stop.run_until_cancelled(handshake(&tls, socket, limits.head)).await;
+                        if let Some(Ok(stream)) = secured {
                             speak(stream, peer, service, patience).await;
                         }
                     }

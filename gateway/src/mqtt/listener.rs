@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 
 use tokio::net::TcpListener;
-use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
@@ -13,7 +12,6 @@ use super::Server;
 use super::refusal::log_refusal;
 use crate::base::client_certificates::why_refused;
 use crate::base::common_name::common_name;
-use crate::base::telemetry::tls_handshakes_failed;
 use crate::http::accept::{self, Accept, ConnectionLimits};
 
 /// A bound listener.
@@ -45,18 +43,15 @@ impl Mqtt {
                 Some(tls) => {
                     let server = server.clone();
                     tokio::spawn(async move {
-                        let handshake = timeout(limits.head, tls.accept(socket)).await;
-                        match handshake.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+                        match accept::handshake(&tls, socket, limits.head).await {
                             Ok(stream) => {
                                 let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
                                 let certificate = shown.map(|shown| common_name(shown).unwrap_or_default());
                                 server.connect(stream, peer, certificate);
                             }
                             Err(error) => {
-                                tls_handshakes_failed().increment(1);
-                                match handshake_failure(&error) {
-                                    Some(reason) => log_refusal("", &peer, &reason),
-                                    None => tracing::debug!(%error, "a TLS handshake failed"),
+                                if let Some(reason) = handshake_failure(&error) {
+                                    log_refusal("", &peer, &reason);
                                 }
                             }
                         }

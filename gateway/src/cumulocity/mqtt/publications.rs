@@ -30,8 +30,6 @@ const JOINED_OBJECTS: usize = 32;
 /// Groups that are on their way to the disk at a time.
 const UNDER_WAY: usize = 16;
 
-/// What brokers tell of themselves, a bridge of Mosquitto among them. Nobody here needs it.
-pub(super) const OF_BROKERS: &str = "$SYS/";
 /// Begins the topics on which devices ask for templates of their own.
 const OWN_TEMPLATES: &str = "s/ut/";
 /// Where devices hear of errors in JSON, get their credentials, a token for the REST API, and what is said of their own templates.
@@ -305,7 +303,6 @@ async fn other(device: Arc<Identity>, publication: Publication) -> Done {
         topic if topic.starts_with(OWN_TEMPLATES) && is_empty => {
             Ok(vec![row(TEMPLATES, "41", [&topic[OWN_TEMPLATES.len()..]])])
         }
-        topic if topic.starts_with(OF_BROKERS) => Ok(Vec::new()),
         topic => {
             let message = format!(
                 "Devices cannot publish to '{topic}', but to s/us, or to topics such as measurement/measurements/create.{}",
