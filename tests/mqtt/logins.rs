@@ -93,3 +93,14 @@ async fn a_failed_tls_handshake_is_logged_with_its_cause() {
     assert!(Authority::new().connect(addr, &[]).await.is_err());
     logged(&gateway, "check that it trusts the gateway's certificate").await;
 }
+
+#[tokio::test]
+async fn the_will_of_a_bridge_is_not_counted_as_refused() {
+    let gateway = Gateway::start().await;
+    let fields = ["bridge", "$SYS/broker/connection/bridge/state", "0", USER, PASSWORD];
+    let connect = Mqtt::connect_packet(V3_1_1, 0xC6, &fields);
+    let _first = Mqtt::connect_with_bytes(gateway.listener("mqtt"), &connect).await.unwrap();
+    // The second connection is accepted once the first one has ended and its will is handled.
+    let _second = Mqtt::connect_with_bytes(gateway.listener("mqtt"), &connect).await.unwrap();
+    assert_eq!(gateway.metric("tidegate_publications_refused_total").await, 0.0);
+}

@@ -157,7 +157,7 @@ where
     };
     let began = Instant::now();
     put_connack(&mut outgoing.out, 0);
-    let will = connect.will.filter(|_| session.keeps_will());
+    let will = connect.will.filter(|will| session.keeps_will() && !will.topic.starts_with(BROKER_TOPICS));
     let mut connection = Connection {
         incoming,
         outgoing,
