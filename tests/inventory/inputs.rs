@@ -46,3 +46,13 @@ async fn a_json_syntax_error_names_its_line_and_cause() {
         assert!(error.contains(line) && error.contains(cause), "{body:?}: {error}");
     }
 }
+
+#[tokio::test]
+async fn go_c8y_cli_can_page_by_id() {
+    let gateway = Gateway::start().await;
+    let (first, second) = (gateway.device("pump 1").await, gateway.device("pump 2").await);
+    let query = format!("$filter=(_id%20gt%20'{first}')%20$orderby=_id%20asc");
+    let found = gateway.get(&format!("{OBJECTS}?query={query}")).await.expect(200).json();
+    let ids: Vec<_> = found["managedObjects"].as_array().unwrap().iter().map(|object| &object["id"]).collect();
+    assert_eq!(ids, [&second]);
+}

@@ -398,3 +398,16 @@ async fn a_request_for_too_many_bytes_of_alarms_is_413() {
     let list = gateway.get(ALARMS).await.expect(200).json();
     assert_eq!(list["alarms"][0]["count"], 2, "all or nothing");
 }
+
+#[tokio::test]
+async fn a_time_filter_in_the_body_of_a_bulk_update_changes_no_alarm() {
+    let gateway = Gateway::start().await;
+    let device = gateway.device("pump").await;
+    let time = "2026-01-02T00:00:00Z";
+    let alarm = json!({"source": {"id": device}, "type": "hot", "text": "Hot", "severity": "MAJOR", "time": time});
+    gateway.post("/alarm/alarms", &alarm).await.expect(201);
+    let path = format!("/alarm/alarms?source={device}");
+    let change = json!({"status": "CLEARED", "createdTo": "2026-01-01T00:00:00Z"});
+    gateway.put(&path, &change).await.error(422, "createdTo");
+    assert_eq!(gateway.get(&path).await.expect(200).json()["alarms"][0]["status"], "ACTIVE");
+}

@@ -184,9 +184,15 @@ pub fn filter(query: &Query<'_>) -> Result<Filter, ApiError> {
 /// "Currently, only the status of alarms can be modified").
 ///
 /// # Errors
-/// When there is no status, or no known one.
+/// When there is no status, or no known one, or a time filter.
 pub fn parse_status(body: &[u8], limits: &Limits) -> Result<&'static str, Invalid> {
+    // go-c8y-cli sends `createdFrom` and `createdTo` in the body. Ignoring them would change more alarms than intended.
+    const TIME_FILTERS: [&str; 6] =
+        ["dateFrom", "dateTo", "createdFrom", "createdTo", "lastUpdatedFrom", "lastUpdatedTo"];
     let members = Members::parse(body, limits)?;
+    if let Some(name) = TIME_FILTERS.into_iter().find(|name| members.get(name).is_some()) {
+        return Err(Invalid::new(name, "selects alarms only as a parameter of the URL, not in the body"));
+    }
     members.get("status").map_or_else(|| Err(missing(&[("status", false)])), status)
 }
 

@@ -152,7 +152,8 @@ impl Property {
     #[must_use]
     pub fn named(path: &str) -> Self {
         match path {
-            "id" => Self::Id,
+            // go-c8y-cli pages by `_id`, which is its name in Cumulocity's database.
+            "id" | "_id" => Self::Id,
             "creationTime.date" => Self::Created,
             "lastUpdated.date" => Self::Updated,
             path => Self::At(path.into()),
