@@ -281,7 +281,7 @@ mod tests {
         assert_eq!(
             feature(&format!(r#"{{"id":"urn:a:1","type":"A","location":{place}}}"#), "location"),
             format!(
-                r#"{{"id":"urn:a:1","type":"Feature","geometry":{{"coordinates":[1.0,2.0],"type":"Point"}},"properties":{{"type":"A","location":{place}}}}}"#
+                r#"{{"id":"urn:a:1","type":"Feature","geometry":{{"type":"Point","coordinates":[1.0,2.0]}},"properties":{{"type":"A","location":{place}}}}}"#
             )
         );
         assert!(feature(r#"{"id":"urn:a:1"}"#, "location").contains("\"geometry\":null"));
