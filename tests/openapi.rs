@@ -30,7 +30,7 @@ fn operations(document: &Value) -> Vec<Operation> {
         let is_uri = path.starts_with("/ngsi-ld/") && !path.contains("Contexts");
         let path = path.split('/').map(|segment| match segment {
             "{id}" if is_uri => "urn:a:999",
-            "{name}" if is_uri => "a999",
+            "{name}" | "{type}" if is_uri => "a999",
             // Nobody may manage the users of another tenant.
             "{tenant}" => "edge",
             _ if segment.starts_with('{') => "999",
