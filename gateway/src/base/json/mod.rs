@@ -21,6 +21,7 @@ use memchr::memchr;
 pub(crate) use self::compare::compare_numbers;
 pub use self::members::{Member, Members, each_element, each_member, each_object};
 pub use self::numbers::{Number, numbers};
+pub(crate) use self::syntax_errors::explain;
 pub use self::write::{one_line, push_member, push_string_member, write_escaped, write_string};
 
 /// What is wrong with a client's input and where; safe to show to the client.

@@ -11,7 +11,7 @@ pub(super) fn no_object(text: &str, error: &Invalid) -> Invalid {
 }
 
 /// The parser's error, which has the line and column, with its cause.
-pub(super) fn explain(text: &str, error: &serde_json::Error) -> Invalid {
+pub(crate) fn explain(text: &str, error: &serde_json::Error) -> Invalid {
     let line_start: usize = text.split_inclusive('\n').take(error.line().saturating_sub(1)).map(str::len).sum();
     let at = (line_start + error.column()).saturating_sub(1);
     match cause(text.as_bytes(), at).filter(|_| error.is_syntax()) {

@@ -9,7 +9,7 @@ use serde_json::Deserializer;
 use serde_json::value::RawValue;
 
 use super::new_record;
-use crate::base::json::{Invalid, Limits, each_element};
+use crate::base::json::{Invalid, Limits, each_element, explain};
 use crate::dsh::streams::NewRecord;
 
 const LINES_MEDIA_TYPES: [&str; 4] =
@@ -81,7 +81,7 @@ impl Bulk {
         let mut bulk = Self { format, records: Vec::new(), locations: Vec::new() };
         match format {
             Format::Array => {
-                serde_json::from_str::<IgnoredAny>(text).map_err(|error| Invalid::unreadable("", error.to_string()))?;
+                serde_json::from_str::<IgnoredAny>(text).map_err(|error| explain(text, &error))?;
                 each_element(text, |raw| bulk.push(raw, Location::Index(bulk.records.len()), limits))?;
             }
             Format::Lines => bulk.push_lines(text, limits)?,
@@ -98,7 +98,7 @@ impl Bulk {
             counted = start;
             let location = Location::Line(line, self.records.len() + 1);
             let Some(value) = values.next() else { return Ok(()) };
-            let raw = value.map_err(|error| location.blame(Invalid::unreadable("", error.to_string())))?;
+            let raw = value.map_err(|error| location.blame(explain(text, &error)))?;
             self.push(raw.get(), location, limits)?;
         }
     }
