@@ -92,7 +92,7 @@ async fn the_body_of_a_query_works_like_parameters() {
         ("", json!({"pick": "t"}), "pick: must be an array"),
         ("", json!({"type": "A"}), "type: must be Query"),
         ("", json!({"join": "inline"}), "join: is not supported"),
-        ("", json!({"geoQ": {"geoProperty": "home"}}), "geoQ.geoProperty: is not a field"),
+        ("", json!({"geoQ": {"geoProperty": "home"}}), "geoQ.geoProperty: is unknown"),
         ("&lang=de", json!({"lang": "nl"}), "lang: differs"),
     ] {
         problem(query(parameters, fields).await, 400, "BadRequestData", cause);

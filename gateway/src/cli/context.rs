@@ -90,7 +90,7 @@ async fn add(client: &Client, file: &Path, urls: &[String]) -> anyhow::Result<()
     print(&urls.iter().map(|url| format!("stored {url}")).collect::<Vec<_>>())
 }
 
-/// The text of a file or of standard input, in UTF-8 whatever an editor has saved.
+/// The text of a file or of standard input, converted to UTF-8.
 fn read(file: &Path) -> anyhow::Result<String> {
     let mut bytes = Vec::new();
     if file == Path::new("-") {

@@ -9,7 +9,7 @@ use super::packets::{Version, Violation, fixed_header};
 
 const CONNECT: u8 = 0x10;
 /// Longest CONNECT: a password may be a token of 64 KiB, and there is some room for the rest.
-const CONNECT_BYTES: usize = 80 << 10;
+const MAX_CONNECT_BYTES: usize = 80 << 10;
 /// The bit that Mosquitto's bridges set in the protocol level.
 const BRIDGE: u8 = 0x80;
 
@@ -67,8 +67,8 @@ pub(super) fn read(input: &mut BytesMut) -> Result<Option<Connect>, ConnectError
         _ => return Err(malformed("the first packet is not a CONNECT")),
     };
     let Some((header, length)) = fixed_header(input)? else { return Ok(None) };
-    if length > CONNECT_BYTES {
-        return Err(malformed(format!("its CONNECT has {length} bytes, at most {CONNECT_BYTES} are allowed")));
+    if length > MAX_CONNECT_BYTES {
+        return Err(malformed(format!("its CONNECT has {length} bytes, at most {MAX_CONNECT_BYTES} are allowed")));
     }
     if input.len() < header + length {
         return Ok(None);

@@ -38,7 +38,7 @@ impl<'a> Members<'a> {
     /// Parses what is not plain, or wrong.
     pub(super) fn parse_text(text: &'a str, limits: &Limits) -> Result<Self, Invalid> {
         // Before the parser, whose error would echo the whole text of another kind of value.
-        Cursor::open(text, b'{').map_err(|error| syntax_errors::no_object(text, &error))?;
+        Cursor::open(text, b'{').map_err(|error| syntax_errors::not_an_object(text, &error))?;
         serde_json::from_str::<IgnoredAny>(text).map_err(|error| syntax_errors::explain(text, &error))?;
         check_nesting_and_strings(text, limits.depth)?;
         Self::of(text, limits)

@@ -3,7 +3,7 @@
 use super::Invalid;
 
 /// The error for text that does not start with `{`.
-pub(super) fn no_object(text: &str, error: &Invalid) -> Invalid {
+pub(super) fn not_an_object(text: &str, error: &Invalid) -> Invalid {
     let start = text.len() - text.trim_start_matches([' ', '\t', '\n', '\r']).len();
     let Some(cause) = cause(text.as_bytes(), start) else { return Invalid::unreadable("", &*error.reason) };
     let line = text[..start].matches('\n').count() + 1;
@@ -20,7 +20,7 @@ pub(crate) fn explain(text: &str, error: &serde_json::Error) -> Invalid {
     }
 }
 
-/// Why the byte at `at` is probably there.
+/// The likely cause of a syntax error at `at`.
 fn cause(text: &[u8], at: usize) -> Option<String> {
     match text.split_at_checked(at)? {
         (_, [b'#', ..] | [b'/', b'/' | b'*', ..]) => Some("JSON does not allow comments".to_owned()),

@@ -135,7 +135,7 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
 
     tokio::spawn(supervised("full topic alarms", full_topic_alarms::watch(app.cumulocity.clone(), base_url.clone())));
     tokio::spawn(supervised("device availability", unavailability::watch(app.cumulocity.clone(), base_url.clone())));
-    app.consumers.spawn(supervised("device silence", silence::carry_over(app.cumulocity.clone())));
+    app.consumers.spawn(supervised("device silence", silence::track_across_restarts(app.cumulocity.clone())));
     tokio::spawn(supervised("store growth", store_usage::record_growth(app.cumulocity.clone())));
     tokio::spawn(supervised("canaries", canary::watch(app.clone())));
     app.ngsi.start();

@@ -164,13 +164,13 @@ impl ValueSet {
         self.0.take(&key as &dyn Keyed).map(|slot| slot.0)
     }
 
-    /// Visits the values after the key `after` that match a filter with these levels, followed by `#` if `is_open`.
+    /// Visits the values after the key `after` that match a filter with these levels, followed by `#` if `ends_with_hash`.
     ///
     /// Each key that is examined uses up one of `steps`, which must not be 0. If none is left, returns the key after
     /// which the scan continues.
     pub(super) fn scan<'a>(
         &'a self,
-        (levels, is_open): (&[&str], bool),
+        (levels, ends_with_hash): (&[&str], bool),
         after: Option<&str>,
         steps: &mut usize,
         mut visit: impl FnMut(&'a Arc<LatestValue>),
@@ -179,7 +179,7 @@ impl ValueSet {
         let mut slots = from(after.as_ref().map_or(Bound::Unbounded, |after| Bound::Excluded(after as &dyn Keyed)));
         loop {
             let Slot(value) = slots.next()?;
-            match examine(levels, is_open, &value.key) {
+            match examine(levels, ends_with_hash, &value.key) {
                 Step::Visit => visit(value),
                 Step::Next => {}
                 Step::Seek(key) => slots = from(Bound::Included(&key.as_str())),
@@ -203,7 +203,7 @@ enum Step {
     End,
 }
 
-fn examine(filter: &[&str], is_open: bool, key: &str) -> Step {
+fn examine(filter: &[&str], ends_with_hash: bool, key: &str) -> Step {
     // `start` is where the next level begins, so the levels that have matched end one byte before it.
     let skip_matched = |start: usize| match start.checked_sub(1) {
         Some(end) => Step::Seek(format!("{}{AFTER_SEPARATOR}", &key[..end])),
@@ -218,5 +218,5 @@ fn examine(filter: &[&str], is_open: bool, key: &str) -> Step {
             Ordering::Equal => start += level.len() + 1,
         }
     }
-    if is_open || levels.next().is_none() { Step::Visit } else { skip_matched(start) }
+    if ends_with_hash || levels.next().is_none() { Step::Visit } else { skip_matched(start) }
 }

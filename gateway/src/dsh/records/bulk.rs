@@ -23,7 +23,7 @@ pub(super) enum Format {
 }
 
 impl Format {
-    /// `None` for a single record. The body decides where it can, since tools send media types of their own.
+    /// `None` for a single record. Detects the format from the body where possible, because tools often send a default `Content-Type`.
     pub(super) fn of(headers: &HeaderMap, body: &[u8]) -> Option<Self> {
         if body.trim_ascii_start().first()? == &b'[' {
             return Some(Self::Array);
@@ -57,7 +57,7 @@ impl fmt::Display for Location {
 }
 
 impl Location {
-    fn blame(self, error: Invalid) -> Invalid {
+    fn annotate(self, error: Invalid) -> Invalid {
         match self {
             Self::Index(_) => error.within(&self.to_string()),
             Self::Line(..) => Invalid { field: self.to_string(), reason: error.to_string(), ..error },
@@ -98,7 +98,7 @@ impl Bulk {
             counted = start;
             let location = Location::Line(line, self.records.len() + 1);
             let Some(value) = values.next() else { return Ok(()) };
-            let raw = value.map_err(|error| location.blame(explain(text, &error)))?;
+            let raw = value.map_err(|error| location.annotate(explain(text, &error)))?;
             self.push(raw.get(), location, limits)?;
         }
     }
@@ -109,7 +109,7 @@ impl Bulk {
             let reason = format!("a request can have at most {limit} records (limits.bulk_count); split it up");
             return Err(Invalid::new("", reason));
         }
-        self.records.push(new_record::parse(raw.as_bytes(), limits).map_err(|error| location.blame(error))?);
+        self.records.push(new_record::parse(raw.as_bytes(), limits).map_err(|error| location.annotate(error))?);
         self.locations.push(location);
         Ok(())
     }

@@ -10,12 +10,12 @@ use crate::base::json::Invalid;
 use crate::dsh::live::{Cursor, check_key};
 use crate::http::request::parameter;
 
-pub(super) struct PageRequest {
+pub(super) struct LatestPageRequest {
     pub(super) after: Option<Cursor>,
     pub(super) max: usize,
 }
 
-impl PageRequest {
+impl LatestPageRequest {
     /// `None` if the request asks for all values at once.
     pub(super) fn parse(query: &[(Cow<'_, str>, Cow<'_, str>)]) -> Result<Option<Self>, Invalid> {
         let after = parameter(query, "after");

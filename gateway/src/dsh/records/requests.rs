@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::bulk::{Bulk, Format};
-use super::latest_page::PageRequest;
+use super::latest_page::LatestPageRequest;
 use super::selection::{Page, Selection};
 use super::{keys, new_record, rendering};
 use crate::access::{LastingLogin, Principal, Role};
@@ -123,7 +123,7 @@ pub(crate) async fn latest(
     let query = query(&uri);
     let filter = parameter(&query, "key").unwrap_or("#");
     keys::filter(filter)?;
-    let Some(PageRequest { after, max }) = PageRequest::parse(&query)? else {
+    let Some(LatestPageRequest { after, max }) = LatestPageRequest::parse(&query)? else {
         let values: Vec<_> = stream.live.latest(filter).iter().map(rendering::latest).collect();
         return Ok(plain(&json!({"values": values})));
     };
@@ -131,7 +131,7 @@ pub(crate) async fn latest(
     let mut page = json!({"more": after.is_some()});
     page["values"] = values.iter().map(rendering::latest).collect();
     if after.is_some() {
-        let query = PageRequest { after, max }.query(filter);
+        let query = LatestPageRequest { after, max }.query(filter);
         page["next"] = format!("{}/tidegate/v1/streams/{name}/latest?{query}", caller.base_url).into();
     }
     Ok(plain(&page))

@@ -1,4 +1,4 @@
-//! Questions about entities that the indexes answer, without reading any entity.
+//! Entity queries that read only indexes.
 //!
 //! `ngsi_type` lists the rows of each type in ascending order, which is the order of creation. Triggers keep
 //! `ngsi_type_block`, the number of entities in each block of such a list (migration 0024).

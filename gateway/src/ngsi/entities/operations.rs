@@ -71,7 +71,7 @@ pub(crate) async fn operate(
         "delete" => (Operation::Delete, &[]),
         _ => return Err(Error::not_found(format!("there is no operation '{name}'"))),
     };
-    parameters.only_options(options)?;
+    parameters.check_options(options)?;
     if is_linked_data {
         // Each element has a context of its own, and none may stand beside them.
         written(&parts.headers, Some("null"), true)?;
@@ -268,7 +268,7 @@ pub(crate) async fn query(
     let (parts, body) = request.into_parts();
     let Document { text, context, .. } = Document::read(&app, &asker, &parts.headers, body).await?;
     let body = QueryBody::parse(&text)?;
-    let known = [Representation::PARAMETERS, &Parameters::OF_PAGES, &["local"]].concat();
+    let known = [Representation::PARAMETERS, &Parameters::PAGING, &["local"]].concat();
     let parameters = Parameters::of(&parts.uri, &known)?;
     let selection = Selection::of_body(&body, parameters.flag("local")?, &context)?;
     let representation = Representation::of(&parameters, Some(&body), &parts.headers, context)?;

@@ -45,7 +45,7 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'
 pub(crate) struct Parameters<'a>(Vec<(Cow<'a, str>, Cow<'a, str>)>);
 
 impl<'a> Parameters<'a> {
-    pub(crate) const OF_PAGES: [&'static str; 3] = ["limit", "offset", "count"];
+    pub(crate) const PAGING: [&'static str; 3] = ["limit", "offset", "count"];
 
     /// # Errors
     /// Names a parameter that is not in `known`, or that has two values.
@@ -90,7 +90,7 @@ impl<'a> Parameters<'a> {
         }
     }
 
-    /// For parameters that would select more if they were left out, as when a script's variable is not set.
+    /// Refuses empty values, such as those of unset shell variables, which would widen the selection.
     pub(super) fn refuse_empty(&self, names: &[&str]) -> Result<(), Error> {
         match self.0.iter().find(|(name, value)| value.is_empty() && names.contains(&&**name)) {
             Some((name, _)) => Err(Error::bad(format!("{name}: is empty; leave it out"))),
@@ -99,7 +99,7 @@ impl<'a> Parameters<'a> {
     }
 
     /// Refuses options that a request does not have.
-    pub(crate) fn only_options(&self, known: &[&str]) -> Result<(), Error> {
+    pub(crate) fn check_options(&self, known: &[&str]) -> Result<(), Error> {
         match self.list("options").into_iter().flatten().find(|option| !known.contains(option)) {
             Some(option) => {
                 Err(Error::new(Kind::InvalidRequest, format!("options: '{option}' is not an option of this request")))
@@ -130,7 +130,7 @@ impl<'a> Parameters<'a> {
     }
 
     /// Adds the links to the previous and the next page, and the count, to the headers of a response.
-    pub(crate) fn tell(&self, path: &str, page: Page, total: usize, headers: &mut HeaderMap) {
+    pub(crate) fn add_paging_headers(&self, path: &str, page: Page, total: usize, headers: &mut HeaderMap) {
         let media_type = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
         let media_type = media_type.unwrap_or("application/json").to_owned();
         let mut link = |offset: usize, relation: &str| {

@@ -49,7 +49,7 @@ impl Representation {
         context: Arc<Context>,
     ) -> Result<Self, Error> {
         let accept = accepted(headers, true)?;
-        let list = |name: &str| either(name, parameters.list(name), body.map(|body| body.list(name)));
+        let list = |name: &str| from_url_or_body(name, parameters.list(name), body.map(|body| body.list(name)));
         let projection = |name: &str| {
             let names = list(name)?.map(|list| list.into_iter().flat_map(|names| names.split('|')));
             names.map(|names| Members::names(names, &context, name)).transpose()
@@ -70,7 +70,7 @@ impl Representation {
             return Err(Error::bad("geometryProperty: needs the header Accept: application/geo+json"));
         }
         let geometry_property = expanded(&context, geometry_property.unwrap_or("location"), "geometryProperty")?;
-        parameters.only_options(&[&Format::NAMES[..], &["sysAttrs"]].concat())?;
+        parameters.check_options(&[&Format::NAMES[..], &["sysAttrs"]].concat())?;
         Ok(Self {
             accept,
             embeds_context: accept == Accept::JsonLd || accept == Accept::GeoJson && !prefers_plain_json(headers),
@@ -78,7 +78,8 @@ impl Representation {
             system: parameters.has_option("sysAttrs") || parameters.flag("sysAttrs")?,
             members,
             datasets: datasets.into_iter().map(Box::from).collect(),
-            language: either("lang", parameters.get("lang"), body.map(|body| body.text("lang")))?.map(Box::from),
+            language: from_url_or_body("lang", parameters.get("lang"), body.map(|body| body.text("lang")))?
+                .map(Box::from),
             geometry_property: context.compact(&geometry_property).into_owned(),
             context,
         })
@@ -141,7 +142,7 @@ pub(super) fn format(parameters: &Parameters<'_>) -> Result<Format, Error> {
 }
 
 /// A value that a query can have in its URL or in its body.
-fn either<T: PartialEq>(
+fn from_url_or_body<T: PartialEq>(
     name: &str,
     in_url: Option<T>,
     in_body: Option<Result<Option<T>, Invalid>>,

@@ -66,7 +66,7 @@ pub(crate) async fn list(
     headers: HeaderMap,
 ) -> Result<Response, Error> {
     let context = context(&app, &asker, &headers).await?;
-    let known = [Selection::PARAMETERS, Representation::PARAMETERS, &Parameters::OF_PAGES].concat();
+    let known = [Selection::PARAMETERS, Representation::PARAMETERS, &Parameters::PAGING].concat();
     let parameters = Parameters::of(&uri, &known)?;
     let representation = Representation::of(&parameters, None, &headers, context.clone())?;
     respond(&app, &asker, Selection::of(&parameters, &context)?, &representation, &parameters, PATH).await
@@ -85,7 +85,7 @@ pub(super) async fn respond(
     asker.existing(app)?;
     let found = listing::find(app, &selection.showing(&representation.members).search(asker), page).await?;
     let mut response = representation.list(&found.entities);
-    parameters.tell(path, page, found.total, response.headers_mut());
+    parameters.add_paging_headers(path, page, found.total, response.headers_mut());
     Ok(asker.answer(response))
 }
 
@@ -201,7 +201,7 @@ impl Write {
 /// The parameters of a write. A format is only checked, because the body shows which one it has.
 fn write_parameters<'u>(uri: &'u Uri, names: &[&str], options: &[&str]) -> Result<Parameters<'u>, Error> {
     let parameters = Parameters::of(uri, &[&["type", "local", "options", "format"], names].concat())?;
-    parameters.only_options(&[&Format::NAMES, options].concat())?;
+    parameters.check_options(&[&Format::NAMES, options].concat())?;
     format(&parameters)?;
     Ok(parameters)
 }

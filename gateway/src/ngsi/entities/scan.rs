@@ -45,7 +45,7 @@ impl Candidates {
     }
 }
 
-/// A condition that only the entity itself can answer.
+/// A condition that the indexes cannot evaluate.
 pub(crate) type Filter = Arc<dyn Fn(&Entity) -> bool + Send + Sync>;
 
 /// The candidates that a user may read and that pass a filter.

@@ -13,7 +13,7 @@ use crate::ngsi::entity::Entity;
 use crate::ngsi::entity::rendering::Members;
 use crate::ngsi::error::Error;
 use crate::ngsi::names::{expanded, is_system_name, is_uri};
-use crate::ngsi::query::geometry::GeoQuery;
+use crate::ngsi::query::geometry::{GeoQuery, check_fields};
 use crate::ngsi::query::scopes::ScopeQuery;
 use crate::ngsi::query::types::TypeSelection;
 use crate::ngsi::query::values::{ValueQuery, refuse_double_repetition, regex};
@@ -93,14 +93,7 @@ impl Selection {
     pub(super) fn of_body(body: &QueryBody, is_local: bool, context: &Context) -> Result<Self, Error> {
         let any = || TypeSelection::parse("*", context).map(|types| Selector { types, ids: Vec::new(), pattern: None });
         let geo_query = body.get("geoQ").map(|query| {
-            if let Some(name) = query
-                .as_object()
-                .into_iter()
-                .flat_map(|fields| fields.keys())
-                .find(|name| !["georel", "geometry", "coordinates", "geoproperty"].contains(&name.as_str()))
-            {
-                return Err(Invalid::new(name, "is not a field of a geo-query"));
-            }
+            check_fields(query)?;
             place(query, context)?.strict()
         });
         let selection = Self {

@@ -24,14 +24,14 @@ pub(super) struct History {
     /// `lastUpdated` of the last version that changed a field.
     updated_ms: i64,
     /// By the name of the attribute.
-    fields: BTreeMap<Box<str>, TimedValue>,
+    fields: BTreeMap<Box<str>, TimedDigest>,
     /// The position of the last event that was out of date, with the time of its arrival.
-    late_position: Option<TimedValue>,
+    late_position: Option<TimedDigest>,
 }
 
 /// The digest of a value, and a time in ms since the epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct TimedValue(u64, i64);
+struct TimedDigest(u64, i64);
 
 impl History {
     pub(super) async fn load(store: &SqlitePool, object: i64) -> sqlx::Result<Self> {
@@ -64,19 +64,19 @@ impl History {
         let (mut current, mut changed) = (BTreeMap::new(), Vec::new());
         for (name, value) in fields {
             let digest = digest_of(value);
-            let unchanged = self.fields.get(name).copied().filter(|TimedValue(known, _)| *known == digest);
-            let repeats_event = |TimedValue(late, arrived_ms): &mut TimedValue| {
+            let unchanged = self.fields.get(name).copied().filter(|TimedDigest(known, _)| *known == digest);
+            let repeats_event = |TimedDigest(late, arrived_ms): &mut TimedDigest| {
                 *late == digest && updated_ms.saturating_sub(*arrived_ms) <= SAME_REPORT_MS
             };
             let recorded = match unchanged {
                 Some(recorded) => recorded,
-                // The entity does not take the value, so the time of its own value stays.
+                // This repeats a late event's position: skip it and keep the previous timestamp.
                 None if self.late_position.take_if(repeats_event).is_some() => {
-                    TimedValue(digest, self.changed_ms(name).unwrap_or_default())
+                    TimedDigest(digest, self.changed_ms(name).unwrap_or_default())
                 }
                 None => {
                     changed.push(name);
-                    TimedValue(digest, updated_ms)
+                    TimedDigest(digest, updated_ms)
                 }
             };
             current.insert(name.into(), recorded);
@@ -89,12 +89,12 @@ impl History {
 
     /// Records the position of an event that is older than the entity's.
     pub(super) fn record_late_position(&mut self, position: &Json, arrived_ms: i64) {
-        self.late_position = Some(TimedValue(digest_of(position), arrived_ms));
+        self.late_position = Some(TimedDigest(digest_of(position), arrived_ms));
     }
 
     /// When a field of the object last changed.
     pub(super) fn changed_ms(&self, name: &str) -> Option<i64> {
-        self.fields.get(name).map(|TimedValue(_, changed_ms)| *changed_ms)
+        self.fields.get(name).map(|TimedDigest(_, changed_ms)| *changed_ms)
     }
 }
 

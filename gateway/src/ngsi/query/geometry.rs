@@ -78,6 +78,15 @@ impl GeoQuery {
     }
 }
 
+/// Refuses a `geoQ` object with an unknown field.
+pub(crate) fn check_fields(query: &Value) -> Result<(), Invalid> {
+    const FIELDS: [&str; 4] = ["geometry", "coordinates", "georel", "geoproperty"];
+    match query.as_object().into_iter().flatten().find(|(name, _)| !FIELDS.contains(&name.as_str())) {
+        Some((name, _)) => Err(Invalid::new(name, format!("is unknown; geoQ has {}", FIELDS.join(", ")))),
+        None => Ok(()),
+    }
+}
+
 impl Relation {
     fn parse(georel: &str) -> Result<Self, Invalid> {
         let refused = |reason: &str| Err(Invalid::new("georel", reason));

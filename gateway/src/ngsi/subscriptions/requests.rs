@@ -121,7 +121,7 @@ pub(crate) async fn list(
 ) -> Result<Response, Error> {
     let accept = accepted(&headers, false)?;
     let context = context(&app, &asker, &headers).await?;
-    let parameters = Parameters::of(&uri, &[&Parameters::OF_PAGES[..], &["options", "local", "sysAttrs"]].concat())?;
+    let parameters = Parameters::of(&uri, &[&Parameters::PAGING[..], &["options", "local", "sysAttrs"]].concat())?;
     // filip sends `options=count`, which comes from NGSI-v2.
     let system = wants_system_attributes(&parameters, &["sysAttrs", "count"])?;
     let page @ Page { offset, limit, .. } = parameters.page()?;
@@ -130,7 +130,7 @@ pub(crate) async fn list(
     let shown: Vec<_> = shown.map(|one| render(&app, &asker, one, &context, accept, system).to_string()).collect();
     let mut answer = found(accept, &context, format!("[{}]", shown.join(",")));
     let page = Page { counts: page.counts || parameters.has_option("count"), ..page };
-    parameters.tell(PATH, page, all.len(), answer.headers_mut());
+    parameters.add_paging_headers(PATH, page, all.len(), answer.headers_mut());
     apply_preference(&headers, answer.headers_mut());
     Ok(asker.answer(answer))
 }
@@ -155,7 +155,7 @@ pub(crate) async fn get(
 
 /// Checks the parameters of a GET; returns whether they ask for `createdAt`.
 fn wants_system_attributes(parameters: &Parameters<'_>, options: &[&str]) -> Result<bool, Error> {
-    parameters.only_options(options)?;
+    parameters.check_options(options)?;
     Ok(parameters.flag("sysAttrs")? || parameters.has_option("sysAttrs"))
 }
 

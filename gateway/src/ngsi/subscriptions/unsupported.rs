@@ -7,10 +7,10 @@ use serde_json::{Map, Value};
 
 use crate::ngsi::error::{Error, Kind};
 use crate::ngsi::names::is_name;
+use crate::ngsi::query::geometry::check_fields;
 
 /// The version of NGSI-LD that notifications follow.
 const VERSION: (u64, u64) = (1, 9);
-const GEO_QUERY_FIELDS: [&str; 4] = ["geometry", "coordinates", "georel", "geoproperty"];
 const MQTT_KEYS: [&str; 2] = ["mqtt-version", "mqtt-qos"];
 
 /// Checks all fields of a subscription that has been parsed successfully.
@@ -27,11 +27,7 @@ pub(super) fn check_changes(old: &Map<String, Value>, new: &Map<String, Value>) 
 fn check_field(name: &str, value: &Value) -> Result<(), Error> {
     match name {
         "ngsildConformance" => check_version(value.as_str().unwrap_or_default()),
-        "geoQ" => {
-            let mut names = value.as_object().into_iter().flat_map(Map::keys);
-            let Some(unknown) = names.find(|name| !GEO_QUERY_FIELDS.contains(&name.as_str())) else { return Ok(()) };
-            Err(Error::bad(format!("geoQ.{unknown}: is unknown; geoQ has {}", GEO_QUERY_FIELDS.join(", "))))
-        }
+        "geoQ" => Ok(check_fields(value).map_err(|error| error.within("geoQ"))?),
         "expandValues" | "jsonKeys" if !value.as_str().unwrap_or_default().split(',').map(str::trim).all(is_name) => {
             Err(Error::bad(format!("{name}: must be names of attributes, separated by commas")))
         }

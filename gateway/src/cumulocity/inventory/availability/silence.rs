@@ -3,7 +3,7 @@
 //!
 //! Only running time counts, since the gateway receives nothing while it is off. The table `meta` has that time as one
 //! counter, and for each silent device the counter's value when its silence began. Only devices that have sent nothing
-//! since the start are recorded: messages stay free of writes, and the task ends once each device has sent one or has
+//! since the start are recorded: a message causes no write, and the task ends once each device has sent one or has
 //! its alarm.
 
 use std::collections::{HashMap, HashSet};
@@ -23,8 +23,8 @@ const PERIOD: Duration = Duration::from_secs(1);
 /// A device is recorded after an eighth of its interval, or after this time. One that sends sooner causes no write.
 const MAX_RECORD_DELAY_MS: i64 = 60_000;
 
-/// What is stored, and how far this run has added to it.
-struct Record {
+/// The stored counter and devices, and how much of this run is saved.
+struct SilenceState {
     /// [`crate::base::clock::Clock::running_ms`] before the listeners opened.
     started_ms: i64,
     /// The counter at that moment.
@@ -36,18 +36,18 @@ struct Record {
 }
 
 /// Restores the silence from earlier runs, and records that of this run. Call it before the listeners open.
-pub(crate) fn carry_over(app: Arc<App>) -> impl Future<Output = ()> {
+pub(crate) fn track_across_restarts(app: Arc<App>) -> impl Future<Output = ()> {
     let started_ms = app.clock.running_ms();
     async move {
-        let mut record = match Record::restore(&app, started_ms).await {
-            Ok(record) => record,
+        let mut state = match SilenceState::restore(&app, started_ms).await {
+            Ok(state) => state,
             Err(error) => return tracing::warn!(%error, "the silence of devices in earlier runs could not be read"),
         };
         let mut is_stopping = false;
         while !is_stopping {
             is_stopping = app.stopping.run_until_cancelled(tokio::time::sleep(PERIOD)).await.is_none();
             let silent = app.availability.silent_since(started_ms);
-            match record.save(&app, &silent, is_stopping).await {
+            match state.save(&app, &silent, is_stopping).await {
                 Ok(()) if silent.is_empty() => return,
                 Ok(()) => {}
                 Err(error) => tracing::debug!(%error, "the silence of devices could not be recorded"),
@@ -56,7 +56,7 @@ pub(crate) fn carry_over(app: Arc<App>) -> impl Future<Output = ()> {
     }
 }
 
-impl Record {
+impl SilenceState {
     async fn restore(app: &App, started_ms: i64) -> sqlx::Result<Self> {
         let counter = sqlx::query_scalar("SELECT v FROM meta WHERE k = 'silence_counter'");
         let base_ms: i64 = counter.fetch_optional(&app.store).await?.unwrap_or_default();

@@ -1,7 +1,7 @@
 //! Refuses control characters in names, types and ids. They are invisible, so nobody would find what is stored under such a name.
 
 use super::csv::Field;
-use super::excerpt::shown;
+use super::excerpt::quoted_excerpt;
 
 /// Checks the fields of a row, of which the first is the number of the template.
 pub(super) fn check(fields: &[Field<'_>]) -> Result<(), String> {
@@ -10,7 +10,7 @@ pub(super) fn check(fields: &[Field<'_>]) -> Result<(), String> {
         // A row with tabs instead of commas gets its own error.
         if let Some(control) = field.chars().find(|char| char.is_control() && (at > 0 || *char != '\t')) {
             let code = u32::from(control);
-            return Err(format!("{} contains the control character U+{code:04X}; remove it", shown(field)));
+            return Err(format!("{} contains the control character U+{code:04X}; remove it", quoted_excerpt(field)));
         }
     }
     Ok(())

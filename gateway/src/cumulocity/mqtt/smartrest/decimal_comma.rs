@@ -1,7 +1,7 @@
 //! Recognises numbers with a decimal comma, which splits them into two fields and shifts the rest of the row.
 
 use super::csv::{Field, is_quoted};
-use super::excerpt::shown;
+use super::excerpt::quoted_excerpt;
 use crate::base::time;
 
 /// Two neighbouring fields that look like one number with a comma.
@@ -43,16 +43,16 @@ impl<'r> SplitNumber<'r> {
 
     /// The error for the parameter `name`.
     pub(super) fn error(self, name: &str) -> String {
-        format!("{name}: {} {ADVICE}", shown(&format!("{},{}", self.whole, self.fraction)))
+        format!("{name}: {} {ADVICE}", quoted_excerpt(&format!("{},{}", self.whole, self.fraction)))
     }
 }
 
 const ADVICE: &str = "looks like a number with a decimal comma; write a decimal point and no thousands separator";
 
 /// The error for a field that should be a number.
-pub(super) fn no_number(name: &str, text: &str) -> String {
+pub(super) fn not_a_number(name: &str, text: &str) -> String {
     let has_comma = text.contains(',') && text.replace([',', '.'], "").parse::<f64>().is_ok();
-    format!("{name}: {} {}", shown(text), if has_comma { ADVICE } else { "is no number" })
+    format!("{name}: {} {}", quoted_excerpt(text), if has_comma { ADVICE } else { "is no number" })
 }
 
 fn is_digits(text: &str) -> bool {

@@ -5,8 +5,8 @@ use std::fmt;
 
 use serde_json::Value;
 
-use super::decimal_comma::no_number;
-use super::excerpt::shown;
+use super::decimal_comma::not_a_number;
+use super::excerpt::quoted_excerpt;
 use super::object::{Object, number};
 use super::parameters::Parameters;
 use super::task::{Call, Collection, Task};
@@ -38,20 +38,20 @@ pub(super) fn update(row: &mut Parameters<'_>) -> Result<Task, String> {
     let path = row.device.path();
     let store = move |device: String, later: &[Value]| {
         if only_changes {
-            let mut current = Tree::Text(device.clone());
+            let mut current = LazyJson::Text(device.clone());
             settings.retain(|setting| !current.at(&setting.path).equals(&setting.value));
         }
         if settings.is_empty() {
             return Task::Done;
         }
-        let (mut reported, mut stored, mut device) = (Tree::default(), Tree::default(), Tree::Text(device));
+        let (mut reported, mut stored, mut device) = (LazyJson::default(), LazyJson::default(), LazyJson::Text(device));
         for Setting { path, value } in settings {
             if !later.iter().any(|event| path.iter().try_fold(event, |value, name| value.get(name)).is_some()) {
                 // A PUT replaces whole fragments, so the rest of this one has to be sent along.
                 stored.fields().entry(path[0].clone()).or_insert_with(|| std::mem::take(device.at(&path[..1])));
-                *stored.at(&path) = Tree::Text(value.clone());
+                *stored.at(&path) = LazyJson::Text(value.clone());
             }
-            *reported.at(&path) = Tree::Text(value);
+            *reported.at(&path) = LazyJson::Text(value);
         }
         let [reported, stored] = [reported, stored].map(|mut tree| object(tree.fields()));
         let mut calls = vec![Call::post(Collection::Events.path(), &event.with(&reported))];
@@ -68,13 +68,13 @@ pub(super) fn update(row: &mut Parameters<'_>) -> Result<Task, String> {
 fn setting(row: &mut Parameters<'_>) -> Result<Setting, String> {
     let [path, kind, text] = std::array::from_fn(|_| row.text().unwrap_or_default());
     let names = names(path)?;
-    let misfit = || format!("{path}: {} does not fit the type {}", shown(text), shown(kind));
+    let type_mismatch = || format!("{path}: {} does not fit the type {}", quoted_excerpt(text), quoted_excerpt(kind));
     let value = match (kind.to_ascii_uppercase().as_str(), text) {
         (_, "") => "null".to_owned(),
-        ("BOOLEAN", _) => text.parse::<bool>().map_err(|_| misfit())?.to_string(),
+        ("BOOLEAN", _) => text.parse::<bool>().map_err(|_| type_mismatch())?.to_string(),
         ("NUMBER" | "INTEGER" | "UNSIGNED", _) => {
             row.refuse_decimal_comma(path)?;
-            number(text).ok_or_else(|| if text.contains(',') { no_number(path, text) } else { misfit() })?
+            number(text).ok_or_else(|| if text.contains(',') { not_a_number(path, text) } else { type_mismatch() })?
         }
         _ => Value::from(text).to_string(),
     };
@@ -86,25 +86,25 @@ fn names(path: &str) -> Result<Vec<String>, String> {
     const MAX: usize = 10;
     let names: Vec<String> = path.split('.').map(str::to_owned).collect();
     if names.len() > MAX || names.iter().any(String::is_empty) {
-        return Err(format!("path: {} must be names with dots between them, at most {MAX}", shown(path)));
+        return Err(format!("path: {} must be names with dots between them, at most {MAX}", quoted_excerpt(path)));
     }
     Ok(names)
 }
 
 /// JSON that is only parsed along the paths that are used, so that all numbers keep their digits.
-enum Tree {
+enum LazyJson {
     /// Empty for a value that is missing.
     Text(String),
-    Object(BTreeMap<String, Tree>),
+    Object(BTreeMap<String, LazyJson>),
 }
 
-impl Default for Tree {
+impl Default for LazyJson {
     fn default() -> Self {
         Self::Text(String::new())
     }
 }
 
-impl Tree {
+impl LazyJson {
     /// The fields of an object. Any other value is replaced by an empty object.
     fn fields(&mut self) -> &mut BTreeMap<String, Self> {
         if let Self::Text(text) = self {
@@ -135,7 +135,7 @@ impl Tree {
     }
 }
 
-impl fmt::Display for Tree {
+impl fmt::Display for LazyJson {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Text(text) => f.write_str(text),
@@ -144,6 +144,6 @@ impl fmt::Display for Tree {
     }
 }
 
-fn object(fields: &BTreeMap<String, Tree>) -> Object {
+fn object(fields: &BTreeMap<String, LazyJson>) -> Object {
     fields.iter().fold(Object::default(), |object, (name, value)| object.value(name, value))
 }

@@ -2,8 +2,8 @@
 
 const SHOWN_CHARS: usize = 40;
 
-/// A field as messages quote it.
-pub(super) fn shown(text: &str) -> String {
+/// Quotes and truncates a field for an error message.
+pub(super) fn quoted_excerpt(text: &str) -> String {
     let ellipsis = if text.chars().nth(SHOWN_CHARS).is_some() { "…" } else { "" };
     format!("'{}{ellipsis}'", excerpt(text))
 }

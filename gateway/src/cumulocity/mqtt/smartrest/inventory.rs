@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use serde_json::Value;
 
 use super::csv::write_row;
-use super::excerpt::shown;
+use super::excerpt::quoted_excerpt;
 use super::object::Object;
 use super::parameters::Parameters;
 use super::task::{Call, Task};
@@ -158,7 +158,8 @@ pub(super) fn required_interval(row: &mut Parameters<'_>) -> Result<Task, String
     const FRAGMENT: &str = "c8y_RequiredAvailability";
     let minutes = row.required("interval")?;
     row.refuse_decimal_comma("interval")?;
-    let minutes: i64 = minutes.parse().map_err(|_| format!("interval: {} is no whole number", shown(minutes)))?;
+    let minutes: i64 =
+        minutes.parse().map_err(|_| format!("interval: {} is no whole number", quoted_excerpt(minutes)))?;
     let path = row.device.path();
     Ok(Task::ask_one(Call::get(&path, &[]), move |device| {
         if !device[FRAGMENT].is_null() {

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::Device;
-use super::excerpt::shown;
+use super::excerpt::quoted_excerpt;
 use super::inventory::serial;
 use super::object::Object;
 use super::operation_rows::operation_row;
@@ -48,7 +48,7 @@ fn oldest_with(device: &str, status: &str, fragment: &str) -> Call {
 /// Tells what became of the oldest operation in a state.
 pub(super) fn oldest(row: &mut Parameters<'_>, status: &'static str, outcome: Outcome) -> Result<Task, String> {
     let fragment = row.required("fragment")?;
-    let missing = format!("the device has no {status} operation with the fragment {}", shown(fragment));
+    let missing = format!("the device has no {status} operation with the fragment {}", quoted_excerpt(fragment));
     let report = Report::new(row, outcome);
     Ok(Task::ask_one(oldest_with(&row.device.id, status, fragment), move |answer| {
         listed(&answer).first().map(|operation| report.about(operation)).ok_or(missing)
@@ -58,7 +58,7 @@ pub(super) fn oldest(row: &mut Parameters<'_>, status: &'static str, outcome: Ou
 /// Tells what became of the operation that the row names.
 pub(super) fn with_id(row: &mut Parameters<'_>, outcome: Outcome) -> Result<Task, String> {
     let id = row.required("operationId")?;
-    let missing = format!("the device has no operation {}", shown(id));
+    let missing = format!("the device has no operation {}", quoted_excerpt(id));
     let Some(id) = parse_id(id) else { return Err(missing) };
     let (device, report) = (row.device.id.clone(), Report::new(row, outcome));
     Ok(Task::ask_one(Call::get(&format!("{PATH}/{id}"), &[]), move |operation| {
@@ -83,7 +83,7 @@ pub(super) fn profile(row: &mut Parameters<'_>) -> Result<Task, String> {
     let is_executed = match row.required("profileExecuted")? {
         "true" => true,
         "false" => false,
-        other => return Err(format!("profileExecuted: {} is neither true nor false", shown(other))),
+        other => return Err(format!("profileExecuted: {} is neither true nor false", quoted_excerpt(other))),
     };
     let (given, path) = (row.text().map(str::to_owned), row.device.path());
     let operation = oldest_with(&row.device.id, "EXECUTING", "c8y_DeviceProfile");

@@ -4,8 +4,8 @@ use std::slice::Iter;
 
 use super::Device;
 use super::csv::Field;
-use super::decimal_comma::{SplitNumber, no_number};
-use super::excerpt::shown;
+use super::decimal_comma::{SplitNumber, not_a_number};
+use super::excerpt::quoted_excerpt;
 use super::object::{Object, number};
 use super::task::{Call, Task};
 use crate::base::time;
@@ -50,7 +50,7 @@ impl<'r> Parameters<'r> {
     }
 
     pub(super) fn number(&mut self, name: &str) -> Result<Option<String>, String> {
-        let number = |text| number(text).ok_or_else(|| no_number(name, text));
+        let number = |text| number(text).ok_or_else(|| not_a_number(name, text));
         self.text().map(number).transpose()
     }
 
@@ -132,11 +132,10 @@ impl<'r> Parameters<'r> {
     pub(super) fn notes(mut self) -> Vec<String> {
         let no_time = self
             .no_time
-            .map(|text| format!("{} is no time in ISO 8601, so the time of arrival was stored", shown(text)));
-        let unread = self
-            .rest()
-            .next()
-            .map(|more| format!("the template has no parameter for {}; a text with a comma needs quotes", shown(more)));
+            .map(|text| format!("{} is no time in ISO 8601, so the time of arrival was stored", quoted_excerpt(text)));
+        let unread = self.rest().next().map(|more| {
+            format!("the template has no parameter for {}; a text with a comma needs quotes", quoted_excerpt(more))
+        });
         let unit = self.ambiguous_unit.map(|_| {
             "'1' was stored as the unit; if it is one, put it in quotes; a value needs a decimal point, not a comma"
                 .to_owned()
@@ -147,7 +146,7 @@ impl<'r> Parameters<'r> {
     /// Completes the reason why the row is not carried out: who leaves out the time moves all that comes after it.
     pub(super) fn explain(&self, error: String) -> String {
         match self.no_time {
-            Some(text) => format!("{error}; {} stands where the time should, which can be empty", shown(text)),
+            Some(text) => format!("{error}; {} stands where the time should, which can be empty", quoted_excerpt(text)),
             None => error,
         }
     }

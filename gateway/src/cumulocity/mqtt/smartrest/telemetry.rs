@@ -4,8 +4,8 @@ use std::ops::Range;
 
 use serde_json::Value;
 
-use super::decimal_comma::{SplitNumber, no_number};
-use super::excerpt::shown;
+use super::decimal_comma::{SplitNumber, not_a_number};
+use super::excerpt::quoted_excerpt;
 use super::object::{Object, number};
 use super::parameters::Parameters;
 use super::task::{Call, Collection, Task};
@@ -34,7 +34,7 @@ fn value(value: String, unit: Option<&str>) -> Object {
 /// The name of a fragment, unless the REST API would drop it, and the value with it.
 fn own_name(fragment: &str) -> Result<&str, String> {
     if SET_HERE.contains(&fragment) {
-        return Err(format!("fragment: {} is set by the gateway; choose another name", shown(fragment)));
+        return Err(format!("fragment: {} is set by the gateway; choose another name", quoted_excerpt(fragment)));
     }
     Ok(fragment)
 }
@@ -58,7 +58,7 @@ pub(super) fn measurements(row: &mut Parameters<'_>) -> Result<Task, String> {
             return Err("each value needs a fragment and a series".to_owned());
         }
         let fragment = own_name(fragment)?;
-        let number = number(text).ok_or_else(|| no_number(series, text))?;
+        let number = number(text).ok_or_else(|| not_a_number(series, text))?;
         let value = value(number, row.unit_after(series)?);
         let known = fragments.iter().position(|(name, _)| *name == fragment);
         let at = known.unwrap_or_else(|| {
@@ -116,7 +116,7 @@ pub(super) fn alarm(row: &mut Parameters<'_>, severity: &str) -> Result<Task, St
 
 /// Changes the open alarm of a type, an active one first.
 pub(super) fn change_alarm(row: &Parameters<'_>, kind: &str, change: Object) -> Task {
-    let missing = format!("the device has no open alarm of type {}", shown(kind));
+    let missing = format!("the device has no open alarm of type {}", quoted_excerpt(kind));
     let list = |status| {
         let parameters = [("source", &*row.device.id), ("exactType", kind), ("status", status), ("pageSize", "1")];
         Call::get("/alarm/alarms", &parameters)
@@ -192,7 +192,7 @@ pub(super) fn with_later_events(
 /// Removes fragments of the newest event of a type.
 pub(super) fn change_event(row: &mut Parameters<'_>) -> Result<Task, String> {
     let (kind, removed) = (row.required("type")?, row.removed()?);
-    let missing = format!("the device has no event of type {}", shown(kind));
+    let missing = format!("the device has no event of type {}", quoted_excerpt(kind));
     let list = Call::get("/event/events", &[("source", &row.device.id), ("type", kind), ("pageSize", "1")]);
     Ok(Task::ask_one(list, move |answer| {
         let id = answer["events"][0]["id"].as_str().ok_or(missing)?;

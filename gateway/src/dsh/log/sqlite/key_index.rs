@@ -9,7 +9,7 @@
 //! - A block is deleted in the same commit as its last record.
 //!
 //! A search computes the signatures of the records after the last block from the log. So its result does not depend on
-//! how far the index is: after an upgrade, a crash or a recovery it is only slower until the task has caught up.
+//! the progress of indexing: after an upgrade, a crash or a recovery it is only slower until the task has caught up.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -134,7 +134,7 @@ impl Shared {
 
     /// Computes the block that begins with the first record in a range of ids; `None` if there is no record.
     async fn compute_block(&self, ids: Range<i64>) -> Result<Option<Block>, StoreError> {
-        // One row for all keys: handing over a row for each would take longer than writing the records did.
+        // Fetch all keys in one row, because the overhead of a row for each exceeds the cost of writing the records.
         let row = sqlx::query(
             "SELECT first, group_concat(id - first), group_concat(length(key)),
                     unhex(group_concat(iif(length(key) > ?4, '', hex(key)), ''))
