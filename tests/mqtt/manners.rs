@@ -107,6 +107,7 @@ async fn clients_without_an_id_do_not_take_over_from_each_other() {
         }
     }
     logged(&gateway, "so set one, as with mosquitto_pub -i").await;
+    assert!(gateway.metric("tidegate_publications_refused_total").await >= 1.0);
 }
 
 #[tokio::test]

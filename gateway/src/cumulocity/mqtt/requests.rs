@@ -49,7 +49,7 @@ pub(super) struct Requests {
     /// Who asks.
     pub(super) login: LastingLogin,
     /// Of the user. Still known after the user was removed.
-    tenant: Option<Tenant>,
+    pub(super) tenant: Option<Tenant>,
     base_url: String,
     given_up: Arc<GivenUp>,
     /// The full topics that missed messages since [`Requests::take_missed`] was last called.

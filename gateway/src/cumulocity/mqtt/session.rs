@@ -14,6 +14,7 @@ use super::topic_consumer::{PREFIX, TopicConsumer};
 use super::topic_names::advice;
 use crate::access::{ConsumerClaims, Principal, Role};
 use crate::base::message::Tenant;
+use crate::base::telemetry::{RefusalReason, RefusedPublication};
 use crate::cumulocity::App;
 use crate::cumulocity::notifications::consumer_login::connecting;
 use crate::cumulocity::notifications::subscription::check_name;
@@ -145,14 +146,28 @@ impl Session for ClientSession {
     }
 
     fn publish(&mut self, publication: Publication) -> Result<(), Cow<'static, str>> {
-        match &mut self.who {
-            Who::User(_, Some(device)) => device.publish(publication),
-            Who::User(_, None) => {
-                return Err("the client id names the device, so set one, as with mosquitto_pub -i d:pump1".into());
+        let (tenant, why) = match &mut self.who {
+            Who::User(_, Some(device)) => {
+                device.publish(publication);
+                return Ok(());
             }
-            Who::Consumer(_) => return Err("the client has published a message, which consumers cannot do".into()),
-        }
-        Ok(())
+            Who::User(requests, None) => (
+                requests.tenant.as_ref(),
+                "the client id names the device, so set one, as with mosquitto_pub -i d:pump1",
+            ),
+            Who::Consumer(claims) => {
+                (Some(&claims.tenant), "the client has published a message, which consumers cannot do")
+            }
+        };
+        // The connection ends, but a client that publishes with QoS 0 does not notice that.
+        let (client, topic) = (&*self.client_id, &*publication.topic);
+        let payload = publication.payload.as_deref().unwrap_or_default();
+        RefusedPublication { reason: RefusalReason::Forbidden, tenant, client, topic, payload, why }.record(1);
+        Err(why.into())
+    }
+
+    fn keeps_will(&self) -> bool {
+        matches!(self.who, Who::User(_, Some(_)))
     }
 
     fn subscribe<'a>(&'a mut self, filter: &'a str, acknowledged: bool) -> BoxFuture<'a, Result<bool, Denied>> {
