@@ -149,3 +149,13 @@ async fn values_that_are_too_large_for_multi_can_be_read_in_pages() {
     let pages = pages(&gateway, &format!("{LATEST}?max=1000"), "values").await;
     assert_eq!(pages.iter().map(Vec::len).collect::<Vec<_>>(), [5, 5, 5, 2], "a page ends after 4 MiB");
 }
+
+#[tokio::test]
+async fn a_plus_that_is_not_encoded_gets_advice() {
+    let gateway = with_stream("").await;
+    retain(&gateway, "site/a/temp", "21").await;
+    for path in [LATEST, RECORDS] {
+        gateway.get(&format!("{path}?key=site/+/temp")).await.error(422, "%2B");
+        assert!(gateway.get(&format!("{path}?key=site/%2B/temp")).await.expect(200).text().contains("site/a/temp"));
+    }
+}

@@ -13,6 +13,9 @@ pub(super) fn topic(key: &str) -> Result<(), Invalid> {
 /// Checks a key that selects records or latest values.
 pub(super) fn filter(key: &str) -> Result<(), Invalid> {
     below_stream(key)?;
+    if key.split('/').any(|level| level == " ") {
+        return Err(Invalid::new("key", "has a space as a level, which is what + means in a URL; write + as %2B"));
+    }
     check_filter(key).map_err(|reason| Invalid::new("key", format!("cannot be a filter: {reason}")))
 }
 

@@ -93,7 +93,7 @@ impl<'a> Parameters<'a> {
     /// Refuses empty values, such as those of unset shell variables, which would widen the selection.
     pub(super) fn refuse_empty(&self, names: &[&str]) -> Result<(), Error> {
         match self.0.iter().find(|(name, value)| value.is_empty() && names.contains(&&**name)) {
-            Some((name, _)) => Err(Error::bad(format!("{name}: is empty; leave it out"))),
+            Some((name, _)) => Err(Error::bad(format!("{name}: is empty; give it a value"))),
             None => Ok(()),
         }
     }
