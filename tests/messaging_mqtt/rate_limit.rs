@@ -122,3 +122,31 @@ async fn a_client_has_at_most_two_queues() {
     let third = Mqtt::connect(site.gateway.listener("mqtt"), "one", "", &site.token("one").await).await;
     assert_eq!(third.err(), Some(3));
 }
+
+#[tokio::test]
+async fn a_client_that_closes_still_gets_its_acknowledgements() {
+    let site = site(10).await;
+    let mut client = site.client("one").await;
+    for number in 0..25 {
+        client.publish("/tt/s/a", 1, number.to_string()).await;
+    }
+    client.send_bytes(b"\xe0\x00").await;
+    for id in 1..=25 {
+        assert!(matches!(client.next().await, Some(MqttPacket::PubAck3(ack)) if ack.message_id == id), "{id}");
+    }
+    assert_eq!(client.next().await, None);
+}
+
+#[tokio::test]
+async fn a_repeated_publication_does_not_wait_behind_the_unacknowledged_ones_of_an_earlier_connection() {
+    let site = site(1).await;
+    let mut first = site.client("one").await;
+    for number in 0..200 {
+        first.publish("/tt/s/a", 1, number.to_string()).await;
+    }
+    drop(first);
+    let mut second = site.client("one").await;
+    second.publish("/tt/s/a", 1, "199").await;
+    assert!(matches!(second.next().await, Some(MqttPacket::PubAck3(_))));
+    assert!(records(&site).await < 100);
+}

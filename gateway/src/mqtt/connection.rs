@@ -539,9 +539,22 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
     }
 
     /// As [`Connection::finish`] for publications that wait for a rate limit: the client does not have to wait for them.
-    /// The socket is shut down but kept, so that the connection limit also bounds the sessions that are draining.
+    /// The socket is kept, so that the connection limit also bounds the sessions that are draining.
     async fn drain(mut self, will: Option<Will>, drain: Drain) {
         self.publish_will(will);
+        let acknowledge = async {
+            while self.undone.iter().any(|pending| pending.answer.is_some()) {
+                self.session.ready().await;
+                self.take_last().await;
+                // The publications are stored even if the client no longer reads.
+                let _ = self.outgoing.send_at_once().await;
+            }
+        };
+        tokio::select! {
+            () = acknowledge => {}
+            () = drain.place.taken_over() => {}
+            () = drain.stopping.cancelled() => {}
+        }
         let _ = tokio::join!(timeout(GOODBYE, self.outgoing.close()), self.session.drain(drain));
     }
 

@@ -141,7 +141,8 @@ pub trait Session: Send {
         false
     }
 
-    /// Carries out the publications that wait for a rate limit, however long that takes. They are not acknowledged.
+    /// Carries out the QoS 0 publications that wait for a rate limit, however long that takes. The others can no longer be
+    /// acknowledged, so the client sends them again.
     fn drain(&mut self, _drain: Drain) -> BoxFuture<'_, ()> {
         Box::pin(async {})
     }

@@ -114,10 +114,16 @@ impl Publications {
         if is_empty || self.failure.is_some() { Poll::Ready(()) } else { Poll::Pending }
     }
 
-    /// Gives up those that still wait. Those with QoS 0 are counted, since the client does not send them again.
+    /// Drops the waiting publications that the client will send again. Kept, they would use up the rate ahead of their
+    /// copies, and a client that reconnects often would never get an acknowledgement.
+    pub(super) fn discard_unacknowledged(&mut self) {
+        self.waiting.retain(|(_, new)| new.qos == Qos::BestEffort);
+    }
+
+    /// Gives up those that still wait, and counts them, since the client does not send them again.
     pub(super) fn discard_waiting(&mut self) {
         let why = self.failure.as_deref().unwrap_or("its API client was deleted");
-        let mut lost = self.waiting.drain(..).filter(|(_, new)| new.qos == Qos::BestEffort);
+        let mut lost = self.waiting.drain(..);
         let Some((stream, new)) = lost.next() else { return };
         let (topic, payload) =
             (&format!("{PREFIX}/{}/{}", stream.name, new.key), new.payload.as_deref().unwrap_or_default());

@@ -94,6 +94,7 @@ impl Session for ClientSession {
         async move {
             // Ends the subscriptions.
             self.deliveries = Deliveries::new(self.app.streams.clone());
+            self.publications.discard_unacknowledged();
             if has_unread {
                 self.publications.count_unread();
             }
