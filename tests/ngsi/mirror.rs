@@ -115,13 +115,15 @@ async fn a_late_position_does_not_replace_a_newer_one() {
     tracker.update(at(52)).await;
     tracker.report(EVENTS, 600, at(40)).await;
     assert_eq!(tracker.moves().await, [52]);
-    // Template 402 of SmartREST sends an event, and then updates the device.
-    for (age_seconds, latitude) in [(0, 48), (300, 41)] {
-        tracker.report(EVENTS, age_seconds, at(latitude)).await;
-        tracker.update(at(latitude)).await;
-    }
+    // A late row 402 of SmartREST sends only the event; a timely one also updates the device.
+    tracker.report(EVENTS, 0, at(48)).await;
+    tracker.update(at(48)).await;
+    tracker.report(EVENTS, 300, at(41)).await;
     assert_eq!(tracker.moves().await, [48]);
     assert!(tracker.entity().await["location"]["observedAt"].is_string());
+    // The entity must not disagree with its device for good.
+    tracker.update(at(41)).await;
+    assert_eq!(tracker.moves().await, [41]);
 }
 
 #[tokio::test]

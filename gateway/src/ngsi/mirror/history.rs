@@ -13,10 +13,6 @@ use sqlx::SqlitePool;
 use crate::ngsi::entity::Json;
 use crate::store::{Statement, Value};
 
-/// How long after a position event an update of the object with that position counts as the same report, as in
-/// SmartREST's template 402.
-const SAME_REPORT_MS: i64 = 60_000;
-
 /// The history of one managed object. It is stored in the same commit as the entity.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -25,8 +21,6 @@ pub(super) struct History {
     updated_ms: i64,
     /// By the name of the attribute.
     fields: BTreeMap<Box<str>, TimedDigest>,
-    /// The position of the last event that was out of date, with the time of its arrival.
-    late_position: Option<TimedDigest>,
 }
 
 /// The digest of a value, and a time in ms since the epoch.
@@ -65,31 +59,16 @@ impl History {
         for (name, value) in fields {
             let digest = digest_of(value);
             let unchanged = self.fields.get(name).copied().filter(|TimedDigest(known, _)| *known == digest);
-            let repeats_event = |TimedDigest(late, arrived_ms): &mut TimedDigest| {
-                *late == digest && updated_ms.saturating_sub(*arrived_ms) <= SAME_REPORT_MS
-            };
-            let recorded = match unchanged {
-                Some(recorded) => recorded,
-                // This repeats a late event's position: skip it and keep the previous timestamp.
-                None if self.late_position.take_if(repeats_event).is_some() => {
-                    TimedDigest(digest, self.changed_ms(name).unwrap_or_default())
-                }
-                None => {
-                    changed.push(name);
-                    TimedDigest(digest, updated_ms)
-                }
-            };
+            let recorded = unchanged.unwrap_or_else(|| {
+                changed.push(name);
+                TimedDigest(digest, updated_ms)
+            });
             current.insert(name.into(), recorded);
         }
         if current != self.fields {
             (self.fields, self.updated_ms) = (current, updated_ms);
         }
         changed
-    }
-
-    /// Records the position of an event that is older than the entity's.
-    pub(super) fn record_late_position(&mut self, position: &Json, arrived_ms: i64) {
-        self.late_position = Some(TimedDigest(digest_of(position), arrived_ms));
     }
 
     /// When a field of the object last changed.
@@ -118,14 +97,5 @@ mod tests {
         assert!(!changes(&mut history, "1", 10, 40) && !changes(&mut history, "2", 20, 40));
         assert!(changes(&mut history, "3", 5, 6));
         assert_eq!(history.changed_ms("a"), Some(5));
-    }
-
-    #[test]
-    fn only_an_update_soon_after_a_late_event_repeats_it() {
-        for (delay_ms, is_change) in [(SAME_REPORT_MS, false), (SAME_REPORT_MS + 1, true)] {
-            let mut history = History::default();
-            history.record_late_position(&Json::new("1"), 100);
-            assert_eq!(changes(&mut history, "1", 100 + delay_ms, i64::MAX), is_change);
-        }
     }
 }

@@ -100,8 +100,8 @@ pub(super) struct Report {
     /// Its URI.
     pub(super) entity: Box<str>,
     is_whole: bool,
-    /// By the gateway's clock: `lastUpdated` of a managed object, or `creationTime` of an event.
-    stored_ms: Option<i64>,
+    /// `lastUpdated` of a managed object.
+    updated_ms: Option<i64>,
     /// `None`: it is gone.
     says: Option<Fragment>,
 }
@@ -121,7 +121,7 @@ impl Report {
     pub(super) fn needs_history(&self, before: &Entity) -> bool {
         let has_no_time = |new| known(before, new).is_some_and(|known| observed_ms(known).is_none());
         let mut attributes = self.says.iter().flat_map(|says| &says.attributes);
-        self.is_whole || attributes.any(|new| is_position(new) || has_no_time(new))
+        self.is_whole || attributes.any(has_no_time)
     }
 
     /// The entity that follows from it. An older value never replaces a newer one.
@@ -135,22 +135,14 @@ impl Report {
         let mut says = all.clone();
         if self.is_whole {
             let fields = all.attributes.iter().filter_map(|new| Some((&*new.name, value(new)?)));
-            let changed = history.record_version(fields, self.stored_ms.unwrap_or(now_ms), now_ms);
+            let changed = history.record_version(fields, self.updated_ms.unwrap_or(now_ms), now_ms);
             // A value that an event has already brought keeps its `observedAt`.
             let is_known = |new: &NewAttribute| {
                 before.and_then(|before| known(before, new)).is_some_and(|known| Some(&known.value) == value(new))
             };
             says.attributes.retain(|new| changed.contains(&&*new.name) && !is_known(new));
         } else if let Some(before) = before {
-            says.attributes.retain(|new| {
-                let is_late = is_older(new, before, history, now_ms);
-                if let (true, Some(position), Some(arrived_ms)) =
-                    (is_late && is_position(new), value(new), self.stored_ms)
-                {
-                    history.record_late_position(position, arrived_ms);
-                }
-                !is_late
-            });
+            says.attributes.retain(|new| !is_older(new, before, history, now_ms));
         }
         let Some(before) = before else { return create(all, now_ms).map(Some) };
         let mut entity = before.clone();
@@ -182,10 +174,6 @@ fn value(attribute: &NewAttribute) -> Option<&Json> {
     attribute.instances.first()?.value.as_ref()
 }
 
-fn is_position(attribute: &NewAttribute) -> bool {
-    attribute.instances.iter().any(|instance| instance.kind == Some(Kind::GeoProperty))
-}
-
 fn observed_ms(instance: &Instance) -> Option<i64> {
     time_ms(instance.detail("observedAt")?)
 }
@@ -213,11 +201,10 @@ pub(super) fn read(stored: &Bytes) -> Option<Report> {
         "measurements" | "events" | "alarms" if !is_deletion => {
             let members = members(body)?;
             let observed = Json::text(&time::text(time_field(&members, "time")?));
-            let stored_ms = time_field(&members, "creationTime").filter(|_| api == "events");
             let attributes = if api == "measurements" { series(&members) } else { happening(&members, api) };
             let observed_at = |attribute: NewAttribute| observed_at(attribute, &observed);
             let attributes: Vec<_> = attributes.into_iter().map(observed_at).collect();
-            (!attributes.is_empty()).then(|| Report { stored_ms, ..report(tenant, source, None, attributes) })
+            (!attributes.is_empty()).then(|| report(tenant, source, None, attributes))
         }
         _ => None,
     }
@@ -230,7 +217,7 @@ pub(super) fn of_object(tenant: &str, id: &str, body: &str, updated_ms: Option<i
     let attributes = own.map(|member| attribute(&member.name, Kind::Property, Json::new(member.raw)));
     let kind = members.get("type").and_then(|raw| string(raw, "type").ok());
     let report = report(tenant, id, kind.as_deref(), attributes.chain(position(&members)).collect());
-    Some(Report { is_whole: true, stored_ms: updated_ms.or_else(|| time_field(&members, "lastUpdated")), ..report })
+    Some(Report { is_whole: true, updated_ms: updated_ms.or_else(|| time_field(&members, "lastUpdated")), ..report })
 }
 
 fn report(tenant: &str, source: &str, kind: Option<&str>, attributes: Vec<NewAttribute>) -> Report {
@@ -244,7 +231,7 @@ fn report(tenant: &str, source: &str, kind: Option<&str>, attributes: Vec<NewAtt
         unique.push(attribute);
     }
     let says = Fragment { id: Some(id.clone()), types, scopes: None, attributes: unique };
-    Report { tenant: tenant.into(), entity: id, is_whole: false, stored_ms: None, says: Some(says) }
+    Report { tenant: tenant.into(), entity: id, is_whole: false, updated_ms: None, says: Some(says) }
 }
 
 fn members(body: &str) -> Option<Members<'_>> {
