@@ -37,6 +37,7 @@ async fn a_json_syntax_error_names_its_line_and_cause() {
         ("// pump\n{}", "line 1", "JSON does not allow comments"),
         ("\r\n\r\n# pump\r\n{}", "line 3", "JSON does not allow comments"),
         ("{\n\"a\": 1, /* ä */\n\"b\": 2}", "line 2", "JSON does not allow comments"),
+        ("{\"a\": 1,\n}", "line 2", "a comma before a closing bracket"),
         ("{}\n// end", "line 2", "JSON does not allow comments"),
         ("{\"a\":1}\0", "line 1", "control character U+0000"),
         ("\x1b[0m{}", "line 1", "control character U+001B"),

@@ -107,14 +107,14 @@ async fn the_body_of_a_query_works_like_parameters() {
 async fn a_language_is_chosen_by_weight_and_by_prefix() {
     let gateway = Gateway::start().await;
     let map = json!({"de": "Hof", "en-GB": "Farm", "fr": "Ferme", "nl": "Hoeve"});
-    let name = json!({"languageMap": map, "observedAt": "2026-01-01T00:00:00Z"});
+    let name = json!({"languageMap": map, "observedAt": "2026-01-01 00:00:00Z"});
     gateway.post(ENTITIES, &json!({"id": "urn:a:1", "type": "A", "name": name})).await.expect(201);
     for (ranges, language) in
         [("en", "en-GB"), ("EN-us", "en-GB"), ("fr;q=0.2,nl;q=0.9", "nl"), ("nl-BE,fr", "nl"), ("pt,fr;q=0", "de")]
     {
         let found = gateway.get(&url(&[("type", "A"), ("lang", ranges)])).await.expect(200).json();
         let expected =
-            json!({"type": "Property", "value": map[language], "lang": language, "observedAt": name["observedAt"]});
+            json!({"type": "Property", "value": map[language], "lang": language, "observedAt": "2026-01-01T00:00:00Z"});
         assert_eq!(found[0]["name"], expected, "{ranges}");
     }
 }

@@ -107,6 +107,8 @@ async fn rows_that_only_resemble_a_decimal_comma_are_stored() {
         ("200,f,s,21,1", "'1' was stored as the unit"),
         ("211,21,1767225600", "the time of arrival was stored"),
         ("211,21,1767225600000", "the time of arrival was stored"),
+        ("211,21,1767225600000000", "the time of arrival was stored"),
+        ("211,21,946684800", "the time of arrival was stored"),
     ] {
         assert_eq!(not_refused(&mut device, &[row], warning).await, NOTHING);
     }

@@ -24,6 +24,9 @@ pub(crate) fn explain(text: &str, error: &serde_json::Error) -> Invalid {
 fn cause(text: &[u8], at: usize) -> Option<String> {
     match text.split_at_checked(at)? {
         (_, [b'#', ..] | [b'/', b'/' | b'*', ..]) => Some("JSON does not allow comments".to_owned()),
+        (before, [b'}' | b']', ..]) if before.trim_ascii_end().ends_with(b",") => {
+            Some("JSON does not allow a comma before a closing bracket".to_owned())
+        }
         (_, [byte, ..]) if byte.is_ascii_control() && !byte.is_ascii_whitespace() => {
             Some(format!("remove the control character U+{byte:04X}"))
         }

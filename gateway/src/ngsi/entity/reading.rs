@@ -397,6 +397,7 @@ impl<'a> Reader<'a> {
             "observedAt" if !text.ends_with('Z') || time::parse(&text).is_err() => {
                 Err(Invalid::new(name, "must be a time in UTC, as 2026-01-31T12:00:00Z"))
             }
+            "observedAt" if text.contains(' ') => Ok(Some(Json::text(&text.replace(' ', "T")))),
             "objectType" | "entityTypeSealed" => Ok(Some(Json::text(&self.context.expand(&text)))),
             _ => Ok(Some(Json::new(raw))),
         }

@@ -31,11 +31,13 @@ impl<'r> SplitNumber<'r> {
         (is_no_longitude || is_known(first) && pair(2).is_some_and(is_known)).then_some(first)
     }
 
-    /// Whether the second field is rather a time: Unix time in seconds or milliseconds, `20260101` or `20260101120000`.
+    /// Whether the second field is rather a time: Unix time in seconds down to nanoseconds, `20260101` or `20260101120000`.
     pub(super) fn ends_with_timestamp(self) -> bool {
         match self.fraction.len() {
             8 => time::parse_partial(self.fraction).is_ok(),
-            10 | 13 => self.fraction.starts_with('1'),
+            // A clock that was never set starts in the year 2000.
+            9 => self.fraction.starts_with('9'),
+            10 | 13 | 16 | 19 => self.fraction.starts_with('1'),
             14 => self.fraction.starts_with("20"),
             _ => false,
         }
