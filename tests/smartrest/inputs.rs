@@ -112,7 +112,7 @@ async fn rows_that_only_resemble_a_decimal_comma_are_stored() {
     ] {
         assert_eq!(not_refused(&mut device, &[row], warning).await, NOTHING);
     }
-    assert_eq!(count(&gateway, &device, "/measurement/measurements").await, 9);
+    assert_eq!(count(&gateway, &device, "/measurement/measurements").await, 11);
     assert_eq!(count(&gateway, &device, "/event/events").await, 6);
 }
 
