@@ -215,6 +215,7 @@ async fn no_parameter_is_ignored() {
 #[tokio::test]
 async fn errors_in_values_name_their_cause() {
     let gateway = Gateway::start().await;
+    problem(gateway.post(CONTEXTS, &json!({"@context": [""]})).await, 400, "BadRequestData", "absolute URL");
     let far_north = json!({"type": "Point", "coordinates": [10, 100]});
     for (attributes, cause) in [
         (json!({"location": far_north}), "latitude 100"),

@@ -42,7 +42,11 @@ pub(crate) async fn create(
     }
     let id = if urls.is_empty() {
         // Whether it can be used shows now rather than later.
-        app.contexts.context(&asker.tenant, &context).await?;
+        app.contexts.context(&asker.tenant, &context).await.map_err(|error| {
+            // A reference that is not a URL is the client's mistake, not an unavailable document.
+            let mut references = context.as_array().into_iter().flatten().filter_map(Value::as_str);
+            if references.any(|url| check_url(url).is_err()) { Error::bad(error.detail().to_owned()) } else { error }
+        })?;
         app.tenants.create(&asker.tenant).await?;
         let id = format!("{:032x}", u128::from_be_bytes(random()));
         app.contexts.host(&asker.tenant, &id, Kind::Hosted, context).await?;
