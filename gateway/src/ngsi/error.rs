@@ -1,4 +1,4 @@
-//! Errors of this family: problem details (RFC 7807) with the types of NGSI-LD.
+//! NGSI-LD errors: problem details (RFC 7807) with the error types of the standard.
 
 use std::borrow::Cow;
 
@@ -10,29 +10,28 @@ use serde_json::{Value, json};
 use crate::base::json::Invalid;
 use crate::http::problem::{Kind as Common, Problem};
 
-/// Where the types of errors lie.
 const TYPES: &str = "https://uri.etsi.org/ngsi-ld/errors/";
 
-/// The types of errors that NGSI-LD has.
+/// The error types of NGSI-LD. The variant names appear in responses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// The request cannot be read.
+    /// The request is malformed.
     InvalidRequest,
-    /// It can, but its data is wrong.
+    /// The request is well-formed, but its data is invalid.
     BadRequestData,
-    /// There is no such thing.
+    /// The resource does not exist.
     ResourceNotFound,
-    /// There is no such tenant.
+    /// The tenant does not exist.
     NonexistentTenant,
-    /// There is one already.
+    /// The resource already exists.
     AlreadyExists,
-    /// This broker does not do that.
+    /// This broker does not support the operation.
     OperationNotSupported,
-    /// The answer would be too large.
+    /// The response would be too large.
     TooManyResults,
     /// The gateway failed.
     InternalError,
-    /// A context cannot be had.
+    /// A JSON-LD context is not stored and cannot be fetched.
     LdContextNotAvailable,
 }
 
@@ -55,7 +54,7 @@ impl Kind {
             Self::BadRequestData => "The request contains data that is not valid",
             Self::ResourceNotFound => "There is no such resource",
             Self::NonexistentTenant => "There is no such tenant",
-            Self::AlreadyExists => "The resource exists already",
+            Self::AlreadyExists => "The resource already exists",
             Self::OperationNotSupported => "The operation is not supported",
             Self::TooManyResults => "The query has too many results",
             Self::InternalError => "The gateway failed",
@@ -64,33 +63,33 @@ impl Kind {
     }
 }
 
-/// An error as the client sees it.
+/// An error response of the NGSI-LD API.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Error {
     kind: Kind,
-    /// Other than that of the type where HTTP has a better one.
+    /// Differs from the status of `kind` where HTTP has a more specific one.
     status: StatusCode,
     detail: Cow<'static, str>,
     header: Option<(&'static str, &'static str)>,
 }
 
 impl Error {
-    /// An error of this type; `detail` names the cause and the way out.
+    /// `detail` should name the cause and the fix.
     pub(crate) fn new(kind: Kind, detail: impl Into<Cow<'static, str>>) -> Self {
         Self { kind, status: kind.status(), detail: detail.into(), header: None }
     }
 
-    /// [`Kind::BadRequestData`].
+    /// Creates an [`ErrorKind::BadRequestData`] error.
     pub(crate) fn bad(detail: impl Into<Cow<'static, str>>) -> Self {
         Self::new(Kind::BadRequestData, detail)
     }
 
-    /// [`Kind::ResourceNotFound`].
+    /// Creates an [`ErrorKind::ResourceNotFound`] error.
     pub(crate) fn not_found(detail: impl Into<Cow<'static, str>>) -> Self {
         Self::new(Kind::ResourceNotFound, detail)
     }
 
-    /// As a part of an answer that tells about several things.
+    /// The problem details, for a response body or an entry of a batch result.
     pub(crate) fn details(&self) -> Value {
         json!({
             "type": format!("{TYPES}{}", self.name()),
@@ -100,7 +99,7 @@ impl Error {
         })
     }
 
-    /// The cause and the way out.
+    /// The message for the client.
     pub(crate) fn detail(&self) -> &str {
         &self.detail
     }
@@ -110,7 +109,6 @@ impl Error {
     }
 }
 
-/// What is wrong with a member of a body.
 impl From<Invalid> for Error {
     fn from(invalid: Invalid) -> Self {
         let kind = if invalid.is_unreadable { Kind::InvalidRequest } else { Kind::BadRequestData };
@@ -140,7 +138,7 @@ impl IntoResponse for Error {
     }
 }
 
-/// Errors of the gateway's parts.
+/// Implements `From` for errors that convert to a [`Problem`].
 macro_rules! problems {
     ($($error:ty),+) => {$(
         impl From<$error> for Error {

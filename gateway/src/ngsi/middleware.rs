@@ -1,4 +1,4 @@
-//! What applies to every NGSI-LD route: `OPTIONS`, and the tenant header on errors.
+//! Middleware for every NGSI-LD route: handles `OPTIONS`, and adds the tenant header to errors.
 
 use axum::extract::Request;
 use axum::middleware::Next;

@@ -1,4 +1,4 @@
-//! The third protocol family: NGSI-LD, with entities and subscriptions to them.
+//! The NGSI-LD API: entities, and subscriptions to them.
 
 pub(crate) mod context;
 pub(crate) mod entities;
@@ -30,23 +30,23 @@ use self::tenants::{OfTenants, Tenants};
 use crate::base::supervisor::supervised;
 use crate::http::shared_state::{Core, HandlerState};
 
-/// The state of the family's handlers.
+/// The shared state of the NGSI-LD handlers.
 pub struct App {
-    /// What all families share.
+    /// The state that all protocol families share.
     pub core: Arc<Core>,
     pub(crate) contexts: Library,
     pub(crate) tenants: Tenants,
     pub(crate) entities: Arc<Entities>,
     pub(crate) subscriptions: Arc<Index>,
-    /// Told when a notification by the clock may be due earlier.
+    /// Notified when a periodic or throttled notification may have become due earlier.
     pub(crate) timing: Notify,
 }
 
 impl App {
-    /// What was stored, without tasks.
+    /// Loads the stored state, and resumes subscriptions and the mirror. [`NgsiApp::start`] starts the timers.
     ///
     /// # Errors
-    /// When it cannot be read, or the preloaded contexts cannot.
+    /// If the stored state or the preloaded contexts cannot be read.
     pub async fn load(core: Arc<Core>, of_tenants: &OfTenants) -> anyhow::Result<Arc<Self>> {
         let config = &core.config.ngsi;
         let fetcher = config.fetch_contexts.then(|| core.pushes.clone());
@@ -65,12 +65,12 @@ impl App {
         Ok(app)
     }
 
-    /// Stores what is only in memory, once no more requests come.
+    /// Persists state that is only in memory. Call it at shutdown, after the last request.
     pub async fn settle(&self) {
         subscriptions::timing::settle(self).await;
     }
 
-    /// Begins to notify by the clock.
+    /// Starts the task that sends periodic and throttled notifications.
     pub fn start(self: &Arc<Self>) {
         self.consumers.spawn(supervised("NGSI-LD timers", subscriptions::timing::run(self.clone())));
     }

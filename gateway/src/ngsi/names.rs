@@ -1,14 +1,14 @@
-//! What may be a URI or a name.
+//! Validation of URIs, and of type and attribute names.
 
 use std::borrow::Cow;
 
 use super::context::Context;
 use crate::base::json::Invalid;
 
-/// Letters that nobody sees.
+/// Hangul fillers, which count as letters but are invisible.
 const INVISIBLE: [char; 4] = ['\u{115f}', '\u{1160}', '\u{3164}', '\u{ffa0}'];
 
-/// Whether this is a URI, which may have letters beyond ASCII in it (RFC 3987), and names something that people can read.
+/// Whether `text` is a URI. Non-ASCII letters and digits are allowed (RFC 3987), but invisible characters are not.
 pub(crate) fn is_uri(text: &str) -> bool {
     let Some((scheme, rest)) = text.split_once(':') else { return false };
     let belongs = |char: char| match char {
@@ -21,7 +21,7 @@ pub(crate) fn is_uri(text: &str) -> bool {
         && rest.chars().all(belongs)
 }
 
-/// Whether this can be the name of a type or an attribute: a term, one with a prefix, or a URI.
+/// Whether `text` is a valid type or attribute name: a term, a prefixed name, or a URI.
 pub(crate) fn is_name(text: &str) -> bool {
     if text.contains(':') {
         return is_uri(text);
@@ -30,17 +30,21 @@ pub(crate) fn is_name(text: &str) -> bool {
     text.starts_with(char::is_alphabetic) && text.chars().all(belongs)
 }
 
-/// Whether this names a field of every entity rather than an attribute.
+/// Whether `name` is a field of every entity rather than an attribute.
 pub(crate) fn is_system_name(name: &str) -> bool {
     ["id", "type", "scope", "createdAt", "modifiedAt", "deletedAt"].contains(&name)
 }
 
-/// A name of a type or an attribute, expanded.
+/// Validates and expands a type or attribute name.
 ///
 /// # Errors
-/// When it can be none; the error names `field`.
+/// If the name is invalid. The error refers to `field`.
 pub(crate) fn expanded<'a>(context: &'a Context, name: &'a str, field: &str) -> Result<Cow<'a, str>, Invalid> {
-    if is_name(name) { Ok(context.expand(name)) } else { Err(Invalid::new(field, format!("'{name}' is no name"))) }
+    if is_name(name) {
+        Ok(context.expand(name))
+    } else {
+        Err(Invalid::new(field, format!("'{name}' is not a valid name")))
+    }
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The core context: what NGSI-LD's own terms stand for. No other context can change that.
+//! The core context, which maps NGSI-LD's own terms to IRIs. No other context can redefine these terms.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -6,25 +6,25 @@ use std::sync::LazyLock;
 
 use serde_json::Value;
 
-/// Names that no context knows lie here.
+/// The namespace of names that no context defines.
 pub(crate) const DEFAULT_VOCABULARY: &str = "https://uri.etsi.org/ngsi-ld/default-context/";
-/// What the terms of [`OWN`] begin with.
+/// The namespace of [`NGSI_LD_TERMS`].
 const NGSI_LD: &str = "https://uri.etsi.org/ngsi-ld/";
 const GEOJSON: &str = "https://purl.org/geojson/vocab#";
 
-/// What names may begin with, and what that is called.
+/// Pairs of a namespace IRI and its prefix.
 pub(super) const PREFIXES: [(&str, &str); 2] = [(NGSI_LD, "ngsi-ld"), (GEOJSON, "geojson")];
 
-/// Where the core context lies: without a version, or with one of these.
+/// The URL of the core context is this stem, one of `VERSIONS`, and `.jsonld`.
 const URL: &str = "https://uri.etsi.org/ngsi-ld/v1/ngsi-ld-core-context";
 const VERSIONS: [&str; 8] = ["", "-v1.3", "-v1.4", "-v1.5", "-v1.6", "-v1.7", "-v1.8", "-v1.9"];
-/// The one that answers name where a client has named none.
+/// The URL that responses link to if the client named no context.
 pub(crate) const DEFAULT_URL: &str = "https://uri.etsi.org/ngsi-ld/v1/ngsi-ld-core-context-v1.8.jsonld";
 
-/// The one in the list of contexts. ngsildclient's `cleanup()` tries to delete every entry but this.
+/// The URL shown in the list of contexts. ngsildclient's `cleanup()` tries to delete every entry but this one.
 pub(super) const LISTED_URL: &str = "https://uri.etsi.org/ngsi-ld/v1/ngsi-ld-core-context.jsonld";
 
-/// Terms with the name that they have in the vocabulary of NGSI-LD.
+/// Terms whose IRI is the NGSI-LD namespace followed by the term.
 const OWN: &str = "Attribute AttributeList ContextSourceIdentity ContextSourceNotification ContextSourceRegistration Date DateTime \
     EntityType EntityTypeInfo EntityTypeList ExecutionResultDetails GeoProperty JsonProperty LanguageProperty ListProperty \
     ListRelationship Notification Property Relationship Snapshot SnapshotNotification Subscription TemporalProperty Time VocabProperty \
@@ -40,7 +40,7 @@ const OWN: &str = "Attribute AttributeList ContextSourceIdentity ContextSourceNo
     subscriptionId subscriptionName success sum sumsq sysAttrs temporalQ tenant throttling timeAt timeInterval timeout timeproperty \
     timerel timesFailed timesSent totalCount triggerReason typeList typeName typeNames unchanged unitCode updated uri watchedAttributes";
 
-/// Terms with another name there.
+/// Terms that have a different name in the NGSI-LD namespace.
 const RENAMED: &[(&str, &str)] = &[
     ("containedBy", "isContainedBy"),
     ("dataset", "hasDataset"),
@@ -100,32 +100,32 @@ pub(super) fn document() -> Value {
     keywords.into_iter().chain(prefixes).chain(terms).collect()
 }
 
-/// What a term stands for.
+/// Returns the IRI of a core term.
 pub(super) fn expand(term: &str) -> Option<&'static str> {
     TERMS.get(term).map(String::as_str)
 }
 
-/// The term for this, if it has one.
+/// Returns the core term for an IRI, if there is one.
 pub(super) fn compact(iri: &str) -> Option<&'static str> {
     NAMES.get(iri).copied()
 }
 
-/// What a prefix of the core context stands for.
+/// Returns the namespace IRI of a core prefix.
 pub(super) fn prefix(name: &str) -> Option<&'static str> {
     PREFIXES.into_iter().find(|(_, prefix)| *prefix == name).map(|(begins, _)| begins)
 }
 
-/// Whether the core context lies there.
+/// Whether `url` is one of the URLs of the core context.
 pub(super) fn is_url(url: &str) -> bool {
     let version = url.strip_prefix(URL).and_then(|rest| rest.strip_suffix(".jsonld"));
     version.is_some_and(|version| VERSIONS.contains(&version))
 }
 
-/// The name of what lies in the default vocabulary.
+/// Returns the short name of an IRI in the default vocabulary.
 pub(super) fn unknown(iri: &str) -> Option<Cow<'_, str>> {
     let name =
         iri.strip_prefix(DEFAULT_VOCABULARY).filter(|name| !name.is_empty() && !name.contains([':', '/', '#']))?;
-    // It would be read as the term.
+    // A name that equals a core term would expand to a different IRI.
     expand(name).is_none().then_some(name.into())
 }
 
@@ -143,7 +143,7 @@ mod tests {
         ] {
             assert_eq!((expand(term), compact(iri)), (Some(iri), Some(term)));
         }
-        assert_eq!(TERMS.len(), NAMES.len(), "each has a name of its own");
+        assert_eq!(TERMS.len(), NAMES.len(), "no two terms share an IRI");
     }
 
     #[test]

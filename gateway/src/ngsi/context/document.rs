@@ -1,4 +1,4 @@
-//! What stands behind `@context`: URLs of other documents, and terms.
+//! Parses the value of `@context`: URLs of other documents, and term definitions.
 
 use std::collections::HashMap;
 
@@ -7,21 +7,20 @@ use serde_json::{Map, Value};
 use super::core;
 use crate::ngsi::error::Error;
 
-/// Terms of one context at most.
 const TERMS: usize = 20_000;
-/// Terms that are explained by each other.
+/// How long a chain of terms defined by other terms may be.
 const STEPS: usize = 8;
 
-/// A part of a context.
+/// One element of a context.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Part<'a> {
-    /// It lies elsewhere.
+    /// A reference to another document.
     Url(&'a str),
-    /// Terms, and what is said of them.
+    /// Inline term definitions.
     Terms(&'a Map<String, Value>),
 }
 
-/// The parts of a context in order, without the core context.
+/// Returns the parts of a context in order, without the core context.
 pub(super) fn parts(context: &Value) -> Result<Vec<Part<'_>>, Error> {
     let all = context.as_array().map_or(std::slice::from_ref(context), Vec::as_slice);
     let mut parts = Vec::new();
@@ -44,7 +43,7 @@ pub(super) fn parts(context: &Value) -> Result<Vec<Part<'_>>, Error> {
     Ok(parts)
 }
 
-/// Adds the terms of an object to those that are known. What stands later counts.
+/// Adds `definitions` to `terms`. Later definitions override earlier ones.
 pub(super) fn define(terms: &mut HashMap<Box<str>, Box<str>>, definitions: &Map<String, Value>) -> Result<(), Error> {
     let mut named: HashMap<&str, &str> = HashMap::new();
     for (term, definition) in definitions.iter().filter(|(term, _)| !term.starts_with('@')) {
@@ -59,12 +58,12 @@ pub(super) fn define(terms: &mut HashMap<Box<str>, Box<str>>, definitions: &Map<
                 Some(Value::String(name)) => Some(name.as_str()),
                 Some(Value::Null) => None,
                 None => Some(term.as_str()),
-                Some(_) => return Err(wrong("must have a text as @id")),
+                Some(_) => return Err(wrong("must have a string as @id")),
             },
-            _ => return Err(wrong("must stand for a text or an object")),
+            _ => return Err(wrong("must be defined by a string or an object")),
         };
         match name {
-            // An alias of a keyword, which NGSI-LD has already.
+            // A keyword alias. NGSI-LD already defines the ones it needs.
             Some(name) if name.starts_with('@') => {}
             Some(name) => drop(named.insert(term, name)),
             None => drop(terms.remove(term.as_str())),
@@ -79,7 +78,7 @@ pub(super) fn define(terms: &mut HashMap<Box<str>, Box<str>>, definitions: &Map<
     Ok(())
 }
 
-/// What the name of a definition stands for, which may need other terms to be understood.
+/// Expands the right-hand side of a definition to an IRI, resolving other terms and prefixes recursively.
 fn expand(
     name: &str,
     of: &str,
@@ -139,8 +138,8 @@ mod tests {
     fn what_ngsi_ld_does_not_allow_is_refused() {
         for (definitions, cause) in [
             (json!({"a": {"@id": "urn:a", "@context": {}}}), "context of its own"),
-            (json!({"a": 1}), "a text or an object"),
-            (json!({"a": {"@id": 1}}), "a text as @id"),
+            (json!({"a": 1}), "a string or an object"),
+            (json!({"a": {"@id": 1}}), "a string as @id"),
         ] {
             assert!(defined(&definitions).unwrap_err().contains(cause), "{definitions}");
         }

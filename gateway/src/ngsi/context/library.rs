@@ -24,28 +24,28 @@ use crate::ngsi::names::is_uri;
 use crate::ngsi::tenants::named_by_header;
 use crate::store::{Statement, Value as Column};
 
-/// Where hosted contexts lie.
+/// The path under which hosted contexts are served.
 pub(crate) const PATH: &str = "/ngsi-ld/v1/jsonldContexts/";
-/// Tells which file of the preloaded ones lies at which URL.
+/// The file that maps the URL of each preloaded context to its file name.
 const INDEX: &str = "index.json";
-/// Contexts that are kept as terms.
-const COMPILED: NonZeroUsize = NonZeroUsize::new(256).expect("invariant: that is more than 0");
-/// Documents that one context may lead to.
+/// How many compiled contexts are cached.
+const COMPILED: NonZeroUsize = NonZeroUsize::new(256).expect("invariant: the size is not 0");
+/// The limit on documents that one context references, directly or indirectly.
 const DOCUMENTS: usize = 64;
 
-/// Contexts of a tenant at most, of all kinds.
+/// Counts contexts of all kinds.
 const CONTEXTS: usize = 1_000;
-/// The longest URL under which a client can store a context.
+/// The maximum length of a URL under which a client can store a context.
 const URL_BYTES: usize = 2_048;
 
-/// How a context came here.
+/// How a context was added, in the terms of the NGSI-LD API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// A client has put it here.
+    /// Uploaded by a client and served by this gateway.
     Hosted,
     /// A copy of the document at another URL: fetched, uploaded, preloaded or built in.
     Cached,
-    /// A subscription came with it.
+    /// Hosted automatically for a subscription with an inline context.
     ImplicitlyCreated,
 }
 
@@ -53,18 +53,17 @@ impl Kind {
     pub(crate) const ALL: [(&'static str, Self); 3] =
         [("Hosted", Self::Hosted), ("Cached", Self::Cached), ("ImplicitlyCreated", Self::ImplicitlyCreated)];
 
-    /// Its name.
+    /// The name used in the API and the database.
     pub(crate) fn name(self) -> &'static str {
         Self::ALL.into_iter().find(|(_, kind)| *kind == self).map_or("", |(name, _)| name)
     }
 
-    /// The kind of this name.
     pub(crate) fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|(known, _)| *known == name).map(|(_, kind)| kind)
     }
 }
 
-/// Where the gateway has a context from.
+/// Where the gateway loads a context from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Source {
     /// The database. Only these contexts belong to a tenant and can be deleted.
@@ -88,19 +87,18 @@ impl Source {
 /// A context document.
 #[derive(Debug)]
 pub(crate) struct Document {
-    /// Names it in URLs of this gateway.
+    /// The id in this gateway's URLs.
     pub(crate) id: Box<str>,
-    /// Where it lies elsewhere.
+    /// The original URL, if this is a copy.
     pub(crate) url: Option<Box<str>>,
-    /// How it came here.
     pub(crate) kind: Kind,
     pub(crate) source: Source,
-    /// What stands behind `@context`. The spellings of a URL that were stored together share it.
+    /// The value of `@context`. Shared between URLs that were stored in one request.
     pub(crate) body: Arc<Value>,
-    /// When it came, ms since the epoch.
+    /// Milliseconds since the epoch.
     pub(crate) created_ms: i64,
-    /// When it was last used, and how often since the start. Not counted for shared contexts, since the counts would
-    /// reveal the activity of other tenants.
+    /// The time of the last use, and the number of uses since startup. Not tracked for shared contexts, since the
+    /// counts would reveal the activity of other tenants.
     used: Mutex<(Option<i64>, u64)>,
 }
 
@@ -128,20 +126,20 @@ enum Pending {
     Terms(Map<String, Value>),
 }
 
-/// By tenant, and as they were written.
+/// Keyed by tenant and by the JSON text of the context.
 type Compiled = LruCache<(Tenant, Box<str>), CompiledContext>;
 type Documents = BTreeMap<(Tenant, Box<str>), Arc<Document>>;
 
-/// All contexts.
+/// Stores, fetches and compiles the contexts of all tenants.
 pub(crate) struct Library {
     writer: Writer,
     clock: Clock,
-    /// With `ngsi.fetch_contexts`.
+    /// Set if `ngsi.fetch_contexts` is on.
     fetcher: Option<Pushes>,
     /// The preloaded contexts and the core context, by URL.
     shared: BTreeMap<Box<str>, Arc<Document>>,
     documents: RwLock<Documents>,
-    /// Held from the check of the limit until memory follows the commit.
+    /// Held from the limit check until `documents` reflects the commit.
     changing: tokio::sync::Mutex<()>,
     compiled: Mutex<Compiled>,
     /// Counts changes of `documents`, so that terms compiled from a replaced document are not cached.
@@ -150,7 +148,7 @@ pub(crate) struct Library {
 }
 
 impl Library {
-    /// What is stored, and what lies in the folder `preloaded`.
+    /// Loads the stored contexts, and those in the directory `preloaded`.
     pub(crate) async fn load(
         store: &SqlitePool,
         writer: Writer,
@@ -196,16 +194,16 @@ impl Library {
         })
     }
 
-    /// The core context alone.
+    /// The context that has only the core terms.
     pub(crate) fn core(&self) -> Arc<Context> {
         self.core.clone()
     }
 
-    /// The context that a client has written behind `@context`. It has a URL if it is one.
+    /// Compiles the value of a client's `@context`. The result has a URL if that value is a single URL.
     pub(crate) async fn context(&self, tenant: &Tenant, written: &Value) -> Result<Arc<Context>, Error> {
         let all = parts(written)?;
         if all.is_empty() {
-            // One version of it is as good as another, but answers name the one that was asked for.
+            // All versions of the core context are equivalent, but responses link to the one the client named.
             let named = written.as_array().and_then(|all| all.last()).unwrap_or(written).as_str();
             return Ok(named.map_or_else(|| self.core(), |url| Arc::new(self.core.at(url))));
         }
@@ -232,7 +230,7 @@ impl Library {
         self.add(tenant, vec![(id.into(), None)], kind, body).await.map(drop)
     }
 
-    /// Stores `body` as the document at each of `urls`, replacing earlier copies. All or none.
+    /// Stores `body` as the document at each of `urls` in one transaction, replacing earlier copies.
     pub(crate) async fn store_copies(
         &self,
         tenant: &Tenant,
@@ -258,7 +256,7 @@ impl Library {
             (new > 0).then(|| of(&documents, tenant).count() + new)
         };
         if count.is_some_and(|count| count > CONTEXTS) {
-            let reason = format!("a tenant can have {CONTEXTS} contexts; delete one of {PATH} first");
+            let reason = format!("a tenant can have at most {CONTEXTS} contexts; delete one under {PATH} first");
             return Err(Error::new(ErrorKind::TooManyResults, reason));
         }
         let text = |text: &str| Column::Text(text.to_owned());
@@ -325,7 +323,7 @@ impl Library {
         found.cloned()
     }
 
-    /// The context with this id that is hosted for any tenant for which `is_active` holds.
+    /// Finds a hosted context by id, among the tenants for which `is_active` returns true.
     pub(crate) fn hosted(&self, id: &str, is_active: impl Fn(&Tenant) -> bool) -> Option<Arc<Document>> {
         let documents = self.read();
         let mut candidates = documents.iter().filter(|(_, document)| &*document.id == id);
@@ -362,7 +360,7 @@ impl Library {
                 Pending::Terms(definitions) => define(terms, &definitions)?,
                 Pending::Url(url) if seen.insert(url.clone()) => {
                     if seen.len() > DOCUMENTS {
-                        return Err(Error::bad(format!("@context: leads to more than {DOCUMENTS} documents")));
+                        return Err(Error::bad(format!("@context: references more than {DOCUMENTS} documents")));
                     }
                     let document = match self.get(tenant, &url) {
                         Some(document) => document,
@@ -403,7 +401,8 @@ impl Library {
     }
 }
 
-/// The id under which a context is to be hosted, if it has no URL by which notifications could name it.
+/// Returns the id under which to host an inline context, so that notifications can link to it. `None` if the context
+/// already has a URL or is only the core context.
 pub(crate) fn implicit_id(context: &Context, written: &Value) -> Result<Option<String>, Error> {
     Ok((context.url.is_empty() && !parts(written)?.is_empty()).then(|| id_of(&written.to_string())))
 }
@@ -428,7 +427,7 @@ pub(crate) fn check_url(url: &str) -> Result<(), String> {
     }
 }
 
-/// The 504 for a context that is neither stored nor can be fetched, with commands that store it.
+/// Builds the 504 for a context that is not stored and cannot be fetched. The text includes commands that store it.
 fn unavailable(tenant: &Tenant, url: &str, reason: &str) -> Error {
     let detail = match check_url(url) {
         Err(rule) => format!("{url}: a reference to a context {rule}"),
@@ -452,18 +451,18 @@ fn of<'a>(documents: &'a Documents, tenant: &Tenant) -> impl Iterator<Item = &'a
     documents.range(first..).take_while(move |((owner, _), _)| owner == tenant).map(|(_, document)| document)
 }
 
-/// JSON as editors save it.
+/// Parses JSON in the text encodings that editors write.
 fn parse<T: serde::de::DeserializeOwned>(text: &[u8]) -> anyhow::Result<T> {
     Ok(serde_json::from_str(&crate::base::text::decode(text.to_vec())?)?)
 }
 
-/// What stands behind `@context` in a document.
+/// Returns the value of `@context` in a document.
 fn of_document(text: &[u8]) -> Result<Value, String> {
-    let document: Value = parse(text).map_err(|error| format!("is no JSON: {error}"))?;
+    let document: Value = parse(text).map_err(|error| format!("is not JSON: {error}"))?;
     document.get("@context").cloned().ok_or_else(|| "has no @context".to_owned())
 }
 
-/// The contexts of a folder, whose index tells where each lies.
+/// Reads the contexts in a directory, keyed by the URLs in its index file.
 fn preload(folder: &Path) -> anyhow::Result<HashMap<Box<str>, Value>> {
     let unusable = |file: &Path| format!("ngsi.contexts: {} cannot be used", file.display());
     let index = folder.join(INDEX);

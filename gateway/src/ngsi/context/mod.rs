@@ -1,6 +1,6 @@
-//! JSON-LD contexts as far as NGSI-LD needs them: terms, and what they stand for.
+//! The subset of JSON-LD contexts that NGSI-LD needs: terms and prefixes that map to IRIs.
 //!
-//! Entities are stored with expanded names, and everybody gets them in the terms of a context of their own choice.
+//! Entities are stored with expanded names, and are compacted with the context that each client chooses.
 
 pub(crate) mod core;
 mod document;
@@ -12,24 +12,24 @@ use std::collections::{BTreeMap, HashMap};
 
 use aws_lc_rs::digest::{SHA256, digest};
 
-/// A context that somebody has chosen. The core context comes before it.
+/// A compiled context. Terms of the core context take precedence over its own.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Context {
-    /// Where it lies; empty for the core context alone.
+    /// Empty for the plain core context and for inline contexts.
     pub(crate) url: Box<str>,
     terms: HashMap<Box<str>, Box<str>>,
     names: HashMap<Box<str>, Box<str>>,
-    /// What terms that can be prefixes stand for, the longest first.
+    /// Pairs of a namespace IRI and the term that serves as its prefix, longest IRI first.
     prefixes: Vec<(Box<str>, Box<str>)>,
 }
 
 impl Context {
-    /// The terms of a document at a place.
+    /// Builds the lookup tables for `terms`.
     fn new(url: &str, terms: HashMap<Box<str>, Box<str>>) -> Self {
         let mut sorted: Vec<_> = terms.iter().collect();
         sorted.sort_unstable();
         let mut names = HashMap::with_capacity(terms.len());
-        // What it would be taken for comes first.
+        // Never compact to a core term or keyword, since it would expand to a different IRI.
         let is_free =
             |term: &str| core::expand(term).is_none() && !["id", "type"].contains(&term) && !term.starts_with('@');
         for (term, iri) in sorted.iter().filter(|(term, _)| is_free(term)) {
@@ -45,29 +45,28 @@ impl Context {
         Self { url: url.into(), terms, names, prefixes }
     }
 
-    /// The same under another URL.
     pub(crate) fn at(&self, url: &str) -> Self {
         Self { url: url.into(), ..self.clone() }
     }
 
-    /// Its terms as JSON, and an id that no others have.
+    /// Returns a content hash, and the terms as JSON.
     pub(crate) fn stored(&self) -> (String, String) {
         let terms: BTreeMap<_, _> = self.terms.iter().collect();
-        let body = serde_json::to_string(&terms).expect("invariant: texts serialize");
+        let body = serde_json::to_string(&terms).expect("invariant: strings serialize");
         (id_of(&body), body)
     }
 
-    /// What [`Context::stored`] was.
+    /// The inverse of [`JsonLdContext::to_stored`].
     pub(crate) fn restored(url: &str, body: &str) -> serde_json::Result<Self> {
         Ok(Self::new(url, serde_json::from_str(body)?))
     }
 
-    /// The URL that stands for it in answers.
+    /// The URL by which responses refer to this context.
     pub(crate) fn reference(&self) -> &str {
         if self.url.is_empty() { core::DEFAULT_URL } else { &self.url }
     }
 
-    /// What a name stands for.
+    /// Expands a term or a prefixed name to an IRI.
     pub(crate) fn expand<'a>(&'a self, name: &'a str) -> Cow<'a, str> {
         if let Some(known) = core::expand(name).or_else(|| self.terms.get(name).map(|iri| &**iri)) {
             return known.into();
@@ -81,12 +80,12 @@ impl Context {
         }
     }
 
-    /// The shortest name that stands for this.
+    /// Returns the shortest name that expands to `iri`.
     pub(crate) fn compact<'a>(&'a self, iri: &'a str) -> Cow<'a, str> {
         if let Some(term) = core::compact(iri).or_else(|| self.names.get(iri).map(|term| &**term)) {
             return term.into();
         }
-        // It would be read as the term of this context.
+        // A name that this context defines would expand to a different IRI.
         if let Some(name) = core::unknown(iri).filter(|name| !self.terms.contains_key(&**name)) {
             return name;
         }
@@ -99,7 +98,7 @@ impl Context {
     }
 }
 
-/// An id that nothing else has.
+/// The first 128 bits of the SHA-256 hash, in hex.
 pub(super) fn id_of(text: &str) -> String {
     digest(&SHA256, text.as_bytes()).as_ref()[..16].iter().map(|byte| format!("{byte:02x}")).collect()
 }
@@ -108,7 +107,6 @@ pub(super) fn id_of(text: &str) -> String {
 pub(crate) mod tests {
     use super::*;
 
-    /// A context with these terms.
     pub(crate) fn context(terms: &[(&str, &str)]) -> Context {
         Context::new(
             "http://c.example/a.jsonld",
@@ -131,7 +129,7 @@ pub(crate) mod tests {
             assert_eq!((&*context.expand(name), &*context.compact(iri)), (iri, name));
         }
         assert_eq!(context.expand("ngsi-ld:location"), "https://uri.etsi.org/ngsi-ld/location");
-        // The term would mean something else.
+        // The context defines `Room` differently, so the short name cannot be used.
         let hidden = "https://uri.etsi.org/ngsi-ld/default-context/Room";
         assert_eq!(context.compact(hidden), "ngsi-ld:default-context/Room");
         assert_eq!(Context::default().compact(hidden), "Room");

@@ -1,4 +1,4 @@
-//! `/ngsi-ld/v1/jsonldContexts`
+//! HTTP handlers for `/ngsi-ld/v1/jsonldContexts`.
 
 use axum::extract::{FromRequestParts as _, Request, State};
 use axum::response::Response;
@@ -20,7 +20,7 @@ use crate::ngsi::request::{Asker, ReadAccess, WriteAccess, read};
 use crate::ngsi::tenants::{HEADER, named_by_header};
 use crate::ngsi::{App, AppState};
 
-/// URLs under which one request can store a context.
+/// The limit on URLs under which one request stores a context.
 const MAX_URLS: usize = 16;
 
 /// POST: hosts a context under a new URL or, with `url`, stores it as a copy of the document at that URL.
@@ -41,7 +41,7 @@ pub(crate) async fn create(
         return Err(Error::bad("@context: must be an object of terms, or an array of objects and URLs"));
     }
     let id = if urls.is_empty() {
-        // Whether it can be used shows now rather than later.
+        // Compile the context now, so that errors show at upload and not at first use.
         app.contexts.context(&asker.tenant, &context).await.map_err(|error| {
             // A reference that is not a URL is the client's mistake, not an unavailable document.
             let mut references = context.as_array().into_iter().flatten().filter_map(Value::as_str);
@@ -65,7 +65,7 @@ fn original_urls(uri: &Uri) -> Result<Vec<String>, Error> {
     let mut urls: Vec<String> = Vec::new();
     for (name, url) in form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()) {
         if name != "url" {
-            return Err(Error::new(ErrorKind::InvalidRequest, format!("'{name}' is no parameter of this request")));
+            return Err(Error::new(ErrorKind::InvalidRequest, format!("'{name}' is not a parameter of this request")));
         }
         check_url(&url).map_err(|reason| Error::bad(format!("url: {reason}")))?;
         if !urls.iter().any(|known| *known == url) {
@@ -73,14 +73,14 @@ fn original_urls(uri: &Uri) -> Result<Vec<String>, Error> {
         }
         if urls.len() > MAX_URLS {
             return Err(Error::bad(format!(
-                "url: a request can have {MAX_URLS} URLs; send the others in a second one"
+                "url: a request can have at most {MAX_URLS} URLs; send the others in a second one"
             )));
         }
     }
     Ok(urls)
 }
 
-/// GET of all.
+/// GET: lists the contexts that the tenant can use.
 pub(crate) async fn list(State(app): AppState, ReadAccess(asker): ReadAccess, uri: Uri) -> Result<Response, Error> {
     let parameters = Parameters::of(&uri, &["details", "kind"])?;
     let wanted = Kind::named;
@@ -98,10 +98,10 @@ pub(crate) async fn list(State(app): AppState, ReadAccess(asker): ReadAccess, ur
     Ok(asker.answer(plain(&json!(shown))))
 }
 
-/// GET of one.
+/// GET: returns one context.
 ///
-/// Notifications link to hosted contexts, and their receivers have no login. So the plain URL of a hosted context
-/// works without one; its id has 128 bits and is listed only to users.
+/// Notifications link to hosted contexts, and their receivers have no credentials. So the plain URL of a hosted context
+/// needs no authentication; its id has 128 bits and is listed only to users.
 pub(crate) async fn get(State(app): AppState, Names(id): Names<String>, mut parts: Parts) -> Result<Response, Error> {
     let is_plain_link = parts.uri.query().is_none()
         && !parts.headers.contains_key(AUTHORIZATION)
@@ -118,7 +118,7 @@ pub(crate) async fn get(State(app): AppState, Names(id): Names<String>, mut part
     Ok(asker.answer(plain(&json!({"@context": *document.body}))))
 }
 
-/// DELETE, or another fetch.
+/// DELETE: deletes a context or, with `reload=true`, fetches it again.
 pub(crate) async fn delete(
     State(app): AppState,
     WriteAccess(asker): WriteAccess,
@@ -171,7 +171,7 @@ fn describe(asker: &Asker, document: &Document) -> Value {
         "localId": document.id,
         "kind": document.kind.name(),
         "createdAt": time::text(document.created_ms),
-        // What earlier versions of the standard call `createdAt`.
+        // The name of `createdAt` in earlier versions of the standard.
         "timestamp": time::text(document.created_ms),
     });
     if document.source != Source::Stored {

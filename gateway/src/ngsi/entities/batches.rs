@@ -1,4 +1,4 @@
-//! One commit for changes of entities and for what subscribers are told of them.
+//! Commits entity changes and their notifications in one transaction.
 
 use std::sync::Arc;
 
@@ -14,35 +14,35 @@ use crate::ngsi::subscriptions::timing::Throttled;
 use crate::ngsi::subscriptions::{Happened, Subscription, notice};
 use crate::store::{Effect, Statement, StoreError, Value};
 
-/// An entity that is to be another.
+/// The creation, update or deletion of one entity.
 pub(crate) struct Changed {
-    /// As it is; `None`: there is none yet.
+    /// `None` if the entity is being created.
     pub(crate) before: Option<Stored>,
-    /// As it is to be; `None`: it goes.
+    /// `None` if the entity is being deleted.
     pub(crate) after: Option<Entity>,
 }
 
 /// Changes that are ready to be stored.
 pub(crate) struct Prepared {
-    /// The rows, and what subscribers are told.
+    /// The SQL statements and the notifications.
     pub(crate) request: Request,
-    /// What is to be kept in memory once that is done.
+    /// To be applied to the entity cache after the commit.
     pub(crate) kept: Vec<Kept>,
-    /// What is told later.
+    /// Notifications for throttled subscriptions, to be settled after the commit.
     pub(crate) throttled: Vec<Throttled>,
 }
 
-/// An entity as it will be.
+/// The state of an entity after the commit. `stored` is `None` if it was deleted.
 pub(crate) struct Kept {
     id: Box<str>,
     pub(crate) stored: Option<Stored>,
     pub(crate) bytes: usize,
 }
 
-/// A message, and whom it is for.
+/// A notification message and the subscription it is for.
 type News = (Arc<Subscription>, Arc<Message>);
 
-/// Stores changes of entities, each of which is locked and occurs once, and has subscribers told. All or none.
+/// Commits the changes and their notifications atomically. Each entity must be locked and occur only once.
 pub(crate) async fn store(app: &App, tenant: &Tenant, all: Vec<Changed>) -> Result<(), Error> {
     let Prepared { request, kept, throttled } = prepare(app, tenant, all).await?;
     let stored = app.pipeline.submit(tenant, request).await;
@@ -54,7 +54,7 @@ pub(crate) async fn store(app: &App, tenant: &Tenant, all: Vec<Changed>) -> Resu
     Ok(())
 }
 
-/// Has news that are told later follow what became of their change.
+/// Confirms or cancels throttled notifications, depending on whether their change was committed.
 pub(crate) fn settle(app: &App, throttled: Vec<Throttled>, is_stored: bool) {
     if !throttled.is_empty() {
         throttled.into_iter().for_each(|news| news.settle(is_stored));
@@ -62,7 +62,7 @@ pub(crate) fn settle(app: &App, throttled: Vec<Throttled>, is_stored: bool) {
     }
 }
 
-/// Finds out what changes of entities mean for the store and for subscribers.
+/// Builds the SQL statements and notifications for the changes, without committing them.
 pub(crate) async fn prepare(app: &App, tenant: &Tenant, all: Vec<Changed>) -> Result<Prepared, Error> {
     let now_ms = app.clock.now_ms();
     let new = all.iter().filter(|changed| changed.before.is_none()).count() as u64;
@@ -91,7 +91,7 @@ pub(crate) async fn prepare(app: &App, tenant: &Tenant, all: Vec<Changed>) -> Re
         };
         kept.push(Kept { id, stored, bytes });
     }
-    // What one subscriber is told of several entities becomes one notification, and is throttled as one.
+    // Group by subscription: messages about several entities become one notification, and are throttled as one.
     news.sort_by_key(|(subscription, _)| subscription.row);
     let (mut notices, mut throttled) = (Vec::new(), Vec::new());
     for own in news.chunk_by(|(one, _), (other, _)| one.row == other.row) {
@@ -106,7 +106,8 @@ pub(crate) async fn prepare(app: &App, tenant: &Tenant, all: Vec<Changed>) -> Re
     Ok(Prepared { request: Request { notices, change, ..Request::default() }, kept, throttled })
 }
 
-/// Finds the subscriptions that a change concerns.
+/// Appends a message for each subscription that matches the event. If a subscription cannot accept the messages,
+/// appends its status update instead.
 async fn tell(
     app: &App,
     tenant: &Tenant,
@@ -146,7 +147,7 @@ async fn tell(
     Ok(())
 }
 
-/// The rows of an entity.
+/// Appends the statements that insert or update an entity and its type index.
 fn write(
     tenant: &Tenant,
     row: u64,

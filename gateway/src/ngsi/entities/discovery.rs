@@ -20,7 +20,7 @@ use crate::ngsi::request::{Asker, ReadAccess, accepted, context, found};
 use crate::ngsi::subscriptions::endpoint::Accept;
 use crate::ngsi::{App, AppState};
 
-/// The most pairs of a type and an attribute in one summary.
+/// The limit on distinct (type, attribute) pairs in one summary.
 const MAX_PAIRS: usize = 100_000;
 
 /// GET `types`
@@ -114,7 +114,7 @@ pub(crate) async fn get_attribute(
     Ok(request.respond(body))
 }
 
-/// What the four requests have in common.
+/// The caller, media type and context, which all four handlers need.
 struct Discovery {
     caller: Asker,
     accept: Accept,
@@ -167,7 +167,7 @@ struct Summary {
 #[derive(Default)]
 struct TypeSummary {
     entities: usize,
-    /// With the kinds of their instances.
+    /// Maps each attribute name to the kinds of its instances.
     attributes: BTreeMap<Box<str>, BTreeSet<&'static str>>,
 }
 

@@ -8,7 +8,7 @@ use sqlx::SqliteConnection;
 
 use crate::base::message::Tenant;
 
-/// The index entry that every entity has besides those of its types.
+/// A pseudo-type under which every entity is indexed, in addition to its real types.
 pub(super) const ANY_TYPE: &str = "";
 
 /// The distinct rows of the types in `?2`. Blocks cannot count these, because an entity may have several of the types.
@@ -87,7 +87,7 @@ pub(super) async fn types(store: &mut SqliteConnection, tenant: &Tenant) -> sqlx
     sqlx::query_scalar(sql).bind(tenant.as_str()).bind(ANY_TYPE).fetch_all(store).await
 }
 
-/// A list as an argument of `json_each`.
+/// Serializes a list as an argument for `json_each`.
 pub(super) fn json_list(values: &[impl Serialize]) -> String {
-    serde_json::to_string(values).expect("invariant: texts and integers serialize")
+    serde_json::to_string(values).expect("invariant: strings and integers serialize")
 }

@@ -5,7 +5,7 @@ use super::{Stored, index};
 use crate::ngsi::App;
 use crate::ngsi::error::{Error, Kind};
 
-/// The most stored bytes of the entities in one response.
+/// The limit on the total stored size of the entities in one response.
 const MAX_BYTES: usize = 32 << 20;
 
 /// The part of a list that a client asks for.
@@ -20,7 +20,8 @@ pub(crate) struct Page {
 #[derive(Debug, Default)]
 pub(crate) struct Found {
     pub(crate) entities: Vec<Stored>,
-    /// The length of the whole list. Unless [`Page::counts`] is set, it only shows whether there is a next page.
+    /// The length of the whole list. Unless [`PageRequest::with_count`] is set, it only shows whether there is a next
+    /// page.
     pub(crate) total: usize,
     bytes: usize,
 }
@@ -60,7 +61,7 @@ pub(crate) async fn find(app: &App, search: &Search, page: Page) -> Result<Found
     Ok(found)
 }
 
-/// Reads only the entities of the page, because every entity of `types` is in the list.
+/// The fast path for a search that matches every entity of `types`: reads only the entities on the page.
 async fn find_in_index(app: &App, search: &Search, types: &[Box<str>], page: Page) -> Result<Found, Error> {
     let mut store = app.long_reads.begin_step().await?;
     let count = if page.counts { Some(index::count(&mut store, &search.tenant, types).await?) } else { None };

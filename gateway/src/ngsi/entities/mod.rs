@@ -1,4 +1,4 @@
-//! Entities: rows of the database, of which the last that were used are kept in memory.
+//! Entity storage: database rows, with an LRU cache in front.
 
 mod batches;
 pub(crate) mod discovery;
@@ -28,14 +28,13 @@ use crate::base::message::Tenant;
 use crate::line::writer::{Unfinished, Writer};
 use crate::store::{Statement, StoreError, Value};
 
-/// Entities that are kept in memory, and bytes that each of them may have.
-const CACHED: NonZeroUsize = NonZeroUsize::new(4_096).expect("invariant: that is more than 0");
+/// The number of entities in the cache.
+const CACHED: NonZeroUsize = NonZeroUsize::new(4_096).expect("invariant: the capacity is not 0");
 const CACHED_BYTES: usize = 8 << 10;
 
-/// Entities that one commit deletes.
+/// The number of entities deleted per commit when a tenant is removed.
 const DELETED: i64 = 1_000;
 
-/// Steps of long scans that run at the same time.
 const SCAN_STEPS: usize = 2;
 
 type Key = (Tenant, Box<str>);
@@ -43,13 +42,13 @@ type Key = (Tenant, Box<str>);
 /// The entities of all tenants.
 pub(crate) struct Entities {
     store: SqlitePool,
-    /// Held from the read of an entity until its change is on the disk.
+    /// Held from reading an entity until its change is committed.
     locks: KeyedLocks<Key>,
     cache: Mutex<LruCache<Key, Stored>>,
     scan_steps: Arc<Semaphore>,
 }
 
-/// An entity with its row.
+/// An entity with its row id.
 #[derive(Clone, Debug)]
 pub(crate) struct Stored {
     pub(crate) row: u64,
@@ -62,7 +61,7 @@ impl Entities {
         Self { store, locks: KeyedLocks::new(), cache, scan_steps }
     }
 
-    /// Keeps others from changing these entities.
+    /// Locks these entities against concurrent changes.
     pub(crate) async fn lock<'i>(
         &self,
         tenant: &Tenant,
@@ -72,7 +71,7 @@ impl Entities {
         self.locks.lock_all(keys).await
     }
 
-    /// An entity by its URI.
+    /// Looks up an entity by its URI.
     pub(crate) async fn get(&self, tenant: &Tenant, id: &str) -> Result<Option<Stored>, StoreError> {
         let key = (tenant.clone(), id.into());
         if let Some(stored) = self.cache().get(&key) {
@@ -83,7 +82,7 @@ impl Entities {
         row.map(|row| read(row.try_get(0)?, row.try_get(1)?)).transpose()
     }
 
-    /// Deletes entities of a tenant that is gone. False if there were none.
+    /// Deletes one batch of a removed tenant's entities. Returns false if none were left.
     pub(crate) async fn delete_some(&self, tenant: &Tenant, writer: &Writer) -> Result<bool, Unfinished> {
         let sql = "SELECT name FROM ngsi_entity WHERE tenant = ? LIMIT ?";
         let names: Vec<String> =
@@ -102,7 +101,7 @@ impl Entities {
         Ok(true)
     }
 
-    /// Follows a change, as long as the entity is locked.
+    /// Applies a committed change to the cache. The caller must still hold the entity's lock.
     pub(crate) fn keep(&self, tenant: &Tenant, id: &str, stored: Option<Stored>, bytes: usize) {
         let key = (tenant.clone(), id.into());
         match stored.filter(|_| bytes <= CACHED_BYTES) {
@@ -116,7 +115,6 @@ impl Entities {
     }
 }
 
-/// An entity as it is stored.
 fn read(row: i64, body: &str) -> Result<Stored, StoreError> {
     let entity = serde_json::from_str(body).map_err(|error| StoreError::Damaged(format!("entity {row}: {error}")))?;
     Ok(Stored { row: row.cast_unsigned(), entity: Arc::new(entity) })

@@ -1,4 +1,4 @@
-//! `/ngsi-ld/v1/entityOperations`: many entities in one request.
+//! HTTP handlers for `/ngsi-ld/v1/entityOperations`: batch operations on entities, and queries by POST.
 
 use std::collections::HashSet;
 
@@ -24,25 +24,25 @@ use crate::ngsi::error::{Error, Kind};
 use crate::ngsi::request::{Asker, Document, ReadAccess, WriteAccess, read, written};
 use crate::ngsi::{App, AppState};
 
-/// What is done with each entity.
+/// The operation applied to each entity of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Operation {
     Create,
-    /// Replaces those that exist, or updates them.
+    /// Existing entities are replaced if this is `None`, and otherwise updated in the given mode.
     Upsert(Option<Existing>),
     Update(Existing),
     Merge,
     Delete,
 }
 
-/// An element of the request.
+/// One element of the request body.
 struct Item {
     id: Box<str>,
-    /// `None`: it goes.
+    /// `None` for a deletion.
     new: Option<Fragment>,
 }
 
-/// What became of the request.
+/// The per-entity results of a batch.
 #[derive(Default)]
 struct Outcome {
     done: Vec<Box<str>>,
@@ -50,7 +50,7 @@ struct Outcome {
     errors: Vec<Value>,
 }
 
-/// POST of an operation that changes entities.
+/// POST: creates, upserts, updates, merges or deletes entities.
 pub(crate) async fn operate(
     State(app): AppState,
     WriteAccess(asker): WriteAccess,
@@ -73,7 +73,7 @@ pub(crate) async fn operate(
     };
     parameters.check_options(options)?;
     if is_linked_data {
-        // Each element has a context of its own, and none may stand beside them.
+        // Each element has its own context, so a `Link` header is not allowed.
         written(&parts.headers, Some("null"), true)?;
     }
     let mut outcome = Outcome::default();
@@ -88,7 +88,7 @@ pub(crate) async fn operate(
     let _held = app.entities.lock(tenant, items.iter().map(|item| &*item.id)).await;
     let mut rest = items.into_iter().peekable();
     while rest.peek().is_some() {
-        // What comes twice is told twice, and so stored one after the other.
+        // An entity that occurs twice causes two notifications, so split the batch at each repeated id.
         let (mut seen, mut part) = (HashSet::new(), Vec::new());
         while let Some(item) = rest.next_if(|item| !seen.contains(&item.id)) {
             seen.insert(item.id.clone());
@@ -119,7 +119,7 @@ impl Outcome {
     }
 }
 
-/// The elements of a body, each of which may have a context of its own. Those that are wrong are told of at once.
+/// Parses the elements of a body, each of which may have its own context. Invalid ones are recorded in `outcome`.
 async fn items(
     app: &App,
     asker: &Asker,
@@ -181,7 +181,7 @@ async fn items(
     Ok(items)
 }
 
-/// Stores what becomes of entities, each of which occurs once.
+/// Applies the operation to `items` and commits the result. Each entity must occur only once.
 async fn carry_out(
     app: &App,
     tenant: &Tenant,
@@ -197,7 +197,7 @@ async fn carry_out(
         match change(operation, before.as_ref(), new.as_ref(), now_ms) {
             Ok((after, kept)) => {
                 if kept > 0 {
-                    let reason = format!("{kept} attributes are there already, and were not to be replaced");
+                    let reason = format!("{kept} attributes already exist and were not overwritten");
                     outcome.refuse(&id, &Error::bad(reason));
                 } else {
                     done.push(id.clone());
@@ -230,7 +230,7 @@ async fn carry_out(
     Ok(())
 }
 
-/// What an entity becomes, and how many attributes were left as they are. `None`: it goes.
+/// Returns the new entity (`None` if it is deleted), and the number of attributes that were not overwritten.
 fn change(
     operation: Operation,
     before: Option<&Stored>,
@@ -259,7 +259,7 @@ fn change(
     Ok((Some(entity), kept))
 }
 
-/// POST of `query`: what GET does, with the parameters in the body.
+/// POST `query`: the same as a GET of entities, with the parameters in the body.
 pub(crate) async fn query(
     State(app): AppState,
     ReadAccess(asker): ReadAccess,

@@ -38,17 +38,17 @@ pub(super) const UNSUPPORTED: [&str; 16] = [
     "timeproperty",
 ];
 
-/// What a link has to escape in the value of a parameter.
+/// The characters that are percent-encoded in parameter values of a paging link.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'*').remove(b':');
 
-/// The parameters of a request, each once.
+/// The query parameters of a request, with repeated ones merged.
 pub(crate) struct Parameters<'a>(Vec<(Cow<'a, str>, Cow<'a, str>)>);
 
 impl<'a> Parameters<'a> {
     pub(crate) const PAGING: [&'static str; 3] = ["limit", "offset", "count"];
 
     /// # Errors
-    /// Names a parameter that is not in `known`, or that has two values.
+    /// If a parameter is not in `known`, or has two different values and is not a list.
     pub(crate) fn of(uri: &'a Uri, known: &[&str]) -> Result<Self, Error> {
         let mut all: Vec<(Cow<'a, str>, Cow<'a, str>)> = Vec::new();
         for (name, value) in query(uri) {
@@ -71,17 +71,17 @@ impl<'a> Parameters<'a> {
         Ok(parameters)
     }
 
-    /// A parameter that is not empty.
+    /// Returns the value of a parameter, unless it is missing or empty.
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
         parameter(&self.0, name)
     }
 
-    /// The elements of a list.
+    /// Splits a comma-separated parameter.
     pub(super) fn list(&self, name: &str) -> Option<Vec<&str>> {
         self.get(name).map(|list| list.split(',').map(str::trim).collect())
     }
 
-    /// A boolean. Python clients write it with a capital letter.
+    /// Parses a boolean, ignoring case because Python clients send `True`.
     pub(crate) fn flag(&self, name: &str) -> Result<bool, Error> {
         match self.get(name).map(str::to_ascii_lowercase).as_deref() {
             None | Some("false") => Ok(false),
@@ -98,7 +98,7 @@ impl<'a> Parameters<'a> {
         }
     }
 
-    /// Refuses options that a request does not have.
+    /// Rejects values of `options` that are not in `known`.
     pub(crate) fn check_options(&self, known: &[&str]) -> Result<(), Error> {
         match self.list("options").into_iter().flatten().find(|option| !known.contains(option)) {
             Some(option) => {
@@ -108,12 +108,12 @@ impl<'a> Parameters<'a> {
         }
     }
 
-    /// Whether `options` has this one.
+    /// Whether the parameter `options` includes `option`.
     pub(crate) fn has_option(&self, option: &str) -> bool {
         self.list("options").is_some_and(|options| options.contains(&option))
     }
 
-    /// The page that the client asks for.
+    /// Parses `limit`, `offset` and `count`.
     pub(crate) fn page(&self) -> Result<Page, Error> {
         let number = |name: &str, default: usize| match self.get(name).map(str::parse) {
             None => Ok(default),
@@ -124,7 +124,7 @@ impl<'a> Parameters<'a> {
         if limit > MAX_LIMIT || limit == 0 && !counts {
             return Err(Error::bad(format!("limit: must be 1 to {MAX_LIMIT}, or 0 with count=true")));
         }
-        // No list is that long, and the sum of offset and limit must not overflow on 32 bits.
+        // Clamp the offset so that adding the limit cannot overflow on 32-bit targets. No list is that long.
         let offset = number("offset", 0)?.min(i32::MAX as usize);
         Ok(Page { offset, limit, counts })
     }

@@ -15,12 +15,12 @@ use crate::ngsi::error::Error;
 use crate::ngsi::names::{expanded, is_system_name};
 use crate::ngsi::request::{WriteAccess, context};
 
-/// What a purge deletes of each entity.
+/// The part of each entity that a purge deletes.
 enum Target {
     Entity,
-    /// `drop`
+    /// The attributes listed in `drop`.
     Attributes(Vec<Box<str>>),
-    /// `keep`
+    /// All attributes except those listed in `keep`.
     OtherAttributes(Vec<Box<str>>),
 }
 
@@ -29,7 +29,7 @@ impl Target {
         let names = |parameter: &str, list: Vec<&str>| {
             let expand = |name: &str| {
                 if is_system_name(name) {
-                    return Err(Error::bad(format!("{parameter}: '{name}' is not an attribute, and always stays")));
+                    return Err(Error::bad(format!("{parameter}: '{name}' is not an attribute and is never deleted")));
                 }
                 Ok(expanded(context, name, parameter)?.into())
             };
@@ -43,7 +43,7 @@ impl Target {
         }
     }
 
-    /// What is left of an entity.
+    /// Returns the purged entity, or `None` if the whole entity is deleted.
     fn remainder(&self, entity: &Entity) -> Option<Entity> {
         let (names, stay) = match self {
             Self::Entity => return None,
@@ -56,7 +56,7 @@ impl Target {
     }
 }
 
-/// Commits each step of the scan on its own. A purge that was interrupted can be repeated.
+/// Commits after each step of the scan, so a purge is not atomic. An interrupted purge can be repeated.
 pub(crate) async fn purge(
     State(app): AppState,
     WriteAccess(caller): WriteAccess,

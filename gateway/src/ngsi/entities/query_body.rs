@@ -26,7 +26,7 @@ pub(super) struct QueryBody(Map<String, Value>);
 
 impl QueryBody {
     /// # Errors
-    /// Names a field that a query does not have.
+    /// If the body is not a JSON object or has an unknown field.
     pub(super) fn parse(text: &[u8]) -> Result<Self, Invalid> {
         let body = Self(serde_json::from_slice(text).map_err(|error| Invalid::unreadable("", error.to_string()))?);
         if let Some(name) = body.0.keys().find(|name| !FIELDS.contains(&name.as_str())) {
@@ -34,18 +34,18 @@ impl QueryBody {
             return Err(Invalid::new(name, if is_standard { "is not supported" } else { "is not a field of a query" }));
         }
         if body.text("type")?.is_some_and(|name| name != "Query") {
-            return Err(Invalid::new("type", "must be Query; the types of entities belong in entities"));
+            return Err(Invalid::new("type", "must be Query; entity types belong in entities"));
         }
         Ok(body)
     }
 
-    /// A field that is not null. Generated clients send null for fields that are not set.
+    /// Returns a field, treating null as missing. Generated clients send null for fields that are not set.
     pub(super) fn get(&self, name: &str) -> Option<&Value> {
         self.0.get(name).filter(|value| !value.is_null())
     }
 
     pub(super) fn text(&self, name: &str) -> Result<Option<&str>, Invalid> {
-        let refused = || Invalid::new(name, "must be a string that is not empty");
+        let refused = || Invalid::new(name, "must be a non-empty string");
         self.get(name).map(|value| value.as_str().filter(|text| !text.is_empty()).ok_or_else(refused)).transpose()
     }
 

@@ -1,4 +1,4 @@
-//! How a response shows entities: format, projection, language and media type.
+//! Response options for entities: format, projection, language and media type.
 
 use std::sync::Arc;
 
@@ -41,7 +41,7 @@ impl Representation {
         &["attrs", "pick", "omit", "options", "format", "lang", "datasetId", "geometryProperty", "sysAttrs"];
 
     /// # Errors
-    /// Names the parameter, field or header that is wrong.
+    /// If a parameter, body field or header is invalid.
     pub(super) fn of(
         parameters: &Parameters<'_>,
         body: Option<&QueryBody>,
@@ -85,12 +85,10 @@ impl Representation {
         })
     }
 
-    /// 200 with one entity.
     pub(super) fn one(&self, entity: &Entity) -> Response {
         self.response(self.with_context(self.render(entity)))
     }
 
-    /// 200 with a list of entities.
     pub(super) fn list(&self, entities: &[Stored]) -> Response {
         let entities = entities.iter().map(|stored| self.render(&stored.entity));
         self.response(if self.accept == Accept::GeoJson {
@@ -128,10 +126,10 @@ impl Representation {
     }
 }
 
-/// The format that `format` names, or else `options`.
+/// Returns the format given by the parameter `format`, or else by `options`.
 ///
 /// # Errors
-/// When `format` names none.
+/// If `format` has an unknown value.
 pub(super) fn format(parameters: &Parameters<'_>) -> Result<Format, Error> {
     let Some(name) = parameters.get("format") else {
         return Ok(parameters.list("options").into_iter().flatten().rev().find_map(Format::named).unwrap_or_default());
@@ -141,7 +139,7 @@ pub(super) fn format(parameters: &Parameters<'_>) -> Result<Format, Error> {
     })
 }
 
-/// A value that a query can have in its URL or in its body.
+/// Returns an option that may be given in the URL or in the body. If it is in both, the values must be equal.
 fn from_url_or_body<T: PartialEq>(
     name: &str,
     in_url: Option<T>,

@@ -1,4 +1,4 @@
-//! `/ngsi-ld/v1/entities`
+//! HTTP handlers for `/ngsi-ld/v1/entities`.
 
 use axum::extract::{Request, State};
 use axum::response::Response;
@@ -28,17 +28,17 @@ use crate::ngsi::visibility::HIDDEN;
 use crate::ngsi::{App, AppState};
 
 const PATH: &str = "/ngsi-ld/v1/entities";
-/// What would end a segment of a path, or is not allowed there.
+/// Characters that would end a path segment, or are not allowed in one.
 const SEGMENT: &AsciiSet = &CONTROLS.add(b' ').add(b'/').add(b'?').add(b'#').add(b'%').add(b'"').add(b'<').add(b'>');
-/// The attribute that is none.
+/// Addressed like an attribute in URLs, but stored as a field of the entity.
 const SCOPE: &str = "scope";
 
-/// Where something is that a request has made.
+/// The `Location` header value for a newly created resource.
 pub(crate) fn location(path: &str, id: &str) -> String {
     format!("{path}/{}", utf8_percent_encode(id, SEGMENT))
 }
 
-/// POST.
+/// POST: creates an entity.
 pub(crate) async fn create(
     State(app): AppState,
     WriteAccess(asker): WriteAccess,
@@ -52,13 +52,13 @@ pub(crate) async fn create(
     let id = entity.id.clone();
     let _held = app.entities.lock(&asker.tenant, [&*id]).await;
     if app.entities.get(&asker.tenant, &id).await?.is_some() {
-        return Err(Error::new(ErrorKind::AlreadyExists, format!("there is an entity {id} already")));
+        return Err(Error::new(ErrorKind::AlreadyExists, format!("the entity {id} already exists")));
     }
     store(&app, &asker.tenant, vec![Changed { before: None, after: Some(entity) }]).await?;
     Ok(asker.answer((StatusCode::CREATED, [(LOCATION, location(PATH, &id))])))
 }
 
-/// GET of those that a query selects.
+/// GET: lists the entities that match a query.
 pub(crate) async fn list(
     State(app): AppState,
     ReadAccess(asker): ReadAccess,
@@ -72,7 +72,7 @@ pub(crate) async fn list(
     respond(&app, &asker, Selection::of(&parameters, &context)?, &representation, &parameters, PATH).await
 }
 
-/// Answers with a page of entities, and links to other pages at `path`.
+/// Responds with one page of entities, and with paging links to `path`.
 pub(super) async fn respond(
     app: &App,
     asker: &Asker,
@@ -89,7 +89,7 @@ pub(super) async fn respond(
     Ok(asker.answer(response))
 }
 
-/// GET of one.
+/// GET: returns one entity.
 pub(crate) async fn get(
     State(app): AppState,
     ReadAccess(asker): ReadAccess,
@@ -110,7 +110,7 @@ pub(crate) async fn get(
     Ok(asker.answer(representation.one(&entity)))
 }
 
-/// PUT: another entity in the place of this one.
+/// PUT: replaces an entity.
 pub(crate) async fn replace(
     State(app): AppState,
     WriteAccess(asker): WriteAccess,
@@ -128,7 +128,7 @@ pub(crate) async fn replace(
     .await
 }
 
-/// PATCH: a merge, as deep as it goes.
+/// PATCH: merges the body into an entity recursively.
 pub(crate) async fn merge(
     State(app): AppState,
     WriteAccess(asker): WriteAccess,
@@ -142,7 +142,7 @@ pub(crate) async fn merge(
     .await
 }
 
-/// POST of attributes.
+/// POST `attrs`: appends attributes.
 pub(crate) async fn append(
     State(app): AppState,
     WriteAccess(asker): WriteAccess,
@@ -155,7 +155,7 @@ pub(crate) async fn append(
     .await
 }
 
-/// PATCH of attributes: each is replaced as a whole.
+/// PATCH `attrs`: replaces each given attribute as a whole.
 pub(crate) async fn update(
     State(app): AppState,
     WriteAccess(asker): WriteAccess,
@@ -167,19 +167,19 @@ pub(crate) async fn update(
         let scopes = new.scopes.clone().filter(|_| !has_none);
         let mut outcome = entity.add(&Fragment { scopes, ..new }, existing_attributes(parameters), now_ms)?;
         if has_none {
-            outcome.not_updated.push((SCOPE.into(), "the entity has none that could be replaced"));
+            outcome.not_updated.push((SCOPE.into(), "the entity has no scope to replace"));
         }
         Ok(outcome)
     })
     .await
 }
 
-/// What becomes of attributes that the entity has already.
+/// How to treat attributes that the entity already has.
 pub(super) fn existing_attributes(parameters: &Parameters<'_>) -> Existing {
     if parameters.has_option("noOverwrite") { Existing::Kept } else { Existing::Replaced }
 }
 
-/// The requests that change an entity.
+/// The kinds of request that change an entity.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Write {
     Replace,
@@ -198,7 +198,7 @@ impl Write {
     }
 }
 
-/// The parameters of a write. A format is only checked, because the body shows which one it has.
+/// Parses the parameters of a write. The format is validated but not used, since it is detected from the body.
 fn write_parameters<'u>(uri: &'u Uri, names: &[&str], options: &[&str]) -> Result<Parameters<'u>, Error> {
     let parameters = Parameters::of(uri, &[&["type", "local", "options", "format"], names].concat())?;
     parameters.check_options(&[&Format::NAMES, options].concat())?;
@@ -206,7 +206,7 @@ fn write_parameters<'u>(uri: &'u Uri, names: &[&str], options: &[&str]) -> Resul
     Ok(parameters)
 }
 
-/// Changes an entity by what a body says of it.
+/// Parses the body as an entity fragment and applies `change` to the entity.
 async fn changed(
     app: std::sync::Arc<App>,
     asker: Asker,
@@ -231,13 +231,13 @@ async fn changed(
     if outcome.not_updated.is_empty() {
         return Ok(asker.answer(StatusCode::NO_CONTENT));
     }
-    // Under their whole names, since the answer has no context.
+    // Use expanded names, since the response has no context.
     let not_updated = outcome.not_updated.iter().map(|(name, reason)| json!({"attributeName": name, "reason": reason}));
     let body = json!({"updated": outcome.updated, "notUpdated": not_updated.collect::<Vec<_>>()});
     Ok(asker.answer((StatusCode::MULTI_STATUS, crate::http::reply::plain(&body))))
 }
 
-/// PATCH of an attribute: what is left out stays.
+/// PATCH `attrs/{name}`: updates the given fields of an attribute and keeps the others.
 pub(crate) async fn change_attribute(
     State(app): AppState,
     WriteAccess(asker): WriteAccess,
@@ -248,7 +248,7 @@ pub(crate) async fn change_attribute(
         .await
 }
 
-/// PUT of an attribute: one instance in the place of another.
+/// PUT `attrs/{name}`: replaces one instance of an attribute.
 pub(crate) async fn replace_attribute(
     State(app): AppState,
     WriteAccess(asker): WriteAccess,
@@ -295,7 +295,7 @@ async fn attribute(
     Ok(asker.answer(StatusCode::NO_CONTENT))
 }
 
-/// DELETE of an attribute, or of one instance.
+/// DELETE `attrs/{name}`: deletes one instance of an attribute, or all of them.
 pub(crate) async fn delete_attribute(
     State(app): AppState,
     WriteAccess(asker): WriteAccess,
@@ -322,7 +322,7 @@ pub(crate) async fn delete_attribute(
     Ok(asker.answer(StatusCode::NO_CONTENT))
 }
 
-/// DELETE of one.
+/// DELETE: deletes one entity.
 pub(crate) async fn delete(
     State(app): AppState,
     WriteAccess(asker): WriteAccess,
@@ -338,7 +338,7 @@ pub(crate) async fn delete(
     Ok(asker.answer(StatusCode::NO_CONTENT))
 }
 
-/// Changes an entity that exists, with nobody else doing so.
+/// Locks an existing entity, applies `change`, and commits the result if it differs.
 async fn with_entity<T>(
     app: &App,
     asker: &Asker,
@@ -359,7 +359,7 @@ async fn with_entity<T>(
     Ok(outcome)
 }
 
-/// The entity of this URI, if it has the type that the client may have named.
+/// Loads an entity. If the parameter `type` is given, an entity that does not match it counts as not found.
 async fn existing(
     app: &App,
     asker: &Asker,
@@ -368,7 +368,7 @@ async fn existing(
     context: &Context,
 ) -> Result<Stored, Error> {
     if !is_uri(id) {
-        return Err(Error::bad(format!("id: '{id}' is no URI")));
+        return Err(Error::bad(format!("id: '{id}' is not a URI")));
     }
     let types = parameters.get("type").map(|types| TypeSelection::parse(types, context)).transpose()?;
     let stored = app.entities.get(asker.existing(app)?, id).await?;
@@ -383,7 +383,7 @@ fn fragment(document: &Document, nulls: Nulls) -> Result<Fragment, Error> {
 
 fn attribute_name(context: &Context, name: &str) -> Result<String, Error> {
     if name == SCOPE {
-        return Err(Invalid::new(SCOPE, "is no attribute; change it with the entity").into());
+        return Err(Invalid::new(SCOPE, "is not an attribute; change it through the entity").into());
     }
     Ok(expanded(context, name, "attribute")?.into_owned())
 }
@@ -392,10 +392,10 @@ fn no_attribute(id: &str, name: &str) -> Error {
     Error::not_found(format!("{id} has no such instance of the attribute {name}"))
 }
 
-/// Adds what a merge says for all attributes: a time, and the language of plain texts.
+/// Applies the parameters `observedAt` and `lang` of a merge to the attributes of the fragment.
 fn complete(entity: &Entity, new: &mut Fragment, parameters: &Parameters<'_>) -> Result<(), Error> {
     if parameters.get("observedAt").is_some_and(|text| !text.ends_with('Z') || time::parse(text).is_err()) {
-        return Err(Error::bad("observedAt: must be a time in UTC, as 2026-01-31T12:00:00Z"));
+        return Err(Error::bad("observedAt: must be a time in UTC, such as 2026-01-31T12:00:00Z"));
     }
     for attribute in &mut new.attributes {
         let Some(old) = entity.attribute(&attribute.name) else { continue };

@@ -1,8 +1,8 @@
-//! Reads entities in the order of their creation, in short steps.
+//! Reads entities in creation order, in short steps.
 //!
 //! A step holds a database connection only while it copies rows, and parses and filters them on a blocking thread. So
-//! a scan of any length holds up neither the write-ahead log nor the requests of other APIs. Each step sees the entities
-//! as they are at that moment.
+//! even a long scan blocks neither WAL checkpoints nor the requests of other APIs. A scan is not a snapshot: each step
+//! sees the entities as they are at that moment.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -30,13 +30,13 @@ const TIMEOUT_FACTOR: u32 = 6;
 /// The entities that a scan reads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Candidates {
-    /// Those with one of these expanded types.
+    /// Entities that have one of these expanded types.
     Types(Vec<Box<str>>),
     Ids(Vec<Box<str>>),
 }
 
 impl Candidates {
-    /// Those with one of `types`, or all.
+    /// Entities that have one of `types`, or all entities if `types` is `None`.
     pub(crate) fn of_types(types: Option<&[&str]>) -> Self {
         let mut types: Vec<Box<str>> = types.unwrap_or(&[ANY_TYPE]).iter().copied().map(Box::from).collect();
         types.sort_unstable();
@@ -48,7 +48,7 @@ impl Candidates {
 /// A condition that the indexes cannot evaluate.
 pub(crate) type Filter = Arc<dyn Fn(&Entity) -> bool + Send + Sync>;
 
-/// The candidates that a user may read and that pass a filter.
+/// Selects the candidates that the user may read and that pass the filter.
 #[derive(Clone)]
 pub(crate) struct Search {
     pub(crate) tenant: Tenant,
@@ -57,10 +57,9 @@ pub(crate) struct Search {
     pub(crate) filter: Option<Filter>,
 }
 
-/// An entity that a scan has found.
 pub(super) struct Match {
     pub(super) stored: Stored,
-    /// Its size in the database.
+    /// The stored size of the entity.
     pub(super) bytes: usize,
 }
 
@@ -71,7 +70,7 @@ pub(super) struct Scan<'a> {
     after: i64,
     /// The rows of [`Candidates::Ids`], once they are looked up.
     rows_of_ids: Option<Vec<i64>>,
-    /// The most candidates that the scan still examines, if it is known to be short.
+    /// How many more candidates to examine. Only set for scans that are known to be short.
     remaining: Option<usize>,
     deadline: Option<Instant>,
 }
@@ -86,23 +85,23 @@ impl<'a> Scan<'a> {
         Self { app, search, after: 0, rows_of_ids: None, remaining, deadline }
     }
 
-    /// Examines only `count` candidates, from the row `first` on.
+    /// Examines only `count` candidates, starting at row `first`.
     pub(super) fn range(self, first: i64, count: usize) -> Self {
         Self { after: first - 1, remaining: Some(count), ..self }
     }
 
-    /// For work that must not stop half done.
+    /// For work that must not stop halfway.
     pub(super) fn without_deadline(self) -> Self {
         Self { deadline: None, ..self }
     }
 
-    /// The matches of the next step, which may be none. `None` at the end.
+    /// Runs one step and returns its matches, which may be empty. Returns `None` at the end of the scan.
     pub(super) async fn next(&mut self) -> Result<Option<Vec<Match>>, Error> {
         if self.deadline.is_some_and(|deadline| Instant::now() > deadline) {
             let reason = "The query took too long. Narrow it by type or id, or raise store.read_seconds.";
             return Err(Problem::unavailable(reason).into());
         }
-        // Long scans take turns, so that many of them cannot occupy all processors.
+        // Long scans share a few permits, so that they cannot occupy all CPUs.
         let permit = match self.remaining {
             None => self.app.entities.scan_steps.clone().acquire_owned().await.ok(),
             Some(_) => None,
@@ -139,7 +138,7 @@ impl<'a> Scan<'a> {
                 rows[rows.partition_point(|row| *row <= self.after)..].iter().take(limit).copied().collect()
             }
         };
-        // A hidden or deleted entity still gives a row, so that the scan moves past it.
+        // A hidden or deleted entity still yields a row, so that the scan moves past it.
         let mut query = QueryBuilder::new("SELECT wanted.value, CASE WHEN ");
         visibility.push_condition(&mut query);
         query.push(" THEN body END FROM json_each(").push_bind(index::json_list(&ids));

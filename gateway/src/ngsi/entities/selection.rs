@@ -1,4 +1,4 @@
-//! Which entities a query or a purge selects.
+//! The conditions by which a query or a purge selects entities.
 
 use std::sync::Arc;
 
@@ -20,15 +20,14 @@ use crate::ngsi::query::values::{ValueQuery, refuse_double_repetition, regex};
 use crate::ngsi::request::Asker;
 use crate::ngsi::subscriptions::subscription::{Selector, place, selectors};
 
-/// The most ids in one query.
 const MAX_IDS: usize = 10_000;
 
 /// Conditions that must all hold.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Selection {
-    /// One of these must match. There is at least one.
+    /// At least one must match. Never empty.
     selectors: Vec<Selector>,
-    /// The entity must have one attribute of each list.
+    /// The entity must have at least one attribute from each list.
     attributes: Vec<Vec<Box<str>>>,
     values: Option<ValueQuery>,
     place: Option<GeoQuery>,
@@ -36,7 +35,7 @@ pub(crate) struct Selection {
 }
 
 impl Selection {
-    /// Besides these, [`Selection::of`] reads `attrs`.
+    /// [`EntitySelection::from_parameters`] also reads `attrs`.
     pub(super) const PARAMETERS: &'static [&'static str] = &[
         "type",
         "id",
@@ -54,12 +53,12 @@ impl Selection {
     ];
 
     /// # Errors
-    /// Names the parameter that is wrong, or says that the query is too wide.
+    /// If a parameter is invalid, or the query is too wide.
     pub(super) fn of(parameters: &Parameters<'_>, context: &Context) -> Result<Self, Error> {
         parameters.refuse_empty(Self::PARAMETERS)?;
         let ids = parameters.list("id").unwrap_or_default();
         if let Some(id) = ids.iter().find(|id| !is_uri(id)) {
-            return Err(Error::bad(format!("id: '{id}' is no URI")));
+            return Err(Error::bad(format!("id: '{id}' is not a URI")));
         }
         let (types, is_local) = (parameters.get("type"), parameters.flag("local")?);
         if types == Some("*") && parameters.get("local").is_some() && !is_local {
@@ -86,10 +85,10 @@ impl Selection {
         selection.finish(|name| Ok(parameters.get(name)), context)
     }
 
-    /// What the body of a query selects.
+    /// Parses the conditions in the body of a query.
     ///
     /// # Errors
-    /// Names the field that is wrong, or says that the query is too wide.
+    /// If a field is invalid, or the query is too wide.
     pub(super) fn of_body(body: &QueryBody, is_local: bool, context: &Context) -> Result<Self, Error> {
         let any = || TypeSelection::parse("*", context).map(|types| Selector { types, ids: Vec::new(), pattern: None });
         let geo_query = body.get("geoQ").map(|query| {
@@ -111,7 +110,7 @@ impl Selection {
         selection.finish(|name| body.text(name), context)
     }
 
-    /// Applies and checks what has the same form in parameters and in a body.
+    /// Validates and applies the options that have the same form in URL parameters and in a body.
     fn finish<'t>(
         mut self,
         text: impl Fn(&str) -> Result<Option<&'t str>, Invalid>,
@@ -123,7 +122,7 @@ impl Selection {
         for pattern in self.selectors.iter().filter_map(|selector| selector.pattern.as_ref()) {
             refuse_double_repetition(pattern.as_str()).map_err(|error| error.within("idPattern"))?;
         }
-        // It filters context sources. There are none, so a valid filter changes nothing.
+        // `csf` filters context sources. The gateway has none, so the filter is only validated.
         if let Some(filter) = text("csf")? {
             ValueQuery::parse_encoded(filter, context).map_err(|error| Invalid::new("csf", error.reason))?;
         }
@@ -134,14 +133,14 @@ impl Selection {
         Ok(self)
     }
 
-    /// Whether a condition besides types and ids is enough for the standard's rule against queries that are too wide.
+    /// Whether the conditions other than types and ids satisfy the standard's rule against queries that are too wide.
     fn narrows(&self) -> bool {
         !self.attributes.is_empty()
             || self.place.is_some()
             || self.values.as_ref().is_some_and(ValueQuery::names_an_attribute)
     }
 
-    /// Leaves out the entities of which `members` would show nothing.
+    /// Excludes entities for which `projection` would show nothing.
     pub(super) fn showing(mut self, members: &Members) -> Self {
         self.attributes.extend(members.required().map(<[_]>::to_vec));
         self
@@ -155,7 +154,7 @@ impl Selection {
             && self.scopes.as_ref().is_none_or(|query| query.selects(&entity.scopes))
     }
 
-    /// Divides the conditions between the indexes and a filter.
+    /// Splits the conditions into an index lookup and a filter.
     pub(super) fn search(self, caller: &Asker) -> Search {
         let candidates = candidates(&self.selectors);
         let by_type_alone =
@@ -170,7 +169,7 @@ impl Selection {
     }
 }
 
-/// The narrowest index lookup that includes everything that `selectors` match. No selectors match all entities.
+/// The narrowest index lookup that includes everything that `selectors` match. An empty list matches all entities.
 pub(crate) fn candidates(selectors: &[Selector]) -> Candidates {
     if selectors.is_empty() {
         return Candidates::of_types(None);
@@ -182,7 +181,6 @@ pub(crate) fn candidates(selectors: &[Selector]) -> Candidates {
     Candidates::of_types(types.map(|types| types.concat()).as_deref())
 }
 
-/// The expanded names in `attrs`.
 pub(super) fn attributes(names: Option<Vec<&str>>, context: &Context) -> Result<Option<Vec<Box<str>>>, Invalid> {
     let Some(names) = names else { return Ok(None) };
     if names.iter().all(|name| is_system_name(name)) {
@@ -196,7 +194,7 @@ fn geo_query(parameters: &Parameters<'_>, context: &Context) -> Result<Option<Ge
         let stray = ["geometry", "coordinates", "geoproperty"].into_iter().find(|name| parameters.get(name).is_some());
         return stray.map_or(Ok(None), |name| Err(Invalid::new(name, "needs georel")));
     };
-    let required = |name| parameters.get(name).ok_or_else(|| Invalid::new(name, "is missing, which georel needs"));
+    let required = |name| parameters.get(name).ok_or_else(|| Invalid::new(name, "is required with georel"));
     let coordinates = Value::String(required("coordinates")?.to_owned());
     let property = expanded(context, parameters.get("geoproperty").unwrap_or("location"), "geoproperty")?;
     GeoQuery::parse(georel, required("geometry")?, &coordinates, &property)?.strict().map(Some)

@@ -1,4 +1,4 @@
-//! How requests change entities, and what has changed.
+//! Applies requests to entities, and computes the difference between two versions.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -10,41 +10,40 @@ use crate::base::json::{Invalid, push_member, string};
 use crate::ngsi::names::is_uri;
 use crate::ngsi::query::geometry;
 
-/// What becomes of attributes that are there already.
+/// How to treat attributes that already exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Existing {
-    /// They stay.
+    /// Keep the existing attribute.
     Kept,
-    /// The new ones take their places.
+    /// Replace it with the new one.
     Replaced,
-    /// The new ones are merged into them, as deep as they go.
+    /// Merge the new one into it recursively.
     Merged,
 }
 
-/// What became of the attributes of a request.
+/// The per-attribute results of an update.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Outcome {
-    /// Those that are as the client wants them.
+    /// The attributes that were applied.
     pub(crate) updated: Vec<Box<str>>,
-    /// The others, with the reason.
+    /// The attributes that were skipped, each with the reason.
     pub(crate) not_updated: Vec<(Box<str>, &'static str)>,
 }
 
-/// What happened to an attribute.
+/// How an attribute differs between two versions of an entity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
-    /// It is new.
     Created,
-    /// It says something else.
+    /// An instance was added or has different content.
     Updated,
-    /// It is gone, or one of its instances.
+    /// The attribute, or one of its instances, was deleted.
     Deleted,
 }
 
-/// A new entity.
+/// Creates an entity from a fragment.
 ///
 /// # Errors
-/// Names what is missing.
+/// If the id, the type or an attribute's value is missing.
 pub(crate) fn create(fragment: &Fragment, now_ms: i64) -> Result<Entity, Invalid> {
     let id = fragment.id.clone().ok_or_else(|| Invalid::new("id", "is missing"))?;
     if fragment.types.is_empty() {
@@ -62,10 +61,10 @@ pub(crate) fn create(fragment: &Fragment, now_ms: i64) -> Result<Entity, Invalid
 }
 
 impl Entity {
-    /// Adds attributes, types and scopes. What says the same as before does not count as modified.
+    /// Adds attributes, types and scopes. An instance whose content is unchanged keeps its modification time.
     ///
     /// # Errors
-    /// When a new attribute has no value.
+    /// If a new attribute has no value.
     pub(crate) fn add(&mut self, new: &Fragment, existing: Existing, now_ms: i64) -> Result<Outcome, Invalid> {
         let mut outcome = Outcome::default();
         for attribute in &new.attributes {
@@ -74,7 +73,7 @@ impl Entity {
             } else {
                 outcome
                     .not_updated
-                    .push((attribute.name.clone(), "there is one already, and it was not to be replaced"));
+                    .push((attribute.name.clone(), "the attribute already exists and was not overwritten"));
             }
         }
         for name in &new.types {
@@ -93,7 +92,8 @@ impl Entity {
         Ok(outcome)
     }
 
-    /// Changes members of one instance of an attribute; the others stay. False if there is no such instance.
+    /// Updates the given fields of one attribute instance and keeps the others. Returns false if there is no such
+    /// instance.
     pub(crate) fn change(&mut self, name: &str, new: &NewInstance, now_ms: i64) -> Result<bool, Invalid> {
         let Some(attribute) = self.attributes.iter_mut().find(|attribute| &*attribute.name == name) else {
             return Ok(false);
@@ -116,7 +116,7 @@ impl Entity {
         Ok(true)
     }
 
-    /// Deletes an attribute, or one instance of it. False if there is none.
+    /// Deletes an attribute, or one instance of it. Returns false if there was nothing to delete.
     pub(crate) fn delete(&mut self, name: &str, dataset: Option<&str>, all: bool) -> bool {
         let Some(attribute) = self.attributes.iter_mut().find(|attribute| &*attribute.name == name) else {
             return false;
@@ -129,7 +129,7 @@ impl Entity {
     }
 }
 
-/// Puts an attribute among others. False if one of its instances was there and stays.
+/// Inserts or updates an attribute. Returns false if an existing instance was kept instead of overwritten.
 fn put(attributes: &mut Vec<Attribute>, new: &NewAttribute, existing: Existing, now_ms: i64) -> Result<bool, Invalid> {
     let Some(at) = attributes.iter().position(|attribute| attribute.name == new.name) else {
         attributes.extend(new.create(now_ms)?);
@@ -155,7 +155,7 @@ fn put(attributes: &mut Vec<Attribute>, new: &NewAttribute, existing: Existing, 
     Ok(is_done)
 }
 
-/// Lays what a client says over an instance. `deep`: within values, too.
+/// Applies the fields of `new` to `old`. With `deep`, values and sub-attributes are merged recursively.
 fn overlay(old: &mut Instance, new: &NewInstance, deep: bool, now_ms: i64) -> Result<(), Invalid> {
     let before = old.clone();
     if let Some(value) = &new.value {
@@ -178,12 +178,12 @@ fn overlay(old: &mut Instance, new: &NewInstance, deep: bool, now_ms: i64) -> Re
     Ok(())
 }
 
-/// Whether both kinds have their value in the same member.
+/// Whether both kinds store their value in the same JSON field.
 fn fits_members(one: Kind, other: Kind) -> bool {
     one.members() == other.members()
 }
 
-/// Whether a plain value can stand in an attribute of this kind.
+/// Whether `value` is a valid value for an attribute of this kind.
 fn fits(kind: Kind, value: &Json) -> bool {
     match kind {
         Kind::Property => true,
@@ -195,7 +195,7 @@ fn fits(kind: Kind, value: &Json) -> bool {
     }
 }
 
-/// JSON Merge Patch (RFC 7396) with [`NULL`] in the place of null.
+/// JSON Merge Patch (RFC 7396), with [`NULL`] instead of null.
 fn merged(old: &Json, new: &Json) -> Json {
     if !new.as_str().starts_with('{') || !old.as_str().starts_with('{') && !new.as_str().contains(NULL) {
         return new.clone();
@@ -220,7 +220,7 @@ fn merge<'a>(old: &str, new: &'a str) -> Cow<'a, str> {
     format!("{{{}}}", String::from_utf8_lossy(&object)).into()
 }
 
-/// What has changed, by attribute. One can be there twice: with an instance that is gone, and another that is not the same.
+/// Lists the changed attributes. An attribute appears twice if one instance was deleted and another was updated.
 pub(crate) fn changes<'a>(before: Option<&'a Entity>, after: Option<&'a Entity>) -> Vec<(&'a str, Change)> {
     let attributes = |entity: Option<&'a Entity>| entity.map_or(&[][..], |entity| &entity.attributes);
     let mut changes = Vec::new();

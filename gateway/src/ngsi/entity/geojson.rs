@@ -19,7 +19,7 @@ pub(crate) fn feature(entity: &str, property: &str) -> String {
     feature.finish()
 }
 
-/// The geometry of an attribute in any format. Of several instances, the default one counts.
+/// Returns the geometry of a rendered attribute in any format. If there are several instances, uses the default one.
 fn geometry_of(attribute: &str) -> Option<&str> {
     let instance = if attribute.starts_with('[') {
         elements(attribute).into_iter().find(|instance| field(instance, "datasetId").is_none())?

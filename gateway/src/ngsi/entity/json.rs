@@ -1,4 +1,4 @@
-//! A JSON value as text on one line, so that numbers keep their digits and members their order.
+//! JSON values kept as single-line text, so that numbers keep their digits and fields keep their order.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -9,42 +9,41 @@ use serde_json::value::RawValue;
 
 use crate::base::json::{compare_numbers, each_element, each_member, one_line, string, write_string};
 
-/// What stands in the place of what is to be deleted, or was.
+/// The NGSI-LD null marker. It requests a deletion, or reports one in a notification.
 pub(crate) const NULL: &str = "urn:ngsi-ld:null";
 
-/// A JSON value. Two are equal if they mean the same.
+/// A JSON value as text. Equality compares values, not their spelling.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct Json(Box<RawValue>);
 
 impl Json {
-    /// Text of a body that was parsed before.
+    /// `raw` must be valid JSON, such as part of a body that was already parsed.
     pub(crate) fn new(raw: &str) -> Self {
         let mut line = Vec::with_capacity(raw.len());
         one_line(raw, &mut line);
-        let line = String::from_utf8(line).expect("invariant: that was text before");
-        Self(RawValue::from_string(line).expect("invariant: that is JSON"))
+        let line = String::from_utf8(line).expect("invariant: the input was UTF-8");
+        Self(RawValue::from_string(line).expect("invariant: the input was valid JSON"))
     }
 
-    /// A string.
+    /// Creates a JSON string.
     pub(crate) fn text(text: &str) -> Self {
         let mut literal = Vec::with_capacity(text.len() + 2);
         write_string(text, &mut literal);
-        let literal = String::from_utf8(literal).expect("invariant: that was text before");
-        Self(RawValue::from_string(literal).expect("invariant: that is JSON"))
+        let literal = String::from_utf8(literal).expect("invariant: the input was UTF-8");
+        Self(RawValue::from_string(literal).expect("invariant: an escaped string is valid JSON"))
     }
 
-    /// The text.
     pub(crate) fn as_str(&self) -> &str {
         self.0.get()
     }
 
-    /// The tree, with numbers rounded to 64 bits. Null if a number is too large for that.
+    /// Parses the text, rounding numbers to 64 bits. Returns null if a number is out of range.
     pub(crate) fn value(&self) -> Value {
         serde_json::from_str(self.as_str()).unwrap_or_default()
     }
 
-    /// The strings that it is or has: one, or those of an array.
+    /// Returns the value if it is a string, or its string elements if it is an array.
     pub(crate) fn texts(&self) -> Vec<String> {
         match self.value() {
             Value::String(text) => vec![text],
@@ -53,7 +52,7 @@ impl Json {
         }
     }
 
-    /// Whether this stands for a deletion.
+    /// Whether the value is [`NULL`].
     pub(crate) fn is_null(&self) -> bool {
         self.as_str().strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) == Some(NULL)
     }
@@ -71,7 +70,7 @@ impl PartialEq for Json {
     }
 }
 
-/// Whether two JSON texts mean the same: 1 is 1.0, and the order of fields does not count.
+/// Whether two JSON texts have the same value: 1 equals 1.0, and field order is ignored.
 fn is_same(one: &str, other: &str) -> bool {
     if one == other {
         return true;
@@ -107,7 +106,7 @@ pub(crate) fn fields(text: &str) -> Vec<(Cow<'_, str>, &str)> {
     all
 }
 
-/// One of [`fields`].
+/// Returns the text of one field of an object.
 pub(crate) fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     fields(text).into_iter().rfind(|(known, _)| known == name).map(|(_, value)| value)
 }

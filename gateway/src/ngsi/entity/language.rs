@@ -5,8 +5,8 @@ use std::borrow::Cow;
 use super::json::fields;
 use super::reading::NONE;
 
-/// The best language of a `languageMap`, and its value. `ranges` has the syntax of `Accept-Language`. Without a match,
-/// the result is the text without a language, or else any.
+/// Returns the best-matching language of a `languageMap`, and its value. `ranges` has the syntax of `Accept-Language`.
+/// If nothing matches, falls back to the `@none` entry, and then to any entry.
 pub(super) fn choose<'m>(map: &'m str, ranges: &str) -> Option<(Cow<'m, str>, &'m str)> {
     let mut texts = fields(map);
     texts.sort_unstable();
@@ -16,7 +16,7 @@ pub(super) fn choose<'m>(map: &'m str, ranges: &str) -> Option<(Cow<'m, str>, &'
     texts.into_iter().nth(index)
 }
 
-/// The acceptable ranges, the most wanted first.
+/// Returns the acceptable ranges, highest weight first.
 fn by_weight(ranges: &str) -> Vec<&str> {
     let weighted = ranges.split(',').map(|range| {
         let (range, weight) = range.split_once(';').unwrap_or((range, ""));
@@ -27,7 +27,7 @@ fn by_weight(ranges: &str) -> Vec<&str> {
     weighted.into_iter().map(|(range, _)| range).collect()
 }
 
-/// Finds the tag that equals `range`, or else a more specific one, and then tries the same without the last subtag.
+/// Finds the tag that equals `range`, or else a more specific one. If there is none, drops the last subtag and retries.
 fn position(tags: &[&str], mut range: &str) -> Option<usize> {
     loop {
         let extends = |tag: &&str| {

@@ -1,4 +1,4 @@
-//! Entities as they are stored: with expanded names, and values as text.
+//! The entity model as it is stored: names are expanded, and values are JSON text.
 
 pub(crate) mod changing;
 pub(crate) mod geojson;
@@ -11,62 +11,58 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::json::{Json, NULL};
 
-/// An entity.
+/// An NGSI-LD entity.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Entity {
-    /// Its URI.
+    /// A URI.
     pub(crate) id: Box<str>,
-    /// What it is.
+    /// Expanded type names.
     #[serde(rename = "type")]
     pub(crate) types: Vec<Box<str>>,
-    /// Where it belongs, as in `/Madrid/Gardens`.
+    /// Hierarchical scopes, such as `/Madrid/Gardens`.
     #[serde(rename = "scope", default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) scopes: Vec<Box<str>>,
-    /// When it was made, ms since the epoch.
+    /// Milliseconds since the epoch.
     #[serde(rename = "created")]
     pub(crate) created_ms: i64,
-    /// When it was last changed.
     #[serde(rename = "modified")]
     pub(crate) modified_ms: i64,
-    /// In the order in which they came.
+    /// In insertion order.
     pub(crate) attributes: Vec<Attribute>,
 }
 
-/// A property or relationship of an entity, or of another one.
+/// A property or relationship of an entity, or of another attribute.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Attribute {
-    /// What it is called.
+    /// The expanded name.
     pub(crate) name: Box<str>,
-    /// One for each data set.
+    /// One for each dataset.
     pub(crate) instances: Vec<Instance>,
 }
 
-/// What one data set says of an attribute.
+/// The value and metadata of an attribute for one dataset.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Instance {
-    /// What it is.
     #[serde(rename = "type")]
     pub(crate) kind: Kind,
-    /// What it says.
     pub(crate) value: Json,
-    /// `None`: the default one.
+    /// The `datasetId`, or `None` for the default instance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) dataset: Option<Box<str>>,
-    /// Members that are no attributes, such as `observedAt`.
+    /// Fields that are not sub-attributes, such as `observedAt`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) details: Vec<(Box<str>, Json)>,
-    /// Attributes of the attribute.
+    /// Sub-attributes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) attributes: Vec<Attribute>,
-    /// When it was made, ms since the epoch.
+    /// Milliseconds since the epoch.
     #[serde(rename = "created")]
     pub(crate) created_ms: i64,
-    /// When it was last changed.
     #[serde(rename = "modified")]
     pub(crate) modified_ms: i64,
 }
 
-/// The kinds of attributes.
+/// The attribute types of NGSI-LD.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Kind {
     Property,
@@ -91,7 +87,7 @@ impl Kind {
         Self::ListRelationship,
     ];
 
-    /// As in `type`.
+    /// The value of the attribute's `type` field.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Property => "Property",
@@ -105,7 +101,7 @@ impl Kind {
         }
     }
 
-    /// The member that has the value, and the one that has the value before.
+    /// The names of the JSON fields that hold the value and the previous value.
     pub(crate) fn members(self) -> (&'static str, &'static str) {
         match self {
             Self::Property | Self::GeoProperty => ("value", "previousValue"),
@@ -118,33 +114,32 @@ impl Kind {
         }
     }
 
-    /// The kind of this name.
     pub(crate) fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| kind.name() == name)
     }
 }
 
 impl Entity {
-    /// An attribute by its expanded name.
+    /// Finds an attribute by its expanded name.
     pub(crate) fn attribute(&self, name: &str) -> Option<&Attribute> {
         find(&self.attributes, name)
     }
 }
 
 impl Attribute {
-    /// The instance of a data set.
+    /// Finds the instance for a dataset, or the default instance for `None`.
     pub(crate) fn instance(&self, dataset: Option<&str>) -> Option<&Instance> {
         self.instances.iter().find(|instance| instance.dataset.as_deref() == dataset)
     }
 }
 
 impl Instance {
-    /// A member that is no attribute.
+    /// Returns a field that is not a sub-attribute, such as `observedAt`.
     pub(crate) fn detail(&self, name: &str) -> Option<&Json> {
         self.details.iter().find(|(known, _)| &**known == name).map(|(_, value)| value)
     }
 
-    /// Whether both say the same, whenever that was said.
+    /// Compares two instances, ignoring their creation and modification times.
     pub(crate) fn says_the_same(&self, other: &Self) -> bool {
         (self.kind, &self.dataset, &self.value) == (other.kind, &other.dataset, &other.value)
             && self.details == other.details
@@ -152,7 +147,7 @@ impl Instance {
     }
 }
 
-/// An attribute by its expanded name.
+/// Finds an attribute by its expanded name.
 pub(crate) fn find<'a>(attributes: &'a [Attribute], name: &str) -> Option<&'a Attribute> {
     attributes.iter().find(|attribute| &*attribute.name == name)
 }

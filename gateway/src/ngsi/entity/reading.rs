@@ -1,4 +1,4 @@
-//! What clients say of entities, in any of the three representations: normalized, concise and simplified.
+//! Parses entities in requests, in any of the three representations: normalized, concise and simplified.
 
 use serde_json::Value;
 
@@ -10,91 +10,83 @@ use crate::ngsi::names::{is_name, is_uri};
 use crate::ngsi::query::geometry;
 use crate::ngsi::query::scopes::is_scope;
 
-/// Times that the gateway sets, and what it adds to answers; a client's are ignored.
+/// Fields that the gateway sets or adds to responses. They are ignored in requests.
 const SET_HERE: [&str; 6] = ["createdAt", "modifiedAt", "deletedAt", "instanceId", "entity", "entityList"];
-/// Members of attributes that are no attributes themselves.
+/// Fields of an attribute that are not sub-attributes.
 const DETAILS: [&str; 7] =
     ["observedAt", "unitCode", "objectType", "valueType", "lang", "entityIdSealed", "entityTypeSealed"];
-/// What would be read as a member of an attribute.
+/// Names that an attribute cannot have, because they are fields of attributes.
 const NO_ATTRIBUTES: [&str; 4] = ["datasetId", "instanceId", "observedAt", "unitCode"];
-/// Properties that must be places.
+/// Attributes that must be GeoProperties.
 const PLACES: [&str; 3] = ["location", "observationSpace", "operationSpace"];
-/// Holds a proof, which says what entity it is about.
+/// The attribute that holds a proof, which names the entity that it is about.
 const PROOF: &str = "ngsildproof";
-/// Attributes of attributes, and so on, at most.
+/// The nesting limit for sub-attributes.
 const WITHIN: usize = 16;
-/// Bytes of the URI of an entity.
 const ID_BYTES: usize = 2_048;
-/// The default instance.
+/// Stands for the default dataset, or for no language.
 pub(crate) const NONE: &str = "@none";
 
-/// Where a request may say that something is to be deleted, by [`NULL`].
+/// Where a request may use [`NULL`] to delete something.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Nulls {
-    /// Nowhere.
     Refused,
-    /// Whole attributes.
+    /// Only in place of an attribute or one of its fields.
     Attributes,
-    /// Members of values, too.
+    /// Also inside values.
     Anywhere,
 }
 
-/// Reads entities and parts of them.
+/// Parses entities, fragments and attributes.
 #[derive(Clone, Copy)]
 pub(crate) struct Reader<'a> {
-    /// Names are terms of this context.
+    /// Expands the names in the request.
     pub(crate) context: &'a Context,
-    /// Limits of JSON.
     pub(crate) limits: &'a Limits,
-    /// What may be deleted.
     pub(crate) nulls: Nulls,
-    /// Attributes around what is read.
+    /// How many attributes enclose the one being parsed.
     depth: usize,
 }
 
-/// What a client says of an entity.
+/// A whole or partial entity from a request.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Fragment {
-    /// `id`
     pub(crate) id: Option<Box<str>>,
-    /// `type`
     pub(crate) types: Vec<Box<str>>,
-    /// `scope`; none are left if it is empty.
+    /// An empty list deletes all scopes.
     pub(crate) scopes: Option<Vec<Box<str>>>,
-    /// The attributes.
     pub(crate) attributes: Vec<NewAttribute>,
 }
 
-/// What a client says of an attribute.
+/// An attribute from a request.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct NewAttribute {
-    /// Expanded.
+    /// The expanded name.
     pub(crate) name: Box<str>,
-    /// One for each data set.
+    /// One for each dataset.
     pub(crate) instances: Vec<NewInstance>,
 }
 
-/// What a client says of one instance of an attribute.
+/// An attribute instance from a request.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct NewInstance {
-    /// `None`: the client leaves it open, as with a plain value.
+    /// `None` if the request does not determine the kind, as with a plain value.
     pub(crate) kind: Option<Kind>,
-    /// Whether the client has named the kind.
+    /// Whether the request has an explicit `type`.
     pub(crate) is_typed: bool,
-    /// `None` only where it may stay as it is.
+    /// `None` only in a partial update or a deletion.
     pub(crate) value: Option<Json>,
-    /// The data set.
     pub(crate) dataset: Option<Box<str>>,
-    /// `None`: to be deleted.
+    /// A value of `None` deletes the field.
     pub(crate) details: Vec<(Box<str>, Option<Json>)>,
-    /// Attributes of the attribute.
+    /// Sub-attributes.
     pub(crate) attributes: Vec<NewAttribute>,
     /// Whether the instance is to be deleted.
     pub(crate) is_deleted: bool,
 }
 
 impl NewInstance {
-    /// The instance that this becomes where there is none yet.
+    /// Builds a new stored instance.
     pub(crate) fn create(&self, name: &str, now_ms: i64) -> Result<Instance, Invalid> {
         let value = self.value.clone().ok_or_else(|| Invalid::new(name, "has no value"))?;
         let attributes = self.attributes.iter().filter_map(|attribute| attribute.create(now_ms).transpose());
@@ -109,7 +101,7 @@ impl NewInstance {
         })
     }
 
-    /// The kind of a plain value.
+    /// Infers the kind of a plain value.
     fn kind_of(value: &Json) -> Kind {
         if value.as_str().starts_with('{') && geometry::parse(&value.value()).is_ok() {
             Kind::GeoProperty
@@ -120,7 +112,7 @@ impl NewInstance {
 }
 
 impl NewAttribute {
-    /// The attribute that this becomes where there is none yet. `None`: nothing is left of it.
+    /// Builds a new stored attribute. Returns `None` if all its instances are deletions.
     pub(crate) fn create(&self, now_ms: i64) -> Result<Option<Attribute>, Invalid> {
         let instances = self.instances.iter().filter(|instance| !instance.is_deleted);
         let instances: Vec<_> = instances.map(|one| one.create(&self.name, now_ms)).collect::<Result<_, _>>()?;
@@ -129,15 +121,14 @@ impl NewAttribute {
 }
 
 impl<'a> Reader<'a> {
-    /// Reads from the outermost object on.
     pub(crate) fn new(context: &'a Context, limits: &'a Limits, nulls: Nulls) -> Self {
         Self { context, limits, nulls, depth: 0 }
     }
 
-    /// Reads an entity or a part of it.
+    /// Parses a whole or partial entity.
     ///
     /// # Errors
-    /// Names the first member that is wrong.
+    /// Reports the first invalid field.
     pub(crate) fn fragment(&self, members: &Members<'_>) -> Result<Fragment, Invalid> {
         let mut fragment = Fragment::default();
         for member in members {
@@ -163,13 +154,13 @@ impl<'a> Reader<'a> {
         Ok(fragment)
     }
 
-    /// Reads an attribute by the name that the client has for it.
+    /// Parses an attribute. `name` is not yet expanded.
     pub(crate) fn attribute(&self, name: &str, raw: &str) -> Result<NewAttribute, Invalid> {
         if !is_name(name) {
             return Err(Invalid::new(name, "must begin with a letter, and have letters, digits and _ only"));
         }
         if self.depth > WITHIN {
-            return Err(Invalid::new(name, format!("has more than {WITHIN} attributes around it")));
+            return Err(Invalid::new(name, format!("is nested in more than {WITHIN} attributes")));
         }
         let within = |invalid: Invalid| invalid.within(name);
         let mut instances = Vec::new();
@@ -203,7 +194,7 @@ impl<'a> Reader<'a> {
         Ok(NewAttribute { name: self.context.expand(name).into(), instances })
     }
 
-    /// Reads one instance. `is_partial`: it may have no value.
+    /// Parses one instance. If `is_partial` is set, the value may be missing.
     pub(crate) fn instance(&self, name: &str, raw: &str, is_partial: bool) -> Result<NewInstance, Invalid> {
         if !raw.starts_with('{') {
             return self.plain(name, raw);
@@ -215,16 +206,16 @@ impl<'a> Reader<'a> {
         let inferred = Kind::ALL.into_iter().filter(|kind| *kind != Kind::GeoProperty).find(has_value);
         match (kind, &named) {
             (None, Some(named)) if inferred.is_some() => {
-                Err(Invalid::new("type", format!("'{named}' is no type of an attribute")))
+                Err(Invalid::new("type", format!("'{named}' is not an attribute type")))
             }
-            // An object that is a value itself.
+            // The object is itself the value.
             (None, Some(_)) => self.plain(name, raw),
             (None, None) if inferred.is_none() && !is_partial => self.plain(name, raw),
             _ => self.reified(name, &members, kind, kind.or(inferred), is_partial),
         }
     }
 
-    /// A value without anything around it.
+    /// Parses a bare value, as in the simplified and concise representations.
     fn plain(&self, name: &str, raw: &str) -> Result<NewInstance, Invalid> {
         let value = Json::new(raw);
         if value.is_null() && self.nulls != Nulls::Refused {
@@ -241,7 +232,7 @@ impl<'a> Reader<'a> {
         Ok(NewInstance { value: Some(value), ..NewInstance::default() })
     }
 
-    /// An object with a value and what is said about it. `written`: the type that it names.
+    /// Parses an object that has a value and metadata. `declared_kind` is the object's explicit `type`.
     fn reified(
         &self,
         name: &str,
@@ -271,7 +262,7 @@ impl<'a> Reader<'a> {
                 }
                 known if Kind::ALL.iter().any(|kind| [kind.members().0, kind.members().1].contains(&known)) => {
                     let kind = kind.map_or("an attribute", Kind::name);
-                    return Err(Invalid::new(known, format!("cannot be a member of {kind}")));
+                    return Err(Invalid::new(known, format!("cannot be a field of {kind}")));
                 }
                 known if DETAILS.contains(&known) => {
                     instance.details.push((known.into(), self.detail(name, kind, known, member.raw)?));
@@ -300,13 +291,13 @@ impl<'a> Reader<'a> {
         Ok(instance)
     }
 
-    /// A value of a kind, as it is stored.
+    /// Validates a value for its kind and converts it to the stored form.
     fn value(&self, kind: Kind, raw: &str) -> Result<Json, Invalid> {
         let value = Json::new(raw);
         if is_null(raw) {
             return Err(Invalid::new("", format!("must not be null; to delete it, use \"{NULL}\"")));
         }
-        // Where it may stand, it was found before, or belongs to a value that is merged.
+        // The caller has already handled deletions. Inside a value, the null marker is only allowed in a merge.
         if self.nulls != Nulls::Anywhere && raw.contains(NULL) && has_null(&value.value()) {
             return Err(Invalid::new("", format!("\"{NULL}\" cannot be stored")));
         }
@@ -346,7 +337,7 @@ impl<'a> Reader<'a> {
                 expanded
                     .as_ref()
                     .map(Json::from)
-                    .ok_or_else(|| Invalid::new("", "must be a text, or an array of texts"))
+                    .ok_or_else(|| Invalid::new("", "must be a string, or an array of strings"))
             }
             Kind::JsonProperty => match value.value() {
                 Value::Object(_) => Ok(value),
@@ -372,7 +363,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// A member that is no attribute. `None`: it is to be deleted.
+    /// Parses a field that is not a sub-attribute. Returns `None` if the field is to be deleted.
     fn detail(&self, of: &str, kind: Option<Kind>, name: &str, raw: &str) -> Result<Option<Json>, Invalid> {
         let text = string(raw, name)?;
         if text == NULL {
@@ -391,11 +382,11 @@ impl<'a> Reader<'a> {
             _ => true,
         };
         if !belongs {
-            return Err(Invalid::new(name, format!("cannot be a member of this {}", kind.name())));
+            return Err(Invalid::new(name, format!("cannot be a field of this {}", kind.name())));
         }
         match name {
             "observedAt" if !text.ends_with('Z') || time::parse(&text).is_err() => {
-                Err(Invalid::new(name, "must be a time in UTC, as 2026-01-31T12:00:00Z"))
+                Err(Invalid::new(name, "must be a time in UTC, such as 2026-01-31T12:00:00Z"))
             }
             "observedAt" if text.contains(' ') => Ok(Some(Json::text(&text.replace(' ', "T")))),
             "objectType" | "entityTypeSealed" => Ok(Some(Json::text(&self.context.expand(&text)))),
@@ -403,7 +394,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Whether this has an instance for each data set, rather than being a value.
+    /// Whether `raw` is an array of instances, one for each dataset, rather than an array value.
     fn is_list_of_instances(&self, raw: &str) -> bool {
         let mut count = 0;
         let is_instance = |raw: &str| {
@@ -420,7 +411,6 @@ impl<'a> Reader<'a> {
         raw.starts_with('[') && count > 0 && all.is_ok()
     }
 
-    /// `type`
     fn types(&self, raw: &str) -> Result<Vec<Box<str>>, Invalid> {
         let names = Json::new(raw).texts();
         if names.is_empty() {
@@ -441,20 +431,18 @@ impl<'a> Reader<'a> {
         Ok(types)
     }
 
-    /// `scope`
     fn scopes(&self, raw: &str) -> Result<Vec<Box<str>>, Invalid> {
         let scopes = Json::new(raw).texts();
         if scopes == [NULL] && self.nulls != Nulls::Refused {
             return Ok(Vec::new());
         }
         if scopes.is_empty() || !scopes.iter().all(|scope| is_scope(scope)) {
-            return Err(Invalid::new("scope", "must be like /Madrid/Gardens, or an array of such texts"));
+            return Err(Invalid::new("scope", "must be a path such as /Madrid/Gardens, or an array of paths"));
         }
         Ok(scopes.into_iter().map(Box::from).collect())
     }
 }
 
-/// `id`
 pub(crate) fn id(raw: &str) -> Result<Box<str>, Invalid> {
     let id = string(raw, "id")?;
     if id.len() > ID_BYTES {
@@ -462,11 +450,11 @@ pub(crate) fn id(raw: &str) -> Result<Box<str>, Invalid> {
     } else if is_uri(&id) && id != NULL {
         Ok(id.into())
     } else {
-        Err(Invalid::new("id", "must be a URI, as urn:ngsi-ld:Room:1"))
+        Err(Invalid::new("id", "must be a URI, such as urn:ngsi-ld:Room:1"))
     }
 }
 
-/// `datasetId`. `None`: the default instance.
+/// Returns `None` for the default instance.
 fn dataset(raw: &str) -> Result<Option<Box<str>>, Invalid> {
     let text = string(raw, "datasetId")?;
     match &*text {
@@ -476,19 +464,19 @@ fn dataset(raw: &str) -> Result<Option<Box<str>>, Invalid> {
     }
 }
 
-/// The values of several data sets, as the simplified representation has them.
+/// Returns the `dataset` object of a multi-instance attribute in the simplified representation.
 fn datasets<'a>(raw: &'a str, limits: &Limits) -> Option<&'a str> {
     let members = Members::of(raw, limits).ok().filter(|members| members.iter().count() == 1)?;
     members.get("dataset").filter(|values| values.starts_with('{'))
 }
 
-/// Whether a value says that its attribute is to be deleted.
+/// Whether the value requests the deletion of its attribute.
 fn is_deletion(kind: Kind, raw: &str) -> bool {
     let value = Json::new(raw);
     value.is_null() || kind == Kind::LanguageProperty && value == Json::from(&serde_json::json!({NONE: NULL}))
 }
 
-/// Whether [`NULL`] stands anywhere in a value.
+/// Whether [`NULL`] occurs anywhere in a value.
 fn has_null(value: &Value) -> bool {
     match value {
         Value::String(text) => text == NULL,

@@ -1,4 +1,4 @@
-//! Entities as clients get them.
+//! Renders entities for responses and notifications.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,22 +10,21 @@ use crate::base::time;
 use crate::ngsi::context::Context;
 use crate::ngsi::names::expanded;
 
-/// The representations.
+/// The representations that NGSI-LD defines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Format {
-    /// Each attribute is an object that says what it is.
+    /// Each attribute is an object with an explicit `type`.
     #[default]
     Normalized,
-    /// The same, but for what goes without saying.
+    /// Like the normalized format, without the fields that can be inferred.
     Concise,
-    /// Values alone.
+    /// Only the values.
     Simplified,
 }
 
 impl Format {
     pub(crate) const NAMES: [&'static str; 4] = ["normalized", "concise", "simplified", "keyValues"];
 
-    /// The format of this name.
     pub(crate) fn named(name: &str) -> Option<Self> {
         match name {
             "normalized" => Some(Self::Normalized),
@@ -36,46 +35,43 @@ impl Format {
     }
 }
 
-/// What a client wants to see of entities.
+/// Renders entities with the options that a client chose.
 #[derive(Clone, Debug)]
 pub(crate) struct View<'a> {
-    /// Its terms.
+    /// Compacts the names in the output.
     pub(crate) context: &'a Context,
-    /// The representation.
     pub(crate) format: Format,
-    /// Whether to tell when things were made and changed.
+    /// Whether to include `createdAt` and `modifiedAt`.
     pub(crate) system: bool,
-    /// Which members.
     pub(crate) members: &'a Members,
-    /// Only the instances of these data sets; all if there are none.
+    /// Only instances of these datasets are shown. Empty means all.
     pub(crate) datasets: &'a [Box<str>],
-    /// The language of texts that come in several.
+    /// The preferred languages for LanguageProperties.
     pub(crate) language: Option<&'a str>,
-    /// Entities that are shown within relationships to them, over so many steps.
+    /// Entities to embed in the relationships that point to them, and the maximum depth.
     pub(crate) related: Option<(&'a Related, usize)>,
 }
 
-/// Entities that others are related to, by their URIs.
+/// The targets of relationships, by URI.
 pub(crate) type Related = HashMap<Box<str>, Arc<Entity>>;
 
-/// Which members of entities to show.
+/// Which fields of an entity to show.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Members {
-    /// All.
     #[default]
     All,
-    /// These attributes, expanded; `id` and `type` come anyway.
+    /// These expanded attributes, plus `id`, `type` and `scope`.
     Attributes(Vec<Box<str>>),
-    /// These alone: expanded attributes, `id`, `type`, `scope`.
+    /// Only these fields: expanded attributes, `id`, `type` or `scope`.
     Pick(Vec<Box<str>>),
-    /// All but these.
+    /// All fields but these.
     Omit(Vec<Box<str>>),
 }
 
 const OWN: [&str; 3] = ["id", "type", "scope"];
 
 impl Members {
-    /// Reads the names of members.
+    /// Expands attribute names, and leaves `id`, `type` and `scope` as they are.
     pub(crate) fn names<'n>(
         names: impl IntoIterator<Item = &'n str>,
         context: &Context,
@@ -91,7 +87,7 @@ impl Members {
         if names.is_empty() { Err(Invalid::new(field, "must not be empty")) } else { Ok(names) }
     }
 
-    /// Whether to show a member: `id`, `type`, `scope` or an expanded attribute.
+    /// Whether to show a field: `id`, `type`, `scope` or an expanded attribute.
     fn has(&self, name: &str) -> bool {
         let among = |names: &[Box<str>]| names.iter().any(|known| &**known == name);
         match self {
@@ -102,13 +98,13 @@ impl Members {
         }
     }
 
-    /// Whether anything that the client asks for is in the entity.
+    /// Whether the entity has any of the requested fields.
     pub(crate) fn show_any_of(&self, entity: &Entity) -> bool {
         let has_own = self.has("id") || self.has("type") || self.has("scope") && !entity.scopes.is_empty();
         has_own && self.required().is_none() || entity.attributes.iter().any(|attribute| self.has(&attribute.name))
     }
 
-    /// The attributes of which an entity needs one to be listed.
+    /// An entity is only listed if it has at least one of these attributes.
     pub(crate) fn required(&self) -> Option<&[Box<str>]> {
         match self {
             Self::Attributes(names) => Some(names),
@@ -118,14 +114,13 @@ impl Members {
     }
 }
 
-/// An instance of an attribute, and what a notification tells of it.
+/// An attribute instance, with the change information that a notification adds.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Shown<'a> {
-    /// As it is, or was.
+    /// The current instance, or the last one if it was deleted.
     pub(crate) instance: &'a Instance,
-    /// What it said before.
+    /// The value before the change.
     pub(crate) previous: Option<&'a Json>,
-    /// When it was deleted.
     pub(crate) deleted_ms: Option<i64>,
 }
 
@@ -135,7 +130,7 @@ impl<'a> From<&'a Instance> for Shown<'a> {
     }
 }
 
-/// The members of a JSON object, as text.
+/// Builds the text of a JSON object.
 #[derive(Debug, Default)]
 pub(crate) struct Object {
     text: Vec<u8>,
@@ -143,19 +138,19 @@ pub(crate) struct Object {
 }
 
 impl Object {
-    /// Adds a member whose value is JSON text.
+    /// Adds a field whose value is JSON text.
     pub(crate) fn push(&mut self, name: &str, raw: &str) {
         push_member(name, raw, &mut self.text);
         self.members += 1;
     }
 
-    /// Adds a member whose value is a text.
+    /// Adds a string field.
     pub(crate) fn push_text(&mut self, name: &str, text: &str) {
         push_string_member(name, text, &mut self.text);
         self.members += 1;
     }
 
-    /// Adds a text, or an array if there are several.
+    /// Adds a string, or an array if there are several.
     fn push_texts<T: AsRef<str>>(&mut self, name: &str, texts: &[T]) {
         if let [text] = texts {
             return self.push_text(name, text.as_ref());
@@ -163,9 +158,8 @@ impl Object {
         self.push(name, &array(texts.iter().map(|text| Json::text(text.as_ref()).as_str().to_owned())));
     }
 
-    /// The object.
     pub(crate) fn finish(self) -> String {
-        let text = String::from_utf8(self.text).expect("invariant: that was text before");
+        let text = String::from_utf8(self.text).expect("invariant: the input was UTF-8");
         format!("{{{text}}}")
     }
 }
@@ -175,14 +169,13 @@ fn array(elements: impl Iterator<Item = String>) -> String {
 }
 
 impl<'a> View<'a> {
-    /// Everything, in the terms of `context`.
+    /// A renderer with default options.
     #[cfg(test)]
     pub(crate) fn new(context: &'a Context) -> Self {
         let (format, system, datasets) = (Format::default(), false, &[][..]);
         Self { context, format, system, members: &Members::All, datasets, language: None, related: None }
     }
 
-    /// An entity.
     pub(crate) fn entity(&self, entity: &Entity) -> Object {
         let mut object = self.head(entity, None);
         for attribute in &entity.attributes {
@@ -191,7 +184,7 @@ impl<'a> View<'a> {
         object
     }
 
-    /// `id`, `type`, `scope` and times of an entity.
+    /// Renders `id`, `type`, `scope` and the timestamps of an entity.
     pub(crate) fn head(&self, entity: &Entity, deleted_ms: Option<i64>) -> Object {
         let mut object = Object::default();
         if self.members.has("id") {
@@ -211,7 +204,7 @@ impl<'a> View<'a> {
         object
     }
 
-    /// Adds an attribute, if it is to be shown.
+    /// Adds an attribute to `object`, unless the projection or the dataset filter excludes it.
     pub(crate) fn add<'s>(&self, name: &str, instances: impl Iterator<Item = Shown<'s>>, object: &mut Object) {
         if !self.members.has(name) {
             return;
@@ -289,7 +282,7 @@ impl<'a> View<'a> {
         if let Some(deleted_ms) = deleted_ms.filter(|_| self.system) {
             object.push_text("deletedAt", &time::text(deleted_ms));
         }
-        // An object might be read as an attribute with a value.
+        // A bare object value could be mistaken for an attribute, so it keeps its wrapper.
         let goes_without_saying = self.format == Format::Concise && object.members == 1 && member == "value";
         if goes_without_saying && (kind == Kind::GeoProperty || !value.starts_with('{')) {
             value
@@ -298,7 +291,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The entities that a relationship leads to, if they are to be shown there.
+    /// Renders the targets of a relationship, if they are to be embedded and all of them are available.
     fn entities_of(&self, objects: &Json) -> Option<String> {
         let (related, levels) = self.related.filter(|(_, levels)| *levels > 0)?;
         let within =
@@ -309,7 +302,7 @@ impl<'a> View<'a> {
         Some(if found.len() == 1 { found.remove(0) } else { array(found.into_iter()) })
     }
 
-    /// What is said about a value.
+    /// Adds the details and sub-attributes of an instance.
     fn rest(&self, instance: &Instance, has_language: bool, object: &mut Object) {
         for (name, value) in instance.details.iter().filter(|(name, _)| !has_language || &**name != "lang") {
             if matches!(&**name, "objectType" | "entityTypeSealed") {
@@ -325,7 +318,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// A value of a kind, in the client's terms.
+    /// Renders a value, compacting vocabulary names with the client's context.
     fn value(&self, kind: Kind, value: &Json) -> String {
         match kind {
             Kind::VocabProperty => {

@@ -1,8 +1,8 @@
-//! What the mirror last saw of a managed object.
+//! Tracks which fields of a managed object changed, and when.
 //!
-//! A notification of a managed object has all its fields, also if only one changed or the gateway merely counted an
+//! A notification of a managed object has all its fields, even if only one changed or the gateway merely counted an
 //! alarm. Applying them all would replace newer values, such as a position from an event, with old ones. The fields
-//! have no times either, so the history records when each one changed.
+//! have no timestamps either, so the history records when each one changed.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ use crate::store::{Statement, Value};
 pub(super) struct History {
     /// `lastUpdated` of the last version that changed a field.
     updated_ms: i64,
-    /// By the name of the attribute.
+    /// Keyed by attribute name.
     fields: BTreeMap<Box<str>, TimedDigest>,
 }
 
@@ -35,7 +35,8 @@ impl History {
         Ok(body.and_then(|body| serde_json::from_str(&body).ok()).unwrap_or_default())
     }
 
-    /// Stores the history, unless the object has been deleted in the meantime: a trigger deletes the row with it.
+    /// The statement that stores the history. It does nothing if the object has been deleted in the meantime, since a
+    /// trigger deletes the history with the object.
     pub(super) fn statement(&self, object: i64) -> Statement {
         let body = serde_json::to_string(self).expect("invariant: a history serializes");
         Statement {

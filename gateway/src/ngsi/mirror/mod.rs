@@ -1,4 +1,5 @@
-//! What devices report over the gateway's other APIs, as entities: a durable consumer of everything, whose endpoint are the entities.
+//! Mirrors devices as entities. The mirror is a durable push consumer of all messages from the gateway's other APIs,
+//! and its transport writes to the entity store.
 
 mod history;
 mod reports;
@@ -24,18 +25,18 @@ use crate::line::backlog::TopicKey;
 use crate::line::push::endpoint::Endpoint;
 use crate::line::push::lane::{Failure, FailureKind, Lane, Notifier, Parcel, Terms};
 
-/// Its topic has the messages of all tenants.
+/// This topic receives the messages of all tenants.
 const TOPIC: &str = "ngsi-ld:mirror";
 const CONSUMER: &str = "entities";
-/// Reports that are carried out together.
+/// The number of reports applied per batch.
 const BATCH: usize = 256;
 
 type Sent = (Bytes, oneshot::Sender<Result<(), Failure>>);
 
-/// Begins to follow what devices report, if that is wanted.
+/// Starts the mirror if `ngsi.mirror` is on, and otherwise removes its consumer.
 ///
 /// # Errors
-/// When its topic cannot be had.
+/// If the consumer cannot be created or removed.
 pub(super) async fn begin(app: &Arc<App>) -> anyhow::Result<()> {
     let topic = TopicKey { tenant: DEFAULT_TENANT.into(), name: TOPIC.into(), non_persistent: false };
     let topic = Arc::new(topic);
@@ -45,7 +46,7 @@ pub(super) async fn begin(app: &Arc<App>) -> anyhow::Result<()> {
         }
         return Ok(());
     }
-    // What has changed since it was last on.
+    // Without a consumer, changes were missed while the mirror was off, so all objects must be backfilled.
     let is_new = !app.topics.wants(&topic);
     let (sender, waiting) = mpsc::unbounded_channel();
     app.pushes.begin_for(&topic, CONSUMER, Arc::new(Mirror(Arc::new(ToEntities(sender))))).await?;
@@ -77,7 +78,7 @@ impl Lane for ToEntities {
 
     fn send(&self, parcel: Parcel) -> BoxFuture<'static, Result<(), Failure>> {
         let (answer, outcome) = oneshot::channel();
-        // Nobody takes it once the gateway stops; then it comes again.
+        // The send fails once the gateway is stopping. The message is then redelivered.
         let _ = self.0.send((parcel.body, answer));
         async {
             outcome.await.unwrap_or_else(|_| Err(Failure::new(FailureKind::Unavailable, "the gateway is stopping")))
@@ -90,7 +91,7 @@ async fn run(app: Arc<App>, mut waiting: mpsc::UnboundedReceiver<Sent>, is_new: 
     match app.stopping.run_until_cancelled(fill(&app, is_new)).await {
         None => return,
         Some(Ok(())) => {}
-        Some(Err(error)) => tracing::error!(?error, "managed objects could not be made entities"),
+        Some(Err(error)) => tracing::error!(?error, "could not create entities for managed objects"),
     }
     let mut sent = Vec::new();
     while let Some(1..) = app.stopping.run_until_cancelled(waiting.recv_many(&mut sent, BATCH)).await {
@@ -111,13 +112,13 @@ async fn run(app: Arc<App>, mut waiting: mpsc::UnboundedReceiver<Sent>, is_new: 
                     Failure::new(FailureKind::Unavailable, format!("entities could not be stored: {}", error.detail()))
                 });
             }
-            // After a failure all come again, which changes nothing for those that were carried out.
+            // After a failure the messages are redelivered. That is safe, since applying a report is idempotent.
             answers.by_ref().take(part.len()).for_each(|answer| drop(answer.send(outcome.clone())));
         }
     }
 }
 
-/// Makes entities of all managed objects, or of those that have none.
+/// Creates entities for the managed objects that have none. With `include_existing`, also updates the others.
 async fn fill(app: &App, all: bool) -> Result<(), Error> {
     let sql = "SELECT id, tenant, body, updated FROM managed_object WHERE id > ? AND (? OR NOT EXISTS
                  (SELECT 1 FROM ngsi_entity WHERE tenant = managed_object.tenant AND name = ? || managed_object.id))
@@ -137,14 +138,14 @@ async fn fill(app: &App, all: bool) -> Result<(), Error> {
         count += rows.len();
         if rows.len() < BATCH {
             if count > 0 {
-                tracing::info!(count, "managed objects have become entities");
+                tracing::info!(count, "mirrored managed objects as entities");
             }
             return Ok(());
         }
     }
 }
 
-/// What the managed object of a report says of itself.
+/// Loads the managed object that `report` is about, as a report of its own.
 async fn object(app: &App, report: &Report) -> Result<Option<Report>, Error> {
     let Some(id) = report.object() else { return Ok(None) };
     let sql = "SELECT body, updated FROM managed_object WHERE id = ? AND tenant = ?";
@@ -156,7 +157,7 @@ async fn object(app: &App, report: &Report) -> Result<Option<Report>, Error> {
     }))
 }
 
-/// Carries out reports of one tenant in their order, each with notifications of its own.
+/// Applies the reports of one tenant in order. Each report causes its own notifications.
 async fn carry_out(app: &App, reports: &[Report]) -> Result<(), Error> {
     let tenant = &reports[0].tenant;
     let _held = app.entities.lock(tenant, reports.iter().map(|report| &*report.entity)).await;
@@ -179,7 +180,7 @@ async fn carry_out(app: &App, reports: &[Report]) -> Result<(), Error> {
             };
         }
         let old_history = history.clone();
-        // Whoever reports for the first time says what it is, too.
+        // If the first report is not the managed object itself, load the object to get its type and fields.
         let object = if before.is_none() && !report.is_whole() { object(app, report).await? } else { None };
         let object = object.and_then(|object| object.applied(None, &mut history, now_ms).transpose()).transpose()?;
         let old = before.as_ref().map(|stored| &*stored.entity).or(object.as_ref());

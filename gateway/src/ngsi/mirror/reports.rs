@@ -1,4 +1,4 @@
-//! What a message of a device says of the entity of its source. The table in `docs/ngsi-ld.md` tells clients of it.
+//! Maps device messages to updates of the entity of their source. `docs/ngsi-ld.md` documents the mapping.
 
 use std::sync::LazyLock;
 
@@ -16,10 +16,11 @@ use crate::ngsi::entity::{Entity, Instance, Json, Kind};
 use crate::ngsi::query::geometry;
 use crate::ngsi::visibility::MIRRORED_ID as ID;
 
-/// The type that all of them have.
+/// The type that every mirrored entity has.
 const TYPE: &str = "ManagedObject";
 const POSITION: &str = "c8y_Position";
-/// Members of managed objects that the gateway sets, or that say what else an object is.
+/// Fields of a managed object that do not become plain attributes: those that the gateway sets, and those mapped
+/// otherwise.
 const NO_ATTRIBUTES: [&str; 13] = [
     "id",
     "self",
@@ -35,7 +36,7 @@ const NO_ATTRIBUTES: [&str; 13] = [
     "additionParents",
     POSITION,
 ];
-/// Names that mean something else in an entity.
+/// Names with a special meaning in an entity.
 const TAKEN: [&str; 11] = [
     "id",
     "type",
@@ -49,7 +50,7 @@ const TAKEN: [&str; 11] = [
     "createdAt",
     "modifiedAt",
 ];
-/// Units as devices write them, and their codes (UN/ECE recommendation 20).
+/// Maps the units that devices send to their codes (UN/ECE recommendation 20).
 const UNITS: [(&str, &str); 37] = [
     ("C", "CEL"),
     ("°C", "CEL"),
@@ -90,24 +91,24 @@ const UNITS: [(&str, &str); 37] = [
     ("dB", "2N"),
 ];
 
-/// By how much clocks of devices may be fast.
+/// How far ahead a device's clock may be.
 const CLOCKS_MS: i64 = 3_600_000;
 
-/// What is said of an entity.
+/// An update of one entity, derived from a device message.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Report {
     pub(super) tenant: Tenant,
-    /// Its URI.
+    /// The URI of the entity.
     pub(super) entity: Box<str>,
     is_whole: bool,
     /// `lastUpdated` of a managed object.
     updated_ms: Option<i64>,
-    /// `None`: it is gone.
+    /// `None` if the managed object was deleted.
     says: Option<Fragment>,
 }
 
 impl Report {
-    /// Whether it comes from a managed object itself, or the entity goes.
+    /// Whether the report is a version or the deletion of the managed object itself.
     pub(super) fn is_whole(&self) -> bool {
         self.is_whole
     }
@@ -117,14 +118,14 @@ impl Report {
         self.entity.strip_prefix(ID)?.parse().ok()
     }
 
-    /// Whether [`Report::applied`] needs the object's history. Ordinary measurements do not, which saves a read.
+    /// Whether [`DeviceReport::apply`] needs the object's history. Ordinary measurements do not, which saves a read.
     pub(super) fn needs_history(&self, before: &Entity) -> bool {
         let has_no_time = |new| known(before, new).is_some_and(|known| observed_ms(known).is_none());
         let mut attributes = self.says.iter().flat_map(|says| &says.attributes);
         self.is_whole || attributes.any(has_no_time)
     }
 
-    /// The entity that follows from it. An older value never replaces a newer one.
+    /// Returns the updated entity, or `None` if it is deleted. An older value never replaces a newer one.
     pub(super) fn applied(
         &self,
         before: Option<&Entity>,
@@ -136,7 +137,7 @@ impl Report {
         if self.is_whole {
             let fields = all.attributes.iter().filter_map(|new| Some((&*new.name, value(new)?)));
             let changed = history.record_version(fields, self.updated_ms.unwrap_or(now_ms), now_ms);
-            // A value that an event has already brought keeps its `observedAt`.
+            // If an event already set the same value, keep its `observedAt`.
             let is_known = |new: &NewAttribute| {
                 before.and_then(|before| known(before, new)).is_some_and(|known| Some(&known.value) == value(new))
             };
@@ -154,7 +155,8 @@ impl Report {
     }
 }
 
-/// Whether an observation is older than the entity's value. A value from the future does not count: a clock was wrong.
+/// Whether an observation is older than the entity's value. A stored time far in the future is ignored, since it came
+/// from a wrong clock.
 fn is_older(new: &NewAttribute, entity: &Entity, history: &History, now_ms: i64) -> bool {
     let observed = |instance: &NewInstance| {
         let (_, value) = instance.details.iter().find(|(name, _)| &**name == "observedAt")?;
@@ -186,7 +188,7 @@ fn time_field(members: &Members<'_>, name: &str) -> Option<i64> {
     time::parse(&string(members.get(name)?, name).ok()?).ok()
 }
 
-/// What a stored notification says. `None`: nothing of an entity.
+/// Converts a stored notification to a report. Returns `None` if it does not affect an entity.
 pub(super) fn read(stored: &Bytes) -> Option<Report> {
     let Notification { description, action, body, .. } = Notification::of(stored);
     let mut parts = str::from_utf8(&description).ok()?.split('/').skip(1);
@@ -210,7 +212,7 @@ pub(super) fn read(stored: &Bytes) -> Option<Report> {
     }
 }
 
-/// What a managed object says of itself. A row of the database has `updated_ms` beside the body.
+/// Converts a managed object to a report. `updated_ms` is given for database rows, which store it outside the body.
 pub(super) fn of_object(tenant: &str, id: &str, body: &str, updated_ms: Option<i64>) -> Option<Report> {
     let members = members(body)?;
     let own = members.iter().filter(|member| !NO_ATTRIBUTES.contains(&&*member.name) && member.raw != "null");
@@ -224,7 +226,7 @@ fn report(tenant: &str, source: &str, kind: Option<&str>, attributes: Vec<NewAtt
     let id: Box<str> = format!("{ID}{source}").into();
     let mut types = vec![expanded(TYPE)];
     types.extend(kind.filter(|kind| !kind.is_empty() && *kind != TYPE).map(|kind| expanded(&name(kind))));
-    // Of two names that have become one, the last counts.
+    // If two names are equal after sanitizing, the last one wins.
     let mut unique: Vec<NewAttribute> = Vec::with_capacity(attributes.len());
     for attribute in attributes {
         unique.retain(|known| known.name != attribute.name);
@@ -238,7 +240,7 @@ fn members(body: &str) -> Option<Members<'_>> {
     Members::of(body, &Limits { members: usize::MAX, ..Limits::default() }).ok()
 }
 
-/// The series of a measurement: the attribute `FRAGMENT_SERIES` for each.
+/// Maps each series of a measurement to an attribute named `FRAGMENT_SERIES`.
 fn series(measurement: &Members<'_>) -> Vec<NewAttribute> {
     let mut attributes = Vec::new();
     for fragment in measurement.iter().filter(|member| member.name != "source" && member.raw.starts_with('{')) {
@@ -258,7 +260,7 @@ fn series(measurement: &Members<'_>) -> Vec<NewAttribute> {
     attributes
 }
 
-/// An event or alarm: the attribute that is called as its type, with its text.
+/// Maps an event or alarm to an attribute that is named after its type and has its text as the value.
 fn happening(members: &Members<'_>, api: &str) -> Vec<NewAttribute> {
     let text = |name: &str| members.get(name).and_then(|raw| string(raw, name).ok());
     let (Some(kind), Some(said)) = (text("type"), text("text")) else { return Vec::new() };
@@ -271,7 +273,7 @@ fn happening(members: &Members<'_>, api: &str) -> Vec<NewAttribute> {
     [happened].into_iter().chain(position(members)).collect()
 }
 
-/// Where the source is.
+/// Maps `c8y_Position` to the GeoProperty `location`.
 fn position(members: &Members<'_>) -> Option<NewAttribute> {
     let position = self::members(members.get(POSITION)?)?;
     let number = |name: &str| position.get(name).filter(|raw| json::number(raw, name).is_ok());
@@ -300,7 +302,7 @@ fn expanded(name: &str) -> Box<str> {
     CORE.expand(name).into()
 }
 
-/// The nearest name that types and attributes may have.
+/// Converts `text` to a valid name for a type or an attribute.
 fn name(text: &str) -> String {
     let belongs = |char: char| char.is_alphanumeric() || matches!(char, '_' | '-');
     let name: String = text.chars().map(|char| if belongs(char) { char } else { '_' }).collect();
@@ -390,7 +392,7 @@ mod tests {
         assert_ne!(
             measured("2026-12-01T10:00:00Z", 2).applied(wrong.as_ref(), &mut History::default(), now_ms).unwrap(),
             wrong,
-            "a wrong clock"
+            "a value from a wrong clock is replaced"
         );
         assert_eq!(
             report("managedobjects", Action::Delete, &json!({}))

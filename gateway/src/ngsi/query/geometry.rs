@@ -1,4 +1,4 @@
-//! Places: GeoJSON, and how places lie to each other.
+//! Geo-queries: GeoJSON parsing and spatial relations.
 
 use std::borrow::Cow;
 
@@ -11,24 +11,24 @@ use serde_json::{Value, json};
 use crate::base::json::Invalid;
 use crate::ngsi::entity::{Entity, Kind};
 
-/// Metres that a degree is long on the mean radius of the earth.
+/// At the mean radius of the earth.
 const DEGREE: f64 = 111_195.08;
-/// Points of a geometry at most.
+/// The limit for one geometry.
 const POINTS: usize = 10_000;
 
-/// What is asked of the places of entities.
+/// A spatial condition on entities.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct GeoQuery {
-    /// The property that says where an entity is.
+    /// The expanded name of the GeoProperty to test.
     pub(crate) property: Box<str>,
     relation: Relation,
     reference: Geometry<f64>,
 }
 
-/// How a place lies to another one.
+/// The spatial relation that `georel` names.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Relation {
-    /// At least, or at most, so many metres away.
+    /// Distances are in metres.
     Near {
         most: Option<f64>,
         least: Option<f64>,
@@ -42,7 +42,7 @@ enum Relation {
 }
 
 impl GeoQuery {
-    /// Reads `georel`, `geometry` and `coordinates`; `property` is expanded.
+    /// Parses `georel`, `geometry` and `coordinates`. `property` must be expanded.
     pub(crate) fn parse(georel: &str, kind: &str, coordinates: &Value, property: &str) -> Result<Self, Invalid> {
         let relation = Relation::parse(georel)?;
         let text = coordinates.as_str().map(serde_json::from_str::<Value>);
@@ -55,7 +55,7 @@ impl GeoQuery {
         Ok(Self { property: property.into(), relation, reference })
     }
 
-    /// Refuses the distances that the standard's grammar does not have. Stored subscriptions may still use them.
+    /// Rejects distances that the standard's grammar does not allow. Stored subscriptions may still use them.
     pub(crate) fn strict(self) -> Result<Self, Invalid> {
         match self.relation {
             Relation::Near { most: Some(_), least: Some(_) } => {
@@ -68,7 +68,7 @@ impl GeoQuery {
         }
     }
 
-    /// Whether the entity is there. One of several places is enough.
+    /// Whether any instance of the entity's GeoProperty satisfies the relation.
     pub(crate) fn selects(&self, entity: &Entity) -> bool {
         let instances = entity.attribute(&self.property).into_iter().flat_map(|attribute| &attribute.instances);
         let mut places = instances
@@ -137,7 +137,8 @@ impl Relation {
     }
 }
 
-/// The distance of two places. What is no point is measured on a plane, which is exact enough over some hundred kilometres.
+/// Uses the haversine formula for two points. Other geometries are projected onto a plane, which is accurate enough
+/// over a few hundred kilometres.
 fn metres(one: &Geometry<f64>, other: &Geometry<f64>) -> f64 {
     if let (Geometry::Point(one), Geometry::Point(other)) = (one, other) {
         return Haversine.distance(*one, *other);
@@ -149,7 +150,7 @@ fn metres(one: &Geometry<f64>, other: &Geometry<f64>) -> f64 {
     Euclidean.distance(&flat(one), &flat(other))
 }
 
-/// Reads a GeoJSON geometry.
+/// Parses a GeoJSON geometry.
 pub(crate) fn parse(value: &Value) -> Result<Geometry<f64>, Invalid> {
     let coordinates = &value["coordinates"];
     let mut left = POINTS;
@@ -179,7 +180,7 @@ fn each<T>(value: &Value, read: impl FnMut(&Value) -> Result<T, Cause>) -> Resul
     list.ok_or("the coordinates are missing, or not nested as the type requires")?.iter().map(read).collect()
 }
 
-/// A longitude and a latitude, and perhaps a height, which does not count.
+/// Parses a longitude and a latitude. An optional altitude is ignored.
 fn coord(value: &Value, left: &mut usize) -> Result<Coord<f64>, Cause> {
     const POSITION: &str = "a position is an array of two or three numbers";
     *left = left.checked_sub(1).ok_or_else(|| format!("at most {POINTS} points are allowed"))?;

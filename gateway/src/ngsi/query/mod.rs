@@ -1,4 +1,4 @@
-//! What selects entities: their types, their attributes, where they are, and the scopes that they belong to.
+//! The query languages that select entities by type, attribute value, location and scope.
 
 pub(crate) mod geometry;
 pub(crate) mod scopes;
