@@ -1,4 +1,4 @@
-//! Events, alarms, operations, and what all kinds of objects have in common (Cumulocity OpenAPI).
+//! Events, alarms, operations, and the behaviour that all object types share (Cumulocity OpenAPI).
 
 mod alarms;
 mod deletion;
@@ -25,12 +25,12 @@ fn id(object: &Value) -> &str {
     object["id"].as_str().unwrap_or_else(|| panic!("no id in {object}"))
 }
 
-/// The ids of a listed page, in its order.
+/// The ids on a page of a listing, in order.
 fn ids<'a>(page: &'a Value, name: &str) -> Vec<&'a str> {
     page[name].as_array().unwrap_or_else(|| panic!("no {name} in {page}")).iter().map(id).collect()
 }
 
-/// Description without the tenant, action and body of the next notification, acknowledged.
+/// Receives and acknowledges the next notification. Returns its description (without the tenant), action and body.
 async fn told(consumer: &mut Consumer) -> (String, String, Value) {
     let frame = consumer.receive().await;
     let description = frame.description.strip_prefix("/edge/").unwrap().to_owned();
@@ -42,7 +42,7 @@ fn assert_told(told: &(String, String, Value), api: &str, source: &str, action: 
     assert_eq!((&*told.0, &*told.1), (&*format!("{api}/{source}"), action), "{}", told.2);
 }
 
-/// A gateway, one device, and a consumer of some of its APIs.
+/// Starts a gateway with one device and a consumer of the device's `apis`.
 async fn listening(apis: &[&str]) -> (Gateway, String, Consumer) {
     let gateway = Gateway::start().await;
     let device = gateway.device("pump").await;
@@ -83,7 +83,7 @@ async fn an_event_is_made_read_changed_and_deleted() {
     for fixed in ["type", "time", "creationTime", "lastUpdated"] {
         gateway.put(&path, &json!({fixed: made[fixed]})).await.error(422, &format!("{fixed}: cannot be changed"));
     }
-    // What was read comes back: only `lastUpdated` is new.
+    // Sending back unchanged or null fields changes only `lastUpdated`.
     let read = json!({"id": id(&made), "self": made["self"], "source": made["source"], "text": null, "type": null});
     let mut touched = gateway.put(&path, &read).await.expect(200).json();
     assert!(touched["lastUpdated"].as_str() >= changed["lastUpdated"].as_str());
@@ -94,7 +94,7 @@ async fn an_event_is_made_read_changed_and_deleted() {
     gateway.delete(&path).await.expect(204);
     let deleted = told(&mut consumer).await;
     assert_told(&deleted, "events", &device, "DELETE");
-    assert_eq!(deleted.2, json!({"id": id(&made)}), "what was refused was not told");
+    assert_eq!(deleted.2, json!({"id": id(&made)}), "rejected updates send no notification");
     for call in [gateway.get(&path), gateway.put(&path, &json!({"text": "x"})), gateway.delete(&path)] {
         let refused = call.await;
         assert_eq!(refused.json()["error"], "event/Not Found");
@@ -228,7 +228,7 @@ async fn an_operation_goes_its_way() {
     refused.error(404, "Finding device data from database failed : No operation for gid '1'!");
     gateway.delete(&format!("{OPERATIONS}?deviceId={device}&status=FAILED")).await.expect(204);
     gateway.get(&path).await.error(404, "");
-    assert_eq!(consumer.rest().await, [], "a collection that goes is not told of");
+    assert_eq!(consumer.rest().await, [], "a bulk delete sends no notification");
 }
 
 #[tokio::test]
@@ -303,7 +303,8 @@ async fn lists_have_the_documented_filters_and_order() {
     }
 }
 
-// Cumulocity OpenAPI, "Processing mode". On the platform subscriptions hear of objects in every mode, and answers are the same.
+// Cumulocity OpenAPI, "Processing mode". On the platform, subscriptions are notified in every mode, and the responses
+// are the same.
 #[tokio::test]
 async fn each_processing_mode_does_what_it_says() {
     let (gateway, device, mut consumer) =
@@ -324,7 +325,7 @@ async fn each_processing_mode_does_what_it_says() {
             assert!(answer.header("location").unwrap().ends_with(&format!("{path}/{}", id(&made))));
             let found = gateway.get(&format!("{path}/{}", id(&made))).await.status;
             assert_eq!(found, if stored { 200 } else { 404 }, "{path} {mode}");
-            // A second alarm is another occurrence of the first, and changes no number of the device.
+            // Only the first stored alarm changes the device's alarm counts; the second is de-duplicated.
             if *path == ALARMS && mode == "PERSISTENT" {
                 assert_told(&told(&mut consumer).await, "managedobjects", &device, "UPDATE");
             }
@@ -362,8 +363,9 @@ async fn each_processing_mode_does_what_it_says() {
     assert_eq!((last.get("a"), &last["b"], last.get("c"), &last["d"]), (None, &json!(1), None, &json!(1)));
 }
 
-// go-c8y-cli's documentation warns of it: with `*` an alarm comes under both of its names, and each has to be acknowledged
-// (Notifications 2.0, "Notification message header and content": clients "must accept and acknowledge every message").
+// As go-c8y-cli's documentation warns, with `*` an alarm is delivered under both of its API names, and each copy must
+// be acknowledged (Notifications 2.0, "Notification message header and content": clients "must accept and acknowledge
+// every message").
 #[tokio::test]
 async fn a_wildcard_tells_alarms_and_events_twice() {
     let gateway = Gateway::start().await;
@@ -384,7 +386,8 @@ async fn a_wildcard_tells_alarms_and_events_twice() {
     assert_eq!(again.receive().await.description, format!("/edge/alarmsWithChildren/{device}"));
 }
 
-// c8y_api and pyc8y split a frame by `splitlines`: what Python takes for the end of a line must not break the body.
+// c8y_api and pyc8y split a frame with `splitlines`, so the body must contain nothing that Python treats as a line
+// break.
 #[tokio::test]
 async fn a_text_with_all_kinds_of_line_ends_comes_through() {
     let (gateway, device, mut consumer) = listening(&["events", "alarms", "operations"]).await;
@@ -407,7 +410,7 @@ async fn a_text_with_all_kinds_of_line_ends_comes_through() {
     }
 }
 
-// Cumulocity OpenAPI: without `Accept` there is no body, for every API and method that has one.
+// Cumulocity OpenAPI: a POST or PUT without an `Accept` header gets no response body, in every API.
 #[tokio::test]
 async fn without_accept_there_is_no_body() {
     let gateway = Gateway::start().await;
@@ -424,7 +427,7 @@ async fn without_accept_there_is_no_body() {
         let bare = gateway.call("POST", path).header("Accept", "").json(&new).await.expect(201);
         assert!(bare.body.is_empty(), "POST {path}: {}", bare.text());
         let one = bare.header("location").unwrap().strip_prefix(&format!("http://{}", gateway.addr)).unwrap();
-        // Clients read the id from it.
+        // Clients read the id from the `Location` header.
         let made = gateway.get(one).await.expect(200).json();
         assert_eq!(one, format!("{path}/{}", id(&made)));
         if !patch.is_null() {
@@ -470,7 +473,7 @@ async fn roles_and_tenants_keep_objects_apart() {
     }
 }
 
-// `store.max_bytes`: 507, and room again when something is deleted.
+// At `store.max_bytes` writes fail with 507. Deleting objects frees space.
 #[tokio::test]
 async fn a_full_store_takes_no_events() {
     let gateway = Gateway::with("[store]\nmax_bytes = 1048576").await;

@@ -1,5 +1,5 @@
-//! The OpenAPI document, held against the gateway that serves it. What the router knows of paths is compared beside the code;
-//! schemathesis, in the tests with peers, looks for what fits neither.
+//! Checks the OpenAPI document against the gateway that serves it. A unit test compares its paths with the router's,
+//! and the schemathesis test in `peers` looks for other mismatches.
 
 use std::collections::BTreeSet;
 
@@ -10,19 +10,19 @@ use crate::harness::{Answer, Call, Gateway, PASSWORD, measurement};
 /// One operation of the document.
 struct Operation {
     method: String,
-    /// Its path; every parameter is 999.
+    /// The path, with a placeholder such as 999 for each parameter.
     path: String,
-    /// The operation itself, with the parameters of its path.
+    /// The operation object, including the parameters that it inherits from its path.
     value: Value,
 }
 
-/// What a reference in the document points to; anything else is itself.
+/// Resolves a `$ref`. Any other value is returned unchanged.
 fn followed<'d>(document: &'d Value, value: &'d Value) -> &'d Value {
     let Some(reference) = value.get("$ref") else { return value };
     document.pointer(reference.as_str().unwrap().strip_prefix('#').unwrap()).unwrap()
 }
 
-/// Every operation, with its parameters in place of the references to them.
+/// All operations, with parameter references resolved.
 fn operations(document: &Value) -> Vec<Operation> {
     let mut operations = Vec::new();
     for (path, item) in document["paths"].as_object().unwrap() {
@@ -31,7 +31,7 @@ fn operations(document: &Value) -> Vec<Operation> {
         let path = path.split('/').map(|segment| match segment {
             "{id}" if is_uri => "urn:a:999",
             "{name}" | "{type}" if is_uri => "a999",
-            // Nobody may manage the users of another tenant.
+            // No user may manage the users of another tenant.
             "{tenant}" => "edge",
             _ if segment.starts_with('{') => "999",
             _ => segment,
@@ -58,28 +58,28 @@ impl Operation {
         self.value["responses"].get(status.to_string()).is_some()
     }
 
-    /// The roles that let a user in; `None` for what takes no Basic credentials.
+    /// The roles that grant access, or `None` if the operation does not accept Basic credentials.
     fn roles(&self) -> Option<Vec<&str>> {
         let basic: Vec<_> = self.value["security"].as_array()?.iter().filter_map(|way| way.get("basic")).collect();
         let roles = basic.iter().flat_map(|roles| roles.as_array().unwrap()).map(|role| role.as_str().unwrap());
         (!basic.is_empty()).then(|| roles.collect())
     }
 
-    /// A request with `query`, and with a body that is none where there has to be one.
+    /// Builds a request with `query`. If the operation needs a body, `[]` is sent as a placeholder.
     fn call(&self, gateway: &Gateway, query: &str) -> Call {
-        // What changes all that it selects asks for a device or a time.
+        // Bulk updates and deletes require a source or a time range.
         let select = if self.has("revert") { "dateFrom=1970-01-01&" } else { "" };
         let call = gateway.call(&self.method, &format!("{}?{select}{query}", self.path));
         let call = call.header("Accept", "application/json");
         if self.value.get("requestBody").is_some() { call.body(self.media_type(), "[]") } else { call }
     }
 
-    /// That of the body.
+    /// The media type of the request body.
     fn media_type(&self) -> &str {
         self.value["requestBody"]["content"].as_object().unwrap().keys().next().unwrap()
     }
 
-    /// The answer has to be a documented one. Errors have the one form, but for those of the text endpoints.
+    /// Asserts that the response status is documented and, for an error, that its code is too. Returns the status.
     #[track_caller]
     fn check(&self, document: &Value, answer: Answer) -> u16 {
         let status = answer.status;
@@ -172,7 +172,7 @@ async fn documented_errors_come_where_they_are_documented() {
     };
     for operation in operations(&document).iter().filter(|operation| operation.roles().is_some()) {
         if operation.value.get("requestBody").is_some() {
-            // Parameters are looked at before the body.
+            // Parameters are validated before the body.
             let query = if operation.has("name") { "name=x" } else { "" };
             let call = operation.call(&gateway, query).body(operation.media_type(), large.clone());
             expect(operation, call, 413).await;
@@ -196,7 +196,7 @@ async fn documented_errors_come_where_they_are_documented() {
     assert!(provoked > 100, "{provoked}");
 }
 
-// The document has one form for ids.
+// The document has a single schema for ids.
 #[tokio::test]
 async fn ids_in_bodies_are_read_as_the_document_says() {
     let gateway = Gateway::start().await;

@@ -1,4 +1,4 @@
-//! What operators look at: metrics, health, the log.
+//! Metrics, health checks, the log and `tidegate status`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::harness::{Gateway, PASSWORD, Setup, component, eventually, forwarded, measurement, typed};
 use crate::registry::upload;
 
-/// What the output or the reference says of a metric.
+/// A metric family, as described by `/metrics` or by docs/metrics.md.
 #[derive(Debug, PartialEq, Eq)]
 struct Family {
     kind: String,
@@ -20,7 +20,7 @@ fn reference() -> String {
     std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/metrics.md")).unwrap()
 }
 
-/// The families of the tables.
+/// The metric families listed in the tables of docs/metrics.md.
 fn documented() -> BTreeMap<String, Family> {
     let mut families = BTreeMap::new();
     for row in reference().lines().filter(|line| line.starts_with("| `")) {
@@ -29,19 +29,19 @@ fn documented() -> BTreeMap<String, Family> {
         assert!(!unit.is_empty() && text.ends_with('.') && !alarm.is_empty(), "{row}");
         let labels = labels.split(", ").filter(|label| *label != "–").map(str::to_owned).collect();
         let family = Family { kind: kind.to_owned(), labels, text: text.to_owned() };
-        assert!(families.insert(name.trim_matches('`').to_owned(), family).is_none(), "twice: {name}");
+        assert!(families.insert(name.trim_matches('`').to_owned(), family).is_none(), "documented twice: {name}");
     }
     families
 }
 
-/// Name, labels and value of a line.
+/// Parses a sample line into its name, labels and value.
 fn sample(line: &str) -> (&str, BTreeMap<String, String>, f64) {
     let (series, value) = line.rsplit_once(' ').unwrap();
     let (name, labels) = series.split_once('{').unwrap_or((series, "}"));
     let mut rest = labels.strip_suffix('}').unwrap_or_else(|| panic!("{line}"));
     let mut found = BTreeMap::new();
     while let Some((label, value)) = rest.split_once("=\"") {
-        // A quote that no backslash stands before ends the value.
+        // The value ends at the first unescaped quote.
         let mut escaped = false;
         let end = value.find(|c| {
             let ends = c == '"' && !escaped;
@@ -55,7 +55,7 @@ fn sample(line: &str) -> (&str, BTreeMap<String, String>, f64) {
     (name, found, value.parse().unwrap())
 }
 
-/// The families of the output.
+/// Parses the metric families in a `/metrics` response.
 fn shown(output: &str) -> BTreeMap<String, Family> {
     let mut families: BTreeMap<String, Family> = BTreeMap::new();
     let mut texts = BTreeMap::new();
@@ -67,7 +67,7 @@ fn shown(output: &str) -> BTreeMap<String, Family> {
             let (name, kind) = kind.split_once(' ').unwrap();
             let text = texts.remove(name).unwrap_or_default();
             let family = Family { kind: kind.to_owned(), labels: BTreeSet::new(), text };
-            assert!(families.insert(name.to_owned(), family).is_none(), "twice: {name}");
+            assert!(families.insert(name.to_owned(), family).is_none(), "exported twice: {name}");
         } else {
             let (name, labels, _) = sample(line);
             let histogram = ["_bucket", "_sum", "_count"].into_iter().find_map(|end| name.strip_suffix(end));
@@ -79,7 +79,7 @@ fn shown(output: &str) -> BTreeMap<String, Family> {
     families
 }
 
-/// A gateway at which everything has happened that can be counted without harm.
+/// Starts a gateway and sends three measurements to a consumer, which acknowledges one. Also returns the device id.
 async fn busy(setup: Setup) -> (Gateway, String) {
     let gateway = setup.start().await;
     let device = gateway.device("pump").await;
@@ -104,7 +104,7 @@ async fn the_reference_lists_exactly_the_metrics() {
     gateway.subscribe(&subscription).await;
     gateway.put("/tidegate/v1/streams/weather", &json!({})).await.expect(201);
     let documented = documented();
-    let shown = eventually("retention has looked once", async || {
+    let shown = eventually("retention has run once", async || {
         let shown = shown(&gateway.get("/metrics").await.expect(200).text());
         shown.contains_key("tidegate_objects_deleted_total").then_some(shown)
     })
@@ -116,7 +116,7 @@ async fn the_reference_lists_exactly_the_metrics() {
     assert!(more.is_empty(), "not documented: {more:?}");
 }
 
-// The rules, and whatever else the reference says.
+// Covers the alert rules and the prose of docs/metrics.md.
 #[test]
 fn the_reference_names_no_other_metrics() {
     let documented = documented();
@@ -141,7 +141,7 @@ async fn metrics_count_what_has_happened() {
     assert_eq!(gateway.metric("tidegate_messages_acknowledged_total").await, 1.0);
     assert_eq!(gateway.metric("tidegate_plugin_messages_total").await, 3.0);
     assert!(gateway.metric("tidegate_commit_seconds_sum").await > 0.0);
-    assert_eq!(gateway.metric("tidegate_topic_messages").await, 2.0, "what is not acknowledged");
+    assert_eq!(gateway.metric("tidegate_topic_messages").await, 2.0, "two messages are unacknowledged");
     assert_eq!(gateway.metric("tidegate_consumer_lag_messages").await, 2.0);
     assert_eq!(gateway.metric("tidegate_consumer_acknowledged_total").await, 1.0);
     assert_eq!(gateway.metric("tidegate_topic_bytes").await, gateway.metric("tidegate_backlog_bytes").await);
@@ -170,7 +170,7 @@ async fn metrics_count_what_has_happened() {
     assert_eq!(counted("tidegate_http_responses_total", "class", "1xx").await, 1.0, "one upgrade");
     assert_eq!(counted("tidegate_connections", "kind", "websocket").await, 0.0);
     let mut consumer = gateway.reconnect("Sub1", "subA").await;
-    eventually("it is counted", async || {
+    eventually("the WebSocket connection is counted", async || {
         (counted("tidegate_connections", "kind", "websocket").await == 1.0).then_some(())
     })
     .await;
@@ -178,11 +178,11 @@ async fn metrics_count_what_has_happened() {
     consumer.take(2).await;
     assert_eq!(gateway.metric("tidegate_messages_redelivered_total").await, 2.0);
     consumer.close().await;
-    eventually("it is gone", async || {
+    eventually("the WebSocket connection is no longer counted", async || {
         (counted("tidegate_connections", "kind", "websocket").await == 0.0).then_some(())
     })
     .await;
-    assert!(counted("tidegate_connections", "kind", "http").await >= 1.0, "the scrape's own");
+    assert!(counted("tidegate_connections", "kind", "http").await >= 1.0, "the scrape's own connection is counted");
     assert_eq!(gateway.metric("tidegate_consumer_clients").await, 0.0);
     let mut large = measurement(&device, "t", 4);
     large["c8y_Text"] = json!("x".repeat(5_000));
@@ -190,7 +190,8 @@ async fn metrics_count_what_has_happened() {
     assert_eq!(counted("tidegate_requests_refused_total", "reason", "frame").await, 1.0);
 }
 
-// `metrics.topics`, `metrics.consumers`: the sums tell of the others. What is unsubscribed leaves nothing behind.
+// `metrics.topics` and `metrics.consumers` limit the number of series, and the totals still include those left out.
+// Unsubscribing removes the series.
 #[tokio::test]
 async fn series_of_topics_and_consumers_are_bounded_and_vanish_with_them() {
     let (gateway, device) = busy(Gateway::setup().config("[metrics]\ntopics = 1\nconsumers = 2")).await;
@@ -204,7 +205,7 @@ async fn series_of_topics_and_consumers_are_bounded_and_vanish_with_them() {
     let text = gateway.get("/metrics").await.expect(200).text();
     let of = |name: &str| text.lines().filter(|line| line.starts_with(&format!("{name}{{"))).collect::<Vec<_>>();
     assert_eq!((of("tidegate_topic_messages").len(), of("tidegate_consumer_clients").len()), (1, 2), "{text}");
-    assert!(of("tidegate_topic_messages")[0].contains("topic=\"Sub1\""), "the largest: {text}");
+    assert!(of("tidegate_topic_messages")[0].contains("topic=\"Sub1\""), "the largest topic is exported: {text}");
     assert_eq!(gateway.metric("tidegate_backlog_messages").await, 42.0);
     assert_eq!(gateway.metric("tidegate_topics_left_out").await, 1.0);
     assert_eq!(gateway.metric("tidegate_consumers_left_out").await, 1.0);
@@ -255,7 +256,7 @@ async fn a_gateway_whose_store_is_full_is_not_ready_until_it_has_room() {
     gateway.get("/health/ready").anonymous().await.expect(200);
 }
 
-/// The lines of the log, which is JSON.
+/// Parses the lines of a log in JSON format.
 fn lines(gateway: &Gateway) -> Vec<Value> {
     gateway.stderr().lines().map(|line| serde_json::from_str(line).unwrap_or_else(|_| panic!("{line}"))).collect()
 }
@@ -268,9 +269,9 @@ async fn the_log_says_in_fields_who_came_and_why_they_went() {
             lines.filter(|fields| fields["message"] == event && fields["consumer"] == consumer).collect::<Vec<_>>()
         };
         let some = async || Some(told("consumer connected")).filter(|lines| !lines.is_empty());
-        let came = eventually("the line", some).await;
+        let came = eventually("the connect is logged", some).await;
         assert_eq!((came.len(), &came[0]["tenant"], &came[0]["topic"]), (1, &json!("edge"), &json!("Sub1")));
-        let went = eventually("the line", async || told("consumer disconnected").pop()).await;
+        let went = eventually("the disconnect is logged", async || told("consumer disconnected").pop()).await;
         assert!(went["reason"].as_str().unwrap().contains(reason), "{went}");
     };
     let (mut gateway, _) = busy(Gateway::setup().config("[log]\nformat = 'json'")).await;
@@ -300,7 +301,7 @@ async fn the_log_warns_of_what_a_power_cut_would_take() {
     }
 }
 
-// Passwords, tokens and bodies stay out of the log even where it says everything that the gateway itself can say.
+// Passwords, tokens and bodies stay out of the log, even at the gateway's most verbose level.
 #[tokio::test]
 async fn the_log_holds_no_secrets_and_no_line_for_each_message() {
     const SECRETS: [&str; 3] = ["S3cret-In-A-Body", "S3cret-Wrong-Password", "S3cret-New-Password"];
@@ -314,7 +315,7 @@ async fn the_log_holds_no_secrets_and_no_line_for_each_message() {
         gateway.post_measurement(&body).await.expect(201);
         gateway.get("/platform").anonymous().await.expect(401);
     }
-    // Few enough not to be slowed down.
+    // Few enough failures to avoid login throttling.
     for _ in 0..5 {
         gateway.get("/platform").user("edge/admin", SECRETS[1]).await.expect(401);
         assert_eq!(gateway.consumer_with(&format!("{token}x")).await.err(), Some(401));

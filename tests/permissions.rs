@@ -1,4 +1,4 @@
-//! Who may call what. Every operation of the OpenAPI document needs an entry in [`TABLE`], and is tried with each role
+//! Access control. Every operation of the OpenAPI document needs an entry in [`TABLE`], and is tried with each role
 //! alone, with no role, as the administrator of another tenant, and without a login.
 //!
 //! A route cannot be served without being in the document: a unit test in `operate/openapi.rs` compares the document
@@ -32,7 +32,7 @@ enum Access {
 const STATISTICS: Access = Roles("TENANT_STATISTICS_READ TIDEGATE_METRICS_READ TIDEGATE_OPERATOR");
 const PLUGIN_READERS: Access = Roles("TIDEGATE_PLUGIN_ADMIN NOTIFICATION_2_ADMIN");
 
-/// Methods, path, and who may call them for an object that belongs to somebody else.
+/// Methods, path, and the access required for an object that the caller does not own.
 const TABLE: &[(&str, &str, Access)] = &[
     ("GET", "/alarm", AnyUser),
     ("GET", "/alarm/alarms", Roles("ALARM_READ")),
@@ -245,7 +245,7 @@ async fn all_roles(gateway: &Gateway, user: &str) -> Vec<String> {
     answer["roles"].as_array().unwrap().iter().map(|role| role["id"].as_str().unwrap().to_owned()).collect()
 }
 
-/// `template` with values for its parameters. They name nothing that exists, so allowed requests destroy nothing.
+/// Fills in the parameters of `template`. The values name nothing that exists, so allowed requests destroy nothing.
 fn fill(template: &str) -> String {
     let segments = template.split('/').map(|segment| match segment {
         "{tenant}" => "edge",
@@ -257,8 +257,8 @@ fn fill(template: &str) -> String {
     segments.collect::<Vec<_>>().join("/")
 }
 
-/// A request for an operation. Owners need no role, so some operations first look for the device that is meant; these
-/// get `device`.
+/// Builds a request for an operation. Owners need no role, so some operations look up the device before checking roles.
+/// Those requests refer to `device`.
 fn request(gateway: &Gateway, method: &str, template: &str, device: &str) -> Call {
     let path = match (method, template) {
         ("GET", "/identity/externalIds/{type}/{externalId}") => "/identity/externalIds/serial/pump".to_owned(),
@@ -385,7 +385,7 @@ fn routes_are_added_only_through_the_route_tables() {
         }
         let text = fs::read_to_string(&path).unwrap_or_default();
         let count: usize = ADDS_ROUTES.iter().map(|call| text.matches(call).count()).sum();
-        // The engine has routes of another kind, and no HTTP server.
+        // The engine's routes are unrelated to HTTP.
         if count > 0 && !path.starts_with(root.join("line")) {
             found.insert(path.strip_prefix(&root).unwrap().to_str().unwrap().to_owned(), count);
         }

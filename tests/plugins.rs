@@ -1,4 +1,5 @@
-//! Guests that misbehave: "messages of other subscriptions go on, the fault is logged and counted, memory stays flat".
+//! Faulty plugins: other subscriptions keep receiving messages, faults are logged and counted, and memory use stays
+//! flat.
 
 mod numbers;
 
@@ -10,7 +11,8 @@ use serde_json::{Value, json};
 
 use crate::harness::{Consumer, Gateway, forwarded, measurement, typed, value_of};
 
-/// A gateway whose `plugin` is the faulty guest of that name; `more` follows in the part `plugins` of its configuration.
+/// Starts a gateway whose built-in `plugin` is replaced by the faulty component `guest`. `extra_config` is appended to
+/// the `[plugins]` section.
 pub(crate) async fn faulty(plugin: &str, guest: &str, more: &str) -> (Gateway, tempfile::TempDir) {
     let components = Path::new(env!("CARGO_MANIFEST_DIR")).join("gateway/components");
     let directory = tempfile::tempdir().unwrap();
@@ -19,13 +21,13 @@ pub(crate) async fn faulty(plugin: &str, guest: &str, more: &str) -> (Gateway, t
         fs::copy(components.join(format!("{name}.wasm")), place(name)).unwrap();
     }
     fs::copy(components.join("faulty").join(format!("{guest}.wasm")), place(plugin)).unwrap();
-    // Who fails often is asked no more, which has scenes of its own.
+    // Disable quarantine, which has its own tests, unless the caller configures it.
     let patience = if more.contains("quarantine_faults") { "" } else { "quarantine_faults = 1000000" };
     let config = format!("[plugins]\nbuiltin_dir = '{}'\n{patience}\n{more}", directory.path().display());
     (Gateway::with(&config).await, directory)
 }
 
-/// A device whose measurements go to `Needs`, past the faulty plugin, and one whose measurements go to `Plain`.
+/// Two devices: one is forwarded to the topic `Needs` through the faulty plugin, the other to `Plain` without a plugin.
 struct Scene {
     gateway: Gateway,
     _components: tempfile::TempDir,
@@ -44,7 +46,7 @@ impl Scene {
             "type-filter" => subscription = typed("Needs", &needs, "'t'"),
             _ => subscription["fragmentsToCopy"] = json!(["c8y_Reading"]),
         }
-        // So that the plugin is asked each time; `hold` has scenes of its own.
+        // Drop on fault, so that the plugin is called for every message. `hold` has its own tests.
         subscription["tidegate"] = json!({"onFault": "drop"});
         gateway.subscribe(&subscription).await;
         gateway.subscribe(&forwarded("Plain", &plain)).await;
@@ -60,7 +62,7 @@ impl Scene {
     }
 }
 
-/// Posts what the faulty plugin has to see, `count` times beside as many that it has not.
+/// Posts `count` measurements that go through the faulty plugin, interleaved with as many that do not.
 async fn misbehaves(plugin: &str, guest: &str, count: u64) {
     let mut scene = Scene::new(plugin, guest, "").await;
     let faults_before = scene.gateway.metric("tidegate_plugin_faults_total").await;
@@ -69,24 +71,31 @@ async fn misbehaves(plugin: &str, guest: &str, count: u64) {
     for value in 0..count {
         scene.gateway.measure(&scene.needs, "t", value).await;
         scene.gateway.measure(&scene.plain, "t", value).await;
-        assert_eq!(value_of(&scene.others.receive().await.json()), value, "{guest}: others go on");
+        assert_eq!(
+            value_of(&scene.others.receive().await.json()),
+            value,
+            "{guest}: other subscriptions are unaffected"
+        );
         if value == count / 4 {
             rss_after_warm_up = scene.gateway.rss_kib();
         }
     }
     assert_eq!(scene.stored(&scene.needs).await, usize::try_from(count).unwrap(), "{guest}: the objects are stored");
-    assert!(scene.gateway.metric("tidegate_plugin_faults_total").await >= count as f64, "{guest}: every fault counts");
+    assert!(
+        scene.gateway.metric("tidegate_plugin_faults_total").await >= count as f64,
+        "{guest}: every fault is counted"
+    );
     let log = scene.gateway.stderr();
-    assert!(log.contains("plugin") && log.contains(plugin), "{guest}: the log says which\n{log}");
+    assert!(log.contains("plugin") && log.contains(plugin), "{guest}: the log names the plugin\n{log}");
     let grown = scene.gateway.rss_kib().saturating_sub(rss_after_warm_up);
     assert!(grown < 24 * 1024, "{guest}: {grown} KiB more after {count} faults");
 
-    // The place of the consumer is unharmed: when the plugin is well again, messages come.
+    // The consumer is intact: once the subscription no longer uses the plugin, messages arrive.
     let path = format!("/notification2/subscriptions?source={}", scene.needs);
     scene.gateway.delete(&path).await.expect(204);
     scene.gateway.subscribe(&forwarded("Needs", &scene.needs)).await;
     scene.gateway.measure(&scene.needs, "t", 4711).await;
-    assert_eq!(value_of(&scene.needing.receive().await.json()), 4711, "{guest}: the first that came");
+    assert_eq!(value_of(&scene.needing.receive().await.json()), 4711, "{guest}: no earlier message was delivered");
 }
 
 #[tokio::test]
@@ -109,7 +118,7 @@ async fn an_answer_of_64_mib() {
     misbehaves("fragments-to-copy", "huge", 300).await;
 }
 
-/// What the interpreter is forced by.
+/// The setting that selects the Pulley interpreter.
 const PULLEY: &str = "engine = 'pulley'\n";
 
 #[tokio::test]
@@ -136,19 +145,20 @@ async fn the_interpreter_bears_traps() {
     traps_on_every_third("type-filter", "trap-third", PULLEY).await;
 }
 
-/// Posts one by one. The gateway tries a message that met a trap once more on a new instance, where it is the first.
+/// Posts messages one by one. After a trap the gateway retries the message once on a new instance, where it is the
+/// first call and so succeeds.
 async fn traps_on_every_third(plugin: &str, guest: &str, more: &str) {
     const COUNT: u64 = 60;
     let mut scene = Scene::new(plugin, guest, more).await;
     for value in 0..COUNT {
-        // Another type each time: a filter is not asked again about what it has been asked.
+        // Use a new type each time, because filter verdicts are cached.
         scene.gateway.measure(&scene.needs, &format!("t{value}"), value).await;
     }
     for value in 0..COUNT {
-        assert_eq!(value_of(&scene.needing.receive().await.json()), value, "every one, in order");
+        assert_eq!(value_of(&scene.needing.receive().await.json()), value, "every message is delivered, in order");
     }
-    assert!(scene.gateway.metric("tidegate_plugin_faults_total").await >= 20.0, "every trap counts");
-    assert!(scene.gateway.stderr().contains(plugin), "the log says which:\n{}", scene.gateway.stderr());
+    assert!(scene.gateway.metric("tidegate_plugin_faults_total").await >= 20.0, "every trap is counted");
+    assert!(scene.gateway.stderr().contains(plugin), "the log names the plugin:\n{}", scene.gateway.stderr());
 }
 
 #[tokio::test]
@@ -173,7 +183,7 @@ async fn a_bulk_request_with_one_fault_is_taken_all_the_same() {
     }
 }
 
-// Whoever can write compiled code runs as the gateway.
+// Anyone who can write to the cache of compiled code can run code as the gateway.
 #[tokio::test]
 async fn a_folder_that_others_may_write_to_is_told_and_no_code_is_loaded_from_it() {
     let mut gateway = Gateway::start().await;

@@ -50,7 +50,7 @@ fn plan(mut dice: Dice) -> Vec<Job> {
     let total = env::var("POWER_CUT_COUNT").map_or(DEFAULT_CUTS, |count| count.parse().expect("POWER_CUT_COUNT"));
     let prefix = env::var("POWER_CUT_SCENARIO").unwrap_or_default();
     let selected: Vec<_> = SCENARIOS.iter().filter(|scenario| scenario.name.starts_with(&prefix)).collect();
-    assert!(!selected.is_empty(), "POWER_CUT_SCENARIO is none of {:?}", SCENARIOS.each_ref().map(|it| it.name));
+    assert!(!selected.is_empty(), "POWER_CUT_SCENARIO matches none of {:?}", SCENARIOS.each_ref().map(|it| it.name));
     let share = |total: usize, parts: usize, index: usize| (total + index) / parts;
     let mut jobs = vec![Job { scenario: &CONTROL, cuts: 1, dice: dice.split() }];
     for (index, scenario) in selected.iter().enumerate() {
@@ -86,7 +86,7 @@ impl Totals {
 #[derive(Default)]
 struct Summary {
     scenarios: BTreeMap<&'static str, Totals>,
-    /// Without the control.
+    /// Excludes the control scenario.
     total: Totals,
 }
 

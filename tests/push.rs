@@ -1,4 +1,4 @@
-//! Push consumers: messages of a topic as POSTs to an endpoint (`docs/push.md`).
+//! Push consumers, which POST the messages of a topic to an HTTP endpoint (`docs/push.md`).
 
 mod brokers;
 mod consumers;
@@ -11,17 +11,17 @@ use sqlx::SqliteConnection;
 
 use crate::harness::{Answer, Authority, Endpoint, Gateway, PASSWORD, Pushed, Reply, eventually, forwarded, value_of};
 
-/// How long is watched what must not come.
+/// How long to wait when checking that nothing arrives.
 const SILENCE: Duration = Duration::from_millis(500);
 
 const PATH: &str = "/tidegate/v1/consumers";
 
-/// Quick to try again, and allowed to reach the endpoints of these scenes.
+/// Settings that retry quickly and allow the test endpoints, followed by `extra_config`.
 fn settings(more: &str) -> String {
     format!("[push]\nallowed_networks = '127.0.0.1'\nretry_seconds = 1\n{more}")
 }
 
-/// A gateway that may push to 127.0.0.1, with a device whose measurements go to the topic `Sub1`.
+/// Starts a gateway that may push to 127.0.0.1, with a device whose measurements are forwarded to the topic `Sub1`.
 async fn line(more: &str) -> (Gateway, String) {
     let gateway = Gateway::with(&settings(more)).await;
     let device = gateway.device("pump").await;
@@ -33,7 +33,7 @@ fn wanted(subscriber: &str, uri: &str) -> Value {
     json!({"subscription": "Sub1", "subscriber": subscriber, "push": {"uri": uri}})
 }
 
-/// Makes a push consumer of `Sub1`; returns the path where it is found.
+/// Creates a push consumer of `Sub1` and returns its path.
 async fn push(gateway: &Gateway, subscriber: &str, uri: &str) -> String {
     let made = gateway.post(PATH, &wanted(subscriber, uri)).await.expect(201).json();
     format!("{PATH}/{}", made["id"].as_str().unwrap())
@@ -49,16 +49,16 @@ fn values(pushed: &[Pushed]) -> Vec<u64> {
     pushed.iter().map(|pushed| value_of(&pushed.json())).collect()
 }
 
-/// Waits until so many messages are acknowledged, that is on disk, and none waits.
+/// Waits until `messages` acknowledgements are committed and the backlog is empty.
 async fn settled(gateway: &Gateway, messages: f64) {
-    eventually("all is acknowledged", async || {
+    eventually("all messages are acknowledged", async || {
         let acknowledged = gateway.metric("tidegate_messages_acknowledged_total").await;
         (acknowledged >= messages && gateway.metric("tidegate_backlog_messages").await == 0.0).then_some(())
     })
     .await;
 }
 
-/// Waits until an attempt has failed; returns what is said of it.
+/// Waits until an attempt has failed, and returns the consumer's `lastError`.
 async fn trouble(gateway: &Gateway, path: &str) -> String {
     eventually("an attempt fails", async || {
         let shown = gateway.get(path).await.expect(200).json();
@@ -96,17 +96,17 @@ async fn each_message_is_a_post_and_a_2xx_acknowledges_it() {
     settled(&gateway, 3.0).await;
     assert_eq!(gateway.metric("tidegate_messages_delivered_total").await, 3.0);
     assert_eq!(gateway.metric("tidegate_push_requests_total").await, 3.0);
-    assert_eq!(endpoint.connections(), 1, "it is kept");
+    assert_eq!(endpoint.connections(), 1, "the connection is reused");
     let shown = gateway.get(&path).await.expect(200).json();
     assert_eq!((&shown["attempts"], shown.get("lastError")), (&json!(0), None));
     gateway.restart().await;
-    assert!(endpoint.is_silent_for(SILENCE).await, "all was acknowledged");
+    assert!(endpoint.is_silent_for(SILENCE).await, "acknowledged messages are not redelivered");
     measure(&gateway, &device, 4..=4).await;
     let next = endpoint.next().await;
     assert!(value_of(&next.json()) == 4 && next.message_id() > last_id);
 }
 
-// At least once and in order: nothing overtakes a message that is tried again, and it keeps its id.
+// Delivery is at least once and in order: a retried message keeps its id, and no later message overtakes it.
 #[tokio::test]
 async fn what_fails_is_tried_again_and_the_order_stays() {
     let (gateway, device) = line("").await;
@@ -136,19 +136,22 @@ async fn a_message_past_its_time_to_live_is_not_tried_again() {
     let path = push(&gateway, "subA", &endpoint.url("/")).await;
     measure(&gateway, &device, 1..=1).await;
     assert_eq!(value_of(&endpoint.next().await.json()), 1);
-    eventually("it is given up", async || {
+    eventually("the message is dropped", async || {
         (gateway.metric("tidegate_messages_dropped_total").await >= 1.0).then_some(())
     })
     .await;
     while !endpoint.is_silent_for(2 * SILENCE).await {}
-    assert!(gateway.get(&path).await.expect(200).json()["attempts"].as_u64().unwrap() > 0, "the trouble is still told");
+    assert!(
+        gateway.get(&path).await.expect(200).json()["attempts"].as_u64().unwrap() > 0,
+        "the failure is still reported"
+    );
     endpoint.otherwise(Reply::Status(200));
     measure(&gateway, &device, 2..=2).await;
     assert_eq!(value_of(&endpoint.next().await.json()), 2);
     settled(&gateway, 1.0).await;
 }
 
-// RFC 9110, section 10.2.3: seconds, or a date.
+// RFC 9110, section 10.2.3: `Retry-After` is a number of seconds or a date.
 #[tokio::test]
 async fn an_endpoint_that_asks_for_a_pause_gets_it() {
     let (gateway, device) = line("").await;
@@ -158,7 +161,7 @@ async fn an_endpoint_that_asks_for_a_pause_gets_it() {
     measure(&gateway, &device, 1..=1).await;
     let pushed = endpoint.take(3).await;
     assert!(pushed[1].at - pushed[0].at >= Duration::from_secs(2), "{pushed:?}");
-    // A date has whole seconds.
+    // HTTP dates have a resolution of one second.
     assert!(pushed[2].at - pushed[1].at >= Duration::from_secs(2), "{pushed:?}");
 }
 
@@ -171,12 +174,13 @@ async fn a_refusal_is_shown_and_tried_again_until_somebody_mends_it() {
     let path = push(&gateway, "subA", &endpoint.url("/")).await;
     measure(&gateway, &device, 1..=2).await;
     assert_eq!(values(&endpoint.take(3).await), [1, 1, 1]);
-    eventually("the refusal is shown", async || {
+    eventually("the rejection is reported", async || {
         (trouble(&gateway, &path).await == "the endpoint answered 401 Unauthorized").then_some(())
     })
     .await;
     endpoint.otherwise(Reply::Status(200));
-    eventually("the second message comes", async || (value_of(&endpoint.next().await.json()) == 2).then_some(())).await;
+    eventually("the second message arrives", async || (value_of(&endpoint.next().await.json()) == 2).then_some(()))
+        .await;
     settled(&gateway, 2.0).await;
     let shown = gateway.get(&path).await.expect(200).json();
     assert_eq!((&shown["attempts"], shown.get("lastError"), shown.get("failingSince")), (&json!(0), None, None));
@@ -205,7 +209,7 @@ async fn consumers_share_the_lane_of_their_endpoint_and_harm_no_other() {
     }
     assert_eq!((slow.most_at_a_time(), quick.most_at_a_time()), (2, 1));
     settled(&gateway, 25.0).await;
-    // An endpoint that does not answer at all keeps its lane, and nobody else's.
+    // An endpoint that never responds blocks only its own connections.
     slow.otherwise(Reply::Silence);
     measure(&gateway, &device, 6..=9).await;
     assert_eq!(values(&quick.take(4).await), [6, 7, 8, 9]);
@@ -249,7 +253,8 @@ async fn an_endless_answer_costs_neither_memory_nor_the_message() {
     assert!(grown < 10_000, "{grown} KiB");
 }
 
-// Notifications 2.0, "Consumer lifecycle": consumers and their positions are on disk; so are those that are pushed to.
+// Notifications 2.0, "Consumer lifecycle": consumers and their positions are persistent. The same holds for push
+// consumers.
 #[tokio::test]
 async fn pushing_goes_on_after_a_restart_and_after_kill_9() {
     let (mut gateway, device) = line("").await;
@@ -297,8 +302,8 @@ async fn a_request_that_is_on_its_way_is_answered_before_the_gateway_ends() {
     measure(&gateway, &device, 1..=1).await;
     endpoint.next().await;
     gateway.restart().await;
-    assert!(endpoint.is_silent_for(SILENCE).await, "it was acknowledged");
-    // One that does not answer is not waited for.
+    assert!(endpoint.is_silent_for(SILENCE).await, "the message was acknowledged before the shutdown");
+    // Shutdown does not wait indefinitely for an endpoint that never responds.
     endpoint.otherwise(Reply::Silence);
     measure(&gateway, &device, 2..=2).await;
     endpoint.next().await;
@@ -307,7 +312,7 @@ async fn a_request_that_is_on_its_way_is_answered_before_the_gateway_ends() {
     gateway.restart().await;
     assert!(begun.elapsed() < Duration::from_secs(20), "{:?}", begun.elapsed());
     assert_eq!(value_of(&endpoint.next().await.json()), 2);
-    // Neither is what follows.
+    // Shutdown does not wait for the rest of the backlog either.
     measure(&gateway, &device, 3..=100).await;
     gateway.stop().await;
     gateway.restart_process().await;
@@ -353,14 +358,14 @@ async fn addresses_that_are_not_allowed_are_not_reached() {
         }
     }
     assert_eq!(gateway.get(PATH).await.expect(200).json()["consumers"], json!([]));
-    // What a name leads to shows when it is called.
+    // A host name is checked when it is resolved for a request.
     let path = push(&gateway, "subA", &format!("http://localhost:{port}/")).await;
     measure(&gateway, &device, 1..=1).await;
     let said = trouble(&gateway, &path).await;
     assert!(said.contains("may not be reached;") && said.contains("push.allowed_networks"), "{said}");
     assert_eq!(endpoint.connections(), 0);
     assert!(gateway.metric("tidegate_push_requests_total").await >= 1.0);
-    // Numbers are no names, whatever a resolver makes of them.
+    // A numeric host is rejected, because a resolver might treat it as an address.
     gateway.post(PATH, &wanted("subB", &format!("http://2130706433:{port}/"))).await.error(422, "push.uri");
     let gateway = Gateway::start().await;
     gateway.post(PATH, &wanted("subA", "http://a.example/")).await.error(422, "push.allow_plain");

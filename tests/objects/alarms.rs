@@ -1,9 +1,9 @@
-//! Alarms: one that is open counts, and its device tells how many it has.
+//! Alarms: de-duplication, updates, and the counts of open alarms on the device.
 
 use super::*;
 use crate::harness::Dice;
 
-/// What a device tells of its open alarms.
+/// The `c8y_ActiveAlarmsStatus` fragment with the given counts per severity.
 fn open(of: &[(&str, u64)]) -> Value {
     let mut open = json!({"critical": 0, "major": 0, "minor": 0, "warning": 0});
     of.iter().for_each(|(severity, count)| open[severity] = json!(count));
@@ -17,7 +17,7 @@ async fn an_open_alarm_of_the_same_type_counts_instead_of_a_new_one() {
     let mut new = alarm(&device, "hot", "MAJOR");
     (new["count"], new["firstOccurrenceTime"]) = (json!(7), json!("2020-01-01"));
     let first = gateway.post(ALARMS, &new).await.expect(201).json();
-    assert_eq!((&first["status"], &first["count"]), (&json!("ACTIVE"), &json!(1)), "nobody else counts");
+    assert_eq!((&first["status"], &first["count"]), (&json!("ACTIVE"), &json!(1)), "the client cannot set the count");
     assert_eq!((first.get("firstOccurrenceTime"), &first["source"]["name"]), (None, &json!("pump")));
     assert_eq!(first["history"]["auditRecords"], json!([]));
     assert!(first["history"]["self"].is_string());
@@ -31,7 +31,11 @@ async fn an_open_alarm_of_the_same_type_counts_instead_of_a_new_one() {
     let again = gateway.post(ALARMS, &second).await.expect(201).json();
     assert_eq!((id(&again), &again["count"], &again["time"]), (id(&first), &json!(2), &second["time"]));
     assert_eq!(again["firstOccurrenceTime"], TIME);
-    assert_eq!((&again["severity"], &again["text"]), (&first["severity"], &first["text"]), "all else is ignored");
+    assert_eq!(
+        (&again["severity"], &again["text"]),
+        (&first["severity"], &first["text"]),
+        "a repeat does not change other fields"
+    );
     let updated = told(&mut consumer).await;
     assert_told(&updated, "alarms", &device, "UPDATE");
     assert_eq!(updated.2, again);
@@ -47,10 +51,10 @@ async fn an_open_alarm_of_the_same_type_counts_instead_of_a_new_one() {
     }
     gateway.put(&path, &json!({"status": "CLEARED"})).await.expect(200);
     let fresh = gateway.post(ALARMS, &alarm(&device, "hot", "MAJOR")).await.expect(201).json();
-    assert_eq!((id(&fresh) == id(&first), &fresh["count"]), (false, &json!(1)), "a cleared one stays cleared");
+    assert_eq!((id(&fresh) == id(&first), &fresh["count"]), (false, &json!(1)), "a cleared alarm is not reopened");
 }
 
-// A device that was offline sends what it had kept.
+// A device that was offline sends the alarms that it buffered.
 #[tokio::test]
 async fn an_occurrence_that_comes_late_does_not_turn_back_the_time() {
     let gateway = Gateway::start().await;
@@ -70,7 +74,7 @@ async fn an_occurrence_that_comes_late_does_not_turn_back_the_time() {
     }
 }
 
-// Sixteen clients at once raise one alarm: one object, and as many occurrences as were answered.
+// Sixteen clients raise the same alarm concurrently. The result is one alarm that counts every request.
 #[tokio::test]
 async fn alarms_raised_at_once_are_all_counted() {
     let gateway = Gateway::start().await;
@@ -85,8 +89,8 @@ async fn alarms_raised_at_once_are_all_counted() {
     assert_eq!(object["c8y_ActiveAlarmsStatus"], open(&[("major", 1)]));
 }
 
-// A client that goes away must not make the gateway forget the lock of what it was changing: no occurrence is lost or told
-// twice.
+// A client that disconnects must not release the lock on the alarm that its request is updating. No occurrence may be
+// lost or notified twice.
 #[tokio::test]
 async fn clients_that_go_away_do_no_harm() {
     const CLIENTS: usize = 12;
@@ -108,7 +112,7 @@ async fn clients_that_go_away_do_no_harm() {
     futures_util::future::join_all((0..CLIENTS).map(client)).await;
     let last = gateway.post(ALARMS, &alarm(&device, "hot", "MAJOR")).await.expect(201).json();
     let count = last["count"].as_u64().unwrap();
-    assert!(count > 1, "some were carried out");
+    assert!(count > 1, "some of the abandoned requests were processed");
     for expected in 1..=count {
         assert_eq!(told(&mut consumer).await.2["count"], expected);
     }
@@ -153,17 +157,18 @@ async fn a_device_tells_how_many_open_alarms_it_has_before_it_tells_of_the_alarm
     expect(Some(&[("warning", 1)]), "UPDATE").await;
     gateway.put(&cold, &json!({"status": "ACTIVE"})).await.expect(200);
     expect(Some(&[("critical", 1), ("warning", 1)]), "UPDATE").await;
-    // The alarms of a collection that goes are not told of.
+    // A bulk delete sends no notifications for the alarms.
     gateway.delete(&format!("{ALARMS}?source={device}&severity=CRITICAL")).await.expect(204);
     expect(Some(&[("warning", 1)]), "").await;
     gateway.put(&format!("{ALARMS}?source={device}&resolved=false"), &json!({"status": "CLEARED"})).await.expect(200);
     expect(Some(&[]), "UPDATE").await;
     gateway.put(&object, &json!({"end": true})).await.expect(200);
     expect(None, "").await;
-    assert_eq!(told(&mut consumer).await.2["end"], true, "nothing else was told");
+    assert_eq!(told(&mut consumer).await.2["end"], true, "there were no other notifications");
 }
 
-// A random history of a device's alarms against a naive model; `TIDEGATE_ALARMS_SEED` repeats a failed run.
+// Compares random alarm operations on one device with a simple model. Set `TIDEGATE_ALARMS_SEED` to repeat a failed
+// run.
 #[tokio::test]
 async fn alarms_follow_a_naive_model_of_them() {
     const SEVERITIES: [&str; 4] = ["CRITICAL", "MAJOR", "MINOR", "WARNING"];
@@ -187,7 +192,7 @@ async fn alarms_follow_a_naive_model_of_them() {
             0..5 => {
                 let made = gateway.post(ALARMS, &alarm(&device, &kind.to_string(), severity)).await.expect(201).json();
                 let open = |alarm: &&mut Model| alarm.kind == kind && alarm.status != "CLEARED";
-                // An ACTIVE one first, then the newest.
+                // De-duplication prefers an ACTIVE alarm, then the newest.
                 match alarms
                     .iter_mut()
                     .filter(open)
@@ -285,7 +290,7 @@ async fn an_alarm_is_changed_where_it_may_be() {
         }
     }
     assert_eq!(gateway.get(&path).await.expect(200).json(), changed);
-    // c8y_api sends whole alarms; only the status counts.
+    // c8y_api sends whole alarms in a bulk update. Only the status is applied.
     let whole = json!({"status": "CLEARED", "text": "x", "severity": "CRITICAL", "source": {"id": "1"}});
     gateway.put(&format!("{ALARMS}?source={device}&status=acknowledged"), &whole).await.expect(200);
     let cleared = gateway.get(&path).await.expect(200).json();
@@ -321,7 +326,7 @@ async fn an_upsert_changes_the_open_alarm_or_raises_one() {
     let (_, same) = upsert("?incrementCount=false", 200, json!({"text": null, "severity": null})).await;
     assert_eq!((&same["alarm"], &same["previousState"]), (second, second));
     assert_eq!(upsert("?incrementCount=true", 200, json!({})).await.1["alarm"]["count"], 2);
-    assert_eq!(told(&mut consumer).await.2["count"], 2, "what changed nothing was not told");
+    assert_eq!(told(&mut consumer).await.2["count"], 2, "an upsert that changes nothing sends no notification");
     upsert("", 200, json!({"status": "CLEARED"})).await;
     assert_ne!(id(&upsert("", 201, json!({})).await.1["alarm"]), id(first));
 
@@ -334,7 +339,7 @@ async fn an_upsert_changes_the_open_alarm_or_raises_one() {
     gateway.get(&path).await.error(405, "POST");
 }
 
-// Cumulocity tells of each alarm that a change of many has changed.
+// Cumulocity sends a notification for each alarm that a bulk update changes.
 #[tokio::test]
 async fn each_alarm_of_a_collection_that_changes_is_told_of() {
     let (gateway, device, mut consumer) = listening(&["alarms"]).await;
@@ -356,10 +361,10 @@ async fn each_alarm_of_a_collection_that_changes_is_told_of() {
     }
     changed.sort_unstable();
     assert_eq!(changed, [id(&made[0]), id(&made[2])]);
-    assert_eq!(consumer.rest().await, [], "one was cleared before");
+    assert_eq!(consumer.rest().await, [], "the alarm that was already cleared is not notified again");
 }
 
-// More alarms than one commit changes, of several devices, the last ones beside.
+// Uses more alarms than one commit updates, spread over several devices.
 #[tokio::test]
 async fn a_whole_collection_of_alarms_is_cleared_and_deleted() {
     let gateway = Gateway::start().await;
@@ -396,7 +401,7 @@ async fn a_request_for_too_many_bytes_of_alarms_is_413() {
     gateway.post(ALARMS, &json!({"alarms": [large, small]})).await.expect(201);
     gateway.post(ALARMS, &json!({"alarms": [small, small, small]})).await.error(413, "100000 bytes");
     let list = gateway.get(ALARMS).await.expect(200).json();
-    assert_eq!(list["alarms"][0]["count"], 2, "all or nothing");
+    assert_eq!(list["alarms"][0]["count"], 2, "the rejected batch changed nothing");
 }
 
 #[tokio::test]

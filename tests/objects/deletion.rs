@@ -1,4 +1,4 @@
-//! Objects go: one by one, by what they are, with their device, and when they are too old.
+//! Deleting objects: by id, by filter, together with their device, and by retention.
 
 use super::*;
 
@@ -29,7 +29,7 @@ async fn measurements_are_deleted_by_id_and_by_what_they_are() {
     gateway.post(MEASUREMENTS, &json!({"measurements": many})).await.expect(201);
     gateway.delete(&format!("{MEASUREMENTS}?source={other}&type=v")).await.expect(204);
     assert_eq!(listed().await, list[2..]);
-    assert_eq!(consumer.rest().await, [], "a collection that goes is not told of");
+    assert_eq!(consumer.rest().await, [], "a bulk delete sends no notification");
 }
 
 #[tokio::test]
@@ -58,7 +58,7 @@ async fn nothing_is_deleted_unless_a_source_or_a_time_is_named() {
     assert_eq!(gateway.get(OPERATIONS).await.expect(200).json()["operations"], json!([]));
 }
 
-// A type filter judges the type of the object before its deletion.
+// A type filter is evaluated against the type that the object had before it was deleted.
 #[tokio::test]
 async fn deletions_have_the_type_of_what_is_gone() {
     let gateway = Gateway::start().await;
@@ -109,18 +109,18 @@ async fn what_belonged_to_an_object_that_is_gone_is_gone_without_a_word() {
     loop {
         let (description, action, _) = told(&mut consumer).await;
         if action == "DELETE" {
-            assert_eq!(description, format!("managedobjects/{device}"), "the one thing that is told");
+            assert_eq!(description, format!("managedobjects/{device}"), "only the device's deletion is notified");
             break;
         }
     }
     assert_eq!(consumer.rest().await, []);
-    eventually("the rows are gone", async || {
+    eventually("the rows are deleted", async || {
         (gateway.metric("tidegate_objects_deleted_total").await >= 4.0).then_some(())
     })
     .await;
 }
 
-// `retention.*_days`: what is too old goes, the rest stays, and nobody is told.
+// `retention.*_days`: expired objects are deleted without notifications, and the others stay.
 #[tokio::test]
 async fn what_is_too_old_goes() {
     let days = |setup: Setup, kind: &str| setup.env(&format!("TIDEGATE_RETENTION__{kind}_DAYS"), "30");
@@ -166,6 +166,10 @@ async fn an_operation_that_begins_is_not_deleted_with_those_that_are_pending() {
         let begin = gateway.put(&path, &json!({"status": "EXECUTING"}));
         let (begun, deleted) = tokio::join!(begin, gateway.delete(&format!("{OPERATIONS}?status=PENDING")));
         deleted.expect(204);
-        assert_eq!(gateway.get(&path).await.status, begun.status, "it has begun and stays, or was gone before");
+        assert_eq!(
+            gateway.get(&path).await.status,
+            begun.status,
+            "the operation either started and still exists, or was deleted first"
+        );
     }
 }

@@ -1,8 +1,8 @@
-//! The parameters of lists, as clients send them.
+//! Query parameters of listings, in the forms that real clients send.
 
 use super::*;
 
-/// The texts of a page, in its order.
+/// The `text` fields of a page, in order, joined by spaces.
 async fn texts(gateway: &Gateway, path: &str, query: &str) -> String {
     let page = gateway.get(&format!("{path}?pageSize=50&{query}")).await.expect(200).json();
     let many = page[path.rsplit('/').next().unwrap()].as_array().unwrap();
@@ -37,12 +37,12 @@ async fn what_clients_leave_empty_or_misspell_selects_as_on_the_platform() {
         (EVENTS, "type=a,b", "e1"),
         (EVENTS, "type=B", ""),
         (EVENTS, "type=b&type=a,b", "e3 e2"),
-        // Only a range is read from its beginning.
+        // `revert` only applies together with a time range.
         (EVENTS, "revert=true", "e3 e2 e1"),
         (EVENTS, "revert=TRUE&dateFrom=2026-11-02", "e2 e3"),
         (EVENTS, "revert=true&createdFrom=2020-01-01", "e1 e2 e3"),
         (EVENTS, "revert=true&lastUpdatedTo=2100-01-01", "e1 e2 e3"),
-        // A range that ends where it begins is that instant.
+        // A range with equal ends matches that instant.
         (EVENTS, "dateFrom=2026-11-02T12:00:00Z&dateTo=2026-11-02T12:00:00Z", "e2"),
         (EVENTS, "dateFrom=2026-11-03&dateTo=2026-11-02", ""),
         (ALARMS, "source=&type=&status=&severity=", "a3 a2 a1"),
@@ -91,7 +91,7 @@ async fn what_is_below_a_source_is_taken_in_by_its_kind() {
             ("withSourceChildren", "addition asset below device top"),
         ] {
             for (value, expected) in [("true", expected), ("false", "top")] {
-                // They have the same time, so the last one comes first.
+                // All have the same time, so the one created last is listed first.
                 let found = texts(&gateway, path, &format!("source={}&{name}={value}", ids[0])).await;
                 assert_eq!(found, expected, "{path} {name}={value}");
             }
@@ -128,6 +128,6 @@ async fn numbers_and_booleans_are_texts_where_a_text_belongs() {
         assert_eq!(changed["text"], "1.5");
         (new["type"], new["text"]) = (json!(""), json!(""));
         let made = gateway.post(path, &new).await.expect(201).json();
-        assert_eq!((&made["type"], &made["text"]), (&json!(""), &json!("")), "empty texts are texts");
+        assert_eq!((&made["type"], &made["text"]), (&json!(""), &json!("")), "empty strings are accepted");
     }
 }

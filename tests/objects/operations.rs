@@ -1,4 +1,4 @@
-//! Operations: what a device may say of them, and which ones an agent gets.
+//! Operations: status updates, and listing by agent.
 
 use super::*;
 
@@ -38,7 +38,7 @@ async fn an_operation_fails_for_a_reason_until_it_does_not() {
     }
 }
 
-// A device below two agents is the business of the nearer one.
+// A device below two agents belongs to the nearer one.
 #[tokio::test]
 async fn an_agent_gets_the_operations_that_are_its_own() {
     let gateway = Gateway::start().await;

@@ -1,4 +1,5 @@
-//! The projects that `tidegate plugin new` writes, built by the commands in their READMEs, uploaded and used.
+//! Builds the projects that `tidegate plugin new` creates with the commands in their READMEs, then uploads and uses the
+//! plugins.
 
 use std::env;
 use std::fs;
@@ -13,7 +14,8 @@ use crate::harness::{Endpoint, Gateway, Program, TIME, forwarded};
 
 const WASM: &str = "application/wasm";
 
-/// Debian's compiler, where it is the one that knows the target: std has to be built with it, and it brings no linker.
+/// Environment for Debian's rustc, on machines where it is the compiler that supports the target. It must build std
+/// itself, and it ships no linker.
 const DEBIAN: [(&str, &str); 4] = [
     ("RUSTC", "/usr/bin/rustc"),
     ("RUSTC_BOOTSTRAP", "1"),
@@ -22,7 +24,7 @@ const DEBIAN: [(&str, &str); 4] = [
 ];
 const DEBIANS_STD: &str = "/usr/lib/rustlib/src/rust";
 
-/// A project in a directory of its own.
+/// A generated plugin project in a temporary directory.
 struct Project {
     name: String,
     directory: TempDir,
@@ -41,7 +43,7 @@ impl Project {
         self.directory.path().join(&self.name)
     }
 
-    /// Runs what stands indented below a line of its README.
+    /// Runs the indented commands that follow `heading` in the project's README.
     fn run(&self, heading: &str, env: &[(&str, &str)]) {
         let readme = fs::read_to_string(self.path().join("README.md")).unwrap();
         let below = readme.lines().skip_while(|line| !line.starts_with(heading)).skip(2);
@@ -53,7 +55,7 @@ impl Project {
         let path = env::join_paths(tools.chain(env::split_paths(&path))).unwrap();
         let mut command = Command::new("sh");
         command.args(["-ec", &commands.join("\n")]).current_dir(self.path());
-        // `.ci/run` has clippy compile the gateway, which knows nothing of this target.
+        // `.ci/run` sets clippy as the compiler wrapper for the gateway, and clippy does not support this target.
         command.env_remove("RUSTC_WORKSPACE_WRAPPER");
         command.env("PATH", path).envs(env.iter().copied());
         let ended = command.output().unwrap();
@@ -61,25 +63,25 @@ impl Project {
         assert!(ended.status.success(), "{commands:?}: {}", String::from_utf8_lossy(&printed));
     }
 
-    /// The component at a path in the project.
+    /// Reads the component at `path` in the project.
     fn component(&self, path: &str) -> Vec<u8> {
         let component = fs::read(self.path().join(path)).unwrap();
-        // A component says so in the version of its format, where a core module has 1.
-        assert_eq!(component[..8], *b"\0asm\x0d\0\x01\0", "{path} is no component");
+        // The version field of the header distinguishes a component from a core module, which has version 1.
+        assert_eq!(component[..8], *b"\0asm\x0d\0\x01\0", "{path} is not a component");
         component
     }
 }
 
-/// Uploads a filter and a transform, has a subscription use both, and sees what comes through them.
+/// Uploads a filter and a transform, uses both in a subscription, and checks the delivered messages.
 async fn work(media_type: &str, filter: Vec<u8>, transform: Vec<u8>) {
-    // As the README for Python says, and time for a compiler that is not optimised.
+    // The limits that the Python template's README recommends, and extra time for a debug build to compile.
     let limits = "[plugins]\nmax_bytes = 33554432\nmax_instances = 100\ncompile_seconds = 600\n";
     let gateway = Gateway::with(limits).await;
     let device = gateway.device("boiler").await;
     for (world, body) in [("filter", filter), ("transform", transform)] {
         let world = if media_type == WASM { format!("my-{world}") } else { format!("my-{world}&world={world}") };
         let upload = gateway.call("POST", &format!("/tidegate/v1/plugins?name={world}")).body(media_type, body);
-        // Not awaited with the patience of other requests: to compile an interpreter takes longer.
+        // `send` avoids the usual request timeout, because compiling an interpreter takes longer.
         upload.send().await.unwrap().expect(201);
     }
     let mut subscription = forwarded("Templates", &device);
@@ -105,7 +107,7 @@ async fn work(media_type: &str, filter: Vec<u8>, transform: Vec<u8>) {
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
 async fn a_project_in_rust_works() {
-    // Of both projects, so that the compiler's std is built once.
+    // The projects share a target directory, so that std is built only once.
     let target = concat!(env!("CARGO_TARGET_TMPDIR"), "/rust-template");
     let mut env = vec![("CARGO_TARGET_DIR", target)];
     if Path::new(DEBIANS_STD).exists() {
@@ -120,7 +122,7 @@ async fn a_project_in_rust_works() {
     go_along(build("metadata").await).await;
 }
 
-/// Uploads a plugin that says what goes along with notifications, and sees it there.
+/// Uploads a metadata plugin and checks that its header is sent with a notification.
 async fn go_along(metadata: Vec<u8>) {
     let gateway = Gateway::with("[push]\nallowed_networks = \"127.0.0.0/8\"\n[plugins]\ncompile_seconds = 600\n").await;
     let upload = gateway.call("POST", "/tidegate/v1/plugins?name=my-metadata").body(WASM, metadata);
@@ -157,7 +159,7 @@ async fn a_project_in_javascript_works() {
     work("text/javascript", text("filter").await, text("transform").await).await;
 }
 
-/// The component of a project whose README puts it into the project.
+/// Creates and builds a project whose build puts the component in the project directory, and returns the component.
 async fn built(language: &str, world: &str) -> Vec<u8> {
     let project = Project::new(language, world).await;
     project.run("Build:", &[]);

@@ -1,6 +1,6 @@
-//! Each client calls every function that it has for these APIs. The tables of calls, with what each returns, are in the scripts
-//! (`call_tables.py` for both clients in Python). A public function that is in no table fails the test, unless the script gives a
-//! reason.
+//! Each client library calls every function that it has for these APIs. The scripts hold the tables of calls and
+//! expected results (`call_tables.py` for both Python clients). A public function that is in no table fails the test,
+//! unless the script gives a reason.
 
 use super::peer::{Peer, Site};
 use crate::harness::Gateway;

@@ -1,4 +1,4 @@
-//! Somebody in between who cuts connections.
+//! A TCP proxy that can cut its connections.
 
 use std::net::SocketAddr;
 
@@ -6,7 +6,7 @@ use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-/// Passes on what comes for a gateway.
+/// Forwards connections to a gateway.
 pub(crate) struct Cutter {
     pub(crate) addr: SocketAddr,
     cuts: watch::Sender<usize>,
@@ -33,7 +33,7 @@ impl Cutter {
         Self { addr, cuts }
     }
 
-    /// Ends all connections, in the middle of whatever they carry.
+    /// Closes all connections immediately, even in the middle of a message.
     pub(crate) fn cut(&self) {
         self.cuts.send_modify(|cuts| *cuts += 1);
     }

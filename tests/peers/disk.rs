@@ -1,5 +1,5 @@
-//! Disks that are full, read-only or failing, and when what was written reaches them: with tmpfs, and with strace as the disk
-//! that fails. Both need root, or sudo without a password.
+//! Full, read-only and failing disks, and the timing of flushes. tmpfs provides small disks, and strace injects errors
+//! and records system calls. Both need root, or sudo without a password.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -25,7 +25,7 @@ fn run(mut command: Command) {
     assert!(command.status().unwrap().success(), "{command:?}");
 }
 
-/// A small disk of its own over the data directory of a gateway that is stopped.
+/// A small tmpfs mounted over the data directory of a stopped gateway.
 struct SmallDisk(PathBuf);
 
 impl SmallDisk {
@@ -42,12 +42,12 @@ impl SmallDisk {
         run(mount);
     }
 
-    /// A file that leaves no byte free.
+    /// Creates a file that takes up all free space.
     fn fill(&self) -> PathBuf {
         self.fill_but(0)
     }
 
-    /// A file that leaves so many bytes free.
+    /// Creates a file that leaves `bytes` free.
     fn fill_but(&self, bytes: u64) -> PathBuf {
         let path = self.0.join("others");
         let mut file = File::create(&path).unwrap();
@@ -66,7 +66,8 @@ impl Drop for SmallDisk {
     }
 }
 
-/// The compiled code of uploaded plugins. The built-in ones are compiled ten seconds after the start, whatever a test does.
+/// The compiled code of uploaded plugins. Excludes the built-in plugins, which are compiled ten seconds after startup
+/// regardless of the test.
 fn compiled_uploads(gateway: &Gateway) -> Vec<String> {
     let built_in = include_str!("../../gateway/components/DIGESTS");
     gateway.compiled().into_iter().filter(|file| !built_in.contains(file.split('-').next().unwrap())).collect()
@@ -78,7 +79,7 @@ fn large(device: &str, value: u64) -> Value {
     large
 }
 
-/// Sends measurements one by one until one is refused with `status` and `text`.
+/// Sends measurements one by one until one is rejected with `status` and `text`. Returns the accepted values.
 async fn send_until(gateway: &Gateway, device: &str, from: u64, status: u16, text: &str) -> Vec<u64> {
     let mut accepted = Vec::new();
     for value in from..from + 10_000 {
@@ -89,11 +90,11 @@ async fn send_until(gateway: &Gateway, device: &str, from: u64, status: u16, tex
         }
         accepted.push(value);
     }
-    panic!("nothing was refused");
+    panic!("no measurement was rejected");
 }
 
 async fn accepted_again(gateway: &Gateway, device: &str, value: u64) {
-    eventually("data is taken again", async || {
+    eventually("measurements are accepted again", async || {
         (gateway.post_measurement(&measurement(device, "t", value)).await.status == 201).then_some(())
     })
     .await;
@@ -105,7 +106,7 @@ async fn receive_all(consumer: &mut Consumer, values: &[u64]) {
     }
 }
 
-/// What a consumer has acknowledged does not come again, also after a kill.
+/// Asserts that acknowledged messages are not redelivered, even after a kill.
 async fn nothing_comes_again(gateway: &mut Gateway, consumers: &[&str]) {
     for name in consumers {
         gateway.owes("Sub1", name, 0).await;
@@ -114,11 +115,11 @@ async fn nothing_comes_again(gateway: &mut Gateway, consumers: &[&str]) {
     gateway.restart_process().await;
     for name in consumers {
         let mut consumer = gateway.reconnect("Sub1", name).await;
-        assert_eq!(consumer.rest().await, [], "{name}: acknowledged, and came again");
+        assert_eq!(consumer.rest().await, [], "{name}: an acknowledged message was redelivered");
     }
 }
 
-/// A gateway with a device, whose measurements go to `Sub1`, on a disk of its own.
+/// Starts a gateway on a tmpfs, with a device whose measurements are forwarded to `Sub1`.
 async fn on_small_disk(config: &str, options: &str) -> (Gateway, SmallDisk, String) {
     let mut gateway = Gateway::with(config).await;
     gateway.stop().await;
@@ -129,8 +130,8 @@ async fn on_small_disk(config: &str, options: &str) -> (Gateway, SmallDisk, Stri
     (gateway, disk, device)
 }
 
-// `store.reserve_bytes`: "a disk that is full turns into a clear error to producers and recovers by itself when there is room
-// again"; what makes room works even when others have taken the last byte.
+// `store.reserve_bytes`: a full disk gives producers a clear error, and the gateway recovers when there is space again.
+// Acknowledgements and deletions work even after another process has used the last byte.
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
 async fn a_disk_that_fills_up_refuses_producers_until_there_is_room() {
@@ -145,7 +146,7 @@ async fn a_disk_that_fills_up_refuses_producers_until_there_is_room() {
     let mut late = gateway.reconnect("Sub1", "late").await;
     receive_all(&mut late, &accepted).await;
     gateway.delete(&format!("/measurement/measurements?source={device}")).await.expect(204);
-    // All of the messages and measurements are gone: their room is there again, on the same full disk.
+    // Deleting all messages and measurements frees space inside the database, although the disk is still full.
     accepted_again(&gateway, &device, 1_000).await;
     accepted = vec![1_000];
     accepted.extend(send_until(&gateway, &device, 1_001, 507, "the store is full").await);
@@ -157,7 +158,7 @@ async fn a_disk_that_fills_up_refuses_producers_until_there_is_room() {
     nothing_comes_again(&mut gateway, &["reader", "late"]).await;
 }
 
-// Without a reserve it is SQLite that meets the end of the disk.
+// Without a reserve, SQLite itself runs out of space.
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
 async fn a_disk_that_is_full_to_the_last_byte_refuses_producers_until_there_is_room() {
@@ -172,8 +173,8 @@ async fn a_disk_that_is_full_to_the_last_byte_refuses_producers_until_there_is_r
     nothing_comes_again(&mut gateway, &["reader"]).await;
 }
 
-// "requests that would store something are answered with 507 and store nothing", "as soon as they have made room, requests are
-// taken again": an upload that is too large for what was freed is refused all the same, and hurts no producer.
+// On a full disk, writes get 507 and store nothing. They are accepted again as soon as space is freed, but an upload
+// that is larger than the freed space is still rejected, without affecting producers.
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
 async fn a_plugin_that_finds_the_disk_full_leaves_nothing_behind_and_is_taken_when_there_is_room() {
@@ -185,7 +186,7 @@ async fn a_plugin_that_finds_the_disk_full_leaves_nothing_behind_and_is_taken_wh
     for value in 0..200 {
         gateway.post_measurement(&large(&device, value)).await.expect(201);
     }
-    // With room for the compiled code at first, and then without.
+    // First with enough space for the compiled code, then without.
     let others = disk.fill_but(2 << 20);
     let (uploaded, measured) = tokio::join!(upload(), gateway.post_measurement(&measurement(&device, "t", 200)));
     uploaded.error(507, "the store is full");
@@ -229,7 +230,7 @@ async fn a_data_directory_on_a_read_only_disk_is_refused() {
     let (succeeded, _, said) = gateway
         .command(&gateway.serve_arguments().iter().map(String::as_str).collect::<Vec<_>>(), &[], "read-only")
         .await;
-    // The disk is open to all, so that any user can run this; that gets a warning.
+    // The mount is world-writable so that any user can run this test, which causes a warning.
     assert!(!succeeded && said.lines().filter(|line| !line.contains(" WARN ")).count() == 1, "{said}");
     assert!(said.contains("cannot be written") && said.contains("Read-only file system"), "{said}");
 }
@@ -273,7 +274,7 @@ async fn a_start_without_any_space_says_that_the_disk_is_full() {
     gateway.measure(&device, "t", 1).await;
 }
 
-/// strace on a running gateway, until it is dropped.
+/// strace attached to a running gateway until this is dropped.
 struct Trace {
     program: Program,
 }
@@ -284,11 +285,11 @@ impl Trace {
         strace.args(["-f", "-p", &gateway.id().to_string()]).args(arguments);
         let program = Program::spawn_command(strace, &[], &gateway.path("."), "strace");
         let trace = Self { program };
-        eventually("strace is there", async || trace.text().contains("attached").then_some(())).await;
+        eventually("strace has attached", async || trace.text().contains("attached").then_some(())).await;
         trace
     }
 
-    /// Writes to `file` and its like fail with `error`.
+    /// Makes the system calls in `calls` fail with `error` on the database and its WAL.
     async fn failing(gateway: &Gateway, calls: &str, error: &str) -> Self {
         let file = |name: &str| gateway.data().join(name).into_os_string().into_string().unwrap();
         let inject = format!("inject={calls}:error={error}");
@@ -301,7 +302,7 @@ impl Trace {
         self.program.stderr()
     }
 
-    /// Lets the gateway go on alone.
+    /// Detaches from the gateway and returns the trace.
     async fn end(mut self) -> String {
         self.program.signal("INT");
         self.program.wait().await;
@@ -309,7 +310,8 @@ impl Trace {
     }
 }
 
-// "a disk that is read-only turns into a clear error to producers and recovers by itself"; what waits is delivered meanwhile.
+// A read-only disk gives producers a clear error, and the gateway recovers by itself. The backlog is delivered in the
+// meantime.
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
 async fn a_disk_that_takes_no_writes_refuses_producers_until_it_does() {
@@ -326,7 +328,7 @@ async fn a_disk_that_takes_no_writes_refuses_producers_until_it_does() {
     answer.error(503, "the disk takes no writes; it may be mounted read-only");
     let mut reader = gateway.reconnect("Sub1", "reader").await;
     receive_all(&mut reader, &(0..20).collect::<Vec<_>>()).await;
-    // The acknowledgements are read, and then they have met the disk.
+    // After the ping, the gateway has read the acknowledgements. After the next request, it has tried to write them.
     reader.ping().await;
     gateway.post_measurement(&measurement(&device, "t", 100)).await.error(503, "takes no writes");
     read_only.end().await;
@@ -380,7 +382,8 @@ async fn reads_that_keep_failing_fail_readiness() {
     }
 }
 
-// What is committed takes its room twice, in the log and in the database: a commit for which there is room only once would be the last one.
+// A commit needs its space twice: in the WAL and in the database. One that fits only once could never be checkpointed,
+// and would block all later commits.
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
 async fn a_commit_that_could_not_be_moved_into_the_database_is_refused() {
@@ -409,7 +412,7 @@ async fn a_commit_that_could_not_be_moved_into_the_database_is_refused() {
     receive_all(&mut gateway.reconnect("Sub1", "reader").await, &[10_000]).await;
 }
 
-// Whoever reads the database from outside keeps the log from being moved; what it owes the database counts all the while.
+// An external reader blocks checkpoints. The space that the checkpoint will need counts as used in the meantime.
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
 async fn a_disk_that_fills_up_while_somebody_reads_recovers_when_that_ends() {
@@ -429,7 +432,7 @@ async fn a_disk_that_fills_up_while_somebody_reads_recovers_when_that_ends() {
     gateway.stop().await;
 }
 
-// Commits that wait for their flush meet a disk that has become read-only: as with "commit", that is no end.
+// The disk becomes read-only while commits wait for their flush. As with `durability = "commit"`, this is not fatal.
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
 async fn a_flush_that_meets_a_read_only_disk_refuses_producers_and_is_tried_again() {
@@ -437,7 +440,7 @@ async fn a_flush_that_meets_a_read_only_disk_refuses_producers_and_is_tried_agai
     let device = gateway.device("pump").await;
     gateway.subscribe(&forwarded("Sub1", &device)).await;
     let wal = gateway.data().join("tidegate.db-wal");
-    eventually("the log is warm", async || (fs::metadata(&wal).unwrap().len() > 4 << 20).then_some(())).await;
+    eventually("the WAL is preallocated", async || (fs::metadata(&wal).unwrap().len() > 4 << 20).then_some(())).await;
     let mut reader = gateway.consumer("Sub1", "reader").await;
     let read_only = Trace::failing(&gateway, "fsync,fdatasync", "EROFS").await;
     gateway.measure(&device, "t", 1).await;
@@ -452,7 +455,7 @@ async fn a_flush_that_meets_a_read_only_disk_refuses_producers_and_is_tried_agai
     nothing_comes_again(&mut gateway, &["reader"]).await;
 }
 
-// "fsync failures must never be ignored": whoever writes on after one does not know what is on the disk.
+// A failed fsync must not be ignored: after it, the contents of the disk are unknown.
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
 async fn a_flush_that_fails_ends_the_process_and_loses_nothing_that_was_answered() {
@@ -483,7 +486,7 @@ async fn a_flush_that_fails_ends_the_process_and_loses_nothing_that_was_answered
     }
 }
 
-/// What strace saw of one thread's call, in the order in which they ended; a write counts from its beginning.
+/// A system call from the trace. Flushes are ordered by their end, writes by their start.
 struct Seen {
     seconds: f64,
     what: What,
@@ -529,7 +532,8 @@ fn seen(log: &str) -> Vec<Seen> {
     all
 }
 
-/// Traces what is written, flushed and answered while `count` measurements are sent, one after the other.
+/// Traces WAL writes, flushes and responses while measurements are sent sequentially: at least `count`, for at least
+/// `min_duration`.
 async fn traced(durability: &str, count: u64, at_least: Duration) -> Vec<Seen> {
     let gateway = Gateway::with(&format!("[store]\ndurability = '{durability}'")).await;
     let device = gateway.device("pump").await;
@@ -544,11 +548,11 @@ async fn traced(durability: &str, count: u64, at_least: Duration) -> Vec<Seen> {
     }
     let seen = seen(&trace.end().await);
     let answers = seen.iter().filter(|seen| seen.what == What::Answered).count();
-    assert!(answers as u64 >= posted, "strace has seen {answers} of {posted} answers");
+    assert!(answers as u64 >= posted, "strace recorded {answers} of {posted} responses");
     seen
 }
 
-// `store.durability = "commit"`: "no 201 leaves the socket before an fdatasync of the WAL that follows its write".
+// `store.durability = "commit"`: a 201 is sent only after the WAL has been written and then flushed.
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
 async fn what_is_answered_is_flushed_before() {
@@ -558,11 +562,14 @@ async fn what_is_answered_is_flushed_before() {
         let Some(before) = order.strip_suffix(&[What::Answered]) else { continue };
         // Only the padding in the next block is written after the flush: the rest of a frame's header, and of its page.
         let writes_since_flush = before.iter().rev().position(|what| *what == What::WalFlushed);
-        assert!(writes_since_flush.is_some_and(|writes| writes <= 2), "an answer before the flush: {order:?}");
+        assert!(
+            writes_since_flush.is_some_and(|writes| writes <= 2),
+            "a response was sent before the flush: {order:?}"
+        );
     }
 }
 
-// Two for all pages, and three for the padding. SQLite by itself makes two for each page.
+// Two writes for all pages, and three for the padding. Unmodified SQLite makes two writes for each page.
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
 async fn a_commit_takes_five_writes() {
@@ -574,7 +581,7 @@ async fn a_commit_takes_five_writes() {
     assert_eq!(writes[writes.len() / 2], 5, "{writes:?}");
 }
 
-// `store.durability = "second"`: "syncs are at most about a second apart while there is load".
+// `store.durability = "second"`: under load, flushes are at most about a second apart.
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
 async fn what_is_answered_is_flushed_within_about_a_second() {
@@ -583,7 +590,7 @@ async fn what_is_answered_is_flushed_within_about_a_second() {
         |what: What| seen.iter().filter(move |seen| seen.what == what).map(|seen| seen.seconds).collect::<Vec<_>>();
     let (answered, flushed) = (times(What::Answered), times(What::WalFlushed));
     let (first, last) = (answered[0], answered[answered.len() - 1]);
-    assert!(flushed.len() * 10 < answered.len(), "{} flushes of {} answers", flushed.len(), answered.len());
+    assert!(flushed.len() * 10 < answered.len(), "{} flushes for {} responses", flushed.len(), answered.len());
     let mut since = first;
     for flush in flushed.into_iter().chain([last]) {
         assert!(flush - since < 3.0, "{} s without a flush", flush - since);

@@ -1,4 +1,5 @@
-//! Listeners whose connection or gateway goes away, and those that share a subscription.
+//! The listeners of c8y_api and pyc8y: reconnecting after a lost connection or a gateway crash, and shared
+//! subscriptions.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -11,15 +12,15 @@ use crate::harness::{Gateway, eventually, forwarded, measurement, value_of};
 
 const CLIENTS: [&str; 2] = ["c8y_api", "pyc8y"];
 
-/// The values of a listener's messages, in the order in which they came first.
+/// The values of a listener's messages, without duplicates, in order of first arrival.
 fn values(listener: &Peer) -> Vec<u64> {
     let mut seen = HashSet::new();
     let messages = listener.events("message");
     messages.iter().map(|message| value_of(&message["body"])).filter(|value| seen.insert(*value)).collect()
 }
 
-/// No message came again whose acknowledgement was sent at a quiet time: not within 250 ms before one of the `breaks`, from
-/// and to in seconds since 1970, nor during it.
+/// Asserts that no message was redelivered after its acknowledgement. Acknowledgements sent during one of the `outages`
+/// (start and end in Unix seconds), or up to 250 ms before it, may have been lost and are exempt.
 fn assert_acknowledged_ones_stay_away(listener: &Peer, breaks: &[(f64, f64)]) {
     let sent: HashMap<_, _> = listener
         .events("acked")
@@ -29,7 +30,7 @@ fn assert_acknowledged_ones_stay_away(listener: &Peer, breaks: &[(f64, f64)]) {
     let mut acknowledged = HashSet::new();
     for message in listener.events("message") {
         let value = value_of(&message["body"]);
-        assert!(!acknowledged.contains(&value), "{value} came again after it was acknowledged");
+        assert!(!acknowledged.contains(&value), "{value} was redelivered after it was acknowledged");
         // An acknowledgement id belongs to one connection.
         let is_quiet = |time: &f64| breaks.iter().all(|(from, to)| *time < from - 0.25 || time > to);
         if sent.get(&message["ack"].to_string()).is_some_and(is_quiet) {
@@ -42,7 +43,7 @@ fn now() -> f64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs_f64()
 }
 
-// "A dropped connection": the listeners reconnect by themselves, and nothing is lost or comes after what is newer.
+// The listeners reconnect by themselves, and no message is lost or reordered.
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
 async fn listeners_go_on_after_their_connection_was_cut() {
@@ -80,7 +81,7 @@ async fn listeners_go_on_after_their_connection_was_cut() {
     }
 }
 
-// "A killed gateway": what was answered with 201 comes, in order, and what was acknowledged does not come again.
+// Every measurement that got a 201 is delivered in order, and acknowledged ones are not redelivered.
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
 async fn listeners_go_on_after_their_gateway_was_killed() {
@@ -103,7 +104,7 @@ async fn listeners_go_on_after_their_gateway_was_killed() {
             match producer.post(&measurement(&device, "t", value), "PERSISTENT").await {
                 Ok(201) => promised.push(value),
                 Ok(status) => panic!("{status}"),
-                // It may be stored all the same.
+                // The measurement may have been stored anyway.
                 Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
             }
         }
@@ -135,7 +136,7 @@ async fn listeners_go_on_after_their_gateway_was_killed() {
     }
 }
 
-/// All that the members have received: by device, the member and the value, in the order of each.
+/// The received messages by device, as pairs of member index and value, in each member's order.
 fn shares(members: &[Peer]) -> BTreeMap<String, Vec<(usize, u64)>> {
     let mut shares: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for (at, member) in members.iter().enumerate() {
@@ -148,17 +149,18 @@ fn shares(members: &[Peer]) -> BTreeMap<String, Vec<(usize, u64)>> {
     shares
 }
 
-/// Waits until the members have acknowledged so many messages.
+/// Waits until the members have acknowledged `count` messages in total.
 async fn until_acknowledged(members: &[Peer], count: usize) {
     let acknowledged = async || members.iter().map(|member| member.events("acked").len()).sum::<usize>() >= count;
     eventually(&format!("{count} acknowledgements"), async || acknowledged().await.then_some(())).await;
 }
 
-// "Shared listeners": each message once, those of a device in order at one member; the others take over from one that leaves.
+// Each message is delivered once, and all messages of a device go to one member in order. When a member leaves, the
+// others take over.
 async fn share(client: &str) {
     let gateway = Gateway::start().await;
     let mut devices = Vec::new();
-    // So many that a member without any would be a miracle.
+    // Enough devices that every member almost certainly gets some.
     for at in 0..24 {
         let device = gateway.device(&format!("pump {at}")).await;
         gateway.subscribe(&forwarded("Shared", &device)).await;
@@ -190,15 +192,15 @@ async fn share(client: &str) {
         assert_eq!(share, &[(owner, 1), (owner, 2), (owner, 3)], "{device}");
     }
     let owners: HashSet<_> = first.values().map(|share| share[0].0).collect();
-    assert_eq!(owners.len(), 3, "each has its share");
+    assert_eq!(owners.len(), 3, "every member gets some devices");
 
-    // The first one stops in the middle of a message, and leaves; the others get what it did not acknowledge.
+    // The first member stops while handling a message, and leaves. The others get its unacknowledged messages.
     members[0].signal("USR1");
     let total = round().await;
     members[0].until("held", 1).await;
     members[0].stop().await;
     until_acknowledged(&members, total).await;
-    // The second one dies.
+    // The second member crashes.
     members[1].signal("KILL");
     members[1].gone().await;
     let total = round().await;
@@ -209,9 +211,9 @@ async fn share(client: &str) {
         let got: Vec<_> = share.iter().map(|(_, value)| *value).collect();
         assert_eq!(got, (1..=9).collect::<Vec<_>>(), "each message of {device} once");
         let at: Vec<_> = share.iter().map(|(member, _)| *member).collect();
-        assert_eq!(at[6..], [2, 2, 2], "the last one gets all: {device}");
+        assert_eq!(at[6..], [2, 2, 2], "the last member gets all messages of {device}");
         if first[&device][0].0 != 0 {
-            assert_eq!(at[..6], [first[&device][0].0; 6], "{device} stays where it was");
+            assert_eq!(at[..6], [first[&device][0].0; 6], "{device} stays with its member");
         }
     }
     for member in &members {
@@ -225,7 +227,7 @@ async fn share(client: &str) {
 
     members[2].stop().await;
     let token = gateway.shared_token("Shared", "crew").await;
-    assert!(gateway.unsubscribe(&token).await.status >= 500, "the last one had unsubscribed");
+    assert!(gateway.unsubscribe(&token).await.status >= 500, "the last member has already unsubscribed");
 }
 
 #[tokio::test]
@@ -240,7 +242,8 @@ async fn members_of_pyc8y_share_and_take_over() {
     share("pyc8y").await;
 }
 
-// Each of several shared listeners unsubscribes when it stops: the first one succeeds, and the others find that it is done.
+// Every shared listener unsubscribes when it stops. The first succeeds, and the others find the consumer already
+// removed.
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
 async fn shared_listeners_that_stop_together_unsubscribe_once() {

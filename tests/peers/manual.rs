@@ -1,4 +1,4 @@
-//! What the manuals have readers paste, with curl and Mosquitto's programs.
+//! Runs the manual's tutorials, which use curl and Mosquitto's programs.
 
 use std::fs;
 use std::net::TcpListener;
@@ -6,7 +6,7 @@ use std::process::Command;
 
 use crate::harness::{Gateway, PASSWORD, USER};
 
-/// Runs the commands of a chapter in one shell, behind `before`; returns what they print.
+/// Runs `prelude` and then the commands of a section in one shell. Returns their output.
 fn paste(gateway: &Gateway, page: &str, heading: &str, before: &str) -> String {
     let path = format!("{}/docs/{page}", env!("CARGO_MANIFEST_DIR"));
     let manual = fs::read_to_string(path).unwrap();
@@ -14,7 +14,7 @@ fn paste(gateway: &Gateway, page: &str, heading: &str, before: &str) -> String {
     let commands: String = chapter.split("```sh\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
     assert!(commands.contains("mosquitto_sub") && commands.contains("curl"), "{commands}");
     let output = Command::new("bash")
-        // Where Debian has the broker, it is not in everybody's path.
+        // Debian installs the broker in /usr/sbin, which is not in every user's PATH.
         .args(["-c", &format!("set -e\nPATH=$PATH:/usr/sbin\n{before}\n{commands}")])
         .env("TIDEGATE_URL", format!("http://{}", gateway.addr))
         .envs([("TIDEGATE_USER", USER), ("TIDEGATE_PASSWORD", PASSWORD)])
@@ -43,11 +43,11 @@ async fn the_first_message_comes_when_the_manual_is_pasted() {
 async fn the_first_notification_comes_when_the_manual_is_pasted() {
     let gateway = Gateway::with("[push]\nallowed_networks = '127.0.0.1'\n").await;
     let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-    // The port of the manual may be taken; and nothing is left running.
+    // Replace the manual's port, which may be taken. The trap stops background jobs.
     let other = |(name, run): (&str, &str)| {
         format!("{name}() {{ local all=(\"$@\"); {run} {name} \"${{all[@]//1884/{port}}}\"; }}\n")
     };
-    // The broker is the job itself, and does not keep open what this test reads.
+    // `exec` makes the broker itself the background job. The redirection keeps it from holding this test's pipes open.
     let broker = ("mosquitto", "exec >/dev/null 2>&1; exec");
     let clients = ["mosquitto_pub", "mosquitto_sub", "curl"].map(|name| (name, "command"));
     let programs: String = [broker].into_iter().chain(clients).map(other).collect();

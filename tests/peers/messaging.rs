@@ -1,4 +1,5 @@
-//! Clients of others at the Messaging API: the programs of Mosquitto, paho-mqtt, MQTT.js over WebSocket, and rumqttc over TLS.
+//! The Messaging API with third-party clients: Mosquitto's programs, paho-mqtt, MQTT.js over WebSocket, and rumqttc
+//! over TLS.
 
 use std::sync::Arc;
 
@@ -10,7 +11,8 @@ use super::mosquitto::run;
 use super::peer::{Peer, Site};
 use crate::harness::{Authority, Gateway, eventually, in_time};
 
-/// A gateway whose API client `plant` may do everything below `tour/` in the stream `s`, and its API key.
+/// Starts a gateway whose API client `plant` may publish and subscribe below `tour/` in stream `s`. Also returns the
+/// API key.
 async fn gateway(config: &str) -> (Gateway, String) {
     let gateway = Gateway::with(config).await;
     gateway.put("/tidegate/v1/streams/s", &json!({})).await.expect(201);
@@ -18,7 +20,8 @@ async fn gateway(config: &str) -> (Gateway, String) {
     (gateway, key)
 }
 
-/// The messages of a tour: a retained one, another, the retained one again for a new subscription, and its end.
+/// The messages that each client must receive: a retained one, a normal one, the retained one again after a new
+/// subscription, and the empty message that clears it.
 fn tour() -> Vec<Value> {
     let message = |topic: &str, payload: &str, retained: bool| json!({"event": "message", "topic": format!("/tt/s/tour/{topic}"), "payload": payload, "retained": retained});
     vec![message("a", "1", false), message("b", "2", false), message("a", "1", true), message("a", "", false)]
@@ -38,7 +41,7 @@ async fn from_an_api_key_to_messages_with_curl_and_mosquitto() {
         mqtt.port()
     );
     let shell = |name: &str, script: &str| {
-        // The runner begins with `exec`.
+        // Use a script file, because the command is run with `exec`.
         std::fs::write(gateway.path(name).with_extension("sh"), format!("{tokens}{script}")).unwrap();
         run(&gateway, name, &format!("sh {name}.sh"))
     };
@@ -47,7 +50,7 @@ async fn from_an_api_key_to_messages_with_curl_and_mosquitto() {
     let subscribe = format!("mosquitto_sub $(login two) -q 2 -t '/tt/s/tour/#' -F '%t %r %q %p' -C {}", LINES + 1);
     let mut receiver = shell("sub", &subscribe);
     eventually("the latest value", async || receiver.stdout().contains("/tt/s/tour/kept 1 0 kept").then_some(())).await;
-    // More than may be published in a second.
+    // More messages than the rate limit allows per second.
     let mut sender = shell("lines", &format!("seq {LINES} | mosquitto_pub $(login one) -l -t /tt/s/tour/lines"));
     assert!(sender.wait().await.success(), "{}", sender.stderr());
     assert!(receiver.wait().await.success(), "{}", receiver.stderr());
@@ -77,7 +80,7 @@ async fn paho_and_mqtt_js_find_the_messaging_api_as_they_know_it() {
             client.events("granted"),
             [json!({"event": "granted", "qos": 0}), json!({"event": "granted", "qos": 0})]
         );
-        // The older of two connections, and the one that published elsewhere.
+        // The gateway closes the older of two connections, and the one that published to a forbidden topic.
         assert_eq!(client.events("closed").len(), 2, "{script}");
     }
 }

@@ -1,4 +1,4 @@
-//! Pushes to a real broker, Mosquitto, that keeps them for a client of its own.
+//! Push consumers that publish to a real Mosquitto broker, where a subscriber receives the messages.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -11,17 +11,17 @@ use crate::harness::{Authority, Gateway, Program, eventually, forwarded, value_o
 
 const PATH: &str = "/tidegate/v1/consumers";
 
-/// The broker, with the user `edge`, who may write below `ok/`, `watcher`, who may read, and `guest`, who may do nothing.
+/// A broker with three users: `edge` may write below `ok/`, `watcher` may read, and `guest` may do nothing.
 pub(super) struct Mosquitto {
     pub(super) program: Program,
     pub(super) plain: u16,
     pub(super) secure: u16,
 }
 
-/// Runs a command of the shell.
+/// Spawns a shell command.
 pub(super) fn run(gateway: &Gateway, name: &str, command: &str) -> Program {
     let mut shell = Command::new("sh");
-    // Where Debian has it, it is not in everybody's path.
+    // Debian installs the broker in /usr/sbin, which is not in every user's PATH.
     shell.args(["-c", &format!("PATH=$PATH:/usr/sbin; exec {command}")]);
     Program::spawn_command(shell, &[], &gateway.path("."), name)
 }
@@ -31,7 +31,7 @@ impl Mosquitto {
         Self::with(gateway, authority, "").await
     }
 
-    /// `settings`: further lines of its configuration.
+    /// Starts the broker with `settings` as extra configuration lines.
     async fn with(gateway: &Gateway, authority: &Authority, settings: &str) -> Self {
         for (option, user) in [("-c", "edge"), ("", "watcher"), ("", "guest")] {
             let mut made = run(gateway, "passwd", &format!("mosquitto_passwd -b {option} passwords {user} p@ss"));
@@ -59,7 +59,6 @@ impl Mosquitto {
         .await;
     }
 
-    /// Ends it, and starts it again.
     async fn restart(&mut self, gateway: &Gateway) {
         self.program.signal("TERM");
         self.program.wait().await;
@@ -77,7 +76,7 @@ impl Mosquitto {
     }
 }
 
-/// A client that prints what comes.
+/// Starts a subscriber that prints the messages it receives.
 pub(super) async fn watch(gateway: &Gateway, broker: &Mosquitto) -> Program {
     let (port, format) = (broker.plain, "'%t %q %p'");
     let command = format!(
@@ -95,7 +94,7 @@ fn seen(watcher: &Program, topic: &str) -> Vec<(u8, u64)> {
         assert_eq!(message["metadata"]["Content-Type"], "application/json");
         Some((qos.parse().unwrap(), value_of(&message["body"])))
     };
-    // The last line may not be whole.
+    // The last line may be incomplete.
     watcher.stdout().split_inclusive('\n').filter(|line| line.ends_with('\n')).filter_map(parsed).collect()
 }
 
@@ -144,7 +143,7 @@ async fn mosquitto_gets_every_message_in_order_and_over_its_restart() {
         }
     }
     let path = format!("{PATH}/{}", refused["id"].as_str().unwrap());
-    eventually("the refusal is shown", async || {
+    eventually("the broker's rejection is reported", async || {
         let shown = gateway.get(&path).await.expect(200).json();
         (shown["lastError"] == "the broker refused the message: NotAuthorized").then_some(())
     })

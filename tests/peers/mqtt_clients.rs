@@ -1,4 +1,4 @@
-//! Clients of others at the gateway's MQTT server, as devices and as consumers: the programs of Mosquitto and its bridge, paho-mqtt, and
+//! The MQTT server with third-party clients as devices and consumers: Mosquitto's programs and bridge, paho-mqtt, and
 //! MQTT.js over WebSocket.
 
 use std::fs;
@@ -31,7 +31,7 @@ async fn gateway() -> Gateway {
 }
 
 async fn consumer_connected(gateway: &Gateway) {
-    eventually("the consumer", async || {
+    eventually("the consumer is connected", async || {
         let topic = gateway.get("/tidegate/v1/topics/persistent/pumps").await;
         (topic.status == 200 && topic.json()["figures"]["clients"] == 1).then_some(())
     })
@@ -58,7 +58,8 @@ async fn the_programs_of_mosquitto_send_and_receive() {
     assert_eq!(said.matches("notification2/pumps 1 /edge/measurements/").count(), 2, "{said}");
 }
 
-// With the settings that a bridge has by default, it sets a bit of the protocol level, keeps its session, and tells of itself.
+// With default settings, a bridge sets an extra bit in the protocol level, keeps its session, and publishes its
+// connection state.
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
 async fn a_bridge_of_mosquitto_carries_messages_both_ways() {
@@ -74,8 +75,8 @@ async fn a_bridge_of_mosquitto_carries_messages_both_ways() {
     let broker = run(&gateway, "broker", "mosquitto -c bridge.conf");
     consumer_connected(&gateway).await;
     let mut receiver = run(&gateway, "sub", &format!("mosquitto_sub -p {port} -t notification2/pumps -C 1"));
-    // The receiver may not have subscribed when the first one comes.
-    eventually("a message has gone round", async || {
+    // The receiver may not have subscribed yet when the first message arrives.
+    eventually("a message has made the round trip", async || {
         let command = format!("mosquitto_pub -p {port} -q 1 -t {MEASUREMENTS} -m '{}'", measurement());
         run(&gateway, "pub", &command).wait().await;
         receiver.exited()
@@ -85,7 +86,7 @@ async fn a_bridge_of_mosquitto_carries_messages_both_ways() {
     gateway.get("/identity/externalIds/c8y_Serial/bridge1").await.expect(200);
 }
 
-// As thin-edge.io connects its devices.
+// thin-edge.io connects its devices this way.
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
 async fn certificates_are_made_and_used_as_the_documents_say() {
@@ -146,7 +147,7 @@ async fn every_certificate_of_the_manual_works_with_rustls() {
     let pages = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/docs")).unwrap();
     let pages = pages.map(|page| page.unwrap().file_name().into_string().unwrap()).filter(|page| page.ends_with(".md"));
     let commands: Vec<_> = pages.flat_map(|page| openssl_commands(&page)).collect();
-    // Stands for `tedge cert create-csr`.
+    // A substitute for `tedge cert create-csr`.
     let request = "openssl req -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -keyout edge1-key.pem \
                    -subj /CN=edge1 -out edge1.csr";
     let script = format!("{request}\n{}", commands.join("\n"));
@@ -225,7 +226,8 @@ async fn a_bridge_with_default_settings_publishes_to_a_stream() {
     .await;
 }
 
-// thin-edge.io speaks to a broker on the box, which carries these topics. It takes the connection for healthy once it gets a token.
+// thin-edge.io talks to a local broker, which bridges these topics. It considers the connection healthy once it gets a
+// token.
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
 async fn a_bridge_of_thin_edge_gets_tokens() {

@@ -1,4 +1,4 @@
-//! NGSI-LD notifications at real brokers: Mosquitto and rumqttd.
+//! NGSI-LD notifications sent to real brokers: Mosquitto and rumqttd.
 
 use std::net::SocketAddr;
 
@@ -46,7 +46,8 @@ async fn rumqttd_gets_every_change_through_three_kills() {
     kills::run(Some(RUMQTTD)).await;
 }
 
-// It tells of the first limit when a client connects, and of the second only when a message exceeds it.
+// Mosquitto announces `max_packet_size` when a client connects, but reveals `message_size_limit` only when a message
+// exceeds it.
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
 async fn what_is_too_long_for_mosquitto_is_given_up_and_nothing_else() {
@@ -55,7 +56,7 @@ async fn what_is_too_long_for_mosquitto_is_given_up_and_nothing_else() {
     for (broker, qos) in [(announced, 1), (hidden, 1), (hidden, 2)] {
         let gateway = Gateway::with(PUSHES).await;
         subscribe(&gateway, &format!("mqtt://{}/t", gateway.addr.ip()), &with_qos(qos)).await;
-        // They wait for the broker, and then go together.
+        // The notifications are queued until the broker starts, and then sent together.
         for (rooms, value) in [(1, 1), (1, 2), (20, 3), (1, 4), (1, 5)] {
             upsert(&gateway, 0..rooms, value).await;
         }
@@ -63,7 +64,7 @@ async fn what_is_too_long_for_mosquitto_is_given_up_and_nothing_else() {
         let mut wire = Wire::start(&gateway, Some(broker)).await;
         queued(&gateway, 0).await;
         for value in [1, 2, 4, 5] {
-            // Others may come twice.
+            // The other notifications may be delivered twice.
             while temperatures(&wire.notification().await) != [value] {}
         }
     }
@@ -107,7 +108,7 @@ async fn mosquitto_gets_notifications_over_both_versions_in_every_quality() {
         let message: Value = serde_json::from_str(message).unwrap();
         assert_eq!((quality, &message["body"]["data"]), (&*qos.to_string(), &json!([room])), "{topic}");
     }
-    // As Mosquitto calls the versions.
+    // Mosquitto logs the protocol versions as p2 and p5.
     let log = broker.program.stderr();
     let connections: Vec<_> =
         log.lines().filter(|line| line.contains(" as tidegate") && line.contains("u'edge'")).collect();

@@ -8,13 +8,14 @@ use serde_json::json;
 use crate::harness::{Endpoint, Gateway, PASSWORD, Program};
 use crate::ngsi::{PUSHES, temperatures};
 
-/// Runs a script with the Python that `variable` names, against a gateway with this `ngsi.auth`.
+/// Runs a script against a gateway with `ngsi.auth` set to `auth`. The environment variable `variable` names the Python
+/// interpreter.
 async fn run(variable: &str, script: &str, auth: &str) {
     let gateway = Gateway::with(&format!("{PUSHES}[ngsi]\nauth = '{auth}'")).await;
     let mut endpoint = Endpoint::start().await;
     let mut command = Command::new(std::env::var_os(variable).unwrap_or_else(|| panic!("{variable} is not set")));
     command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/peers").join(script));
-    // With a login, the tenant is that of the user. Without, the client creates one.
+    // With a login, the user's tenant is used. Without one, the client creates a tenant.
     let password = if auth == "basic" { PASSWORD } else { "" };
     command.args([&format!("http://{}", gateway.addr), password, &endpoint.url("/")]);
     command.env("NO_PROXY", "*").env("PYTHONDONTWRITEBYTECODE", "1");

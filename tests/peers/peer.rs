@@ -1,4 +1,4 @@
-//! Programs that use other people's clients, and tell what happens as JSON, one object a line.
+//! Runs scripts that use third-party client libraries and report events as JSON lines.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -8,11 +8,11 @@ use serde_json::Value;
 
 use crate::harness::{Authority, Gateway, PASSWORD, Program, eventually};
 
-/// How clients find a gateway.
+/// The connection settings that a script needs to reach a gateway.
 pub(crate) struct Site {
     url: String,
     ca: Option<PathBuf>,
-    /// Where they may leave files.
+    /// The working directory for scripts.
     place: PathBuf,
 }
 
@@ -26,7 +26,7 @@ impl Site {
         Self { url, ca: Some(authority.file("ca.pem")), place: gateway.path(".") }
     }
 
-    /// By way of somebody in between.
+    /// Connects through the proxy at `addr`.
     pub(crate) fn by_way_of(gateway: &Gateway, addr: std::net::SocketAddr) -> Self {
         Self { url: format!("http://{addr}"), ..Self::plain(gateway) }
     }
@@ -36,14 +36,14 @@ impl Site {
     }
 }
 
-/// A script that runs.
+/// A running script.
 pub(crate) struct Peer {
     program: Program,
     name: String,
 }
 
 impl Peer {
-    /// Runs `script` with the site's URL, the administrator's password and more arguments; `before` come before them.
+    /// Starts `script` with `leading_args`, the gateway's URL, the administrator's password and `extra_args`.
     pub(crate) fn run(site: &Site, script: &str, before: &[&str], more: &[&str]) -> Self {
         let variable = |name: &str| std::env::var_os(name).unwrap_or_else(|| panic!("{name} is not set"));
         let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/peers").canonicalize().unwrap();
@@ -67,14 +67,14 @@ impl Peer {
         Self { program: Program::spawn_command(command, &[], &site.place, &name), name }
     }
 
-    /// The listener of `client`, when it is connected.
+    /// Starts the listener of the library `client` and waits until it is connected.
     pub(crate) async fn listener(site: &Site, client: &str, topic: &str, subscriber: &str, kind: &str) -> Self {
         let mut listener = Self::run(site, "listen.py", &[client], &[topic, subscriber, kind]);
         listener.until("connected", 1).await;
         listener
     }
 
-    /// What it has told under this name.
+    /// The events called `name` that the script has reported so far.
     pub(crate) fn events(&self, name: &str) -> Vec<Value> {
         let out = self.program.stdout();
         let complete = out.rfind('\n').map_or("", |end| &out[..end]);
@@ -82,7 +82,7 @@ impl Peer {
         all.filter(|event| event["event"] == name).collect()
     }
 
-    /// The events of this name, when there are so many.
+    /// Waits for `count` events called `name`, and returns them.
     pub(crate) async fn until(&mut self, name: &str, count: usize) -> Vec<Value> {
         eventually(&format!("{count} events '{name}' of {}", self.name), async || {
             assert!(self.program.exited().is_none(), "{} ended:\n{}", self.name, self.program.stdout());
@@ -96,13 +96,13 @@ impl Peer {
         self.program.signal(signal);
     }
 
-    /// Waits for the end, which has to be a success.
+    /// Waits for the script to exit, and asserts that it succeeded.
     pub(crate) async fn ended(&mut self) {
         let status = self.program.wait().await;
         assert!(status.success(), "{} ended with {status}", self.name);
     }
 
-    /// Stops a listener, which has nothing to complain of.
+    /// Stops a listener, and asserts that it unsubscribed without an error.
     pub(crate) async fn stop(&mut self) {
         self.signal("TERM");
         self.ended().await;
@@ -110,7 +110,7 @@ impl Peer {
         assert!(!complaints.contains("could not be unsubscribed"), "{}: {complaints}", self.name);
     }
 
-    /// Waits for the end, whatever it is.
+    /// Waits for the script to exit with any status.
     pub(crate) async fn gone(&mut self) {
         self.program.wait().await;
     }

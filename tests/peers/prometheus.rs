@@ -1,4 +1,5 @@
-//! Prometheus and its `promtool`, both of Debian's package `prometheus`: they judge the alert rules, and answer what the dashboard asks.
+//! Checks the alert rules with `promtool`, and the dashboard's queries with Prometheus. Both come from Debian's
+//! `prometheus` package.
 
 use std::fs;
 use std::net::TcpListener;
@@ -25,11 +26,11 @@ async fn promtool_accepts_the_alert_rules_and_each_fires_when_it_should() {
     }
     let (rules, cases) = (fs::read_to_string(rules).unwrap(), fs::read_to_string(cases).unwrap());
     for rule in rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")) {
-        assert!(cases.contains(&format!("alertname=\"{rule}\"")), "{rule} has no case");
+        assert!(cases.contains(&format!("alertname=\"{rule}\"")), "{rule} has no test case");
     }
 }
 
-/// The result of a query.
+/// Runs a query and returns its results, or nothing if Prometheus is not up yet.
 async fn ask(url: &str, query: &str) -> Vec<Value> {
     let query: String = query.bytes().map(|byte| format!("%{byte:02X}")).collect();
     let (client, url) = (Http::unpooled(), format!("{url}/api/v1/query?query={query}"));
@@ -39,7 +40,7 @@ async fn ask(url: &str, query: &str) -> Vec<Value> {
     answer["data"]["result"].as_array().cloned().unwrap_or_default()
 }
 
-/// Pastes the commands of docs/metrics.md, which write the configuration, here beside the data of the gateway.
+/// Runs the commands in docs/metrics.md that write the Prometheus configuration, redirected to the test's directory.
 fn configure(gateway: &Gateway) {
     let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/metrics.md")).unwrap();
     let commands =
@@ -50,7 +51,7 @@ fn configure(gateway: &Gateway) {
         "set -e\nsudo() {{ \"$@\"; }}\nsystemctl() {{ :; }}\ntidegate() {{ {} \"$@\"; }}\n",
         crate::harness::binary()
     );
-    // A minute is long for a test.
+    // The default scrape interval of one minute is too long for a test.
     let after = format!("echo 'global: {{scrape_interval: 1s}}' >> {place}/prometheus.yml");
     let mut shell = Command::new("bash");
     shell.args(["-c", &format!("{before}{commands}{after}")]).current_dir(folder());
@@ -71,7 +72,7 @@ async fn each_panel_of_the_dashboard_has_something_to_show() {
     let _prometheus = run(&gateway, "prometheus", &command);
     for panel in dashboard()["panels"].as_array().unwrap() {
         eventually(&format!("a result for '{}'", panel["title"]), async || {
-            // So that something goes wrong all the time.
+            // Keep the error counters rising.
             gateway.get("/metrics").user(USER, "wrong password").await.expect(401);
             let mut results = 0;
             for (query, _) in queries(panel) {

@@ -70,7 +70,7 @@ async fn rumqttc_sends_and_receives_over_tls() {
     driver.abort();
 }
 
-/// Starts rumqttd with listeners for 3.1.1 and 5, whose connections have `more` settings.
+/// Starts rumqttd with listeners for MQTT 3.1.1 and 5, adding `connection_settings` to both.
 pub(super) fn rumqttd(gateway: &Gateway, addrs: [SocketAddr; 2], more: &str) -> Program {
     let mut config = "id = 0\n[router]\nid = 0\nmax_connections = 100\nmax_outgoing_packet_count = 200\n\
                       max_segment_size = 1048576\nmax_segment_count = 10\n"
@@ -91,7 +91,7 @@ pub(super) fn rumqttd(gateway: &Gateway, addrs: [SocketAddr; 2], more: &str) -> 
 async fn rumqttd_gets_every_message_in_order_over_both_versions() {
     const COUNT: u64 = 100;
     let gateway = Gateway::with("[push]\nallowed_networks = '127.0.0.0/8'\nretry_seconds = 1\n").await;
-    // Nobody else takes ports of the gateway's own address.
+    // Each gateway has its own IP address, so these ports are free.
     let (host, ports) = (gateway.addr.ip(), [1884, 1885]);
     let mut broker = rumqttd(&gateway, ports.map(|port| (host, port).into()), "auth = { edge = 'p@ss' }");
     for port in ports {

@@ -1,4 +1,5 @@
-//! schemathesis (PyPI) makes requests of the OpenAPI document, fitting ones and others, and compares every answer with it.
+//! schemathesis (PyPI) generates valid and invalid requests from the OpenAPI document, and checks every response
+//! against it.
 
 use std::path::Path;
 use std::process::Command;
@@ -7,12 +8,12 @@ use serde_json::{Value, json};
 
 use crate::harness::{Gateway, PASSWORD, Program, USER, measurement};
 
-/// Objects of each kind that are there to be read, changed and deleted.
+/// The number of objects of each kind to create for reading, updating and deleting.
 const OBJECTS: usize = 20;
-/// How long one run may take, in seconds: a guard for a machine that is busy, not a measure of the work.
+/// The timeout of one run. It is generous, to allow for a busy machine.
 const MOST_SECONDS: u64 = 600;
 
-/// A gateway with objects of every kind, and the settings that tell schemathesis their ids.
+/// Starts a gateway with objects of every kind. Also returns the schemathesis settings that list their ids.
 async fn stage() -> (Gateway, String) {
     let gateway = Gateway::start().await;
     let mut kinds: Vec<(&str, Vec<String>)> = vec![
@@ -57,7 +58,7 @@ async fn stage() -> (Gateway, String) {
         kinds[7].1.push(made["id"].as_str().unwrap().to_owned());
         kinds[6].1.push(user);
     }
-    // What subscriptions forward is kept for this one.
+    // Register a consumer, so that forwarded messages are kept.
     gateway.consumer("Sub", "subA").await.close().await;
     gateway.tenant("quiet").await;
     let settings = settings(&kinds);
@@ -67,7 +68,7 @@ async fn stage() -> (Gateway, String) {
 fn settings(kinds: &[(&str, Vec<String>)]) -> String {
     let mut settings = r#"
         [generation]
-        # Unknown parameters are ignored, but for requests that select; and who is let in has tests of its own.
+        # Unknown parameters are ignored, except in bulk updates and deletes. Authentication has its own tests.
         allow-extra-parameters = false
         with-security-parameters = false
         database = "none"
@@ -100,7 +101,7 @@ fn settings(kinds: &[(&str, Vec<String>)]) -> String {
         parameters."path.type" = "serial"
         parameters."path.externalId" = { dictionary = "kind6", probability = 0.8 }
 
-        # A quota of a byte would refuse the requests of others.
+        # Use another tenant, because a tiny quota would make other requests fail.
         [[operations]]
         include-path = "/tidegate/v1/tenants/{tenant}/backlog"
         parameters."path.tenant" = "quiet"
@@ -114,7 +115,7 @@ fn settings(kinds: &[(&str, Vec<String>)]) -> String {
     settings + &format!("[[operations]]\ninclude-path-regex = \"child.$\"\nparameters.\"path.id\" = {parent:?}\n")
 }
 
-/// One run, which has to find nothing.
+/// Runs schemathesis once, and asserts that it finds no issues.
 async fn run(gateway: &Gateway, settings: &str, name: &str, arguments: &[&str]) {
     let python = std::env::var_os("TIDEGATE_PYTHON").expect("TIDEGATE_PYTHON names a Python that has schemathesis");
     std::fs::write(gateway.path("schemathesis.toml"), settings).unwrap();
@@ -122,12 +123,12 @@ async fn run(gateway: &Gateway, settings: &str, name: &str, arguments: &[&str]) 
     command.args(["--no-color", "--config-file", "schemathesis.toml", "run"]);
     command.args([&format!("http://{}/openapi.json", gateway.addr), "--auth", &format!("{USER}:{PASSWORD}")]);
     command.args(["--seed", "20260301", "-n", "10", "--no-shrink", "--continue-on-failure", "--warnings", "off"]);
-    // Names that make another path are left out, and so many are drawn in vain.
+    // Path parameters that would select another route are filtered out, so many generated values are discarded.
     command.args(["--suppress-health-check", "filter_too_much"]);
-    // The first script has its interpreter compiled, which an unoptimised gateway takes long for.
+    // The first script upload compiles the interpreter, which is slow in a debug build.
     command.args(["--request-timeout", "120"]);
     command.args(["--phases", "coverage,fuzzing", "--exclude-checks"]);
-    // These compare several answers, or judge by what a schema cannot say.
+    // These checks compare several responses, or depend on rules that a schema cannot express.
     command.arg(
         "positive_data_acceptance,ensure_resource_availability,use_after_free,ignored_auth,object_level_authorization",
     );
@@ -155,9 +156,9 @@ async fn run(gateway: &Gateway, settings: &str, name: &str, arguments: &[&str]) 
 #[ignore = "needs programs that .ci/run installs"]
 async fn schemathesis_finds_no_difference_between_the_document_and_the_gateway() {
     let (gateway, settings) = stage().await;
-    // Deletion comes last, so that there is something to delete.
+    // Run deletions last, so that the other requests find their objects.
     run(&gateway, &settings, "others", &["--exclude-method", "DELETE"]).await;
     run(&gateway, &settings, "deletion", &["--include-method", "DELETE"]).await;
     let live: Value = gateway.get("/tenant/currentTenant").await.expect(200).json();
-    assert_eq!(live["name"], "edge", "the gateway is there, and its administrator with the password");
+    assert_eq!(live["name"], "edge", "the gateway is still up and the administrator can log in");
 }

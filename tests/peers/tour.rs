@@ -1,4 +1,5 @@
-//! Each client ingests and reads back all that its users would, and the listeners of both others hear of each change.
+//! Each client library writes and reads back every kind of object, while c8y_api and pyc8y listeners receive each
+//! change.
 
 use std::collections::HashMap;
 
@@ -7,7 +8,7 @@ use serde_json::{Value, json};
 use super::peer::{Peer, Site};
 use crate::harness::{Authority, Gateway};
 
-/// What a script finds on its way, the same with every client.
+/// The results that each script must report, whichever client it uses.
 fn findings() -> Vec<(&'static str, Value)> {
     vec![
         ("own subscription", json!(["Tour", "mo", true])),
@@ -28,7 +29,7 @@ fn findings() -> Vec<(&'static str, Value)> {
         ("external ids left", json!(["line/4:pump"])),
         ("measurement", json!([1])),
         ("measurements by page", json!([4, 3, 2, 1])),
-        // A range ends before `dateTo`.
+        // `dateTo` is exclusive.
         ("measurements in between", json!([3, 2])),
         ("last measurement", json!([4])),
         ("count of measurements", json!(4)),
@@ -53,8 +54,9 @@ fn findings() -> Vec<(&'static str, Value)> {
     ]
 }
 
-/// The notifications of the tour: the object that one is about, what line 2 calls it, the action, and members of the body. The
-/// tenant's subscription tells of new objects, the device's of its changes and its end.
+/// The expected notifications: the managed object's name, the API in the description line, the action, and fields of
+/// the body. The tenant subscription reports new objects; the device subscription reports the device's updates and
+/// deletion.
 fn notifications() -> Vec<(&'static str, &'static str, &'static str, Value)> {
     let open_alarms = |major: u64| json!({"critical": 0, "major": major, "minor": 0, "warning": 0});
     let measured = |value: u64| json!({"type": "t", "c8y_Reading": {"R": {"value": value, "unit": "C"}}});
@@ -89,7 +91,7 @@ fn assert_notified(messages: &[Value], url: &str) {
     let expected = notifications();
     let told: Vec<_> = messages.iter().map(|message| (&message["source"], &message["action"])).collect();
     assert_eq!(messages.len(), expected.len(), "{told:?}");
-    // Managed objects by name, and what was created last of each kind.
+    // The ids of managed objects by name, and of the first object created in each API.
     let (mut ids, mut created) = (HashMap::new(), HashMap::new());
     for (message, (subject, api, action, members)) in messages.iter().zip(expected) {
         let body = &message["body"];
@@ -110,7 +112,7 @@ fn assert_notified(messages: &[Value], url: &str) {
         if api != "managedobjects" {
             let device = if api == "operations" { &body["deviceId"] } else { &body["source"]["id"] };
             assert_eq!(device, ids[subject], "{body}");
-            // The one that is deleted is the first of them.
+            // Updates and deletions apply to the first object of each API.
             let first = *created.entry(api).or_insert_with(|| body["id"].as_str().unwrap());
             assert!(action == "CREATE" || body["id"] == first, "{body}");
         }

@@ -1,4 +1,4 @@
-//! Failed logins are slowed down, and a login ends with the password that it was made with.
+//! Failed logins are throttled, and changing a password ends the sessions that used it.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 
 use crate::harness::{Gateway, Mqtt, PASSWORD, USER, basic, eventually, exchange, in_time};
 
-/// Eleven failures are free, and each of the nine others waits 50 ms longer than the one before.
+/// The first eleven failures are not delayed. Each of the other nine waits 50 ms longer than the previous one.
 const FAILURES: usize = 20;
 const TOTAL_DELAY: Duration = Duration::from_millis(2_250);
 
@@ -84,14 +84,15 @@ async fn a_backlog_of_wrong_passwords_locks_nobody_out() {
     let producer = gateway.producer();
     assert_eq!(producer.post(&measurement, "PERSISTENT").await.unwrap(), 422);
 
-    // More than the queue of Argon2 holds, and more than the test waits for.
+    // More logins than the Argon2 queue holds, and more than could finish during the test.
     let mut waiting = Vec::new();
     for number in 0..200 {
         let mut socket = TcpStream::connect(gateway.addr).await.unwrap();
         socket.write_all(request(USER, &format!("wrong {number}")).as_bytes()).await.unwrap();
         waiting.push(socket);
     }
-    eventually("a refusal", async || gateway.stderr().contains("a login was refused").then_some(())).await;
+    eventually("a failed login is logged", async || gateway.stderr().contains("a login was refused").then_some(()))
+        .await;
 
     // Another user at the same address, and the same user on a connection that is already logged in.
     gateway.get("/platform").user("ann", PASSWORD).await.expect(200);
@@ -103,7 +104,7 @@ async fn a_backlog_of_wrong_passwords_locks_nobody_out() {
         let answer = exchange(socket.connect(gateway.addr).await.unwrap(), request(USER, PASSWORD).as_bytes()).await;
         assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
     }
-    // On a new connection from the same address, a right password has to wait like a wrong one.
+    // On a new connection from the same address, a correct password is queued like a wrong one.
     let mut queued = std::pin::pin!(gateway.get("/platform").into_future());
     assert!(tokio::time::timeout(Duration::from_millis(300), &mut queued).await.is_err());
     drop(waiting);
@@ -133,7 +134,7 @@ async fn an_mqtt_login_that_overlaps_a_password_change_is_refused() {
         changed = change => drop(changed.expect(200)),
     }
     let Some(MqttPacket::ConnAck3(answer)) = second.next().await else { panic!("no CONNACK") };
-    // On a slow machine the takeover can finish before the change. That session must then be of no use.
+    // On a slow machine the takeover can finish before the password change. The session must then be unusable.
     if answer.return_code == 0 {
         second.try_publish("s/uat", "").await;
         assert_eq!(second.next().await, None, "the old password has opened a session");

@@ -1,4 +1,4 @@
-//! What NGSI-LD shows to whom.
+//! Access control in the NGSI-LD API.
 
 use serde_json::{Value, json};
 use sqlx::Connection as _;
@@ -85,7 +85,7 @@ async fn the_context_that_a_notification_links_to_needs_no_login() {
     gateway.get(path).anonymous().await.expect(401);
 }
 
-/// A gateway with the mirror, the user `ann`, a device of the administrator and a device of `ann`.
+/// Starts a gateway with the mirror enabled, the user `ann`, and one device each for the administrator and `ann`.
 async fn mirrored_devices(roles: &str) -> (Gateway, [String; 2]) {
     let gateway = Gateway::with(&format!("{PUSHES}[ngsi]\nmirror = true\n")).await;
     gateway.add_user("edge", "ann", roles).await;
@@ -146,7 +146,7 @@ async fn the_mirror_shows_only_devices_whose_data_the_user_may_read() {
     set_roles(&gateway, &[&DATA_ROLES[..], &["ROLE_INVENTORY_READ"]].concat()).await;
     assert_visible(&gateway, &[&foreign, &own, "urn:a:1"]).await;
 
-    // The rule outlasts the mirror, and follows the owner.
+    // The rule still applies after the mirror is disabled, and follows a change of owner.
     set_roles(&gateway, &["ROLE_INVENTORY_READ", "ROLE_INVENTORY_ADMIN"]).await;
     gateway.set_env("TIDEGATE_NGSI__MIRROR", "false");
     gateway.restart().await;
@@ -183,7 +183,7 @@ async fn notifications_contain_only_devices_that_the_subscriber_may_read() {
     gateway.post(ENTITIES, &room).await.expect(201);
     assert_eq!(ids(&changes.next().await.json()["data"]), ["urn:a:1", &entity(&own)]);
 
-    // Nor can the user take over a subscription of somebody who may read more.
+    // The user also cannot redirect the subscription of a user with more permissions.
     subscribe(&gateway, &periodic.url("/"), &json!({})).await;
     let redirect = json!({"notification": {"endpoint": {"uri": changes.url("/")}}});
     gateway.call("PATCH", SUBSCRIPTION).json(&redirect).user("ann", PASSWORD).await.error(403, "another user");

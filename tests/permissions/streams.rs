@@ -1,4 +1,4 @@
-//! The tenants that may use a stream.
+//! Restricting a stream to a list of tenants.
 
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -17,7 +17,7 @@ async fn only_listed_tenants_use_a_stream() {
     let other = gateway.tenant("plant1").await;
     gateway.put(STREAM, &json!({"tenants": ["edge"]})).await.expect(201);
     let changed = gateway.put(STREAM, &json!({"retention": {"seconds": 60}})).await.expect(200).json();
-    assert_eq!(changed["tenants"], json!(["edge"]), "a list that is left out stays");
+    assert_eq!(changed["tenants"], json!(["edge"]), "omitting the list keeps it");
     gateway.restart().await;
 
     let record = json!({"key": "a", "payload": "1", "retained": true});
@@ -64,7 +64,7 @@ async fn a_new_list_stops_running_readers_and_push_consumers() {
     let request = format!("GET {RECORDS}?follow=true HTTP/1.1\r\nHost: gateway\r\n{name}: {value}\r\n\r\n");
     follower.write_all(request.as_bytes()).await.unwrap();
     let mut status = [0; 12];
-    in_time("the response head", follower.read_exact(&mut status)).await.unwrap();
+    in_time("the response status line", follower.read_exact(&mut status)).await.unwrap();
     assert_eq!(&status, b"HTTP/1.1 200");
 
     gateway.put(STREAM, &json!({"tenants": ["edge"]})).await.expect(200);
@@ -79,7 +79,7 @@ async fn a_new_list_stops_running_readers_and_push_consumers() {
     assert!(!is_pushed().await);
 
     gateway.put(STREAM, &json!({"tenants": ["edge", "plant1"]})).await.expect(200);
-    eventually("the message that waited arrives", async || is_pushed().await.then_some(())).await;
+    eventually("the queued message is delivered", async || is_pushed().await.then_some(())).await;
 }
 
 #[tokio::test]

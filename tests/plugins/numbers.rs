@@ -1,4 +1,4 @@
-//! The built-in filters compare numbers as they were written.
+//! The built-in filters compare numbers exactly, without rounding to floating point.
 
 use serde_json::{Value, json};
 

@@ -16,12 +16,12 @@ pub(super) struct Client<'a> {
 
 /// Sends a request, and fails unless the status is 2xx.
 pub(super) async fn succeed(call: Call) -> Result<Answer> {
-    let answer = in_time("an answer", call.send()).await.map_err(|error| anyhow!(error))?;
+    let answer = in_time("a response", call.send()).await.map_err(|error| anyhow!(error))?;
     ensure!((200..300).contains(&answer.status), "status {}: {:.300}", answer.status, answer.text());
     Ok(answer)
 }
 
-/// Turns a panic into an error. The harness panics when a connection fails or an answer takes too long.
+/// Turns a panic into an error. The harness panics when a connection fails or a response times out.
 pub(super) async fn without_panic(work: impl Future<Output = Result<()>>) -> Result<()> {
     AssertUnwindSafe(work).catch_unwind().await.unwrap_or_else(|_| Err(anyhow!("panicked; see the test's output")))
 }
@@ -31,7 +31,7 @@ pub(super) async fn publish(mqtt: &mut Mqtt, topic: &str, payload: String) -> Re
     mqtt.try_publish(topic, payload).await;
     match mqtt.next().await {
         Some(MqttPacket::PubAck3(_)) => Ok(()),
-        other => bail!("no PUBACK but {other:?}"),
+        other => bail!("expected PUBACK, got {other:?}"),
     }
 }
 
@@ -41,7 +41,7 @@ pub(super) fn text(object: &Value, field: &str) -> Result<String> {
 }
 
 impl Client<'_> {
-    /// Returns the body of the answer; null if it has none.
+    /// Returns the response body, or null if it is empty.
     async fn send(&self, call: Call, path: &str) -> Result<Value> {
         let answer = succeed(call.user(USER, &self.password)).await.with_context(|| path.to_owned())?;
         Ok(if answer.body.is_empty() { Value::Null } else { answer.json() })
@@ -63,11 +63,11 @@ impl Client<'_> {
         self.send(self.gateway.delete(path), path).await
     }
 
-    /// The array in an answer, at this JSON pointer.
+    /// Gets `path` and returns the array at this JSON pointer in the response.
     pub(super) async fn list(&self, path: &str, pointer: &str) -> Result<Vec<Value>> {
         match self.get(path).await?.pointer_mut(pointer).map(Value::take) {
             Some(Value::Array(items)) => Ok(items),
-            other => bail!("{path}: no list but {other:?}"),
+            other => bail!("{path}: expected an array, got {other:?}"),
         }
     }
 

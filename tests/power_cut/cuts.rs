@@ -28,7 +28,7 @@ struct Candidate<'a> {
 /// Returns `count` cuts in the order of the history.
 pub(super) fn choose(history: &History, scenario: &Scenario, count: usize, dice: &mut Dice) -> Vec<Cut> {
     let (candidates, phase_ends) = survey(history);
-    // The end of each phase, with nothing but flushed data, reveals a missing flush without any luck.
+    // A cut at the end of each phase that keeps only flushed data reveals a missing flush deterministically.
     let cut_at_end = |(position, phase)| Cut { position, phase, damage: Damage::ONLY_FLUSHED };
     let mut cuts: Vec<_> = phase_ends.into_iter().rev().take(count).map(cut_at_end).collect();
     for phase in scenario.cut_in.iter().copied().cycle().take(count - cuts.len()) {
@@ -45,7 +45,7 @@ pub(super) fn choose(history: &History, scenario: &Scenario, count: usize, dice:
     cuts
 }
 
-/// All candidates, and the position at which each phase but the last ends.
+/// Returns all candidates, and the end position of each phase except the last.
 fn survey(history: &History) -> (Vec<Candidate<'_>>, Vec<(usize, Phase)>) {
     let (mut candidates, mut phase_ends) = (Vec::new(), Vec::new());
     let (mut phase, mut database_is_dirty) = (Phase::Start, false);

@@ -96,7 +96,8 @@ enum FileChange {
     Length(usize),
 }
 
-/// A file or directory as processes see it, as it is on the disk for certain, and the changes in between.
+/// A file or directory in two versions, as processes see it and as it is guaranteed to be on disk, with the changes in
+/// between.
 #[derive(Clone)]
 struct Versions<Content, Change> {
     cached: Content,
@@ -222,7 +223,7 @@ pub(super) struct Disk {
     nodes: Vec<Node>,
     /// Counts operations.
     clock: u64,
-    /// By thread, what it is flushing and since when.
+    /// The flushes in progress by thread: the inode, and the clock at the start.
     flushes: BTreeMap<u32, (Inode, u64)>,
 }
 
@@ -395,7 +396,7 @@ mod tests {
         Disk::new(&[("f".into(), Some(vec![1; length]))].into())
     }
 
-    /// The different results of `observe` over so many cuts that none of a few possible ones is missed.
+    /// The distinct results of `observe` over enough cuts to hit every possible one.
     fn outcomes<T: Ord>(disk: &Disk, damage: Damage, observe: impl Fn(&Image) -> T) -> Vec<T> {
         let mut dice = Dice::new("POWER_CUT_SEED");
         let all: BTreeSet<T> = (0..500).map(|_| observe(&disk.after_cut(damage, &mut dice))).collect();

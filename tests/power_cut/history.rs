@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::disk::Operation;
 
 pub(super) struct History {
-    /// They begin with an empty disk.
+    /// All events, starting from an empty disk.
     pub(super) events: Vec<Event>,
     /// The events before this position only set the scenario up.
     pub(super) first_cut: usize,
@@ -17,14 +17,14 @@ pub(super) enum Event {
     Disk(Operation),
     /// The gateway wrote this to standard output.
     Printed(String),
-    /// The gateway accepted a request with this password of the administrator.
+    /// The gateway accepted a request with this administrator password.
     LoggedIn(String),
     /// A promise has created what its workload needs.
     Prepared {
         promise: String,
         setup: Value,
     },
-    /// A client has received a confirmation, so many milliseconds after the recording began.
+    /// A client received a confirmation, `time_ms` after the recording began.
     Confirmed {
         promise: String,
         fact: Value,
@@ -36,9 +36,9 @@ pub(super) enum Event {
 /// What the gateway is doing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Phase {
-    /// From the launch until the first answer. This includes an upgrade.
+    /// From the launch until the first response. This includes an upgrade.
     Start,
-    /// A consumer receives waiting messages, and no client writes.
+    /// A consumer receives its backlog, and no client writes.
     Redelivery,
     Load,
     /// The part of [`Phase::Load`] in which the database file has unflushed writes.

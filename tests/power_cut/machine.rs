@@ -1,4 +1,4 @@
-//! A directory that stands for a disk, and the means to start gateways on it.
+//! A directory that serves as the simulated disk, and helpers to start gateways on it.
 
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::Write as _;
@@ -20,7 +20,8 @@ pub(super) const DATA: &str = "var/data";
 pub(super) const LOGIN_FILE: &str = "etc/login";
 
 pub(super) struct Machine {
-    /// Stopped. It provides the address, the HTTP client and compiled plugins to the processes that run on the disk.
+    /// A stopped gateway. It provides the address, the HTTP client and compiled plugins to the processes that run on
+    /// the disk.
     pub(super) gateway: Gateway,
     /// What that gateway left in its data directory.
     installed: Image,
@@ -50,7 +51,7 @@ impl Machine {
         self.installed.clone()
     }
 
-    /// The same with the database of an earlier release, whose newest migration is `format`.
+    /// Like [`Self::installed`], but with the database of an earlier release whose newest migration is `format`.
     pub(super) async fn installed_earlier(&self, format: i64) -> Image {
         // The old push consumer sends nothing, because the default settings forbid loopback. The address is our own.
         write_old_database(&self.gateway, &format!("http://{}/in", self.gateway.addr), format).await;
@@ -67,7 +68,7 @@ impl Machine {
         self.path("disk")
     }
 
-    /// A file beside the disk.
+    /// The path of a file outside the simulated disk.
     pub(super) fn path(&self, name: &str) -> PathBuf {
         self.gateway.path(".").canonicalize().unwrap().join(name)
     }
@@ -86,7 +87,7 @@ impl Machine {
         for leftover in ["ready.json", "gateway.err"] {
             let _ = fs::remove_file(self.path(leftover));
         }
-        // The dates in the workloads are fixed, and grow older.
+        // The workloads use fixed dates, which retention must never expire.
         let retention = ["measurements", "events", "alarms", "operations"].map(|kind| format!("{kind}_days = 36500\n"));
         let config =
             format!("{}\n[retention]\n{}[dsh]\nmessages_per_second = 1000", scenario.config, retention.concat());
@@ -116,7 +117,7 @@ impl Machine {
     }
 }
 
-/// The last password in what first starts have printed, or in a login file.
+/// Finds the last password in the output of first starts, or in a login file.
 pub(super) fn find_password(text: &str) -> Option<String> {
     Some(text.rsplit_once("TIDEGATE_PASSWORD=")?.1.split_whitespace().next()?.to_owned())
 }

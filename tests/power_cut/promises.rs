@@ -48,8 +48,8 @@ pub(super) const MESSAGES: Promise = promise!(messages);
 /// It has no workload, because an earlier release has confirmed its data.
 pub(super) const UPGRADE: Promise = Promise {
     name: "upgrade",
-    prepare: |_| unreachable!("the scenario brings the database"),
-    run: |_| unreachable!("the scenario brings the database"),
+    prepare: |_| unreachable!("the scenario provides the database"),
+    run: |_| unreachable!("the scenario provides the database"),
     check: |check| Box::pin(upgrade::check(check)),
 };
 

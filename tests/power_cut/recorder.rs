@@ -60,7 +60,7 @@ impl Drop for Process {
     }
 }
 
-/// What the workload of a promise works with.
+/// The context for a promise's workload.
 pub(super) struct Workload<'a> {
     pub(super) client: Client<'a>,
     /// What the promise's `prepare` returned.
@@ -85,9 +85,9 @@ pub(super) struct Recorder<'a> {
     machine: &'a Machine,
     scenario: &'a Scenario,
     began: Instant,
-    /// Of the processes that have ended.
+    /// The events of processes that have exited.
     events: Vec<Event>,
-    /// The model after `events`.
+    /// The disk model after `events`.
     disk: Disk,
     process: Option<Process>,
     password: String,
@@ -159,7 +159,7 @@ impl<'a> Recorder<'a> {
         self.process().observe(Event::Began(phase));
     }
 
-    /// The power fails no earlier than in the next phase.
+    /// Cuts are placed no earlier than in the next phase.
     pub(super) fn end_setup(&mut self) {
         self.setup_phases = self.phases;
     }

@@ -1,4 +1,4 @@
-//! What the gateway goes through before the power fails.
+//! The scenarios that the gateway runs before the power fails.
 
 use std::os::unix::process::ExitStatusExt as _;
 use std::time::Duration;
@@ -18,24 +18,24 @@ pub(super) struct Scenario {
     script: Script,
     /// The phases that random cuts fall into, in rotation.
     pub(super) cut_in: &'static [Phase],
-    /// For the recording and for the start after the cut.
+    /// The configuration for the recording and for the start after the cut.
     pub(super) config: &'static str,
     pub(super) login_file: bool,
     /// The cut garbles a page that is being written.
     pub(super) garble: bool,
-    /// Data that was confirmed less than this before the cut may be lost.
+    /// Data that was confirmed within this time before the cut may be lost.
     pub(super) grace_ms: u64,
 }
 
 #[derive(Clone, Copy)]
 enum Script {
-    /// So many rounds of load on an installed gateway.
+    /// This many rounds of load on an installed gateway.
     Steady(u64),
     /// Load that lasts several seconds.
     Paced,
-    /// On a disk that has only these directories.
+    /// A first start on a disk that has only these directories.
     FirstStart(&'static [&'static str]),
-    /// From the database whose newest migration has this number.
+    /// An upgrade from the database whose newest migration has this number.
     Upgrade(i64),
     /// A flush fails, and the gateway exits and is restarted.
     FailedFlush,
@@ -90,7 +90,8 @@ pub(super) static SCENARIOS: [Scenario; 10] = [
 pub(super) static CONTROL: Scenario =
     Scenario { name: "control: flushes ignored", script: Script::Steady(10), ..STEADY };
 
-/// Enough for each workload to do all that it does, and too few for a checkpoint, which would hide a missing flush.
+/// Enough rounds for each workload to perform all its operations, and too few for a checkpoint, which would hide a
+/// missing flush.
 const FEW_ROUNDS: u64 = 5;
 
 impl Scenario {
@@ -118,7 +119,7 @@ impl Scenario {
                 recorder.load(rounds).await;
             }
             Script::Paced => {
-                // The setup must not be among what the cut may take.
+                // Stop cleanly, so that a cut cannot lose the setup.
                 recorder.prepare().await;
                 recorder.stop().await;
                 recorder.start(Flushes::Slow).await;
@@ -150,7 +151,7 @@ impl Scenario {
 
     /// Runs a gateway under load until a flush ends it.
     async fn crash(&self, recorder: &mut Recorder<'_>, dice: &mut Dice) {
-        // More than any thread flushes during a start, so it is the flush of a commit.
+        // More flushes than any thread makes during a start, so the chosen flush belongs to a commit.
         let flush = 25 + dice.below(15);
         let is_killed = matches!(self.script, Script::Killed);
         recorder.start(if is_killed { Flushes::KillAt(flush) } else { Flushes::FailAt(flush) }).await;

@@ -26,9 +26,9 @@ const UNTRACEABLE: [&str; 4] = ["sync", "syncfs", "io_setup", "io_uring_setup"];
 pub(super) enum Flushes {
     /// Each takes a few milliseconds, so that a confirmation that overtakes its flush reaches the client first.
     Slow,
-    /// This one fails with EIO.
+    /// The flush with this number fails with EIO.
     FailAt(u64),
-    /// The program gets SIGKILL when it starts this one.
+    /// The program gets SIGKILL when it starts the flush with this number.
     KillAt(u64),
 }
 
@@ -63,7 +63,7 @@ pub(super) struct Trace {
 /// Reads the trace of a process whose disk is the directory `root`, and whose standard output is the file `stdout`.
 pub(super) fn parse(mut input: impl BufRead, root: &Path, stdout: &Path) -> Result<Trace> {
     let mut parser = Parser { root, stdout, offsets: HashMap::new(), trace: Trace::default() };
-    // By thread: where a call starts that another thread's output has split, and its first part.
+    // Calls that another thread's output interrupted, by thread: the start position and the first part.
     let mut unfinished: HashMap<u32, (u64, String)> = HashMap::new();
     let (mut line, mut end) = (String::new(), 0);
     loop {
@@ -193,7 +193,7 @@ impl Parser<'_> {
     }
 
     fn first_file_on_disk(&self, call: &Call<'_>) -> Option<PathBuf> {
-        // The second argument of a write is data, and that of `openat` and its like completes the first.
+        // The second argument of a write is data. That of the `*at` calls is a path relative to the first.
         match &*call.name {
             "write" | "pwrite64" => self.on_disk(call.descriptor(0)),
             "openat" | "mkdirat" | "unlinkat" => self.on_disk(call.path(1)),
@@ -254,7 +254,7 @@ pub(super) fn is_shared_memory(path: &Path) -> bool {
 mod tests {
     use super::*;
 
-    /// Parses a trace in which what stands between `{` and `}` is not yet hexadecimal.
+    /// Parses a trace after hex-encoding the text between `{` and `}`.
     fn parse_text(text: &str) -> Result<Trace> {
         let encode = |(index, part): (usize, &str)| match index % 2 {
             0 => part.to_owned(),

@@ -21,9 +21,9 @@ const FALSE_ALARMS: [&str; 2] = ["write-ahead log is damaged", "write-ahead log 
 
 #[derive(Debug, Default)]
 pub(super) struct Outcome {
-    /// How many confirmations had to be there.
+    /// The number of confirmations that had to survive.
     pub(super) checked: usize,
-    /// How many of those were not, by promise.
+    /// The number of lost confirmations, by promise.
     pub(super) lost: BTreeMap<&'static str, usize>,
     /// Losses and all other violations. The image has passed if there are none.
     pub(super) problems: Vec<String>,
@@ -38,7 +38,7 @@ pub(super) struct Confirmation<Fact> {
     pub(super) must_survive: bool,
 }
 
-/// What the check of a promise works with.
+/// The context for a promise's check.
 pub(super) struct Check<'a> {
     pub(super) client: &'a Client<'a>,
     /// What the promise's `prepare` returned.

@@ -9,7 +9,7 @@ fn value(published: &Published) -> u64 {
     value_of(&published.message["body"])
 }
 
-/// Makes a push consumer of `Sub1` that publishes to `topic`; returns the path where it is found.
+/// Creates a push consumer of `Sub1` that publishes to the broker and topic in `uri`. Returns its path.
 async fn publish(gateway: &Gateway, subscriber: &str, uri: &str, version: &str, qos: u8) -> String {
     let mut request = wanted(subscriber, uri);
     request["push"]["mqttVersion"] = version.into();
@@ -58,7 +58,7 @@ async fn messages_are_published_at_each_quality_of_service_over_both_versions() 
     assert!(!gateway.stderr().contains("p@s") && !gateway.stderr().contains("p%40s"));
     gateway.restart().await;
     assert_eq!(broker.goodbyes(), 4);
-    assert!(broker.is_silent_for(SILENCE).await, "all was acknowledged");
+    assert!(broker.is_silent_for(SILENCE).await, "acknowledged messages are not redelivered");
     measure(&gateway, &device, 2..=100).await;
     let all = broker.take(99 * 6).await;
     for (subscriber, ..) in &subscribers {
@@ -92,8 +92,9 @@ async fn after_a_failure_all_from_the_oldest_unacknowledged_one_on_go_again_in_o
             let last_time: Vec<_> =
                 wanted.iter().map(|value| seen.iter().rposition(|other| other == value).unwrap()).collect();
             assert!(last_time.is_sorted() && seen.len() > 20, "{verdict:?}: {seen:?}");
-            assert!(seen.windows(2).all(|pair| pair[1] <= pair[0] + 1), "none is left out: {seen:?}");
-            // The first; one of its own after a refusal that lasts; one for each that ends.
+            assert!(seen.windows(2).all(|pair| pair[1] <= pair[0] + 1), "no message is skipped: {seen:?}");
+            // Each case opens one connection: the initial one, a dedicated one after a permanent rejection, or a
+            // replacement for one that ended.
             assert_eq!(broker.connections(), connections + 1, "{verdict:?}");
             let metrics = gateway.get("/metrics").await.expect(200).text();
             let sample = format!("tidegate_push_requests_total{{outcome=\"{outcome}\"}}");
@@ -115,7 +116,7 @@ async fn a_broker_that_is_gone_or_silent_delays_no_other_and_gets_all_when_it_is
     mortal.otherwise(Verdict::Silence);
     measure(&gateway, &device, 6..=10).await;
     assert_eq!(live.take(10).await.iter().map(value).collect::<Vec<_>>(), (1..=10).collect::<Vec<_>>());
-    eventually("the silence is noticed", async || {
+    eventually("the timeout is reported", async || {
         (trouble(&gateway, &path).await == "no answer within 1 s").then_some(())
     })
     .await;
@@ -123,7 +124,7 @@ async fn a_broker_that_is_gone_or_silent_delays_no_other_and_gets_all_when_it_is
     drop(mortal);
     measure(&gateway, &device, 11..=15).await;
     assert_eq!(live.take(5).await.iter().map(value).collect::<Vec<_>>(), (11..=15).collect::<Vec<_>>());
-    eventually("it is noticed that nobody listens", async || {
+    eventually("the refused connection is reported", async || {
         trouble(&gateway, &path).await.contains("onnection refused").then_some(())
     })
     .await;
@@ -134,7 +135,7 @@ async fn a_broker_that_is_gone_or_silent_delays_no_other_and_gets_all_when_it_is
     assert_eq!((&shown["attempts"], shown.get("lastError")), (&json!(0), None));
 }
 
-// 3.1.1, section 3.2.2.3, and 5, section 3.2.2.2: bad user name or password.
+// MQTT 3.1.1, section 3.2.2.3, and MQTT 5, section 3.2.2.2: bad user name or password.
 #[tokio::test]
 async fn a_login_that_is_refused_is_shown_and_tried_again_until_somebody_mends_it() {
     let (gateway, device) = line("").await;
@@ -157,7 +158,8 @@ async fn a_login_that_is_refused_is_shown_and_tried_again_until_somebody_mends_i
     }
 }
 
-// MQTT 5, sections 3.2.2.3.4 and 3.2.2.3.6: it would be a protocol error to send more, and the end of the connection for all.
+// MQTT 5, sections 3.2.2.3.4 and 3.2.2.3.6: exceeding the broker's limits is a protocol error, which would close the
+// connection that all consumers share.
 #[tokio::test]
 async fn what_a_broker_does_not_take_is_not_sent_and_harms_no_other() {
     let (gateway, device) = line("").await;
@@ -189,7 +191,7 @@ async fn brokers_are_reached_only_where_they_are_allowed_and_trusted() {
         let request = wanted("subA", &format!("{scheme}://127.0.0.1:{port}/t"));
         gateway.post(PATH, &request).await.error(422, "push.allowed_networks");
     }
-    // What a name leads to shows when it is connected to.
+    // A host name is checked when it is resolved for a connection.
     let path = push(&gateway, "subA", &format!("mqtt://localhost:{port}/t")).await;
     measure(&gateway, &device, 1..=1).await;
     let said = trouble(&gateway, &path).await;
@@ -219,7 +221,8 @@ async fn brokers_are_reached_only_where_they_are_allowed_and_trusted() {
     }
 }
 
-/// Reads publications until the topic `ok` has had `count` different messages; returns them in the order of their first arrival.
+/// Reads publications until `count` distinct messages have arrived on the topic `ok`. Returns them in order of first
+/// arrival.
 async fn arrivals(broker: &mut Broker, count: usize, value: impl Fn(&Published) -> u64) -> Vec<u64> {
     let mut values = Vec::new();
     let all = async {
@@ -234,7 +237,7 @@ async fn arrivals(broker: &mut Broker, count: usize, value: impl Fn(&Published) 
     values
 }
 
-/// The ways in which brokers end a connection over a forbidden topic; 0x87 is "not authorized".
+/// The ways in which brokers close a connection after a publication to a forbidden topic. 0x87 is "not authorized".
 const CLOSINGS: [(&str, Verdict); 3] =
     [("mqtt3.1.1", Verdict::Close), ("mqtt5.0", Verdict::Close), ("mqtt5.0", Verdict::Disconnect(0x87))];
 
@@ -293,7 +296,7 @@ async fn the_retries_of_a_culprit_do_not_cut_the_shared_connection() {
         let addr = broker.addr;
         let culprit = publish(&gateway, "culprit", &format!("mqtt://{addr}/forbidden/t"), version, 1).await;
         measure(&gateway, &device, 1..=1).await;
-        // The client id tells the shared connection from a dedicated one, also after a reconnect.
+        // The client id distinguishes the shared connection from a dedicated one, even after a reconnect.
         let attempts = broker.take(3).await;
         let clients: Vec<_> = attempts.iter().map(|attempt| &attempt.login.client_id).collect();
         assert!(clients[0] != clients[1] && clients[1] == clients[2], "{version}, {verdict:?}: {clients:?}");

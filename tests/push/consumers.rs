@@ -1,4 +1,4 @@
-//! Push consumers are made, listed, taken over and removed.
+//! Creating, listing, taking over and deleting push consumers.
 
 use super::*;
 
@@ -103,7 +103,7 @@ async fn a_consumer_that_is_not_connected_is_taken_over_with_what_waits_for_it()
     }
     gateway.post(PATH, &wanted("subA", &endpoint.url("/"))).await.error(409, "connected already");
     consumer.close().await;
-    eventually("its place is free", async || {
+    eventually("the WebSocket consumer has disconnected", async || {
         match gateway.post(PATH, &wanted("subA", &endpoint.url("/"))).await.status {
             201 => Some(()),
             409 => None,
@@ -129,7 +129,7 @@ async fn nobody_connects_in_the_place_of_a_push_consumer_until_it_is_gone() {
         gateway.post(PATH, &wanted("subA", &endpoint.url("/other"))).await.error(409, "connected already");
         gateway.restart().await;
     }
-    // It gets what comes before anybody answers.
+    // Leave a message unacknowledged in the push consumer's backlog.
     endpoint.otherwise(Reply::Status(500));
     measure(&gateway, &device, 1..=1).await;
     endpoint.next().await;
@@ -138,7 +138,7 @@ async fn nobody_connects_in_the_place_of_a_push_consumer_until_it_is_gone() {
     gateway.delete(&path).await.expect(404);
     let mut consumer = gateway.consumer("Sub1", "subA").await;
     measure(&gateway, &device, 2..=2).await;
-    assert_eq!(value_of(&consumer.next().await.json()), 2, "it is another one, which begins here");
+    assert_eq!(value_of(&consumer.next().await.json()), 2, "a new consumer does not inherit the backlog");
     while !endpoint.is_silent_for(SILENCE).await {}
 }
 
@@ -152,7 +152,7 @@ async fn a_consumer_that_is_deleted_gives_up_the_request_on_its_way() {
     endpoint.next().await;
     assert_eq!(endpoint.waiting(), 1);
     gateway.delete(&path).await.expect(204);
-    eventually("the request is given up", async || (endpoint.waiting() == 0).then_some(())).await;
+    eventually("the request is cancelled", async || (endpoint.waiting() == 0).then_some(())).await;
     assert!(endpoint.is_silent_for(SILENCE).await);
 }
 
@@ -180,7 +180,7 @@ async fn unsubscribing_with_a_token_ends_a_push_consumer_for_good() {
     assert_eq!(rows(&mut database, "push").await, 0);
 }
 
-// A crash between the two would bring a consumer back that was unsubscribed.
+// With two commits, a crash in between would restore a consumer that was unsubscribed.
 #[tokio::test]
 async fn a_push_consumer_goes_in_the_commit_that_removes_its_consumer() {
     let (mut gateway, _) = line("").await;
@@ -204,7 +204,7 @@ async fn push_consumers_are_bounded() {
     let second = push(&gateway, "subB", &endpoint.url("/")).await;
     gateway.post(PATH, &wanted("subC", &endpoint.url("/"))).await.error(422, "limits.push_consumers");
     gateway.delete(&second).await.expect(204);
-    eventually("there is room again", async || {
+    eventually("another consumer can be created", async || {
         (gateway.post(PATH, &wanted("subC", &endpoint.url("/"))).await.status == 201).then_some(())
     })
     .await;
@@ -240,7 +240,8 @@ async fn push_consumers_belong_to_their_tenant_and_end_drained_when_it_is_remove
     }
     seen.dedup();
     assert_eq!(seen, [1, 2, 3]);
-    eventually("it is gone", async || (gateway.metric("tidegate_consumers").await == 0.0).then_some(())).await;
+    eventually("the consumer is deleted", async || (gateway.metric("tidegate_consumers").await == 0.0).then_some(()))
+        .await;
     gateway.stop().await;
     let mut database = gateway.database().await;
     for table in ["push", "consumer", "topic WHERE tenant = 'plant1'"] {

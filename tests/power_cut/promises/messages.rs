@@ -1,7 +1,7 @@
-//! The message of a confirmed measurement waits for each consumer until that consumer acknowledges it. Messages keep
+//! The message of a confirmed measurement is kept for each consumer until that consumer acknowledges it. Messages keep
 //! their order and their ids, and no id is ever used for another message.
 //!
-//! One consumer is always away. The other is connected, and acknowledges most messages.
+//! One consumer is always disconnected. The other is connected, and acknowledges most messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -82,8 +82,8 @@ pub(super) async fn run(load: &Workload<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Receives the waiting messages without causing a commit. After a crash, the gateway may have read some of them from
-/// the kernel's cache rather than from the disk.
+/// Receives the backlog without causing a commit. After a crash, the gateway may have read some of it from the kernel's
+/// cache rather than from the disk.
 pub(in crate::power_cut) async fn receive_waiting(load: &Workload<'_>) -> Result<()> {
     let mut live = load.client.consumer(&text(load.setup, "live")?).await?;
     for (id, round) in live.rest().await.iter().map(id_and_round) {
@@ -108,7 +108,7 @@ async fn receive_all(client: &Client<'_>, token: &str) -> Result<BTreeMap<u64, u
 }
 
 pub(super) async fn check(check: &mut Check<'_>) -> Result<()> {
-    // A new message marks the end of the waiting ones. A consumer that was lost would never receive it.
+    // A new message marks the end of the backlog. A consumer that was lost would never receive it.
     let consumers = check.client.list(&format!("/tidegate/v1/topics/persistent/{TOPIC}"), "/consumers").await?;
     ensure!(consumers.len() == CONSUMERS.len(), "only these consumers are left: {consumers:?}");
     send(check.client, check.setup, AFTER_CUT).await?;

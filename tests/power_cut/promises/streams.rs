@@ -12,7 +12,7 @@ use crate::power_cut::client::{Client, publish, text};
 use crate::power_cut::recorder::Workload;
 use crate::power_cut::verify::Check;
 
-/// The keys of a bulk request, which is stored as a whole or not at all.
+/// The keys of a bulk request, which is stored atomically.
 const BATCH_KEYS: [&str; 2] = ["first", "second"];
 const STREAM: &str = "/tidegate/v1/streams/cuts";
 const CLIENT_ID: &str = "publisher";
@@ -71,7 +71,7 @@ pub(super) async fn check(check: &mut Check<'_>) -> Result<()> {
     }
     let payloads: Vec<_> = log.iter().filter(|it| it["key"] == BATCH_KEYS[0]).map(|it| &it["payload"]).collect();
     let others = check.client.list(&format!("{STREAM}/records?max=1000&key={}", BATCH_KEYS[1]), "/records").await?;
-    ensure!(others.iter().map(|it| &it["payload"]).eq(payloads), "a bulk request was stored in part");
+    ensure!(others.iter().map(|it| &it["payload"]).eq(payloads), "a bulk request was stored only partially");
     let mut expected = BTreeMap::new();
     for record in &log {
         match record["payload"].as_str() {

@@ -10,7 +10,7 @@ use crate::power_cut::client::{succeed, text};
 use crate::power_cut::verify::{Check, Confirmation, check_database};
 use crate::upgrades::LATER_ROWS;
 
-/// A path, and a part of the answer.
+/// Pairs of a path and a text that its response must contain.
 const OLDEST_ROWS: [(&str, &str); 9] = [
     ("/inventory/managedObjects?text=pump", r#""name":"pump 1""#),
     ("/inventory/managedObjects/1001/childAssets", r#""id":"1000""#),
