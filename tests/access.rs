@@ -1,4 +1,4 @@
-//! Who may do what: HTTP Basic, tenants and roles.
+//! HTTP Basic authentication, tenant isolation, roles and CORS.
 
 use serde_json::json;
 
@@ -50,7 +50,7 @@ async fn without_valid_credentials_everything_but_health_is_401() {
     }
 }
 
-// `UseXBasic: true` is what the platform's web client sends to keep the browser's own dialog away.
+// The Cumulocity web client sends `UseXBasic: true` to suppress the browser's login dialog.
 #[tokio::test]
 async fn a_401_challenges_unless_the_client_asks_it_not_to() {
     let gateway = Gateway::start().await;
@@ -67,7 +67,7 @@ async fn a_bare_user_belongs_to_the_tenant_edge() {
     gateway.get("/notification2").user("admin", PASSWORD).await.expect(200);
 }
 
-// curl sends UTF-8, Python's `requests`, and so c8y_api, Latin-1.
+// curl sends UTF-8. Python's `requests`, and therefore c8y_api, sends Latin-1.
 #[tokio::test]
 async fn a_password_with_an_umlaut_is_right_in_either_encoding() {
     let gateway = Gateway::start().await;
@@ -84,8 +84,8 @@ async fn a_password_with_an_umlaut_is_right_in_either_encoding() {
     }
 }
 
-// Notifications 2.0, "Creating subscriptions" and "Creating tokens": ROLE_NOTIFICATION_2_ADMIN is needed,
-// and users are told so.
+// Notifications 2.0, "Creating subscriptions" and "Creating tokens": both need ROLE_NOTIFICATION_2_ADMIN. The error
+// names the missing role.
 #[tokio::test]
 async fn what_no_role_allows_is_403_and_changes_nothing() {
     let gateway = Gateway::start().await;
@@ -118,7 +118,7 @@ async fn what_no_role_allows_is_403_and_changes_nothing() {
         assert_eq!(refused.json()["error"], "security/Forbidden");
         refused.error(403, "Access is denied. This needs the role ROLE_");
     }
-    // What a dashboard needs, and no more.
+    // A dashboard can read metrics without any other permission.
     gateway.add_user("edge", "dashboard", "ROLE_TIDEGATE_METRICS_READ").await;
     gateway.get("/metrics").user("edge/dashboard", PASSWORD).await.expect(200);
     gateway
@@ -132,8 +132,8 @@ async fn what_no_role_allows_is_403_and_changes_nothing() {
     assert_eq!(list["measurements"], json!([]));
 }
 
-// Notifications 2.0, "Creating subscriptions" and "Creating tokens". The role opens every device of the tenant to whoever has
-// it, and nothing else.
+// Notifications 2.0, "Creating subscriptions" and "Creating tokens". The role grants the notifications of every device
+// in the tenant, and nothing else.
 #[tokio::test]
 async fn the_role_for_notifications_is_enough_for_all_of_them() {
     let gateway = Gateway::start().await;
@@ -185,7 +185,7 @@ async fn tenants_do_not_see_each_other() {
     }
     gateway.delete("/notification2/subscriptions?context=tenant").user(boss, PASSWORD).await.expect(204);
 
-    // A topic of the same name is another topic.
+    // Topics with the same name in different tenants are separate.
     let request = json!({"subscription": "Sub1", "subscriber": "subA"});
     let token = gateway.post("/notification2/token", &request).user(boss, PASSWORD).await.expect(200).json();
     let mut theirs = gateway.consumer_with(token["token"].as_str().unwrap()).await.unwrap();
@@ -200,7 +200,7 @@ async fn tenants_do_not_see_each_other() {
     assert_eq!(theirs.receive().await.description, format!("/other/managedobjects/{id}"), "their first message");
 }
 
-// A request that would change something and has a foreign Origin is 403.
+// A modifying request with a foreign `Origin` gets 403.
 #[tokio::test]
 async fn pages_of_other_sites_cannot_change_anything() {
     let gateway = Gateway::start().await;
@@ -211,7 +211,8 @@ async fn pages_of_other_sites_cannot_change_anything() {
     gateway.get("/notification2").header("Origin", "http://evil.example").await.expect(200);
 }
 
-// Some clients log in only after a 401, and on the same connection unless they are told otherwise.
+// Some clients only send credentials after a 401, and reuse the connection unless the response says `Connection:
+// close`.
 #[tokio::test]
 async fn a_refusal_says_whether_its_connection_ends() {
     let gateway = Gateway::start().await;
@@ -225,7 +226,7 @@ async fn a_refusal_says_whether_its_connection_ends() {
     }
 }
 
-// No CORS headers unless `http.cors_origins`.
+// CORS headers are only sent for the origins in `http.cors_origins`.
 #[tokio::test]
 async fn only_pages_of_named_origins_may_use_the_api_from_a_browser() {
     let named = "https://dashboard.example";
@@ -249,7 +250,7 @@ async fn only_pages_of_named_origins_may_use_the_api_from_a_browser() {
     assert_eq!(created.header("access-control-allow-origin"), Some(named));
     assert_eq!(created.header("vary"), Some("Origin"));
     let refused = gateway.get("/notification2").anonymous().header("Origin", named).await.expect(401);
-    assert_eq!(refused.header("access-control-allow-origin"), Some(named), "a page may read why");
+    assert_eq!(refused.header("access-control-allow-origin"), Some(named), "the page can read the error");
     for path in ["/measurement/measurements", "/event/events"] {
         let incomplete = gateway.post(path, &json!({})).header("Origin", named).await.expect(422);
         assert_eq!(incomplete.header("access-control-allow-origin"), Some(named), "{path}");

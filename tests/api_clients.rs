@@ -16,7 +16,7 @@ fn seconds_from_now(seconds: i64) -> i64 {
     i64::try_from(now.as_secs()).unwrap() + seconds
 }
 
-/// About as much as is expected: the request took its time.
+/// Allows some tolerance for the duration of the request.
 fn assert_expires_in(token: &str, seconds: i64) {
     let left = claims(token)["exp"].as_i64().unwrap() - seconds_from_now(0);
     assert!(left <= seconds && left > seconds - 100, "{left} s instead of {seconds}");
@@ -33,7 +33,7 @@ async fn an_api_client_is_made_changed_listed_and_removed() {
     let made = made.json();
     assert_eq!((&made["id"], &made["acl"], &made["hasKey"]), (&json!("plant-1"), &acl, &json!(false)));
     assert_eq!(gateway.get(&path).await.expect(200).json(), made);
-    // What was read can be sent back.
+    // The body of a GET is accepted by PUT.
     assert_eq!(gateway.put(&path, &made).await.expect(200).json(), made);
     assert_eq!(gateway.put(&path, &json!({"acl": []})).await.expect(200).json()["acl"], json!([]));
 
@@ -95,11 +95,11 @@ async fn a_key_leads_to_a_rest_token_and_that_to_mqtt_tokens() {
     assert_eq!(answer.header("cache-control"), Some("no-store"));
     let rest = answer.text();
     let (https, mqtts) = (gateway.listener("https"), gateway.listener("mqtts"));
-    // As the request has reached it.
+    // The endpoint is the host that the request was sent to.
     let host = gateway.addr.ip().to_string();
     let read = claims(&rest);
     assert_eq!((&read["endpoint"], &read["tenant-id"]), (&json!(format!("{host}:{}", https.port())), &json!("plant")));
-    assert_eq!(read["claims"], json!({MQTT_TOKENS: {}}), "clients read this member");
+    assert_eq!(read["claims"], json!({MQTT_TOKENS: {}}), "clients read this field");
     assert!(read["gen"].is_u64() && read["iss"].is_string());
     assert_expires_in(&rest, 30 * 86_400);
 
@@ -113,7 +113,7 @@ async fn a_key_leads_to_a_rest_token_and_that_to_mqtt_tokens() {
     assert_eq!(read["claims"], json!([claim("publish", "weather", "a/#"), claim("subscribe", "weather", "#")]));
     assert!(read["iat"].is_i64());
     assert_expires_in(&token, 7 * 86_400);
-    // Public examples leave the tenant out.
+    // Published examples omit the tenant.
     gateway.ask_mqtt_token(&rest, &json!({"id": "x"})).await.expect(200);
 }
 
@@ -142,7 +142,7 @@ async fn a_rest_token_can_be_restricted_for_a_device() {
     let token = ask(&rest, json!({"id": "d1"})).await.expect(200).text();
     assert_eq!(claims(&token)["claims"], json!([claim("publish", "s", "d1/+")]));
 
-    // The five bounds, each of them the earliest once.
+    // There are five limits on the expiry. Make each one the earliest in turn.
     let rest = restricted(json!({"exp": seconds_from_now(2_000), "relexp": 3_000})).await;
     assert_expires_in(&ask(&rest, json!({"id": "x"})).await.expect(200).text(), 2_000);
     let token = ask(&rest, json!({"id": "x", "exp": seconds_from_now(1_000)})).await.expect(200).text();
@@ -214,7 +214,7 @@ async fn wrong_requests_for_tokens_are_refused_by_name() {
     }
 }
 
-// Users of the Data Services Hub have reported tokens that ended before their time, when their issuer had restarted.
+// Users of the Data Services Hub have reported tokens that became invalid early, after their issuer restarted.
 #[tokio::test]
 async fn tokens_outlive_a_restart_and_a_new_key_but_not_their_api_client() {
     let mut gateway = Gateway::start().await;
@@ -227,7 +227,11 @@ async fn tokens_outlive_a_restart_and_a_new_key_but_not_their_api_client() {
     gateway.ask_rest_token(&key, &json!({"tenant": "plant"})).await.error(401, "");
     gateway.ask_rest_token(&new, &json!({"tenant": "plant"})).await.expect(200);
     let token = ask(&gateway).await.expect(200).text();
-    assert_eq!(claims(&token)["claims"], json!([claim("subscribe", "s", "#")]), "what the API client may do now");
+    assert_eq!(
+        claims(&token)["claims"],
+        json!([claim("subscribe", "s", "#")]),
+        "the token has the API client's current permissions"
+    );
 
     gateway.delete(&format!("{CLIENTS}/plant")).await.expect(204);
     ask(&gateway).await.error(401, "was deleted");

@@ -1,4 +1,4 @@
-//! Devices that are watched for silence (Cumulocity, "Device availability").
+//! Availability monitoring of devices (Cumulocity, "Device availability").
 
 mod restarts;
 
@@ -8,7 +8,7 @@ use crate::harness::{Call, Gateway, alarm, event, eventually, measurement};
 
 const KIND: &str = "c8y_UnavailabilityAlarm";
 
-/// The status, the connection and the last message that an object tells.
+/// Returns an object's availability status, connection status and time of its last message.
 fn told(object: &Value) -> [Option<&str>; 3] {
     let [availability, connection] = [&object["c8y_Availability"], &object["c8y_Connection"]];
     [&availability["status"], &connection["status"], &availability["lastMessage"]].map(Value::as_str)
@@ -28,9 +28,10 @@ async fn silence_raises_an_alarm_that_the_next_message_clears() {
         gateway.get(&path).await.expect(200).json()["alarms"].as_array().unwrap().clone()
     };
     for cleared in 0..2 {
-        let raised = eventually("silence is noticed", async || alarms(&gateway, "ACTIVE").await.pop()).await;
+        let raised =
+            eventually("the unavailability alarm is raised", async || alarms(&gateway, "ACTIVE").await.pop()).await;
         assert_eq!((&raised["severity"], &raised["count"]), (&json!("MAJOR"), &json!(1)));
-        // One commit changes both.
+        // The alarm and the object change in the same commit.
         let object = gateway.get(&path).await.expect(200).json();
         assert_eq!(told(&object)[..2], [Some("UNAVAILABLE"), Some("DISCONNECTED")]);
         assert_eq!(object["c8y_ActiveAlarmsStatus"]["major"], 1);
@@ -44,8 +45,8 @@ async fn silence_raises_an_alarm_that_the_next_message_clears() {
         eventually("the alarm is cleared", async || (alarms(&gateway, "CLEARED").await.len() > cleared).then_some(()))
             .await;
     }
-    // Who is watched no more has no alarm left.
-    eventually("silence is noticed again", async || alarms(&gateway, "ACTIVE").await.pop()).await;
+    // Turning monitoring off clears the alarm.
+    eventually("the alarm is raised again", async || alarms(&gateway, "ACTIVE").await.pop()).await;
     let changed = gateway.put(&path, &json!({"c8y_RequiredAvailability": null})).await.expect(200).json();
     assert_eq!(told(&changed), [None; 3]);
     eventually("the alarm is cleared", async || alarms(&gateway, "ACTIVE").await.is_empty().then_some(())).await;
@@ -70,8 +71,8 @@ async fn each_message_moves_the_time_of_the_last_one() {
         &|| gateway.put(&path, &json!({})),
     ];
     for message in messages {
-        // Two may come within a millisecond.
-        last = eventually("the last message is later", async || {
+        // Retry, because two messages can arrive within the same millisecond.
+        last = eventually("lastMessage advances", async || {
             assert!(message().await.status < 300);
             let object = gateway.get(&path).await.expect(200).json();
             (told(&object)[2] > told(&last)[2]).then_some(object)
@@ -87,11 +88,11 @@ async fn each_message_moves_the_time_of_the_last_one() {
         "connectionStatus": "DISCONNECTED",
     });
     assert_eq!(gateway.get(&availability).await.expect(200).json(), expected);
-    // Another change of the device is no message.
+    // Any other update of the device does not count as a message.
     let renamed = gateway.put(&path, &json!({"name": "pump 2"})).await.expect(200).json();
     assert_eq!(told(&renamed), told(&last));
 
-    // In maintenance nobody wants alarms.
+    // Maintenance mode suppresses alarms.
     for interval in [0, -1] {
         let maintenance = json!({"c8y_RequiredAvailability": {"responseInterval": interval}});
         let object = gateway.put(&path, &maintenance).await.expect(200).json();
@@ -106,7 +107,7 @@ async fn each_message_moves_the_time_of_the_last_one() {
     let wrong = json!({"c8y_RequiredAvailability": {"responseInterval": "soon"}});
     gateway.put(&path, &wrong).await.error(400, "responseInterval: must be a number of minutes");
 
-    // Who does not ask to be watched has fragments of its own.
+    // An unmonitored device can set these fragments itself.
     let own = json!({"c8y_Availability": {"status": "MINE"}});
     let object = gateway.post("/inventory/managedObjects", &own).await.expect(201).json();
     assert_eq!(object["c8y_Availability"], own["c8y_Availability"]);

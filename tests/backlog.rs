@@ -1,4 +1,4 @@
-//! What waits for consumers, and for how long.
+//! Backlog quotas, time to live and gap messages.
 
 use serde_json::json;
 
@@ -23,13 +23,13 @@ fn values(frames: &[Frame]) -> Vec<u64> {
     frames.iter().map(|frame| value_of(&frame.json())).collect()
 }
 
-/// The messages on disk.
+/// The number of messages on disk.
 async fn stored(gateway: &Gateway) -> i64 {
     let mut database = gateway.database().await;
     sqlx::query_scalar("SELECT count(*) FROM msg").fetch_one(&mut database).await.unwrap()
 }
 
-/// Their bytes.
+/// The total size of the message bodies on disk.
 async fn stored_bytes(gateway: &Gateway) -> i64 {
     let mut database = gateway.database().await;
     sqlx::query_scalar("SELECT coalesce(sum(length(body)), 0) FROM msg").fetch_one(&mut database).await.unwrap()
@@ -37,19 +37,19 @@ async fn stored_bytes(gateway: &Gateway) -> i64 {
 
 const QUOTA: i64 = 3_000;
 
-/// Sets what happens when the topic `Sub1` is full, while it is in use or before.
+/// Sets the quota of the topic `Sub1` and its policy when full. The topic may already be in use.
 async fn policy(gateway: &Gateway, on_full: &str) {
     let settings = json!({"quotaBytes": QUOTA, "onFull": on_full});
     gateway.put("/tidegate/v1/topics/persistent/Sub1", &settings).await.expect(200);
 }
 
-/// Two consumers: one that keeps up, and one that is away.
+/// Creates an offline consumer `away`, and returns a connected consumer `live`.
 async fn keeping_up_and_away(gateway: &Gateway) -> Consumer {
     gateway.consumer("Sub1", "away").await.close().await;
     gateway.consumer("Sub1", "live").await
 }
 
-/// Posts measurements, which the consumer gets and acknowledges, whatever becomes of others.
+/// Posts measurements, and checks that the connected consumer receives and acknowledges each one.
 async fn pass(gateway: &Gateway, device: &str, live: &mut Consumer, numbers: std::ops::RangeInclusive<u64>) {
     for value in numbers {
         gateway.measure(device, "t", value).await;
@@ -76,7 +76,7 @@ async fn the_quota_is_kept_to_the_byte_over_restarts_too() {
     assert!((QUOTA - each + 1..=QUOTA).contains(&bytes), "{bytes} of {QUOTA}, {each} each");
     gateway.restart().await;
     assert!(full(&gateway, 10).await);
-    // A message goes when the last of both has acknowledged it, and leaves room for one.
+    // A message is deleted once both consumers have acknowledged it, which frees space for one more.
     let mut live = gateway.consumer("Sub1", "live").await;
     live.receive().await;
     live.close().await;
@@ -96,13 +96,16 @@ async fn under_evict_oldest_producers_and_who_keeps_up_never_notice() {
     let mut live = keeping_up_and_away(&gateway).await;
     pass(&gateway, &device, &mut live, 101..=140).await;
     let (bytes, each) = (stored_bytes(&gateway).await, stored_bytes(&gateway).await / stored(&gateway).await);
-    assert!((QUOTA - each + 1..=QUOTA).contains(&bytes), "just enough goes: {bytes} of {QUOTA}, {each} each");
+    assert!(
+        (QUOTA - each + 1..=QUOTA).contains(&bytes),
+        "no more than necessary is evicted: {bytes} of {QUOTA}, {each} each"
+    );
     let left = u64::try_from(stored(&gateway).await).unwrap();
     assert_eq!(gateway.metric("tidegate_messages_dropped_total").await, 40.0 - f64::from(u32::try_from(left).unwrap()));
     gateway.restart().await;
     let mut away = gateway.consumer("Sub1", "away").await;
     let rest = away.take(usize::try_from(left).unwrap()).await;
-    assert_eq!(values(&rest), (141 - left..=140).collect::<Vec<_>>(), "the newest are there, in order");
+    assert_eq!(values(&rest), (141 - left..=140).collect::<Vec<_>>(), "the newest messages remain, in order");
 }
 
 #[tokio::test]
@@ -111,7 +114,7 @@ async fn under_park_who_is_away_is_left_behind_and_goes_on_from_the_newest() {
     policy(&gateway, "park").await;
     let mut live = keeping_up_and_away(&gateway).await;
     pass(&gateway, &device, &mut live, 101..=140).await;
-    eventually("nothing waits for who is left behind", async || (stored(&gateway).await == 0).then_some(())).await;
+    eventually("the parked consumer's backlog is deleted", async || (stored(&gateway).await == 0).then_some(())).await;
     live.close().await;
     gateway.restart().await;
     let mut live = gateway.consumer("Sub1", "live").await;
@@ -134,14 +137,18 @@ async fn a_message_past_its_time_to_live_is_deleted_acknowledged_or_not() {
     }
     let frames = here.take(3).await;
     here.ack(&frames[1]).await;
-    eventually("they are gone", async || (stored(&gateway).await == 0).then_some(())).await;
-    assert_eq!(gateway.metric("tidegate_messages_dropped_total").await, 5.0, "two of one consumer, three of the other");
+    eventually("the messages are deleted", async || (stored(&gateway).await == 0).then_some(())).await;
+    assert_eq!(
+        gateway.metric("tidegate_messages_dropped_total").await,
+        5.0,
+        "two for one consumer, three for the other"
+    );
     let mut away = gateway.consumer("Sub1", "away").await;
     gateway.measure(&device, "t", 4).await;
     assert_eq!(values(&[here.receive().await, away.receive().await]), [4, 4]);
 }
 
-// Edge boxes have clocks that are set while they run.
+// The clock of an edge device is often set while it is running.
 #[cfg(debug_assertions)]
 #[tokio::test]
 async fn a_clock_that_jumps_takes_nothing_away_and_time_passes_all_the_same() {
@@ -154,17 +161,17 @@ async fn a_clock_that_jumps_takes_nothing_away_and_time_passes_all_the_same() {
     gateway.measure(&device, "t", 1).await;
     for jump in [YEARS, 0, -YEARS] {
         set(jump);
-        // More than one look for old messages.
+        // Long enough for more than one expiry check.
         tokio::time::sleep(std::time::Duration::from_millis(2_500)).await;
         gateway.restart().await;
         assert_eq!(stored(&gateway).await, 1, "{jump}");
     }
     std::fs::write(gateway.path("config.toml"), "[backlog]\nttl_seconds = 1").unwrap();
     gateway.restart().await;
-    eventually("it grows old", async || (stored(&gateway).await == 0).then_some(())).await;
+    eventually("the message expires", async || (stored(&gateway).await == 0).then_some(())).await;
 }
 
-/// A gateway whose topic evicts and tells what was missed, as a subscription asks for.
+/// Starts a gateway whose topic evicts the oldest messages, and whose subscription enables gap messages.
 async fn telling() -> (Gateway, String) {
     telling_with(Gateway::setup()).await
 }
@@ -204,13 +211,13 @@ async fn a_consumer_that_missed_something_is_told_first_until_it_acknowledges_th
     away.receive().await;
     away.close().await;
     let mut away = gateway.reconnect("Sub1", "away").await;
-    assert_eq!(values(&[away.next().await]), [101 + missed], "acknowledged like any other");
-    // One that keeps up has missed nothing.
+    assert_eq!(values(&[away.next().await]), [101 + missed], "a gap message is acknowledged like any other");
+    // A consumer that kept up gets no gap message.
     let mut live = gateway.consumer("Sub1", "live").await;
     pass(&gateway, &device, &mut live, 141..=141).await;
 }
 
-// A gap takes the id of the newest message that is lost: where that was in flight, its place in the window is free again.
+// A gap message takes the id of the newest lost message. If that message was in flight, its window slot must be freed.
 #[tokio::test]
 async fn messages_in_flight_that_are_evicted_take_no_place_in_the_window() {
     let setup = Gateway::setup().config("[consumer]\nwindow = 10");
@@ -228,7 +235,7 @@ async fn messages_in_flight_that_are_evicted_take_no_place_in_the_window() {
         for frame in &in_flight {
             consumer.ack(frame).await;
         }
-        // The newest one comes last, after the gaps.
+        // The newest message arrives last, after the gap messages.
         loop {
             let frame = consumer.receive().await;
             if frame.description != "/edge/gap/subA" && value_of(&frame.json()) == first + 59 {
@@ -255,7 +262,7 @@ async fn one_of_those_who_share_is_told() {
     assert_eq!(rest_of_all([&mut a, &mut b]).await, []);
 }
 
-// Only the platform's own messages reach clients that expect nothing else.
+// Gap messages are opt-in, so that clients that expect only Cumulocity's messages get nothing else.
 #[tokio::test]
 async fn what_is_not_known_of_the_extension_is_refused() {
     let (gateway, device) = line("").await;

@@ -1,4 +1,4 @@
-//! `tidegate backup`: a copy of what is stored, made beside the traffic, and a gateway that goes on from it.
+//! `tidegate backup`: online and offline backups, and restoring from them.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -16,7 +16,7 @@ use crate::storage::{check, with_many_rows};
 
 const BACKUP: &str = "/tidegate/v1/backup";
 
-/// Runs `tidegate backup` against the running gateway as this user; whether there is one, and what was said.
+/// Runs `tidegate backup` against the running gateway as `user`. Returns whether it succeeded, and its standard error.
 async fn backup_as(gateway: &Gateway, user: &str, file: &Path) -> (bool, String) {
     let _ = fs::remove_file(gateway.path("backup.err"));
     let url = format!("http://{}", gateway.addr);
@@ -34,7 +34,7 @@ async fn backup(gateway: &Gateway, file: &Path) {
     assert!(sound, "{found}");
 }
 
-/// Starts the gateway on a new data directory that holds the backup alone.
+/// Starts the gateway on a new data directory that contains only the backup.
 async fn restore(gateway: &mut Gateway, file: &Path) {
     gateway.kill9();
     fs::remove_dir_all(gateway.data()).unwrap();
@@ -43,7 +43,7 @@ async fn restore(gateway: &mut Gateway, file: &Path) {
     gateway.restart_process().await;
 }
 
-/// Posts values of its own until it is told to stop; those that were accepted.
+/// Posts increasing values until `stop` is set. Returns the accepted values.
 async fn produce(producer: Producer, device: String, from: u64, mode: &'static str, stop: Arc<AtomicBool>) -> Vec<u64> {
     let mut accepted = Vec::new();
     while !stop.load(Ordering::Relaxed) {
@@ -54,7 +54,7 @@ async fn produce(producer: Producer, device: String, from: u64, mode: &'static s
     accepted
 }
 
-/// Acknowledges everything until the connection ends; the values, and the newest id.
+/// Acknowledges everything until the connection ends. Returns the values and the highest message id.
 async fn consume(mut consumer: Consumer) -> (BTreeSet<u64>, u64) {
     let (mut values, mut newest) = (BTreeSet::new(), 0);
     while let Some(frame) = consumer.try_next().await {
@@ -67,19 +67,19 @@ async fn consume(mut consumer: Consumer) -> (BTreeSet<u64>, u64) {
     (values, newest)
 }
 
-/// What waits for a consumer, up to the value `last`.
+/// Reads a consumer's backlog up to the value `last`.
 async fn waiting(gateway: &Gateway, name: &str, last: u64) -> BTreeSet<u64> {
     let mut consumer = gateway.consumer("Sub1", name).await;
     let mut values = BTreeSet::new();
     while !values.contains(&last) {
         values.insert(value_of(&consumer.receive().await.json()));
     }
-    // A connection that is dropped may take its last acknowledgements with it.
+    // Close cleanly, because a dropped connection may lose its last acknowledgements.
     consumer.close().await;
     values
 }
 
-// "makes a consistent copy while running": what was answered before it began is in it, unless its consumer has acknowledged it.
+// A backup contains every message that was accepted before it began, unless its consumer has acknowledged it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_under_load_has_all_that_was_answered_before() {
     const LAST: u64 = 1 << 40;
@@ -98,7 +98,7 @@ async fn a_backup_under_load_has_all_that_was_answered_before() {
         (producers, stop)
     };
     let accepted = async |gateway: &Gateway, least: f64| {
-        eventually("there is load", async || {
+        eventually("enough messages are appended", async || {
             (gateway.metric("tidegate_messages_appended_total").await >= least).then_some(())
         })
         .await;
@@ -107,7 +107,7 @@ async fn a_backup_under_load_has_all_that_was_answered_before() {
     accepted(&gateway, 200.0).await;
     stop.store(true, Ordering::Relaxed);
     let before: BTreeSet<u64> = before.join_all().await.into_iter().flatten().collect();
-    // No pause of the load around the backup.
+    // Keep the load running during the backup.
     let (during, stop) = load(100_000_000);
     let file = gateway.path("backup.db");
     backup(&gateway, &file).await;
@@ -128,7 +128,7 @@ async fn a_backup_under_load_has_all_that_was_answered_before() {
     assert!(before.is_subset(&there), "lost: {:?}", before.difference(&there).take(20).collect::<Vec<_>>());
     let sent = |value: &u64| before.contains(value) || during.contains(value) || *value == LAST;
     assert!(late.iter().chain(&again).all(sent));
-    // No id that was given since the backup is given again.
+    // Ids that were assigned after the backup are not reused.
     let mut reader = gateway.reconnect("Sub1", "reader").await;
     let made = gateway.measure(&device, "t", 1).await;
     assert!(reader.receive().await.message_id() > newest + 1_000_000_000);
@@ -153,7 +153,7 @@ async fn a_backup_that_cannot_be_made_says_why_and_leaves_nothing() {
     let (done, said) = backup_as(&gateway, USER, &gateway.path("nowhere/backup.db")).await;
     assert!(!done && said.contains("nowhere/backup.db cannot be written: No such file"), "{said}");
 
-    // One at a time; what a crash has left of one goes with the next start.
+    // Only one backup runs at a time. The leftovers of a crashed backup are deleted at the next start.
     fs::create_dir(gateway.data().join("backup.tmp")).unwrap();
     fs::write(gateway.data().join("backup.tmp/copy"), "half").unwrap();
     let answer = gateway.call("POST", BACKUP).await;
@@ -172,7 +172,7 @@ async fn a_backup_that_cannot_be_made_says_why_and_leaves_nothing() {
     assert!(left.is_empty(), "{left:?}");
 }
 
-// "it must not stall ingest nor let the WAL grow without bound"
+// A backup must not stall ingestion or let the WAL grow without bound.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_gives_way_to_the_write_ahead_log() {
     let (gateway, device) = with_many_rows("[store]\nwal_bytes = 8388608").await;
@@ -191,7 +191,7 @@ async fn a_backup_gives_way_to_the_write_ahead_log() {
     let wal = gateway.data().join("tidegate.db-wal");
     let (_, longest) = tokio::join!(
         async {
-            eventually("a backup is in the way", async || {
+            eventually("a backup is aborted", async || {
                 let answer = gateway.call("POST", BACKUP).await;
                 let overtaken = answer.status != 200;
                 overtaken.then(|| answer.error(503, "too much was written while the backup was made (store.wal_bytes)"))
@@ -209,7 +209,7 @@ async fn a_backup_gives_way_to_the_write_ahead_log() {
         },
     );
     producers.join_all().await;
-    assert!(longest < 14 << 20, "the log had {longest} bytes");
+    assert!(longest < 14 << 20, "the WAL grew to {longest} bytes");
     let file = gateway.path("backup.db");
     backup(&gateway, &file).await;
     assert!(fs::metadata(&file).unwrap().len() > 64 << 20);
@@ -255,7 +255,7 @@ async fn tokens_are_valid_after_a_restore_with_the_keys_and_not_without() {
     gateway.consumer_with(&token).await.unwrap();
 }
 
-// Services go on from the offset that they have read up to.
+// Services resume from the last offset that they read.
 #[tokio::test]
 async fn records_that_come_after_a_restore_get_offsets_that_nobody_has_seen() {
     let mut gateway = Gateway::start().await;

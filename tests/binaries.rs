@@ -1,4 +1,4 @@
-//! Files of the inventory and attachments of events: whole or not there, and gone with what they belong to.
+//! Inventory binaries and event attachments. They are stored atomically, and deleted with their owner.
 
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt as _;
@@ -8,7 +8,7 @@ use crate::harness::{BASIC, Body, Call, Gateway, event, eventually, of_object};
 
 const FILES: &str = "/inventory/binaries";
 
-/// A form as clients write it: the headers of each part, and its bytes.
+/// Builds a multipart form from the headers and content of each part.
 fn form(parts: &[(&str, &[u8])]) -> Vec<u8> {
     let mut body = Vec::new();
     for (headers, content) in parts {
@@ -40,7 +40,7 @@ async fn new_event(gateway: &Gateway, device: &str) -> String {
     made["id"].as_str().unwrap().to_owned()
 }
 
-/// Bytes that do not repeat.
+/// Pseudo-random bytes.
 fn noise(length: usize) -> Vec<u8> {
     let mut state = 1_u32;
     let mut next = || {
@@ -50,14 +50,14 @@ fn noise(length: usize) -> Vec<u8> {
     (0..length).map(|_| next()).collect()
 }
 
-/// Pieces of all files in the database.
+/// The number of chunks of all files in the database.
 async fn pieces(gateway: &Gateway) -> i64 {
     let mut database = gateway.database().await;
     sqlx::query_scalar("SELECT count(*) FROM binary_piece").fetch_one(&mut database).await.unwrap()
 }
 
 async fn until_no_pieces_are_left(gateway: &Gateway) {
-    eventually("no pieces are left", async || (pieces(gateway).await == 0).then_some(())).await;
+    eventually("no chunks are left", async || (pieces(gateway).await == 0).then_some(())).await;
 }
 
 #[tokio::test]
@@ -94,12 +94,12 @@ async fn an_event_has_one_attachment() {
     let name = "attachment; filename=\"_ rates.txt\"; filename*=UTF-8''%E2%82%AC%20rates.txt";
     assert_eq!(answer.header("content-disposition"), Some(name));
 
-    // Python's requests names no file; curl does, and may say more of it.
+    // Python's requests sends no file name. curl does, and may add metadata.
     for (parts, name, media) in [
         (vec![("Content-Disposition: form-data; name=\"file\"\r\nContent-Type: a/b", "three")], &*id, "a/b"),
         (vec![(FILE, "four")], "x.bin", "text/csv"),
         (vec![(OBJECT, "{\"name\":\"y\",\"type\":\"c/d\"}"), (FILE, "five")], "y", "c/d"),
-        // What would end a header or begin one stays text.
+        // Line breaks in the metadata must not inject headers.
         (
             vec![(OBJECT, "{\"name\":\"a\\r\\nX: b\",\"type\":\"c\\r\\nX: d\"}"), (FILE, "six")],
             "a\r\nX: b",
@@ -169,7 +169,7 @@ async fn a_file_is_a_managed_object() {
     assert_eq!(answer.header("content-range"), Some("bytes */6"));
     answer.error(416, "has 6 bytes");
 
-    // Its members can be changed as those of any object; the bytes stay.
+    // Its fields can be updated like those of any object, without changing the content.
     gateway.put(&object, &json!({"name": "b", "type": "c8y_Firmware"})).await.expect(200);
     let answer = gateway.get(&path).await.expect(200);
     assert_eq!((&*answer.text(), answer.header("content-type")), ("abcdef", Some("application/octet-stream")));
@@ -253,7 +253,7 @@ async fn files_are_listed_and_wrong_ones_refused() {
     assert_eq!(list["statistics"]["totalElements"], 4);
 }
 
-/// Begins to send the attachment of an event, and waits until some of it is on disk.
+/// Starts uploading an event's attachment, and waits until part of it is on disk.
 async fn begin(gateway: &Gateway, event: &str) -> TcpStream {
     let before = pieces(gateway).await;
     let mut socket = TcpStream::connect(gateway.addr).await.unwrap();
@@ -261,7 +261,7 @@ async fn begin(gateway: &Gateway, event: &str) -> TcpStream {
         format!("PUT /event/events/{event}/binaries HTTP/1.1\r\nHost: x\r\n{BASIC}Content-Length: 1000000\r\n\r\n");
     socket.write_all(head.as_bytes()).await.unwrap();
     socket.write_all(&noise(300_000)).await.unwrap();
-    eventually("some of it is on disk", async || (pieces(gateway).await >= before + 4).then_some(())).await;
+    eventually("part of the upload is on disk", async || (pieces(gateway).await >= before + 4).then_some(())).await;
     socket
 }
 
@@ -274,11 +274,11 @@ async fn an_upload_that_breaks_off_leaves_nothing_and_a_large_one_little_in_memo
     let path = format!("/event/events/{id}/binaries");
     gateway.call("PUT", &path).body("a/b", "first").await.expect(201);
     drop(begin(&gateway, &id).await);
-    eventually("what came of it is gone", async || (pieces(&gateway).await == 1).then_some(())).await;
+    eventually("the partial upload is deleted", async || (pieces(&gateway).await == 1).then_some(())).await;
     let _socket = begin(&gateway, &id).await;
     gateway.kill9();
     gateway.restart_process().await;
-    eventually("what came of it is gone", async || (pieces(&gateway).await == 1).then_some(())).await;
+    eventually("the partial upload is deleted", async || (pieces(&gateway).await == 1).then_some(())).await;
     assert_eq!(gateway.get(&path).await.expect(200).text(), "first");
 
     let content = noise(BYTES);

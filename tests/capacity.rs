@@ -1,4 +1,4 @@
-//! The limits of the store, what happens when they are reached, and how much a message writes.
+//! The size limits of the store, its behaviour when full, and the bytes written per message.
 
 use std::fs;
 use std::time::Duration;
@@ -43,7 +43,7 @@ async fn entities_do_not_pass_max_bytes_and_can_be_deleted_from_a_full_store() {
     assert!(fs::metadata(gateway.data().join("tidegate.db")).unwrap().len() <= 1 << 20);
 }
 
-/// Restarts the gateway with a reserve that no disk has, and with no free pages to speak of.
+/// Restarts the gateway with a reserve larger than any disk, and with almost no free database pages.
 async fn restart_without_space(gateway: &mut Gateway) {
     gateway.stop().await;
     let mut database = gateway.database().await;
@@ -115,8 +115,10 @@ async fn delete_oldest_evicts_the_oldest_history() {
         large["c8y_Ballast"] = json!("x".repeat(3000));
         for (path, body) in [("/measurement/measurements", large), (EVENTS, large_event(&device, number))] {
             // Eviction runs in the background, so a burst can outrun it in a store this small.
-            eventually("the store has room", async || (gateway.post(path, &body).await.status == 201).then_some(()))
-                .await;
+            eventually("the store has free space", async || {
+                (gateway.post(path, &body).await.status == 201).then_some(())
+            })
+            .await;
         }
     }
     let list = async |path: &str, name: &str| {
@@ -131,13 +133,13 @@ async fn delete_oldest_evicts_the_oldest_history() {
     assert!(gateway.metric("tidegate_objects_evicted_total").await >= 2.0 * values[0] as f64 - 20.0);
 }
 
-/// Bytes that the process has passed to `write` and its relatives.
+/// The bytes that the process has passed to `write` and related system calls.
 fn bytes_written(gateway: &Gateway) -> u64 {
     let counters = fs::read_to_string(format!("/proc/{}/io", gateway.id())).unwrap();
     counters.lines().find_map(|line| line.strip_prefix("wchar: ")).unwrap().parse().unwrap()
 }
 
-// Commits are padded to whole blocks, so what is written is also what the disk gets.
+// Commits are padded to whole blocks, so the bytes written equal the bytes that reach the disk.
 #[tokio::test]
 async fn a_message_takes_one_commit_and_less_than_18_kb() {
     const MESSAGES: u64 = 300;
@@ -146,18 +148,18 @@ async fn a_message_takes_one_commit_and_less_than_18_kb() {
     gateway.subscribe(&forwarded("Sub1", &device)).await;
     let mut consumer = gateway.consumer("Sub1", "reader").await;
     let wal = gateway.data().join("tidegate.db-wal");
-    eventually("the log is warm", async || (fs::metadata(&wal).unwrap().len() > 4 << 20).then_some(())).await;
+    eventually("the WAL is warmed up", async || (fs::metadata(&wal).unwrap().len() > 4 << 20).then_some(())).await;
     let commits = async || gateway.metric("tidegate_commit_seconds_count").await;
     let (commits_before, mut sizes) = (commits().await, Vec::new());
     for value in 0..MESSAGES {
         let before = bytes_written(&gateway);
         gateway.measure(&device, "t", value).await;
         consumer.receive().await;
-        // Not a wait for anything: the pause between two messages is the subject of this test.
+        // This sleep does not wait for anything: the test measures messages that arrive at this interval.
         tokio::time::sleep(Duration::from_millis(25)).await;
         sizes.push(bytes_written(&gateway) - before);
     }
-    // The median leaves out the plugins that are compiled meanwhile; the benchmark has the mean.
+    // Use the median to exclude plugins that are compiled meanwhile. The benchmark reports the mean.
     sizes.sort_unstable();
     assert!(sizes[sizes.len() / 2] < 18_000, "{} bytes for a message", sizes[sizes.len() / 2]);
     assert!(commits().await - commits_before < 1.1 * MESSAGES as f64);
@@ -176,7 +178,7 @@ async fn a_delayed_acknowledgement_does_not_make_its_topic_look_full() {
         gateway.post_measurement(&large).await.expect(201);
         consumer.receive().await;
         consumer.ping().await;
-        // Far less than the second that an acknowledgement can wait.
+        // Much less than the one second for which an acknowledgement may be delayed.
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
 }

@@ -1,4 +1,4 @@
-//! Children of managed objects (Cumulocity OpenAPI, "Child operations"), and what goes with a deleted one.
+//! Children of managed objects (Cumulocity OpenAPI, "Child operations"), and cascading deletion.
 
 mod references;
 
@@ -19,7 +19,7 @@ async fn link(gateway: &Gateway, parent: &str, kind: &str, child: &str) {
     gateway.post(&format!("{OBJECTS}/{parent}/{kind}"), &reference).await.expect(201);
 }
 
-/// Ids in the references of an object or a page of children.
+/// The ids in the references of an object, or in a page of children.
 fn ids(references: &Value) -> Vec<String> {
     let references = references.as_array().unwrap().iter();
     references.map(|reference| reference["managedObject"]["id"].as_str().unwrap().to_owned()).collect()
@@ -37,21 +37,21 @@ async fn children_are_linked_listed_and_unlinked() {
     for (kind, parents) in KINDS {
         let collection = format!("{OBJECTS}/{parent}/{kind}");
         let (a, b, c) = (gateway.device("a").await, gateway.device("b").await, gateway.device("c").await);
-        // A reference.
+        // Link by reference.
         let linked = gateway.post(&collection, &json!({"managedObject": {"id": a}})).await.expect(201);
         let one = format!("{base}/{parent}/{kind}/{a}");
         assert_eq!(linked.header("location"), Some(one.as_str()));
         let linked = linked.json();
         assert_eq!((&linked["self"], &linked["managedObject"]["name"]), (&json!(one), &json!("a")));
-        // Several, one of which is linked already.
+        // Link several children, one of which is already linked.
         let many = json!({"references": [{"managedObject": {"id": b}}, {"managedObject": {"id": a}}]});
         let many = gateway.post(&collection, &many).await.expect(201).json();
         assert_eq!(ids(&many["references"]), [a.as_str(), b.as_str()]);
-        // The vendor's media type, and no body without `Accept`.
+        // Use the vendor media type. Without `Accept`, the response has no body.
         let vendor = "application/vnd.com.nsn.cumulocity.managedobjectreference+json;charset=UTF-8;ver=0.9";
         let call = gateway.call("POST", &collection).body(vendor, json!({"managedObject": {"id": c}}).to_string());
         call.await.expect(201);
-        // A new object.
+        // Create a new object as a child.
         let vendor = "application/vnd.com.nsn.cumulocity.managedobject+json";
         let new =
             gateway.call("POST", &collection).header("Accept", "application/json").body(vendor, r#"{"name":"d"}"#);
@@ -70,7 +70,7 @@ async fn children_are_linked_listed_and_unlinked() {
             assert_eq!(shown[kind]["references"][0], first);
             assert_eq!(ids(&object(&gateway, &d).await[parents]["references"]), [parent.as_str()]);
             let plain = gateway.get(&format!("{OBJECTS}/{d}")).await.expect(200).json();
-            assert_eq!(plain[parents]["references"], json!([]), "parents are shown on request only");
+            assert_eq!(plain[parents]["references"], json!([]), "parents are only shown on request");
         }
         let bare = gateway.get(&format!("{OBJECTS}/{parent}?withChildren=false")).await.expect(200).json();
         assert_eq!(bare[kind]["references"], json!([]));
@@ -100,7 +100,7 @@ async fn children_are_linked_listed_and_unlinked() {
         }
         let rest = json!({"references": [{"managedObject": {"id": a}}, {"managedObject": {"id": b}}]});
         gateway.call("DELETE", &collection).json(&rest).await.error(422, "is not a child of");
-        assert_eq!(ids(&object(&gateway, &parent).await[kind]["references"]).len(), 3, "all or none");
+        assert_eq!(ids(&object(&gateway, &parent).await[kind]["references"]).len(), 3, "the deletion is atomic");
         let rest = json!({"references": [{"managedObject": {"id": a}}, {"managedObject": {"id": c}}]});
         assert!(gateway.call("DELETE", &collection).json(&rest).await.expect(204).body.is_empty());
         gateway.restart().await;
@@ -130,7 +130,7 @@ async fn links_that_cannot_be_are_refused() {
         gateway.delete(&format!("{collection}/{one}")).await.error(404, "Finding device data");
     }
     gateway.get(&format!("{collection}/99")).await.error(404, "Finding device data");
-    // A child of another kind.
+    // The object is a child, but of another kind.
     link(&gateway, &one, "childAssets", &two).await;
     for call in [gateway.get(&format!("{collection}/{two}")), gateway.delete(&format!("{collection}/{two}"))] {
         call.await.error(422, &format!("managedObject {two} is not a child of {one}"));
@@ -182,7 +182,7 @@ async fn the_tree_is_bounded() {
         let reference = json!({"managedObject": {"id": devices[child]}});
         gateway.post(&format!("{OBJECTS}/{}/{kind}", devices[parent]), &reference)
     };
-    // A chain: three above the last one.
+    // Build a chain whose last object has three ancestors.
     for n in 0..3 {
         post(n, "childAssets", n + 1).await.expect(201);
     }
@@ -202,8 +202,8 @@ async fn the_tree_is_bounded() {
     gateway.device("another").await;
 }
 
-// Notifications 2.0, "Notification message header and content": an object is the subject of its own messages only; children
-// change without a word to their parents.
+// Notifications 2.0, "Notification message header and content": a message is only about the object itself. A change of
+// a child does not notify its parents.
 #[tokio::test]
 async fn deletions_follow_the_documented_rules_and_tell_of_each_object_once() {
     let gateway = Gateway::start().await;
@@ -214,7 +214,7 @@ async fn deletions_follow_the_documented_rules_and_tell_of_each_object_once() {
     link(&gateway, &top, "childDevices", &child).await;
     link(&gateway, &top, "childAdditions", &asset).await;
     link(&gateway, &child, "childAssets", &grandchild).await;
-    // Another parent, a second path, and a cycle.
+    // Add another parent, a second path and a cycle.
     link(&gateway, &outside, "childAssets", &child).await;
     link(&gateway, &top, "childAssets", &grandchild).await;
     link(&gateway, &grandchild, "childAdditions", &top).await;
@@ -229,7 +229,7 @@ async fn deletions_follow_the_documented_rules_and_tell_of_each_object_once() {
             .await;
         consumers.push((id, gateway.consumer(&topic, "subA").await));
     }
-    // Of an object that is neither a device nor a group, only `forceCascade` takes what is below it.
+    // For an object that is neither a device nor a group, only `forceCascade` deletes the descendants.
     for (query, device, corner_goes) in [
         ("", true, false),
         ("?cascade=maybe", true, false),
@@ -291,7 +291,7 @@ async fn a_group_goes_with_its_subgroups_and_leaves_its_devices() {
     }
 }
 
-// Facts of the platform: a new child is a creation like any other; linking tells nobody anything.
+// As in Cumulocity, creating a child causes a normal CREATE notification, and linking causes none.
 #[tokio::test]
 async fn links_notify_nobody_and_notifications_show_no_references() {
     let gateway = Gateway::start().await;
@@ -311,7 +311,7 @@ async fn links_notify_nobody_and_notifications_show_no_references() {
         gateway.post(&format!("{OBJECTS}/{parent}/childAssets"), &json!({"name": "new"})).await.expect(201).json();
     gateway.put(&format!("{OBJECTS}/{child}"), &json!({"name": "child 2"})).await.expect(200);
     let changed = gateway.put(&format!("{OBJECTS}/{parent}"), &json!({"name": "parent 2"})).await.expect(200).json();
-    assert_eq!(ids(&changed["childDevices"]["references"]), [child.as_str()], "an answer shows them");
+    assert_eq!(ids(&changed["childDevices"]["references"]), [child.as_str()], "responses include the references");
     assert_eq!(object(&gateway, &parent).await["childDevices"]["references"][0]["managedObject"]["name"], "child 2");
     gateway.delete(&format!("{OBJECTS}/{parent}/childDevices/{child}")).await.expect(204);
     for (consumer, subject, action, name) in [
@@ -330,7 +330,7 @@ async fn links_notify_nobody_and_notifications_show_no_references() {
     }
 }
 
-// Notifications 2.0, "Message backlog quota": the request fails, but the operational store has it.
+// Notifications 2.0, "Message backlog quota": the request fails, but the change is in the operational store.
 #[tokio::test]
 async fn what_a_full_backlog_keeps_back_is_stored_and_in_memory() {
     let mut gateway = Gateway::with("[backlog]\nquota_bytes = 4096").await;
@@ -348,7 +348,7 @@ async fn what_a_full_backlog_keeps_back_is_stored_and_in_memory() {
     let refused = gateway.post(&format!("{OBJECTS}/{parent}/childAssets"), &json!({"name": "last"})).await;
     refused.error(500, "Full");
     gateway.put(&format!("{OBJECTS}/{parent}"), &json!({"name": "renamed"})).await.error(500, "Full");
-    // The last free bytes go to messages as small as that of the deletion.
+    // Use up the last free bytes with messages as small as the deletion's.
     let deleted = || gateway.delete(&format!("{OBJECTS}/{old}"));
     while deleted().header("X-Cumulocity-Processing-Mode", "TRANSIENT").await.status == 204 {}
     deleted().await.error(500, "Full");
@@ -361,7 +361,7 @@ async fn what_a_full_backlog_keeps_back_is_stored_and_in_memory() {
     assert_eq!((&shown["name"], &shown["childDevices"]["references"]), (&json!("renamed"), &json!([])));
     let last = shown["childAssets"]["references"].as_array().unwrap().last().unwrap()["managedObject"].clone();
     assert_eq!(last["name"], "last");
-    assert_eq!(subscriptions.as_array().unwrap().len(), 2, "that of the deleted object is gone");
+    assert_eq!(subscriptions.as_array().unwrap().len(), 2, "the deleted object's subscription is gone");
     assert_eq!(subscriptions[1]["source"]["name"], "renamed");
     gateway.measure(last["id"].as_str().unwrap(), "t", 1).await;
     gateway.post_measurement(&crate::harness::measurement(&old, "t", 1)).await.error(422, "source.id");
@@ -458,7 +458,7 @@ async fn subscriptions_follow_children_of_every_kind_to_any_depth() {
         devices.push(device);
     }
     let (bottom, outside) = (devices[30].clone(), gateway.device("outside").await);
-    // A second path, and a cycle.
+    // Add a second path and a cycle.
     link(&gateway, &top, "childAssets", &bottom).await;
     link(&gateway, &bottom, "childDevices", &top).await;
     for (topic, apis) in
@@ -476,7 +476,7 @@ async fn subscriptions_follow_children_of_every_kind_to_any_depth() {
     for (n, device) in devices.iter().chain([&outside]).enumerate() {
         post_event(&gateway, device, &n.to_string()).await;
     }
-    // The tree as it is when a message comes.
+    // Matching uses the tree as it is when the message arrives.
     link(&gateway, &devices[7], "childAdditions", &outside).await;
     post_event(&gateway, &outside, "in").await;
     unlink(&gateway, &devices[7], "childAdditions", &outside).await;
@@ -491,7 +491,7 @@ async fn subscriptions_follow_children_of_every_kind_to_any_depth() {
         let frame = children.receive().await;
         assert_eq!(frame.description, format!("/edge/eventsWithChildren/{device}"));
         assert_eq!(frame.json()["text"], text.as_str());
-        // `*` takes the source's own under both types.
+        // `*` matches the source's own events under both types.
         if *device == own.0 {
             let twice = [all.receive().await.description, all.receive().await.description];
             assert_eq!(twice, [format!("/edge/events/{device}"), format!("/edge/eventsWithChildren/{device}")]);
@@ -502,7 +502,7 @@ async fn subscriptions_follow_children_of_every_kind_to_any_depth() {
     assert_eq!(plain.receive().await.description, format!("/edge/events/{top}"));
     assert_eq!(rest_of_all([&mut children, &mut plain, &mut all]).await, []);
 
-    // The tree is there after a start, and what is cut off is followed no more.
+    // The tree survives a restart, and unlinked descendants no longer match.
     gateway.owes("Children", "subA", 0).await;
     gateway.kill9();
     gateway.restart_process().await;
@@ -523,7 +523,7 @@ async fn a_tree_that_is_too_high_refuses_rather_than_loses() {
     for n in 0..4 {
         devices.push(gateway.device(&format!("d{n}")).await);
     }
-    // From below, where no link has too much above its parent.
+    // Link from the bottom up, so that no parent has too many ancestors when its link is created.
     for n in [2, 1, 0] {
         link(&gateway, &devices[n], "childDevices", &devices[n + 1]).await;
     }
@@ -538,7 +538,8 @@ async fn a_tree_that_is_too_high_refuses_rather_than_loses() {
     refused.error(422, "has more than 2 others above it");
 }
 
-// Lists of events and alarms can take in what is below their source; an agent's operations are those of all its devices.
+// Event and alarm lists can include the descendants of their source. An agent's operations include those of all its
+// devices.
 #[tokio::test]
 async fn lists_take_in_what_is_below_their_source() {
     let gateway = Gateway::start().await;
@@ -581,7 +582,7 @@ async fn lists_take_in_what_is_below_their_source() {
     let operations = "/devicecontrol/operations";
     assert_eq!(sources(&format!("{operations}?agentId={agent}"), "operations", "/deviceId").await, ids[..3]);
     assert_eq!(sources(&format!("{operations}?deviceId={agent}"), "operations", "/deviceId").await, ids[..1]);
-    // What is deleted is what is listed.
+    // A bulk deletion selects the same objects as the list.
     gateway.delete(&format!("/event/events?source={agent}&withSourceDevices=true")).await.expect(204);
     assert_eq!(sources("/event/events?x=y", "events", "/source/id").await, ids[2..]);
 }

@@ -1,4 +1,4 @@
-//! Boxes whose time of day jumps, or that have none at boot.
+//! Machines whose wall clock jumps, or is not set at boot.
 #![cfg(debug_assertions)]
 
 use serde_json::{Value, json};
@@ -11,18 +11,18 @@ const YEAR: i64 = 365 * DAY;
 const STREAM: &str = "/tidegate/v1/streams/weather";
 const BRIEF: &str = "/tidegate/v1/streams/brief";
 
-/// A box with a clock that can be set, which keeps objects for a day and records for an hour.
+/// A gateway with a settable clock, which retains objects for a day and stream records for an hour.
 struct Site {
     gateway: Gateway,
     clock: NamedTempFile,
     device: String,
-    /// From before all jumps.
+    /// Issued before any clock jump.
     token: String,
     stored: u64,
 }
 
 impl Site {
-    /// `wrong_ms`: how far the clock is from the right time.
+    /// `offset_ms` is the offset of the clock from the correct time.
     async fn new(wrong_ms: i64) -> Self {
         let clock = NamedTempFile::new().unwrap();
         std::fs::write(clock.path(), wrong_ms.to_string()).unwrap();
@@ -42,17 +42,17 @@ impl Site {
 
     async fn set(&self, wrong_ms: i64) {
         std::fs::write(self.clock.path(), wrong_ms.to_string()).unwrap();
-        // The gateway reads it now and then.
+        // The gateway polls the file.
         tokio::time::sleep(std::time::Duration::from_millis(100)).await;
     }
 
-    /// The gateway's time of day.
+    /// The gateway's wall-clock time.
     async fn now(&self) -> String {
         let made = self.gateway.post("/inventory/managedObjects", &json!({})).await.expect(201).json();
         made["creationTime"].as_str().unwrap().to_owned()
     }
 
-    /// Stores one thing more of each kind.
+    /// Stores one more item of each kind.
     async fn store(&mut self) {
         self.stored += 1;
         let (device, value) = (&self.device, self.stored);
@@ -70,7 +70,7 @@ impl Site {
         self.gateway.get(&path).await.expect(200).json()["records"].as_array().unwrap().clone()
     }
 
-    /// Waits until the gateway has looked for what is old, as what really is shows.
+    /// Waits for a retention pass, by storing data that really has expired and waiting for its deletion.
     async fn tidied(&self) {
         let old = self.gateway.device("old").await;
         let measurement = json!({
@@ -78,7 +78,7 @@ impl Site {
         });
         self.gateway.post_measurement(&measurement).await.expect(201);
         self.gateway.post(&format!("{BRIEF}/records"), &json!({"key": "a", "payload": "x"})).await.expect(201);
-        eventually("what is old goes", async || {
+        eventually("expired data is deleted", async || {
             let path = format!("/measurement/measurements?source={old}");
             let left = self.gateway.get(&path).await.expect(200).json();
             (left["measurements"] == json!([]) && self.records(BRIEF).await.is_empty()).then_some(())
@@ -86,7 +86,7 @@ impl Site {
         .await;
     }
 
-    /// Everything that was stored is there, also after a restart, and in order.
+    /// Asserts that all stored data is present and in order, also after a restart.
     async fn has_everything(&mut self) {
         for _ in 0..2 {
             self.tidied().await;
@@ -102,7 +102,7 @@ impl Site {
             let values: Vec<u64> =
                 records.iter().map(|record| record["payload"].as_str().unwrap().parse().unwrap()).collect();
             assert_eq!(values, all, "records");
-            // With the token of before.
+            // Use the token from before the jumps.
             let mut consumer = self.gateway.consumer_with(&self.token).await.unwrap();
             let messages = consumer.take(all.len()).await;
             assert_eq!(messages.iter().map(|frame| value_of(&frame.json())).collect::<Vec<_>>(), all, "messages");
@@ -119,9 +119,9 @@ fn ms_since_1970() -> i64 {
 #[tokio::test]
 async fn a_box_without_a_clock_loses_nothing_when_the_network_sets_it() {
     let mut site = Site::new(-ms_since_1970()).await;
-    assert!(site.now().await.starts_with("2026-12-01T00:"), "no earlier than the gateway itself");
+    assert!(site.now().await.starts_with("2026-12-01T00:"), "the time is not earlier than the gateway's release");
     site.store().await;
-    // A service on the box reads the same clock.
+    // A service on the same machine uses the same unset clock.
     let service = site.gateway.device("service").await;
     let dated = json!({
         "source": {"id": service}, "type": "t", "time": "1970-01-01T00:00:05.000Z", "c8y_Reading": {"R": {"value": 7}},
@@ -159,7 +159,7 @@ async fn a_wrong_year_that_is_corrected_takes_nothing_away() {
     site.store().await;
     let wrong = site.now().await;
     site.set(0).await;
-    assert!(site.now().await < wrong, "the gateway follows");
+    assert!(site.now().await < wrong, "the gateway follows the corrected clock");
     site.set(9 * YEAR).await;
     site.store().await;
     site.has_everything().await;
@@ -200,7 +200,7 @@ async fn tokens_of_the_messaging_api_keep_their_lifetime() {
         site.gateway.restart().await;
     }
 
-    // A token from after the jump gains nothing from it.
+    // The jump does not extend a token that is issued after it.
     let exp = in_an_hour + 40 * DAY / 1_000;
     let rest = site.gateway.ask_rest_token(&key, &json!({"tenant": "plant", "exp": exp})).await.expect(200).text();
     assert_eq!(claims(&site.gateway.ask_mqtt_token(&rest, &request).await.expect(200).text())["exp"], exp);

@@ -1,4 +1,4 @@
-//! Plugins whose code was compiled on another machine, or before anybody needed it.
+//! Plugins that are compiled on another machine, or ahead of their first use.
 
 use std::fs;
 use std::path::Path;
@@ -8,12 +8,12 @@ use tempfile::TempDir;
 
 use crate::harness::{Gateway, component, eventually, typed, value_of};
 
-/// Others are compiled some seconds after the start.
+/// Checks for one plugin, because the others are compiled a few seconds after startup.
 fn has_compiled(gateway: &Gateway, plugin: &str) -> bool {
     gateway.stderr().lines().any(|line| line.contains("plugin compiled") && line.contains(plugin))
 }
 
-/// Runs `tidegate plugin compile` on these components, which then have their names in the folder.
+/// Copies these components into `dir` and runs `tidegate plugin compile` on them.
 fn compile(folder: &Path, names: &[&str], options: &[&str]) -> (bool, String, String) {
     for name in names {
         fs::write(folder.join(name), component(name)).unwrap();
@@ -36,7 +36,7 @@ async fn filters_with_what_was_compiled_for(options: &[&str], config: &str) {
     gateway.subscribe(&typed("pumps", &device, "wanted")).await;
     let mut consumer = gateway.consumer("pumps", "me").await;
     assert!(!has_compiled(&gateway, "type-filter"), "{}", gateway.stderr());
-    // What `cp` does first.
+    // Truncate the files, as `cp` does before it writes.
     for file in fs::read_dir(compiled).unwrap() {
         fs::write(file.unwrap().path(), "").unwrap();
     }
@@ -62,7 +62,7 @@ async fn an_upload_finds_its_code_in_the_data_directory_and_leaves_it_there() {
     assert!(done, "{error}");
     let file = fs::read_dir(gateway.path("compiled")).unwrap().next().unwrap().unwrap();
     let kept = gateway.data().join("plugin-cache").join(file.file_name());
-    // What others could have written is not run.
+    // The gateway does not run code that other users could have written.
     fs::copy(file.path(), &kept).unwrap();
     let digest = file.file_name().into_string().unwrap().split('.').next().unwrap().to_owned();
     for name in gateway.compiled() {
@@ -77,7 +77,7 @@ async fn an_upload_finds_its_code_in_the_data_directory_and_leaves_it_there() {
     let (done, _, error) = gateway.run(&["plugin", "delete", "mine"], "");
     assert!(done, "{error}");
     gateway.restart().await;
-    assert!(kept.exists(), "whoever brought it may have no compiler");
+    assert!(kept.exists(), "precompiled code is kept, since the machine may have no compiler");
 }
 
 #[test]
@@ -104,7 +104,7 @@ async fn built_in_plugins_are_compiled_before_they_are_used() {
         fs::remove_file(gateway.data().join("plugin-cache").join(name)).unwrap();
     }
     gateway.restart_process().await;
-    eventually("it is compiled again", async || {
+    eventually("the plugin is recompiled", async || {
         gateway.compiled().iter().any(|name| name.starts_with(&digest) && name.ends_with(".cwasm")).then_some(())
     })
     .await;

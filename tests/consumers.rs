@@ -26,8 +26,9 @@ async fn measure(gateway: &Gateway, device: &str, values: std::ops::RangeInclusi
     }
 }
 
-// Notifications 2.0, "Notification message header and content": acknowledgement, description, action, further lines, a blank
-// line, the body as UTF-8 text; on one line, since clients take the last line of a frame.
+// Notifications 2.0, "Notification message header and content": acknowledgement id, description, action, further
+// headers, a blank line, and the body as UTF-8. The body must be a single line, because clients take the last line of a
+// frame.
 #[tokio::test]
 async fn a_frame_has_its_headers_and_the_stored_object_as_its_body() {
     let (gateway, device) = line("").await;
@@ -46,8 +47,8 @@ async fn a_frame_has_its_headers_and_the_stored_object_as_its_body() {
     }
 }
 
-// Notifications 2.0, "Shared consumer tokens": only one client can connect as an exclusive consumer. The second is refused by
-// the upgrade itself, with 409, until the first is gone, so that clients try again.
+// Notifications 2.0, "Shared consumer tokens": only one client can connect as an exclusive consumer. While it is
+// connected, other upgrades get 409, so that clients retry.
 #[tokio::test]
 async fn an_exclusive_consumer_has_one_connection() {
     let (gateway, device) = line("").await;
@@ -61,7 +62,7 @@ async fn an_exclusive_consumer_has_one_connection() {
     gateway.measure(&device, "t", 1).await;
     assert_eq!(values(&[second.receive().await, other_name.receive().await]), [1, 1]);
 
-    // A socket that ends without a goodbye frees the place as well.
+    // A socket that ends without a close frame also releases the consumer.
     drop(second);
     gateway.reconnect("Sub1", "subA").await;
 }
@@ -99,8 +100,8 @@ async fn the_window_has_1000_messages_by_default() {
     assert_eq!(values(&consumer.take(10).await), (1001..=1010).collect::<Vec<_>>());
 }
 
-// Notifications 2.0, "Notification acknowledgments" (none is cumulative) and "Dealing with notification duplication": what was
-// acknowledged stays so, the rest comes again, in order.
+// Notifications 2.0, "Notification acknowledgments" and "Dealing with notification duplication": acknowledgements are
+// not cumulative, and unacknowledged messages are redelivered in order.
 #[tokio::test]
 async fn everything_unacknowledged_comes_again_in_order_after_a_reconnect() {
     let (gateway, device) = line("").await;
@@ -116,12 +117,12 @@ async fn everything_unacknowledged_comes_again_in_order_after_a_reconnect() {
     let again = consumer.take(8).await;
     assert_eq!(values(&again), [3, 4, 5, 7, 8, 10, 11, 12]);
     for (index, frame) in [(2, 0), (3, 1), (4, 2), (6, 3), (7, 4), (9, 5)] {
-        assert_eq!(frames[index].message_id(), again[frame].message_id(), "the same message, the same id");
+        assert_eq!(frames[index].message_id(), again[frame].message_id(), "a redelivered message keeps its id");
     }
     assert_eq!(consumer.rest().await, []);
 }
 
-// Notifications 2.0, "Persistent and non-persistent subscriptions": secondary storage holds backlogs and positions.
+// Notifications 2.0, "Persistent and non-persistent subscriptions": backlogs and cursors are stored on disk.
 #[tokio::test]
 async fn everything_unacknowledged_comes_again_in_order_after_a_restart_and_after_kill_9() {
     let (mut gateway, device) = line("").await;
@@ -145,18 +146,18 @@ async fn everything_unacknowledged_comes_again_in_order_after_a_restart_and_afte
         let again = consumer.take(6).await;
         assert_eq!(values(&again), [4, 5, 6, 8, 9, 11], "kill: {kill}");
         assert_eq!(again[0].message_id(), frames[3].message_id());
-        assert!(again[5].message_id() > frames[9].message_id(), "new ids are larger than all before");
+        assert!(again[5].message_id() > frames[9].message_id(), "new ids are larger than all earlier ones");
         for frame in &again {
             consumer.ack(frame).await;
         }
         consumer.close().await;
         let mut consumer = gateway.reconnect("Sub1", consumer_name).await;
-        assert_eq!(consumer.rest().await, [], "all is acknowledged");
+        assert_eq!(consumer.rest().await, [], "all messages are acknowledged");
     }
 }
 
-// Notifications 2.0, "Consumer lifecycle": a consumer and its backlog begin with its first connection, and each consumer has a
-// position of its own.
+// Notifications 2.0, "Consumer lifecycle": a consumer and its backlog are created by its first connection, and each
+// consumer has its own cursor.
 #[tokio::test]
 async fn consumers_have_their_own_cursors_and_one_that_never_connected_has_nothing() {
     let (gateway, device) = line("").await;
@@ -179,8 +180,9 @@ async fn consumers_have_their_own_cursors_and_one_that_never_connected_has_nothi
     assert_eq!(values(&[c.next().await]), [7]);
 }
 
-// Notifications 2.0, "Notification acknowledgments": one message at a time, on the connection that it came on; "unique to a
-// particular notification and consumer"; no batches. Whatever else a client sends harms neither the connection nor the store.
+// Notifications 2.0, "Notification acknowledgments": an acknowledgement covers one message on the connection that
+// delivered it, and is "unique to a particular notification and consumer". Any other input affects neither the
+// connection nor the store.
 #[tokio::test]
 async fn garbage_from_a_client_harms_nothing() {
     let (gateway, device) = line("").await;
@@ -206,8 +208,8 @@ async fn garbage_from_a_client_harms_nothing() {
     a.ping().await;
     a.close().await;
     let mut a = gateway.reconnect("Sub1", "subA").await;
-    assert_eq!(values(&a.take(3).await), [1, 2, 3], "none of that acknowledged anything");
-    // An acknowledgement of the connection before is none of this one.
+    assert_eq!(values(&a.take(3).await), [1, 2, 3], "the invalid input acknowledged nothing");
+    // Acknowledgement ids of the previous connection are not valid on this one.
     for frame in &of_a {
         a.ack(frame).await;
     }
@@ -215,7 +217,7 @@ async fn garbage_from_a_client_harms_nothing() {
     let mut a = gateway.reconnect("Sub1", "subA").await;
     let again = a.take(3).await;
     assert_eq!(values(&again), [1, 2, 3]);
-    // A newline after it is forgiven.
+    // A trailing newline is accepted.
     a.send(&format!("{}\n", again[0].ack)).await;
     a.send(&format!("{}\r\n", again[1].ack)).await;
     a.close().await;
@@ -223,7 +225,7 @@ async fn garbage_from_a_client_harms_nothing() {
     assert_eq!(values(&[a.next().await]), [3]);
     drop(b);
     let mut b = gateway.reconnect("Sub1", "subB").await;
-    assert_eq!(values(&b.take(3).await), [1, 2, 3], "the other one has lost nothing");
+    assert_eq!(values(&b.take(3).await), [1, 2, 3], "the other consumer has lost nothing");
     assert!(gateway.metric("tidegate_acks_ignored_total").await >= 10.0);
 }
 
@@ -232,7 +234,7 @@ async fn a_frame_larger_than_the_gateway_reads_ends_that_connection_only() {
     let (gateway, device) = line("").await;
     let mut a = gateway.consumer("Sub1", "subA").await;
     let mut b = gateway.consumer("Sub1", "subB").await;
-    // The gateway may have closed before all of it has left.
+    // The gateway may close the connection before the whole frame is sent.
     if a.try_send(&"x".repeat(1 << 20)).await {
         a.closed().await;
     }
@@ -241,8 +243,8 @@ async fn a_frame_larger_than_the_gateway_reads_ends_that_connection_only() {
     assert_eq!(values(&[a.next().await, b.next().await]), [1, 1]);
 }
 
-// Notifications 2.0, "Consumer lifecycle": the backlog goes when it is unsubscribed, the subscription stays. go-c8y and the
-// Java client send `unsubscribe_subscriber` for it, with or without a newline.
+// Notifications 2.0, "Consumer lifecycle": unsubscribing deletes the backlog but not the subscription. go-c8y and the
+// Java client send `unsubscribe_subscriber`, with or without a newline.
 #[tokio::test]
 async fn a_consumer_unsubscribes_in_band() {
     let (gateway, device) = line("").await;
@@ -263,8 +265,8 @@ async fn a_consumer_unsubscribes_in_band() {
     assert_eq!(values(&[anew.next().await]), [3]);
 }
 
-// Notifications 2.0, "WebSocket timeouts": what keeps a connection is texts in either direction and the client's pings, nothing
-// else.
+// Notifications 2.0, "WebSocket timeouts": only text messages in either direction and the client's pings keep a
+// connection alive.
 #[tokio::test]
 async fn idle_connections_are_closed_unless_texts_pass_or_the_client_pings() {
     let (gateway, device) = line("[consumer]\nidle_seconds = 3").await;
@@ -300,8 +302,8 @@ async fn fill(gateway: &Gateway, device: &str) {
     }
 }
 
-// Notifications 2.0, "WebSocket timeouts": pings are how clients keep a connection. One that has not read for a while finds the
-// answer behind what was on its way, ahead of what waited.
+// Notifications 2.0, "WebSocket timeouts": clients ping to keep a connection alive. A client that has not read for a
+// while gets the pong after the messages in flight, but before the queued ones.
 #[tokio::test]
 async fn pings_are_answered_ahead_of_queued_messages() {
     let (gateway, device) = line("").await;
@@ -310,11 +312,12 @@ async fn pings_are_answered_ahead_of_queued_messages() {
     assert!(consumer.try_ping(b"?").await);
     tokio::time::sleep(Duration::from_secs(1)).await;
     let first = consumer.pong().await;
-    assert!(first < 5, "{first} of 60 messages came first");
+    assert!(first < 5, "{first} of 60 messages arrived before the pong");
     assert_eq!(values(&consumer.take(60).await), (1..=60).collect::<Vec<_>>());
 }
 
-// A client that is busy for longer than `consumer.dead_seconds` is not dead: its kernel answers, though there is no room.
+// A client that is busy for longer than `consumer.dead_seconds` is not dead: its kernel still responds, although its
+// receive window is full.
 #[tokio::test]
 async fn a_client_that_does_not_read_for_long_is_not_taken_for_dead() {
     let (gateway, device) = line("[consumer]\ndead_seconds = 1").await;
@@ -331,7 +334,7 @@ async fn a_client_that_pings_and_does_not_read_costs_no_memory() {
     let mut other = gateway.consumer("Sub1", "subB").await;
     other.ping().await;
     let before = gateway.rss_kib();
-    // 40 MB of answers.
+    // The pongs would take 40 MB.
     for _ in 0..300_000 {
         if !flooding.try_ping(&[b'x'; 125]).await {
             break;
@@ -349,8 +352,8 @@ async fn kept(gateway: &mut Gateway) -> i64 {
     sqlx::query_scalar("SELECT count(*) FROM msg").fetch_one(&mut database).await.unwrap()
 }
 
-// Notifications 2.0, "Consumer lifecycle": a message is stored once, until no backlog refers to it, and not at all where there
-// is none.
+// Notifications 2.0, "Consumer lifecycle": a message is stored once, for as long as a backlog refers to it. Without a
+// consumer, it is not stored at all.
 #[tokio::test]
 async fn what_no_consumer_needs_any_more_is_not_kept() {
     let (mut gateway, device) = line("").await;
@@ -358,7 +361,7 @@ async fn what_no_consumer_needs_any_more_is_not_kept() {
     gateway.consumer("Sub1", "subA").await.close().await;
     gateway.consumer("Sub1", "subB").await.close().await;
     measure(&gateway, &device, 6..=10).await;
-    assert_eq!(kept(&mut gateway).await, 5, "once, though two consumers wait for them");
+    assert_eq!(kept(&mut gateway).await, 5, "each message is stored once for both consumers");
     gateway.restart_process().await;
     let mut a = gateway.consumer("Sub1", "subA").await;
     for _ in 6..=10 {
@@ -373,7 +376,7 @@ async fn what_no_consumer_needs_any_more_is_not_kept() {
     assert_eq!(kept(&mut gateway).await, 2, "only what subA has not seen");
 }
 
-// The last consumer of a topic is unsubscribed while its connection ends: neither may wait for the other.
+// The last consumer of a topic is unsubscribed while its connection closes. The two must not deadlock.
 #[tokio::test]
 async fn unsubscribing_and_closing_at_once_does_not_block_the_gateway() {
     let gateway = Gateway::start().await;
@@ -395,7 +398,7 @@ async fn unsubscribing_and_closing_at_once_does_not_block_the_gateway() {
     }
 }
 
-// RFC 6455, section 4.1: an upgrade is a GET of HTTP/1.1.
+// RFC 6455, section 4.1: an upgrade must be an HTTP/1.1 GET.
 #[tokio::test]
 async fn what_is_no_upgrade_is_not_upgraded() {
     let gateway = Gateway::start().await;
@@ -420,8 +423,8 @@ async fn what_is_no_upgrade_is_not_upgraded() {
     gateway.consumer_with(&token).await.unwrap();
 }
 
-// RFC 6455, section 7.4.1: 1009 says that a message is too big. The client gets it again at each connection, and only somebody who knows
-// of it can help.
+// RFC 6455, section 7.4.1: close code 1009 means that a message is too big. The message is redelivered on every
+// connection, so the operator needs to know.
 #[tokio::test]
 async fn a_message_that_is_too_long_for_its_client_is_told() {
     const RUDE: usize = 10;
@@ -442,17 +445,18 @@ async fn a_message_that_is_too_long_for_its_client_is_told() {
     }
     let frame = consumer.next().await;
     consumer.close_with(1009).await;
-    let bytes = eventually("it is told", async || refused("subA").await).await;
+    let bytes = eventually("the refused size is reported", async || refused("subA").await).await;
     assert!(bytes > 300_000, "{bytes}");
     let (_, out, _) = gateway.run(&["consumers", "--topic", "Sub1"], "");
     assert!(out.contains(&format!("refuses {bytes} bytes")), "{out}");
     let warned = async || gateway.stderr().contains("takes no message as long as this").then_some(());
-    eventually("the log warns", warned).await;
+    eventually("the warning is logged", warned).await;
     let mut consumer = gateway.reconnect("Sub1", "subA").await;
     assert_eq!(consumer.receive().await.message_id(), frame.message_id());
-    eventually("it takes them now", async || refused("subA").await.is_none().then_some(())).await;
+    eventually("the report is cleared", async || refused("subA").await.is_none().then_some(())).await;
 
-    // One that is gone at once, with much unread, breaks the connection for whoever writes; its reason is there all the same.
+    // A client that disconnects abruptly with unread data makes the gateway's write fail. Its close code must still be
+    // read.
     for at in 0..RUDE {
         let token = gateway.token("Sub1", &format!("rude{at}")).await;
         let (status, mut socket) = upgraded(gateway.addr, &format!("/notification2/consumer/?token={token}")).await;
@@ -461,6 +465,6 @@ async fn a_message_that_is_too_long_for_its_client_is_told() {
         socket.write_all(&[0x88, 0x82, 0, 0, 0, 0, 0x03, 0xf1]).await.unwrap();
     }
     for at in 0..RUDE {
-        eventually("the reason arrives", async || refused(&format!("rude{at}")).await).await;
+        eventually("the close code is recorded", async || refused(&format!("rude{at}")).await).await;
     }
 }

@@ -1,5 +1,5 @@
-//! What was built for a version of `wit/plugin.wit` goes on running as long as the major version stays. The components in
-//! `contract-1.0.0` are those of that time, and are never built again.
+//! Plugins built for one version of `wit/plugin.wit` keep working within that major version. The components in
+//! `contract-1.0.0` were built for version 1.0.0, and are never rebuilt.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! What clients ask before anything else: where things are, whose they are, how to log in.
+//! The resources that clients read first: API links, the current tenant and user, and the login options.
 
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
@@ -6,7 +6,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::harness::{Consumer, Gateway, PASSWORD, forwarded};
 
-/// Every text in `value` that begins with `base`.
+/// Collects every string in `value` that starts with `base`.
 fn links(value: &Value, base: &str, out: &mut Vec<String>) {
     match value {
         Value::String(text) if text.starts_with(base) => out.push(text.clone()),
@@ -16,7 +16,7 @@ fn links(value: &Value, base: &str, out: &mut Vec<String>) {
     }
 }
 
-// Java agents begin here, and use the links that they find.
+// Java agents start here and follow the links.
 #[tokio::test]
 async fn the_platform_resource_names_every_api_and_its_queries() {
     let gateway = Gateway::start().await;
@@ -39,7 +39,7 @@ async fn the_platform_resource_names_every_api_and_its_queries() {
     assert_eq!(platform["identity"]["externalId"], format!("{base}/identity/externalIds/{{type}}/{{externalId}}"));
     assert_eq!(platform["deviceControl"]["operations"]["self"], format!("{base}/devicecontrol/operations"));
 
-    // Each API's own resource is where its link says, and says the same.
+    // Each API's link leads to a resource with the same content.
     for name in expected.iter().filter(|name| **name != "self") {
         let link = platform[name]["self"].as_str().unwrap();
         let own = gateway.get(link.strip_prefix(&base).unwrap()).await.expect(200).json();
@@ -50,7 +50,7 @@ async fn the_platform_resource_names_every_api_and_its_queries() {
     assert!(all.len() > 30, "{all:?}");
 }
 
-// @c8y/client takes `name` for the tenant's id.
+// @c8y/client uses `name` as the tenant id.
 #[tokio::test]
 async fn the_current_tenant_is_the_callers() {
     let gateway = Gateway::start().await;
@@ -96,14 +96,14 @@ async fn the_current_user_has_its_effective_roles() {
     assert_eq!(role, roles[0]);
     assert!(!ann.to_string().contains("argon2"));
 
-    // @c8y/client asks for a user like any other.
+    // @c8y/client requests the media type of an ordinary user.
     let media = "application/vnd.com.nsn.cumulocity.user+json";
     let answer = gateway.get("/user/currentUser").user("edge/ann", PASSWORD).header("Accept", media).await.expect(200);
     assert!(answer.header("content-type").unwrap().starts_with(media), "{:?}", answer.headers);
     assert_eq!(answer.json(), gateway.get("/user/edge/users/ann").await.expect(200).json());
 }
 
-/// A proxy that serves the gateway under `/edge1/`, and does not listen to anything else.
+/// Starts a proxy that serves the gateway under `/edge1/` and accepts no other path. Returns its address.
 async fn proxy(gateway: &Gateway) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (addr, upstream) = (listener.local_addr().unwrap(), gateway.addr);
@@ -126,7 +126,7 @@ async fn proxy(gateway: &Gateway) -> String {
     addr.to_string()
 }
 
-// Behind a proxy with a fixed path prefix, upgrades work and links have the prefix.
+// Behind a proxy with a fixed path prefix, WebSocket upgrades work and links include the prefix.
 #[tokio::test]
 async fn behind_a_proxy_links_begin_with_the_public_url() {
     let gateway = Gateway::with("[http]\npublic_url = 'https://site.example/edge1'\n").await;

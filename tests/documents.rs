@@ -1,14 +1,14 @@
-//! The documents lead somewhere.
+//! Checks the links in the documentation.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The pages that readers may come to.
+/// All Markdown pages of the documentation.
 fn pages() -> Vec<PathBuf> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut pages = vec![root.join("README.md"), root.join("gateway/ARCHITECTURE.md")];
-    // A published package has no `plugins`.
+    // The published crate has no `plugins` directory.
     let mut folders: Vec<_> =
         ["docs", "plugins"].map(|name| root.join(name)).into_iter().filter(|at| at.exists()).collect();
     while let Some(folder) = folders.pop() {
@@ -23,7 +23,7 @@ fn pages() -> Vec<PathBuf> {
     pages
 }
 
-/// The lines that are no code.
+/// The lines of a page outside code blocks.
 fn prose(page: &Path) -> Vec<String> {
     let text = fs::read_to_string(page).unwrap_or_else(|error| panic!("{}: {error}", page.display()));
     let mut in_code = false;
@@ -35,7 +35,7 @@ fn prose(page: &Path) -> Vec<String> {
     text.lines().filter(is_prose).map(str::to_owned).collect()
 }
 
-/// The names that the headings of a page have in links: small letters, hyphens for spaces, a number from the second of a name on.
+/// The anchors of a page's headings: lower case, with hyphens for spaces. A repeated heading gets a numeric suffix.
 fn anchors(page: &Path) -> Vec<String> {
     let mut seen: BTreeMap<String, usize> = BTreeMap::new();
     let lines = prose(page);

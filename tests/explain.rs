@@ -1,4 +1,4 @@
-//! Subscriptions say what they would make of a message (`docs/rolling-out-plugins.md`, "Try and explain").
+//! The explain API and command, which show how a subscription would process a message.
 
 use serde_json::{Value, json};
 
@@ -30,11 +30,15 @@ async fn a_message_is_followed_to_its_frame() {
     assert_eq!(steps, [(&json!("type-filter"), &json!("pass")), (&json!("fragments-to-copy"), &json!("shaped"))]);
     assert_eq!((&explained["outcome"], &explained["instances"]), (&json!("forwarded"), &json!("fresh")));
     assert_eq!(explained["frames"][0]["headers"], json!([format!("/edge/measurements/{device}"), "CREATE"]));
-    assert_eq!((&explained["wanted"], &explained["fits"]), (&json!(false), &json!(true)), "nobody has subscribed");
+    assert_eq!(
+        (&explained["wanted"], &explained["fits"]),
+        (&json!(false), &json!(true)),
+        "the topic has no consumer yet"
+    );
     assert_eq!(value_of(&explained["body"]), 21);
     assert_eq!(explained["topic"]["name"], "Sub1");
 
-    // What it says is what comes to pass.
+    // The explanation matches what is actually delivered.
     let mut consumer = gateway.consumer("Sub1", "subA").await;
     gateway.measure(&device, "t", 21).await;
     let frame = consumer.receive().await;
@@ -101,7 +105,7 @@ async fn a_fault_is_explained_with_what_becomes_of_the_message() {
             assert_eq!(explained["waits"], true);
             let fault = json!({
                 "kind": "quarantined", "reason": "the plugin is in quarantine: the plugin took longer than it may"});
-            assert_eq!(explained["steps"][0]["fault"], fault, "the line does not ask it");
+            assert_eq!(explained["steps"][0]["fault"], fault, "the engine does not call a quarantined plugin");
         }
     }
 }

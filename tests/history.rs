@@ -1,9 +1,9 @@
-//! The history of many devices over the ingest APIs, thrown by dice, with a model beside it: what consumers received and what lists
-//! return equals the model, each device's messages came in order, and nothing crossed tenants. One device of each tenant is common
-//! to all of its clients: there no request may undo another one.
+//! Sends random requests for many devices to the ingest APIs, and compares the results with a model. Notifications and
+//! lists must match the model, each device's messages must arrive in order, and tenants must stay isolated. All clients
+//! of a tenant also share one common device, on which no update may be lost.
 //!
-//! `TIDEGATE_HISTORY_REQUESTS` is the number of requests, `TIDEGATE_HISTORY_SEED` repeats the dice of a failed run.
-#![allow(clippy::print_stderr, reason = "a seed, for a run that fails")]
+//! `TIDEGATE_HISTORY_REQUESTS` sets the number of requests. `TIDEGATE_HISTORY_SEED` reproduces a failed run.
+#![allow(clippy::print_stderr, reason = "prints the seed, to reproduce a failed run")]
 
 mod author;
 mod judge;
@@ -24,16 +24,16 @@ use crate::harness::{Consumer, Dice, Gateway, Http, PASSWORD, eventually};
 
 const CLIENTS_EACH: usize = 8;
 const DEVICES_EACH: usize = 3;
-/// At the end, one request of so many goes to the common device, of all clients at once.
+/// Each client ends with this fraction (1/n) of its requests on the common device, concurrently with all other clients.
 const RUSH: usize = 10;
 const TYPES: [&str; 5] = ["t0", "t1", "t2", "t3", "t4"];
-/// What the topic `typed` wants, and the only fragment that its messages keep.
+/// The types that the topic `typed` selects. Its messages keep only `COPIED_FRAGMENT`.
 const WANTED: [&str; 2] = ["t1", "t3"];
 const KEPT: &str = "c8y_Kept";
 const OTHER: &str = "c8y_Other";
 const SEVERITIES: [&str; 4] = ["CRITICAL", "MAJOR", "MINOR", "WARNING"];
 const STATUSES: [&str; 3] = ["ACTIVE", "ACKNOWLEDGED", "CLEARED"];
-/// An alarm's first time in the model, which clients see once it has occurred again.
+/// The model's key for an alarm's first occurrence time, which clients see once the alarm has repeated.
 const FIRST: &str = "~first";
 const RELATIONS: [&str; 6] =
     ["childDevices", "childAssets", "childAdditions", "deviceParents", "assetParents", "additionParents"];
@@ -41,8 +41,8 @@ const RELATIONS: [&str; 6] =
 /// The tenants, each with its administrator.
 const TENANTS: [(&str, &str); 2] = [("edge", "edge/admin"), ("north", "north/keeper")];
 
-/// Subscribes a tenant and connects its consumers: an exclusive one of everything, three that share what passes a filter and is
-/// reshaped, and an exclusive one of the devices that are followed.
+/// Creates a tenant's subscriptions and connects its consumers: an exclusive one for all messages, three that share the
+/// filtered and transformed messages, and an exclusive one for the devices that have their own subscription.
 async fn consume(
     gateway: &Gateway,
     (tenant, user): (&'static str, &str),
@@ -75,7 +75,7 @@ async fn consume(
         for member in members {
             let token = token["token"].as_str().unwrap();
             let url = format!("ws://{}/notification2/consumer/?token={token}{member}", gateway.addr);
-            // The topic begins to keep messages with the first connection, which is gone again at once.
+            // The topic only stores messages after the first connection, so connect once and close.
             Consumer::connect(&url).await.unwrap_or_else(|status| panic!("{status}")).close().await;
             consumers.spawn(receive(url, tenant, inbox.clone(), dice.split(), over.clone()));
         }
@@ -97,7 +97,7 @@ async fn a_history_of_many_devices_equals_its_model_in_consumers_and_lists() {
     let mut topics = Vec::new();
     let mut aliens = Vec::new();
     for tenant in TENANTS {
-        // Before there are subscriptions that would hear of it.
+        // Create it before the subscriptions, so that it causes no notification.
         let alien = gateway.post("/inventory/managedObjects", &json!({})).user(tenant.1, PASSWORD);
         aliens.push(number(&alien.await.expect(201).json()["id"]));
         topics.extend(consume(&gateway, tenant, &mut dice, &over, &mut consumers).await);
@@ -145,7 +145,7 @@ async fn a_history_of_many_devices_equals_its_model_in_consumers_and_lists() {
         })
         .await;
     }
-    // What should not come has had its time.
+    // Give unexpected messages time to arrive.
     tokio::time::sleep(Duration::from_millis(300)).await;
     over.cancel();
     consumers.join_all().await;
@@ -160,8 +160,8 @@ async fn a_history_of_many_devices_equals_its_model_in_consumers_and_lists() {
     for topic in &topics {
         let inbox = topic.inbox.lock().unwrap();
         let (tenant, name, redelivered) = (topic.tenant, topic.name, inbox.redelivered);
-        eprintln!("history: {tenant}/{name}: {} messages, {redelivered} delivered again", inbox.ids.len());
-        assert!(inbox.ids.len() > requests / 20, "{tenant}/{name} is no history");
+        eprintln!("history: {tenant}/{name}: {} messages, {redelivered} redelivered", inbox.ids.len());
+        assert!(inbox.ids.len() > requests / 20, "{tenant}/{name} received too few messages");
     }
     let stored: usize = authors.iter().map(|author| author.model.stored.len()).sum();
     eprintln!("history: {stored} objects are left; sent in {sent_in:.1?}, done in {:.1?}", started.elapsed());

@@ -1,6 +1,7 @@
-//! What becomes of a message that a plugin fails on (`tidegate.onFault`): held and released in order, dropped, or passed.
+//! The `tidegate.onFault` policies: a message on which a plugin fails is held and later released in order, dropped, or
+//! passed on.
 //!
-//! A built-in plugin that is replaced by a faulty guest is mended by another file and a restart.
+//! The tests replace a built-in plugin with a faulty one, and fix it by restoring the file and restarting.
 
 use std::fs;
 
@@ -13,8 +14,8 @@ use crate::plugins::faulty;
 
 const TRANSFORM: &str = "fragments-to-copy";
 
-/// A gateway whose transform fails on all that it gets, a device whose measurements pass it on their way to `Sub1`, and one whose
-/// measurements go there unshaped.
+/// A gateway whose transform always fails. Measurements of the `bad` device reach `Sub1` through the transform, and
+/// those of the `good` device bypass it.
 struct Scene {
     gateway: Gateway,
     components: tempfile::TempDir,
@@ -35,7 +36,7 @@ impl Scene {
         Self { gateway, components, bad, good, subscription, consumer }
     }
 
-    /// The plugin is well after the next start.
+    /// Restores the working plugin for the next start.
     fn mend(&self) {
         mend(&self.components, TRANSFORM);
     }
@@ -44,7 +45,7 @@ impl Scene {
         self.gateway.measure(device, "t", value).await;
     }
 
-    /// Measurements of the bad device, in one request.
+    /// Posts measurements for the bad device in one request.
     async fn measure_all(&self, values: std::ops::Range<u64>) {
         let all: Vec<_> = values.map(|value| measurement(&self.bad, "t", value)).collect();
         self.gateway.post("/measurement/measurements", &json!({"measurements": all})).await.expect(201);
@@ -58,14 +59,14 @@ impl Scene {
         held(&self.topic().await)
     }
 
-    /// What the consumer gets, as the type and the value of a measurement, and whether it was shaped.
+    /// Receives a measurement. Returns its value, and whether it was transformed.
     async fn receive(&mut self) -> (u64, bool) {
         let body = self.consumer.receive().await.json();
         (value_of(&body), body.get("c8y_More").is_none())
     }
 }
 
-/// Puts the sound component in the place of the faulty one, for the next start.
+/// Replaces the faulty component with the working one, for the next start.
 pub(crate) fn mend(components: &tempfile::TempDir, plugin: &str) {
     fs::write(components.path().join(format!("{plugin}.wasm")), component(plugin)).unwrap();
 }
@@ -86,11 +87,11 @@ fn held(topic: &Value) -> u64 {
     topic["figures"]["heldMessages"].as_u64().unwrap()
 }
 
-// "what was held is delivered in order", "later ones of the same source wait behind it", other sources flow.
+// Later messages from the same source queue behind a held message, while other sources keep flowing.
 #[tokio::test]
 async fn what_is_held_comes_in_order_once_the_plugin_is_mended() {
     let mut scene = Scene::new("", json!({"onFault": "hold"})).await;
-    // Events of the same device come by another subscription, which has no plugin.
+    // Events of the same device use another subscription, which has no plugin.
     scene.gateway.subscribe(&of_tenant("Sub1", &["events"])).await;
     for value in 0..5 {
         scene.measure(&scene.bad, value).await;
@@ -105,7 +106,7 @@ async fn what_is_held_comes_in_order_once_the_plugin_is_mended() {
     assert_eq!((topic["held"].as_array().unwrap().len(), counts), (2, 9), "{topic}");
     assert_eq!(topic["held"][0]["subscription"], *scene.subscription, "{topic}");
     assert!(topic["held"][0]["oldestAgeSeconds"].as_u64().unwrap() < 60, "{topic}");
-    assert_eq!(topic["consumers"][0]["messages"], 0, "it is nobody's backlog");
+    assert_eq!(topic["consumers"][0]["messages"], 0, "held messages are not in a consumer's backlog");
     assert_eq!(scene.gateway.metric("tidegate_messages_held").await, 9.0);
     let url = format!("http://{}", scene.gateway.addr);
     let env = [("TIDEGATE_URL", url.as_str()), ("TIDEGATE_USER", USER), ("TIDEGATE_PASSWORD", PASSWORD)];
@@ -114,7 +115,7 @@ async fn what_is_held_comes_in_order_once_the_plugin_is_mended() {
     assert_eq!(row[6..8], ["9", "9"], "all of its messages are held:\n{table}");
     assert_eq!(scene.consumer.rest().await, []);
 
-    // Over a restart they are still held.
+    // The messages are still held after a restart.
     scene.gateway.restart().await;
     let restarted = scene.topic().await;
     assert_eq!((held(&restarted), &restarted["figures"]["bytes"]), (9, &topic["figures"]["bytes"]), "{restarted}");
@@ -130,10 +131,13 @@ async fn what_is_held_comes_in_order_once_the_plugin_is_mended() {
         let found = if body["text"].is_string() { body["text"].clone() } else { json!(value_of(&body)) };
         assert_eq!(found, expected);
     }
-    // From now on nothing waits.
+    // New messages are no longer held.
     scene.measure(&scene.bad, 8).await;
     assert_eq!(value_of(&scene.consumer.receive().await.json()), 8);
-    eventually("all is acknowledged", async || (scene.topic().await["figures"]["messages"] == 0).then_some(())).await;
+    eventually("all messages are acknowledged", async || {
+        (scene.topic().await["figures"]["messages"] == 0).then_some(())
+    })
+    .await;
     assert_eq!(scene.held().await, 0);
 }
 
@@ -170,15 +174,15 @@ async fn what_comes_in_during_a_release_comes_after_what_was_held() {
         for _ in 0..(HELD + 100) * SOURCES as u64 {
             let body = consumer.receive().await.json();
             let source = devices.iter().position(|device| body["source"]["id"] == **device).unwrap();
-            assert_eq!(value_of(&body), next[source], "of {source}");
+            assert_eq!(value_of(&body), next[source], "source {source}");
             next[source] += 1;
         }
     };
     tokio::join!(produce, consume);
-    assert_eq!(consumer.rest().await, [], "nothing comes twice");
+    assert_eq!(consumer.rest().await, [], "no duplicates");
 }
 
-// The plugin is asked again by itself, with pauses up to `plugins.retry_seconds`.
+// The plugin is retried automatically, with a backoff of up to `plugins.retry_seconds`.
 #[tokio::test]
 async fn what_is_held_is_tried_again_and_again() {
     let mut scene = Scene::new("retry_seconds = 1\n", json!({})).await;
@@ -188,7 +192,7 @@ async fn what_is_held_is_tried_again_and_again() {
     let faults = || async { scene.gateway.metric("tidegate_plugin_faults_total").await };
     let before = faults().await;
     eventually("a fourth attempt", async || (faults().await >= before + 4.0).then_some(())).await;
-    assert_eq!(scene.held().await, 4, "what would pass stays behind what faults again");
+    assert_eq!(scene.held().await, 4, "a valid message stays behind one that faults again");
     assert_eq!(scene.consumer.rest().await, []);
 }
 
@@ -212,7 +216,7 @@ async fn on_fault_pass_forwards_as_if_the_plugin_were_not_there() {
     body["c8y_More"] = json!({});
     scene.gateway.post_measurement(&body).await.expect(201);
     assert_eq!(scene.receive().await, (1, false), "unshaped");
-    // What passes is not kept from the plugin for ever.
+    // Later messages still go through the plugin.
     scene.mend();
     scene.gateway.restart().await;
     scene.consumer = scene.gateway.reconnect("Sub1", "subA").await;
@@ -220,7 +224,7 @@ async fn on_fault_pass_forwards_as_if_the_plugin_were_not_there() {
     assert_eq!(scene.receive().await, (1, true));
 }
 
-// A filter that fails and is passed over does not keep the next plugin from its work.
+// Skipping a failed filter does not skip the next plugin.
 #[tokio::test]
 async fn on_fault_pass_still_asks_the_other_plugins() {
     let (gateway, _components) = faulty("type-filter", "wrong-length", "").await;
@@ -247,7 +251,7 @@ async fn a_non_persistent_topic_holds_nothing() {
     let mut consumer = gateway.consumer_with(&gateway.token_of(&request).await).await.unwrap();
     gateway.measure(&device, "t", 1).await;
     let dropped = async || (gateway.metric("tidegate_messages_dropped_total").await == 1.0).then_some(());
-    eventually("it is dropped", dropped).await;
+    eventually("the message is dropped", dropped).await;
     assert_eq!(consumer.rest().await, []);
 }
 
@@ -264,7 +268,7 @@ async fn what_a_deleted_subscription_held_goes_and_frees_what_waits_behind_it() 
     let metrics = scene.gateway.get("/metrics").await.expect(200).text();
     let counted = r#"tidegate_messages_dropped_total{reason="subscription_deleted"} 1500"#;
     assert!(metrics.lines().any(|line| line == counted), "{metrics}");
-    // So do those of a device that goes.
+    // Deleting a device also drops its held messages.
     let subscription = scene.gateway.subscribe(&shaped(&scene.bad, json!({}))).await;
     assert!(subscription["id"].is_string());
     scene.measure_all(0..3).await;
@@ -273,7 +277,7 @@ async fn what_a_deleted_subscription_held_goes_and_frees_what_waits_behind_it() 
     eventually("nothing is held", async || (scene.held().await == 0).then_some(())).await;
 }
 
-// What is held counts to the quota; whoever is refused is told why.
+// Held messages count toward the quota, and the error response says so.
 #[tokio::test]
 async fn a_topic_that_is_full_of_held_messages_says_so() {
     let scene = Scene::new("\n[backlog]\nquota_bytes = 4096\n", json!({})).await;
@@ -284,18 +288,18 @@ async fn a_topic_that_is_full_of_held_messages_says_so() {
             break answer;
         }
         value += 1;
-        assert!(value < 100, "it is never full");
+        assert!(value < 100, "the quota is never reached");
     };
     let held = scene.held().await;
     assert_eq!(held, value);
     let text = refused.error(500, "");
     let expected = format!("{held} messages are held, as a plugin of subscription '{}' failed", scene.subscription);
     assert!(text.contains(&expected), "{text}");
-    // Another source of the topic is refused as well, until there is room.
+    // Other sources of the topic are also refused until space is freed.
     scene.gateway.post_measurement(&measurement(&scene.good, "t", 1)).await.error(500, "are held");
 }
 
-// Of what is held too long, consumers are told as of anything else that expires.
+// Consumers get a gap message for expired held messages, as for any other expired message.
 #[tokio::test]
 async fn what_is_held_expires() {
     let mut scene = Scene::new("", json!({"gapMessages": true})).await;
@@ -307,8 +311,8 @@ async fn what_is_held_expires() {
     eventually("nothing is held", async || (scene.held().await == 0).then_some(())).await;
 }
 
-/// A gateway in which a subscription for each of so many devices uses a filter that the first message puts into quarantine, where nothing is
-/// released before it is asked for; the consumer `subA` of their topic `Sub1` has gone.
+/// Starts a gateway with one subscription per device. All use a filter that is quarantined by the first message, so
+/// nothing is released except on request. The consumer `subA` of their topic `Sub1` is disconnected.
 pub(crate) async fn quarantining(devices: usize) -> (Gateway, tempfile::TempDir, Vec<String>) {
     let (gateway, components) = faulty("type-filter", "wrong-length", "quarantine_faults = 1").await;
     let mut ids = Vec::new();
@@ -321,12 +325,12 @@ pub(crate) async fn quarantining(devices: usize) -> (Gateway, tempfile::TempDir,
     (gateway, components, ids)
 }
 
-/// Ends the process while it releases, at a named point.
+/// Tests that end the process at a fault point during a release.
 #[cfg(debug_assertions)]
 mod ended {
     use super::*;
 
-    // systemd kills who takes 90 s to stop; what is held is safe where it is.
+    // systemd kills a service that takes 90 s to stop, and held messages are already stored safely.
     #[tokio::test]
     async fn a_stop_does_not_wait_for_the_releases() {
         const DEVICES: usize = 20;
@@ -340,7 +344,7 @@ mod ended {
         gateway.stop().await;
         gateway.set_env("TIDEGATE_FAULT", "stop-at:release-committed");
         gateway.restart_process().await;
-        // It waits for all of them, and the stop for its answer.
+        // The request waits for all releases, and the shutdown waits for its response.
         let released = gateway.call("POST", "/tidegate/v1/plugins/type-filter/release").await.expect(200).json();
         gateway.ended().await;
         fs::write(components.path().join("type-filter.wasm"), component("faulty/wrong-length")).unwrap();
@@ -353,7 +357,7 @@ mod ended {
         assert_eq!(topic["figures"]["messages"], HELD * DEVICES as u64, "{topic}");
     }
 
-    // "kill between judge and commit of a release": nothing is lost, nothing is delivered unjudged, and nothing twice.
+    // Kills the process between filtering and commit. No message may be lost, delivered unfiltered, or delivered twice.
     #[tokio::test]
     async fn a_release_that_is_killed_goes_on_where_it_was() {
         const HELD: u64 = 2_500;
@@ -363,7 +367,7 @@ mod ended {
         }
         scene.mend();
         scene.gateway.stop().await;
-        // Each commit releases 256 of them, a turn four times as many.
+        // Each commit releases 256 messages, and each batch four times as many.
         for point in ["release-judged:1", "release-staged:2", "release-committed:1", "release-judged:2"] {
             scene.gateway.set_env("TIDEGATE_FAULT", &format!("kill-at:{point}"));
             scene.gateway.restart_process().await;
@@ -379,7 +383,9 @@ mod ended {
             assert!(body.get("time").is_some() && body.get("type").is_some(), "{body}");
         }
         assert_eq!(scene.consumer.rest().await, []);
-        eventually("all is acknowledged", async || (scene.topic().await["figures"]["messages"] == 0).then_some(()))
-            .await;
+        eventually("all messages are acknowledged", async || {
+            (scene.topic().await["figures"]["messages"] == 0).then_some(())
+        })
+        .await;
     }
 }

@@ -1,5 +1,5 @@
-//! Plugins that attack the gateway: what they do to it, to other tenants and to their own, while messages flow ("and never be hurt
-//! by one"). Each scene prints what the other tenants notice.
+//! Runs hostile plugins while messages flow, and checks their effect on the gateway, on other tenants and on their own
+//! tenant. Each test prints the throughput and latency of the other tenants.
 
 mod messages;
 mod uploads;
@@ -21,20 +21,21 @@ use crate::harness::{
 };
 use crate::registry::PATH;
 
-/// Messages of each lane from which the pace without an attack is taken.
+/// The number of messages per flow that are used to measure the baseline.
 const ALONE: usize = 20;
-/// Time between two messages of a lane: what attacks is at work on the same cores, and stands back behind the others.
+/// The interval between the messages of a flow. The attack runs on the same cores at a lower priority, so it needs idle
+/// time.
 const PAUSE: Duration = Duration::from_millis(25);
-/// How many calls that take as long as they may (`plugins.call_ms`) a message of others may find in its way, and as often what else
-/// was the longest way: up to seven were seen on a machine that was busy with other work.
+/// The worst latency under attack may be this multiple of the worst baseline latency plus one plugin timeout
+/// (`plugins.call_ms`). Factors of up to 7 were seen on a busy machine.
 const CALLS: u32 = 20;
 const CALL: Duration = Duration::from_millis(50);
-/// What an attack may add to the memory that the gateway ever held.
+/// How much an attack may increase the gateway's peak memory.
 const GROWN_KIB: u64 = 96 << 10;
 
-// --- the others ---
+// --- bystanders ---
 
-/// A device whose measurements go to a consumer one by one.
+/// A device whose measurements are sent to a consumer one at a time.
 struct Lane {
     device: String,
     consumer: Consumer,
@@ -42,8 +43,7 @@ struct Lane {
 }
 
 impl Lane {
-    /// The times that messages take from the producer to the consumer, until so many are `enough`. None is lost, and none comes
-    /// twice.
+    /// Measures the latency from producer to consumer until `is_done`. Asserts that no message is lost or duplicated.
     async fn run(&mut self, tenant: &Tenant<'_>, enough: &dyn Fn(usize) -> bool) -> Vec<Duration> {
         let mut times = Vec::new();
         while times.is_empty() || !enough(times.len()) {
@@ -58,7 +58,7 @@ impl Lane {
     }
 }
 
-/// A tenant that is not to be hurt.
+/// A tenant that the attack must not affect.
 struct Other<'a> {
     tenant: Tenant<'a>,
     lanes: Vec<Lane>,
@@ -82,12 +82,12 @@ impl<'a> Other<'a> {
     }
 }
 
-/// One that uses no plugin, and one whose messages all go past one.
+/// One tenant that uses no plugin, and one whose messages all pass through a filter.
 struct Others<'a> {
     gateway: &'a Gateway,
     plain: Other<'a>,
     filtered: Other<'a>,
-    /// The pace of each without an attack.
+    /// The statistics of each tenant without an attack.
     alone: [Pace; 2],
 }
 
@@ -102,19 +102,19 @@ impl<'a> Others<'a> {
         Self { gateway, plain, filtered, alone: [of_plain, of_filtered] }
     }
 
-    /// Does `attack` beside them.
+    /// Runs `attack` while both tenants send messages, and checks their latency and the gateway's memory.
     async fn beside<T>(&mut self, name: &str, attack: impl Future<Output = T>) -> T {
         let before = self.gateway.peak_rss_kib();
         let (done, beside) = self.pace(attack).await;
         let grown = self.gateway.peak_rss_kib().saturating_sub(before);
         let mut out = std::io::stderr().lock();
-        let _ = writeln!(out, "{name}: {grown} KiB more at the peak");
+        let _ = writeln!(out, "{name}: peak memory grew by {grown} KiB");
         for ((tenant, alone), beside) in ["plain", "filtered"].into_iter().zip(&self.alone).zip(&beside) {
-            let _ = writeln!(out, "  {tenant}: {alone} alone, {beside} beside");
+            let _ = writeln!(out, "  {tenant}: {alone} at baseline, {beside} under attack");
             let most = (alone.worst + CALL) * CALLS;
-            assert!(beside.worst < most, "{name}: {tenant}: {alone} alone, {beside} beside");
+            assert!(beside.worst < most, "{name}: {tenant}: {alone} at baseline, {beside} under attack");
         }
-        assert!(grown < GROWN_KIB, "{name}: {grown} KiB more");
+        assert!(grown < GROWN_KIB, "{name}: peak memory grew by {grown} KiB");
         done
     }
 
@@ -163,7 +163,7 @@ impl std::fmt::Display for Pace {
 
 // --- tenants ---
 
-/// One of many, as its administrator.
+/// A client that acts as a tenant's administrator.
 struct Tenant<'a> {
     gateway: &'a Gateway,
     user: String,
@@ -174,7 +174,7 @@ impl<'a> Tenant<'a> {
         Self { gateway, user: gateway.tenant(name).await }
     }
 
-    /// Whose plugins are hostile.
+    /// The tenant that uploads hostile plugins.
     async fn attacker(gateway: &'a Gateway) -> Self {
         Self::new(gateway, "attacker").await
     }
@@ -195,14 +195,14 @@ impl<'a> Tenant<'a> {
         self.upload(query, "text/javascript", text.to_owned())
     }
 
-    /// The names of their plugins.
+    /// The names of the tenant's uploaded plugins.
     async fn uploaded(&self) -> BTreeSet<String> {
         let all = self.as_them(self.gateway.get(&format!("{PATH}?pageSize=2000"))).await.expect(200).json();
         let own = all["plugins"].as_array().unwrap().iter().filter(|plugin| plugin["builtIn"] == false);
         own.map(|plugin| plugin["name"].as_str().unwrap().to_owned()).collect()
     }
 
-    /// A device whose measurements go to a topic of its name, past what `extension` names.
+    /// Creates a device whose measurements go to a topic with the same name, through the plugins in `extension`.
     async fn device(&self, name: &str, extension: Value) -> String {
         let device = json!({"name": name, "c8y_IsDevice": {}});
         let made = self.as_them(self.gateway.post("/inventory/managedObjects", &device)).await.expect(201).json();
@@ -219,7 +219,7 @@ impl<'a> Tenant<'a> {
         self.gateway.consumer_with(token["token"].as_str().unwrap()).await.unwrap()
     }
 
-    /// Of another type each time: a filter is not asked again about what it has been asked.
+    /// Posts a measurement with a new type each time, because filter results are cached.
     async fn measure(&self, device: &str, value: u64) {
         let measurement = measurement(device, &format!("t{value}"), value);
         self.as_them(self.gateway.post_measurement(&measurement)).await.expect(201);

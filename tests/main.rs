@@ -1,6 +1,7 @@
-//! The gateway as its users meet it: the real process, real sockets, one gateway and one data directory for each test.
+//! End-to-end tests. Each test runs a real gateway process with its own data directory, and talks to it over real
+//! sockets.
 //!
-//! `harness` starts gateways and speaks to them; every other module holds the scenes of one subject.
+//! `harness` starts gateways and provides the clients. Every other module tests one subject.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 mod access;

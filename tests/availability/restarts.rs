@@ -1,4 +1,4 @@
-//! Silence adds up across restarts.
+//! A device's time without messages accumulates across restarts.
 
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ async fn a_message_ends_the_silence_of_earlier_runs() {
     gateway.restart().await;
     gateway.measure(&sending, "t", 1).await;
     gateway.stop().await;
-    // As if the last run had taken two hours.
+    // Pretend that the last run took two hours.
     let longer = sqlx::query("UPDATE meta SET v = v + 7200000 WHERE k = 'silence_counter'");
     longer.execute(&mut gateway.database().await).await.unwrap();
     gateway.restart_process().await;

@@ -1,4 +1,4 @@
-//! How links show: in the times of their ends, and in what an object tells of others.
+//! How links affect `lastUpdated`, and how they appear in an object's references.
 
 use serde_json::{Value, json};
 
@@ -16,8 +16,8 @@ async fn links_move_the_time_of_both_ends_and_show_all_that_is_above() {
     let updated = async |id: &str| object(&gateway, id).await["lastUpdated"].clone();
     let moved = async |ids: [&str; 2], change: Call| {
         let before = [updated(ids[0]).await, updated(ids[1]).await];
-        // So that the next millisecond has begun.
-        eventually("the clock goes on", async || {
+        // Wait for the next millisecond.
+        eventually("the clock advances", async || {
             let made = made(&gateway, json!({})).await;
             (updated(&made).await.as_str() > before.iter().filter_map(Value::as_str).max()).then_some(())
         })
@@ -27,7 +27,7 @@ async fn links_move_the_time_of_both_ends_and_show_all_that_is_above() {
         [updated(ids[0]).await != before[0], updated(ids[1]).await != before[1]]
     };
     let collection = format!("{OBJECTS}/{device}/childDevices");
-    // A link may stand for the id.
+    // A `self` URL may be used instead of the id.
     let link_to = |id: &str| json!({"managedObject": {"self": format!("https://gate/edge1{OBJECTS}/{id}")}});
     for (change, expected) in [
         (gateway.post(&collection, &link_to(&part)), [true, true]),
@@ -57,7 +57,7 @@ async fn links_move_the_time_of_both_ends_and_show_all_that_is_above() {
         let shown = ["deviceParents", "assetParents"].map(|name| ids(&one[name]["references"]));
         assert_eq!(shown.each_ref().map(|ids| ids.iter().collect::<Vec<_>>()), [devices, assets], "{id} {query}");
     }
-    // A deleted child leaves no mark on its parent.
+    // Deleting a child does not update its parent's timestamp.
     let gone = made(&gateway, json!({})).await;
     link(&gateway, &area, "childAdditions", &gone).await;
     assert_eq!(moved([&area, &device], gateway.delete(&format!("{OBJECTS}/{gone}"))).await, [false, false]);
@@ -74,7 +74,7 @@ async fn links_move_the_time_of_both_ends_and_show_all_that_is_above() {
         let found = list["managedObjects"].as_array().unwrap().iter().map(|one| one["id"].as_str().unwrap());
         assert!(found.eq(expected), "{filter}: {list}");
     }
-    // A flag that is on goes off only by `false`, and latest values are shown to nobody.
+    // Only `false` turns off a flag that defaults to true, and `withLatestValues` has no effect.
     let whole = gateway.get(&format!("{OBJECTS}/{device}")).await.expect(200).json();
     assert!(!ids(&whole["childDevices"]["references"]).is_empty());
     for flag in ["withChildren=no", "withLatestValues=true"] {

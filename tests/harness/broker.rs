@@ -1,4 +1,4 @@
-//! An MQTT broker for pushes, versions 3.1.1 and 5: it answers as it is told, and shows what it got.
+//! A mock MQTT broker (3.1.1 and 5) for push tests. It replies as scripted and records the messages it receives.
 
 use std::collections::VecDeque;
 use std::io;
@@ -16,32 +16,32 @@ use tokio_rustls::TlsAcceptor;
 use super::server::Server;
 use super::{Stream, in_time, with_length};
 
-/// How a publication is answered.
+/// How the broker responds to a PUBLISH.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Verdict {
-    /// It is acknowledged.
+    /// Acknowledge it.
     Take,
-    /// It is refused for this reason, which only MQTT 5 can say.
+    /// Refuse it with this reason code (MQTT 5 only).
     Refuse(u8),
-    /// The connection is closed.
+    /// Close the connection.
     Close,
-    /// It is closed for this reason, which only MQTT 5 can say.
+    /// Send DISCONNECT with this reason code (MQTT 5 only).
     Disconnect(u8),
-    /// There is no answer.
+    /// Do not reply.
     Silence,
 }
 
-/// Who is connected.
+/// The fields of a client's CONNECT.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Login {
-    /// 4 for 3.1.1, or 5.
+    /// The protocol level: 4 for MQTT 3.1.1, 5 for MQTT 5.
     pub(crate) level: u8,
     pub(crate) client_id: String,
     pub(crate) user: Option<String>,
     pub(crate) password: Option<String>,
 }
 
-/// A publication that came.
+/// A PUBLISH that the broker received.
 #[derive(Debug)]
 pub(crate) struct Published {
     pub(crate) login: Arc<Login>,
@@ -51,7 +51,7 @@ pub(crate) struct Published {
     pub(crate) message: Value,
 }
 
-/// The broker. Dropping it closes its listener and its connections.
+/// Dropping the broker closes its listeners and connections.
 pub(crate) struct Broker {
     pub(crate) addr: SocketAddr,
     servers: Vec<Server>,
@@ -61,29 +61,29 @@ pub(crate) struct Broker {
 
 struct Shared {
     script: Mutex<VecDeque<Verdict>>,
-    /// What is answered when the script is at its end.
+    /// Used when the script is empty.
     otherwise: Mutex<Verdict>,
-    /// Overrides both for topics below `forbidden/`.
+    /// Overrides the script and the default for topics under `forbidden/`.
     forbidden: Mutex<Option<Verdict>>,
-    /// Refuses MQTT 5 as a broker that knows only 3.1.1.
+    /// Refuse MQTT 5, like a broker that only supports 3.1.1.
     lacks_version_5: AtomicBool,
-    /// The reason with which logins are refused, or 0.
+    /// The CONNACK reason code. 0 accepts the login.
     refused: Mutex<u8>,
-    /// Properties of the answer to a login over MQTT 5.
+    /// The encoded properties of an MQTT 5 CONNACK.
     limits: Vec<u8>,
     published: mpsc::UnboundedSender<Published>,
     goodbyes: AtomicUsize,
-    /// Where a real broker speaks 3.1.1 and 5.
+    /// The addresses of a real broker for MQTT 3.1.1 and 5, in relay mode.
     real: OnceLock<[SocketAddr; 2]>,
 }
 
 impl Broker {
-    /// On a free port of 127.0.0.1; takes all.
+    /// Listens on a free port of 127.0.0.1 and acknowledges every message.
     pub(crate) async fn start() -> Self {
         Self::bind(([127, 0, 0, 1], 0).into(), None, Vec::new()).await
     }
 
-    /// `limits`: properties of its answer to a login, as they stand in the packet.
+    /// `connack_properties` are the encoded properties to send in an MQTT 5 CONNACK.
     pub(crate) async fn bind(addr: SocketAddr, tls: Option<TlsAcceptor>, limits: Vec<u8>) -> Self {
         let (sender, published) = mpsc::unbounded_channel();
         let shared = Arc::new(Shared {
@@ -102,7 +102,7 @@ impl Broker {
         broker
     }
 
-    /// Listens at one more address, and returns it.
+    /// Listens on an additional address, and returns the bound address.
     pub(crate) async fn bind_also(&mut self, addr: SocketAddr, tls: Option<TlsAcceptor>) -> SocketAddr {
         let state = self.shared.clone();
         let serve = move |stream| {
@@ -115,42 +115,42 @@ impl Broker {
         addr
     }
 
-    /// Leaves all answers to a real broker, which speaks 3.1.1 and 5 at these addresses, and only shows what passes.
+    /// Relays all traffic to a real broker (one address for MQTT 3.1.1, one for 5) and only records the messages.
     pub(crate) fn relay_to(&self, real: [SocketAddr; 2]) {
         self.shared.real.set(real).unwrap();
     }
 
-    /// How the next publications are answered.
+    /// Queues the actions for the next messages.
     pub(crate) fn script(&self, verdicts: impl IntoIterator<Item = Verdict>) {
         self.shared.script.lock().unwrap().extend(verdicts);
     }
 
-    /// How all others are answered from now on.
+    /// Sets the action to use when the script is empty.
     pub(crate) fn otherwise(&self, verdict: Verdict) {
         *self.shared.otherwise.lock().unwrap() = verdict;
     }
 
-    /// Sets the answer to publications whose topic begins with `forbidden/`.
+    /// Sets the action for messages whose topic starts with `forbidden/`.
     pub(crate) fn forbid(&self, verdict: Verdict) {
         *self.shared.forbidden.lock().unwrap() = Some(verdict);
     }
 
-    /// Answers CONNECT of MQTT 5 with return code 1 of MQTT 3.1.1 from now on.
+    /// From now on, replies to an MQTT 5 CONNECT with the MQTT 3.1.1 return code 1.
     pub(crate) fn refuse_version_5(&self) {
         self.shared.lacks_version_5.store(true, Ordering::SeqCst);
     }
 
-    /// Refuses logins with this reason from now on; 0: takes them.
+    /// From now on, refuses logins with this reason code. 0 accepts them again.
     pub(crate) fn refuse_logins(&self, reason: u8) {
         *self.shared.refused.lock().unwrap() = reason;
     }
 
-    /// The next publication.
+    /// Waits for the next message.
     pub(crate) async fn next(&mut self) -> Published {
         in_time("the next publication", self.published.recv()).await.unwrap()
     }
 
-    /// The next `count` publications.
+    /// Waits for the next `count` messages.
     pub(crate) async fn take(&mut self, count: usize) -> Vec<Published> {
         let mut published = Vec::with_capacity(count);
         for _ in 0..count {
@@ -159,28 +159,28 @@ impl Broker {
         published
     }
 
-    /// The publications that came and were not looked at.
+    /// Returns the received messages that have not been read yet.
     pub(crate) fn rest(&mut self) -> Vec<Published> {
         std::iter::from_fn(|| self.published.try_recv().ok()).collect()
     }
 
-    /// Whether nothing comes for `pause`.
+    /// Whether no message arrives within `duration`.
     pub(crate) async fn is_silent_for(&mut self, pause: Duration) -> bool {
         tokio::time::timeout(pause, self.published.recv()).await.is_err()
     }
 
-    /// Connections that were ever opened.
+    /// The total number of connections accepted.
     pub(crate) fn connections(&self) -> usize {
         self.servers.iter().map(Server::connections).sum()
     }
 
-    /// Clients that said that they go.
+    /// The number of DISCONNECT packets received.
     pub(crate) fn goodbyes(&self) -> usize {
         self.shared.goodbyes.load(Ordering::SeqCst)
     }
 }
 
-/// The content of a packet, taken from its front.
+/// Reads the fields of a packet in order.
 struct Fields<'a>(&'a [u8]);
 
 impl<'a> Fields<'a> {
@@ -199,7 +199,7 @@ impl<'a> Fields<'a> {
         String::from_utf8(self.take(bytes).to_vec()).unwrap()
     }
 
-    /// Those of MQTT 5, which are shorter than 128 bytes here.
+    /// Skips MQTT 5 properties. Assumes that they are shorter than 128 bytes.
     fn skip_properties(&mut self, level: u8) {
         if level == 5 {
             let bytes = self.take(1)[0].into();
@@ -224,7 +224,7 @@ async fn packet(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<(u8, Vec<u8
     Ok((head, content))
 }
 
-/// A PUBLISH, and its id.
+/// Parses a PUBLISH. Also returns its packet id.
 fn publication(login: &Arc<Login>, head: u8, content: &[u8]) -> (Published, [u8; 2]) {
     let mut fields = Fields(content);
     let (qos, topic) = (head >> 1 & 3, fields.text());
@@ -234,7 +234,7 @@ fn publication(login: &Arc<Login>, head: u8, content: &[u8]) -> (Published, [u8;
     (Published { login: login.clone(), topic, qos, retain: head & 1 == 1, message }, id)
 }
 
-/// Passes packets on as they are, beginning with the CONNECT that was read.
+/// Forwards packets unchanged, starting with the CONNECT that has already been read.
 async fn relay(
     stream: Box<dyn Stream>,
     real: SocketAddr,
@@ -315,7 +315,7 @@ async fn serve(mut stream: Box<dyn Stream>, shared: &Shared) -> io::Result<()> {
                 shared.goodbyes.fetch_add(1, Ordering::SeqCst);
                 return Ok(());
             }
-            kind => panic!("a packet of kind {kind}"),
+            kind => panic!("unexpected packet type {kind}"),
         };
         stream.write_all(&answer).await?;
         stream.flush().await?;

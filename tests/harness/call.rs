@@ -1,4 +1,4 @@
-//! One HTTP request and its answer.
+//! An HTTP request builder, and a response with assertion helpers.
 
 use std::future::IntoFuture;
 use std::pin::Pin;
@@ -11,7 +11,7 @@ use super::gateway::{PASSWORD, USER};
 use super::http::{Body, Failure, Http, basic};
 use super::in_time;
 
-/// A request that is about to be sent; `.await` sends it. The administrator asks, unless it says otherwise.
+/// An HTTP request that `.await` sends. It uses the administrator's credentials by default.
 pub(crate) struct Call {
     http: Http,
     method: Method,
@@ -59,12 +59,12 @@ impl Call {
         self
     }
 
-    /// A token asks, not a user.
+    /// Authenticates with a bearer token instead of a password.
     pub(crate) fn bearer(self, token: &str) -> Self {
         self.anonymous().header("Authorization", &format!("Bearer {token}"))
     }
 
-    /// The answer, or what went wrong on the way.
+    /// Sends the request, and returns transport errors instead of panicking.
     pub(crate) async fn send(self) -> Result<Answer, Failure> {
         let authorization = self.credentials.map(|(user, password)| basic(&user, &password));
         let headers = self.headers.iter().map(|(name, value)| (&**name, &**value));
@@ -82,12 +82,11 @@ impl IntoFuture for Call {
     fn into_future(self) -> Self::IntoFuture {
         let name = self.name.clone();
         Box::pin(async move {
-            in_time(&name, self.send()).await.unwrap_or_else(|error| panic!("{name}: there was no answer: {error:?}"))
+            in_time(&name, self.send()).await.unwrap_or_else(|error| panic!("{name}: no response: {error:?}"))
         })
     }
 }
 
-/// What came back.
 #[derive(Debug)]
 pub(crate) struct Answer {
     call: String,
@@ -103,7 +102,7 @@ impl Answer {
         self
     }
 
-    /// Expects the platform's error object with `status`, whose message holds `text`. Returns the message.
+    /// Asserts that the response is an error object with `status`, whose message contains `text`. Returns the message.
     #[track_caller]
     pub(crate) fn error(self, status: u16, text: &str) -> String {
         let answer = self.expect(status);
@@ -114,7 +113,7 @@ impl Answer {
             answer.call
         );
         let body = answer.json();
-        // NGSI-LD has a form of its own.
+        // NGSI-LD has its own error format.
         let members =
             if body.get("title").is_some() { ["type", "detail", "title"] } else { ["error", "message", "info"] };
         for member in members {

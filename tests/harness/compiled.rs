@@ -1,31 +1,33 @@
-//! The compiled code of the components in `gateway/components`, kept for all scenes and runs: compiling is most of a first start.
+//! Shares the compiled code of `gateway/components` between all tests and runs, because compilation dominates a
+//! gateway's first start.
 
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 const KEPT: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/compiled-plugins");
-/// Digests and names.
+/// The digest and name of each component.
 const COMPONENTS: &str = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/gateway/components/DIGESTS"));
 
-/// Where a gateway has its compiled code.
+/// A gateway's cache of compiled code.
 pub(super) fn cache(data: &Path) -> PathBuf {
     data.join("plugin-cache")
 }
 
-/// Gives a data directory that is still to be made what other gateways have compiled.
+/// Seeds a new data directory with the code that other gateways have compiled.
 pub(super) fn fill(data: &Path) {
     link(Path::new(KEPT), &cache(data));
 }
 
-/// Keeps what the gateway of this data directory has compiled.
+/// Adds the compiled code in this data directory to the shared cache.
 pub(super) fn keep(data: &Path) {
     link(&cache(data), Path::new(KEPT));
 }
 
-/// A link that cannot be made costs only time: the file is there already, gone meanwhile, or on another disk.
+/// Errors are ignored, because they only cost time: the file already exists, has just been deleted, or is on another
+/// disk.
 fn link(from: &Path, to: &Path) {
-    // As a gateway makes it: compiled code is machine code.
+    // Use the same mode as the gateway does, because the files contain machine code.
     let _ = DirBuilder::new().recursive(true).mode(0o700).create(to);
     for file in fs::read_dir(from).into_iter().flatten().flatten().map(|entry| entry.path()) {
         let name = file.file_name().and_then(|name| name.to_str()).unwrap_or_default();

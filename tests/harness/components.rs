@@ -1,19 +1,20 @@
-//! Components to upload.
+//! WebAssembly components for upload tests.
 
 use std::fs;
 use std::path::Path;
 
-/// A component in `gateway/components`; `type-filter` and `fragments-to-copy` serve as ones of a tenant's own.
+/// Reads a component from `gateway/components`. Tests also upload `type-filter` and `fragments-to-copy` as tenant
+/// plugins.
 pub(crate) fn component(name: &str) -> Vec<u8> {
     fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("gateway/components/{name}.wasm"))).unwrap()
 }
 
-/// A sound filter whose bytes are like those of no other: with `content` in a custom section.
+/// A valid filter with `content` in a custom section, which makes its bytes unique.
 pub(crate) fn filter_with(content: &str) -> Vec<u8> {
     [component("type-filter"), section(0, &[&with_length(b"content"), content.as_bytes()].concat())].concat()
 }
 
-/// A core module with a function that only browsers have, as Rust makes it of the crate chrono with its default features.
+/// A core module that imports a browser-only function, like one built from the chrono crate with its default features.
 pub(crate) fn for_browsers() -> Vec<u8> {
     let import = [&[1][..], &with_length(b"__wbindgen_placeholder__"), &with_length(b"f"), &[0, 0]].concat();
     [b"\0asm\x01\0\0\0", &section(1, b"\x01\x60\0\0")[..], &section(2, &import)].concat()

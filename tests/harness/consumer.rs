@@ -1,4 +1,4 @@
-//! A consumer of a topic.
+//! A WebSocket client that consumes a topic.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -15,48 +15,48 @@ use tokio_tungstenite::{WebSocketStream, client_async};
 
 use super::in_time;
 
-/// What a consumer's connection runs over.
+/// A plain or TLS connection.
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
 
-/// How long a consumer is watched that must not get anything more.
+/// How long to wait for unexpected notifications.
 const SILENCE: Duration = Duration::from_millis(300);
 
 /// A connected consumer.
 pub(crate) struct Consumer {
     socket: WebSocketStream<Box<dyn Stream>>,
-    /// Notifications that came before a pong, and that nobody has asked for yet.
+    /// Notifications that arrived while waiting for a pong, and have not been read yet.
     early: VecDeque<Frame>,
 }
 
-/// One notification, as it came.
+/// A notification as received.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Frame {
     pub(crate) ack: String,
     pub(crate) description: String,
     pub(crate) action: String,
-    /// The lines after the third.
+    /// The header lines after the third.
     pub(crate) headers: Vec<String>,
     pub(crate) body: String,
 }
 
 impl Consumer {
-    /// Connects, or returns the status of the refused upgrade.
+    /// Connects, or returns the HTTP status if the upgrade is refused.
     pub(crate) async fn connect(url: &str) -> Result<Self, u16> {
         let addr = url.strip_prefix("ws://").and_then(|rest| rest.split('/').next()).unwrap();
         let stream = in_time("connecting to the gateway", TcpStream::connect(addr)).await.unwrap();
         Self::over(Box::new(stream), url).await
     }
 
-    /// [`Consumer::connect`] to a gateway that may be gone.
+    /// Like [`Consumer::connect`], but returns `None` on any failure, such as a stopped gateway.
     pub(crate) async fn try_connect(url: &str) -> Option<Self> {
         let addr = url.strip_prefix("ws://").and_then(|rest| rest.split('/').next()).unwrap();
         let stream: Box<dyn Stream> = Box::new(TcpStream::connect(addr).await.ok()?);
         Some(Self::new(client_async(url, stream).await.ok()?.0))
     }
 
-    /// [`Consumer::connect`] over a connection that is there.
+    /// Like [`Consumer::connect`], over an existing connection.
     pub(crate) async fn over(stream: Box<dyn Stream>, url: &str) -> Result<Self, u16> {
         match in_time("connecting a consumer", client_async(url, stream)).await {
             Ok((socket, _)) => Ok(Self::new(socket)),
@@ -69,7 +69,7 @@ impl Consumer {
         Self { socket, early: VecDeque::new() }
     }
 
-    /// The next notification; `None` when the connection has ended.
+    /// Waits for the next notification. Returns `None` if the connection has ended.
     pub(crate) async fn try_next(&mut self) -> Option<Frame> {
         if let Some(frame) = self.early.pop_front() {
             return Some(frame);
@@ -83,12 +83,12 @@ impl Consumer {
         }
     }
 
-    /// The next notification.
+    /// Waits for the next notification, without acknowledging it.
     pub(crate) async fn next(&mut self) -> Frame {
         in_time("the next notification", self.try_next()).await.expect("the connection ended")
     }
 
-    /// The next `count` notifications, none acknowledged.
+    /// Waits for the next `count` notifications, without acknowledging them.
     pub(crate) async fn take(&mut self, count: usize) -> Vec<Frame> {
         let mut frames = Vec::with_capacity(count);
         for _ in 0..count {
@@ -107,15 +107,15 @@ impl Consumer {
         }
     }
 
-    /// The next notification, acknowledged.
+    /// Waits for the next notification and acknowledges it.
     pub(crate) async fn receive(&mut self) -> Frame {
         let frame = self.next().await;
         self.ack(&frame).await;
         frame
     }
 
-    /// What else comes: up to the answer to a ping, and then until there is silence. Only for what must not come: on a busy machine,
-    /// what is still to come may come later.
+    /// Pings, then returns all notifications that arrive until the connection goes quiet. Use it only to assert that
+    /// nothing arrives: on a busy machine, an expected notification may arrive later.
     pub(crate) async fn rest(&mut self) -> Vec<Frame> {
         self.ping().await;
         let mut rest = Vec::new();
@@ -133,13 +133,14 @@ impl Consumer {
         self.send_message(Message::binary(bytes)).await;
     }
 
-    /// Pings, and waits for the answer: all that was sent before has been read by then. Notifications that come first are kept.
+    /// Pings and waits for the pong, which shows that the gateway has read everything sent before. Buffers any
+    /// notifications that arrive first.
     pub(crate) async fn ping(&mut self) {
         self.send_message(Message::Ping("?".into())).await;
         self.pong().await;
     }
 
-    /// Waits for the answer to a ping; how many notifications came first. They are kept.
+    /// Waits for a pong. Buffers the notifications that arrive first, and returns their number.
     pub(crate) async fn pong(&mut self) -> usize {
         let before = self.early.len();
         in_time("a pong", async {
@@ -155,12 +156,12 @@ impl Consumer {
         self.early.len() - before
     }
 
-    /// Pings without reading, or caring whether the gateway is still there; `true` when the bytes left.
+    /// Sends a ping without waiting for the pong. Returns whether the write succeeded.
     pub(crate) async fn try_ping(&mut self, payload: &[u8]) -> bool {
         self.socket.send(Message::Ping(payload.to_vec().into())).await.is_ok()
     }
 
-    /// A pong that nobody asked for.
+    /// Sends an unsolicited pong, ignoring errors.
     pub(crate) async fn try_pong(&mut self) {
         let _ = self.socket.send(Message::Pong("?".into())).await;
     }
@@ -169,17 +170,17 @@ impl Consumer {
         in_time("sending to the gateway", self.socket.send(message)).await.expect("the connection ended");
     }
 
-    /// Sends without caring whether the gateway is still there; `true` when the bytes left.
+    /// Sends a text message. Returns whether the write succeeded.
     pub(crate) async fn try_send(&mut self, text: &str) -> bool {
         in_time("sending to the gateway", self.socket.send(Message::text(text))).await.is_ok()
     }
 
-    /// Acknowledges without caring whether the gateway is still there.
+    /// Acknowledges a notification. Returns whether the write succeeded.
     pub(crate) async fn try_ack(&mut self, frame: &Frame) -> bool {
         self.try_send(&frame.ack).await
     }
 
-    /// Says goodbye and waits until the gateway has read it, and every acknowledgement before it.
+    /// Sends a close frame, and waits until the gateway has read it and all earlier acknowledgements.
     pub(crate) async fn close(mut self) {
         in_time("closing", async {
             let _ = self.socket.close(None).await;
@@ -188,7 +189,7 @@ impl Consumer {
         .await;
     }
 
-    /// Closes with a reason, and waits until the gateway has read it.
+    /// Sends a close frame with `code`, and waits until the gateway has read it.
     pub(crate) async fn close_with(mut self, code: u16) {
         let frame = CloseFrame { code: code.into(), reason: Default::default() };
         in_time("closing", async {
@@ -198,14 +199,14 @@ impl Consumer {
         .await;
     }
 
-    /// Waits for the gateway's close and returns its code; other messages are dropped. `None`: closed without one.
+    /// Discards messages until the gateway closes the connection. Returns the close code, if there is one.
     pub(crate) async fn closed(&mut self) -> Option<u16> {
-        in_time("the gateway's close", async {
+        in_time("the gateway's close frame", async {
             loop {
                 match self.socket.next().await {
                     Some(Ok(Message::Close(frame))) => {
                         let code = frame.map(|frame| CloseCode::into(frame.code));
-                        // The answer to it.
+                        // Send the close reply.
                         let _ = self.socket.flush().await;
                         return code;
                     }
@@ -218,7 +219,7 @@ impl Consumer {
     }
 }
 
-/// The next `count` notifications that come to any of these clients, none acknowledged, by client.
+/// Waits for a total of `count` notifications on these clients, without acknowledging them. Returns them by client.
 pub(crate) async fn shares<const N: usize>(mut clients: [&mut Consumer; N], count: usize) -> [Vec<Frame>; N] {
     let mut shares = [const { Vec::new() }; N];
     for _ in 0..count {
@@ -228,7 +229,7 @@ pub(crate) async fn shares<const N: usize>(mut clients: [&mut Consumer; N], coun
     shares
 }
 
-/// [`Consumer::rest`] of many, at the same time.
+/// Runs [`Consumer::drain`] on all consumers concurrently.
 pub(crate) async fn rest_of_all<'a>(consumers: impl IntoIterator<Item = &'a mut Consumer>) -> Vec<Frame> {
     join_all(consumers.into_iter().map(Consumer::rest)).await.concat()
 }
@@ -238,7 +239,7 @@ impl Frame {
     pub(super) fn parse(text: &str) -> Self {
         let (head, body) = text.split_once("\n\n").unwrap_or_else(|| panic!("no blank line in {text:?}"));
         let mut lines = head.split('\n').map(str::to_owned);
-        let mut line = || lines.next().unwrap_or_else(|| panic!("less than three header lines in {text:?}"));
+        let mut line = || lines.next().unwrap_or_else(|| panic!("fewer than three header lines in {text:?}"));
         let (ack, description, action) = (line(), line(), line());
         Self { ack, description, action, headers: lines.collect(), body: body.to_owned() }
     }

@@ -1,19 +1,19 @@
-//! Chance that can be repeated.
+//! Reproducible random numbers.
 
 use std::hash::{BuildHasher, RandomState};
 
-/// A small generator (xorshift64*), so that a seed repeats a run.
+/// A small generator (xorshift64*). The same seed reproduces a run.
 #[derive(Clone)]
 pub(crate) struct Dice(u64);
 
 impl Dice {
-    /// With the seed in the environment variable `name`, or with one that is made up.
+    /// Takes the seed from the environment variable `name`, or picks a random one.
     pub(crate) fn new(name: &str) -> Self {
         let seed = std::env::var(name).ok().map(|seed| seed.parse().unwrap());
         Self(seed.unwrap_or_else(|| RandomState::new().hash_one(0)).max(1))
     }
 
-    /// What repeats the throws from here on.
+    /// The seed that reproduces the sequence from this point.
     pub(crate) fn seed(&self) -> u64 {
         self.0
     }
@@ -25,7 +25,7 @@ impl Dice {
         (self.0.wrapping_mul(0x2545_F491_4F6C_DD1D) >> 33) % end
     }
 
-    /// Dice of their own for another task.
+    /// Derives a separate generator for another task.
     pub(crate) fn split(&mut self) -> Self {
         Self(self.0 ^ (self.below(u64::from(u32::MAX)) << 20) | 1)
     }
@@ -34,7 +34,7 @@ impl Dice {
         &all[usize::try_from(self.below(all.len() as u64)).unwrap()]
     }
 
-    /// Whether one throw of `sides` was the highest.
+    /// Returns `true` with a probability of 1 in `n`.
     pub(crate) fn one_in(&mut self, sides: u64) -> bool {
         self.below(sides) == sides - 1
     }

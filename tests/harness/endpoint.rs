@@ -1,4 +1,4 @@
-//! An HTTP endpoint for pushes: it answers as it is told, and shows what it got.
+//! A mock HTTP endpoint for push tests. It replies as scripted and records the requests it receives.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -23,28 +23,28 @@ use tokio_rustls::TlsAcceptor;
 use super::in_time;
 use super::server::Server;
 
-/// How a request is answered.
+/// How the endpoint responds to a request.
 #[derive(Clone, Debug)]
 pub(crate) enum Reply {
-    /// With this status, at once.
+    /// This status, immediately.
     Status(u16),
-    /// With 204, after this time.
+    /// 204 after this delay.
     After(Duration),
-    /// With 503 and this `Retry-After`.
+    /// 503 with this `Retry-After` value.
     RetryAfter(String),
-    /// With 503 and a `Retry-After` that is a date, after this time.
+    /// 503 with a `Retry-After` date this far in the future.
     RetryAt(Duration),
-    /// With 307 to somewhere else.
+    /// 307 with this location.
     Redirect(String),
-    /// With 200 and this body.
+    /// 200 with this body.
     Json(Value),
-    /// With 200 and a body without an end.
+    /// 200 with a body that never ends.
     Endless,
-    /// Not at all.
+    /// No response.
     Silence,
 }
 
-/// A request that came.
+/// A request that the endpoint received.
 #[derive(Debug)]
 pub(crate) struct Pushed {
     pub(crate) at: Instant,
@@ -70,7 +70,7 @@ impl Pushed {
     }
 }
 
-/// The endpoint. Dropping it closes its listener and its connections.
+/// Dropping the endpoint closes its listener and connections.
 pub(crate) struct Endpoint {
     pub(crate) addr: SocketAddr,
     server: Server,
@@ -81,7 +81,7 @@ pub(crate) struct Endpoint {
 
 struct Shared {
     script: Mutex<VecDeque<Reply>>,
-    /// What is answered when the script is at its end.
+    /// Used when the script is empty.
     otherwise: Mutex<Reply>,
     pushed: mpsc::UnboundedSender<Pushed>,
     now: AtomicUsize,
@@ -89,12 +89,12 @@ struct Shared {
 }
 
 impl Endpoint {
-    /// On a free port of 127.0.0.1; answers 204.
+    /// Listens on a free port of 127.0.0.1 and responds with 204.
     pub(crate) async fn start() -> Self {
         Self::bind(([127, 0, 0, 1], 0).into(), None).await
     }
 
-    /// Over TLS.
+    /// Like [`Self::start`], with TLS.
     pub(crate) async fn secure(acceptor: TlsAcceptor) -> Self {
         Self::bind(([127, 0, 0, 1], 0).into(), Some(acceptor)).await
     }
@@ -125,22 +125,22 @@ impl Endpoint {
         format!("{}://{}{path}", self.scheme, self.addr)
     }
 
-    /// How the next requests are answered.
+    /// Queues the replies to the next requests.
     pub(crate) fn script(&self, replies: impl IntoIterator<Item = Reply>) {
         self.shared.script.lock().unwrap().extend(replies);
     }
 
-    /// How all others are answered from now on.
+    /// Sets the reply to use when the script is empty.
     pub(crate) fn otherwise(&self, reply: Reply) {
         *self.shared.otherwise.lock().unwrap() = reply;
     }
 
-    /// The next request.
+    /// Waits for the next request.
     pub(crate) async fn next(&mut self) -> Pushed {
         in_time("the next push", self.pushed.recv()).await.unwrap()
     }
 
-    /// The next `count` requests.
+    /// Waits for the next `count` requests.
     pub(crate) async fn take(&mut self, count: usize) -> Vec<Pushed> {
         let mut pushed = Vec::with_capacity(count);
         for _ in 0..count {
@@ -149,33 +149,33 @@ impl Endpoint {
         pushed
     }
 
-    /// Whether nothing comes for `pause`.
+    /// Whether no request arrives within `duration`.
     pub(crate) async fn is_silent_for(&mut self, pause: Duration) -> bool {
         tokio::time::timeout(pause, self.pushed.recv()).await.is_err()
     }
 
-    /// The requests that came and were not looked at.
+    /// Returns the received requests that have not been read yet.
     pub(crate) fn rest(&mut self) -> Vec<Pushed> {
         std::iter::from_fn(|| self.pushed.try_recv().ok()).collect()
     }
 
-    /// Requests that are not answered yet.
+    /// The number of requests still waiting for a response.
     pub(crate) fn waiting(&self) -> usize {
         self.shared.now.load(Ordering::SeqCst)
     }
 
-    /// The most requests that ever were at a time.
+    /// The highest number of concurrent requests so far.
     pub(crate) fn most_at_a_time(&self) -> usize {
         self.shared.most.load(Ordering::SeqCst)
     }
 
-    /// Connections that were ever opened.
+    /// The total number of connections accepted.
     pub(crate) fn connections(&self) -> usize {
         self.server.connections()
     }
 }
 
-/// Counts the requests that are not answered, even if they are given up.
+/// Counts a request as in flight until it completes or is cancelled.
 struct Waiting(Arc<Shared>);
 
 impl Waiting {

@@ -1,4 +1,4 @@
-//! The process under test.
+//! Starts and controls the gateway process under test.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -24,7 +24,7 @@ pub(crate) const USER: &str = "edge/admin";
 /// The administrator's password.
 pub(crate) const PASSWORD: &str = "correct horse battery staple";
 
-/// What a gateway is started with.
+/// The configuration and environment of a gateway to start.
 #[derive(Clone)]
 pub(crate) struct Setup {
     config: String,
@@ -44,13 +44,13 @@ impl Setup {
         self
     }
 
-    /// The gateway makes up its administrator's password.
+    /// Lets the gateway generate the administrator's password.
     pub(crate) fn without_password(mut self) -> Self {
         self.env.retain(|(name, _)| name != "TIDEGATE_ADMIN_PASSWORD");
         self
     }
 
-    /// Nothing is compiled yet.
+    /// Starts with an empty cache of compiled plugins.
     pub(crate) fn cold(mut self) -> Self {
         self.cold = true;
         self
@@ -68,9 +68,9 @@ impl Setup {
     }
 }
 
-/// A gateway with a data directory of its own. Dropping it kills the process.
+/// A gateway with its own data directory. Dropping it kills the process.
 pub(crate) struct Gateway {
-    /// Dropped before the directory that it writes to.
+    /// Declared first, so that the process is killed before its directory is deleted.
     program: Option<Program>,
     place: TempDir,
     env: Vec<(String, String)>,
@@ -82,7 +82,7 @@ impl Gateway {
     pub(crate) fn setup() -> Setup {
         let setup =
             Setup { config: String::new(), env: Vec::new(), cold: false }.env("TIDEGATE_ADMIN_PASSWORD", PASSWORD);
-        // The times in the scenes are fixed, and grow older.
+        // The tests use fixed timestamps, which must not expire as time passes.
         let kinds = ["MEASUREMENTS", "EVENTS", "ALARMS", "OPERATIONS"];
         kinds.iter().fold(setup, |setup, kind| setup.env(&format!("TIDEGATE_RETENTION__{kind}_DAYS"), "36500"))
     }
@@ -97,14 +97,14 @@ impl Gateway {
 
     // --- the process ---
 
-    /// Starts the process on the address it had before; the first time on a free port.
+    /// Starts the process and waits until it is ready. The first start picks a free port, and later starts reuse it.
     pub(crate) async fn restart_process(&mut self) {
         let ready = self.path("ready.json");
         let _ = fs::remove_file(&ready);
         let mut program = Program::spawn(&self.serve_arguments(), &self.env, self.place.path(), "serve");
         self.addr = eventually("the ready file", async || {
             if let Some(status) = program.exited() {
-                panic!("the gateway ended with {status} instead of getting ready:\n{}", program.stderr());
+                panic!("the gateway exited with {status} before it was ready:\n{}", program.stderr());
             }
             ready.exists().then(|| self.listener("http"))
         })
@@ -113,7 +113,7 @@ impl Gateway {
         compiled::keep(&self.data());
     }
 
-    /// Where a listener is bound, as the ready file says.
+    /// Reads a listener's address from the ready file.
     pub(crate) fn listener(&self, name: &str) -> SocketAddr {
         let ready: Value = serde_json::from_slice(&fs::read(self.path("ready.json")).unwrap()).unwrap();
         ready[name].as_str().unwrap_or_else(|| panic!("no {name} in {ready}")).parse().unwrap()
@@ -131,32 +131,31 @@ impl Gateway {
         arguments
     }
 
-    /// Sets a variable of the environment for the next start.
+    /// Sets an environment variable for the next start.
     pub(crate) fn set_env(&mut self, name: &str, value: &str) {
         self.env.retain(|(other, _)| other != name);
         self.env.push((name.to_owned(), value.to_owned()));
     }
 
-    /// SIGTERM, and the end it asks for.
+    /// Sends SIGTERM and waits for a clean exit.
     pub(crate) async fn stop(&mut self) {
         self.signal("TERM");
         self.ended().await;
     }
 
-    /// Waits for the end, which has to be a success.
+    /// Waits for the process to exit, and asserts that it succeeded.
     pub(crate) async fn ended(&mut self) {
-        let mut program = self.program.take().expect("the gateway runs");
+        let mut program = self.program.take().expect("the gateway is not running");
         let status = program.wait().await;
-        assert!(status.success(), "the gateway ended with {status}:\n{}", program.stderr());
+        assert!(status.success(), "the gateway exited with {status}:\n{}", program.stderr());
     }
 
-    /// Waits for an end that nobody asked for; the exit code, and what was said.
+    /// Waits for the process to fail or be killed. Returns its exit code and standard error.
     pub(crate) async fn ended_badly(&mut self) -> (Option<i32>, String) {
-        let mut program = self.program.take().expect("the gateway runs");
+        let mut program = self.program.take().expect("the gateway is not running");
         (program.wait().await.code(), program.stderr())
     }
 
-    /// Of the process.
     pub(crate) fn id(&self) -> u32 {
         self.running().id()
     }
@@ -170,16 +169,16 @@ impl Gateway {
         self.restart_process().await;
     }
 
-    /// kill -9: no chance to write anything more.
+    /// Sends SIGKILL, so the process cannot write anything more.
     pub(crate) fn kill9(&mut self) {
         drop(self.program.take());
     }
 
     fn running(&self) -> &Program {
-        self.program.as_ref().expect("the gateway runs")
+        self.program.as_ref().expect("the gateway is not running")
     }
 
-    /// What the process has printed since it was started last.
+    /// The standard output of the process since its last start.
     pub(crate) fn stdout(&self) -> String {
         self.running().stdout()
     }
@@ -193,12 +192,12 @@ impl Gateway {
         self.status_kib("VmRSS")
     }
 
-    /// The part of it that is in no file.
+    /// Resident anonymous memory of the process, in KiB.
     pub(crate) fn anonymous_kib(&self) -> u64 {
         self.status_kib("RssAnon")
     }
 
-    /// The most that it ever was.
+    /// Peak resident memory of the process, in KiB.
     pub(crate) fn peak_rss_kib(&self) -> u64 {
         self.status_kib("VmHWM")
     }
@@ -209,7 +208,7 @@ impl Gateway {
         line.trim().trim_end_matches("kB").trim().parse().unwrap()
     }
 
-    /// The processes that it has started and that still run.
+    /// The ids of the gateway's running child processes.
     pub(crate) fn children(&self) -> Vec<u32> {
         let parent = format!("PPid:\t{}\n", self.running().id());
         let processes =
@@ -218,7 +217,7 @@ impl Gateway {
         processes.filter(|id| status(id).contains(&parent)).collect()
     }
 
-    /// A file beside the data directory.
+    /// The path of a file next to the data directory.
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.place.path().join(name)
     }
@@ -227,23 +226,23 @@ impl Gateway {
         self.path("data")
     }
 
-    /// The files of compiled code.
+    /// The file names in the cache of compiled plugins.
     pub(crate) fn compiled(&self) -> BTreeSet<String> {
         let files = fs::read_dir(compiled::cache(&self.data())).unwrap();
         files.map(|file| file.unwrap().file_name().into_string().unwrap()).collect()
     }
 
-    /// Deletes them, as if another release had made them.
+    /// Deletes the compiled plugins. This has the same effect as an upgrade to another release.
     pub(crate) fn forget_compiled(&self) {
         fs::remove_dir_all(compiled::cache(&self.data())).unwrap();
     }
 
-    /// The database, of a gateway that is stopped.
+    /// Opens the database. The gateway must be stopped.
     pub(crate) async fn database(&self) -> SqliteConnection {
         SqliteConnectOptions::new().filename(self.data().join("tidegate.db")).connect().await.unwrap()
     }
 
-    /// Runs another command of the program to its end; whether it succeeded and what it printed.
+    /// Runs a `tidegate` subcommand to completion. Returns whether it succeeded, its stdout and its stderr.
     pub(crate) async fn command(&self, arguments: &[&str], env: &[(&str, &str)], name: &str) -> (bool, String, String) {
         let env: Vec<_> = env.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         let mut program = Program::spawn(arguments, &env, &self.path("."), name);
@@ -251,7 +250,7 @@ impl Gateway {
         (succeeded, program.stdout(), program.stderr())
     }
 
-    /// Another command of the program, by the administrator, with this on standard input.
+    /// Builds a `tidegate` subcommand that runs as the administrator, with `input` on standard input.
     pub(crate) fn terminal(&self, arguments: &[&str], input: &str) -> Command {
         fs::write(self.path("input"), input).unwrap();
         let mut command = Command::new(super::binary());
@@ -261,13 +260,14 @@ impl Gateway {
         command
     }
 
-    /// Runs it to its end; whether it succeeded and what it printed.
+    /// Runs [`Self::cli_command`] to completion. Returns whether it succeeded, its stdout and its stderr.
     pub(crate) fn run(&self, arguments: &[&str], input: &str) -> (bool, String, String) {
         let Output { status, stdout, stderr } = self.terminal(arguments, input).output().unwrap();
         (status.success(), String::from_utf8(stdout).unwrap(), String::from_utf8(stderr).unwrap())
     }
 
-    /// Adds a user with the administrator's password; `*` stands for all roles of the tenant, which is made if it is not there.
+    /// Adds a user with the administrator's password, creating the tenant if necessary. `roles` is a comma-separated
+    /// list, or `*` for all roles.
     pub(crate) async fn add_user(&self, tenant: &str, name: &str, roles: &str) {
         let keeper = if tenant == "edge" { USER.to_owned() } else { self.tenant(tenant).await };
         let roles: Vec<String> = if roles == "*" {
@@ -280,7 +280,7 @@ impl Gateway {
         self.post(&format!("/user/{tenant}/users"), &user).user(&keeper, PASSWORD).await.expect(201);
     }
 
-    /// Makes a tenant if it is not there, and returns its first administrator.
+    /// Creates a tenant unless it exists, and returns the login of its first administrator.
     pub(crate) async fn tenant(&self, name: &str) -> String {
         let wanted = json!({"id": name, "adminName": "keeper", "adminPassword": PASSWORD});
         let status = self.post("/tidegate/v1/tenants", &wanted).await.status;
@@ -302,7 +302,7 @@ impl Gateway {
         self.call("DELETE", path)
     }
 
-    /// Posts JSON and asks for the object that comes of it.
+    /// Posts JSON and asks for the created object in the response.
     pub(crate) fn post(&self, path: &str, body: &Value) -> Call {
         self.call("POST", path).header(ACCEPT.as_str(), "application/json").json(body)
     }
@@ -331,7 +331,7 @@ impl Gateway {
         self.post("/measurement/measurements", measurement)
     }
 
-    /// A client of its own for one round of load.
+    /// Creates a client with its own connection pool, for generating load.
     pub(crate) fn producer(&self) -> Producer {
         Producer { http: Http::pooled(), url: format!("http://{}/measurement/measurements", self.addr) }
     }
@@ -340,7 +340,7 @@ impl Gateway {
         self.token_of(&json!({"subscription": topic, "subscriber": subscriber})).await
     }
 
-    /// A token of a shared consumer.
+    /// Requests a token for a shared consumer.
     pub(crate) async fn shared_token(&self, topic: &str, subscriber: &str) -> String {
         self.token_of(&json!({"subscription": topic, "subscriber": subscriber, "shared": true})).await
     }
@@ -362,10 +362,11 @@ impl Gateway {
         self.consumer_with(&token).await.unwrap_or_else(|status| panic!("the upgrade was refused with {status}"))
     }
 
-    /// Waits until a topic owes its consumer only so many messages: that the others are acknowledged is on disk by then.
+    /// Waits until the consumer's backlog has exactly this many messages. The acknowledgements of all other messages
+    /// are then on disk.
     pub(crate) async fn owes(&self, topic: &str, subscriber: &str, messages: u64) {
         let path = format!("/tidegate/v1/topics/persistent/{topic}");
-        eventually(&format!("{messages} messages are owed to {topic}/{subscriber}"), async || {
+        eventually(&format!("{topic}/{subscriber} has a backlog of {messages} messages"), async || {
             let topic = self.get(&path).await.expect(200).json();
             let consumer = topic["consumers"].as_array()?.iter().find(|consumer| consumer["name"] == subscriber)?;
             (consumer["messages"] == messages).then_some(())
@@ -373,10 +374,10 @@ impl Gateway {
         .await;
     }
 
-    /// Connects as soon as the place of the consumer's previous connection is free.
+    /// Connects as soon as the gateway has released the consumer's previous connection.
     pub(crate) async fn reconnect(&self, topic: &str, subscriber: &str) -> Consumer {
         let token = self.token(topic, subscriber).await;
-        eventually("the consumer's place is free", async || match self.consumer_with(&token).await {
+        eventually("the previous connection is released", async || match self.consumer_with(&token).await {
             Ok(consumer) => Some(consumer),
             Err(409) => None,
             Err(status) => panic!("the upgrade was refused with {status}"),
@@ -384,12 +385,12 @@ impl Gateway {
         .await
     }
 
-    /// Connects with this token, or returns the status of the refusal.
+    /// Connects with this token, or returns the HTTP status if the upgrade is refused.
     pub(crate) async fn consumer_with(&self, token: &str) -> Result<Consumer, u16> {
         Consumer::connect(&self.consumer_url(token)).await
     }
 
-    /// Connects with this token; `None` when the gateway is gone, or refuses.
+    /// Connects with this token. Returns `None` if the gateway is down or refuses.
     pub(crate) async fn try_consumer(&self, token: &str) -> Option<Consumer> {
         Consumer::try_connect(&self.consumer_url(token)).await
     }
@@ -398,14 +399,14 @@ impl Gateway {
         format!("ws://{}/notification2/consumer/?token={token}", self.addr)
     }
 
-    /// Connects under a name, as one of those who share the token's consumer; or returns the status of the refusal.
+    /// Connects as a named member of a shared consumer, or returns the HTTP status if the upgrade is refused.
     pub(crate) async fn member(&self, token: &str, name: &str) -> Result<Consumer, u16> {
         self.consumer_with(&format!("{token}&consumer={name}")).await
     }
 
     // --- metrics ---
 
-    /// The sum of a metric over its labels; 0 when it was never counted.
+    /// The sum of a metric over all its labels, or 0 if it has no samples.
     pub(crate) async fn metric(&self, name: &str) -> f64 {
         let text = self.get("/metrics").await.expect(200).text();
         let samples = text.lines().filter(|line| !line.starts_with('#')).filter_map(|line| {
@@ -422,7 +423,7 @@ impl Drop for Gateway {
     }
 }
 
-/// Posts measurements over connections that stay open.
+/// Posts measurements over persistent connections.
 #[derive(Clone)]
 pub(crate) struct Producer {
     http: Http,
@@ -430,7 +431,7 @@ pub(crate) struct Producer {
 }
 
 impl Producer {
-    /// The status of the answer; an error when the gateway is gone.
+    /// Returns the response status, or an error if the gateway is down.
     pub(crate) async fn post(&self, measurement: &Value, mode: &str) -> Result<u16, Failure> {
         let (name, credentials) = basic(USER, PASSWORD);
         let json = ("Content-Type", "application/json");
@@ -440,7 +441,7 @@ impl Producer {
     }
 }
 
-/// A run of the `tidegate` binary, with what it prints in files. Dropping it kills the process.
+/// A child process whose output goes to files. Dropping it kills the process.
 pub(crate) struct Program {
     child: Child,
     stdout: PathBuf,
@@ -448,7 +449,7 @@ pub(crate) struct Program {
 }
 
 impl Program {
-    /// Starts `tidegate` with nothing of the developer's own `TIDEGATE_*` in its environment.
+    /// Starts `tidegate` without inheriting any `TIDEGATE_*` variables.
     pub(crate) fn spawn(
         arguments: &[impl AsRef<OsStr>],
         env: &[(String, String)],
@@ -460,7 +461,7 @@ impl Program {
         Self::spawn_command(command, env, directory, name)
     }
 
-    /// Starts any command in `directory`, where the files `<name>.out` and `<name>.err` take what it prints.
+    /// Starts any command in `directory`, and redirects its output to `<name>.out` and `<name>.err` there.
     pub(crate) fn spawn_command(mut command: Command, env: &[(String, String)], directory: &Path, name: &str) -> Self {
         let (stdout, stderr) = (directory.join(format!("{name}.out")), directory.join(format!("{name}.err")));
         for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("TIDEGATE_")) {
@@ -485,13 +486,13 @@ impl Program {
         read(&self.stdout)
     }
 
-    /// What all runs under this name have said.
+    /// The standard error of all runs with this name.
     pub(crate) fn stderr(&self) -> String {
         read(&self.stderr)
     }
 
     pub(crate) fn signal(&self, signal: &str) {
-        // The shell's own: not every machine has a program of that name.
+        // Use the shell builtin, because not every machine has a `kill` binary.
         let kill = Command::new("sh").args(["-c", &format!("kill -{signal} {}", self.id())]).status().unwrap();
         assert!(kill.success());
     }
@@ -501,7 +502,7 @@ impl Program {
     }
 
     pub(crate) async fn wait(&mut self) -> ExitStatus {
-        eventually("the process ends", async || self.exited()).await
+        eventually("the process exits", async || self.exited()).await
     }
 }
 
@@ -514,7 +515,7 @@ impl Drop for Program {
             let said = self.stderr();
             let lines: Vec<_> = said.lines().rev().take(SHOWN_LINES).collect();
             let mut out = std::io::stderr().lock();
-            let _ = writeln!(out, "--- the end of {}:", self.stderr.display());
+            let _ = writeln!(out, "--- last lines of {}:", self.stderr.display());
             for line in lines.into_iter().rev() {
                 let _ = writeln!(out, "{line}");
             }
@@ -526,7 +527,7 @@ fn read(file: &Path) -> String {
     String::from_utf8_lossy(&fs::read(file).unwrap_or_default()).into_owned()
 }
 
-/// Port 0 on a loopback address of its own: a restarted gateway finds its port free, since nothing else binds there.
+/// Port 0 on a random loopback address. Nothing else binds to that address, so the port is still free after a restart.
 fn loopback() -> SocketAddr {
     if !cfg!(target_os = "linux") {
         return ([127, 0, 0, 1], 0).into();

@@ -1,4 +1,4 @@
-//! A small HTTP client: one request, one whole answer.
+//! A small HTTP client that buffers whole responses.
 
 use std::error::Error;
 use std::fmt::Write as _;
@@ -16,14 +16,14 @@ use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
 
-/// Why there was no answer.
+/// An error that prevented a response.
 pub(crate) type Failure = Box<dyn Error + Send + Sync>;
 
-/// What a request carries.
+/// A request body.
 pub(crate) struct Body(UnsyncBoxBody<Bytes, Failure>);
 
 impl Body {
-    /// Sent piece by piece, without a length.
+    /// A chunked body without a `Content-Length`.
     pub(crate) fn chunked(pieces: Vec<Vec<u8>>) -> Self {
         let frames = pieces.into_iter().map(|piece| Ok(Frame::data(Bytes::from(piece))));
         Self(StreamBody::new(stream::iter(frames)).boxed_unsync())
@@ -36,11 +36,11 @@ impl<T: Into<Bytes>> From<T> for Body {
     }
 }
 
-/// Keeps connections open, or none: then a gateway that was killed leaves nothing behind that the next request could fail on.
+/// Connection pooling is optional. Without it, a killed gateway leaves no stale connection that would fail the next
+/// request.
 #[derive(Clone)]
 pub(crate) struct Http(Client<HttpConnector, UnsyncBoxBody<Bytes, Failure>>);
 
-/// An answer with its body read.
 pub(crate) struct Received {
     pub(crate) status: StatusCode,
     pub(crate) headers: HeaderMap,
@@ -74,12 +74,12 @@ impl Http {
     }
 }
 
-/// The header for Basic credentials.
+/// Builds the `Authorization` header for Basic credentials.
 pub(crate) fn basic(user: &str, password: &str) -> (&'static str, String) {
     (AUTHORIZATION.as_str(), format!("Basic {}", STANDARD.encode(format!("{user}:{password}"))))
 }
 
-/// Scenes write URLs as people type them; what cannot stand in a request line is encoded.
+/// Percent-encodes the characters that a request line cannot contain, so that tests can use readable URLs.
 fn encoded(url: &str) -> String {
     let mut encoded = String::with_capacity(url.len());
     for byte in url.bytes() {

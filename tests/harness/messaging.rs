@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::{Call, Gateway};
 
 impl Gateway {
-    /// Makes an API client that may use topics such as `weather/a/#`, and returns its API key.
+    /// Creates an API client with access to topics such as `weather/a/#`, and returns its API key.
     pub(crate) async fn api_client(&self, id: &str, publish: &[&str], subscribe: &[&str]) -> String {
         let entry = |action: &str, topic: &str| {
             let (stream, topic) = topic.split_once('/').unwrap();
@@ -22,26 +22,26 @@ impl Gateway {
         answer["apikey"].as_str().unwrap().to_owned()
     }
 
-    /// Asks for a REST token as clients do: with curl's media type.
+    /// Requests a REST token with curl's default media type, as real clients do.
     pub(crate) fn ask_rest_token(&self, key: &str, request: &Value) -> Call {
         let call = self.call("POST", "/auth/v0/token").anonymous().header("apikey", key);
         call.body("application/x-www-form-urlencoded", request.to_string())
     }
 
-    /// Asks for an MQTT token in the same way.
+    /// Requests an MQTT token, also with curl's default media type.
     pub(crate) fn ask_mqtt_token(&self, rest_token: &str, request: &Value) -> Call {
         let call = self.call("POST", "/datastreams/v0/mqtt/token").bearer(rest_token);
         call.body("application/x-www-form-urlencoded", request.to_string())
     }
 
-    /// An MQTT token for `client_id`, with all that the API client `tenant` may do.
+    /// Returns an MQTT token for `client_id` with all permissions of the API client `tenant`.
     pub(crate) async fn mqtt_token(&self, tenant: &str, key: &str, client_id: &str) -> String {
         let rest_token = self.ask_rest_token(key, &json!({"tenant": tenant})).await.expect(200).text();
         self.ask_mqtt_token(&rest_token, &json!({"tenant": tenant, "id": client_id})).await.expect(200).text()
     }
 }
 
-/// The claims of a token, decoded as clients do it: with the common alphabet of base64.
+/// Decodes a token's claims with the standard base64 alphabet, as real clients do.
 pub(crate) fn claims(token: &str) -> Value {
     serde_json::from_slice(&STANDARD_NO_PAD.decode(token.split('.').nth(1).unwrap()).unwrap()).unwrap()
 }

@@ -1,4 +1,4 @@
-//! Starts gateways and speaks to them, so that a test reads as a scene.
+//! Test support: starts gateways, and provides clients and mock servers.
 
 mod broker;
 mod call;
@@ -39,7 +39,7 @@ pub(crate) use tls::{Authority, Identity};
 pub(crate) use witness::Witness;
 pub(crate) use words::{TIME, alarm, event, forwarded, measurement, of_object, of_tenant, operation, typed, value_of};
 
-/// How long anything may take before a test fails: long, since many gateways share the machine.
+/// How long any step may take before the test fails. It is generous because many gateways share the machine.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The binary under test. `TEST_BINARY` selects another one, such as a release build, or an older version on which a
@@ -50,19 +50,19 @@ pub(crate) fn binary() -> &'static str {
     &PATH
 }
 
-/// Waits until `look` finds something.
+/// Polls `probe` until it returns a value. Panics after [`TEST_TIMEOUT`].
 pub(crate) async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + PATIENCE;
     loop {
         if let Some(found) = look().await {
             return found;
         }
-        assert!(Instant::now() < deadline, "it never came to this: {what}");
+        assert!(Instant::now() < deadline, "timed out waiting for: {what}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
-/// The result of `work`, which must not take longer than [`PATIENCE`].
+/// Awaits `future`. Panics after [`TEST_TIMEOUT`].
 pub(crate) async fn in_time<T>(what: &str, work: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, work).await.unwrap_or_else(|_| panic!("it took too long: {what}"))
+    tokio::time::timeout(PATIENCE, work).await.unwrap_or_else(|_| panic!("timed out: {what}"))
 }

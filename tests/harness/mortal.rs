@@ -1,18 +1,18 @@
-//! A consumer on a machine that may lose its power.
+//! Simulates a consumer whose machine loses power.
 
 use socket2::{SockFilter, SockRef};
 use tokio::net::TcpStream;
 
 use super::{Consumer, Gateway};
 
-/// A consumer whose client's kernel answers nothing any more once it is told to.
+/// A consumer that can stop responding at the TCP level, without closing its connection.
 pub(crate) struct Mortal {
     pub(crate) consumer: Consumer,
     socket: std::net::TcpStream,
 }
 
 impl Mortal {
-    /// Connects with this token, and what else is in the query after it.
+    /// Connects with this token. Further query parameters may be appended to the token.
     pub(crate) async fn connect(gateway: &Gateway, token: &str) -> Self {
         let socket = TcpStream::connect(gateway.addr).await.unwrap().into_std().unwrap();
         let stream = TcpStream::from_std(socket.try_clone().unwrap()).unwrap();
@@ -20,7 +20,7 @@ impl Mortal {
         Self { consumer: Consumer::over(Box::new(stream), &url).await.unwrap(), socket }
     }
 
-    /// A filter that takes nothing: to the gateway, the machine is gone.
+    /// Attaches a socket filter that drops every packet, so the gateway sees a dead peer.
     pub(crate) fn vanish(&self) {
         const RETURN: u16 = 6;
         SockRef::from(&self.socket).attach_filter(&[SockFilter::new(RETURN, 0, 0, 0)]).unwrap();

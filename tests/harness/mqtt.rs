@@ -1,4 +1,4 @@
-//! An MQTT client that does no more than it is told.
+//! A minimal MQTT client that sends packets only when the test asks it to.
 
 use std::net::SocketAddr;
 
@@ -24,7 +24,7 @@ pub(crate) struct Mqtt {
 }
 
 impl Mqtt {
-    /// Connects, or returns the code of the refusal.
+    /// Connects, or returns the CONNACK return code if the login is refused.
     pub(crate) async fn connect(addr: SocketAddr, id: &str, user: &str, password: &str) -> Result<Self, u8> {
         let mut connect = MqttConnect::new(id.to_owned(), 0, true);
         (connect.username, connect.password) = (Some(user.to_owned()), Some(password.as_bytes().to_vec()));
@@ -35,22 +35,23 @@ impl Mqtt {
         Self::over(Box::new(TcpStream::connect(addr).await.unwrap()), connect).await
     }
 
-    /// A connection without a CONNECT.
+    /// Opens a connection without sending CONNECT.
     pub(crate) async fn begin(addr: SocketAddr) -> Self {
         Self { stream: Box::new(TcpStream::connect(addr).await.unwrap()), read: BytesMut::new(), last_id: 0 }
     }
 
-    /// Connects over a stream that is there.
+    /// Connects over an existing stream.
     pub(crate) async fn over(stream: Box<dyn Stream>, connect: &MqttConnect) -> Result<Self, u8> {
         Self::over_with_bytes(stream, &connect.to_bytes().unwrap()).await
     }
 
-    /// Connects with a CONNECT that the codec would not write.
+    /// Connects with a raw CONNECT packet, such as one that the codec refuses to encode.
     pub(crate) async fn connect_with_bytes(addr: SocketAddr, connect: &[u8]) -> Result<Self, u8> {
         Self::over_with_bytes(Box::new(TcpStream::connect(addr).await.unwrap()), connect).await
     }
 
-    /// A CONNECT with a keep-alive time of 60 s. `protocol` is the name and the level; `fields` begin with the client id.
+    /// Encodes a CONNECT with a keep-alive of 60 s, for a protocol name and level. The first of `fields` is the client
+    /// id.
     pub(crate) fn connect_packet((name, level): (&str, u8), flags: u8, fields: &[&str]) -> Vec<u8> {
         let string = |text: &str| [&u16::try_from(text.len()).unwrap().to_be_bytes(), text.as_bytes()].concat();
         let mut body = [string(name), vec![level, flags, 0, 60]].concat();
@@ -71,7 +72,7 @@ impl Mqtt {
                 assert_eq!(client.next().await, None, "a refused client is disconnected");
                 Err(answer.return_code)
             }
-            other => panic!("no CONNACK but {other:?}"),
+            other => panic!("expected CONNACK, got {other:?}"),
         }
     }
 
@@ -83,7 +84,7 @@ impl Mqtt {
         self.stream.write_all(bytes).await.unwrap();
     }
 
-    /// The next packet; `None` when the connection has ended.
+    /// Waits for the next packet. Returns `None` if the connection has ended.
     pub(crate) async fn next(&mut self) -> Option<MqttPacket> {
         in_time("the next packet", async {
             loop {
@@ -106,14 +107,14 @@ impl Mqtt {
         self.last_id
     }
 
-    /// Subscribes; the quality of service that is granted, or 0x80.
+    /// Subscribes. Returns the granted QoS, or 0x80 on failure.
     pub(crate) async fn subscribe(&mut self, filter: &str, qos: u8) -> u8 {
         let topics = vec![SubscriptionTopic { topic_filter: filter.to_owned(), qos }];
         let id = self.next_id();
         self.send(&MqttSubscribe::new(id, topics)).await;
         match self.next().await {
             Some(MqttPacket::SubAck3(answer)) if answer.message_id == id => answer.return_codes[0],
-            other => panic!("no SUBACK but {other:?}"),
+            other => panic!("expected SUBACK, got {other:?}"),
         }
     }
 
@@ -123,30 +124,30 @@ impl Mqtt {
         assert!(matches!(self.next().await, Some(MqttPacket::UnsubAck3(answer)) if answer.message_id == id));
     }
 
-    /// Publishes without waiting for an answer; the packet id, unless the quality of service is 0.
+    /// Publishes without waiting for an acknowledgement. Returns the packet id, or `None` for QoS 0.
     pub(crate) async fn publish(&mut self, topic: &str, qos: u8, payload: impl Into<Vec<u8>>) -> Option<u16> {
         let id = (qos > 0).then(|| self.next_id());
         self.send(&MqttPublish::new(topic.to_owned(), qos, payload.into(), id, false, false)).await;
         id
     }
 
-    /// Publishes with quality of service 1 on a connection that may end before all of it is sent.
+    /// Publishes with QoS 1, ignoring write errors.
     pub(crate) async fn try_publish(&mut self, topic: &str, payload: impl Into<Vec<u8>>) {
         let packet = MqttPublish::new(topic.to_owned(), 1, payload.into(), Some(self.next_id()), false, false);
         let _ = self.stream.write_all(&packet.to_bytes().unwrap()).await;
     }
 
-    /// Publishes what ends the connection.
+    /// Publishes an oversized message, and asserts that the gateway closes the connection.
     pub(crate) async fn publish_too_much(&mut self, topic: &str, bytes: usize) {
         self.try_publish(topic, vec![b'x'; bytes]).await;
-        assert_eq!(self.next().await, None, "it cannot be acknowledged");
+        assert_eq!(self.next().await, None, "an oversized message must not be acknowledged");
     }
 
-    /// The next message.
+    /// Waits for the next PUBLISH.
     pub(crate) async fn message(&mut self) -> MqttPublish {
         match self.next().await {
             Some(MqttPacket::Publish3(message)) => message,
-            other => panic!("no message but {other:?}"),
+            other => panic!("expected PUBLISH, got {other:?}"),
         }
     }
 
@@ -154,7 +155,7 @@ impl Mqtt {
         self.send(&MqttPubAck::new(message.message_id.unwrap())).await;
     }
 
-    /// The next notification, acknowledged.
+    /// Waits for the next notification and acknowledges it.
     pub(crate) async fn receive(&mut self) -> Frame {
         let message = self.message().await;
         self.acknowledge(&message).await;

@@ -1,4 +1,4 @@
-//! Bytes on a socket, for what HTTP clients do not let through.
+//! Raw HTTP over a socket, for requests that HTTP clients refuse to send.
 
 use std::net::SocketAddr;
 
@@ -7,19 +7,19 @@ use tokio::net::TcpStream;
 
 use super::{Stream, in_time};
 
-/// Credentials of the administrator, as a header line.
+/// The administrator's credentials, as a header line.
 pub(crate) const BASIC: &str = "Authorization: Basic ZWRnZS9hZG1pbjpjb3JyZWN0IGhvcnNlIGJhdHRlcnkgc3RhcGxl\r\n";
 
-/// Sends `request` and returns all that comes back until the gateway closes.
+/// Sends `request` and returns everything received until the gateway closes the connection.
 pub(crate) async fn raw(addr: SocketAddr, request: &[u8]) -> String {
     let socket = in_time("connecting to the gateway", TcpStream::connect(addr)).await.unwrap();
     exchange(socket, request).await
 }
 
-/// [`raw`] over a connection that is there.
+/// Like [`raw_request`], over an existing connection.
 pub(crate) async fn exchange(mut socket: impl Stream, request: &[u8]) -> String {
     in_time("a raw request", async {
-        // A gateway that has refused a request reads on only for a while.
+        // The write may fail: after refusing a request, the gateway only keeps reading for a short time.
         let _ = socket.write_all(request).await;
         let mut answer = Vec::new();
         let _ = socket.read_to_end(&mut answer).await;
@@ -28,12 +28,12 @@ pub(crate) async fn exchange(mut socket: impl Stream, request: &[u8]) -> String 
     .await
 }
 
-/// The first line of the answer to a WebSocket handshake on `path`.
+/// Sends a WebSocket handshake to `path` and returns the status line of the response.
 pub(crate) async fn upgrade(addr: SocketAddr, path: &str) -> String {
     upgraded(addr, path).await.0
 }
 
-/// [`upgrade`], and the connection, of which that line was read.
+/// Like [`upgrade_status`], but also returns the connection, positioned after the status line.
 pub(crate) async fn upgraded(addr: SocketAddr, path: &str) -> (String, TcpStream) {
     let request = format!(
         "GET {path} HTTP/1.1\r\nHost: {addr}\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\

@@ -1,4 +1,4 @@
-//! A listener, plain or over TLS, for what answers pushes.
+//! The plain or TLS listener behind the mock broker and the mock endpoint.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ pub(super) struct Server {
 }
 
 impl Server {
-    /// Serves each connection in a task of its own.
+    /// Serves each connection in its own task.
     pub(super) async fn bind<F>(
         addr: SocketAddr,
         tls: Option<TlsAcceptor>,
@@ -27,7 +27,7 @@ impl Server {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        // Who was there before may need a moment to let go of the address.
+        // The previous listener may need a moment to release the address.
         let listener = eventually("the address is free", async || TcpListener::bind(addr).await.ok()).await;
         let server =
             Self { addr: listener.local_addr().unwrap(), connections: Arc::default(), stop: CancellationToken::new() };
@@ -40,7 +40,7 @@ impl Server {
                 tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
                     let stream: Box<dyn Stream> = match tls {
                         None => Box::new(socket),
-                        // Who does not trust the certificate leaves.
+                        // A client that does not trust the certificate aborts the handshake.
                         Some(tls) => match tls.accept(socket).await {
                             Ok(stream) => Box::new(stream),
                             Err(_) => return,
@@ -54,7 +54,7 @@ impl Server {
         server
     }
 
-    /// Connections that were ever opened.
+    /// The total number of connections accepted.
     pub(super) fn connections(&self) -> usize {
         self.connections.load(Ordering::SeqCst)
     }

@@ -1,4 +1,4 @@
-//! A private certificate authority, and connections that trust nobody else.
+//! A private certificate authority (CA), and TLS connections that trust only that CA.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -23,7 +23,7 @@ use super::in_time;
 /// A certificate and its key.
 pub(crate) type Identity = (CertificateDer<'static>, PrivateKeyDer<'static>);
 
-/// The authority, with the files of a gateway on 127.0.0.1.
+/// A CA, with certificate and key files for a gateway on 127.0.0.1.
 pub(crate) struct Authority {
     place: TempDir,
     issuer: Issuer<'static, KeyPair>,
@@ -34,7 +34,8 @@ impl Authority {
     pub(crate) fn new() -> Self {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        // OpenSSL takes a certificate for self-signed whose subject is that of its issuer, and rcgen calls all by one name.
+        // rcgen gives all certificates the same default name, and OpenSSL treats a certificate as self-signed if its
+        // subject equals its issuer.
         params.distinguished_name.push(DnType::CommonName, "A private authority");
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         let key = KeyPair::generate().unwrap();
@@ -48,27 +49,27 @@ impl Authority {
         authority
     }
 
-    /// Writes a new certificate and its key into the gateway's files.
+    /// Writes a new certificate and key for 127.0.0.1 to the gateway's files.
     pub(crate) fn issue(&self) {
         self.issue_for("127.0.0.1");
     }
 
-    /// The same for another host.
+    /// Writes a new certificate and key for `host` to the gateway's files.
     pub(crate) fn issue_for(&self, host: &str) {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new([host.to_owned()]).unwrap();
-        // Python from 3.13 on demands it.
+        // Python 3.13 and later require this extension.
         params.use_authority_key_identifier_extension = true;
         fs::write(self.file("cert.pem"), params.signed_by(&key, &self.issuer).unwrap().pem()).unwrap();
         fs::write(self.file("key.pem"), key.serialize_pem()).unwrap();
     }
 
-    /// `ca.pem`, `cert.pem` or `key.pem`.
+    /// The path of `ca.pem`, `cert.pem` or `key.pem`.
     pub(crate) fn file(&self, name: &str) -> PathBuf {
         self.place.path().join(name)
     }
 
-    /// The part `http` of a configuration that serves HTTPS with the files.
+    /// An `[http]` configuration section that serves HTTPS with these files.
     pub(crate) fn config(&self) -> String {
         format!(
             "[http]\nhttps_addr = '127.0.0.1:0'\ntls_cert = '{}'\ntls_key = '{}'\n",
@@ -77,7 +78,7 @@ impl Authority {
         )
     }
 
-    /// What an endpoint of its own shows the certificate with.
+    /// A TLS acceptor that presents the certificate, for mock servers.
     pub(crate) fn acceptor(&self) -> TlsAcceptor {
         let chain = vec![CertificateDer::from_pem_file(self.file("cert.pem")).unwrap()];
         let key = PrivateKeyDer::from_pem_file(self.file("key.pem")).unwrap();
@@ -90,7 +91,7 @@ impl Authority {
         TlsAcceptor::from(Arc::new(config))
     }
 
-    /// The certificate of a client, whose last year is `until`, and its key.
+    /// Issues a client certificate that is valid until the end of `expiry_year`.
     pub(crate) fn client(&self, name: &str, until: i32) -> Identity {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::default();
@@ -101,7 +102,7 @@ impl Authority {
         (certificate.der().clone(), PrivateKeyDer::Pkcs8(key.serialize_der().into()))
     }
 
-    /// A self-signed certificate that is marked as a CA, as `tedge cert create` makes it, and the same in PEM form.
+    /// Creates a self-signed certificate that is marked as a CA, like `tedge cert create` does. Also returns it as PEM.
     pub(crate) fn self_signed(name: &str, until: i32) -> (Identity, String) {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::default();
@@ -114,12 +115,12 @@ impl Authority {
         ((certificate.der().clone(), PrivateKeyDer::Pkcs8(key.serialize_der().into())), certificate.pem())
     }
 
-    /// A TLS connection to the gateway that offers `protocols`, or why there is none.
+    /// Opens a TLS connection to the gateway, offering `protocols` through ALPN.
     pub(crate) async fn connect(&self, addr: SocketAddr, protocols: &[&[u8]]) -> std::io::Result<TlsStream<TcpStream>> {
         self.connect_as(addr, protocols, None).await
     }
 
-    /// The same with the certificate of a client.
+    /// Like [`Self::connect`], with an optional client certificate.
     pub(crate) async fn connect_as(
         &self,
         addr: SocketAddr,

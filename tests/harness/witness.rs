@@ -1,4 +1,4 @@
-//! A consumer of all messages of a device, which tells what it has heard since it was last asked.
+//! A consumer that collects all notifications about one device.
 
 use super::{Consumer, Frame, Gateway, event, of_object};
 
@@ -15,7 +15,8 @@ impl Witness {
         Self { device: device.to_owned(), consumer: gateway.consumer(&topic, "witness").await }
     }
 
-    /// The messages of all requests that were answered until now: those before an event that marks the end.
+    /// Returns the notifications caused by all requests completed since the last call. Posts a marker event to find the
+    /// end.
     pub(crate) async fn heard(&mut self, gateway: &Gateway) -> Vec<Frame> {
         let mark = gateway.post("/event/events", &event(&self.device, "end of hearing", "x"));
         mark.header("X-Cumulocity-Processing-Mode", "TRANSIENT").await.expect(201);
@@ -36,7 +37,7 @@ impl Frame {
         format!("{} {}", self.description.split('/').nth(2).unwrap(), self.action)
     }
 
-    /// Where the REST API has the object.
+    /// The object's path in the REST API.
     pub(crate) fn path(&self) -> String {
         let link = self.json()["self"].as_str().unwrap().to_owned();
         format!("/{}", link.splitn(4, '/').nth(3).unwrap())

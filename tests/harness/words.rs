@@ -1,11 +1,11 @@
-//! The JSON that the scenes are made of.
+//! JSON fixtures.
 
 use serde_json::{Value, json};
 
-/// `time` of events and alarms.
+/// The `time` of events and alarms.
 pub(crate) const TIME: &str = "2026-11-01T12:00:00.000Z";
 
-/// A measurement of `kind` whose one series holds `value`.
+/// A measurement of type `kind`, with a single series that holds `value`.
 pub(crate) fn measurement(device: &str, kind: &str, value: u64) -> Value {
     json!({
         "source": {"id": device},
@@ -15,7 +15,7 @@ pub(crate) fn measurement(device: &str, kind: &str, value: u64) -> Value {
     })
 }
 
-/// The value that [`measurement`] put in.
+/// Extracts the value from a [`measurement`].
 pub(crate) fn value_of(measurement: &Value) -> u64 {
     measurement["c8y_Reading"]["R"]["value"].as_u64().unwrap_or_else(|| panic!("no reading in {measurement}"))
 }
@@ -25,19 +25,19 @@ pub(crate) fn forwarded(topic: &str, device: &str) -> Value {
     of_object(topic, device, &["measurements"])
 }
 
-/// [`forwarded`] with a filter on the type.
+/// A [`measurement_subscription`] with a type filter.
 pub(crate) fn typed(topic: &str, device: &str, type_filter: &str) -> Value {
     let mut subscription = forwarded(topic, device);
     subscription["subscriptionFilter"]["typeFilter"] = json!(type_filter);
     subscription
 }
 
-/// An event of `kind`.
+/// An event of type `kind`.
 pub(crate) fn event(device: &str, kind: &str, text: &str) -> Value {
     json!({"source": {"id": device}, "type": kind, "text": text, "time": TIME})
 }
 
-/// An alarm of `kind`, which is ACTIVE.
+/// An active alarm of type `kind`.
 pub(crate) fn alarm(device: &str, kind: &str, severity: &str) -> Value {
     json!({"source": {"id": device}, "type": kind, "text": "Too hot", "time": TIME, "severity": severity})
 }

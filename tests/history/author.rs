@@ -1,4 +1,4 @@
-//! A client that throws the dice for each of its requests.
+//! A client that sends random requests and updates its model.
 
 use std::net::SocketAddr;
 
@@ -12,11 +12,11 @@ use crate::harness::{Body, Dice, Http, PASSWORD, basic, in_time};
 /// What one client did to the common device.
 #[derive(Default)]
 pub(super) struct Crowd {
-    /// Its member there.
+    /// The name of this client's field in the common device.
     pub(super) name: String,
-    /// Of measurements, and of changes of its member: their numbers.
+    /// The sequence numbers of this client's measurements and field updates.
     pub(super) numbers: Vec<u64>,
-    /// The last number of its member.
+    /// The last value written to the field.
     pub(super) last: Option<u64>,
     pub(super) puts: usize,
     pub(super) alarms: usize,
@@ -32,10 +32,10 @@ pub(super) struct Author {
     pub(super) model: Model,
     /// A device of the other tenant.
     pub(super) alien: u64,
-    /// The device that all clients of the tenant share, and what this one did to it.
+    /// The device that all clients of the tenant share.
     pub(super) common: u64,
     pub(super) crowd: Crowd,
-    /// Makes each text another one.
+    /// Makes each text unique.
     pub(super) texts: u64,
 }
 
@@ -51,7 +51,7 @@ impl Author {
         (answer.status.as_u16(), serde_json::from_slice(&answer.body).unwrap_or_default())
     }
 
-    /// Sends what has to succeed; returns the answer's object.
+    /// Sends a request, asserts its status, and returns the response body.
     pub(super) async fn expect(
         &self,
         status: u16,
@@ -65,7 +65,7 @@ impl Author {
         answer
     }
 
-    /// Mostly the default, else any mode.
+    /// Picks a processing mode, usually the default.
     fn mode(&mut self) -> (&'static str, bool) {
         if self.dice.one_in(3) { *self.dice.one_of(&MODES) } else { MODES[0] }
     }
@@ -75,7 +75,7 @@ impl Author {
         *self.dice.one_of(&devices)
     }
 
-    /// Any stored object of one API.
+    /// Picks a stored object of one API.
     fn any(&mut self, api: Api) -> Option<(u64, Value)> {
         let ids: Vec<_> = self.model.stored.keys().filter(|(of, _)| *of == api).map(|(_, id)| *id).collect();
         let id = *ids.get(usize::try_from(self.dice.below(ids.len().max(1) as u64)).unwrap())?;
@@ -93,7 +93,7 @@ impl Author {
         format!("2026-03-{:02}T{:02}:{:02}:{:02}.{:03}Z", 1 + below(28), below(24), below(60), below(60), below(1000))
     }
 
-    /// What a client posts.
+    /// Builds a random object to post.
     fn new_object(&mut self, api: Api) -> Value {
         let mut object = json!({"source": {"id": self.device().to_string()}, "type": self.dice.one_of(&TYPES)});
         object["time"] = json!(self.time());
@@ -115,7 +115,7 @@ impl Author {
         object
     }
 
-    /// One request, or a few that belong together.
+    /// Sends one random request, or a few related ones.
     pub(super) async fn act(&mut self) {
         match self.dice.below(100) {
             0..22 => self.create(Api::Measurements).await,
@@ -139,7 +139,7 @@ impl Author {
         }
     }
 
-    /// Posts one object, or some at once; returns the objects that the client sent with those that the answer holds.
+    /// Posts one object or several in bulk. Returns pairs of the object sent and the object in the response.
     async fn post(&mut self, api: Api, mode: &str) -> Vec<(Value, Value)> {
         if !self.dice.one_in(6) {
             let new = self.new_object(api);
@@ -148,7 +148,7 @@ impl Author {
         }
         let new: Vec<_> = (0..2 + self.dice.below(4)).map(|_| self.new_object(api)).collect();
         let mut made = self.expect(201, Method::POST, api.path(), mode, Some(&json!({api.many(): new}))).await;
-        let Value::Array(made) = made[api.many()].take() else { panic!("no {} in the answer", api.many()) };
+        let Value::Array(made) = made[api.many()].take() else { panic!("no {} in the response", api.many()) };
         assert_eq!(made.len(), new.len());
         new.into_iter().zip(made).collect()
     }
@@ -165,7 +165,7 @@ impl Author {
         }
     }
 
-    /// Something that happens to the common device.
+    /// Posts a measurement, an alarm or an update to the common device.
     pub(super) async fn crowd(&mut self) {
         let (device, time) = (self.common, self.time());
         let number = (self.crowd.numbers.len() + self.crowd.alarms) as u64;
@@ -204,7 +204,7 @@ impl Author {
             let (action, alarm) = if let Some(id) = again {
                 let mut alarm = self.model.stored[&(Api::Alarms, id)].clone();
                 alarm["count"] = json!(alarm["count"].as_u64().unwrap() + 1);
-                // All times have one form, so they compare as texts.
+                // All timestamps have the same format, so they can be compared as strings.
                 let time = new["time"].as_str().unwrap();
                 if time > alarm["time"].as_str().unwrap() {
                     alarm["time"] = json!(time);
@@ -285,14 +285,15 @@ impl Author {
         }
     }
 
-    /// The status of all alarms of a device that have another one.
+    /// Updates the status of all of a device's alarms that have a given status.
     async fn clear_alarms(&mut self) {
         let device = self.device();
         let (from, to) = (*self.dice.one_of(&STATUSES), *self.dice.one_of(&STATUSES));
         let path = format!("{}?source={device}&status={from}", Api::Alarms.path());
         let mut alarms: Vec<_> = self.model.alarms(device).map(|(id, alarm)| (id, alarm.clone())).collect();
         alarms.retain(|(_, alarm)| alarm["status"] == from && from != to);
-        // More than fifty are changed in several commits, after each of which the device tells of its alarms.
+        // More than 50 alarms are updated in several commits, and the device's alarm counts are notified after each
+        // one.
         if alarms.len() > 50 {
             return;
         }
@@ -323,7 +324,7 @@ impl Author {
         let Some((id, mut operation)) = self.any(Api::Operations) else { return };
         let (mode, stores) = self.mode();
         let mut patch = json!({"status": self.dice.one_of(&["EXECUTING", "SUCCESSFUL", "FAILED"])});
-        // The reason of a failure goes with the next status.
+        // The next status update removes the failure reason.
         operation.as_object_mut().unwrap().remove("failureReason");
         if patch["status"] == "FAILED" {
             patch["failureReason"] = json!(self.text());
@@ -340,7 +341,7 @@ impl Author {
         }
     }
 
-    /// Makes a device, half of which are followed by a subscription of their own.
+    /// Creates a device. Half of the devices get their own subscription.
     pub(super) async fn create_device(&mut self, mode: Option<(&'static str, bool)>) {
         let (mode, stores) = mode.unwrap_or_else(|| *self.dice.one_of(&MODES));
         let mut object = json!({"name": self.text(), "type": self.dice.one_of(&TYPES), "c8y_IsDevice": {}});
@@ -384,7 +385,7 @@ impl Author {
         }
     }
 
-    /// What belongs to the device goes with it, and nothing is told of that.
+    /// Deleting a device also deletes its data, without notifications for that data.
     async fn delete_device(&mut self) {
         let id = self.device();
         if self.model.devices.len() <= DEVICES_EACH {
@@ -400,7 +401,7 @@ impl Author {
         }
     }
 
-    /// A collection goes without a word.
+    /// A bulk deletion causes no notifications.
     async fn delete_events(&mut self) {
         let (device, kind) = (self.device(), *self.dice.one_of(&TYPES));
         let path = format!("{}?source={device}&type={kind}", Api::Events.path());
@@ -410,7 +411,7 @@ impl Author {
         });
     }
 
-    /// What was answered can be read.
+    /// Checks that a stored object can be read back.
     async fn look(&mut self) {
         let api = *self.dice.one_of(&[Api::Measurements, Api::Events, Api::Alarms, Api::Operations]);
         let Some((id, object)) = self.any(api) else { return };
@@ -418,7 +419,7 @@ impl Author {
         assert_eq!(bare(found), self.model.shown(api, &object));
     }
 
-    /// A device of another tenant is not there.
+    /// Checks that another tenant's device is invisible.
     async fn trespass(&mut self) {
         let path = format!("{}/{}", Api::Objects.path(), self.alien);
         for method in [Method::GET, Method::PUT, Method::DELETE] {
@@ -435,7 +436,7 @@ impl Author {
         }
     }
 
-    /// What is refused leaves nothing behind.
+    /// Checks that a rejected request has no effect.
     async fn blunder(&mut self) {
         for api in [Api::Measurements, Api::Events, Api::Alarms] {
             let mut wrong = self.new_object(api);

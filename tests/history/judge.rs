@@ -1,4 +1,4 @@
-//! Holds what consumers received and what lists return against the model.
+//! Compares the received notifications and the lists with the model.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Arc, Mutex};
@@ -12,7 +12,7 @@ use super::author::{Author, Crowd};
 use super::model::{Api, Heard, bare, device_of, number};
 use crate::harness::{Consumer, Dice, Frame, in_time};
 
-/// What the clients of one consumer have received.
+/// The notifications that the clients of one consumer have received.
 #[derive(Default)]
 pub(super) struct Inbox {
     heard: HashMap<u64, Vec<Heard>>,
@@ -34,7 +34,7 @@ impl Inbox {
     }
 }
 
-/// Connects as soon as the place of the connection before is free.
+/// Connects as soon as the gateway has released the previous connection.
 async fn connect(url: &str) -> Consumer {
     loop {
         match Consumer::connect(url).await {
@@ -45,7 +45,7 @@ async fn connect(url: &str) -> Consumer {
     }
 }
 
-/// A client of a consumer: receives and acknowledges, and drops its connection now and then with something unacknowledged.
+/// Receives and acknowledges notifications. Now and then it drops the connection with some of them unacknowledged.
 pub(super) async fn receive(
     url: String,
     tenant: &'static str,
@@ -55,12 +55,12 @@ pub(super) async fn receive(
 ) {
     const UNACKNOWLEDGED: u64 = 20;
     loop {
-        let mut consumer = in_time("the consumer's place is free", connect(&url)).await;
+        let mut consumer = in_time("the previous connection is released", connect(&url)).await;
         let mut left = 100 + dice.below(400);
         while left > 0 {
             let next = tokio::select! {
                 next = over.run_until_cancelled(consumer.try_next()) => next,
-                // What it has not acknowledged holds up sources that have moved to another client, so nothing more may come.
+                // Unacknowledged messages block sources that have moved to another client, so nothing more may arrive.
                 () = tokio::time::sleep(Duration::from_secs(1)), if left < UNACKNOWLEDGED => break,
             };
             let Some(frame) = next else { return consumer.close().await };
@@ -74,7 +74,7 @@ pub(super) async fn receive(
     }
 }
 
-/// A topic of a tenant, and what its consumer has received.
+/// A tenant's topic, and the notifications that its consumer has received.
 pub(super) struct Topic {
     pub(super) tenant: &'static str,
     /// The tenant's common device.
@@ -84,7 +84,7 @@ pub(super) struct Topic {
 }
 
 impl Topic {
-    /// Holds what came against what was to come.
+    /// Compares the received notifications with the expected ones.
     pub(super) fn judge(&self, authors: &[Author], seed: u64) {
         let inbox = self.inbox.lock().unwrap();
         let mut expected: HashMap<u64, Vec<Heard>> = HashMap::new();
@@ -102,7 +102,7 @@ impl Topic {
             let at = at.unwrap_or(came.len().min(expected.len()));
             assert!(
                 came.len() == expected.len() && at == came.len(),
-                "seed {seed}: topic {}/{}, device {device}, message {at} of {} expected and {} that came:\n{:#?}\n{:#?}",
+                "seed {seed}: topic {}/{}, device {device}, message {at} of {} expected and {} received:\n{:#?}\n{:#?}",
                 self.tenant,
                 self.name,
                 expected.len(),
@@ -115,8 +115,8 @@ impl Topic {
         assert_eq!(devices, expected.len(), "seed {seed}: devices in {}/{}", self.tenant, self.name);
     }
 
-    /// Holds what came of the common device: no occurrence of the alarm is lost, no change of one client undoes that of another
-    /// one, and each client's requests are in order.
+    /// Checks the notifications of the common device: no alarm occurrence is lost, no client's update overwrites
+    /// another client's, and each client's requests are in order.
     pub(super) fn judge_crowd(&self, authors: &[Author], seed: u64) {
         let inbox = self.inbox.lock().unwrap();
         let (mut count, mut object) = (0, json!({}));
@@ -163,7 +163,7 @@ impl Topic {
         let measurements = self.crowd(authors, |crowd| crowd.numbers.len()) - puts;
         let crowd = match self.name {
             "all" => measurements + alarms,
-            // With the first alarm the device tells that it has one.
+            // The first alarm also updates the device's alarm counts.
             "own" => measurements + 2 * alarms + puts + alarms.min(1),
             _ => 0,
         };
@@ -171,7 +171,7 @@ impl Topic {
     }
 }
 
-/// All of a list, paged through.
+/// Reads all pages of a list.
 async fn listed(author: &Author, api: Api, filter: &str) -> BTreeMap<u64, Value> {
     let mut all = BTreeMap::new();
     for page in 1.. {
@@ -189,7 +189,7 @@ async fn listed(author: &Author, api: Api, filter: &str) -> BTreeMap<u64, Value>
     all
 }
 
-/// Holds the lists of a tenant against what its clients have made, as a whole and of some devices.
+/// Compares a tenant's lists with the models of its clients, both unfiltered and for some devices.
 pub(super) async fn judge_lists(authors: &[Author], tenant: &str, seed: u64) {
     let own: Vec<_> = authors.iter().filter(|author| author.tenant == tenant).collect();
     let expected = |api: Api, keep: &dyn Fn(&Value) -> bool| -> BTreeMap<u64, Value> {
@@ -208,7 +208,7 @@ pub(super) async fn judge_lists(authors: &[Author], tenant: &str, seed: u64) {
         came.retain(|_, object| device_of(api, object) != common);
         let both = came.len() == expected.len();
         came.retain(|id, object| expected.get(id) != Some(object) || expected.remove(id).is_none());
-        assert!(both && came.is_empty(), "seed {seed}: {tenant}, {what}: came {came:#?}\nexpected {expected:#?}");
+        assert!(both && came.is_empty(), "seed {seed}: {tenant}, {what}: got {came:#?}\nexpected {expected:#?}");
     };
     for api in [Api::Measurements, Api::Events, Api::Alarms, Api::Operations, Api::Objects] {
         differ(api, api.many(), listed(own[0], api, "").await, expected(api, &|_| true));
@@ -225,7 +225,7 @@ pub(super) async fn judge_lists(authors: &[Author], tenant: &str, seed: u64) {
     }
 }
 
-/// Holds the common device of a tenant against what its clients did to it.
+/// Checks that the common device reflects the requests of all clients.
 pub(super) async fn judge_common(authors: &[Author], tenant: &str, seed: u64) {
     let own: Vec<_> = authors.iter().filter(|author| author.tenant == tenant).collect();
     let object = format!("{}/{}", Api::Objects.path(), own[0].common);

@@ -1,4 +1,4 @@
-//! What clients have made of their devices, and what topics have to hear of it.
+//! A model of each client's devices, and of the notifications that the topics must receive.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,7 @@ impl Api {
         }
     }
 
-    /// The member of its lists.
+    /// The JSON field that holds the items of a list.
     pub(super) fn many(self) -> &'static str {
         match self {
             Self::Objects => "managedObjects",
@@ -35,22 +35,22 @@ impl Api {
     }
 }
 
-/// The processing modes, each with whether it stores.
+/// The processing modes, and whether each one stores the object.
 pub(super) const MODES: [(&str, bool); 4] =
     [("PERSISTENT", true), ("TRANSIENT", false), ("QUIESCENT", true), ("CEP", false)];
 
-/// A message that topics have to hear of, in the order of its device.
+/// A change that topics must be notified of, in order for each device.
 #[derive(Clone, Debug)]
 pub(super) struct Told {
     api: Api,
     action: &'static str,
     kind: Option<String>,
-    /// A subscription of the device itself was there.
+    /// The device had its own subscription at the time.
     followed: bool,
     body: Value,
 }
 
-/// A message as it has to come, or came: type, action, body.
+/// An expected or received notification: type, action and body.
 pub(super) type Heard = (String, String, Value);
 
 impl Told {
@@ -58,7 +58,7 @@ impl Told {
         (kind.to_owned(), self.action.to_owned(), self.body.clone())
     }
 
-    /// What becomes of it in a topic.
+    /// The notifications that this change causes in a topic.
     pub(super) fn in_topic(&self, topic: &str) -> Vec<Heard> {
         let name = self.api.many().to_lowercase();
         match topic {
@@ -83,7 +83,7 @@ pub(super) struct Device {
     pub(super) followed: bool,
 }
 
-/// What one client has made of its devices, which no other client touches.
+/// The state of one client's devices, which no other client modifies.
 #[derive(Default)]
 pub(super) struct Model {
     pub(super) devices: BTreeMap<u64, Device>,
@@ -98,7 +98,7 @@ impl Model {
         self.told.entry(device).or_default().push(Told { api, action, kind, followed, body });
     }
 
-    /// An object as clients see it, but for links and the times that the gateway sets.
+    /// An object as clients see it, without the links and timestamps that the gateway adds.
     pub(super) fn shown(&self, api: Api, object: &Value) -> Value {
         let mut shown = object.clone();
         let name = |device: u64| self.devices[&device].object["name"].clone();
@@ -130,18 +130,18 @@ impl Model {
         open
     }
 
-    /// The alarm that another one of its device and type is an occurrence of.
+    /// The open alarm that a new alarm with this device and type would be merged into.
     pub(super) fn again(&self, device: u64, kind: &Value) -> Option<u64> {
         let open = self.alarms(device).filter(|(_, alarm)| alarm["status"] != "CLEARED" && alarm["type"] == *kind);
         open.max_by_key(|(id, alarm)| (alarm["status"] == "ACTIVE", *id)).map(|(id, _)| id)
     }
 
-    /// The open alarms of all devices.
+    /// The open alarm counts of all devices.
     pub(super) fn all_open(&self) -> Vec<(u64, Value)> {
         self.devices.keys().map(|device| (*device, self.open(*device))).collect()
     }
 
-    /// Devices tell of their open alarms when there are others than `before`.
+    /// Records an update for each device whose open alarm counts differ from `before`.
     pub(super) fn tell_open(&mut self, before: Vec<(u64, Value)>) {
         for (device, before) in before {
             let open = self.open(device);
@@ -154,7 +154,7 @@ impl Model {
         }
     }
 
-    /// Tells of an object that a client sees.
+    /// Records a change of an object, as clients see it.
     pub(super) fn tell_object(&mut self, api: Api, action: &'static str, object: &Value) {
         let body = if action == "DELETE" { json!({"id": object["id"]}) } else { self.shown(api, object) };
         self.tell(device_of(api, object), api, action, &object["type"], body);
@@ -174,7 +174,7 @@ pub(super) fn number(id: &Value) -> u64 {
     id.as_str().and_then(|id| id.parse().ok()).unwrap_or_else(|| panic!("no id: {id}"))
 }
 
-/// What came, without the links and the times that the gateway sets.
+/// Removes the links and timestamps that the gateway adds.
 pub(super) fn bare(mut came: Value) -> Value {
     if let Some(members) = came.as_object_mut() {
         for name in ["self", "creationTime", "lastUpdated", "history"].iter().chain(&RELATIONS) {
@@ -187,7 +187,7 @@ pub(super) fn bare(mut came: Value) -> Value {
     came
 }
 
-/// PUT: members replace those of the same name, null removes.
+/// Applies a PUT: fields replace those with the same name, and null removes a field.
 pub(super) fn merge(object: &mut Value, patch: &Value) {
     let object = object.as_object_mut().unwrap();
     for (name, value) in patch.as_object().unwrap() {
