@@ -1,4 +1,5 @@
-//! Plugins that failed too often are asked no more, until somebody lets them out; what was held for them comes in order then.
+//! A plugin that fails too often is not called again until it is released. Its held messages are then delivered in
+//! order.
 
 use serde_json::{Value, json};
 
@@ -7,8 +8,8 @@ use crate::hold::{mend, quarantining};
 use crate::plugins::faulty;
 use crate::registry::{PATH, upload};
 
-/// A gateway whose quarantine begins at so many failed calls, with a device whose measurements pass version 1 of the uploaded plugin
-/// `mine` on their way to `Sub1`.
+/// Starts a gateway that quarantines a plugin after `quarantine_faults` failed calls. The returned device's
+/// measurements go to `Sub1` through version 1 of the uploaded plugin `mine`.
 async fn scene(guest: &str, quarantine_faults: u32) -> (Gateway, String) {
     let gateway = Gateway::with(&format!("[plugins]\nquarantine_faults = {quarantine_faults}\n")).await;
     upload(&gateway, "mine", &component(&format!("faulty/{guest}"))).await.expect(201);
@@ -27,7 +28,7 @@ async fn release(gateway: &Gateway, path: &str) -> Value {
     gateway.call("POST", &format!("{PATH}/{path}/release")).await.expect(200).json()
 }
 
-// "quarantine after repeated faults": not asked any more, also after a restart.
+// A quarantined plugin is not called, even after a restart.
 #[tokio::test]
 async fn a_plugin_in_quarantine_stays_there() {
     let (mut gateway, _components) = faulty("type-filter", "wrong-length", "quarantine_faults = 5").await;
@@ -56,11 +57,11 @@ async fn one_that_goes_on_to_fail_is_soon_back() {
     assert_eq!((&before["usage"]["calls"], &before["heldMessages"]), (&json!(0), &json!(0)), "{before}");
     assert_eq!((before.get("quarantine"), &before["usage"]["faults"]), (None, &json!({})), "{before}");
     for value in 0..5 {
-        // The first one is held, the others stand behind it and are judged by the attempts at it.
+        // The first message is held and the others queue behind it, so further faults come from its retries.
         gateway.measure(&device, "t", value).await;
     }
     let quarantined = async || Some(plugin(&gateway, path).await).filter(|plugin| plugin.get("quarantine").is_some());
-    // The fault that begins it is counted a moment later.
+    // The fault that triggers the quarantine is counted slightly later.
     let is_counted = |plugin: &Value| plugin["usage"]["faults"]["wrong_length"].as_u64() >= Some(3);
     let first = eventually("the quarantine, after three faults", async || quarantined().await.filter(is_counted)).await;
     assert!(first["quarantine"]["reason"].as_str().unwrap().contains("answers to"), "{first}");
@@ -75,18 +76,25 @@ async fn one_that_goes_on_to_fail_is_soon_back() {
     {
         assert_eq!(released[member], value, "{member} of {released}");
     }
-    assert!(released["quarantine"]["reason"].as_str().unwrap().contains("answers to"), "back already: {released}");
+    assert!(
+        released["quarantine"]["reason"].as_str().unwrap().contains("answers to"),
+        "the plugin is quarantined again: {released}"
+    );
     let fault = &released["lastFault"];
     assert_eq!(
         [&fault["plugin"], &fault["version"], &fault["kind"]],
         [&json!("mine"), &json!(1), &json!("wrong_length")]
     );
     let second = eventually("the quarantine again", quarantined).await;
-    assert!(second["usage"]["calls"].as_u64() > usage["calls"].as_u64(), "it was asked in between: {second}");
+    assert!(
+        second["usage"]["calls"].as_u64() > usage["calls"].as_u64(),
+        "the plugin was called after its release: {second}"
+    );
     assert_ne!(second["quarantine"]["since"], first["quarantine"]["since"], "{second}");
 }
 
-// A function that throws on everything is in quarantine; on the messages of one device, it is not, however many those are.
+// A script that throws on every message is quarantined. One that throws only on one device's messages is not, however
+// many there are.
 #[tokio::test]
 async fn one_that_refuses_everything_is_asked_no_more() {
     let gateway = Gateway::with("[plugins]\nquarantine_faults = 5\n").await;
@@ -121,7 +129,7 @@ async fn one_that_refuses_everything_is_asked_no_more() {
     assert_eq!(broken["usage"]["lastFault"]["reason"], broken["quarantine"]["reason"], "{broken}");
 }
 
-// A guest that fails on every third message of an instance, and so is well when it begins anew.
+// This plugin traps on every third message of an instance, so a new instance works at first.
 #[tokio::test]
 async fn what_was_held_comes_in_order_when_it_is_let_out() {
     const COUNT: u64 = 12;
@@ -131,7 +139,7 @@ async fn what_was_held_comes_in_order_when_it_is_let_out() {
         gateway.measure(&device, &format!("t{value}"), value).await;
     }
     let held = plugin(&gateway, "mine/versions/1").await["heldMessages"].as_u64().unwrap();
-    assert_eq!(held, COUNT - 4, "the second failure is that of the fifth message, and all behind it wait");
+    assert_eq!(held, COUNT - 4, "the fifth message causes the second fault, and all later ones queue behind it");
     let released = release(&gateway, "mine").await;
     let expected = json!({"lifted": true, "subscriptions": 1, "passed": held, "dropped": 0, "held": 0});
     assert_eq!(released, expected);
@@ -156,7 +164,7 @@ async fn a_built_in_plugin_that_is_mended_is_let_out_by_hand() {
     gateway.restart().await;
     let shown = plugin(&gateway, "type-filter").await;
     assert_eq!((&shown["heldMessages"], &shown["subscriptions"]), (&json!(4), &json!(1)), "{shown}");
-    assert_eq!(gateway.metric("tidegate_plugin_calls_total").await, 0.0, "the start lets nothing out");
+    assert_eq!(gateway.metric("tidegate_plugin_calls_total").await, 0.0, "a restart does not release the plugin");
 
     let url = format!("http://{}", gateway.addr);
     let env = [("TIDEGATE_URL", &*url), ("TIDEGATE_USER", USER), ("TIDEGATE_PASSWORD", PASSWORD)];
@@ -167,14 +175,14 @@ async fn a_built_in_plugin_that_is_mended_is_let_out_by_hand() {
     for value in [0, 1, 3] {
         assert_eq!(value_of(&consumer.receive().await.json()), value);
     }
-    // It stays out.
+    // The release is persistent.
     let out_of_it = async || (gateway.metric("tidegate_plugin_quarantined").await == 0.0).then_some(());
-    eventually("it is out", out_of_it).await;
+    eventually("the quarantine is lifted", out_of_it).await;
     gateway.restart().await;
     assert_eq!(plugin(&gateway, "type-filter").await.get("quarantine"), None);
 }
 
-// One subscription for each device is how most have it: a commit for each of them would hold up what comes in meanwhile.
+// Most installations have one subscription per device. A commit for each of them would delay incoming messages.
 #[tokio::test]
 async fn many_subscriptions_are_let_out_together() {
     const DEVICES: u64 = 100;
@@ -192,7 +200,7 @@ async fn many_subscriptions_are_let_out_together() {
     let expected = json!({"lifted": true, "subscriptions": DEVICES, "passed": DEVICES * HELD, "dropped": 0, "held": 0});
     assert_eq!(release(&gateway, "type-filter").await, expected);
     let taken = commits().await - before;
-    assert!(taken < 20.0, "a release takes 256 at a time, and took {taken} commits");
+    assert!(taken < 20.0, "a release commits 256 messages at a time, but took {taken} commits");
     let mut consumer = gateway.reconnect("Sub1", "subA").await;
     for value in 0..HELD {
         for device in &devices {
@@ -212,7 +220,7 @@ async fn each_tenant_lets_out_its_own_and_only_who_may() {
     gateway.measure(&device, "t", 1).await;
     let shown = plugin(&gateway, "type-filter").await;
     assert!(shown.get("quarantine").is_some() && shown["usage"]["calls"] == 1, "{shown}");
-    // The built-in plugin is another tenant's, too.
+    // Another tenant uses the same built-in plugin, but has its own quarantine.
     let keeper = gateway.tenant("plant1").await;
     let foreign = gateway.get(&format!("{PATH}/type-filter")).user(&keeper, PASSWORD).await.expect(200).json();
     assert_eq!((foreign.get("quarantine"), &foreign["usage"]["calls"]), (None, &json!(0)), "{foreign}");

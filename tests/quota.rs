@@ -1,5 +1,5 @@
-//! A topic that is full: what producers are told, and the alarm that tells an operator. That it fails the requests that would be
-//! published to it is told in `notifications`.
+//! A full topic: the error that producers get, and the alarm for operators. `notifications` tests that a full topic
+//! fails the requests that would publish to it.
 
 use std::time::Duration;
 
@@ -10,12 +10,12 @@ use crate::harness::{Gateway, event, eventually, of_object, of_tenant};
 const EVENTS: &str = "/event/events";
 const QUOTA: &str = "[backlog]\nquota_bytes = 8192";
 
-/// An event whose message has about a kilobyte.
+/// An event whose message is about one kilobyte.
 fn large(device: &str, number: u64) -> Value {
     event(device, &format!("t{number}"), &"x".repeat(800))
 }
 
-/// Posts events of the device until they are refused, and returns how many were not, and what the refusal said.
+/// Posts events of the device until one is rejected. Returns the number accepted and the error message.
 async fn fill(gateway: &Gateway, device: &str, mode: &str) -> (usize, String) {
     for number in 0..100 {
         let call = gateway.post(EVENTS, &large(device, number));
@@ -24,7 +24,7 @@ async fn fill(gateway: &Gateway, device: &str, mode: &str) -> (usize, String) {
             return (number as usize, answer.error(500, "quota"));
         }
     }
-    panic!("the topic never was full");
+    panic!("the topic never filled up");
 }
 
 async fn total(gateway: &Gateway, list: &str) -> u64 {
@@ -32,7 +32,7 @@ async fn total(gateway: &Gateway, list: &str) -> u64 {
     list["statistics"]["totalElements"].as_u64().unwrap()
 }
 
-/// The alarms about topics, by type.
+/// The quota alarms, sorted by type.
 async fn alarms(gateway: &Gateway) -> Vec<Value> {
     let list = gateway.get("/alarm/alarms?pageSize=100").await.expect(200).json();
     let mut alarms = list["alarms"].as_array().unwrap().clone();
@@ -41,8 +41,8 @@ async fn alarms(gateway: &Gateway) -> Vec<Value> {
     alarms
 }
 
-// A consumer that was forgotten fills the backlog, requests of everybody fail with 500, and blind retries store twice what was
-// stored already.
+// A forgotten consumer fills the backlog. All producers then get 500, and blind retries store their objects a second
+// time.
 #[tokio::test]
 async fn a_forgotten_consumer_fills_its_topic_until_it_is_unsubscribed() {
     let gateway = Gateway::with("[backlog]\nquota_bytes = 65536").await;
@@ -66,7 +66,7 @@ async fn a_forgotten_consumer_fills_its_topic_until_it_is_unsubscribed() {
         gateway.post(EVENTS, &refused).await.error(500, "Sub1");
         assert_eq!(total(&gateway, &mine).await, stored);
     }
-    // Each advice helps.
+    // Each remedy that the error suggests works.
     let topic = "/tidegate/v1/topics/persistent/Sub1";
     gateway.put(topic, &json!({"quotaBytes": 70_000})).await.expect(200);
     gateway.post(EVENTS, &refused).await.expect(201);
@@ -76,7 +76,7 @@ async fn a_forgotten_consumer_fills_its_topic_until_it_is_unsubscribed() {
     gateway.post(EVENTS, &refused).await.expect(201);
 }
 
-// Whatever is done at the quota: nobody's acknowledgements make room for it.
+// Under every `onFull` policy, acknowledgements can never free enough space for such a request.
 #[tokio::test]
 async fn a_request_larger_than_the_quota_says_so_and_its_alarm_stays() {
     let gateway = Gateway::with("[backlog]\nquota_bytes = 500").await;
@@ -99,17 +99,17 @@ async fn a_request_larger_than_the_quota_says_so_and_its_alarm_stays() {
     assert_eq!((&alarm["status"], &alarm["count"]), (&json!("ACTIVE"), &json!(1)));
     assert!(alarm["text"].as_str().unwrap().contains("the request needs "), "{alarm}");
     gateway.put(topic, &json!({"quotaBytes": 8192})).await.expect(200);
-    eventually("it is cleared", async || (alarms(&gateway).await[0]["status"] == "CLEARED").then_some(())).await;
+    eventually("the alarm is cleared", async || (alarms(&gateway).await[0]["status"] == "CLEARED").then_some(())).await;
 }
 
-// An alarm tells operators that a quota blocks publishing.
+// An alarm notifies operators that a quota blocks publishing.
 #[tokio::test]
 async fn a_full_topic_raises_one_alarm_which_is_cleared_when_there_is_room() {
     let mut gateway = Gateway::with(QUOTA).await;
     let (pump, valve) = (gateway.device("pump").await, gateway.device("valve").await);
     gateway.subscribe(&of_object("FullA", &pump, &["events"])).await;
     gateway.subscribe(&of_object("FullB", &valve, &["events"])).await;
-    // One of the full topics wants alarms, too.
+    // One of the full topics also subscribes to alarms.
     gateway.subscribe(&of_tenant("FullA", &["alarms", "managedobjects"])).await;
     gateway.subscribe(&of_tenant("Alarms", &["alarms", "managedobjects"])).await;
     let mut told = gateway.consumer("Alarms", "ops").await;
@@ -118,7 +118,7 @@ async fn a_full_topic_raises_one_alarm_which_is_cleared_when_there_is_room() {
     }
     let (accepted, refusal) = fill(&gateway, &pump, "PERSISTENT").await;
     fill(&gateway, &valve, "TRANSIENT").await;
-    // A flood of refusals is one alarm.
+    // Many rejections raise only one alarm.
     for number in 0..50 {
         gateway.post(EVENTS, &large(&pump, number)).await.error(500, "FullA");
     }
@@ -145,7 +145,7 @@ async fn a_full_topic_raises_one_alarm_which_is_cleared_when_there_is_room() {
         gateway.get(&format!("/inventory/managedObjects/{}", source.as_str().unwrap())).await.expect(200).json();
     assert_eq!(object["c8y_ActiveAlarmsStatus"]["major"], 2);
 
-    // The next process knows the object and the alarms.
+    // After a restart the gateway reuses its managed object and the alarms.
     told.close().await;
     gateway.restart().await;
     let mut consumer = gateway.consumer("FullA", "subA").await;
@@ -153,14 +153,14 @@ async fn a_full_topic_raises_one_alarm_which_is_cleared_when_there_is_room() {
         assert!(consumer.receive().await.description.starts_with("/edge/events/"));
     }
     consumer.close().await;
-    let states = eventually("the alarm of the topic with room is cleared", async || {
+    let states = eventually("the alarm of the drained topic is cleared", async || {
         let states: Vec<_> = alarms(&gateway).await.iter().map(|alarm| alarm["status"].clone()).collect();
         (states != ["ACTIVE", "ACTIVE"]).then_some(states)
     })
     .await;
     assert_eq!(states, ["CLEARED", "ACTIVE"]);
     assert_eq!(alarms(&gateway).await.iter().map(|alarm| alarm["count"].as_u64().unwrap()).sum::<u64>(), 2);
-    // However soon it is full again.
+    // A new alarm is raised however soon the topic fills up again.
     let topic = "/tidegate/v1/topics/persistent/FullA";
     for count in [3, 4] {
         gateway.put(topic, &json!({"onFull": "reject"})).await.expect(200);
@@ -171,9 +171,9 @@ async fn a_full_topic_raises_one_alarm_which_is_cleared_when_there_is_room() {
         })
         .await;
         assert!(raised.iter().all(|alarm| alarm["source"]["id"] == source), "{raised:?}");
-        // One that gives up its oldest refuses nothing, however full it is.
+        // With `evict-oldest`, a full topic rejects nothing.
         gateway.put(topic, &json!({"onFull": "evict-oldest"})).await.expect(200);
-        eventually("it is cleared", async || {
+        eventually("the alarm is cleared", async || {
             let alarms = alarms(&gateway).await;
             (alarms.iter().filter(|alarm| alarm["status"] == "ACTIVE").count() == 1).then_some(())
         })
@@ -185,7 +185,7 @@ async fn a_full_topic_raises_one_alarm_which_is_cleared_when_there_is_room() {
     }
 }
 
-// Nobody who is told of an alarm may be the cause of the next one.
+// Delivering a quota alarm must not cause another quota alarm.
 #[tokio::test]
 async fn the_alarm_does_not_reach_full_topics_and_causes_no_other() {
     let gateway = Gateway::with(QUOTA).await;
@@ -194,7 +194,7 @@ async fn the_alarm_does_not_reach_full_topics_and_causes_no_other() {
     gateway.subscribe(&of_tenant("Full", &["alarms", "managedobjects"])).await;
     gateway.consumer("Full", "subA").await.close().await;
     let (mut accepted, _) = fill(&gateway, &device, "PERSISTENT").await;
-    // To the last bytes, in which an alarm would not fit.
+    // Fill the remaining space, so that an alarm would not fit.
     while gateway.post(EVENTS, &event(&device, "t", "x")).await.status == 201 {
         accepted += 1;
     }
@@ -206,7 +206,7 @@ async fn the_alarm_does_not_reach_full_topics_and_causes_no_other() {
     for _ in 0..accepted {
         assert!(consumer.receive().await.description.starts_with("/edge/events/"));
     }
-    // With room it hears of the end.
+    // Once the topic has space, its consumer is notified that the alarm is cleared.
     let cleared = consumer.receive().await;
     assert_eq!((cleared.action.as_str(), &cleared.json()["status"]), ("UPDATE", &json!("CLEARED")));
 }

@@ -32,7 +32,7 @@ DELETE FROM measurement WHERE id BETWEEN 101001 AND 101200;
 UPDATE meta SET v = 300000 WHERE k = 'object_id';
 "#;
 
-/// A stopped gateway with data of every kind, and a copy of its sound database.
+/// A stopped gateway with data of every kind, and an undamaged copy of its database.
 struct Site {
     gateway: Gateway,
     device: String,
@@ -62,7 +62,7 @@ impl Site {
         Self { sound: Connection::open(gateway.path("sound.db")).unwrap(), gateway, device }
     }
 
-    /// Page numbers, by a condition on SQLite's `dbstat` table.
+    /// The numbers of the pages that match a condition on SQLite's `dbstat` table.
     fn pages(&self, condition: &str) -> Vec<u64> {
         let mut select = self.sound.prepare(&format!("SELECT pageno FROM dbstat WHERE {condition}")).unwrap();
         let pages: Vec<_> =
@@ -71,7 +71,7 @@ impl Site {
         pages
     }
 
-    /// Goes back to the sound database, and zeroes these pages.
+    /// Restores the undamaged database, and zeroes these pages.
     fn zero(&self, pages: &[u64]) {
         self.overwrite(pages, || 0);
     }
@@ -121,7 +121,7 @@ impl Site {
     }
 }
 
-/// A running gateway whose consumer `subA` has not yet received the measurements of a device.
+/// Starts a gateway whose consumer `subA` has a backlog of measurements. Also returns the device id.
 async fn with_waiting_messages() -> (Gateway, String) {
     let gateway = Gateway::with("[push]\nallowed_networks = '127.0.0.1'").await;
     let device = gateway.device("pump").await;
@@ -133,7 +133,7 @@ async fn with_waiting_messages() -> (Gateway, String) {
     (gateway, device)
 }
 
-/// Starts the gateway, and expects the waiting messages and then a new one with a much higher id.
+/// Starts the gateway, and expects the backlog and then a new message with a much higher id.
 async fn assert_delivers(gateway: &mut Gateway, device: &str) {
     gateway.restart_process().await;
     let new = gateway.measure(device, "t", MESSAGES).await;
@@ -174,7 +174,7 @@ async fn run(gateway: &Gateway, command: &str, env: &[(&str, &str)]) -> (bool, S
     gateway.command(&[command, "--data", "data"], env, "command").await
 }
 
-/// Recovers, expects `check` to pass afterwards, and returns the report with single spaces.
+/// Runs `recover`, expects `check` to pass afterwards, and returns the report with runs of spaces collapsed.
 pub(crate) async fn recover(gateway: &Gateway) -> String {
     let (recovered, report, errors) = run(gateway, "recover", &[]).await;
     assert!(recovered && report.contains("has been recovered"), "{report}{errors}");
@@ -198,7 +198,7 @@ async fn a_damaged_page_costs_only_its_rows() {
     let damaged = [site.pages("name = 'measurement' AND pagetype = 'leaf' AND ncell = 4")[100]];
     site.zero(&damaged);
     let before = fs::read(database(&site.gateway)).unwrap();
-    // Only root can give a file away.
+    // Only root can change a file's owner.
     let owner = chown(database(&site.gateway), Some(12_345), None).map(|()| 12_345);
     assert_has(&run(&site.gateway, "check", &[]).await.2, &["`tidegate recover`"]);
 
@@ -298,7 +298,8 @@ async fn random_damage_costs_exactly_the_rows_on_the_damaged_pages() {
     let first = number("RECOVER_SEED", 1);
     for seed in first..first + number("RECOVER_ROUNDS", 6) {
         let mut below = random(seed);
-        // Scattered pages, some of the first ones with the roots, and a run as from a failed erase block.
+        // Scattered pages, some of the early pages that hold table roots, and a contiguous run as from a failed flash
+        // erase block.
         let mut damaged: Vec<_> = (0..20).map(|_| 1 + below(count)).collect();
         damaged.extend((0..8).map(|_| 3 + below(90)));
         damaged.extend((100 + below(count - 132)..).take(32));
@@ -332,7 +333,7 @@ async fn garbled_rows_and_pointers_are_survived() {
     }
 }
 
-/// Kills the gateway, so that its measurements are only in the log, and damages a table that has no rows.
+/// Kills the gateway, so that its last commit is only in the WAL, and damages a table that has no rows.
 async fn killed_and_damaged() -> (Gateway, String) {
     let (mut gateway, device) = with_waiting_messages().await;
     gateway.stop().await;
@@ -381,7 +382,7 @@ async fn commits_behind_a_damaged_frame_of_the_log_are_saved() {
     gateway.kill9();
     let file = gateway.data().join("tidegate.db-wal");
     let log = fs::read(&file).unwrap();
-    // A frame of the second half whose page is written again later.
+    // Pick a frame in the second half of the WAL whose page is written again later.
     let pages: Vec<_> =
         log[32..].chunks_exact(FRAME).filter(|frame| frame[8..16] == log[16..24]).map(|frame| &frame[..4]).collect();
     let frame = (pages.len() / 2..).find(|&frame| pages[frame + 1..].contains(&pages[frame])).unwrap();
@@ -425,7 +426,7 @@ async fn nothing_changes_if_recovery_is_needless_or_impossible() {
 
     // A sparse file that is larger than the free space.
     let disk = nix::sys::statvfs::statvfs(&gateway.data()).unwrap();
-    #[allow(clippy::useless_conversion, reason = "they have 32 bits on some processors")]
+    #[allow(clippy::useless_conversion, reason = "these types have 32 bits on some targets")]
     let size = u64::from(disk.blocks_available()) * u64::from(disk.fragment_size()) + (1 << 30);
     File::options().write(true).open(&file).unwrap().set_len(size).unwrap();
     assert_has(&run(&gateway, "recover", &[]).await.2, &["bytes of free disk space, but only"]);

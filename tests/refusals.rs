@@ -1,4 +1,4 @@
-//! What the gateway acknowledges over MQTT, and how it reports what it refuses.
+//! When the gateway acknowledges an MQTT publication, and how it reports rejected ones.
 
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt as _;
@@ -66,7 +66,8 @@ async fn damage(gateway: &mut Gateway, tables: &[&str]) {
     database.close().await.unwrap();
 }
 
-/// Publishes each on a connection of its own, with QoS 1 and 2, and expects the connection to end without an answer.
+/// Sends each publication on its own connection, with QoS 1 and 2, and expects the connection to close without an
+/// acknowledgement.
 async fn assert_unacknowledged(gateway: &Gateway, user: &str, publications: &[(&str, &str)]) {
     let mut acknowledged = Vec::new();
     for (topic, payload) in publications {
@@ -108,7 +109,7 @@ async fn nothing_is_acknowledged_when_the_tables_of_device_data_are_damaged() {
     ];
     assert_unacknowledged(&gateway, "edge/owner", &publications).await;
 
-    // Nobody sends a publication with QoS 0 again, so its loss is counted.
+    // A QoS 0 publication is never resent, so its loss is counted.
     let mut client = connect(&gateway, "pump1", USER).await;
     client.publish("s/us", 0, "211,3").await;
     assert_eq!(client.next().await, None);
@@ -154,7 +155,7 @@ async fn nothing_is_acknowledged_when_the_log_of_a_stream_is_damaged() {
     assert_eq!(client.next().await, None);
 }
 
-/// Creates the topic `full` with a consumer that is away, and returns a connected consumer of the topic `live`.
+/// Creates the topic `full` with a disconnected consumer, and returns a connected consumer of the topic `live`.
 async fn full_and_live_topic(gateway: &Gateway, apis: &[&str], settings: &Value) -> Consumer {
     gateway.subscribe(&of_tenant("full", apis)).await;
     gateway.subscribe(&of_tenant("live", apis)).await;
@@ -202,7 +203,7 @@ async fn a_full_topic_costs_other_topics_nothing_that_a_publication_causes() {
     let apis = ["managedobjects", "measurements", "events", "alarms", "operations"];
     let mut live = full_and_live_topic(&gateway, &apis, &json!({"quotaBytes": 1})).await;
     let mut client = connect(&gateway, "pump1", USER).await;
-    // Skips what else arrives, such as the alarm of the full topic.
+    // Skips unrelated notifications, such as the alarm about the full topic.
     let mut arrives = async |topic: &str, payload: &str, api: &str, action: &str, text: &str| {
         send(&mut client, topic, payload).await;
         loop {
@@ -218,7 +219,7 @@ async fn a_full_topic_costs_other_topics_nothing_that_a_publication_causes() {
     arrives("s/us/child2", "400,door,opened", "events", "CREATE", "opened").await;
     arrives("s/us", "301,fire", "alarms", "CREATE", "fire").await;
     arrives("s/us", "306,fire", "alarms", "UPDATE", "CLEARED").await;
-    // Two requests for one row: the miss of the first does not stop the second.
+    // This row causes two requests. The full topic missing the first does not stop the second.
     arrives("s/us", "402,50.5,6.5", "events", "CREATE", "50.5").await;
     let device = device_id(&gateway, "pump1").await;
     assert!(gateway.get(&format!("/inventory/managedObjects/{device}")).await.text().contains("50.5"));
@@ -228,7 +229,7 @@ async fn a_full_topic_costs_other_topics_nothing_that_a_publication_causes() {
     let event = arrives("event/events/create", &object.to_string(), "events", "CREATE", "json").await;
     arrives(&format!("event/events/update/{event}"), r#"{"text":"new"}"#, "events", "UPDATE", "new").await;
     arrives(&format!("event/events/delete/{event}"), "", "events", "DELETE", &event).await;
-    // Over HTTP the object is stored, the answer is 500, and no topic gets a message.
+    // Over HTTP the object is stored, the response is 500, and no topic gets a message.
     gateway.post("/devicecontrol/operations", &operation(&device)).await.expect(500);
     let id = first_id(&gateway, "/devicecontrol/operations", "operations").await;
     send(&mut client, "s/us", &format!("504,{id}")).await;
@@ -276,7 +277,7 @@ async fn the_gap_of_a_full_topic_follows_its_backlog_and_survives_a_restart() {
 async fn refusals_are_counted_by_reason_and_status_shows_the_latest() {
     let gateway = Gateway::start().await;
     let mut client = connect(&gateway, "pump1", USER).await;
-    // Neither the row 100 of a known device nor a warning is a trouble.
+    // Neither a repeated row 100 nor a warning makes `status` fail.
     send(&mut client, "s/us", "100\n100\n200,c8y_Temperature,T,21,1").await;
     let (is_well, printed) = status(&gateway);
     assert!(is_well && printed.contains("'1' was stored as the unit"), "{printed}");

@@ -1,4 +1,4 @@
-//! How a device gets a user of its own, from both sides.
+//! Device registration, as seen by the administrator and by the device that requests credentials.
 
 use serde_json::{Value, json};
 
@@ -14,7 +14,7 @@ async fn status(gateway: &Gateway, id: &str) -> Value {
     gateway.get(&format!("{REQUESTS}/{id}")).await.expect(200).json()["status"].clone()
 }
 
-/// Announces a device and accepts it; what it gets.
+/// Announces a device, accepts it, and returns its credentials.
 async fn register(gateway: &Gateway, id: &str) -> Value {
     gateway.post(REQUESTS, &json!({"id": id})).await.expect(201);
     ask(gateway, &json!({"id": id})).await.error(404, "no credentials for this device yet");
@@ -22,7 +22,7 @@ async fn register(gateway: &Gateway, id: &str) -> Value {
     ask(gateway, &json!({"id": id})).await.expect(201).json()
 }
 
-/// What the owner of a device may do with it, and with no other.
+/// Asserts that a user without roles can use the device that it owns, and no other.
 async fn owner_needs_no_role(gateway: &Gateway, own: &str, user: &str, password: &str) {
     let other = gateway.device("other").await;
     for (device, allowed) in [(own, true), (&*other, false)] {
@@ -75,7 +75,7 @@ async fn owner_needs_no_role(gateway: &Gateway, own: &str, user: &str, password:
             assert_eq!(answer.status != 403, allowed, "{method} {path}: {} {}", answer.status, answer.text());
             assert!(!allowed || answer.status < 300, "{method} {path}: {} {}", answer.status, answer.text());
         }
-        // One end is not theirs in any case.
+        // The user never owns the child, so the link is forbidden in both cases.
         let foreign = json!({"managedObject": {"id": other}});
         gateway.post(&children, &foreign).user(user, password).await.error(403, "");
         if !allowed {
@@ -124,14 +124,14 @@ async fn a_device_gets_a_user_once_it_is_accepted() {
     assert_eq!(gateway.put(&path, &accept).await.expect(200).json()["status"], "ACCEPTED");
     gateway.put(&path, &accept).await.error(404, "ACCEPTED");
 
-    // Without an `Accept` header, too: nobody can ask again.
+    // The credentials are returned even without an `Accept` header, because they cannot be requested again.
     let credentials = gateway.call("POST", "/devicecontrol/deviceCredentials").json(&json!({"id": "p-1"}));
     let credentials = credentials.user("devicebootstrap", PASSWORD).await.expect(201).json();
     assert_eq!((&credentials["tenantId"], &credentials["username"]), (&json!("edge"), &json!("device_p-1")));
     ask(&gateway, &json!({"id": "p-1"})).await.error(404, "");
     gateway.get(&path).await.error(404, "");
 
-    // The device makes itself, and sends.
+    // The device creates its managed object and sends data.
     let (user, password) = ("edge/device_p-1", credentials["password"].as_str().unwrap());
     let device = gateway.post("/inventory/managedObjects", &json!({"name": "p-1", "c8y_IsDevice": {}}));
     let device = device.user(user, password).await.expect(201).json();
@@ -146,7 +146,7 @@ async fn a_device_gets_a_user_once_it_is_accepted() {
     gateway.get("/user/edge/users").user(user, password).await.error(403, "");
     owner_needs_no_role(&gateway, id, user, password).await;
 
-    // It has lost its password.
+    // A device that has lost its password registers again.
     let again = register(&gateway, "p-1").await;
     let object = format!("/inventory/managedObjects/{id}");
     gateway.get(&object).user(user, password).await.error(401, "");
@@ -171,7 +171,7 @@ async fn requests_of_new_devices_are_listed_refused_and_deleted() {
     gateway.delete(&format!("{REQUESTS}/%C3%BC")).await.expect(204);
     gateway.delete(&format!("{REQUESTS}/%C3%BC")).await.error(404, "");
 
-    // Who accepts a device has to know what it has sent.
+    // Accepting a device requires the security token that it sent.
     let question = json!({"id": "a", "securityToken": "1234"});
     ask(&gateway, &question).await.error(404, "");
     let accept =
@@ -184,7 +184,7 @@ async fn requests_of_new_devices_are_listed_refused_and_deleted() {
     ask(&gateway, &json!({"id": "a"})).await.error(404, "");
     ask(&gateway, &question).await.expect(201);
 
-    // Users are limited, too; the device can go on asking.
+    // The user limit applies too. The device can keep polling.
     ask(&gateway, &json!({"id": "5"})).await.error(404, "");
     assert_eq!(accept_all().await, json!([{"id": "5", "successful": true}]));
     assert_eq!(accept_all().await, json!([]));
@@ -195,7 +195,7 @@ async fn requests_of_new_devices_are_listed_refused_and_deleted() {
     assert_eq!(limit().await, json!({"isReached": false}));
     ask(&gateway, &json!({"id": "5"})).await.expect(201);
 
-    // Another tenant has devices and a bootstrap user of its own.
+    // Another tenant has its own devices and bootstrap user.
     gateway.add_user("plant1", "devicebootstrap", "ROLE_DEVICE_BOOTSTRAP").await;
     gateway.post(REQUESTS, &json!({"id": "z"})).await.expect(201);
     let elsewhere = ask(&gateway, &json!({"id": "z"})).user("plant1/devicebootstrap", PASSWORD);

@@ -1,4 +1,4 @@
-//! Uploaded plugins: versions, who may see and use them, what is refused (`docs/rolling-out-plugins.md`).
+//! Uploaded plugins: versions, access control, validation and limits (`docs/rolling-out-plugins.md`).
 
 use std::fs;
 
@@ -14,12 +14,12 @@ use crate::plugins::faulty;
 pub(crate) const PATH: &str = "/tidegate/v1/plugins";
 const WASM: &str = "application/wasm";
 
-/// Uploads a component; the query begins with the name.
+/// Uploads a component. `query` is the plugin name, optionally followed by more parameters.
 pub(crate) fn upload(gateway: &Gateway, query: &str, wasm: &[u8]) -> Call {
     gateway.call("POST", &format!("{PATH}?name={query}")).body(WASM, wasm.to_vec())
 }
 
-/// A subscription of the device's measurements with this extension.
+/// A subscription to the device's measurements, with `extension` as its `tidegate` field.
 pub(crate) fn with(topic: &str, device: &str, extension: Value) -> Value {
     let mut subscription = forwarded(topic, device);
     subscription["tidegate"] = extension;
@@ -54,7 +54,11 @@ async fn each_upload_is_a_version_that_never_changes_and_never_comes_again() {
     assert!(first["creationTime"].as_str().unwrap().ends_with('Z') && first.get("configure").is_none(), "{first}");
 
     let second = upload(&gateway, "by-type", &wasm).await.expect(201).json();
-    assert_eq!((&second["version"], &second["digest"]), (&json!(2), &first["digest"]), "the same bytes again");
+    assert_eq!(
+        (&second["version"], &second["digest"]),
+        (&json!(2), &first["digest"]),
+        "identical bytes get a new version"
+    );
     assert_eq!(gateway.get(&format!("{PATH}/by-type/versions/1")).await.expect(200).json(), first);
     let shown = gateway.get(&format!("{PATH}/by-type")).await.expect(200).json();
     assert_eq!((versions(&shown), &shown["builtIn"], &shown["world"]), (vec![1, 2], &json!(false), &json!("filter")));
@@ -101,7 +105,7 @@ async fn a_subscription_runs_the_version_that_it_names() {
     upload(&gateway, "by-type", &component("type-filter")).await.expect(201);
     let refusal = upload(&gateway, "cut", &component("fragments-to-copy")).await.expect(201).json();
     assert_eq!(refusal["configure"], "fragmentsToCopy: an array of names is expected");
-    // The filter takes a bare text for one exact type, so that these settings match the type `1.50` alone.
+    // The filter treats unquoted text as one exact type, so these settings match only the type `1.50`.
     let extension = r#"{"filters":[{"plugin":"by-type","version":"latest","settings":1.50}],"transforms":[{"plugin":"cut","settings":["c8y_Other"]}]}"#;
     let mut wanted = forwarded("Sub1", &device).to_string();
     wanted.truncate(wanted.len() - 1);
@@ -122,7 +126,7 @@ async fn a_subscription_runs_the_version_that_it_names() {
     }
     consumer.close().await;
 
-    // A newer version is not followed, and a start changes nothing.
+    // The subscription does not switch to a newer version, even after a restart.
     upload(&gateway, "by-type", &component("faulty/loop")).await.expect(201);
     gateway.restart().await;
     let path = format!("/notification2/subscriptions/{}", made.json()["id"].as_str().unwrap());
@@ -195,7 +199,7 @@ async fn what_cannot_be_used_is_refused_and_says_what_to_change() {
     post().body("application/json", wasm.clone()).await.error(415, "application/wasm");
     post().body("text/javascript", "x").await.error(422, "world: must say");
     gateway.get(&format!("{PATH}/mine")).await.error(404, "no plugin 'mine'");
-    // Nothing was used up.
+    // Rejected uploads did not consume a version number.
     assert_eq!(upload(&gateway, "mine&settings=true", &wasm).await.expect(201).json()["version"], 1);
     let other = upload(&gateway, "mine", &component("fragments-to-copy")).await;
     other.error(422, "name: is that of a filter, in version 1; this is a transform");
@@ -259,7 +263,7 @@ async fn plugins_belong_to_their_tenant_and_go_with_it() {
     let foreign = with("Sub1", &device, json!({"filters": [{"plugin": "by-type"}]}));
     gateway.post("/notification2/subscriptions", &foreign).await.error(422, "There is no plugin 'by-type'.");
 
-    // Roles: who manages subscriptions reads, who manages plugins does both.
+    // Subscription administrators may read plugins. Plugin administrators may also upload them.
     gateway.add_user("plant1", "subscriber", "ROLE_NOTIFICATION_2_ADMIN").await;
     gateway.add_user("plant1", "author", "ROLE_TIDEGATE_PLUGIN_ADMIN").await;
     for (user, status) in [("plant1/subscriber", 403), ("plant1/author", 201)] {
@@ -291,19 +295,19 @@ async fn compiled_code_goes_with_the_last_version_of_its_bytes() {
     let delete = |user: &str, path: &str| gateway.delete(&format!("{PATH}/by-type{path}")).user(user, PASSWORD);
     delete(&one, "/versions/1").await.expect(204);
     delete(&one, "").await.expect(204);
-    assert_eq!(gateway.compiled().len(), built_in.len() + 1, "another tenant has them");
+    assert_eq!(gateway.compiled().len(), built_in.len() + 1, "another tenant still has the same bytes");
     let mut subscription = of_tenant("Sub1", &["measurements"]);
     subscription["tidegate"] = json!({"filters": [{"plugin": "by-type", "settings": 1}]});
     gateway.post("/notification2/subscriptions", &subscription).user(&two, PASSWORD).await.expect(201);
     gateway.restart().await;
-    assert_eq!(gateway.metric("tidegate_plugin_compilations_total").await, 0.0, "it is still there");
+    assert_eq!(gateway.metric("tidegate_plugin_compilations_total").await, 0.0, "the compiled code is still cached");
     let subscriptions = gateway.get("/notification2/subscriptions").user(&two, PASSWORD).await.expect(200).json();
     let id = subscriptions["subscriptions"][0]["id"].as_str().unwrap();
     gateway.delete(&format!("/notification2/subscriptions/{id}")).user(&two, PASSWORD).await.expect(204);
     gateway.delete(&format!("{PATH}/by-type")).user(&two, PASSWORD).await.expect(204);
     assert_eq!(gateway.compiled(), built_in);
 
-    // With their tenant they go as well.
+    // Removing a tenant also deletes its compiled code.
     upload(&gateway, "by-type", &wasm).user(&two, PASSWORD).await.expect(201);
     gateway.delete("/tidegate/v1/tenants/plant2").await.expect(204);
     assert_eq!(gateway.compiled(), built_in);
@@ -329,7 +333,7 @@ async fn a_tenant_keeps_so_many_versions_and_bytes() {
     upload(&gateway, "one", &wasm).user(&keeper, PASSWORD).await.expect(201);
 }
 
-// Numbers are kept for names whose versions are gone, so that their number is bounded.
+// The version counter of a name outlives its versions, so the number of names must be limited.
 #[tokio::test]
 async fn a_tenant_uses_so_many_names() {
     let mut gateway = Gateway::start().await;
@@ -358,7 +362,7 @@ async fn uploads_at_the_same_time_are_versions_of_their_own() {
     assert_eq!(versions, [1, 2, 3]);
 }
 
-// The database was changed by other means: that must not keep the gateway from starting.
+// An external change to the database must not prevent startup.
 #[tokio::test]
 async fn a_gateway_starts_without_a_plugin_that_its_subscriptions_name() {
     let mut gateway = Gateway::start().await;
@@ -375,13 +379,13 @@ async fn a_gateway_starts_without_a_plugin_that_its_subscriptions_name() {
     gateway.restart_process().await;
     let path = format!("/notification2/subscriptions/{}", made["id"].as_str().unwrap());
     assert_eq!(gateway.get(&path).await.expect(200).json(), made);
-    assert!(gateway.stderr().contains("by-type"), "the log says which:\n{}", gateway.stderr());
+    assert!(gateway.stderr().contains("by-type"), "the log names the plugin:\n{}", gateway.stderr());
     let mut consumer = gateway.reconnect("Plain", "subA").await;
     gateway.measure(&plain, "t", 1).await;
     assert_eq!(value_of(&consumer.receive().await.json()), 1);
 }
 
-// After a restore there is no compiled code, and the interpreter of scripts takes seconds to compile.
+// After a restore there is no compiled code, and the JavaScript interpreter takes seconds to compile.
 #[tokio::test]
 async fn a_start_holds_the_messages_of_plugins_that_are_still_to_be_compiled() {
     const TOPICS: [&str; 4] = ["Drop", "Pass", "Canary", "Plain"];
@@ -406,7 +410,7 @@ async fn a_start_holds_the_messages_of_plugins_that_are_still_to_be_compiled() {
     let canary = format!("/tidegate/v1/subscriptions/{}/canary", ids[2]);
     gateway.put(&canary, &json!({"plugin": "some", "version": 2, "share": 1})).await.expect(200);
 
-    // Also when it is killed meanwhile.
+    // The second round kills the gateway while it is still compiling.
     for first in [0, 10] {
         gateway.kill9();
         gateway.forget_compiled();
@@ -429,7 +433,7 @@ async fn a_start_holds_the_messages_of_plugins_that_are_still_to_be_compiled() {
         consumers.push(gateway.reconnect(topic, "subA").await);
     }
     for value in 0..20 {
-        assert_eq!(value_of(&consumers[3].receive().await.json()), value, "others flow");
+        assert_eq!(value_of(&consumers[3].receive().await.json()), value, "a topic without plugins is not delayed");
     }
     let expected = |topic: usize, value: &u64| topic == 3 || value % 2 == u64::from(topic < 2);
     for (topic, consumer) in consumers.iter_mut().enumerate().take(3) {
@@ -444,13 +448,13 @@ async fn a_start_holds_the_messages_of_plugins_that_are_still_to_be_compiled() {
         for value in (20..30).filter(|value| expected(topic, value)) {
             assert_eq!(value_of(&consumer.receive().await.json()), value, "{}", TOPICS[topic]);
         }
-        assert_eq!(consumer.rest().await, [], "{}: nothing comes twice", TOPICS[topic]);
+        assert_eq!(consumer.rest().await, [], "{}: no message is delivered twice", TOPICS[topic]);
     }
     let compared = gateway.get(&canary).await.expect(200).json();
     assert!(compared.get("rolledBack").is_none() && compared["comparison"]["canary"]["faults"] == 0, "{compared}");
 }
 
-// A large component takes a small box minutes to compile: what it has compiled before goes on meanwhile.
+// A small machine needs minutes to compile a large component. Plugins that are already compiled keep working meanwhile.
 #[tokio::test]
 async fn a_start_does_not_let_compiled_plugins_wait_for_one_that_is_not() {
     let mut gateway = Gateway::start().await;
@@ -459,7 +463,7 @@ async fn a_start_does_not_let_compiled_plugins_wait_for_one_that_is_not() {
         gateway.call("POST", &format!("{PATH}?name=script&world=filter")).body("text/javascript", "() => true");
     script.await.expect(201);
     let device = gateway.device("pump").await;
-    // In the order in which they would be loaded.
+    // Subscribe in the order in which the plugins would be loaded.
     let settings = json!({"value": "/c8y_Reading/R/value", "above": 0});
     for (topic, filter) in
         [("Script", json!({"plugin": "script"})), ("Compiled", json!({"plugin": "compiled", "settings": settings}))]
@@ -468,7 +472,7 @@ async fn a_start_does_not_let_compiled_plugins_wait_for_one_that_is_not() {
         gateway.consumer(topic, "subA").await.close().await;
     }
     gateway.stop().await;
-    // By far the largest code is that of the interpreter of scripts.
+    // The JavaScript interpreter is by far the largest file in the cache.
     let size = |path: &std::path::PathBuf| fs::metadata(path).unwrap().len();
     let files = fs::read_dir(gateway.data().join("plugin-cache")).unwrap().map(|file| file.unwrap().path());
     fs::remove_file(files.max_by_key(size).unwrap()).unwrap();
@@ -476,13 +480,13 @@ async fn a_start_does_not_let_compiled_plugins_wait_for_one_that_is_not() {
     gateway.measure(&device, "t", 1).await;
     assert_eq!(value_of(&gateway.reconnect("Compiled", "subA").await.receive().await.json()), 1);
     let topic = gateway.get("/tidegate/v1/topics/persistent/Script").await.expect(200).json();
-    assert_eq!(topic["figures"]["heldMessages"], 1, "the script is still to be compiled: {topic}");
+    assert_eq!(topic["figures"]["heldMessages"], 1, "the script is not compiled yet: {topic}");
     assert_eq!(value_of(&gateway.reconnect("Script", "subA").await.receive().await.json()), 1);
 }
 
-/// A component that holds a core module of so many functions, each of which stirs its parameter so often.
+/// A component with a core module of `functions` functions, each of which mixes its parameter `times` times.
 fn stirring(functions: usize, times: usize) -> Vec<u8> {
-    // x = rotl(x, 5) ^ x, from no locals to the result.
+    // x = rotl(x, 5) ^ x. The body declares no locals and returns x.
     let stir = [0x20, 0, 0x41, 5, 0x77, 0x20, 0, 0x73, 0x21, 0];
     let body = with_length(&[&[0], &stir.repeat(times)[..], &[0x20, 0, 0x0b]].concat());
     let module = [
@@ -494,11 +498,11 @@ fn stirring(functions: usize, times: usize) -> Vec<u8> {
     [b"\0asm\x0d\0\x01\0".to_vec(), section(1, &module.concat())].concat()
 }
 
-// "a module that takes Cranelift long to compile": it costs what a compiler may use, and nothing else.
+// A module that is expensive to compile is stopped at the compiler's limits, and has no other effect.
 #[tokio::test]
 async fn the_compiler_may_use_so_much_time_and_memory() {
     let sound = component("type-filter");
-    // Longer than the limit allows, and not: what compiles goes on to be refused for what it is not.
+    // The small component compiles within the limits, and is then rejected because it is not a plugin.
     let small = stirring(1, 10);
     for (limit, large) in
         [("compile_seconds = 1", stirring(200, 2_000)), ("compile_bytes = 134217728", stirring(1, 100_000))]
@@ -516,13 +520,14 @@ async fn the_compiler_may_use_so_much_time_and_memory() {
 async fn a_component_may_have_so_many_core_instances() {
     let gateway = Gateway::with("[plugins]\nmax_instances = 10\n").await;
     upload(&gateway, "mine", &component("threshold")).await.expect(201);
-    // A script brings its interpreter along, which has one more.
+    // A script includes its interpreter, which needs one more instance.
     let script =
         gateway.call("POST", &format!("{PATH}?name=script&world=filter")).body("text/javascript", "() => true");
     script.await.error(422, "more core instances than it may (plugins.max_instances)");
 }
 
-// Settings that never end are tried beside the lock that subscriptions are made under.
+// Settings are checked outside the lock that guards the creation of subscriptions, so an infinite loop blocks no other
+// request.
 #[tokio::test]
 async fn settings_that_never_end_hold_up_no_other_tenant() {
     const LOOPS: usize = 30;
@@ -546,7 +551,7 @@ async fn settings_that_never_end_hold_up_no_other_tenant() {
         answer.unwrap().error(500, "longer than it may");
         ended += 1;
     }
-    assert!(ended < LOOPS / 2, "{ended} of {LOOPS} came first");
+    assert!(ended < LOOPS / 2, "{ended} of {LOOPS} looping requests finished first");
 }
 
 #[tokio::test]
@@ -563,7 +568,7 @@ async fn plugins_are_managed_from_the_terminal() {
     };
     let (done, out, error) = run("upload hot_pumps.wasm").await;
     assert!(done && out.contains("name: hot-pumps\n") && out.contains("version: 1\n"), "{out}{error}");
-    // As the shell puts in a file that Windows has saved.
+    // The settings start with a byte order mark, as when the shell inserts a file saved on Windows.
     assert!(run("upload hot_pumps.wasm --name other --settings \u{feff}true").await.0);
     let (_, out, _) = run("list").await;
     assert!(out.lines().any(|line| line.starts_with("hot-pumps") && line.contains("filter")), "{out}");
@@ -596,7 +601,7 @@ async fn plugins_are_managed_from_the_terminal() {
     assert!(done && out.contains("world: filter\n"), "{out}{error}");
     assert!(run("delete hot-pumps --version latest").await.0);
     fs::write(file("large.wasm"), vec![0; 40_000_000]).unwrap();
-    // The answer is there before the gateway stops reading, and often before all is written.
+    // The gateway responds before it stops reading, often while the client is still writing.
     for _ in 0..5 {
         let (done, _, error) = run("upload large.wasm").await;
         assert!(!done && error.ends_with("at most 3000000 bytes (plugins.max_bytes).\n"), "{error}");

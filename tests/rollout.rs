@@ -1,4 +1,4 @@
-//! Versions of plugins are rolled between messages: canaries, promotion, and the way back (`docs/plugins.md`).
+//! Switching plugin versions without losing messages: canaries, promotion and rollback (`docs/plugins.md`).
 
 mod load;
 
@@ -13,12 +13,12 @@ use crate::harness::{
 };
 use crate::registry::{PATH, upload};
 
-/// Settings of a threshold over the values of measurements.
+/// Settings for a threshold filter on the measurement's value.
 fn above(limit: u64) -> Value {
     json!({"value": "/c8y_Reading/R/value", "above": limit})
 }
 
-/// A subscription whose only filter is version 1 of the plugin `hot`, which is `guest`.
+/// A subscription whose only filter is version 1 of the plugin `hot`, uploaded from the component `guest`.
 struct Scene {
     gateway: Gateway,
     device: String,
@@ -76,10 +76,10 @@ impl Scene {
         self.gateway.get(&path).await.expect(200).json()["tidegate"]["filters"][0].clone()
     }
 
-    /// The canary, once it was taken back.
+    /// Waits until the canary is rolled back, and returns its state.
     async fn rolled_back(&self) -> Value {
         let look = async || Some(self.canary().await).filter(|canary| canary.get("rolledBack").is_some());
-        eventually("the canary is taken back", look).await
+        eventually("the canary is rolled back", look).await
     }
 }
 
@@ -101,7 +101,7 @@ async fn a_canary_decides_and_is_compared_until_it_is_taken_back_or_promoted() {
         assert_eq!(made[name], value, "{name}");
     }
     assert!(made.get("replaced").is_none() && made["since"].as_str().unwrap().ends_with('Z'), "{made}");
-    assert_eq!(scene.filter().await["version"], 1, "ordinary clients see what is in force");
+    assert_eq!(scene.filter().await["version"], 1, "the subscription still shows the active version");
     scene.measure([40, 60, 80]).await;
     scene.receives(&[80]).await;
     let compared = scene.canary().await["comparison"].clone();
@@ -112,7 +112,7 @@ async fn a_canary_decides_and_is_compared_until_it_is_taken_back_or_promoted() {
         assert!(compared[side]["processorMicroseconds"].as_u64().unwrap() > 0, "{compared}");
     }
 
-    // Another one takes its place, and begins anew.
+    // A new canary replaces the old one and resets the comparison.
     let made = scene.put(&json!({"plugin": "hot", "version": 2, "settings": above(20), "share": 1})).await.expect(200);
     assert_eq!(made.json()["replaced"], json!({"plugin": "hot", "version": 2, "settings": above(70)}));
     scene.measure([40, 60]).await;
@@ -120,7 +120,7 @@ async fn a_canary_decides_and_is_compared_until_it_is_taken_back_or_promoted() {
     let compared = scene.canary().await["comparison"].clone();
     assert_eq!(counts.map(|name| compared[name].as_u64().unwrap()), [2, 1, 1, 0, 0], "{compared}");
 
-    // It survives a restart, and is not deleted meanwhile.
+    // The canary survives a restart, and its version cannot be deleted.
     scene.gateway.restart().await;
     scene.consumer = scene.gateway.reconnect("Sub1", "subA").await;
     let after = scene.canary().await;
@@ -172,7 +172,7 @@ async fn usage_and_explanations_show_the_canary_beside_the_version_in_force() {
     };
     assert_eq!(steps(&explained), [(json!(2), true, json!("drop"))], "{explained}");
     assert_eq!(explained["outcome"], "dropped");
-    // Where it fails, the version in force decides.
+    // If the canary faults, the active version decides.
     scene.put(&json!({"plugin": "hot", "version": 3, "share": 1})).await.expect(200);
     let explained = explain().await;
     assert_eq!(steps(&explained), [(json!(3), true, json!("fault")), (json!(1), false, json!("pass"))], "{explained}");
@@ -196,7 +196,7 @@ async fn a_share_of_the_sources_is_always_the_same_and_part_of_a_larger_one() {
     let subscription = gateway.subscribe(&wanted).await["id"].as_str().unwrap().to_owned();
     let path = format!("/tidegate/v1/subscriptions/{subscription}/canary");
     let mut consumer = gateway.consumer("Sub1", "subA").await;
-    // The canary passes nothing. The last message is above its limit, too, so that all before it have been judged.
+    // The canary drops every message except the last, which marks that all earlier ones have been filtered.
     let mut spared = async |share: f64| -> HashSet<String> {
         gateway.put(&path, &json!({"plugin": "hot", "settings": above(1000), "share": share})).await.expect(200);
         let all: Vec<_> = devices.iter().map(|device| measurement(device, "t", 1)).collect();
@@ -208,16 +208,16 @@ async fn a_share_of_the_sources_is_always_the_same_and_part_of_a_larger_one() {
             if value_of(&body) == 1001 {
                 return spared;
             }
-            assert!(spared.insert(body["source"]["id"].as_str().unwrap().to_owned()), "once for each");
+            assert!(spared.insert(body["source"]["id"].as_str().unwrap().to_owned()), "one message per device");
         }
     };
     let (third, again, most, all) = (spared(0.3).await, spared(0.3).await, spared(0.8).await, spared(1.0).await);
-    assert!((15..DEVICES).contains(&third.len()), "{} of {DEVICES} are spared", third.len());
+    assert!((15..DEVICES).contains(&third.len()), "{} of {DEVICES} devices are outside the share", third.len());
     assert_eq!(third, again);
     assert!(most.is_subset(&third) && most.len() < third.len() && all.is_empty(), "{most:?}");
 }
 
-// "The old one judges the same messages in its shadow, so that its state stays whole for a rollback."
+// The active version evaluates the canary's messages too, so that its state is current after a rollback.
 #[tokio::test]
 async fn the_way_back_finds_the_old_state() {
     // All measurements have the same time, so that each source passes once.
@@ -229,7 +229,7 @@ async fn the_way_back_finds_the_old_state() {
     upload(&scene.gateway, "hot", &component("rate-limit")).await.expect(201);
     let canary = json!({"plugin": "hot", "share": 1});
     scene.put(&canary).await.expect(200);
-    // Both see their first message.
+    // For both versions, this is the first message of the source.
     scene.measure([1, 2]).await;
     scene.receives(&[1]).await;
     scene.gateway.delete(&scene.path()).await.expect(204);
@@ -261,7 +261,7 @@ async fn where_a_canary_fails_the_old_answer_counts_and_soon_it_is_gone() {
     assert!(scene.gateway.stderr().contains("canary taken back"), "{}", scene.gateway.stderr());
     scene.gateway.delete(&format!("{PATH}/hot/versions/2")).await.expect(204);
 
-    // It is still told after a restart, until there is another one.
+    // The rollback is still reported after a restart, until the next canary starts.
     scene.gateway.restart().await;
     assert_eq!(scene.canary().await, shown);
     scene.gateway.delete(&scene.path()).await.error(404, "has no canary");
@@ -275,21 +275,21 @@ async fn so_many_messages_and_faults_are_waited_for() {
     let mut scene = Scene::with(config, "threshold", above(50)).await;
     upload(&scene.gateway, "hot", &component("faulty/wrong-length")).await.expect(201);
     scene.put(&json!({"plugin": "hot", "version": 2, "share": 1})).await.expect(200);
-    // Fewer than would be put into quarantine.
+    // Too few faults for a quarantine.
     scene.measure(100..110).await;
     scene.receives(&(100..110).collect::<Vec<_>>()).await;
-    // The gateway looks each second.
+    // The gateway checks canaries once per second.
     tokio::time::sleep(Duration::from_secs(2)).await;
     assert_eq!(scene.canary().await["comparison"]["canary"]["faults"], 10);
 }
 
-// "After a promotion what was held for the subscription is released", and not only at the next attempt.
+// A promotion releases the subscription's held messages immediately, not at the next retry.
 #[tokio::test]
 async fn a_promotion_delivers_what_the_old_version_held() {
     let mut scene = Scene::new("faulty/wrong-length", above(50)).await;
     upload(&scene.gateway, "hot", &component("threshold")).await.expect(201);
     scene.measure([60]).await;
-    // The pause after that is four seconds at least.
+    // After the third attempt, the backoff is at least four seconds.
     let faults = async || scene.gateway.metric("tidegate_plugin_faults_total").await;
     eventually("a third attempt", async || (faults().await >= 4.0).then_some(())).await;
     scene.measure([40, 70]).await;
@@ -299,7 +299,7 @@ async fn a_promotion_delivers_what_the_old_version_held() {
     scene.promote().await.expect(204);
     scene.measure([80]).await;
     let received = tokio::time::timeout(Duration::from_secs(3), scene.receives(&[60, 70, 80])).await;
-    received.expect("it is released at once");
+    received.expect("held messages are released immediately");
     eventually("nothing is held", async || {
         let topic = scene.gateway.get("/tidegate/v1/topics/persistent/Sub1").await.expect(200).json();
         (topic["figures"]["heldMessages"] == 0).then_some(())
@@ -307,7 +307,7 @@ async fn a_promotion_delivers_what_the_old_version_held() {
     .await;
 }
 
-// A transform that is too generous faults on what is held as on what comes.
+// Oversized transform output is a fault for held messages, just as for new ones.
 #[tokio::test]
 async fn a_version_that_makes_what_is_held_too_large_holds_it() {
     let gateway = Gateway::with("[limits]\nframe_bytes = 2000\n").await;
@@ -334,7 +334,7 @@ async fn a_version_that_makes_what_is_held_too_large_holds_it() {
     assert!(scene.gateway.stderr().contains("(limits.frame_bytes)"), "{}", scene.gateway.stderr());
 }
 
-// The database was changed by other means.
+// The version was deleted from the database externally.
 #[tokio::test]
 async fn a_version_that_is_lost_is_rolled_away_from() {
     let mut scene = Scene::new("threshold", above(50)).await;
@@ -411,7 +411,7 @@ async fn what_is_wrong_is_refused_and_changes_nothing() {
     }
     assert_eq!(scene.filter().await["version"], 1);
 
-    // Of other tenants and of nobody.
+    // Another tenant's subscription, a missing role, and unknown ids.
     let keeper = gateway.tenant("plant1").await;
     gateway.add_user("edge", "reader", "ROLE_TIDEGATE_PLUGIN_ADMIN").await;
     scene.put(&good).await.expect(200);
@@ -432,8 +432,8 @@ async fn what_is_wrong_is_refused_and_changes_nothing() {
     for call in ["4711", "x"].into_iter().flat_map(|id| calls(&format!("/tidegate/v1/subscriptions/{id}/canary"))) {
         call.await.error(404, "Finding subscription from database failed");
     }
-    assert_eq!(scene.canary().await["version"], 2, "nobody has changed it");
-    // A subscription that names one twice has to be told which.
+    assert_eq!(scene.canary().await["version"], 2, "the canary is unchanged");
+    // If a subscription uses a plugin twice, the request must say which use it means.
     let mut twice = of_tenant("Sub2", &["measurements"]);
     twice["tidegate"] =
         json!({"filters": [{"plugin": "hot", "settings": above(1)}, {"plugin": "hot", "settings": above(2)}]});
@@ -443,7 +443,7 @@ async fn what_is_wrong_is_refused_and_changes_nothing() {
     gateway.put(&path, &canary).await.error(422, "place: must say which");
     canary["place"] = json!("filters[1]");
     assert_eq!(gateway.put(&path, &canary).await.expect(200).json()["settings"], above(2));
-    // It goes with the subscription.
+    // The canary is deleted with its subscription.
     gateway.delete(&format!("/notification2/subscriptions/{id}")).await.expect(204);
     gateway.get(&path).await.error(404, "Finding subscription");
     gateway.delete(&format!("{PATH}/hot/versions/1")).await.error(409, &scene.subscription);
@@ -475,7 +475,7 @@ async fn versions_are_rolled_from_the_terminal() {
     );
     let (done, _, error) = run("promote", &[]).await;
     assert!(!done && error.contains("has no canary"), "{error}");
-    // Without a share it is done at once.
+    // Without `--share`, the new version is promoted immediately.
     let line = format!("subscription {} uses hot 1 (was hot 2)\n", scene.subscription);
     let (done, out, error) = run("roll", &["hot", "1"]).await;
     assert!(done && out == line, "{out}{error}");

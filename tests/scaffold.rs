@@ -1,11 +1,11 @@
-//! `tidegate plugin new` as a process. What is written is built and run in `peers/authors.rs`.
+//! The `tidegate plugin new` command. `peers/plugin_templates.rs` builds and runs the generated projects.
 
 use std::fs;
 use std::path::Path;
 
 use crate::harness::Program;
 
-/// Runs it in `directory`: whether it succeeded and what it printed.
+/// Runs the command in `directory`. Returns whether it succeeded, and its standard output and error.
 async fn plugin_new(directory: &Path, arguments: &[&str]) -> (bool, String, String) {
     let arguments = [&["plugin", "new"], arguments].concat();
     fs::remove_file(directory.join("new.err")).unwrap_or_default();
@@ -14,7 +14,7 @@ async fn plugin_new(directory: &Path, arguments: &[&str]) -> (bool, String, Stri
     (succeeded, program.stdout(), program.stderr())
 }
 
-/// The files below `directory`, by their paths in it.
+/// The sorted relative paths of all files below `directory`.
 fn files(directory: &Path) -> Vec<String> {
     fn walk(root: &Path, directory: &Path, found: &mut Vec<String>) {
         for entry in fs::read_dir(directory).unwrap() {
@@ -93,7 +93,7 @@ async fn a_folder_that_exists_and_an_odd_name_are_refused_and_nothing_is_written
     let (succeeded, _, error) = plugin_new(directory.path(), &["--lang", "c", "threshold"]).await;
     assert!(!succeeded && error.contains("threshold is the name of a built-in plugin"), "{error}");
     assert_eq!(files(directory.path()), ["new.err", "new.out"]);
-    assert!(plugin_new(directory.path(), &["--lang", "c", &long[1..]]).await.0, "64 characters are a name");
+    assert!(plugin_new(directory.path(), &["--lang", "c", &long[1..]]).await.0, "a name may have 64 characters");
     let (succeeded, _, error) = plugin_new(directory.path(), &["--lang", "cobol", "b"]).await;
     assert!(!succeeded && error.contains("rust, js, c, python"), "{error}");
 }

@@ -1,11 +1,11 @@
-//! Functions in JavaScript as plugins, and what plugins keep for each source.
+//! JavaScript functions as plugins, per-source plugin state, and usage statistics.
 
 use serde_json::{Value, json};
 
 use crate::harness::{Call, Gateway, TIME, forwarded, measurement, of_object, of_tenant, rest_of_all, value_of};
 use crate::registry::PATH;
 
-/// Uploads a script; the query begins with the name.
+/// Uploads a script. `query` is the plugin name, optionally followed by more parameters.
 fn upload(gateway: &Gateway, query: &str, text: &str) -> Call {
     gateway.call("POST", &format!("{PATH}?name={query}")).body("text/javascript; charset=utf-8", text.to_owned())
 }
@@ -23,7 +23,7 @@ export default function (message, settings) {
   return value > settings.limit;
 }";
 
-/// Adds a fragment with what the message says of itself.
+/// A transform that adds a fragment with the message's API and type.
 const STAMP: &str = "(message, settings) => ({ ...message.body, [settings.name]: [message.api, message.type] })";
 
 async fn filters_and_shapes(config: &str) {
@@ -62,7 +62,7 @@ async fn a_script_filters_and_another_shapes() {
 
 #[tokio::test]
 async fn scripts_run_in_the_interpreter() {
-    // It is slow where the gateway is not optimized.
+    // The interpreter is slow in a debug build.
     filters_and_shapes("[plugins]\nengine = 'pulley'\ncall_ms = 5000\n").await;
 }
 
@@ -92,7 +92,7 @@ async fn a_script_refuses_settings_with_its_own_words() {
     }
     export default ({ body }, { limit }) => body.c8y_Reading.R.value > limit";
     let made = upload(&gateway, "above&world=filter", text).await.expect(201).json();
-    assert_eq!(made["configure"], "limit: a number is expected", "of {{}}: {made}");
+    assert_eq!(made["configure"], "limit: a number is expected", "the result of configure with {{}}: {made}");
     upload(&gateway, "above&world=filter&settings=%7B%22limit%22%3A%22x%22%7D", text)
         .await
         .error(422, "settings: limit: a");
@@ -108,10 +108,10 @@ async fn a_script_refuses_settings_with_its_own_words() {
     assert_eq!(value_of(&consumer.receive().await.json()), 4);
 }
 
-// "an exception in the user's function is a fault of that message, not a dead instance".
+// An exception in the script is a fault of that message. It does not kill the instance.
 #[tokio::test]
 async fn what_a_script_throws_is_a_fault_of_that_message_alone() {
-    // One more than there are subscriptions that have the bad message judged.
+    // One more than the number of subscriptions that evaluate the bad message.
     let gateway = Gateway::with("[plugins]\nquarantine_faults = 4\n").await;
     let (device, other) = (gateway.device("pump").await, gateway.device("other").await);
     let text = "({ type }) => { if (type === 'bad') throw new Error('that is bad'); return true }";
@@ -130,9 +130,9 @@ async fn what_a_script_throws_is_a_fault_of_that_message_alone() {
     gateway.post("/measurement/measurements", &json!({"measurements": all})).await.expect(201);
     for (consumer, values) in consumers.iter_mut().zip([&[0, 3][..], &[0, 2, 3], &[0, 1, 2, 3]]) {
         for value in values {
-            assert_eq!(value_of(&consumer.receive().await.json()), *value, "of {values:?}");
+            assert_eq!(value_of(&consumer.receive().await.json()), *value, "expected {values:?}");
         }
-        assert_eq!(consumer.rest().await, [], "{values:?} is all");
+        assert_eq!(consumer.rest().await, [], "nothing follows {values:?}");
     }
     let shown = gateway.get(&format!("{PATH}/mine/versions/1")).await.expect(200).json();
     assert_eq!((&shown["heldMessages"], shown.get("quarantine")), (&json!(2), None), "{shown}");
@@ -151,8 +151,8 @@ async fn what_a_script_throws_is_a_fault_of_that_message_alone() {
     assert_eq!((&released["held"], &released["lastFault"]["reason"]), (&json!(2), &fault["reason"]), "{released}");
 }
 
-// `limits.frame_bytes`: the body fits into `plugins.output_bytes`, but not as Base64 into a notification. Producers and other
-// subscriptions have nothing to do with it.
+// The output fits `plugins.output_bytes`, but its Base64 form exceeds `limits.frame_bytes`. Producers and other
+// subscriptions are unaffected.
 #[tokio::test]
 async fn what_a_transform_makes_too_large_is_a_fault_of_that_message_alone() {
     let gateway = Gateway::start().await;
@@ -171,13 +171,13 @@ async fn what_a_transform_makes_too_large_is_a_fault_of_that_message_alone() {
     gateway.post("/measurement/measurements", &json!({"measurements": all})).await.expect(201);
     for (consumer, values) in consumers.iter_mut().zip([&[0, 1, 2][..], &[0], &[0, 2], &[0, 1, 2]]) {
         for value in values {
-            assert_eq!(value_of(&consumer.receive().await.json()), *value, "of {values:?}");
+            assert_eq!(value_of(&consumer.receive().await.json()), *value, "expected {values:?}");
         }
-        assert_eq!(consumer.rest().await, [], "{values:?} is all");
+        assert_eq!(consumer.rest().await, [], "nothing follows {values:?}");
     }
     let shown = gateway.get(&format!("{PATH}/mine/versions/1")).await.expect(200).json();
     let faults = &shown["usage"]["faults"]["output"];
-    assert!(faults.as_u64() >= Some(3), "once each, and each time that the held one is tried again: {shown}");
+    assert!(faults.as_u64() >= Some(3), "one fault per subscription, plus the retries of the held message: {shown}");
     for (id, outcome) in made.iter().zip(["held", "dropped", "forwarded"]) {
         let subscription = format!("/tidegate/v1/subscriptions/{id}");
         let usage = gateway.get(&format!("{subscription}/usage")).await.expect(200).json();
@@ -192,7 +192,7 @@ async fn what_a_transform_makes_too_large_is_a_fault_of_that_message_alone() {
     assert!(gateway.stderr().contains("(limits.frame_bytes)"), "{}", gateway.stderr());
 }
 
-// `plugins.configure_ms`: to compile the script takes longer than `plugins.call_ms`, here by far.
+// `plugins.configure_ms` applies to loading a script, which here takes far longer than `plugins.call_ms`.
 #[tokio::test]
 async fn a_script_that_is_slow_to_compile_is_there_after_a_restart_as_before() {
     const ROOMY: &str = "[plugins]\nconfigure_ms = 30000\nretry_seconds = 1\n";
@@ -214,7 +214,7 @@ async fn a_script_that_is_slow_to_compile_is_there_after_a_restart_as_before() {
     }
     assert_eq!(gateway.metric("tidegate_plugin_faults_total").await, 0.0, "{}", gateway.stderr());
 
-    // With less time it is unavailable, and is well again with more.
+    // With a shorter timeout the plugin is unavailable. It recovers when the timeout is raised again.
     std::fs::write(gateway.path("config.toml"), "[plugins]\nconfigure_ms = 1\n").unwrap();
     gateway.restart().await;
     gateway.measure(&other, "t", 3).await;
@@ -225,7 +225,7 @@ async fn a_script_that_is_slow_to_compile_is_there_after_a_restart_as_before() {
     assert_eq!(value_of(&gateway.reconnect("Hold", "subA").await.receive().await.json()), 3);
 }
 
-// What the transform leaves as it is, is the producer's.
+// If the transform returns the message unchanged, its size is the producer's error.
 #[tokio::test]
 async fn a_message_that_is_too_large_by_itself_is_413_with_a_transform_as_without() {
     let gateway = Gateway::with("[limits]\nframe_bytes = 2000\n").await;
@@ -243,7 +243,7 @@ async fn a_message_that_is_too_large_by_itself_is_413_with_a_transform_as_withou
     assert_eq!(consumer.receive().await.body, "less");
 }
 
-// Both share an instance, and its calls; what these cost is told of each.
+// Both subscriptions share an instance and its calls. The cost is attributed to each.
 #[tokio::test]
 async fn what_plugins_use_is_told_by_subscription() {
     let gateway = Gateway::start().await;
@@ -288,7 +288,7 @@ async fn what_plugins_use_is_told_by_subscription() {
     gateway.get("/tidegate/v1/subscriptions/1/usage").await.error(404, "");
 }
 
-// Subscriptions with the same type filter are asked as one.
+// Subscriptions with the same type filter share one evaluation.
 #[tokio::test]
 async fn what_a_type_filter_drops_is_told_by_subscription() {
     let gateway = Gateway::start().await;
@@ -325,7 +325,7 @@ async fn what_a_type_filter_drops_is_told_by_subscription() {
 async fn a_script_keeps_something_for_each_source() {
     let gateway = Gateway::start().await;
     let devices = [gateway.device("a").await, gateway.device("b").await];
-    // The first of so many.
+    // Passes the first of every `settings.of` messages.
     let text = "(message, settings, state) => (state.seen = (state.seen ?? 0) + 1) % settings.of === 1";
     upload(&gateway, "first&world=filter", text).await.expect(201);
     let mut subscription = with("Sub1", "", json!({"filters": [{"plugin": "first", "settings": {"of": 3}}]}));
@@ -334,7 +334,7 @@ async fn a_script_keeps_something_for_each_source() {
     gateway.subscribe(&subscription).await;
     let mut consumer = gateway.consumer("Sub1", "subA").await;
     for value in 0..7 {
-        // The second one begins later.
+        // The second device starts later.
         for (device, from) in devices.iter().zip([0, 2]) {
             if value >= from {
                 gateway.measure(device, "t", value).await;
@@ -348,7 +348,7 @@ async fn a_script_keeps_something_for_each_source() {
     assert_eq!(consumer.rest().await, []);
 }
 
-// A stateful instance belongs to one subscription: another of the same settings sees nothing of it.
+// A stateful instance belongs to one subscription, and is not shared even if the settings are equal.
 #[tokio::test]
 async fn two_subscriptions_of_equal_settings_each_have_their_own_rate_limit() {
     let gateway = Gateway::start().await;
@@ -372,7 +372,7 @@ async fn two_subscriptions_of_equal_settings_each_have_their_own_rate_limit() {
     }
 }
 
-// 36.6 °C are 97.88 °F, and a serial number is one although JavaScript would round it.
+// 36.6 °C is exactly 97.88 °F, and a long serial number stays intact although JavaScript would round it.
 #[tokio::test]
 async fn numbers_that_plugins_touch_keep_their_digits() {
     let gateway = Gateway::start().await;

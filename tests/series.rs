@@ -1,4 +1,4 @@
-//! What charts ask for: the values of a device's series over a range of time, and which series it has.
+//! Measurement series, as charts query them: values over a time range, and the series that a device supports.
 
 use serde_json::{Value, json};
 
@@ -54,8 +54,12 @@ async fn charts_show_values_by_time_and_series() {
     });
     assert_eq!(plain, expected);
     let oldest = chart(&gateway, &format!("{hour}&series=c8y.H.H&revert=false")).await;
-    assert_eq!(oldest["series"][0]["unit"], "%", "that of the oldest value");
-    assert_eq!(times(&oldest), ["2026-03-01T10:01:00.000Z", "2026-03-01T10:02:00.000Z"], "always the oldest first");
+    assert_eq!(oldest["series"][0]["unit"], "%", "the unit is that of the oldest value");
+    assert_eq!(
+        times(&oldest),
+        ["2026-03-01T10:01:00.000Z", "2026-03-01T10:02:00.000Z"],
+        "values are always sorted oldest first"
+    );
 
     for (query, values) in [
         ("series=c8y_T.T&aggregationType=hourly", json!([{"min": 21.5, "max": 22.5}])),
@@ -73,7 +77,7 @@ async fn charts_show_values_by_time_and_series() {
         let shown: Vec<_> = chart["values"].as_object().unwrap().values().collect();
         assert_eq!(shown, [&values], "{query}");
     }
-    // The values are of a Sunday; days are counted from a Saturday.
+    // The values are from a Sunday. Multi-day intervals are aligned to a Saturday.
     for (interval, start) in [("1d", "2026-03-01"), ("1w", "2026-03-01"), ("7d", "2026-02-28"), ("1M", "2026-03-01")] {
         let chart = chart(&gateway, &format!("{hour}&aggregationInterval={interval}")).await;
         assert_eq!(times(&chart), [format!("{start}T00:00:00.000Z")], "{interval}");
@@ -131,7 +135,7 @@ async fn bad_questions_of_charts_have_the_status_of_the_platform() {
     }
 }
 
-// More values than a chart shows.
+// More values than one response holds.
 #[tokio::test]
 async fn the_newest_5000_times_are_shown() {
     const COUNT: usize = 5003;
@@ -188,9 +192,13 @@ async fn a_device_knows_its_series_for_as_long_as_they_have_measurements() {
     call.await.expect(201);
     let everything = (json!(["a.T", "a.U", "odd. 'name.x.y"]), json!(["a", "odd. 'name"]));
     assert_eq!(supported(&gateway, &pump).await, everything);
-    assert_eq!(supported(&gateway, &valve).await, (json!(["a.T"]), json!(["a"])), "what is not stored has no series");
+    assert_eq!(
+        supported(&gateway, &valve).await,
+        (json!(["a.T"]), json!(["a"])),
+        "a transient measurement adds no series"
+    );
 
-    // A database of a version that did not know them.
+    // Simulate a database from a release without the series table.
     gateway.stop().await;
     let old = "DROP TABLE measurement_series; DROP TRIGGER gone_is_forgotten; DELETE FROM _sqlx_migrations WHERE version = 16";
     sqlx::raw_sql(old).execute(&mut gateway.database().await).await.unwrap();
@@ -201,11 +209,15 @@ async fn a_device_knows_its_series_for_as_long_as_they_have_measurements() {
     delete("dateTo=2026-03-01T11:00:00Z").await;
     assert_eq!(supported(&gateway, &pump).await, (json!(["a.T", "odd. 'name.x.y"]), json!(["a", "odd. 'name"])));
     delete("dateFrom=2026-03-01T12:00:00Z").await;
-    assert_eq!(supported(&gateway, &pump).await.1, json!(["a", "odd. 'name"]), "another one has it");
+    assert_eq!(
+        supported(&gateway, &pump).await.1,
+        json!(["a", "odd. 'name"]),
+        "another measurement still has the fragment"
+    );
     delete("dateFrom=2026-03-01").await;
     assert_eq!(supported(&gateway, &pump).await, (json!([]), json!([])));
     post(&gateway, &pump, &all).await;
-    assert_eq!(supported(&gateway, &pump).await, everything, "they are back");
+    assert_eq!(supported(&gateway, &pump).await, everything, "the series are listed again");
     assert_eq!(supported(&gateway, &valve).await, (json!(["a.T"]), json!(["a"])));
 
     gateway.delete(&format!("/inventory/managedObjects/{pump}")).await.expect(204);
@@ -215,11 +227,11 @@ async fn a_device_knows_its_series_for_as_long_as_they_have_measurements() {
     }
 }
 
-// Bodies share their room until their requests are answered.
+// Large request bodies share one memory budget, and hold their part until the response is sent.
 #[tokio::test]
 async fn large_bodies_that_find_no_room_are_503_after_a_moment() {
     use tokio::io::AsyncWriteExt as _;
-    // Room for three bodies, one more that goes beyond it, and three seconds to wait.
+    // The budget holds three bodies, and a fourth may exceed it. Further requests wait three seconds.
     let gateway = Gateway::with("[limits]\nbulk_bytes = 100000\nrequest_seconds = 9").await;
     let device = gateway.device("pump").await;
     let large = |bytes: usize| {
@@ -235,7 +247,7 @@ async fn large_bodies_that_find_no_room_are_503_after_a_moment() {
         socket.write_all(&[head.as_bytes(), &body.as_bytes()[..80_000]].concat()).await.unwrap();
         stuck.push(socket);
     }
-    let refused = eventually("all room is taken", async || {
+    let refused = eventually("the budget is used up", async || {
         let answer = gateway.call("POST", PATH).body("application/json", body.clone()).await;
         (answer.status == 503).then_some(answer)
     })

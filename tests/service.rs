@@ -1,4 +1,4 @@
-//! The gateway as a service of systemd.
+//! The gateway as a systemd service, and the files of its package.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -14,10 +14,10 @@ use tokio::net::UnixDatagram;
 
 use crate::harness::{Gateway, Program, Setup, eventually, measurement};
 
-/// The service manager: the end of the socket at which systemd would listen.
+/// A fake service manager, which listens on the `sd_notify` socket.
 struct Manager {
     place: TempDir,
-    /// Each line, with the time at which it was heard.
+    /// Each received line with its arrival time.
     heard: Arc<Mutex<Vec<(Instant, String)>>>,
 }
 
@@ -37,13 +37,13 @@ impl Manager {
         Self { place, heard }
     }
 
-    /// A gateway that is told about it, and how long it may be silent.
+    /// The setup of a gateway that notifies this manager and has this watchdog timeout.
     fn gateway(&self, patience: Duration) -> Setup {
         let socket = self.place.path().join("notify").into_os_string().into_string().unwrap();
         Gateway::setup().env("NOTIFY_SOCKET", &socket).env("WATCHDOG_USEC", &patience.as_micros().to_string())
     }
 
-    /// All lines until now.
+    /// All lines received so far.
     fn heard(&self) -> Vec<(Instant, String)> {
         self.heard.lock().unwrap().clone()
     }
@@ -52,9 +52,9 @@ impl Manager {
         self.heard().iter().filter(|(_, heard)| heard == line).count()
     }
 
-    /// Waits until `line` was heard `times`, and returns when that was.
+    /// Waits until `line` has been received `times` times, and returns the time of that occurrence.
     async fn hears(&self, line: &str, times: usize) -> Instant {
-        eventually(&format!("{line} is heard for the {times}th time"), async || {
+        eventually(&format!("{line} is received {times} times"), async || {
             self.heard().iter().filter(|(_, heard)| heard == line).nth(times - 1).map(|(at, _)| *at)
         })
         .await
@@ -67,8 +67,9 @@ const ALIVE: &str = "WATCHDOG=1";
 async fn the_unit_reloads_with_nothing_but_a_shell() {
     let unit = include_str!("../gateway/packaging/debian/tidegate.service");
     let command = unit.lines().find_map(|line| line.strip_prefix("ExecReload=")).unwrap();
-    let script = command.strip_prefix("/bin/sh -c ").expect("only the shell is on every Debian");
-    // As systemd reads it.
+    let script =
+        command.strip_prefix("/bin/sh -c ").expect("the shell is the only program that every Debian system has");
+    // Unquote and unescape as systemd does.
     let script = script.trim_matches('\'').replace("$$", "$");
     let manager = Manager::listen();
     let gateway = manager.gateway(Duration::from_secs(60)).start().await;
@@ -80,7 +81,7 @@ async fn the_unit_reloads_with_nothing_but_a_shell() {
 #[tokio::test]
 async fn the_service_manager_hears_of_each_step_and_gives_a_slow_start_time() {
     let manager = Manager::listen();
-    // Two seconds and more for the migrations of a new database.
+    // The migrations of a new database then take more than two seconds.
     let slow = manager.gateway(Duration::from_secs(60)).env("TIDEGATE_FAULT", "slow-at:migration");
     let mut gateway = slow.start().await;
     let ready = manager.hears("READY=1", 1).await;
@@ -103,7 +104,7 @@ async fn a_gateway_that_hangs_falls_silent_and_is_heard_again_afterwards() {
     let gateway = manager.gateway(PATIENCE).start().await;
     manager.hears(ALIVE, 3).await;
     gateway.signal("STOP");
-    // What was sent before.
+    // Let pings that were already sent arrive.
     tokio::time::sleep(PATIENCE / 4).await;
     let before = manager.count(ALIVE);
     tokio::time::sleep(PATIENCE * 2).await;
@@ -112,14 +113,14 @@ async fn a_gateway_that_hangs_falls_silent_and_is_heard_again_afterwards() {
     manager.hears(ALIVE, before + 2).await;
 }
 
-// Its tasks run on, so a timer would go on, too.
+// The runtime's tasks keep running, so pings driven by a timer alone would continue.
 #[tokio::test]
 async fn a_gateway_whose_writer_hangs_falls_silent() {
     let manager = Manager::listen();
     let gateway = manager.gateway(Duration::from_secs(1)).start().await;
     let device = gateway.device("pump").await;
     manager.hears(ALIVE, 3).await;
-    // The writer waits for 5 seconds for the lock of another program.
+    // The writer waits 5 seconds for another process's lock.
     let mut other = gateway.database().await;
     let lock = other.begin_with("BEGIN IMMEDIATE").await.unwrap();
     let before = manager.heard().len();
@@ -185,7 +186,7 @@ async fn a_login_that_cannot_be_written_does_not_count() {
     assert_eq!(users, 0);
 }
 
-/// The settings that come with the package: key and value of each line that `#` switches off.
+/// Reads the packaged configuration. Returns its text with all settings uncommented, and those settings by key.
 fn packaged_settings() -> (String, BTreeMap<String, String>) {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("gateway/packaging/tidegate.toml");
     let (mut section, mut before) = (String::new(), "");
@@ -197,8 +198,8 @@ fn packaged_settings() -> (String, BTreeMap<String, String>) {
         }
         let setting = line.strip_prefix('#').filter(|rest| !rest.starts_with(' ') && !rest.is_empty());
         if let Some((key, value)) = setting.and_then(|setting| setting.split_once(" = ")) {
-            assert!(before.starts_with("# "), "{key} is not explained");
-            assert!(settings.insert(format!("{section}.{key}"), value.to_owned()).is_none(), "{key} comes twice");
+            assert!(before.starts_with("# "), "{key} has no explanatory comment");
+            assert!(settings.insert(format!("{section}.{key}"), value.to_owned()).is_none(), "{key} appears twice");
         }
         active.push_str(setting.unwrap_or(line));
         active.push('\n');
@@ -217,7 +218,7 @@ fn the_packaged_settings_are_all_keys_with_their_defaults() {
             let (key, default) = (format!("{section}.{key}"), default.to_string());
             match packaged.remove(&key) {
                 None => wrong.push(format!("{key} is missing")),
-                // What has no default has an example.
+                // A setting without a default shows an example value.
                 Some(value) if default != "null" && value != default => {
                     wrong.push(format!("{key} is {value}, not {default}"));
                 }
@@ -225,7 +226,7 @@ fn the_packaged_settings_are_all_keys_with_their_defaults() {
             }
         }
     }
-    wrong.extend(packaged.into_keys().map(|key| format!("there is no {key}")));
+    wrong.extend(packaged.into_keys().map(|key| format!("{key} is not a setting")));
     assert!(wrong.is_empty(), "gateway/packaging/tidegate.toml: {wrong:#?}");
 }
 
@@ -235,7 +236,7 @@ fn all_packaged_settings_can_be_switched_on() {
     let file = place.path().join("tidegate.toml");
     fs::write(&file, packaged_settings().0).unwrap();
     let config = Config::load(Some(&file), std::iter::empty()).unwrap();
-    // An example, so the line was on.
+    // These settings have no default, so their lines were really uncommented.
     assert!(config.http.tls_cert.is_some() && config.push.allowed_networks.is_some());
 }
 

@@ -1,4 +1,4 @@
-//! What the built-in plugins make of messages: `typeFilter`, `fragmentsToCopy`, and bodies as they go out.
+//! The built-in filters and transforms, `typeFilter`, `fragmentsToCopy`, and the format of outgoing bodies.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -9,7 +9,7 @@ use crate::plugins::faulty;
 
 const PATH: &str = "/measurement/measurements";
 
-// Two subscriptions of equal settings share nothing that a plugin remembers.
+// Two subscriptions with equal settings do not share plugin state.
 #[tokio::test]
 async fn example_filters_remember_each_source_for_each_subscription() {
     let gateway = Gateway::start().await;
@@ -24,18 +24,18 @@ async fn example_filters_remember_each_source_for_each_subscription() {
         let mut subscription = of_tenant(topic, &["measurements"]);
         subscription["tidegate"] = json!({"filters": filters});
         let made = gateway.subscribe(&subscription).await;
-        assert_eq!(made["tidegate"]["filters"], filters, "what is built in has no version");
+        assert_eq!(made["tidegate"]["filters"], filters, "built-in plugins have no version");
         consumers.push(gateway.consumer(topic, "subA").await);
     }
     let measured = [
         (&one, 70, false),
         (&one, 81, true),
         (&two, 79, false),
-        // It comes back by less than the hysteresis, and no further than the band.
+        // The value falls by less than the hysteresis, and by no more than the deadband.
         (&one, 78, false),
         (&one, 77, true),
         (&two, 84, true),
-        // By all of it: from now on the limit counts.
+        // The value falls by the full hysteresis, so the threshold applies again.
         (&one, 75, false),
         (&one, 79, false),
         (&two, 83, false),
@@ -54,8 +54,8 @@ async fn example_filters_remember_each_source_for_each_subscription() {
     }
 }
 
-// `plugins.instances`: what a filter keeps for a subscription stays, or the subscription is refused. Those that a database has already are
-// not, and the log says what to raise.
+// `plugins.instances`: a subscription is rejected if its filter's state cannot be kept. Subscriptions that are already
+// in the database keep working, and the log says which setting to raise.
 #[tokio::test]
 async fn hundreds_of_subscriptions_each_keep_what_their_filter_remembers() {
     const DEVICES: usize = 300;
@@ -84,7 +84,7 @@ async fn hundreds_of_subscriptions_each_keep_what_their_filter_remembers() {
     }
     for at in 0..2 * DEVICES {
         let value = if at < DEVICES { 1 } else { 2 };
-        assert_eq!(value_of(&consumer.receive().await.json()), value, "{at}: it comes once from each device");
+        assert_eq!(value_of(&consumer.receive().await.json()), value, "{at}: each value is delivered once per device");
     }
     assert_eq!(gateway.metric("tidegate_plugin_state_lost_total").await, 0.0);
 
@@ -107,8 +107,8 @@ async fn hundreds_of_subscriptions_each_keep_what_their_filter_remembers() {
     gateway.post("/notification2/subscriptions", &deadband(&devices[0])).await.error(422, "(plugins.instances)");
 }
 
-// Notifications 2.0, "Subscription filters": a single value, or an OData expression of `or` alone. A value may stand bare, as
-// in the OpenAPI.
+// Notifications 2.0, "Subscription filters": a single value, or an OData expression that uses only `or`. A value may be
+// unquoted, as in the OpenAPI document.
 #[tokio::test]
 async fn type_filters_let_their_types_pass() {
     let gateway = Gateway::start().await;
@@ -156,11 +156,11 @@ async fn objects_without_a_type_match_no_type_filter() {
     gateway.delete(&object).await.expect(204);
     assert_eq!(consumer.receive().await.json()["type"], "c8y_Pump");
     assert_eq!(consumer.receive().await.json()["name"], "again");
-    assert_eq!(consumer.receive().await.action, "DELETE", "judged by the type it had");
+    assert_eq!(consumer.receive().await.action, "DELETE", "a deletion is filtered by the object's last type");
 }
 
-// Notifications 2.0, "Creating subscriptions": "only a specific subset of the fragments". A projection, not a filter; what is
-// no fragment stays.
+// Notifications 2.0, "Creating subscriptions": "only a specific subset of the fragments". This is a projection, not a
+// filter. Fields that are not fragments are kept.
 #[tokio::test]
 async fn fragments_to_copy_keeps_the_named_fragments_and_what_every_object_has() {
     let gateway = Gateway::start().await;
@@ -200,8 +200,8 @@ async fn fragments_to_copy_keeps_the_named_fragments_and_what_every_object_has()
     assert_eq!(consumer.receive().await.json(), json!({"id": device}));
 }
 
-// Notifications 2.0, "Topics and subscriptions": "multiple subscriptions can forward messages to the same topic", each in its
-// own shape.
+// Notifications 2.0, "Topics and subscriptions": "multiple subscriptions can forward messages to the same topic", each
+// with its own transform.
 #[tokio::test]
 async fn subscriptions_that_overlap_on_a_topic_give_a_message_each() {
     let gateway = Gateway::start().await;
@@ -239,8 +239,8 @@ async fn subscriptions_that_overlap_on_a_topic_give_a_message_each() {
     assert_eq!(consumer.take(2).await.len(), 2);
 }
 
-// Notifications 2.0, "Notification message header and content": UTF-8 text after a blank line. On one line, since clients split
-// at every line end that Unicode knows; the text itself arrives unharmed.
+// Notifications 2.0, "Notification message header and content": UTF-8 text after a blank line. The body must be a
+// single line, because clients split at every Unicode line break. The decoded text is unchanged.
 #[tokio::test]
 async fn a_body_is_one_line_whatever_it_holds() {
     let gateway = Gateway::start().await;
@@ -260,7 +260,7 @@ async fn a_body_is_one_line_whatever_it_holds() {
             other => other.to_string(),
         })
         .collect();
-    // As raw in the request as JSON allows, over several lines.
+    // The request escapes only what JSON requires, and spans several lines.
     let raw = format!(
         "\u{20}{{\r\n\t\"source\" : {{ \"id\" : \"{device}\" }},\n\"type\":\"t\",\n\"time\":\"2026-03-01T12:00:00Z\",\n\
          \"note\": {{\n\"text\": \"{escaped}\",\n\"a\u{2028}b\": [ 1 ,\n 2 ]\n}}\n}}\r\n"
@@ -278,7 +278,7 @@ async fn a_body_is_one_line_whatever_it_holds() {
     assert_eq!(listed["measurements"][0]["note"]["text"], text);
 }
 
-// The transform copies text: the order of keys and the digits of numbers stay.
+// The transform copies text, so it preserves key order and the digits of numbers.
 #[tokio::test]
 async fn key_order_and_number_text_stay() {
     let gateway = Gateway::start().await;
@@ -307,7 +307,7 @@ async fn key_order_and_number_text_stay() {
 
 #[tokio::test]
 async fn hundreds_of_subscriptions_share_what_they_can_and_still_differ() {
-    // Fewer than there are settings, so that instances come and go.
+    // Fewer instances than distinct settings, so instances are evicted and recreated.
     let gateway = Gateway::with("[plugins]\ninstances = 8").await;
     let device = gateway.device("pump").await;
     for number in 0..64 {

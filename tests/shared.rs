@@ -9,7 +9,7 @@ use crate::harness::{
     Consumer, Frame, Gateway, eventually, forwarded, measurement, rest_of_all, shares, upgrade, value_of,
 };
 
-/// A gateway with `count` devices whose measurements go to the topic `Sub1`, and a token of its shared consumer `crew`.
+/// A gateway with devices whose measurements go to the topic `Sub1`, and a token for its shared consumer `crew`.
 struct Scene {
     gateway: Gateway,
     devices: Vec<String>,
@@ -33,12 +33,13 @@ impl Scene {
         self.gateway.member(&self.token, name).await.unwrap()
     }
 
-    /// [`Scene::member`] as soon as the place of the previous one is free.
+    /// Connects a member as soon as the previous connection with its name has closed.
     async fn member_again(&self, name: &str) -> Consumer {
-        eventually("the place is free", async || self.gateway.member(&self.token, name).await.ok()).await
+        eventually("the previous connection has closed", async || self.gateway.member(&self.token, name).await.ok())
+            .await
     }
 
-    /// One measurement of this value from each device.
+    /// Posts one measurement with this value for each device.
     async fn measure(&self, value: u64) {
         let all: Vec<_> = self.devices.iter().map(|device| measurement(device, "t", value)).collect();
         self.gateway.post("/measurement/measurements", &json!({"measurements": all})).await.expect(201);
@@ -62,7 +63,7 @@ fn by_source(frames: &[Frame]) -> BTreeMap<String, Vec<u64>> {
     values
 }
 
-/// So many that each of two or three clients gets some.
+/// Enough devices that each of two or three clients gets some.
 const DEVICES: usize = 12;
 
 // Notifications 2.0, "Shared consumer tokens": "Each consumer client receives a non-overlapping subset (share) of the
@@ -83,8 +84,8 @@ async fn clients_divide_the_sources_and_every_other_consumer_gets_all_of_them() 
     for (member, share) in members.iter_mut().zip(&divided) {
         member.ack_all(share).await;
         for (source, values) in by_source(share) {
-            assert_eq!(values, [1, 2, 3, 4, 5], "all of {source}, in order");
-            assert!(seen.insert(source), "in one share");
+            assert_eq!(values, [1, 2, 3, 4, 5], "all messages of {source}, in order");
+            assert!(seen.insert(source), "a source belongs to only one member");
         }
     }
     assert_eq!(seen.len(), DEVICES);
@@ -97,11 +98,11 @@ async fn clients_divide_the_sources_and_every_other_consumer_gets_all_of_them() 
         member.close().await;
     }
     let mut again = scene.member_again("one").await;
-    assert_eq!(again.rest().await, [], "all is acknowledged");
+    assert_eq!(again.rest().await, [], "all messages are acknowledged");
 }
 
-// Notifications 2.0, "Shared consumer tokens": collectively the clients receive everything. What one that leaves has not
-// acknowledged goes to the others at once, in order, before what is newer.
+// Notifications 2.0, "Shared consumer tokens": collectively the clients receive everything. When a client leaves, its
+// unacknowledged messages go to the others immediately, in order and before newer ones.
 #[tokio::test]
 async fn what_a_client_leaves_unacknowledged_goes_to_the_others_in_order() {
     let scene = Scene::new(DEVICES, "").await;
@@ -113,13 +114,13 @@ async fn what_a_client_leaves_unacknowledged_goes_to_the_others_in_order() {
     a.ack_all(&of_a).await;
     let (sources_of_a, sources_of_b) = (sources(&of_a), sources(&of_b));
     assert!(!sources_of_a.is_empty() && !sources_of_b.is_empty() && sources_of_a.is_disjoint(&sources_of_b));
-    // Of each source of b, the second message is acknowledged.
+    // b acknowledges the second message of each of its sources.
     for frame in of_b.iter().filter(|frame| value_of(&frame.json()) == 2) {
         b.ack(frame).await;
     }
     b.ping().await;
     scene.measure(4).await;
-    // Gone without a goodbye.
+    // Disconnect without a close frame.
     drop(b);
     let taken_over = a.take(sources_of_a.len() + sources_of_b.len() * 3).await;
     for (source, values) in by_source(&taken_over) {
@@ -130,13 +131,13 @@ async fn what_a_client_leaves_unacknowledged_goes_to_the_others_in_order() {
     assert_eq!(a.rest().await, []);
     let ids: HashMap<_, _> = of_b.iter().map(|frame| (&frame.body, frame.message_id())).collect();
     for frame in taken_over.iter().filter(|frame| ids.contains_key(&frame.body)) {
-        assert_eq!(ids[&frame.body], frame.message_id(), "the same message, the same id");
+        assert_eq!(ids[&frame.body], frame.message_id(), "a redelivered message keeps its id");
     }
 }
 
-// Notifications 2.0, "Shared consumer tokens": a single client gets everything; "as additional consumer clients connect […] the
-// load is rebalanced". A source moves when its messages in flight are acknowledged or its old client is gone, so that its order
-// is kept.
+// Notifications 2.0, "Shared consumer tokens": a single client gets everything; "as additional consumer clients connect
+// […] the load is rebalanced". To preserve its order, a source moves only once its messages in flight are acknowledged
+// or its old client has disconnected.
 #[tokio::test]
 async fn a_client_that_joins_gets_a_source_when_nothing_of_it_is_in_flight() {
     let scene = Scene::new(DEVICES, "").await;
@@ -152,8 +153,8 @@ async fn a_client_that_joins_gets_a_source_when_nothing_of_it_is_in_flight() {
     let in_flight = a.take(DEVICES).await;
     let mut b = scene.member_again("b").await;
     scene.measure(2).await;
-    assert_eq!(sources(&a.take(stayed.len()).await), stayed, "what does not move goes on");
-    assert_eq!(rest_of_all([&mut a, &mut b]).await, [], "everything that moves is in flight");
+    assert_eq!(sources(&a.take(stayed.len()).await), stayed, "sources that do not move are still delivered");
+    assert_eq!(rest_of_all([&mut a, &mut b]).await, [], "every source that should move has a message in flight");
     let moving: Vec<_> = in_flight.iter().filter(|frame| !stayed.contains(&source(frame))).collect();
     a.ack(moving[0]).await;
     let first = b.next().await;
@@ -191,7 +192,7 @@ async fn a_name_keeps_its_sources_over_connections_and_restarts() {
     assert_eq!(known.values().map(BTreeSet::len).sum::<usize>(), DEVICES);
 }
 
-// Notifications 2.0, "Notification acknowledgments": the window is that of one client.
+// Notifications 2.0, "Notification acknowledgments": the window is per client.
 #[tokio::test]
 async fn a_client_that_does_not_acknowledge_holds_up_its_own_sources_only() {
     let scene = Scene::new(DEVICES, "[consumer]\nwindow = 20").await;
@@ -199,9 +200,9 @@ async fn a_client_that_does_not_acknowledge_holds_up_its_own_sources_only() {
     for value in 1..=30 {
         scene.measure(value).await;
     }
-    // One of each of its sources is among them.
+    // These include at least one message of each of its sources.
     let mut of_silent = silent.take(20).await;
-    assert_eq!(silent.rest().await, [], "a full window");
+    assert_eq!(silent.rest().await, [], "the window is full");
     let held_up = sources(&of_silent).len();
     let receive = async |consumer: &mut Consumer, count: usize| {
         let mut frames = Vec::new();
@@ -220,7 +221,7 @@ async fn a_client_that_does_not_acknowledge_holds_up_its_own_sources_only() {
     assert_eq!(rest_of_all([&mut silent, &mut busy]).await, []);
 }
 
-// At most 10,000 messages that one client holds up are looked beyond.
+// The consumer looks past at most 10,000 messages that are blocked by one client.
 #[tokio::test]
 async fn the_look_ahead_ends_at_10000_messages_until_the_silent_client_is_gone() {
     let scene = Scene::new(DEVICES, "").await;
@@ -235,10 +236,10 @@ async fn the_look_ahead_ends_at_10000_messages_until_the_silent_client_is_gone()
     };
     post(&of_silent, 1..5001).await;
     post(&of_busy, 1..2).await;
-    assert_eq!(value_of(&busy.receive().await.json()), 1, "5,000 are looked beyond");
+    assert_eq!(value_of(&busy.receive().await.json()), 1, "delivery continues past 5,000 blocked messages");
     post(&of_silent, 5001..10_001).await;
     post(&of_busy, 2..3).await;
-    assert_eq!(busy.rest().await, [], "10,000 are not");
+    assert_eq!(busy.rest().await, [], "delivery stops at 10,000 blocked messages");
     drop(silent);
     let mut newest: HashMap<String, u64> = HashMap::new();
     for _ in 0..held_up.len() + 10_001 {
@@ -265,14 +266,15 @@ async fn names_are_checked_and_nobody_gets_one_that_is_connected() {
     let first = scene.member("instance1").await;
     assert_eq!(upgrade(gateway.addr, &path("instance1")).await, "HTTP/1.1 409 Conflict");
     gateway.member(token, &"x".repeat(255)).await.unwrap().close().await;
-    // Two without a name do not get into each other's way.
+    // Two clients without a name do not conflict.
     let _two = [gateway.consumer_with(token).await.unwrap(), gateway.consumer_with(token).await.unwrap()];
     assert_eq!(gateway.member(token, "fourth").await.err(), Some(503), "limits.clients_per_consumer");
     first.close().await;
     scene.member_again("instance1").await;
 }
 
-// Shared and exclusive do not mix while anybody is connected; then the next one decides, and goes on where the last one was.
+// Shared and exclusive clients cannot be connected at the same time. Once none is connected, the next client decides
+// the mode and resumes at the same cursor.
 #[tokio::test]
 async fn a_subscriber_is_shared_or_exclusive_while_it_is_connected() {
     let scene = Scene::new(1, "").await;
@@ -308,14 +310,14 @@ async fn one_client_unsubscribes_for_all() {
         assert_eq!((a.closed().await, b.closed().await), (Some(1000), Some(1000)));
         assert!(scene.gateway.unsubscribe(&scene.token).await.status >= 500, "gone");
         let mut anew = scene.member("a").await;
-        assert_eq!(anew.rest().await, [], "a new consumer");
+        assert_eq!(anew.rest().await, [], "the new consumer has no backlog");
         anew.send("unsubscribe_subscriber").await;
         assert_eq!(anew.closed().await, Some(1000));
     }
 }
 
-// Kills under load: whatever was answered with 201 arrives at one of the clients, each source in order, nothing that was
-// acknowledged long before the kill comes again.
+// Kills under load. Every measurement that got a 201 reaches one of the clients, in order per source, and no message
+// acknowledged well before a kill is redelivered.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kill_9_with_clients_that_share_loses_nothing() {
     const ROUNDS: u64 = 3;
@@ -333,7 +335,7 @@ async fn kill_9_with_clients_that_share_loses_nothing() {
                 while let Some(frame) = member.try_next().await {
                     let message = (source(&frame), value_of(&frame.json()));
                     seen.push((Instant::now(), message.clone()));
-                    // The last round acknowledges everything, the others two of three.
+                    // The last round acknowledges every message, the other rounds two out of three.
                     if (round == ROUNDS || !message.1.is_multiple_of(3)) && member.try_ack(&frame).await {
                         acked.push((message, Instant::now()));
                     }
@@ -358,7 +360,7 @@ async fn kill_9_with_clients_that_share_loses_nothing() {
                 });
             }
             tokio::time::sleep(Duration::from_millis(700)).await;
-            eventually("there is load", async || {
+            eventually("the producers are running", async || {
                 let appended = scene.gateway.metric("tidegate_messages_appended_total").await;
                 (appended >= 10.0 * DEVICES as f64).then_some(())
             })
@@ -395,19 +397,23 @@ async fn kill_9_with_clients_that_share_loses_nothing() {
     assert_eq!(kept, 0, "everything is acknowledged");
 }
 
-/// One message: its device, and which of the device's it is.
+/// Identifies a message by its device and its number.
 type Message = (String, u64);
 
-/// First deliveries keep the order of their source, also where it moved from one client to another meanwhile.
+/// Records first deliveries, and asserts that they are in order per source, even if the source moved between clients.
 fn note(first: &mut BTreeMap<String, Vec<u64>>, settled: &BTreeSet<Message>, seen: &[Vec<(Instant, Message)>]) {
     let mut seen = seen.concat();
     seen.sort_by_key(|(at, _)| *at);
     for (_, message) in seen {
-        assert!(!settled.contains(&message), "{message:?} was acknowledged, and came again");
+        assert!(!settled.contains(&message), "{message:?} was redelivered after it was acknowledged");
         let (device, number) = message;
         let numbers = first.entry(device).or_default();
         if !numbers.contains(&number) {
-            assert!(numbers.last().is_none_or(|last| *last < number), "{number} came first after {:?}", numbers.last());
+            assert!(
+                numbers.last().is_none_or(|last| *last < number),
+                "{number} was first delivered after {:?}",
+                numbers.last()
+            );
             numbers.push(number);
         }
     }

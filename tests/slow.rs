@@ -1,4 +1,5 @@
-//! Consumers that are stuck, slow or gone: they harm nobody else, give back what they hold, and cost little.
+//! Clients that are stuck, slow or have vanished: they do not affect others, their resources are released, and they use
+//! little memory.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -11,7 +12,7 @@ use tokio::time::timeout;
 
 use crate::harness::{BASIC, Consumer, Gateway, eventually, forwarded, in_time, measurement, upgraded, value_of};
 
-/// A gateway with a device whose measurements go to the topic `Sub1`.
+/// Starts a gateway with a device whose measurements go to the topic `Sub1`.
 async fn line(config: &str) -> (Gateway, String) {
     let gateway = Gateway::with(&format!("[backlog]\nquota_bytes = 1073741824\n{config}")).await;
     let device = gateway.device("pump").await;
@@ -25,21 +26,21 @@ fn padded(device: &str, value: u64, bytes: usize) -> Value {
     padded
 }
 
-/// Posts measurements of so many bytes.
+/// Posts measurements with `bytes` of padding.
 async fn fill(gateway: &Gateway, device: &str, values: std::ops::RangeInclusive<u64>, bytes: usize) {
     for value in values {
         gateway.post_measurement(&padded(device, value, bytes)).await.expect(201);
     }
 }
 
-/// A client that reads nothing.
+/// Connects a WebSocket client that never reads.
 async fn stuck(gateway: &Gateway, token: &str) -> TcpStream {
     let (status, socket) = upgraded(gateway.addr, &format!("/notification2/consumer/?token={token}")).await;
     assert_eq!(status, "HTTP/1.1 101 Switching Protocols");
     socket
 }
 
-/// Clients that read a byte a second, until this is dropped.
+/// Clients that read one byte per second, until this is dropped.
 #[derive(Default)]
 struct Trickle(JoinSet<()>);
 
@@ -54,7 +55,7 @@ impl Trickle {
     }
 }
 
-/// The time that `MESSAGES` take from four producers to a consumer that acknowledges each.
+/// Measures how long `MESSAGES` messages take from four producers to a consumer that acknowledges each.
 async fn pace(gateway: &Gateway, device: &str, consumer: &mut Consumer) -> Duration {
     const MESSAGES: u64 = 200;
     let started = Instant::now();
@@ -74,7 +75,8 @@ async fn pace(gateway: &Gateway, device: &str, consumer: &mut Consumer) -> Durat
     started.elapsed()
 }
 
-/// The best of so many rounds, or the first one that is good enough: others share the machine.
+/// The best time of up to `rounds` rounds, stopping early below `enough`. Other tests share the machine, so single
+/// rounds are noisy.
 async fn best_pace(
     gateway: &Gateway,
     device: &str,
@@ -114,15 +116,15 @@ async fn producers_and_other_consumers_keep_their_pace() {
             fast.receive().await;
         }
     };
-    // More than the buffers on the way hold.
+    // More than the socket buffers hold.
     tokio::join!(fill(&gateway, &device, 1..=40, 200_000), all);
     let beside = best_pace(&gateway, &device, &mut fast, 20, alone * 4).await;
-    assert!(beside < alone * 4, "{alone:?} alone, {beside:?} beside those who do not read");
-    assert!(gateway.metric("tidegate_consumer_lag_messages").await >= 24.0 * 200.0, "they had something to read");
+    assert!(beside < alone * 4, "{alone:?} alone, {beside:?} with clients that do not read");
+    assert!(gateway.metric("tidegate_consumer_lag_messages").await >= 24.0 * 200.0, "the slow clients have a backlog");
 }
 
-// Notifications 2.0, "WebSocket timeouts": no text passes to a client that does not read, so it is idle. A goodbye that it does
-// not take holds up nothing.
+// Notifications 2.0, "WebSocket timeouts": nothing reaches a client that does not read, so it counts as idle.
+// Disconnecting it does not wait for it to read the close frame.
 #[tokio::test]
 async fn the_place_of_a_client_that_does_not_read_is_free_after_the_idle_time() {
     let (gateway, device) = line("[consumer]\nidle_seconds = 2").await;
@@ -139,7 +141,7 @@ async fn the_place_of_a_client_that_does_not_read_is_free_after_the_idle_time() 
     }
 }
 
-/// Measurements of many devices, which two clients share. Returns how many there are.
+/// Posts one measurement for each of many devices to the topic `Shared`. Returns the number of devices.
 async fn shared(gateway: &Gateway, bytes: usize) -> usize {
     const DEVICES: usize = 40;
     for number in 0..DEVICES {
@@ -150,7 +152,7 @@ async fn shared(gateway: &Gateway, bytes: usize) -> usize {
     DEVICES
 }
 
-/// Receives until it has had the messages of so many devices. Pings meanwhile, so as not to be idle.
+/// Receives messages until it has one from each of `devices` devices. Pings meanwhile, to avoid the idle timeout.
 async fn receive_all(consumer: &mut Consumer, devices: usize) {
     let mut seen = BTreeSet::new();
     let receiving = async {
@@ -199,39 +201,40 @@ async fn a_client_that_does_not_read_costs_little_memory() {
     for number in 0..=CLIENTS {
         sockets.push(connect(number).await);
     }
-    // Known before there is anything, and away but for one, which has made the gateway's own buffers grow.
+    // All consumers are registered before the first message. Only one stays connected, so that the gateway's own
+    // buffers grow before the baseline is taken.
     drop(sockets.split_off(1));
     let away = async || (gateway.metric("tidegate_consumer_clients").await == 1.0).then_some(());
-    eventually("the others are away", away).await;
+    eventually("the other clients have disconnected", away).await;
     fill(&gateway, &device, 1..=100, 100_000).await;
     let before = gateway.rss_kib();
     for number in 1..=CLIENTS {
         sockets.push(connect(number).await);
     }
     let full = async || {
-        // A page for each, and what fits on the way.
+        // One page of messages per client, plus whatever the socket buffers hold.
         (gateway.metric("tidegate_messages_delivered_total").await >= 2.0 * CLIENTS as f64).then_some(())
     };
-    eventually("each has been given something", full).await;
+    eventually("every client has been sent messages", full).await;
     tokio::time::sleep(Duration::from_secs(1)).await;
     let each = gateway.rss_kib().saturating_sub(before) / CLIENTS;
-    // 10 MB wait for each of them.
-    assert!(each < 1_000, "{each} KiB for each");
+    // Each client has a backlog of 10 MB.
+    assert!(each < 1_000, "{each} KiB per client");
 }
 
-/// Room for the answers of [`asking`] beside a small limit: two fit.
+/// A limit on unsent bytes that holds two responses to [`request_large_list`].
 const ROOM: &str = "[limits]\nunsent_bytes = 10485760\n";
-/// A list of 4 MB.
+/// The path of a 4 MB listing.
 const LARGE: &str = "/measurement/measurements?pageSize=40";
 
-/// A gateway whose list [`LARGE`] is full.
+/// Starts a gateway with enough measurements to fill [`LARGE_LIST`].
 async fn large_list(config: &str) -> Gateway {
     let (gateway, device) = line(config).await;
     fill(&gateway, &device, 1..=40, 100_000).await;
     gateway
 }
 
-/// A client that has asked for the large list and lets the kernel take little of it.
+/// Requests the large listing on a socket with a small receive buffer.
 async fn asking(gateway: &Gateway) -> TcpStream {
     let socket = TcpSocket::new_v4().unwrap();
     socket.set_recv_buffer_size(16 << 10).unwrap();
@@ -241,7 +244,8 @@ async fn asking(gateway: &Gateway) -> TcpStream {
     socket
 }
 
-// `limits.unsent_bytes`: those who do not read take no more than that, nothing from those who ask for little, and give it back.
+// `limits.unsent_bytes`: unread responses use no more memory than this, do not affect small responses, and are freed on
+// disconnect.
 #[tokio::test]
 async fn answers_that_are_not_read_have_bounded_room() {
     let gateway = large_list(ROOM).await;
@@ -252,7 +256,7 @@ async fn answers_that_are_not_read_have_bounded_room() {
         sockets.push(asking(&gateway).await);
     }
     let lost = async || gateway.metric("tidegate_answers_lost_total").await;
-    eventually("the answers past the limit", async || (lost().await >= 20.0).then_some(())).await;
+    eventually("responses beyond the limit are dropped", async || (lost().await >= 20.0).then_some(())).await;
     let grown = gateway.rss_kib().saturating_sub(before);
     assert!(grown < 80_000, "{grown} KiB");
     let unsent = gateway.metric("tidegate_unsent_bytes").await;
@@ -262,13 +266,14 @@ async fn answers_that_are_not_read_have_bounded_room() {
     let device = gateway.device("pump").await;
     let many: Vec<_> = (1..=40).map(|value| padded(&device, value, 100_000)).collect();
     let done = gateway.post("/measurement/measurements", &json!({"measurements": many})).await.expect(201);
-    assert!(done.text().is_empty(), "it is done, but there is no room to say more");
+    assert!(done.text().is_empty(), "the request succeeds, but its response body does not fit the budget");
     drop(sockets);
-    eventually("room for the next", async || (gateway.get(LARGE).await.status == 200).then_some(())).await;
+    eventually("the budget has space again", async || (gateway.get(LARGE).await.status == 200).then_some(())).await;
     eventually("nothing unsent", async || (gateway.metric("tidegate_unsent_bytes").await == 0.0).then_some(())).await;
 }
 
-// `limits.answer_bytes_per_second`: over `limits.request_seconds`, and only while the client is waited for.
+// `limits.answer_bytes_per_second` is averaged over `limits.request_seconds`, and applies only while the gateway waits
+// for the client.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_that_trickles_is_cut_off_and_one_that_reads_on_is_not() {
     const CONFIG: &str =
@@ -284,7 +289,7 @@ async fn a_client_that_trickles_is_cut_off_and_one_that_reads_on_is_not() {
     };
     let both =
         async { tokio::join!(read(Duration::from_millis(100), 2048), read(Duration::from_millis(20), 32 << 10)) };
-    let (trickled, steady) = in_time("both answers", both).await;
+    let (trickled, steady) = in_time("both responses", both).await;
     assert!(trickled < 1_000_000, "{trickled} B");
     assert!(steady > 4_000_000, "{steady} B");
     assert_eq!(gateway.metric("tidegate_answers_lost_total").await, 1.0);

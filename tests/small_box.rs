@@ -1,4 +1,5 @@
-//! Settings for small boxes: the profile with lower limits, commits that wait for each other, and memory that is given back.
+//! Settings for small machines: the profile with lower limits, delayed group commit, and returning memory to the
+//! system.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +10,7 @@ use crate::harness::{Gateway, eventually, in_time, measurement};
 
 const COMMIT_DELAY: Duration = Duration::from_secs(5);
 
-/// A gateway whose commits wait for others, and a device.
+/// Starts a gateway with a long commit delay, and creates a device.
 async fn patient() -> (Gateway, String) {
     let gateway = Gateway::with(&format!("[store]\nmax_commit_delay_ms = {}", COMMIT_DELAY.as_millis())).await;
     let device = in_time("a device", gateway.device("pump")).await;
@@ -22,7 +23,8 @@ async fn commits(gateway: &Gateway) -> u64 {
     count.unwrap().parse().unwrap()
 }
 
-/// So many measurements, one after the other, none of which waits for an answer. When each was answered, since the first was sent.
+/// Sends `count` measurements at short intervals, without waiting for responses. Returns the time of each response
+/// since the start.
 async fn in_a_row(gateway: &Gateway, device: &str, count: u32) -> Vec<Duration> {
     let start = Instant::now();
     let lone = async |number: u32| {
@@ -48,7 +50,7 @@ async fn the_small_profile_lowers_limits_that_can_still_be_set() {
     for (config, env, status) in [
         ("", "standard", 201),
         ("", "small", 413),
-        // In force are the defaults of the profile, and whatever the file says.
+        // The configuration file overrides the profile's defaults.
         ("[limits]\nbulk_bytes = 4194304", "small", 201),
     ] {
         let gateway = Gateway::setup().config(config).env("TIDEGATE_LIMITS__PROFILE", env).start().await;
@@ -69,10 +71,10 @@ async fn lone_requests_share_a_commit_and_are_answered_within_its_delay() {
     let answered = in_a_row(&gateway, &device, 8).await;
     let made = commits(&gateway).await - before;
     assert!((1..=2).contains(&made), "{made} commits for 8 requests");
-    // The last of them was sent after a tenth of the delay, and a slow machine may take some time for the rest.
+    // The last request was sent after a tenth of the delay. The upper bound allows for a slow machine.
     let (first, last) = (answered.iter().min().unwrap(), answered.iter().max().unwrap());
     assert!(*first >= COMMIT_DELAY && *last < COMMIT_DELAY * 2, "{answered:?}");
-    // What was answered is on the disk.
+    // Every accepted measurement is on disk.
     gateway.kill9();
     gateway.restart_process().await;
     assert_eq!(stored(&gateway).await, 8);
@@ -95,7 +97,7 @@ async fn changes_of_one_object_do_not_each_wait_for_the_delay() {
     assert!(start.elapsed() < COMMIT_DELAY, "{:?}", start.elapsed());
 }
 
-// The program's own code counts, too: most of what a start runs is not needed later.
+// This includes the binary's own code: most of the code that runs at startup is not needed later.
 #[tokio::test]
 async fn a_gateway_at_rest_gives_back_what_only_the_start_needed() {
     let gateway = Gateway::start().await;
@@ -107,11 +109,14 @@ async fn a_gateway_at_rest_gives_back_what_only_the_start_needed() {
     gateway.measure(&device, "t", 1).await;
 }
 
-// The hash of the first password takes 7 MiB.
+// Hashing the first password takes 7 MiB.
 #[tokio::test]
 async fn a_first_start_keeps_hardly_more_memory_than_a_later_one() {
     let (first, mut later) = (Gateway::start().await, Gateway::start().await);
     later.restart().await;
     let usual = later.anonymous_kib();
-    eventually("it takes less than 4 MiB more", async || (first.anonymous_kib() < usual + 4096).then_some(())).await;
+    eventually("the first start uses less than 4 MiB more", async || {
+        (first.anonymous_kib() < usual + 4096).then_some(())
+    })
+    .await;
 }

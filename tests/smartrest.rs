@@ -1,4 +1,4 @@
-//! Devices that send rows, and get their operations as rows.
+//! SmartREST: devices that send CSV rows and receive their operations as rows.
 
 mod inputs;
 mod templates;
@@ -8,14 +8,14 @@ use serde_json::{Value, json};
 
 use crate::harness::{Gateway, Mqtt, PASSWORD, USER};
 
-/// A device with the rights of a registered one.
+/// A device with the permissions of a registered device.
 struct Device {
     mqtt: Mqtt,
     id: String,
 }
 
 impl Device {
-    /// Connects as `dev1`, which exists from its first message on.
+    /// Connects as `dev1`, which its first message creates.
     async fn connect(gateway: &Gateway) -> Self {
         let mqtt = Mqtt::connect(gateway.listener("mqtt"), "d:dev1", "edge/device_dev1", PASSWORD).await.unwrap();
         let mut device = Self { mqtt, id: String::new() };
@@ -28,7 +28,7 @@ impl Device {
         device
     }
 
-    /// Publishes rows, and returns what comes back before the answer to a row behind them.
+    /// Publishes `rows`, followed by row 123 as a marker. Returns the replies that arrive before the marker's reply.
     async fn publish(&mut self, topic: &str, rows: &str) -> Vec<String> {
         if !rows.is_empty() {
             self.mqtt.publish(topic, 1, rows).await;
@@ -56,7 +56,7 @@ async fn gateway() -> Gateway {
     gateway
 }
 
-// The child makes itself known with its first message, at the same time.
+// The child is being created by its own first message at the same time.
 #[tokio::test]
 async fn a_child_that_is_just_connecting_is_linked() {
     let gateway = Gateway::setup().env("TIDEGATE_FAULT", "slow-at:creating-objects").start().await;
@@ -90,7 +90,7 @@ async fn a_row_that_fails_stops_no_other() {
         assert!(error.starts_with(&format!("s/e: 41,{template},")), "{error}");
         assert!(error.trim_end_matches('"').ends_with(&format!("(row {row})")), "{error}");
     }
-    // If it was not acknowledged, the device would send it again for ever.
+    // An oversized payload is still acknowledged, or the device would resend it forever.
     let errors = device.publish("s/us", &format!("400,big,\"{}\"", "x".repeat(140_000))).await;
     assert_eq!(errors, ["s/e: 41,,the payload is longer than 131072 bytes; send fewer rows at a time"]);
     let cases = [
@@ -120,7 +120,7 @@ async fn a_row_that_would_lose_its_value_or_its_child_is_refused() {
 
 #[tokio::test]
 async fn answers_to_one_publication_have_a_limit() {
-    // The row that passes a limit is the last that is answered: 1 MiB, or 4,096 answers.
+    // The row that exceeds a limit, 1 MiB or 4,096 replies, is the last one that is served.
     for (operations, bytes, asked, answered) in [(1, 100_000, 20, 11), (64, 1, 70, 64)] {
         let gateway = gateway().await;
         let mut device = Device::connect(&gateway).await;
@@ -154,7 +154,7 @@ async fn only_the_first_row_of_a_device_names_it() {
     }
 }
 
-// PowerShell writes UTF-16, and Windows' editor a byte order mark.
+// PowerShell writes UTF-16, and Notepad adds a byte order mark.
 #[tokio::test]
 async fn rows_are_read_as_windows_saves_them() {
     let gateway = gateway().await;
@@ -195,11 +195,11 @@ async fn a_device_carries_out_what_waited_for_it() {
     assert_eq!(device.publish("s/us", "503,c8y_Restart\n500").await, ["s/ds: 511,dev1,ls", "s/ds: 510,dev1"]);
     assert_eq!([status(&first).await, status(&second).await], ["SUCCESSFUL", "PENDING"]);
 
-    // By id, and all at once after a restart.
+    // Start one operation by id and one by fragment, then fail all executing ones, as after a device restart.
     device.publish("s/us", &format!("504,{command}\n501,c8y_Restart\n507,,\"restarted, sorry\"")).await;
     assert_eq!([status(&command).await, status(&second).await], ["FAILED", "FAILED"]);
 
-    // By fragment and by id, done or failed.
+    // Finish operations by fragment and by id, as successful or failed.
     for (begin, end, expected) in [
         ("501,c8y_Command", "502,c8y_Command,\"gone, sorry\"", ["FAILED", "gone, sorry"]),
         ("504,@", "505,@,\"gone, sorry\"", ["FAILED", "gone, sorry"]),
@@ -214,7 +214,7 @@ async fn a_device_carries_out_what_waited_for_it() {
         assert_eq!([&operation["status"], told], expected);
     }
 
-    // Quotes, commas and lines arrive whole, both ways.
+    // Quotes, commas and line breaks survive in both directions.
     let third = order("c8y_Command", json!({"text": "echo \"a\"\necho \"b, c\""})).await;
     let row = device.mqtt.message().await;
     assert_eq!(String::from_utf8(row.payload).unwrap(), "511,dev1,\"echo \\\"a\\\"\necho \\\"b, c\\\"\"");

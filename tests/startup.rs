@@ -1,4 +1,4 @@
-//! Starting, stopping, and what goes wrong on the way.
+//! Startup and shutdown, and their errors.
 
 mod lists;
 
@@ -15,7 +15,7 @@ use sqlx::{AssertSqlSafe, ConnectOptions as _, Connection as _};
 use crate::harness::{Gateway, PASSWORD, Program, eventually, forwarded, measurement, value_of};
 use crate::storage::check;
 
-/// Runs a command that has to fail, and returns what it says on standard error.
+/// Runs a command that must fail, and returns its standard error.
 async fn failure(gateway: &Gateway, arguments: &[String], name: &str) -> String {
     let mut program = Program::spawn(arguments, &[], &gateway.path("."), name);
     let status = program.wait().await;
@@ -23,10 +23,10 @@ async fn failure(gateway: &Gateway, arguments: &[String], name: &str) -> String 
     program.stderr()
 }
 
-/// [`failure`] with one clear sentence.
+/// Like [`run_failing`], and asserts that the error is a single line.
 async fn sentence(gateway: &Gateway, arguments: &[String], name: &str) -> String {
     let said = failure(gateway, arguments, name).await;
-    assert_eq!(said.trim_end().lines().count(), 1, "one clear sentence, not:\n{said}");
+    assert_eq!(said.trim_end().lines().count(), 1, "expected a single line, got:\n{said}");
     said
 }
 
@@ -36,8 +36,8 @@ fn exported(text: &str, name: &str) -> String {
     rest.split_whitespace().next().unwrap().to_owned()
 }
 
-// "The first start creates the database, tenant edge and user admin, prints the password once, and prints lines that can be
-// pasted".
+// The first start creates the database, the tenant `edge` and the user `admin`. It prints the password once, with
+// commands to paste.
 #[tokio::test]
 async fn the_first_start_prints_the_password_and_what_to_paste_and_the_second_does_not() {
     let mut gateway = Gateway::setup().without_password().start().await;
@@ -66,7 +66,7 @@ async fn a_given_password_is_not_printed_and_later_ones_change_nothing() {
     gateway.stop().await;
     let other = vec![("TIDEGATE_ADMIN_PASSWORD".to_owned(), "another one".to_owned())];
     let _program = Program::spawn(&gateway.serve_arguments(), &other, &gateway.path("."), "other");
-    crate::harness::eventually("the gateway answers", async || gateway.get("/health/ready").send().await.ok()).await;
+    crate::harness::eventually("the gateway responds", async || gateway.get("/health/ready").send().await.ok()).await;
     gateway.get("/metrics").await.expect(200);
 }
 
@@ -82,7 +82,7 @@ async fn the_ready_file_names_the_bound_address_and_nothing_half_written_lies_be
     assert!(beside.iter().all(|name| !name.to_string_lossy().contains("tmp")), "{beside:?}");
 }
 
-// "Clean shutdown on SIGTERM and SIGINT: stop accepting, drain, close consumers (1001), checkpoint, exit 0."
+// A clean shutdown stops accepting connections, drains, closes consumers with code 1001, checkpoints, and exits with 0.
 #[tokio::test]
 async fn sigterm_and_sigint_close_consumers_with_1001_and_exit_0() {
     let mut gateway = Gateway::start().await;
@@ -105,7 +105,7 @@ async fn sigterm_and_sigint_close_consumers_with_1001_and_exit_0() {
 async fn sighup_without_https_changes_nothing() {
     let gateway = Gateway::start().await;
     gateway.signal("HUP");
-    eventually("the log says so", async || gateway.stderr().contains("SIGHUP has no effect").then_some(())).await;
+    eventually("the signal is logged", async || gateway.stderr().contains("SIGHUP has no effect").then_some(())).await;
     gateway.get("/health/ready").await.expect(200);
 }
 
@@ -124,7 +124,7 @@ async fn a_data_directory_has_one_gateway_and_a_port_one_listener() {
     gateway.get("/health/ready").await.expect(200);
 }
 
-// It reads the file without locks while there is no write-ahead log, as before a gateway starts.
+// `check` reads the file without locks while there is no WAL, as is the case just before a gateway starts.
 #[tokio::test]
 async fn a_check_beside_a_gateway_that_starts_and_writes_finds_no_damage() {
     let mut gateway = Gateway::start().await;
@@ -148,7 +148,6 @@ async fn a_check_beside_a_gateway_that_starts_and_writes_finds_no_damage() {
     }
 }
 
-// Unknown keys are an error that names the nearest known one.
 #[tokio::test]
 async fn an_unknown_key_names_the_nearest_known_one() {
     let mut gateway = Gateway::start().await;
@@ -178,7 +177,7 @@ async fn health_is_open_and_metrics_are_not() {
     gateway.get("/metrics").anonymous().await.error(401, "");
 }
 
-// "compiled components kept in a cache keyed by digest and engine so that a second start compiles nothing"
+// Compiled components are cached by digest and engine.
 #[tokio::test]
 async fn a_second_start_compiles_nothing() {
     let mut gateway = Gateway::setup().cold().start().await;
@@ -190,11 +189,11 @@ async fn a_second_start_compiles_nothing() {
     assert_eq!(gateway.metric("tidegate_plugin_compilations_total").await, 0.0);
 }
 
-// "Compilation happens in a child process of its own with limits."
+// Plugins are compiled in a child process with resource limits.
 #[tokio::test]
 async fn plugins_are_compiled_by_a_child_that_says_what_is_wrong() {
     let gateway = Gateway::setup().cold().start().await;
-    // The child's engine is the gateway's: what it made was taken.
+    // The gateway accepted the child's output, so both use the same engine configuration.
     assert!(gateway.metric("tidegate_plugin_compilations_total").await >= 2.0);
     for (wasm, said) in [(&b"\0asm\x01\0\0\0"[..], "component"), (b"(not wasm", "expected")] {
         let mut child = Command::new(crate::harness::binary())
@@ -211,7 +210,7 @@ async fn plugins_are_compiled_by_a_child_that_says_what_is_wrong() {
     }
 }
 
-/// A database with these migrations in place of that of the gateway, which is stopped.
+/// Replaces the stopped gateway's database with one that has only the first `migrations` migrations.
 async fn earlier(gateway: &Gateway, migrations: usize) -> SqliteConnection {
     for end in ["", "-wal", "-shm"] {
         let _ = fs::remove_file(gateway.data().join(format!("tidegate.db{end}")));
@@ -226,7 +225,7 @@ async fn earlier(gateway: &Gateway, migrations: usize) -> SqliteConnection {
     database
 }
 
-// Migration 0012 needs room for a moment.
+// Migration 0012 temporarily needs extra space.
 #[tokio::test]
 async fn a_full_database_of_an_earlier_release_keeps_its_room_for_deletions() {
     const ROWS: u64 = 300_000;
@@ -263,7 +262,7 @@ async fn a_full_database_of_an_earlier_release_keeps_its_room_for_deletions() {
     assert!(length <= max_bytes + (4 << 20), "{length}, {max_bytes}");
 }
 
-// Migrations only go forward: what the first release has written is there, and what waited is delivered.
+// After migrating, the first release's data is intact and its backlog is delivered.
 #[tokio::test]
 async fn a_database_of_the_first_release_opens() {
     let mut gateway = Gateway::start().await;

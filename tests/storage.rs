@@ -1,4 +1,4 @@
-//! The files on the disk: how they stay in bounds, and what happens when there is no room for them or they cannot be used.
+//! The database files: size limits, a full store, unusable files, and `tidegate check`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 use crate::harness::{Gateway, Program, eventually, forwarded, measurement, value_of};
 
 const MIB: u64 = 1 << 20;
-/// A measurement that takes two pages, and as much again as a message.
+/// Padding that makes a measurement take two pages, and its message two more.
 const LARGE: usize = 8000;
 
 fn large(device: &str, value: u64) -> Value {
@@ -29,7 +29,7 @@ fn length(gateway: &Gateway, file: &str) -> u64 {
     fs::metadata(gateway.data().join(file)).map_or(0, |file| file.len())
 }
 
-/// Sends measurements one by one until the gateway refuses one; those that it took.
+/// Sends measurements one by one until the gateway rejects one. Returns the accepted values.
 async fn fill(gateway: &Gateway, device: &str, from: u64) -> Vec<u64> {
     let mut accepted = Vec::new();
     for value in from..from + 10_000 {
@@ -42,7 +42,7 @@ async fn fill(gateway: &Gateway, device: &str, from: u64) -> Vec<u64> {
             }
         }
     }
-    panic!("the store was never full");
+    panic!("the store never filled up");
 }
 
 /// Values of the stored measurements.
@@ -53,8 +53,8 @@ async fn stored(gateway: &Gateway) -> Vec<u64> {
     values
 }
 
-// `store.max_bytes`: producers get 507 and nothing is half done; consuming, acknowledging, deleting and unsubscribing go on,
-// and make room without a restart.
+// `store.max_bytes`: producers get 507 and their requests have no effect. Consuming, acknowledging, deleting and
+// unsubscribing still work, and free space without a restart.
 #[tokio::test]
 async fn a_full_store_refuses_producers_and_lets_everybody_make_room() {
     let mut gateway = Gateway::with("[store]\nmax_bytes = 1048576").await;
@@ -65,18 +65,18 @@ async fn a_full_store_refuses_producers_and_lets_everybody_make_room() {
 
     let mut accepted = fill(&gateway, &device, 0).await;
     assert!(accepted.len() > 10, "{accepted:?}");
-    assert_eq!(stored(&gateway).await, accepted, "what was refused is not stored");
+    assert_eq!(stored(&gateway).await, accepted, "rejected measurements are not stored");
     for expected in &accepted {
         assert_eq!(value_of(&reader.receive().await.json()), *expected);
     }
-    assert_eq!(reader.rest().await, [], "what was refused is not delivered");
+    assert_eq!(reader.rest().await, [], "rejected measurements are not delivered");
     gateway.owes("Sub1", "reader", 0).await;
     gateway.kill9();
     gateway.restart_process().await;
     let mut reader = gateway.reconnect("Sub1", "reader").await;
-    assert_eq!(reader.rest().await, [], "a full store takes acknowledgements");
+    assert_eq!(reader.rest().await, [], "a full store still commits acknowledgements");
 
-    // A deletion makes room for as much as it deletes.
+    // A deletion frees as much space as it deletes.
     let list = gateway.get("/measurement/measurements?pageSize=4").await.expect(200).json();
     for one in list["measurements"].as_array().unwrap() {
         let id = one["id"].as_str().unwrap();
@@ -84,19 +84,23 @@ async fn a_full_store_refuses_producers_and_lets_everybody_make_room() {
         accepted.retain(|value| *value != value_of(one));
     }
     accepted.extend(fill(&gateway, &device, 1000).await);
-    assert!(accepted.last().unwrap() >= &1000, "there was room again");
+    assert!(accepted.last().unwrap() >= &1000, "the deletions freed space");
 
-    // So does a consumer that goes, or comes and acknowledges.
+    // Unsubscribing a consumer, or its acknowledgements, also free space.
     gateway.unsubscribe(&gateway.token("Sub1", "lazy").await).await.expect(200);
     let more = fill(&gateway, &device, 2000).await;
     assert!(more.len() > 10, "{more:?}");
     accepted.extend(more);
     assert_eq!(stored(&gateway).await, accepted);
     let log = gateway.stderr();
-    assert_eq!(log.matches("refused until this is over").count(), 3, "each time once:\n{log}");
+    assert_eq!(
+        log.matches("refused until this is over").count(),
+        3,
+        "logged once each time the store fills up:\n{log}"
+    );
 }
 
-// A cursor with many holes needs pages of its own, for which a full store has kept room.
+// A cursor with many holes needs extra pages, for which a full store keeps a reserve.
 #[tokio::test]
 async fn a_full_store_takes_acknowledgements_in_any_order() {
     let mut gateway = Gateway::with("[store]\nmax_bytes = 1048576\n[consumer]\nwindow = 10000").await;
@@ -126,19 +130,19 @@ async fn a_full_store_takes_acknowledgements_in_any_order() {
     }
 }
 
-// The room of what was deleted is used again, and given back to the disk when it is much: here by an idle gateway.
+// Freed pages are reused, and returned to the file system when there are many. Here the gateway is idle.
 #[tokio::test]
 async fn the_file_shrinks_after_a_backlog_is_gone() {
     let mut drained = Drained::new().await;
     drained.shrinks_to(6 * MIB).await;
-    // And is sound.
+    // The file is still intact.
     drained.gateway.stop().await;
     let mut database = drained.gateway.database().await;
     let found: String = sqlx::query_scalar("PRAGMA integrity_check").fetch_one(&mut database).await.unwrap();
     assert_eq!(found, "ok");
 }
 
-// "also on a box that is never quite idle"
+// The file also shrinks on a gateway that is never idle.
 #[tokio::test]
 async fn the_file_shrinks_under_load() {
     let drained = Drained::new().await;
@@ -159,7 +163,7 @@ async fn the_file_shrinks_under_load() {
     );
 }
 
-/// A gateway whose file is longer than it has to be.
+/// A gateway whose large backlog has just been drained, so that its file is larger than necessary.
 struct Drained {
     gateway: Gateway,
     device: String,
@@ -180,13 +184,13 @@ impl Drained {
         consumer.close().await;
         assert!(
             length(&gateway, "tidegate.db") + length(&gateway, "tidegate.db-wal") > 12 * MIB,
-            "there is no backlog"
+            "the backlog did not grow the files"
         );
         Self { gateway, device }
     }
 
     async fn shrinks_to(&self, most: u64) {
-        eventually("the file is short", async || (length(&self.gateway, "tidegate.db") < most).then_some(())).await;
+        eventually("the file has shrunk", async || (length(&self.gateway, "tidegate.db") < most).then_some(())).await;
     }
 }
 
@@ -203,10 +207,11 @@ async fn send_large(gateway: &Gateway, device: &str, count: u64, mode: &'static 
     senders.join_all().await;
 }
 
-/// Lists that have to look at every measurement, of which there are many.
+/// A listing that must scan every measurement.
 const SLOW_LIST: &str = "/measurement/measurements?valueFragmentType=c8y_None&pageSize=1";
 
-/// A gateway with so many measurements that reading them all takes seconds. They are new, or retention would delete them meanwhile.
+/// Starts a gateway with so many measurements that scanning them takes seconds. They are recent, so retention does not
+/// delete them.
 pub(crate) async fn with_many_rows(config: &str) -> (Gateway, String) {
     let mut gateway = Gateway::with(config).await;
     let device = gateway.device("pump").await;
@@ -228,7 +233,7 @@ pub(crate) async fn with_many_rows(config: &str) -> (Gateway, String) {
     (gateway, device)
 }
 
-// `store.wal_bytes`: "The WAL is bounded under any reader".
+// `store.wal_bytes` limits the WAL regardless of readers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_slow_list_does_not_let_the_write_ahead_log_grow() {
     let (gateway, device) = with_many_rows("[store]\nwal_bytes = 8388608\nread_seconds = 60").await;
@@ -260,10 +265,10 @@ async fn a_slow_list_does_not_let_the_write_ahead_log_grow() {
             done.store(true, Ordering::Relaxed);
         },
     );
-    assert!(given_up > 0, "no list was in the way");
-    assert!(longest > 8 * MIB, "the log was never too long: {longest}");
-    // One commit more than the limit.
-    assert!(longest < 14 * MIB, "the log had {longest} bytes");
+    assert!(given_up > 0, "no listing was aborted");
+    assert!(longest > 8 * MIB, "the WAL never exceeded its limit: {longest}");
+    // The WAL may exceed the limit by one commit.
+    assert!(longest < 14 * MIB, "the WAL had {longest} bytes");
 }
 
 // `store.read_seconds`
@@ -276,9 +281,9 @@ async fn a_list_that_reads_too_long_is_503() {
     gateway.get(&format!("/measurement/measurements?source={device}&pageSize=1")).await.expect(200);
 }
 
-// --- another program's lock ---
+// --- locks held by another process ---
 
-/// Another program that is about to write to the database.
+/// Takes the database's write lock, as another process would.
 async fn lock(gateway: &Gateway) -> SqliteConnection {
     let mut other = gateway.database().await;
     sqlx::raw_sql("BEGIN IMMEDIATE").execute(&mut other).await.unwrap();
@@ -298,7 +303,7 @@ async fn a_lock_of_another_program_refuses_producers_until_it_is_gone() {
     let reason = gateway.get("/health/ready").anonymous().await.expect(503).text();
     assert_eq!(reason, "another program has locked the database; close it\n");
     other.close().await.unwrap();
-    // Without a request that would show it.
+    // Readiness recovers without any write request.
     let ready = async || (gateway.get("/health/ready").anonymous().await.status == 200).then_some(());
     eventually("the gateway is ready", ready).await;
     gateway.measure(&device, "t", 2).await;
@@ -325,16 +330,16 @@ async fn a_stop_does_not_wait_for_a_lock_with_each_command() {
         gateway.signal("TERM");
     });
     gateway.ended().await;
-    assert!(begun.elapsed() < Duration::from_secs(30), "it took {:?}", begun.elapsed());
+    assert!(begun.elapsed() < Duration::from_secs(30), "the shutdown took {:?}", begun.elapsed());
     for answer in answers {
         answer.error(503, "another program has locked the database");
     }
     other.close().await.unwrap();
 }
 
-// --- databases that are refused ---
+// --- databases that prevent startup ---
 
-/// A data directory that `serve` has left, and what it holds.
+/// A gateway that was started, given one device, and stopped.
 struct Refused {
     gateway: Gateway,
 }
@@ -351,25 +356,25 @@ impl Refused {
         self.gateway.data().join("tidegate.db")
     }
 
-    /// [`Refused::said`], and nothing has changed.
+    /// Like [`Self::assert_refused`], and asserts that the database is unchanged.
     async fn expect(&self, text: &str) {
         let before = fs::read(self.file()).unwrap();
         self.said(text).await;
         assert!(fs::read(self.file()).unwrap() == before, "{text}: the database has changed");
     }
 
-    /// Starts it: one sentence with `text` and exit code 1.
+    /// Asserts that startup fails with exit code 1 and a single line that contains `text`.
     async fn said(&self, text: &str) {
         let mut program = Program::spawn(&self.gateway.serve_arguments(), &[], &self.gateway.path("."), "refused");
         let status = program.wait().await;
         let said = program.stderr();
         assert_eq!(status.code(), Some(1), "{said}");
-        assert_eq!(said.trim_end().lines().count(), 1, "one sentence, not:\n{said}");
+        assert_eq!(said.trim_end().lines().count(), 1, "expected a single line, got:\n{said}");
         assert!(said.contains(text), "{text:?} is not in {said:?}");
         fs::remove_file(self.gateway.path("refused.err")).unwrap();
     }
 
-    /// Starts it: it works.
+    /// Asserts that the gateway starts and serves a request.
     async fn expect_none(&mut self) {
         self.gateway.restart_process().await;
         self.gateway.get("/inventory/managedObjects").await.expect(200);
@@ -383,7 +388,7 @@ async fn a_database_that_another_program_has_locked_is_refused() {
     let options = SqliteConnectOptions::new().filename(refused.file());
     let mut other = options.locking_mode(SqliteLockingMode::Exclusive).connect().await.unwrap();
     sqlx::raw_sql("BEGIN EXCLUSIVE; COMMIT").execute(&mut other).await.unwrap();
-    // Reading the file here would give up the lock: it is this process's.
+    // Do not read the file here: closing it would release this process's POSIX lock.
     refused.said("another program has locked the database; close it").await;
     other.close().await.unwrap();
     refused.expect_none().await;
@@ -416,7 +421,7 @@ async fn a_file_that_is_no_database_of_ours_is_refused() {
     refused.expect("tidegate.db is not a database of Tidegate; move it away").await;
 }
 
-// It would be taken for a first start, and everything would be gone without a word.
+// Otherwise this would look like a first start, and the data loss would go unnoticed.
 #[tokio::test]
 async fn a_database_that_is_lost_is_refused() {
     const LOST: &str = "tidegate.db is empty or gone, but the keys beside it are there; restore a backup, or move";
@@ -426,7 +431,7 @@ async fn a_database_that_is_lost_is_refused() {
     refused.expect(LOST).await;
     fs::remove_file(refused.file()).unwrap();
     refused.said(LOST).await;
-    assert!(!refused.file().exists(), "it has made something");
+    assert!(!refused.file().exists(), "a new database was created");
     fs::write(refused.file(), sound).unwrap();
     refused.expect_none().await;
 }
@@ -438,7 +443,7 @@ async fn a_damaged_database_is_refused() {
     let sound = fs::read(refused.file()).unwrap();
     fs::write(refused.file(), &sound[..sound.len() / 2 / PAGE * PAGE]).unwrap();
     refused.expect("the database is damaged (database disk image is malformed); `tidegate check` says more").await;
-    // One page of each kind, which its first byte tells: inner ones and leaves, of tables and of indexes.
+    // One page of each kind, identified by its first byte: interior and leaf pages of tables and indexes.
     let mut pages: BTreeMap<u8, usize> = (2..sound.len() / PAGE).map(|page| (sound[page * PAGE], page)).collect();
     // A free page, which a migration can leave, holds no data.
     pages.remove(&0);
@@ -479,9 +484,9 @@ async fn a_data_directory_that_cannot_be_made_is_refused() {
 
 // --- tidegate check ---
 
-/// Runs `tidegate check`; whether all is well, what it printed, and what it said of it.
+/// Runs `tidegate check`. Returns whether it succeeded, and its standard output and error.
 pub(crate) async fn check(gateway: &Gateway, arguments: &[&str]) -> (bool, String, String) {
-    // What all runs of this name have said is in it.
+    // The file accumulates the standard error of all runs with this name.
     let _ = fs::remove_file(gateway.path("check.err"));
     gateway.command(&[&["check"], arguments].concat(), &[], "check").await
 }
@@ -516,7 +521,7 @@ async fn check_tells_a_sound_database_from_a_damaged_one() {
         !sound && !printed.is_empty() && said.contains("copy.db is not sound; restore a backup"),
         "{printed}{said}"
     );
-    assert!(fs::read(&copy).unwrap() == content, "the check has changed something");
+    assert!(fs::read(&copy).unwrap() == content, "the check modified the file");
     let (sound, _, said) = check(&gateway, &[&data]).await;
     assert!(!sound && said.contains(&format!("is a directory: --data {data} checks")), "{said}");
     fs::write(&copy, "").unwrap();

@@ -1,4 +1,4 @@
-//! Streams, and what services on the box do with them.
+//! Streams, and their REST API for local services.
 
 mod bulk;
 mod crashes;

@@ -1,8 +1,8 @@
-//! Versions are rolled while many messages pass, and the process is killed meanwhile.
+//! Rollouts under load, and kills during a rollout.
 
 use super::*;
 
-/// A gateway with sources whose measurements all pass version 1 of a filter on their way to `Sub1`.
+/// A gateway with several devices whose measurements go to `Sub1` through version 1 of a filter.
 struct Rolled {
     gateway: Gateway,
     devices: Vec<String>,
@@ -29,7 +29,7 @@ impl Rolled {
         Self { gateway, devices, path: format!("/tidegate/v1/subscriptions/{id}/canary") }
     }
 
-    /// Measurements with these values of each source, in one request.
+    /// One request with these values for every device.
     fn bulk(&self, values: std::ops::Range<u64>) -> Call {
         let all = values.flat_map(|value| self.devices.iter().map(move |device| measurement(device, "t", value)));
         let body = json!({"measurements": all.collect::<Vec<_>>()});
@@ -45,7 +45,7 @@ impl Rolled {
         self.gateway.call("POST", &format!("{}/promote", self.path))
     }
 
-    /// The version in force, and the canary's.
+    /// The active version and the canary's version.
     #[cfg(debug_assertions)]
     async fn versions(&self) -> (u64, Option<u64>) {
         let canary = self.gateway.get(&self.path).await;
@@ -56,13 +56,13 @@ impl Rolled {
     }
 }
 
-// Rolling versions back and forth 100 times under 2,000 messages a second loses and doubles nothing.
-#[allow(clippy::print_stderr, reason = "what was reached")]
+// Switching versions 100 times at 2,000 messages per second loses and duplicates nothing.
+#[allow(clippy::print_stderr, reason = "reports the achieved rate")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_hundred_rolls_under_load_lose_and_double_nothing() {
     const ROLLS: u32 = 100;
     const BETWEEN_ROLLS: Duration = Duration::from_millis(50);
-    /// Each request has a message of each source.
+    /// Each request carries one message per device.
     const BETWEEN_REQUESTS: Duration = Duration::from_millis(1000 * Rolled::SOURCES as u64 / 2000);
     let scene = Rolled::new().await;
     let mut consumer = scene.gateway.reconnect("Sub1", "subA").await;
@@ -101,7 +101,7 @@ async fn a_hundred_rolls_under_load_lose_and_double_nothing() {
         while next.iter().any(|next| *next < requests.get()) {
             let body = consumer.receive().await.json();
             let source = scene.devices.iter().position(|device| body["source"]["id"] == **device).unwrap();
-            assert_eq!(value_of(&body), next[source], "each once and in order, of source {source}");
+            assert_eq!(value_of(&body), next[source], "each message of source {source} arrives once and in order");
             next[source] += 1;
         }
     };
@@ -109,7 +109,7 @@ async fn a_hundred_rolls_under_load_lose_and_double_nothing() {
     tokio::join!(produce, roll, consume);
     let (messages, seconds) = (requests.get() * Rolled::SOURCES as u64, begun.elapsed().as_secs_f64());
     eprintln!("rollout: {ROLLS} rolls in {seconds:.1} s under {:.0} messages/s", messages as f64 / seconds);
-    assert_eq!(consumer.rest().await, [], "nothing comes twice");
+    assert_eq!(consumer.rest().await, [], "no message is delivered twice");
 }
 
 /// Kills the process at a named point of a promotion.
@@ -120,14 +120,14 @@ mod killed {
     use super::*;
     use crate::harness::in_time;
 
-    // "kill -9 during a promotion: either version, nothing lost."
+    // After a kill during a promotion, one of the two versions is active and no message is lost.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_promotion_that_is_killed_is_done_or_not() {
         const END: u64 = 1_000_000;
         let mut scene = Rolled::new().await;
         // The next value of each source.
         let mut sent = 0;
-        // The first change is the PUT, the second one the promotion to the version `to`.
+        // The first change is the PUT, and the second is the promotion to version `to`.
         for (point, to, in_force, canary) in [
             ("canary-changing:2", 2, 1, Some(2)),
             ("canary-changed:2", 2, 2, None),
@@ -145,7 +145,8 @@ mod killed {
                 }
             };
             let roll = async {
-                eventually("there is load", async || (answered.load(Relaxed) >= sent + 5).then_some(())).await;
+                eventually("the producer is running", async || (answered.load(Relaxed) >= sent + 5).then_some(()))
+                    .await;
                 let _ = scene.put(to, 1.0).send().await;
                 let _ = scene.promote().send().await;
             };
@@ -166,13 +167,13 @@ mod killed {
                 match value_of(&body) {
                     END => ended += 1,
                     value => {
-                        assert_eq!(value, next[source], "{point}: of source {source}");
+                        assert_eq!(value, next[source], "{point}: source {source}");
                         next[source] += 1;
                     }
                 }
             }
-            // The request that got no answer was carried out or not.
-            assert!([answered, answered + 1].contains(&next[0]), "{point}: {next:?}, {answered} were answered");
+            // The request that got no response may or may not have been committed.
+            assert!([answered, answered + 1].contains(&next[0]), "{point}: {next:?}, {answered} were accepted");
             assert!(next.iter().all(|count| *count == next[0]), "{point}: {next:?}");
             sent = answered + 1;
             consumer.close().await;

@@ -1,4 +1,4 @@
-//! Rows as real devices and spreadsheets write them: each is read correctly, or refused with its cause.
+//! Rows as real devices and spreadsheets write them: each is parsed correctly, or rejected with its cause.
 
 use serde_json::{Value, json};
 
@@ -7,7 +7,7 @@ use crate::harness::{Gateway, Mqtt, PASSWORD, USER};
 
 const NOTHING: [&str; 0] = [];
 
-/// The value at `pointer` in the answer to a GET. `@` in the path stands for the id of the device.
+/// The value at `pointer` in the response to a GET. `@` in the path stands for the device id.
 async fn read(gateway: &Gateway, device: &Device, path: &str, pointer: &str) -> Value {
     let answer = gateway.get(&path.replace('@', &device.id)).await.expect(200).json();
     answer.pointer(pointer).cloned().unwrap_or_default()
@@ -18,7 +18,8 @@ async fn count(gateway: &Gateway, device: &Device, collection: &str) -> Value {
     read(gateway, device, &path, "/statistics/totalElements").await
 }
 
-/// Publishes rows one by one, and returns those that do not get exactly one error with `cause`, with what they got.
+/// Publishes rows one by one. Returns each row that does not get exactly one error containing `cause`, with its
+/// replies.
 async fn not_refused(device: &mut Device, rows: &[&str], cause: &str) -> Vec<String> {
     let mut missed = Vec::new();
     for row in rows {

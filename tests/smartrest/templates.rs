@@ -1,4 +1,4 @@
-//! Each template: what a consumer receives of it, and what the REST API tells afterwards.
+//! Each static template: the notifications that it causes, and what the REST API returns afterwards.
 
 use super::*;
 use crate::harness::{Frame, Witness, alarm, of_tenant};
@@ -7,7 +7,7 @@ const CHANGED: &str = "managedobjects UPDATE";
 const MEASURED: &str = "measurements CREATE";
 const HAPPENED: &str = "events CREATE";
 
-/// A device, and a consumer of all its messages.
+/// A device, and a consumer of all its notifications.
 struct Scene {
     gateway: Gateway,
     device: Device,
@@ -22,7 +22,7 @@ impl Scene {
         Self { gateway, device, witness }
     }
 
-    /// Publishes a row that is not answered, and of which the consumer hears this.
+    /// Publishes a row, and asserts that it gets no reply and causes these notifications.
     async fn send(&mut self, row: &str, heard: &[&str]) -> Vec<Frame> {
         assert_eq!(self.device.publish("s/us", row).await, [""; 0], "{row}");
         let frames = self.witness.heard(&self.gateway).await;
@@ -30,8 +30,8 @@ impl Scene {
         frames
     }
 
-    /// The same for a row after which a message, and the object that it is about, have this value at the pointer: the first that is not
-    /// about the device, if there is one.
+    /// Like [`Self::send`], and also asserts the value at `pointer` in a notification and in its stored object. That
+    /// notification is the first one that is not a device update, or else the first of all.
     async fn check(&mut self, row: &str, heard: &[&str], pointer: &str, expected: Value) {
         let first = self.send(row, heard).await.remove(heard.iter().position(|news| *news != CHANGED).unwrap_or(0));
         let expected = Some(&expected).filter(|expected| !expected.is_null());
@@ -40,7 +40,7 @@ impl Scene {
         assert_eq!(stored.pointer(pointer), expected, "{row}: {stored}");
     }
 
-    /// Makes an operation, and returns its id and the row for it.
+    /// Creates an operation, and returns its id and the row that the device receives.
     async fn order(&mut self, mut operation: Value) -> (String, String) {
         operation["deviceId"] = json!(self.device.id);
         let made = self.gateway.post("/devicecontrol/operations", &operation).await.expect(201).json();
@@ -77,7 +77,7 @@ async fn a_device_describes_itself() {
     ] {
         scene.check(row, &[CHANGED], pointer, expected).await;
     }
-    // A heartbeat changes nothing, and an interval that is set stays.
+    // A heartbeat changes nothing, and row 117 does not overwrite an existing interval.
     scene.send("125\n117,5", &[]).await;
     let object = scene.gateway.get(&format!("/inventory/managedObjects/{}", scene.device.id)).await.expect(200).json();
     assert_eq!(object["c8y_RequiredAvailability"]["responseInterval"], 60);
@@ -108,7 +108,7 @@ async fn a_device_sends_measurements_alarms_and_events() {
     ] {
         scene.check(row, heard, pointer, expected).await;
     }
-    // Only changes are wanted, and this is none.
+    // The row asks to store only changes, and the value is unchanged.
     scene.send(setting, &[]).await;
     let object = scene.gateway.get(&format!("/inventory/managedObjects/{}", scene.device.id)).await.expect(200).json();
     assert_eq!((&object["c8y_Position"]["lat"], &object["c8y_Relay"]["left"]), (&json!(1.5), &json!(true)));
@@ -147,7 +147,7 @@ async fn operations_reach_the_device_as_rows() {
     let configuration = json!([{"name": "n", "type": "t", "url": "c"}]);
     let log = json!({"logFile": "l", "dateFrom": "f", "dateTo": "t", "searchText": "", "maximumLines": 1000});
     let remote = json!({"hostname": "10.0.0.67", "port": 22, "connectionKey": "k"});
-    // One without a template brings no row, or it would come before the next.
+    // An operation without a template sends no row. If it did, that row would arrive before the next expected one.
     let own = json!({"deviceId": scene.device.id, "my_Operation": {}});
     scene.gateway.post("/devicecontrol/operations", &own).await.expect(201);
     for (fragment, value, expected) in [
@@ -213,12 +213,12 @@ async fn a_device_has_children_and_services_and_gets_answers() {
     assert_eq!(device.mqtt.message().await.payload, format!("124,{}", device.id).into_bytes());
     let templates = device.publish("s/us", "602").await.remove(0);
     assert!(templates.starts_with("s/ds: 603,100,101,") && templates.contains(",532,"), "{templates}");
-    // There are none of its own.
+    // Custom template collections do not exist.
     assert_eq!(device.mqtt.subscribe("s/dt", 0).await, 0);
     device.mqtt.publish("s/ut/mine", 0, "").await;
     assert_eq!(device.mqtt.message().await.payload, b"41,mine");
 
-    // Rows to the topic of a child are about the child.
+    // Rows sent to a child's topic apply to the child.
     device.publish("s/us/c1", "400,t,of the child").await;
     let known = gateway.get("/identity/externalIds/c8y_Serial/c1").await.expect(200).json();
     let path = format!("/event/events?source={}", known["managedObject"]["id"].as_str().unwrap());

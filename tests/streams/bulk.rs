@@ -9,7 +9,7 @@ use crate::harness::{Call, Gateway, Mqtt};
 const STREAM: &str = "/tidegate/v1/streams/s";
 const RECORDS: &str = "/tidegate/v1/streams/s/records";
 const LINES: &str = "application/x-ndjson";
-/// The default of curl.
+/// curl's default content type.
 const FORM: &str = "application/x-www-form-urlencoded";
 
 async fn with_stream(config: &str) -> Gateway {
@@ -82,7 +82,7 @@ async fn json_lines_are_read_as_tools_write_them() {
     }
     let keys: String = log(&gateway).await.iter().map(|record| record["key"].as_str().unwrap()).collect();
     assert_eq!(keys, "ab".repeat(2 * bodies.len()));
-    // One line is also a single record, so it gets both answers.
+    // One line is also a single record, so the response has both forms.
     let answer = post(&gateway, LINES, a).await.expect(201).json();
     assert!(answer["offset"].is_u64() && answer["offset"] == answer["records"][0]["offset"], "{answer}");
 }
@@ -101,7 +101,7 @@ async fn an_error_names_the_record_and_nothing_is_stored() {
         (format!("{good}\n{good}\n{{\"key\":"), 400, "line 3: "),
         (format!("{good}\n{good},\n{good}"), 400, "line 2 (record 3): "),
         (format!("[{good},{}]", sized("b", 2048)), 413, "records[1]: the record would have"),
-        // Each of them would fit.
+        // Each record would fit on its own.
         (format!("{}\n{}\n{}", sized("b", 1000), sized("c", 1000), sized("d", 1000)), 507, "line 3: the latest values"),
     ] {
         post(&gateway, FORM, body).await.error(status, error);
@@ -129,9 +129,9 @@ async fn a_crash_after_the_first_commit_leaves_the_whole_request() {
     gateway.stop().await;
     gateway.set_env("TIDEGATE_FAULT", "kill-at:records-written:1");
     gateway.restart_process().await;
-    // More records, and more bytes, than a commit takes of single records.
+    // More records and more bytes than a batch of single records may hold.
     let answer = gateway.post(RECORDS, &numbered(2_500, &"x".repeat(500))).send().await;
-    assert!(answer.is_err(), "the gateway answered {:?}", answer.map(|answer| answer.status));
+    assert!(answer.is_err(), "the gateway responded with {:?}", answer.map(|answer| answer.status));
     gateway.kill9();
     gateway.set_env("TIDEGATE_FAULT", "");
     gateway.restart_process().await;

@@ -1,4 +1,4 @@
-//! Kills under load: every record whose receipt was given is there, and latest values are what the log says.
+//! Kills under load: every acknowledged record survives, and the latest values match the log.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,13 +9,13 @@ use crate::harness::{Gateway, in_time};
 
 const RECORDS: &str = "/tidegate/v1/streams/load/records";
 const PRODUCERS: u64 = 8;
-/// Each producer writes to so many topics in turn.
+/// The number of topics that each producer cycles through.
 const TOPICS: u64 = 3;
 
-/// By place, what was promised to be there.
+/// The payloads of acknowledged records, by partition and offset.
 type Accepted = BTreeMap<(u64, u64), String>;
 
-/// Writes numbers until the gateway is gone.
+/// Writes numbered records until the gateway dies.
 async fn produce(gateway: &Gateway, producer: u64, first: u64) -> Accepted {
     let mut accepted = Accepted::new();
     for number in first.. {
@@ -47,7 +47,7 @@ async fn log(gateway: &Gateway) -> Vec<Value> {
     }
 }
 
-/// Holds the log against what was promised, and latest values against the log.
+/// Checks the log against the acknowledged records, and the latest values against the log.
 async fn judge(gateway: &Gateway, accepted: &Accepted) {
     let log = log(gateway).await;
     let mut there = Accepted::new();
@@ -55,7 +55,7 @@ async fn judge(gateway: &Gateway, accepted: &Accepted) {
     for record in &log {
         let payload = record["payload"].as_str();
         let place = (record["partition"].as_u64().unwrap(), record["offset"].as_u64().unwrap());
-        assert_eq!(there.insert(place, payload.unwrap_or("deleted").to_owned()), None, "{place:?} was given twice");
+        assert_eq!(there.insert(place, payload.unwrap_or("deleted").to_owned()), None, "{place:?} was assigned twice");
         let key = record["key"].as_str().unwrap();
         match payload {
             None => drop(latest.remove(key)),
@@ -78,7 +78,7 @@ async fn a_kill_loses_no_record_and_leaves_latest_values_as_the_log_says() {
     let mut gateway = Gateway::start().await;
     gateway.put("/tidegate/v1/streams/load", &json!({})).await.expect(201);
     let mut accepted = Accepted::new();
-    // At any time, then between the stages of the way.
+    // Kill at arbitrary moments first, then between the stages of the write path.
     for (round, fault) in ["", "", "staged:60", "after-commit:60", "records-written:60"].into_iter().enumerate() {
         if !fault.is_empty() {
             gateway.stop().await;

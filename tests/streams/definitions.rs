@@ -1,4 +1,4 @@
-//! Streams are made, changed and deleted.
+//! Creating, updating and deleting streams.
 
 use serde_json::{Value, json};
 
@@ -29,7 +29,11 @@ async fn a_stream_has_defaults_and_survives_a_restart() {
     }
     let changed = gateway.put(&path, &json!({"retention": {"seconds": 60}})).await.expect(200).json();
     assert_eq!(changed["retention"], json!({"seconds": 60, "bytes": 104_857_600}));
-    assert_eq!(gateway.put(&path, &changed).await.expect(200).json(), changed, "what was read can be sent back");
+    assert_eq!(
+        gateway.put(&path, &changed).await.expect(200).json(),
+        changed,
+        "a response body is a valid request body"
+    );
     gateway.put(&format!("{STREAMS}/alerts"), &json!({})).await.expect(201);
     gateway.restart().await;
     assert_eq!(gateway.get(&path).await.expect(200).json(), changed);
