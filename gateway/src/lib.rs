@@ -1,21 +1,23 @@
-//! Tidegate: what devices say goes through sandboxed filters to disk, and from there to every consumer until it has
-//! acknowledged.
+//! Tidegate, an edge gateway. It receives messages from devices, filters them with sandboxed plugins, stores them on
+//! disk, and delivers them to every consumer until they are acknowledged.
 //!
-//! The folders, each of which uses only those before it (a test reads the `use` lines):
+//! Each module depends only on those listed before it, which a test enforces:
 //!
-//! - [`base`]: messages and frames, JSON, time, settings, logs and metrics, connections to others.
-//! - [`store`]: the database.
-//! - [`access`]: tenants, users, roles, tokens.
-//! - [`plugin`]: the sandbox for WebAssembly.
-//! - [`line`]: the way of every message: [`line::pipeline`] up to the disk, [`line::delivery`] from there to the consumers.
-//! - [`http`]: listeners, and what all handlers share.
-//! - [`mqtt`]: the MQTT server, for the clients of all families.
-//! - [`cumulocity`]: the first protocol family: ingest APIs and Notifications 2.0.
-//! - [`dsh`]: the second one: streams, and the Messaging API of the Data Services Hub.
-//! - [`operate`]: `/tidegate/v1`, health, metrics, jobs in the background.
-//! - [`cli`]: the commands; `serve` puts it all together.
+//! - [`base`]: messages and frames, JSON, time, settings, logs and metrics, outgoing connections.
+//! - [`store`]: the SQLite database.
+//! - [`access`]: tenants, users, roles and tokens.
+//! - [`plugin`]: the WebAssembly sandbox.
+//! - [`line`]: the message path. [`line::pipeline`] leads to the disk, and [`line::delivery`] from there to the
+//!   consumers.
+//! - [`http`]: HTTP listeners, and code shared by all handlers.
+//! - [`mqtt`]: the MQTT server, shared by all protocol families.
+//! - [`cumulocity`]: the Cumulocity protocol family: ingest APIs and Notifications 2.0.
+//! - [`dsh`]: the Data Services Hub protocol family: streams and the Messaging API.
+//! - [`ngsi`]: the NGSI-LD protocol family: entities, queries and subscriptions.
+//! - [`operate`]: the `/tidegate/v1` API, health, metrics and background jobs.
+//! - [`cli`]: the commands. `serve` assembles the gateway.
 //!
-//! `ARCHITECTURE.md` beside this folder tells why it is cut this way.
+//! `gateway/ARCHITECTURE.md` explains the reasons for this structure.
 
 pub mod access;
 pub mod base;

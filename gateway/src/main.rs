@@ -1,8 +1,8 @@
-//! The program `tidegate`.
+//! The `tidegate` binary.
 
 use std::process::ExitCode;
 
-/// Bodies are allocated on one thread and freed on another, which this allocator takes lightly.
+/// Message bodies are allocated on one thread and freed on another, which is cheap with mimalloc.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -1,7 +1,7 @@
 //! `tidegate user` and `tidegate tenant`: manage users and tenants.
 //!
-//! Without a URL they open the data directory, of which the gateway must not be running then; with one they ask the running
-//! gateway over REST. Both ways obey the rules of [`crate::access::accounts`].
+//! With a URL, the commands call the REST API of a running gateway. Without one, they open the data directory of a
+//! stopped gateway. Both paths apply the rules in [`crate::access::accounts`].
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -24,22 +24,22 @@ use crate::http::request::path_segment;
 use crate::operate::tenants::ADMIN;
 use crate::store::{Effect, FILE_NAME, Statement, Store, Transaction, has_damaged_log};
 
-/// Where the accounts are.
+/// Options that select either a running gateway or the data directory of a stopped one.
 #[derive(Args, Debug)]
 pub(crate) struct Target {
-    /// Base URL of a running gateway, which is asked in place of the data directory
+    /// Base URL of a running gateway, to use instead of the data directory
     #[arg(long, global = true, help_heading = GATEWAY, env = "TIDEGATE_URL")]
     pub(crate) url: Option<String>,
-    /// With a URL, who asks: `tenant/user`; the password is read from TIDEGATE_PASSWORD
+    /// User to log in as when a URL is given; the password is read from TIDEGATE_PASSWORD
     #[arg(long, global = true, help_heading = GATEWAY, env = "TIDEGATE_USER", value_name = "TENANT/USER")]
     pub(crate) user: Option<String>,
-    /// For https: trust the certificates in this PEM file, in place of those that the system trusts
+    /// PEM file with the CA certificates to trust for https, instead of the system's
     #[arg(long, global = true, help_heading = GATEWAY, env = "TIDEGATE_CA", value_name = "FILE")]
     pub(crate) ca: Option<PathBuf>,
-    /// Data directory of a gateway that is not running (default tidegate-data); a URL in the environment does not count then
+    /// Data directory of a stopped gateway (default: tidegate-data); overrides TIDEGATE_URL
     #[arg(long, global = true, help_heading = GATEWAY, value_name = "DIR")]
     pub(crate) data: Option<PathBuf>,
-    /// With a data directory: the gateway's configuration file, for its limits
+    /// Configuration file to read the limits from when using a data directory
     #[arg(long, global = true, help_heading = GATEWAY, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
 }
@@ -49,7 +49,7 @@ pub(crate) struct Target {
 pub(crate) struct UserArgs {
     #[command(flatten)]
     place: Target,
-    /// The tenant (default: with a URL that of the user who asks, else edge)
+    /// Tenant to manage (default: the logged-in user's tenant with a URL, otherwise edge)
     #[arg(long, global = true, value_name = "NAME")]
     tenant: Option<String>,
     #[command(subcommand)]
@@ -58,51 +58,52 @@ pub(crate) struct UserArgs {
 
 #[derive(Subcommand, Debug)]
 enum UserCommand {
-    /// Adds a user, who may do nothing without --roles; the password is taken from TIDEGATE_NEW_PASSWORD, or made up and shown
+    /// Add a user; the password is read from TIDEGATE_NEW_PASSWORD, or generated and printed
     Add {
-        /// The user
+        /// User name
         name: String,
-        /// What the user may do, such as ROLE_MEASUREMENT_READ,ROLE_INVENTORY_READ; `all` for everything that the tenant can give
+        /// Roles to grant (default: none), such as ROLE_MEASUREMENT_READ,ROLE_INVENTORY_READ; `all` grants every role
+        /// available to the tenant
         #[arg(long, value_name = "ROLE", value_delimiter = ',')]
         roles: Vec<String>,
     },
-    /// Changes the roles of a user, and shows them
+    /// Change a user's roles and print the result
     Roles {
-        /// The user
+        /// User name
         name: String,
         #[command(flatten)]
         change: RoleChange,
     },
-    /// Removes a user
+    /// Remove a user
     Remove {
-        /// The user
+        /// User name
         name: String,
     },
-    /// Sets a user's password, taken from TIDEGATE_NEW_PASSWORD, or made up and shown
+    /// Set a user's password; it is read from TIDEGATE_NEW_PASSWORD, or generated and printed
     Password {
-        /// The user
+        /// User name
         name: String,
     },
-    /// Lists the users with their roles
+    /// List users and their roles
     List,
 }
 
-/// Which roles a user gets and loses; `all` stands for everything that the tenant can give.
+/// Roles to grant and revoke. `all` stands for every role available to the tenant.
 #[derive(Args, Debug)]
 struct RoleChange {
-    /// These as well, such as ROLE_MEASUREMENT_READ,ROLE_INVENTORY_READ
+    /// Roles to grant, such as ROLE_MEASUREMENT_READ,ROLE_INVENTORY_READ
     #[arg(long, value_name = "ROLE", value_delimiter = ',')]
     add: Vec<String>,
-    /// These no more
+    /// Roles to revoke
     #[arg(long, value_name = "ROLE", value_delimiter = ',')]
     remove: Vec<String>,
-    /// These and no others
+    /// Replace all current roles with these
     #[arg(long, value_name = "ROLE", value_delimiter = ',', conflicts_with_all = ["add", "remove"])]
     set: Option<Vec<String>>,
 }
 
 impl RoleChange {
-    /// The roles of a user who has `roles`, of those that the tenant can give; whoever stores them checks the new ones.
+    /// Applies the change to `roles`, expanding `all`. New roles are validated later, when they are stored.
     fn of(&self, mut roles: Vec<String>, all: &[String]) -> anyhow::Result<Vec<String>> {
         let named = |names: &[String]| -> Vec<String> {
             let names = names.iter().filter(|name| !name.is_empty());
@@ -112,7 +113,7 @@ impl RoleChange {
             return Ok(named(set));
         }
         if let Some(role) = self.remove.iter().find(|role| !roles.contains(role) && *role != "all") {
-            bail!("the user does not have the role {role:?}, but {}", told(&roles));
+            bail!("the user does not have the role {role:?}; current roles: {}", told(&roles));
         }
         let removed = named(&self.remove);
         roles.retain(|role| !removed.contains(role));
@@ -121,16 +122,16 @@ impl RoleChange {
     }
 }
 
-/// Roles in a sentence.
+/// Formats roles for an error message.
 fn told(roles: &[String]) -> String {
     if roles.is_empty() { "none".to_owned() } else { roles.join(",") }
 }
 
-/// Tells what it means to have no role, which is seldom meant.
+/// Warns that the user has no roles, which is rarely intended.
 fn warn_without_roles(name: &str, roles: &[String]) {
     if roles.is_empty() {
         eprint(&format!(
-            "{name} has no role: nearly every request is refused with 403 until 'tidegate user roles {name} --add ROLE,…' gives some"
+            "{name} has no roles, so nearly every request will be refused with 403; grant some with 'tidegate user roles {name} --add ROLE,…'"
         ));
     }
 }
@@ -146,30 +147,31 @@ pub(crate) struct TenantArgs {
 
 #[derive(Subcommand, Debug)]
 enum TenantCommand {
-    /// Adds a tenant with its first administrator, whose password is taken from TIDEGATE_NEW_PASSWORD, or made up and shown
+    /// Add a tenant and its first administrator; the password is read from TIDEGATE_NEW_PASSWORD, or generated and
+    /// printed
     Add {
-        /// The tenant
+        /// Tenant name
         name: String,
-        /// The administrator
+        /// User name of the administrator
         #[arg(long, value_name = "NAME", default_value = ADMIN)]
         admin: String,
     },
-    /// Removes a tenant with its users and subscriptions; its name is not given again
+    /// Remove a tenant with its users and subscriptions; the name cannot be reused
     Remove {
-        /// The tenant
+        /// Tenant name
         name: String,
-        /// Deletes its topics, with what waits there, and its objects, too; also of a tenant that was removed before
+        /// Also delete the tenant's topics, pending messages and objects; works on an already removed tenant too
         #[arg(long)]
         purge: bool,
     },
-    /// Lists the tenants
+    /// List tenants
     List,
 }
 
 /// Runs `tidegate user`.
 ///
 /// # Errors
-/// Refusals, with the reason; and when the gateway or the data directory cannot be reached.
+/// Fails if the change is refused, or if the gateway or the data directory is not accessible.
 pub(crate) async fn users(args: UserArgs) -> anyhow::Result<()> {
     match args.place.open().await? {
         Opened::Gateway(client, asking) => {
@@ -188,7 +190,7 @@ pub(crate) async fn users(args: UserArgs) -> anyhow::Result<()> {
 /// Runs `tidegate tenant`.
 ///
 /// # Errors
-/// As [`users`].
+/// The same as for [`run_user`].
 pub(crate) async fn tenants(args: TenantArgs) -> anyhow::Result<()> {
     match args.place.open().await? {
         Opened::Gateway(client, _) => tenants_by_rest(&client, &args.command).await,
@@ -255,13 +257,13 @@ async fn tenants_by_rest(client: &Client, command: &TenantCommand) -> anyhow::Re
     }
 }
 
-/// The roles of a user, as the gateway renders them.
+/// Extracts the role names from a user's REST representation.
 fn roles_of(user: &Value) -> Vec<String> {
     let references = user["roles"]["references"].as_array().into_iter().flatten();
     references.filter_map(|reference| reference["role"]["id"].as_str()).map(str::to_owned).collect()
 }
 
-/// The roles that the tenant of whoever asks can give.
+/// Fetches all roles available to the caller's tenant.
 async fn all_roles(client: &Client) -> anyhow::Result<Vec<String>> {
     let roles = client.get("/user/roles").await?;
     let names = roles["roles"].as_array().into_iter().flatten().filter_map(|role| role["id"].as_str());
@@ -336,16 +338,16 @@ async fn tenants_on_disk(directory: &Directory, command: &TenantCommand) -> anyh
     }
 }
 
-/// Where a [`Target`] is.
+/// The gateway or directory that [`TargetArgs`] selects.
 pub(crate) enum Reached {
-    /// A running gateway, and the tenant of whoever asks it.
+    /// A running gateway, and the caller's tenant.
     Gateway(Client, String),
-    /// The data directory of one that must not run.
+    /// The data directory of a gateway, which must be stopped.
     Directory(PathBuf),
 }
 
 enum Opened {
-    /// A running gateway, and the tenant of whoever asks it.
+    /// A running gateway, and the caller's tenant.
     Gateway(Box<Client>, String),
     Directory(Box<Directory>),
 }
@@ -369,7 +371,7 @@ impl Target {
     }
 }
 
-/// The data directory of a gateway that does not run, held until the command ends.
+/// The database of a stopped gateway, locked until the command ends.
 struct Directory {
     store: Store,
     limits: Limits,
@@ -380,7 +382,7 @@ impl Directory {
     async fn open(data: &Path, config: Option<&Path>) -> anyhow::Result<Self> {
         let Config { limits, store, .. } = Config::load(config, environment())?;
         let lock = hold_database(data, "the gateway is running, use --url")?;
-        let store = Store::open(data, &store).await.context("the database cannot be used")?;
+        let store = Store::open(data, &store).await.context("cannot open the database")?;
         if let Some(loss) = &store.data_loss {
             crate::cli::output::eprint(&format!("tidegate: {loss}"));
         }
@@ -391,7 +393,7 @@ impl Directory {
         Users { store: &self.store.readers, tenant, limit: self.limits.users_per_tenant }
     }
 
-    /// Carries out what was decided.
+    /// Commits the change, closes the database and prints the result.
     async fn close(mut self, done: anyhow::Result<Done>) -> anyhow::Result<()> {
         let Done { effect, statements, password, line } = done?;
         self.store.writer.commit(&Transaction { effect, statements, ..Transaction::default() }).await?;
@@ -404,13 +406,13 @@ impl Directory {
     }
 }
 
-/// What is left to do on the disk.
+/// A validated change that has not been committed yet.
 struct Done {
     effect: Effect,
     statements: Vec<Statement>,
-    /// To be shown after the commit, with its user.
+    /// The password and its user, to print after the commit.
     password: Option<(Password, String)>,
-    /// To be printed after the commit.
+    /// A line to print after the commit.
     line: Option<String>,
 }
 
@@ -424,14 +426,12 @@ impl Done {
     }
 }
 
-/// A new password.
 struct Password {
     text: String,
     made: bool,
 }
 
 impl Password {
-    /// The one in the environment, or a new one.
     fn new() -> Self {
         match std::env::var("TIDEGATE_NEW_PASSWORD") {
             Ok(text) if !text.is_empty() => Self { text, made: false },
@@ -453,7 +453,7 @@ impl Password {
     }
 }
 
-/// Locks the data directory of a stopped gateway for a command. `if_running` is the error if the gateway runs.
+/// Locks the data directory of a stopped gateway. `if_running` is the error message if the gateway is running.
 pub(super) fn hold_database(data: &Path, if_running: &'static str) -> anyhow::Result<File> {
     if !data.join(FILE_NAME).try_exists().with_context(|| format!("{} cannot be read", data.display()))? {
         bail!("{} holds no database: name another directory with --data, or start the gateway once", data.display());

@@ -1,4 +1,4 @@
-//! `tidegate api-client`: who may ask for tokens of the Messaging API, and for which topics.
+//! `tidegate api-client`: manage the clients that may request Messaging API tokens, and their topic permissions.
 
 use std::collections::BTreeSet;
 
@@ -25,49 +25,50 @@ pub(crate) struct ApiClientArgs {
 
 #[derive(Subcommand, Debug)]
 enum ApiClientCommand {
-    /// Adds an API client and prints its API key, which is not shown again
+    /// Add an API client and print its API key, which is shown only once
     Add {
-        /// What it is called: the tenant in requests for tokens
+        /// ID of the API client, which it sends as the tenant in token requests
         id: String,
         #[command(flatten)]
         topics: Topics,
     },
-    /// Replaces all that an API client may do; tokens that it has already stay as they are
+    /// Replace an API client's permissions; existing tokens keep theirs
     Allow {
-        /// The API client
+        /// ID of the API client
         id: String,
         #[command(flatten)]
         topics: Topics,
     },
-    /// Gives an API client a new API key and prints it; the one before no longer works
+    /// Generate and print a new API key; the previous key stops working
     Key {
-        /// The API client
+        /// ID of the API client
         id: String,
     },
-    /// Removes an API client, and with it all of its tokens
+    /// Remove an API client and revoke all its tokens
     Remove {
-        /// The API client
+        /// ID of the API client
         id: String,
     },
-    /// Lists API clients and what they may do
+    /// List API clients and their permissions
     List {
-        /// Prints them as JSON
+        /// Print JSON
         #[arg(long)]
         json: bool,
     },
 }
 
-/// What an API client may do.
+/// The permissions of an API client.
 #[derive(Args, Debug)]
 #[group(required = true, multiple = true)]
 struct Topics {
-    /// Topics to which it may publish, such as weather/z/+/#: + is a level that clients have to name, # all that follows
+    /// Allow publishing to these topics, such as weather/z/+/# (+ is a level that clients must specify, # matches the
+    /// rest)
     #[arg(long, value_name = "STREAM/TOPIC", value_parser = topic)]
     publish: Vec<Topic>,
-    /// Topics to which it may subscribe, and whose latest values it may read
+    /// Allow subscribing to these topics and reading their latest values
     #[arg(long, value_name = "STREAM/TOPIC", value_parser = topic)]
     subscribe: Vec<Topic>,
-    /// No topics
+    /// Allow no topics
     #[arg(long, conflicts_with_all = ["publish", "subscribe"])]
     nothing: bool,
 }
@@ -78,13 +79,13 @@ struct Topic {
     pattern: String,
 }
 
-/// Reads `weather/a/#`, which may be written as `/tt/weather/a/#`.
+/// Parses `weather/a/#` or its long form, `/tt/weather/a/#`.
 fn topic(text: &str) -> Result<Topic, &'static str> {
     match text.strip_prefix("/tt/").unwrap_or(text).split_once('/') {
         Some((stream, pattern)) if !stream.is_empty() && !pattern.is_empty() => {
             Ok(Topic { stream: stream.to_owned(), pattern: pattern.to_owned() })
         }
-        _ => Err("it is the name of a stream and a topic below it, as weather/z/+/#, or weather/# for all of them"),
+        _ => Err("expected a stream name and a topic, such as weather/z/+/#, or weather/# for the whole stream"),
     }
 }
 
@@ -101,14 +102,14 @@ impl Topics {
 /// Runs `tidegate api-client`.
 ///
 /// # Errors
-/// Refusals, with the reason; and when the gateway cannot be reached.
+/// Fails if the gateway is unreachable or refuses the request.
 pub(crate) async fn run(args: ApiClientArgs) -> anyhow::Result<()> {
     let client = args.gateway.client()?;
     match args.command {
         ApiClientCommand::Add { id, topics } => {
             if exists(&client, &path(&id)).await? {
                 bail!(
-                    "{id} exists already: `api-client allow` changes what it may do, `api-client key` gives it a new key"
+                    "{id} exists already: use `api-client allow` to change its permissions, or `api-client key` for a new key"
                 );
             }
             allow(&client, &id, &topics).await?;
@@ -116,28 +117,28 @@ pub(crate) async fn run(args: ApiClientArgs) -> anyhow::Result<()> {
         }
         ApiClientCommand::Allow { id, topics } => {
             if !exists(&client, &path(&id)).await? {
-                bail!("there is no API client {id}; `api-client add` makes one");
+                bail!("there is no API client {id}; create it with `api-client add`");
             }
             allow(&client, &id, &topics).await?;
-            print(&[format!("{id} has new permissions; the tokens that it has already keep theirs until they expire")])
+            print(&[format!("{id} has new permissions; existing tokens keep the old ones until they expire")])
         }
         ApiClientCommand::Key { id } => new_key(&client, &id).await,
         ApiClientCommand::Remove { id } => {
             client.delete(&path(&id)).await?;
-            print(&[format!("{id} is removed")])
+            print(&[format!("removed {id}")])
         }
         ApiClientCommand::List { json } => list(&client, json).await,
     }
 }
 
-/// A stream may be made later, but more likely its name is mistyped.
+/// Warns about unknown streams: they can be created later, but a typo is more likely.
 async fn allow(client: &Client, id: &str, topics: &Topics) -> anyhow::Result<()> {
     client.put(&path(id), &topics.body()).await?;
     let streams: BTreeSet<_> = topics.publish.iter().chain(&topics.subscribe).map(|topic| &topic.stream).collect();
     for stream in streams {
         let path = format!("/tidegate/v1/streams/{}", path_segment(stream));
         if let Ok(false) = exists(client, &path).await {
-            eprint(&format!("warning: there is no stream {stream} yet; PUT {path} makes it"));
+            eprint(&format!("warning: there is no stream {stream} yet; create it with PUT {path}"));
         }
     }
     Ok(())
@@ -151,7 +152,7 @@ async fn exists(client: &Client, path: &str) -> anyhow::Result<bool> {
     }
 }
 
-/// The key alone goes to standard output, for scripts.
+/// Prints only the key to standard output, so that scripts can capture it.
 async fn new_key(client: &Client, id: &str) -> anyhow::Result<()> {
     let answer = client.post(&format!("{}/key", path(id)), &json!({})).await?;
     eprint(&format!("{id} has a new API key (it is not shown again)"));
@@ -159,16 +160,16 @@ async fn new_key(client: &Client, id: &str) -> anyhow::Result<()> {
 }
 
 async fn list(client: &Client, json: bool) -> anyhow::Result<()> {
-    // Longer than other answers, if they have many permissions.
+    // With many permissions, the list can exceed the size limit of `Client::get`.
     let mut answer = Vec::new();
     client.download(Method::GET, PATH, Bytes::new(), &mut answer).await?;
-    let answer: Value = serde_json::from_slice(&answer).context("the gateway's answer is no JSON")?;
+    let answer: Value = serde_json::from_slice(&answer).context("the gateway's response is not JSON")?;
     if json {
         return print(&[answer]);
     }
     let clients = answer["apiClients"].as_array().map_or(&[][..], Vec::as_slice);
     if clients.is_empty() {
-        eprint("there are no API clients; `api-client add` makes one");
+        eprint("there are no API clients; create one with `api-client add`");
         return Ok(());
     }
     let rows = clients.iter().map(|client| {

@@ -1,4 +1,4 @@
-//! `tidegate context`: the JSON-LD contexts of NGSI-LD.
+//! `tidegate context`: manage the JSON-LD contexts that NGSI-LD uses.
 
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
@@ -22,7 +22,7 @@ const PATH: &str = "/ngsi-ld/v1/jsonldContexts";
 pub(crate) struct ContextArgs {
     #[command(flatten)]
     gateway: ClientArgs,
-    /// With ngsi.auth = none: the tenant that clients name in NGSILD-Tenant
+    /// Tenant to use when ngsi.auth = none, as clients send it in NGSILD-Tenant
     #[arg(long, global = true, value_name = "NAME")]
     tenant: Option<String>,
     #[command(subcommand)]
@@ -31,29 +31,29 @@ pub(crate) struct ContextArgs {
 
 #[derive(Subcommand, Debug)]
 enum ContextCommand {
-    /// Stores a context under its original URL, replacing an earlier copy
+    /// Store a context under its original URL, replacing an earlier copy
     Add {
         /// The JSON-LD document, or - for standard input
         file: PathBuf,
-        /// Each URL by which clients refer to it
+        /// URLs by which clients refer to the context
         #[arg(required = true, value_name = "URL")]
         urls: Vec<String>,
     },
-    /// Lists all contexts that the gateway knows
+    /// List all contexts known to the gateway
     List {
-        /// Prints them as JSON
+        /// Print JSON
         #[arg(long)]
         json: bool,
     },
-    /// Prints a context
+    /// Print a context
     Show {
-        /// Its URL or id
+        /// URL or id of the context
         #[arg(value_name = "URL")]
         context: String,
     },
-    /// Removes stored contexts; existing subscriptions keep their terms
+    /// Remove stored contexts; existing subscriptions keep their terms
     Remove {
-        /// Their URLs or ids
+        /// URLs or ids of the contexts
         #[arg(required = true, value_name = "URL")]
         contexts: Vec<String>,
     },
@@ -62,11 +62,11 @@ enum ContextCommand {
 /// Runs `tidegate context`.
 ///
 /// # Errors
-/// When the file cannot be read, or the gateway refuses the request or cannot be reached.
+/// Fails if the file is unreadable, or if the gateway is unreachable or refuses the request.
 pub(crate) async fn run(args: ContextArgs) -> anyhow::Result<()> {
     let mut client = args.gateway.client()?;
     if let Some(tenant) = &args.tenant {
-        let tenant = HeaderValue::from_bytes(tenant.as_bytes()).context("--tenant has a control character")?;
+        let tenant = HeaderValue::from_bytes(tenant.as_bytes()).context("--tenant contains a control character")?;
         client = client.with_header(HeaderName::try_from(TENANT_HEADER)?, tenant);
     }
     match args.command {
@@ -90,7 +90,7 @@ async fn add(client: &Client, file: &Path, urls: &[String]) -> anyhow::Result<()
     print(&urls.iter().map(|url| format!("stored {url}")).collect::<Vec<_>>())
 }
 
-/// The text of a file or of standard input, converted to UTF-8.
+/// Reads a file, or standard input for `-`, and converts the text to UTF-8.
 fn read(file: &Path) -> anyhow::Result<String> {
     let mut bytes = Vec::new();
     if file == Path::new("-") {

@@ -22,17 +22,17 @@ const RUNNING: &str = "the gateway is running: stop it, or make a backup with --
 pub(crate) struct BackupArgs {
     #[command(flatten)]
     place: Target,
-    /// The file to write; it must not exist
+    /// Backup file to create; it must not exist
     file: PathBuf,
 }
 
 /// `tidegate check`
 #[derive(Args, Debug)]
 pub(crate) struct CheckArgs {
-    /// A backup
+    /// Backup file to check
     #[arg(required_unless_present = "data", conflicts_with = "data")]
     file: Option<PathBuf>,
-    /// Data directory of a gateway that is not running
+    /// Data directory of a stopped gateway
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
 }
@@ -40,23 +40,23 @@ pub(crate) struct CheckArgs {
 /// `tidegate recover`
 #[derive(Args, Debug)]
 pub(crate) struct RecoverArgs {
-    /// Data directory of a gateway that is not running
+    /// Data directory of a stopped gateway
     #[arg(long, value_name = "DIR", default_value = data_dir::DEFAULT)]
     data: PathBuf,
 }
 
-/// Runs `tidegate backup`. The file is there when it is whole, or not at all.
+/// Runs `tidegate backup`. The file appears atomically, once it is complete.
 ///
 /// # Errors
-/// When it exists, or cannot be written; refusals of the gateway.
+/// Fails if the file exists or cannot be written, or if the gateway refuses the request.
 pub(crate) async fn backup(args: BackupArgs) -> anyhow::Result<()> {
     let file = args.file;
     if file.exists() {
-        bail!("{} exists already, and is left as it is", file.display());
+        bail!("{} exists already; choose another file name", file.display());
     }
     let beside = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let unwritable = || format!("{} cannot be written", file.display());
-    // Mode 0600; it goes when it is dropped.
+    // Created with mode 0600, and deleted on drop.
     let mut unfinished = NamedTempFile::new_in(beside).with_context(unwritable)?;
     match args.place.reach()? {
         Reached::Gateway(client, _) => {
@@ -72,19 +72,19 @@ pub(crate) async fn backup(args: BackupArgs) -> anyhow::Result<()> {
     unfinished.persist_noclobber(&file).map_err(|error| error.error).with_context(unwritable)?;
     File::open(beside).and_then(|directory| directory.sync_all()).with_context(unwritable)?;
     let bytes = file.metadata().with_context(unwritable)?.len();
-    print(&[format!("{} has everything up to now, in {bytes} bytes", file.display())])
+    print(&[format!("wrote the backup to {} ({bytes} bytes)", file.display())])
 }
 
-/// Runs `tidegate check`: prints what is wrong.
+/// Runs `tidegate check` and prints the problems found.
 ///
 /// # Errors
-/// When anything is, or the database cannot be read.
+/// Fails if there is a problem, or if the database is unreadable.
 pub(crate) async fn check(args: CheckArgs) -> anyhow::Result<()> {
     let mut findings = Vec::new();
     let (file, _lock) = match (args.file, args.data) {
         (Some(file), _) => (file, None),
         (None, data) => {
-            let data = data.context("a file or --data must say what to check")?;
+            let data = data.context("specify a backup file or --data")?;
             let lock = hold_database(&data, RUNNING)?;
             if store::has_missing_log(&data).await {
                 findings.push(
@@ -95,12 +95,12 @@ pub(crate) async fn check(args: CheckArgs) -> anyhow::Result<()> {
         }
     };
     if file.is_dir() {
-        bail!("{0} is a directory: --data {0} checks the database in it", file.display());
+        bail!("{0} is a directory: use --data {0} to check the database in it", file.display());
     }
     if !file.is_file() {
         bail!("there is no file {}", file.display());
     }
-    // SQLite takes an empty file for an empty database.
+    // SQLite would accept an empty file as an empty database.
     if file.metadata()?.len() == 0 {
         bail!("{} is empty: it holds no database", file.display());
     }
@@ -112,10 +112,10 @@ pub(crate) async fn check(args: CheckArgs) -> anyhow::Result<()> {
     bail!("{} is not sound; restore a backup, or save its readable rows with `tidegate recover`", file.display())
 }
 
-/// Runs `tidegate recover`: prints what was saved and what is lost.
+/// Runs `tidegate recover` and prints what was saved and what was lost.
 ///
 /// # Errors
-/// When the gateway is running, or the database could not be recovered.
+/// Fails if the gateway is running, or if the database cannot be recovered.
 pub(crate) async fn recover(RecoverArgs { data }: RecoverArgs) -> anyhow::Result<()> {
     let failed = || format!("the database in {} was not recovered", data.display());
     // Taking the lock would create the directory.

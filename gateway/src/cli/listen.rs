@@ -1,8 +1,7 @@
-//! `tidegate listen`: a consumer for the terminal.
+//! `tidegate listen`: consumes a topic and prints one line per message.
 //!
-//! Frames of the consumer protocol enter, lines on standard output leave. A message is acknowledged after its
-//! line is written out and flushed, never before, so that what a pipe did not take comes again. Everything else that there
-//! is to say goes to standard error, each reason once.
+//! A message is acknowledged only after its line has been written and flushed, so anything that a pipe did not accept
+//! is redelivered. Status messages go to standard error, without consecutive repeats.
 
 use std::io::{self, Write};
 use std::time::Instant;
@@ -19,69 +18,70 @@ use crate::base::random::random;
 use crate::cumulocity::fields::parse_id;
 use crate::http::request::path_segment;
 
-/// Subscriptions that are looked at to see whether one sends to the topic.
+/// How many subscriptions to fetch when checking whether any of them feeds the topic.
 const LOOKED_AT: usize = 100;
 
-/// Prints the messages of a topic, one a line, and acknowledges each once its line is written.
+/// `tidegate listen`
 #[derive(Args, Debug)]
 pub(crate) struct ListenArgs {
-    /// The gateway, and who listens
+    /// Gateway address and login
     #[command(flatten)]
     pub(crate) gateway: ClientArgs,
-    /// The topic: the `subscription` of the subscriptions that feed it
+    /// Topic to consume: the `subscription` field of the subscriptions that feed it
     #[arg(long, value_name = "NAME")]
     pub(crate) subscription: String,
-    /// Name of this consumer, under which the gateway keeps what it has not acknowledged yet
+    /// Consumer name, under which the gateway retains unacknowledged messages
     #[arg(long, value_name = "NAME")]
     pub(crate) subscriber: String,
-    /// Share the messages, by their source, with other clients that listen as this consumer
+    /// Share the messages with other clients of this consumer, partitioned by source
     #[arg(long)]
     pub(crate) shared: bool,
-    /// With --shared: the name of this client, which keeps its sources when it comes back under the same one
+    /// With --shared: name of this client; reconnecting under the same name keeps its sources
     #[arg(long, value_name = "NAME", requires = "shared")]
     pub(crate) consumer: Option<String>,
-    /// Listen to the non-persistent topic of that name, which keeps nothing for those who are not connected
+    /// Consume the non-persistent topic of this name, which retains nothing for disconnected consumers
     #[arg(long)]
     pub(crate) non_persistent: bool,
-    /// Receive over MQTT; the gateway is reached at the same URL
+    /// Receive over MQTT, using the same URL
     #[arg(long)]
     pub(crate) mqtt: bool,
-    /// Create the subscription first; one that exists already stays as it is
+    /// Create the subscription first; an existing one is left unchanged
     #[arg(long)]
     pub(crate) subscribe: bool,
-    /// With --subscribe: only messages of this object; without it, the subscription is one of the tenant
+    /// With --subscribe: subscribe to this managed object instead of the whole tenant
     #[arg(long, value_name = "ID", requires = "subscribe", value_parser = object_id)]
     pub(crate) source: Option<u64>,
-    /// With --subscribe: which APIs, such as `measurements,managedobjects`; by default all, but measurements only
-    /// with --source
+    /// With --subscribe: APIs to include, such as `measurements,managedobjects` (default: all, except that measurements
+    /// need --source)
     #[arg(long, value_name = "API", value_delimiter = ',', requires = "subscribe")]
     pub(crate) apis: Vec<String>,
-    /// With --subscribe: which types, such as `"'temperature' or 'pressure'"`
+    /// With --subscribe: types to include, such as `"'temperature' or 'pressure'"`
     #[arg(long, value_name = "TEXT", requires = "subscribe")]
     pub(crate) type_filter: Option<String>,
-    /// With --subscribe: which fragments the messages keep
+    /// With --subscribe: fragments to keep in each message
     #[arg(long, value_name = "FRAGMENT", value_delimiter = ',', requires = "subscribe")]
     pub(crate) fragments: Vec<String>,
-    /// Print the frames as they are, each followed by a blank line
+    /// Print raw frames, each followed by a blank line
     #[arg(long)]
     pub(crate) raw: bool,
     /// Stop after N messages; 0 only creates the consumer
     #[arg(long, value_name = "N")]
     pub(crate) count: Option<u64>,
-    /// At the end, unsubscribe the consumer: the gateway drops what is left for it
+    /// Unsubscribe the consumer on exit, which drops its pending messages
     #[arg(long)]
     pub(crate) unsubscribe: bool,
 }
 
-/// Listens until SIGINT, SIGTERM, `--count` messages or the end of whoever reads standard output.
+/// Listens until SIGINT or SIGTERM arrives, `--count` is reached, or standard output is closed.
 ///
 /// # Errors
-/// What no further attempt can cure: arguments, credentials, refusals by the gateway's REST API, a full disk behind
-/// standard output.
+/// Fails on errors that a retry cannot fix: invalid arguments or credentials, a refused REST request, or a failed write
+/// to standard output.
 pub(crate) async fn run(args: ListenArgs) -> anyhow::Result<()> {
     let stop = stop_token()?;
     let client = args.gateway.client()?;
-    // Two programs of the same name would take the consumer from each other for ever; the same one takes over from itself.
+    // The client id is random, or two processes would keep taking the consumer over from each other. It is stable
+    // within this process, so that a reconnect replaces the old connection.
     let mqtt = args.mqtt.then(|| format!("tidegate{:08x}", u32::from_be_bytes(random())));
     let (pauses, said) = (Pauses::default(), String::new());
     let mut listener = Listener { client, args, stop, mqtt, looked: false, printed: 0, pauses, said };
@@ -96,15 +96,14 @@ struct Listener {
     client: Client,
     args: ListenArgs,
     stop: CancellationToken,
-    /// The client id for MQTT.
     mqtt: Option<String>,
-    /// Whether it was looked for a subscription that sends to the topic.
+    /// Whether we have checked that a subscription feeds the topic.
     looked: bool,
     /// Messages printed and acknowledged.
     printed: u64,
-    /// Since the last attempt that brought anything.
+    /// Reset whenever a message arrives.
     pauses: Pauses,
-    /// What standard error said last.
+    /// The last message written to standard error.
     said: String,
 }
 
@@ -137,7 +136,7 @@ impl Listener {
         }
     }
 
-    /// One connection, from the token to its end. `Ok` is the wanted end.
+    /// Runs one connection, from the token request to the close. `Ok` means that the command is done.
     async fn session(&mut self) -> Result<(), Setback> {
         let stop = self.stop.clone();
         let Some(consumer) = unless_stopped(&stop, self.open()).await else { return Ok(()) };
@@ -161,18 +160,19 @@ impl Listener {
         Ok(consumer)
     }
 
-    /// Who waits for a topic to which nothing is sent waits for ever. What the gateway does not tell is no reason not to listen.
+    /// Warns if no subscription feeds the topic, since the command would then wait forever. Best effort: lookup errors
+    /// are ignored.
     async fn tell_if_nothing_is_sent(&mut self) {
         let ListenArgs { subscription, non_persistent, .. } = &self.args;
         let name = path_segment(subscription);
         let path = format!("/notification2/subscriptions?subscription={name}&pageSize={LOOKED_AT}");
         let Ok(page) = self.client.get(&path).await else { return };
         let Some(named) = page["subscriptions"].as_array() else { return };
-        // Among more than these there may be one.
+        // If the page is full, a match may be on a later page.
         if named.len() < LOOKED_AT && named.iter().all(|one| one["nonPersistent"] != *non_persistent) {
             let kind = if *non_persistent { "non-persistent" } else { "persistent" };
             let similar = self.similar_topic().await.map(|name| format!(" (did you mean {name}?)"));
-            // Messages would wait for it for ever, once there are any.
+            // An abandoned consumer would accumulate a backlog once the topic gets messages.
             let left = (!non_persistent && !self.args.unsubscribe).then(|| {
                 let subscriber = &self.args.subscriber;
                 format!("; 'tidegate consumers remove --topic {subscription} {subscriber}' removes the consumer that now exists")
@@ -185,7 +185,7 @@ impl Listener {
         }
     }
 
-    /// The topic of a subscription whose name looks most like the one that is listened to, if it looks like it at all.
+    /// Finds the subscribed topic whose name is closest to the requested one, if it is close enough to be a typo.
     async fn similar_topic(&self) -> Option<String> {
         let wanted = &self.args.subscription;
         let all = self.client.get(&format!("/notification2/subscriptions?pageSize={LOOKED_AT}")).await.ok()?;
@@ -202,17 +202,19 @@ impl Listener {
                 let id = made["id"].as_str().unwrap_or_default();
                 self.say(format!("subscription {} created, with the id {id}", self.args.subscription));
                 if self.args.source.is_none() && self.args.apis.iter().all(|api| api == "*") {
-                    let named = "of a whole tenant it gets no measurements, unless --apis names them: --apis measurements,events";
+                    let named = "a tenant subscription gets no measurements unless you list them, as in --apis measurements,events";
                     self.say(named.to_owned());
                 }
                 if let Some(one) = self.args.type_filter.as_deref().filter(|filter| looks_like_several(filter)) {
                     let several = one.replace(" or ", "' or '");
-                    self.say(format!("{one} is one type, since it has no quotes; several would be '{several}'"));
+                    self.say(format!(
+                        "{one} is one type, since it has no quotes; for several types, write '{several}'"
+                    ));
                 }
             }
             Err(error) if error.status() == Some(hyper::StatusCode::CONFLICT) => {
                 self.say(format!(
-                    "subscription {} exists already and stays as it is, whatever the other options say",
+                    "subscription {} exists already and is left unchanged; the filter options are ignored",
                     self.args.subscription
                 ));
             }
@@ -221,7 +223,7 @@ impl Listener {
         Ok(())
     }
 
-    /// Prints and acknowledges until there is a reason to stop (`Ok`) or the connection is lost.
+    /// Prints and acknowledges messages until the command is done (`Ok`) or the connection is lost.
     async fn receive(&mut self, consumer: &mut Consumer) -> Result<(), Setback> {
         let stop = self.stop.clone();
         while self.args.count != Some(self.printed) {
@@ -237,7 +239,7 @@ impl Listener {
         Ok(())
     }
 
-    /// Writes a message out; `false` when nobody reads any more.
+    /// Prints a message. Returns `false` if standard output is closed.
     fn print(&self, notification: &Notification) -> Result<bool, Setback> {
         let shown = if self.args.raw { format!("{}\n\n", notification.text) } else { notification.frame().line() };
         let mut out = io::stdout().lock();
@@ -248,10 +250,10 @@ impl Listener {
         }
     }
 
-    /// Tells on standard error what has changed.
+    /// Writes `text` to standard error, unless it repeats the previous message.
     fn say(&mut self, text: String) {
         if text != self.said {
-            // Nothing is left to tell it to when standard error is closed, and listening goes on.
+            // Keep listening even if standard error is closed.
             let _ = writeln!(io::stderr(), "tidegate listen: {text}");
             self.said = text;
         }
@@ -262,7 +264,7 @@ fn object_id(text: &str) -> Result<u64, &'static str> {
     parse_id(text).ok_or("the id of a managed object is a number; GET /inventory/managedObjects lists them")
 }
 
-/// Whether somebody may have meant a list where a text without quotes is one type, compared as a whole.
+/// Whether the filter looks like a list of types with the quotes forgotten. Unquoted text is matched as a single type.
 fn looks_like_several(type_filter: &str) -> bool {
     type_filter.contains(" or ") && !type_filter.contains('\'')
 }
@@ -331,7 +333,7 @@ mod tests {
         for flags in ["--source 1", "--apis measurements", "--type-filter x", "--fragments a"] {
             assert!(args(flags).is_err(), "{flags}");
         }
-        assert!(args("--consumer a").is_err(), "a name is for those who share");
+        assert!(args("--consumer a").is_err(), "--consumer requires --shared");
         assert_eq!(args("--shared --consumer a").unwrap().consumer.as_deref(), Some("a"));
         assert_eq!(args("--count 3").unwrap().count, Some(3));
     }

@@ -1,4 +1,4 @@
-//! What shells and `man` know of the command line, made from its definition.
+//! Generates shell completions and manual pages from the clap definition.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -9,12 +9,11 @@ use clap::Command;
 
 use crate::cli::output::print;
 
-/// The footer of every page.
 const SOURCE: &str = concat!(env!("CARGO_PKG_NAME"), " ", env!("CARGO_PKG_VERSION"));
-/// What the first page says besides the commands, in roff.
+/// The roff sections appended to the main page.
 const LAST_SECTIONS: &str = include_str!("manual.roff");
 
-/// The command line without its hidden commands, which completions would offer.
+/// Completions would otherwise offer the hidden commands.
 fn public(all: &Command) -> Command {
     let public = Command::new(env!("CARGO_PKG_NAME")).version(env!("CARGO_PKG_VERSION"));
     let commands = all.get_subcommands().filter(|command| !command.is_hide_set()).cloned();
@@ -24,17 +23,17 @@ fn public(all: &Command) -> Command {
 /// Runs `tidegate completions`.
 ///
 /// # Errors
-/// When standard output cannot be written.
+/// Fails if writing to standard output fails.
 pub(super) fn completions(all: &Command, shell: clap_complete::Shell) -> anyhow::Result<()> {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut public(all), env!("CARGO_PKG_NAME"), &mut script);
     print(&[String::from_utf8_lossy(&script).trim_end()])
 }
 
-/// Writes a page for each command into `directory`, which is created if absent.
+/// Writes a manual page for each command into `directory`, creating it if necessary.
 ///
 /// # Errors
-/// When that is impossible.
+/// Fails if the directory or a page cannot be written.
 pub(super) fn write_pages(all: &Command, directory: &Path) -> anyhow::Result<()> {
     let mut public = public(all).disable_help_subcommand(true);
     public.build();
@@ -43,12 +42,12 @@ pub(super) fn write_pages(all: &Command, directory: &Path) -> anyhow::Result<()>
         .with_context(|| format!("the manual pages could not be written into {}", directory.display()))
 }
 
-/// Writes the page of a command, which ends with `last`, and those of its subcommands.
+/// Writes the page of `command` with `trailer` appended, and the pages of its subcommands.
 fn write_page(command: &mut Command, directory: &Path, last: &str) -> io::Result<()> {
     for subcommand in command.get_subcommands_mut().filter(|subcommand| !subcommand.is_hide_set()) {
         write_page(subcommand, directory, ".SH \"SEE ALSO\"\n.BR tidegate (1)\n")?;
     }
-    // The synopsis of `--help`, since the one that would be made has options without their values.
+    // Reuse the synopsis from `--help`, because clap_mangen's omits the options' values.
     let usage = command.render_usage().to_string().replacen("Usage: ", "", 1);
     let page = clap_mangen::Man::new(command.clone().override_usage(usage)).source(SOURCE);
     let mut file = File::create(directory.join(page.get_filename()))?;

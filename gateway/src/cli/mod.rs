@@ -1,4 +1,4 @@
-//! The commands of `tidegate`.
+//! The `tidegate` command line.
 
 mod accounts;
 mod api_client;
@@ -35,10 +35,11 @@ use self::topics::{ConsumersArgs, SubscriptionsArgs, TopicsArgs};
 use crate::cli::output::NobodyReads;
 use crate::plugin::compiler;
 
-/// What a shell says of programs that end when nobody reads them any more: 128 and the number of the signal.
+/// The status that a shell reports for a process killed by SIGPIPE: 128 plus the signal number.
 const ENDED_BY_SIGPIPE: u8 = 141;
 
-/// A gateway for the edge: devices in over HTTP and MQTT, filtered by sandboxed plugins, kept until each consumer has acknowledged.
+/// An edge gateway: receives device data over HTTP and MQTT, filters it with sandboxed plugins, and stores it until
+/// every consumer has acknowledged it.
 #[derive(Parser)]
 #[command(version, about)]
 struct Cli {
@@ -48,63 +49,64 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Runs the gateway; `tidegate` alone does so with the default options.
+    /// Run the gateway (the default command)
     Serve(ServeArgs),
-    /// Consumes a topic and prints its messages.
+    /// Consume a topic and print its messages
     Listen(ListenArgs),
-    /// Runs a demonstration with simulated devices and a crash.
+    /// Run a demo with simulated devices and a crash
     Demo(DemoArgs),
-    /// Registers and lists devices, and sends as one of them.
+    /// Register and list devices, or send data as a device
     Device(DeviceArgs),
-    /// Adds, removes and lists users, and sets their passwords.
+    /// Manage users, their roles and their passwords
     User(UserArgs),
-    /// Adds, removes and lists tenants.
+    /// Add, remove and list tenants
     Tenant(TenantArgs),
-    /// Manages API clients of the Messaging API and what they may do.
+    /// Manage Messaging API clients and their permissions
     ApiClient(ApiClientArgs),
-    /// Stores, lists, shows and removes the JSON-LD contexts of NGSI-LD.
+    /// Manage the JSON-LD contexts for NGSI-LD
     Context(ContextArgs),
-    /// Tells whether a running gateway is well; exits with 1 if something needs a look.
+    /// Show the health of a running gateway; exits with 1 if something needs attention
     Status(StatusArgs),
-    /// Lists topics and changes their settings.
+    /// List topics and change their settings
     Topics(TopicsArgs),
-    /// Lists subscriptions and their plugins.
+    /// List subscriptions and their plugins
     Subscriptions(SubscriptionsArgs),
-    /// Lists consumers and unsubscribes them.
+    /// List and unsubscribe consumers
     Consumers(ConsumersArgs),
-    /// Tells why a message does not arrive, which it reads from standard input.
+    /// Explain why a message, read from standard input, is or is not delivered
     Explain(ExplainArgs),
-    /// Creates, tests, uploads and rolls out plugins.
+    /// Create, test, upload and roll out plugins
     Plugin(PluginArgs),
-    /// Copies the database of a running or a stopped gateway.
+    /// Back up the database of a running or stopped gateway
     Backup(BackupArgs),
-    /// Checks a backup or the database of a stopped gateway.
+    /// Check the integrity of a backup, or of a stopped gateway's database
     Check(CheckArgs),
-    /// Saves the readable rows of a damaged database in a new one; the gateway must be stopped.
+    /// Copy the readable rows of a damaged database into a new one; the gateway must be stopped
     Recover(RecoverArgs),
-    /// Prints what a shell needs to complete commands and options.
+    /// Print a shell completion script
     Completions {
-        /// The shell
+        /// Shell to generate the script for
         shell: clap_complete::Shell,
     },
-    /// Writes manual pages of all commands into a directory, for packages.
+    /// Write the manual pages into a directory, for packaging
     #[command(hide = true)]
     ManPages {
-        /// The directory
+        /// Output directory
         directory: PathBuf,
     },
-    /// Compiles a plugin from standard input to standard output, within limits. The gateway calls this itself.
+    /// Compile a plugin from standard input to standard output, under resource limits (used internally by the gateway)
     #[command(name = compiler::COMMAND, hide = true)]
     CompilePlugin(compiler::ChildArgs),
 }
 
-/// Carries out the command line of this process.
+/// Parses the process's arguments and runs the command.
 ///
-/// The futures are polled here, lest the program compiles all of the library once more.
+/// The futures are polled here rather than in `main.rs`, so that the binary crate does not compile the library's async
+/// code a second time.
 #[must_use]
 pub fn main() -> ExitCode {
     let result = match Cli::parse().command {
-        // Without threads that could meet the child's limits.
+        // No runtime: its threads could run into the child's resource limits.
         Some(Command::CompilePlugin(args)) => compiler::run_child(&args).map_err(anyhow::Error::msg),
         None => run(serve::run(ServeArgs::default())),
         Some(Command::Serve(args)) => run(serve::run(args)),
@@ -134,7 +136,7 @@ pub fn main() -> ExitCode {
             use std::io::Write as _;
             let advice = error.chain().find_map(|cause| cause.downcast_ref::<client::Error>()?.advice());
             let advice = advice.map(|advice| format!("\n{advice}")).unwrap_or_default();
-            // With stderr gone there is nobody left to tell.
+            // If standard error is closed, the error cannot be reported.
             let _ = writeln!(std::io::stderr(), "tidegate: {error:#}{advice}");
             ExitCode::FAILURE
         }
@@ -144,7 +146,7 @@ pub fn main() -> ExitCode {
 fn run(command: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Runtime::new()?;
     let result = runtime.block_on(command);
-    // A thread that waits for a file for ever must not keep the process.
+    // A thread that is blocked on file I/O must not keep the process alive.
     runtime.shutdown_timeout(Duration::from_secs(1));
     result
 }

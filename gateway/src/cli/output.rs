@@ -1,4 +1,4 @@
-//! What commands print: lines, tables, and the end when nobody reads them.
+//! Helpers for printing lines and tables.
 
 use std::io::{self, Write as _};
 
@@ -7,15 +7,15 @@ use serde_json::Value;
 
 use crate::cumulocity::fields::parse_id;
 
-/// Whoever read standard output has seen enough, as in `… | head -1`: no reason to say anything.
+/// The reader of standard output has exited, as in `… | head -1`. The command then ends silently.
 #[derive(Debug, thiserror::Error)]
-#[error("nobody reads standard output any more")]
+#[error("standard output is closed")]
 pub(crate) struct NobodyReads;
 
 /// Writes lines to standard output.
 ///
 /// # Errors
-/// [`NobodyReads`], and what else keeps it from being written.
+/// [`StdoutClosed`] on a broken pipe, or any other write error.
 pub(crate) fn print(lines: &[impl std::fmt::Display]) -> anyhow::Result<()> {
     let mut out = io::stdout().lock();
     match lines.iter().try_for_each(|line| writeln!(out, "{line}")) {
@@ -24,12 +24,11 @@ pub(crate) fn print(lines: &[impl std::fmt::Display]) -> anyhow::Result<()> {
     }
 }
 
-/// Reads the id of a subscription from the command line.
 pub(crate) fn subscription_id(text: &str) -> Result<u64, &'static str> {
     parse_id(text).ok_or("the id of a subscription is a number; `tidegate subscriptions` lists them")
 }
 
-/// A plugin with its version, if it has one.
+/// Formats a plugin's name, followed by its version if it has one.
 pub(crate) fn plugin_name(named: &Value) -> String {
     let name = text(&named["plugin"]);
     named["version"].as_u64().map_or_else(|| name.to_owned(), |version| format!("{name} {version}"))
@@ -47,8 +46,8 @@ pub(crate) fn cell(value: &Value) -> String {
     }
 }
 
-/// Lines of equal columns, of which the first `texts` are aligned to the left. Control characters are replaced: what users have named
-/// must not move the cursor.
+/// Formats a table. The first `left_aligned` columns are aligned left and the rest right. Control characters are
+/// replaced, so that user-supplied names cannot inject terminal escapes.
 pub(crate) fn table(head: &[&str], texts: usize, rows: impl Iterator<Item = Vec<String>>) -> Vec<String> {
     let rows: Vec<Vec<String>> =
         std::iter::once(head.iter().map(|&name| name.to_owned()).collect()).chain(rows.map(shown)).collect();
@@ -70,6 +69,6 @@ fn shown(row: Vec<String>) -> Vec<String> {
 
 pub(crate) fn eprint(line: &str) {
     use std::io::Write as _;
-    // With stderr gone there is nobody left to tell.
+    // If standard error is closed, the line cannot be reported.
     let _ = writeln!(io::stderr(), "{line}");
 }

@@ -1,4 +1,4 @@
-//! `tidegate status`: whether a running gateway is well, on one screen and by the exit status.
+//! `tidegate status`: prints the health of a running gateway and reflects it in the exit status.
 
 use anyhow::{Context as _, bail};
 use clap::Args;
@@ -13,7 +13,7 @@ use crate::cli::output::{cell, print, table};
 pub(crate) struct StatusArgs {
     #[command(flatten)]
     gateway: ClientArgs,
-    /// Prints the answer of the gateway as JSON
+    /// Print the gateway's response as JSON
     #[arg(long)]
     json: bool,
 }
@@ -21,7 +21,7 @@ pub(crate) struct StatusArgs {
 /// Runs `tidegate status`.
 ///
 /// # Errors
-/// When the gateway cannot be reached, or something needs a look.
+/// Fails if the gateway is unreachable, or if any part of it needs attention.
 pub(crate) async fn run(args: StatusArgs) -> anyhow::Result<()> {
     let answer = args.gateway.client()?.get("/tidegate/v1/status").await;
     let is_unknown = matches!(&answer, Err(error) if error.status() == Some(StatusCode::NOT_FOUND));
@@ -36,7 +36,7 @@ pub(crate) async fn run(args: StatusArgs) -> anyhow::Result<()> {
     }
     match lines.iter().filter(|line| line["state"] != "ok").count() {
         0 => Ok(()),
-        1 => bail!("one thing needs a look"),
-        count => bail!("{count} things need a look"),
+        1 => bail!("1 item needs attention"),
+        count => bail!("{count} items need attention"),
     }
 }

@@ -1,4 +1,4 @@
-//! `tidegate topics`, `tidegate consumers` and `tidegate subscriptions`: how those of a running gateway fare, and what is set for them.
+//! `tidegate topics`, `tidegate consumers` and `tidegate subscriptions`: inspect and manage them on a running gateway.
 
 use std::io::{self, Write as _};
 
@@ -15,15 +15,15 @@ use crate::http::request::path_segment;
 
 const TOPICS: &str = "/tidegate/v1/topics";
 
-/// Whom and what a command is about.
+/// Options shared by `topics` and `consumers`.
 #[derive(Args, Debug)]
 struct GatewayArgs {
     #[command(flatten)]
     gateway: ClientArgs,
-    /// The tenant (default: that of the user who asks)
+    /// Tenant to use (default: the logged-in user's tenant)
     #[arg(long, global = true, value_name = "NAME")]
     tenant: Option<String>,
-    /// Prints the answer of the gateway as JSON
+    /// Print the gateway's response as JSON
     #[arg(long, global = true)]
     json: bool,
 }
@@ -39,20 +39,20 @@ pub(crate) struct TopicsArgs {
 
 #[derive(Subcommand, Debug)]
 enum TopicsCommand {
-    /// Changes what is set for a persistent topic, which need not exist yet; `default` takes a setting back
+    /// Change the settings of a persistent topic, which need not exist yet; the value `default` resets a setting
     Set {
-        /// The topic
+        /// Topic name
         name: String,
-        /// Bytes that may wait
+        /// Maximum size of the backlog
         #[arg(long, value_name = "BYTES")]
         quota_bytes: Option<String>,
-        /// How long a message waits
+        /// How long to keep an unacknowledged message
         #[arg(long, value_name = "SECONDS")]
         ttl_seconds: Option<String>,
-        /// What happens at the quota: reject, evict-oldest or park
+        /// What to do when the quota is reached: reject, evict-oldest or park
         #[arg(long, value_name = "POLICY")]
         on_full: Option<String>,
-        /// Whether consumers are told what they missed: true or false
+        /// Whether consumers get a gap message for messages that they missed: true or false
         #[arg(long, value_name = "BOOL")]
         gap_messages: Option<String>,
     },
@@ -63,7 +63,7 @@ enum TopicsCommand {
 pub(crate) struct ConsumersArgs {
     #[command(flatten)]
     place: GatewayArgs,
-    /// Only those of this topic; `remove` needs it
+    /// Only the consumers of this topic; required for `remove`
     #[arg(long, global = true, value_name = "NAME")]
     topic: Option<String>,
     #[command(subcommand)]
@@ -72,12 +72,12 @@ pub(crate) struct ConsumersArgs {
 
 #[derive(Subcommand, Debug)]
 enum ConsumersCommand {
-    /// Unsubscribes a consumer; what waits for it alone is deleted
+    /// Unsubscribe a consumer and delete the messages that no other consumer needs
     Remove {
-        /// Of the non-persistent topic of that name
+        /// Use the non-persistent topic of this name
         #[arg(long)]
         non_persistent: bool,
-        /// The consumer
+        /// Consumer name
         name: String,
     },
 }
@@ -87,7 +87,7 @@ enum ConsumersCommand {
 pub(crate) struct SubscriptionsArgs {
     #[command(flatten)]
     gateway: ClientArgs,
-    /// Prints the answers of the gateway as JSON, each subscription with its canary
+    /// Print the gateway's responses as JSON, including each subscription's canary
     #[arg(long)]
     json: bool,
     #[command(subcommand)]
@@ -96,9 +96,9 @@ pub(crate) struct SubscriptionsArgs {
 
 #[derive(Subcommand, Debug)]
 enum SubscriptionsCommand {
-    /// Deletes all subscriptions that feed a topic; its consumers and waiting messages stay
+    /// Delete all subscriptions that feed a topic; its consumers and pending messages remain
     Remove {
-        /// The topic: the name of the subscriptions
+        /// Topic name, which is also the name of its subscriptions
         #[arg(long, value_name = "NAME")]
         topic: String,
     },
@@ -107,7 +107,7 @@ enum SubscriptionsCommand {
 /// Runs `tidegate topics`.
 ///
 /// # Errors
-/// Refusals, with the reason; and when the gateway cannot be reached.
+/// Fails if the gateway is unreachable or refuses the request.
 pub(crate) async fn topics(args: TopicsArgs) -> anyhow::Result<()> {
     let TopicsArgs { place, command } = args;
     let client = place.gateway.client()?;
@@ -127,12 +127,12 @@ pub(crate) async fn topics(args: TopicsArgs) -> anyhow::Result<()> {
 /// Runs `tidegate consumers`.
 ///
 /// # Errors
-/// As [`topics`].
+/// The same as for [`run_topics`].
 pub(crate) async fn consumers(args: ConsumersArgs) -> anyhow::Result<()> {
     let ConsumersArgs { place, topic, command } = args;
     let client = place.gateway.client()?;
     if let Some(ConsumersCommand::Remove { non_persistent, name }) = command {
-        let topic = topic.context("--topic must say of which topic it is a consumer")?;
+        let topic = topic.context("--topic is required: name the topic of the consumer")?;
         let tenant = place.tenant.as_deref().unwrap_or(place.gateway.tenant());
         let persistence = if non_persistent { "non-persistent" } else { "persistent" };
         let path = format!(
@@ -163,7 +163,7 @@ pub(crate) async fn consumers(args: ConsumersArgs) -> anyhow::Result<()> {
 /// Runs `tidegate subscriptions`.
 ///
 /// # Errors
-/// As [`topics`].
+/// The same as for [`run_topics`].
 pub(crate) async fn subscriptions(args: SubscriptionsArgs) -> anyhow::Result<()> {
     let SubscriptionsArgs { gateway, json, command } = args;
     let client = gateway.client()?;
@@ -192,7 +192,6 @@ pub(crate) async fn subscriptions(args: SubscriptionsArgs) -> anyhow::Result<()>
 }
 
 impl GatewayArgs {
-    /// The topics of all pages.
     async fn topics(&self, client: &Client) -> anyhow::Result<Vec<Value>> {
         Ok(client.pages(&self.path(TOPICS), "topics").await?)
     }
@@ -205,7 +204,8 @@ impl GatewayArgs {
     }
 }
 
-/// Prints the answer as JSON or its table; of an empty one it says `none` on standard error, so that no output means no rows.
+/// Prints the JSON response or the table. An empty table prints `empty_notice` on standard error instead, so that empty
+/// standard output means no rows.
 fn show(json: bool, answer: Value, table: &[String], none: &str) -> anyhow::Result<()> {
     if json {
         return print(&[answer]);
@@ -216,7 +216,7 @@ fn show(json: bool, answer: Value, table: &[String], none: &str) -> anyhow::Resu
     writeln!(io::stderr(), "{none}").context("standard error cannot be written")
 }
 
-/// A value as it is typed; the gateway says what is wrong with it.
+/// Converts a command-line value to JSON. The gateway validates it.
 fn setting(text: &str) -> Value {
     match text {
         "default" => Value::Null,
@@ -295,7 +295,7 @@ fn subscription_table(subscriptions: &[Value]) -> Vec<String> {
         let plugins = if plugins.is_empty() { "-".to_owned() } else { plugins.join(", ") };
         let filter = &one["subscriptionFilter"];
         let apis: Vec<_> = filter["apis"].as_array().into_iter().flatten().map(text).collect();
-        // That of a tenant's subscription is the tenant.
+        // The source of a tenant subscription is the tenant itself.
         let source = if one["context"] == "mo" { &one["source"]["id"] } else { &Value::Null };
         vec![
             cell(&one["id"]),
@@ -312,7 +312,7 @@ fn subscription_table(subscriptions: &[Value]) -> Vec<String> {
     table(HEAD, HEAD.len(), subscriptions.iter().map(row))
 }
 
-/// All plugins that a subscription has messages go through, in their order.
+/// All plugins that a subscription's messages pass through, in order, including the implicit built-in ones.
 fn steps(subscription: &Value) -> Vec<String> {
     let of_types = subscription["subscriptionFilter"].get("typeFilter").map(|_| "type-filter".to_owned());
     let mut steps: Vec<_> = of_types.into_iter().chain(plugins(subscription).map(plugin_name)).collect();
@@ -323,7 +323,7 @@ fn steps(subscription: &Value) -> Vec<String> {
     steps
 }
 
-/// The plugins that a subscription names, in the order in which they are asked.
+/// The plugins that a subscription lists, in evaluation order.
 fn plugins(subscription: &Value) -> impl Iterator<Item = &Value> {
     ["filters", "transforms"]
         .into_iter()
@@ -334,7 +334,7 @@ fn canary(canary: &Value) -> String {
     let (current, last) = (&canary["plugin"], &canary["rolledBack"]);
     match (current.is_null(), last.is_null()) {
         (false, _) => format!("{} on {}", plugin_name(canary), canary["share"]),
-        (true, false) => format!("{} was taken back", plugin_name(last)),
+        (true, false) => format!("{} was rolled back", plugin_name(last)),
         (true, true) => "-".to_owned(),
     }
 }

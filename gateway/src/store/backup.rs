@@ -1,7 +1,7 @@
-//! A consistent copy of a database, made while others write to it.
+//! Consistent backups, taken while the gateway keeps writing.
 //!
-//! The copy is the database at one moment, without its free pages. While it is made, the write-ahead log cannot be reused; if
-//! that becomes too long, the copy is given up.
+//! A backup is a snapshot of the database without its free pages. The write-ahead log cannot be reset while the backup
+//! runs, so the backup is aborted if the log grows too large.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -16,39 +16,39 @@ use super::disk_space::available;
 use super::integrity::refuse_other_versions;
 use super::{LongReads, PAGE_BYTES, StoreError, options, unclean_stop};
 
-/// Where in the data directory a copy is made, one at a time.
+/// The subdirectory of the data directory in which a backup is built. Only one backup runs at a time.
 pub(super) const WORKPLACE: &str = "backup.tmp";
-/// How far message ids jump in a copy, and how far all other ids and offsets do.
+/// How far a backup advances the counters for message ids, and for all other ids and offsets.
 const MESSAGE_ID_JUMP: i64 = 1_000_000_000_000;
 const OTHER_ID_JUMP: i64 = 1_000_000_000;
 
-/// Why there is no copy.
+/// Why a backup failed.
 #[derive(Debug, thiserror::Error)]
 pub enum CopyError {
-    /// There is not enough room for it.
-    #[error("a backup needs {needed} bytes of room beside the database, {available} are free")]
+    /// The disk has too little free space to start.
+    #[error("a backup needs {needed} bytes of free space next to the database, but only {available} are free")]
     NoRoom {
-        /// Bytes that it needs, with `store.reserve_bytes`.
+        /// Bytes required, including `store.reserve_bytes`.
         needed: u64,
-        /// Bytes that there are.
+        /// Bytes free on the disk.
         available: u64,
     },
-    /// Others took the room meanwhile.
-    #[error("there is no room for the backup")]
+    /// The disk filled up during the backup.
+    #[error("the disk has no space left for the backup")]
     Full,
-    /// Another copy is being made.
-    #[error("another backup is being made; try again when it is done")]
+    /// Another backup is in progress.
+    #[error("another backup is in progress; try again when it is done")]
     Busy,
-    /// So much was written meanwhile that the write-ahead log had to be emptied.
+    /// The backup was aborted so that the write-ahead log could be reset.
     #[error(
-        "too much was written while the backup was made (store.wal_bytes); try again when there is less to do, or raise it"
+        "the write-ahead log exceeded store.wal_bytes during the backup; try again under lower load, or raise that setting"
     )]
     Overtaken,
-    /// The store failed.
+    /// A database error.
     #[error(transparent)]
     Store(StoreError),
-    /// The file system refused.
-    #[error("the backup could not be made")]
+    /// A file system error.
+    #[error("the backup failed")]
     Io(#[from] io::Error),
 }
 
@@ -71,12 +71,14 @@ impl From<StoreError> for CopyError {
     }
 }
 
-/// Copies the running database, leaving `reserve_bytes` of the disk free. The copy has no name, and so is gone when it is closed.
+/// Backs up the running database, leaving `reserve_bytes` of the disk free. The returned file is already unlinked, so
+/// closing it deletes it.
 ///
-/// The future must be driven to its end: dropped halfway, it would leave the copy, and there could be no other until the next start.
+/// Not cancel safe: dropping the future leaves the temporary directory behind, which blocks further backups until the
+/// next start.
 ///
 /// # Errors
-/// [`CopyError`].
+/// See [`BackupError`].
 pub async fn copy(reads: &LongReads, reserve_bytes: u64) -> Result<File, CopyError> {
     let mut connection = reads.begin_within(Duration::MAX).await?;
     let file = reads.file();
@@ -95,7 +97,7 @@ pub async fn copy(reads: &LongReads, reserve_bytes: u64) -> Result<File, CopyErr
     Ok(copy?)
 }
 
-/// Refuses when a copy in `dir` would not leave `reserve_bytes` of the disk free.
+/// Fails if a copy of the database in `dir` would leave less than `reserve_bytes` free.
 pub(super) async fn refuse_without_room(
     connection: &mut SqliteConnection,
     dir: &Path,
@@ -110,10 +112,10 @@ pub(super) async fn refuse_without_room(
     if available < needed { Err(CopyError::NoRoom { needed, available }) } else { Ok(()) }
 }
 
-/// Copies the database `file`, of a gateway that does not run, to `target`, which must be absent or empty.
+/// Backs up the database `file` of a stopped gateway to `target`, which must be absent or empty.
 ///
 /// # Errors
-/// [`CopyError`].
+/// See [`BackupError`].
 pub async fn copy_stopped(file: &Path, target: &Path) -> Result<(), CopyError> {
     let mut connection = options(file).read_only(true).connect().await?;
     refuse_other_versions(&mut connection).await?;
@@ -122,8 +124,8 @@ pub async fn copy_stopped(file: &Path, target: &Path) -> Result<(), CopyError> {
 }
 
 async fn copy_into(connection: &mut SqliteConnection, target: &Path) -> Result<(), CopyError> {
-    let name = target.to_str().ok_or_else(|| io::Error::other("the path is no UTF-8 text"))?;
-    // The caller flushes the copy; commits should not have to wait for that.
+    let name = target.to_str().ok_or_else(|| io::Error::other("the path is not valid UTF-8"))?;
+    // The caller syncs the copy. Syncing it here would delay commits.
     sqlx::query("PRAGMA synchronous = OFF").execute(&mut *connection).await?;
     sqlx::query("VACUUM INTO ?").bind(name).execute(connection).await?;
     let options = SqliteConnectOptions::new().filename(target).synchronous(SqliteSynchronous::Off);
@@ -132,8 +134,8 @@ async fn copy_into(connection: &mut SqliteConnection, target: &Path) -> Result<(
     Ok(copy.close().await?)
 }
 
-/// Turns a copy into a cleanly stopped database of its own. A gateway that continues from it reuses none of the ids that
-/// were assigned after the copy was made, since consumers would take a new message with a known id for a duplicate.
+/// Marks a copy as cleanly stopped and advances its counters. A gateway restored from it must not reuse ids that were
+/// assigned after the copy was made, because consumers would drop a new message with a known id as a duplicate.
 pub(super) async fn detach_copy(copy: &mut SqliteConnection) -> Result<(), StoreError> {
     unclean_stop::skip_message_ids(copy, MESSAGE_ID_JUMP).await?;
     unclean_stop::skip_object_ids_and_offsets(copy, OTHER_ID_JUMP).await?;
@@ -141,7 +143,7 @@ pub(super) async fn detach_copy(copy: &mut SqliteConnection) -> Result<(), Store
     Ok(())
 }
 
-/// Removes what a copy has left that was interrupted.
+/// Deletes the temporary directory of a finished or interrupted backup.
 pub(super) fn remove_leftovers(dir: &Path) -> io::Result<()> {
     match fs::remove_dir_all(dir.join(WORKPLACE)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),

@@ -1,4 +1,4 @@
-//! How large the database is, and how much room it has.
+//! Measures the database and the free disk space, and reserves space for the next start.
 
 use std::fs::File;
 use std::io;
@@ -11,26 +11,27 @@ use sqlx::SqlitePool;
 use super::{StoreError, wal_of};
 use crate::base::config;
 
-/// A stopped gateway keeps disk space in this file, so that it can start again after other programs have filled the disk.
+/// A stopped gateway reserves disk space in this file, so that it can restart even if other programs have filled the
+/// disk.
 const START_RESERVE_FILE: &str = "start-reserve";
-/// Enough for the write-ahead log and its index while consumers fetch and acknowledge what is waiting.
+/// Enough for the write-ahead log and its index while consumers drain the backlog.
 const START_RESERVE_BYTES: u64 = 4 << 20;
 
-/// Sizes in bytes.
+/// Disk usage of the database, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct Size {
-    /// The database without its write-ahead log.
+    /// The database file, without the write-ahead log.
     pub database: u64,
-    /// Pages of it that nothing is in.
+    /// The free pages within the database file.
     pub free: u64,
-    /// The file of the write-ahead log.
+    /// The write-ahead log file.
     pub wal: u64,
-    /// What the file system still gives; `None` where it does not say.
+    /// Free space on the file system, or `None` if it is unknown.
     pub available: Option<u64>,
 }
 
 impl Size {
-    /// As one of the readers and the file system tell it.
+    /// Queries the database and the file system for the current sizes.
     pub async fn of(readers: &SqlitePool) -> Result<Self, StoreError> {
         let (page, pages, free): (i64, i64, i64) = sqlx::query_as(
             "SELECT page_size, page_count, freelist_count
@@ -45,13 +46,13 @@ impl Size {
         Ok(Self { database: bytes(pages), free: bytes(free), wal, available })
     }
 
-    /// Bytes of the pages that hold data.
+    /// Bytes in pages that hold data.
     #[must_use]
     pub fn used(&self) -> u64 {
         self.database - self.free
     }
 
-    /// What [`Size::used`] can grow to before `store.max_bytes` or `store.reserve_bytes` is reached.
+    /// The value of [`DatabaseSize::used`] at which `store.max_bytes` or `store.reserve_bytes` is reached.
     #[must_use]
     pub fn capacity(&self, config: &config::Store) -> u64 {
         let growth = self.available.map_or(u64::MAX, |available| available.saturating_sub(config.reserve_bytes));
@@ -59,7 +60,7 @@ impl Size {
     }
 }
 
-/// Reserves the space for the next start. Without it, that start only fails if the disk is full by then.
+/// Best effort: without the reserve, the next start only fails if the disk is full by then.
 pub(super) fn keep_start_reserve(directory: &Path) {
     if let Ok(file) = File::create(directory.join(START_RESERVE_FILE)) {
         let _ = posix_fallocate(file, 0, START_RESERVE_BYTES.min(available(directory).unwrap_or(0)) as libc::off_t);
@@ -70,28 +71,28 @@ pub(super) fn release_start_reserve(directory: &Path) {
     let _ = std::fs::remove_file(directory.join(START_RESERVE_FILE));
 }
 
-/// Whether the disk has too little space left for a start.
+/// Whether the disk has too little free space to start the gateway.
 pub(super) fn is_exhausted(directory: &Path) -> bool {
     available(directory).is_ok_and(|bytes| bytes < START_RESERVE_BYTES / 4)
 }
 
-/// Bytes that the file system still gives to files in `directory`.
+/// Free bytes on the file system that contains `directory`.
 pub(super) fn available(directory: &Path) -> io::Result<u64> {
     Ok(available_on(&statvfs(directory)?))
 }
 
-/// The same for an open file, without a walk along its path.
+/// Free bytes on the file system of an open file. Avoids a path lookup.
 pub(super) fn available_beside(file: &File) -> io::Result<u64> {
     Ok(available_on(&fstatvfs(file)?))
 }
 
 fn available_on(disk: &Statvfs) -> u64 {
-    #[allow(clippy::useless_conversion, reason = "they have 32 bits on some processors")]
+    #[allow(clippy::useless_conversion, reason = "these fields are 32 bits wide on some targets")]
     let (blocks, bytes) = (u64::from(disk.blocks_available()), u64::from(disk.fragment_size()));
     blocks.saturating_mul(bytes)
 }
 
-/// Bytes of a file; 0 if it is not there.
+/// The size of a file, or 0 if it does not exist.
 pub(super) fn length(file: &Path) -> u64 {
     std::fs::metadata(file).map_or(0, |file| file.len())
 }

@@ -1,4 +1,4 @@
-//! Looks at a database without changing it: whether it can be used at all, and whether everything in it fits together.
+//! Read-only integrity checks: a quick one at startup, and the full one of `tidegate check`.
 
 use std::fs;
 use std::path::Path;
@@ -13,23 +13,22 @@ use super::migrations::MIGRATIONS;
 use super::{StoreError, beside, options, wal_of};
 use crate::base::data_dir::KEYS;
 
-/// What the check of a start may take; a small database is checked whole in it.
+/// Time limit for the check at startup. It is enough to check a small database completely.
 const CHECK_TIME: Duration = Duration::from_millis(250);
-/// Steps of SQLite's machine between two looks at the clock.
+/// SQLite VM instructions between two calls of the progress handler.
 const STEPS: i32 = 1000;
-/// The check takes at least this many of those rounds, so that a busy machine still checks a small database whole.
+/// The check runs for at least this many calls, so that a small database is checked completely even on a busy machine.
 const MIN_ROUNDS: u32 = 100;
-/// How often a file that changes under a check is checked.
+/// How often to try checking a file that keeps changing during the check.
 const ATTEMPTS: usize = 5;
-/// Findings of a kind that are shown.
 const SHOWN: usize = 20;
 
-/// A rule of the backlog or of the objects, and a query that finds what breaks it.
+/// An invariant of the stored data, with a query that finds its violations.
 struct Rule {
-    /// The migration that made what it is about.
+    /// The migration that introduced the tables involved.
     since: i64,
     broken: &'static str,
-    /// Selects one text for each row that breaks it.
+    /// Selects one description per violating row.
     query: &'static str,
 }
 
@@ -63,7 +62,7 @@ const RULES: [Rule; 19] = [
     },
     Rule {
         since: 3,
-        broken: "an object whose id would be given again",
+        broken: "an object whose id would be assigned again",
         query: "SELECT t || ' ' || id FROM (
                   SELECT 'managed object' AS t, max(id) AS id FROM managed_object
                   UNION ALL SELECT 'measurement', max(id) FROM measurement UNION ALL SELECT 'event', max(id) FROM event
@@ -73,13 +72,13 @@ const RULES: [Rule; 19] = [
     },
     Rule {
         since: 12,
-        broken: "a measurement that has no place, or two, among those of its source",
+        broken: "a measurement that is missing or duplicated in the index by source",
         query: "SELECT 'measurement ' || id FROM measurement AS m WHERE 1 <> (
                   SELECT count(*) FROM measurement_place AS p WHERE p.source = m.source AND p.time = m.time AND p.id = m.id)",
     },
     Rule {
         since: 12,
-        broken: "a place of a measurement that does not exist",
+        broken: "an index entry for a measurement that does not exist",
         query: "SELECT 'measurement ' || id FROM measurement_place WHERE id NOT IN (SELECT id FROM measurement)",
     },
     Rule {
@@ -98,7 +97,7 @@ const RULES: [Rule; 19] = [
     },
     Rule {
         since: 14,
-        broken: "a file or attachment that is not whole",
+        broken: "a file or attachment that is incomplete",
         query: "SELECT 'of object ' || owner FROM binary WHERE owner IS NOT NULL AND length <>
                   (SELECT ifnull(sum(length(bytes)), 0) FROM binary_piece WHERE binary = id)",
     },
@@ -131,45 +130,47 @@ const RULES: [Rule; 19] = [
     },
     Rule {
         since: 18,
-        broken: "a partition that does not know how many bytes it has",
+        broken: "a partition whose recorded size is wrong",
         query: "SELECT 'partition ' || id FROM stream_partition AS p
                 WHERE stream IN (SELECT id FROM stream WHERE name IS NOT NULL) AND bytes <> (
                   SELECT ifnull(sum(length(key) + length(data)), 0) FROM stream_record WHERE id BETWEEN p.id << 40 AND (p.id << 40) + p.saved - 1)",
     },
     Rule {
         since: 18,
-        broken: "records that do not follow each other in their partition",
+        broken: "records that are out of sequence in their partition",
         query: "SELECT 'record ' || id FROM (
                   SELECT id, seq, lag(seq, 1, 0) OVER (PARTITION BY id >> 40 ORDER BY id) AS before FROM stream_record)
                 WHERE seq <= before",
     },
     Rule {
         since: 13,
-        broken: "a managed object that lists look for elsewhere",
+        broken: "a managed object that does not match the search index",
         query: "SELECT 'managed object ' || now.id FROM managed_object_key_now AS now
                 LEFT JOIN managed_object_key AS key USING (tenant, id) LEFT JOIN managed_object_shape AS shape ON shape.id = key.shape
                 WHERE (now.name, now.type, now.owner, now.names) IS NOT (key.name, key.type, key.owner, shape.names)",
     },
 ];
 
-/// Refuses a database that the gateway cannot use; a file that is absent or empty will be made one at a first start.
+/// Fails if the gateway cannot use the database. An absent or empty file is accepted on a first start.
 pub(super) async fn refuse_unusable(file: &Path) -> Result<(), StoreError> {
     if is_empty(file) {
-        // The keys are made when the database is there; a log alone may be left of a first start that a crash has ended.
+        // Keys are created after the database, so keys without a database mean data loss. A WAL alone does not: a
+        // crashed first start can leave one.
         let lost = file.with_file_name(KEYS).exists();
         return if lost { Err(StoreError::Lost) } else { Ok(()) };
     }
     if access(file, AccessFlags::R_OK | AccessFlags::W_OK) == Err(Errno::EACCES) {
         return Err(StoreError::NotPermitted);
     }
-    // A crash in the first moments of a database leaves a journal, which SQLite plays back when it opens the file for writing.
+    // A crash while the database was being created leaves a rollback journal, which SQLite replays when it opens the
+    // file for writing.
     if !is_empty(&beside(file, "-journal")) {
         return Ok(());
     }
     let mut connection = open(file).await?;
     let usable = async {
         refuse_other_versions(&mut connection).await?;
-        // Checks as much as fits into [`CHECK_TIME`].
+        // Check as much as fits into `STARTUP_CHECK_BUDGET`.
         let (begun, mut rounds) = (Instant::now(), 0);
         connection.lock_handle().await?.set_progress_handler(STEPS, move || {
             rounds += 1;
@@ -189,17 +190,17 @@ pub(super) async fn refuse_unusable(file: &Path) -> Result<(), StoreError> {
     usable
 }
 
-/// All that is wrong with the database `file`, one line each; none: it is sound. A gateway may use it meanwhile.
+/// Checks the database `file` and returns one line per problem. A gateway may be using it at the same time.
 ///
 /// # Errors
-/// When it cannot be read at all, and says why.
+/// Fails if the file cannot be read at all.
 pub async fn check(file: &Path) -> Result<Vec<String>, StoreError> {
     let state = || fs::metadata(file).and_then(|found| Ok((found.len(), found.modified()?))).ok();
     for _ in 0..ATTEMPTS {
         let (before, is_whole) = (state(), is_empty(&wal_of(file)));
         let findings = findings(file).await;
-        // Without a write-ahead log the file is read without locks. If a gateway has begun to write it since, what was read is of
-        // different moments.
+        // Without a WAL, the file is read without locks. If a gateway has started writing in the meantime, the result
+        // may be inconsistent, so retry.
         if !is_whole || (state() == before && is_empty(&wal_of(file))) {
             return findings;
         }
@@ -213,7 +214,7 @@ async fn findings(file: &Path) -> Result<Vec<String>, StoreError> {
         let version = refuse_other_versions(&mut connection).await?;
         let mut findings: Vec<String> = sqlx::query_scalar("PRAGMA integrity_check").fetch_all(&mut connection).await?;
         findings.retain(|found| found != "ok");
-        // The rules would only repeat what follows from damage.
+        // In a damaged file, the rules would only report consequences of the damage.
         if findings.is_empty() {
             for rule in RULES.iter().filter(|rule| rule.since <= version) {
                 findings.extend(rule.findings(&mut connection).await?);
@@ -239,7 +240,7 @@ impl Rule {
     }
 }
 
-/// Leaves no files behind: without a write-ahead log, there is no need for any.
+/// Opens the file as immutable if it has no WAL, so that SQLite creates no files next to it.
 async fn open(file: &Path) -> Result<SqliteConnection, StoreError> {
     let whole = is_empty(&wal_of(file));
     Ok(options(file).read_only(true).immutable(whole).connect().await?)
@@ -249,12 +250,13 @@ fn is_empty(file: &Path) -> bool {
     fs::metadata(file).map_or(0, |file| file.len()) == 0
 }
 
-/// Takes only what this version or an earlier one has written. The newest migration that it has; 0: none.
+/// Accepts only databases written by this or an earlier version. Returns the newest applied migration, or 0 if there is
+/// none.
 pub(super) async fn refuse_other_versions(connection: &mut SqliteConnection) -> Result<i64, StoreError> {
     let tables = "SELECT count(*), count(*) FILTER (WHERE name = '_sqlx_migrations') FROM sqlite_schema";
     let row = sqlx::query(tables).fetch_one(&mut *connection).await?;
     match (row.try_get::<i64, _>(0)?, row.try_get::<i64, _>(1)?) {
-        // What a crash at the first start has left.
+        // Left by a crash during the first start.
         (0, _) => return Ok(0),
         (_, 0) => return Err(StoreError::Foreign),
         _ => {}

@@ -1,8 +1,10 @@
-//! Few writes for the pages of a commit. SQLite makes two for each: one for its header, one for the page.
+//! Coalesces the WAL writes of a commit. SQLite otherwise issues two writes per page: one for the frame header and one
+//! for the page.
 //!
-//! The file gets the same bytes in the same order. Only frames that commit nothing are held back, and only until SQLite reads the file,
-//! flushes it or writes anything else: the frame that commits is written, behind all others, when SQLite believes it is.
-#![allow(unsafe_code, reason = "SQLite's interface to files is a table of C functions")]
+//! The file receives the same bytes in the same order. Only non-commit frames are buffered, and only until SQLite
+//! reads, syncs or writes elsewhere in the file. The commit frame is written last, and before SQLite's write call
+//! returns.
+#![allow(unsafe_code, reason = "SQLite's file interface is a table of C function pointers")]
 
 use std::ffi::{c_int, c_void};
 use std::{ptr, slice};
@@ -15,10 +17,11 @@ use rusqlite::ffi::{
 use super::PAGE_BYTES;
 use super::wal_format::{FRAME_BYTES, FRAME_HEADER_BYTES, committed_pages};
 
-/// So much is written without waiting for more. SQLite's files take less than 128 KiB at a time.
+/// The buffer is flushed at this size. SQLite's file methods accept less than 128 KiB per write.
 const ENOUGH_BYTES: usize = 60 << 10;
 
-/// Commits the open transaction of a database in WAL mode. Returns how many pages the log has then; 0 if nothing was written.
+/// Commits the open transaction of a database in WAL mode. Returns the number of pages in the WAL afterwards, or 0 if
+/// nothing was written.
 pub(super) fn commit(connection: &Connection) -> rusqlite::Result<u64> {
     let mut commit = connection.prepare_cached("COMMIT")?;
     let mut file: *mut sqlite3_file = ptr::null_mut();
@@ -26,48 +29,49 @@ pub(super) fn commit(connection: &Connection) -> rusqlite::Result<u64> {
     unsafe {
         sqlite3_file_control(connection.handle(), ptr::null(), SQLITE_FCNTL_JOURNAL_POINTER, (&raw mut file).cast());
     }
-    // SAFETY: a connection keeps its log open until it is closed itself, and nobody else uses it during a transaction.
+    // SAFETY: a connection keeps its WAL file open until it is closed, and nothing else uses it during a transaction.
     let Some(own) = (unsafe { file.as_ref().and_then(|file| file.pMethods.as_ref()) }) else {
         return commit.execute([]).map(|_| 0);
     };
     let methods = sqlite3_io_methods { xWrite: Some(write), xRead: Some(read), xSync: Some(sync), ..*own };
     let held = Vec::with_capacity(ENOUGH_BYTES + 2 * FRAME_BYTES as usize);
     let mut log = Joined { methods, own, held, offset: 0, end: 0, has_commit_frame: false };
-    // SAFETY: as above; the file has its own methods again before `log` goes.
+    // SAFETY: as above; the original methods are restored before `wal` is dropped.
     unsafe { (*file).pMethods = (&raw mut log).cast() };
     let committed = commit.execute([]);
     // SAFETY: as above.
     unsafe { (*file).pMethods = own };
-    // What is still held after an error has committed nothing.
+    // Frames still buffered after an error are uncommitted and can be discarded.
     committed?;
-    assert!(log.held.is_empty(), "invariant: the frame that commits is the last");
+    assert!(log.held.is_empty(), "invariant: the commit frame is written last");
     Ok(log.end.cast_unsigned() / FRAME_BYTES)
 }
 
-/// The log during a commit.
+/// Replaces the WAL file's I/O methods during a commit.
 #[repr(C)]
 struct Joined<'a> {
-    /// First, so that the file's pointer to them leads to the rest.
+    /// Must be the first field, so that the file's method pointer can be cast back to this struct.
     methods: sqlite3_io_methods,
     own: &'a sqlite3_io_methods,
-    /// What is still to be written, and where.
+    /// Bytes not yet written, and their file offset.
     held: Vec<u8>,
     offset: i64,
-    /// Up to where the file was written.
+    /// The highest file offset written so far.
     end: i64,
-    /// From the commit frame on nothing is held: SQLite splits its padding anywhere, so a piece can look like a header.
+    /// Nothing is buffered from the commit frame on: SQLite splits its padding anywhere, so a fragment can look like a
+    /// header.
     has_commit_frame: bool,
 }
 
 impl Joined<'_> {
     /// # Safety
-    /// `file` is that of a [`commit`] under way, which calls one method at a time.
+    /// `file` must be the WAL file of a running [`commit`], which calls one method at a time.
     unsafe fn of<'a>(file: *mut sqlite3_file) -> &'a mut Self {
-        // SAFETY: `commit` has put a `Joined` there, and does not touch it meanwhile.
+        // SAFETY: `commit` has stored a pointer to a `CoalescingWal` there, and does not access it in the meantime.
         unsafe { &mut *(*file).pMethods.cast::<Self>().cast_mut() }
     }
 
-    /// Whether these bytes are the header of a frame that commits nothing, or the page behind one.
+    /// Whether `bytes` is the header of a non-commit frame, or the page that follows one.
     fn may_wait(&mut self, bytes: &[u8]) -> bool {
         const PAGE: usize = PAGE_BYTES as usize;
         match (self.held.len() % FRAME_BYTES as usize, bytes.len()) {
@@ -81,16 +85,16 @@ impl Joined<'_> {
         }
     }
 
-    /// Writes what is held.
+    /// Writes the buffer to the file.
     ///
     /// # Safety
-    /// `file` is the one that it belongs to.
+    /// `file` must be the file that `self` is installed on.
     unsafe fn pass_on(&mut self, file: *mut sqlite3_file) -> c_int {
         if self.held.is_empty() {
             return SQLITE_OK;
         }
         let (bytes, length) = (self.held.as_ptr().cast(), self.held.len() as c_int);
-        // SAFETY: the file's own method, with bytes that are there.
+        // SAFETY: calls the file's original method with a valid buffer.
         let written = self.own.xWrite.map_or(SQLITE_IOERR, |write| unsafe { write(file, bytes, length, self.offset) });
         self.end = self.end.max(self.offset + i64::from(length));
         self.held.clear();
@@ -99,7 +103,7 @@ impl Joined<'_> {
 }
 
 unsafe extern "C" fn write(file: *mut sqlite3_file, bytes: *const c_void, length: c_int, offset: i64) -> c_int {
-    // SAFETY: SQLite calls it for the file that has it as a method, with so many bytes.
+    // SAFETY: SQLite calls this only on the file that it is installed on, and `bytes` is valid for `length` bytes.
     unsafe {
         let (log, bytes) = (Joined::of(file), slice::from_raw_parts(bytes.cast::<u8>(), length as usize));
         if log.held.is_empty() || offset != log.offset + log.held.len() as i64 {
@@ -115,7 +119,7 @@ unsafe extern "C" fn write(file: *mut sqlite3_file, bytes: *const c_void, length
 }
 
 unsafe extern "C" fn read(file: *mut sqlite3_file, bytes: *mut c_void, length: c_int, offset: i64) -> c_int {
-    // SAFETY: SQLite calls it for the file that has it as a method; the rest is passed on as it came.
+    // SAFETY: SQLite calls this only on the file that it is installed on. The other arguments are forwarded unchanged.
     unsafe {
         let log = Joined::of(file);
         match log.pass_on(file) {
@@ -151,7 +155,7 @@ mod tests {
         all.query_map([], |row| row.try_into()).unwrap().map(Result::unwrap).collect()
     }
 
-    /// What a start would find if the process were killed now: SQLite takes only frames whose checksums are right.
+    /// The rows that would survive if the process were killed now. SQLite only replays frames with valid checksums.
     fn recovered(file: &Path) -> Vec<(i64, Vec<u8>)> {
         let place = tempfile::tempdir().unwrap();
         let copy = place.path().join("copy");
@@ -160,7 +164,7 @@ mod tests {
         rows(&Connection::open(copy).unwrap())
     }
 
-    // The pages are mostly zeros, so the end of one looks like the header of a frame that commits nothing.
+    // The pages are mostly zeros, so the end of one looks like the header of a non-commit frame.
     #[test]
     fn padding_is_written_wherever_it_is_split() {
         let dir = tempfile::tempdir().unwrap();
@@ -179,7 +183,7 @@ mod tests {
         assert!(recovered(&file) == rows(&writer));
     }
 
-    // With a small cache, SQLite writes pages before the commit, overwrites their frames in it, and mends their checksums.
+    // With a small cache, SQLite spills pages before the commit, then overwrites their frames and fixes the checksums.
     #[test]
     fn the_log_is_whole_after_each_commit() {
         for (synchronous, cache_pages) in [("FULL", 2000), ("FULL", 10), ("NORMAL", 2000), ("NORMAL", 10)] {

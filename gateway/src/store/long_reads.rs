@@ -1,8 +1,8 @@
-//! Reads that may look at many rows: each is given up after a while, or when it stands in the way, so that none holds up the
-//! write-ahead log for ever.
+//! Connections for reads that may scan many rows. Such a read is interrupted after a timeout, or when it blocks the
+//! write-ahead log.
 //!
-//! SQLite reuses the WAL from its beginning only when nobody reads from it any more; a read that never ended would let it grow
-//! until the disk is full.
+//! SQLite can reset the WAL only when no reader is using it, so an endless read would let it grow until the disk is
+//! full.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,23 +13,22 @@ use sqlx::pool::PoolConnection;
 use sqlx::sqlite::{SqliteConnectOptions, SqlitePoolOptions};
 use sqlx::{Sqlite, SqlitePool};
 
-/// Long reads at a time; the next ones wait for their turn.
+/// Concurrent long reads per pool. Further ones are queued.
 const CONNECTIONS: u32 = 2;
-/// How long they wait.
 const TURN_WAIT: Duration = Duration::from_secs(10);
-/// What a read may take even if the WAL waits for it.
+/// The time limit for reads while the writer is waiting to reset the WAL.
 const SHORT: Duration = Duration::from_millis(100);
-/// Steps of SQLite's machine between two looks at the clock: well under a millisecond.
+/// SQLite VM instructions between two clock checks: well under a millisecond.
 const STEPS: i32 = 1000;
 
-/// Connections whose reads end in time. Cheap to clone.
+/// Pools of connections whose reads have a time limit. Cheap to clone.
 #[derive(Clone)]
 pub struct LongReads {
     pool: SqlitePool,
-    /// For lists that read in short steps: these need not wait for those that read in one go.
+    /// A separate pool for list queries that read in short steps, so that they do not queue behind single long reads.
     steps: SqlitePool,
     limit: Duration,
-    /// The writer waits for the readers.
+    /// Set while the writer is waiting for readers to finish.
     hurry: Arc<AtomicBool>,
 }
 
@@ -40,30 +39,31 @@ impl LongReads {
         Self { pool, steps, limit, hurry: Arc::default() }
     }
 
-    /// A connection for one request. Its reads fail with [`super::StoreError::Interrupted`] once `store.read_seconds` have
-    /// passed since now, or once they stand in the way of the WAL.
+    /// Acquires a connection for one request. Its reads fail with [`super::StoreError::Interrupted`] after
+    /// `store.read_seconds`, or earlier if they block the WAL.
     ///
     /// # Errors
-    /// `sqlx::Error::PoolTimedOut` when others have had all connections for too long.
+    /// `sqlx::Error::PoolTimedOut` if no connection becomes free in time.
     pub async fn begin(&self) -> sqlx::Result<PoolConnection<Sqlite>> {
         self.begin_within(self.limit).await
     }
 
-    /// [`LongReads::begin`] for one of the short steps in which a list reads. It has to end by itself after [`LongReads::limit`].
+    /// Like [`LongReads::begin`], for one short step of a list query. The caller must enforce [`LongReads::limit`]
+    /// across all steps.
     ///
     /// # Errors
-    /// `sqlx::Error::PoolTimedOut` when others have had all connections for too long.
+    /// `sqlx::Error::PoolTimedOut` if no connection becomes free in time.
     pub async fn begin_step(&self) -> sqlx::Result<PoolConnection<Sqlite>> {
         self.limited(self.steps.acquire().await?, self.limit).await
     }
 
-    /// `store.read_seconds`
+    /// The time limit for one request (`store.read_seconds`).
     #[must_use]
     pub fn limit(&self) -> Duration {
         self.limit
     }
 
-    /// [`LongReads::begin`] with a limit of its own.
+    /// Like [`LongReads::begin`], with a custom time limit.
     pub(super) async fn begin_within(&self, limit: Duration) -> sqlx::Result<PoolConnection<Sqlite>> {
         self.limited(self.pool.acquire().await?, limit).await
     }
@@ -81,7 +81,7 @@ impl LongReads {
         Ok(connection)
     }
 
-    /// Asks the reads to end, or no more.
+    /// While set, reads are interrupted once they have run for [`WAL_PRESSURE_TIMEOUT`].
     pub(super) fn hurry(&self, hurry: bool) {
         self.hurry.store(hurry, Ordering::Relaxed);
     }
@@ -91,7 +91,7 @@ impl LongReads {
         self.pool.connect_options().get_filename().to_owned()
     }
 
-    /// Gives the reads up and closes the connections.
+    /// Interrupts running reads and closes the connections.
     pub async fn close(&self) {
         self.hurry(true);
         self.pool.close().await;

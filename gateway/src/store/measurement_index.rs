@@ -10,28 +10,29 @@ use rusqlite::Connection;
 
 use super::{Statement, Transaction, Value};
 
-/// Measurements that may be unindexed. Every list reads all of them.
+/// Limit for stage 1. Every list query scans all unindexed measurements.
 const MAX_UNINDEXED: u64 = 256;
-/// Indexes all measurements above the watermark, and raises it.
+/// Moves all measurements above the watermark to stage 2, and raises the watermark.
 pub(super) const INDEX_NEW: [&str; 3] = [
     "INSERT INTO measurement_recent(id, source, time) SELECT id, source, time FROM measurement_unindexed",
     "INSERT INTO measurement_by_tenant(tenant, time, id) SELECT tenant, time, id FROM measurement_unindexed",
     "UPDATE meta SET v = max(v, ifnull((SELECT max(id) FROM measurement), 0)) WHERE k = 'indexed_measurement'",
 ];
-/// How many measurements wait: whoever looks for those of a device looks at all of them, which takes half a millisecond.
+/// Limit for stage 2. A query for one device scans all of `measurement_recent`, which takes half a millisecond at this
+/// size.
 const WAITING: u64 = 16_384;
-/// How many of them, about, one commit moves.
+/// Approximate number of rows that one commit moves to stage 3.
 const SLICE: u64 = 2048;
-/// One in so many is sampled to choose their devices.
+/// One row in this many is sampled to choose the range of sources to move.
 const SAMPLE: u64 = 8;
 
-/// Which measurements wait for their places.
+/// Tracks the sizes of stages 1 and 2, and plans the moves to stage 3.
 pub(super) struct Recent {
-    /// Measurements that were added since the watermark was raised.
+    /// Measurements added since the watermark was last raised.
     unindexed: u64,
-    /// How many; more if some were deleted.
+    /// Rows in `measurement_recent`. An overestimate if some have been deleted.
     waiting: u64,
-    /// They go by their sources: those that have waited longest have got most company.
+    /// Sources are moved round-robin, so the next ones have accumulated the most rows.
     next_source: i64,
 }
 
@@ -49,7 +50,7 @@ impl Recent {
         measurements > 0 && self.unindexed + measurements as u64 > MAX_UNINDEXED
     }
 
-    /// Counts the measurements of a commit.
+    /// Records the measurements of a commit.
     pub(super) fn add(&mut self, measurements: usize) {
         let were_indexed = self.must_index(measurements);
         self.unindexed += measurements as u64;
@@ -68,7 +69,7 @@ impl Recent {
         Ok(())
     }
 
-    /// What takes the next of them to their places.
+    /// Builds the transaction that moves the next range of sources to stage 3.
     pub(super) fn place_some(&mut self, connection: &Connection) -> rusqlite::Result<Transaction> {
         let mut last = connection.prepare_cached(
             "SELECT max(source) FROM (
@@ -77,7 +78,7 @@ impl Recent {
         let sample = (self.next_source, SAMPLE.cast_signed(), (SLICE / SAMPLE).cast_signed());
         let last: Option<i64> = last.query_row(sample, |row| row.get(0))?;
         let sources = [Value::Int(self.next_source), Value::Int(last.unwrap_or(i64::MAX))];
-        // After the last one it is the first one's turn.
+        // Wrap around after the last source.
         self.next_source = last.map_or(0, |last| last.saturating_add(1));
         let statement = |sql| Statement { sql, values: sources.to_vec() };
         let statements = vec![
@@ -116,7 +117,7 @@ mod tests {
         }
     }
 
-    /// A measurement of each of 500 devices.
+    /// Stores one measurement for each of 500 devices.
     async fn store_some(writing: &mut Writing, number: u64) -> Result<(), StoreError> {
         let measurements = (0..500).map(|device| row(number * 500 + device + 1, device)).collect();
         writing.commit(&Transaction { measurements, ..Transaction::default() }).await
@@ -128,7 +129,7 @@ mod tests {
 
     const RECENT: &str = "SELECT count(*) FROM measurement_recent";
 
-    /// Fills a store of so many pages again and again; returns how often measurements found no room to take their places.
+    /// Repeatedly fills a store of `max_pages` pages. Returns how often a move to stage 3 failed for lack of space.
     async fn fill(most_pages: i64) -> u32 {
         let place = tempfile::tempdir().unwrap();
         let config = config::Store { max_bytes: most_pages.cast_unsigned() * 4096, ..config::Store::default() };
@@ -149,7 +150,7 @@ mod tests {
                     Err(error) => panic!("{error}"),
                 }
             }
-            // Every tenth of them goes.
+            // Delete every tenth measurement.
             let sql = "DELETE FROM measurement WHERE id % 10 = ?";
             let statements = vec![Statement { sql, values: vec![Value::Int(round)] }];
             writing.commit(&Transaction { effect: Effect::Frees, statements, ..Transaction::default() }).await.unwrap();
@@ -166,7 +167,7 @@ mod tests {
         let mut store = Store::open(dir.path(), &config::Store::default()).await.unwrap();
         let writing = &mut store.writer;
         for commit in 0..120 {
-            // The second id is below the watermark whenever that has just been raised.
+            // The second id is below the watermark whenever the watermark has just been raised.
             let ids = [1000 + commit * 10, 1000 + commit * 10 - 25, 1000 + commit * 10 + 1];
             let measurements = (0..3).flat_map(|source| ids.map(|id| row(id * 3 + source, source))).collect();
             writing.commit(&Transaction { measurements, ..Transaction::default() }).await.unwrap();
@@ -181,12 +182,12 @@ mod tests {
 
     #[tokio::test]
     async fn in_a_full_store_they_wait_for_room_and_take_none_that_is_kept() {
-        // The last pages may all go to a commit, so that nothing is left to be refused.
+        // A commit may happen to use up the last pages with no move due, so try several sizes.
         for more in 0..32 {
             if fill(PAGES + 5 * more).await > 0 {
                 return;
             }
         }
-        panic!("there was always room");
+        panic!("no move ever ran out of space");
     }
 }

@@ -1,32 +1,33 @@
-//! Keeps the table of the series that the measurements of each source have.
+//! Maintains the table that lists the measurement series of each source.
 //!
-//! A device sends the same series again and again, so the writer remembers what it has noted, and mostly there is nothing to write.
+//! A device sends the same series repeatedly, so the writer caches what it has recorded and usually has nothing to
+//! write.
 
 use rusqlite::Connection;
 
 use super::ObjectRow;
 
-/// Sources with the names of their series that are remembered; those beyond are looked up in the table again.
+/// Cache slots, each for one combination of source and series names. A miss only costs a lookup in the table.
 const PLACES: usize = 1 << PLACE_BITS;
 const PLACE_BITS: u32 = 17;
 
-/// What the table has, as far as it is remembered.
+/// A direct-mapped cache of what the table already contains.
 pub(super) struct Noted(Vec<u64>);
 
 impl Default for Noted {
     fn default() -> Self {
-        // Zeroes take memory only where something is written.
+        // Zeroed pages use no memory until they are written.
         Self(vec![0; PLACES])
     }
 }
 
 impl Noted {
-    /// Notes the series of measurements that are about to be stored. Returns the ids of those whose series may be new. When they are not
-    /// stored after all, everything is to be forgotten.
+    /// Records the series of measurements that are about to be stored, and returns the ids of those whose series may be
+    /// new. If the commit fails, the caller must reset the cache.
     pub(super) fn note(&mut self, measurements: &[ObjectRow]) -> Vec<u64> {
         let is_new = |row: &&ObjectRow| {
             const GOLDEN: u64 = 0x9e37_79b9_7f4a_7c15;
-            // Never 0, which stands for an empty place.
+            // Never 0, which marks an empty slot.
             let key = row.series.wrapping_add(row.source).wrapping_mul(GOLDEN) | 1;
             row.series != 0 && std::mem::replace(&mut self.0[(key >> (u64::BITS - PLACE_BITS)) as usize], key) != key
         };
@@ -34,7 +35,7 @@ impl Noted {
     }
 }
 
-/// Adds the series of stored measurements, unless the table knows another measurement that has them.
+/// Adds the series of stored measurements, unless the table already refers to an existing measurement with that series.
 pub(super) fn add(connection: &Connection, measurements: &[u64]) -> rusqlite::Result<()> {
     if measurements.is_empty() {
         return Ok(());

@@ -1,6 +1,6 @@
-//! The migrations: how the database of any earlier version becomes that of this one.
+//! The schema migrations, which upgrade a database from any earlier version.
 //!
-//! They are listed here rather than found by `sqlx::migrate!`: its macros would build SQLite a second time, for the compiler.
+//! They are listed by hand because `sqlx::migrate!` would build SQLite a second time, for its procedural macros.
 
 use std::sync::LazyLock;
 
@@ -13,7 +13,7 @@ macro_rules! files {
     };
 }
 
-/// In order. One that has landed never changes: databases know it by its digest.
+/// In order. A released migration must never change, because databases record its checksum.
 const FILES: [(&str, &str); 24] = files![
     "0001_line",
     "0002_inventory",
@@ -45,8 +45,8 @@ pub(crate) static MIGRATIONS: LazyLock<Migrator> =
     LazyLock::new(|| Migrator::with_migrations(FILES.into_iter().map(migration).collect()));
 
 fn migration((name, sql): (&'static str, &'static str)) -> Migration {
-    let (number, description) = name.split_once('_').expect("invariant: a number, then what it is about");
-    let number = number.parse().expect("invariant: a number, then what it is about");
+    let (number, description) = name.split_once('_').expect("invariant: migration names are <number>_<description>");
+    let number = number.parse().expect("invariant: migration names are <number>_<description>");
     let description = description.replace('_', " ").into();
     Migration::new(number, description, MigrationType::Simple, sql.into_sql_str(), false)
 }
@@ -71,7 +71,7 @@ mod tests {
         bytes.iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
-    /// The beginnings of their SHA-384 digests.
+    /// Prefixes of the migrations' SHA-384 checksums.
     const LANDED: [(i64, &str); 24] = [
         (1, "3bb18ae48239"),
         (2, "29c9d020eb80"),

@@ -1,7 +1,7 @@
-//! The disk: one SQLite file with a single writing connection and two small pools of readers.
+//! Storage: one SQLite file, with a single write connection and small pools of read connections.
 //!
-//! In: a [`Transaction`], all rows of one commit. Out: committed, or a [`StoreError`] and nothing written.
-//! This module knows SQL, files and how much space they have; it does not know what the rows mean.
+//! A [`Transaction`] holds all rows of one commit. It is either committed, or fails with a [`StoreError`] and writes
+//! nothing. This module deals with SQL, files and disk space, but not with the meaning of the rows.
 
 mod backup;
 mod disk_space;
@@ -52,69 +52,69 @@ pub const FILE_NAME: &str = "tidegate.db";
 
 /// Size of a database page in bytes, fixed when the file is created.
 const PAGE_BYTES: u64 = 4096;
-/// The most that the writing connection caches. Most commits end with SQLite looking at each cached page, which takes longer than to read
-/// the few that a larger cache would have kept.
+/// Upper bound of the write connection's page cache. SQLite visits every cached page at the end of most commits, which
+/// costs more than re-reading the few pages that a larger cache would save.
 const WRITER_CACHE_BYTES: u64 = 2 << 20;
 /// How long a statement waits for a lock that another process holds.
 const BUSY_WAIT: Duration = Duration::from_secs(5);
 
-/// Why the disk did not take or give something.
+/// Why a database operation failed.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// `store.max_bytes` is reached, or the disk is full.
     #[error("the store is full")]
     Full,
-    /// The disk does not even have the space that opening the database takes.
+    /// The disk is too full even to open the database.
     #[error("the disk is full: free a few megabytes on it, then start again")]
     DiskFull,
-    /// The disk takes no writes, as one that is mounted read-only.
-    #[error("the disk takes no writes")]
+    /// The disk rejects writes, for example because it is mounted read-only.
+    #[error("the disk is not writable")]
     Unwritable(#[source] Cause),
-    /// Nobody knows what is on the disk: the process must not go on, a start makes what there is durable.
+    /// The state of the disk is unknown, so the process must exit. The next start makes whatever is there durable.
     #[error(
-        "the disk failed ({0}), so nobody knows what of the last commit is on it: check the disk, then start again"
+        "the disk failed ({0}), so it is unknown whether the last commit was saved: check the disk, then start again"
     )]
     DiskFailed(String),
-    /// A read that took too long, or that stood in the way of the write-ahead log.
-    #[error("the read took too long and was given up")]
+    /// A read timed out, or was blocking the write-ahead log.
+    #[error("the read took too long and was cancelled")]
     Interrupted,
     /// The file was written by a newer version of the gateway.
     #[error("the database was written by a newer version of Tidegate; start that version, or restore a backup")]
     Newer,
-    /// The file is not a database of Tidegate.
-    #[error("{FILE_NAME} is not a database of Tidegate; move it away, or name another directory")]
+    /// The file is not a Tidegate database.
+    #[error("{FILE_NAME} is not a Tidegate database; move it away, or use another directory")]
     Foreign,
-    /// There was a database.
+    /// The database file is missing or empty, although the key files show that it existed.
     #[error(
-        "{FILE_NAME} is empty or gone, but the keys beside it are there; restore a backup, or move the directory away; \
-         if `tidegate recover` was interrupted, run it again"
+        "{FILE_NAME} is empty or gone, but its key files exist; restore a backup, or move the directory away; if `tidegate recover` was interrupted, run it again"
     )]
     Lost,
-    /// Some of the file is not what SQLite wrote.
-    #[error("the database is damaged ({0}); `tidegate check` says more; restore a backup, or run `tidegate recover`")]
+    /// The file is corrupt.
+    #[error(
+        "the database is damaged ({0}); `tidegate check` shows details; restore a backup, or run `tidegate recover`"
+    )]
     Damaged(String),
-    /// Somebody else holds a lock on the file.
+    /// Another process holds a lock on the file.
     #[error("another program has locked the database; close it, then try again")]
     Locked,
-    /// `store.backup_before_upgrade` asks for a copy that could not be made.
+    /// The backup that `store.backup_before_upgrade` requires has failed.
     #[error(
-        "the database is from an earlier version, and stays as it is, since it could not be copied before its upgrade: {0}; mend that, or \
-         set store.backup_before_upgrade = false"
+        "the database is from an earlier version and was not upgraded, because it could not be copied first: {0}; fix that, or set store.backup_before_upgrade = false"
     )]
     NotCopied(String),
-    /// As after a restore by root.
-    #[error("the gateway's user may not read and write {FILE_NAME}; give it to that user with chown")]
+    /// File permissions deny access, for example after root has restored a backup.
+    #[error("the gateway's user may not read and write {FILE_NAME}; make that user its owner with chown")]
     NotPermitted,
-    /// Anything else that SQLite reports.
+    /// Any other SQLite error.
     #[error("the database failed")]
     Database(#[source] Cause),
 }
 
-/// What SQLite said, by way of either crate.
+/// The underlying error from sqlx or rusqlite.
 type Cause = Box<dyn std::error::Error + Send + Sync>;
 
 impl StoreError {
-    /// Whether any other commit would have failed as well.
+    /// Whether the error is independent of the transaction, so that any other commit would have failed too.
     #[must_use]
     pub fn concerns_all(&self) -> bool {
         matches!(self, Self::Unwritable(_) | Self::DiskFailed(_) | Self::Locked)
@@ -136,7 +136,7 @@ impl From<rusqlite::Error> for StoreError {
 }
 
 impl StoreError {
-    /// Result codes of SQLite (sqlite.org/rescode.html): extended ones have the primary one in the low byte.
+    /// Maps a SQLite result code (sqlite.org/rescode.html). The low byte of an extended code is the primary code.
     fn of(code: Option<i32>, text: String, cause: Cause) -> Self {
         let code = code.unwrap_or_default();
         match (code & 0xff, code) {
@@ -147,14 +147,15 @@ impl StoreError {
                 Self::Damaged(text)
             }
             (13, _) => Self::Full,
-            // SQLITE_IOERR_WRITE: before anything was flushed.
+            // SQLITE_READONLY and SQLITE_IOERR_WRITE occur before anything is flushed.
             (8, _) | (_, 778) => Self::Unwritable(cause),
-            // SQLITE_IOERR_READ, SQLITE_IOERR_CORRUPTFS (a read that failed with EIO) and SQLITE_CANTOPEN change nothing.
+            // SQLITE_IOERR_READ, SQLITE_IOERR_CORRUPTFS (a read that failed with EIO) and SQLITE_CANTOPEN leave the
+            // disk unchanged.
             (_, 266 | 8458) | (14, _) => {
                 read_faults::record_read_error(&text);
                 Self::Database(cause)
             }
-            // Nor does SQLITE_IOERR_NOMEM.
+            // So does SQLITE_IOERR_NOMEM. After any other I/O error, the state of the disk is unknown.
             (10, _) if code != 3082 => Self::DiskFailed(text),
             _ => Self::Database(cause),
         }
@@ -165,20 +166,21 @@ fn database_text(error: &sqlx::Error) -> String {
     error.as_database_error().map_or_else(|| error.to_string(), |error| error.message().to_owned())
 }
 
-/// An open database: the one writing connection and the readers.
+/// An open database: the write connection and the read pools.
 pub struct Store {
-    /// Only the writer's task uses it.
+    /// Used only by the writer task.
     pub writer: Writing,
-    /// Read-only connections for short statements; a long read would keep the WAL from being reused.
+    /// Read-only connections for short queries. A long read here would keep the WAL from being reset.
     pub readers: SqlitePool,
-    /// Read-only connections for statements that may look at many rows.
+    /// Read-only connections for queries that may scan many rows.
     pub long_reads: LongReads,
-    /// Set if commits of the previous run are lost. The caller must report it: the next start will not know.
+    /// Set if commits of the previous run were lost. The caller must report it, because the next start cannot detect
+    /// it.
     pub data_loss: Option<DataLoss>,
 }
 
 impl Store {
-    /// Opens the database in `dir`, creating or migrating it as needed. One that is refused stays as it is.
+    /// Opens the database in `dir`, creating or migrating it as needed. An unusable database is left unchanged.
     pub async fn open(dir: &Path, config: &config::Store) -> Result<Self, StoreError> {
         disk_space::release_start_reserve(dir);
         // SQLite reports a full disk in many ways, most of them as an I/O error.
@@ -209,9 +211,9 @@ impl Store {
                 config::Durability::Commit => SqliteSynchronous::Full,
                 config::Durability::Second => SqliteSynchronous::Normal,
             })
-            // Two crates use it; SQLite itself sees to it that they do so one after the other.
+            // sqlx and rusqlite share this connection, so SQLite must serialize their calls.
             .serialized(true)
-            // The writer sees to it.
+            // The writer schedules checkpoints itself.
             .pragma("wal_autocheckpoint", "0")
             .pragma("cache_size", cache_size(config.cache_bytes.min(WRITER_CACHE_BYTES)))
             .pragma("temp_store", "MEMORY")
@@ -231,7 +233,7 @@ impl Store {
         Ok(Self { writer, readers, long_reads, data_loss })
     }
 
-    /// Closes it, with the WAL moved into the database file.
+    /// Checkpoints the WAL and closes all connections.
     pub async fn close(self) -> Result<(), StoreError> {
         self.readers.close().await;
         self.long_reads.close().await;
@@ -246,8 +248,9 @@ fn wal_error(error: &std::io::Error) -> StoreError {
     }
 }
 
-/// Names `file` for a connection that pads each flushed commit to the end of its 4 KiB block. Otherwise the next commit
-/// would write that block again, and a card that garbles the block it is writing at a power cut would lose both.
+/// A URI for `file` that makes SQLite pad each flushed commit to the end of its 4 KiB block. Otherwise the next commit
+/// would rewrite that block, and an SD card that corrupts the block being written during a power cut would lose both
+/// commits.
 fn padded_uri(file: &Path) -> String {
     format!("file:{}?psow=0", percent_encode(file.as_os_str().as_bytes(), NON_ALPHANUMERIC))
 }
@@ -259,7 +262,7 @@ async fn migrate(connection: &mut SqliteConnection, dir: &Path, config: &config:
         if config.backup_before_upgrade {
             upgrade_copy::make(connection, dir, newest, config.reserve_bytes).await?;
         }
-        tracing::info!("updating the database, which takes some seconds for each million objects");
+        tracing::info!("updating the database, which takes a few seconds per million objects");
     }
     connection.lock_handle().await?.set_commit_hook(|| {
         fault_points::point("migration");
@@ -275,12 +278,12 @@ async fn migrate(connection: &mut SqliteConnection, dir: &Path, config: &config:
     upgrade_copy::done(connection).await
 }
 
-/// So many bytes as SQLite takes them: KiB, with a minus, since a plain number is one of pages.
+/// Formats a size for `PRAGMA cache_size`, which takes KiB as a negative number and pages as a positive one.
 fn cache_size(bytes: u64) -> String {
     format!("-{}", bytes / 1024)
 }
 
-/// What all connections share.
+/// The options that all connections share.
 fn options(file: &Path) -> SqliteConnectOptions {
     SqliteConnectOptions::new()
         .filename(file)
@@ -290,13 +293,12 @@ fn options(file: &Path) -> SqliteConnectOptions {
         .disable_statement_logging()
 }
 
-/// The file that changes whenever something is stored in the data directory `dir`.
+/// The write-ahead log in the data directory `dir`. Every commit modifies this file.
 #[must_use]
 pub fn write_ahead_log(dir: &Path) -> PathBuf {
     wal_of(&dir.join(FILE_NAME))
 }
 
-/// The write-ahead log of the database `file`.
 fn wal_of(file: &Path) -> PathBuf {
     beside(file, "-wal")
 }

@@ -1,16 +1,16 @@
-//! Remembers damage and read errors that any connection has met, so that readiness can report them.
+//! Records corruption and read errors from all connections, so that the readiness check can report them.
 //!
-//! The state belongs to the process, which has one database. It is fed where SQLite's errors become [`super::StoreError`],
-//! so no caller can forget to report one.
+//! The state is global, since a process has one database. It is updated where SQLite errors are converted to
+//! [`super::StoreError`], so no caller can forget to report one.
 
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
-/// This many read errors in a row make a lasting fault.
+/// This many consecutive read errors count as a persistent fault.
 const LASTING_ERRORS: u32 = 3;
-/// A lasting fault ends after this long without a read error.
+/// A persistent fault clears after this long without a read error.
 const QUIET_PERIOD: Duration = Duration::from_secs(60);
 
 static FAULTS: LazyLock<watch::Sender<Faults>> = LazyLock::new(watch::Sender::default);
@@ -67,12 +67,12 @@ pub(super) fn record_read_error(text: &str) {
     FAULTS.send_modify(|faults| faults.add_read_error(text, Instant::now()));
 }
 
-/// Forgets what a check or a recovery found before the database was opened.
+/// Clears errors from checks or a recovery that ran before the database was opened.
 pub(super) fn reset() {
     FAULTS.send_replace(Faults::default());
 }
 
-/// The fault of the open database, if it has one.
+/// The current fault of the open database, if any.
 #[must_use]
 pub fn read_fault() -> Option<ReadFault> {
     FAULTS.borrow().current(Instant::now())
@@ -80,7 +80,7 @@ pub fn read_fault() -> Option<ReadFault> {
 
 /// Resolves once damage has been found.
 pub async fn damage_found() {
-    // Fails only when the sender is dropped, and that is static.
+    // Cannot fail: the sender is static and never dropped.
     let _ = FAULTS.subscribe().wait_for(|faults| faults.damage.is_some()).await;
 }
 

@@ -1,4 +1,4 @@
-//! All rows of one commit, and the statements that write them.
+//! The rows of one commit, and the SQL that writes them.
 
 use bytes::Bytes;
 use rusqlite::types::{ToSqlOutput, ValueRef};
@@ -6,9 +6,9 @@ use rusqlite::{Connection, ToSql, params_from_iter};
 
 use super::{PAGE_BYTES, joined_writes, measurement_index, measurement_series};
 
-/// Pages of indexes and of other tables that a transaction changes here and there.
+/// Allowance for the scattered pages of indexes and other tables that a transaction changes.
 const INDEX_BYTES: u64 = 256 << 10;
-/// Pages that a transaction changes which moves rows.
+/// The same allowance for a transaction that moves rows between tables.
 const MOVED_BYTES: u64 = 8 << 20;
 
 /// A value bound to a [`Statement`].
@@ -18,29 +18,29 @@ pub enum Value {
     Null,
     /// An integer.
     Int(i64),
-    /// A text.
+    /// A string.
     Text(String),
     /// A blob.
     Blob(Bytes),
 }
 
-/// A row change that is too rare to deserve a shape of its own.
+/// An arbitrary SQL statement, for changes too rare to have their own field in [`Transaction`].
 #[derive(Clone, Debug)]
 pub struct Statement {
     /// One statement with a bare `?` for each value.
     pub sql: &'static str,
-    /// What is bound, in order.
+    /// The values to bind, in order.
     pub values: Vec<Value>,
 }
 
 impl Statement {
-    /// Bytes of the texts and blobs that are bound.
+    /// Total size of the bound strings and blobs.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.lengths().sum()
     }
 
-    /// Bytes of pages that it takes at most, whether its values make one row or one each.
+    /// Upper bound of the disk space needed, whether the values form one row or one row each.
     fn most_bytes(&self) -> u64 {
         most_bytes(self.bytes()).max(self.lengths().map(most_bytes).sum())
     }
@@ -59,19 +59,19 @@ impl Statement {
 pub struct ObjectRow {
     /// Object id.
     pub id: u64,
-    /// Owner.
+    /// The owning tenant.
     pub tenant: crate::base::message::Tenant,
-    /// Id of the managed object that it belongs to.
+    /// Id of the source managed object.
     pub source: u64,
-    /// `type`.
+    /// The `type` field.
     pub kind: Box<str>,
-    /// `time` in ms since the epoch.
+    /// The `time` field, in ms since the epoch.
     pub time_ms: i64,
-    /// When it was made, in ms since the epoch; measurements do not keep it.
+    /// Creation time in ms since the epoch. Not stored for measurements.
     pub created_ms: i64,
-    /// JSON members on one line.
+    /// The JSON fields on one line, without the enclosing braces.
     pub body: Bytes,
-    /// Of a measurement with series: a number for their names; else 0.
+    /// A hash of a measurement's series names, or 0 if there are none.
     pub series: u64,
 }
 
@@ -82,34 +82,34 @@ pub struct MessageRow {
     pub id: u64,
     /// Row id of its topic.
     pub topic: i64,
-    /// Of its source: what its share depends on.
+    /// The hash slot of the message's source, which decides the client of a shared consumer that gets it.
     pub slot: u16,
-    /// The frame without what a delivery adds.
+    /// The frame, without the parts that are added on delivery.
     pub body: Bytes,
-    /// What is needed to judge it, if that is still to be done.
+    /// For a held message, the data needed to evaluate it later.
     pub held: Option<String>,
 }
 
-/// Where a consumer is; see `consumer::Cursor`.
+/// A consumer's position in its topic; see `consumer::Cursor`.
 #[derive(Clone, Debug)]
 pub struct CursorRow {
     /// Row id of the consumer.
     pub consumer: i64,
-    /// All ids below this one are acknowledged,
+    /// All ids below this one are acknowledged, except for `holes`.
     pub hi: u64,
-    /// except these.
+    /// The unacknowledged ids below `hi`.
     pub holes: Vec<u64>,
-    /// When it acknowledged a message, ms since the epoch; `None`: as before.
+    /// Time of the last acknowledgement in ms since the epoch. `None` keeps the stored value.
     pub acknowledged_ms: Option<i64>,
 }
 
-/// What a write does to the size of the store, as declared by its author. A commit of several writes has the greatest of
-/// their effects.
+/// How a write affects the size of the store, as declared by the caller. A group commit has the greatest effect of its
+/// writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Effect {
     /// Records progress, such as a cursor or a counter, on which later deletions depend. Allowed in a full store.
     Bookkeeping,
-    /// Deletes data. Allowed in a full store, whose reserve takes the little that it adds, such as a notification.
+    /// Deletes data. Allowed in a full store, whose reserve absorbs small additions such as a notification.
     Frees,
     /// Adds data, so it is refused in a full store.
     #[default]
@@ -123,11 +123,11 @@ pub struct Transaction {
     pub effect: Effect,
     /// The statements invalidate rows of `measurement_series`, so the writer must forget which series it has recorded.
     pub invalidates_series: bool,
-    /// Time of the messages' admission, ms since the epoch.
+    /// When the messages were admitted, in ms since the epoch.
     pub now_ms: i64,
-    /// Single statements, run first and in order.
+    /// Statements to run in order, before the rows below are written.
     pub statements: Vec<Statement>,
-    /// They move rows from one table to another, which changes many more pages than their values suggest.
+    /// The statements move rows between tables, which changes many more pages than their values suggest.
     pub moves: bool,
     /// New measurements.
     pub measurements: Vec<ObjectRow>,
@@ -135,9 +135,9 @@ pub struct Transaction {
     pub events: Vec<ObjectRow>,
     /// New messages.
     pub messages: Vec<MessageRow>,
-    /// Cursors that move.
+    /// Updated cursors.
     pub cursors: Vec<CursorRow>,
-    /// Ids of messages that nobody needs any more.
+    /// Ids of messages to delete, because no consumer needs them any more.
     pub freed: Vec<u64>,
 }
 
@@ -148,18 +148,18 @@ impl Transaction {
         self.is_of_messages() && self.messages.is_empty() && self.cursors.is_empty() && self.freed.is_empty()
     }
 
-    /// Whether it changes nothing but messages and cursors.
+    /// Whether the transaction changes only messages and cursors.
     pub(super) fn is_of_messages(&self) -> bool {
         self.statements.is_empty() && self.measurements.is_empty() && self.events.is_empty()
     }
 
-    /// Whether its commit shows that a full store has space again: it either freed some or needed some.
+    /// Whether a successful commit shows that a full store has space again, because it either freed or needed some.
     #[must_use]
     pub fn shows_room(&self) -> bool {
         !self.freed.is_empty() || self.effect != Effect::Bookkeeping
     }
 
-    /// Bytes of pages that it takes at most, what it changes in indexes included.
+    /// Upper bound of the disk space needed, including index changes.
     pub(super) fn most_bytes(&self) -> u64 {
         let objects = self.measurements.iter().chain(&self.events).map(|row| row.body.len());
         let rows = objects.chain(self.messages.iter().map(|row| row.body.len()));
@@ -167,15 +167,15 @@ impl Transaction {
         rows + if self.moves { MOVED_BYTES } else { INDEX_BYTES }
     }
 
-    /// Runs all of it, from BEGIN to COMMIT. On an error the transaction may still be open. The measurements `new_series` have series that
-    /// may be new to their sources. With `must_index`, all unindexed measurements are indexed.
-    /// Returns what [`joined_writes::commit`] does.
+    /// Executes the transaction from BEGIN to COMMIT, with cached prepared statements. After an error, it may still be
+    /// open.
     ///
-    /// Every text is prepared once: `connection` keeps what it has prepared.
+    /// `new_series` lists the measurements whose series may be new for their source. With `must_index`, all unindexed
+    /// measurements are indexed. Returns the number of pages in the WAL, like [`joined_writes::commit`].
     pub(super) fn run(&self, connection: &Connection, new_series: &[u64], must_index: bool) -> rusqlite::Result<u64> {
         let now_ms = self.now_ms;
         connection.prepare_cached("BEGIN IMMEDIATE")?.execute([])?;
-        // First, so that a full store has room for what follows.
+        // Delete first, so that a full store has space for the inserts.
         let mut delete = connection.prepare_cached("DELETE FROM msg WHERE id BETWEEN ? AND ?")?;
         for run in self.freed.chunk_by(|id, next| id + 1 == *next) {
             delete.execute((run[0].cast_signed(), run[run.len() - 1].cast_signed()))?;
@@ -222,15 +222,15 @@ impl Transaction {
     }
 }
 
-/// By id. Requests that came at once are not in that order, and a row that is not the last one may split a page.
+/// Concurrent requests arrive out of id order, and inserting a row before the last one may split a page.
 fn ascending(rows: &[ObjectRow]) -> Vec<&ObjectRow> {
     let mut rows: Vec<&ObjectRow> = rows.iter().collect();
     rows.sort_unstable_by_key(|row| row.id);
     rows
 }
 
-/// What one row with so many bytes takes: small ones fill their pages by half at least, of larger ones all but the last page are full. Two
-/// of its entries in indexes take a small share of a page each.
+/// Upper bound of the disk space for one row. Small rows fill their pages at least half, and large ones fill all but
+/// their last page. The constant covers two index entries.
 fn most_bytes(bytes: usize) -> u64 {
     let bytes = bytes as u64 + 200;
     if bytes < PAGE_BYTES { 2 * bytes } else { bytes + bytes / 64 + 2 * PAGE_BYTES }

@@ -1,6 +1,6 @@
-//! Finds out at a start how the previous run ended, and makes it safe to continue.
+//! Detects at startup how the previous run ended, and makes it safe to continue.
 //!
-//! The row `running` in `meta` is written into the database file itself at every start, and removed at a clean stop. So an
+//! Every start writes the `running` row of `meta` into the database file itself, and a clean stop removes it. So an
 //! unclean stop is recognised even if the write-ahead log is gone.
 
 use std::path::Path;
@@ -12,7 +12,7 @@ use super::wal_inspection::WalInspection;
 use super::{FILE_NAME, StoreError, options, wal_of};
 use crate::base::config::Durability;
 
-/// How far ids jump ahead. A write-ahead log holds fewer rows, so no id that was lost with it is used again.
+/// How far ids are advanced. A WAL holds fewer rows than this, so no id that was lost with it is reused.
 const ID_JUMP: i64 = 10_000_000;
 
 pub(super) const CLEAR_RUNNING: &str = "DELETE FROM meta WHERE k = 'running'";
@@ -20,18 +20,18 @@ pub(super) const CLEAR_RUNNING: &str = "DELETE FROM meta WHERE k = 'running'";
 /// Why data that was stored before this start is missing.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DataLoss {
-    /// SQLite could replay only a part of the log.
+    /// SQLite could replay only part of the WAL.
     #[error(
         "the write-ahead log is damaged or cut short, so the last commits before this start are lost; check the disk"
     )]
     DamagedLog,
-    /// The same with `store.durability = "second"`, where an ordinary power cut can be the cause.
+    /// The WAL is incomplete with `store.durability = "second"`, where an ordinary power cut can be the cause.
     #[error(
         "the last commits before this start are lost: with store.durability = \"second\" a power cut can do that; if \
          there was none, check the disk"
     )]
     UnflushedLog,
-    /// There is no log, although the last run did not close the database.
+    /// The WAL is missing, although the last run did not close the database.
     #[error(
         "the write-ahead log is missing after an unclean stop, so the last commits before this start are lost, unless \
          another SQLite program has opened the database since; never delete tidegate.db-wal, or copy tidegate.db \
@@ -46,7 +46,7 @@ pub enum DataLoss {
     Recovered,
 }
 
-/// Marks the database as in use, and moves ids ahead if the previous run did not stop cleanly. `wal` is the log as it was
+/// Marks the database as in use, and advances the ids if the previous run did not stop cleanly. `wal` describes the WAL
 /// before SQLite opened it. The caller must checkpoint afterwards.
 pub(super) async fn begin_run(
     connection: &mut SqliteConnection,
@@ -62,11 +62,11 @@ pub(super) async fn begin_run(
         (Some(wal), Durability::Second) if wal.has_lost_commits => Some(DataLoss::UnflushedLog),
         _ => None,
     };
-    // Versions without the marker leave only the log.
+    // Older versions have no marker, so a non-empty WAL is the only sign of their unclean stop.
     if was_running || loss.is_some() || wal.is_some_and(WalInspection::has_commits) {
-        // Not every loss can be seen, and a consumer would drop a new message that has a known id.
+        // Not every loss is detectable, and a consumer would drop a new message with a known id.
         skip_message_ids(&mut transaction, ID_JUMP).await?;
-        // People read and type these, so they stay short unless a loss is known or expected.
+        // People read and type object ids, so keep them short unless a loss is known or expected.
         if loss.is_some() || durability == Durability::Second {
             skip_object_ids_and_offsets(&mut transaction, ID_JUMP).await?;
         }
@@ -75,7 +75,7 @@ pub(super) async fn begin_run(
     Ok(loss)
 }
 
-/// Whether the database in `dir` was not closed and has no write-ahead log. Changes nothing.
+/// Whether the database in `dir` was not closed cleanly and has no WAL. Read-only.
 pub async fn has_missing_log(dir: &Path) -> bool {
     let file = dir.join(FILE_NAME);
     let is_marked = async {
@@ -86,7 +86,7 @@ pub async fn has_missing_log(dir: &Path) -> bool {
     !wal_of(&file).exists() && is_marked.await.unwrap_or(false)
 }
 
-/// Makes the next message id `distance` higher than any that the database knows.
+/// Sets the next message id to `distance` above the highest one in the database.
 pub(super) async fn skip_message_ids(connection: &mut SqliteConnection, distance: i64) -> Result<(), StoreError> {
     let sql = "UPDATE meta SET v = ? + max(v, ifnull((SELECT max(id) + 1 FROM msg), 0), ifnull((SELECT max(hi) FROM cursor), 0))
                WHERE k = 'message_id'";
@@ -94,17 +94,17 @@ pub(super) async fn skip_message_ids(connection: &mut SqliteConnection, distance
     Ok(())
 }
 
-/// Moves object ids, and the offsets and marks of streams, ahead by `distance`. The stored positions of streams lag
-/// behind their records, but by far less than any distance that is used.
+/// Advances object ids, and the offsets and sequence numbers of streams, by `distance`. The stored stream positions lag
+/// behind their records, but by far less than any distance in use.
 pub(super) async fn skip_object_ids_and_offsets(
     connection: &mut SqliteConnection,
     distance: i64,
 ) -> Result<(), StoreError> {
     let mut sql = format!("UPDATE meta SET v = v + {distance} WHERE k IN ('object_id', 'record_seq');");
-    // The copy before an upgrade can be older than streams.
+    // A pre-upgrade backup may predate the stream tables.
     let streams = sqlx::query("SELECT 1 FROM sqlite_schema WHERE name = 'stream_partition'");
     if streams.fetch_optional(&mut *connection).await?.is_some() {
-        // A partition is created with its first record, so it may be lost as a whole.
+        // A partition is created with its first record, so a whole partition may have been lost.
         sql += &format!(
             "UPDATE stream_partition SET next = max(next, saved) + {distance};
              INSERT INTO meta(k, v) VALUES ('first_offset', {distance}) ON CONFLICT DO UPDATE SET v = v + {distance}"

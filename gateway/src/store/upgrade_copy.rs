@@ -1,7 +1,8 @@
-//! A copy of the database as it was before a newer version converts it, for the way back.
+//! Backs up the database before a schema upgrade, so that the user can downgrade.
 //!
-//! The copy gets its name when it is whole and on the disk. Only then does the conversion begin, and the database notes from which
-//! format (`user_version`): a start after a crash in between goes on, and makes no copy of what is half converted.
+//! The backup gets its final name only once it is complete and synced. Then the old schema version is recorded in
+//! `user_version`, and the migration starts. A start after a crash sees this marker and continues, without backing up a
+//! half-migrated database.
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
@@ -14,10 +15,11 @@ use super::backup::{CopyError, WORKPLACE, copy_stopped, refuse_without_room, rem
 use super::{FILE_NAME, StoreError};
 use crate::base::fault_points;
 
-/// What the names of the copies begin with. There is one at a time.
+/// File name prefix of the backups. Only the newest one is kept.
 const NAME: &str = "before-upgrade-";
 
-/// Copies the database in `dir`, whose newest migration is `format`, unless that was done before a conversion that has begun.
+/// Backs up the database in `dir`, whose newest migration is `format`, unless an interrupted upgrade has already done
+/// so.
 pub(super) async fn make(
     connection: &mut SqliteConnection,
     dir: &Path,
@@ -47,13 +49,13 @@ pub(super) async fn make(
         .and(tidied.map_err(Into::into))
         .map_err(|error| StoreError::NotCopied(format!("{:#}", anyhow::Error::new(error))))?;
     tracing::info!(
-        "the database is being upgraded; {} is a copy of it as it was, for the way back to the earlier version",
+        "the database is being upgraded; {} is a copy from before the upgrade, in case you need to downgrade",
         dir.join(&name).display()
     );
     note(connection, format).await
 }
 
-/// The conversion is done.
+/// Clears the marker once the upgrade is complete.
 pub(super) async fn done(connection: &mut SqliteConnection) -> Result<(), StoreError> {
     if begun_from(connection).await? > 0 { note(connection, 0).await } else { Ok(()) }
 }
@@ -67,7 +69,6 @@ async fn note(connection: &mut SqliteConnection, format: i64) -> Result<(), Stor
     Ok(())
 }
 
-/// Removes the copies of earlier upgrades.
 fn remove_others(dir: &Path, newest: &str) -> std::io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;

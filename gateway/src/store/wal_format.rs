@@ -8,19 +8,19 @@ pub(super) const FRAME_BYTES: u64 = FRAME_HEADER_BYTES as u64 + PAGE_BYTES;
 /// With the lowest bit set, checksums read the data as big-endian words.
 const MAGIC: u32 = 0x377f_0682;
 
-/// Changes whenever the log restarts, so it tells current frames from those of earlier rounds.
+/// Changes whenever the log restarts, which distinguishes current frames from stale ones.
 pub(super) type Salt = [u8; 8];
 
-/// Validates the frames of a log, in their order.
+/// Validates the frames of a log in order.
 pub(super) struct FrameValidator {
     pub(super) salt: Salt,
     big_endian: bool,
-    /// The checksum that is stored in the previous frame, or in the header.
+    /// The checksum stored in the previous frame, or in the header.
     previous: [u32; 2],
 }
 
 impl FrameValidator {
-    /// `None` if the header of the log is damaged.
+    /// Returns `None` if the log header is damaged.
     pub(super) fn new(header: &[u8; LOG_HEADER_BYTES]) -> Option<Self> {
         let magic = u32_at(header, 0);
         let validator =
@@ -28,8 +28,8 @@ impl FrameValidator {
         (magic & !1 == MAGIC && validator.checksum([0, 0], &header[..24]) == validator.previous).then_some(validator)
     }
 
-    /// Whether the next frame is current and intact. A checksum depends only on its frame and on the checksum stored
-    /// before it, so frames behind an invalid one can be valid.
+    /// Whether the next frame is current and intact. A checksum depends only on its frame and the previous stored
+    /// checksum, so frames after an invalid one can still be valid.
     pub(super) fn validate(&mut self, frame: &[u8]) -> bool {
         let previous = std::mem::replace(&mut self.previous, stored_checksum(frame, 16));
         frame_salt(frame) == self.salt
@@ -46,7 +46,7 @@ impl FrameValidator {
     }
 }
 
-/// The pages that the database has after this frame's commit; `None` if the frame does not end a commit.
+/// The database size in pages after this frame's commit, or `None` if it is not a commit frame.
 pub(super) fn committed_pages(frame: &[u8]) -> Option<u32> {
     Some(u32_at(frame, 4)).filter(|pages| *pages > 0)
 }
@@ -63,7 +63,7 @@ fn stored_checksum(bytes: &[u8], at: usize) -> [u32; 2] {
     [u32_at(bytes, at), u32_at(bytes, at + 4)]
 }
 
-/// The big-endian number at `at`; 0, which is no page number, if that is out of bounds.
+/// Reads a big-endian number. Returns 0, which is not a valid page number, if `offset` is out of bounds.
 pub(super) fn u32_at(bytes: &[u8], at: usize) -> u32 {
     bytes.get(at..).and_then(<[u8]>::first_chunk).map_or(0, |bytes| u32::from_be_bytes(*bytes))
 }

@@ -1,8 +1,8 @@
-//! Reads the write-ahead log that an unclean stop has left, before SQLite does.
+//! Inspects the write-ahead log left by an unclean stop, before SQLite opens it.
 //!
-//! SQLite replays the log up to the first frame with a wrong checksum and silently ignores the rest. That is right for a
-//! commit that a power cut interrupted, but it also hides damage. The formats of the log and of its index (`-shm`) are
-//! described at sqlite.org/walformat.html.
+//! SQLite replays the log up to the first frame with a wrong checksum and silently ignores the rest. That is right for
+//! a commit that a power cut interrupted, but it also hides damage. The formats of the log and of its index (`-shm`)
+//! are described at sqlite.org/walformat.html.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufReader, Read};
@@ -20,12 +20,12 @@ const COMMIT_FRAMES_PER_COMMIT: usize = 2;
 /// The index starts with two copies of its header.
 const INDEX_HEADER_BYTES: usize = 48;
 
-/// What a write-ahead log contains.
+/// The result of inspecting a write-ahead log.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct WalInspection {
-    /// Frames up to and including each of the last valid commit frames, the newest first.
+    /// The frame count at each of the last valid commit frames, newest first.
     commit_ends: [u64; COMMIT_FRAMES_PER_COMMIT + 1],
-    /// The log had more commits than SQLite will replay, and not just one that was being written.
+    /// SQLite will skip complete commits, not just one that was still being written.
     pub(super) has_lost_commits: bool,
 }
 
@@ -39,8 +39,8 @@ impl WalInspection {
             log => log?,
         };
         let (mut inspection, salt) = Self::read(BufReader::with_capacity(1 << 16, log))?;
-        // The index knows how long the log was, which reveals a truncated one. The padding frame of the last commit is
-        // not flushed, so a power cut can take that one frame.
+        // The index records the length of the log, which reveals truncation. The last commit's padding frame is not
+        // flushed, so a power cut may lose that one frame.
         let indexed = indexed_frames(&beside(database, "-shm"), salt).unwrap_or(0);
         inspection.has_lost_commits |= indexed > inspection.commit_ends[0] + 1;
         Ok(Some(inspection))
@@ -54,7 +54,7 @@ impl WalInspection {
         }
         // Dropped at the first invalid frame, where SQLite stops.
         let mut validator = FrameValidator::new(&header);
-        // Behind a damaged header, the first frame has the salt.
+        // If the header is damaged, the salt is taken from the first frame.
         let mut salt = validator.as_ref().map(|validator| validator.salt);
         let (mut frame, mut frames, mut ignored_commit_frames) = (vec![0; FRAME_BYTES as usize], 0, 0);
         while read_whole(&mut log, &mut frame)? {
@@ -81,10 +81,10 @@ impl WalInspection {
         self.commit_ends[0] > 0
     }
 
-    /// Writes the last commit again, or all of them, and flushes the log.
+    /// Rewrites the last commit, or all commits, in place and syncs the log.
     ///
-    /// After a failed flush, Linux keeps the pages in its cache but marks them clean, so no later flush writes them. The log
-    /// then looks whole, yet has a hole on the disk, and a power cut would take every commit behind the hole.
+    /// After a failed fsync, Linux keeps the pages in its cache but marks them clean, so no later fsync writes them.
+    /// The log then looks complete but has a hole on disk, and a power cut would lose every commit after the hole.
     pub(super) fn rewrite(&self, database: &Path, only_last_commit: bool) -> io::Result<()> {
         let log = OpenOptions::new().read(true).write(true).open(wal_of(database))?;
         let mut frame = vec![0; FRAME_BYTES as usize];
@@ -102,14 +102,15 @@ impl WalInspection {
     }
 }
 
-/// Whether a start in the data directory `dir` would lose commits. The caller holds its lock and has no database open.
+/// Whether starting in the data directory `dir` would lose commits. The caller must hold the directory's lock and must
+/// not have the database open.
 #[must_use]
 pub fn has_damaged_log(dir: &Path) -> bool {
     WalInspection::of(&dir.join(FILE_NAME)).is_ok_and(|log| log.is_some_and(|log| log.has_lost_commits))
 }
 
-/// The number of frames that the index lists, if it is intact, belongs to this log, and has frames that no checkpoint has
-/// copied yet. SQLite never flushes the index, so after a power cut it may be none of that.
+/// The number of frames in the WAL index, provided that the index is intact, belongs to this log, and has frames not
+/// yet checkpointed. SQLite never syncs the index, so none of this is guaranteed after a power cut.
 fn indexed_frames(index: &Path, salt: Option<Salt>) -> Option<u64> {
     let mut start = [0; 2 * INDEX_HEADER_BYTES + 4];
     File::open(index).ok()?.read_exact(&mut start).ok()?;
@@ -119,7 +120,7 @@ fn indexed_frames(index: &Path, salt: Option<Salt>) -> Option<u64> {
     (is_intact && salt.is_none_or(|salt| salt == salt_at(&start, 32)) && checkpointed < frames).then_some(frames.into())
 }
 
-/// Fills `buffer`; false if the file ends first.
+/// Fills `buffer`. Returns false if the file ends first.
 fn read_whole(file: &mut impl Read, buffer: &mut [u8]) -> io::Result<bool> {
     match file.read_exact(buffer) {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(false),

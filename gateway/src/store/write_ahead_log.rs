@@ -1,4 +1,4 @@
-//! The write-ahead log: how much it holds, and how that gets into the database file.
+//! Checkpoints, which copy the write-ahead log into the database file, and a thread that runs them in the background.
 
 use std::path::Path;
 use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, sync_channel};
@@ -10,15 +10,15 @@ use rusqlite::{Connection, OpenFlags, Row};
 use super::StoreError;
 use crate::base::fault_points;
 
-/// The writer shares the fate of the thread.
+/// A panic of the checkpoint thread is propagated to the writer.
 const PANICKED: &str = "a checkpoint panicked";
 
-/// What the log holds, in pages.
+/// The size of the WAL, in pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Log {
-    /// Since it was begun anew,
+    /// Pages written since the WAL was last restarted.
     pub(super) pages: u64,
-    /// and of those, what is in the database file, too.
+    /// How many of those have been copied into the database file.
     pub(super) moved: u64,
 }
 
@@ -27,7 +27,8 @@ impl Log {
         Self::told(connection, "PRAGMA wal_checkpoint(NOOP)")
     }
 
-    /// Moves pages into the database file as far as no reader needs them, and nobody else is at it.
+    /// Runs a passive checkpoint, which copies as many pages as it can without waiting for readers or another
+    /// checkpoint.
     pub(super) fn checkpoint(connection: &Connection) -> Result<Self, StoreError> {
         Self::told(connection, "PRAGMA wal_checkpoint(PASSIVE)")
     }
@@ -36,8 +37,8 @@ impl Log {
         let log = |row: &Row<'_>| Ok(Self { pages: pages(row, 1)?, moved: pages(row, 2)? });
         let told = connection.prepare_cached(sql).and_then(|mut statement| statement.query_row([], log));
         told.map_err(|error| match error.into() {
-            // A checkpoint begins with a flush of the log. If that fails since the disk is read-only by now, nothing is lost: the
-            // log keeps what it holds.
+            // A checkpoint starts by syncing the WAL. If that fails because the disk has become read-only, nothing is
+            // lost: the WAL keeps its contents.
             StoreError::DiskFailed(text) if system_error(connection) == Errno::EROFS => {
                 StoreError::Unwritable(text.into())
             }
@@ -46,9 +47,9 @@ impl Log {
     }
 }
 
-/// What the system said when SQLite's last call failed.
+/// The `errno` of SQLite's last failed system call.
 fn system_error(connection: &Connection) -> Errno {
-    #[allow(unsafe_code, reason = "rusqlite does not pass it on")]
+    #[allow(unsafe_code, reason = "rusqlite does not expose the errno")]
     // SAFETY: the handle is open for as long as the connection exists.
     let code = unsafe { rusqlite::ffi::sqlite3_system_errno(connection.handle()) };
     Errno::from_raw(code)
@@ -58,12 +59,12 @@ fn pages(row: &Row<'_>, column: usize) -> rusqlite::Result<u64> {
     Ok(row.get::<_, i64>(column)?.max(0).cast_unsigned())
 }
 
-/// A thread with a connection of its own that makes checkpoints beside the commits. A checkpoint writes pages all over the
-/// database file and flushes it, for which the next commits need not wait.
+/// Runs checkpoints on a separate thread and connection, concurrently with commits. A checkpoint makes scattered writes
+/// to the database file and syncs it, and commits need not wait for that.
 ///
-/// Whoever drops this waits for the one that is under way.
+/// Dropping this waits for a running checkpoint to finish.
 pub(super) struct Mover {
-    /// There until it is dropped.
+    /// `None` only during drop.
     orders: Option<SyncSender<()>>,
     done: Receiver<Result<Log, StoreError>>,
     busy: bool,
@@ -89,14 +90,14 @@ impl Mover {
         Ok(Self { orders: Some(orders), done, busy: false, thread: Some(thread) })
     }
 
-    /// Begins a checkpoint. None may be under way.
+    /// Starts a checkpoint. The previous one must have finished.
     pub(super) fn begin(&mut self) {
-        // Fails only after a panic, which is passed on when it is looked how the checkpoint ended.
+        // Fails only if the thread has panicked, which `is_busy` or `wait` then propagates.
         let _ = self.orders.as_ref().map(|orders| orders.try_send(()));
         self.busy = true;
     }
 
-    /// Whether one is under way. The error is that of one that has ended.
+    /// Whether a checkpoint is running. Returns the error of one that has just finished.
     pub(super) fn is_busy(&mut self) -> Result<bool, StoreError> {
         match self.busy.then(|| self.done.try_recv()) {
             Some(Ok(moved)) => self.ended(moved)?,
@@ -106,7 +107,7 @@ impl Mover {
         Ok(self.busy)
     }
 
-    /// Waits for the one that is under way, if one is.
+    /// Waits for the running checkpoint, if any.
     pub(super) fn wait(&mut self) -> Result<(), StoreError> {
         match self.busy.then(|| self.done.recv()) {
             Some(moved) => self.ended(moved.expect(PANICKED)),
@@ -156,8 +157,8 @@ mod tests {
             anew += u32::from(log.pages < last.pages);
             last = log;
         }
-        assert!(anew >= 3, "begun anew {anew} times");
-        // 1500 pages and the last commit's.
+        assert!(anew >= 3, "restarted {anew} times");
+        // 1500 pages, plus those of the last commit.
         let longest = std::fs::metadata(wal_of(&file)).unwrap().len();
         assert!(longest < 7 << 20, "{longest}");
         drop(look);

@@ -1,4 +1,5 @@
-//! The connection that writes, and what keeps its files in bounds: the database, the write-ahead log, and the room beside them.
+//! The write connection: commits transactions, schedules checkpoints, and enforces the limits on database size, WAL
+//! size and free disk space.
 
 use std::fs::File;
 use std::io::{self, Seek as _, SeekFrom};
@@ -20,39 +21,41 @@ use super::{BUSY_WAIT, Effect, FILE_NAME, LongReads, PAGE_BYTES, StoreError, Tra
 use crate::base::config::Durability;
 use crate::base::{config, fault_points};
 
-/// What may still be written to a store that is full, so that deletions and acknowledgements can make room.
+/// Extra pages that a full store may use, so that deletions and acknowledgements can free space.
 const RELIEF_PAGES: u64 = 1024;
-/// Free pages that stay in the file for the next messages.
+/// Free pages that a vacuum leaves in the file for future messages.
 const SPARE_PAGES: u64 = 1024;
-/// So many pages of the log are moved into the database file beside the commits that go on.
+/// A background checkpoint starts when this many WAL pages have not been checkpointed.
 const AHEAD_PAGES: u64 = 500;
-/// The same after a commit of messages alone. They use a few pages again and again, so there is little to move.
+/// The threshold after a commit of only messages and cursors. Those rewrite the same few pages, so a checkpoint has
+/// little to copy.
 const AHEAD_PAGES_OF_MESSAGES: u64 = 1100;
-/// At this length, in pages, the writer moves the rest itself between two commits, so that the next one begins the log anew.
+/// At this WAL length, the writer finishes the checkpoint itself between two commits, so that the next commit restarts
+/// the WAL.
 const LOG_PAGES: u64 = 1500;
-/// The pause after that has failed.
+/// Delay before retrying a failed checkpoint.
 const MOVE_PAUSE: Duration = Duration::from_secs(1);
-/// This many checkpoints that fail in a row make a lasting fault.
+/// This many consecutive checkpoint failures count as a persistent fault.
 const LASTING_FAILURES: u32 = 3;
-/// Pages that the warm-up of the WAL frees again.
+/// Pages to vacuum after warming up the WAL.
 const WARM_PAGES: u64 = LOG_PAGES + 200;
-/// How long a checkpoint waits for readers.
+/// How long a truncating checkpoint waits for readers.
 const CHECKPOINT_WAIT: Duration = Duration::from_millis(500);
-/// How long after one that had to give up the next one is tried.
+/// Delay before retrying a truncating checkpoint that timed out.
 const CHECKPOINT_PAUSE: Duration = Duration::from_secs(5);
-/// With `store.durability = "second"`: what a power cut takes at most, but for the time that the flush itself takes.
+/// With `store.durability = "second"`, a power cut loses at most this interval plus the duration of the flush.
 const FLUSH_EVERY: Duration = Duration::from_secs(1);
-/// Texts that stay prepared for commits.
 const STATEMENTS: usize = 64;
 
-/// The connection that writes.
+/// The only connection that writes to the database.
 ///
-/// With `store.durability = "commit"` each commit is flushed (WAL with `synchronous=FULL`), else all commits of a second are.
+/// With `store.durability = "commit"`, every commit is flushed (WAL with `synchronous=FULL`). Otherwise commits are
+/// flushed together once a second.
 ///
-/// sqlx takes two changes of threads for each statement, which is more than the statements of a commit themselves take. So
-/// commits go to the same connection directly, on the thread of the writer.
+/// sqlx needs two thread switches per statement, which costs more than the statements of a commit themselves. So
+/// commits use the same SQLite handle directly through rusqlite, on the writer's thread.
 pub struct Writing {
-    /// Stands before `connection`, so that its statements are dropped before that is closed.
+    /// Declared before `connection`, so that its statements are dropped before the handle is closed.
     direct: rusqlite::Connection,
     connection: SqliteConnection,
     directory: PathBuf,
@@ -60,37 +63,37 @@ pub struct Writing {
     wal_bytes: u64,
     reserve_bytes: u64,
     max_commit_delay: Duration,
-    /// `store.max_bytes` in pages, or what the file had at the start if that was more.
+    /// `store.max_bytes` in pages, or the file's size at startup if that was larger.
     max_pages: u64,
-    /// The disk has hardly more room than what is kept.
+    /// Free disk space is close to `reserve_bytes`.
     disk_is_low: bool,
     long_reads: LongReads,
     recent: Recent,
     series: Noted,
     mover: Mover,
     untended: Option<Untended>,
-    /// When pages of the WAL are moved again after that has failed.
+    /// Earliest retry after a failed checkpoint.
     next_move: Option<Instant>,
-    /// Checkpoints that have failed since the last one succeeded.
+    /// Consecutive failed checkpoints.
     failed_checkpoints: u32,
-    /// When a WAL that is too long is looked at again.
+    /// Earliest retry of truncating an oversized WAL.
     next_checkpoint: Option<Instant>,
     flushing: Option<Flushing>,
     waits_for_locks: bool,
-    /// What the disk said when it failed.
+    /// The error message, once the disk has failed.
     disk_failed: Option<String>,
 }
 
-/// The WAL as the last commit has left it, if it was not looked at since.
+/// The state of the WAL after the last commit, until `maintain_wal` has handled it.
 struct Untended {
     pages: u64,
-    /// So many of them that are not in the database file are to be moved there.
+    /// Start a checkpoint once this many pages have not been checkpointed.
     ahead_pages: u64,
 }
 
-/// Commits that are flushed together, once a second.
+/// State of the once-a-second flush.
 struct Flushing {
-    /// When the first commit was made that is not flushed.
+    /// The time of the oldest unflushed commit.
     since: Option<Instant>,
 }
 
@@ -102,14 +105,14 @@ impl Writing {
         long_reads: LongReads,
     ) -> Result<Self, StoreError> {
         let file = directory.join(FILE_NAME);
-        // It is not there if SQLite could not turn to WAL mode, on which all commits rely.
+        // The file is missing if SQLite could not switch to WAL mode, which all commits rely on.
         let wal = Arc::new(File::open(wal_of(&file)).map_err(|error| StoreError::Database(error.into()))?);
         let flushing = match config.durability {
             Durability::Commit => None,
             Durability::Second => Some(Flushing { since: None }),
         };
         let handle = connection.lock_handle().await?.as_raw_handle();
-        #[allow(unsafe_code, reason = "the only way to commit without a change of threads for each statement")]
+        #[allow(unsafe_code, reason = "the only way to commit without a thread switch per statement")]
         // SAFETY: the handle stays open for as long as `connection` exists, which is dropped after `direct`. The connection is
         // in serialized mode, in which SQLite lets any thread use it at any time.
         let direct = unsafe { rusqlite::Connection::from_handle(handle.as_ptr()) }?;
@@ -137,15 +140,16 @@ impl Writing {
             disk_failed: None,
         };
         writing.fit().await?;
-        // What the start has written must not depend on the log; see `unclean_stop.rs`. On a full disk it has to.
+        // The writes made at startup must not depend on the WAL; see `unclean_stop.rs`. On a full disk that is
+        // unavoidable, so other errors are ignored.
         if let Err(error @ StoreError::DiskFailed(_)) = writing.checkpoint_now() {
             return Err(error);
         }
         Ok(writing)
     }
 
-    /// Puts `store.max_bytes` in force, which a migration may pass. Of a file that is longer, the free pages go first: what is kept for
-    /// deletions begins behind its end.
+    /// Enforces `store.max_bytes`, which a migration may have exceeded. An oversized file is vacuumed first, because
+    /// the reserve for deletions starts at the end of the file.
     async fn fit(&mut self) -> Result<(), StoreError> {
         let too_many = self.pages()?.saturating_sub(self.max_pages);
         if too_many > 0 {
@@ -155,10 +159,10 @@ impl Writing {
         self.limit_pages(self.max_pages).await
     }
 
-    /// Commits all rows of `transaction`, or none of them. Blocks the thread for as long as that takes. [`Writing::tend_log`] is left
-    /// until those who wait have their answers.
+    /// Commits all rows of `transaction` atomically, blocking the thread. It leaves [`WriteConnection::maintain_wal`]
+    /// for later, so that callers get their replies first.
     ///
-    /// The future must be driven to its end: dropped halfway it would leave the transaction open.
+    /// Not cancel safe: dropping the future would leave the transaction open.
     pub async fn commit(&mut self, transaction: &Transaction) -> Result<(), StoreError> {
         if transaction.is_empty() {
             return Ok(());
@@ -178,7 +182,7 @@ impl Writing {
         fault_points::point("before-commit");
         let mut result = self.try_commit(transaction).await;
         if !grows && matches!(result, Err(StoreError::Full)) {
-            // Either the database or the log has reached its end. The log starts over after a checkpoint.
+            // Either the database or the WAL is out of space. A checkpoint lets the WAL restart.
             if available_beside(&self.wal).is_ok_and(|available| available < self.reserve_bytes.max(FRAME_BYTES)) {
                 let _ = self.checkpoint_now();
             }
@@ -197,7 +201,8 @@ impl Writing {
         Ok(())
     }
 
-    /// Keeps the WAL short after a commit, once; the next commit does it at the latest. Also retries a failed checkpoint.
+    /// Checkpoints as needed after a commit, and retries a failed checkpoint. If the caller does not call this, the
+    /// next commit does.
     pub async fn tend_log(&mut self) {
         if self.has_failed_checkpoints() {
             self.move_log(AHEAD_PAGES);
@@ -209,14 +214,14 @@ impl Writing {
         self.bound_wal().await;
     }
 
-    /// Moves the WAL into the database file before it is long. Left to SQLite, each commit would be held up after which it is
-    /// longer than so many pages.
+    /// Checkpoints before the WAL gets long. SQLite's automatic checkpoint would instead delay every commit that
+    /// crosses its threshold.
     fn move_log(&mut self, ahead_pages: u64) {
         if self.next_move.is_some_and(|next| Instant::now() < next) {
             return;
         }
         if self.has_failed_checkpoints() {
-            // On this thread, so that the outcome is known.
+            // Retry synchronously, to learn the outcome.
             let _ = self.checkpoint_now();
         } else if let Err(error) = self.try_move_log(ahead_pages) {
             self.checkpoint_failed(error);
@@ -242,13 +247,14 @@ impl Writing {
         self.failed(error)
     }
 
-    /// Whether the last checkpoint failed, so that [`Writing::tend_log`] should be called even without commits.
+    /// Whether the last checkpoint failed, so that [`WriteConnection::maintain_wal`] should be called even without
+    /// commits.
     #[must_use]
     pub fn has_failed_checkpoints(&self) -> bool {
         self.failed_checkpoints > 0
     }
 
-    /// Whether the database file has taken no writes for some seconds. Commits are safe in the log meanwhile.
+    /// Whether writes to the database file have been failing for several seconds. Commits are still safe in the WAL.
     #[must_use]
     pub fn checkpoints_keep_failing(&self) -> bool {
         self.failed_checkpoints >= LASTING_FAILURES
@@ -256,7 +262,8 @@ impl Writing {
 
     fn try_move_log(&mut self, ahead_pages: u64) -> Result<(), StoreError> {
         let log = Log::of(&self.direct)?;
-        // Others may take the room that the WAL owes the file, and with a WAL that cannot be begun anew nobody can make any.
+        // On a nearly full disk, checkpoint at once. Other programs could take the space that the checkpoint needs, and
+        // if the WAL cannot restart, no deletion can free any.
         let owes = self.disk_is_low && log.moved < log.pages;
         if owes || log.pages >= LOG_PAGES {
             self.mover.wait()?;
@@ -282,38 +289,40 @@ impl Writing {
         committed
     }
 
-    /// One commit waits for another program's lock; those behind it fail at once until it is gone, or their waits would add up.
+    /// Only the first commit waits for another process's lock. Later ones fail at once until it is released, so that
+    /// their timeouts do not add up.
     fn wait_for_locks(&mut self, wait: bool) {
         if self.waits_for_locks != wait {
             self.waits_for_locks = wait;
-            // Fails only for a connection that is not open.
+            // Fails only if the connection is closed.
             let _ = self.direct.busy_timeout(if wait { BUSY_WAIT } else { Duration::ZERO });
         }
     }
 
-    /// Whether no other program's lock is in the way of a commit.
+    /// Whether the write lock is available, that is, not held by another process.
     pub async fn can_lock(&mut self) -> bool {
         self.run("BEGIN IMMEDIATE; ROLLBACK".to_owned()).await.is_ok()
     }
 
-    /// `store.max_commit_delay_ms`
+    /// The value of `store.max_commit_delay_ms`.
     #[must_use]
     pub fn max_commit_delay(&self) -> Duration {
         self.max_commit_delay
     }
 
-    /// For the reads of a start, before anything else uses the connection.
+    /// For reads during startup, before anything else uses the connection.
     pub fn connection(&mut self) -> &mut SqliteConnection {
         &mut self.connection
     }
 
-    /// [`StoreError::DiskFailed`] since that has happened: nothing is committed any more, and the process must not go on.
+    /// Returns [`StoreError::DiskFailed`] once the disk has failed. From then on all commits fail, and the process must
+    /// exit.
     #[must_use]
     pub fn disk_failed(&self) -> Option<StoreError> {
         self.disk_failed.clone().map(StoreError::DiskFailed)
     }
 
-    /// Takes measurements to their places as long as too many wait for that; see `measurement_index.rs`.
+    /// Moves measurements into the index by source while too many are pending; see `measurement_index.rs`.
     pub async fn place_measurements(&mut self) -> Result<(), StoreError> {
         while self.recent.are_too_many() {
             fault_points::point("place");
@@ -324,7 +333,7 @@ impl Writing {
         Ok(())
     }
 
-    /// Gives back at most `pages` free pages at the end of the file if a large part of it is free. Whether it did.
+    /// Releases up to `pages` free pages from the end of the file, if much of it is free. Returns whether it did.
     pub async fn give_back(&mut self, pages: u64) -> Result<bool, StoreError> {
         let (all, free) = (self.pages()?, self.free_pages()?);
         if free <= SPARE_PAGES || free <= all / 4 {
@@ -335,8 +344,7 @@ impl Writing {
         Ok(true)
     }
 
-    /// Moves what the WAL holds into the database file as far as no reader needs it, which is when the file becomes shorter. Returns
-    /// whether that was all of it.
+    /// Runs a passive checkpoint, which is also when a vacuumed file shrinks. Returns whether the whole WAL was copied.
     pub fn checkpoint(&mut self) -> Result<bool, StoreError> {
         fault_points::point("checkpoint");
         self.checkpoint_now()?;
@@ -349,11 +357,11 @@ impl Writing {
         Some(self.flushing.as_ref()?.since? + FLUSH_EVERY)
     }
 
-    /// Flushes the commits that were only written.
+    /// Flushes the commits that have been written but not yet synced.
     ///
     /// # Errors
-    /// [`StoreError::Unwritable`]: the disk has become read-only; the flush stays due. [`StoreError::DiskFailed`]: the system may
-    /// have forgotten what it could not flush, while readers still see it.
+    /// - [`StoreError::Unwritable`]: the disk has become read-only. The flush stays due.
+    /// - [`StoreError::DiskFailed`]: the kernel may have dropped the unflushed data, although readers still see it.
     pub async fn flush(&mut self) -> Result<(), StoreError> {
         let Some(flushing) = &mut self.flushing else { return Ok(()) };
         flushing.since = None;
@@ -369,8 +377,9 @@ impl Writing {
         })
     }
 
-    /// Grows the WAL once, so that later commits overwrite it in place: while the file grows, each commit also waits
-    /// for the file system's journal. Pages that are free again by then do not reach the database file.
+    /// Grows the WAL once, so that later commits overwrite it in place. While the file grows, each commit also waits
+    /// for the file system's journal. The filler pages are freed before the checkpoint, so they never reach the
+    /// database file.
     pub async fn warm_up(&mut self) -> Result<(), StoreError> {
         let long = LOG_PAGES * FRAME_BYTES;
         let room =
@@ -393,7 +402,7 @@ impl Writing {
         warmed
     }
 
-    /// Moves the WAL into the database file and closes it.
+    /// Checkpoints the WAL and closes the database.
     pub async fn close(self) -> Result<(), StoreError> {
         let Self { direct, mut connection, mover, directory, wal, .. } = self;
         drop((direct, mover, wal));
@@ -403,9 +412,7 @@ impl Writing {
         let (busy, _, _): (bool, i64, i64) =
             sqlx::query_as("PRAGMA wal_checkpoint(TRUNCATE)").fetch_one(&mut connection).await?;
         if busy {
-            tracing::warn!(
-                "another program reads the database: the write-ahead log stays as it is until the next start"
-            );
+            tracing::warn!("another program reads the database, so the write-ahead log is kept until the next start");
         }
         connection.close().await?;
         keep_start_reserve(&directory);
@@ -413,7 +420,7 @@ impl Writing {
     }
 
     async fn roll_back(&mut self) {
-        // Fails harmlessly when SQLite has rolled back by itself.
+        // Fails harmlessly if SQLite has already rolled back.
         let _ = self.connection.execute("ROLLBACK").await;
     }
 
@@ -434,38 +441,39 @@ impl Writing {
         self.run(format!("PRAGMA max_page_count = {pages}")).await
     }
 
-    /// Whether the disk has room for the transaction beside what is kept for those who make more. Each page takes that twice, in the
-    /// WAL and, when it is moved, in the database file: what the WAL still owes that counts as taken, or the move would find no
-    /// room, and after that nobody.
+    /// Whether the disk has space for the transaction on top of the reserve for deletions.
+    ///
+    /// Each page needs space twice: in the WAL, and in the database file after a checkpoint. Growth that is still
+    /// pending from the WAL counts as used. Otherwise the checkpoint would run out of space, and so would every later
+    /// write.
     fn has_room(&mut self, transaction: &Transaction) -> Result<bool, StoreError> {
-        // Where the system does not tell, SQLite's own error has to do.
+        // If the free space is unknown, rely on SQLite's own error.
         let Ok(available) = available_beside(&self.wal) else { return Ok(true) };
         let (wal, most) = (self.wal_length(), transaction.most_bytes());
-        // Mostly it is seen without a look into the database: at worst each page of the WAL is new to the file.
+        // Fast path without a query: assume the worst case, that every WAL page will grow the file.
         self.disk_is_low = available < self.reserve_bytes + wal + 2 * most;
         if !self.disk_is_low {
             return Ok(true);
         }
         let (all, free) = (self.pages()? * PAGE_BYTES, self.free_pages()? * PAGE_BYTES);
         let log = Log::of(&self.direct)?;
-        // One that is moved as a whole is begun anew.
+        // A fully checkpointed WAL restarts from its beginning.
         let written = if log.moved < log.pages { log.pages * FRAME_BYTES } else { 0 };
         let grows = most.saturating_sub(free) + most.saturating_sub(wal.saturating_sub(written));
         let owed = all.saturating_sub(length(&self.directory.join(FILE_NAME)));
         Ok(grows == 0 || available >= self.reserve_bytes + owed + grows)
     }
 
-    /// Not by `stat`: once somebody has seen the file's times, Linux renews them at the next write, which can make the flush a quarter longer.
+    /// Avoids `stat`: once a file's timestamps have been read, Linux updates them on the next write, which can make the
+    /// flush 25 % slower.
     fn wal_length(&self) -> u64 {
         (&*self.wal).seek(SeekFrom::End(0)).unwrap_or(0)
     }
 
-    /// Pages that the database has.
     fn pages(&self) -> Result<u64, StoreError> {
         self.number("PRAGMA page_count")
     }
 
-    /// Those of them that hold nothing.
     fn free_pages(&self) -> Result<u64, StoreError> {
         self.number("PRAGMA freelist_count")
     }
@@ -475,7 +483,7 @@ impl Writing {
         Ok(number.cast_unsigned())
     }
 
-    /// Empties a WAL that has become too long because of a reader, with the long reads held off.
+    /// Truncates a WAL that readers have caused to exceed `store.wal_bytes`, interrupting long reads if necessary.
     async fn bound_wal(&mut self) {
         let now = Instant::now();
         let must_wait = self.has_failed_checkpoints() || self.next_checkpoint.is_some_and(|next| now < next);
@@ -489,7 +497,7 @@ impl Writing {
             Ok(true) => None,
             Ok(false) => {
                 tracing::warn!(
-                    "the write-ahead log is longer than store.wal_bytes, and somebody who reads the database, or moves the log, keeps it so"
+                    "the write-ahead log is longer than store.wal_bytes, and a reader or another checkpoint prevents truncating it"
                 );
                 Some(now + CHECKPOINT_PAUSE)
             }

@@ -1,7 +1,7 @@
-//! A consumer's side of the consumer protocol, over a WebSocket or MQTT, for the commands that consume.
+//! The client side of the consumer protocol, over WebSocket or MQTT.
 //!
-//! Tokens, connections and acknowledgements leave, frames enter. What goes wrong is a [`Setback`]: it says whether the next attempt
-//! may succeed.
+//! Requests a token, connects, receives frames and acknowledges them. Failures are reported as a [`ConnectError`],
+//! which says whether a retry may succeed.
 
 use std::future::Future;
 use std::time::Duration;
@@ -22,26 +22,26 @@ use super::setback::Setback;
 use super::{Client, Socket, TIMEOUT};
 use crate::base::frame::BASE64;
 
-/// How long the closing handshake may take before the socket is dropped.
+/// Time allowed for the closing handshake before the socket is dropped.
 const CLOSE_WAIT: Duration = Duration::from_secs(5);
-/// Pings keep an idle connection open (the gateway closes at 300 s); a gateway that leaves one unanswered until the next
-/// is due is taken for lost.
+/// Pings keep an idle connection open (the gateway closes it after 300 s). If nothing arrives between two pings, the
+/// connection is considered lost.
 const PING_EVERY: Duration = Duration::from_secs(60);
 
-/// A consumer of a topic, as it names itself.
+/// Identifies a consumer and selects its transport.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Subscriber<'a> {
-    /// The topic.
+    /// The topic to consume.
     pub(crate) subscription: &'a str,
-    /// Under which the gateway keeps what is not acknowledged.
+    /// The name under which the gateway retains unacknowledged messages.
     pub(crate) subscriber: &'a str,
-    /// Shares the messages with other clients of this name.
+    /// Whether messages are shared among all clients with the same subscriber name.
     pub(crate) shared: bool,
-    /// Of the topic of that name that keeps nothing.
+    /// Whether to consume the non-persistent topic of this name.
     pub(crate) non_persistent: bool,
-    /// The name of this client among those who share.
+    /// The name of this client within a shared consumer.
     pub(crate) consumer: Option<&'a str>,
-    /// The client id with which it speaks MQTT; without one, it has a WebSocket of its own.
+    /// Connect over MQTT with this client id. `None` selects the WebSocket protocol.
     pub(crate) mqtt: Option<&'a str>,
 }
 
@@ -50,7 +50,7 @@ impl Subscriber<'_> {
     pub(crate) async fn open(&self, client: &Client) -> Result<Consumer, Setback> {
         let token = self.token(client).await?;
         if let Some(id) = self.mqtt {
-            // Among those who share, the id is the name.
+            // For a shared consumer, the client id is the consumer name.
             let mut mqtt = Mqtt::open(client, self.consumer.unwrap_or(id), Some(&token)).await?;
             let topic = format!("notification2/{}", self.subscription);
             mqtt.subscribe(&topic).await?;
@@ -72,15 +72,15 @@ impl Subscriber<'_> {
         });
         let answer = client.post("/notification2/token", &request).await?;
         let token = answer.get("token").and_then(Value::as_str);
-        Ok(token.context("the gateway's answer to a token request holds no token").map_err(Setback::Final)?.to_owned())
+        Ok(token.context("the gateway's token response contains no token").map_err(Setback::Final)?.to_owned())
     }
 
-    /// Gives the consumer up: the gateway drops what is left for it.
+    /// Deletes the consumer. The gateway drops its pending messages.
     pub(crate) async fn unsubscribe(&self, client: &Client) -> anyhow::Result<()> {
         let token = match self.token(client).await {
             Ok(token) => token,
             Err(Setback::Final(error)) => return Err(error),
-            Err(Setback::Passing(reason)) => anyhow::bail!("not unsubscribed: {reason}"),
+            Err(Setback::Passing(reason)) => anyhow::bail!("failed to unsubscribe: {reason}"),
         };
         client.post(&with_parameter("/notification2/unsubscribe?", "token", &token), &json!({})).await?;
         Ok(())
@@ -90,27 +90,27 @@ impl Subscriber<'_> {
 /// A connected consumer.
 pub(crate) struct Consumer(Line);
 
-#[allow(clippy::large_enum_variant, reason = "there is one at a time")]
+#[allow(clippy::large_enum_variant, reason = "only one instance exists at a time")]
 enum Line {
     WebSocket {
         socket: Socket,
         pings: Interval,
-        /// Whether nothing came since the last ping.
+        /// True if nothing has been received since the last ping.
         is_silent: bool,
     },
-    /// With the topic.
+    /// The connection and the subscribed topic.
     Mqtt(Mqtt, String),
 }
 
-/// A message that has to be acknowledged.
+/// A received message that must be acknowledged.
 pub(crate) struct Notification {
-    /// The frame. Over MQTT its first line is empty, since the packet is acknowledged instead.
+    /// The frame. Over MQTT its first line is empty, because the packet is acknowledged instead.
     pub(crate) text: String,
     packet: Option<Publish>,
 }
 
 impl Consumer {
-    /// The next message. Can be dropped and called again at any point.
+    /// Receives the next message. Cancel safe.
     pub(crate) async fn next(&mut self) -> Result<Notification, Setback> {
         match &mut self.0 {
             Line::WebSocket { socket, pings, is_silent } => loop {
@@ -118,7 +118,7 @@ impl Consumer {
                     biased;
                     _ = pings.tick() => {
                         if *is_silent {
-                            return Err(Setback::Passing(format!("no sign of life for {} s", PING_EVERY.as_secs())));
+                            return Err(Setback::Passing(format!("no response to a ping for {} s", PING_EVERY.as_secs())));
                         }
                         *is_silent = true;
                         send(socket, Message::Ping(Default::default())).await?;
@@ -131,7 +131,7 @@ impl Consumer {
                     Some(Ok(Message::Text(text))) => {
                         return Ok(Notification { text: text.as_str().to_owned(), packet: None });
                     }
-                    // To connect again would create the consumer anew.
+                    // Reconnecting would recreate the consumer.
                     Some(Ok(Message::Close(Some(frame)))) if frame.code == CloseCode::Normal => {
                         return Err(Setback::Final(anyhow::anyhow!("the consumer was unsubscribed")));
                     }
@@ -150,7 +150,7 @@ impl Consumer {
         }
     }
 
-    /// Tells the gateway that it need not keep a message any more.
+    /// Acknowledges a message, so that the gateway can drop it.
     pub(crate) async fn acknowledge(&mut self, notification: &Notification) -> Result<(), Setback> {
         match (&mut self.0, &notification.packet) {
             (Line::Mqtt(mqtt, _), Some(packet)) => mqtt.acknowledge(packet),
@@ -159,8 +159,8 @@ impl Consumer {
         }
     }
 
-    /// Says goodbye once the gateway has read the last acknowledgement. If it does not tell, the message may come again, as after any
-    /// lost connection.
+    /// Closes the connection after the gateway has read the last acknowledgement. If the gateway does not confirm in
+    /// time, the message may be redelivered, as after any lost connection.
     pub(crate) async fn close(self) {
         let closing = async {
             match self.0 {
@@ -187,25 +187,25 @@ impl Notification {
     }
 }
 
-/// The parts of one frame of the consumer protocol that matter here.
+/// The parts of a consumer protocol frame that the commands use.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Frame<'a> {
-    /// Line 1, which goes back to acknowledge the message.
+    /// Line 1: the id to send back as the acknowledgement.
     pub(crate) ack: &'a str,
     /// Line 2: `/<tenant>/<type>/<source>`.
     pub(crate) description: &'a str,
-    /// Line 3: what happened.
+    /// Line 3: the action, such as `CREATE`.
     pub(crate) action: &'a str,
-    /// What follows the blank line.
+    /// Everything after the blank line.
     pub(crate) body: &'a str,
-    /// Whether the body is Base64 of what is no text.
+    /// Whether the body is Base64-encoded binary data.
     pub(crate) base64: bool,
-    /// The number in the line `message-id`.
+    /// The value of the `message-id` header.
     pub(crate) message_id: Option<u64>,
 }
 
 impl<'a> Frame<'a> {
-    /// Reads any text as a frame: unknown lines between the third and the blank one are skipped, missing ones are empty.
+    /// Never fails: unknown headers are skipped, and missing lines are treated as empty.
     fn parse(text: &'a str) -> Self {
         let (head, body) = text.split_once("\n\n").unwrap_or((text, ""));
         let mut lines = head.split('\n');
@@ -219,7 +219,8 @@ impl<'a> Frame<'a> {
         Self { ack, description, action, body, base64, message_id }
     }
 
-    /// Description, action and body on one line, `-` for a missing part; what is no text follows `base64:`.
+    /// Formats description, action and body as one line. A missing part is `-`, and a binary body has the prefix
+    /// `base64:`.
     pub(crate) fn line(&self) -> String {
         let part = |text: &str| if text.is_empty() { "-".to_owned() } else { text.replace(['\n', '\r'], " ") };
         let form = if self.base64 { "base64:" } else { "" };
@@ -232,10 +233,10 @@ fn with_parameter(path: &str, name: &str, value: &str) -> String {
     format!("{path}{name}={value}")
 }
 
-/// A token that SIGINT or SIGTERM cancels.
+/// Returns a token that is cancelled on SIGINT or SIGTERM.
 pub(crate) fn stop_token() -> anyhow::Result<CancellationToken> {
-    let mut interrupt = signal(SignalKind::interrupt()).context("SIGINT cannot be handled")?;
-    let mut terminate = signal(SignalKind::terminate()).context("SIGTERM cannot be handled")?;
+    let mut interrupt = signal(SignalKind::interrupt()).context("cannot install the SIGINT handler")?;
+    let mut terminate = signal(SignalKind::terminate()).context("cannot install the SIGTERM handler")?;
     let stop = CancellationToken::new();
     let stopped = stop.clone();
     tokio::spawn(async move {
@@ -248,7 +249,7 @@ pub(crate) fn stop_token() -> anyhow::Result<CancellationToken> {
     Ok(stop)
 }
 
-/// What `work` brings, or `None` when `stop` ends before.
+/// Runs `work` to completion, or returns `None` if `stop` is cancelled first.
 pub(crate) async fn unless_stopped<T>(stop: &CancellationToken, work: impl Future<Output = T>) -> Option<T> {
     tokio::select! {
         biased;
@@ -257,15 +258,14 @@ pub(crate) async fn unless_stopped<T>(stop: &CancellationToken, work: impl Futur
     }
 }
 
-/// Sends, in time.
+/// Sends a message, with a timeout.
 async fn send(socket: &mut Socket, message: Message) -> Result<(), Setback> {
     match timeout(TIMEOUT, socket.send(message)).await {
         Ok(sent) => Ok(sent?),
-        Err(_) => Err(Setback::Passing("the gateway takes no acknowledgements".to_owned())),
+        Err(_) => Err(Setback::Passing("timed out sending an acknowledgement to the gateway".to_owned())),
     }
 }
 
-/// Why the gateway closed, in words.
 fn closed(frame: Option<&CloseFrame>) -> String {
     match frame {
         Some(frame) if frame.reason.is_empty() => format!("the gateway closed the connection ({})", frame.code),

@@ -1,8 +1,8 @@
-//! A small client of the gateway, for the commands that talk to a running one, in plain or over TLS.
+//! The HTTP and WebSocket client that commands use to talk to a running gateway, with or without TLS.
 //!
-//! What enters is JSON, what leaves is JSON or an [`Error`] that says whether a later try may succeed; or a WebSocket. Each
-//! request has a connection of its own, since one kept over a restart of the gateway would fail its next request; who sends many
-//! keeps a [`Connection`] and opens the next one when it fails.
+//! Requests and responses are JSON, and an [`Error`] says whether a retry may succeed. Each request opens its own
+//! connection, because a pooled one would fail after a gateway restart. Callers that send many requests keep an
+//! [`HttpConnection`] and reopen it on failure.
 
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
@@ -39,68 +39,64 @@ pub(crate) mod consumer;
 pub(crate) mod mqtt;
 pub(crate) mod setback;
 
-/// How long one request may take, from the connection to the last byte of the answer.
+/// Time allowed for one request, from connecting to the last byte of the response.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The longest answer that is read, in bytes; a longer one is [`Error::Unreadable`].
+/// A larger response fails with [`Error::InvalidResponse`].
 pub(crate) const ANSWER_BYTES: usize = 1024 * 1024;
 
-/// The longest message that is read from a WebSocket, in bytes: four times what the gateway sends. A longer one ends the connection.
+/// Four times the largest WebSocket message that the gateway sends. A larger one closes the connection.
 const FRAME_BYTES: usize = 4 * 1024 * 1024;
 
-/// Under which heading the help has the options that all commands share.
+/// The `--help` heading for the connection options that all commands share.
 pub(crate) const GATEWAY: &str = "Gateway";
-/// The media type of what is sent and asked for, unless it is said.
+/// The default media type of requests and responses.
 const JSON: &str = "application/json";
-/// Elements that a list is asked for at a time: few enough for [`ANSWER_BYTES`], even if they have settings.
+/// Small enough that a page fits in [`MAX_RESPONSE_BYTES`], even if its elements include settings.
 const PAGE: usize = 100;
 
 /// A WebSocket to the gateway.
 type Socket = WebSocketStream<Box<dyn Stream>>;
 
-/// Why a request brought no result.
+/// Why a request failed.
 #[derive(Debug, Error)]
 pub(crate) enum Error {
-    /// The base URL cannot be used.
     #[error("{0}")]
     Url(&'static str),
-    /// Nobody is said to ask.
-    #[error("TIDEGATE_USER or --user must say who asks")]
+    #[error("no user given: set TIDEGATE_USER or pass --user")]
     User,
-    /// The user or the password does not fit into a header.
-    #[error("the user or the password holds characters that HTTP Basic authentication cannot carry")]
+    /// The user or the password is not valid in a header.
+    #[error("the user or the password contains characters that HTTP Basic authentication does not allow")]
     Credentials,
-    /// No certificate is trusted.
+    /// No trusted certificates could be loaded.
     #[error("{0}")]
     Trust(String),
-    /// The gateway's certificate is not one that is trusted, or TLS cannot be spoken with it.
+    /// The gateway's certificate is not trusted, or the TLS handshake failed.
     #[error("the gateway cannot be trusted: {0}")]
     Untrusted(String),
-    /// The gateway answered, and the answer is no.
+    /// The gateway responded with an error status.
     #[error("{request}: {status}: {message}")]
     Refused {
         /// Method and path of the request.
         request: String,
-        /// Status of the answer.
         status: StatusCode,
-        /// The `message` of the platform's error object, or the answer itself.
+        /// The `message` field of the error object, or else the start of the body.
         message: String,
     },
-    /// There was no answer.
+    /// The gateway did not respond.
     #[error("the gateway cannot be reached: {0}")]
     Unreachable(String),
-    /// There was an answer that is too long or no JSON.
-    #[error("{request}: the answer cannot be read: {reason}")]
+    /// The response is too large or not JSON.
+    #[error("{request}: cannot read the response: {reason}")]
     Unreadable {
         /// Method and path of the request.
         request: String,
-        /// What is wrong with it.
         reason: String,
     },
 }
 
 impl Error {
-    /// Whether the same request may succeed later without anybody changing it.
+    /// Whether retrying the same request may succeed.
     #[must_use]
     pub(crate) fn is_transient(&self) -> bool {
         match self {
@@ -110,7 +106,7 @@ impl Error {
         }
     }
 
-    /// The status of the answer, if there was one.
+    /// The response status, if the gateway responded with an error.
     #[must_use]
     pub(crate) fn status(&self) -> Option<StatusCode> {
         match self {
@@ -119,11 +115,11 @@ impl Error {
         }
     }
 
-    /// The way out, where the error does not name it.
+    /// Suggests a fix, for errors whose message does not include one.
     #[must_use]
     pub(crate) fn advice(&self) -> Option<&'static str> {
         match self {
-            Self::Unreachable(_) => Some("Start the gateway, or say where it is with TIDEGATE_URL or --url."),
+            Self::Unreachable(_) => Some("Start the gateway, or set its address with TIDEGATE_URL or --url."),
             Self::Refused { status: StatusCode::UNAUTHORIZED, .. } => {
                 Some("Check TIDEGATE_USER (tenant/user) and TIDEGATE_PASSWORD.")
             }
@@ -132,69 +128,68 @@ impl Error {
     }
 }
 
-/// Whether a refusal with `status` may pass by itself: the gateway is starting, full or busy.
+/// Whether `status` indicates a temporary condition: the gateway is starting, full or busy.
 #[must_use]
 pub(crate) fn is_transient(status: StatusCode) -> bool {
     status.is_server_error() || matches!(status, StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS)
 }
 
-/// Where the gateway is, who we are to it, and whom to trust.
+/// Options for connecting to a running gateway.
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct ClientArgs {
     /// Base URL of the gateway
     #[arg(long, global = true, help_heading = GATEWAY, env = "TIDEGATE_URL", default_value = "http://127.0.0.1:8080")]
     pub(crate) url: String,
-    /// Who asks: `tenant/user`; the password is read from TIDEGATE_PASSWORD
+    /// User to log in as; the password is read from TIDEGATE_PASSWORD
     #[arg(long, global = true, help_heading = GATEWAY, env = "TIDEGATE_USER", value_name = "TENANT/USER")]
     pub(crate) user: Option<String>,
-    /// For https: trust the certificates in this PEM file, in place of those that the system trusts
+    /// PEM file with the CA certificates to trust for https, instead of the system's
     #[arg(long, global = true, help_heading = GATEWAY, env = "TIDEGATE_CA", value_name = "FILE")]
     pub(crate) ca: Option<PathBuf>,
 }
 
 impl ClientArgs {
-    /// A client with the password in `TIDEGATE_PASSWORD`.
+    /// Creates a client with the password from `TIDEGATE_PASSWORD`.
     ///
     /// # Errors
-    /// Without that variable, and those of [`Client::new`].
+    /// Fails if that variable is not set, or if [`GatewayClient::new`] fails.
     pub(crate) fn client(&self) -> anyhow::Result<Client> {
         let password = std::env::var("TIDEGATE_PASSWORD").ok().context(
-            "TIDEGATE_PASSWORD must hold the password; with the package, run: export $(sudo cat /var/lib/tidegate/admin.env)",
+            "TIDEGATE_PASSWORD is not set; with the Debian package, run: export $(sudo cat /var/lib/tidegate/admin.env)",
         )?;
         Ok(Client::new(self, &password)?)
     }
 
-    /// The tenant of the user.
+    /// The user's tenant.
     #[must_use]
     pub(crate) fn tenant(&self) -> &str {
         self.user.as_deref().and_then(|user| user.split_once('/')).map_or(DEFAULT_TENANT, |(tenant, _)| tenant)
     }
 }
 
-/// A gateway, and who we are to it.
+/// The address of a gateway and the credentials for it.
 #[derive(Clone)]
 pub(crate) struct Client {
-    /// `host[:port]`, as it stands in the URL.
+    /// `host[:port]`, as written in the URL.
     authority: String,
     peer: Peer,
-    /// The path under which the gateway lives, without a trailing slash.
+    /// The path of the base URL, without a trailing slash.
     prefix: String,
     authorization: HeaderValue,
     /// Sent with every HTTP request.
     extra_header: Option<Arc<(HeaderName, HeaderValue)>>,
-    /// User and password, for what is no HTTP.
+    /// User and password, for MQTT.
     login: Arc<(String, String)>,
-    /// The file of `--ca`, for errors.
+    /// The `--ca` file, for error messages.
     ca: Option<PathBuf>,
 }
 
 impl Client {
-    /// A client for the gateway at `args.url` (`http[s]://host[:port][/prefix]`). The user is `tenant/user`, or a bare user of the
-    /// tenant `edge`. Nothing is connected yet.
+    /// Creates a client for the gateway at `args.url` (`http[s]://host[:port][/prefix]`), without connecting. The user
+    /// is `tenant/user`, or just `user` for the tenant `edge`.
     ///
     /// # Errors
-    /// [`Error::Url`] for what is no such URL, [`Error::User`] without a user, [`Error::Credentials`] for what no header can carry,
-    /// [`Error::Trust`].
+    /// [`Error::InvalidUrl`], [`Error::MissingUser`], [`Error::InvalidCredentials`] or [`Error::TrustStore`].
     pub(crate) fn new(args: &ClientArgs, password: &str) -> Result<Self, Error> {
         let user = args.user.as_deref().ok_or(Error::User)?;
         let credentials = STANDARD.encode(format!("{user}:{password}"));
@@ -205,7 +200,8 @@ impl Client {
         let authority = uri.authority().map(ToString::to_string).unwrap_or_default();
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
         let (tls, port) = if uri.scheme_str() == Some("https") {
-            let name = ServerName::try_from(host.clone()).map_err(|_| Error::Url("the URL's host cannot be a name"))?;
+            let name = ServerName::try_from(host.clone())
+                .map_err(|_| Error::Url("the URL's host is not a valid server name"))?;
             let connector =
                 tls::connector("--ca", args.ca.as_deref()).map_err(|error| Error::Trust(format!("{error:#}")))?;
             (Some((connector, name)), 443)
@@ -223,13 +219,13 @@ impl Client {
         })
     }
 
-    /// The same client, which also sends this header.
+    /// Adds a header to every HTTP request.
     #[must_use]
     pub(crate) fn with_header(self, name: HeaderName, value: HeaderValue) -> Self {
         Self { extra_header: Some(Arc::new((name, value))), ..self }
     }
 
-    /// Opens a WebSocket at `path`, which starts with a slash and may carry a query, for this subprotocol.
+    /// Opens a WebSocket with an optional subprotocol. `path` starts with a slash and may include a query.
     async fn websocket(&self, path: &str, protocol: Option<&'static str>) -> Result<Socket, Setback> {
         let opening = async {
             let stream = self.connect().await?;
@@ -256,37 +252,30 @@ impl Client {
                 return Error::Unreachable(format!("{cause}, at {} port {}", self.peer.host, self.peer.port));
             }
             match &self.ca {
-                _ if cause == NO_TLS => Error::Url(
-                    "the port does not speak TLS: the URL has to begin with http://, or to name the port for HTTPS",
-                ),
+                _ if cause == NO_TLS => {
+                    Error::Url("the port does not speak TLS: use an http:// URL, or the HTTPS port")
+                }
                 _ if !cause.contains("trusted") => Error::Untrusted(cause),
-                Some(file) => Error::Untrusted(format!("{cause}; {} does not hold it", file.display())),
-                None => Error::Untrusted(format!("{cause}; --ca FILE or TIDEGATE_CA names its certificate")),
+                Some(file) => {
+                    Error::Untrusted(format!("{cause}; {} does not contain its CA certificate", file.display()))
+                }
+                None => Error::Untrusted(format!("{cause}; pass the CA certificate with --ca FILE or TIDEGATE_CA")),
             }
         })
     }
 
-    /// Reads what is no JSON from `path`; bytes that are no UTF-8 are replaced.
-    ///
-    /// # Errors
-    /// Errors of the request, not those of [`Client::new`].
+    /// Fetches `path` as text, replacing invalid UTF-8.
     pub(crate) async fn text(&self, path: &str) -> Result<String, Error> {
         let (_, body) = self.exchange(Method::GET, path, Bytes::new()).await?;
         Ok(String::from_utf8_lossy(&body).into_owned())
     }
 
-    /// Reads `path`.
-    ///
-    /// # Errors
-    /// Errors of the request, not those of [`Client::new`].
+    /// Fetches `path` as JSON.
     pub(crate) async fn get(&self, path: &str) -> Result<Value, Error> {
         self.send(Method::GET, path, Bytes::new()).await
     }
 
-    /// The elements of all pages of a list.
-    ///
-    /// # Errors
-    /// Errors of the request, not those of [`Client::new`].
+    /// Fetches every page of a collection and concatenates the arrays in the field `name`.
     pub(crate) async fn pages(&self, path: &str, name: &str) -> Result<Vec<Value>, Error> {
         let query = if path.contains('?') { '&' } else { '?' };
         let mut all = Vec::new();
@@ -300,36 +289,23 @@ impl Client {
         Ok(all)
     }
 
-    /// Puts `body` as JSON to `path` and returns the answer's JSON.
-    ///
-    /// # Errors
-    /// Errors of the request, not those of [`Client::new`].
+    /// Sends `body` with PUT and returns the JSON response.
     pub(crate) async fn put(&self, path: &str, body: &impl Serialize) -> Result<Value, Error> {
-        let body = serde_json::to_vec(body).expect("invariant: request bodies have text keys only");
+        let body = serde_json::to_vec(body).expect("invariant: request bodies have only string keys");
         self.send(Method::PUT, path, body.into()).await
     }
 
-    /// Posts `body` as JSON to `path` and returns the answer's JSON, [`Value::Null`] when it has no body.
-    ///
-    /// # Errors
-    /// Errors of the request, not those of [`Client::new`].
+    /// Sends `body` with POST and returns the JSON response, or [`Value::Null`] if the response is empty.
     pub(crate) async fn post(&self, path: &str, body: &impl Serialize) -> Result<Value, Error> {
-        let body = serde_json::to_vec(body).expect("invariant: request bodies have text keys only");
+        let body = serde_json::to_vec(body).expect("invariant: request bodies have only string keys");
         self.send(Method::POST, path, body.into()).await
     }
 
-    /// Deletes `path`.
-    ///
-    /// # Errors
-    /// Errors of the request, not those of [`Client::new`].
     pub(crate) async fn delete(&self, path: &str) -> Result<(), Error> {
         self.send(Method::DELETE, path, Bytes::new()).await.map(drop)
     }
 
-    /// Posts what is no JSON to `path` and returns the answer's JSON, for which it waits as long as the gateway takes.
-    ///
-    /// # Errors
-    /// Errors of the request, not those of [`Client::new`].
+    /// Posts a body of any media type and returns the JSON response. There is no timeout for the response.
     pub(crate) async fn upload(&self, path: &str, media_type: &str, body: Bytes) -> Result<Value, Error> {
         let mut connection = Connection::open(self).await?;
         let (request, response) = connection.request(self, Method::POST, path, media_type, body).await?;
@@ -337,11 +313,11 @@ impl Client {
         json(request, &body)
     }
 
-    /// Sends a request, with `body` as JSON unless it is empty, and writes the answer to `out` as it comes, however long that is. For the
-    /// first byte it waits as long as the gateway takes.
+    /// Sends a request with an optional JSON `body`, and streams the response to `out` without a size limit. There is
+    /// no timeout for the first byte.
     ///
     /// # Errors
-    /// Errors of the request, not those of [`Client::new`]; `io::Error` where `out` cannot be written.
+    /// An [`Error`] if the request fails, or an `io::Error` if writing to `out` fails.
     pub(crate) async fn download(
         &self,
         method: Method,
@@ -368,7 +344,7 @@ impl Client {
         json(request, &body)
     }
 
-    /// The name of the request, for errors, and the body of its answer.
+    /// Returns the request's method and path (for error messages) and the response body.
     async fn exchange(&self, method: Method, path: &str, body: Bytes) -> Result<(String, Bytes), Error> {
         let exchange = async { self.open().await?.send(self, method, path, body).await };
         tokio::time::timeout(TIMEOUT, exchange).await.unwrap_or_else(|_| Err(late()))
@@ -377,13 +353,14 @@ impl Client {
     async fn open(&self) -> Result<Connection, Error> {
         let stream = TokioIo::new(Listening(self.connect().await?));
         let (sender, connection) = http1::handshake(stream).await.map_err(unreachable)?;
-        // Ends with the sender, or with the gateway.
+        // The task ends when the sender is dropped or the gateway closes the connection.
         tokio::spawn(connection);
         Ok(Connection { sender })
     }
 }
 
-/// A stream that goes on reading when the other side takes no more: a gateway that refuses a long body has answered by then.
+/// Ignores write errors after the peer has closed, so that the response can still be read. The gateway responds and
+/// closes early when it rejects a large body.
 struct Listening(Box<dyn Stream>);
 
 impl Listening {
@@ -417,26 +394,19 @@ impl AsyncWrite for Listening {
     }
 }
 
-/// A connection that is kept for further requests, one after the other.
+/// A keep-alive connection for sequential requests.
 pub(crate) struct Connection {
     sender: http1::SendRequest<Full<Bytes>>,
 }
 
 impl Connection {
-    /// Connects.
-    ///
-    /// # Errors
-    /// Errors of the request, not those of [`Client::new`].
     pub(crate) async fn open(client: &Client) -> Result<Self, Error> {
         tokio::time::timeout(TIMEOUT, client.open()).await.unwrap_or_else(|_| Err(late()))
     }
 
-    /// As [`Client::post`]. After an error that is no [`Error::Refused`] the connection is of no more use.
-    ///
-    /// # Errors
-    /// Errors of the request, not those of [`Client::new`].
+    /// Like [`GatewayClient::post`]. After any error other than [`Error::Refused`], the connection is unusable.
     pub(crate) async fn post(&mut self, client: &Client, path: &str, body: &impl Serialize) -> Result<Value, Error> {
-        let body = serde_json::to_vec(body).expect("invariant: request bodies have text keys only");
+        let body = serde_json::to_vec(body).expect("invariant: request bodies have only string keys");
         let exchange = self.send(client, Method::POST, path, body.into());
         let (request, body) = tokio::time::timeout(TIMEOUT, exchange).await.unwrap_or_else(|_| Err(late()))?;
         json(request, &body)
@@ -453,7 +423,7 @@ impl Connection {
         read(name, response).await
     }
 
-    /// The name of the request, for errors, and the answer, of which the body has not been read.
+    /// Returns the request's method and path (for error messages) and the response, with its body unread.
     async fn request(
         &mut self,
         client: &Client,
@@ -462,7 +432,7 @@ impl Connection {
         media_type: &str,
         body: Bytes,
     ) -> Result<(String, Response<Incoming>), Error> {
-        // The query may hold a token, which no error may show.
+        // The query may contain a token, which must not appear in errors.
         let name = format!("{method} {}", path.split('?').next().unwrap_or(path));
         let mut request = Request::builder()
             .method(method)
@@ -472,34 +442,33 @@ impl Connection {
             .header(ACCEPT, JSON)
             .header(CONTENT_TYPE, media_type)
             .body(Full::new(body))
-            .map_err(|_| Error::Url("the path holds characters that a URL cannot carry"))?;
+            .map_err(|_| Error::Url("the path contains characters that are not allowed in a URL"))?;
         request.headers_mut().extend(client.extra_header.as_deref().cloned());
         self.sender.ready().await.map_err(unreachable)?;
         Ok((name, self.sender.send_request(request).await.map_err(unreachable)?))
     }
 }
 
-#[allow(clippy::needless_pass_by_value, reason = "the form that map_err calls")]
+#[allow(clippy::needless_pass_by_value, reason = "passed to map_err")]
 fn unreachable(error: hyper::Error) -> Error {
     match root_cause(&error) {
-        cause if cause == NO_PLAIN_HTTP => Error::Url(
-            "the port does not speak plain HTTP: the URL has to begin with https://, or to name the port for HTTP",
-        ),
+        cause if cause == NO_PLAIN_HTTP => {
+            Error::Url("the port does not speak plain HTTP: use an https:// URL, or the HTTP port")
+        }
         cause => Error::Unreachable(cause),
     }
 }
 
 fn late() -> Error {
-    Error::Unreachable(format!("no answer within {} s", TIMEOUT.as_secs()))
+    Error::Unreachable(format!("no response within {} s", TIMEOUT.as_secs()))
 }
 
-/// An accepted base URL.
 fn uri(url: &str) -> Result<Uri, Error> {
     let uri: Uri =
-        url.parse().map_err(|_| Error::Url("the URL cannot be read; it looks like http://127.0.0.1:8080"))?;
+        url.parse().map_err(|_| Error::Url("the URL is invalid; it should look like http://127.0.0.1:8080"))?;
     match (uri.scheme_str(), uri.authority(), uri.query()) {
         (_, Some(authority), _) if authority.as_str().contains('@') => {
-            Err(Error::Url("the URL holds a user; it belongs into TIDEGATE_USER"))
+            Err(Error::Url("the URL must not contain a user; set TIDEGATE_USER instead"))
         }
         (Some("http" | "https"), Some(_), None) => Ok(uri),
         _ => Err(Error::Url("the URL must look like http://127.0.0.1:8080")),
@@ -525,7 +494,8 @@ fn json(request: String, body: &[u8]) -> Result<Value, Error> {
     serde_json::from_slice(body).map_err(|error| Error::Unreadable { request, reason: error.to_string() })
 }
 
-/// What the gateway says in an error answer; of a stranger's answer (a proxy's page) the beginning.
+/// Extracts the message from the gateway's error response. For other bodies, such as a proxy's error page, returns the
+/// start.
 fn message(body: &[u8]) -> String {
     const SHOWN_CHARS: usize = 200;
     if let Ok(Value::Object(error)) = serde_json::from_slice(body)
@@ -567,7 +537,7 @@ mod tests {
             ("ftp://box", "must look like"),
             ("http://box?x=1", "must look like"),
             ("http://edge%2Fadmin:pw@box", "TIDEGATE_USER"),
-            ("", "cannot be read"),
+            ("", "is invalid"),
         ] {
             let error = client(url).err().unwrap().to_string();
             assert!(error.contains(reason), "{url}: {error}");

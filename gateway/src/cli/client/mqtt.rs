@@ -1,5 +1,5 @@
-//! An MQTT client of the gateway. It speaks over a WebSocket at the URL that the other requests go to, so nobody has to know a second
-//! address, and TLS and proxies are the same.
+//! An MQTT client for the gateway. It connects over WebSocket to the same base URL as HTTP requests, so it needs no
+//! second address and shares their TLS and proxy setup.
 
 use std::future::ready;
 use std::io;
@@ -19,25 +19,24 @@ use super::setback::Setback;
 use super::{Client, FRAME_BYTES, TIMEOUT};
 use crate::base::outgoing_connections::root_cause;
 
-/// Seconds after which an idle gateway is asked whether it is there.
 const KEEP_ALIVE: u16 = 60;
 
-/// A connected client.
 pub(crate) struct Mqtt {
     requests: AsyncClient,
     events: EventLoop,
 }
 
-/// What the gateway sends.
+/// A packet from the gateway that the caller must handle.
 pub(crate) enum Received {
-    /// A message. It has to be acknowledged.
+    /// A message, which must be acknowledged.
     Message(Publish),
-    /// It has carried out the oldest publication that it has not acknowledged yet, or refused it.
+    /// The gateway has processed or rejected the oldest unacknowledged publication.
     Acknowledgement,
 }
 
 impl Mqtt {
-    /// Connects under a client id, with a consumer's token or as the user of `client`.
+    /// Connects with the client id `id`. Authenticates with the consumer token if there is one, and otherwise as the
+    /// user of `client`.
     pub(crate) async fn open(client: &Client, id: &str, token: Option<&str>) -> Result<Self, Setback> {
         let (sink, stream) = client.websocket("/mqtt", Some("mqtt")).await?.split();
         let read = stream.filter_map(|message| {
@@ -53,13 +52,13 @@ impl Mqtt {
         let mut options = MqttOptions::new(id, (client.peer.host.clone(), client.peer.port));
         options.set_socket_connector(move |_, _| {
             let stream = stream.lock().unwrap_or_else(PoisonError::into_inner).take();
-            // After the only connection there is no second one.
+            // The stream can be used only once, so reconnecting fails.
             ready(stream.ok_or_else(|| io::ErrorKind::NotConnected.into()))
         });
         let (user, password) = &*client.login;
         options.set_credentials(user, token.unwrap_or(password).to_owned());
         options.set_keep_alive(KEEP_ALIVE).set_max_packet_size(FRAME_BYTES, FRAME_BYTES);
-        // An acknowledgement leaves before the next message is read, so that few messages come again after a kill.
+        // Send each acknowledgement before reading the next message, to minimise redelivery if this process is killed.
         options.set_ack_mode(AckMode::Manual).set_read_batch_size(1);
         let (requests, events) = AsyncClient::builder(options).unbounded().build();
         let mut opened = Self { requests, events };
@@ -70,8 +69,8 @@ impl Mqtt {
         }
     }
 
-    /// Subscribes to a topic, whether it was before or not, and returns the messages that come before the answer: all that the gateway
-    /// had to say to what it was sent until then.
+    /// Subscribes to a topic, possibly again, and returns the messages received before the SUBACK. This acts as a
+    /// barrier: by then, the gateway has responded to everything sent earlier.
     pub(crate) async fn subscribe(&mut self, topic: &str) -> Result<Vec<Publish>, Setback> {
         self.requests.try_subscribe(topic, QoS::AtLeastOnce).map_err(given_up)?;
         let mut earlier = Vec::new();
@@ -86,7 +85,9 @@ impl Mqtt {
         };
         let answer = in_time(answer).await??;
         if answer.return_codes.contains(&SubscribeReasonCode::Failure) {
-            return Err(Setback::Passing(format!("the gateway does not give us the topic {topic}; its log says why")));
+            return Err(Setback::Passing(format!(
+                "the gateway refused the subscription to {topic}; see its log for the reason"
+            )));
         }
         Ok(earlier)
     }
@@ -96,7 +97,7 @@ impl Mqtt {
         self.requests.try_publish(topic, payload, PublishOptions::at_least_once()).map_err(given_up)
     }
 
-    /// Waits until the gateway has acknowledged the oldest publication that it has not acknowledged yet.
+    /// Waits for the acknowledgement of the oldest unacknowledged publication.
     pub(crate) async fn acknowledged(&mut self) -> Result<(), Setback> {
         in_time(async {
             while !matches!(self.next().await?, Received::Acknowledgement) {}
@@ -105,12 +106,12 @@ impl Mqtt {
         .await?
     }
 
-    /// Acknowledges a message, while the next one is waited for.
+    /// Queues the acknowledgement of a message. It is sent while waiting for the next message.
     pub(crate) fn acknowledge(&mut self, message: &Publish) -> Result<(), Setback> {
         self.requests.try_ack(message).map_err(given_up)
     }
 
-    /// Waits for the gateway. Can be dropped and called again at any point.
+    /// Receives the next event. Cancel safe.
     pub(crate) async fn next(&mut self) -> Result<Received, Setback> {
         loop {
             match self.packet().await? {
@@ -131,7 +132,7 @@ impl Mqtt {
         }
     }
 
-    /// Says goodbye, so that the gateway does not wait for a sign of life.
+    /// Sends DISCONNECT, so that the gateway does not wait for the keep-alive to expire.
     pub(crate) async fn disconnect(mut self) {
         if self.requests.try_disconnect().is_ok() {
             let _ = in_time(async { while self.events.poll().await.is_ok() {} }).await;
@@ -140,21 +141,20 @@ impl Mqtt {
 }
 
 async fn in_time<T>(answer: impl Future<Output = T>) -> Result<T, Setback> {
-    timeout(TIMEOUT, answer).await.map_err(|_| Setback::Passing("the gateway does not answer".to_owned()))
+    timeout(TIMEOUT, answer).await.map_err(|_| Setback::Passing("the gateway does not respond".to_owned()))
 }
 
-/// What the code in CONNACK means. A token was made a moment ago, so a gateway that does not know it has changed its key meanwhile.
+/// Classifies a CONNACK error code. The token was just issued, so a gateway that rejects it has changed its key since,
+/// and a retry can succeed.
 fn refused(code: ConnectReturnCode, has_token: bool) -> Setback {
     let passing = match code {
-        ConnectReturnCode::BadUserNamePassword if has_token => {
-            "the gateway does not know the token; asking for a new one"
-        }
+        ConnectReturnCode::BadUserNamePassword if has_token => "the gateway rejected the token; requesting a new one",
         ConnectReturnCode::NotAuthorized if has_token => "another client of this consumer is connected",
         ConnectReturnCode::ServiceUnavailable => "the gateway is busy",
         ConnectReturnCode::BadUserNamePassword => {
             return Setback::Final(anyhow::anyhow!("the user or the password is wrong"));
         }
-        code => return Setback::Final(anyhow::anyhow!("the gateway refuses the connection ({code:?})")),
+        code => return Setback::Final(anyhow::anyhow!("the gateway refused the connection ({code:?})")),
     };
     Setback::Passing(passing.to_owned())
 }
@@ -162,15 +162,15 @@ fn refused(code: ConnectReturnCode, has_token: bool) -> Setback {
 fn lost(error: &ConnectionError) -> Setback {
     Setback::Passing(match error {
         ConnectionError::MqttState(StateError::ConnectionAborted) => {
-            "the gateway closed the connection (its log says why)".to_owned()
+            "the gateway closed the connection (see its log for the reason)".to_owned()
         }
-        ConnectionError::MqttState(StateError::AwaitPingResp) => format!("no sign of life for {KEEP_ALIVE} s"),
+        ConnectionError::MqttState(StateError::AwaitPingResp) => format!("no response to a ping for {KEEP_ALIVE} s"),
         error => format!("the connection is lost: {}", root_cause(error)),
     })
 }
 
-/// The connection takes nothing more.
-#[allow(clippy::needless_pass_by_value, reason = "the form that map_err calls")]
+/// The event loop accepts no more requests.
+#[allow(clippy::needless_pass_by_value, reason = "passed to map_err")]
 fn given_up(error: rumqttc_v4::ClientError) -> Setback {
     Setback::Passing(format!("the connection is lost: {error}"))
 }

@@ -1,4 +1,4 @@
-//! Why a connection came to nothing, and whether the next one may do better.
+//! Classifies connection errors as transient or fatal, and computes the backoff between reconnects.
 
 use std::time::Duration;
 
@@ -9,17 +9,16 @@ use tokio_tungstenite::tungstenite::error::ProtocolError;
 use crate::base::outgoing_connections::root_cause;
 use crate::base::random::chance;
 
-/// The first wait after a lost connection; each further one is half as long again.
+/// The delay after the first failure. Each further failure multiplies it by 1.5.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(100);
-/// The longest wait between two attempts to connect.
 pub(crate) const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 
-/// Why a connection was interrupted.
+/// Why a connection failed or was lost.
 #[derive(Debug)]
 pub(crate) enum Setback {
-    /// A later attempt may succeed.
+    /// A retry may succeed.
     Passing(String),
-    /// None will.
+    /// Retrying cannot help.
     Final(anyhow::Error),
 }
 
@@ -34,7 +33,7 @@ impl From<tungstenite::Error> for Setback {
         match error {
             tungstenite::Error::Http(response) => upgrade_refused(response.status()),
             tungstenite::Error::Protocol(ProtocolError::HandshakeIncomplete) => Self::Passing(
-                "the connection was closed before an answer came; does the URL name the port for HTTP?".to_owned(),
+                "the connection was closed without a response; does the URL name the port for HTTP?".to_owned(),
             ),
             error => Self::Passing(format!("the connection is lost: {}", root_cause(&error))),
         }
@@ -50,19 +49,19 @@ impl From<Setback> for anyhow::Error {
     }
 }
 
-/// The waits between attempts that fail one after another.
+/// Exponential backoff for consecutive connection failures.
 #[derive(Debug, Default)]
 pub(crate) struct Pauses {
     failures: u32,
 }
 
 impl Pauses {
-    /// Whether nothing has failed yet.
+    /// Whether no attempt has failed yet.
     pub(crate) fn is_first(&self) -> bool {
         self.failures == 0
     }
 
-    /// How long to wait after another failure.
+    /// Records a failure and returns the delay before the next attempt.
     pub(crate) fn next(&mut self) -> Duration {
         let pause = pause(self.failures, chance());
         self.failures = self.failures.saturating_add(1);
@@ -70,20 +69,21 @@ impl Pauses {
     }
 }
 
-/// Half as long again after each failure, shortened by up to a half, so that many clients do not come back at the same moment.
+/// Jitter shortens the delay by up to half, so that many clients do not reconnect at the same moment.
 fn pause(failures: u32, chance: f64) -> Duration {
-    const STEEPEST: u32 = 20; // 1.5^20 times the shortest pause is beyond the longest.
+    const STEEPEST: u32 = 20; // INITIAL_BACKOFF * 1.5^20 already exceeds MAX_BACKOFF.
     let factor = 1.5_f64.powi(failures.min(STEEPEST).cast_signed());
     SHORTEST_PAUSE.mul_f64(factor).min(LONGEST_PAUSE).mul_f64(1.0 - chance / 2.0)
 }
 
-/// What a refused upgrade means. The token was made a moment ago, so 401 tells of a gateway that changed its key meanwhile.
+/// Classifies a refused WebSocket upgrade. The token was just issued, so 401 means that the gateway has changed its key
+/// since.
 fn upgrade_refused(status: StatusCode) -> Setback {
     match status.as_u16() {
-        401 => Setback::Passing("the gateway does not know the token (401); asking for a new one".to_owned()),
+        401 => Setback::Passing("the gateway rejected the token (401); requesting a new one".to_owned()),
         409 => Setback::Passing("another client of this consumer is connected (409)".to_owned()),
-        _ if super::is_transient(status) => Setback::Passing(format!("the gateway refuses the connection ({status})")),
-        _ => Setback::Final(anyhow::anyhow!("the gateway refuses the connection ({status})")),
+        _ if super::is_transient(status) => Setback::Passing(format!("the gateway refused the connection ({status})")),
+        _ => Setback::Final(anyhow::anyhow!("the gateway refused the connection ({status})")),
     }
 }
 

@@ -1,7 +1,8 @@
-//! `tidegate demo`: the whole line in one minute, with a gateway of its own.
+//! `tidegate demo`: a one-minute, end-to-end demonstration against a temporary gateway.
 //!
-//! Devices post, a filter drops what nobody wants, consumers receive and acknowledge; in the middle the gateway is killed and
-//! started again. What both ends counted, and what the gateway says of itself, has to agree in the end.
+//! Devices post messages, a filter drops the unwanted ones, and consumers receive and acknowledge the rest. Halfway
+//! through, the gateway is killed and restarted. At the end, the counts of the devices, the consumers and the gateway
+//! must agree.
 
 mod own_gateway;
 mod tally;
@@ -24,14 +25,14 @@ use super::client::consumer::{stop_token, unless_stopped};
 use super::client::{Client, Error};
 use crate::cli::output::print;
 
-/// Devices that the demo simulates.
+/// Number of simulated devices.
 const DEVICES: u32 = 30;
-/// How long the gateway stays away in the middle.
+/// How long the gateway stays down after the kill.
 const OUTAGE: Duration = Duration::from_secs(1);
-/// At the end: without any progress for so long, what has not come is lost.
+/// At the end, messages count as lost after this long without progress.
 const DRAIN_WAIT: Duration = Duration::from_secs(10);
 
-/// Shows the whole line with simulated devices, and a kill -9 in the middle.
+/// `tidegate demo`
 #[derive(Args, Debug)]
 pub(crate) struct DemoArgs {
     /// How long the devices send, in seconds
@@ -39,11 +40,11 @@ pub(crate) struct DemoArgs {
     pub(crate) seconds: u64,
 }
 
-/// Runs the demo until it is over, or until SIGINT or SIGTERM; then tells what came of it.
+/// Runs the demo until its time is up or SIGINT or SIGTERM arrives, then prints a summary.
 ///
 /// # Errors
-/// When a message was lost, came out of order or should not have come, when the gateway's own figures differ from what was
-/// counted, and when anything refused to work.
+/// Fails if a message was lost, reordered or unexpected, if the gateway's statistics differ from the demo's counts, or
+/// if the gateway, a device or a consumer fails.
 pub(crate) async fn run(args: DemoArgs) -> anyhow::Result<()> {
     let stop = stop_token()?;
     let mut gateway = OwnGateway::new()?;
@@ -73,7 +74,7 @@ pub(crate) async fn run(args: DemoArgs) -> anyhow::Result<()> {
     traffic.over.cancel();
     finished(&mut tasks.consumers).await?;
     let (client, life) = current.borrow().clone();
-    let figures = figures(&client, devices.len()).await.context("the gateway's own figures cannot be read")?;
+    let figures = figures(&client, devices.len()).await.context("cannot read the gateway's statistics")?;
     gateway.kill();
     let account = traffic.account();
     summary(&account, lasted)?;
@@ -83,10 +84,10 @@ pub(crate) async fn run(args: DemoArgs) -> anyhow::Result<()> {
         say("Nothing was lost, and each device's messages came in order.\nThe gateway's metrics and lists agree.")?;
         return Ok(());
     }
-    bail!("this must not happen:\n  {}", faults.join("\n  "))
+    bail!("the demo's checks failed:\n  {}", faults.join("\n  "))
 }
 
-/// Creates the devices and the subscriptions; returns the ids of the devices, of which the first one speaks MQTT.
+/// Creates the devices and subscriptions. Returns the device ids; the first is the MQTT device.
 async fn prepare(client: &Client) -> anyhow::Result<Vec<u64>> {
     let mut devices = Vec::new();
     for number in 1..=DEVICES {
@@ -95,7 +96,12 @@ async fn prepare(client: &Client) -> anyhow::Result<Vec<u64>> {
             device["externalIds"] = json!([{"type": "c8y_Serial", "externalId": TANK}]);
         }
         let created = client.post("/inventory/managedObjects", &device).await?;
-        devices.push(created["id"].as_str().and_then(|id| id.parse().ok()).context("a device got no id")?);
+        devices.push(
+            created["id"]
+                .as_str()
+                .and_then(|id| id.parse().ok())
+                .context("the gateway returned no id for a new device")?,
+        );
     }
     for topic in Topic::ALL {
         client.post("/notification2/subscriptions", &subscription(topic)).await?;
@@ -103,7 +109,7 @@ async fn prepare(client: &Client) -> anyhow::Result<Vec<u64>> {
     Ok(devices)
 }
 
-/// What runs beside the show.
+/// The device and consumer tasks.
 #[derive(Default)]
 struct Tasks {
     devices: JoinSet<anyhow::Result<()>>,
@@ -111,7 +117,8 @@ struct Tasks {
 }
 
 impl Tasks {
-    /// Starts the consumers, and waits until all are connected: a topic keeps nothing for those who have never been.
+    /// Starts the consumers and waits until all have connected, because a topic retains nothing for a consumer that has
+    /// never connected.
     async fn connect_consumers(&mut self, traffic: &Traffic) -> anyhow::Result<()> {
         let shared = ["one", "two"].map(|name| (Topic::Watch, Some(name)));
         let all = [&[(Topic::Temperatures, None), (Topic::Levels, None)], &shared[..]].concat();
@@ -119,7 +126,7 @@ impl Tasks {
         for &(topic, name) in &all {
             let connected = connected.clone();
             let connected = move || {
-                // Once it is full, nobody waits for it any more.
+                // The channel only fills up on reconnects, when nothing is waiting on it.
                 let _ = connected.try_send(());
             };
             self.consumers.spawn(traffic.clone().consumer(topic, name, connected));
@@ -133,7 +140,7 @@ impl Tasks {
         Ok(())
     }
 
-    /// Returns when something ends that should go on.
+    /// Resolves with an error as soon as any task ends.
     async fn end(&mut self) -> anyhow::Result<()> {
         tokio::select! {
             ended = self.devices.join_next() => unexpected(ended),
@@ -143,7 +150,7 @@ impl Tasks {
 }
 
 fn unexpected(ended: Option<Result<anyhow::Result<()>, tokio::task::JoinError>>) -> anyhow::Result<()> {
-    ended.context("nothing runs")???;
+    ended.context("no task is running")???;
     bail!("a device or a consumer ended too early")
 }
 
@@ -154,7 +161,7 @@ async fn finished(tasks: &mut JoinSet<anyhow::Result<()>>) -> anyhow::Result<()>
     Ok(())
 }
 
-/// The time in which devices send.
+/// The phase in which the devices send.
 struct Show {
     stop: CancellationToken,
     started: Instant,
@@ -162,7 +169,8 @@ struct Show {
 }
 
 impl Show {
-    /// One line a second, and a kill in the middle; until it is over or stopped.
+    /// Prints progress every second, and kills and restarts the gateway halfway through. Returns when the time is up or
+    /// on a signal.
     async fn run(
         &self,
         gateway: &mut OwnGateway,
@@ -173,12 +181,12 @@ impl Show {
         let killing = async {
             sleep(self.length / 2).await;
             gateway.kill();
-            self.tell("kill -9: the gateway is gone, the devices try again")?;
+            self.tell("kill -9: the gateway is down, the devices keep retrying")?;
             sleep(OUTAGE).await;
             let client = gateway.start().await?;
             let life = current.borrow().1 + 1;
             current.send_replace((client, life));
-            self.tell("the gateway is back, the consumers go on where they were")?;
+            self.tell("the gateway is back, the consumers resume where they left off")?;
             sleep(self.length.saturating_sub(self.started.elapsed())).await;
             anyhow::Ok(())
         };
@@ -202,7 +210,7 @@ impl Show {
         let line = {
             let account = traffic.account();
             format!(
-                "sent {:6}  accepted {:6}  delivered {:6}  on their way {:4}",
+                "sent {:6}  accepted {:6}  delivered {:6}  in flight {:4}",
                 account.sent(),
                 account.accepted_all(),
                 Topic::ALL.iter().map(|topic| account.counted(*topic).delivered).sum::<u64>(),
@@ -217,7 +225,7 @@ impl Show {
     }
 }
 
-/// Waits until everything that was accepted has come, or nothing comes any more.
+/// Waits until every accepted message has been delivered, or progress stops.
 async fn drain(traffic: &Traffic) -> anyhow::Result<()> {
     let mut left = u64::MAX;
     let mut deadline = Instant::now() + DRAIN_WAIT;
@@ -229,13 +237,13 @@ async fn drain(traffic: &Traffic) -> anyhow::Result<()> {
         if waiting < left {
             (left, deadline) = (waiting, Instant::now() + DRAIN_WAIT);
         } else if Instant::now() > deadline {
-            return say(&format!("{left} messages do not come."));
+            return say(&format!("{left} messages did not arrive."));
         }
         sleep(Duration::from_millis(50)).await;
     }
 }
 
-/// What the gateway says of itself.
+/// Reads the gateway's metrics and object counts.
 async fn figures(client: &Client, devices: usize) -> anyhow::Result<Figures> {
     let metrics = client.text("/metrics").await?;
     let metric = |name: &str| sum(&metrics, name);
@@ -251,7 +259,7 @@ async fn figures(client: &Client, devices: usize) -> anyhow::Result<Figures> {
     })
 }
 
-/// The value of a metric over all its labels, 0 for one that was never counted.
+/// Sums a metric over all its labels. Returns 0 if it is absent.
 fn sum(metrics: &str, name: &str) -> u64 {
     let samples = metrics.lines().filter_map(|line| {
         let (sample, value) = line.rsplit_once(' ')?;
@@ -260,7 +268,8 @@ fn sum(metrics: &str, name: &str) -> u64 {
     samples.sum()
 }
 
-/// How many objects of a kind the gateway lists; of alarms, which are one for each device, how often they occurred.
+/// Counts the objects of one kind in the REST API. Alarms are deduplicated per device, so their `count` fields are
+/// summed.
 async fn in_lists(client: &Client, kind: Kind, devices: usize) -> Result<u64, Error> {
     let list = format!("{}?type={}&withTotalElements=true", path(kind), kind_name(kind));
     if kind != Kind::Overheat {
@@ -272,11 +281,10 @@ async fn in_lists(client: &Client, kind: Kind, devices: usize) -> Result<u64, Er
 }
 
 fn summary(account: &Account, lasted: Duration) -> anyhow::Result<()> {
-    #[allow(clippy::cast_precision_loss, reason = "for people")]
+    #[allow(clippy::cast_precision_loss, reason = "only displayed")]
     let rate = account.accepted_all() as f64 / lasted.as_secs_f64();
     say(&format!(
-        "\nThe devices sent {} messages, {rate:.0} a second. {} were accepted.\n\
-         {} requests were not answered, since the gateway was gone, and sent again.\n",
+        "\nThe devices sent {} messages, {rate:.0} a second. {} were accepted.\n{} requests got no response while the gateway was down, and were retried.\n",
         account.sent(),
         account.accepted_all(),
         account.unanswered,
@@ -296,12 +304,12 @@ fn summary(account: &Account, lasted: Duration) -> anyhow::Result<()> {
         |topic, _: &Counted| if topic == Topic::Temperatures { account.accepted_of(Kind::Humidity) } else { 0 };
     line("topic", Topic::ALL.map(|topic| topic.name().to_owned()), "")?;
     line("consumers", ["WebSocket", "2 WebSockets", "MQTT"].map(str::to_owned), "")?;
-    count("filtered", &filtered, "not wanted, so not stored")?;
+    count("filtered", &filtered, "dropped by the filter, not stored")?;
     count("stored", &|_, counted| counted.stored(), "")?;
     count("delivered", &|_, counted| counted.delivered, "")?;
-    count("redelivered", &|_, counted| counted.redelivered, "once more after the kill")?;
+    count("redelivered", &|_, counted| counted.redelivered, "delivered again after the kill")?;
     count("acknowledged", &|_, counted| counted.acknowledged, "")?;
-    count("repeated", &|_, counted| counted.repeated, "sent again, stored twice")?;
+    count("repeated", &|_, counted| counted.repeated, "retried by a device, stored twice")?;
     count("lost", &|topic, _| account.owed(topic), "")?;
     count("disordered", &|_, counted| counted.disordered, "")?;
     latency("p50", 50, "from sending to arrival")?;
@@ -309,7 +317,7 @@ fn summary(account: &Account, lasted: Duration) -> anyhow::Result<()> {
     say("")
 }
 
-/// A line on standard output. The demo has nobody to show anything to when that is closed.
+/// Prints a line. The error from a closed standard output ends the demo.
 fn say(line: &str) -> anyhow::Result<()> {
     print(&[line])
 }

@@ -1,4 +1,4 @@
-//! The demo's own gateway: a process of this program, with a directory that goes with it.
+//! Runs the demo's gateway as a child process, in a temporary directory.
 
 use std::fs::{self, DirBuilder, File};
 use std::hash::{BuildHasher, RandomState};
@@ -17,14 +17,14 @@ use crate::access::generate_password;
 use crate::base::own_program::{environment, own_program};
 use crate::cli::client::{Client, ClientArgs};
 
-/// How long the gateway may take to get ready; at a first start it compiles the plugins.
+/// Generous, because the first start compiles the plugins.
 const START_WAIT: Duration = Duration::from_secs(120);
-/// How often to look whether it is.
+/// How often to check for the ready file.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// Lines of the log that are shown when it does not.
+/// Number of log lines to show if the gateway fails to start.
 const SHOWN_LINES: usize = 5;
 
-/// A gateway on a free port of loopback. Dropping it kills the process and removes the directory.
+/// A gateway on a free loopback port. Dropping it kills the process and removes the directory.
 pub(super) struct OwnGateway {
     process: Option<Child>,
     directory: Directory,
@@ -40,19 +40,19 @@ impl OwnGateway {
         &self.directory.0
     }
 
-    /// Starts the process and waits until it serves. Returns a client of it: each start takes a free port.
+    /// Starts the process and waits until it is ready. Returns a new client, because the port changes with each start.
     pub(super) async fn start(&mut self) -> anyhow::Result<Client> {
         let path = |name| self.directory.0.join(name);
         let (ready, log) = (path("ready.json"), path("log"));
         let _ = fs::remove_file(&ready);
-        let mut command = Command::new(own_program().context("the program of this process was not found")?);
-        // Nothing of the user's own gateway.
+        let mut command = Command::new(own_program().context("cannot find the tidegate binary")?);
+        // Do not inherit the settings of the user's own gateway.
         for (name, _) in environment().filter(|(name, _)| name.starts_with("TIDEGATE_")) {
             command.env_remove(name);
         }
         command
             .env("TIDEGATE_ADMIN_PASSWORD", &self.password)
-            // MQTT over WebSocket is enough, and leaves the usual port to the user's own gateway.
+            // MQTT over WebSocket is enough, and leaves the default MQTT port free for the user's own gateway.
             .args(["serve", "--http", "127.0.0.1:0", "--mqtt", "off", "--data"])
             .arg(path("data"))
             .arg("--ready-file")
@@ -60,13 +60,13 @@ impl OwnGateway {
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(File::options().create(true).append(true).open(&log).context("the log cannot be written")?)
-            // Ctrl-C is for the demo, which has something to finish.
+            // Keep Ctrl-C from reaching the child: the demo still needs it to finish.
             .process_group(0);
         let process = self.process.insert(command.spawn().context("the gateway cannot be started")?);
         let deadline = Instant::now() + START_WAIT;
         while !ready.exists() {
             if let Some(status) = process.try_wait()? {
-                bail!("the gateway ended with {status}:\n{}", end_of(&log));
+                bail!("the gateway exited with {status}:\n{}", end_of(&log));
             }
             if Instant::now() > deadline {
                 bail!("the gateway was not ready within {} s:\n{}", START_WAIT.as_secs(), end_of(&log));
@@ -74,15 +74,15 @@ impl OwnGateway {
             sleep(LOOK_EVERY).await;
         }
         let addresses: Value = serde_json::from_slice(&fs::read(&ready)?)?;
-        let address = addresses["http"].as_str().context("the ready file names no address")?;
+        let address = addresses["http"].as_str().context("the ready file contains no HTTP address")?;
         let gateway = ClientArgs { url: format!("http://{address}"), user: Some("edge/admin".to_owned()), ca: None };
         Ok(Client::new(&gateway, &self.password)?)
     }
 
-    /// kill -9.
+    /// Kills the process with SIGKILL.
     pub(super) fn kill(&mut self) {
         if let Some(mut process) = self.process.take() {
-            // One that has ended already is killed enough.
+            // Ignore errors: the process may have exited already.
             let _ = process.kill();
             let _ = process.wait();
         }
@@ -95,7 +95,7 @@ impl Drop for OwnGateway {
     }
 }
 
-/// A new directory that only this user may enter, and that goes when it is dropped.
+/// A temporary directory with mode 0700, deleted on drop.
 struct Directory(PathBuf);
 
 impl Directory {

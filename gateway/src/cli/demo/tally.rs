@@ -1,26 +1,27 @@
-//! What the demo counts, and what it concludes from it. Pure: no sockets, no clock.
+//! Counts the demo's messages and checks the delivery guarantees. No I/O and no clock.
 //!
-//! Producers tell what they sent and what was accepted, consumers tell what they received and acknowledged. Each message is known
-//! by its device and its time, which no filter and no transform takes away; so both sides are counted by themselves.
+//! Devices record what they sent and what was accepted. Consumers record what they received and acknowledged. A message
+//! is identified by its device and timestamp, which survive every filter and transform, so the two sides are counted
+//! independently.
 
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 
-/// What devices say.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Kind {
     Temperature,
     Humidity,
     Door,
     Overheat,
-    /// What the device says that speaks MQTT.
+    /// Sent only by the MQTT device.
     Level,
 }
 
 impl Kind {
     pub(super) const ALL: [Self; 5] = [Self::Temperature, Self::Humidity, Self::Door, Self::Overheat, Self::Level];
 
-    /// What any other device says `number`th: of ten messages six temperatures, two of humidity, an event and an alarm.
+    /// The kind of an HTTP device's `number`th message. Every ten messages contain six temperatures, two humidity
+    /// readings, an event and an alarm.
     pub(super) fn of(number: u64) -> Self {
         match number % 10 {
             3 | 7 => Self::Humidity,
@@ -30,7 +31,7 @@ impl Kind {
         }
     }
 
-    /// The topic whose subscription wants it.
+    /// The topic whose subscription matches this kind.
     pub(super) fn topic(self) -> Option<Topic> {
         match self {
             Self::Temperature => Some(Topic::Temperatures),
@@ -41,14 +42,13 @@ impl Kind {
     }
 }
 
-/// The topics of the demo.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Topic {
-    /// Measurements of one type, without the fragments that nobody needs, for one consumer.
+    /// Measurements of one type, with unneeded fragments removed. One consumer.
     Temperatures,
-    /// All events and alarms of the tenant, for two clients that share them.
+    /// All events and alarms of the tenant. One consumer, shared by two clients.
     Watch,
-    /// For one consumer, over MQTT.
+    /// One consumer, over MQTT.
     Levels,
 }
 
@@ -64,46 +64,45 @@ impl Topic {
     }
 }
 
-/// The id of a device, and the time of the message in milliseconds since 1970.
+/// A device id and the message's Unix timestamp in milliseconds.
 pub(super) type Key = (u64, i64);
 
 struct Sent {
     kind: Kind,
-    /// When the last attempt to post it began.
+    /// When the latest attempt to send it started.
     at: Instant,
     accepted: bool,
     delivered: bool,
 }
 
-/// What was counted of a topic.
+/// Delivery counters for one topic.
 #[derive(Debug, Default)]
 pub(super) struct Counted {
-    /// Messages that are on the disk of the gateway, by the ids that it gave them.
+    /// The ids that the gateway assigned to the stored messages.
     ids: HashSet<u64>,
-    /// The newest message of each device.
+    /// The newest timestamp received from each device.
     newest: HashMap<u64, i64>,
-    /// Sent messages that came at least once.
+    /// Messages received at least once.
     pub(super) delivered: u64,
-    /// Frames of messages that had come before.
+    /// Frames with a message id that was received before.
     pub(super) redelivered: u64,
-    /// Messages that were stored a second time, since their first POST was not answered.
+    /// Messages stored twice, because the first POST got no response and was retried.
     pub(super) repeated: u64,
     pub(super) acknowledged: u64,
-    /// Came before an older one of the same device.
+    /// Messages that arrived out of order for their device.
     pub(super) disordered: u64,
-    /// Not sent, not wanted, or not shaped as the subscription says.
+    /// Messages that were never sent, do not match the subscription, or were not transformed as it specifies.
     pub(super) foreign: u64,
-    /// From the POST to the frame, in the order of arrival.
+    /// Time from POST to frame, in order of arrival.
     latencies: Vec<Duration>,
 }
 
 impl Counted {
-    /// Messages that the topic has held.
+    /// Number of messages that the topic has stored.
     pub(super) fn stored(&self) -> u64 {
         self.ids.len() as u64
     }
 
-    /// The latency that `percent` of the messages did not exceed.
     pub(super) fn latency(&self, percent: usize) -> Duration {
         let mut sorted = self.latencies.clone();
         sorted.sort_unstable();
@@ -112,41 +111,42 @@ impl Counted {
     }
 }
 
-/// What one process of the gateway did, from outside: its own figures begin anew with each process.
+/// Client-side counts for one gateway process. They are kept per process because the gateway's metrics reset on
+/// restart.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Life {
-    /// 2xx to messages that a topic wants.
+    /// Messages that match a subscription and got a 2xx response.
     pub(super) accepted: u64,
-    /// POSTs of such messages without an answer: they may be stored or not.
+    /// POSTs of such messages that got no response. They may or may not be stored.
     pub(super) unanswered: u64,
     pub(super) frames: u64,
     pub(super) acknowledged: u64,
 }
 
-/// What was sent and received by all.
+/// Everything that the devices sent and the consumers received.
 #[derive(Default)]
 pub(super) struct Account {
     sent: HashMap<Key, Sent>,
-    /// Messages that were answered with 2xx, by what they are.
+    /// Messages that got a 2xx response, by kind.
     accepted: HashMap<Kind, u64>,
-    /// POSTs that were not answered.
+    /// POSTs that got no response.
     pub(super) unanswered: u64,
     topics: [Counted; Topic::ALL.len()],
     lives: [Life; 2],
 }
 
-/// What a consumer has seen on its connection.
+/// The last message id per device that a consumer has seen on its current connection.
 #[derive(Default)]
 pub(super) struct Session(HashMap<u64, u64>);
 
 impl Account {
-    /// A POST begins, perhaps not the first one of this message.
+    /// Records the start of a POST, which may be a retry.
     pub(super) fn posting(&mut self, key: Key, kind: Kind, now: Instant) {
         let sent = Sent { kind, at: now, accepted: false, delivered: false };
         self.sent.entry(key).or_insert(sent).at = now;
     }
 
-    /// It was answered with 2xx by the process `life`.
+    /// Records a 2xx response from the gateway process `generation`.
     pub(super) fn accepted(&mut self, key: Key, life: usize) {
         let Some(sent) = self.sent.get_mut(&key).filter(|sent| !sent.accepted) else { return };
         sent.accepted = true;
@@ -154,13 +154,14 @@ impl Account {
         self.lives[life].accepted += u64::from(sent.kind.topic().is_some());
     }
 
-    /// It was not answered.
+    /// Records a POST that got no response.
     pub(super) fn unanswered(&mut self, kind: Kind, life: usize) {
         self.unanswered += 1;
         self.lives[life].unanswered += u64::from(kind.topic().is_some());
     }
 
-    /// A frame came. `key` is that of its body, if it could be read; `shaped`: it has what the subscription promises and no more.
+    /// Records a received frame. `key` is `None` if the body could not be parsed. `is_transformed` says whether the
+    /// body has exactly the fragments that the subscription selects.
     pub(super) fn received(
         &mut self,
         (topic, life): (Topic, usize),
@@ -195,44 +196,38 @@ impl Account {
         }
     }
 
-    /// An acknowledgement left.
     pub(super) fn acknowledged(&mut self, topic: Topic, life: usize) {
         self.topics[topic as usize].acknowledged += 1;
         self.lives[life].acknowledged += 1;
     }
 
-    /// Messages that were sent.
     pub(super) fn sent(&self) -> u64 {
         self.sent.len() as u64
     }
 
-    /// Messages of this kind that were accepted.
     pub(super) fn accepted_of(&self, kind: Kind) -> u64 {
         self.accepted.get(&kind).copied().unwrap_or_default()
     }
 
-    /// Messages that were accepted.
     pub(super) fn accepted_all(&self) -> u64 {
         self.accepted.values().sum()
     }
 
-    /// What is counted of a topic so far.
     pub(super) fn counted(&self, topic: Topic) -> &Counted {
         &self.topics[topic as usize]
     }
 
-    /// Messages of a topic that were accepted and are on their way; in the end they are lost.
+    /// Number of accepted messages that have not been delivered yet. Any that remain at the end are lost.
     pub(super) fn owed(&self, topic: Topic) -> u64 {
         let owed = |sent: &&Sent| sent.accepted && !sent.delivered && sent.kind.topic() == Some(topic);
         self.sent.values().filter(owed).count() as u64
     }
 
-    /// Messages of all topics that were accepted and are on their way.
     pub(super) fn owed_all(&self) -> u64 {
         Topic::ALL.iter().map(|topic| self.owed(*topic)).sum()
     }
 
-    /// Everything that a gateway must not do, in words; empty when all is well. To be asked when nothing is on its way any more.
+    /// Describes each violated delivery guarantee. Call this once no messages are in flight.
     pub(super) fn faults(&self) -> Vec<String> {
         let mut faults = Vec::new();
         for topic in Topic::ALL {
@@ -240,7 +235,7 @@ impl Account {
             for (count, what) in [
                 (self.owed(topic), "accepted and never delivered"),
                 (disordered, "delivered before older ones of the same device"),
-                (foreign, "delivered that were not wanted, or not as the subscription says"),
+                (foreign, "delivered that do not match the subscription"),
             ] {
                 if count > 0 {
                     faults.push(format!("topic {}: {count} messages {what}", topic.name()));
@@ -250,31 +245,30 @@ impl Account {
         faults
     }
 
-    /// What the process `life` did.
     pub(super) fn life(&self, life: usize) -> Life {
         self.lives[life]
     }
 }
 
-/// What the gateway itself says at the end: its metrics, and how many objects its lists hold.
+/// The gateway's own metrics and object counts at the end of the demo.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Figures {
     pub(super) appended: u64,
     pub(super) delivered: u64,
     pub(super) acknowledged: u64,
-    /// By kind, in the order of [`Kind::ALL`].
+    /// Object counts in the order of [`MessageKind::ALL`].
     pub(super) listed: [u64; Kind::ALL.len()],
 }
 
 impl Figures {
-    /// Where the gateway's figures differ from what was counted outside, in words. `life` is the process that told them.
+    /// Describes each mismatch with the client-side counts. `generation` is the process that reported these statistics.
     pub(super) fn differences(&self, account: &Account, life: usize) -> Vec<String> {
         let Life { accepted, unanswered, frames, acknowledged } = account.life(life);
         let mut differences = Vec::new();
         let mut compare = |what: &str, told: u64, least: u64, most: u64| {
             if !(least..=most).contains(&told) {
                 let counted = if least == most { least.to_string() } else { format!("{least} to {most}") };
-                differences.push(format!("{what}: the gateway says {told}, outside it is {counted}"));
+                differences.push(format!("{what}: the gateway reports {told}, the demo counted {counted}"));
             }
         };
         compare("messages appended", self.appended, accepted, accepted + unanswered);
@@ -297,7 +291,7 @@ mod tests {
 
     const DEVICE: u64 = 7;
 
-    /// Temperatures of one device that are accepted, one a millisecond.
+    /// Accepted temperature messages from one device, one per millisecond.
     struct Scene {
         account: Account,
         session: Session,
@@ -389,7 +383,7 @@ mod tests {
         let counted = scene.counted();
         assert_eq!((counted.delivered, counted.redelivered, counted.disordered), (3, 2, 0));
         scene.receives(1, 2);
-        assert_eq!(scene.counted().disordered, 1, "on one connection nothing goes back");
+        assert_eq!(scene.counted().disordered, 1, "ids never decrease within a connection");
     }
 
     #[test]
@@ -413,7 +407,7 @@ mod tests {
         scene.frame(Topic::Watch, Some((DEVICE, 0)), 4, true);
         scene.frame(Topic::Temperatures, Some((DEVICE, 0)), 5, false);
         assert_eq!((scene.counted().foreign, scene.account.counted(Topic::Watch).foreign), (4, 1));
-        assert_eq!(scene.account.faults().len(), 3, "two topics, and one message that never came as it should");
+        assert_eq!(scene.account.faults().len(), 3, "unexpected messages on two topics, and one lost message");
     }
 
     #[test]
@@ -437,6 +431,6 @@ mod tests {
         }
         scene.account.unanswered(Kind::Temperature, 0);
         let unsure = Figures { appended: 3, ..right };
-        assert!(unsure.differences(&scene.account, 0).is_empty(), "what was not answered may have been stored");
+        assert!(unsure.differences(&scene.account, 0).is_empty(), "a POST without a response may have been stored");
     }
 }

@@ -1,4 +1,4 @@
-//! The devices and the consumers of the demo.
+//! The demo's simulated devices and consumers.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -16,34 +16,30 @@ use crate::cli::client::mqtt::Mqtt;
 use crate::cli::client::setback::Setback;
 use crate::cli::client::{Client, Connection};
 
-/// A device says something this often.
+/// Interval between two messages of one device.
 pub(super) const PERIOD: Duration = Duration::from_millis(200);
-/// How long a device goes on trying once the demo is over.
+/// How long a device keeps retrying after the demo has ended.
 const ANSWER_WAIT: Duration = Duration::from_secs(10);
-/// Between two attempts to reach a gateway that is gone.
+/// Delay between attempts to reach the gateway while it is down.
 const PAUSE: Duration = Duration::from_millis(100);
-/// A fragment of each measurement that no consumer needs.
+/// A fragment of each temperature measurement that the subscription removes.
 const DEBUG: &str = "demo_Debug";
 const TEMPERATURE: &str = "c8y_Temperature";
-/// The serial of the device that speaks MQTT.
 pub(super) const TANK: &str = "tank";
 
-/// The gateway's client, and the number of its process: it is restarted once.
+/// A client for the current gateway process, and its generation: 0 before the restart, 1 after it.
 pub(super) type Current = (Client, usize);
 
-/// What devices and consumers have in common.
+/// State shared by all devices and consumers.
 #[derive(Clone)]
 pub(super) struct Traffic {
     pub(super) gateway: watch::Receiver<Current>,
     account: Arc<Mutex<Account>>,
-    /// Ends when devices are to say no more.
     pub(super) quiet: CancellationToken,
-    /// Ends when consumers are to leave.
     pub(super) over: CancellationToken,
 }
 
-/// How a device speaks.
-#[allow(clippy::large_enum_variant, reason = "each device has one")]
+#[allow(clippy::large_enum_variant, reason = "only one instance per device")]
 enum Line {
     Http(Connection),
     Mqtt(Mqtt),
@@ -57,7 +53,7 @@ impl Line {
         })
     }
 
-    /// Returns once the gateway has it.
+    /// Returns once the gateway has accepted the message.
     async fn send(&mut self, client: &Client, kind: Kind, body: &Value) -> Result<(), Setback> {
         match self {
             Self::Http(connection) => connection.post(client, path(kind), body).await.map(drop)?,
@@ -84,10 +80,11 @@ impl Traffic {
         self.gateway.borrow().clone()
     }
 
-    /// The device `id`, until it is quiet. It says one thing after the other, what `kind` tells, and repeats what is not answered.
+    /// Runs the device `id` until `stop_devices` is cancelled. It sends one message at a time and retries if there is
+    /// no response. `kind` maps a sequence number to the kind of message.
     ///
     /// # Errors
-    /// When the gateway refuses for good.
+    /// Fails on a fatal connection or request error.
     pub(super) async fn device(self, id: u64, kind: fn(u64) -> Kind, first_after: Duration) -> anyhow::Result<()> {
         let mut ticks = interval_at(tokio::time::Instant::now() + first_after, PERIOD);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -98,7 +95,7 @@ impl Traffic {
             if unless_stopped(&self.quiet, ticks.tick()).await.is_none() {
                 break;
             }
-            // The time is the name of the message, so that each one has its own.
+            // The timestamp identifies the message, so it must be unique per device.
             last_ms = clock.now_ms().max(last_ms + 1);
             self.say((id, last_ms), kind(number), &mut connection).await?;
         }
@@ -145,16 +142,16 @@ impl Traffic {
         }
     }
 
-    /// Whether the demo has been over for long enough.
+    /// Whether [`FINAL_RETRY_TIMEOUT`] has passed since a retry first noticed that the demo has ended.
     fn gives_up(&self, deadline: &mut Option<Instant>) -> bool {
         self.quiet.is_cancelled() && *deadline.get_or_insert_with(|| Instant::now() + ANSWER_WAIT) < Instant::now()
     }
 
-    /// A consumer of the topic, exclusive or, with a name, one of those who share it; until it is all over. `connected` is told
-    /// of each connection.
+    /// Consumes `topic` until `stop_consumers` is cancelled. With a `name`, the consumer is shared; otherwise it is
+    /// exclusive. Calls `on_connect` after each successful connection.
     ///
     /// # Errors
-    /// When the gateway refuses for good.
+    /// Fails on a fatal connection error.
     pub(super) async fn consumer(
         self,
         topic: Topic,
@@ -229,7 +226,7 @@ pub(super) fn subscription(topic: Topic) -> Value {
     }
 }
 
-/// The `type` of what a device says.
+/// The `type` field of a message of this kind.
 pub(super) fn kind_name(kind: Kind) -> &'static str {
     match kind {
         Kind::Temperature => "demo_Temperature",
@@ -240,7 +237,7 @@ pub(super) fn kind_name(kind: Kind) -> &'static str {
     }
 }
 
-/// Where it is posted over HTTP, and listed.
+/// The REST collection for posting and listing messages of this kind.
 pub(super) fn path(kind: Kind) -> &'static str {
     match kind {
         Kind::Temperature | Kind::Humidity | Kind::Level => "/measurement/measurements",
@@ -255,7 +252,7 @@ fn body((device, time_ms): Key, kind: Kind) -> Value {
         "type": kind_name(kind),
         "time": time::text(time_ms),
     });
-    // Anything that looks like a reading.
+    // An arbitrary but plausible value.
     let reading = time_ms.rem_euclid(100);
     match kind {
         Kind::Temperature => {
@@ -273,7 +270,7 @@ fn body((device, time_ms): Key, kind: Kind) -> Value {
     body
 }
 
-/// Which message a frame is, and whether its body is what the subscription promises.
+/// Returns the key of the frame's message, and whether the body was transformed as the subscription specifies.
 fn read(topic: Topic, frame: &Frame<'_>) -> (Option<Key>, bool) {
     let Ok(body) = serde_json::from_str::<Value>(frame.body) else { return (None, false) };
     let device = body["source"]["id"].as_str().and_then(|id| id.parse().ok());

@@ -12,21 +12,21 @@ use super::SERIAL;
 use crate::cli::client::{Client, Error};
 use crate::cli::output::{cell, eprint, print, table, text};
 
-/// Requests for external ids at a time.
+/// Limit for concurrent lookups of external ids.
 const ASKED: usize = 8;
 
 /// `tidegate device list`
 #[derive(Args, Debug)]
 pub(super) struct ListArgs {
-    /// Only devices with one of these words in their serial, name, type, owner or id
+    /// Only list devices with one of these words in their serial, name, type, owner or id
     words: Vec<String>,
-    /// Only devices that match a query, such as "name eq '*pump*'"
+    /// Only list devices that match a query, such as "name eq '*pump*'"
     #[arg(long, value_name = "QUERY")]
     query: Option<String>,
-    /// How many devices are shown at most
+    /// Maximum number of devices to list
     #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..2000))]
     limit: u32,
-    /// Prints the devices as JSON, with their external ids
+    /// Print JSON, including the external ids
     #[arg(long)]
     json: bool,
 }
@@ -41,17 +41,17 @@ pub(super) async fn run(client: &Client, args: &ListArgs) -> anyhow::Result<()> 
     if args.json {
         print(&[json!({"managedObjects": devices})])?;
     } else if devices.is_empty() {
-        eprint("there are no such devices");
+        eprint("no devices found");
     } else {
         print(&device_table(&devices))?;
     }
     if has_more {
-        eprint(&format!("there are more than {limit} devices: --limit shows more, words and --query select"));
+        eprint(&format!("there are more than {limit} devices: raise --limit, or filter with search words or --query"));
     }
     Ok(())
 }
 
-/// One device more than are shown, if there are so many.
+/// Fetches up to `limit + 1` devices, so that the caller can detect truncation.
 async fn devices(client: &Client, args: &ListArgs) -> anyhow::Result<Vec<Value>> {
     let mut query = Serializer::new(String::new());
     match &args.query {
@@ -63,10 +63,10 @@ async fn devices(client: &Client, args: &ListArgs) -> anyhow::Result<Vec<Value>>
     }
     query.append_pair("withChildren", "false").append_pair("pageSize", &(args.limit + 1).to_string());
     let path = format!("/inventory/managedObjects?{}", query.finish());
-    // Far longer than other answers, if the devices have many fragments.
+    // Devices with many fragments can exceed the size limit of `GatewayClient::get`.
     let mut answer = Vec::new();
     client.download(Method::GET, &path, Bytes::new(), &mut answer).await?;
-    let mut page: Value = serde_json::from_slice(&answer).context("the gateway's answer is no JSON")?;
+    let mut page: Value = serde_json::from_slice(&answer).context("the gateway's response is not JSON")?;
     match page["managedObjects"].take() {
         Value::Array(devices) => Ok(devices),
         _ => Ok(Vec::new()),
@@ -76,7 +76,7 @@ async fn devices(client: &Client, args: &ListArgs) -> anyhow::Result<Vec<Value>>
 async fn with_external_ids(client: &Client, mut device: Value) -> Result<Value, Error> {
     match client.get(&format!("/identity/globalIds/{}/externalIds", text(&device["id"]))).await {
         Ok(mut answer) => device["externalIds"] = answer["externalIds"].take(),
-        // It was deleted a moment ago.
+        // The device was deleted after it was listed.
         Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => {}
         Err(error) => return Err(error),
     }

@@ -1,4 +1,4 @@
-//! `tidegate device`: registers devices, lists them, and sends as one of them.
+//! `tidegate device`: register devices, list them, and send data as a device.
 
 mod list;
 mod register;
@@ -13,7 +13,7 @@ use self::send::SendArgs;
 use super::client::{Client, ClientArgs, Error};
 use crate::cumulocity::inventory::external_id::ExternalId;
 
-/// The type of the external id that is a device's serial.
+/// The external id type for a device's serial.
 const SERIAL: &str = "c8y_Serial";
 
 /// `tidegate device`
@@ -27,18 +27,18 @@ pub(crate) struct DeviceArgs {
 
 #[derive(Subcommand, Debug)]
 enum DeviceCommand {
-    /// Gives a device a user of its own: announces it, and accepts it once it asks for credentials
+    /// Register a device and give it its own user; waits until the device requests credentials
     Register(RegisterArgs),
-    /// Lists devices
+    /// List devices
     List(ListArgs),
-    /// Sends rows of SmartREST over MQTT as a device, and prints the answers; fails if one is an error
+    /// Send SmartREST rows over MQTT as a device and print the responses; fails on an error response
     Send(SendArgs),
 }
 
 /// Runs `tidegate device`.
 ///
 /// # Errors
-/// Refusals, with the reason; and when the gateway cannot be reached.
+/// Fails if the gateway is unreachable or refuses the request.
 pub(crate) async fn run(args: DeviceArgs) -> anyhow::Result<()> {
     let client = args.gateway.client()?;
     match args.command {
@@ -48,16 +48,16 @@ pub(crate) async fn run(args: DeviceArgs) -> anyhow::Result<()> {
     }
 }
 
-/// Reads the serial of a device, which may be written as the client id that it has over MQTT.
+/// Parses a device serial, also in the form of an MQTT client id (`d:<serial>`).
 fn serial(text: &str) -> Result<String, &'static str> {
     let serial = text.strip_prefix("d:").unwrap_or(text);
     if serial.is_empty() || serial.contains(|char: char| char == ':' || char.is_control()) {
-        return Err("the serial of a device has at least one character and no colon, as pump1 or d:pump1");
+        return Err("expected a non-empty serial with no colon, such as pump1, or a client id such as d:pump1");
     }
     Ok(serial.to_owned())
 }
 
-/// The id of the managed object with this serial, if there is one.
+/// Looks up the id of the managed object with this serial.
 async fn find(client: &Client, serial: &str) -> Result<Option<String>, Error> {
     let mut path = Vec::new();
     ExternalId { kind: SERIAL.into(), value: serial.into() }.push_path(&mut path);
@@ -68,9 +68,9 @@ async fn find(client: &Client, serial: &str) -> Result<Option<String>, Error> {
     }
 }
 
-/// A member that the gateway always sends.
+/// Returns a string field that the gateway always sends.
 fn member<'a>(answer: &'a Value, name: &str) -> anyhow::Result<&'a str> {
-    answer[name].as_str().ok_or_else(|| anyhow::anyhow!("the gateway's answer has no {name}"))
+    answer[name].as_str().ok_or_else(|| anyhow::anyhow!("the gateway's response has no {name}"))
 }
 
 #[cfg(test)]

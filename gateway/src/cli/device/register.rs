@@ -1,4 +1,5 @@
-//! `tidegate device register`: the administrator's part of a registration, or both parts.
+//! `tidegate device register`: performs the administrator's side of a device registration, and optionally the device's
+//! side too.
 
 use std::time::Duration;
 
@@ -15,22 +16,23 @@ use crate::cli::output::{eprint, print};
 use crate::http::request::path_segment;
 
 const REQUESTS: &str = "/devicecontrol/newDeviceRequests";
-/// How often to look whether the device has asked.
+/// How often to check whether the device has requested credentials.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 /// `tidegate device register`
 #[derive(Args, Debug)]
 pub(super) struct RegisterArgs {
-    /// What the device calls itself, such as its serial number
+    /// The device's identifier, such as its serial number
     #[arg(value_parser = serial)]
     serial: String,
-    /// Do not wait for the device: take its credentials here and print them. If it had some, those no longer work
+    /// Fetch and print the credentials instead of waiting for the device; its previous credentials stop working
     #[arg(long)]
     credentials: bool,
-    /// Only make the device's user the owner of what it has sent under another one, as before it logs in with a certificate
+    /// Only transfer the device's managed object to the device's user, for example before switching to certificate
+    /// login
     #[arg(long, conflicts_with_all = ["credentials", "security_token"])]
     owner_only: bool,
-    /// The security token that the device sends, if it sends one
+    /// Security token that the device sends, if any
     #[arg(long, value_name = "TOKEN", conflicts_with = "credentials")]
     security_token: Option<String>,
     /// Print the credentials as JSON
@@ -57,7 +59,7 @@ pub(super) async fn run(client: &Client, args: &RegisterArgs) -> anyhow::Result<
     if args.credentials {
         let credentials = take_credentials(client, serial, &path).await;
         if credentials.is_err() && is_new {
-            // Nobody is to find half a registration. What went wrong before says more than another error.
+            // Do not leave a partial registration behind. If the cleanup fails too, report the original error.
             let _ = client.delete(&path).await;
         }
         let credentials = credentials?;
@@ -72,7 +74,7 @@ pub(super) async fn run(client: &Client, args: &RegisterArgs) -> anyhow::Result<
         )]);
     }
     eprint(&format!(
-        "{serial} is announced; waiting until it asks for credentials (--credentials prints them here instead)"
+        "created a registration request for {serial}; waiting until the device asks for credentials (or use --credentials to print them here)"
     ));
     accept(client, serial, &path, args.security_token.as_deref()).await?;
     let user = device_user(serial);
@@ -80,19 +82,23 @@ pub(super) async fn run(client: &Client, args: &RegisterArgs) -> anyhow::Result<
     print(&[format!("{serial} is accepted and gets the user {user}")])
 }
 
-/// Asks as the device does, accepts it in between, and returns its user and password.
+/// Requests credentials as the device would, accepts the request, and returns the user and password.
 async fn take_credentials(client: &Client, serial: &str, path: &str) -> anyhow::Result<Value> {
     let ask = async || client.post("/devicecontrol/deviceCredentials", &json!({"id": serial})).await;
     match ask().await {
         Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => {}
-        // Somebody had accepted it already.
-        answer => return answer.context("credentials need ROLE_DEVICE_BOOTSTRAP, and the device a free name"),
+        // Unless this is an error, the request had already been accepted.
+        answer => {
+            return answer.context(
+                "fetching credentials needs ROLE_DEVICE_BOOTSTRAP, and the device's user name must be available",
+            );
+        }
     }
     client.put(path, &json!({"status": "ACCEPTED"})).await?;
     Ok(ask().await?)
 }
 
-/// Accepts the device once it has asked.
+/// Waits until the device has requested credentials, then accepts it.
 async fn accept(client: &Client, serial: &str, path: &str, token: Option<&str>) -> anyhow::Result<()> {
     loop {
         match client.get(path).await {
@@ -100,9 +106,9 @@ async fn accept(client: &Client, serial: &str, path: &str, token: Option<&str>) 
             Ok(request) if request["status"] == "ACCEPTED" => return Ok(()),
             Ok(_) => {}
             Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => {
-                bail!("the request for {serial} is gone: somebody else has accepted or deleted it");
+                bail!("the request for {serial} is gone: another user has accepted or deleted it");
             }
-            // The gateway may come back.
+            // The gateway may be restarting.
             Err(error) if error.is_transient() => {}
             Err(error) => return Err(error.into()),
         }
@@ -114,13 +120,13 @@ async fn accept(client: &Client, serial: &str, path: &str, token: Option<&str>) 
     }
     let accepted = client.put(path, &body).await;
     if matches!(&accepted, Err(error) if error.status() == Some(StatusCode::UNPROCESSABLE_ENTITY)) {
-        return accepted.map(drop).context("--security-token has to be what the device has sent");
+        return accepted.map(drop).context("--security-token must match the token that the device sent");
     }
     Ok(accepted.map(drop)?)
 }
 
-/// Makes the user the owner of what the device has sent under another one: its data would be refused. Returns the id of its managed
-/// object, if it has one.
+/// Makes `user` the owner of the device's managed object. If another user owned it, the device's data would be refused.
+/// Returns the id of the managed object, if there is one.
 async fn own(client: &Client, serial: &str, user: &str) -> Result<Option<String>, Error> {
     let Some(id) = find(client, serial).await? else { return Ok(None) };
     let path = format!("/inventory/managedObjects/{id}");
@@ -132,11 +138,11 @@ async fn own(client: &Client, serial: &str, user: &str) -> Result<Option<String>
     Ok(Some(id))
 }
 
-/// A registration that is done stays so.
+/// The registration has already succeeded, so a failure here is only a warning.
 async fn own_or_warn(client: &Client, serial: &str, user: &str) {
     if let Err(error) = own(client, serial, user).await {
         eprint(&format!(
-            "{user} may not own the managed object of {serial}, whose data would be refused then: {error}"
+            "could not make {user} the owner of the managed object of {serial}, so its data may be refused: {error}"
         ));
     }
 }

@@ -1,4 +1,4 @@
-//! `tidegate device send`: rows of SmartREST leave over MQTT, what the gateway answers is printed.
+//! `tidegate device send`: publishes SmartREST rows over MQTT and prints the gateway's responses.
 
 use std::collections::VecDeque;
 
@@ -15,27 +15,27 @@ use crate::cli::client::setback::{Pauses, Setback};
 use crate::cli::client::{Client, TIMEOUT};
 use crate::cli::output::{eprint, print};
 
-/// Where devices send rows, hear answers, and hear errors.
+/// The SmartREST topics for rows, responses and errors.
 const ROWS: &str = "s/us";
 const ANSWERS: &str = "s/ds";
 const ERRORS: &str = "s/e";
-/// Lines of standard input that are sent at once, if so many are there.
+/// Maximum number of buffered input lines to send in one batch.
 const AT_ONCE: usize = 100;
-/// The longest line of standard input, in bytes: far more than the gateway takes.
+/// Limit for a line of standard input, well above what the gateway accepts.
 const LINE_BYTES: u64 = 1 << 20;
 
 /// `tidegate device send`
 #[derive(Args, Debug)]
 pub(super) struct SendArgs {
-    /// The serial of the device, which is created if it does not exist
+    /// Serial of the device, which is created if it does not exist
     #[arg(value_parser = serial)]
     serial: String,
-    /// Rows such as 200,c8y_Temperature,T,21.5,C; without any, each line of standard input is one
+    /// Rows such as 200,c8y_Temperature,T,21.5,C; if omitted, rows are read from standard input, one per line
     rows: Vec<String>,
 }
 
 pub(super) async fn run(client: &Client, args: &SendArgs) -> anyhow::Result<()> {
-    // Who may not ask is not told.
+    // If the lookup fails, for example for lack of a role, skip the notice about a new device.
     let is_new = matches!(find(client, &args.serial).await, Ok(None));
     let mut device = Device::connect(client, &args.serial).await?;
     if args.rows.is_empty() {
@@ -43,9 +43,11 @@ pub(super) async fn run(client: &Client, args: &SendArgs) -> anyhow::Result<()> 
     }
     for (number, text) in (1..).zip(&args.rows) {
         let mut row = VecDeque::from([Row { number, text: text.clone().into_bytes() }]);
-        // Whoever has called us still has the rows, and may try again.
+        // Do not retry: the caller still has the rows and can run the command again.
         device.send(&mut row).await.map_err(|setback| match setback {
-            Setback::Passing(reason) => anyhow!("{reason}; row {number} was not answered, and none after it was sent"),
+            Setback::Passing(reason) => {
+                anyhow!("{reason}; row {number} was not acknowledged, and later rows were not sent")
+            }
             Setback::Final(error) => error,
         })?;
     }
@@ -56,25 +58,25 @@ pub(super) async fn run(client: &Client, args: &SendArgs) -> anyhow::Result<()> 
     }
     match errors {
         0 => Ok(()),
-        1 => bail!("the gateway has answered with an error"),
-        errors => bail!("the gateway has answered with {errors} errors"),
+        1 => bail!("the gateway responded with an error"),
+        errors => bail!("the gateway responded with {errors} errors"),
     }
 }
 
-/// A row, and which one it is.
+/// A SmartREST row and its position in the input.
 struct Row {
     number: usize,
     text: Vec<u8>,
 }
 
-/// Us, as the gateway sees it.
+/// An MQTT connection that acts as the device.
 struct Device<'a> {
     client: &'a Client,
-    /// Names the device.
+    /// Identifies the device to the gateway.
     client_id: String,
     mqtt: Mqtt,
     pauses: Pauses,
-    /// Answers that were errors.
+    /// Number of error responses received.
     errors: usize,
 }
 
@@ -85,8 +87,8 @@ impl<'a> Device<'a> {
         Ok(Self { client, client_id, mqtt, pauses: Pauses::default(), errors: 0 })
     }
 
-    /// Sends the lines of standard input as they come, and prints what comes meanwhile. It waits for a gateway that goes away, since
-    /// whoever writes the lines may not have kept them.
+    /// Sends lines from standard input as they arrive, and prints responses in between. Reconnects if the gateway goes
+    /// down, because the producer may not be able to repeat its lines.
     async fn send_lines(&mut self) -> anyhow::Result<()> {
         let (lines, mut arrived) = mpsc::channel(AT_ONCE);
         let reading = tokio::spawn(read_lines(lines));
@@ -113,7 +115,7 @@ impl<'a> Device<'a> {
         }
     }
 
-    /// Sends rows and prints what the gateway answers. Those that it has acknowledged are gone from `rows`, also after a setback.
+    /// Sends rows and prints the responses. Acknowledged rows are removed from `rows`, even if an error follows.
     async fn send(&mut self, rows: &mut VecDeque<Row>) -> Result<(), Setback> {
         let (Some(first), Some(last)) = (rows.front(), rows.back()) else { return Ok(()) };
         let place = if first.number < last.number {
@@ -129,10 +131,11 @@ impl<'a> Device<'a> {
                 Ok(Ok(Received::Acknowledgement)) => drop(rows.pop_front()),
                 Ok(Ok(Received::Message(message))) => self.show(&message, &place).map_err(Setback::Final)?,
                 Ok(Err(setback)) => return Err(setback),
-                Err(_) => return Err(Setback::Passing("the gateway does not answer".to_owned())),
+                Err(_) => return Err(Setback::Passing("the gateway does not respond".to_owned())),
             }
         }
-        // Operations that a row has asked for can come after its acknowledgement, but come before the answer to this.
+        // Operations that a row requested can arrive after its PUBACK. Subscribing again is a barrier: they arrive
+        // before the SUBACK.
         for message in self.mqtt.subscribe(ERRORS).await? {
             self.show(&message, &place).map_err(Setback::Final)?;
         }
@@ -140,7 +143,7 @@ impl<'a> Device<'a> {
     }
 
     fn show(&mut self, message: &Publish, place: &str) -> anyhow::Result<()> {
-        // Without it, the gateway sends less and less.
+        // Unacknowledged messages would fill the in-flight window and stall delivery.
         self.mqtt.acknowledge(message)?;
         let text = String::from_utf8_lossy(&message.payload);
         if message.topic == ANSWERS.as_bytes() {
@@ -169,7 +172,6 @@ impl<'a> Device<'a> {
     }
 }
 
-/// Connects, and hears what there is to say to the device.
 async fn open(client: &Client, client_id: &str) -> Result<Mqtt, Setback> {
     let mut mqtt = Mqtt::open(client, client_id, None).await?;
     for topic in [ANSWERS, ERRORS] {
@@ -178,7 +180,7 @@ async fn open(client: &Client, client_id: &str) -> Result<Mqtt, Setback> {
     Ok(mqtt)
 }
 
-/// Hands on the lines of standard input that are not empty.
+/// Forwards the non-empty lines of standard input.
 async fn read_lines(lines: mpsc::Sender<Row>) -> anyhow::Result<()> {
     let mut input = BufReader::new(stdin());
     for number in 1.. {
@@ -188,7 +190,7 @@ async fn read_lines(lines: mpsc::Sender<Row>) -> anyhow::Result<()> {
             break;
         }
         if text.len() as u64 == LINE_BYTES {
-            bail!("line {number} of standard input is no row: it has more than {LINE_BYTES} bytes");
+            bail!("line {number} of standard input is too long: it has more than {LINE_BYTES} bytes");
         }
         if !text.trim_ascii().is_empty() && lines.send(Row { number, text }).await.is_err() {
             break;

@@ -1,8 +1,6 @@
-//! `tidegate plugin try NAME|explain|usage`: what the plugins of a running gateway make of messages.
+//! `tidegate plugin try NAME`, `explain` and `usage`: ask a running gateway what its plugins do with messages.
 //!
-//! ```text
-//! samples of standard input, or what a subscription selects ─▶ gateway ─▶ an outcome a line
-//! ```
+//! The messages come from standard input, or are stored messages that a subscription selects.
 
 use anyhow::{Context as _, anyhow, ensure};
 use hyper::Method;
@@ -22,7 +20,6 @@ use crate::operate::plugins::samples;
 use crate::operate::plugins::samples::{Batched, Tally};
 use crate::operate::plugins::validation::ValidationFailure;
 
-/// What is asked for.
 #[derive(Serialize)]
 struct NewTrial {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -35,7 +32,7 @@ struct NewTrial {
     last: Option<u32>,
 }
 
-/// What is shown of a trial.
+/// The fields of the gateway's trial report that the command prints.
 #[derive(Deserialize)]
 struct Report {
     messages: usize,
@@ -46,18 +43,19 @@ struct Report {
     results: Vec<Box<RawValue>>,
 }
 
-/// Runs `tidegate plugin try` for a plugin of the gateway: a line of JSON for each message, and the sum on standard error.
+/// Runs `tidegate plugin try` for a plugin of the gateway. Prints one JSON line per message, and a summary on standard
+/// error.
 ///
 /// # Errors
-/// Refusals, with the reason; a text that is no sample, by its line; when the plugin has failed on a message, or on all of
-/// them in a batch.
+/// Fails if the gateway refuses the request, if a sample is invalid, or if the plugin fails on a message or on the
+/// batch of all messages.
 pub(crate) async fn try_out(gateway: &ClientArgs, name: &str, args: TryArgs, json: bool) -> anyhow::Result<()> {
     let TryArgs { bench: BenchArgs { file, settings, world, config }, version, subscription, last } = args;
     let found = find(gateway, name).await;
-    // Its name may be that of a file that is not there.
-    let no_file = || format!("there is no file '{name}' to be tried, and no plugin of a gateway");
+    // The name may be a mistyped file name.
+    let no_file = || format!("there is no file '{name}', and no plugin of that name could be found on the gateway");
     let client = if file.is_file() { found? } else { found.with_context(no_file)? };
-    ensure!(world.is_none() && config.is_none(), "--world and --config are for a plugin in a file");
+    ensure!(world.is_none() && config.is_none(), "--world and --config only apply to a plugin in a file");
     let messages = if subscription.is_some() { None } else { Some(written()?) };
     let trial = NewTrial { settings, messages, subscription: subscription.map(|id| id.to_string()), last };
     let path = format!("{}/try", path(name, Some(version.as_deref().unwrap_or(LATEST))));
@@ -73,14 +71,14 @@ pub(crate) async fn try_out(gateway: &ClientArgs, name: &str, args: TryArgs, jso
     sum_up(&verdicts, batch)
 }
 
-/// A gateway that has a plugin of this name.
+/// Returns a client after checking that the gateway has a plugin of this name.
 async fn find(gateway: &ClientArgs, name: &str) -> anyhow::Result<Client> {
     let client = gateway.client()?;
     client.get(&path(name, None)).await?;
     Ok(client)
 }
 
-/// The samples of standard input.
+/// Reads all samples from standard input.
 fn written() -> anyhow::Result<Vec<Box<RawValue>>> {
     let read = |sample: Sample| {
         samples::sample(&sample.text, &Limits::default()).map_err(|error| anyhow!("{}: {error}", sample.place()))
@@ -88,12 +86,12 @@ fn written() -> anyhow::Result<Vec<Box<RawValue>>> {
     written_samples::samples().map(|sample| sample.and_then(read)).collect()
 }
 
-/// What is shown of the way of a message.
+/// The fields of the gateway's explanation that the command prints.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Explained {
     message: Value,
-    /// Older gateways do not validate, and do not say so.
+    /// Older gateways do not validate, and omit this field.
     #[serde(default)]
     validated: bool,
     refusal: Option<ValidationFailure>,
@@ -122,10 +120,10 @@ struct Frame {
     bytes: usize,
 }
 
-/// The subscriptions that are asked about messages.
+/// Selects the subscriptions to explain a message for.
 #[derive(clap::Args, Debug)]
 pub(crate) struct Asked {
-    /// Id of a subscription (default: all that there are)
+    /// Subscription id (default: all subscriptions)
     #[arg(value_parser = subscription_id)]
     subscription: Option<u64>,
     /// Only the subscriptions that send to this topic
@@ -133,11 +131,11 @@ pub(crate) struct Asked {
     topic: Option<String>,
 }
 
-/// Subscriptions that are asked one after the other; with more, somebody has to say which.
+/// Each subscription takes a request. If more than this match, the user must narrow the selection.
 const MOST_ASKED: usize = 50;
 
 impl Asked {
-    /// Ids, and what to say of them.
+    /// Returns the id of each selected subscription, with an optional heading to print.
     async fn find(&self, client: &Client) -> anyhow::Result<Vec<(String, Option<String>)>> {
         if let Some(id) = self.subscription {
             return Ok(vec![(id.to_string(), None)]);
@@ -147,11 +145,11 @@ impl Asked {
         let found = client.pages(&path, "subscriptions").await?;
         ensure!(
             !found.is_empty(),
-            "no subscription is there to forward it; 'tidegate subscriptions' lists them with their topics"
+            "no subscription could forward the message; 'tidegate subscriptions' lists them with their topics"
         );
         ensure!(
             found.len() <= MOST_ASKED,
-            "{} subscriptions are too many to ask: name an id or a --topic; 'tidegate subscriptions' lists them",
+            "{} subscriptions are too many to explain: pass an id or --topic; 'tidegate subscriptions' lists them",
             found.len()
         );
         let head = |one: &Value| {
@@ -163,14 +161,14 @@ impl Asked {
     }
 }
 
-/// Runs `tidegate explain` and `tidegate plugin explain`: the way of each message of standard input through subscriptions, a step a
-/// line.
+/// Runs `tidegate explain` and `tidegate plugin explain`. Traces each message from standard input through the
+/// subscriptions, one step per line.
 ///
 /// # Errors
-/// Refusals, with the reason; what is no sample.
+/// Fails if the gateway refuses the request, or if a sample is invalid.
 pub(crate) async fn explain(client: &Client, asked: &Asked, json: bool) -> anyhow::Result<()> {
     let messages = written()?;
-    ensure!(!messages.is_empty(), "standard input is empty: it must hold a message as JSON");
+    ensure!(!messages.is_empty(), "standard input is empty: expected a message as JSON");
     let subscriptions = asked.find(client).await?;
     let mut first = true;
     for message in &messages {
@@ -182,7 +180,7 @@ pub(crate) async fn explain(client: &Client, asked: &Asked, json: bool) -> anyho
             }
             let space = (!std::mem::take(&mut first)).then(String::new);
             let explained = serde_json::from_str::<Explained>(&answer)?.lines();
-            // Reasons quote the message, which must not move the cursor.
+            // Reasons quote the message, so strip any terminal escapes.
             let explained =
                 explained.iter().map(|line| line.replace(|c: char| c.is_control() && !"\n\t".contains(c), "\u{fffd}"));
             print(&space.into_iter().chain(head.clone()).chain(explained).collect::<Vec<_>>())?;
@@ -232,7 +230,7 @@ impl Explained {
         lines
     }
 
-    /// What becomes of what is forwarded.
+    /// Describes what the topic would do with the forwarded frames.
     fn room(&self) -> String {
         let mut found =
             vec![if self.wanted { "stored for its consumers" } else { "not stored: the topic has no consumer" }];
@@ -243,15 +241,15 @@ impl Explained {
 }
 
 impl Explained {
-    /// What a full topic does with it.
+    /// Describes what the topic's `onFull` policy would do, if the frames do not fit.
     fn shortage(&self) -> Option<&'static str> {
         let policy = &self.topic["policy"];
         let needed: usize = self.frames.iter().map(|frame| frame.bytes).sum();
         let too_long = policy["quotaBytes"].as_u64().is_some_and(|quota| needed as u64 > quota);
         (!self.fits).then(|| match text(&policy["onFull"]) {
-            "evict-oldest" if !too_long => "its quota has no room, and the oldest messages go to make some",
-            "park" if !too_long => "its quota has no room, and the consumers that lag most are parked to make some",
-            _ => "its quota has no room, and the request is refused with 500",
+            "evict-oldest" if !too_long => "its quota is full, so the oldest messages are evicted",
+            "park" if !too_long => "its quota is full, so the slowest consumers are parked",
+            _ => "its quota is full, so the request is refused with 500",
         })
     }
 }
@@ -266,15 +264,15 @@ fn step(step: &Value) -> String {
     format!("{world} {}: {verdict}{reason} ({took} µs){}", plugin_name(step), wanted.unwrap_or_default())
 }
 
-/// What the plugins of a subscription have used.
+/// Fetches the usage statistics of a subscription's plugins.
 ///
 /// # Errors
-/// Refusals, with the reason.
+/// Fails if the gateway is unreachable or refuses the request.
 pub(crate) async fn usage(client: &Client, subscription: u64) -> anyhow::Result<Value> {
     Ok(client.get(&format!("/tidegate/v1/subscriptions/{subscription}/usage")).await?)
 }
 
-/// A line for each plugin, in the order in which they are asked, and one for what waits.
+/// One line per plugin in evaluation order, then the number of held messages.
 pub(crate) fn usage_table(usage: &Value) -> Vec<String> {
     const HEAD: &[&str] = &["PLUGIN", "WORLD", "FAULTS", "MESSAGES", "DROPPED", "PROCESSOR µs"];
     let row = |share: &Value| {
@@ -290,7 +288,7 @@ pub(crate) fn usage_table(usage: &Value) -> Vec<String> {
     rows
 }
 
-/// The answer to a POST, as it was written.
+/// Posts `body` and returns the response text verbatim.
 async fn ask(client: &Client, path: &str, body: &impl Serialize) -> anyhow::Result<String> {
     let mut answer = Vec::new();
     client.download(Method::POST, path, serde_json::to_vec(body)?.into(), &mut answer).await?;

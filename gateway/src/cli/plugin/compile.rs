@@ -1,4 +1,4 @@
-//! `tidegate plugin compile`: compiled code for other gateways.
+//! `tidegate plugin compile`: precompiles plugins for other gateways.
 
 use std::fs;
 use std::path::PathBuf;
@@ -13,24 +13,24 @@ use crate::plugin::processor::Processor;
 /// `tidegate plugin compile`
 #[derive(Args, Debug)]
 pub(super) struct CompileArgs {
-    /// The components; scripts need none of their own, but --built-in
+    /// Components to compile; scripts only need --built-in
     #[arg(required_unless_present = "built_in")]
     files: Vec<PathBuf>,
-    /// The plugins that come with the gateway, and what runs scripts
+    /// Compile the built-in plugins and the JavaScript engine
     #[arg(long)]
     built_in: bool,
-    /// The processor of the other gateway (default: that of this machine)
+    /// CPU of the target gateway (default: this machine's)
     #[arg(long = "for", value_name = "PROCESSOR", value_enum)]
     processor: Option<Processor>,
-    /// Where the compiled code goes; copy it into the folder plugin-cache of the other gateway's data directory
+    /// Output directory; copy its files into plugin-cache in the target gateway's data directory
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
 }
 
-/// Compiles one component after another, and tells each.
+/// Compiles each component and prints its output path.
 ///
 /// # Errors
-/// The first file that cannot be read or compiled, or whose code cannot be written.
+/// Stops at the first component that cannot be read, compiled or written.
 pub(super) fn run(args: &CompileArgs) -> anyhow::Result<()> {
     let one = |name: &str, wasm: &[u8]| {
         let path = compile(wasm, args.processor, &args.out).map_err(|reason| anyhow!("{name}: {reason}"))?;
@@ -41,7 +41,11 @@ pub(super) fn run(args: &CompileArgs) -> anyhow::Result<()> {
     }
     args.files.iter().try_for_each(|file| {
         let is_script = file.extension().is_some_and(|extension| extension == "js");
-        ensure!(!is_script, "{}: scripts are not compiled; --built-in compiles what runs them", file.display());
+        ensure!(
+            !is_script,
+            "{}: scripts are not compiled; use --built-in to compile the JavaScript engine",
+            file.display()
+        );
         let wasm = fs::read(file).with_context(|| format!("{} cannot be read", file.display()))?;
         one(&file.display().to_string(), &wasm)
     })

@@ -1,5 +1,7 @@
-//! `tidegate plugin`: the plugins of a running gateway, uploads and rollouts here, questions about single
-//! messages in [`ask_gateway`]. [`offline`] has what plugin authors do without a gateway.
+//! `tidegate plugin`: defines the subcommands, and implements listing, uploading and downloading.
+//!
+//! [`inspect`] runs messages through a gateway's plugins, [`rollout`] changes versions, and [`offline`] works without a
+//! gateway.
 
 mod arguments;
 mod ask_gateway;
@@ -36,7 +38,7 @@ use crate::plugin::World;
 pub(crate) struct PluginArgs {
     #[command(flatten)]
     gateway: ClientArgs,
-    /// Prints the answer of the gateway as JSON
+    /// Print the gateway's response as JSON
     #[arg(long, global = true)]
     json: bool,
     #[command(subcommand)]
@@ -45,70 +47,70 @@ pub(crate) struct PluginArgs {
 
 #[derive(Subcommand, Debug)]
 enum PluginCommand {
-    /// Creates a project for a new plugin
+    /// Create a project for a new plugin
     New(NewArgs),
-    /// Lists plugins and their versions, built-in ones included
+    /// List plugins and their versions, including the built-in ones
     List,
-    /// Shows a plugin with its versions, or one of them
+    /// Show a plugin and its versions, or one version
     Show {
-        /// The plugin
+        /// Plugin name
         name: String,
-        /// Only this version, or `latest`
+        /// Show only this version (a number or `latest`)
         #[arg(long, value_name = "N", value_parser = version)]
         version: Option<String>,
     },
-    /// Uploads a component, or a script if the file ends in .js, as the next version of a plugin
+    /// Upload a component or a .js script as the next version of a plugin
     Upload {
-        /// The file
+        /// WebAssembly component or .js script
         file: PathBuf,
-        /// The plugin (default: the name of the file, with hyphens for underscores)
+        /// Plugin name (default: the file's stem, with underscores replaced by hyphens)
         #[arg(long)]
         name: Option<String>,
-        /// What a script is for, unless its function is called filter or transform; a component says so itself
+        /// World of a script whose function is not named filter or transform; components declare their own
         #[arg(long, value_enum)]
         world: Option<World>,
-        /// JSON that the plugin has to accept as settings
+        /// JSON settings that the plugin must accept for the upload to succeed
         #[arg(long, value_name = "JSON", value_parser = json_text)]
         settings: Option<Box<RawValue>>,
     },
-    /// Writes a version to a file, as it was uploaded
+    /// Download a version exactly as it was uploaded
     Download {
-        /// The plugin
+        /// Plugin name
         name: String,
-        /// Which version
+        /// Version to download
         #[arg(long, value_name = "N", value_parser = version, default_value = LATEST)]
         version: String,
-        /// The file, which must not exist (default: the name of the plugin, with .wasm or .js)
+        /// File to create; it must not exist (default: the plugin name plus .wasm or .js)
         #[arg(long, value_name = "FILE")]
         out: Option<PathBuf>,
     },
-    /// Ends the quarantine of a plugin or version and retries held messages
+    /// Release a plugin or version from quarantine and retry its held messages
     Release {
-        /// The plugin
+        /// Plugin name
         name: String,
-        /// Only this version, or `latest`
+        /// Release only this version (a number or `latest`)
         #[arg(long, value_name = "N", value_parser = version)]
         version: Option<String>,
     },
-    /// Runs messages through a plugin: a file without a gateway, or a plugin of a running one
+    /// Run sample messages through a local plugin file or a plugin of a running gateway
     Try(TryArgs),
-    /// Shows what subscriptions would do with a message from standard input; the same as `tidegate explain`
+    /// Show what subscriptions would do with a message from standard input; same as `tidegate explain`
     Explain(Asked),
-    /// Shows what the plugins of a subscription did with its messages, and their processor time
+    /// Show message counts and CPU time for the plugins of a subscription
     Usage {
-        /// Id of the subscription
+        /// Subscription id
         #[arg(value_parser = subscription_id)]
         subscription: u64,
     },
-    /// Checks a file as a gateway checks an upload
+    /// Validate a plugin file with the checks that a gateway applies to uploads
     Check(CheckArgs),
-    /// Compiles components for gateways without a compiler, or to save them the work
+    /// Precompile components for gateways that have no compiler or should not spend the time
     Compile(CompileArgs),
-    /// Deletes a plugin, or one of its versions; no subscription may use it
+    /// Delete a plugin or version that no subscription uses
     Delete {
-        /// The plugin
+        /// Plugin name
         name: String,
-        /// Only this version, or `latest`
+        /// Delete only this version (a number or `latest`)
         #[arg(long, value_name = "N", value_parser = version)]
         version: Option<String>,
     },
@@ -121,7 +123,7 @@ enum PluginCommand {
 pub(crate) struct ExplainArgs {
     #[command(flatten)]
     gateway: ClientArgs,
-    /// Prints the answers of the gateway as JSON
+    /// Print the gateway's responses as JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
@@ -131,7 +133,7 @@ pub(crate) struct ExplainArgs {
 /// Runs `tidegate explain`.
 ///
 /// # Errors
-/// Refusals, with the reason; what is no message.
+/// Fails if the gateway refuses the request, or if the input is not a message.
 pub(crate) async fn explain(args: ExplainArgs) -> anyhow::Result<()> {
     ask_gateway::explain(&args.gateway.client()?, &args.asked, args.json).await
 }
@@ -139,8 +141,7 @@ pub(crate) async fn explain(args: ExplainArgs) -> anyhow::Result<()> {
 /// Runs `tidegate plugin`.
 ///
 /// # Errors
-/// Refusals, with the reason; when the gateway cannot be reached; files that cannot be read or written; when a plugin that is tried
-/// fails.
+/// Fails if the gateway is unreachable or refuses the request, on a file I/O error, or if a plugin fails during `try`.
 pub(crate) async fn run(args: PluginArgs) -> anyhow::Result<()> {
     let PluginArgs { gateway, json, command } = args;
     let client = || gateway.client();
@@ -224,17 +225,17 @@ async fn download(client: &Client, name: &str, version: &str, out: Option<PathBu
     let extension = if text(&version["language"]) == Language::JavaScript.name() { "js" } else { "wasm" };
     let out = out.unwrap_or_else(|| format!("{name}.{extension}").into());
     if out.exists() {
-        bail!("{} exists already, and is left as it is", out.display());
+        bail!("{} exists already; choose another file with --out", out.display());
     }
     let mut body = Vec::new();
-    // By its number, since another one may be the latest by now.
+    // Use the version number, because `latest` may have changed since the first request.
     let path = format!("{}/wasm", path(name, Some(&cell(&version["version"]))));
     client.download(Method::GET, &path, Bytes::new(), &mut body).await?;
     let written = File::create_new(&out).and_then(|mut file| file.write_all(&body));
     written.with_context(|| format!("{} cannot be written", out.display()))
 }
 
-/// A line for each version; built-in plugins have none.
+/// One row per version, or a single row for a built-in plugin, which has no versions.
 fn plugin_table(plugins: &[Value]) -> Vec<String> {
     const HEAD: &[&str] = &[
         "PLUGIN",
@@ -261,7 +262,7 @@ fn plugin_table(plugins: &[Value]) -> Vec<String> {
         };
         let mut rows: Vec<_> = versions.iter().map(row).collect();
         if rows.is_empty() {
-            // What is told of a version is told of the plugin itself.
+            // A built-in plugin has the version's fields at its top level.
             let mut built_in = row(plugin);
             built_in[2] = "built-in".to_owned();
             rows.push(built_in);

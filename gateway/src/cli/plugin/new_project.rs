@@ -1,5 +1,5 @@
-//! `tidegate plugin new`: a language, a world and a name in, a folder out with a project that builds into a working plugin with
-//! public tools. The texts are those of `gateway/templates`.
+//! `tidegate plugin new`: creates a plugin project from the templates in `gateway/templates`. The project builds into a
+//! working plugin with publicly available tools.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -10,19 +10,19 @@ use anyhow::{Context as _, ensure};
 use crate::cli::output::print;
 use crate::plugin::{World, built_ins};
 
-/// A file of a project: where it goes, and its text. In both, `{{…}}` is filled in.
+/// A file's relative path and its contents. `{{…}}` placeholders are substituted in both.
 type File = (&'static str, &'static str);
 
 /// `tidegate plugin new`
 #[derive(clap::Args, Debug)]
 pub(super) struct NewArgs {
-    /// The language that it is written in
+    /// Language of the plugin
     #[arg(long = "lang", value_enum)]
     language: Language,
-    /// What it does: decide which messages pass, reshape their bodies, or say what goes along with notifications (Rust only)
+    /// Kind of plugin: filter messages, transform their bodies, or add metadata to notifications (Rust only)
     #[arg(long, value_enum, default_value = "filter")]
     world: World,
-    /// The name of the plugin and of its folder: a lower-case letter, then at most 63 of these, digits and hyphens
+    /// Name of the plugin and its directory: up to 64 lower-case letters, digits and hyphens, starting with a letter
     name: String,
 }
 
@@ -35,27 +35,26 @@ enum Language {
     Python,
 }
 
-/// Writes the project into a new folder of the current one, and says what is next.
+/// Creates the project in a new subdirectory of the current directory, and points to its README.
 ///
 /// # Errors
-/// For a name that is none, a folder that exists, and what the file system says.
+/// Fails if the name is invalid, if the directory exists, or on an I/O error.
 pub(super) fn new(args: &NewArgs) -> anyhow::Result<()> {
     let NewArgs { language, world, name } = args;
-    ensure!(is_name(name), "{name}: a name is a lower-case letter, then at most 63 of these, digits and hyphens");
+    ensure!(
+        is_name(name),
+        "{name}: a name is up to 64 lower-case letters, digits and hyphens, and starts with a letter"
+    );
     ensure!(
         *world != World::Metadata || *language == Language::Rust,
         "there is no template for a metadata plugin in this language: use --lang rust"
     );
     let is_taken = built_ins().any(|(built_in, _)| built_in == name);
-    ensure!(
-        !is_taken,
-        "{name} is the name of a built-in plugin, so that no other can be uploaded under it: choose another one"
-    );
+    ensure!(!is_taken, "{name} is the name of a built-in plugin, and uploads cannot use it: choose another name");
     write_project(Path::new(name), name, *language, *world)?;
-    print(&[format!("{name}/README.md says how to go on")])
+    print(&[format!("see {name}/README.md for the next steps")])
 }
 
-/// Whether this can be the name of a plugin.
 pub(crate) fn is_name(name: &str) -> bool {
     name.len() <= 64
         && name.starts_with(|first: char| first.is_ascii_lowercase())
@@ -65,7 +64,7 @@ pub(crate) fn is_name(name: &str) -> bool {
 fn write_project(folder: &Path, name: &str, language: Language, world: World) -> anyhow::Result<()> {
     fs::create_dir(folder).map_err(|error| match error.kind() {
         ErrorKind::AlreadyExists => anyhow::anyhow!("{name} exists already"),
-        _ => anyhow::Error::new(error).context(format!("{name} can't be made")),
+        _ => anyhow::Error::new(error).context(format!("{name} cannot be created")),
     })?;
     let fill = |text: &str| {
         let named = format!("{{\"plugin\": \"{name}\", \"settings\": {}}}", settings(world));
@@ -80,12 +79,12 @@ fn write_project(folder: &Path, name: &str, language: Language, world: World) ->
     for (path, text) in files(language, world) {
         let path: PathBuf = folder.join(fill(path));
         let written = path.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::write(&path, fill(text)));
-        written.with_context(|| format!("{} can't be written", path.display()))?;
+        written.with_context(|| format!("{} cannot be written", path.display()))?;
     }
     Ok(())
 }
 
-/// What the READMEs try it with.
+/// The settings used in the generated README's examples.
 fn settings(world: World) -> &'static str {
     match world {
         World::Filter => r#"{"limit": 20}"#,

@@ -1,10 +1,7 @@
-//! `tidegate plugin try` and `tidegate plugin check`: plugins for their authors, in this process, without a gateway and with a gateway's
-//! limits.
+//! `tidegate plugin try FILE` and `tidegate plugin check`: load a plugin in this process, without a gateway but under
+//! the same limits.
 //!
-//! ```text
-//! file ─▶ Plugins ─▶ Trials ◀─ samples of standard input
-//!                      └─▶ an outcome a line
-//! ```
+//! `try` runs the samples from standard input through the plugin and prints one outcome per line.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -37,19 +34,19 @@ use crate::plugin::{Plugin, PluginError, PluginId, PluginLimits, Plugins, Trials
 pub(super) struct TryArgs {
     #[command(flatten)]
     pub(crate) bench: BenchArgs,
-    /// Of a plugin of the gateway: which version, or `latest` (default)
+    /// For a gateway's plugin: version to use (default: latest)
     #[arg(long, value_name = "N", value_parser = version)]
     pub(crate) version: Option<String>,
-    /// Of a plugin of the gateway: what it stores and this subscription selects, in place of standard input
+    /// For a gateway's plugin: use stored messages that this subscription selects, instead of standard input
     #[arg(long, value_name = "ID", value_parser = subscription_id)]
     pub(crate) subscription: Option<u64>,
-    /// The newest so many of these (default: 100)
+    /// With --subscription: number of most recent messages to use (default: 100)
     #[arg(long, value_name = "N", requires = "subscription")]
     pub(crate) last: Option<u32>,
 }
 
 impl TryArgs {
-    /// The name, if a plugin of the gateway is meant: it may not look like a file.
+    /// The argument as the name of a gateway's plugin, or `None` if it refers to a file.
     pub(crate) fn name(&self) -> Option<&str> {
         let of_gateway = self.version.is_some() || self.subscription.is_some();
         let name = self.bench.file.to_str().filter(|name| is_name(name))?;
@@ -66,24 +63,25 @@ pub(super) struct CheckArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct BenchArgs {
-    /// A component, or a script if the file ends in .js; `try` takes the name of a plugin of the gateway, too
+    /// WebAssembly component or .js script; `try` also accepts the name of a gateway's plugin
     pub(crate) file: PathBuf,
-    /// JSON for the plugin's `configure` (default: {})
+    /// JSON settings to pass to the plugin's `configure` (default: {})
     #[arg(long, value_name = "JSON", value_parser = json_text)]
     pub(crate) settings: Option<Box<RawValue>>,
-    /// What a script is for, unless its function is called filter or transform; a component says so itself
+    /// World of a script whose function is not named filter or transform; components declare their own
     #[arg(long, value_enum)]
     pub(crate) world: Option<World>,
-    /// The configuration file of a gateway, whose limits on plugins hold
+    /// Gateway configuration file to read the plugin limits from
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
 }
 
-/// Runs `tidegate plugin try`: a line of JSON for each message, and the sum on standard error.
+/// Runs `tidegate plugin try` for a file. Prints one JSON line per message, and a summary on standard error.
 ///
 /// # Errors
-/// A plugin or settings that a gateway would refuse; a text that is no sample, by its line, once those before it are tried and summed
-/// up; when the plugin fails on a message, or on all of them as a batch, once all are tried.
+/// - A gateway would refuse the plugin or its settings.
+/// - A sample is invalid. Earlier samples are still run and summarised.
+/// - The plugin fails on a message, or on the batch of all messages. This is reported after all samples have run.
 pub(super) async fn try_out(args: TryArgs) -> anyhow::Result<()> {
     #[derive(Serialize)]
     struct Tried {
@@ -95,7 +93,7 @@ pub(super) async fn try_out(args: TryArgs) -> anyhow::Result<()> {
     }
     ensure!(
         args.version.is_none() && args.subscription.is_none(),
-        "--version and --subscription are for plugins of the gateway, by their names: upload the file, and nothing uses it yet"
+        "--version and --subscription are for plugins of the gateway: upload the file and pass its name; the upload alone affects no subscription"
     );
     let bench = Bench::open(&args.bench).await?;
     let mut trials = bench.configure(args.bench.settings.as_deref().map_or(NO_SETTINGS, RawValue::get)).await?;
@@ -108,7 +106,7 @@ pub(super) async fn try_out(args: TryArgs) -> anyhow::Result<()> {
                 .map(|message| (message, sample.line, sample.element))
                 .map_err(|error| anyhow!("{}: {error}", sample.place()))
         });
-        // What was tried before a text that is no sample is told all the same.
+        // On an invalid sample, still summarise the earlier ones.
         let (message, line, element) = read.inspect_err(|_| eprint(&tally.to_string()))?;
         let outcome = Outcome::of(&trials.run(Arc::new(message)).await?);
         tally.count(&outcome);
@@ -117,10 +115,10 @@ pub(super) async fn try_out(args: TryArgs) -> anyhow::Result<()> {
     sum_up(&tally, trials.finish().await?.map(|fault| Batched { fault }))
 }
 
-/// Tells the sum on standard error.
+/// Prints the summary on standard error.
 ///
 /// # Errors
-/// When the plugin has failed on a message, or on all of them in a batch.
+/// Fails if the plugin failed on a message, or on the batch of all messages.
 pub(crate) fn sum_up(tally: &Tally, batch: Option<Batched>) -> anyhow::Result<()> {
     eprint(&tally.to_string());
     match (tally.faults(), batch) {
@@ -131,10 +129,10 @@ pub(crate) fn sum_up(tally: &Tally, batch: Option<Batched>) -> anyhow::Result<()
     }
 }
 
-/// Runs `tidegate plugin check`: what the plugin is, and what it wants to be told.
+/// Runs `tidegate plugin check`. Returns the plugin's properties and the interest that it declares.
 ///
 /// # Errors
-/// A plugin that a gateway would refuse, with the reason; named settings that the plugin refuses.
+/// Fails if a gateway would refuse the plugin, or if the plugin rejects the given settings.
 pub(super) async fn check(args: CheckArgs) -> anyhow::Result<Value> {
     let BenchArgs { file, settings, .. } = &args.bench;
     let bench = Bench::open(&args.bench).await?;
@@ -147,21 +145,21 @@ pub(super) async fn check(args: CheckArgs) -> anyhow::Result<Value> {
     });
     match bench.try_to_configure(settings.as_deref().map_or(NO_SETTINGS, RawValue::get)).await {
         Ok(trials) => found["interest"] = json!(trials.interest()),
-        // Whoever uploads it without settings is told the same.
+        // Report this without failing, as an upload without settings does.
         Err(PluginError::Settings(text)) if settings.is_none() => found["configure"] = String::from(text).into(),
         Err(error) => return Err(refused(error)),
     }
     Ok(found)
 }
 
-/// A plugin in a sandbox of its own.
+/// A plugin loaded into its own sandbox.
 struct Bench {
     plugins: Plugins,
     plugin: Plugin,
     body: Vec<u8>,
     tenant: Tenant,
     config: Config,
-    /// Without a directory of the user's own, compiled code is not kept.
+    /// Holds the compiled code if the user has no cache directory.
     _cache: Option<TempDir>,
 }
 
@@ -176,7 +174,7 @@ impl Bench {
             None => TempDir::new().map(|dir| (dir.path().to_owned(), Some(dir)))?,
         };
         let limits = PluginLimits { log_lines: u32::MAX, ..PluginLimits::from(&config) };
-        let compiler = Compiler::Child(own_program().context("this program was not found")?);
+        let compiler = Compiler::Child(own_program().context("cannot find the tidegate binary")?);
         let builtin_dir = config.plugins.builtin_dir.clone();
         let start = move || Plugins::start(&limits, &compiler, &cache, builtin_dir.as_deref());
         let plugins = tokio::task::spawn_blocking(start).await??;
@@ -184,11 +182,11 @@ impl Bench {
         let name = file.file_stem().unwrap_or_default().to_string_lossy();
         let id = PluginId { tenant: Some(tenant.clone()), name: (&*name).into(), version: 1 };
         let loaded = loaded(language(file), plugins.load(id, source)).await;
-        // The next build is another component, so that nobody would come for this one's code.
+        // Do not keep the compiled code: the author's next build will have a different digest.
         plugins.forget(&digest(&body)).await;
         let plugin = loaded.map_err(refused)?;
         if let Some(world) = world.filter(|world| *world != plugin.world()) {
-            bail!("--world is '{}', and the component is for the world '{}'", world.name(), plugin.world().name());
+            bail!("--world is '{}', but the component is for the world '{}'", world.name(), plugin.world().name());
         }
         Ok(Self { plugins, plugin, body, tenant, config, _cache: temporary })
     }
@@ -206,8 +204,8 @@ fn refused(error: PluginError) -> anyhow::Error {
     samples::refusal(error).map_or_else(Into::into, Into::into)
 }
 
-/// Where this user's programs keep what they can make again (XDG Base Directory Specification). Compiled code is trusted, so that
-/// it must be nobody else's directory.
+/// The user's cache directory, per the XDG Base Directory Specification. Compiled code is trusted, so the directory
+/// must not belong to another user.
 fn own_cache() -> Option<PathBuf> {
     let directory = |name| env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
     let base = directory("XDG_CACHE_HOME").or_else(|| Some(directory("HOME")?.join(".cache")));

@@ -1,4 +1,4 @@
-//! `tidegate plugin roll|canary|promote|rollback`: which versions the subscriptions of a running gateway have.
+//! `tidegate plugin roll`, `canary`, `promote` and `rollback`: change the plugin versions that subscriptions use.
 
 use clap::Subcommand;
 use serde::Serialize;
@@ -11,47 +11,46 @@ use crate::cli::plugin::arguments::{json_text, lines, version};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum RolloutCommand {
-    /// Gives a subscription another version of one of its plugins
+    /// Switch a subscription to another version of one of its plugins
     Roll {
-        /// Id of the subscription
+        /// Subscription id
         #[arg(value_parser = subscription_id)]
         subscription: u64,
-        /// The plugin
+        /// Plugin name
         plugin: String,
-        /// The version, or `latest`
+        /// Version number, or `latest`
         #[arg(value_parser = version)]
         version: String,
-        /// Only for this share of the sources, such as 0.1, until `promote` or `rollback`
+        /// Start a canary on this fraction of the sources, such as 0.1, until `promote` or `rollback`
         #[arg(long)]
         share: Option<f64>,
-        /// JSON that the plugin gets as settings (default: those that it has)
+        /// JSON settings for the plugin (default: its current settings)
         #[arg(long, value_name = "JSON", value_parser = json_text)]
         settings: Option<Box<RawValue>>,
-        /// Where the subscription names the plugin, such as filters[0], if it names it more than once
+        /// Position of the plugin in the subscription, such as filters[0], if it is used more than once
         #[arg(long)]
         place: Option<String>,
     },
-    /// Shows how the canary of a subscription compares
+    /// Compare a subscription's canary with its current version
     Canary {
-        /// Id of the subscription
+        /// Subscription id
         #[arg(value_parser = subscription_id)]
         subscription: u64,
     },
-    /// Gives all sources of a subscription the version of its canary
+    /// Switch all sources of a subscription to the canary's version
     Promote {
-        /// Id of the subscription
+        /// Subscription id
         #[arg(value_parser = subscription_id)]
         subscription: u64,
     },
-    /// Takes the canary of a subscription back
+    /// Cancel a subscription's canary
     Rollback {
-        /// Id of the subscription
+        /// Subscription id
         #[arg(value_parser = subscription_id)]
         subscription: u64,
     },
 }
 
-/// What is asked of a canary.
 #[derive(Serialize)]
 struct NewCanary {
     plugin: String,
@@ -62,10 +61,10 @@ struct NewCanary {
     place: Option<String>,
 }
 
-/// Runs one of them; the answer that there is to show afterwards and its lines, if there is anything.
+/// Runs a rollout command. Returns the gateway's response and its text form, if there is anything to print.
 ///
 /// # Errors
-/// Refusals, with the reason; when the gateway cannot be reached.
+/// Fails if the gateway is unreachable or refuses the request.
 pub(crate) async fn run(client: &Client, command: RolloutCommand) -> anyhow::Result<Option<(Value, Vec<String>)>> {
     match command {
         RolloutCommand::Roll { subscription, plugin, version, share, settings, place } => {

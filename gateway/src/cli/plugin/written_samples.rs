@@ -1,9 +1,7 @@
-//! The sample messages of standard input, as people keep them: a message a line, messages over several lines, arrays of them, or a
-//! saved answer of the gateway to a list.
+//! Reads sample messages from standard input.
 //!
-//! ```text
-//! lines ─▶ texts of JSON ─▶ samples
-//! ```
+//! Accepts one message per line, pretty-printed messages, arrays of messages, and saved list responses of the gateway.
+//! Lines are first grouped into JSON texts, and lists are then split into samples.
 
 use std::collections::VecDeque;
 use std::io::{self, BufRead, Read as _};
@@ -15,36 +13,36 @@ use crate::base::json::{Limits, Members};
 use crate::base::text::decode;
 use crate::cumulocity::api::Api;
 
-/// The longest text that is read as one value, in bytes.
+/// Size limit for one JSON text.
 const TEXT_BYTES: usize = 64 << 20;
 
-/// A message that somebody wants to be tried.
+/// A message to run through a plugin.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Sample {
-    /// The line in which it begins, or the list that holds it.
+    /// The line on which the message, or the list that contains it, starts.
     pub(super) line: usize,
-    /// Its place in that list, from 1 on.
+    /// The 1-based position in that list.
     pub(super) element: Option<usize>,
-    /// What [`crate::operate::plugins::samples::message_or_body`] reads.
+    /// The input for [`crate::operate::plugins::samples::message_or_body`].
     pub(super) text: String,
 }
 
 impl Sample {
-    /// Where it stands, for errors.
+    /// The position in the input, for error messages.
     pub(super) fn place(&self) -> String {
         let element = self.element.map(|element| format!(", element {element}")).unwrap_or_default();
         format!("line {}{element}", self.line)
     }
 }
 
-/// The samples of standard input, as they come.
+/// Reads samples lazily from standard input.
 pub(super) fn samples() -> impl Iterator<Item = anyhow::Result<Sample>> {
     Samples { texts: Texts::new(io::stdin().lock()), list: VecDeque::new() }
 }
 
 struct Samples<R> {
     texts: Texts<R>,
-    /// The rest of a list.
+    /// The remaining elements of the current list.
     list: VecDeque<Sample>,
 }
 
@@ -71,10 +69,11 @@ impl<R: BufRead> Iterator for Samples<R> {
     }
 }
 
-/// The messages in an array, or in an answer such as `{"measurements": […], "statistics": …}`; `None` for anything else.
+/// Splits an array, or a response such as `{"measurements": […], "statistics": …}`, into messages. Returns `None` for
+/// anything else.
 fn elements(text: &str) -> Option<Vec<String>> {
     let text = text.trim();
-    // Syntax errors are told by whoever reads the text as a message.
+    // Syntax errors are reported later, when the text is parsed as a message.
     let (api, array) = if text.starts_with('[') {
         serde_json::from_str::<serde::de::IgnoredAny>(text).ok()?;
         (Api::Measurements, text)
@@ -84,7 +83,7 @@ fn elements(text: &str) -> Option<Vec<String>> {
             members.iter().find(|member| member.name.eq_ignore_ascii_case(api.as_str())).map(|one| (api, one.raw))
         };
         let (api, array) = Api::ALL.into_iter().find_map(list)?;
-        // A message has a source, whatever its fragments are called.
+        // An object with a source is a message, even if a fragment is named like a list.
         let is_list = array.starts_with('[') && members.get("source").is_none();
         is_list.then_some((api, array))?
     };
@@ -99,14 +98,14 @@ fn elements(text: &str) -> Option<Vec<String>> {
     all.ok().map(|()| found)
 }
 
-/// Texts of JSON with the lines in which they begin: each ends where its brackets do.
+/// Splits input into JSON texts by matching brackets. Yields each text with the number of its first line.
 struct Texts<R> {
     input: R,
-    /// What is left of an input in UTF-16.
+    /// The rest of the input as UTF-8, if it was UTF-16.
     decoded: Option<io::Cursor<Vec<u8>>>,
-    /// Lines read.
+    /// The number of the last line read.
     lines: usize,
-    /// The last of them, where it begins the next text.
+    /// A line that was already read and starts the next text.
     next: Option<String>,
 }
 
@@ -115,7 +114,7 @@ impl<R: BufRead> Texts<R> {
         Self { input, decoded: None, lines: 0, next: None }
     }
 
-    /// The next line with its end; an empty text at the end of the input.
+    /// Returns the next line with its terminator, or an empty string at the end of the input.
     fn line(&mut self) -> anyhow::Result<String> {
         let mut line = Vec::new();
         self.lines += 1;
@@ -130,7 +129,7 @@ impl<R: BufRead> Texts<R> {
         if !matches!(line[..], [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {
             return decode(line).context("line 1 is not UTF-8");
         }
-        // PowerShell writes so.
+        // UTF-16, as PowerShell writes it.
         self.input.by_ref().take(TEXT_BYTES as u64).read_to_end(&mut line).context("standard input cannot be read")?;
         ensure!(line.len() < TEXT_BYTES, "standard input is in UTF-16 and longer than {} MiB", TEXT_BYTES >> 20);
         self.decoded = Some(io::Cursor::new(decode(line)?.into_bytes()));
@@ -154,7 +153,8 @@ impl<R: BufRead> Texts<R> {
                 }
                 begun = self.lines;
             } else if line.starts_with('{') && !text.trim_end().ends_with([',', '[', ':']) {
-                // No object may follow here: what came before is torn, and the next message is not to blame.
+                // An object cannot start here, so the previous text is truncated. End it, so that the error is not
+                // attributed to the next message.
                 self.next = Some(line);
                 return Ok(Some((begun, text)));
             }
@@ -178,7 +178,7 @@ impl<R: BufRead> Iterator for Texts<R> {
     }
 }
 
-/// How many brackets are open after a line.
+/// Returns the bracket depth after `line`.
 fn depth_after(line: &str, mut depth: usize) -> usize {
     let (mut quoted, mut escaped) = (false, false);
     for byte in line.bytes() {
@@ -191,7 +191,7 @@ fn depth_after(line: &str, mut depth: usize) -> usize {
             _ => {}
         }
     }
-    // No text in quotes goes on in the next line.
+    // A JSON string cannot span lines, so an unterminated one ends the text.
     if quoted { 0 } else { depth }
 }
 
@@ -224,7 +224,7 @@ mod tests {
             ("{\"managedObjects\":[{}]}", &[("line 1, element 1", "{\"api\":\"managedobjects\",\"body\":{}}")]),
             ("{\"events\":[1],\"source\":{\"id\":\"1\"}}", &[("line 1", "{\"events\":[1],\"source\":{\"id\":\"1\"}}")]),
             ("{\"measurements\":[]}\n{}", &[("line 2", "{}")]),
-            // The torn one is left as it is, and the next one is whole.
+            // A truncated message does not affect the next one.
             ("{\"a\":1\n{}\n", &[("line 1", "{\"a\":1"), ("line 2", "{}")]),
             ("{\"a\":\"1\n{}\n", &[("line 1", "{\"a\":\"1"), ("line 2", "{}")]),
             ("none\n", &[("line 1", "none")]),

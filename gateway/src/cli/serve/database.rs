@@ -9,20 +9,22 @@ use anyhow::{Context as _, anyhow};
 use crate::base::config::{self, Durability};
 use crate::store::{self, DataLoss, ReadFault, RecoverError, RecoveryReport, Store, StoreError};
 
-/// A running gateway leaves this file when it finds damage, because the quick check of a start may not reach that page.
+/// A running gateway creates this file when it finds damage, because the quick check at startup may not reach that
+/// page.
 const DAMAGE_MARKER: &str = "damage-found";
 const WILL_RECOVER: &str = "the database is damaged; the next start will recover it (store.recover_at_start)";
 
-/// Opens the store, and logs any loss of data.
+/// Opens the store and logs any data loss.
 pub(super) async fn open(data: &Path, config: &config::Store) -> anyhow::Result<Store> {
     let marker = data.join(DAMAGE_MARKER);
-    // A recovery also saves the commits behind a damaged frame of the log. With `second`, power cuts leave such frames.
+    // Recovery also saves the commits that follow a damaged WAL frame. With durability `second`, such frames are normal
+    // after a power cut.
     let is_suspect = || marker.exists() || config.durability == Durability::Commit && store::has_damaged_log(data);
     let mut recovered = config.recover_at_start && is_suspect() && recover(data).await?;
     let mut store = match Store::open(data, config).await {
         // An interrupted recovery leaves no database.
         Err(error @ (StoreError::Damaged(_) | StoreError::Lost)) if config.recover_at_start => {
-            tracing::error!(%error, "recovering the database, as store.recover_at_start asks");
+            tracing::error!(%error, "recovering the database, because store.recover_at_start is set");
             recovered |= recover(data).await?;
             Store::open(data, config).await?
         }
@@ -38,7 +40,7 @@ pub(super) async fn open(data: &Path, config: &config::Store) -> anyhow::Result<
     Ok(store)
 }
 
-/// Returns false if the database turns out to be sound, as after a read error that did not last.
+/// Returns false if the database turns out to be intact, for example after a transient read error.
 async fn recover(data: &Path) -> anyhow::Result<bool> {
     let report = store::recover(data, |step| tracing::info!("recovery: {step}")).await;
     let report = report.context("it is damaged and could not be recovered")?;
@@ -50,7 +52,8 @@ async fn recover(data: &Path) -> anyhow::Result<bool> {
 pub(super) async fn needs_recovery(data: &Path, recover_at_start: bool) -> anyhow::Error {
     if recover_at_start {
         store::damage_found().await;
-        // If the disk takes no writes, a restart would change nothing, and this process can still deliver what is readable.
+        // If the marker cannot be written, a restart would not help, and this process can still deliver the readable
+        // data.
         if request_recovery(data) {
             return anyhow!(WILL_RECOVER);
         }
@@ -58,7 +61,7 @@ pub(super) async fn needs_recovery(data: &Path, recover_at_start: bool) -> anyho
     pending().await
 }
 
-/// A start can also meet damage after it has opened the database, while it loads topics, users or devices.
+/// Requests recovery if startup failed on damage after opening the database, while loading topics, users or devices.
 pub(super) fn after_failed_start(error: anyhow::Error, data: &Path, recover_at_start: bool) -> anyhow::Error {
     let is_damaged = matches!(store::read_fault(), Some(ReadFault::Damaged(_)));
     let recovery_failed = error.downcast_ref::<RecoverError>().is_some();

@@ -1,4 +1,4 @@
-//! The first start: an administrator, and what to paste to see a message pass.
+//! Creates the administrator on the first start, and prints the startup banner with its quickstart commands.
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -11,14 +11,14 @@ use crate::access::{DEFAULT_TENANT, Roles, generate_password, hash_password};
 use crate::operate::App;
 use crate::operate::tenants::ADMIN;
 
-/// The administrator that the first start makes.
+/// The administrator account created on the first start.
 pub(super) struct FirstAdmin {
     pub(super) account: Account,
-    /// There if it was not given, and so has to be told.
+    /// Set if the password was generated, and so must be shown to the user.
     pub(super) password: Option<String>,
 }
 
-/// The password comes from the environment, or is made up.
+/// Takes the password from `TIDEGATE_ADMIN_PASSWORD`, or generates one.
 pub(super) async fn first_admin() -> anyhow::Result<FirstAdmin> {
     let given = std::env::var("TIDEGATE_ADMIN_PASSWORD").ok().filter(|password| !password.is_empty());
     let made = if given.is_none() { Some(generate_password()) } else { None };
@@ -34,12 +34,12 @@ pub(super) async fn store_admin(app: &App, admin: Account) -> anyhow::Result<()>
     Ok(app.auth.put(admin.row)?)
 }
 
-/// Writes the login of the administrator so that `export $(cat FILE)` takes it. Only the user of the gateway and root can read it,
-/// and it is on the disk before the password counts.
+/// Writes the administrator's login in a form that `export $(cat FILE)` accepts. Only the gateway's user and root can
+/// read the file, and it is synced to disk before the password takes effect.
 pub(super) fn write_login(file: &Path, url: &str, password: &str) -> anyhow::Result<()> {
     let write = || {
         if file.symlink_metadata().is_ok_and(|there| !there.is_file()) {
-            return Err(io::Error::other("it would replace what is not a regular file; name another one"));
+            return Err(io::Error::other("the path exists and is not a regular file; choose another one"));
         }
         let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let mut unfinished = tempfile::NamedTempFile::new_in(folder)?;
@@ -54,8 +54,8 @@ pub(super) fn write_login(file: &Path, url: &str, password: &str) -> anyhow::Res
     write().with_context(|| format!("the login file {} could not be written", file.display()))
 }
 
-/// Tells where the gateway listens; at the first start, what to paste to see it work. `mqtt` says the same of MQTT. What is told may
-/// lie in a log for years, so a password that is in a file stays there.
+/// Prints the gateway's addresses and, on the first start, the quickstart commands. The output may stay in a log for
+/// years, so the password is omitted if it was written to a login file.
 pub(super) fn greet(
     url: &str,
     mqtt: &str,
@@ -80,14 +80,14 @@ pub(super) fn greet(
 
 fn first_lines(url: &str, password: &str, program: &str) -> String {
     let trust = if url.starts_with("https://") {
-        "\n  # For a certificate of a private authority: export TIDEGATE_CA=FILE"
+        "\n  # If the certificate is from a private CA: export TIDEGATE_CA=FILE"
     } else {
         ""
     };
     format!(
         r#"
 This is the first start. User {DEFAULT_TENANT}/{ADMIN} has the password {password} (it is not shown again).
-To see a message pass, paste this into a second terminal, in the same directory:
+To send and receive a first message, paste this into a second terminal, in the same directory:
 
   export TIDEGATE_URL={url} TIDEGATE_USER={DEFAULT_TENANT}/{ADMIN} TIDEGATE_PASSWORD={password}{trust}
   {program} listen --subscription pumps --subscriber me --subscribe --apis measurements --count 0
@@ -95,8 +95,8 @@ To see a message pass, paste this into a second terminal, in the same directory:
   {program} listen --subscription pumps --subscriber me --count 1 --unsubscribe
   {program} subscriptions remove --topic pumps
 
-The device 'pump1' has sent a temperature over MQTT. It waited on disk until the consumer 'me' came back and acknowledged it.
-The consumer and the subscription are removed again, so that no messages pile up for them.
+The device 'pump1' sends a temperature over MQTT. It is stored until the consumer 'me' reconnects and acknowledges it.
+The consumer and the subscription are then removed, so that no messages pile up.
 "#
     )
 }

@@ -1,4 +1,4 @@
-//! Opens the store and starts the modules, from the disk outwards.
+//! Opens the store and starts all components in dependency order.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -55,19 +55,18 @@ use crate::plugin::compiler::Compiler;
 use crate::plugin::{PluginLimits, Plugins};
 use crate::store::{self, Store, StoreError};
 
-/// Nobody should share a small machine's processor with the compiler in the first moments.
+/// Keeps the compiler from competing for a small machine's CPU right after startup.
 const QUIET_AFTER_START: Duration = Duration::from_secs(10);
 
-/// What a start has made.
+/// The running components, before the listeners start to serve.
 pub(super) struct Gateway {
     pub(super) app: Arc<App>,
     pub(super) writer: tokio::task::JoinHandle<Result<(), StoreError>>,
     pub(super) first_admin: Option<FirstAdmin>,
-    /// Subscriptions whose plugins are still to be loaded.
+    /// Subscriptions whose plugins have not been loaded yet.
     pub(super) waiting: Vec<(Tenant, u64)>,
 }
 
-/// Opens the store and starts the modules, from the disk outwards.
 pub(super) async fn build(
     config: Config,
     data: &Path,
@@ -76,11 +75,11 @@ pub(super) async fn build(
     listeners: String,
 ) -> anyhow::Result<Gateway> {
     let clock = Clock::of(data);
-    // What there is, before anything is written, since it may be refused. A first start makes them after the database: a key
-    // without one says that the database is lost.
+    // Validate existing keys before writing anything, since a bad key aborts the start. Missing keys are created only
+    // after the database, so that a key without a database reliably means that the database was lost.
     KeyKind::ALL.into_iter().try_for_each(|kind| SigningKey::check(data, kind))?;
     if config.store.durability == Durability::Second {
-        tracing::warn!("store.durability is second: a power cut takes what was stored in the second before it");
+        tracing::warn!("store.durability is second: a power cut loses what was stored in the last second");
     }
     let unusable = || format!("the database in {} cannot be used", data.display());
     let Store { writer: mut writing, readers, long_reads, data_loss } =
@@ -182,7 +181,7 @@ pub(super) async fn build(
         longest_pause: Duration::from_secs(config.plugins.retry_seconds),
     };
     tokio::spawn(supervised("held messages", retries.run(stopping.clone())));
-    // A body that finds no room waits for a third of the time that it may take to arrive.
+    // A request body waits for memory for at most a third of the request timeout.
     let body_room = BodyRoom::new(2 * config.limits.bulk_bytes, Duration::from_secs(config.limits.request_seconds) / 3);
     let core = Core {
         clock: clock.clone(),
@@ -235,19 +234,19 @@ pub(super) async fn build(
     Ok(Gateway { app: Arc::new(app), writer: writing, first_admin, waiting })
 }
 
-/// Compiles the other built-in plugins and what runs scripts, once the start and its first requests are over.
+/// Compiles the remaining built-in plugins and the JavaScript engine, after startup and the first requests.
 async fn compile_ahead(plugins: Plugins, stopping: CancellationToken) {
     let work = async {
         tokio::time::sleep(QUIET_AFTER_START).await;
         if let Err(error) = plugins.compile_ahead().await {
-            tracing::info!(%error, "the built-in plugins are not compiled ahead");
+            tracing::info!(%error, "could not precompile the built-in plugins");
         }
         memory::rest();
     };
     stopping.run_until_cancelled(work).await;
 }
 
-/// Loads the plugins, and compiles them at a first start, beside everything else.
+/// Loads the plugins in the background, compiling them on the first start.
 fn start_plugins(config: &Config, data: &Path) -> tokio::task::JoinHandle<anyhow::Result<Plugins>> {
     let (limits, builtin_dir) = (PluginLimits::from(config), config.plugins.builtin_dir.clone());
     let cache = data.join("plugin-cache");
@@ -255,7 +254,7 @@ fn start_plugins(config: &Config, data: &Path) -> tokio::task::JoinHandle<anyhow
         if let Some(dir) = builtin_dir.as_deref().filter(|dir| !dir.is_dir()) {
             bail!("plugins.builtin_dir: {} is not a directory", dir.display());
         }
-        let compiler = Compiler::Child(own_program().context("the gateway's own program was not found")?);
+        let compiler = Compiler::Child(own_program().context("cannot find the tidegate binary")?);
         Ok(Plugins::start(&limits, &compiler, &cache, builtin_dir.as_deref())?)
     })
 }

@@ -1,4 +1,4 @@
-//! The addresses that the gateway listens on, and its certificate.
+//! Binds the HTTP and MQTT listeners, and loads and reloads their TLS certificate.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -22,10 +22,10 @@ use crate::http::unread_answers::Unsent;
 use crate::mqtt::Server;
 use crate::mqtt::listener::Mqtt;
 
-/// Where MQTT is spoken unless the configuration says otherwise, if the port is free.
+/// Used if no MQTT address is configured and the port is free.
 const MQTT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 1883);
 
-/// The bound listeners; at least one of HTTP.
+/// The bound listeners. At least one of `http` and `https` is set.
 pub(super) struct Listeners {
     http: Option<Http>,
     https: Option<Http>,
@@ -33,7 +33,7 @@ pub(super) struct Listeners {
     mqtts: Option<Mqtt>,
     certificate: Option<Arc<Certificate>>,
     client_authorities: Option<Arc<ClientAuthorities>>,
-    /// From the start on, since the signal would end the process.
+    /// Registered at startup, because an unhandled SIGHUP would terminate the process.
     hangup: Signal,
 }
 
@@ -46,7 +46,7 @@ impl Listeners {
             (None, Some(addr)) => Some(certificate(http, &format!("mqtt.mqtts_addr is {addr}"))?),
             (None, None) => None,
         };
-        // They are no use to the other listeners.
+        // Only the MQTT TLS listener uses client certificates.
         let client_ca = mqtt.client_ca.as_deref().filter(|_| mqtts_addr.is_some());
         let client_authorities = client_ca.map(ClientAuthorities::load).transpose()?.map(Arc::new);
         let mut listeners =
@@ -69,7 +69,7 @@ impl Listeners {
             listeners.mqtts = Some(bound.map_err(|error| cannot_listen(addr, "mqtt.mqtts_addr or --mqtts", &error))?);
         }
         if mqtt.client_ca.is_some() && mqtts_addr.is_none() {
-            tracing::warn!("mqtt.client_ca has no effect without mqtt.mqtts_addr: certificates are shown over TLS");
+            tracing::warn!("mqtt.client_ca has no effect without mqtt.mqtts_addr: client certificates need TLS");
         }
         listeners.mqtt = plain_mqtt(mqtt).await?;
         if listeners.http.is_none() && listeners.https.is_none() {
@@ -78,7 +78,7 @@ impl Listeners {
         Ok(listeners)
     }
 
-    /// The URL to show; where there is TLS alone, the public one, whose name the certificate has.
+    /// The URL to show to the user. With only HTTPS, prefers the public URL, whose host name matches the certificate.
     pub(super) fn url(&self, public: Option<&str>) -> String {
         match (&self.http, &self.https, public) {
             (Some(http), ..) => format!("http://{}", from_here(http.addr)),
@@ -89,24 +89,26 @@ impl Listeners {
         }
     }
 
-    /// Where to find MQTT, in a sentence, if this was `asked` for.
+    /// The banner line that says where MQTT clients connect. `configured` is the `mqtt.addr` setting.
     pub(super) fn mqtt(&self, asked: Option<ListenAddr>) -> String {
         match (&self.mqtt, &self.mqtts, asked) {
             (Some(plain), _, _) => format!("MQTT clients connect to {}", plain.addr),
             (None, Some(tls), _) => format!("MQTT clients connect to {} with TLS", tls.addr),
-            (None, None, Some(_)) => "MQTT is off, but for WebSockets".to_owned(),
+            (None, None, Some(_)) => "MQTT is off, except over WebSocket".to_owned(),
             (None, None, None) => {
-                format!("MQTT IS OFF: another program has {MQTT}. Choose another port: serve --mqtt 127.0.0.1:1884")
+                format!(
+                    "MQTT IS OFF: {MQTT} is in use by another program. Choose another port: serve --mqtt 127.0.0.1:1884"
+                )
             }
         }
     }
 
-    /// What the ready file says.
+    /// The contents of the ready file.
     pub(super) fn ready(&self) -> serde_json::Value {
         self.addresses().map(|(name, addr)| (name, addr.to_string())).collect()
     }
 
-    /// What is spoken where, as `http 127.0.0.1:8080`, and whether MQTT is missing though it was not `asked` to be off.
+    /// Lists the listeners as in `http 127.0.0.1:8080`, and notes if the default MQTT port was taken.
     pub(super) fn summary(&self, asked: Option<ListenAddr>) -> String {
         let missing = (self.mqtt.is_none() && asked.is_none()).then(|| format!("no mqtt: another program had {MQTT}"));
         self.addresses().map(|(name, addr)| format!("{name} {addr}")).chain(missing).collect::<Vec<_>>().join(", ")
@@ -122,14 +124,14 @@ impl Listeners {
         addresses.into_iter().filter_map(|(name, addr)| Some((name, addr?)))
     }
 
-    /// Where clients reach those that speak TLS; `mqtts` is another port for MQTT, unless it is 0.
+    /// The TLS ports to advertise to clients. A non-zero `mqtts` overrides the bound MQTT port.
     pub(super) fn tls_ports(&self, mqtts: u16) -> TlsPorts {
         let bound = self.mqtts.as_ref().map(|listener| listener.addr.port());
         let mqtts = if mqtts == 0 { bound } else { Some(mqtts) };
         TlsPorts { https: self.https.as_ref().map(|listener| listener.addr.port()), mqtts }
     }
 
-    /// Serves on all of them until `stop` ends and the requests at hand are answered.
+    /// Serves on all listeners until `stop` is cancelled and in-flight requests have completed.
     pub(super) async fn serve(
         self,
         handlers: Handlers,
@@ -156,20 +158,20 @@ impl Listeners {
     }
 }
 
-/// Why there is no listener at `addr`, which these `settings` choose.
+/// Describes a failure to bind `addr`. `settings` names the options that set the address.
 fn cannot_listen(addr: SocketAddr, settings: &str, error: &io::Error) -> anyhow::Error {
     let advice = match error.kind() {
         io::ErrorKind::AddrInUse => {
-            "; choose another port, or see with 'tidegate status' whether a gateway runs already"
+            "; choose another port, or check with 'tidegate status' whether a gateway is already running"
         }
         io::ErrorKind::AddrNotAvailable => "; choose an address of this machine",
-        io::ErrorKind::PermissionDenied => "; choose a port from 1024 on, or grant CAP_NET_BIND_SERVICE",
+        io::ErrorKind::PermissionDenied => "; choose a port of 1024 or above, or grant CAP_NET_BIND_SERVICE",
         _ => "",
     };
     anyhow!("cannot listen on {addr} ({settings}): {error}{advice}")
 }
 
-/// Where clients on this machine reach a listener.
+/// The address at which clients on this machine reach a listener.
 fn from_here(addr: SocketAddr) -> SocketAddr {
     let ip = match addr.ip() {
         IpAddr::V4(Ipv4Addr::UNSPECIFIED) => Ipv4Addr::LOCALHOST.into(),
@@ -179,7 +181,7 @@ fn from_here(addr: SocketAddr) -> SocketAddr {
     SocketAddr::new(ip, addr.port())
 }
 
-/// The certificate of the listeners that speak TLS, which is needed for this `reason`.
+/// Loads the TLS certificate. `reason` says why it is needed, for the error message.
 fn certificate(settings: &config::Http, reason: &str) -> anyhow::Result<Arc<Certificate>> {
     let (Some(cert), Some(key)) = (&settings.tls_cert, &settings.tls_key) else {
         let key = if settings.tls_cert.is_none() { "http.tls_cert" } else { "http.tls_key" };
@@ -188,7 +190,7 @@ fn certificate(settings: &config::Http, reason: &str) -> anyhow::Result<Arc<Cert
     Ok(Arc::new(Certificate::load(cert, key)?))
 }
 
-/// The listener for plain MQTT. Where nobody has asked for one, another program may have the port.
+/// If no address is configured, failing to bind the default port is only a warning.
 async fn plain_mqtt(settings: &config::Mqtt) -> anyhow::Result<Option<Mqtt>> {
     let Some(asked) = settings.addr else {
         return Ok(match Mqtt::bind(MQTT, None).await {
@@ -206,7 +208,7 @@ async fn plain_mqtt(settings: &config::Mqtt) -> anyhow::Result<Option<Mqtt>> {
     Ok(Some(bound.map_err(|error| cannot_listen(addr, "mqtt.addr or serve --mqtt", &error))?))
 }
 
-/// Off loopback, a plain protocol has to be wanted: it shows passwords to the network.
+/// Outside loopback, plaintext needs an explicit opt-in, because it exposes passwords.
 fn check_plain(section: &str, addr: SocketAddr, allowed: bool, instead: &str) -> anyhow::Result<()> {
     if addr.ip().to_canonical().is_loopback() {
         return Ok(());
@@ -214,15 +216,14 @@ fn check_plain(section: &str, addr: SocketAddr, allowed: bool, instead: &str) ->
     let name = section.to_uppercase();
     if !allowed {
         bail!(
-            "{section}.addr {addr} is not on loopback, and plain {name} shows passwords to the network: {instead}, or set \
-             {section}.allow_plain = true"
+            "{section}.addr {addr} is not on loopback, and plain {name} exposes passwords to the network: {instead}, or set {section}.allow_plain = true"
         );
     }
-    tracing::warn!(%addr, "plain {name} off loopback shows passwords and tokens to the network");
+    tracing::warn!(%addr, "plain {name} off loopback exposes passwords and tokens to the network");
     Ok(())
 }
 
-/// Reads the certificates again at SIGHUP. Without TLS there is nothing to read, but the signal must not end the gateway.
+/// Reloads the certificates on SIGHUP. Without TLS there is nothing to reload, but the signal must still be handled.
 async fn reload_on_hangup(
     mut hangup: Signal,
     certificate: Option<Arc<Certificate>>,
@@ -233,7 +234,7 @@ async fn reload_on_hangup(
         service_manager::reloads();
         match certificate.clone() {
             Some(certificate) => read_again(certificate, client_authorities.clone()).await,
-            None => tracing::info!("SIGHUP has no effect without TLS: there is no certificate to read again"),
+            None => tracing::info!("SIGHUP has no effect without TLS: there is no certificate to reload"),
         }
         service_manager::has_reloaded();
     }
@@ -247,14 +248,14 @@ async fn read_again(certificate: Arc<Certificate>, client_authorities: Option<Ar
         }
     });
     if let Err(error) = read.await {
-        tracing::error!(%error, "the certificates were not read again");
+        tracing::error!(%error, "the certificates could not be reloaded");
     }
 }
 
 fn tell(what: &str, reloaded: anyhow::Result<()>) {
     match reloaded {
-        Ok(()) => tracing::info!("{what} was read again"),
-        Err(error) => tracing::error!("{what} stays as it is: {error:#}"),
+        Ok(()) => tracing::info!("{what} was reloaded"),
+        Err(error) => tracing::error!("{what} was not reloaded: {error:#}"),
     }
 }
 

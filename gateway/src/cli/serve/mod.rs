@@ -1,4 +1,4 @@
-//! `tidegate serve`: puts the modules together, runs them, and stops them in order.
+//! `tidegate serve`: starts the components, runs them, and shuts them down in order.
 
 mod database;
 mod first_start;
@@ -38,36 +38,37 @@ use crate::operate::plugins::canary;
 use crate::operate::{App, full_topic_alarms, routes, store_usage};
 use crate::store::StoreError;
 
-/// How long the start waits for plugins: longer than it takes where none has to be compiled.
+/// How long startup waits for plugins to load. This is enough unless one has to be compiled.
 const PLUGINS_WAIT: Duration = Duration::from_secs(1);
-/// How long consumers may take to close when the gateway stops.
+/// How long shutdown waits for consumers to close.
 const CONSUMERS_WAIT: Duration = Duration::from_secs(3);
 
-/// Flags of `tidegate serve`.
+/// `tidegate serve`
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct ServeArgs {
-    /// Configuration file (TOML); docs/configuration.md lists every key.
+    /// Configuration file (TOML); docs/configuration.md lists every key
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
-    /// Directory of the database, the keys and the compiled plugins; created if absent.
+    /// Directory for the database, keys and compiled plugins; created if missing
     #[arg(long, value_name = "DIR", default_value = data_dir::DEFAULT)]
     pub(crate) data: PathBuf,
-    /// Address of the HTTP listener (default 127.0.0.1:8080), or off; port 0 picks a free one.
+    /// Address of the HTTP listener, or off (default: 127.0.0.1:8080); port 0 picks a free port
     #[arg(long, value_name = "ADDR")]
     pub(crate) http: Option<ListenAddr>,
-    /// Address of the HTTPS listener, or off (default); it needs http.tls_cert and http.tls_key.
+    /// Address of the HTTPS listener, or off (default); requires http.tls_cert and http.tls_key
     #[arg(long, value_name = "ADDR")]
     pub(crate) https: Option<ListenAddr>,
-    /// Address of the MQTT listener, or off (default 127.0.0.1:1883, if that port is free).
+    /// Address of the MQTT listener, or off (default: 127.0.0.1:1883, if that port is free)
     #[arg(long, value_name = "ADDR")]
     pub(crate) mqtt: Option<ListenAddr>,
-    /// Address of the listener for MQTT over TLS, or off (default); it needs http.tls_cert and http.tls_key.
+    /// Address of the MQTT over TLS listener, or off (default); requires http.tls_cert and http.tls_key
     #[arg(long, value_name = "ADDR")]
     pub(crate) mqtts: Option<ListenAddr>,
-    /// Where to write, as JSON, on which addresses the gateway listens, once it does.
+    /// Write the listening addresses to this file as JSON once the gateway is ready
     #[arg(long, value_name = "FILE")]
     pub(crate) ready_file: Option<PathBuf>,
-    /// Where the first start writes the login of its administrator, as variables for a shell, in place of showing the password.
+    /// On the first start, write the administrator's login to this file as shell variables instead of printing the
+    /// password
     #[arg(long, value_name = "FILE")]
     pub(crate) login_file: Option<PathBuf>,
 }
@@ -120,9 +121,9 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
         };
     let loading = tokio::spawn(supervised("plugin loading", load_plugins(app.cumulocity.clone(), waiting)));
     if tokio::time::timeout(PLUGINS_WAIT, loading).await.is_err() {
-        tracing::warn!("plugins are still being loaded; messages for them are held until they are");
+        tracing::warn!("plugins are still being loaded; their messages are held until then");
     }
-    // Told before it is stored, so that a password that nobody has seen does not count.
+    // Show the password before storing it, so that a failure cannot leave an account whose password was never shown.
     let password = first_admin.as_ref().and_then(|admin| admin.password.as_deref());
     if let (Some(password), Some(file)) = (password, &args.login_file) {
         write_login(file, &url, password)?;
@@ -158,13 +159,13 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     tokio::select! {
         () = signals.wait() => {}
         error = database::needs_recovery(&args.data, recovers) => return Err(error),
-        // It never ends by itself but for this: nobody knows any more what is on the disk.
+        // The writer only exits by itself when the state of the disk is no longer known.
         ended = &mut writer => return ended?.map_err(Into::into),
     }
     tracing::info!("stopping");
     service_manager::stops();
     if let Some(file) = &args.ready_file {
-        // Whoever reads it later must not find an address that answers no more.
+        // Do not leave a stale address behind.
         let _ = fs::remove_file(file);
     }
     stop.cancel();
@@ -177,27 +178,26 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Off loopback, an API without a login has to be wanted.
+/// Outside loopback, NGSI-LD without authentication needs an explicit opt-in.
 fn check_open(config: &Config) -> anyhow::Result<()> {
     let addresses = [config.http.addr.at(), config.http.https_addr.at()].into_iter().flatten();
     let is_local = addresses.into_iter().all(|addr| addr.ip().to_canonical().is_loopback());
     if config.ngsi.auth == NgsiAuth::None && !is_local && !config.ngsi.allow_open {
         bail!(
-            "with ngsi.auth = \"none\" everybody in the network could read and change entities: listen on loopback, use \"basic\", or \
-             set ngsi.allow_open = true"
+            "with ngsi.auth = \"none\", anyone on the network could read and change entities: listen on loopback, use \"basic\", or set ngsi.allow_open = true"
         );
     }
     Ok(())
 }
 
-/// Stops in the order of the line: producers, turns, consumers, disk.
+/// Shuts down along the message path: producers, in-flight batches, consumers, then the database.
 async fn shut_down(
     app: &App,
     serving: tokio::task::JoinHandle<()>,
     mqtt: mqtt::Server,
     writer: tokio::task::JoinHandle<Result<(), StoreError>>,
 ) -> anyhow::Result<()> {
-    // Some requests wait for one.
+    // Do this first, because some requests are waiting for a release of held messages.
     app.pipeline.stop_releases();
     tokio::join!(serving, mqtt.stop()).0?;
     app.ngsi.settle().await;
@@ -216,7 +216,7 @@ async fn shut_down(
     Ok(())
 }
 
-/// Writes the addresses in one step, so that nobody reads half a file.
+/// Writes the file atomically, so that readers never see partial content.
 fn write_ready_file(file: &Path, ready: &serde_json::Value) -> anyhow::Result<()> {
     let mut name = file.as_os_str().to_owned();
     name.push(".tmp");
@@ -226,7 +226,8 @@ fn write_ready_file(file: &Path, ready: &serde_json::Value) -> anyhow::Result<()
         .with_context(|| format!("the ready file {} could not be written", file.display()))
 }
 
-/// Every connection takes a file descriptor, and most systems give a process few of them until it asks.
+/// Raises the soft limit to the hard limit. Each connection needs a file descriptor, and the default soft limit is
+/// usually low.
 fn raise_descriptors() {
     use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
@@ -245,7 +246,8 @@ struct Signals {
 
 impl Signals {
     fn new() -> io::Result<Self> {
-        // It would end the process when a file reaches `ulimit -f`. This way the write fails, as on a full disk.
+        // SIGXFSZ would kill the process when a file reaches `ulimit -f`. With a handler, the write fails as on a full
+        // disk.
         drop(signal(SignalKind::from_raw(libc::SIGXFSZ))?);
         Ok(Self { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
     }

@@ -1,4 +1,4 @@
-//! What systemd hears of the gateway, or any other service manager that listens at `NOTIFY_SOCKET`. Without one nothing is said.
+//! `sd_notify` support, for systemd or any other service manager that sets `NOTIFY_SOCKET`. Does nothing without one.
 
 use std::time::Duration;
 
@@ -7,12 +7,11 @@ use tokio::task::JoinHandle;
 
 use crate::line::writer::Writer;
 
-/// Time that a start asks for, in microseconds, from each time on that it is heard of.
+/// Each notification extends the startup timeout to this long from now.
 const MORE_TIME: u32 = 60_000_000;
-/// How often it is heard of.
 const ASK_EVERY: Duration = Duration::from_secs(1);
 
-/// A start, which is not given up while it is at work: converting a large database takes minutes.
+/// Keeps extending the startup timeout until dropped, because migrating a large database takes minutes.
 pub(super) struct Starting(JoinHandle<()>);
 
 impl Starting {
@@ -25,7 +24,7 @@ impl Starting {
         }))
     }
 
-    /// Says that the listeners accept, and the `status` for those who ask for it.
+    /// Reports that the listeners accept connections. `status` appears in `systemctl status`.
     pub(super) fn ready(self, status: &str) {
         drop(self);
         tell(&[NotifyState::Ready, NotifyState::Status(status)]);
@@ -38,8 +37,8 @@ impl Drop for Starting {
     }
 }
 
-/// Goes on saying that the gateway lives, as long as tasks run and the writer answers. If the manager asked for that, it restarts a
-/// gateway that falls silent.
+/// Pings the service manager's watchdog, if it is enabled, for as long as the runtime and the writer are responsive.
+/// The manager restarts the gateway if the pings stop.
 pub(super) async fn say_it_lives(writer: Writer) {
     let Some(patience) = sd_notify::watchdog_enabled().filter(|patience| !patience.is_zero()) else { return };
     loop {
@@ -49,11 +48,11 @@ pub(super) async fn say_it_lives(writer: Writer) {
     }
 }
 
-/// Says that the gateway reads its files again. Managers that wait for the end need to know when that began.
+/// Reports the start of a reload, with the timestamp that managers need in order to wait for its end.
 pub(super) fn reloads() {
     match NotifyState::monotonic_usec_now() {
         Ok(now) => tell(&[NotifyState::Reloading, now]),
-        Err(error) => tracing::warn!(%error, "the service manager does not learn of the reload"),
+        Err(error) => tracing::warn!(%error, "cannot notify the service manager of the reload"),
     }
 }
 
@@ -67,6 +66,6 @@ pub(super) fn stops() {
 
 fn tell(news: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(news) {
-        tracing::warn!(%error, "the service manager cannot be told how the gateway does");
+        tracing::warn!(%error, "cannot notify the service manager");
     }
 }

@@ -1,4 +1,4 @@
-//! Decodes b-tree pages and their records. Every byte may be garbage: what does not add up is `None`.
+//! Decodes b-tree pages and their records. Any byte may be garbage, so inconsistent data decodes to `None`.
 
 use std::collections::HashSet;
 
@@ -12,10 +12,9 @@ const FILE_HEADER: usize = 100;
 /// Each overflow page starts with the number of the next one.
 const OVERFLOW_BYTES: usize = PAGE - 4;
 
-/// A page of a b-tree.
 pub(super) struct Node {
     page: Vec<u8>,
-    /// Part of a table with rowids; otherwise of an index or a `WITHOUT ROWID` table.
+    /// True for a table with rowids. False for an index or a `WITHOUT ROWID` table.
     pub(super) has_rowids: bool,
     is_leaf: bool,
     header: usize,
@@ -27,7 +26,7 @@ pub(super) struct Record {
     pub(super) rowid: Option<i64>,
     pub(super) values: Vec<Value>,
     pub(super) overflow_pages: HashSet<u32>,
-    /// Its last overflow page has only zeros, which is damage unless the row holds binary data.
+    /// The last overflow page is all zeros, which indicates damage unless the row holds binary data.
     pub(super) ends_in_blank_page: bool,
 }
 
@@ -48,12 +47,12 @@ impl Node {
         if !(end..=PAGE).contains(&u16_at(header + 5)) {
             return None;
         }
-        // A pointer into the header is garbage. Out of bounds, it fails like any other bad pointer.
+        // A pointer into the header is garbage. Map it out of bounds, so that it fails like any other bad pointer.
         let cells = (first..end).step_by(2).map(u16_at).map(|at| if at < end { PAGE } else { at }).collect();
         Some(Self { page, has_rowids, is_leaf, header, cells })
     }
 
-    /// The pages below this one, in key order; 0 for a pointer that is unreadable.
+    /// The child pages in key order. An unreadable pointer yields 0.
     pub(super) fn children(&self) -> Vec<u32> {
         if self.is_leaf {
             return Vec::new();

@@ -19,7 +19,7 @@ use crate::base::fault_points;
 /// Rows between two updates of the progress and of the measurement index.
 const STEP_ROWS: u64 = 16_384;
 
-/// Copies and repairs. `target` has the schema already; the caller flushes it.
+/// Copies the rows and repairs them. `target` must already have the schema, and the caller must sync it.
 pub(super) fn copy(
     pages: &Pages,
     free_space: &FreeSpace,
@@ -28,7 +28,7 @@ pub(super) fn copy(
     progress: &Progress,
 ) -> Result<RecoverySummary, RecoverError> {
     let database = Connection::open(target)?;
-    // After a failure the whole file is thrown away, so it needs no journal.
+    // A failure discards the whole file, so no journal is needed.
     database.execute_batch("PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; PRAGMA cache_size = -8192; BEGIN")?;
     let known_roots: BTreeSet<u32> = schema.roots.values().copied().collect();
     let last_root = database.query_row("SELECT max(rootpage) FROM sqlite_schema", [], |row| row.get(0))?;
@@ -47,7 +47,7 @@ pub(super) fn copy(
         fault_points::point("recover-row");
         copied += 1;
         if copied % STEP_ROWS == 0 {
-            progress.set(format!("copying {}, {copied} rows in all so far", targets[index].label()));
+            progress.set(format!("copying {}, {copied} rows in total so far", targets[index].label()));
             repairs::index_measurements(&database, schema.version)?;
         }
         targets[index].insert(&database, record)
@@ -81,7 +81,7 @@ pub(super) fn copy(
     })
 }
 
-/// Applies the [`FALLBACKS`]. Returns how many rows were restored only in part.
+/// Applies the [`FALLBACKS`]. Returns descriptions and counts of the rows that were only partly restored.
 fn restore_from_indexes(
     database: &Connection,
     source: Source,
@@ -129,7 +129,7 @@ struct Target {
     shape: Shape,
     /// The column that is an alias of the rowid, and so is stored as NULL.
     rowid_column: Option<usize>,
-    /// One statement for each number of values, from `shape.min_columns` on.
+    /// One statement per number of stored values, starting at `layout.min_columns`.
     inserts: Vec<String>,
 }
 
@@ -159,7 +159,7 @@ impl Target {
 
     fn new(database: &Connection, schema: &Schema, name: String, has_rowids: bool) -> rusqlite::Result<Self> {
         let table = TABLES.into_iter().chain(UNREPORTED).find(|table| table.name == name).unwrap_or(UNLISTED);
-        // In the order in which they are stored: without rowids, the primary key comes first.
+        // In storage order: in a `WITHOUT ROWID` table, the primary key comes first.
         let mut columns = database.prepare(
             "SELECT name, type, \"notnull\", ifnull(dflt_value, 'NULL'), pk > 0 FROM pragma_table_info(?1)
              ORDER BY iif(?2 OR pk = 0, 1000 + cid, pk)",
@@ -205,7 +205,7 @@ impl Target {
         Tree { root: schema.roots.get(&self.name).copied(), shape: self.shape.clone(), recognizes, grants_access }
     }
 
-    /// Returns false for a row that is invalid, or whose key is taken.
+    /// Returns false if the row is invalid or its key already exists.
     fn insert(&self, database: &Connection, mut record: Record) -> rusqlite::Result<bool> {
         let is_garbled_text = |value: &Value| matches!(value, Value::Blob(bytes) if str::from_utf8(bytes).is_err());
         let holds_text = !self.table.is_binary;
@@ -213,7 +213,7 @@ impl Target {
             return Ok(false);
         }
         if let (Some(column), Some(rowid)) = (self.rowid_column, record.rowid) {
-            // No id is anywhere near these limits, and counters must not overflow.
+            // Valid ids are far below this limit, and a garbage id must not overflow the counters.
             if !(0..1 << 62).contains(&rowid) {
                 return Ok(false);
             }

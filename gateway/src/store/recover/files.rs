@@ -1,14 +1,15 @@
 //! Replaces the damaged database with the new one, so that a crash at any point loses neither.
 //!
-//! The database and its log cannot be renamed in one step, and SQLite must never find one of them without the other, or
-//! the old log beside the new database. So the database goes first and comes back last:
+//! The database and its WAL cannot be renamed atomically. SQLite must never find one without the other, or the old WAL
+//! next to the new database. So the old database is moved away first, and the new one is moved in last:
 //!
-//! 1. `recovering-N.db` and the report `damaged-N.txt` are written and flushed.
-//! 2. `tidegate.db` becomes `damaged-N.db`. This commits the recovery; until then the next one starts from scratch.
-//! 3. The log follows.
-//! 4. `recovering-N.db` becomes `tidegate.db`.
+//! 1. `recovering-N.db` and the report `damaged-N.txt` are written and synced.
+//! 2. `tidegate.db` is renamed to `damaged-N.db`. This commits the recovery; before it, a retry starts from scratch.
+//! 3. The WAL is renamed to match.
+//! 4. `recovering-N.db` is renamed to `tidegate.db`.
 //!
-//! The directory is flushed after each step. Between 2 and 4 there is no database, so a start is refused.
+//! The directory is synced after each step. Between steps 2 and 4 there is no database, so the gateway refuses to
+//! start.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
@@ -22,7 +23,7 @@ use crate::store::{FILE_NAME, beside};
 
 const KEPT_PREFIX: &str = "damaged-";
 
-/// The files of one recovery. Recoveries are numbered, since the clock may be wrong.
+/// The files of one recovery. Recoveries are numbered rather than timestamped, because the clock may be wrong.
 pub(super) struct Files {
     dir: PathBuf,
     number: u64,
@@ -35,7 +36,7 @@ impl Files {
         Ok((!last.database().try_exists()? && last.unfinished().try_exists()? && last.number > 0).then_some(last))
     }
 
-    /// A new recovery. Removes what earlier attempts have left.
+    /// Starts a new recovery, and removes the leftovers of earlier attempts.
     pub(super) fn next(dir: &Path) -> io::Result<Self> {
         let last = Self::last(dir)?;
         // Exists if a backup was restored after a crash between steps 2 and 4.
@@ -49,7 +50,7 @@ impl Files {
         let mut highest = 0;
         for entry in fs::read_dir(dir)? {
             let name = entry?.file_name();
-            // A log whose database the user has deleted still counts: it must not end up beside another database.
+            // Count a WAL even if the user has deleted its database, or it would end up next to another one.
             let number =
                 name.to_str().and_then(|name| name.strip_prefix(KEPT_PREFIX)?.split_once(".db")?.0.parse().ok());
             highest = highest.max(number.unwrap_or(0u32));
@@ -57,7 +58,7 @@ impl Files {
         Ok(Self { dir: dir.to_owned(), number: highest.into() })
     }
 
-    /// The name under which the damaged database is kept.
+    /// The file name under which the damaged database is kept.
     pub(super) fn kept_name(&self) -> String {
         format!("{KEPT_PREFIX}{}.db", self.number)
     }
@@ -85,14 +86,14 @@ impl Files {
         self.finish()
     }
 
-    /// Steps 3 and 4. Returns the report.
+    /// Performs steps 3 and 4, and returns the report.
     pub(super) fn finish(&self) -> io::Result<String> {
         self.end_step()?;
         let (database, kept) = (self.database(), self.dir.join(self.kept_name()));
         for suffix in ["-wal", "-journal"] {
             ignore_missing(fs::rename(beside(&database, suffix), beside(&kept, suffix)))?;
         }
-        // Only an index of the log.
+        // The WAL index holds no data of its own.
         ignore_missing(fs::remove_file(beside(&database, "-shm")))?;
         self.end_step()?;
         fs::rename(self.unfinished(), database)?;
@@ -108,7 +109,7 @@ impl Files {
         Ok(())
     }
 
-    /// Under `sudo`, the file goes to the owner of the damaged database, or the gateway could not open it.
+    /// Under `sudo`, gives the file to the owner of the damaged database, so that the gateway can open it.
     fn create_private(&self, path: &Path) -> io::Result<File> {
         ignore_missing(fs::remove_file(path))?;
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;

@@ -1,7 +1,7 @@
-//! SQLite's two records of what each page is used for: the freelist and the pointer map. Either may be damaged.
+//! Reads SQLite's two records of what each page is used for: the freelist and the pointer map. Either may be damaged.
 //!
-//! Free pages still hold deleted rows, which must not come back. The pointer map also names the parent of each page, so
-//! it leads from a page to its table even if a page between them is destroyed.
+//! Free pages still hold deleted rows, which must not be restored. The pointer map also records each page's parent, so
+//! it can lead from a page to its table even if an interior page is destroyed.
 
 use std::cell::RefCell;
 
@@ -9,7 +9,7 @@ use super::pages::{PAGE, Pages};
 use crate::store::wal_format::u32_at;
 
 const ENTRY_BYTES: usize = 5;
-/// A page of the pointer map describes the pages up to the next one.
+/// Each pointer map page describes the pages up to the next pointer map page.
 const MAP_INTERVAL: u32 = (PAGE / ENTRY_BYTES) as u32 + 1;
 const FIRST_MAP_PAGE: u32 = 2;
 /// SQLite leaves the page at 1 GiB unused, for file locks.
@@ -25,12 +25,12 @@ pub(super) enum PageUse {
     ChildOf(u32),
 }
 
-/// The number of a page of the pointer map, and its content if that is valid.
+/// The number of a pointer map page, and its content if it is valid.
 type MapPage = (u32, Option<Vec<u8>>);
 
 pub(super) struct FreeSpace<'a> {
     pages: &'a Pages,
-    /// By page number.
+    /// Indexed by page number.
     on_freelist: Vec<bool>,
     free_pages: u32,
     freelist_is_complete: bool,
@@ -50,7 +50,8 @@ impl<'a> FreeSpace<'a> {
         space
     }
 
-    /// Follows the list as far as it is valid. If it gets to the end, returns the length that the file header gives.
+    /// Follows the freelist as far as it is valid. If it reaches the end, returns the length recorded in the file
+    /// header.
     fn read_freelist(&mut self) -> Option<u32> {
         let header = self.pages.read(1).filter(|page| page.starts_with(b"SQLite format 3\0"))?;
         let mut trunk = u32_at(&header, 32);
@@ -71,14 +72,15 @@ impl<'a> FreeSpace<'a> {
         self.free_pages
     }
 
-    /// Whether the page is free according to the freelist and to the pointer map; `None` for one that cannot say.
+    /// Whether the page is free according to the freelist and to the pointer map. `None` means that the source is too
+    /// damaged to say.
     pub(super) fn is_free(&self, page: u32) -> [Option<bool>; 2] {
         let listed = self.on_freelist.get(page as usize) == Some(&true);
         let by_map = self.use_of(page).map(|used| used == PageUse::Free);
         [(listed || self.freelist_is_complete).then_some(listed), by_map]
     }
 
-    /// `None` if the page of the pointer map that has the entry is damaged.
+    /// Returns `None` if the pointer map page with this entry is damaged.
     pub(super) fn use_of(&self, page: u32) -> Option<PageUse> {
         if page == 1 {
             return Some(PageUse::Root);
@@ -91,7 +93,7 @@ impl<'a> FreeSpace<'a> {
         let mut cache = self.map_cache.borrow_mut();
         let cached = &mut cache[group as usize % CACHED_MAP_PAGES];
         if cached.0 != map_page {
-            // Garbage can look like a valid entry, but not like a whole page of them.
+            // Validate the whole page: garbage can look like one valid entry, but not like a page full of them.
             let last = self.pages.count().min(map_page.saturating_add(MAP_INTERVAL - 1));
             let is_valid = |map: &Vec<u8>| {
                 (map_page + 1..=last).all(|page| page == LOCK_PAGE || entry(map, page - map_page).is_some())
@@ -102,7 +104,7 @@ impl<'a> FreeSpace<'a> {
     }
 }
 
-/// Whether SQLite keeps this page for itself, so that it never holds rows.
+/// Whether SQLite reserves this page for its own use, so that it never holds rows.
 pub(super) fn is_reserved(page: u32) -> bool {
     page == LOCK_PAGE || page % MAP_INTERVAL == FIRST_MAP_PAGE
 }

@@ -38,7 +38,7 @@ use super::backup::detach_copy;
 use super::disk_space::{available, length};
 use super::{FILE_NAME, PAGE_BYTES, StoreError, check, options};
 
-/// A recovery that is over by then reports no progress.
+/// A recovery that finishes within this time reports no progress.
 const FIRST_PROGRESS: Duration = Duration::from_secs(2);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// Space for an empty database and the report.
@@ -66,13 +66,13 @@ pub enum RecoverError {
         /// Free bytes on the disk.
         available: u64,
     },
-    /// The saved rows break a rule for which there is no repair.
+    /// The saved rows violate a consistency rule for which there is no repair.
     #[error("the readable rows could not be made consistent ({0}); restore a backup")]
     Inconsistent(String),
-    /// The database is not ours to recover, or the new one could not be written.
+    /// The database is locked, inaccessible, foreign or too new, or the new one could not be written.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The file system refused.
+    /// A file system error.
     #[error("a file could not be read or written")]
     Io(#[from] io::Error),
 }
@@ -97,14 +97,14 @@ impl Progress {
     }
 }
 
-/// Recovers the database in the data directory `dir`, or finishes a recovery that was interrupted. A sound database
-/// stays as it is. During long work, `show_progress` gets the current step every few seconds.
+/// Recovers the database in the data directory `dir`, or finishes an interrupted recovery. An intact database is left
+/// unchanged. During a long recovery, `show_progress` is called with the current step every few seconds.
 ///
-/// The caller holds the directory's lock, and nothing has the database open. An interrupted recovery can leave the
-/// directory without a database, so a start that gets [`StoreError::Lost`] should call this too.
+/// The caller must hold the directory's lock, and the database must not be open. An interrupted recovery can leave the
+/// directory without a database, so a start that fails with [`StoreError::Lost`] should call this too.
 ///
 /// # Errors
-/// [`RecoverError`].
+/// See [`RecoverError`].
 pub async fn recover(dir: &Path, show_progress: impl Fn(&str)) -> Result<RecoveryReport, RecoverError> {
     let progress = Arc::new(Progress::default());
     let mut work = tokio::task::spawn_blocking({
@@ -151,8 +151,8 @@ fn run(dir: &Path, progress: &Progress) -> Result<RecoveryReport, RecoverError> 
 }
 
 fn is_sound(file: &Path, pages: &Pages) -> Result<bool, StoreError> {
-    // SQLite takes an empty file for a new database and deletes its log. It also ignores all commits behind a damaged
-    // frame of the log.
+    // SQLite would treat an empty file as a new database and delete its WAL. It would also ignore all commits after a
+    // damaged WAL frame.
     if length(file) == 0 || pages.has_damaged_log() {
         return Ok(false);
     }
@@ -180,7 +180,7 @@ fn build(pages: &Pages, free_space: &FreeSpace, files: &Files, progress: &Progre
     }
 }
 
-/// Lost rows had ids too, and consumers take a known id for a duplicate.
+/// Advances the counters past the ids of lost rows, because consumers treat a known id as a duplicate.
 async fn skip_ids(file: &Path) -> Result<(), StoreError> {
     let mut connection = options(file).connect().await?;
     detach_copy(&mut connection).await?;

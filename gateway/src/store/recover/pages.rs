@@ -19,14 +19,14 @@ pub(super) struct Pages {
     file: File,
     log: Option<(File, LogIndex)>,
     count: u32,
-    /// A start would lose commits of the log.
+    /// Whether SQLite would lose commits when replaying the WAL.
     has_lost_commits: bool,
 }
 
-/// What the committed frames of a log contain.
+/// The committed pages in a WAL.
 #[derive(Default)]
 struct LogIndex {
-    /// By page number, the offset of its newest version.
+    /// The offset of each page's newest version, by page number.
     offsets: HashMap<u32, u64>,
     /// Size of the database after the last commit.
     page_count: Option<u32>,
@@ -52,13 +52,13 @@ impl Pages {
         Ok(Self { file, log, count, has_lost_commits })
     }
 
-    /// How many pages the file is shorter than its header says.
+    /// Number of pages by which the file is shorter than its header says.
     pub(super) fn missing(&self) -> u32 {
         let header = self.read(1).filter(|page| page.starts_with(b"SQLite format 3\0"));
         header.map_or(0, |page| u32_at(&page, 28).saturating_sub(self.count))
     }
 
-    /// Whether SQLite would ignore commits in the log.
+    /// Whether SQLite would ignore commits in the WAL.
     pub(super) fn has_damaged_log(&self) -> bool {
         self.has_lost_commits || self.damaged_frames() > 0
     }
@@ -67,19 +67,19 @@ impl Pages {
         self.count
     }
 
-    /// Frames of the log that are damaged although later commits are intact.
+    /// Number of WAL frames that are damaged although later commits are intact.
     pub(super) fn damaged_frames(&self) -> u64 {
         self.log.as_ref().map_or(0, |(_, index)| index.damaged_frames)
     }
 
-    /// Without its header, current frames of the log cannot be told from outdated ones, so none is used. Nor is
-    /// anything left of the end of a log that was cut short.
+    /// Whether the WAL is truncated or has a damaged header. Without the header, current frames cannot be distinguished
+    /// from stale ones, so none is used.
     pub(super) fn has_unreadable_log(&self) -> bool {
         self.log.as_ref().is_some_and(|(_, index)| index.has_damaged_header)
             || self.has_lost_commits && self.damaged_frames() == 0
     }
 
-    /// `None` if there is no such page, or the disk cannot read it.
+    /// Returns `None` if the page does not exist or cannot be read.
     pub(super) fn read(&self, number: u32) -> Option<Vec<u8>> {
         if number == 0 || number > self.count {
             return None;
@@ -93,8 +93,8 @@ impl Pages {
 }
 
 impl LogIndex {
-    /// Unlike SQLite, this continues behind an invalid frame. The log ends with the last transaction that is whole, so
-    /// one that a power cut tore is ignored.
+    /// Unlike SQLite, continues past an invalid frame. The WAL ends at the last complete transaction, so one that was
+    /// torn by a power cut is ignored.
     fn read(log: &File, length: u64) -> Self {
         let mut index = Self::default();
         let mut header = [0; LOG_HEADER_BYTES];

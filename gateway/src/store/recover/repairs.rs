@@ -8,13 +8,13 @@ use crate::base::fault_points;
 
 /// The migration that added `measurement_recent`.
 const MEASUREMENT_INDEX: i64 = 12;
-/// The migration since which the insert trigger indexes only measurements up to a watermark.
+/// From this migration on, the insert trigger only indexes measurements up to a watermark.
 const INDEX_WATERMARK: i64 = 22;
 
 struct Repair {
-    /// The migration that added the tables that it uses.
+    /// The migration that added the tables involved.
     since: i64,
-    /// How the report describes the changed rows; empty if users need not know.
+    /// Describes the changed rows in the report. Empty if the repair is not reported.
     description: &'static str,
     sql: &'static str,
 }
@@ -39,7 +39,7 @@ const REPAIRS: &[Repair] = &[
         "INSERT INTO plugin_name(tenant, name, version) SELECT tenant, name, max(version) FROM plugin GROUP BY 1, 2
          ON CONFLICT DO UPDATE SET version = max(version, excluded.version)",
     ),
-    // Counters come before the removals below, whose rows still show which ids were used.
+    // Fix the counters before the deletions below, while those rows still show which ids were used.
     repair(1, "", "INSERT OR IGNORE INTO meta(k, v) VALUES ('object_id', 1000), ('message_id', 1)"),
     repair(
         1,
@@ -141,7 +141,7 @@ const REPAIRS: &[Repair] = &[
         "DELETE FROM stream_latest
          WHERE stream NOT IN (SELECT id FROM stream) OR record >> 40 NOT IN (SELECT id FROM stream_partition)",
     ),
-    // First the records whose number is too high, or all later ones would count as too low.
+    // Delete records whose sequence number is too high first, or all later ones would count as too low.
     repair(
         18,
         OUT_OF_ORDER,
@@ -194,7 +194,7 @@ pub(super) fn prepare(database: &Connection, version: i64) -> rusqlite::Result<(
     Ok(())
 }
 
-/// Runs all repairs, and returns those that users should know of, with the number of changed rows.
+/// Runs all repairs. Returns the description and row count of those that belong in the report.
 pub(super) fn run(database: &Connection, version: i64) -> rusqlite::Result<Vec<(&'static str, u64)>> {
     index_measurements(database, version)?;
     let mut done: Vec<(&str, u64)> = Vec::new();
@@ -210,7 +210,8 @@ pub(super) fn run(database: &Connection, version: i64) -> rusqlite::Result<Vec<(
     Ok(done)
 }
 
-/// Moves the measurements copied so far into their index. Doing that in steps needs no temporary file for sorting.
+/// Moves the measurements copied so far into the index by source. Doing this in steps avoids a temporary file for
+/// sorting.
 pub(super) fn index_measurements(database: &Connection, version: i64) -> rusqlite::Result<()> {
     if version < MEASUREMENT_INDEX {
         return Ok(());

@@ -1,15 +1,15 @@
-//! What a recovery tells the user.
+//! The report that a recovery shows to the user.
 
 use std::fmt;
 
 use super::scan::Tally;
 
-/// The result of a recovery that has not failed.
+/// The result of a successful recovery.
 #[derive(Debug)]
 pub enum RecoveryReport {
-    /// The database is sound, and nothing was changed.
+    /// The database is intact, and nothing was changed.
     Sound,
-    /// A new database is in place. The text has several lines, and says what was saved and what is lost.
+    /// A new database is in place. The multi-line text says what was saved and what was lost.
     Recovered(String),
 }
 
@@ -28,7 +28,7 @@ pub(super) struct RecoverySummary {
     pub(super) repaired: Vec<(&'static str, u64)>,
     pub(super) has_users: bool,
     pub(super) unidentified_pages: usize,
-    /// Cut off the end of the file.
+    /// Pages missing from the end of a truncated file.
     pub(super) missing_pages: u32,
     pub(super) damaged_frames: u64,
     pub(super) has_unreadable_log: bool,
@@ -38,7 +38,7 @@ pub(super) struct TableOutcome {
     pub(super) label: String,
     pub(super) advice: &'static str,
     pub(super) tally: Tally,
-    /// Rows that were readable, but that a repair has removed.
+    /// Rows that were readable, but were removed by a repair.
     pub(super) removed: u64,
 }
 

@@ -1,9 +1,9 @@
-//! Finds the pages of b-trees in a damaged file, and hands on their records.
+//! Finds the pages of b-trees in a damaged file, and passes their records to a sink.
 //!
-//! A page is attributed to a tree in the first of three ways that works:
+//! A page is attributed to a tree by the first of these rules that applies:
 //! 1. It is reachable from the tree's root.
 //! 2. The pointer map leads from it to the root.
-//! 3. Its records have the tree's column types, and those of no other tree that lacks pages.
+//! 3. Its records match the column types of this tree, and of no other tree that is missing pages.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -16,13 +16,13 @@ use super::pages::Pages;
 /// SQLite's limit for the depth of a b-tree.
 const MAX_DEPTH: usize = 20;
 
-/// What the records of a tree look like.
+/// The column types of a tree's records.
 #[derive(Clone)]
 pub(super) struct Shape {
     pub(super) has_rowids: bool,
     /// The type of each stored value, and whether it may be NULL.
     pub(super) columns: Vec<(Type, bool)>,
-    /// Rows that are older than an `ADD COLUMN` lack its value.
+    /// Rows written before an `ADD COLUMN` have fewer values.
     pub(super) min_columns: usize,
 }
 
@@ -41,28 +41,28 @@ impl Shape {
     }
 }
 
-/// A tree to look for.
+/// Describes a b-tree to search for.
 pub(super) struct Tree {
-    /// `None` if its entry in the schema is lost.
+    /// `None` if the tree's schema entry is lost.
     pub(super) root: Option<u32>,
     pub(super) shape: Shape,
-    /// Tells its records from those of other trees with the same column types.
+    /// Distinguishes this tree's records from those of other trees with the same column types.
     pub(super) recognizes: fn(&[Value]) -> bool,
-    /// Its rows grant access, so pages that might be free are not used.
+    /// The rows grant access, so pages that might be free are skipped rather than risk restoring deleted rows.
     pub(super) grants_access: bool,
 }
 
-/// What was found of one tree.
+/// The results of scanning one tree.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Tally {
     pub(super) rows: u64,
-    /// The pages that these rows were on.
+    /// Pages that held these rows.
     pub(super) pages: u64,
     /// Unusable rows on readable pages.
     pub(super) lost_rows: u64,
     /// Unreadable pages that held rows.
     pub(super) lost_pages: u64,
-    /// Rows, among those found, from pages that might be free.
+    /// How many of `rows` came from pages that might be free.
     pub(super) maybe_deleted: u64,
 }
 
@@ -72,22 +72,22 @@ impl Tally {
     }
 }
 
-/// Takes a record of the tree with this index, and returns whether the record was usable.
+/// Receives a tree's index and one of its records. Returns whether the record was usable.
 type Sink<'a> = &'a mut dyn FnMut(usize, Record) -> rusqlite::Result<bool>;
 
-/// The damaged file, and what is known of its layout.
+/// The damaged file and what is known about its layout.
 #[derive(Clone, Copy)]
 pub(super) struct Source<'a> {
     pub(super) pages: &'a Pages,
     pub(super) free_space: &'a FreeSpace<'a>,
-    /// The roots of all trees in the schema, including those that are not looked for.
+    /// The roots of all trees in the schema, including those that are not being scanned.
     pub(super) known_roots: &'a BTreeSet<u32>,
     /// Roots come first in the file, so no page up to this one is free.
     pub(super) last_root: u32,
 }
 
 impl Source<'_> {
-    /// Returns a tally for each tree, and the number of lost pages that may have belonged to any of them.
+    /// Returns the counts for each tree, and the number of lost pages that could not be attributed to one.
     pub(super) fn scan(self, trees: &[Tree], sink: Sink) -> rusqlite::Result<(Vec<Tally>, usize)> {
         let mut scan = Scan {
             source: self,
@@ -114,7 +114,7 @@ impl Source<'_> {
         Ok((scan.tallies, unidentified))
     }
 
-    /// The root above a page, if the pointer map is intact all the way up.
+    /// The root of a page's tree, if the pointer map is intact all the way up.
     fn root_of(&self, mut page: u32) -> Option<u32> {
         for _ in 0..MAX_DEPTH {
             match self.free_space.use_of(page) {
@@ -139,18 +139,18 @@ struct Scan<'a, 'b> {
     trees: &'a [Tree],
     sink: Sink<'b>,
     tallies: Vec<Tally>,
-    /// For each tree, its pages that cannot be read.
+    /// The unreadable pages of each tree.
     unreadable: Vec<BTreeSet<u32>>,
-    /// By page number.
+    /// Indexed by page number.
     states: Vec<State>,
 }
 
 impl Scan<'_, '_> {
-    /// Reads what is reachable from the root.
+    /// Reads all pages that are reachable from the tree's root.
     fn walk(&mut self, tree: usize) -> rusqlite::Result<()> {
         let mut stack: Vec<u32> = self.trees[tree].root.into_iter().collect();
         while let Some(page) = stack.pop() {
-            // A damaged pointer can lead in a circle, or to a free page.
+            // A damaged pointer can form a cycle, or lead to a free page.
             let is_free = self.source.free_space.is_free(page);
             let is_free = is_free.contains(&Some(true)) && !is_free.contains(&Some(false));
             if is_free || self.states.get(page as usize) != Some(&State::Unvisited) {
@@ -162,8 +162,8 @@ impl Scan<'_, '_> {
         Ok(())
     }
 
-    /// Reads a page that no walk has reached, if it belongs to one of the trees. Notes which pages turn out to be
-    /// `interior` ones.
+    /// Reads a page that no walk has reached, if it belongs to one of the trees. Adds its parent and root to
+    /// `interior`.
     fn adopt(&mut self, page: u32, incomplete: &[usize], interior: &mut HashSet<u32>) -> rusqlite::Result<()> {
         let Source { pages, free_space, known_roots, last_root } = self.source;
         if self.states[page as usize] != State::Unvisited {
@@ -224,7 +224,7 @@ impl Scan<'_, '_> {
         Ok(())
     }
 
-    /// Hands on the records of a page, unless it is unreadable or evidently belongs to another tree.
+    /// Passes a page's records to the sink, unless the page is unreadable or clearly belongs to another tree.
     fn read(&mut self, tree: usize, page: u32) -> rusqlite::Result<Option<Node>> {
         let (pages, shape) = (self.source.pages, &self.trees[tree].shape);
         let node = Node::read(pages, page).filter(|node| node.has_rowids == shape.has_rowids);

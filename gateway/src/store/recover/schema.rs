@@ -1,4 +1,4 @@
-//! Works out the schema version of the damaged database, and where its tables start.
+//! Determines the schema version of the damaged database and the root pages of its tables.
 //!
 //! Only names and root pages are taken from the damaged file. The definitions come from the migrations, and the new
 //! database gets the same version as the old one, so that the next start upgrades it as usual.
@@ -96,7 +96,7 @@ impl Schema {
 
 /// The schema after each migration.
 struct History {
-    /// By version, the names of all tables, indexes, views and triggers.
+    /// The names of all tables, indexes, views and triggers in each version.
     names: Vec<(i64, BTreeSet<String>)>,
     original_columns: HashMap<String, usize>,
 }

@@ -1,4 +1,4 @@
-//! What recovery knows about each table, beyond its definition. A table that is not listed is copied as it is.
+//! Per-table rules for recovery. A table that is not listed is copied as it is.
 
 use rusqlite::types::Type::{self, Integer, Text};
 use rusqlite::types::Value;
@@ -19,16 +19,16 @@ pub(super) const DERIVED: [&str; 9] = [
 #[derive(Clone, Copy)]
 pub(super) struct Table {
     pub(super) name: &'static str,
-    /// What users call its rows.
+    /// The name of the rows in the report.
     pub(super) label: &'static str,
-    /// An SQL condition that every row meets. Pages have no checksums, and a garbled row could stop a start.
+    /// An SQL condition that every valid row meets. Pages have no checksums, and a garbled row could prevent startup.
     pub(super) valid: &'static str,
-    /// Tells its records from those of other tables and indexes with the same column types.
+    /// Distinguishes this table's records from those of other tables and indexes with the same column types.
     pub(super) recognizes: fn(&[Value]) -> bool,
     pub(super) grants_access: bool,
-    /// Its rows can legitimately end in a page of zeros.
+    /// Whether a row can legitimately end in a page of zeros.
     pub(super) is_binary: bool,
-    /// What to do about lost rows.
+    /// Tells the user what to do about lost rows.
     pub(super) advice: &'static str,
 }
 
@@ -84,7 +84,7 @@ pub(super) const TABLES: [Table; 34] = [
         advice: "Upload lost plugins again, and give their subscriptions the new versions with `tidegate plugin roll`.",
         ..table("plugin", "plugin versions", "size = length(body)")
     },
-    // Looks like several indexes. A repair derives it from the versions that exist.
+    // Indistinguishable from several indexes. A repair rebuilds it from the existing plugin versions.
     Table { recognizes: |_| false, ..table("plugin_name", "plugin version counters", ANY) },
     table("plugin_quarantine", "plugin quarantines", ANY),
     // `managed_object_shape` has a JSON array in place of the name.
@@ -128,7 +128,7 @@ pub(super) const TABLES: [Table; 34] = [
 
 /// Tables whose rows a repair always replaces, so the report leaves them out.
 pub(super) const UNREPORTED: [Table; 2] = [
-    // Looks like several indexes. Repairs derive the counters from the rows that exist.
+    // Indistinguishable from several indexes. Repairs rebuild the counters from the existing rows.
     Table { recognizes: |_| false, ..table("meta", "", ANY) },
     table("ngsi_tenant", "", ANY),
 ];
@@ -137,23 +137,23 @@ fn starts_with(value: &Value, prefix: &str) -> bool {
     matches!(value, Value::Text(text) if text.starts_with(prefix))
 }
 
-/// An index or derived table that has a second copy of what identifies the rows of `table`. It is read only if that
-/// table has losses: one lost page of topics, for example, would otherwise cost all their messages.
+/// An index or derived table that holds a second copy of the identifying columns of `table`. It is read only if that
+/// table has losses. Without it, one lost page of topics would lose all their messages, for example.
 pub(super) struct Fallback {
     pub(super) table: &'static str,
     pub(super) tree: &'static str,
     pub(super) has_rowids: bool,
     pub(super) types: &'static [Type],
-    /// Gets the stored values. The rowid takes the place of the first one, if there is a rowid.
+    /// Executed with each record's values. If there is a rowid, it replaces the first value.
     pub(super) insert: &'static str,
     pub(super) restores: Restores,
 }
 
 pub(super) enum Restores {
     WholeRows,
-    /// Part of each row; the text is for the report.
+    /// Part of each row, with a description for the report.
     Partly(&'static str),
-    /// It only prepares the next fallback.
+    /// Only prepares data for the next fallback.
     Nothing,
 }
 
