@@ -1,13 +1,14 @@
-//! kill -9 under load, at random moments and at named points between the stages of the line, and what has to hold all the same:
+//! Kills the gateway under load, at random moments and at named points between the engine's stages, and checks these
+//! invariants:
 //!
-//! - no message whose POST was answered with 201 is missing at a consumer in the end, and none that was refused is there,
-//! - first deliveries keep the order of the topic and of each source, and a connection never goes back,
-//! - what was acknowledged long enough before the kill never comes again,
-//! - what was to be stored is stored,
-//! - a consumer that has connected is there, and one that has unsubscribed is not,
-//! - `tidegate check` finds nothing wrong in the end.
+//! - Every message whose POST returned 201 reaches the consumers, and no refused message does.
+//! - First deliveries keep the order of the topic and of each source, and message ids increase on each connection.
+//! - A message that was acknowledged long enough before the kill is not redelivered.
+//! - Persistent measurements are stored.
+//! - A consumer exists once it has connected, and no longer exists once it has unsubscribed.
+//! - `tidegate check` passes at the end.
 //!
-//! `TIDEGATE_CRASH_ROUNDS` is the number of kills, `TIDEGATE_CRASH_SEED` repeats the dice of a failed run.
+//! `TIDEGATE_CRASH_ROUNDS` sets the number of kills. `TIDEGATE_CRASH_SEED` reproduces a failed run.
 
 #[cfg(debug_assertions)]
 mod points;
@@ -22,19 +23,20 @@ use crate::harness::{
     Consumer, Dice, Frame, Gateway, Producer, Setup, eventually, forwarded, measurement, of_tenant, value_of,
 };
 
-/// Where the seed of a failed run is given.
+/// The environment variable that sets the random seed.
 const SEED: &str = "TIDEGATE_CRASH_SEED";
 const PRODUCERS: usize = 16;
 const SOURCES_EACH: usize = 2;
-/// Acknowledgements that were written this long before the kill hold: under load they share the next commit.
+/// Acknowledgements sent at least this long before the kill must survive it, because under load they join the next
+/// commit.
 const ACK_HOLDS_AFTER: Duration = Duration::from_millis(250);
-/// Pause of a producer that was refused.
+/// How long a producer waits after a refusal.
 const REFUSED_PAUSE: Duration = Duration::from_millis(10);
 
-/// One message: the id of its device, and which of the device's it is.
+/// Identifies a message by its device id and sequence number.
 type Key = (String, u64);
 
-/// Every third is of the type that the topic `CrashB` filters for.
+/// Every third measurement has the type that the topic `CrashB` selects.
 fn kind(number: u64) -> &'static str {
     if number.is_multiple_of(3) { "b" } else { "a" }
 }
@@ -44,19 +46,19 @@ fn key(frame: &Frame) -> Key {
     (body["source"]["id"].as_str().unwrap().to_owned(), value_of(&body))
 }
 
-/// A device and what its producer knows of its messages.
+/// A device, and the outcome of each message that its producer has sent.
 struct Source {
     id: String,
     mode: &'static str,
-    /// The next number; one that failed is never sent again, since it may have arrived.
+    /// The next sequence number. A failed message is never resent, because it may have arrived.
     next: u64,
     accepted: Vec<u64>,
-    /// Since the store was full.
+    /// Messages that were refused because the store was full.
     refused: Vec<u64>,
 }
 
-/// Posts in turn for its sources, each after the answer to the one before, until the gateway is gone. Also returns a moment at
-/// which it was still there.
+/// Posts for its sources round-robin, one request at a time, until the gateway is down. Also returns the last moment at
+/// which the gateway was known to be up.
 async fn produce(producer: Producer, mut sources: Vec<Source>, ballast: usize) -> (Vec<Source>, Instant) {
     let mut alive = Instant::now();
     loop {
@@ -80,7 +82,7 @@ async fn produce(producer: Producer, mut sources: Vec<Source>, ballast: usize) -
     }
 }
 
-/// What one consumer has seen, and every rule that was broken before its eyes.
+/// Tracks the deliveries to one consumer, and records violations of the invariants.
 #[derive(Default)]
 struct Ledger {
     topic: &'static str,
@@ -102,24 +104,24 @@ impl Ledger {
         self.violations.push(format!("{}/{}: {what}", self.topic, self.name));
     }
 
-    /// `last_id` is the id that came before on the same connection.
+    /// `last_id` is the id of the previous message on the same connection.
     fn delivered(&mut self, key: &Key, id: u64, last_id: u64) {
         if id <= last_id {
             self.violated(&format!("order: {key:?} with id {id} came after id {last_id}"));
         }
         if self.settled.contains(key) {
-            self.violated(&format!("acknowledged, and came again: {key:?}"));
+            self.violated(&format!("redelivered after acknowledgement: {key:?}"));
         }
         match self.ids.get(key) {
             Some(known) if *known == id => {}
-            Some(known) => self.violated(&format!("twice: {key:?} as {known} and as {id}")),
+            Some(known) => self.violated(&format!("duplicate: {key:?} as {known} and as {id}")),
             None => self.delivered_first(key, id),
         }
     }
 
     fn delivered_first(&mut self, key: &Key, id: u64) {
         if id <= self.newest_id {
-            self.violated(&format!("order: {key:?} with id {id} came first after id {}", self.newest_id));
+            self.violated(&format!("order: {key:?} with id {id} was first delivered after id {}", self.newest_id));
         }
         let newest = self.newest_of_source.insert(key.0.clone(), key.1);
         if newest.is_some_and(|newest| newest >= key.1) {
@@ -137,7 +139,7 @@ impl Ledger {
         }
     }
 
-    /// Judges what has come in the end, and what has not.
+    /// Checks that all accepted messages, and no refused ones, were delivered.
     fn finished(&mut self, sources: &[Source]) {
         let wanted = |number: &u64| self.topic == "CrashAll" || kind(*number) == "b";
         let keys = |source: &Source, numbers: &[u64]| -> Vec<Key> {
@@ -147,13 +149,14 @@ impl Ledger {
         let lost = accepted.filter(|key| !self.ids.contains_key(key)).map(|key| format!("lost: {key:?}"));
         let refused = sources.iter().flat_map(|source| keys(source, &source.refused));
         let half_done =
-            refused.filter(|key| self.ids.contains_key(key)).map(|key| format!("refused, and came: {key:?}"));
+            refused.filter(|key| self.ids.contains_key(key)).map(|key| format!("refused but delivered: {key:?}"));
         let found: Vec<_> = lost.chain(half_done).collect();
         found.iter().for_each(|found| self.violated(found));
     }
 }
 
-/// Reads until the connection ends. Of ten messages it acknowledges six at once, three later in any order, one never.
+/// Reads until the connection ends. Acknowledges 60 % of the messages at once, 30 % later in random order, and 10 %
+/// never.
 async fn consume(mut consumer: Consumer, mut ledger: Ledger, mut dice: Dice) -> Ledger {
     let mut last_id = 0;
     let mut held: Vec<(Key, Frame)> = Vec::new();
@@ -180,7 +183,7 @@ async fn consume(mut consumer: Consumer, mut ledger: Ledger, mut dice: Dice) -> 
     ledger
 }
 
-/// Acknowledges everything up to the message of `last`.
+/// Acknowledges everything up to the message from the device `last`.
 async fn drain(mut consumer: Consumer, mut ledger: Ledger, last: &str) -> Ledger {
     let mut last_id = 0;
     loop {
@@ -195,7 +198,7 @@ async fn drain(mut consumer: Consumer, mut ledger: Ledger, last: &str) -> Ledger
     }
 }
 
-/// What is known of a consumer that came for a moment.
+/// The known state of a short-lived consumer.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Guest {
     Unknown,
@@ -207,25 +210,26 @@ struct Run {
     gateway: Gateway,
     dice: Dice,
     sources: Vec<Source>,
-    /// A device whose one message comes last.
+    /// A device whose only message marks the end of the test.
     last: String,
     ledgers: Vec<Ledger>,
     guests: Vec<(String, Guest)>,
     violations: Vec<String>,
-    /// Bytes that measurements have besides.
+    /// Extra bytes in each measurement.
     ballast: usize,
-    /// The consumers of this name do not connect.
+    /// Consumers with this name do not connect.
     away: Option<&'static str>,
 }
 
-/// What runs until the gateway is gone.
+/// The tasks that run until the gateway is killed.
 struct Load {
     consumers: JoinSet<Ledger>,
     producers: JoinSet<(Vec<Source>, Instant)>,
 }
 
 impl Run {
-    /// Two topics: one with everything, and one past both plugins with the messages of one type.
+    /// Creates two topics: one with all messages, and one with a single type, whose messages pass through a filter and
+    /// a transform.
     async fn new(setup: Setup) -> Self {
         let gateway = setup.start().await;
         let mut sources = Vec::new();
@@ -244,12 +248,12 @@ impl Run {
         Self { gateway, dice: Dice::new(SEED), sources, last, ledgers, guests, violations, ballast: 0, away: None }
     }
 
-    /// Load, and a kill in the middle of it.
+    /// Runs load, and kills the gateway in the middle of it.
     async fn round(&mut self) {
         self.round_with(|| ()).await;
     }
 
-    /// [`Run::round`], in which something happens halfway.
+    /// Like [`CrashTest::round`], but calls `halfway` in the middle of the load.
     async fn round_with(&mut self, halfway: impl FnOnce()) {
         let half = Duration::from_millis(150 + self.dice.below(450));
         let load = self.load().await;
@@ -277,7 +281,7 @@ impl Run {
         load
     }
 
-    /// The gateway was killed: what was acknowledged long enough before holds.
+    /// Collects the tasks after a kill, and marks the acknowledgements that must have survived it.
     async fn unload(&mut self, load: Load) {
         let mut alive = None;
         for (sources, last) in load.producers.join_all().await {
@@ -288,7 +292,8 @@ impl Run {
         self.ledgers.iter_mut().for_each(|ledger| ledger.killed(alive.unwrap()));
     }
 
-    /// Consumers connect to the busiest topic, stay for one message and unsubscribe, until the gateway is gone.
+    /// Until the gateway is down, repeatedly connects a new consumer to the busiest topic, receives one message and
+    /// unsubscribes.
     async fn come_and_go(&mut self) -> Option<()> {
         loop {
             let name = format!("guest{}", self.dice.below(u64::from(u32::MAX)));
@@ -306,15 +311,15 @@ impl Run {
         }
     }
 
-    /// Finds the guests that should be there, and no others; then they go.
+    /// Checks that exactly the expected short-lived consumers exist, then unsubscribes them.
     async fn judge_guests(&mut self) {
         let topic = self.gateway.get("/tidegate/v1/topics/persistent/CrashAll").await.expect(200).json();
         let there: BTreeSet<_> =
             topic["consumers"].as_array().unwrap().iter().map(|one| one["name"].as_str().unwrap()).collect();
         for (name, known) in std::mem::take(&mut self.guests) {
             match (known, there.contains(&*name)) {
-                (Guest::Here, false) => self.violations.push(format!("connected, and not there: {name}")),
-                (Guest::Gone, true) => self.violations.push(format!("unsubscribed, and still there: {name}")),
+                (Guest::Here, false) => self.violations.push(format!("connected but missing: {name}")),
+                (Guest::Gone, true) => self.violations.push(format!("unsubscribed but still exists: {name}")),
                 (_, false) => {}
                 (_, true) => {
                     let token = self.gateway.token("CrashAll", &name).await;
@@ -324,7 +329,7 @@ impl Run {
         }
     }
 
-    /// Lets the consumers catch up and returns what was violated.
+    /// Lets the consumers catch up, and returns all violations.
     async fn finish(mut self) -> Vec<String> {
         let mut drains = JoinSet::new();
         for ledger in self.ledgers.drain(..) {
@@ -332,7 +337,7 @@ impl Run {
             drains.spawn(async move { drain(consumer, ledger, &last).await });
         }
         let last = measurement(&self.last, "b", 0);
-        eventually("there is room for the last message", async || {
+        eventually("the last message is accepted", async || {
             (self.gateway.post_measurement(&last).await.status == 201).then_some(())
         })
         .await;
@@ -342,7 +347,7 @@ impl Run {
             violations.append(&mut ledger.violations);
             let mut again = self.gateway.reconnect(ledger.topic, ledger.name).await;
             if !again.rest().await.is_empty() {
-                violations.push(format!("{}/{}: acknowledged, and came again", ledger.topic, ledger.name));
+                violations.push(format!("{}/{}: redelivered after acknowledgement", ledger.topic, ledger.name));
             }
         }
         for source in self.sources.iter().filter(|source| source.mode == "PERSISTENT") {
@@ -350,7 +355,7 @@ impl Run {
             let lost = source.accepted.iter().filter(|number| !stored.contains(number));
             violations.extend(lost.map(|number| format!("lost from the store: {:?}", (&source.id, number))));
             let half_done = source.refused.iter().filter(|number| stored.contains(number));
-            violations.extend(half_done.map(|number| format!("refused, and stored: {:?}", (&source.id, number))));
+            violations.extend(half_done.map(|number| format!("refused but stored: {:?}", (&source.id, number))));
         }
         self.gateway.stop().await;
         let data = self.gateway.data().into_os_string().into_string().unwrap();
@@ -400,13 +405,13 @@ async fn kill_9_under_load_loses_nothing_and_keeps_every_order() {
     for round in 1..=rounds {
         let before = run.accepted();
         run.round().await;
-        assert!(run.accepted() > before, "round {round} was no load");
+        assert!(run.accepted() > before, "round {round} accepted no messages");
     }
     let accepted = run.accepted();
     nothing_violated(seed, accepted, &run.finish().await);
 }
 
-// `store.durability = "second"`: "an end of the process takes nothing that was answered", flushed or not.
+// With `store.durability = "second"`, accepted messages survive the end of the process even if they were not flushed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kill_9_loses_nothing_that_was_only_written() {
     let mut run = Run::new(Gateway::setup().config("[store]\ndurability = 'second'")).await;
@@ -415,7 +420,7 @@ async fn kill_9_loses_nothing_that_was_only_written() {
         run.round().await;
     }
     let accepted = run.accepted();
-    assert!(accepted > 0, "there was no load");
+    assert!(accepted > 0, "no messages were accepted");
     nothing_violated(seed, accepted, &run.finish().await);
 }
 
@@ -425,7 +430,7 @@ fn nothing_violated(seed: u64, accepted: usize, violations: &[String]) {
     assert!(violations.is_empty(), "seed {seed}, {accepted} accepted, {} violations: {shown:#?}", violations.len());
 }
 
-/// The checker must see what it is for: a gateway that answers before the commit.
+/// Tests the checker itself: it must catch a gateway that responds before the commit.
 #[cfg(debug_assertions)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_gateway_that_answers_before_the_commit_is_found_out() {
@@ -437,7 +442,6 @@ async fn a_gateway_that_answers_before_the_commit_is_found_out() {
     assert!(violations.iter().any(|violation| violation.contains("lost")), "nothing was lost: {violations:?}");
 }
 
-// The process ends by itself only when it is asked to.
 #[tokio::test]
 async fn a_start_after_a_kill_while_starting_works() {
     let mut gateway = Gateway::start().await;
@@ -450,7 +454,7 @@ async fn a_start_after_a_kill_while_starting_works() {
         tokio::time::sleep(Duration::from_millis(dice.below(150))).await;
         drop(started);
         gateway.restart_process().await;
-        eventually("the device is there", async || {
+        eventually("the device exists", async || {
             (gateway.get(&format!("/inventory/managedObjects/{device}")).await.status == 200).then_some(())
         })
         .await;

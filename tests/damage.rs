@@ -1,4 +1,4 @@
-//! Damaged files, failing disks and tasks that die.
+//! Corrupt files, failing disks and panicking tasks.
 
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::FileExt as _;
@@ -41,7 +41,7 @@ async fn produce(gateway: &Gateway, device: &str, count: u64) -> Ids {
     ids
 }
 
-/// A gateway that was killed with many commits only in its write-ahead log, its device, and its last ids.
+/// Kills a gateway while many commits exist only in its write-ahead log. Returns it with its device and its last ids.
 async fn killed(config: &str) -> (Gateway, String, Ids) {
     let mut gateway = Gateway::with(config).await;
     let device = gateway.device("pump").await;
@@ -86,7 +86,7 @@ fn flip_a_bit(gateway: &Gateway) {
     let mut byte = [0];
     file.read_exact_at(&mut byte, at).unwrap();
     file.write_all_at(&[byte[0] ^ 1], at).unwrap();
-    // After a power cut the index is no help.
+    // Delete the log's index, which cannot be relied on after a power cut.
     fs::remove_file(gateway.data().join("tidegate.db-shm")).unwrap();
 }
 
@@ -192,7 +192,8 @@ async fn a_plain_kill_is_no_loss_and_keeps_object_ids_and_offsets_short() {
     assert!(gateway.run(&["status"], "").0);
 }
 
-/// Starts a gateway, and then zeroes a page of measurements that it has not read yet. Returns how many there were.
+/// Starts a gateway, then zeroes a page of measurements that it has not read yet. Also returns the number of
+/// measurements.
 async fn damaged_while_running(config: &str) -> (Gateway, String, usize) {
     const MEASUREMENTS: u64 = 300;
     let mut gateway = Gateway::with(config).await;
@@ -217,7 +218,7 @@ const ALL_MEASUREMENTS: &str = "/measurement/measurements?pageSize=2000";
 async fn damage_fails_readiness_and_status() {
     let (gateway, device, _) = damaged_while_running("").await;
     gateway.get(ALL_MEASUREMENTS).await.expect(500);
-    // Commits that avoid the page do not make the database sound.
+    // A successful commit to other pages does not clear the damaged state.
     gateway.measure(&device, "t", 1).await;
     let reason = gateway.get("/health/ready").anonymous().await.expect(503).text();
     assert!(reason.contains("the database is damaged") && reason.contains("tidegate recover"), "{reason}");

@@ -1,4 +1,4 @@
-//! `tidegate device` as a process.
+//! The `tidegate device` command.
 
 use std::io::Write as _;
 use std::process::Stdio;
@@ -8,12 +8,12 @@ use serde_json::{Value, json};
 
 use crate::harness::{Gateway, Mqtt, PASSWORD, Program, USER, eventually, operation};
 
-/// Runs `tidegate device` to its end; whether it succeeded and what it printed.
+/// Runs `tidegate device` to completion. Returns whether it succeeded, its stdout and its stderr.
 fn device(gateway: &Gateway, arguments: &[&str], input: &str) -> (bool, String, String) {
     gateway.run(&[&["device"], arguments].concat(), input)
 }
 
-/// The temperatures that the gateway has of a device, in their order.
+/// The stored temperatures of a device, oldest first.
 async fn temperatures(gateway: &Gateway, serial: &str) -> Vec<Value> {
     let known = gateway.get(&format!("/identity/externalIds/c8y_Serial/{serial}")).await.expect(200).json();
     let source = known["managedObject"]["id"].as_str().unwrap();
@@ -39,11 +39,7 @@ async fn rows_are_sent_and_answered() {
     assert_eq!((done, &*answers), (false, ""), "{said}");
     assert!(said.starts_with("row 1: 41,999,") && said.contains("\nrow 3: 41,211,"), "{said}");
     assert!(said.ends_with("\ntidegate: the gateway has answered with 2 errors\n"), "{said}");
-    assert_eq!(
-        temperatures(&gateway, "pump1").await.len(),
-        3,
-        "what is wrong with one row is no reason for the others"
-    );
+    assert_eq!(temperatures(&gateway, "pump1").await.len(), 3, "an invalid row does not affect the others");
     for serial in ["", "a:b:c"] {
         assert!(device(&gateway, &["send", serial, "125"], "").2.contains("serial of a device has"));
     }
@@ -55,7 +51,7 @@ async fn each_line_of_standard_input_is_a_row() {
     let lines: String = (0..250).map(|value| format!("211,{value}\n")).collect();
     assert!(device(&gateway, &["send", "pump1"], &lines).0);
     assert_eq!(temperatures(&gateway, "pump1").await, (0..250).map(|value| json!(value)).collect::<Vec<_>>());
-    // As an editor for Windows leaves it; the quote that is not closed takes nothing with it.
+    // A byte order mark and CRLF, as Windows editors write them. An unclosed quote only affects its own row.
     let (done, _, said) = device(&gateway, &["send", "pump2"], "\u{feff}211,1\r\n\r\n400,a,\"b\r\n211,2\r\n211,3");
     assert!(!done && said.contains(": 41,400,\"a quote is not closed"), "{said}");
     assert_eq!(temperatures(&gateway, "pump2").await, [json!(1), json!(2), json!(3)]);
@@ -75,7 +71,7 @@ async fn lines_wait_for_a_gateway_that_comes_back() {
             let known = gateway.get("/identity/externalIds/c8y_Serial/pump1").await.status == 200;
             (known && temperatures(&gateway, "pump1").await.last() == Some(&json!(value))).then_some(())
         };
-        eventually("the row", arrived).await;
+        eventually("the row is stored", arrived).await;
         if value == 1 {
             gateway.restart().await;
         } else {
@@ -89,7 +85,7 @@ async fn lines_wait_for_a_gateway_that_comes_back() {
     assert!(output.status.success() && said.contains("; trying again\n"), "{said}");
 }
 
-// Its own connection stays, and gets its operations.
+// The device's own connection stays open and receives its operations.
 #[tokio::test]
 async fn an_administrator_sends_as_a_device_without_disconnecting_it() {
     let gateway = Gateway::start().await;
@@ -126,7 +122,7 @@ async fn a_device_gets_its_credentials_in_one_go_and_owns_what_it_has_sent() {
     let (done, told, _) = device(&gateway, &["register", "pump2", "--credentials"], "");
     assert!(done && told.starts_with("pump2 logs in as edge/device_pump2 with the password "), "{told}");
 
-    // Who may not ask as a device leaves nothing behind.
+    // Without the bootstrap role, the command fails and leaves no request behind.
     gateway.add_user("edge", "installer", "ROLE_DEVICE_CONTROL_ADMIN,ROLE_DEVICE_CONTROL_READ").await;
     let mut command = gateway.terminal(&["device", "register", "pump3", "--credentials"], "");
     let output = command.envs([("TIDEGATE_USER", "installer"), ("TIDEGATE_PASSWORD", PASSWORD)]).output().unwrap();
@@ -149,7 +145,10 @@ async fn a_device_is_accepted_once_it_asks() {
     ] {
         let arguments = [&["device", "register", serial], flags].concat();
         let mut program = Program::spawn(&arguments, &env, &gateway.path("."), serial);
-        eventually("it waits", async || program.stderr().contains("waiting until it asks").then_some(())).await;
+        eventually("the command waits for the device", async || {
+            program.stderr().contains("waiting until it asks").then_some(())
+        })
+        .await;
         let mut question = json!({"id": serial});
         if !token.is_null() {
             question["securityToken"] = token;

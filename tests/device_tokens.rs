@@ -1,4 +1,4 @@
-//! Tokens that devices get over MQTT, and with which they use the REST API.
+//! Tokens that devices request over MQTT and use for the REST API.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::harness::{Answer, Gateway, Mqtt, PASSWORD, upgrade};
 
-/// A token for the user, who is connected as a device.
+/// Connects as a device with this user, and requests a token.
 async fn token(gateway: &Gateway, user: &str) -> String {
     let mut device = Mqtt::connect(gateway.listener("mqtt"), "pump1", user, PASSWORD).await.unwrap();
     assert_eq!(device.subscribe("s/dat", 0).await, 0);
@@ -34,7 +34,7 @@ async fn a_device_is_the_same_user_over_http() {
     let tenant = get(&gateway, "/tenant/currentTenant", &token).await.expect(200).json();
     assert_eq!(tenant["name"], "plant1");
 
-    // With the roles of the moment.
+    // The token has the user's current roles.
     let path = "/inventory/managedObjects";
     get(&gateway, path, &token).await.error(403, "ROLE_INVENTORY_READ");
     let as_admin = |method: &str, path: &str| gateway.call(method, path).user("plant1/keeper", PASSWORD);
@@ -43,7 +43,7 @@ async fn a_device_is_the_same_user_over_http() {
     gateway.restart().await;
     get(&gateway, path, &token).await.expect(200);
 
-    // As long as the password is the same.
+    // A password change invalidates the token.
     let as_admin = |method: &str, path: &str| gateway.call(method, path).user("plant1/keeper", PASSWORD);
     as_admin("PUT", "/user/plant1/users/pump").json(&json!({"password": "another-one"})).await.expect(200);
     get(&gateway, path, &token).await.error(401, "was removed, or has another password");
@@ -77,7 +77,7 @@ async fn what_is_no_token_for_the_rest_api_is_refused_with_the_reason() {
         refused.error(401, reason);
     }
 
-    // Nor is it good for anything else.
+    // The token is only valid for the REST API.
     assert!(upgrade(gateway.addr, &format!("/notification2/consumer/?token={good}")).await.contains(" 401 "));
     assert_eq!(Mqtt::connect(gateway.listener("mqtt"), "me", "edge/admin", &good).await.err(), Some(4));
 }
@@ -94,7 +94,7 @@ async fn the_issuer_is_the_host_without_a_port() {
         let mut claims: Value = serde_json::from_slice(&payload).unwrap();
         assert_eq!(claims["iss"], host);
 
-        // As earlier versions have issued it.
+        // Earlier versions included the port.
         claims["iss"] = format!("{host}:8443").into();
         let key = EncodingKey::from_secret(&std::fs::read(gateway.data().join("keys/login.key")).unwrap()).unwrap();
         let mut header = Header::new(Algorithm::HS256);

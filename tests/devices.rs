@@ -1,4 +1,4 @@
-//! Devices over MQTT: what they publish is what the same request over HTTP would have made.
+//! Devices that publish JSON over MQTT. A message has the same effect as the equivalent HTTP request.
 
 mod topics;
 
@@ -24,11 +24,11 @@ async fn send(client: &mut Mqtt, topic: &str, body: &Value) {
     let id = client.publish(topic, 1, body.to_string()).await;
     match client.next().await {
         Some(MqttPacket::PubAck3(answer)) => assert_eq!(Some(answer.message_id), id),
-        other => panic!("no PUBACK but {other:?}"),
+        other => panic!("expected PUBACK, got {other:?}"),
     }
 }
 
-/// The managed object of a device.
+/// The id of a device's managed object.
 async fn object(gateway: &Gateway, serial: &str) -> String {
     let found = gateway.get(&format!("/identity/externalIds/c8y_Serial/{serial}")).await.expect(200).json();
     found["managedObject"]["id"].as_str().unwrap().to_owned()
@@ -49,7 +49,7 @@ async fn json_over_mqtt_makes_what_the_rest_api_makes() {
     let made = gateway.get(&format!("/inventory/managedObjects/{id}")).await.expect(200).json();
     assert_eq!((&made["name"], &made["type"]), (&json!("MQTT Device pump1"), &json!("c8y_MQTTDevice")));
 
-    // The source is the device, whatever the payload says, unless it names another one by its external id.
+    // The source is the connected device regardless of `source`, unless `externalSource` names another one.
     let mut event = json!({"type": "e", "text": "x", "time": TIME, "source": {"id": "1"}});
     send(&mut client, "/event/events/create", &event).await;
     event["externalSource"] = json!({"type": "c8y_Serial", "externalId": "pump1"});
@@ -62,7 +62,7 @@ async fn json_over_mqtt_makes_what_the_rest_api_makes() {
         assert_eq!(frame.json()["type"], kind);
     }
     let list = async |path: String| gateway.get(&path).await.expect(200).json();
-    assert_eq!(list(format!("/alarm/alarms?source={id}")).await["alarms"], json!([]), "it was transient");
+    assert_eq!(list(format!("/alarm/alarms?source={id}")).await["alarms"], json!([]), "the alarm was transient");
 
     let events = list(format!("/event/events?source={id}")).await["events"].as_array().unwrap().clone();
     let first = events[0]["id"].as_str().unwrap();
@@ -123,7 +123,7 @@ async fn what_is_refused_is_told_before_it_is_acknowledged() {
     ] {
         assert_eq!(client.subscribe(errors, 0).await, 0);
         let publish = |id| MqttPublish::new(topic.into(), 1, payload.into(), Some(id), false, false);
-        // In one write, so that they are carried out together.
+        // Use a single write, so that the messages are processed as one batch.
         client.send_bytes(&(1..=count).flat_map(|id| publish(id).to_bytes().unwrap()).collect::<Vec<_>>()).await;
         let mut told = 0;
         loop {
@@ -168,7 +168,7 @@ async fn operations_wait_for_the_device_and_come_in_their_order() {
 #[tokio::test]
 async fn what_is_published_last_is_carried_out_too() {
     let gateway = Gateway::start().await;
-    // A client that does not wait for anything, and one that vanishes and has a will.
+    // One client disconnects without waiting. Another has a will and drops its connection.
     let mut client = device(&gateway, "pump1").await;
     client.publish("measurement/measurements/create", 0, measurement(1).to_string()).await;
     client.disconnect().await;
@@ -182,7 +182,7 @@ async fn what_is_published_last_is_carried_out_too() {
         message: json!({"type": "gone", "text": "x", "time": TIME, "severity": "MAJOR"}).to_string().into(),
     });
     drop(Mqtt::connect_as(gateway.listener("mqtt"), &connect).await.unwrap());
-    eventually("the will", async || {
+    eventually("the will is processed", async || {
         let alarms = gateway.get(&format!("/alarm/alarms?source={id}")).await.expect(200).json();
         (alarms["alarms"][0]["type"] == "gone").then_some(())
     })
@@ -206,7 +206,7 @@ async fn what_was_acknowledged_survives_a_kill_in_its_order() {
             clients.spawn(async move {
                 let first = round * MESSAGES;
                 for value in first..first + MESSAGES {
-                    // Those who are done can bring the kill about meanwhile.
+                    // Clients that have finished may trigger the kill in the meantime.
                     client.try_publish("measurement/measurements/create", measurement(value).to_string()).await;
                 }
                 let mut safe = Vec::new();
@@ -218,8 +218,10 @@ async fn what_was_acknowledged_survives_a_kill_in_its_order() {
             });
         }
         let wanted = DEVICES * MESSAGES as usize * round as usize / 5;
-        eventually("some are acknowledged", async || (acknowledged.load(Ordering::Relaxed) >= wanted).then_some(()))
-            .await;
+        eventually("enough messages are acknowledged", async || {
+            (acknowledged.load(Ordering::Relaxed) >= wanted).then_some(())
+        })
+        .await;
         gateway.kill9();
         expected.extend(clients.join_all().await.into_iter().flatten());
         gateway.restart_process().await;
@@ -248,7 +250,7 @@ async fn a_device_that_is_deleted_while_it_sends_keeps_its_order() {
     gateway.subscribe(&of_tenant("all", &["events"])).await;
     let mut consumer = gateway.consumer("all", "me").await;
     let mut client = device(&gateway, "pump1").await;
-    // The deletion has to fall into a group that is being read.
+    // Repeat, because the deletion must happen while a batch is being read.
     for _ in 0..5 {
         send(&mut client, "inventory/managedObjects/update", &json!({})).await;
         let id = object(&gateway, "pump1").await;
@@ -331,8 +333,8 @@ async fn a_connection_ends_with_its_user() {
     gateway.put("/user/edge/users/demoted", &json!({"roles": []})).await.expect(200);
     gateway.delete("/user/edge/users/reader").await.expect(204);
     gateway.measure(&id, "t", 2).await;
-    assert_eq!(reader.next().await, None, "who is no user any more gets no message");
-    assert_eq!(demoted.next().await, None, "nor who has lost the role");
+    assert_eq!(reader.next().await, None, "a deleted user gets no messages");
+    assert_eq!(demoted.next().await, None, "a user without the role gets no messages");
 
     gateway.put("/user/edge/users/pump", &json!({"roles": []})).await.expect(200);
     assert_eq!(client.subscribe("notification2/pumps", 1).await, 0x80, "the role is gone");
@@ -356,14 +358,17 @@ async fn what_cannot_be_stored_now_is_not_acknowledged() {
         sent += 1;
         assert!(sent < 2_000, "the store is never full");
     }
-    eventually("the log", async || gateway.stderr().contains("deleting objects, consuming").then_some(())).await;
+    eventually("the full store is logged", async || {
+        gateway.stderr().contains("deleting objects, consuming").then_some(())
+    })
+    .await;
     let id = object(&gateway, "pump1").await;
     let path = format!("/measurement/measurements?source={id}&withTotalElements=true&pageSize=1");
     let stored = gateway.get(&path).await.expect(200).json();
     assert_eq!(stored["statistics"]["totalElements"], sent);
 }
 
-// MQTT lets clients publish before they have the answer to their CONNECT, and paho-mqtt does.
+// MQTT allows clients to publish before they receive CONNACK, and paho-mqtt does so.
 #[tokio::test]
 async fn a_device_may_publish_and_subscribe_at_once() {
     let gateway = Gateway::start().await;
@@ -408,7 +413,7 @@ async fn a_full_topic_is_told_and_everything_is_stored_once() {
     assert_eq!(gateway.get(&path).await.expect(200).json()["statistics"]["totalElements"], 100);
 }
 
-// What a device sends in a burst goes to disk together, but is refused singly.
+// A burst is committed as one batch, but its messages are refused individually.
 #[tokio::test]
 async fn a_full_topic_takes_no_messages_of_others_with_it() {
     let gateway = Gateway::start().await;

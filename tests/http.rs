@@ -1,4 +1,4 @@
-//! Requests as clients write them, whatever they are for.
+//! HTTP behaviour that all APIs share: request quirks, media types, paging and errors.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ const OBJECTS: &str = "/inventory/managedObjects";
 const EVENTS: &str = "/event/events";
 const MEASUREMENTS: &str = "/measurement/measurements";
 
-// What some clients, proxies and editors make of a request that is meant well.
+// Variations that some clients, proxies and editors introduce into valid requests.
 #[tokio::test]
 async fn the_odd_forms_of_clients_are_understood() {
     let gateway = Gateway::start().await;
@@ -20,7 +20,7 @@ async fn the_odd_forms_of_clients_are_understood() {
     gateway.subscribe(&forwarded("Sub1", &device)).await;
     let mut consumer = gateway.consumer("Sub1", "subA").await;
 
-    // A byte order mark, which nobody sees, before a body.
+    // An invisible byte order mark before the body.
     let marked = |body: &Value| [b"\xef\xbb\xbf", body.to_string().as_bytes()].concat();
     let json_type = "application/json";
     let measured = gateway.call("POST", MEASUREMENTS).body(json_type, marked(&measurement(&device, "t", 1)));
@@ -30,7 +30,7 @@ async fn the_odd_forms_of_clients_are_understood() {
     let subscription = marked(&json!({"context": "tenant", "subscription": "Marked"}));
     gateway.call("POST", "/notification2/subscriptions").body(json_type, subscription).await.expect(201);
 
-    // A POST that means another method.
+    // A POST with a method override.
     let path = format!("{OBJECTS}/{device}");
     gateway.post(&path, &json!({"name": "valve"})).header("X-HTTP-METHOD", "PUT").await.expect(200);
     assert_eq!(gateway.get(&path).await.expect(200).json()["name"], "valve");
@@ -39,7 +39,7 @@ async fn the_odd_forms_of_clients_are_understood() {
     gateway.call("POST", &event_path).header("X-HTTP-METHOD", "delete").await.expect(204);
     gateway.get(&event_path).await.error(404, "");
 
-    // Segments that say nothing.
+    // Empty and `.` path segments.
     for path in [format!("/inventory//managedObjects/{device}/"), format!("/./inventory/managedObjects/./{device}")] {
         assert_eq!(gateway.get(&path).await.expect(200).json()["id"], device.as_str(), "{path}");
     }
@@ -96,7 +96,7 @@ async fn answers_have_the_media_types_of_the_platform() {
         assert!(answer.status < 300, "{path}: {}", answer.text());
         assert_eq!(answer.header("content-type"), Some(&*expected), "{path}");
     }
-    // Nothing else is counted.
+    // Other collections have no `count` resource.
     for path in [EVENTS, "/devicecontrol/operations"] {
         gateway.get(&format!("{path}/count")).await.error(404, "");
     }
@@ -126,7 +126,7 @@ async fn every_list_has_the_same_pages() {
             assert_eq!(page["statistics"], json!({"pageSize": size, "currentPage": current}), "{query}");
             assert_eq!(count(&page), elements, "{query}");
         }
-        // All but "false" stands for yes.
+        // Any value except "false" means true.
         for value in ["true", "1", ""] {
             let counted = page(&format!("pageSize=2&withTotalPages={value}&withTotalElements=False")).await;
             assert_eq!(counted["statistics"], json!({"totalPages": 2, "pageSize": 2, "currentPage": 1}));
@@ -138,10 +138,10 @@ async fn every_list_has_the_same_pages() {
             assert_eq!(refused.json()["error"], "REST API/Unprocessable Entity");
             refused.error(422, "must be a whole number");
         }
-        // Of a repeated parameter the first counts, but in links they all stand.
+        // The first occurrence of a repeated parameter wins, but links keep all of them.
         let repeated = page("pageSize=2&pageSize=1&currentPage=2&currentPage=x").await;
         assert_eq!(repeated["statistics"], json!({"pageSize": 2, "currentPage": 2}));
-        // Links repeat what was asked, in a form that every client takes.
+        // Links repeat the query, encoded in a form that every client accepts.
         let second = page("pageSize=1&currentPage=2&unknown=a%20b%2B*'").await;
         for (link, number) in [("self", 2), ("next", 3), ("prev", 1)] {
             let url = second[link].as_str().unwrap();
@@ -199,7 +199,7 @@ async fn a_body_that_is_no_object_is_told_from_a_wrong_one() {
         assert_eq!(refused.json()["error"], format!("{date} is not a valid date./Invalid Data"));
         refused.error(422, "dateFrom: ");
     }
-    // Fields of one digit, and a parameter that this list does not have.
+    // Single-digit date fields are accepted, and an unsupported parameter is ignored.
     gateway.get(&format!("{EVENTS}?dateFrom=2026-1-3T1:0:0Z")).await.expect(200);
     gateway.get(&format!("{MEASUREMENTS}?createdFrom=yesterday")).await.expect(200);
     for (time, told) in [
@@ -229,7 +229,7 @@ async fn a_body_that_is_no_object_is_told_from_a_wrong_one() {
     assert_eq!(gateway.post(EVENTS, &new).await.expect(201).json()["type"], "5");
 }
 
-/// A connection on which the head of a POST with so many bytes was sent.
+/// Opens a connection and sends the headers of a POST with a body of `bytes` bytes.
 async fn announced(gateway: &Gateway, path: &str, headers: &str, bytes: usize) -> TcpStream {
     let mut socket = TcpStream::connect(gateway.addr).await.unwrap();
     let head = format!("POST {path} HTTP/1.1\r\nHost: x\r\n{headers}Content-Length: {bytes}\r\n\r\n");
@@ -237,7 +237,7 @@ async fn announced(gateway: &Gateway, path: &str, headers: &str, bytes: usize) -
     socket
 }
 
-// As Python's and Java's clients do. The body is more than the buffers of a connection take.
+// Python and Java clients send the whole body before they read. The body is larger than the socket buffers.
 #[tokio::test]
 async fn a_client_that_sends_all_before_it_reads_learns_why_it_is_refused() {
     let gateway = Gateway::start().await;
@@ -253,7 +253,7 @@ async fn a_client_that_sends_all_before_it_reads_learns_why_it_is_refused() {
         let mut socket = announced(&gateway, path, headers, body.len()).await;
         in_time("sending the body", socket.write_all(&body)).await.unwrap();
         let mut answer = String::new();
-        in_time("the answer", socket.read_to_string(&mut answer)).await.unwrap();
+        in_time("the response", socket.read_to_string(&mut answer)).await.unwrap();
         assert!(answer.starts_with(&format!("HTTP/1.1 {status} ")), "{answer}");
     }
 }

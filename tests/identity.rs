@@ -117,7 +117,7 @@ async fn bad_external_ids_are_refused_by_name() {
     let unreadable = gateway.post(&path(&device), &json!({"type": [], "externalId": "x"})).await;
     assert_eq!(unreadable.json()["error"], "Failed to parse JSON string");
     unreadable.error(400, "type: must be a string");
-    // Numbers are texts, and other members are ignored.
+    // Numbers are converted to strings, and unknown fields are ignored.
     let bind = |value: u64| gateway.post(&path(&device), &json!({"type": "t", "externalId": value, "colour": 1}));
     bind(1).await.expect(201);
     bind(2).await.expect(201);
@@ -134,7 +134,7 @@ async fn bad_external_ids_are_refused_by_name() {
             refused.error(422, "has to be a number");
         }
     }
-    // Roles of the platform.
+    // Cumulocity's identity roles apply.
     gateway.add_user("edge", "reader", "ROLE_IDENTITY_READ").await;
     gateway.get(&path(&device)).user("edge/reader", PASSWORD).await.expect(200);
     gateway.get("/identity/externalIds/t/1").user("edge/reader", PASSWORD).await.expect(200);
@@ -170,7 +170,7 @@ async fn many_external_ids_are_found_at_once() {
     gateway.get("/identity/search").await.error(405, "POST");
 }
 
-// Others find it as soon as it is stored, and the request that makes it is not done yet.
+// Other requests can find the object as soon as it is stored, before the creating request has finished.
 #[tokio::test]
 async fn an_object_that_is_found_can_be_used_at_once() {
     let gateway = Gateway::setup().env("TIDEGATE_FAULT", "slow-at:created-objects").start().await;

@@ -39,13 +39,13 @@ async fn an_object_is_made_read_changed_and_deleted() {
     let patch = json!({"name": "pump 1", "c8y_Hardware": null, "c8y_Firmware": {"version": "2"}});
     let changed = gateway.put(&path, &patch).await.expect(200).json();
     assert_eq!((&changed["id"], &changed["name"]), (&object["id"], &json!("pump 1")));
-    assert_eq!(changed["type"], "c8y_Pump", "what the patch does not name stays");
-    assert_eq!(changed.get("c8y_Hardware"), None, "null removes");
+    assert_eq!(changed["type"], "c8y_Pump", "fields that the patch omits are unchanged");
+    assert_eq!(changed.get("c8y_Hardware"), None, "null removes a field");
     assert_eq!(changed["c8y_Firmware"], json!({"version": "2"}), "a fragment is replaced as a whole");
     assert_eq!(changed["creationTime"], object["creationTime"]);
     assert_eq!(gateway.get(&path).await.expect(200).json(), changed);
 
-    // What the server sets, no client can.
+    // Clients cannot change server-managed fields.
     let forged = gateway.put(&path, &json!({"id": "1", "self": "x", "creationTime": "2000-01-01T00:00:00Z"})).await;
     assert!(forged.status == 200 || forged.status == 422, "{}", forged.text());
     let kept = gateway.get(&path).await.expect(200).json();
@@ -63,7 +63,8 @@ async fn an_object_is_made_read_changed_and_deleted() {
     }
 }
 
-// Without `Accept` the answer to POST and PUT has no body; with any it has one, and nobody gets 406 or 415.
+// The response to POST and PUT has a body only if the request has an `Accept` header. The gateway never returns 406 or
+// 415.
 #[tokio::test]
 async fn the_accept_header_decides_on_the_body_and_no_media_type_is_refused() {
     let gateway = Gateway::start().await;
@@ -117,7 +118,7 @@ async fn a_put_with_nothing_but_the_id_is_a_heartbeat() {
         assert_eq!(answer, json!({"id": device, "self": before["self"]}));
         assert_eq!(gateway.get(&path).await.expect(200).json(), before);
     }
-    // As it was read, it can be sent back.
+    // The body of a GET is accepted by PUT.
     let mut object = gateway.put(&path, &before).await.expect(200).json();
     object["lastUpdated"] = before["lastUpdated"].clone();
     assert_eq!(object, before);
@@ -176,7 +177,7 @@ async fn an_object_is_made_with_its_external_ids_its_owner_and_its_time() {
         let found = gateway.get(&format!("/identity/externalIds/c8y_Serial/{value}")).await.expect(200).json();
         assert_eq!(found["managedObject"]["id"], object["id"]);
     }
-    // The user who owns it.
+    // The `user` resource describes the owner.
     let path = format!("/inventory/managedObjects/{}", object["id"].as_str().unwrap());
     let link = format!("http://{}{path}/user", gateway.addr);
     let user = json!({"userName": "ann", "enabled": true, "self": link, "customProperties": {}});
@@ -201,10 +202,10 @@ async fn an_object_is_made_with_its_external_ids_its_owner_and_its_time() {
             gateway.post(path, &json!({"externalIds": external_ids})).await.error(status, text);
         }
     }
-    // Only for one's own objects this takes no role.
+    // Binding external ids needs a role, except on the caller's own objects.
     let body = json!({"owner": "admin", "externalIds": [id("3")]});
     gateway.post("/inventory/managedObjects", &body).user("edge/maker", PASSWORD).await.error(403, "");
-    assert_eq!(count().await, before, "nothing is made then");
+    assert_eq!(count().await, before, "a refused request creates nothing");
     gateway.get("/identity/externalIds/c8y_Serial/3").await.error(404, "");
     let child = gateway.post(&format!("{path}/childAssets"), &body).await.expect(201).json();
     let found = gateway.get("/identity/externalIds/c8y_Serial/3").await.expect(200).json();
@@ -227,11 +228,11 @@ async fn many_objects_are_made_and_changed_all_or_none() {
     assert!(made["self"].as_str().unwrap().contains(objects));
     let ids: Vec<_> = made["managedObjects"].as_array().unwrap().iter().map(|one| one["id"].clone()).collect();
     assert_eq!((&made["managedObjects"][0]["name"], &made["managedObjects"][1]["name"]), (&json!("b"), &json!("a")));
-    // What was read can be sent as plain JSON: the shape tells that it is many.
+    // A collection is also recognised by its structure when it is sent as plain JSON.
     let copies = gateway.post(objects, &made).await.expect(200).json();
     assert_eq!(copies["managedObjects"][1]["owner"], "ann");
     assert_ne!(copies["managedObjects"][1]["id"], ids[1]);
-    // With members of an object beside it, it is a fragment.
+    // Next to other object fields, `managedObjects` is an ordinary fragment.
     let one = gateway.post(objects, &json!({"name": "c", "managedObjects": []})).await.expect(201).json();
     assert_eq!(one["managedObjects"], json!([]));
 
@@ -388,7 +389,7 @@ async fn lists_that_cannot_be_are_refused_with_the_place() {
     }
 }
 
-/// Names of the objects that a list request finds.
+/// The names of the objects that a list request returns.
 async fn names(gateway: &Gateway, path: &str, query: &str) -> Vec<String> {
     let page = gateway.get(&format!("/inventory/managedObjects{path}?pageSize=100&{query}")).await.expect(200).json();
     let objects = page.get("managedObjects").or(page.get("references")).unwrap().as_array().unwrap();
@@ -407,7 +408,7 @@ async fn what_common_clients_write_finds_their_devices() {
         // `c8y devices list`
         ("q=$filter=+$orderby=name", &["Kim's pump 2", "a 1", "b 1"][..]),
         ("query=$filter=(name%20eq%20'a%201')%20$orderby=name%20asc", &["a 1"]),
-        // c8y_api writes a `+` that it encodes, and quotes around a text with a blank.
+        // c8y_api percent-encodes a `+` separator, and quotes text that contains a space.
         ("query=%24filter%3D%28%29%2B%24orderby%3Dname%20desc", &["b 1", "a 1", "Kim's pump 2"]),
         ("q=$filter=(has(c8y_IsDevice)%20and%20name%20eq%20'Kim''s%20pump%202')", &["Kim's pump 2"]),
         ("text='Kim''s%20pump%202'", &["Kim's pump 2"]),
@@ -436,7 +437,7 @@ async fn queries_compare_and_sort_any_property() {
         let made = gateway.post("/inventory/managedObjects", &body).await.expect(201).json();
         ids.push(made["id"].as_str().unwrap().to_owned());
     }
-    // In another order than that of their creation.
+    // Link the children in a different order than they were created.
     for child in [&ids[2], &ids[1]] {
         let path = format!("/inventory/managedObjects/{}/childAssets", ids[0]);
         gateway.post(&path, &json!({"managedObject": {"id": child}})).await.expect(201);
@@ -557,7 +558,6 @@ async fn empty_segments_of_a_path_are_dropped_but_not_those_of_external_ids() {
     gateway.get("/identity/externalIds/url/http://a/b").await.error(404, "");
 }
 
-// A page of large objects: bounded in bytes, not only in rows.
 #[tokio::test]
 async fn a_page_is_bounded_in_bytes() {
     let gateway = Gateway::start().await;
@@ -592,12 +592,12 @@ async fn a_subscription_shows_the_name_of_its_source() {
         let listed = gateway.get(&format!("/notification2/subscriptions?source={device}")).await.expect(200).json();
         assert_eq!(listed["subscriptions"][0]["source"]["name"], renamed["name"]);
     }
-    // An object keeps its name.
+    // Null does not remove an object's name.
     gateway.put(&format!("/inventory/managedObjects/{device}"), &json!({"name": null, "a": 1})).await.expect(200);
     assert_eq!(gateway.get(&path).await.expect(200).json()["source"]["name"], renamed["name"]);
 }
 
-// A client that goes away before its answer leaves nothing that the disk has and memory has not.
+// If a client disconnects before the response, the in-memory state must still match the disk.
 #[tokio::test]
 async fn requests_of_clients_that_went_away_are_carried_out_to_the_end() {
     use tokio::io::AsyncWriteExt as _;
@@ -614,7 +614,7 @@ async fn requests_of_clients_that_went_away_are_carried_out_to_the_end() {
         socket.write_all(post.as_bytes()).await.unwrap();
     }
     for _ in 0..20 {
-        // Those under way are on disk before these.
+        // The requests in flight are committed before these.
         gateway.device("later").await;
     }
     let page = gateway.get("/inventory/managedObjects?query=name+eq+orphan&pageSize=2000").await.expect(200).json();

@@ -1,5 +1,5 @@
-//! Limits of `docs/configuration.md` that stand with no single API: each is shown where it bites. The others have their scene
-//! beside what they limit.
+//! Limits in `docs/configuration.md` that do not belong to a single API. The other limits are tested with the feature
+//! that they limit.
 
 use std::time::{Duration, Instant};
 
@@ -24,8 +24,7 @@ async fn line(config: &str) -> (Gateway, String) {
     (gateway, device)
 }
 
-// `limits.topics_per_tenant` and `limits.consumers_per_topic`: of those who connect for the first time, never of those who are
-// known.
+// `limits.topics_per_tenant` and `limits.consumers_per_topic` apply to new consumers, never to existing ones.
 #[tokio::test]
 async fn a_consumer_that_would_be_one_too_many_is_503() {
     let mut gateway = Gateway::with("[limits]\ntopics_per_tenant = 2\nconsumers_per_topic = 2").await;
@@ -46,20 +45,20 @@ async fn a_consumer_that_would_be_one_too_many_is_503() {
     let answer = raw(gateway.addr, handshake.as_bytes()).await;
     let told = "the tenant has 2 topics with consumers, as many as it may (limits.topics_per_tenant)";
     assert!(answer.starts_with("HTTP/1.1 503 ") && answer.contains(told), "{answer}");
-    assert!(!answer.to_ascii_lowercase().contains("retry-after"), "nothing changes by itself: {answer}");
+    assert!(!answer.to_ascii_lowercase().contains("retry-after"), "retrying would not help: {answer}");
 
     first.close().await;
     gateway.restart().await;
     connect(&gateway, "Sub1", "subA").await.unwrap();
-    assert_eq!(connect(&gateway, "Sub1", "subC").await.err(), Some(503), "they are counted after a start, too");
-    // An unsubscribed one makes room.
+    assert_eq!(connect(&gateway, "Sub1", "subC").await.err(), Some(503), "consumers are still counted after a restart");
+    // Unsubscribing frees a slot.
     gateway.unsubscribe(&gateway.token("Sub1", "subB").await).await.expect(200);
     connect(&gateway, "Sub1", "subC").await.unwrap();
     gateway.unsubscribe(&gateway.token("Sub2", "subC").await).await.expect(200);
     connect(&gateway, "Sub3", "subA").await.unwrap();
 }
 
-// `limits.json_depth`, of every body.
+// `limits.json_depth` applies to every request body.
 #[tokio::test]
 async fn json_that_is_nested_too_deep_is_422() {
     let gateway = Gateway::with("[limits]\njson_depth = 5").await;
@@ -87,7 +86,7 @@ async fn json_that_is_nested_too_deep_is_422() {
     }
 }
 
-// `limits.bulk_count`, of objects in one request and of references.
+// `limits.bulk_count` applies to both objects and references.
 #[tokio::test]
 async fn a_collection_of_too_many_elements_is_422_and_nothing_is_stored() {
     let gateway = Gateway::with("[limits]\nbulk_count = 3").await;
@@ -112,7 +111,7 @@ async fn a_collection_of_too_many_elements_is_422_and_nothing_is_stored() {
     gateway.post(&children, &json!({"references": references[..3]})).await.expect(201);
 }
 
-// `limits.frame_bytes`: by default a frame fits into the MiB at which many WebSocket clients close.
+// `limits.frame_bytes` defaults to 1 MiB, because many WebSocket clients close the connection above that size.
 #[tokio::test]
 async fn no_frame_is_larger_than_a_mib_by_default() {
     const MIB: usize = 1 << 20;
@@ -143,7 +142,7 @@ async fn no_frame_is_larger_than_a_mib_by_default() {
     }
 }
 
-// `limits.request_seconds`: first for the head, then for the body.
+// `limits.request_seconds` applies first to the headers, then to the body.
 #[tokio::test]
 async fn a_request_that_does_not_arrive_in_time_is_given_up() {
     let gateway = Gateway::with("[limits]\nrequest_seconds = 1").await;
@@ -157,26 +156,30 @@ async fn a_request_that_does_not_arrive_in_time_is_given_up() {
     );
     let answer = raw(gateway.addr, head.as_bytes()).await;
     assert!(answer.starts_with("HTTP/1.1 408 ") && answer.contains("general/requestTimeout"), "{answer}");
-    // A client may keep its connection for later requests, each of which may arrive in pieces.
+    // A client may keep an idle connection open, and may send each request in several writes.
     let mut kept = TcpStream::connect(gateway.addr).await.unwrap();
     for _ in 0..2 {
         for piece in ["GET /health/live HTTP/1.1\r\n", "Host: x\r\n\r\n"] {
             kept.write_all(piece.as_bytes()).await.unwrap();
         }
         let mut answer = [0; 1024];
-        let length = in_time("an answer", kept.read(&mut answer)).await.unwrap();
+        let length = in_time("a response", kept.read(&mut answer)).await.unwrap();
         assert!(answer[..length].starts_with(b"HTTP/1.1 200 "), "{length} bytes");
         tokio::time::sleep(Duration::from_millis(2500)).await;
     }
     kept.write_all(b"GET /health/live HTTP/1.1\r\n").await.unwrap();
-    assert_eq!(in_time("the end", kept.read(&mut [0; 16])).await.unwrap_or(0), 0, "a request that has begun");
-    // A consumer's connection is no request any more.
+    assert_eq!(
+        in_time("the connection closes", kept.read(&mut [0; 16])).await.unwrap_or(0),
+        0,
+        "an unfinished request times out"
+    );
+    // The timeout does not apply to a consumer's WebSocket.
     let mut consumer = gateway.consumer("Sub1", "subA").await;
     tokio::time::sleep(Duration::from_millis(1500)).await;
     consumer.ping().await;
 }
 
-// `limits.connections`: consumers and requests have the same places; the next ones wait, and are served when one is free.
+// `limits.connections` covers both consumers and requests. Further connections wait until a permit is free.
 #[tokio::test]
 async fn connections_past_the_limit_wait_for_a_place() {
     let gateway = Gateway::with("[limits]\nconnections = 2").await;
@@ -187,19 +190,20 @@ async fn connections_past_the_limit_wait_for_a_place() {
     let mut waiting = TcpStream::connect(gateway.addr).await.unwrap();
     waiting.write_all(request).await.unwrap();
     let early = tokio::time::timeout(Duration::from_millis(500), waiting.read(&mut [0; 1])).await;
-    assert!(early.is_err(), "it was served beside two others: {early:?}");
+    assert!(early.is_err(), "a third connection was served: {early:?}");
     drop(held);
     let answer = exchange(waiting, b"").await;
     assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
     consumer.close().await;
 }
 
-// `limits.request_seconds`: a client that asks and does not read gives its place back; one that is being upgraded is no such client.
+// `limits.request_seconds`: a client that sends requests but does not read the responses loses its connection. This
+// does not apply to a connection that is being upgraded.
 #[tokio::test]
 async fn a_client_that_does_not_read_its_answers_is_left() {
     let gateway = Gateway::with("[limits]\nconnections = 1\nrequest_seconds = 1\n[consumer]\ndead_seconds = 2").await;
     let mut hog = TcpStream::connect(gateway.addr).await.unwrap();
-    // More than the buffers of both kernels hold.
+    // More than the socket buffers on both sides can hold.
     for _ in 0..200 {
         hog.write_all(b"GET /openapi.json HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
     }
@@ -209,7 +213,7 @@ async fn a_client_that_does_not_read_its_answers_is_left() {
     drop(hog);
 }
 
-// Every object in an answer repeats the `Host`.
+// The `Host` header is repeated in every object of a response.
 #[tokio::test]
 async fn a_host_that_is_none_is_refused() {
     let gateway = Gateway::start().await;
@@ -225,7 +229,7 @@ async fn a_host_that_is_none_is_refused() {
     }
 }
 
-// What waits is delivered, also when it is longer than the limit that holds by then.
+// A queued message is delivered even if it exceeds a limit that was lowered later.
 #[tokio::test]
 async fn a_lower_limit_holds_up_no_message_that_waits() {
     let mut gateway = Gateway::with("[limits]\nframe_bytes = 8388608\nbody_bytes = 8388608").await;
@@ -243,8 +247,8 @@ async fn a_lower_limit_holds_up_no_message_that_waits() {
     assert_eq!(value_of(&consumer.receive().await.json()), 2);
 }
 
-// `limits.admission`: while a turn takes its time, so many requests are queued; whoever waits before the queue, and goes away,
-// has not been admitted.
+// `limits.admission`: while a slow batch runs, only this many requests are queued. A client that disconnects while it
+// waits for admission has no effect.
 #[tokio::test]
 async fn requests_past_the_limit_wait_before_the_queue() {
     let (gateway, _components) = faulty("type-filter", "loop", "call_ms = 3000\n[limits]\nadmission = 2\n").await;
@@ -268,7 +272,7 @@ async fn requests_past_the_limit_wait_before_the_queue() {
     tokio::time::sleep(Duration::from_millis(500)).await;
     drop(sockets);
     let mut answer = [0; 13];
-    in_time("the answer to the slow one", held_up.read_exact(&mut answer)).await.unwrap();
+    in_time("the response to the slow request", held_up.read_exact(&mut answer)).await.unwrap();
     assert_eq!(&answer, b"HTTP/1.1 201 ", "the plugin was stopped, and the message is held");
     gateway.measure(&plain, "t", 7).await;
     let list = gateway.get(&format!("{MEASUREMENTS}?source={plain}&pageSize=100")).await.expect(200).json();
@@ -319,7 +323,7 @@ async fn plugins_return_so_many_bytes() {
     }
 }
 
-// `plugins.idle_seconds`: by default it is a minute.
+// `plugins.idle_seconds`, which defaults to one minute.
 #[tokio::test]
 async fn an_instance_that_is_not_used_goes() {
     let gateway = Gateway::with("[plugins]\nidle_seconds = 1").await;
@@ -330,7 +334,7 @@ async fn an_instance_that_is_not_used_goes() {
     let used = Instant::now();
     let instances = async || (gateway.metric("tidegate_plugin_instances").await == 0.0).then_some(());
     eventually("the instance is gone", instances).await;
-    assert!(gateway.metric("tidegate_plugin_calls_total").await > 0.0, "there was one");
+    assert!(gateway.metric("tidegate_plugin_calls_total").await > 0.0, "an instance was created");
     assert!(used.elapsed() < Duration::from_secs(50), "{:?}", used.elapsed());
 }
 
@@ -350,7 +354,7 @@ async fn faults_that_are_far_apart_are_no_reason_for_quarantine() {
         assert!(!quarantined().await, "{value}");
         tokio::time::sleep(Duration::from_millis(1200)).await;
     }
-    eventually("those that are close are one", async || {
+    eventually("frequent faults cause quarantine", async || {
         gateway.measure(&device, "t", 3).await;
         quarantined().await.then_some(())
     })
@@ -362,8 +366,8 @@ mod vanished {
     use super::*;
     use crate::harness::Mortal;
 
-    // `consumer.dead_seconds`: the place of a peer that has vanished is free, whether something was on its way or nothing; one
-    // that is there and silent keeps its own. Clients wait for that place.
+    // `consumer.dead_seconds`: a dead peer's connection is released, with or without messages in flight, so that the
+    // client can reconnect. A peer that is alive but silent stays connected.
     #[tokio::test]
     async fn the_place_of_a_vanished_peer_is_free() {
         let (gateway, device) = line("[consumer]\ndead_seconds = 2").await;
@@ -378,7 +382,7 @@ mod vanished {
         gateway.measure(&device, "t", 2).await;
         for topic in ["Sub1", "Quiet"] {
             let token = gateway.token(topic, "subA").await;
-            assert_eq!(gateway.consumer_with(&token).await.err(), Some(409), "not known yet");
+            assert_eq!(gateway.consumer_with(&token).await.err(), Some(409), "the dead peer is not detected yet");
         }
         let mut back = gateway.reconnect("Sub1", "subA").await;
         assert_eq!(back.receive().await.json()["c8y_Reading"]["R"]["value"], 2);

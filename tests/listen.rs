@@ -1,4 +1,4 @@
-//! `tidegate listen` as a process.
+//! The `tidegate listen` command.
 
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -21,11 +21,11 @@ fn listen(gateway: &Gateway, name: &str, flags: &[&str]) -> Program {
     Program::spawn(&arguments, &env(gateway), &gateway.path("."), name)
 }
 
-/// Starts it and waits until it is connected.
+/// Starts the command and waits until it is connected.
 async fn listening(gateway: &Gateway, name: &str, flags: &[&str]) -> Program {
     let mut program = listen(gateway, name, flags);
     eventually("tidegate listen is connected", async || {
-        assert!(program.exited().is_none(), "it ended: {}", program.stderr());
+        assert!(program.exited().is_none(), "the command exited: {}", program.stderr());
         program.stderr().contains("listening to Sub1 as subA").then_some(())
     })
     .await;
@@ -40,7 +40,7 @@ async fn lines(program: &Program, count: usize) -> Vec<String> {
     .await
 }
 
-/// Waits for a line with this value; around a kill there may be more than one.
+/// Waits for a line with this value. Around a kill, the line may be printed more than once.
 async fn printed(program: &Program, value: u64) {
     let member = format!("\"value\":{value}");
     eventually("the line", async || program.stdout().contains(&member).then_some(())).await;
@@ -147,12 +147,14 @@ async fn it_says_once_that_no_subscription_sends_to_the_topic() {
     };
     let silent = listening(&gateway, "fed", &[]).await;
     assert_eq!((silent.stderr().lines().count(), silent.stdout()), (1, String::new()), "{}", silent.stderr());
-    // It has the name of the other topic.
+    // The non-persistent topic with the same name has no subscription.
     let program = listening(&gateway, "unfed", &["--non-persistent"]).await;
     assert_eq!(said(&program, "non-persistent"), 1, "{}", program.stderr());
     gateway.restart().await;
-    eventually("it is connected again", async || (program.stderr().matches("listening to").count() == 2).then_some(()))
-        .await;
+    eventually("the command reconnects", async || {
+        (program.stderr().matches("listening to").count() == 2).then_some(())
+    })
+    .await;
     assert_eq!((said(&program, "non-persistent"), program.stdout()), (1, String::new()), "{}", program.stderr());
     drop((silent, program));
     gateway.delete(&format!("/notification2/subscriptions?source={device}")).await.expect(204);
@@ -163,7 +165,7 @@ async fn it_says_once_that_no_subscription_sends_to_the_topic() {
         "yet (did you mean sub11?); 'tidegate consumers remove --topic Sub1 subA' removes the consumer that now";
     assert!(program.stderr().contains(way_out), "{}", program.stderr());
     drop(program);
-    // Of 100 that send to the other one it cannot tell.
+    // With 100 subscriptions for the non-persistent topic, the command cannot be sure and does not warn.
     for _ in 0..100 {
         let mut other = forwarded("Sub1", &gateway.device("pump").await);
         other["nonPersistent"] = json!(true);
@@ -194,16 +196,19 @@ async fn raw_prints_the_frames_as_they_are() {
 #[tokio::test]
 async fn it_survives_restarts_and_kills_of_the_gateway_and_ends_with_sigterm() {
     let said = survives(&[]).await;
-    assert!(said.contains("1001") && said.contains("the connection is lost"), "it says why: {said}");
+    assert!(said.contains("1001") && said.contains("the connection is lost"), "the reason is printed: {said}");
 }
 
 #[tokio::test]
 async fn over_mqtt_it_survives_them_too() {
     let said = survives(&["--mqtt"]).await;
-    assert!(said.contains("the gateway closed the connection (its log says why); trying again"), "it says why: {said}");
+    assert!(
+        said.contains("the gateway closed the connection (its log says why); trying again"),
+        "the reason is printed: {said}"
+    );
 }
 
-/// What it says over a restart and a kill of the gateway.
+/// Runs the command across a restart and a kill of the gateway. Returns its standard error.
 async fn survives(flags: &[&str]) -> String {
     let (mut gateway, device) = subscribed().await;
     let mut program = listening(&gateway, "listen", flags).await;
@@ -220,7 +225,7 @@ async fn survives(flags: &[&str]) -> String {
     assert!(program.wait().await.success());
     let mut consumer = gateway.reconnect("Sub1", "subA").await;
     gateway.measure(&device, "t", 4).await;
-    assert_eq!(value_of(&consumer.next().await.json()), 4, "all that was printed is acknowledged");
+    assert_eq!(value_of(&consumer.next().await.json()), 4, "all printed messages are acknowledged");
     program.stderr()
 }
 
@@ -238,7 +243,7 @@ async fn it_shares_under_a_name_and_listens_to_a_non_persistent_topic() {
     eventually("the name is taken", async || second.stderr().contains("409").then_some(())).await;
     let mut third = listening(&gateway, "third", &["--shared", "--non-persistent", "--mqtt"]).await;
     gateway.measure(&device, "t", 1).await;
-    eventually("one of them prints it", async || {
+    eventually("one client prints the message", async || {
         let lines = program.stdout().lines().count() + third.stdout().lines().count();
         assert!(lines < 2);
         (lines == 1).then_some(())
@@ -259,7 +264,7 @@ async fn it_waits_for_another_client_to_go_and_says_so_once() {
     let programs = [listen(&gateway, "listen", &[]), listen(&gateway, "mqtt", &["--mqtt"])];
     const REASON: &str = "another client of this consumer is connected";
     for program in &programs {
-        eventually("it is refused", async || program.stderr().contains(REASON).then_some(())).await;
+        eventually("the command is refused", async || program.stderr().contains(REASON).then_some(())).await;
     }
     tokio::time::sleep(Duration::from_secs(1)).await;
     for program in &programs {
@@ -267,7 +272,7 @@ async fn it_waits_for_another_client_to_go_and_says_so_once() {
     }
     other.close().await;
     let printed = async || programs.iter().any(|program| program.stdout().ends_with('\n')).then_some(());
-    eventually("one of them is let in", printed).await;
+    eventually("one client connects", printed).await;
 }
 
 #[tokio::test]
@@ -280,7 +285,7 @@ async fn unsubscribe_leaves_no_consumer_behind() {
     assert!(gateway.unsubscribe(&token).await.status >= 500);
 }
 
-// To connect again would create the consumer anew, and messages would wait for it.
+// Reconnecting would recreate the consumer, and its backlog would grow.
 #[tokio::test]
 async fn it_ends_when_its_consumer_is_unsubscribed() {
     let (gateway, _) = subscribed().await;
@@ -289,10 +294,10 @@ async fn it_ends_when_its_consumer_is_unsubscribed() {
     gateway.unsubscribe(&token).await.expect(200);
     assert!(!program.wait().await.success());
     assert!(program.stderr().contains("the consumer was unsubscribed"), "{}", program.stderr());
-    assert!(gateway.unsubscribe(&token).await.status >= 500, "it is gone");
+    assert!(gateway.unsubscribe(&token).await.status >= 500, "the consumer no longer exists");
 }
 
-// What nobody read is not acknowledged.
+// A message that could not be printed is not acknowledged.
 #[tokio::test]
 async fn it_ends_when_nobody_reads_its_output_and_does_not_acknowledge_that_message() {
     let (gateway, device) = subscribed().await;
@@ -307,7 +312,7 @@ async fn it_ends_when_nobody_reads_its_output_and_does_not_acknowledge_that_mess
         .spawn()
         .unwrap();
     drop(child.stdout.take());
-    let status = eventually("it ends", async || child.try_wait().unwrap()).await;
+    let status = eventually("the command exits", async || child.try_wait().unwrap()).await;
     assert!(status.success(), "{status}");
     let mut consumer = gateway.reconnect("Sub1", "subA").await;
     assert_eq!(value_of(&consumer.next().await.json()), 1);

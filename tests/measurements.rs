@@ -9,7 +9,7 @@ const PATH: &str = "/measurement/measurements";
 const VENDOR: &str = "application/vnd.com.nsn.cumulocity.measurement+json";
 const VENDOR_BULK: &str = "application/vnd.com.nsn.cumulocity.measurementcollection+json";
 
-/// The values of a listed page, in its order.
+/// The values on a list page, in order.
 fn values(page: &Value) -> Vec<u64> {
     page["measurements"].as_array().unwrap().iter().map(value_of).collect()
 }
@@ -81,7 +81,7 @@ async fn many_at_once_are_stored_and_told_in_their_order_or_not_at_all() {
     assert!(vendor.header("content-type").unwrap().starts_with(VENDOR_BULK));
     for value in 10..15 {
         let frame = consumer.receive().await;
-        assert_eq!(value_of(&frame.json()), value, "nothing of the refused ones came");
+        assert_eq!(value_of(&frame.json()), value, "the refused requests caused no notifications");
     }
     assert_eq!(values(&gateway.get(&format!("{PATH}?pageSize=100")).await.expect(200).json()).len(), 5);
 }
@@ -103,7 +103,7 @@ async fn lists_have_pages_and_filters() {
     let of_pump = format!("source={pump}");
 
     let first = list(&of_pump).await;
-    assert_eq!(values(&first), [7, 6, 5, 4, 3], "five a page, the newest first");
+    assert_eq!(values(&first), [7, 6, 5, 4, 3], "five per page, newest first");
     assert_eq!((&first["statistics"]["currentPage"], &first["statistics"]["pageSize"]), (&json!(1), &json!(5)));
     assert!(first.get("prev").is_none_or(Value::is_null), "{first}");
     let next = first["next"].as_str().unwrap().strip_prefix(&format!("http://{}", gateway.addr)).unwrap();
@@ -142,7 +142,8 @@ async fn lists_have_pages_and_filters() {
     }
 }
 
-// Whatever a device calls its series and writes into them: it is stored, told and found again. A series is what has a number.
+// Any series name and content is stored, notified and found by queries. Only an entry with a numeric value counts as a
+// series.
 #[tokio::test]
 async fn odd_names_and_values_are_taken_and_found() {
     let gateway = Gateway::start().await;
@@ -178,7 +179,7 @@ async fn odd_names_and_values_are_taken_and_found() {
     let posted = gateway.post(PATH, &json!({"measurements": all})).await.expect(201).json();
     for (stored, sent) in posted["measurements"].as_array().unwrap().iter().zip(&all) {
         for (name, value) in sent.as_object().unwrap().iter().filter(|(name, _)| *name != "source") {
-            assert_eq!(&stored[name], value, "as it was sent");
+            assert_eq!(&stored[name], value, "stored as sent");
         }
     }
     let [copied, converted] = &mut consumers;
@@ -218,13 +219,13 @@ async fn odd_names_and_values_are_taken_and_found() {
     }
 }
 
-// The newest measurements are found elsewhere than older ones, and move there many at a time.
+// The newest measurements are listed in `measurement_recent`, and move to the index by source in batches.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lists_of_a_device_are_whole_and_in_order_while_its_measurements_take_their_places() {
     const BULK: u64 = 1000;
     let mut gateway = Gateway::start().await;
     let devices = [gateway.device("pump").await, gateway.device("valve").await, gateway.device("fan").await];
-    // Most times twice, and in no order.
+    // The timestamps are unordered, and most occur twice.
     let second = |value: u64| value * 7919 % 9000;
     let post = async |values: std::ops::Range<u64>| {
         let one = |value: u64| {
@@ -294,7 +295,7 @@ async fn lists_of_a_device_are_whole_and_in_order_while_its_measurements_take_th
     assert_eq!(listed(&devices[0], "").await, after);
     assert!(listed(&devices[1], "").await.is_empty());
     let left = (after.len() + expected(2, 0..posted).len()) as i64;
-    eventually("what is deleted has no place any more", async || {
+    eventually("the index entries of deleted measurements are removed", async || {
         let (recent, placed) = waiting().await;
         (recent + placed == left).then_some(())
     })
@@ -320,8 +321,8 @@ async fn no_media_type_is_refused() {
     }
 }
 
-// "Malformed JSON, wrong types, missing fields, unknown ids, deep nesting, invalid UTF-8: the documented code and an error
-// that names the field; connection and store unharmed."
+// Covers malformed JSON, wrong types, missing fields, unknown ids, deep nesting and invalid UTF-8. Each gets the
+// documented status and an error that names the field, and leaves the store unchanged.
 #[tokio::test]
 async fn bad_measurements_are_refused_and_name_the_field() {
     let gateway = Gateway::start().await;
@@ -343,7 +344,7 @@ async fn bad_measurements_are_refused_and_name_the_field() {
         let value = format!("{}1{}", "[".repeat(depth), "]".repeat(depth));
         good.to_string().replacen('{', &format!(r#"{{"deep":{value},"#), 1).into_bytes()
     };
-    // What cannot be read is 400, what is read and wrong is 422.
+    // Unparsable input gets 400. Input that parses but is invalid gets 422.
     for (body, status, field) in [
         (without("source"), 422, "source"),
         (without("type"), 422, "type"),
@@ -398,10 +399,11 @@ async fn bad_measurements_are_refused_and_name_the_field() {
     }
     assert_eq!(gateway.get(PATH).await.expect(200).json()["measurements"], json!([]));
     gateway.measure(&device, "t", 2).await;
-    assert_eq!(value_of(&consumer.receive().await.json()), 2, "nothing of all that was told");
+    assert_eq!(value_of(&consumer.receive().await.json()), 2, "the invalid requests caused no notifications");
 }
 
-// `limits.body_bytes` and `limits.bulk_bytes`: oversized bodies are 413 before they are read whole, announced or not.
+// `limits.body_bytes` and `limits.bulk_bytes`: an oversized body gets 413 before it is fully read, with or without
+// `Content-Length`.
 #[tokio::test]
 async fn bodies_over_the_limit_are_413() {
     let gateway = Gateway::with("[limits]\nbody_bytes = 2000\nbulk_bytes = 8000").await;
@@ -433,7 +435,7 @@ async fn bodies_over_the_limit_are_413() {
     assert!(answer.starts_with("HTTP/1.1 413 "), "{answer}");
 }
 
-// Many clients send JSON compressed if they are told to; that is no malformed JSON.
+// Many clients can be configured to compress JSON. The error must not call such a body malformed.
 #[tokio::test]
 async fn a_compressed_body_is_415_and_names_what_is_taken() {
     let gateway = Gateway::start().await;

@@ -1,4 +1,4 @@
-//! The Messaging API over HTTP: publications, latest values, and who may do what.
+//! The Messaging API over HTTP: publishing, latest values and permissions.
 
 use std::time::Instant;
 
@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::harness::{Body, Call, Gateway, PATIENCE, eventually};
 
-/// A gateway with the stream `weather`, and a client that may use all of it.
+/// A gateway with the stream `weather`, and a client with full access to it.
 struct Scene {
     gateway: Gateway,
     key: String,
@@ -46,7 +46,7 @@ impl Scene {
         self.call("POST", "multi").json(body)
     }
 
-    /// What one filter selects, as text.
+    /// The latest values that match one filter, as text.
     async fn select(&self, filter: &str) -> Value {
         self.multi(&json!({"content-type": "text/plain", "topic-filters": [filter]})).await.expect(200).json()
     }
@@ -60,7 +60,7 @@ async fn a_published_value_is_read_until_it_is_cleared() {
     assert_eq!(scene.get("a/b").await.expect(200).text(), "21.5");
     scene.get("a").await.error(404, "no latest value");
     scene.publish("a/b?retained=false&qos=0", "22").await.expect(200);
-    assert_eq!(scene.get("a/b").await.expect(200).text(), "21.5", "only what is retained becomes the latest value");
+    assert_eq!(scene.get("a/b").await.expect(200).text(), "21.5", "only a retained message becomes the latest value");
     scene.publish("a/b?retained=true&qos=1", "23").await.expect(200);
     scene.gateway.kill9();
     scene.gateway.restart_process().await;
@@ -69,7 +69,7 @@ async fn a_published_value_is_read_until_it_is_cleared() {
     scene.call("DELETE", "single/tt/weather/a/b").await.expect(200);
     scene.get("a/b").await.error(404, "no latest value");
     scene.publish("a/b", "24").await.expect(200);
-    // As over MQTT.
+    // An empty payload clears the value, as in MQTT.
     scene.publish("a/b", "").await.expect(200);
     scene.get("a/b").await.error(404, "no latest value");
 }
@@ -83,7 +83,7 @@ async fn every_level_of_a_topic_counts() {
     for topic in ["a", "a/", "a//b", "/a", "\u{e4} b"] {
         assert_eq!(scene.get(topic).await.expect(200).text(), topic);
     }
-    // An encoded slash is one.
+    // An encoded slash is also a separator.
     assert_eq!(scene.get("a%2F%2Fb").await.expect(200).text(), "a//b");
     let topics: Vec<Value> = scene.select("/tt/weather/a/#").await.as_array().unwrap().clone();
     assert_eq!(topics.iter().map(|one| one["payload"].clone()).collect::<Vec<_>>(), ["a", "a/", "a/./b", "a//b"]);
@@ -134,7 +134,7 @@ async fn filters_select_latest_values_of_all_partitions() {
     let topic = |name: &str, payload: &str| json!({"topic": format!("/tt/weather/{name}"), "payload": payload});
     assert_eq!(found, json!([topic("house1/h", "ImhpZ2gi"), topic("house1/t", "MQ==")]));
 
-    // The other form has the filter in the path.
+    // The GET form takes the filter from the path.
     assert_eq!(scene.call("GET", "multi/tt/weather/+/h").await.expect(200).json(), one);
     let all = scene.call("GET", "multi/tt/weather/%23").await.expect(200).json();
     assert_eq!(all.as_array().unwrap().len(), 21);
@@ -200,7 +200,7 @@ async fn only_a_valid_token_opens_what_it_names() {
     gateway.get(path).await.error(401, "MQTT token");
     let rest = gateway.ask_rest_token(key, &json!({"tenant": "plant"})).await.expect(200).text();
     gateway.get(path).bearer(&rest).await.error(401, "This is a REST token");
-    // Nor does it open other paths.
+    // The token is not valid for other APIs.
     gateway.get("/inventory/managedObjects").bearer(&scene.token).await.error(401, "");
 
     let claim =
@@ -261,15 +261,15 @@ async fn a_client_publishes_ten_messages_a_second() {
             taken += 1;
         }
     }
-    // The first ten are free, and each 100 ms brings another.
+    // The token bucket starts with ten messages, and gains one every 100 ms.
     let most = 10 + start.elapsed().as_millis() / 100 + 1;
     assert!(taken >= 10 && taken <= most, "{taken} in {:?}", start.elapsed());
-    // Reading costs nothing, and others have their own.
+    // Reads are not limited, and each client has its own bucket.
     scene.get("a").await.expect(200);
     let other = scene.gateway.mqtt_token("plant", &scene.key, "d2").await;
     let path = "/data/v0/single/tt/weather/a";
     scene.gateway.call("POST", path).bearer(&other).body("text/plain", "y").await.expect(200);
-    // Whoever waits is let in again.
+    // The bucket refills.
     let published = async || (scene.publish("a", "z").await.status == 200).then_some(());
-    eventually("the next message", published).await;
+    eventually("the next message is accepted", published).await;
 }

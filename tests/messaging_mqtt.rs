@@ -1,4 +1,4 @@
-//! The Messaging API over MQTT, as its clients meet it.
+//! The Messaging API over MQTT.
 
 mod crash;
 mod logins;
@@ -16,10 +16,10 @@ use serde_json::json;
 
 use crate::harness::{Gateway, Mqtt, Setup};
 
-/// More than a test sends.
+/// A rate limit that no test reaches.
 const QUICK: &str = "[dsh]\nmessages_per_second = 1000000\n";
 
-/// A gateway with the stream `s`, all of whose topics an API client may use.
+/// A gateway with the stream `s`, and an API client with full access to it.
 struct Site {
     gateway: Gateway,
     key: String,
@@ -53,10 +53,10 @@ async fn publish(client: &mut Mqtt, topic: &str, payload: &str, retain: bool) {
     assert!(matches!(client.next().await, Some(MqttPacket::PubAck3(answer)) if answer.message_id == 7));
 }
 
-/// Topic and payload of the next message, and whether it is retained.
+/// The topic, payload and retain flag of the next message.
 async fn next(client: &mut Mqtt) -> (String, String, bool) {
     let message = client.message().await;
-    assert_eq!(message.qos, 0, "whatever was asked for");
+    assert_eq!(message.qos, 0, "delivery always uses QoS 0");
     (message.topic_name, String::from_utf8(message.payload).unwrap(), message.retain)
 }
 
@@ -64,7 +64,7 @@ fn message(topic: &str, payload: &str, retained: bool) -> (String, String, bool)
     (topic.to_owned(), payload.to_owned(), retained)
 }
 
-/// Makes sure that nothing else was on its way to the client.
+/// Asserts that no message is in flight to the client: the reply to a ping must come first.
 async fn hears_nothing(client: &mut Mqtt) {
     client.send(&MqttPingReq::new()).await;
     assert!(matches!(client.next().await, Some(MqttPacket::PingResp3(_))));
@@ -128,7 +128,7 @@ async fn the_latest_value_comes_first_and_is_told_from_a_new_one() {
         c.subscribe("/tt/s/#", 1).await;
         assert_eq!(next(&mut c).await, message("/tt/s/a", "1", true));
         c.subscribe("/tt/s/#", 1).await;
-        assert_eq!(next(&mut c).await, message("/tt/s/a", "1", true), "again, since it has subscribed again");
+        assert_eq!(next(&mut c).await, message("/tt/s/a", "1", true), "each subscribe sends the latest value");
         hears_nothing(&mut c).await;
     }
 
@@ -136,7 +136,7 @@ async fn the_latest_value_comes_first_and_is_told_from_a_new_one() {
     a.subscribe("/tt/s/a", 0).await;
     assert_eq!(next(&mut a).await, message("/tt/s/a", "1", true));
     publish(&mut b, "/tt/s/a", "", true).await;
-    assert_eq!(next(&mut a).await, message("/tt/s/a", "", false), "who is there hears that it is gone");
+    assert_eq!(next(&mut a).await, message("/tt/s/a", "", false), "subscribers see that the value is cleared");
     let mut d = site.client("d").await;
     d.subscribe("/tt/s/a", 0).await;
     hears_nothing(&mut d).await;

@@ -1,5 +1,5 @@
-//! What operators watch a box with: the dashboard and the alert rules, held against what `/metrics` says; `tidegate status`; and the role
-//! that reads figures and nothing else.
+//! Monitoring: checks the dashboard and the alert rules against `/metrics`, and tests `tidegate status` and the
+//! read-only metrics role.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -14,11 +14,11 @@ use sqlx::Connection as _;
 use crate::harness::{Endpoint, Gateway, PASSWORD, Reply, component, eventually, forwarded, typed};
 use crate::registry::upload;
 
-/// Prometheus' own series of a target, and the labels that it adds.
+/// The series and labels that Prometheus adds for each target.
 const UP: &str = "up";
 const OF_TARGETS: [&str; 2] = ["instance", "job"];
 
-/// The folder of the files.
+/// The directory of the dashboard and the alert rules.
 pub(crate) fn folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("gateway/packaging/monitoring")
 }
@@ -27,14 +27,14 @@ pub(crate) fn dashboard() -> Value {
     serde_json::from_slice(&fs::read(folder().join("grafana-dashboard.json")).unwrap()).unwrap()
 }
 
-/// The queries of a panel, with what stands in their legends.
+/// A panel's queries, each with its legend format.
 pub(crate) fn queries(panel: &Value) -> Vec<(String, String)> {
     let text = |target: &Value, name: &str| target[name].as_str().unwrap_or_default().to_owned();
     let targets = panel["targets"].as_array().unwrap().iter();
     targets.map(|target| (text(target, "expr"), text(target, "legendFormat"))).collect()
 }
 
-/// The alert rules: name, condition, and everything else that they say.
+/// The name, expression and remaining text of each alert rule.
 fn alerts() -> Vec<(String, String, String)> {
     let file = fs::read_to_string(folder().join("alerts.yml")).unwrap();
     let rule = |rule: &str| {
@@ -46,7 +46,8 @@ fn alerts() -> Vec<(String, String, String)> {
     file.split("- alert: ").skip(1).map(rule).collect()
 }
 
-/// A gateway at which a bit of everything happens and does not: messages wait, an endpoint is down, a plugin was uploaded.
+/// Starts a gateway with a backlog, an unreachable push endpoint and a faulty plugin, so that most metrics have
+/// samples.
 pub(crate) async fn troubled() -> Gateway {
     let gateway =
         Gateway::with("[push]\nallowed_networks = '127.0.0.1'\nretry_seconds = 1\n[plugins]\nquarantine_faults = 3\n")
@@ -72,13 +73,13 @@ pub(crate) async fn troubled() -> Gateway {
     gateway
 }
 
-/// The URI of an endpoint at which nobody listens.
+/// The URI of a local port on which nothing listens.
 fn nowhere(scheme: &str) -> String {
     let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     format!("{scheme}://{free}")
 }
 
-/// What `/metrics` says: the values of each label, by the name of the series.
+/// Scrapes `/metrics`. Returns the values of each label, by series name.
 async fn series(gateway: &Gateway) -> BTreeMap<String, BTreeMap<String, BTreeSet<String>>> {
     let text = gateway.get("/metrics").await.expect(200).text();
     let label = Regex::new(r#"([a-z_]+)="((?:[^"\\]|\\.)*)""#).unwrap();
@@ -92,7 +93,7 @@ async fn series(gateway: &Gateway) -> BTreeMap<String, BTreeMap<String, BTreeSet
     series
 }
 
-/// The series that a query reads, each with its matchers; and the labels that it groups by.
+/// Returns the series that a query reads, each with its matchers, and the labels that it groups by.
 fn read(query: &str) -> (Vec<(String, String)>, Vec<String>) {
     let selector = Regex::new(r"\b(up|(?:tidegate|process)_[a-z0-9_]+)\b(?:\{([^}]*)\})?").unwrap();
     let groups = Regex::new(r"\b(?:by|on|without|ignoring|group_left|group_right) ?\(([^)]*)\)").unwrap();
@@ -107,7 +108,7 @@ fn read(query: &str) -> (Vec<(String, String)>, Vec<String>) {
 #[tokio::test]
 async fn the_dashboard_and_the_alerts_read_what_metrics_say() {
     let gateway = troubled().await;
-    let series = eventually("the metrics of all that has happened", async || {
+    let series = eventually("the plugin fault and held message metrics exist", async || {
         let series = series(&gateway).await;
         (series.contains_key("tidegate_plugin_faults_total") && series.contains_key("tidegate_messages_held"))
             .then_some(series)
@@ -136,7 +137,8 @@ async fn the_dashboard_and_the_alerts_read_what_metrics_say() {
             for found in matcher.captures_iter(matchers).filter(|found| !OF_TARGETS.contains(&&found[1])) {
                 let values =
                     labels.get(&found[1]).unwrap_or_else(|| panic!("{name}: {metric} has no label {}", &found[1]));
-                // `tidegate_plugin_faults_total{kind!="stopped"}`: it would match everything if the value were called otherwise.
+                // Check label values too: `tidegate_plugin_faults_total{kind!="stopped"}` would match everything if the
+                // value were renamed.
                 let missing = found[2].split('|').find(|value| !values.contains(*value));
                 assert_eq!(missing, None, "{name}: {metric} has {values:?}");
             }
@@ -165,7 +167,7 @@ fn each_alert_says_what_is_wrong_and_what_to_do() {
     }
 }
 
-/// Runs `tidegate status`: whether it succeeded, and what it printed on both ways.
+/// Runs `tidegate status`. Returns whether it succeeded, and its stdout followed by its stderr.
 fn status(gateway: &Gateway) -> (bool, String) {
     let (is_well, said, error) = gateway.run(&["status"], "");
     (is_well, said + &error)
@@ -184,7 +186,7 @@ async fn another_server_is_not_taken_for_a_well_gateway() {
 #[tokio::test]
 async fn status_tells_where_a_well_gateway_listens_and_how_much_room_it_has() {
     let mut gateway = Gateway::start().await;
-    // From now on it has the port that it was given.
+    // After a restart, the gateway is configured with its actual port instead of port 0.
     gateway.restart().await;
     let (is_well, said) = status(&gateway);
     let listeners = format!("takes requests: http {}, mqtt {}; version", gateway.addr, gateway.listener("mqtt"));
@@ -242,7 +244,7 @@ async fn status_names_endpoints_brokers_topics_and_plugins_that_need_a_look() {
         "hook of Pumps: http://127.0.0.1:",
         "urn:ngsi-ld:Subscription:S: mqtt://127.0.0.1:",
     ];
-    let said = eventually("all is told", async || {
+    let said = eventually("status lists all problems", async || {
         let (is_well, said) = status(&gateway);
         (!is_well && wanted.iter().all(|line| said.contains(line))).then_some(said)
     })
@@ -252,7 +254,7 @@ async fn status_names_endpoints_brokers_topics_and_plugins_that_need_a_look() {
     assert_eq!(gateway.metric("tidegate_consumer_endpoint_failing").await, 2.0);
 }
 
-// One message waits for each of them, for 35 hours of 36.
+// Each consumer has one queued message that is 35 hours old, with a time to live of 36 hours.
 #[tokio::test]
 async fn status_is_quick_where_ten_thousand_consumers_lag_and_names_some() {
     const CONSUMERS: u64 = 10_000;
@@ -314,7 +316,7 @@ async fn who_may_read_metrics_sees_figures_and_nothing_else() {
     ] {
         call.user("edge/watcher", PASSWORD).await.error(403, "Access is denied. This needs the role ROLE_");
     }
-    // In other tenants, who sees the topics sees how their tenant is, and no other.
+    // In other tenants, the statistics role shows only that tenant's status.
     gateway.add_user("plant1", "watcher", "ROLE_TENANT_STATISTICS_READ").await;
     let of_plant = gateway.get("/tidegate/v1/status").user("plant1/watcher", PASSWORD).await.expect(200);
     assert!(of_plant.json()["isWell"] == true && !of_plant.text().contains("disk"), "{}", of_plant.text());

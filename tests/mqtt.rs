@@ -1,4 +1,4 @@
-//! The MQTT server: who gets in, what the protocol asks for, and consumers of Notifications 2.0.
+//! The MQTT server: authentication, protocol rules, and Notifications 2.0 consumers.
 
 mod certificates;
 mod client_ids;
@@ -26,7 +26,7 @@ async fn logged(gateway: &Gateway, text: &str) {
     eventually(text, async || gateway.stderr().contains(text).then_some(())).await;
 }
 
-/// A gateway with a device that the topic `pumps` is about.
+/// Starts a gateway with a device whose measurements go to the topic `pumps`.
 async fn pumps() -> (Gateway, String) {
     let gateway = Gateway::start().await;
     let device = gateway.device("pump").await;
@@ -48,7 +48,7 @@ async fn who_is_refused_learns_why_as_mqtt_says_it() {
     assert_eq!(Mqtt::connect_with_bytes(addr, &no_id).await.err(), Some(2));
     eventually("the log", async || gateway.stderr().contains("no such user, a wrong password").then_some(())).await;
 
-    // Level 5 is MQTT 5; a bridge of Mosquitto sets the highest bit of level 4.
+    // Level 5 is MQTT 5. A Mosquitto bridge sends level 4 with the highest bit set.
     let connect = |level: u8| {
         let mut connect = b"\x10\x24\x00\x04MQTT\x04\xc2\x00\x3c\x00\x03br1\x00\x0aedge/admin\x00".to_vec();
         connect[8] = level;
@@ -71,13 +71,13 @@ async fn who_is_refused_learns_why_as_mqtt_says_it() {
 async fn a_user_is_a_durable_consumer_under_its_client_id() {
     let (mut gateway, device) = pumps().await;
     let mut client = user(&gateway, "me").await;
-    assert_eq!(client.subscribe("notification2/pumps", 2).await, 1, "more than once is what there is");
+    assert_eq!(client.subscribe("notification2/pumps", 2).await, 1, "QoS 2 is downgraded to 1");
     gateway.measure(&device, "t", 1).await;
     let frame = client.receive().await;
     assert_eq!((frame.description, &*frame.action), (format!("/edge/measurements/{device}"), "CREATE"));
     assert!(frame.headers[0].starts_with("message-id:") && frame.body.contains(r#""type":"t""#));
 
-    // What it has not acknowledged comes again, also over a WebSocket: it is the same consumer.
+    // Unacknowledged messages are redelivered. A WebSocket client with the same name is the same consumer.
     gateway.measure(&device, "u", 2).await;
     assert!(String::from_utf8(client.message().await.payload).unwrap().contains(r#""type":"u""#));
     client.disconnect().await;
@@ -89,8 +89,10 @@ async fn a_user_is_a_durable_consumer_under_its_client_id() {
     assert_eq!(refused, 0x80, "the consumer is connected");
     consumer.close().await;
     let mut client = user(&gateway, "me").await;
-    eventually("the place is free", async || (client.subscribe("notification2/pumps", 1).await == 1).then_some(()))
-        .await;
+    eventually("the previous connection is released", async || {
+        (client.subscribe("notification2/pumps", 1).await == 1).then_some(())
+    })
+    .await;
     assert_eq!(client.receive().await.json()["type"], "v");
 }
 
@@ -114,7 +116,7 @@ async fn what_a_client_cannot_have_is_not_granted_and_the_log_says_why() {
     {
         eventually(reason, async || gateway.stderr().contains(reason).then_some(())).await;
     }
-    // A consumer has nothing to publish. What bridges say of themselves is taken.
+    // A consumer may not publish, except for the state messages of a bridge.
     consumer.publish("$SYS/broker/connection/edge/state", 1, "1").await;
     assert!(matches!(consumer.next().await, Some(MqttPacket::PubAck3(_))));
     consumer.publish("pumps", 1, "1").await;
@@ -135,12 +137,12 @@ async fn the_same_client_takes_over_and_another_one_is_refused() {
     let mut second = Mqtt::connect(addr, "one", "", &token).await.unwrap();
     assert_eq!(first.next().await, None);
     assert_eq!(second.subscribe("notification2/pumps", 1).await, 1);
-    assert_eq!(second.receive().await.json()["type"], "t", "what the first one has not acknowledged");
+    assert_eq!(second.receive().await.json()["type"], "t", "the unacknowledged message is redelivered");
 
     let mut device = user(&gateway, "d:pump1").await;
     let _other = user(&gateway, "d:pump2").await;
     let mut again = user(&gateway, "pump1").await;
-    assert_eq!(device.next().await, None, "it is the same device");
+    assert_eq!(device.next().await, None, "both client ids name the same device");
     assert_eq!(again.subscribe("s/ds", 1).await, 1);
 }
 
@@ -166,19 +168,19 @@ async fn without_acknowledgements_what_is_sent_counts_as_delivered() {
     assert_eq!(client.message().await.message_id, None);
     gateway.owes("pumps", "me", 0).await;
 
-    // Whoever unsubscribes stays a consumer, for which messages wait.
+    // After UNSUBSCRIBE, the consumer still exists and its backlog grows.
     client.unsubscribe("notification2/pumps").await;
     gateway.measure(&device, "u", 2).await;
     gateway.owes("pumps", "me", 1).await;
     assert_eq!(client.subscribe("notification2/pumps", 1).await, 1);
     assert_eq!(client.receive().await.json()["type"], "u");
 
-    // Whom somebody else unsubscribes is disconnected, and begins anew.
+    // Removing the consumer through the REST API disconnects the client.
     gateway.delete("/service/messaging-management/tenants/edge/namespaces/relnotif/topics/pumps/types/persistent/subscribers/me").await;
     assert_eq!(client.next().await, None);
 }
 
-// As with a token, whoever is away misses what comes meanwhile.
+// As with a token, a disconnected client misses the messages of a non-persistent topic.
 #[tokio::test]
 async fn a_user_gets_the_messages_of_non_persistent_subscriptions_too() {
     let (gateway, device) = pumps().await;
@@ -195,7 +197,7 @@ async fn a_user_gets_the_messages_of_non_persistent_subscriptions_too() {
     );
     client.unsubscribe("notification2/live").await;
 
-    // Where two topics have the name, it is the persistent one.
+    // If both kinds of topic have the name, the persistent one is used.
     gateway.subscribe(&forwarded("live", &device)).await;
     assert_eq!(client.subscribe("notification2/live", 1).await, 1);
     gateway.measure(&device, "u", 2).await;
@@ -212,7 +214,7 @@ async fn silent_and_rude_clients_are_disconnected() {
     let mut client = Mqtt::connect_as(addr, &connect).await.unwrap();
     client.send(&MqttPingReq::new()).await;
     assert!(matches!(client.next().await, Some(MqttPacket::PingResp3(_))));
-    assert_eq!(client.next().await, None, "it has been silent for more than its keep-alive time");
+    assert_eq!(client.next().await, None, "the keep-alive time has passed");
     for rude in [&b"\x00\x00"[..], b"\x10\x00", b"\x30\x03\x00\x01#", b"\x82\x02\x00\x00", b"\x20\x02\x00\x00"] {
         let mut client = user(&gateway, "me").await;
         client.send_bytes(rude).await;
@@ -220,7 +222,7 @@ async fn silent_and_rude_clients_are_disconnected() {
     }
     let mut stream = TcpStream::connect(addr).await.unwrap();
     let read = tokio::io::AsyncReadExt::read(&mut stream, &mut [0]).await;
-    assert!(matches!(read, Ok(0) | Err(_)), "there was no CONNECT in time");
+    assert!(matches!(read, Ok(0) | Err(_)), "a connection without CONNECT times out");
 }
 
 #[tokio::test]
@@ -250,7 +252,7 @@ async fn mqtt_is_spoken_over_tls_and_over_websockets() {
         use flowsdk::mqtt_serde::control_packet::MqttControlPacket as _;
         use futures_util::{SinkExt as _, StreamExt as _};
         connect.client_id = "browser".into();
-        // A packet may come in pieces.
+        // A packet may be split across WebSocket messages.
         for piece in connect.to_bytes().unwrap().chunks(20) {
             socket.send(Message::binary(piece.to_vec())).await.unwrap();
         }

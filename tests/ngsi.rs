@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 
 use crate::harness::{Answer, Endpoint, Gateway, Reply, eventually};
 
-/// No test waits as long as the timeout, so none passes or fails because of it.
+/// The timeout is longer than any test, so that it never decides a result.
 pub(crate) const PUSHES: &str =
     "[push]\nallowed_networks = '127.0.0.0/8,::1'\nretry_seconds = 1\ntimeout_seconds = 600\n";
 const CORE: &str = "https://uri.etsi.org/ngsi-ld/v1/ngsi-ld-core-context-v1.8.jsonld";
@@ -28,10 +28,10 @@ const CONTEXTS: &str = "/ngsi-ld/v1/jsonldContexts";
 const UPSERT: &str = "/ngsi-ld/v1/entityOperations/upsert";
 const ENTITIES: &str = "/ngsi-ld/v1/entities";
 const SUBSCRIPTIONS: &str = "/ngsi-ld/v1/subscriptions";
-/// Where [`subscription`] is found.
+/// The path of [`subscription`].
 pub(crate) const SUBSCRIPTION: &str = "/ngsi-ld/v1/subscriptions/urn:ngsi-ld:Subscription:S";
 
-/// A room that is in a house.
+/// A room entity with a relationship to a house.
 fn room() -> Value {
     json!({
         "id": "urn:ngsi-ld:Room:1", "type": "Room", "temperature": {"type": "Property", "value": 21.5, "unitCode": "CEL"},
@@ -39,7 +39,7 @@ fn room() -> Value {
     })
 }
 
-/// A subscription to rooms that is notified at `uri`.
+/// A subscription to rooms that sends notifications to `uri`.
 fn subscription(uri: &str) -> Value {
     json!({
         "id": "urn:ngsi-ld:Subscription:S", "type": "Subscription", "entities": [{"type": "Room"}],
@@ -51,7 +51,7 @@ async fn patch(gateway: &Gateway, path: &str, body: &Value) -> Answer {
     gateway.call("PATCH", path).json(body).await
 }
 
-/// Expects problem details of this type, whose text holds `text`.
+/// Asserts that the response has problem details of type `kind`, whose detail contains `text`.
 #[track_caller]
 fn problem(answer: Answer, status: u16, kind: &str, text: &str) {
     let body = answer.expect(status).json();
@@ -63,7 +63,7 @@ fn link(url: &str) -> String {
     format!("<{url}>; rel=\"http://www.w3.org/ns/json-ld#context\"; type=\"application/ld+json\"")
 }
 
-/// One value laid over another, as deep as it goes.
+/// Recursively merges `overlay` into `value`.
 fn laid_over(mut value: Value, over: &Value) -> Value {
     let Some(members) = over.as_object().filter(|_| value.is_object()) else { return over.clone() };
     for (name, over) in members {
@@ -76,23 +76,23 @@ pub(crate) fn with_qos(qos: u8) -> Value {
     json!({"notification": {"endpoint": {"notifierInfo": [{"key": "MQTT-QoS", "value": qos.to_string()}]}}})
 }
 
-/// After a failure it waits for longer than any test.
+/// Subscription fields that delay the retry after a failure for longer than any test runs.
 fn patient() -> Value {
     json!({"notification": {"endpoint": {"cooldown": 3_600_000}}})
 }
 
-/// Creates [`subscription`] with `more` laid over it.
+/// Creates [`subscription`], merged with `overrides`.
 pub(crate) async fn subscribe(gateway: &Gateway, uri: &str, more: &Value) {
     gateway.post(SUBSCRIPTIONS, &laid_over(subscription(uri), more)).await.expect(201);
 }
 
-/// Asks for [`subscription`] with a context in its body.
+/// Posts [`subscription`] with a context in its body.
 async fn subscribe_in(gateway: &Gateway, uri: &str, context: &Value) -> Answer {
     let body = laid_over(subscription(uri), &json!({"@context": context}));
     gateway.call("POST", SUBSCRIPTIONS).body("application/ld+json", body.to_string()).await
 }
 
-/// A gateway with [`subscription`], and the endpoint of that.
+/// Starts a gateway with [`subscription`], and the endpoint that it notifies.
 async fn scene(config: &str, more: &Value) -> (Gateway, Endpoint) {
     let (gateway, endpoint) = (Gateway::with(&format!("{PUSHES}{config}")).await, Endpoint::start().await);
     subscribe(&gateway, &endpoint.url("/"), more).await;
@@ -103,7 +103,7 @@ async fn amend(gateway: &Gateway, members: &Value) {
     patch(gateway, SUBSCRIPTION, members).await.expect(204);
 }
 
-/// Gives rooms a temperature, in one request.
+/// Sets the temperature of these rooms in one request.
 pub(crate) async fn upsert(gateway: &Gateway, rooms: impl IntoIterator<Item = u64>, temperature: u64) {
     let room = |number| json!({"id": format!("urn:ngsi-ld:Room:{number}"), "type": "Room", "temperature": temperature});
     let answer = gateway.post(UPSERT, &rooms.into_iter().map(room).collect()).await;
@@ -119,7 +119,8 @@ pub(crate) fn temperatures(notification: &Value) -> Vec<u64> {
         .collect()
 }
 
-/// Waits until so many notifications are queued. They are queued before a change is answered, so with 0 no more will come.
+/// Waits until exactly `count` notifications are queued. They are queued before the response to a change, so a count of
+/// 0 means that all have been sent.
 pub(crate) async fn queued(gateway: &Gateway, count: u32) {
     eventually(&format!("{count} notifications are queued"), async || {
         (gateway.metric("tidegate_backlog_messages").await == f64::from(count)).then_some(())
@@ -127,13 +128,13 @@ pub(crate) async fn queued(gateway: &Gateway, count: u32) {
     .await;
 }
 
-/// The temperatures in each notification of the changes so far.
+/// Waits for the queue to empty, and returns the temperatures in each new notification.
 async fn heard(gateway: &Gateway, endpoint: &mut Endpoint) -> Vec<Vec<u64>> {
     queued(gateway, 0).await;
     endpoint.rest().iter().map(|one| temperatures(&one.json())).collect()
 }
 
-/// `timesSent` and `timesFailed`.
+/// Returns `timesSent` and `timesFailed`.
 async fn counts(gateway: &Gateway, path: &str) -> (u64, u64) {
     let shown = gateway.get(path).await.expect(200).json();
     ["timesSent", "timesFailed"].map(|name| shown["notification"][name].as_u64().unwrap_or_default()).into()
@@ -143,7 +144,7 @@ pub(crate) async fn has_failed(gateway: &Gateway, path: &str, times: u64) {
     eventually(&format!("{times} failures"), async || (counts(gateway, path).await.1 >= times).then_some(())).await;
 }
 
-/// Has the first notification, of the temperature 0, fail.
+/// Makes the first notification, with temperature 0, fail once.
 async fn fail_once(gateway: &Gateway, endpoint: &mut Endpoint) {
     endpoint.script([Reply::Status(503)]);
     upsert(gateway, [1], 0).await;
@@ -151,7 +152,7 @@ async fn fail_once(gateway: &Gateway, endpoint: &mut Endpoint) {
     has_failed(gateway, SUBSCRIPTION, 1).await;
 }
 
-/// Waits for a line of the log with all these words.
+/// Waits for a log line that contains all these words.
 async fn logged(gateway: &Gateway, words: &[&str]) {
     eventually(&format!("{words:?} in the log"), async || {
         gateway.stderr().lines().any(|line| words.iter().all(|word| line.contains(word))).then_some(())

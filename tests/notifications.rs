@@ -1,4 +1,4 @@
-//! What the documentation of Notifications 2.0 promises about topics, subscriptions and filters, over all APIs at once.
+//! The guarantees of the Notifications 2.0 documentation about topics, subscriptions and filters, across all APIs.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ const EVENTS: &str = "/event/events";
 const ALARMS: &str = "/alarm/alarms";
 const OPERATIONS: &str = "/devicecontrol/operations";
 
-/// Posts, and returns the id of what was made.
+/// Posts an object and returns its id.
 async fn post(gateway: &Gateway, path: &str, body: Value) -> String {
     let made = gateway.post(path, &body).await.expect(201).json();
     made["id"].as_str().unwrap_or_else(|| panic!("no id in {made}")).to_owned()
@@ -26,7 +26,7 @@ fn summary(frame: &Frame) -> String {
     format!("{} {}", frame.description.strip_prefix("/edge/").unwrap(), frame.action)
 }
 
-// Notifications 2.0, "Topics and subscriptions" and "Consumers and tokens": the scene of the two diagrams.
+// Notifications 2.0, "Topics and subscriptions" and "Consumers and tokens": the setup shown in the two diagrams.
 #[tokio::test]
 async fn three_subscriptions_feed_two_topics_that_four_clients_consume() {
     let gateway = Gateway::start().await;
@@ -52,7 +52,8 @@ async fn three_subscriptions_feed_two_topics_that_four_clients_consume() {
         let frame = audit.receive().await;
         assert_eq!((summary(&frame), value_of(&frame.json())), (measured(device), value));
     }
-    // The shares of `monitor`, which has its own name in each topic.
+    // The shared consumer `monitor` is separate from the `monitor` of the other topic. Each source goes to one of its
+    // clients.
     let mut monitored: BTreeMap<String, Vec<u64>> = BTreeMap::new();
     for share in shares([&mut a, &mut b], 3).await {
         let mut of_one: BTreeMap<String, Vec<u64>> = BTreeMap::new();
@@ -66,13 +67,14 @@ async fn three_subscriptions_feed_two_topics_that_four_clients_consume() {
     assert_eq!(rest_of_all([&mut alarm_monitor, &mut audit, &mut a, &mut b]).await, []);
 }
 
-/// What a subscription forwards: the type in line 2, then of which API, of which objects and which of their actions.
+/// Notifications that a subscription forwards: the type in the frame's second line, the API, the objects, and the
+/// actions.
 type Pick = (&'static str, &'static str, &'static str, &'static str);
 
 const ALL: &str = "CREATE UPDATE DELETE";
 
-/// Notifications 2.0, "Creating subscriptions": "The following summarizes the context and API support". `D` is the source, `C`
-/// its child and `N` an object that is new.
+/// Notifications 2.0, "Creating subscriptions": "The following summarizes the context and API support". `D` is the
+/// source, `C` is its child, and `N` is a new object.
 fn forwarding(filter: fn(&[&str]) -> Value) -> Vec<(&'static str, Value, Vec<Pick>)> {
     const MEASURED: Pick = ("measurements", "measurements", "D", ALL);
     const EVENT: Pick = ("events", "events", "D", ALL);
@@ -80,7 +82,7 @@ fn forwarding(filter: fn(&[&str]) -> Value) -> Vec<(&'static str, Value, Vec<Pic
     const ALARM: Pick = ("alarms", "alarms", "D", ALL);
     const ALARM_BELOW: Pick = ("alarmsWithChildren", "alarms", "D C", ALL);
     const OPERATION: Pick = ("operations", "operations", "D", ALL);
-    // An object gets the id that a subscription needs when it is created, and so its creation cannot be forwarded.
+    // A subscription needs the object's id, so it cannot forward the object's creation.
     const CHANGED: Pick = ("managedobjects", "managedobjects", "D", "UPDATE DELETE");
     const EVERYTHING: [Pick; 7] = [MEASURED, EVENT, EVENT_BELOW, ALARM, ALARM_BELOW, OPERATION, CHANGED];
     const MEASURED_ANYWHERE: Pick = ("measurements", "measurements", "D C", ALL);
@@ -88,7 +90,7 @@ fn forwarding(filter: fn(&[&str]) -> Value) -> Vec<(&'static str, Value, Vec<Pic
     const ALARM_ANYWHERE: Pick = ("alarms", "alarms", "D C", ALL);
     const OPERATION_ANYWHERE: Pick = ("operations", "operations", "D C", ALL);
     const CREATED: Pick = ("managedobjects", "managedobjects", "D C N", "CREATE");
-    // Operations are in the tenant's wildcard, measurements have to be named.
+    // The tenant wildcard includes operations, but measurements must be listed explicitly.
     const TENANT_WIDE: [Pick; 4] = [EVENT_ANYWHERE, ALARM_ANYWHERE, OPERATION_ANYWHERE, CREATED];
     vec![
         ("mo", filter(&["measurements"]), vec![MEASURED]),
@@ -102,7 +104,8 @@ fn forwarding(filter: fn(&[&str]) -> Value) -> Vec<(&'static str, Value, Vec<Pic
         ("mo", filter(&["alarms", "alarmsWithChildren"]), vec![ALARM, ALARM_BELOW]),
         ("mo", filter(&["*"]), EVERYTHING.into()),
         ("mo", Value::Null, EVERYTHING.into()),
-        // The original type decides, of a deletion the one that the object had; operations have none.
+        // The type filter uses the original type, or for a deletion the type that the object had. Operations have no
+        // type.
         (
             "mo",
             json!({"typeFilter": "'own'"}),
@@ -121,7 +124,7 @@ fn forwarding(filter: fn(&[&str]) -> Value) -> Vec<(&'static str, Value, Vec<Pic
             vec![("eventsWithChildren", "events", "C", ALL)],
         ),
         ("tenant", filter(&["measurements"]), vec![MEASURED_ANYWHERE]),
-        // Events alone need no type filter.
+        // A subscription to events only does not need a type filter.
         ("tenant", filter(&["events"]), vec![EVENT_ANYWHERE]),
         ("tenant", filter(&["alarms"]), vec![ALARM_ANYWHERE]),
         ("tenant", filter(&["operations"]), vec![OPERATION_ANYWHERE]),
@@ -183,7 +186,7 @@ async fn context_apis_and_type_decide_what_is_forwarded_in_the_order_of_the_requ
         ("events", "D", "UPDATE"),
         ("events", "D", "DELETE"),
         ("events", "C", "CREATE"),
-        // The number of its alarms stands in the device.
+        // The alarm updates the device's alarm counts.
         ("managedobjects", "D", "UPDATE"),
         ("alarms", "D", "CREATE"),
         ("alarms", "D", "UPDATE"),
@@ -221,8 +224,8 @@ async fn context_apis_and_type_decide_what_is_forwarded_in_the_order_of_the_requ
     assert_eq!(rest_of_all(consumers.iter_mut().map(|(.., consumer)| consumer)).await, []);
 }
 
-// Notifications 2.0, "Subscription filters": the examples as they stand there, but for the id. Their spelling of the filter is
-// not that of the API; a gateway that ignored it would forward everything.
+// Notifications 2.0, "Subscription filters": the documentation's examples, unchanged except for the id. They spell the
+// filter differently from the API, so a gateway that ignored that spelling would forward everything.
 #[tokio::test]
 async fn the_examples_of_the_documentation_forward_what_they_say() {
     let gateway = Gateway::start().await;
@@ -247,7 +250,7 @@ async fn the_examples_of_the_documentation_forward_what_they_say() {
         ),
     ] {
         let made = gateway.subscribe(&serde_json::from_str(&example.replace("2468", &device)).unwrap()).await;
-        assert_eq!(made.get("filter"), None, "the answer has the API's spelling: {made}");
+        assert_eq!(made.get("filter"), None, "the response uses the API's spelling: {made}");
         assert!(made["subscriptionFilter"].is_object(), "{made}");
         let topic = made["subscription"].as_str().unwrap().to_owned();
         consumers.push((gateway.consumer(&topic, "subA").await, topic, expected));
@@ -265,8 +268,8 @@ async fn the_examples_of_the_documentation_forward_what_they_say() {
     assert_eq!(rest_of_all(consumers.iter_mut().map(|(consumer, ..)| consumer)).await, []);
 }
 
-// Notifications 2.0, "Creating subscriptions": an application discovers new managed objects by a subscription in tenant
-// context, and then subscribes to them.
+// Notifications 2.0, "Creating subscriptions": an application discovers new managed objects through a tenant
+// subscription, and then subscribes to them.
 #[tokio::test]
 async fn an_application_discovers_new_objects_and_subscribes_to_them() {
     let gateway = Gateway::start().await;
@@ -285,8 +288,8 @@ async fn an_application_discovers_new_objects_and_subscribes_to_them() {
     assert_eq!(consumer.rest().await, []);
 }
 
-// Notifications 2.0, "Consumers and tokens": "Notification order is preserved from the point of view of any given device
-// sending in REST […] API requests", whatever the others do at the same time.
+// Notifications 2.0, "Consumers and tokens": "Notification order is preserved from the point of view of any given
+// device sending in REST […] API requests", regardless of concurrent requests from other devices.
 #[tokio::test]
 async fn each_device_is_told_of_in_the_order_of_its_requests() {
     const DEVICES: usize = 6;
@@ -344,7 +347,7 @@ async fn a_full_topic_fails_the_requests_that_would_be_published_to_it() {
     let mut fast = gateway.consumer("Shared", "fast").await;
     gateway.consumer("Shared", "slow").await.close().await;
     gateway.consumer("Twin", "slow").await.close().await;
-    // Of two digits, so that all are of one length.
+    // Use two-digit values, so that all messages have the same size.
     let mut full_at = Vec::new();
     for (device, topic) in [(shared, "Shared"), (twin, "Twin")] {
         let mut value = 10;
@@ -356,7 +359,7 @@ async fn a_full_topic_fails_the_requests_that_would_be_published_to_it() {
     }
     let full_at = match full_at[..] {
         [with_two_consumers, with_one] if with_two_consumers == with_one => with_one,
-        _ => panic!("a message is stored once, for however many consumers: {full_at:?}"),
+        _ => panic!("a message must be stored once, regardless of the number of consumers: {full_at:?}"),
     };
     let accepted: Vec<u64> = (10..full_at).collect();
     assert!((5..50).contains(&accepted.len()), "{accepted:?}");
@@ -374,20 +377,24 @@ async fn a_full_topic_fails_the_requests_that_would_be_published_to_it() {
         let list = gateway.get(&path).await.expect(200).json();
         list["measurements"].as_array().unwrap().iter().rev().map(value_of).collect::<Vec<_>>()
     };
-    assert_eq!(stored().await, [&accepted[..], &[full_at, full_at]].concat(), "stored, and the retry, too");
+    assert_eq!(
+        stored().await,
+        [&accepted[..], &[full_at, full_at]].concat(),
+        "the failed request and its retry are both stored"
+    );
     with_mode("QUIESCENT").await.error(500, "Shared");
-    // What is not published there is none of its business.
+    // Requests that do not publish to the full topic are unaffected.
     post(&gateway, EVENTS, event(shared, "t", "x")).await;
     gateway.measure(other, "t", 1).await;
     gateway.measure(&gateway.device("unsubscribed").await, "t", 1).await;
 
-    // The last one that waits has got them, each in its place.
+    // The slow consumer receives all accepted messages in order.
     let mut slow = gateway.reconnect("Shared", "slow").await;
     for value in &accepted {
         assert_eq!(value_of(&slow.receive().await.json()), *value);
     }
-    assert_eq!(rest_of_all([&mut slow, &mut fast]).await, [], "what was answered with 500 is told to nobody");
-    eventually("there is room", async || {
+    assert_eq!(rest_of_all([&mut slow, &mut fast]).await, [], "requests that got 500 cause no notifications");
+    eventually("the topic has free space", async || {
         (gateway.post_measurement(&measurement(shared, "t", 99)).await.status == 201).then_some(())
     })
     .await;

@@ -1,12 +1,12 @@
-//! The kill comes from within, at a named point, or in the middle of something else that goes wrong.
+//! Kills at named fault points, and kills combined with other failures.
 
 use super::*;
 use crate::harness::{PASSWORD, PATIENCE, Program};
 
 const FAULT: &str = "TIDEGATE_FAULT";
 
-/// Points between the stages of the line, and at which time there the kill comes at the earliest, since the load has to run by
-/// then. It comes at twice that time at the latest.
+/// Fault points between the engine's stages, each with the minimum number of hits before the kill, so that the load is
+/// running by then. The kill happens before twice that number.
 const POINTS: [(&str, u64); 15] = [
     ("sweep", 1),
     ("place", 1),
@@ -26,7 +26,7 @@ const POINTS: [(&str, u64); 15] = [
 ];
 
 impl Run {
-    /// Load, until the gateway comes to this point for the n-th time.
+    /// Runs load until the gateway reaches `point` for the `n`th time and kills itself.
     async fn round_to(&mut self, point: &str, n: u64) {
         self.gateway.stop().await;
         self.gateway.set_env(FAULT, &format!("kill-at:{point}:{n}"));
@@ -37,30 +37,30 @@ impl Run {
         let (code, said) = self.gateway.ended_badly().await;
         assert_eq!(code, None, "{point} was not reached:\n{said}");
         self.unload(load).await;
-        assert!(self.accepted() > before, "there was no load before {point}");
+        assert!(self.accepted() > before, "no messages were accepted before {point}");
         self.gateway.set_env(FAULT, "");
         self.gateway.restart_process().await;
         self.judge_guests().await;
     }
 }
 
-// "kill -9 at named points between the stages of the line": "zero lost, duplicates only where an ack was in flight".
+// No message may be lost. Duplicates are only allowed if an acknowledgement was in flight.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_kill_between_any_two_stages_loses_nothing_and_repeats_nothing() {
     let mut run = Run::new(Gateway::setup()).await;
     let seed = run.dice.seed();
-    // Messages that nobody takes, which go when they are a second old.
+    // Messages that are never consumed, and expire after a second.
     let old = json!({"ttlSeconds": 1});
     run.gateway.put("/tidegate/v1/topics/persistent/CrashOld", &old).await.expect(200);
     run.gateway.subscribe(&forwarded("CrashOld", &run.sources[0].id)).await;
     run.gateway.consumer("CrashOld", "late").await.close().await;
-    // Of a tenant that no consumer hears of.
+    // A device in a tenant without consumers.
     let keeper = run.gateway.tenant("archive").await;
     let archive = run.gateway.post("/inventory/managedObjects", &json!({})).user(&keeper, PASSWORD).await.expect(201);
     let archive = archive.json()["id"].as_str().unwrap().to_owned();
     for (point, least) in POINTS {
         if point == "place" {
-            // As many measurements as wait for their places, but for a few that the load brings.
+            // Store almost enough measurements to trigger indexing. The load adds the rest.
             let stored = run.sources.iter().filter(|source| source.mode == "PERSISTENT");
             let stored: usize = stored.map(|source| source.accepted.len()).sum();
             let all = vec![measurement(&archive, "t", 1); 16_384 - 50 - stored];
@@ -76,7 +76,7 @@ async fn a_kill_between_any_two_stages_loses_nothing_and_repeats_nothing() {
     nothing_violated(seed, accepted, &run.finish().await);
 }
 
-// "a full disk": a consumer that is away holds everything back until nothing more is taken, and comes back later.
+// An offline consumer fills the store until it refuses messages, and reconnects later.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kill_9_with_a_full_store_loses_nothing_and_leaves_nothing_half_done() {
     let mut run = Run::new(Gateway::setup().config("[store]\nmax_bytes = 1048576")).await;
@@ -87,7 +87,7 @@ async fn kill_9_with_a_full_store_loses_nothing_and_leaves_nothing_half_done() {
     for _ in 0..2 {
         let (before, refused) = (run.accepted(), run.refused());
         run.round().await;
-        assert!(run.accepted() > before, "there was no room again");
+        assert!(run.accepted() > before, "the store did not accept messages again");
         run.away = Some("hog");
         let deadline = Instant::now() + PATIENCE;
         while run.refused() == refused {
@@ -102,7 +102,7 @@ async fn kill_9_with_a_full_store_loses_nothing_and_leaves_nothing_half_done() {
     nothing_violated(seed, accepted, &run.finish().await);
 }
 
-// Without its writer a gateway can do nothing but begin anew.
+// The gateway cannot work without its writer, so it must exit and be restarted.
 #[tokio::test]
 async fn a_writer_that_panics_takes_the_process_with_it() {
     let mut gateway = Gateway::setup().env(FAULT, "panic-at:staged:20").start().await;
@@ -119,7 +119,7 @@ async fn a_writer_that_panics_takes_the_process_with_it() {
     gateway.measure(&device, "t", number).await;
 }
 
-// "a clock that jumps", while the gateway runs and over a restart.
+// The clock jumps both while the gateway runs and across a restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kill_9_with_a_clock_that_jumps_loses_nothing() {
     const YEARS: i64 = 10 * 365 * 86_400_000;
@@ -130,7 +130,7 @@ async fn kill_9_with_a_clock_that_jumps_loses_nothing() {
     for jump in [YEARS, 0, -YEARS, YEARS] {
         run.round_with(|| set(jump)).await;
         run.gateway.stop().await;
-        // Nobody can tell a clock that is set forward meanwhile from a long rest, in which messages expire.
+        // Only jump backwards while stopped. A forward jump looks like a long downtime, during which messages expire.
         set(-jump.abs());
         run.gateway.restart_process().await;
     }
@@ -138,7 +138,7 @@ async fn kill_9_with_a_clock_that_jumps_loses_nothing() {
     nothing_violated(seed, accepted, &run.finish().await);
 }
 
-/// A gateway that has just got much room in its file, and a topic that others wait for.
+/// Starts a gateway that has just freed many database pages, and has another topic with a backlog.
 async fn roomy(fault: &str) -> Gateway {
     let gateway = Gateway::setup().env(FAULT, fault).start().await;
     let (large, small) = (gateway.device("large").await, gateway.device("small").await);
@@ -180,8 +180,10 @@ async fn a_kill_while_the_file_is_made_shorter_loses_nothing() {
         }
         assert!(values.iter().copied().eq(0..200), "{values:?}");
         let file = gateway.data().join("tidegate.db");
-        eventually("the file is short", async || (std::fs::metadata(&file).unwrap().len() < 6 << 20).then_some(()))
-            .await;
+        eventually("the database file shrinks", async || {
+            (std::fs::metadata(&file).unwrap().len() < 6 << 20).then_some(())
+        })
+        .await;
         gateway.stop().await;
         let data = gateway.data().into_os_string().into_string().unwrap();
         let (sound, found, _) = gateway.command(&["check", "--data", &data], &[], "check").await;
@@ -189,7 +191,7 @@ async fn a_kill_while_the_file_is_made_shorter_loses_nothing() {
     }
 }
 
-// A start that is killed before each of the commits that bring the database up to date.
+// Kills the startup before the commit of each migration.
 #[tokio::test]
 async fn a_kill_between_migrations_leaves_a_database_that_starts() {
     const MIGRATIONS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/migrations");
@@ -204,7 +206,7 @@ async fn a_kill_between_migrations_leaves_a_database_that_starts() {
     let ready = gateway.path("ready.json");
     loop {
         let mut program = start();
-        let killed = eventually("the end or the start", async || match program.exited() {
+        let killed = eventually("the process is killed or ready", async || match program.exited() {
             Some(status) => {
                 assert_eq!(status.code(), None, "{}", program.stderr());
                 Some(true)

@@ -1,14 +1,14 @@
-//! Each topic for JSON in each processing mode, beside the same request over HTTP.
+//! Compares each JSON topic, in each processing mode, with the equivalent HTTP request.
 
 use super::*;
 use crate::harness::{Frame, Witness};
 
 const MODES: [(&str, &str); 4] = [("", "PERSISTENT"), ("t/", "TRANSIENT"), ("q/", "QUIESCENT"), ("c/", "CEP")];
 
-/// What differs between two requests that ask for the same.
+/// The fields that differ between two equivalent requests.
 const OF_ITS_OWN: [&str; 4] = ["id", "self", "creationTime", "lastUpdated"];
 
-/// One device that publishes, and its twin for which the same is requested.
+/// Two identical devices. One publishes over MQTT, and the other gets the same changes over HTTP.
 struct Twins {
     gateway: Gateway,
     client: Mqtt,
@@ -24,12 +24,13 @@ impl Twins {
         send(&mut device(&gateway, "other").await, "inventory/managedObjects/update", &json!({"name": "pump"})).await;
         let ids = [object(&gateway, "twin").await, object(&gateway, "other").await];
         let witnesses = [Witness::of(&gateway, &ids[0]).await, Witness::of(&gateway, &ids[1]).await];
-        // An error would come instead of a PUBACK.
+        // With this subscription, an error would arrive where the tests expect a PUBACK.
         assert_eq!(client.subscribe("error", 0).await, 0);
         Self { gateway, client, ids, witnesses }
     }
 
-    /// Does it both ways, with the objects of these ids, and compares. Returns the ids in the last messages.
+    /// Performs an action over MQTT and over HTTP, on the objects with `ids`, and compares the outcomes. Returns the
+    /// ids in the last notifications.
     async fn both(
         &mut self,
         (prefix, mode): (&str, &str),
@@ -52,11 +53,12 @@ impl Twins {
         [first, second]
     }
 
-    /// The messages of one twin and what is stored of their objects, without what has to differ; and the id in the last.
+    /// Returns one twin's notifications and stored objects without the fields that must differ, and the id in the last
+    /// notification.
     async fn outcome(&mut self, twin: usize) -> [String; 2] {
         let frames = self.witnesses[twin].heard(&self.gateway).await;
         let json = |frame: &Frame| serde_json::from_str::<Value>(&frame.body).unwrap();
-        let last = json(frames.last().expect("the consumer hears of it"))["id"].as_str().map(str::to_owned);
+        let last = json(frames.last().expect("there is no notification"))["id"].as_str().map(str::to_owned);
         let mut outcome = Vec::new();
         for frame in &frames {
             let stored = if frame.action == "DELETE" { None } else { Some(self.gateway.get(&frame.path()).await) };

@@ -1,13 +1,13 @@
-//! Plugins fail on messages, and on their settings.
+//! Plugins that fail while processing messages or settings.
 
 use super::*;
 
-/// Where a plugin stands in a subscription that forwards nothing when it fails.
+/// A subscription extension that uses `plugin`, and drops messages on a fault.
 fn used_as(world: &str, plugin: &str) -> Value {
     json!({world: [{"plugin": plugin}], "onFault": "drop"})
 }
 
-/// Sends a plugin messages for a while, each of which it is asked about. The attacker's own device `plain` goes on beside.
+/// Sends messages through a plugin for a while, and checks that the attacker's own `plain` device keeps working.
 async fn provoke(attacker: &Tenant<'_>, device: &str, plain: (&str, &mut Consumer), next: &mut u64) {
     const ATTACK: Duration = Duration::from_secs(1);
     let until = Instant::now() + ATTACK;
@@ -19,7 +19,7 @@ async fn provoke(attacker: &Tenant<'_>, device: &str, plain: (&str, &mut Consume
     }
 }
 
-/// Uploads the plugins one after another and has them asked. Each has to fail, but for those that only answer nonsense.
+/// Uploads and attacks each plugin in turn, and asserts that each one faults.
 async fn run(gateway: &Gateway, plugins: impl IntoIterator<Item = (&str, &str, Call)>) {
     let (mut others, attacker) = (Others::new(gateway).await, Tenant::attacker(gateway).await);
     let plain = attacker.device("Plain", json!({})).await;
@@ -35,11 +35,11 @@ async fn run(gateway: &Gateway, plugins: impl IntoIterator<Item = (&str, &str, C
     }
 }
 
-/// So that plugins are asked as long as the attack lasts.
+/// Disables quarantine, so that plugins are called for the whole attack.
 const PATIENT: &str = "[plugins]\nquarantine_faults = 1000000\n";
 
-// "endless loop … in the evaluation; memory growth to the limit; a huge result; a trap on every third message; a verdict list of
-// the wrong length".
+// The faults: an endless loop, memory growth to the limit, a verdict list of the wrong length, a trap on every third
+// message, and a huge result.
 #[tokio::test]
 async fn components_that_fail_on_messages() {
     let gateway = Gateway::with(PATIENT).await;
@@ -52,7 +52,7 @@ async fn components_that_fail_on_messages() {
     run(&gateway, filters.into_iter().chain(transforms)).await;
 }
 
-// As it is without further settings: soon the plugins are asked no more, and cost nothing.
+// With default settings, the plugins are soon quarantined and then cost nothing.
 #[tokio::test]
 async fn who_loops_on_every_message_is_soon_asked_no_more() {
     for plugins in [1, 4] {
@@ -73,7 +73,7 @@ async fn who_loops_on_every_message_is_soon_asked_no_more() {
                 value += 1;
             }
         };
-        others.beside(&format!("{plugins} that loop, until quarantine"), attack).await;
+        others.beside(&format!("{plugins} looping plugins, until quarantine"), attack).await;
         let calls = || gateway.metric("tidegate_plugin_calls_total");
         let before = calls().await;
         for value in 1_000..1_010 {
@@ -104,7 +104,7 @@ async fn scripts_that_fail_on_messages() {
     run(&gateway, scripts).await;
 }
 
-/// A bulk of measurements, each of another type.
+/// Posts measurements in one request, each with a different type.
 async fn bulk(tenant: &Tenant<'_>, measurements: impl IntoIterator<Item = (&String, u64)>) -> Answer {
     let of = |(device, value): (&String, u64)| measurement(device, &format!("t{value}"), value);
     let all: Vec<Value> = measurements.into_iter().map(of).collect();
@@ -114,7 +114,8 @@ async fn bulk(tenant: &Tenant<'_>, measurements: impl IntoIterator<Item = (&Stri
 
 const MEASUREMENTS: &str = "application/vnd.com.nsn.cumulocity.measurementcollection+json";
 
-// What one message does is a fault of that message, wherever it stands among others and however many are like it.
+// A fault only affects the message that caused it, wherever that message is in the batch and however many others also
+// fault.
 #[tokio::test]
 async fn messages_on_which_a_plugin_never_ends_cost_no_other_message() {
     let gateway = Gateway::start().await;
@@ -124,7 +125,7 @@ async fn messages_on_which_a_plugin_never_ends_cost_no_other_message() {
     tenant.script("picky&world=filter", &text).await.expect(201);
     let mut devices = Vec::new();
     for number in 0..5 {
-        // The settings are equal: one instance is asked about all of them.
+        // The settings are equal, so one instance handles all devices.
         devices.push(tenant.device(&format!("D{number}"), used_as("filters", "picky")).await);
     }
     let mut consumers = Vec::new();
@@ -139,15 +140,15 @@ async fn messages_on_which_a_plugin_never_ends_cost_no_other_message() {
             assert_eq!(value_of(&consumer.receive().await.json()), turn * 4 + number as u64 - 1);
         }
     }
-    assert_eq!(consumers[0].rest().await, [], "those that never ended were dropped");
+    assert_eq!(consumers[0].rest().await, [], "the looping messages were dropped");
 }
 
-// Every call may take `plugins.call_ms`, and so may every message of a batch that took longer.
+// Each call may take `plugins.call_ms`. If a batch takes longer, each of its messages gets that much time.
 #[tokio::test]
 async fn a_plugin_that_is_slow_but_in_time_is_asked_about_every_message() {
     let gateway = Gateway::start().await;
     let tenant = Tenant::attacker(&gateway).await;
-    // Some milliseconds.
+    // Takes a few milliseconds per message.
     const SLOW: &str = "() => { let sum = 0; for (let i = 0; i < 100_000; i++) sum += i; return sum > 0; }";
     tenant.script("slow&world=filter", SLOW).await.expect(201);
     let device = tenant.device("Slow", used_as("filters", "slow")).await;
@@ -160,7 +161,7 @@ async fn a_plugin_that_is_slow_but_in_time_is_asked_about_every_message() {
     }
 }
 
-// A tenant gets no more of the plugins' time at once than a call may take.
+// A tenant's time slice for plugins is at most the timeout of one call.
 #[tokio::test]
 async fn a_tenant_that_has_much_to_judge_lets_others_in_between() {
     let gateway = Gateway::start().await;
@@ -179,10 +180,10 @@ async fn a_tenant_that_has_much_to_judge_lets_others_in_between() {
     };
     let enough = |_: usize| done.is_cancelled();
     let (took, pace) = tokio::join!(much, others.filtered.run(&enough));
-    assert!(pace.worst < took / 4, "{pace} beside a request of {took:.1?}");
+    assert!(pace.worst < took / 4, "{pace} during a request that took {took:.1?}");
 }
 
-// What one subscription's messages do to a plugin is not what another one's have.
+// A fault in one subscription does not reset the plugin's state in another.
 #[tokio::test]
 async fn who_loops_costs_other_subscriptions_no_state() {
     let gateway = Gateway::start().await;
@@ -204,16 +205,21 @@ async fn who_loops_costs_other_subscriptions_no_state() {
     assert_eq!(value_of(&consumer.receive().await.json()), 0);
     tenant.measure(&one, 1_000).await;
     tenant.measure(&two, 1).await;
-    assert_eq!(consumer.rest().await, [], "its first message was another one");
-    assert_eq!(gateway.metric("tidegate_plugin_state_lost_total").await, 1.0, "that of the one that looped");
+    assert_eq!(consumer.rest().await, [], "the plugin remembers the first message");
+    assert_eq!(
+        gateway.metric("tidegate_plugin_state_lost_total").await,
+        1.0,
+        "only the looping instance lost its state"
+    );
 }
 
-// Prototypes, globals and what is kept for a source are those of one instance: of a tenant, of a subscription if it keeps state.
+// Prototypes, globals and per-source state belong to one instance. An instance belongs to one tenant, or to one
+// subscription if it is stateful.
 #[tokio::test]
 async fn scripts_do_not_see_what_others_have_left() {
     let gateway = Gateway::start().await;
     let attacker = Tenant::attacker(&gateway).await;
-    // Passes until it finds what it has left itself.
+    // Passes messages until it finds a value left by an earlier call.
     const FIRST: &str = "(message, settings, state) => {
         const found = {}.left || globalThis.left || state.left;
         Object.prototype.left = globalThis.left = state.left = true;
@@ -237,11 +243,11 @@ async fn scripts_do_not_see_what_others_have_left() {
     }
     for consumer in consumers.iter_mut().chain([&mut third]) {
         assert_eq!(value_of(&consumer.receive().await.json()), 0);
-        assert_eq!(consumer.rest().await, [], "the second message finds what the first has left");
+        assert_eq!(consumer.rest().await, [], "the second message sees the state of the first");
     }
 }
 
-// "endless loop in `configure`", "deep recursion": of a component that is sound with other settings.
+// A component that loops or recurses in `configure` for some settings, and works with others.
 #[tokio::test]
 async fn settings_that_configure_never_survives_are_refused() {
     let gateway = Gateway::with("[plugins]\nconfigure_ms = 200\n").await;
@@ -265,7 +271,7 @@ async fn settings_that_configure_never_survives_are_refused() {
     let own = attacker.as_them(gateway.get("/notification2/subscriptions")).await.expect(200).json();
     assert_eq!(own["subscriptions"].as_array().unwrap().len(), 1, "{own}");
     attacker.measure(&device, 1).await;
-    assert_eq!(value_of(&consumer.receive().await.json()), 1, "the plugin is asked by who has other settings");
+    assert_eq!(value_of(&consumer.receive().await.json()), 1, "the plugin still works with other settings");
 }
 
 #[tokio::test]
@@ -282,14 +288,13 @@ async fn settings_of_32_kib_are_the_longest() {
     refused.error(422, "tidegate.filters[0].settings: the settings are longer than 32768 bytes");
 }
 
-// "delete during use": refused while a subscription names it; whoever made the subscription at the same time has the plugin.
-// `plugins.instances`: who wants more than there is room for gets none, and others keep theirs.
+// `plugins.instances`: a subscription beyond the limit is refused, and existing instances are not evicted.
 #[tokio::test]
 async fn many_instances_of_one_tenant_take_no_state_of_another() {
     const ROOM: usize = 6;
     let gateway = Gateway::with(&format!("[plugins]\ninstances = {ROOM}\n")).await;
     let attacker = Tenant::attacker(&gateway).await;
-    // The first message of each source, and then none for long.
+    // Passes the first message of each source, and then none for a long time.
     let first = |number: usize| json!({"filters": [{"plugin": "sampling", "settings": {"every": 1000 + number}}]});
     let device = gateway.device("pump").await;
     let mut subscription = forwarded("Sub1", &device);
@@ -314,6 +319,6 @@ async fn many_instances_of_one_tenant_take_no_state_of_another() {
         gateway.measure(&device, "t", value).await;
     }
     assert_eq!(value_of(&consumer.receive().await.json()), 0);
-    assert_eq!(consumer.rest().await, [], "it knows that it has passed one");
+    assert_eq!(consumer.rest().await, [], "the plugin remembers that it passed a message");
     assert_eq!(gateway.metric("tidegate_plugin_state_lost_total").await, 0.0);
 }

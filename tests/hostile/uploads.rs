@@ -1,9 +1,9 @@
-//! What is uploaded is refused, cut short, deleted again, or too much.
+//! Plugin uploads that are invalid, truncated, deleted concurrently, or over a limit.
 
 use super::*;
 
-/// A sound filter with a core module behind it that is cheap to read and dear to compile: loops in loops, all of which carry all
-/// variables.
+/// A valid filter with an extra core module that is quick to parse but slow to compile: nested loops that all carry
+/// every variable.
 fn dear(loops: usize, variables: usize) -> Vec<u8> {
     const I64: u8 = 0x7e;
     let mut code = [&[1], &leb(variables)[..], &[I64]].concat();
@@ -13,7 +13,7 @@ fn dear(loops: usize, variables: usize) -> Vec<u8> {
         // local.get, i64.const 1, i64.add, local.set
         code.extend([&[0x20], &variable[..], &[0x42, 0x01, 0x7c, 0x21], &variable].concat());
     }
-    // Each loop goes on as long as its variable is odd.
+    // Each loop repeats while its variable is odd.
     for variable in 0..loops {
         code.extend([&[0x20], &leb(variable % variables)[..], &[0xa7, 0x0d, 0x00, 0x0b]].concat());
     }
@@ -27,17 +27,15 @@ fn dear(loops: usize, variables: usize) -> Vec<u8> {
     [component("type-filter"), section(1, &module.concat())].concat()
 }
 
-/// Waits until a component is being compiled, by one process.
+/// Waits until a compiler process is running, and returns its id.
 async fn compiling(gateway: &Gateway) -> u32 {
-    eventually("it is being compiled", async || gateway.children().first().copied()).await
+    eventually("a compiler is running", async || gateway.children().first().copied()).await
 }
 
 async fn no_compiler_is_left(gateway: &Gateway) {
     eventually("no compiler is left", async || gateway.children().is_empty().then_some(())).await;
 }
 
-// "a module that takes Cranelift long to compile; a 100 MB upload; a component for another world; a core module; truncated bytes",
-// "endless loop … in the start function".
 #[tokio::test]
 async fn hostile_components_are_refused_and_leave_nothing_behind() {
     let gateway = Gateway::with("[plugins]\ncompile_seconds = 1\n").await;
@@ -46,8 +44,8 @@ async fn hostile_components_are_refused_and_leave_nothing_behind() {
     let sound = component("type-filter");
     let truncated = |share: usize| sound[..sound.len() * share / 8].to_vec();
     for (name, query, body, text) in [
-        ("a start function without end", "a", component("faulty/loop-start"), "took longer than it may"),
-        ("a module that is dear to compile", "a", dear(4_000, 4_000), "the compiler gave up on it"),
+        ("an endless start function", "a", component("faulty/loop-start"), "took longer than it may"),
+        ("a module that is slow to compile", "a", dear(4_000, 4_000), "the compiler gave up on it"),
         ("a component for another world", "a&world=transform", sound.clone(), "is for the world 'filter'"),
         ("a core module", "a", b"\0asm\x01\0\0\0".to_vec(), "core module"),
         ("an eighth of a component", "a", truncated(1), "The plugin cannot be used: "),
@@ -59,7 +57,8 @@ async fn hostile_components_are_refused_and_leave_nothing_behind() {
     }
     let bytes = vec![0; 100_000_000];
     let announced = attacker.wasm("a", bytes.clone()).send();
-    // On a slow machine the rest takes longer than a refused client may go on sending.
+    // Also accept a broken connection: on a slow machine, the upload outlasts the time for which a refused client may
+    // keep sending.
     let refused = |answer: Result<Answer, _>| answer.is_ok_and(|answer| answer.status != 413);
     assert!(!refused(others.beside("100 MB", announced).await));
     let pieces = Body::chunked(bytes.chunks(1 << 20).map(<[u8]>::to_vec).collect());
@@ -83,7 +82,7 @@ async fn names_are_what_they_may_be() {
     assert_eq!(attacker.uploaded().await, BTreeSet::new());
 }
 
-// "1,000 uploads in a row": those that are kept are bounded, those that are refused leave nothing behind.
+// The number of stored versions is bounded, and refused uploads leave no files.
 #[tokio::test]
 async fn a_thousand_uploads_in_a_row() {
     const KEPT: usize = 4;
@@ -106,7 +105,7 @@ async fn a_thousand_uploads_in_a_row() {
     for name in attacker.uploaded().await {
         attacker.as_them(gateway.delete(&format!("{PATH}/{name}"))).await.expect(204);
     }
-    assert_eq!(gateway.compiled().len(), before, "what is deleted goes from the disk");
+    assert_eq!(gateway.compiled().len(), before, "deleted plugins are removed from disk");
 }
 
 #[tokio::test]
@@ -118,8 +117,8 @@ async fn uploads_by_twenty_clients_at_once() {
     let answers = others.beside("20 clients", uploads).await;
     let (kept, refused): (Vec<_>, Vec<_>) = answers.into_iter().partition(|answer| answer.status == 201);
     let versions: BTreeSet<_> = kept.iter().map(|answer| answer.json()["version"].as_u64().unwrap()).collect();
-    assert_eq!(versions, (1..=kept.len() as u64).collect(), "each is a version of its own");
-    assert!(kept.len() >= 4 && !refused.is_empty(), "{} were kept", kept.len());
+    assert_eq!(versions, (1..=kept.len() as u64).collect(), "each upload gets its own version");
+    assert!(kept.len() >= 4 && !refused.is_empty(), "{} were accepted", kept.len());
     for answer in refused {
         answer.error(503, "Too many plugins are being uploaded.");
     }
@@ -141,7 +140,7 @@ async fn an_upload_that_is_cut_in_the_middle_leaves_nothing_behind() {
         socket.write_all(&[head.as_bytes(), &wasm[..wasm.len() * share / 8]].concat()).await.unwrap();
         drop(socket);
     }
-    // A body that is shorter than was said.
+    // A body that is shorter than its `Content-Length`.
     let short = [head.as_bytes(), &wasm[1..]].concat();
     let mut socket = TcpStream::connect(gateway.addr).await.unwrap();
     socket.write_all(&short).await.unwrap();
@@ -151,7 +150,7 @@ async fn an_upload_that_is_cut_in_the_middle_leaves_nothing_behind() {
     assert_eq!(gateway.compiled(), before);
 }
 
-// What is compiled is kept for a version, or not at all: also when nobody waits for the answer any more.
+// Compiled code is only kept if it belongs to a version, even when the client has disconnected.
 #[tokio::test]
 async fn who_leaves_while_it_is_compiled_leaves_no_code_without_a_version() {
     let gateway = Gateway::start().await;
@@ -167,12 +166,12 @@ async fn who_leaves_while_it_is_compiled_leaves_no_code_without_a_version() {
             no_compiler_is_left(&gateway).await;
         }
     };
-    others.beside("clients that leave", attack).await;
+    others.beside("clients that disconnect", attack).await;
     let versions = async || {
         let shown = attacker.as_them(gateway.get(&format!("{PATH}/a"))).await;
         if shown.status == 404 { 0 } else { shown.json()["versions"].as_array().unwrap().len() }
     };
-    eventually("each file is that of a version", async || {
+    eventually("each compiled file belongs to a version", async || {
         (gateway.compiled().len() == before + versions().await).then_some(())
     })
     .await;
@@ -199,7 +198,7 @@ async fn a_kill_during_a_compilation_leaves_no_process_no_version_and_no_code() 
 async fn scripts_that_never_come_to_be_are_refused() {
     let gateway = Gateway::start().await;
     let (mut others, attacker) = (Others::new(&gateway).await, Tenant::attacker(&gateway).await);
-    // It compiles what runs scripts.
+    // Upload a valid script first, which compiles the JavaScript engine.
     attacker.script("sound&world=filter", "() => true").await.expect(201);
     for (name, text, refusal) in [
         ("a script that never ends", "export default (() => { for (;;); })()", "took longer than it may"),
@@ -248,5 +247,5 @@ async fn plugins_come_and_go_while_messages_pass_them() {
             }
         }
     };
-    others.beside("plugins that come and go", attack).await;
+    others.beside("plugins that are uploaded and deleted", attack).await;
 }

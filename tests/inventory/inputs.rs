@@ -1,4 +1,4 @@
-//! Long numbers in queries, and JSON with the mistakes that people and small devices make.
+//! Long numbers in queries, and common JSON mistakes of people and small devices.
 
 use crate::harness::Gateway;
 

@@ -1,4 +1,4 @@
-//! Kills while clients publish.
+//! Kills the gateway while clients publish.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,10 +17,10 @@ async fn what_was_acknowledged_is_in_the_log_after_a_kill_and_latest_values_agre
             let topic = format!("/tt/s/{}", number % TOPICS);
             sender.send(&MqttPublish::new(topic, 1, payload(number).into(), Some(number), true, false)).await;
         }
-        // In the middle of it.
+        // Kill the gateway partway through the acknowledgements.
         let mut answers = 0;
         while let Some(packet) = sender.next().await {
-            let MqttPacket::PubAck3(answer) = packet else { panic!("no PUBACK but {packet:?}") };
+            let MqttPacket::PubAck3(answer) = packet else { panic!("expected PUBACK, got {packet:?}") };
             acknowledged.insert(payload(answer.message_id));
             answers += 1;
             if answers == MESSAGES / 5 {

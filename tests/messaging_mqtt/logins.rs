@@ -1,8 +1,8 @@
-//! What KPN's SDK and Mosquitto's bridges send when they connect.
+//! The packets that KPN's SDK and Mosquitto bridges send when they connect.
 
 use super::*;
 
-// The example `mqtt_example` of dsh_sdk 0.8.3, with rumqttc 0.25.1: its empty user name leaves out the user name flag.
+// From `mqtt_example` of dsh_sdk 0.8.3 with rumqttc 0.25.1. Its user name is empty, so the user name flag is not set.
 #[tokio::test]
 async fn the_connect_of_dsh_sdk_is_accepted() {
     let site = Site::start().await;

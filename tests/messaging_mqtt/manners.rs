@@ -1,4 +1,4 @@
-//! Who is let in, what the API does not have, and what happens to who breaks its rules.
+//! Authentication, unsupported MQTT features, and clients that break the rules.
 
 use std::time::Instant;
 
@@ -24,10 +24,10 @@ async fn the_token_alone_says_who_a_client_is() {
     let mut older = Mqtt::connect_as(addr, &connect("a name of its own")).await.unwrap();
     older.subscribe("/tt/s/a", 0).await;
     let mut newer = Mqtt::connect_as(addr, &connect("another name")).await.unwrap();
-    assert_eq!(older.next().await, None, "the newer one has the same client id in its token");
+    assert_eq!(older.next().await, None, "both tokens have the same client id");
     let is_told = |line: &str| line.contains("a newer connection") && line.contains(r#""one""#);
     eventually("the token's id in the log", async || site.gateway.stderr().lines().any(is_told).then_some(())).await;
-    // No session is resumed, whatever the client asks for.
+    // Sessions are never resumed, even without the clean-session flag.
     let mut other = site.client("two").await;
     publish(&mut other, "/tt/s/a", "1", false).await;
     hears_nothing(&mut newer).await;
@@ -60,7 +60,7 @@ async fn who_does_what_its_token_does_not_allow_is_disconnected() {
     {
         let mut client = connect().await;
         client.publish(topic, qos, "x").await;
-        assert_eq!(client.next().await, None, "{topic} with quality of service {qos}");
+        assert_eq!(client.next().await, None, "{topic} with QoS {qos}");
     }
     let mut client = connect().await;
     client.send_bytes(b"\x30\x0d\x00\x0b/tt/s/own/#").await;
@@ -83,7 +83,7 @@ async fn connections_end_with_their_api_client() {
     let (mut sender, mut receiver, mut late) = (connect("a").await, connect("b").await, connect("c").await);
     receiver.subscribe("/tt/s/#", 0).await;
     site.gateway.delete("/tidegate/v1/api-clients/gone").await.expect(204);
-    // Another one of the same name does not bring them back.
+    // Recreating an API client with the same name does not revive its connections.
     site.gateway.api_client("gone", &["s/#"], &["s/#"]).await;
     sender.publish("/tt/s/a", 1, "1").await;
     late.send(&MqttSubscribe::new(1, vec![SubscriptionTopic { topic_filter: "/tt/s/#".into(), qos: 0 }])).await;
@@ -91,7 +91,7 @@ async fn connections_end_with_their_api_client() {
     assert_eq!([sender.next().await, late.next().await, receiver.next().await], [None, None, None]);
 }
 
-// Mosquitto's clients would disconnect over it for as long as it is a latest value.
+// Mosquitto clients would disconnect on such a topic for as long as it has a latest value.
 #[tokio::test]
 async fn a_topic_has_no_character_that_clients_refuse() {
     let site = Site::start().await;
@@ -122,7 +122,7 @@ async fn the_filters_of_a_client_have_a_limit_in_memory() {
         assert!(granted < 500, "each takes 80 KB");
     }
     assert!(granted > 300, "{granted}");
-    // The same one takes no more room, however often its latest values are asked for.
+    // Repeating a filter uses no more memory, however often it requests the latest values.
     let again = MqttSubscribe::new(1, vec![SubscriptionTopic { topic_filter: deep(0), qos: 0 }; 50]);
     client.send_bytes(&again.to_bytes().unwrap().repeat(20)).await;
     for _ in 0..20 {
@@ -146,7 +146,8 @@ async fn the_will_is_dropped() {
     });
     (connect.username, connect.password) = (Some("x".into()), Some(site.token("dying").await.into()));
     drop(Mqtt::connect_as(site.gateway.listener("mqtt"), &connect).await.unwrap());
-    eventually("its end", async || site.gateway.stderr().contains("without DISCONNECT").then_some(())).await;
+    eventually("the disconnect is logged", async || site.gateway.stderr().contains("without DISCONNECT").then_some(()))
+        .await;
     hears_nothing(&mut watcher).await;
 }
 
@@ -164,7 +165,7 @@ async fn who_publishes_too_much_is_heard_more_slowly() {
     for number in 0..MESSAGES {
         assert_eq!(next(&mut watcher).await.1, number.to_string(), "nothing is lost");
     }
-    // Ten at once, and ten more each second.
+    // A burst of ten, then ten per second.
     assert!(began.elapsed().as_secs_f32() > 2.5, "{:?}", began.elapsed());
 }
 
@@ -281,7 +282,7 @@ async fn latest_values_of_new_topics_need_room() {
         let packet = MqttPublish::new("/tt/s/b".into(), qos, value.clone().into(), (qos > 0).then_some(1), true, false);
         let later = MqttPublish::new("/tt/s/c".into(), 1, b"later".to_vec(), Some(2), false, false);
         greedy.send_bytes(&[packet.to_bytes().unwrap(), later.to_bytes().unwrap()].concat()).await;
-        assert_eq!(greedy.next().await, None, "neither is acknowledged, with quality of service {qos}");
+        assert_eq!(greedy.next().await, None, "neither message is acknowledged, with QoS {qos}");
     }
     assert!(site.gateway.stderr().contains("dsh.latest_bytes"));
     publish(&mut client, "/tt/s/b", &value, false).await;

@@ -1,4 +1,4 @@
-//! Publications that wait for `dsh.messages_per_second`.
+//! Publications that are queued by the rate limit, `dsh.messages_per_second`.
 
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -60,7 +60,7 @@ async fn a_new_connection_neither_loses_nor_overtakes_waiting_publications() {
     for number in 0..103 {
         assert_eq!(next(&mut watcher).await.1, number.to_string());
     }
-    assert!(arrived_at_connack < 90, "the new connection has waited for {arrived_at_connack} messages");
+    assert!(arrived_at_connack < 90, "the new connection waited for {arrived_at_connack} messages");
     assert!(began.elapsed() > Duration::from_secs(9), "reconnecting does not lift the limit");
 }
 
@@ -102,7 +102,7 @@ async fn the_queue_is_bounded_and_what_a_takeover_cuts_off_is_reported() {
         let (mut client, mut sent) = (site.client(id).await, 0);
         while timeout(Duration::from_millis(500), client.send_bytes(&chunk)).await.is_ok() {
             sent += chunk.len();
-            assert!(sent < 16 << 20, "the gateway reads on");
+            assert!(sent < 16 << 20, "the gateway keeps reading");
         }
         client
     };

@@ -7,7 +7,7 @@ use crate::harness::eventually;
 
 const BYTES: usize = 16 << 10;
 
-/// A client that gets everything below `/tt/s/`, and whose socket takes little while it does not read.
+/// A client that subscribes to `/tt/s/#` with a tiny receive buffer.
 async fn sleepy(site: &Site) -> Mqtt {
     let socket = TcpSocket::new_v4().unwrap();
     socket.set_recv_buffer_size(4096).unwrap();
@@ -36,7 +36,7 @@ async fn reliable_messages_wait_for_a_slow_client_and_others_are_dropped() {
         } else {
             sender.publish("/tt/s/best-effort", 0, payload(number)).await;
         }
-        assert_eq!(next(&mut quick).await.1.trim(), number.to_string(), "nobody waits for the slow one");
+        assert_eq!(next(&mut quick).await.1.trim(), number.to_string(), "the slow client does not delay others");
     }
     let mut seen = Vec::new();
     while seen.last() != Some(&(MESSAGES - 2)) {
@@ -47,9 +47,9 @@ async fn reliable_messages_wait_for_a_slow_client_and_others_are_dropped() {
     let reliable: Vec<_> = seen.iter().copied().filter(|number| number % 2 == 0).collect();
     assert_eq!(reliable, (0..MESSAGES).step_by(2).collect::<Vec<_>>());
     let dropped = MESSAGES - 1 - seen.len();
-    assert!(dropped > 0, "it was slow");
+    assert!(dropped > 0, "the slow client lost no messages");
     assert!(site.gateway.metric("tidegate_messages_dropped_total").await >= dropped as f64);
-    // It has caught up.
+    // The slow client can catch up.
     publish(&mut sender, "/tt/s/reliable", "last", false).await;
     while next(&mut sleepy).await.1 != "last" {}
 }
@@ -78,7 +78,7 @@ async fn who_reads_nothing_at_all_is_disconnected() {
     let site = Site::of(Gateway::setup().config(&format!("{QUICK}stalled_seconds = 1\n"))).await;
     let (_sleepy, mut sender) = (sleepy(&site).await, site.client("sender").await);
     let mut number = 0;
-    eventually("its end", async || {
+    eventually("the disconnect is logged", async || {
         for _ in 0..20 {
             number += 1;
             publish(&mut sender, "/tt/s/a", &payload(number), false).await;

@@ -1,4 +1,4 @@
-//! Wildcard publications, which only services on the box can make.
+//! Wildcard publications, which only local services can create.
 
 use serde_json::Value;
 
@@ -15,7 +15,7 @@ async fn a_wildcard_publication_arrives_under_a_topic_that_was_subscribed_to() {
     for (number, case) in cases["rows"].as_array().unwrap().iter().enumerate() {
         let (key, payload) = (&case["key"], number.to_string());
         let filter = format!("/tt/s/{}", case["filter"].as_str().unwrap());
-        // Live, and as a latest value for who comes later.
+        // Test both live delivery and the latest value for a later subscriber.
         for retained in [false, true] {
             let mut client = site.client("client").await;
             let published = json!({"key": key, "payload": payload, "qos": number % 2, "retained": retained});

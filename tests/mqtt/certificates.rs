@@ -12,7 +12,7 @@ use tokio_rustls::TlsConnector;
 use super::*;
 use crate::harness::{Answer, Identity, TIME};
 
-/// Years after which certificates end.
+/// Expiry years for certificates.
 const VALID: i32 = 4000;
 const EXPIRED: i32 = 2000;
 
@@ -22,7 +22,7 @@ async fn gateway(authority: &Authority, more: &str) -> Gateway {
     Gateway::with(&format!("{}\n{mqtt}", authority.config())).await
 }
 
-/// Connects with a certificate, and without a user.
+/// Connects with a certificate and no user name.
 async fn connect(gateway: &Gateway, authority: &Authority, client: &Identity, id: &str) -> Result<Mqtt, u8> {
     connect_as(gateway, authority, client, &MqttConnect::new(id.into(), 0, true)).await
 }
@@ -44,7 +44,7 @@ async fn send(device: &mut Mqtt, more: &str) {
     assert!(matches!(device.next().await, Some(MqttPacket::PubAck3(_))));
 }
 
-/// A token for the REST API.
+/// Requests a token for the REST API.
 async fn token(device: &mut Mqtt) -> String {
     assert_eq!(device.subscribe("s/dat", 0).await, 0);
     device.publish("s/uat", 0, "").await;
@@ -78,7 +78,7 @@ async fn a_certificate_opens_the_device_that_it_names_and_no_other() {
     assert!(String::from_utf8_lossy(&error.payload).contains("Access is denied"), "{error:?}");
     assert_eq!(device.subscribe("notification2/pumps", 1).await, 0x80);
 
-    // Who sends a password logs in with that, whatever the certificate says.
+    // A password takes precedence over the certificate.
     let mut credentials = MqttConnect::new("someone".into(), 0, true);
     (credentials.username, credentials.password) = (Some(USER.into()), Some(PASSWORD.into()));
     connect_as(&gateway, &authority, &certificate, &credentials).await.unwrap();
@@ -133,7 +133,7 @@ async fn a_certificate_that_does_not_fit_is_refused_and_the_log_says_why() {
         (foreign.client("pump-17", VALID), "no authority in mqtt.client_ca has issued it"),
         (authority.client("pump-17", EXPIRED), "certificate expired"),
     ] {
-        // The client hears of it when it reads.
+        // The client only sees the refusal when it reads.
         let mut stream = authority.connect_as(gateway.listener("mqtts"), &[], Some(&certificate)).await.unwrap();
         assert!(stream.read(&mut [0]).await.is_err(), "{reason}");
         eventually(reason, async || gateway.stderr().contains(reason).then_some(())).await;
@@ -166,7 +166,7 @@ async fn who_removes_the_user_of_a_device_locks_it_out_until_it_is_announced_aga
     gateway.get(&format!("{REQUESTS}/pump-17")).await.expect(404);
     who(&gateway, &token).await.error(401, "removed");
 
-    // Somebody may also add the user.
+    // Creating the user manually also lifts the lockout.
     gateway.delete("/user/edge/users/device_pump-17").await.expect(204);
     assert_eq!(connect(&gateway, &authority, &certificate, "pump-17").await.err(), Some(5));
     gateway.add_user("edge", "device_pump-17", "").await;

@@ -1,4 +1,4 @@
-//! Consumers whose client id is not only letters and digits: they follow the clean-session flag.
+//! Consumers whose client id contains characters other than letters and digits. They honour the clean-session flag.
 
 use super::*;
 
@@ -37,7 +37,7 @@ async fn default_client_ids_consume_and_leave_no_consumer() {
     let names = consumers(&gateway).await;
     assert!(names.iter().any(|name| name.starts_with("paho_k_che__~")), "{names:?}");
 
-    // A message that was not acknowledged does not keep them.
+    // An unacknowledged message does not prevent their removal.
     gateway.measure(&device, "u", 2).await;
     let mut unsubscribing = clients.pop().unwrap();
     unsubscribing.message().await;

@@ -1,4 +1,4 @@
-//! The forms of CONNECT that real clients send, and what the log says of those that are refused.
+//! The variants of CONNECT that real clients send, and the log messages for refused ones.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,4 @@
-//! What clients expect of any MQTT server, on the topics of devices and on those of consumers.
+//! Standard MQTT server behaviour, on both device topics and consumer topics.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use crate::harness::{TIME, in_time, of_tenant};
 
 const MEASUREMENTS: &str = "measurement/measurements/create";
 
-/// A gateway, a device, and a consumer of what devices measure.
+/// Starts a gateway, and connects a device and a consumer of all measurements.
 async fn line() -> (Gateway, Mqtt, Mqtt) {
     let gateway = Gateway::start().await;
     gateway.subscribe(&of_tenant("all", &["measurements"])).await;
@@ -44,14 +44,14 @@ async fn value(consumer: &mut Mqtt) -> Value {
     consumer.receive().await.json()["c8y_T"]["T"]["value"].clone()
 }
 
-// MQTT 3.1.1, section 4.3: the exchange of packets for each quality of service.
+// MQTT 3.1.1, section 4.3: the packet exchange for each QoS level.
 #[tokio::test]
 async fn each_quality_of_service_is_answered_as_it_should_be() {
     let (_gateway, mut device, mut consumer) = line().await;
     device.publish(MEASUREMENTS, 0, measurement(0)).await;
     let id = device.publish(MEASUREMENTS, 1, measurement(1)).await;
     assert!(matches!(device.next().await, Some(MqttPacket::PubAck3(answer)) if Some(answer.message_id) == id));
-    // What is repeated before it is released is one message.
+    // A QoS 2 message that is repeated before PUBREL is processed once.
     for repeated in [false, true] {
         let publish = MqttPublish::new(MEASUREMENTS.into(), 2, measurement(2).into(), Some(9), false, repeated);
         device.send(&publish).await;
@@ -74,9 +74,13 @@ async fn a_retained_message_is_an_ordinary_one() {
     assert!(matches!(device.next().await, Some(MqttPacket::PubAck3(_))));
     let message = first.message().await;
     assert!(!message.retain && String::from_utf8(message.payload).unwrap().contains("\"value\":1"));
-    // Who comes later begins with what comes later.
+    // A later subscriber only gets later messages.
     let mut second = consumer(&gateway, "second").await;
-    assert_eq!(device.subscribe(MEASUREMENTS, 1).await, 0x80, "there is nothing to hear where devices speak");
+    assert_eq!(
+        device.subscribe(MEASUREMENTS, 1).await,
+        0x80,
+        "devices cannot subscribe to the topics that they publish to"
+    );
     device.publish(MEASUREMENTS, 1, measurement(2)).await;
     assert_eq!(value(&mut second).await, 2);
 }
@@ -101,7 +105,7 @@ async fn clients_without_an_id_do_not_take_over_from_each_other() {
             device.publish(MEASUREMENTS, 1, measurement(1)).await;
             assert_eq!(value(client).await, 1);
         } else {
-            // A device cannot do without a name.
+            // A device needs a client id.
             other.publish(MEASUREMENTS, 1, measurement(1)).await;
             assert_eq!(other.next().await, None);
         }
@@ -121,13 +125,13 @@ async fn of_several_topics_those_are_granted_that_there_are() {
         let Some(MqttPacket::SubAck3(answer)) = client.next().await else { panic!("no SUBACK") };
         assert_eq!((answer.message_id, answer.return_codes), (77, vec![1, 0x80, 0x80, 0x80, 0x80, 0x80]));
     }
-    // What brokers say of themselves is acknowledged, and goes nowhere.
+    // A bridge's state messages are acknowledged and ignored.
     for client in [&mut device, &mut consumer] {
         client.publish("$SYS/broker/connection/a/state", 1, "1").await;
         assert!(matches!(client.next().await, Some(MqttPacket::PubAck3(_))));
     }
     device.publish(MEASUREMENTS, 1, measurement(1)).await;
-    assert!(matches!(device.next().await, Some(MqttPacket::PubAck3(_))), "and no error");
+    assert!(matches!(device.next().await, Some(MqttPacket::PubAck3(_))), "no error is published");
     assert_eq!(value(&mut consumer).await, 1);
 }
 
@@ -187,7 +191,7 @@ async fn what_devices_were_promised_arrives_after_they_have_vanished() {
                 device.publish("s/us", 1, row(at)).await;
                 assert!(matches!(device.next().await, Some(MqttPacket::PubAck3(_))));
             }
-            // It does not wait for the last answer, and says no goodbye.
+            // Drop the connection without waiting for the last PUBACK or sending DISCONNECT.
             device.publish("s/us", 1, row(ROWS)).await;
         });
     }
@@ -205,7 +209,8 @@ async fn what_devices_were_promised_arrives_after_they_have_vanished() {
     .await;
 }
 
-// Devices that connect for each message, as a loop of `mosquitto_pub` does, are back before the gateway has read what they sent.
+// Devices that connect for each message, such as a loop of `mosquitto_pub`, reconnect before the gateway has read what
+// they sent.
 #[tokio::test]
 async fn what_a_client_sent_before_it_came_back_is_not_lost() {
     comes_back(20, 50, 1000).await;
@@ -244,14 +249,14 @@ async fn a_client_that_never_stops_sending_is_taken_over_too() {
     (connect.username, connect.password) = (Some(USER.into()), Some(PASSWORD.into()));
     stream.write_all(&connect.to_bytes().unwrap()).await.unwrap();
     in_time("CONNACK", stream.read_exact(&mut [0; 4])).await.unwrap();
-    // What acknowledges nothing is not answered, and fills no queue.
+    // A PUBACK for an unknown id gets no reply and fills no queue.
     let acknowledgements = MqttPubAck::new(1).to_bytes().unwrap().repeat(16 << 10);
     let sending = tokio::spawn(async move { while stream.write_all(&acknowledgements).await.is_ok() {} });
     user(&gateway, "pump1").await;
     in_time("the end of the first connection", sending).await.unwrap();
 }
 
-/// A connection with little room in either direction, on which a CONNECT was sent.
+/// Opens a connection with small socket buffers, and sends CONNECT.
 async fn narrow(gateway: &Gateway, keep_alive: u16) -> TcpStream {
     let socket = TcpSocket::new_v4().unwrap();
     socket.set_recv_buffer_size(4096).unwrap();
@@ -263,7 +268,7 @@ async fn narrow(gateway: &Gateway, keep_alive: u16) -> TcpStream {
     stream
 }
 
-// The answers would fill the memory of the gateway.
+// Without backpressure, the replies would fill the gateway's memory.
 #[tokio::test]
 async fn who_does_not_read_its_answers_is_not_listened_to() {
     const MOST_BYTES: usize = 16 << 20;
@@ -273,10 +278,10 @@ async fn who_does_not_read_its_answers_is_not_listened_to() {
     let mut sent = 0;
     while let Ok(written) = timeout(Duration::from_millis(500), stream.write(&pings[sent % 2..])).await {
         sent += written.unwrap();
-        assert!(sent < MOST_BYTES, "the gateway reads on");
+        assert!(sent < MOST_BYTES, "the gateway keeps reading");
     }
     let mut answers = vec![0; 4 + sent / 2 * 2];
-    in_time("all answers", stream.read_exact(&mut answers)).await.unwrap();
+    in_time("all replies", stream.read_exact(&mut answers)).await.unwrap();
     assert_eq!(answers[..4], [0x20, 2, 0, 0]);
     assert!(answers[4..].chunks(2).all(|answer| answer == [0xD0, 0]));
 }
@@ -285,7 +290,7 @@ async fn who_does_not_read_its_answers_is_not_listened_to() {
 async fn who_dies_while_it_is_not_listened_to_is_disconnected() {
     let gateway = Gateway::start().await;
     let mut stream = narrow(&gateway, 2).await;
-    // Until the gateway has no room for their answers, and then ends the connection.
+    // Send pings until the gateway cannot buffer more replies, and then closes the connection.
     let pings = [0xC0, 0].repeat(2048);
     in_time("the end of the connection", async { while stream.write_all(&pings).await.is_ok() {} }).await;
     assert!(gateway.stderr().contains("the client has read nothing for too long"));
@@ -298,14 +303,14 @@ async fn who_publishes_on_without_acknowledging_is_disconnected_and_not_left_han
     assert_eq!(client.subscribe("s/ds", 1).await, 1);
     let questions = MqttPublish::new("s/us".into(), 0, "600\n".repeat(4_000).into(), None, false, false);
     let questions = questions.to_bytes().unwrap();
-    // As many answers as may wait for their acknowledgement,
+    // Reach the limit of unacknowledged replies.
     for _ in 0..9 {
         client.send_bytes(&questions).await;
         for _ in 0..4_000 {
             client.message().await;
         }
     }
-    // and more publications than may wait for them.
+    // Then exceed the limit of publications that may queue behind them.
     client.send_bytes(&questions.repeat(17)).await;
     assert_eq!(client.next().await, None);
     assert!(gateway.stderr().contains("too many messages wait for its acknowledgement"));

@@ -1,4 +1,4 @@
-//! Where MQTT 3.1 differs from 3.1.1.
+//! The differences between MQTT 3.1 and 3.1.1.
 
 use futures_util::{SinkExt as _, StreamExt as _};
 
@@ -17,7 +17,7 @@ async fn the_websocket_subprotocol_of_3_1_is_accepted() {
     let stream = TcpStream::connect(gateway.addr).await.unwrap();
     let (mut socket, answer) = client_async(request, stream).await.unwrap();
     assert_eq!(answer.headers()["Sec-WebSocket-Protocol"], "mqttv3.1");
-    // No clean session: 3.1 has no session-present flag, so that byte is 0 in any case.
+    // Connect without a clean session. MQTT 3.1 has no session-present flag, so that byte is still 0.
     socket.send(Message::binary(Mqtt::connect_packet(V3_1, 0xC0, &["me", USER, PASSWORD]))).await.unwrap();
     assert_eq!(socket.next().await.unwrap().unwrap(), Message::binary(vec![0x20, 2, 0, 0]));
 }
@@ -60,5 +60,9 @@ async fn connect_may_have_unused_flags_and_omit_flagged_fields() {
     unused[0] |= 0x02;
     Mqtt::connect_with_bytes(addr, &unused).await.unwrap();
     let omitted = Mqtt::connect_packet(V3_1, 0xC2, &["me"]);
-    assert_eq!(Mqtt::connect_with_bytes(addr, &omitted).await.err(), Some(4), "it is read as having no credentials");
+    assert_eq!(
+        Mqtt::connect_with_bytes(addr, &omitted).await.err(),
+        Some(4),
+        "the CONNECT is treated as having no credentials"
+    );
 }

@@ -1,4 +1,4 @@
-//! JSON-LD contexts: those that are built in, come with a subscription, or are fetched.
+//! JSON-LD contexts: built in, inline in a subscription, or fetched.
 
 mod protocol;
 mod storing;

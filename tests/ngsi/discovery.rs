@@ -1,4 +1,4 @@
-//! `/types` and `/attributes`.
+//! The `/types` and `/attributes` resources.
 
 use super::*;
 use crate::harness::PASSWORD;

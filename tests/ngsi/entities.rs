@@ -1,4 +1,4 @@
-//! Entities over HTTP: what is stored, found and refused.
+//! Creating, reading, updating and deleting entities over HTTP.
 
 use super::*;
 
@@ -114,7 +114,7 @@ async fn entities_are_told_in_hosted_contexts_too() {
     problem(gateway.get(&path).header("Link", &link).await, 504, "LdContextNotAvailable", "is not here");
 }
 
-/// An attribute with so many others within each other.
+/// An attribute with `depth` levels of nested sub-attributes.
 fn nested(depth: usize) -> Value {
     (0..depth)
         .fold(json!({"type": "Property", "value": 0}), |inner, at| json!({"type": "Property", "value": at, "a": inner}))

@@ -1,4 +1,4 @@
-//! Changes flow while the broker, the HTTP endpoint and the gateway are killed in turn.
+//! Sends changes while the broker, the HTTP endpoint and the gateway are killed one after another.
 
 use std::ops::Range;
 
@@ -13,11 +13,11 @@ async fn change(gateway: &Gateway, numbers: Range<u64>) {
     }
 }
 
-/// Reads until all changes up to the end of `numbers` have come. One may come again, but none before its turn.
+/// Reads until all changes in `numbers` have arrived. Duplicates are allowed, but gaps are not.
 async fn receive(numbers: Range<u64>, mut next: impl AsyncFnMut() -> Value) {
     let mut due = numbers.start;
     while due < numbers.end {
-        let [number] = temperatures(&next().await)[..] else { panic!("changes were joined") };
+        let [number] = temperatures(&next().await)[..] else { panic!("a notification contains several changes") };
         assert!(number <= due, "{number} came before {due}");
         due += u64::from(number == due);
     }
@@ -26,13 +26,13 @@ async fn receive(numbers: Range<u64>, mut next: impl AsyncFnMut() -> Value) {
 pub(crate) async fn run(broker: Option<Start>) {
     let mut gateway = Gateway::with(PUSHES).await;
     let mut wire = Wire::start(&gateway, broker).await;
-    // Nobody else takes a port of this address while it is free.
+    // The gateway has its own loopback address, so nothing else takes this port while the endpoint is down.
     let mut endpoint = Endpoint::bind((gateway.addr.ip(), 8080).into(), None).await;
     subscribe(&gateway, &wire.fill("mqtt://$HOST/t"), &with_qos(1)).await;
     subscribe(&gateway, &endpoint.url("/"), &json!({"id": "urn:a:http"})).await;
     change(&gateway, 0..100).await;
 
-    // Each dies with notifications that it has not acknowledged, and more come while it is away.
+    // Each is killed with unacknowledged notifications, and more are queued while it is down.
     receive(0..100, async || wire.notification().await).await;
     wire.freeze().await;
     change(&gateway, 100..130).await;

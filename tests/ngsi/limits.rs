@@ -1,10 +1,10 @@
-//! Each limit takes what just fits, and says so of what does not.
+//! Each limit accepts the maximum, and refuses anything more with a clear error.
 
 use futures_util::future::join_all;
 
 use super::*;
 
-/// The most that is taken, what the refusal of one more says, and the members of a subscription with so many.
+/// The maximum, the error text for one more, and a function that builds subscription fields of a given size.
 type Limit = (usize, &'static str, fn(usize) -> Value);
 
 fn list(count: usize, one: impl Fn(usize) -> Value) -> Value {
@@ -82,7 +82,7 @@ async fn ids_batches_and_pages_are_bounded_and_a_deletion_is_not() {
 #[tokio::test]
 async fn the_bytes_of_a_page_are_bounded() {
     let gateway = Gateway::start().await;
-    // A long name is stored with each attribute, so small requests make large entities.
+    // The long expanded name is stored with each attribute, so small requests create large entities.
     let mut entity = json!({"type": "A", "@context": {"p": format!("https://ex.org/{}/", "x".repeat(100_000))}});
     (0..10).for_each(|at| entity[format!("p:a{at}")] = json!(1));
     for number in 0..34 {

@@ -1,4 +1,4 @@
-//! Queries over more entities than one block of the index or one step of a scan holds.
+//! Queries over more entities than fit in one index block or one scan step.
 
 use futures_util::future::join_all;
 
@@ -23,7 +23,7 @@ async fn counts_and_pages_stay_right_when_entities_come_go_and_change_type() {
     const COUNT: usize = 3_500;
     let mut gateway = Gateway::start().await;
     upsert_all(&gateway, (0..COUNT).map(|n| json!({"id": id(n), "type": "A", "n": n}))).await;
-    // More than a whole block goes, and old entities get a new type in descending order.
+    // Delete more than a whole block, then give old entities a new type in descending order.
     gateway.delete(&url(&[("q", "n==900..2100")])).await.expect(204);
     let exists = |n: &usize| !(900..=2_100).contains(n);
     let types = |n: usize| if n.is_multiple_of(4) { json!("B") } else { json!(["A", "B"]) };

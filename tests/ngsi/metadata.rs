@@ -1,4 +1,4 @@
-//! Plugins that filter and transform notifications, and say what goes along with them.
+//! Plugins that filter and transform notifications, and set their metadata.
 
 use super::*;
 use crate::harness::{Broker, Verdict, component};
@@ -26,7 +26,7 @@ async fn a_plugin_says_what_goes_along_with_notifications() {
     queued(&gateway, 0).await;
     gateway.restart().await;
     patch(&gateway, &format!("{ENTITIES}/urn:ngsi-ld:Room:1/attrs"), &json!({"temperature": 1})).await.expect(204);
-    assert_eq!(broker.next().await.message["metadata"], wanted, "it is loaded again");
+    assert_eq!(broker.next().await.message["metadata"], wanted, "the plugin is loaded after a restart");
 }
 
 #[tokio::test]
@@ -83,7 +83,7 @@ async fn what_a_transform_spoils_is_counted_once() {
     upload(&gateway, "garbage", &component("faulty/garbage")).await.expect(201);
     amend(&gateway, &json!({"tidegate": {"transforms": [{"plugin": "garbage"}]}})).await;
     upsert(&gateway, [1], 2).await;
-    // After the restart both go together, and the first fails twice.
+    // After the restart, both notifications are in the same batch, and the first one fails twice.
     gateway.stop().await;
     broker.script([Verdict::Refuse(0x97); 2]);
     broker.otherwise(Verdict::Take);
@@ -101,7 +101,7 @@ async fn plugins_that_are_compiled_after_a_start_do_not_undo_a_patch() {
     gateway.forget_compiled();
     gateway.restart_process().await;
     amend(&gateway, &json!({"tidegate": {}})).await;
-    // It waits for the same code.
+    // This subscription waits for the same plugin to be compiled.
     let other = json!({"context": "mo", "source": {"id": gateway.device("pump").await}, "subscription": "other", "tidegate": filters});
     gateway.subscribe(&other).await;
     upsert(&gateway, [1], 10).await;

@@ -1,4 +1,4 @@
-//! What devices report over other protocols, as entities.
+//! Mirroring of devices from other protocols as entities.
 
 use super::*;
 use crate::harness::measurement;
@@ -18,7 +18,7 @@ async fn a_subscriber_to_entities_hears_of_devices_of_other_protocols() {
     wanted["watchedAttributes"] = json!(["c8y_Temperature_T"]);
     wanted["notification"]["format"] = json!("simplified");
     gateway.post(SUBSCRIPTIONS, &wanted).await.expect(201);
-    eventually("what was there before is an entity", async || {
+    eventually("the existing device is mirrored", async || {
         let all = gateway.get(&format!("{ENTITIES}?type=ManagedObject&q=name==%22old%22")).await.expect(200).json();
         (all.as_array().unwrap().len() == 1).then_some(())
     })
@@ -38,13 +38,13 @@ async fn a_subscriber_to_entities_hears_of_devices_of_other_protocols() {
         assert_eq!((&data[0]["id"], &data[0]["c8y_Temperature_T"]), (&json!(id), &json!(at + 1)), "{data}");
     }
     gateway.delete(&format!("/inventory/managedObjects/{device}")).await.expect(204);
-    eventually("the entity goes with its object", async || {
+    eventually("the entity is deleted with its object", async || {
         (gateway.get(&format!("{ENTITIES}/{id}")).await.status == 404).then_some(())
     })
     .await;
 }
 
-/// A device, with a subscriber to its position.
+/// A device, and a subscriber to its position.
 struct Tracker {
     gateway: Gateway,
     endpoint: Endpoint,
@@ -115,13 +115,13 @@ async fn a_late_position_does_not_replace_a_newer_one() {
     tracker.update(at(52)).await;
     tracker.report(EVENTS, 600, at(40)).await;
     assert_eq!(tracker.moves().await, [52]);
-    // A late row 402 of SmartREST sends only the event; a timely one also updates the device.
+    // A late SmartREST row 402 only creates the event. A timely one also updates the device.
     tracker.report(EVENTS, 0, at(48)).await;
     tracker.update(at(48)).await;
     tracker.report(EVENTS, 300, at(41)).await;
     assert_eq!(tracker.moves().await, [48]);
     assert!(tracker.entity().await["location"]["observedAt"].is_string());
-    // The entity must not disagree with its device for good.
+    // A device update still applies, so that the entity does not disagree with its device permanently.
     tracker.update(at(41)).await;
     assert_eq!(tracker.moves().await, [41]);
 }

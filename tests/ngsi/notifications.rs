@@ -1,4 +1,4 @@
-//! Subscriptions, and how their notifications outlive trouble.
+//! Subscriptions, and the delivery of their notifications despite failures.
 
 mod fields;
 
@@ -138,7 +138,7 @@ async fn every_way_to_change_an_entity_makes_one_notification() {
     gateway.delete(&format!("{ENTITIES}/urn:a:1/attrs/a1")).await.expect(204);
     gateway.delete(&format!("{ENTITIES}/urn:a:1")).await.expect(204);
     queued(&gateway, 0).await;
-    assert_eq!(counts(&gateway, SUBSCRIPTION).await, (10, 0), "deletions are none of the default triggers");
+    assert_eq!(counts(&gateway, SUBSCRIPTION).await, (10, 0), "deletions are not among the default triggers");
 }
 
 #[tokio::test]
@@ -192,7 +192,7 @@ async fn a_subscription_outlives_its_context_and_a_stop_what_is_held_back() {
     assert_eq!(endpoint.next().await.json()["data"], entity(1));
     queued(&gateway, 0).await;
     gateway.restart().await;
-    assert_eq!(endpoint.next().await.json()["data"], entity(3), "it was held back");
+    assert_eq!(endpoint.next().await.json()["data"], entity(3), "the throttled change is sent");
     assert!(gateway.post("/ngsi-ld/v1/entityOperations/upsert", &room(4)).await.status < 300);
     assert_eq!(endpoint.next().await.json()["data"], entity(4));
 }
@@ -235,7 +235,7 @@ async fn a_subscriber_with_throttling_hears_the_last_state_last() {
     }
 }
 
-// An endpoint that nobody may use is no refusal of a message.
+// A refused login does not count as a refusal of the message.
 #[tokio::test]
 async fn a_login_that_is_refused_loses_no_notification() {
     let gateway = Gateway::with(PUSHES).await;

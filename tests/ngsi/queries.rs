@@ -1,4 +1,4 @@
-//! What queries select, how they show it, and what they refuse.
+//! Entity queries: selection, representation and errors.
 
 use super::*;
 

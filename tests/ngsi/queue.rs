@@ -1,4 +1,4 @@
-//! What waits for an endpoint: when it is tried again, when it is given up, and how that is counted.
+//! The notification queue: retries, dropped notifications, and their counts.
 
 use super::*;
 use crate::harness::{Authority, Broker, Verdict};
@@ -60,7 +60,7 @@ async fn a_pause_keeps_the_queue_and_a_new_endpoint_gets_it_in_the_terms_of_then
 #[tokio::test]
 async fn nothing_is_tried_within_the_cooldown() {
     let gateway = Gateway::with(PUSHES).await;
-    // Has a port, and does not listen.
+    // A socket that is bound to a port but does not listen.
     let closed = tokio::net::TcpSocket::new_v4().unwrap();
     closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
     let uri = format!("mqtt://{}/gw/room", closed.local_addr().unwrap());
@@ -82,14 +82,14 @@ async fn nothing_is_tried_within_the_cooldown() {
 #[tokio::test]
 async fn only_what_an_endpoint_refuses_three_times_is_given_up() {
     let (gateway, mut endpoint) = scene("", &json!({"notification": {"endpoint": {"cooldown": 200}}})).await;
-    // One more of the first seven that counted would be the third.
+    // Of the first seven statuses, only 400 and 404 count as refusals, so 410 is the third.
     endpoint.script([400, 404, 408, 425, 429, 500, 307, 410, 202].map(Reply::Status));
     upsert(&gateway, [1], 1).await;
     upsert(&gateway, [1], 2).await;
     let pushed = endpoint.take(9).await;
     assert!(pushed[..8].iter().all(|one| one.json()["id"] == pushed[0].json()["id"]));
     assert_eq!(temperatures(&pushed[8].json()), [2]);
-    assert!(pushed.windows(2).all(|pair| (pair[1].at - pair[0].at).as_millis() >= 200), "the cooldown");
+    assert!(pushed.windows(2).all(|pair| (pair[1].at - pair[0].at).as_millis() >= 200), "retries respect the cooldown");
     queued(&gateway, 0).await;
     assert_eq!(counts(&gateway, SUBSCRIPTION).await, (9, 8));
     logged(&gateway, &["given up", "410 Gone"]).await;
@@ -174,7 +174,7 @@ async fn operators_set_the_limits_of_a_queue_but_cannot_remove_its_consumer() {
     let wanted = json!({"ttlSeconds": 600, "gapMessages": false});
     let set = gateway.put(&format!("/tidegate/v1/topics/persistent/{topic}"), &wanted).await.expect(200).json();
     assert_eq!(set["policy"]["ttlSeconds"], 600);
-    assert_eq!(set["policy"]["gapMessages"], true, "they count what is given up");
+    assert_eq!(set["policy"]["gapMessages"], true, "gap messages are needed to count lost notifications");
     let (done, _, error) = gateway.run(&["consumers", "remove", "--topic", topic, "notifications"], "");
     assert!(!done && error.contains("delete its NGSI-LD subscription"), "{error}");
     upsert(&gateway, [1], 7).await;

@@ -1,4 +1,4 @@
-//! Notifications by the clock: `throttling`, `timeInterval` and `expiresAt`.
+//! Time-based behaviour of subscriptions: `throttling`, `timeInterval` and `expiresAt`.
 
 use std::time::{Duration, Instant, SystemTime};
 
@@ -70,7 +70,7 @@ async fn periods_go_on_when_the_time_of_day_is_set_back() {
     upsert(&gateway, [1], 1).await;
     let first = endpoint.next().await.json();
     std::fs::write(clock.path(), "0").unwrap();
-    eventually("the time is earlier", async || {
+    eventually("notifiedAt goes back", async || {
         (endpoint.next().await.json()["notifiedAt"].as_str() < first["notifiedAt"].as_str()).then_some(())
     })
     .await;
@@ -83,7 +83,7 @@ async fn the_end_of_a_subscription_drops_its_queue_whatever_that_waits_for() {
         let (gateway, mut endpoint) = scene("", &patient()).await;
         endpoint.otherwise(Reply::Status(503));
         fail_once(&gateway, &mut endpoint).await;
-        eventually("the end is still to come when the request arrives", async || {
+        eventually("expiresAt is still in the future when the request arrives", async || {
             let end = jiff::Timestamp::try_from(SystemTime::now() + Duration::from_secs(1)).unwrap();
             let ending = json!({"isActive": is_active, "expiresAt": format!("{end:.3}")});
             (patch(&gateway, SUBSCRIPTION, &ending).await.status == 204).then_some(())

@@ -1,11 +1,12 @@
-//! What a broker gets for a subscription and some requests (`tests/vectors/ngsi-notifications.json`), and which subscriptions are
-//! taken (`ngsi-subscriptions.json`). `peers::ngsi` runs the same with real brokers.
+//! Test vectors: the messages that a broker receives for a subscription and some requests
+//! (`tests/vectors/ngsi-notifications.json`), and the subscriptions that are accepted or refused
+//! (`ngsi-subscriptions.json`). `peers::ngsi` runs the same vectors against real brokers.
 
 use super::wire::{Start, Wire};
 use super::*;
 use crate::harness::{Authority, Published};
 
-/// Checks a value against one with placeholders.
+/// Compares a value with an expected value that may contain placeholders.
 #[track_caller]
 fn check(found: &Value, expected: &Value, what: &str) {
     match (found, expected) {
@@ -30,7 +31,7 @@ fn check(found: &Value, expected: &Value, what: &str) {
     }
 }
 
-/// Checks all of a publication. What `expected` does not name is as for [`room`] and a subscription with all defaults.
+/// Checks a whole publication. Fields that `expected` omits default to those for [`room`] and a default subscription.
 #[track_caller]
 fn check_message(Published { login, topic, qos, retain, message }: &Published, expected: &Value, what: &str) {
     let or = |name: &str, default: Value| expected.get(name).cloned().unwrap_or(default);
@@ -106,7 +107,11 @@ impl Scene {
         if body.get("timeInterval").is_none() {
             queued(&self.gateway, 0).await;
             let shown = self.send(&json!({"method": "GET", "path": OWN}), tenant).await.expect(200).json();
-            assert_eq!(shown["notification"]["timesSent"], steps("expected").len(), "{what}: there is more");
+            assert_eq!(
+                shown["notification"]["timesSent"],
+                steps("expected").len(),
+                "{what}: unexpected number of notifications"
+            );
         }
         for path in [OWN, "/entities?local=true"] {
             self.send(&json!({"method": "DELETE", "path": path}), tenant).await.expect(204);
@@ -120,8 +125,8 @@ fn wanted(more: &Value) -> Value {
     laid_over(subscription("mqtt://$HOST/gw/room"), more)
 }
 
-/// The rows of a list: members of a subscription, and what comes of them. A text stands for the URI, and `endpoint` for that of
-/// `notification`.
+/// Reads a list of subscription fields with their expected outcomes. As shorthands, a string stands for the endpoint
+/// URI, and `endpoint` stands for `notification.endpoint`.
 fn rows(list: &str) -> Vec<(Value, Value)> {
     let lists: Value = serde_json::from_str(include_str!("../vectors/ngsi-subscriptions.json")).unwrap();
     let members = |short: &Value| match short {
@@ -164,5 +169,5 @@ async fn what_is_wrong_is_refused_with_its_cause_and_changes_nothing() {
         }
     }
     scene.gateway.post(ENTITIES, &room()).await.expect(201);
-    check_message(&scene.wire.next().await, &json!({}), "the subscription is as it was");
+    check_message(&scene.wire.next().await, &json!({}), "the subscription is unchanged");
 }

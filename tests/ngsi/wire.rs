@@ -1,4 +1,4 @@
-//! A broker, of the harness or a real one, and what the gateway says to it.
+//! Records what the gateway publishes to a mock broker or a real one.
 
 use std::net::{Ipv6Addr, SocketAddr, TcpListener};
 
@@ -9,12 +9,12 @@ use tokio::sync::mpsc;
 use super::*;
 use crate::harness::{Authority, Broker, Program, Published, Verdict, in_time};
 
-/// Starts a real broker that takes any login: 3.1.1 at the first address, 5 at the second.
+/// Starts a real broker that accepts any login, with MQTT 3.1.1 on the first address and MQTT 5 on the second.
 pub(crate) type Start = fn(&Gateway, [SocketAddr; 2]) -> Program;
 
-/// Listens at MQTT's default port of the gateway's own loopback address. Dropping it kills the broker.
+/// Listens on the default MQTT port of the gateway's own loopback address. Dropping it kills the broker.
 pub(crate) struct Wire {
-    /// Reads the packets. It answers them too, unless there is a real broker behind it.
+    /// Records the packets. It also replies to them, unless it relays to a real broker.
     tap: Broker,
     real: Option<Real>,
     places: Vec<(&'static str, String)>,
@@ -22,7 +22,7 @@ pub(crate) struct Wire {
 
 struct Real {
     program: Program,
-    /// Topics and messages that a subscriber gets from it.
+    /// The topics and messages that a subscriber receives from the broker.
     messages: mpsc::UnboundedReceiver<(String, Value)>,
 }
 
@@ -40,13 +40,13 @@ impl Wire {
         Self { tap, real, places: vec![("$HOST", front.ip().to_string())] }
     }
 
-    /// Listens over TLS at its default port, too, and at `$PORT` of `localhost` and `$IPV6`.
+    /// Also listens on the default TLS port, and on `$PORT` of `localhost` and `$IPV6`.
     pub(super) async fn listen_everywhere(&mut self, authority: &Authority) {
         let host = self.tap.addr.ip();
         authority.issue_for(&host.to_string());
         self.tap.bind_also((host, 8883).into(), Some(authority.acceptor())).await;
         let port = self.tap.bind_also(([127, 0, 0, 1], 0).into(), None).await.port();
-        // Many containers have none.
+        // Many containers have no IPv6.
         let has_ipv6 = TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).is_ok();
         if has_ipv6 {
             self.tap.bind_also((Ipv6Addr::LOCALHOST, port).into(), None).await;
@@ -55,12 +55,13 @@ impl Wire {
         self.places.push(("$IPV6", if has_ipv6 { "[::1]" } else { "127.0.0.1" }.to_owned()));
     }
 
-    /// Puts its addresses in the place of their names.
+    /// Replaces the placeholders in `text` with the broker's addresses.
     pub(crate) fn fill(&self, text: &str) -> String {
         self.places.iter().fold(text.to_owned(), |text, (name, place)| text.replace(name, place))
     }
 
-    /// The next publication of the gateway, once a real broker has passed on just that.
+    /// Waits for the gateway's next publication. With a real broker, also asserts that its subscriber receives the same
+    /// message.
     pub(super) async fn next(&mut self) -> Published {
         let published = self.tap.next().await;
         if let Some(real) = &mut self.real {
@@ -69,7 +70,7 @@ impl Wire {
         published
     }
 
-    /// The next notification that reaches a subscriber.
+    /// Waits for the next notification that reaches a subscriber.
     pub(crate) async fn notification(&mut self) -> Value {
         match &mut self.real {
             Some(real) => real.next().await.1["body"].take(),
@@ -77,12 +78,12 @@ impl Wire {
         }
     }
 
-    /// From now on the broker acknowledges nothing.
+    /// Makes the broker stop acknowledging messages.
     pub(super) async fn freeze(&self) {
         let Some(real) = &self.real else { return self.tap.otherwise(Verdict::Silence) };
         real.program.signal("STOP");
         let status = format!("/proc/{}/status", real.program.id());
-        eventually("the broker stands still", async || {
+        eventually("the broker is stopped", async || {
             std::fs::read_to_string(&status).unwrap().contains("(stopped)").then_some(())
         })
         .await;
@@ -116,6 +117,6 @@ impl Real {
     }
 
     async fn next(&mut self) -> (String, Value) {
-        in_time("the broker passes a message on", self.messages.recv()).await.unwrap()
+        in_time("the broker forwards a message", self.messages.recv()).await.unwrap()
     }
 }

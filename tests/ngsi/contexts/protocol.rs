@@ -6,7 +6,7 @@ use super::*;
 async fn unsupported_and_unknown_paths_get_problem_details() {
     let gateway = Gateway::start().await;
     for (method, path, cause) in [
-        // With the slash, as the IoT Agent sends it.
+        // The IoT Agent sends the trailing slash.
         ("POST", "csourceRegistrations/", "IoT Agent"),
         ("DELETE", "csourceRegistrations/urn:a:1", "registrations"),
         ("GET", "csourceSubscriptions", "subscriptions"),

@@ -1,4 +1,4 @@
-//! Contexts stored under their original URLs, and the list of all contexts.
+//! Storing contexts under their original URLs, and listing contexts.
 
 use std::fs;
 use std::process::Command;
@@ -17,7 +17,7 @@ fn path_of(url: &str) -> String {
     format!("{CONTEXTS}/{}", encoded(url))
 }
 
-/// A document in which `term` stands for the type of [`ENTITY`].
+/// A context document that maps `term` to the type of [`ENTITY`].
 fn document(term: &str) -> Value {
     json!({"@context": {term: "https://ex.org/Room"}})
 }
@@ -41,11 +41,11 @@ async fn type_in(gateway: &Gateway, url: &str) -> Value {
     read_in(gateway, url).await.expect(200).json()["type"].clone()
 }
 
-/// The command and the path that a 504 recommends.
+/// The command and the API path that a 504 response suggests.
 fn advice(refusal: Answer) -> [String; 2] {
     let detail = refusal.expect(504).json()["detail"].as_str().unwrap().to_owned();
     let quoted: Vec<_> = detail.split('`').skip(1).step_by(2).map(str::to_owned).collect();
-    quoted.try_into().unwrap_or_else(|_| panic!("nothing to paste in: {detail}"))
+    quoted.try_into().unwrap_or_else(|_| panic!("no command and path in: {detail}"))
 }
 
 #[tokio::test]
@@ -91,7 +91,7 @@ async fn a_stored_context_is_used_at_once_and_after_a_restart() {
     assert_eq!(type_in(&gateway, ROOMS).await, "Zimmer");
     let location = created.header("location").unwrap();
     assert_eq!(gateway.get(location).await.expect(200).json(), document("Zimmer"));
-    // Its id can be computed from the URL, so it is no secret.
+    // The id can be derived from the URL, so access needs authentication.
     gateway.get(location).anonymous().await.expect(401);
     let stranger = gateway.tenant("plant").await;
     gateway.get(location).user(&stranger, crate::harness::PASSWORD).await.expect(404);
