@@ -11,8 +11,8 @@ fn names(page: &Value) -> Vec<&str> {
     page["subscriptions"].as_array().unwrap().iter().map(|one| one["subscription"].as_str().unwrap()).collect()
 }
 
-// Notifications 2.0, "Creating subscriptions" and "Deleting subscriptions"; the codes are those that the platform's Java client
-// insists on.
+// Notifications 2.0, "Creating subscriptions" and "Deleting subscriptions". The status codes are those that the
+// platform's Java client requires.
 #[tokio::test]
 async fn a_subscription_is_made_read_and_deleted() {
     let gateway = Gateway::start().await;
@@ -49,8 +49,8 @@ async fn a_subscription_is_made_read_and_deleted() {
     assert_eq!(tenant["source"], json!({"id": "edge"}));
 }
 
-// Notifications 2.0 OpenAPI: the key is source, context and name; filters are no part of it. "Topics and subscriptions":
-// several subscriptions may have one topic.
+// Notifications 2.0 OpenAPI: a subscription is identified by source, context and name, not by its filters. "Topics and
+// subscriptions": several subscriptions may share a topic.
 #[tokio::test]
 async fn a_second_one_with_equal_source_context_and_name_is_409() {
     let gateway = Gateway::start().await;
@@ -71,7 +71,8 @@ async fn a_second_one_with_equal_source_context_and_name_is_409() {
     assert_eq!(gateway.get(&format!("{PATH}?pageSize=100")).await.json()["subscriptions"].as_array().unwrap().len(), 4);
 }
 
-// Notifications 2.0 OpenAPI. c8y_api and pyc8y go on until a page is an empty array; the Java client follows `self` and `next`.
+// Notifications 2.0 OpenAPI. c8y_api and pyc8y read pages until one is empty; the Java client follows `self` and
+// `next`.
 #[tokio::test]
 async fn lists_have_pages_and_filters() {
     let gateway = Gateway::start().await;
@@ -103,14 +104,14 @@ async fn lists_have_pages_and_filters() {
         ("context=tenant".to_owned(), 1),
         ("subscription=Sub1".to_owned(), 3),
         (format!("source={pump}&subscription=Sub1"), 1),
-        // The text as it was sent.
+        // The filter is matched as the exact text that was sent.
         ("typeFilter='a'%20or%20'b3'".to_owned(), 1),
         ("typeFilter=a".to_owned(), 0),
         ("source=1".to_owned(), 0),
     ] {
         assert_eq!(names(&list(&query).await).len(), expected, "{query}");
     }
-    // How c8y_api counts, parameter twice and all.
+    // c8y_api counts this way, including the repeated parameter.
     let counted = list(&format!("source={pump}&pageSize=1&pageSize=1&withTotalPages=true")).await;
     assert_eq!(counted["statistics"]["totalPages"], 7);
     for (query, field) in [("context=other", "context"), ("pageSize=x", "pageSize"), ("currentPage=x", "currentPage")] {
@@ -123,7 +124,8 @@ async fn lists_have_pages_and_filters() {
     assert!(template.ends_with("?source={source}"), "{template}");
 }
 
-// As the platform shows them. c8y_api reads the source of every subscription, and clients send back what they read.
+// The format matches the platform's. c8y_api reads the source of every subscription, and clients send back what they
+// read.
 #[tokio::test]
 async fn a_subscription_that_was_read_can_be_made_again() {
     let gateway = Gateway::start().await;
@@ -149,7 +151,7 @@ async fn a_subscription_that_was_read_can_be_made_again() {
     gateway.post(PATH, &forwarded("Sub1", "99")).await.error(404, "There is no managed object '99'.");
 }
 
-// Notifications 2.0 OpenAPI: context defaults to mo, and mo needs a source.
+// Notifications 2.0 OpenAPI: `context` defaults to `mo`, which requires a source.
 #[tokio::test]
 async fn deletion_by_query_needs_a_source_or_the_context_tenant() {
     let gateway = Gateway::start().await;
@@ -175,8 +177,8 @@ async fn deletion_by_query_needs_a_source_or_the_context_tenant() {
     assert_eq!(all().await, "");
 }
 
-// Notifications 2.0, "Subscription filters", names the fields in two ways, the OpenAPI and all clients in a third: whichever a
-// client takes, it never gets an unfiltered subscription by mistake.
+// Notifications 2.0, "Subscription filters", spells the filter fields in two ways, and the OpenAPI document and all
+// clients in a third. Whichever a client uses, it must not get an unfiltered subscription by mistake.
 #[tokio::test]
 async fn both_spellings_of_the_filter_filter() {
     let gateway = Gateway::start().await;
@@ -194,7 +196,7 @@ async fn both_spellings_of_the_filter_filter() {
         let mut subscription = json!({"context": "mo", "source": {"id": device}, "subscription": topic});
         subscription.as_object_mut().unwrap().extend(filter.as_object().unwrap().clone());
         let made = gateway.subscribe(&subscription).await;
-        assert_eq!(made["subscriptionFilter"]["typeFilter"], "'t'", "answers use the platform's spelling");
+        assert_eq!(made["subscriptionFilter"]["typeFilter"], "'t'", "responses use the platform's spelling");
         assert_eq!(made.get("filter"), None);
         consumers.push(gateway.consumer(&topic, "subA").await);
     }
@@ -205,7 +207,7 @@ async fn both_spellings_of_the_filter_filter() {
     }
     let last = gateway.get(&format!("{PATH}?subscription=Sub4")).await.expect(200).json();
     let apis = &last["subscriptions"][0]["subscriptionFilter"]["apis"];
-    assert_eq!(*apis, json!(["measurements", "events"]), "each once");
+    assert_eq!(*apis, json!(["measurements", "events"]), "duplicates are removed");
     let both = json!({"apis": ["measurements"]});
     let twice = json!({"context": "tenant", "subscription": "S", "filter": both, "subscriptionFilter": both});
     gateway.post(PATH, &twice).await.error(422, "filter");
@@ -213,7 +215,7 @@ async fn both_spellings_of_the_filter_filter() {
     gateway.post(PATH, &twice).await.error(422, "type");
 }
 
-// c8y_api sends explicit JSON nulls for what is absent; generated clients send back what the server sets.
+// c8y_api sends explicit nulls for absent fields, and generated clients send back the fields that the server sets.
 #[tokio::test]
 async fn nulls_are_absent_and_what_the_server_sets_is_ignored() {
     let gateway = Gateway::start().await;
@@ -233,8 +235,8 @@ async fn nulls_are_absent_and_what_the_server_sets_is_ignored() {
     assert_eq!(made["source"], json!({"id": "edge"}));
 }
 
-// Notifications 2.0, "Creating subscriptions": "There are two valid context values", `source` is for one of them alone;
-// "Subscription filters": `*` stands alone, and typeFilter supports only `or`.
+// Notifications 2.0, "Creating subscriptions": "There are two valid context values", and `source` is allowed with only
+// one of them. "Subscription filters": `*` cannot be combined with other APIs, and typeFilter supports only `or`.
 #[tokio::test]
 async fn bad_subscriptions_are_422_and_name_the_field() {
     let gateway = Gateway::start().await;
@@ -270,7 +272,7 @@ async fn bad_subscriptions_are_422_and_name_the_field() {
         (filter(json!({"typeFilter": "'a' or ’b’"})), "typeFilter: has typographic quotes"),
         (filter(json!({"typeFilter": "type eq “a”"})), "typeFilter: has typographic quotes"),
         (filter(json!({"typeFilter": "\"a\""})), "typeFilter: has double quotes"),
-        // What has no key in the configuration has a limit all the same.
+        // These limits are not configurable.
         (filter(json!({"typeFilter": "a".repeat(4097)})), "typeFilter"),
         (json!({"context": "tenant", "subscription": "a".repeat(256)}), "subscription"),
         (json!({"context": "tenant", "subscription": "S", "fragmentsToCopy": vec!["a"; 201]}), "fragmentsToCopy"),
@@ -309,8 +311,8 @@ async fn subscriptions_past_the_limit_are_refused() {
     gateway.subscribe(&tenant("C")).await;
 }
 
-// Notifications 2.0, "Deleting subscriptions": nothing more is added to the topic, which is not deleted, and consumers drain
-// it. c8y_api expects the deletion of a managed object to delete its subscriptions.
+// Notifications 2.0, "Deleting subscriptions": the topic gets no new messages but is not deleted, and consumers can
+// drain it. c8y_api expects that deleting a managed object deletes its subscriptions.
 #[tokio::test]
 async fn subscriptions_go_with_their_object_and_consumers_stay_without_subscriptions() {
     let mut gateway = Gateway::start().await;
@@ -330,7 +332,7 @@ async fn subscriptions_go_with_their_object_and_consumers_stay_without_subscript
     gateway.restart().await;
     assert_eq!(gateway.get(PATH).await.expect(200).json()["subscriptions"], json!([]));
     let mut consumer = gateway.consumer("Sub1", "subA").await;
-    assert_eq!(consumer.next().await.body, one.body, "what was in the backlog stays there");
+    assert_eq!(consumer.next().await.body, one.body, "the backlog is kept");
     gateway.subscribe(&forwarded("Sub1", &pump)).await;
     gateway.measure(&pump, "t", 4).await;
     assert_eq!(value_of(&consumer.next().await.json()), 4);
@@ -359,7 +361,7 @@ async fn subscriptions_survive_a_restart() {
     }
 }
 
-// A client that goes away before its answer leaves no subscription that the disk has and memory has not.
+// If a client disconnects before its response, a stored subscription must still become active in memory.
 #[tokio::test]
 async fn subscriptions_of_clients_that_went_away_are_in_force() {
     use tokio::io::AsyncWriteExt as _;
@@ -375,7 +377,7 @@ async fn subscriptions_of_clients_that_went_away_are_in_force() {
         let mut socket = tokio::net::TcpStream::connect(gateway.addr).await.unwrap();
         socket.write_all(post.as_bytes()).await.unwrap();
     }
-    // Those under way are carried out before these, one at a time.
+    // Requests are processed one at a time, so the abandoned ones finish before these.
     for n in 0..20 {
         gateway.subscribe(&json!({"context": "tenant", "subscription": format!("Last{n}")})).await;
     }
@@ -383,7 +385,7 @@ async fn subscriptions_of_clients_that_went_away_are_in_force() {
         gateway.get("/notification2/subscriptions?pageSize=2000").await.expect(200).json()["subscriptions"].clone()
     };
     let before = shown(&gateway).await;
-    assert!(before.as_array().unwrap().len() > 20, "no request arrived");
+    assert!(before.as_array().unwrap().len() > 20, "none of the abandoned requests was processed");
     gateway.restart().await;
     assert_eq!(shown(&gateway).await, before);
 }

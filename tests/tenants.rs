@@ -1,4 +1,4 @@
-//! Tenants come and go; what waits for consumers of one that went is still delivered.
+//! Creating and removing tenants. The backlog of a removed tenant is still delivered.
 
 use serde_json::{Value, json};
 
@@ -34,7 +34,7 @@ async fn a_new_tenant_has_an_administrator_whose_password_is_shown_once() {
 
     let given = json!({"id": "plant2", "adminName": "boss", "adminPassword": PASSWORD});
     let made = gateway.post(TENANTS, &given).await.expect(201).json();
-    assert_eq!(made["adminPassword"], Value::Null, "a given password is not repeated");
+    assert_eq!(made["adminPassword"], Value::Null, "a supplied password is not echoed");
     gateway.get("/user/currentUser").user("plant2/boss", PASSWORD).await.expect(200);
     let list = gateway.get(&format!("{TENANTS}?pageSize=2")).await.expect(200).json();
     assert_eq!((names(&list), list["next"].is_string()), (vec!["edge", "plant1"], true));
@@ -63,7 +63,7 @@ async fn what_a_tenant_cannot_be_is_refused_by_name() {
     gateway.tenant("plant1").await;
     gateway.tenant("plant2").await;
     gateway.post(TENANTS, &json!({"id": "plant3"})).await.error(422, "at most 3 tenants");
-    // Neither a new name is free by removing one, nor the old one.
+    // A removed tenant still counts towards the limit, and its name cannot be reused.
     gateway.delete(&format!("{TENANTS}/plant1")).await.expect(204);
     gateway.post(TENANTS, &json!({"id": "plant3"})).await.error(422, "limits.tenants");
     gateway.post(TENANTS, &json!({"id": "plant1"})).await.error(409, "not given again");
@@ -87,8 +87,8 @@ async fn only_operators_of_the_gateway_manage_tenants() {
     assert_eq!(names(&gateway.get(TENANTS).await.expect(200).json()), ["edge", "plant1"]);
 }
 
-// Notifications 2.0, "Deleting subscriptions": when a tenant is deleted, all its subscriptions are, while topics and consumers
-// stay until all messages are consumed. Nobody gets in, nothing new arrives.
+// Notifications 2.0, "Deleting subscriptions": deleting a tenant deletes its subscriptions, but topics and consumers
+// stay until all messages are consumed. Its users cannot log in, and no new messages arrive.
 #[tokio::test]
 async fn a_removed_tenant_takes_nothing_more_and_its_topics_drain() {
     let mut gateway = Gateway::start().await;
@@ -117,10 +117,10 @@ async fn a_removed_tenant_takes_nothing_more_and_its_topics_drain() {
     token("subA").await.error(401, "");
     gateway.get("/notification2/subscriptions").user(&keeper, PASSWORD).await.error(401, "");
     assert_eq!(names(&gateway.get(TENANTS).await.expect(200).json()), ["edge"]);
-    assert_eq!(consumer.receive().await.json()["c8y_Reading"]["R"]["value"], 2, "a connection stays");
+    assert_eq!(consumer.receive().await.json()["c8y_Reading"]["R"]["value"], 2, "an open connection keeps receiving");
     consumer.close().await;
     let refused = gateway.consumer_with(never).await.err();
-    assert_eq!(refused, Some(401), "a consumer that would be new");
+    assert_eq!(refused, Some(401), "a new consumer cannot be created");
 
     gateway.restart().await;
     gateway.get("/user/currentUser").user(&keeper, PASSWORD).await.error(401, "");
@@ -128,17 +128,17 @@ async fn a_removed_tenant_takes_nothing_more_and_its_topics_drain() {
     for value in [1, 2] {
         assert_eq!(consumer.receive().await.json()["c8y_Reading"]["R"]["value"], value);
     }
-    // Nothing will ever come any more: consumers that have all go, and the topic with the last.
+    // No more messages can arrive, so each drained consumer is deleted, and the topic with the last one.
     assert!(consumer.try_next().await.is_none());
     let list = format!("{TOPICS}?tenant=plant1");
-    eventually("the topic is gone", async || {
+    eventually("the topic is deleted", async || {
         let list = gateway.get(&list).await.expect(200).json();
         list["topics"].as_array().unwrap().is_empty().then_some(())
     })
     .await;
     assert_eq!(gateway.consumer_with(waiting).await.err(), Some(401));
     gateway.unsubscribe(waiting).await.error(500, "no subscriber");
-    // The gateway's own tenant has not noticed.
+    // The gateway's own tenant is unaffected.
     let device = gateway.device("pump").await;
     gateway.subscribe(&forwarded("Sub1", &device)).await;
     let mut own = gateway.consumer("Sub1", "subA").await;
@@ -146,7 +146,7 @@ async fn a_removed_tenant_takes_nothing_more_and_its_topics_drain() {
     assert_eq!(own.receive().await.description, format!("/edge/measurements/{device}"));
 }
 
-// With `purge` nothing is left to drain, and nothing on the disk.
+// `purge` also deletes the backlog and all stored data.
 #[tokio::test]
 async fn a_purged_tenant_leaves_nothing() {
     let mut gateway = Gateway::start().await;
@@ -193,7 +193,7 @@ async fn a_purged_tenant_leaves_nothing() {
     assert!(!gateway.get("/metrics").await.expect(200).text().contains(queue));
     assert!(connected.try_next().await.is_none(), "the connection ends");
     assert_eq!(gateway.consumer_with(&tokens[0]).await.err(), Some(401));
-    // One that was removed before can be purged later.
+    // A tenant that was removed earlier can be purged later.
     gateway.delete(&format!("{TENANTS}/plant2")).await.expect(204);
     gateway.consumer_with(&tokens[1]).await.unwrap().close().await;
     gateway.delete(&format!("{TENANTS}/plant2")).await.error(404, "no such tenant");
@@ -211,13 +211,13 @@ async fn a_purged_tenant_leaves_nothing() {
     for table in tables {
         let sql = sqlx::AssertSqlSafe(format!("SELECT count(*) FROM {table}"));
         let count: i64 = sqlx::query_scalar(sql).fetch_one(&mut database).await.unwrap();
-        // Settings stay for a while, in case that a request is still arriving.
+        // Topic settings are kept for a while, in case a request is still in flight.
         let expected = if table == "topic_setting" { 2 } else { 0 };
         assert_eq!(count, expected, "{table}");
     }
 }
 
-/// Runs `tidegate tenant` and returns whether it succeeded and what it printed.
+/// Runs `tidegate tenant`. Returns whether it succeeded, and its standard output and error.
 async fn run(gateway: &Gateway, arguments: &[&str], env: &[(&str, &str)], name: &str) -> (bool, String, String) {
     gateway.command(&[&["tenant"], arguments].concat(), env, name).await
 }
@@ -255,7 +255,7 @@ async fn the_command_works_on_the_directory_and_over_rest() {
     gateway.get("/user/currentUser").user("plant2/boss", PASSWORD).await.error(401, "");
 }
 
-// A database from before there were tenants: those of its users are there.
+// Upgrading a database from before the tenant table creates a tenant for each one that its users name.
 #[tokio::test]
 async fn tenants_of_users_that_were_there_before_are_known() {
     let mut gateway = Gateway::start().await;

@@ -1,4 +1,4 @@
-//! What all commands of the terminal share, and `tidegate subscriptions` and `tidegate plugin list|usage`.
+//! Behaviour that all CLI commands share, and `tidegate subscriptions` and `tidegate plugin list|usage`.
 
 use std::process::{Output, Stdio};
 
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::harness::{Gateway, component, eventually, forwarded, of_tenant};
 use crate::registry::upload;
 
-/// Settings of a threshold over the values of measurements.
+/// Settings for a threshold filter on the measurement's value.
 fn above(limit: u64) -> Value {
     json!({"value": "/c8y_Reading/R/value", "above": limit})
 }
@@ -77,7 +77,7 @@ async fn plugins_are_listed_with_what_is_held_and_why_they_are_in_quarantine() {
         let line =
             eventually("the quarantine", async || row(command, "broken").filter(|line| !line.ends_with('-'))).await;
         assert_eq!(words(&line)[..3], ["broken", "filter", "1"], "{line}");
-        assert_eq!(words(&line)[5..7], ["1", "1"], "a subscription, and a message: {line}");
+        assert_eq!(words(&line)[5..7], ["1", "1"], "one subscription and one held message: {line}");
     }
     let line = row(&["plugin", "list"], "threshold").unwrap();
     assert_eq!(words(&line)[2..], ["built-in", "-", "-", "1", "1", "-", "-", "-"], "{line}");
@@ -86,7 +86,7 @@ async fn plugins_are_listed_with_what_is_held_and_why_they_are_in_quarantine() {
     assert!(done, "{error}");
     let lines: Vec<_> = out.lines().collect();
     assert_eq!(words(lines[1])[..2], ["threshold", "filter"], "{out}");
-    assert!(words(lines[1])[4] == "1", "it dropped one: {out}");
+    assert!(words(lines[1])[4] == "1", "the filter dropped one message: {out}");
     assert_eq!(words(lines[2])[..3], ["broken", "1", "filter"], "{out}");
     assert_eq!(lines[3], "1 messages are held");
     let (_, out, _) = gateway.run(&["plugin", "usage", &id, "--json"], "");
@@ -113,7 +113,7 @@ async fn a_name_where_an_id_belongs_is_told_where_ids_come_from() {
     }
 }
 
-// As before `| head -1`, which has read a line and is gone.
+// As in a pipe to `head -1`, which exits after one line.
 #[tokio::test]
 async fn a_command_whose_output_nobody_reads_ends_without_a_word() {
     let gateway = Gateway::start().await;

@@ -1,4 +1,4 @@
-//! thin-edge.io: what it publishes is accepted, and its operations come to their end.
+//! thin-edge.io: its publications are accepted, and its operations complete.
 
 mod recovery;
 
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::harness::{Gateway, Mqtt, PASSWORD, TIME};
 
 const PUBLICATIONS: &str = include_str!("thin_edge/publications.txt");
-/// What its bridge subscribes to.
+/// The topics that its bridge subscribes to.
 const TOPICS: [&str; 7] = ["s/dt", "s/ds", "s/dc/custom", "s/dat", "s/e", "error", "devicecontrol/notifications"];
 
 struct Edge {
@@ -17,7 +17,7 @@ struct Edge {
 }
 
 impl Edge {
-    /// A box with the rights of a registered device, which has published everything.
+    /// Connects a thin-edge.io device with the permissions of a registered device, and sends all of [`PUBLICATIONS`].
     async fn start() -> Self {
         let gateway = Gateway::start().await;
         gateway.add_user("edge", "device_edge1", "ROLE_INVENTORY_CREATE,ROLE_INVENTORY_READ").await;
@@ -33,14 +33,15 @@ impl Edge {
         edge
     }
 
-    /// Publishes what must be accepted without a word.
+    /// Publishes a message, and asserts that it is acknowledged without an error.
     async fn publish(&mut self, topic: &str, payload: &str) {
         self.mqtt.publish(topic, 1, payload).await;
         let answer = self.mqtt.next().await;
         assert!(matches!(answer, Some(MqttPacket::PubAck3(_))), "{topic} {payload}: {answer:?}");
     }
 
-    /// The value at a pointer in the answer to a GET of the administrator. `@SERIAL@` stands for the id of that device.
+    /// The value at `pointer` in the response to a GET by the administrator. `@SERIAL@` in the path stands for the id
+    /// of the device with that serial.
     async fn see(&self, path: &str, pointer: &str) -> Value {
         let mut parts = path.split('@');
         let mut path = parts.next().unwrap().to_owned();
@@ -57,7 +58,7 @@ impl Edge {
         known["managedObject"]["id"].as_str().unwrap().to_owned()
     }
 
-    /// Makes an operation. The box gets it as a row and as JSON.
+    /// Creates an operation, which the device receives as a row and as JSON. Returns the row and the operation's id.
     async fn order(&mut self, serial: &str, fragment: &str, value: Value) -> (String, Value) {
         let operation = json!({"deviceId": self.id(serial).await, fragment: value});
         self.gateway.post("/devicecontrol/operations", &operation).await.expect(201);
@@ -76,7 +77,7 @@ impl Edge {
         (row.unwrap(), notification["id"].clone())
     }
 
-    /// What became of an operation.
+    /// The status of an operation, and its value at `pointer`.
     async fn outcome(&self, id: &Value, pointer: &str) -> [Value; 2] {
         let path = format!("/devicecontrol/operations/{}", id.as_str().unwrap());
         [self.see(&path, "/status").await, self.see(&path, pointer).await]
@@ -121,7 +122,7 @@ async fn what_its_mapper_publishes_is_there_afterwards() {
 #[tokio::test]
 async fn its_operations_come_to_their_end() {
     let mut edge = Edge::start().await;
-    // By their ids.
+    // Update operations by id.
     for (serial, topic) in [("edge1", "s/us"), ("edge1:device:child1", "s/us/edge1:device:child1")] {
         let (row, id) = edge.order(serial, "c8y_Restart", json!({})).await;
         assert_eq!(row, format!("510,{serial}"));
@@ -131,7 +132,7 @@ async fn its_operations_come_to_their_end() {
         assert_eq!(edge.outcome(&id, "/status").await[0], "SUCCESSFUL");
     }
 
-    // By their fragments.
+    // Update operations by fragment.
     let (row, id) = edge.order("edge1", "c8y_Command", json!({"text": "echo \"a\""})).await;
     assert_eq!(row, r#"511,edge1,"echo \"a\"""#);
     edge.publish("s/us", "501,c8y_Command").await;
@@ -153,7 +154,7 @@ async fn its_operations_come_to_their_end() {
     assert_eq!(edge.outcome(&id, "/status").await[0], "SUCCESSFUL");
     assert_eq!(edge.see("/inventory/managedObjects/@edge1@", "/c8y_SoftwareList/0/version").await, "1.7");
 
-    // With a report of what the box has now.
+    // Operations after which the device reports its new state.
     let firmware = json!({"name": "f", "version": "2", "url": "u"});
     for (fragment, value, expected, report, pointer, stored) in [
         ("c8y_Firmware", firmware.clone(), "515,edge1,f,2,u", "115,f,2,u", "/c8y_Firmware/version", json!("2")),

@@ -1,4 +1,4 @@
-//! HTTPS and secure WebSockets beside the plain listener, with a private authority.
+//! HTTPS and secure WebSockets alongside the plain listener, with a private CA.
 
 use std::fs;
 use std::time::Duration;
@@ -17,7 +17,7 @@ async fn secure() -> (Authority, Gateway) {
     (authority, gateway)
 }
 
-/// A request of the administrator over TLS: the head and the JSON of the answer.
+/// Sends a request as the administrator over TLS. Returns the response headers and the JSON body.
 async fn request(authority: &Authority, gateway: &Gateway, head: &str, body: &str) -> (String, Value) {
     let addr = gateway.listener("https");
     let credentials = STANDARD.encode(format!("{USER}:{PASSWORD}"));
@@ -27,11 +27,11 @@ async fn request(authority: &Authority, gateway: &Gateway, head: &str, body: &st
         body.len()
     );
     let answer = exchange(authority.connect(addr, &[]).await.unwrap(), request.as_bytes()).await;
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap_or_else(|| panic!("no answer: {answer:?}"));
+    let (head, body) = answer.split_once("\r\n\r\n").unwrap_or_else(|| panic!("no response: {answer:?}"));
     (head.to_owned(), serde_json::from_str(body).unwrap_or_else(|error| panic!("{error} in {answer}")))
 }
 
-/// Runs `tidegate` with the administrator's credentials at `url`, trusting the authority where `ca` says so.
+/// Runs `tidegate` against `url` with the administrator's credentials, trusting `ca` if given.
 fn client(gateway: &Gateway, url: &str, ca: Option<&Authority>, name: &str, arguments: &[&str]) -> Program {
     let mut env =
         vec![("TIDEGATE_URL", url.to_owned()), ("TIDEGATE_USER", USER.into()), ("TIDEGATE_PASSWORD", PASSWORD.into())];
@@ -42,7 +42,7 @@ fn client(gateway: &Gateway, url: &str, ca: Option<&Authority>, name: &str, argu
     Program::spawn(arguments, &env, &gateway.path("."), name)
 }
 
-// Notifications 2.0, "Consumer protocol": secure and unsecured WebSockets; with the same token, and a private authority.
+// Notifications 2.0, "Consumer protocol": secure and unsecured WebSockets accept the same token.
 #[tokio::test]
 async fn plain_and_secure_listeners_serve_the_same_token_side_by_side() {
     let (authority, gateway) = secure().await;
@@ -58,15 +58,16 @@ async fn plain_and_secure_listeners_serve_the_same_token_side_by_side() {
     gateway.measure(&device, "t", 1).await;
     let frame = consumer.receive().await;
     assert_eq!(frame.description, format!("/edge/measurements/{device}"));
-    assert_eq!(gateway.consumer_with(&token).await.err(), Some(409), "it is one consumer");
+    assert_eq!(gateway.consumer_with(&token).await.err(), Some(409), "both listeners serve the same consumer");
     consumer.close().await;
 
-    let mut consumer = eventually("the place is free", async || gateway.consumer_with(&token).await.ok()).await;
+    let mut consumer =
+        eventually("the previous connection has closed", async || gateway.consumer_with(&token).await.ok()).await;
     gateway.measure(&device, "t", 2).await;
     consumer.receive().await;
     consumer.close().await;
     gateway.measure(&device, "t", 3).await;
-    let mut consumer = eventually("the place is free", async || secure().await.ok()).await;
+    let mut consumer = eventually("the previous connection has closed", async || secure().await.ok()).await;
     assert_eq!(consumer.receive().await.json()["type"], "t");
 }
 
@@ -90,17 +91,17 @@ async fn http_1_1_is_negotiated_and_nothing_else() {
     let stream = authority.connect(addr, &[b"h2", b"http/1.1"]).await.unwrap();
     assert_eq!(stream.get_ref().1.alpn_protocol(), Some(&b"http/1.1"[..]));
     assert!(authority.connect(addr, &[b"h2"]).await.is_err());
-    assert!(Authority::new().connect(addr, &[]).await.is_err(), "an authority that did not sign it");
-    // Plain HTTP on the port of TLS, and a handshake on the plain one: refused, and nobody else suffers.
+    assert!(Authority::new().connect(addr, &[]).await.is_err(), "another CA does not trust the certificate");
+    // Plain HTTP on the TLS port and a handshake on the plain port both fail, without affecting other clients.
     let mut socket = TcpStream::connect(addr).await.unwrap();
     socket.write_all(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
     let mut answer = Vec::new();
-    let _ = in_time("the end", socket.read_to_end(&mut answer)).await;
+    let _ = in_time("the connection closes", socket.read_to_end(&mut answer)).await;
     assert!(!answer.starts_with(b"HTTP/"), "{answer:?}");
     assert!(authority.connect(gateway.addr, &[]).await.is_err());
     request(&authority, &gateway, "GET /notification2", "").await;
     let failed = async || (gateway.metric("tidegate_tls_handshakes_failed_total").await == 3.0).then_some(());
-    eventually("they are counted", failed).await;
+    eventually("the failed handshakes are counted", failed).await;
 }
 
 #[tokio::test]
@@ -109,10 +110,10 @@ async fn a_handshake_that_does_not_come_is_given_up_and_its_place_is_free() {
     let limits = "[limits]\nconnections = 1\nrequest_seconds = 1\n";
     let gateway = Gateway::with(&format!("{}{limits}", authority.config())).await;
     let mut silent = TcpStream::connect(gateway.listener("https")).await.unwrap();
-    // The only place is taken until the handshake is given up; then the next connection gets it.
+    // The silent client holds the only connection slot until its handshake times out.
     let (head, _) = request(&authority, &gateway, "GET /notification2", "").await;
     assert!(head.starts_with("HTTP/1.1 200 "), "{head}");
-    assert_eq!(in_time("the end", silent.read(&mut [0; 16])).await.unwrap_or(0), 0);
+    assert_eq!(in_time("the connection closes", silent.read(&mut [0; 16])).await.unwrap_or(0), 0);
     gateway.get("/health/ready").await.expect(200);
 }
 
@@ -131,8 +132,10 @@ async fn a_renewed_certificate_is_taken_on_sighup_and_a_broken_one_is_not() {
     let second = shown().await;
     fs::write(authority.file("cert.pem"), "no certificate").unwrap();
     gateway.signal("HUP");
-    eventually("the log says so", async || gateway.stderr().contains("the certificate stays as it is").then_some(()))
-        .await;
+    eventually("the failed reload is logged", async || {
+        gateway.stderr().contains("the certificate stays as it is").then_some(())
+    })
+    .await;
     assert_eq!(shown().await, second);
 }
 
@@ -214,7 +217,7 @@ async fn an_allowed_plain_listener_off_loopback_is_warned_of() {
     let (_authority, mut gateway) = secure().await;
     gateway.stop().await;
     fs::write(gateway.path("config.toml"), "[http]\nallow_plain = true\n").unwrap();
-    // An address for documentation, which no machine has: the test opens nothing to the network.
+    // This address is reserved for documentation and cannot be bound, so the test opens nothing to the network.
     let (config, data) = (gateway.path("config.toml"), gateway.path("elsewhere"));
     let (config, data) = (config.to_str().unwrap(), data.to_str().unwrap());
     let arguments = ["serve", "--config", config, "--data", data, "--http", "192.0.2.1:8080"];
@@ -248,11 +251,11 @@ async fn the_plain_listener_may_be_off_and_what_to_paste_is_https_then() {
     assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
 }
 
-// A slow peer cannot keep the gateway from stopping.
+// A slow peer cannot block the shutdown.
 #[tokio::test]
 async fn a_half_open_handshake_does_not_delay_the_stop() {
     let (_authority, mut gateway) = secure().await;
     let _silent = TcpStream::connect(gateway.listener("https")).await.unwrap();
     gateway.get("/health/ready").await.expect(200);
-    tokio::time::timeout(Duration::from_secs(20), gateway.stop()).await.expect("it took too long");
+    tokio::time::timeout(Duration::from_secs(20), gateway.stop()).await.expect("the shutdown took too long");
 }

@@ -15,7 +15,7 @@ fn now() -> i64 {
     i64::try_from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs()).unwrap()
 }
 
-/// A token as the gateway makes it, for the consumer `subA` of `Sub1`, with the gateway's own key.
+/// Creates a token for the consumer `subA` of `Sub1`, signed with the gateway's own key.
 fn mint(gateway: &Gateway, issued: i64, expires: i64) -> String {
     let key = std::fs::read(gateway.data().join("keys").join("consumer.key")).unwrap();
     assert_eq!(key.len(), 32);
@@ -39,8 +39,8 @@ async fn handshake(gateway: &Gateway, token: &str) -> String {
     upgrade(gateway.addr, &format!("/notification2/consumer/?token={token}")).await
 }
 
-// Notifications 2.0, "Creating tokens" (1440 minutes by default) and "Token expiration": clients decode the payload, and some
-// (the Java client, go-c8y) with the standard alphabet and without padding.
+// Notifications 2.0, "Creating tokens" (1440 minutes by default) and "Token expiration". Clients decode the payload,
+// and some (the Java client, go-c8y) use the standard base64 alphabet without padding.
 #[tokio::test]
 async fn a_token_has_the_platforms_claims_in_a_payload_for_every_base64_decoder() {
     let gateway = Gateway::start().await;
@@ -51,7 +51,7 @@ async fn a_token_has_the_platforms_claims_in_a_payload_for_every_base64_decoder(
         }
         let answer = gateway.post(PATH, &request).await.expect(200);
         assert!(answer.header("content-type").unwrap().starts_with("application/json"));
-        assert_eq!(answer.json().as_object().unwrap().len(), 1, "nothing but the token");
+        assert_eq!(answer.json().as_object().unwrap().len(), 1, "the response has only the token");
         let token = answer.json()["token"].as_str().unwrap().to_owned();
 
         let parts: Vec<_> = token.split('.').collect();
@@ -64,7 +64,7 @@ async fn a_token_has_the_platforms_claims_in_a_payload_for_every_base64_decoder(
             .to_vec();
         assert!(places.is_sorted(), "{payload}");
         let claims = claims(&token);
-        assert_eq!(claims.as_object().unwrap().len(), 5, "no shared, no volatile: {claims}");
+        assert_eq!(claims.as_object().unwrap().len(), 5, "`shared` and `volatile` are absent: {claims}");
         assert_eq!(claims["sub"], subscriber);
         assert_eq!(claims["topic"], "edge/relnotif/Sub1");
         let (issued, expires) = (claims["iat"].as_i64().unwrap(), claims["exp"].as_i64().unwrap());
@@ -98,7 +98,7 @@ async fn the_kind_of_consumer_and_topic_is_in_the_claims_as_a_string() {
 }
 
 // Notifications 2.0, "Token expiration": "Tokens can be refreshed by calling the token create request with the same
-// parameters", which "can be extracted from the token string"; so the Java client does it, decoder and all.
+// parameters", which "can be extracted from the token string". The Java client does so, with the same decoder as here.
 #[tokio::test]
 async fn a_token_is_refreshed_from_what_stands_in_it() {
     let gateway = Gateway::start().await;
@@ -122,12 +122,14 @@ async fn a_token_is_refreshed_from_what_stands_in_it() {
         assert_eq!(again, request);
         let refreshed = gateway.token_of(&again).await;
         assert_ne!(refreshed, first);
-        // Both are the same consumer's.
+        // Both tokens identify the same consumer.
         let consumer = gateway.consumer_with(&first).await.unwrap();
         assert_eq!(gateway.consumer_with(&refreshed).await.err(), (!shared).then_some(409), "{request}");
         gateway.measure(&device, "t", 1).await;
         consumer.close().await;
-        let mut consumer = eventually("the place is free", async || gateway.consumer_with(&refreshed).await.ok()).await;
+        let mut consumer =
+            eventually("the previous connection has closed", async || gateway.consumer_with(&refreshed).await.ok())
+                .await;
         if !non_persistent {
             assert_eq!(value_of(&consumer.receive().await.json()), 1, "{request}");
         }
@@ -135,7 +137,7 @@ async fn a_token_is_refreshed_from_what_stands_in_it() {
     }
 }
 
-// `verify` of the Java client.
+// The Java client's `verify` uses this.
 #[tokio::test]
 async fn a_valid_token_is_described_by_its_claims() {
     let gateway = Gateway::start().await;
@@ -149,7 +151,7 @@ async fn a_valid_token_is_described_by_its_claims() {
     gateway.get(&path(&mint(&gateway, now() - 120, now() - 60))).await.error(401, "expired");
 }
 
-// Notifications 2.0, "Creating tokens". `signed` and `type` are of the clients.
+// Notifications 2.0, "Creating tokens". `signed` and `type` are fields that clients add.
 #[tokio::test]
 async fn what_clients_send_beside_the_names_is_accepted() {
     let gateway = Gateway::start().await;
@@ -164,7 +166,7 @@ async fn what_clients_send_beside_the_names_is_accepted() {
         let mut request = json!({"subscription": "Unknown", "subscriber": "subA"});
         request.as_object_mut().unwrap().extend(extra.as_object().unwrap().clone());
         gateway.post(PATH, &request).await.expect(200);
-        // Whatever `Accept` says: without a body it would be of no use.
+        // The token is returned even without an `Accept` header, because an empty response would be useless.
         let bare = gateway.call("POST", PATH).json(&request).await.expect(200);
         assert!(bare.json()["token"].is_string());
     }
@@ -190,8 +192,8 @@ async fn what_clients_send_beside_the_names_is_accepted() {
     }
 }
 
-// Notifications 2.0, "Consumers and tokens": "a valid authorizing token for that specific topic". The refusal is the status of
-// the upgrade itself, never a WebSocket close code.
+// Notifications 2.0, "Consumers and tokens": "a valid authorizing token for that specific topic". A rejection is the
+// HTTP status of the upgrade, never a WebSocket close code.
 #[tokio::test]
 async fn tokens_that_are_not_ours_are_refused_with_401_on_the_upgrade() {
     let gateway = Gateway::start().await;
@@ -227,12 +229,12 @@ async fn tokens_that_are_not_ours_are_refused_with_401_on_the_upgrade() {
         assert_eq!(status, "HTTP/1.1 401 Unauthorized", "{what}");
     }
     assert_eq!(upgrade(gateway.addr, "/notification2/consumer/").await, "HTTP/1.1 401 Unauthorized");
-    // The refusals are JSON like every other.
+    // The error body is JSON, like every other.
     gateway.get("/notification2/consumer/?token=x").anonymous().await.error(401, "");
     assert!(handshake(&gateway, &genuine).await.starts_with("HTTP/1.1 101 "));
 }
 
-// Notifications 2.0, "Consumer protocol": the path ends with a slash; "Shared consumer tokens" writes it without.
+// Notifications 2.0, "Consumer protocol", writes the path with a trailing slash, and "Shared consumer tokens" without.
 #[tokio::test]
 async fn the_path_may_lack_its_slash_and_other_parameters_and_headers_do_not_matter() {
     let gateway = Gateway::start().await;
@@ -250,14 +252,14 @@ async fn the_path_may_lack_its_slash_and_other_parameters_and_headers_do_not_mat
     }
     let encoded = gateway.token("Sub1", "encoded").await.replace('.', "%2E");
     assert!(handshake(&gateway, &encoded).await.starts_with("HTTP/1.1 101 "));
-    // Not an upgrade: a client's mistake, and no hold on the consumer.
+    // A request without an upgrade is a client error, and does not occupy the consumer.
     let token = gateway.token("Sub1", "plain").await;
     let plain = gateway.get(&format!("/notification2/consumer/?token={token}")).anonymous().await;
     assert!((400..500).contains(&plain.status), "{}", plain.status);
     gateway.consumer_with(&token).await.unwrap();
 }
 
-// Notifications 2.0, "Token expiration": it ends no connection, and each new one is 401.
+// Notifications 2.0, "Token expiration": open connections stay, and new ones get 401.
 #[tokio::test]
 async fn expiry_ends_no_connection_and_blocks_every_new_one() {
     let gateway = Gateway::start().await;
@@ -278,11 +280,11 @@ async fn expiry_ends_no_connection_and_blocks_every_new_one() {
     consumer.close().await;
     assert_eq!(handshake(&gateway, &token).await, "HTTP/1.1 401 Unauthorized");
     let mut consumer = gateway.reconnect("Sub1", "subA").await;
-    assert_eq!(consumer.next().await.body, unseen.body, "a new token, and the backlog");
+    assert_eq!(consumer.next().await.body, unseen.body, "a new token resumes the backlog");
 }
 
-// Notifications 2.0, "Consumer lifecycle". c8y_api and pyc8y expect 200 `{"result":"DONE"}`, and take a 5xx, and nothing else,
-// for a consumer that was unsubscribed before.
+// Notifications 2.0, "Consumer lifecycle". c8y_api and pyc8y expect 200 `{"result":"DONE"}`. Only a 5xx tells them that
+// the consumer was already unsubscribed.
 #[tokio::test]
 async fn unsubscribing_ends_the_consumer_and_its_backlog_and_nothing_else() {
     let gateway = Gateway::start().await;
@@ -300,10 +302,10 @@ async fn unsubscribing_ends_the_consumer_and_its_backlog_and_nothing_else() {
     consumer.next().await;
     assert_eq!(gateway.unsubscribe(&token).await.expect(200).json(), json!({"result": "DONE"}));
     assert_eq!(consumer.closed().await, Some(1000), "a live connection is closed");
-    assert!(gateway.unsubscribe(&token).await.status >= 500, "gone already");
+    assert!(gateway.unsubscribe(&token).await.status >= 500, "already unsubscribed");
     assert_eq!(gateway.get("/notification2/subscriptions").await.json()["subscriptions"].as_array().unwrap().len(), 1);
 
-    // It starts anew with what comes after it connects again; the other one has lost nothing.
+    // After reconnecting, the consumer gets only new messages. The other consumer has lost nothing.
     gateway.measure(&device, "t", 2).await;
     let mut anew = gateway.consumer_with(&token).await.unwrap();
     gateway.measure(&device, "t", 3).await;
@@ -325,7 +327,7 @@ async fn an_expired_token_still_unsubscribes_and_a_forged_one_does_not() {
     assert_eq!(consumer.rest().await, [], "still connected");
 
     let expired = mint(&gateway, now() - 120, now() - 60);
-    // Bodies do not matter: clients send `{}`, empty text, or nothing.
+    // The body is ignored: clients send `{}`, empty text, or nothing.
     let call = gateway.call("POST", &format!("/notification2/unsubscribe?token={expired}"));
     call.body("text/plain", "").await.expect(200);
     assert_eq!(consumer.closed().await, Some(1000));

@@ -1,4 +1,4 @@
-//! How topics and consumers fare, what is set for them, and how they come and go: over REST and in the terminal.
+//! Statistics, settings and lifecycle of topics and consumers, over REST and from the CLI.
 
 use serde_json::{Value, json};
 
@@ -15,7 +15,7 @@ async fn get(gateway: &Gateway, path: &str) -> Value {
     gateway.get(path).await.expect(200).json()
 }
 
-/// A consumer of an edge's topic as the platform's management shows it; null where there is none.
+/// A consumer of a topic of the tenant `edge`, as the platform's messaging management API shows it, or null.
 async fn subscriber(gateway: &Gateway, topic: &str, name: &str) -> Value {
     let path = messaging("edge", &format!("/topics/{topic}/types/persistent/subscribers?pageSize=100"));
     let list = get(gateway, &path).await;
@@ -45,7 +45,7 @@ async fn settings_of_topics_and_tenants_are_in_force_at_once_and_stay() {
     let large = event(&device, "t", &"x".repeat(2000));
     gateway.post(EVENTS, &large).await.expect(201);
     gateway.post(EVENTS, &large).await.error(500, "of 3000 bytes");
-    // Others stay, and one is taken back.
+    // Null resets a setting, and omitted settings are kept.
     gateway.put(&topic, &json!({"ttlSeconds": 60, "quotaBytes": null})).await.expect(200);
     gateway.post(EVENTS, &large).await.expect(201);
     gateway.restart().await;
@@ -101,10 +101,10 @@ async fn settings_that_cannot_be_are_refused_by_name() {
     gateway.put(&topic, &json!({"quotaBytes": 2})).await.expect(200);
     gateway.put(&format!("{TOPICS}/persistent/Sub3"), &some).await.error(422, "limits.topics_per_tenant");
     gateway.delete(&topic).await.expect(204);
-    // A name as a client may encode it.
+    // A percent-encoded name is decoded.
     gateway.put(&format!("{TOPICS}/persistent/%53ub3"), &some).await.expect(200);
     assert_eq!(names(&get(&gateway, TOPICS).await), ["Sub2", "Sub3"]);
-    // An odd name is no topic, but it is a name.
+    // A topic with an invalid name cannot be configured, but it can be queried.
     let odd = get(&gateway, &format!("{TOPICS}/persistent/a%2Fb%20%C3%A4")).await;
     assert_eq!(odd["name"], "a/b ä");
     gateway.get(odd["self"].as_str().unwrap().split_once(&gateway.addr.to_string()).unwrap().1).await.expect(200);
@@ -150,11 +150,11 @@ async fn who_may_see_and_change_topics() {
         gateway.put(&format!("{topic}?tenant=plant1"), &some).user("edge/ops", PASSWORD).await.expect(200).json();
     assert_eq!(theirs["subscriptions"], 1);
     assert!(theirs["self"].as_str().unwrap().ends_with("/Sub1?tenant=plant1"), "{theirs}");
-    assert_eq!(get(&gateway, &topic).await["settings"], json!({}), "of the tenant edge");
+    assert_eq!(get(&gateway, &topic).await["settings"], json!({}), "the topic of the tenant edge is unchanged");
     gateway.get(&format!("{TOPICS}?tenant=plant9")).await.error(404, "no such tenant");
     gateway.get(&messaging("plant9", "")).await.error(404, "no such tenant");
 
-    // A subscriber goes by the word of those who could make its token, or who manage tenants.
+    // A subscriber can be deleted by users who could create its token, and by tenant administrators.
     let path = messaging("plant1", "/topics/Sub1/types/persistent/subscribers/subA");
     let connect = async || {
         let request = json!({"subscription": "Sub1", "subscriber": "subA"});
@@ -171,8 +171,8 @@ async fn who_may_see_and_change_topics() {
     }
 }
 
-// An operator sees whether a subscriber is connected, when it last acknowledged and what waits for it, lest a queue grow without
-// end after its client is gone.
+// An operator can see whether a subscriber is connected, when it last acknowledged, and its backlog. This reveals a
+// queue that keeps growing after its client has gone.
 #[tokio::test]
 async fn a_subscriber_shows_its_connection_its_backlog_and_its_last_acknowledgement() {
     let mut gateway = Gateway::start().await;
@@ -192,7 +192,7 @@ async fn a_subscriber_shows_its_connection_its_backlog_and_its_last_acknowledgem
     .await;
     assert!(acknowledged.ends_with('Z') && acknowledged.len() == 24, "{acknowledged}");
     consumer.close().await;
-    eventually("the connection is gone", async || {
+    eventually("the connection has closed", async || {
         (subscriber(&gateway, "Sub1", "subA").await["activeClients"] == 0).then_some(())
     })
     .await;
@@ -236,7 +236,7 @@ async fn a_subscriber_shows_its_connection_its_backlog_and_its_last_acknowledgem
     gateway.restart().await;
     let again = subscriber(&gateway, "Sub1", "subA").await;
     assert_eq!(again["unackMsgBacklog"], 100);
-    // The disk has the time of the commit.
+    // The stored time is that of the commit, which is slightly later.
     assert!(again["lastAcknowledgeTimestamp"].as_str().unwrap() >= acknowledged.as_str(), "{again}");
     gateway.unsubscribe(&token).await.expect(200);
     assert_eq!(subscriber(&gateway, "Sub1", "subA").await, Value::Null);
@@ -245,7 +245,7 @@ async fn a_subscriber_shows_its_connection_its_backlog_and_its_last_acknowledgem
     assert_eq!((&topic["backlogSize"], &topic["subscribers"]), (&json!(0), &json!(0)));
 }
 
-// The in-band unsubscribe has no answer: what it did shows in the lists.
+// An in-band unsubscribe gets no reply, so the test checks the listings.
 #[tokio::test]
 async fn a_consumer_that_unsubscribes_in_band_is_gone_and_its_subscription_is_not() {
     let gateway = Gateway::start().await;
@@ -262,7 +262,7 @@ async fn a_consumer_that_unsubscribes_in_band_is_gone_and_its_subscription_is_no
     }
 }
 
-// Who makes a topic for each device leaves nothing behind.
+// Creating a topic per device must not leak topics.
 #[tokio::test]
 async fn topics_vanish_with_their_last_consumer_and_subscription() {
     const TOPICS_AT_ONCE: usize = 500;
@@ -403,7 +403,7 @@ async fn the_commands_show_and_change_the_same() {
     let (_, out, _) = run(&["consumers", "--json"]).await;
     let all: Value = serde_json::from_str(&out).unwrap();
     assert_eq!(all["topics"][0]["consumers"][0]["name"], "subA");
-    // Flags may stand anywhere.
+    // Flags may appear anywhere.
     let (done, _, said) = run(&["consumers", "--topic", "pumps", "remove", "subA"]).await;
     assert!(done, "{said}");
     assert_eq!(run(&["consumers"]).await, (true, String::new(), "there are no consumers\n".to_owned()));

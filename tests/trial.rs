@@ -1,4 +1,4 @@
-//! Plugins are tried before they are used (`docs/rolling-out-plugins.md`, "Try and explain").
+//! Trying plugins on the gateway before they are used (`docs/rolling-out-plugins.md`, "Try and explain").
 
 use std::cell::Cell;
 
@@ -10,7 +10,7 @@ use crate::harness::{
 };
 use crate::registry::{PATH, upload};
 
-/// A request to try the version 1 of a plugin.
+/// A request to try version 1 of a plugin.
 fn try_out(gateway: &Gateway, plugin: &str, body: &Value) -> Call {
     gateway.post(&format!("{PATH}/{plugin}/versions/1/try"), body)
 }
@@ -19,7 +19,7 @@ fn verdicts(report: &Value) -> Vec<&str> {
     report["results"].as_array().unwrap().iter().map(|one| one["verdict"].as_str().unwrap()).collect()
 }
 
-/// The members of the results' messages.
+/// The field `name` of each result's message.
 fn told<'a>(report: &'a Value, name: &str) -> Vec<&'a str> {
     report["results"].as_array().unwrap().iter().map(|one| one["message"][name].as_str().unwrap_or("-")).collect()
 }
@@ -32,7 +32,7 @@ pub(crate) fn of_type(kind: &str) -> Value {
 async fn samples_meet_their_verdicts() {
     let gateway = Gateway::start().await;
     upload(&gateway, "by-type", &component("type-filter")).await.expect(201);
-    // The filter takes a bare text for one exact type, so that these settings match the type `1.50` alone.
+    // The filter treats unquoted text as one exact type, so these settings match only the type `1.50`.
     let messages: Vec<_> = ["1.50", "1.5", "1.50"].map(of_type).into();
     let body = format!(r#"{{"settings":1.50,"messages":{}}}"#, json!(messages));
     let call = gateway.call("POST", &format!("{PATH}/by-type/versions/1/try")).body("application/json", body);
@@ -83,7 +83,7 @@ async fn plugins_of_the_gateway_are_tried_from_the_terminal() {
     let (done, out, error) = run(&["threshold", "--settings", &above(20), "--subscription", id], "");
     assert!(done && lines(&out)[0]["verdict"] == "drop" && error == "1 drop, 0 fault, 2 pass\n", "{out}{error}");
 
-    // Samples and bare bodies from standard input, as for a file.
+    // Samples and bare bodies are read from standard input, as when trying a file.
     let input = format!("{}\n\n{}\n", measurement("7", "t", 21), json!({"body": measurement("8", "t", 19)}));
     let (done, out, error) = run(&["threshold", "--settings", &above(20)], &input);
     assert!(done && error == "1 drop, 0 fault, 1 pass\n", "{out}{error}");
@@ -91,7 +91,8 @@ async fn plugins_of_the_gateway_are_tried_from_the_terminal() {
     let (done, out, _) = run(&["--json", "threshold", "--settings", &above(20)], &input);
     assert!(done && lines(&out)[0]["tried"] == 2, "{out}");
 
-    // A file of that name is tried here unless the gateway's plugin must be meant, and a version is of an uploaded one.
+    // A local file with the plugin's name takes precedence, unless an option such as `--version` implies the gateway's
+    // plugin.
     std::fs::write(gateway.path("broken"), component("faulty/trap-third")).unwrap();
     upload(&gateway, "broken", &component("faulty/loop")).await.expect(201);
     let (done, out, error) = run(&["broken"], &"{}\n".repeat(3));
@@ -184,12 +185,12 @@ async fn what_is_wrong_with_a_request_is_named() {
     try_out(&gateway, "by-type", &json!({"subscription": "1"})).await.error(404, "");
 }
 
-/// A filter for a stored object's type.
+/// A request to try the type filter on the last `last` stored objects that the subscription selects.
 fn last(subscription: &Value, last: u64) -> Value {
     json!({"settings": 1, "subscription": subscription["id"], "last": last})
 }
 
-// What a guest asks for is told when it is configured, not by each message having nothing.
+// An invalid pointer in the plugin's interest is reported at configuration, rather than silently matching nothing.
 #[tokio::test]
 async fn a_pointer_that_is_none_is_named() {
     let gateway = Gateway::start().await;
@@ -203,7 +204,7 @@ async fn a_pointer_that_is_none_is_named() {
     made.error(422, "tidegate.filters[0].settings: `c8y_T/value` is no JSON pointer");
 }
 
-// A plugin must not care how many messages it gets at once.
+// A plugin's verdicts must not depend on the batch size.
 #[tokio::test]
 async fn who_answers_otherwise_in_a_batch_is_told() {
     let gateway = Gateway::start().await;
@@ -214,15 +215,16 @@ async fn who_answers_otherwise_in_a_batch_is_told() {
         try_out(&gateway, plugin, &json!({"messages": messages})).await.expect(200).json()
     };
     let short = try_types("first", &["short", "t", "t"]).await;
-    assert_eq!(short["verdicts"], json!({"pass": 3, "drop": 0, "fault": 0}), "each by itself");
+    assert_eq!(short["verdicts"], json!({"pass": 3, "drop": 0, "fault": 0}), "each message passes on its own");
     assert_eq!(short["batch"]["fault"], "the plugin gave 1 answers to 3 messages");
     let other = try_types("first", &["t", "t", "t"]).await;
     assert_eq!(other["batch"]["fault"], "message 2 is answered with drop in a batch, with pass by itself");
-    // As the gateway cuts them, at most 256 in a call.
+    // The trial splits batches as the gateway does, at 256 messages per call.
     let many = try_types("first", &["t"; 257]).await;
     assert_eq!(many["batch"]["fault"], "message 2 is answered with drop in a batch, with pass by itself");
-    assert_eq!(try_types("first", &["t"]).await.get("batch"), None, "no batch");
-    // What keeps state sees the same from its beginning; a fault that costs the instance is told by its message alone.
+    assert_eq!(try_types("first", &["t"]).await.get("batch"), None, "a single message is not tried as a batch");
+    // A stateful plugin starts afresh for the batch run. A fault that kills the instance is reported only for its
+    // message.
     let kept = try_types("keep", &["t"; 300]).await;
     assert_eq!((&kept["verdicts"]["pass"], kept.get("batch")), (&json!(1), None), "{}", kept["verdicts"]);
     let trapped = try_types("keep", &["t", "trap", "t"]).await;
@@ -245,10 +247,10 @@ async fn what_a_plugin_writes_into_the_log_is_told() {
     let report = try_out(&gateway, "talk", &body).await.expect(200).json();
     let log = |at: usize| &report["results"][at]["log"];
     assert_eq!(*log(0), json!([{"level": "error", "text": "it is t"}]));
-    assert_eq!(*log(1), json!([{"level": "error", "text": "it is bad"}]), "also of one that fails");
+    assert_eq!(*log(1), json!([{"level": "error", "text": "it is bad"}]), "a failing call's log is included too");
     let lines = log(2).as_array().unwrap();
     assert_eq!((lines.len(), lines[0]["level"].as_str()), (20, Some("debug")), "{report}");
-    assert_eq!(lines[0]["text"], "ä".repeat(256), "512 bytes");
+    assert_eq!(lines[0]["text"], "ä".repeat(256), "lines are truncated to 512 bytes");
 }
 
 #[tokio::test]
@@ -283,7 +285,8 @@ async fn what_is_stored_is_tried_as_a_subscription_selects_it() {
     let report = try_out(&gateway, "by-type", &last(&of_pump, 1)).await.expect(200).json();
     assert_eq!(told(&report, "id"), [&measured[2]], "the newest by time");
 
-    // In the context of an object: its own, in the order of time, and of its children what can be taken of them.
+    // An object's subscription selects its own data in time order, and its children's data for the APIs that support
+    // children.
     let everything = gateway.subscribe(&of_object("Sub2", &pump, &["*"])).await;
     let report = try_out(&gateway, "by-type", &last(&everything, 1000)).await.expect(200).json();
     let ids = told(&report, "id");
@@ -346,11 +349,11 @@ async fn hostile_plugins_are_tried_without_harm() {
         assert!(told["reason"].as_str().is_some_and(|reason| reason.starts_with("the plugin ")), "{name}: {told}");
         assert!(told["kind"] == fault || name == "huge" && told["kind"] == "output", "{name}: {told}");
     }
-    // After a fault it goes on with a new instance, which counts from the start.
+    // After a fault the trial continues on a new instance, which counts from zero.
     let report = try_out(&gateway, "trap-third", &json!({"messages": vec![of_type("a"); 6]})).await.expect(200).json();
     assert_eq!(verdicts(&report), ["pass", "pass", "fault", "pass", "pass", "fault"]);
 
-    // One that never ends has its time, and others have theirs meanwhile.
+    // A looping plugin runs until the trial's time limit, and does not block other requests.
     let endless = json!({"messages": vec![of_type("a"); 1000]});
     let ended = Cell::new(false);
     let trial = async {
@@ -363,8 +366,8 @@ async fn hostile_plugins_are_tried_without_harm() {
             gateway.measure(&device, "t", value).await;
         }
         let report = try_out(&gateway, "trap-third", &json!({"messages": [of_type("a")]})).await.expect(200).json();
-        assert_eq!(verdicts(&report), ["pass"], "the trials take turns");
-        assert!(!ended.get(), "the others waited for it");
+        assert_eq!(verdicts(&report), ["pass"], "concurrent trials are interleaved");
+        assert!(!ended.get(), "other requests waited for the looping trial");
     };
     let (report, ()) = tokio::join!(trial, others);
     assert_eq!(report["truncated"], "it took 10 s");
@@ -399,8 +402,8 @@ async fn answers_and_what_is_stored_have_so_many_bytes() {
     let device = gateway.device("pump").await;
     let script = gateway.call("POST", &format!("{PATH}?name=long&world=transform"));
     script.body("text/javascript", "() => 'x'.repeat(1000000)").await.expect(201);
-    // On a busy machine, the time that a trial may take can be over before.
-    let report = eventually("a trial that ends by its bytes", async || {
+    // On a busy machine, the trial may hit its time limit first.
+    let report = eventually("a trial that hits the size limit", async || {
         let report = try_out(&gateway, "long", &json!({"messages": vec![json!({"body": {}}); 100]})).await;
         Some(report.expect(200).json()).filter(|report| report["truncated"] != "it took 10 s")
     })

@@ -1,4 +1,4 @@
-//! Databases of older and of newer versions.
+//! Upgrading the databases of earlier releases.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -16,8 +16,8 @@ use crate::storage::check;
 /// The newest migration of version 1.0.0.
 const RELEASED: i64 = 12;
 
-/// What version 1.0.0 writes: objects of every kind, an uploaded script, a subscription, consumers with messages that wait, one of
-/// them held, and a push consumer. `HASH` and `URI` stand for values of the test.
+/// The rows that version 1.0.0 writes: objects of every kind, an uploaded script, a subscription, consumers with a
+/// backlog that includes a held message, and a push consumer. `HASH` and `URI` are placeholders.
 const RELEASED_ROWS: &str = r#"
 INSERT INTO user(tenant, name, hash, roles, profile) VALUES ('edge', 'admin', 'HASH', 'ROLE_INVENTORY_READ,ROLE_INVENTORY_ADMIN,ROLE_INVENTORY_CREATE,ROLE_IDENTITY_READ,ROLE_IDENTITY_ADMIN,ROLE_MEASUREMENT_READ,ROLE_MEASUREMENT_ADMIN,ROLE_EVENT_READ,ROLE_EVENT_ADMIN,ROLE_ALARM_READ,ROLE_ALARM_ADMIN,ROLE_DEVICE_CONTROL_READ,ROLE_DEVICE_CONTROL_ADMIN,ROLE_NOTIFICATION_2_ADMIN,ROLE_TENANT_STATISTICS_READ,ROLE_TENANT_MANAGEMENT_ADMIN,ROLE_USER_MANAGEMENT_ADMIN,ROLE_TIDEGATE_PLUGIN_ADMIN,ROLE_TIDEGATE_STREAM_ADMIN,ROLE_TIDEGATE_OPERATOR', '{"firstName":"Ann"}');
 INSERT INTO managed_object(id, tenant, type, created, updated, body) VALUES
@@ -55,7 +55,8 @@ UPDATE meta SET v = 66536 WHERE k = 'object_id';
 UPDATE meta SET v = 6 WHERE k = 'message_id';
 "#;
 
-/// What later formats have besides, with the path where it is read and what is found there.
+/// Additional rows for later formats: the first format that has them, the SQL, the path that reads them, and a text
+/// that the response must contain.
 pub(crate) const LATER_ROWS: [(i64, &str, &str, &str); 6] = [
     (
         14,
@@ -103,7 +104,7 @@ pub(crate) const LATER_ROWS: [(i64, &str, &str, &str); 6] = [
     (24, "INSERT INTO ngsi_type(tenant, type, entity) VALUES ('edge', '', 1012);", "/ngsi-ld/v1/types", r#"["Pump"]"#),
 ];
 
-/// A gateway that may push to 127.0.0.1, and the endpoint of its push consumer.
+/// Starts a gateway that may push to 127.0.0.1, and the endpoint of its push consumer.
 async fn site(config: &str) -> (Gateway, Endpoint) {
     let gateway = Gateway::with(&format!("[push]\nallowed_networks = '127.0.0.1'\nretry_seconds = 1\n{config}")).await;
     (gateway, Endpoint::start().await)
@@ -113,7 +114,7 @@ async fn migrations() -> Migrator {
     Migrator::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("migrations")).await.unwrap()
 }
 
-/// Stops the gateway, and gives it the database that a version with the migrations up to `format` has left.
+/// Stops the gateway, and replaces its database with one whose newest migration is `format`.
 async fn leave(gateway: &mut Gateway, endpoint: &Endpoint, format: i64) {
     gateway.stop().await;
     write_old_database(gateway, &endpoint.url("/in"), format).await;
@@ -143,7 +144,7 @@ fn temperature(message: &Value) -> f64 {
     message["c8y_Temperature"]["T"]["value"].as_f64().unwrap_or_else(|| panic!("no temperature in {message}"))
 }
 
-/// Everything that [`leave`] wrote is there, and goes on.
+/// Asserts that all data from [`install_old_database`] is intact, and that delivery continues.
 async fn has_everything(gateway: &Gateway, endpoint: &mut Endpoint, format: i64) {
     let get = async |path: &str| gateway.get(path).await.expect(200).json();
     assert_eq!(get("/inventory/managedObjects/1000").await["name"], "pump 1");
@@ -162,7 +163,7 @@ async fn has_everything(gateway: &Gateway, endpoint: &mut Endpoint, format: i64)
         assert!(answer.contains(found), "{found} is not in {answer}");
     }
     assert_eq!(get("/tidegate/v1/plugins/hot").await["versions"][0]["language"], "javascript");
-    eventually("what was held is judged", async || {
+    eventually("the held message is processed", async || {
         let topic = get("/tidegate/v1/topics/persistent/Sub1").await;
         (topic["figures"]["heldMessages"] == 0).then_some(())
     })
@@ -220,13 +221,13 @@ async fn a_damaged_database_of_each_format_is_recovered_with_everything_in_it() 
 
 const COPY: &str = "[store]\nbackup_before_upgrade = true\n";
 
-/// The copies in the data directory.
+/// The pre-upgrade backups in the data directory.
 fn copies(gateway: &Gateway) -> Vec<PathBuf> {
     let files = fs::read_dir(gateway.data()).unwrap().map(|file| file.unwrap().path());
     files.filter(|file| file.file_name().unwrap().to_str().unwrap().starts_with("before-upgrade-0")).collect()
 }
 
-/// The newest migration of a database that nobody has open.
+/// The newest migration of a database that is not in use.
 async fn format_of(file: &Path) -> i64 {
     let mut database = SqliteConnectOptions::new().filename(file).connect().await.unwrap();
     let sql = "SELECT max(version) FROM _sqlx_migrations";
@@ -246,7 +247,7 @@ async fn the_database_is_copied_before_an_upgrade_and_the_copy_can_be_restored()
     gateway.restart_process().await;
     assert!(own.exists());
     let copy = gateway.data().join("before-upgrade-0012.db");
-    assert_eq!(copies(&gateway), [copy.as_path()], "the older one is gone");
+    assert_eq!(copies(&gateway), [copy.as_path()], "the older backup is deleted");
     assert_eq!(fs::metadata(&copy).unwrap().permissions().mode() & 0o777, 0o600);
     let said = gateway.stderr();
     assert!(said.contains(&format!("{} is a copy of it as it was", copy.display())), "{said}");
@@ -254,9 +255,9 @@ async fn the_database_is_copied_before_an_upgrade_and_the_copy_can_be_restored()
     assert!(sound, "{found}{said}");
     has_everything(&gateway, &mut endpoint, RELEASED).await;
     gateway.restart().await;
-    assert_eq!(format_of(&copy).await, RELEASED, "there is no other copy without an upgrade");
+    assert_eq!(format_of(&copy).await, RELEASED, "a start without an upgrade makes no new backup");
 
-    // As docs/storage.md says; this version stands for the earlier one.
+    // Restore as docs/storage.md describes. The current binary stands in for the earlier release.
     gateway.stop().await;
     for end in ["", "-wal", "-shm"] {
         let _ = fs::remove_file(gateway.data().join(format!("tidegate.db{end}")));
@@ -279,7 +280,7 @@ async fn without_room_for_the_copy_there_is_no_upgrade() {
         let status = program.wait().await;
         let said = program.stderr();
         assert_eq!(status.code(), Some(1), "{said}");
-        assert_eq!(said.trim_end().lines().count(), 1, "one sentence, not:\n{said}");
+        assert_eq!(said.trim_end().lines().count(), 1, "expected a single line, got:\n{said}");
         for part in ["stays as it is", reason, "set store.backup_before_upgrade = false"] {
             assert!(said.contains(part), "{part:?} is not in {said:?}");
         }
@@ -287,13 +288,13 @@ async fn without_room_for_the_copy_there_is_no_upgrade() {
         assert!(!gateway.data().join("backup.tmp").exists());
     };
     refused("", 1 << 40, "bytes of room beside the database, ").await;
-    // A disk that is full when half of the copy is there: no file may grow beyond 50 KiB, or 100 with some shells.
+    // Simulate a disk that fills up during the copy: no file may exceed 50 KiB (100 KiB with some shells).
     refused("ulimit -f 100;", 0, "disk takes no writes").await;
     gateway.restart_process().await;
     assert_eq!(copies(&gateway).len(), 1);
 }
 
-// The copy is whole or not there, and one of a half converted database does not take its place.
+// The backup is created atomically, and is not overwritten by a backup of a partly migrated database.
 #[cfg(debug_assertions)]
 #[tokio::test]
 async fn a_crash_during_an_upgrade_leaves_the_copy_of_before() {

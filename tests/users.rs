@@ -1,4 +1,4 @@
-//! Users: what they may be, and that every change takes effect at once.
+//! User management: validation, and changes that take effect immediately.
 
 use serde_json::{Value, json};
 
@@ -39,7 +39,7 @@ async fn a_user_is_made_read_changed_and_removed() {
     assert_eq!(gateway.get("/user/edge/userByName/ann%40plant").await.expect(200).json(), made);
     gateway.get("/inventory/managedObjects/1").user("edge/ann@plant", "correct horse").await.error(404, "");
 
-    // What was read can be sent back with a change.
+    // A response body can be modified and sent back.
     let mut changed = made.clone();
     changed["lastName"] = json!("Bee");
     changed["firstName"] = json!("");
@@ -70,7 +70,7 @@ async fn changes_take_effect_at_once_and_survive_a_restart() {
     ask(PASSWORD).await.error(401, "");
     ask("another horse").await.error(404, "");
 
-    // Everybody may change their own password and profile, and nothing else.
+    // Every user may change their own password and profile, and nothing else.
     let own = |body: Value| gateway.put("/user/currentUser", &body).user("edge/ann", "another horse");
     own(json!({"roles": ["ROLE_INVENTORY_ADMIN"]})).await.error(422, "roles");
     own(json!({"userName": "bob"})).await.error(422, "userName");
@@ -154,7 +154,7 @@ async fn the_list_is_paged_and_the_number_of_users_limited() {
     let begin = gateway.get(&format!("{USERS}?username=A&withTotalElements=true")).await.expect(200).json();
     assert_eq!((names(&begin), &begin["statistics"]["totalElements"]), (vec!["admin", "ann"], &json!(2)));
     assert_eq!(names(&gateway.get(&format!("{USERS}?username=nn")).await.expect(200).json()), [""; 0]);
-    // Another tenant has a count of its own.
+    // The limit is per tenant.
     gateway.add_user("plant1", "dan", "").await;
 }
 
@@ -172,7 +172,7 @@ async fn the_last_administrator_stays() {
     gateway.delete("/user/edge/users/ann").user("edge/ann", PASSWORD).await.error(422, "ROLE_USER_MANAGEMENT_ADMIN");
 }
 
-// Two changes at a time must not both see the other as the one that stays.
+// Two concurrent deletions must not each assume that the other administrator remains.
 #[tokio::test]
 async fn two_administrators_cannot_remove_each_other_at_once() {
     let gateway = Gateway::start().await;
@@ -195,7 +195,7 @@ async fn users_of_other_tenants_are_out_of_reach() {
     gateway.post(USERS, &json!({"userName": "x", "password": PASSWORD})).user(&keeper, PASSWORD).await.error(403, "");
     gateway.delete("/user/edge/users/admin").user(&keeper, PASSWORD).await.error(403, "");
     gateway.get("/user/elsewhere/users").await.error(403, "");
-    // Roles over the whole gateway exist in its own tenant only.
+    // Gateway-wide roles exist only in the gateway's own tenant.
     for role in ["ROLE_TENANT_MANAGEMENT_ADMIN", "ROLE_TIDEGATE_OPERATOR", "ROLE_TIDEGATE_STREAM_ADMIN"] {
         let boss = json!({"userName": "boss", "password": PASSWORD, "roles": [role]});
         gateway.post("/user/plant1/users", &boss).user(&keeper, PASSWORD).await.error(422, role);
@@ -205,12 +205,12 @@ async fn users_of_other_tenants_are_out_of_reach() {
     gateway.get("/metrics").user(&keeper, PASSWORD).await.error(403, "");
 }
 
-/// Runs `tidegate user` and returns whether it succeeded and what it printed.
+/// Runs `tidegate user`. Returns whether it succeeded, and its standard output and error.
 async fn run(gateway: &Gateway, arguments: &[&str], env: &[(&str, &str)], name: &str) -> (bool, String, String) {
     gateway.command(&[&["user"], arguments].concat(), env, name).await
 }
 
-// It opens the data directory, or does the same over REST; a locked directory says so.
+// The command works on the data directory or over REST, and reports a directory that a running gateway has locked.
 #[tokio::test]
 async fn the_command_works_on_the_directory_and_over_rest() {
     let mut gateway = Gateway::start().await;

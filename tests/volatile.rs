@@ -10,7 +10,7 @@ fn passing(topic: &str, device: &str) -> Value {
     subscription
 }
 
-/// A gateway with a device whose measurements go to the non-persistent topic `Sub1`.
+/// Starts a gateway with a device whose measurements go to the non-persistent topic `Sub1`.
 async fn line(config: &str) -> (Gateway, String) {
     let gateway = Gateway::with(config).await;
     let device = gateway.device("pump").await;
@@ -24,10 +24,10 @@ async fn token(gateway: &Gateway, subscriber: &str, shared: bool) -> String {
     gateway.token_of(&request).await
 }
 
-/// Connects as soon as the consumer's place is free.
+/// Connects as soon as the consumer's previous connection has closed.
 async fn connect(gateway: &Gateway, subscriber: &str) -> Consumer {
     let token = token(gateway, subscriber, false).await;
-    eventually("the place is free", async || gateway.consumer_with(&token).await.ok()).await
+    eventually("the previous connection has closed", async || gateway.consumer_with(&token).await.ok()).await
 }
 
 fn values(frames: &[Frame]) -> Vec<u64> {
@@ -65,7 +65,7 @@ async fn messages_reach_whoever_is_connected_and_nothing_is_written() {
         last_id = frame.message_id();
     }
     let first = b.take(3).await;
-    assert_eq!(b.rest().await, [], "the same window");
+    assert_eq!(b.rest().await, [], "the window applies as for persistent topics");
     b.ack(&first[1]).await;
     assert_eq!(values(&[b.next().await]), [4]);
     a.ping().await;
@@ -74,7 +74,7 @@ async fn messages_reach_whoever_is_connected_and_nothing_is_written() {
     gateway.measure(&device, "t", 6).await;
     let frame = a.next().await;
     assert_eq!(value_of(&frame.json()), 6);
-    assert!(frame.message_id() > last_id, "after a restart, too");
+    assert!(frame.message_id() > last_id, "message ids increase across a restart");
     assert_eq!(rows(&mut gateway).await, [0, 0, 0]);
 }
 
@@ -97,8 +97,8 @@ async fn a_consumer_that_comes_back_begins_with_the_newest_message() {
     gateway.measure(&device, "t", 6).await;
     assert_eq!(values(&[a.receive().await, a.receive().await]), [5, 6]);
     a.close().await;
-    assert_eq!(connect(&gateway, "subA").await.rest().await, [], "it has acknowledged the newest one");
-    assert_eq!(connect(&gateway, "new").await.rest().await, [], "it was never there");
+    assert_eq!(connect(&gateway, "subA").await.rest().await, [], "the newest message is already acknowledged");
+    assert_eq!(connect(&gateway, "new").await.rest().await, [], "a new consumer gets no earlier message");
     assert_eq!(values(&other.take(5).await), [2, 3, 4, 5, 6]);
 }
 
@@ -112,12 +112,12 @@ async fn the_newest_message_waits_though_nobody_is_connected() {
     let mut a = connect(&gateway, "subA").await;
     assert_eq!(values(&[a.receive().await]), [3]);
     a.close().await;
-    assert_eq!(connect(&gateway, "subA").await.rest().await, [], "it has acknowledged that");
-    assert_eq!(connect(&gateway, "new").await.rest().await, [], "it was never there");
+    assert_eq!(connect(&gateway, "subA").await.rest().await, [], "the newest message is already acknowledged");
+    assert_eq!(connect(&gateway, "new").await.rest().await, [], "a new consumer gets no earlier message");
 }
 
 // Notifications 2.0, "Creating subscriptions": "Subscriptions with the same subscription field value, but different
-// nonPersistent values forward to two different topics"; so the key of a subscription has it, too.
+// nonPersistent values forward to two different topics". So `nonPersistent` is part of a subscription's identity.
 #[tokio::test]
 async fn the_persistent_topic_of_that_name_is_another_one() {
     let (gateway, device) = line("").await;
@@ -139,7 +139,8 @@ async fn the_persistent_topic_of_that_name_is_another_one() {
     assert_eq!(kept.rest().await, [], "still connected");
 }
 
-// `backlog.volatile_bytes`: the oldest go, counted; a producer never notices, even where no byte may be stored.
+// `backlog.volatile_bytes`: the oldest messages are dropped and counted. Producers get no error, even with a quota of
+// one byte.
 #[tokio::test]
 async fn a_consumer_that_lags_loses_the_oldest_and_producers_never_see_an_error() {
     let (mut gateway, device) = line("[consumer]\nwindow = 2\n[backlog]\nquota_bytes = 1\nvolatile_bytes = 2000").await;
@@ -149,9 +150,9 @@ async fn a_consumer_that_lags_loses_the_oldest_and_producers_never_see_an_error(
         gateway.measure(&device, "t", value).await;
         seen.push(fast.receive().await);
     }
-    assert_eq!(values(&seen), (1..=50).collect::<Vec<_>>(), "who keeps up loses nothing");
+    assert_eq!(values(&seen), (1..=50).collect::<Vec<_>>(), "a consumer that keeps up loses nothing");
     let first = slow.take(2).await;
-    assert_eq!(values(&first), [1, 2], "handed out before they went");
+    assert_eq!(values(&first), [1, 2], "these were delivered before they were evicted");
     slow.ack(&first[0]).await;
     slow.ack(&first[1]).await;
     let mut rest = Vec::new();
@@ -160,7 +161,7 @@ async fn a_consumer_that_lags_loses_the_oldest_and_producers_never_see_an_error(
     }
     let gap = rest[0] - 3;
     assert!(gap > 20, "{rest:?}");
-    assert_eq!(rest, (rest[0]..=50).collect::<Vec<_>>(), "what is left is whole");
+    assert_eq!(rest, (rest[0]..=50).collect::<Vec<_>>(), "the remaining messages have no gaps");
     assert_eq!(gateway.metric("tidegate_messages_dropped_total").await, f64::from(u32::try_from(gap).unwrap()));
     assert_eq!(rows(&mut gateway).await, [0, 0, 0]);
 }
@@ -175,7 +176,7 @@ async fn a_message_larger_than_the_ring_still_arrives() {
     }
 }
 
-// A request is all or nothing over all its topics: where the persistent one is full, the other gets nothing.
+// A request is atomic across its topics: if the persistent topic is full, the non-persistent one gets nothing either.
 #[tokio::test]
 async fn a_request_that_a_full_topic_refuses_passes_nowhere() {
     let (gateway, device) = line("[backlog]\nquota_bytes = 1").await;
@@ -215,7 +216,6 @@ async fn clients_share_a_non_persistent_topic_and_take_over_from_each_other() {
     assert_eq!(all, (1..=12).collect::<Vec<_>>());
 }
 
-// It exists only while it is connected.
 #[tokio::test]
 async fn a_consumer_of_a_non_persistent_topic_is_exclusive_and_gone_with_its_connection() {
     let (gateway, device) = line("[limits]\ntopics_per_tenant = 1").await;
@@ -224,17 +224,22 @@ async fn a_consumer_of_a_non_persistent_topic_is_exclusive_and_gone_with_its_con
     let mut consumer = gateway.consumer_with(&token).await.unwrap();
     assert_eq!(gateway.consumer_with(&token).await.err(), Some(409));
     let persistent = gateway.token("Sub1", "subA").await;
-    assert_eq!(gateway.consumer_with(&persistent).await.err(), Some(503), "the topic counts");
+    assert_eq!(
+        gateway.consumer_with(&persistent).await.err(),
+        Some(503),
+        "the non-persistent topic counts towards the limit"
+    );
     consumer.send("unsubscribe_subscriber").await;
     assert_eq!(consumer.closed().await, Some(1000));
     let consumer = connect(&gateway, "subA").await;
     drop(consumer);
-    eventually("it is gone", async || (gateway.unsubscribe(&token).await.status >= 500).then_some(())).await;
+    eventually("the consumer is deleted", async || (gateway.unsubscribe(&token).await.status >= 500).then_some(()))
+        .await;
     gateway.consumer_with(&persistent).await.unwrap();
     gateway.measure(&device, "t", 1).await;
 }
 
-// `backlog.ttl_seconds` holds for what waits in memory, too.
+// `backlog.ttl_seconds` also applies to messages in memory.
 #[tokio::test]
 async fn what_waits_in_memory_grows_old() {
     let (gateway, device) = line("[consumer]\nwindow = 1\n[backlog]\nttl_seconds = 1").await;
@@ -243,7 +248,7 @@ async fn what_waits_in_memory_grows_old() {
         gateway.measure(&device, "t", value).await;
     }
     let first = slow.next().await;
-    eventually("the others go", async || {
+    eventually("the undelivered messages expire", async || {
         (gateway.metric("tidegate_messages_dropped_total").await >= 2.0).then_some(())
     })
     .await;

@@ -1,4 +1,4 @@
-//! `tidegate plugin try` and `tidegate plugin check` as processes.
+//! `tidegate plugin try` and `tidegate plugin check` on local files, without a gateway.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,12 +9,12 @@ use tempfile::TempDir;
 
 use crate::harness::{component, for_browsers};
 
-/// Compiled code of built-in plugins is kept from run to run.
+/// A cache directory that keeps the compiled built-in plugins between test runs.
 fn cache() -> PathBuf {
     Path::new(env!("CARGO_TARGET_TMPDIR")).join("workbench")
 }
 
-/// Runs `tidegate plugin …` in a directory of its own, which holds this component as `mine.wasm`.
+/// Runs `tidegate plugin …` in a temporary directory that holds the named component as `mine.wasm`.
 fn plugin(arguments: &[&str], component_name: &str, input: &str) -> (bool, String, String) {
     let place = TempDir::new().unwrap();
     fs::write(place.path().join("mine.wasm"), component(component_name)).unwrap();
@@ -126,7 +126,7 @@ fn a_plugin_is_checked_as_an_upload_would_be() {
     let (done, out, _) = plugin(&["check", "mine.wasm"], "fragments-to-copy", "");
     assert!(done && out.contains("world: transform\n"), "{out}");
     assert!(out.contains("configure: fragmentsToCopy: an array of names is expected\n"), "{out}");
-    // The limits are those of a gateway's configuration.
+    // The limits come from a gateway configuration file.
     let place = TempDir::new().unwrap();
     let config = place.path().join("config.toml");
     fs::write(&config, "[plugins]\nmax_bytes = 65536\n").unwrap();

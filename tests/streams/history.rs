@@ -1,4 +1,4 @@
-//! The history of a key in a long log, and the index behind it.
+//! Searching a long stream log by key, and the index that supports it.
 
 use std::fs;
 
@@ -14,7 +14,7 @@ const RECORDS: &str = "/tidegate/v1/streams/weather/records";
 pub(super) const KEY_ENVELOPE: &str =
     "unhex('0a130a0d0a0465646765120561646d696e1001180112' || printf('%02x', length(topic)) || hex(topic))";
 
-/// Follows `next` for as long as there is `more`, and returns the list `field` of each page.
+/// Follows the `next` links while `more` is true, and returns the array `field` of each page.
 pub(super) async fn pages(gateway: &Gateway, path: &str, field: &str) -> Vec<Vec<Value>> {
     let (mut pages, mut path) = (Vec::new(), path.to_owned());
     loop {
@@ -81,12 +81,15 @@ async fn one_request_finds_a_key_in_a_long_log_of_an_earlier_release() {
             let found = (texts(page["records"].as_array().unwrap(), "key"), &page["more"]);
             assert_eq!(found, (vec!["site/dev99000/temp"], &json!(false)), "{query}");
             let next = page["next"].as_str().unwrap();
-            assert!(next.contains("after=100000&") || next.contains("offset=100000&"), "it searches again: {next}");
+            assert!(
+                next.contains("after=100000&") || next.contains("offset=100000&"),
+                "the next page would search the same records again: {next}"
+            );
         }
     };
     assert_found().await;
     wait_for_index(&gateway).await;
-    // If the search still read the records, it would find this one under its new key.
+    // A search that scanned the records instead of the index would find this one under its new key.
     let mut database = gateway.database().await;
     let sql = "UPDATE stream_record SET key = (SELECT key FROM stream_record WHERE seq = 99001) WHERE seq = 5000";
     sqlx::query(sql).execute(&mut database).await.unwrap();
@@ -133,7 +136,7 @@ async fn write(gateway: &Gateway, round: usize) {
     gateway.post(RECORDS, &(0..3_000).map(record).collect()).await.expect(201);
 }
 
-/// Compares searches with what the whole log has. Returns the number of records.
+/// Compares key searches with a scan of the whole log. Returns the number of records.
 async fn assert_searches_agree(gateway: &Gateway) -> usize {
     let log = pages(gateway, &format!("{RECORDS}?max=1000"), "records").await.concat();
     let long = format!("b/{}/temp", "long".repeat(600));
@@ -178,7 +181,7 @@ async fn searches_stay_right_after_retention_and_in_a_new_stream_of_the_same_nam
     assert_eq!(number(&gateway, orphans).await, 0);
 
     gateway.delete(STREAM).await.expect(204);
-    eventually("the stream is gone", async || {
+    eventually("the stream is deleted", async || {
         (number(&gateway, "SELECT count(*) FROM stream").await == 0).then_some(())
     })
     .await;

@@ -1,4 +1,4 @@
-//! Many latest values: their memory, their fill level, and pages.
+//! Latest values at scale: memory use, fill level and paging.
 
 use serde_json::{Value, json};
 use sqlx::{AssertSqlSafe, Connection as _};
@@ -52,7 +52,7 @@ async fn a_small_value_takes_under_300_bytes_and_is_counted_as_it_is_resident() 
     assert_eq!(latest["values"], VALUES);
     let counted = latest["bytes"].as_u64().unwrap() / VALUES;
     assert!(resident.abs_diff(counted) < counted / 5, "{resident} bytes are resident, {counted} are counted");
-    // The default limit has room for more.
+    // The default limit is not reached yet.
     retain(&gateway, "another", "x").await;
 }
 
@@ -129,7 +129,7 @@ async fn a_page_examines_a_bounded_number_of_values() {
     let mut gateway = with_stream("").await;
     restart_with_values(&mut gateway, 25_000).await;
     retain(&gateway, "site9/last/humidity", "x").await;
-    // A level with a name is looked up; a `+` before it has to be walked.
+    // A named level is a direct lookup. A `+` before it requires a scan.
     for (filter, lengths) in [("%2B/last/%23", &[1][..]), ("%2B/%2B/humidity", &[0, 1])] {
         let pages = pages(&gateway, &format!("{LATEST}?key={filter}&max=10"), "values").await;
         assert_eq!(pages.iter().map(Vec::len).collect::<Vec<_>>(), lengths, "{filter}");

@@ -1,4 +1,4 @@
-//! Services write records and read them back.
+//! Writing and reading stream records over REST.
 
 use std::cell::Cell;
 
@@ -16,14 +16,14 @@ fn records() -> String {
     format!("{STREAM}/records")
 }
 
-/// A gateway with the stream `weather`.
+/// Starts a gateway with the stream `weather`.
 async fn with_stream(settings: &Value) -> Gateway {
     let gateway = Gateway::start().await;
     gateway.put(STREAM, settings).await.expect(201);
     gateway
 }
 
-/// An envelope of the shared vectors, as base64.
+/// The envelope from the shared test vectors whose description starts with `what`, as base64.
 fn envelope(what: &str) -> String {
     let vectors: Value = serde_json::from_str(ENVELOPES).unwrap();
     let vector = vectors.as_array().unwrap().iter().find(|one| one["what"].as_str().unwrap().starts_with(what));
@@ -33,7 +33,7 @@ fn envelope(what: &str) -> String {
     STANDARD.encode(bytes)
 }
 
-/// The keys of an answer.
+/// The record keys in a response.
 fn keys(answer: &Value) -> Vec<&str> {
     answer["records"].as_array().unwrap().iter().map(|record| record["key"].as_str().unwrap_or("-")).collect()
 }
@@ -51,7 +51,7 @@ async fn a_record_is_read_back_as_it_was_written() {
         "key": "a/b/c", "payload": "21 °C", "retained": true, "qos": 1, "publisher": "station", "tracing": {"traceparent": "00-1"},
     });
     let place = gateway.post(&records(), &sent).await.expect(201).json();
-    // By its first level, as other clients find it.
+    // The partition follows from the key's first level, as other clients compute it.
     assert_eq!(place, json!({"origin": "edge", "partition": 4, "offset": 0}));
     let read = gateway.get(&format!("{}?origin=edge&partition=4&offset=0", records())).await.expect(200).json();
     let record = &read["records"][0];
@@ -190,7 +190,7 @@ async fn who_follows_a_stream_gets_each_record_as_it_comes() {
     {
         let mut found = Vec::new();
         while found.len() < expected.len() {
-            // Between them stand the lengths of chunks.
+            // Skip the chunk lengths between the records.
             let line = crate::harness::in_time("a line", lines.next_line()).await.unwrap().unwrap();
             if let Ok(record) = serde_json::from_str::<Value>(&line)
                 && record.is_object()
@@ -202,10 +202,10 @@ async fn who_follows_a_stream_gets_each_record_as_it_comes() {
     }
     gateway.put("/user/edge/users/reader", &json!({"roles": []})).await.expect(200);
     gateway.post(&records(), &json!({"key": "secret", "payload": "x"})).await.expect(201);
-    while let Some(line) = crate::harness::in_time("the end", from_now.next_line()).await.unwrap() {
-        assert!(!line.contains("secret"), "the role is gone");
+    while let Some(line) = crate::harness::in_time("the end of the response", from_now.next_line()).await.unwrap() {
+        assert!(!line.contains("secret"), "a reader whose role was removed received a record");
     }
-    // Nobody holds up the end of the stream, or that of the gateway.
+    // Followers delay neither the deletion of the stream nor the shutdown.
     gateway.delete(STREAM).await.expect(204);
     while from_start.next_line().await.unwrap().is_some() {}
     let stopping = std::time::Instant::now();
@@ -276,7 +276,7 @@ async fn records_have_a_limit_and_an_age() {
     let payload = "x".repeat(2048);
     gateway.post(&records(), &json!({"key": "a", "payload": payload})).await.error(413, "dsh.record_bytes");
     gateway.post(&records(), &json!({"key": "a", "payload": &payload[..1900], "retained": true})).await.expect(201);
-    eventually("the record goes", async || {
+    eventually("the record expires", async || {
         keys(&gateway.get(&records()).await.expect(200).json()).is_empty().then_some(())
     })
     .await;
@@ -292,7 +292,7 @@ async fn what_a_purged_tenant_has_written_goes() {
     gateway.post(&records(), &body).user(&other, PASSWORD).await.expect(201);
     gateway.post(&records(), &json!({"key": "ours", "payload": "x", "retained": true})).await.expect(201);
     gateway.delete("/tidegate/v1/tenants/plant1?purge=true").await.expect(204);
-    eventually("their records are gone", async || {
+    eventually("the tenant's records are deleted", async || {
         let left = gateway.get(&format!("{}?origin=plant1", records())).await.expect(200).json();
         keys(&left).is_empty().then_some(())
     })
@@ -318,7 +318,7 @@ async fn what_a_subscription_selects_can_go_into_a_stream() {
         gateway.measure(&device, "t", value).await;
     }
     let path = format!("{}?key={device}/measurements&max=1000", records());
-    let all = eventually("all are in the stream", async || {
+    let all = eventually("all messages are in the stream", async || {
         let read = gateway.get(&path).await.expect(200).json();
         let records = read["records"].as_array().unwrap().clone();
         (records.len() >= 50).then_some(records)

@@ -1,4 +1,4 @@
-//! What thin-edge.io does when its mapper restarts, and when a child gets another parent.
+//! The requests of thin-edge.io when its mapper restarts, and when a child moves to another parent.
 
 use flowsdk::mqtt_serde::control_packet::MqttPacket;
 use serde_json::{Value, json};
@@ -8,10 +8,10 @@ use crate::harness::PASSWORD;
 
 const CHILD: &str = "edge1:device:child1";
 
-/// Publishes `500`, and returns the rows and the ids of the JSON operations that it brings.
+/// Publishes `500`, and returns the rows and the ids of the JSON operations that are sent in reply.
 async fn pending(edge: &mut Edge, topic: &str) -> (Vec<String>, Vec<Value>) {
     let (mut rows, mut ids) = (Vec::new(), Vec::new());
-    // The second publication is only answered after everything that the first one brings.
+    // The second publication is a marker: its PUBACK follows all replies to the first.
     for payload in ["500", ""] {
         edge.mqtt.publish(topic, 1, payload).await;
         while let MqttPacket::Publish3(message) = edge.mqtt.next().await.unwrap() {
@@ -61,7 +61,7 @@ async fn a_device_unlinks_what_it_may_link() {
             gateway.post(&children(&own), &reference(&child)).user("edge/device_edge1", PASSWORD).await.expect(201);
             unlink(&own, &child, as_list).await.expect(204);
             gateway.get(&format!("{}/{child}", children(&own))).await.expect(422);
-            // It has to own both ends.
+            // The device must own both the parent and the child.
             for (parent, child) in [(&own, &foreign), (&foreign, &child)] {
                 gateway.post(&children(parent), &reference(child)).await.expect(201);
                 unlink(parent, child, as_list).await.expect(403);
