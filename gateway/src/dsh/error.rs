@@ -1,4 +1,4 @@
-//! Errors of this family: `{error, message, info}`, as at all of the gateway's own paths.
+//! Error responses of the DSH routes. They use `{error, message, info}`, like the gateway's own routes.
 
 use std::borrow::Cow;
 
@@ -8,13 +8,13 @@ use hyper::header::{CONTENT_TYPE, HeaderValue};
 
 use crate::http::problem::Problem;
 
-/// Where the errors of each path are described.
+/// The document that describes each route's errors.
 const INFO: &str = "/openapi.json";
 
-/// An error as the client sees it.
+/// An HTTP error response.
 #[derive(Debug)]
 pub struct Error {
-    /// The status of the answer.
+    /// The HTTP status.
     pub status: StatusCode,
     error: &'static str,
     message: Cow<'static, str>,
@@ -22,7 +22,7 @@ pub struct Error {
 }
 
 impl Error {
-    /// 404.
+    /// Creates a 404 error.
     pub fn not_found(message: impl Into<Cow<'static, str>>) -> Self {
         Self { status: StatusCode::NOT_FOUND, error: "general/Not Found", message: message.into(), header: None }
     }

@@ -1,5 +1,5 @@
-//! The second protocol family: the Messaging API of the Data Services Hub (DSH), for its MQTT and HTTP clients, and the streams behind
-//! it, for services on the box.
+//! The Messaging API of the Data Services Hub (DSH) for MQTT and HTTP clients, and the underlying streams, which local
+//! services use directly.
 
 pub mod access;
 mod data;
@@ -22,20 +22,20 @@ use self::error::Error;
 use self::streams::{Stream, Streams};
 use crate::http::shared_state::{Core, HandlerState};
 
-/// The state of the family's handlers.
+/// Shared state of the DSH handlers.
 pub struct App {
-    /// What all families share.
+    /// State shared by all protocol families.
     pub core: Arc<Core>,
     /// The streams of this gateway.
     pub streams: Arc<Streams>,
-    /// Who may use them from outside.
+    /// Access control for external clients.
     pub access: Access,
-    /// Ends when the listeners do, and with it answers that would go on for ever.
+    /// Cancelled when the listeners stop, to end streaming responses.
     pub closing: CancellationToken,
 }
 
 impl App {
-    /// The stream that a path names.
+    /// Looks up a stream by name, or returns 404.
     fn stream(&self, name: &str) -> Result<Arc<Stream>, Error> {
         self.streams.get(name).ok_or_else(|| Error::not_found("There is no such stream."))
     }

@@ -1,4 +1,4 @@
-//! The paths of the family.
+//! The HTTP routes of the DSH protocol family.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use super::records::requests as records;
 use super::streams::requests as streams;
 use crate::http::routes::{Route, route};
 
-/// Where locks are taken or memory is changed.
+/// Routes whose handlers take locks or change in-memory state, and so run in their own task.
 pub(crate) fn changing() -> impl Iterator<Item = Route<Arc<App>>> {
     let stream = get(streams::get).put(streams::put).delete(streams::delete);
     let client = get(clients::get).put(clients::put).delete(clients::delete);
@@ -28,7 +28,7 @@ pub(crate) fn changing() -> impl Iterator<Item = Route<Arc<App>>> {
     .into_iter()
 }
 
-/// What takes no locks and changes no memory, and so needs no task of its own.
+/// Routes whose handlers neither take locks nor change in-memory state, and so need no task of their own.
 pub(crate) fn others() -> impl Iterator<Item = Route<Arc<App>>> {
     [
         route("/tidegate/v1/streams", "GET", get(streams::list)),

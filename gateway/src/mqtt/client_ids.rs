@@ -1,4 +1,4 @@
-//! Which client is connected under which id: the newer connection takes over.
+//! Tracks which connection holds each client id. A newer connection takes over from an older one.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::refusal::{Refusal, RefusalCode};
 
-/// How long a connection that is taken over may need to end.
+/// How long to wait for the older connection to end.
 const TAKE_OVER: Duration = Duration::from_secs(10);
 
 /// The ids in use. Cheap to clone.
@@ -22,7 +22,7 @@ struct Holder {
     gone: CancellationToken,
 }
 
-/// The hold of a connection on its id.
+/// A connection's exclusive hold on its client id, released on drop.
 pub struct Place {
     ids: ClientIds,
     id: Box<str>,
@@ -30,10 +30,11 @@ pub struct Place {
 }
 
 impl ClientIds {
-    /// Takes the id, of which the family says what it is unique in. Whoever has it is disconnected first.
+    /// Acquires `id`, first disconnecting its current holder. The protocol family qualifies the id with its scope, such
+    /// as the tenant.
     ///
     /// # Errors
-    /// When that takes too long.
+    /// Fails if the current holder does not release the id in time.
     pub async fn take(&self, id: &str) -> Result<Place, Refusal> {
         let take = async {
             loop {
@@ -52,13 +53,13 @@ impl ClientIds {
                 holder.gone.cancelled().await;
             }
         };
-        let late = "another connection has this client id, and does not end";
+        let late = "another connection has this client id and did not close in time";
         timeout(TAKE_OVER, take).await.map_err(|_| Refusal::new(RefusalCode::Unavailable, late))
     }
 }
 
 impl Place {
-    /// Returns when a newer connection wants the id.
+    /// Resolves when a newer connection requests the id.
     pub(super) async fn taken_over(&self) {
         self.holder.taken_over.cancelled().await;
     }
@@ -86,9 +87,9 @@ mod tests {
             async move { ids.take("edge/a").await.map(drop) }
         });
         first.taken_over().await;
-        assert!(!second.is_finished(), "it waits until the first one is gone");
+        assert!(!second.is_finished(), "the second connection waits for the first to release the id");
         drop(first);
         second.await.unwrap().unwrap();
-        assert_eq!(ids.0.lock().unwrap().len(), 1, "nothing stays behind");
+        assert_eq!(ids.0.lock().unwrap().len(), 1, "released ids are removed");
     }
 }

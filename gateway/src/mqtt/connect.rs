@@ -1,14 +1,14 @@
-//! The first packet of a connection.
+//! Parses the CONNECT packet.
 //!
-//! It is parsed here and not by flowsdk, because widely used clients depart from MQTT 3.1.1 in ways that are unambiguous
-//! and harmless, and because an operator needs to know exactly why a client cannot connect.
+//! We do not use flowsdk for this, because widely used clients depart from MQTT 3.1.1 in ways that are unambiguous and
+//! harmless, and because an operator needs to know exactly why a client cannot connect.
 
 use bytes::BytesMut;
 
 use super::packets::{Version, Violation, fixed_header};
 
 const CONNECT: u8 = 0x10;
-/// Longest CONNECT: a password may be a token of 64 KiB, and there is some room for the rest.
+/// Allows for a 64 KiB token as the password, plus the other fields.
 const MAX_CONNECT_BYTES: usize = 80 << 10;
 /// The bit that Mosquitto's bridges set in the protocol level.
 const BRIDGE: u8 = 0x80;
@@ -20,11 +20,12 @@ const WILL_QOS: u8 = 0x18;
 const PASSWORD: u8 = 0x40;
 const USER: u8 = 0x80;
 
-/// A CONNECT packet. Empty credentials count as absent: clients differ in which of the two they send for "none".
+/// A CONNECT packet. Empty credentials count as absent, since some clients omit unset fields and others send them
+/// empty.
 pub(super) struct Connect {
     pub(super) version: Version,
     pub(super) clean_session: bool,
-    /// Seconds; 0 turns it off.
+    /// In seconds; 0 disables the keep-alive.
     pub(super) keep_alive: u16,
     pub(super) client_id: String,
     pub(super) will: Option<Will>,
@@ -32,13 +33,12 @@ pub(super) struct Connect {
     pub(super) password: Option<Vec<u8>>,
 }
 
-/// The last will of a client.
 pub(super) struct Will {
     pub(super) topic: String,
     pub(super) message: Vec<u8>,
 }
 
-/// Why the first packet is not accepted.
+/// The reason why the first packet was rejected.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum ConnectError {
     /// The client gets CONNACK 1.
@@ -53,7 +53,7 @@ impl From<Violation> for ConnectError {
     }
 }
 
-/// Takes the CONNECT from the start of `input`; `None` until all of it has arrived.
+/// Removes and parses the CONNECT at the start of `input`. Returns `None` if it is incomplete.
 pub(super) fn read(input: &mut BytesMut) -> Result<Option<Connect>, ConnectError> {
     let first = match input[..] {
         [] => return Ok(None),
@@ -94,10 +94,10 @@ fn parse(first: u8, mut fields: Fields<'_>) -> Result<Connect, ConnectError> {
     }
     let keep_alive = u16::from_be_bytes(fields.array("keep-alive time")?);
     let client_id = fields.text("client id")?;
-    // Some embedded clients set the QoS and retain bits of the will although they have none.
+    // Some embedded clients set the will's QoS and retain bits even without a will.
     let will = if flags & WILL == 0 { None } else { will(flags, &mut fields)? };
-    // MQTT 3.1 allows a flag without its field. A password without the user name flag is what rumqttc sends for an empty
-    // user name, as in KPN's SDK; MQTT 5 allows that, too.
+    // MQTT 3.1 allows a flag without its field. We also accept a password without the user name flag, as MQTT 5 does:
+    // rumqttc sends that for an empty user name, for example in KPN's SDK.
     let has = |flag: u8, fields: &Fields<'_>| flags & flag != 0 && !(version == Version::V3_1 && fields.0.is_empty());
     let user = if has(USER, &fields) { fields.text("user name")? } else { String::new() };
     let password = if has(PASSWORD, &fields) { fields.bytes("password")? } else { &[] };
@@ -115,7 +115,7 @@ fn parse(first: u8, mut fields: Fields<'_>) -> Result<Connect, ConnectError> {
     })
 }
 
-/// An empty topic stands for no will: that is what a client sends whose will setting was left blank.
+/// An empty topic means no will. Clients send that when their will setting is left blank.
 fn will(flags: u8, fields: &mut Fields<'_>) -> Result<Option<Will>, ConnectError> {
     let (topic, message) = (fields.text("will topic")?, fields.bytes("will message")?.to_vec());
     if flags & WILL_QOS == WILL_QOS {

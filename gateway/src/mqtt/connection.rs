@@ -1,4 +1,4 @@
-//! One connection: packets in, packets out, and what keeps them in order.
+//! The per-connection loop: reads packets, drives the session, and writes responses in order, with backpressure.
 
 use std::borrow::Cow;
 use std::collections::{HashSet, VecDeque};
@@ -27,50 +27,50 @@ use crate::access::ClientConnection;
 use crate::base::random::random;
 use crate::base::telemetry::Throttle;
 
-/// Publications that a session has not carried out yet, and bytes of their topics and payloads; then the client is not read from.
+/// We stop reading from the client when this many publications, or bytes of their topics and payloads, are pending in
+/// the session.
 const UNDONE: usize = 1_024;
 const UNDONE_BYTES: usize = 256 << 10;
-/// Bytes that wait for the socket; then the session is asked for nothing more. With so many bytes of answers, the client is not read
-/// from either.
+/// We stop polling the session when the write buffer reaches this size. If responses alone reach it, we also stop
+/// reading from the client.
 const OUT_BYTES: usize = 64 << 10;
-/// Messages that wait for the client's acknowledgement; then the session is asked for nothing more. As many packet ids are left for
-/// what it brings at a time.
+/// We stop polling the session when this many messages are unacknowledged. That leaves as many packet ids again for its
+/// last batch.
 const UNACKNOWLEDGED: usize = 1 << 15;
-/// How long a client is still read from when a newer connection takes over, and the pause that ends this earlier.
+/// After a takeover, how long we keep reading from the old connection, and the idle time that ends this early.
 const LAST_PACKETS: Duration = Duration::from_secs(5);
 const LAST_PAUSE: Duration = Duration::from_millis(100);
-/// How long what a client has published may take once it has gone.
+/// How long pending publications may take to complete after a disconnect.
 const LAST_PUBLICATIONS: Duration = Duration::from_secs(60);
-/// How long a client may take for the last bytes that it is sent.
+/// How long to wait for the final write when closing.
 const GOODBYE: Duration = Duration::from_secs(2);
-/// The code in SUBACK for a topic that the client does not get.
+/// The SUBACK return code for a rejected subscription.
 const NOT_GRANTED: u8 = 0x80;
-/// Bridges publish their own state below this prefix. That is acknowledged and ignored, or they would reconnect for ever.
+/// Bridges publish their state under this prefix. We acknowledge and ignore those messages, or the bridges would
+/// reconnect forever.
 const BROKER_TOPICS: &str = "$SYS/";
-/// Lines in a second on clients that come and go.
 const LINES: u32 = 20;
 
 static COMING_AND_GOING: LazyLock<Throttle> = LazyLock::new(|| Throttle::new(LINES));
 
-/// Why a connection has ended.
+/// The reason why a connection ended.
 enum End {
-    /// The client has said so.
+    /// The client sent DISCONNECT.
     Disconnected,
-    /// The client has gone without a word.
     Gone,
     Lost(io::Error),
     Violated(Violation),
     Silent,
-    /// The client takes nothing of what it is sent.
+    /// The client stopped reading.
     Stalled,
-    /// So many messages wait for the client's acknowledgement that nothing can go on.
+    /// So many messages are unacknowledged that the connection cannot make progress.
     Jammed,
     TakenOver {
         /// Whether the client may have sent more than was read.
         has_unread: bool,
     },
     Stopping,
-    /// The session wants it.
+    /// The session ended the connection.
     Session(Cow<'static, str>),
 }
 
@@ -81,9 +81,11 @@ impl fmt::Display for End {
             Self::Gone => f.write_str("the client has closed the connection without DISCONNECT"),
             Self::Lost(error) => error.fmt(f),
             Self::Violated(violation) => violation.fmt(f),
-            Self::Silent => f.write_str("nothing was heard for longer than the keep-alive time"),
+            Self::Silent => f.write_str("no packet was received within the keep-alive time"),
             Self::Stalled => f.write_str("the client has read nothing for too long"),
-            Self::Jammed => f.write_str("the client publishes on while too many messages wait for its acknowledgement"),
+            Self::Jammed => {
+                f.write_str("the client keeps publishing while too many messages wait for its acknowledgement")
+            }
             Self::TakenOver { .. } => f.write_str("a newer connection has the same client id"),
             Self::Stopping => f.write_str("the gateway is stopping"),
             Self::Session(reason) => f.write_str(reason),
@@ -91,22 +93,22 @@ impl fmt::Display for End {
     }
 }
 
-/// A publication that is being carried out.
+/// A publication that the session has not completed yet.
 struct Undone {
-    /// What the client is told then.
+    /// The acknowledgement to send on completion, with its packet id.
     answer: Option<(Answer, u16)>,
     bytes: usize,
-    /// The session has not got it. It is here because acknowledgements have to keep their order.
+    /// Not passed to the session. It is queued only to keep acknowledgements in order.
     is_ignored: bool,
 }
 
-/// Why there is no session.
+/// The reason why no session was opened.
 enum Unopened {
-    /// The client id, if it is known, and the CONNACK.
+    /// The client id, if known, and the refusal to send in the CONNACK.
     Refused(String, Refusal),
-    /// There is no valid CONNECT to answer.
+    /// There is no valid CONNECT to respond to.
     Malformed(String),
-    /// The peer has sent nothing, as health checks do.
+    /// The peer sent nothing, as health checks do.
     Empty,
 }
 
@@ -116,25 +118,25 @@ struct Connection<S> {
     cutter: Cutter,
     version: Version,
     session: Box<dyn Session>,
-    /// For the log.
+    /// The client id, for logging.
     client: String,
-    /// Publications that the session has not carried out, the oldest first.
+    /// Oldest first.
     undone: VecDeque<Undone>,
-    /// Of their topics and payloads.
+    /// The size of the pending publications' topics and payloads.
     undone_bytes: usize,
-    /// Whether packets that have arrived wait until the session is less busy.
+    /// Whether packet handling is paused because the session is busy.
     held_up: bool,
-    /// Bytes of answers to other packets that the socket has not taken yet.
+    /// Bytes of responses to the client's packets that have not been written to the socket yet.
     answers: usize,
-    /// Packet ids of publications with quality of service 2, until the client releases them.
+    /// Packet ids of QoS 2 publications that are waiting for PUBREL.
     unreleased: HashSet<u16>,
-    /// Messages that the client has to acknowledge.
+    /// Messages that are waiting for the client's PUBACK.
     unacknowledged: PacketIds,
-    /// Messages with quality of service 0 that the socket has not taken yet.
+    /// QoS 0 messages that have not been written to the socket yet.
     unsent: Vec<Receipt>,
 }
 
-/// Serves a client until one side ends it. What was published before is carried out.
+/// Serves a client until either side disconnects, then completes its pending publications.
 pub(super) async fn serve<S>(stream: S, peer: ClientConnection, certificate: Option<String>, server: &Server)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send,
@@ -173,7 +175,7 @@ where
         unacknowledged: PacketIds::default(),
         unsent: Vec::new(),
     };
-    // A client may miss one ping.
+    // MQTT allows one and a half times the keep-alive interval.
     let silence = (connect.keep_alive > 0).then(|| Duration::from_secs(connect.keep_alive.into()) * 3 / 2);
     let end = connection.exchange(server, &place, silence).await;
     if let Some(suppressed) = COMING_AND_GOING.pass(std::time::Instant::now()) {
@@ -193,7 +195,7 @@ where
     }
 }
 
-/// Reads the CONNECT and finds the session that belongs to it.
+/// Reads the CONNECT and opens a session for it.
 async fn open<S: AsyncRead>(
     incoming: &mut Incoming<S>,
     peer: &ClientConnection,
@@ -246,16 +248,16 @@ async fn read_connect<S: AsyncRead>(incoming: &mut Incoming<S>, deadline: Instan
 impl<S: AsyncRead + AsyncWrite> Connection<S> {
     async fn exchange(&mut self, server: &Server, place: &Place, silence: Option<Duration>) -> End {
         let mut heard_at = Instant::now();
-        // What came with the CONNECT.
+        // Handle packets that arrived together with the CONNECT.
         if let Some(end) = self.hear().await {
             return end;
         }
-        // Made once and for this connection alone, or each packet would take locks that all connections share.
+        // Create these once, with a child token. Otherwise each packet would take locks that all connections share.
         let (mut stopping, mut taken_over) =
             (pin!(server.stopping().child_token().cancelled_owned()), pin!(place.taken_over()));
         let mut keep_alive = pin!(sleep(silence.unwrap_or_default()));
         loop {
-            // Mostly the socket takes it all, which saves a turn of the loop.
+            // The socket usually accepts everything at once, which saves a loop iteration.
             if !self.outgoing.out.is_empty() {
                 match self.outgoing.send_at_once().await {
                     Ok(true) => self.sent().await,
@@ -268,10 +270,12 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
             let mut patience = self.session.patience();
             if !reading {
                 if !asking && self.outgoing.out.is_empty() {
-                    // Its acknowledgements stand behind publications that have to wait for them.
+                    // Deadlock: the client's PUBACKs are queued behind publications that cannot complete until we read
+                    // those PUBACKs.
                     return End::Jammed;
                 }
-                // The client is not silent: it is not listened to. It shows that it lives by taking what it is sent.
+                // Under backpressure we do not see the client's pings. Instead, it must accept our writes within the
+                // keep-alive timeout.
                 heard_at = Instant::now();
                 patience = patience.or(silence);
             }
@@ -307,12 +311,13 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
         }
     }
 
-    /// Whether there is room for what the client says.
+    /// Whether to read more from the client. Returning `false` applies backpressure.
     fn may_hear(&self) -> bool {
         !self.held_up && self.undone.len() < UNDONE && self.undone_bytes < UNDONE_BYTES && self.answers < OUT_BYTES
     }
 
-    /// Acts on what the client had sent when a newer connection took over: it may be back before all of that has arrived.
+    /// Handles the remaining input after a takeover. A client can reconnect before all its earlier packets have
+    /// arrived.
     async fn hear_last(&mut self) -> End {
         let until = Instant::now() + LAST_PACKETS;
         while Instant::now() < until {
@@ -336,7 +341,7 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
         End::TakenOver { has_unread: true }
     }
 
-    /// Acts on all packets that have arrived.
+    /// Handles all complete packets in the read buffer.
     async fn hear(&mut self) -> Option<End> {
         let mut acknowledged = Vec::new();
         let waiting = self.outgoing.out.len();
@@ -397,10 +402,10 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
                         Err(Denied::Topic(reason)) => {
                             if let Some(suppressed) = REFUSING.pass(std::time::Instant::now()) {
                                 let (client, topic) = (&self.client, &wanted.topic_filter);
-                                tracing::warn!(client, topic, %reason, suppressed, "an MQTT client does not get a topic");
+                                tracing::warn!(client, topic, %reason, suppressed, "an MQTT subscription was refused");
                             }
                             match self.version {
-                                // It has no failure code, and prescribes a positive answer instead.
+                                // MQTT 3.1 has no failure code, and prescribes a positive response instead.
                                 Version::V3_1 => 0,
                                 Version::V3_1_1 => NOT_GRANTED,
                             }
@@ -410,7 +415,7 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
                 put_suback(&mut self.outgoing.out, packet.message_id, &granted);
             }
             MqttPacket::Unsubscribe3(packet) => {
-                // Or they would come again.
+                // Flush acknowledgements first, to avoid redelivery.
                 self.session.acknowledge(std::mem::take(acknowledged)).await;
                 for filter in &packet.topic_filters {
                     self.session.unsubscribe(filter);
@@ -432,7 +437,7 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
             (1, Some(id)) => Some((Answer::PubAck, id)),
             (2, Some(id)) => {
                 if !self.unreleased.insert(id) {
-                    // The client repeats what it has sent: it is carried out once, but answered again.
+                    // A duplicate. Do not process it again, but repeat the PUBREC if the original has completed.
                     if !self.undone.iter().any(|undone| undone.answer.is_some_and(|(_, undone)| undone == id)) {
                         put_answer(&mut self.outgoing.out, Answer::PubRec, id);
                     }
@@ -458,7 +463,7 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
         None
     }
 
-    /// Takes what has happened in the session.
+    /// Takes the session's events and writes the resulting packets.
     async fn take(&mut self) -> Option<End> {
         let events = self.session.take().await;
         let bytes = |event: &Event| match event {
@@ -466,7 +471,7 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
             Event::Packets(packets) => packets.len(),
             Event::Published | Event::End(_) => 0,
         };
-        // At once, since growing by and by would copy it several times.
+        // Reserve once, to avoid repeated reallocation.
         self.outgoing.out.reserve(events.iter().map(bytes).sum());
         let mut is_jammed = false;
         for event in events {
@@ -494,13 +499,14 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
         if self.held_up { self.hear().await } else { None }
     }
 
-    /// As [`Connection::take`] for a client that gets no more messages. False if the session has ended.
+    /// Like [`Connection::handle_session_events`], but drops outgoing messages. Returns `false` if the session has
+    /// ended.
     async fn take_last(&mut self) -> bool {
         for event in self.session.take().await {
             match event {
                 Event::Published => self.published(),
                 Event::End(_) => {
-                    // The rest is given up, and not acknowledged.
+                    // Abandon the remaining publications without acknowledging them.
                     self.undone.clear();
                     return false;
                 }
@@ -522,7 +528,7 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
         }
     }
 
-    /// The socket has taken all that there was.
+    /// Called when the write buffer has been fully written. QoS 0 messages now count as delivered.
     async fn sent(&mut self) {
         self.answers = 0;
         if !self.unsent.is_empty() {
@@ -538,8 +544,8 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
         }
     }
 
-    /// As [`Connection::finish`] for publications that wait for a rate limit: the client does not have to wait for them.
-    /// The socket is kept, so that the connection limit also bounds the sessions that are draining.
+    /// Like [`Connection::finish`], but for rate-limited publications, which the client need not wait for. The socket
+    /// is kept, so that the connection limit also bounds the number of draining sessions.
     async fn drain(mut self, will: Option<Will>, drain: Drain) {
         self.publish_will(will);
         let acknowledge = async {
@@ -558,7 +564,7 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
         let _ = tokio::join!(timeout(GOODBYE, self.outgoing.close()), self.session.drain(drain));
     }
 
-    /// Carries out what was published, the will at last; says goodbye.
+    /// Publishes the will, waits for all pending publications to complete, and closes the connection.
     async fn finish(mut self, will: Option<Will>) {
         self.publish_will(will);
         let carried_out = async {
@@ -568,7 +574,10 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
             }
         };
         if timeout(LAST_PUBLICATIONS, carried_out).await.is_err() {
-            tracing::warn!(client = self.client, "what an MQTT client has published last was not carried out in time");
+            tracing::warn!(
+                client = self.client,
+                "the last publications of a disconnected MQTT client did not complete in time"
+            );
         }
         let _ = timeout(GOODBYE, self.outgoing.close()).await;
     }

@@ -1,4 +1,4 @@
-//! The MQTT listeners, plain and over TLS.
+//! The MQTT listeners, with and without TLS.
 
 use std::io;
 use std::net::SocketAddr;
@@ -18,25 +18,26 @@ use crate::http::accept::{self, Accept, ConnectionLimits};
 pub struct Mqtt {
     listener: TcpListener,
     tls: Option<TlsAcceptor>,
-    /// Where it listens.
+    /// The local address.
     pub addr: SocketAddr,
 }
 
 impl Mqtt {
-    /// Binds `addr`; port 0 picks a free one. Speaks TLS if it is given what that takes.
+    /// Binds `addr`; port 0 picks a free port. Uses TLS if `tls` is given.
     ///
     /// # Errors
-    /// When the address cannot be bound.
+    /// Fails if the address cannot be bound.
     pub async fn bind(addr: SocketAddr, tls: Option<TlsAcceptor>) -> io::Result<Self> {
         let (listener, addr) = accept::bind(addr).await?;
         Ok(Self { listener, tls, addr })
     }
 
-    /// Hands connections to the server until `stop` ends.
+    /// Passes accepted connections to `server` until `stop` is cancelled.
     pub async fn serve(self, server: Server, limits: ConnectionLimits, stop: CancellationToken) {
         let accept = Accept::new(self.listener, limits);
         while let Some((socket, peer)) = stop.run_until_cancelled(accept.next()).await {
-            // Consumers may be busy with a message for long; who is silent for too long is a matter of the keep-alive time.
+            // Mark the socket as long-lived. A consumer may take a long time over one message, so only the MQTT
+            // keep-alive limits idleness.
             socket.upgraded().store(true, Ordering::Relaxed);
             match self.tls.clone() {
                 None => server.connect(socket, peer, None),
@@ -62,7 +63,7 @@ impl Mqtt {
     }
 }
 
-/// Why a TLS handshake failed; `None` if the peer only went away or stayed silent, as health checks do.
+/// Describes a failed TLS handshake. Returns `None` if the peer just disconnected or sent nothing, as health checks do.
 fn handshake_failure(error: &io::Error) -> Option<String> {
     if let Some(reason) = why_refused(error) {
         return Some(format!("its certificate is not accepted: {reason}"));

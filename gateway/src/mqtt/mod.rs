@@ -1,5 +1,5 @@
-//! The MQTT 3.1 and 3.1.1 server: sockets, packets, and one loop for all connections. What a client may do is up to the session that a
-//! protocol family opens for it.
+//! The MQTT 3.1 and 3.1.1 server: listeners, packet codec and connection loop. Each protocol family supplies a session
+//! that implements publishing and subscribing for its clients.
 
 pub mod client_ids;
 mod connect;

@@ -1,27 +1,28 @@
-//! The packet ids of messages that a client has to acknowledge.
+//! Allocates packet ids for outgoing QoS 1 messages.
 
 use std::collections::VecDeque;
 
 use super::session::Receipt;
 
-/// Ids that rest before one of them is used again, so that a client that acknowledges twice does not acknowledge another message.
+/// An id is reused only when more than this many are free, so that a duplicate PUBACK does not acknowledge a different
+/// message.
 const RESTING: usize = 256;
 
-/// The ids in use, from 1 on, and what each stands for. As large as the most that were ever in use at a time.
+/// Maps the ids in use, starting at 1, to their receipts. It grows to the peak number in use and does not shrink.
 #[derive(Default)]
 pub(super) struct PacketIds {
     receipts: Vec<Option<Receipt>>,
-    /// Ids that are free, the one that rests longest first.
+    /// Free ids, least recently used first.
     free: VecDeque<u16>,
 }
 
 impl PacketIds {
-    /// How many are in use.
+    /// The number of ids in use.
     pub(super) fn len(&self) -> usize {
         self.receipts.len() - self.free.len()
     }
 
-    /// An id for a message. `None` if all are in use.
+    /// Allocates an id for a message. Returns `None` if all are in use.
     pub(super) fn take(&mut self, receipt: Receipt) -> Option<u16> {
         let next = u16::try_from(self.receipts.len() + 1).ok();
         if self.free.len() > RESTING || next.is_none() {
@@ -33,7 +34,7 @@ impl PacketIds {
         next
     }
 
-    /// The client has acknowledged a message; `None` if none has the id.
+    /// Frees an acknowledged id and returns its receipt, or `None` if the id is not in use.
     pub(super) fn release(&mut self, id: u16) -> Option<Receipt> {
         let receipt = self.receipts.get_mut(usize::from(id).checked_sub(1)?)?.take()?;
         self.free.push_back(id);
@@ -51,7 +52,7 @@ mod tests {
         let mut ids = PacketIds::default();
         assert_eq!((ids.take((0, 10)), ids.take((0, 11)), ids.len()), (Some(1), Some(2), 2));
         assert_eq!((ids.release(1), ids.release(1), ids.release(0), ids.release(3)), (Some((0, 10)), None, None, None));
-        assert_eq!((ids.take((0, 12)), ids.len()), (Some(3), 2), "1 rests");
+        assert_eq!((ids.take((0, 12)), ids.len()), (Some(3), 2), "id 1 is not reused yet");
         for number in 0..1_000 {
             let id = ids.take((0, number)).unwrap();
             assert_eq!(ids.release(id), Some((0, number)));

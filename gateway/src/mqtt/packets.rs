@@ -1,4 +1,4 @@
-//! Packets of MQTT 3.1 and 3.1.1, as a server reads and writes them.
+//! Decodes and encodes MQTT 3.1 and 3.1.1 packets for the server, and enforces packet size limits.
 
 use std::fmt;
 
@@ -12,7 +12,7 @@ const AT_LEAST_ONCE: u8 = 0x02;
 const RETAIN: u8 = 0x01;
 const QOS: u8 = 0x06;
 const DUP: u8 = 0x08;
-/// Longest packet that is not a PUBLISH: some hundred topics.
+/// Size limit for packets other than PUBLISH. It allows for several hundred topic filters.
 const OTHER_BYTES: usize = 64 << 10;
 
 /// The protocol version of a connection.
@@ -23,7 +23,7 @@ pub(super) enum Version {
     V3_1_1,
 }
 
-/// What the client has done that MQTT forbids. The connection has to end.
+/// A violation of the MQTT protocol by the client. The connection must be closed.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Violation(pub(super) String);
 
@@ -39,14 +39,14 @@ impl From<ParseError> for Violation {
     }
 }
 
-/// What was read.
+/// A packet received from a client.
 #[derive(Debug, PartialEq)]
-#[allow(clippy::large_enum_variant, reason = "there is one at a time")]
+#[allow(clippy::large_enum_variant, reason = "only one value exists at a time")]
 pub(super) enum Received {
     Packet(MqttPacket),
     /// The packet id of a PUBACK.
     Acknowledged(u16),
-    /// A PUBLISH whose payload is too long, and was left out.
+    /// A PUBLISH whose payload exceeded the limit and was skipped.
     TooLong {
         topic: String,
         qos: u8,
@@ -54,10 +54,10 @@ pub(super) enum Received {
     },
 }
 
-/// Cuts what a client sends into packets.
+/// Splits a client's byte stream into packets.
 #[derive(Default)]
 pub(super) struct Cutter {
-    /// Bytes of a payload that is too long, which are still to come.
+    /// The remaining bytes of an oversized payload to discard.
     skip: usize,
     version: Version,
 }
@@ -67,8 +67,8 @@ impl Cutter {
         Self { skip: 0, version }
     }
 
-    /// The next packet in `read`, if it is there as a whole. Payloads above `payload_bytes` are left out, so that a client does not
-    /// have to be disconnected for them, which would make it send them again for ever.
+    /// Decodes the next complete packet in `buffer`. A payload over `max_payload_bytes` is skipped instead of closing
+    /// the connection, because the client would resend it after every reconnect.
     pub(super) fn next(&mut self, read: &mut BytesMut, payload_bytes: usize) -> Result<Option<Received>, Violation> {
         let skipped = self.skip.min(read.len());
         read.advance(skipped);
@@ -79,7 +79,7 @@ impl Cutter {
         if self.version == Version::V3_1 {
             read[0] = without_unused_flags(read[0]);
         }
-        // By far the most of what consumers send.
+        // Fast path for PUBACK, which is most of what consumers send.
         if let Some(&[0x40, 2, high, low]) = read.first_chunk()
             && (high, low) != (0, 0)
         {
@@ -88,7 +88,7 @@ impl Cutter {
         }
         let Some((head, length)) = fixed_header(read)? else { return Ok(None) };
         if read[0] & 0xF0 == PUBLISH {
-            // Topic, packet id and payload.
+            // `length` covers the topic, the packet id and the payload.
             if length > payload_bytes {
                 let Some(topic) = read.get(head..head + 2) else { return Ok(None) };
                 let qos = (read[0] >> 1) & 3;
@@ -106,11 +106,11 @@ impl Cutter {
         let packet = read.split_to(head + length);
         match MqttPacket::from_bytes_v3(&packet)? {
             ParseOk::Packet(packet, bytes) if bytes == head + length => Ok(Some(Received::Packet(packet))),
-            _ => Err(Violation("a packet is not as long as it says".to_owned())),
+            _ => Err(Violation("a packet's contents do not match its declared length".to_owned())),
         }
     }
 
-    /// Reads a PUBLISH without its payload, of which `before` bytes are topic and packet id.
+    /// Decodes an oversized PUBLISH and skips its payload. `variable_header_len` covers the topic and the packet id.
     fn too_long(
         &mut self,
         read: &mut BytesMut,
@@ -121,7 +121,7 @@ impl Cutter {
         if read.len() < head + before {
             return Ok(None);
         }
-        // As the same packet with no payload, which the codec checks.
+        // Rebuild the packet without a payload, so that the codec validates it.
         let mut short = vec![read[0]];
         put_length(&mut short, before);
         short.extend_from_slice(&read[head..head + before]);
@@ -134,7 +134,8 @@ impl Cutter {
     }
 }
 
-/// The length of the fixed header at the start of `read`, and of the rest of its packet; `None` until it has arrived.
+/// Returns the length of the fixed header at the start of `buffer` and the packet's remaining length, or `None` if the
+/// header is incomplete.
 pub(super) fn fixed_header(read: &[u8]) -> Result<Option<(usize, usize)>, Violation> {
     let Some(length) = read.get(1..).filter(|length| !length.is_empty()) else { return Ok(None) };
     match parse_remaining_length(length) {
@@ -144,8 +145,8 @@ pub(super) fn fixed_header(read: &[u8]) -> Result<Option<(usize, usize)>, Violat
     }
 }
 
-/// The first byte of an MQTT 3.1 packet, as 3.1.1 requires it. Version 3.1 ignores the flags that a packet does not use,
-/// and sets DUP when it repeats a PUBREL, SUBSCRIBE or UNSUBSCRIBE.
+/// Normalizes the first byte of an MQTT 3.1 packet to what 3.1.1 requires. Version 3.1 ignores unused flags, and sets
+/// DUP when it repeats a PUBREL, SUBSCRIBE or UNSUBSCRIBE.
 fn without_unused_flags(first: u8) -> u8 {
     match first & 0xF0 {
         PUBLISH if first & QOS == 0 => first & !DUP,
@@ -166,10 +167,10 @@ fn put_length(out: &mut Vec<u8>, mut length: usize) {
     }
 }
 
-/// The most that a PUBLISH has besides topic and payload: its kind, two lengths and the packet id.
+/// The most bytes that a PUBLISH adds to its topic and payload: the packet type, two lengths and the packet id.
 pub(super) const PUBLISH_HEAD: usize = 1 + 4 + 2 + 2;
 
-/// Writes a PUBLISH; with a packet id the client has to acknowledge it.
+/// Writes a PUBLISH, with QoS 1 if it has a packet id and QoS 0 otherwise.
 pub(super) fn put_publish(out: &mut Vec<u8>, topic: &str, packet_id: Option<u16>, payload: &[u8]) {
     let length = 2 + topic.len() + packet_id.map_or(0, |_| 2) + payload.len();
     out.reserve(PUBLISH_HEAD + length);
@@ -181,7 +182,8 @@ pub(super) fn put_publish(out: &mut Vec<u8>, topic: &str, packet_id: Option<u16>
     out.extend_from_slice(payload);
 }
 
-/// A PUBLISH with quality of service 0, for many clients. `retained` tells them that the message is not new.
+/// Encodes a QoS 0 PUBLISH that can be shared between clients. `retained` marks it as a stored value instead of a live
+/// message.
 pub fn publish_packet(topic: &str, payload: &[u8], retained: bool) -> Bytes {
     let mut out = Vec::new();
     put_publish(&mut out, topic, None, payload);
@@ -189,12 +191,12 @@ pub fn publish_packet(topic: &str, payload: &[u8], retained: bool) -> Bytes {
     out.into()
 }
 
-/// Writes CONNACK: 0, or why the client is refused.
+/// Writes a CONNACK. `code` is 0 for success, or the reason for the refusal.
 pub(super) fn put_connack(out: &mut Vec<u8>, code: u8) {
     out.extend([0x20, 2, 0, code]);
 }
 
-/// An answer that is a packet id.
+/// The acknowledgement packets that consist of only a packet id.
 #[derive(Clone, Copy)]
 pub(super) enum Answer {
     PubAck = 0x40,
@@ -234,7 +236,7 @@ mod tests {
         out
     }
 
-    /// All packets of a stream that arrives in pieces of this size.
+    /// Decodes a byte stream that arrives in chunks of `piece` bytes.
     fn cut(stream: &[u8], piece: usize, payload_bytes: usize) -> Result<Vec<Received>, Violation> {
         let (mut cutter, mut read, mut packets) = (Cutter::default(), BytesMut::new(), Vec::new());
         for piece in stream.chunks(piece) {
@@ -243,7 +245,7 @@ mod tests {
                 packets.push(packet);
             }
         }
-        assert!(read.is_empty(), "nothing is left over");
+        assert!(read.is_empty(), "all input is consumed");
         Ok(packets)
     }
 

@@ -1,4 +1,4 @@
-//! Why a client gets no session.
+//! Refused connections: CONNACK return codes and logging.
 
 use std::borrow::Cow;
 use std::sync::LazyLock;
@@ -10,32 +10,32 @@ use crate::base::telemetry::Throttle;
 /// Limits the log lines about refused clients and subscriptions.
 pub(super) static REFUSING: LazyLock<Throttle> = LazyLock::new(|| Throttle::new(20));
 
-/// Why a client is not let in.
+/// The reason why a connection is refused.
 #[derive(Debug)]
 pub struct Refusal {
-    /// What the client is told.
+    /// The return code sent to the client.
     pub code: RefusalCode,
-    /// What the log says, since MQTT 3.1.1 has no words for it.
+    /// The explanation for the log. MQTT 3.1.1 cannot send it to the client.
     pub reason: Cow<'static, str>,
 }
 
-/// The return codes of MQTT 3.1.1.
+/// The CONNACK return codes of MQTT 3.1.1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RefusalCode {
-    /// The protocol is none that is spoken here.
+    /// The protocol version is not supported.
     Version = 1,
-    /// The client id cannot be used.
+    /// The client id is rejected.
     ClientId = 2,
-    /// Not now.
+    /// The server is temporarily unavailable.
     Unavailable = 3,
     /// The user name or the password is wrong.
     Credentials = 4,
-    /// The client may not do this.
+    /// The client is not authorized.
     NotAuthorized = 5,
 }
 
 impl Refusal {
-    /// A refusal with its reason.
+    /// Creates a refusal.
     pub fn new(code: RefusalCode, reason: impl Into<Cow<'static, str>>) -> Self {
         Self { code, reason: reason.into() }
     }

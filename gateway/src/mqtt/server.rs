@@ -1,4 +1,4 @@
-//! What all connections share.
+//! State shared by all MQTT connections.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::base::telemetry::Connected;
 /// How long connections may take to end when the gateway stops.
 const STOP: Duration = Duration::from_secs(3);
 
-/// The server. Cheap to clone.
+/// The MQTT server. Cheap to clone.
 #[derive(Clone)]
 pub struct Server(Arc<Inner>);
 
@@ -30,14 +30,14 @@ struct Inner {
 }
 
 impl Server {
-    /// A server for the clients of these families. A CONNECT has to arrive within `patience`.
+    /// Creates a server with one session factory per protocol family. Clients must connect within `connect_timeout`.
     #[must_use]
     pub fn new(doors: Vec<Box<dyn Door>>, patience: Duration) -> Self {
         let (clients, stopping, connections) = (ClientIds::default(), CancellationToken::new(), TaskTracker::new());
         Self(Arc::new(Inner { doors, clients, patience, stopping, connections }))
     }
 
-    /// Serves a connection, in a task of its own. `certificate`: as in [`Login`].
+    /// Serves a connection in a new task. See [`Login`] for `certificate`.
     pub(super) fn connect<S>(&self, stream: S, peer: ClientConnection, certificate: Option<String>)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -49,7 +49,7 @@ impl Server {
         });
     }
 
-    /// The session of a client, from the first family that knows it.
+    /// Opens a session with the first protocol family that recognizes the client.
     pub(super) async fn open(&self, login: &Login) -> Result<Opened, Refusal> {
         for door in &self.0.doors {
             if let Some(opened) = door.open(login, &self.0.clients).await? {
@@ -60,7 +60,7 @@ impl Server {
             (None, None) => "it has sent no user name, password or certificate",
             (None, Some(_)) => "it has sent no user name, and its password is not a token of this gateway",
             (Some(_), None) => "it has sent a user name but no password",
-            (Some(_), Some(_)) => "no such user, a wrong password, or a token that is none of this gateway",
+            (Some(_), Some(_)) => "no such user, a wrong password, or a token that this gateway did not issue",
         };
         Err(Refusal::new(RefusalCode::Credentials, reason))
     }
@@ -73,7 +73,7 @@ impl Server {
         &self.0.stopping
     }
 
-    /// Takes nothing more, and returns when what was published is carried out.
+    /// Disconnects all clients and waits, up to a timeout, for their pending publications to complete.
     pub async fn stop(&self) {
         self.0.stopping.cancel();
         self.0.connections.close();

@@ -1,4 +1,4 @@
-//! MQTT over WebSocket: the bytes of binary messages are those of a connection.
+//! MQTT over WebSocket. The binary messages are concatenated into one byte stream.
 
 use std::io;
 use std::pin::Pin;
@@ -27,12 +27,12 @@ pub(crate) const PATH: &str = "/mqtt";
 /// The subprotocols of MQTT 3.1.1 and 3.1. Either is accepted for both versions.
 const SUBPROTOCOL: &str = "mqtt";
 const SUBPROTOCOL_3_1: &str = "mqttv3.1";
-/// Largest message that a client may send. It may cut its packets where it likes.
+/// Message boundaries need not match packet boundaries.
 const MESSAGE_BYTES: usize = 1 << 20;
-/// Largest message that a client is sent, so that one who reads slowly is seen to read.
+/// Kept small, so that a slow reader still shows progress.
 const SENT_BYTES: usize = 16 << 10;
 
-/// `/mqtt`, with errors in the form that `refuse` gives them.
+/// Builds the router for `/mqtt`. `error_response` formats its errors.
 pub fn router<E: IntoResponse + 'static>(server: Server, refuse: fn(Problem) -> E) -> Router {
     let connect = move |State(server): State<Server>, request: Request| async move {
         connect(&server, request).unwrap_or_else(|problem| refuse(problem).into_response())
@@ -66,7 +66,7 @@ fn connect(server: &Server, mut request: Request) -> Result<Response, Problem> {
 
 struct Stream<S> {
     socket: WebSocketStream<S>,
-    /// What of the last message was not read yet.
+    /// The unread rest of the last message.
     read: Bytes,
 }
 
@@ -80,7 +80,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<S> {
             match ready!(self.socket.poll_next_unpin(context)) {
                 Some(Ok(Message::Binary(bytes))) => self.read = bytes,
                 Some(Ok(Message::Text(_))) => {
-                    let error = "MQTT is sent in binary messages";
+                    let error = "MQTT must be sent in binary messages";
                     return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, error)));
                 }
                 // Tungstenite answers pings by itself.

@@ -1,4 +1,4 @@
-//! The two directions of a connection, each with its buffer. Both can be dropped and called again at any point.
+//! The buffered read and write halves of a connection. Reading and writing are cancel safe.
 
 use std::io;
 use std::time::Duration;
@@ -8,30 +8,30 @@ use futures_util::future::poll_immediate;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadHalf, WriteHalf};
 use tokio::time::{Instant, timeout_at};
 
-/// Bytes that are read at a time from a client that sends little, and from one that sends much.
+/// The read size adapts to the client's traffic within this range.
 const CHUNK: std::ops::RangeInclusive<usize> = 2 << 10..=64 << 10;
-/// Bytes of an empty buffer that is kept.
+/// The capacity that an empty write buffer keeps.
 const KEPT: usize = 4 << 10;
 
-/// What a client sends.
+/// The read half of a connection.
 pub(super) struct Incoming<S> {
     half: ReadHalf<S>,
-    /// What was read and is no packet yet.
+    /// Bytes that have been read but not yet decoded.
     pub(super) read: BytesMut,
     chunk: usize,
 }
 
-/// What a client is sent.
+/// The write half of a connection.
 pub(super) struct Outgoing<S> {
     half: WriteHalf<S>,
-    /// What the socket has not taken yet, behind `sent` bytes that it has.
+    /// Bytes to write. The first `sent` of them have been written already.
     pub(super) out: Vec<u8>,
     sent: usize,
-    /// Since when the client has taken nothing of what there is.
+    /// When writing last stopped making progress.
     stalled_at: Option<Instant>,
 }
 
-/// Both directions of a stream.
+/// Splits a stream into its buffered halves.
 pub(super) fn split<S: AsyncRead + AsyncWrite>(stream: S) -> (Incoming<S>, Outgoing<S>) {
     let (reading, writing) = tokio::io::split(stream);
     let incoming = Incoming { half: reading, read: BytesMut::new(), chunk: *CHUNK.start() };
@@ -39,7 +39,7 @@ pub(super) fn split<S: AsyncRead + AsyncWrite>(stream: S) -> (Incoming<S>, Outgo
 }
 
 impl<S: AsyncRead> Incoming<S> {
-    /// Reads what has arrived; false at the end of the stream.
+    /// Reads more bytes into the buffer. Returns `false` at the end of the stream.
     pub(super) async fn fill(&mut self) -> io::Result<bool> {
         if self.read.is_empty() && self.read.capacity() > 2 * self.chunk {
             self.read = BytesMut::new();
@@ -56,12 +56,12 @@ impl<S: AsyncRead> Incoming<S> {
 }
 
 impl<S: AsyncWrite> Outgoing<S> {
-    /// Sends what the socket takes without waiting; false if something is left.
+    /// Writes as much as possible without waiting. Returns `false` if bytes remain.
     pub(super) async fn send_at_once(&mut self) -> io::Result<bool> {
         poll_immediate(self.send()).await.transpose().map(|sent| sent.is_some())
     }
 
-    /// Sends all that is there; false once the client has taken nothing for as long as `patience`.
+    /// Writes the whole buffer. Returns `false` if there is no progress for `write_timeout`.
     pub(super) async fn drain(&mut self, patience: Option<Duration>) -> io::Result<bool> {
         let Some(patience) = patience else { return self.send().await.map(|()| true) };
         loop {
@@ -91,7 +91,7 @@ impl<S: AsyncWrite> Outgoing<S> {
         Ok(())
     }
 
-    /// Sends what is there and closes the connection.
+    /// Writes the rest of the buffer and closes the connection.
     pub(super) async fn close(&mut self) -> io::Result<()> {
         self.send().await?;
         self.half.shutdown().await

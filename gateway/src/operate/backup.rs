@@ -1,4 +1,4 @@
-//! `/tidegate/v1/backup`: a copy of the database of the running gateway.
+//! `/tidegate/v1/backup`: an online backup of the database.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -16,10 +16,11 @@ use crate::cumulocity::error::ApiError;
 use crate::http::caller::Caller;
 use crate::store;
 
-/// Bytes of a backup that are in memory at a time.
+/// The backup is streamed in chunks of this size.
 const PIECE_BYTES: usize = 256 << 10;
 
-/// POST: the copy. It is made before the answer begins, so that a slow client holds up nothing.
+/// POST: returns a backup. The copy is complete before the response starts, so a slow client does not block the
+/// database.
 pub(crate) async fn create(State(app): AppState, caller: Caller) -> Result<Response, ApiError> {
     caller.require(Role::TidegateOperator)?;
     let copy = store::copy(&app.long_reads, app.config.store.reserve_bytes).await?;

@@ -1,8 +1,11 @@
-//! `/devicecontrol/newDeviceRequests` and `/devicecontrol/deviceCredentials`: how a device gets a user of its own (Cumulocity OpenAPI).
+//! `/devicecontrol/newDeviceRequests` and `/devicecontrol/deviceCredentials`: device registration, which gives each
+//! device its own user (Cumulocity OpenAPI).
 //!
 //! ```text
-//! somebody announces the device ─▶ WAITING_FOR_CONNECTION ─ it asks for credentials ─▶ PENDING_ACCEPTANCE
-//!   ─ somebody accepts it ─▶ ACCEPTED ─ it asks again ─▶ the user `device_<id>`, and the request is gone
+//! an operator registers the device ─▶ WAITING_FOR_CONNECTION
+//! the device requests credentials  ─▶ PENDING_ACCEPTANCE
+//! an operator accepts it           ─▶ ACCEPTED
+//! the device requests them again   ─▶ the user `device_<id>` is created and the request is deleted
 //! ```
 
 use axum::extract::{Request, State};
@@ -35,16 +38,16 @@ use crate::http::request::{Names, json_limits, path_segment, query, read_body};
 use crate::store::{Statement, Value as Bound};
 
 const PATH: &str = "/devicecontrol/newDeviceRequests";
-/// Bytes of a body: all of them together stay small.
+/// Keeps the total size of stored requests small.
 const BODY_BYTES: usize = 16 << 10;
-/// What a device may do besides using what it owns: make itself, and fetch its firmware.
+/// Besides using the objects it owns, a device may create its own managed object and fetch its firmware.
 const DEVICE_ROLES: [Role; 2] = [Role::InventoryCreate, Role::InventoryRead];
 
 const WAITING: &str = "WAITING_FOR_CONNECTION";
 const PENDING: &str = "PENDING_ACCEPTANCE";
 const ACCEPTED: &str = "ACCEPTED";
 
-/// A device that has no user yet.
+/// The registration of a device that has no user yet.
 struct NewDevice {
     id: String,
     status: String,
@@ -54,7 +57,7 @@ struct NewDevice {
     body: Value,
 }
 
-/// POST: announces a device.
+/// POST: registers a device.
 pub(crate) async fn create(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
     let principal = caller.require(Role::DeviceControlAdmin)?;
     let tenant = &principal.tenant;
@@ -77,7 +80,7 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
         let message = format!("id: there is a request for the device '{id}' already");
         return Err(ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, "devicecontrol/Non Unique Result", message));
     }
-    // Each is to become a user.
+    // Each request becomes a user, so the user limit applies.
     let limit = app.config.limits.users_per_tenant;
     if count(&app, tenant).await? >= limit as u64 {
         let what = "new devices at a time in a tenant";
@@ -92,7 +95,7 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
         Bound::Int(created_ms),
         text(&told),
     ];
-    // It may be there as one that is locked out.
+    // Replaces the row of a locked-out device, if there is one.
     let sql = "INSERT OR REPLACE INTO new_device(tenant, id, status, owner, created, body) VALUES (?, ?, ?, ?, ?, ?)";
     commit(&app, sql, values).await?;
     let device = NewDevice {
@@ -108,7 +111,7 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
     Ok(reply.respond(&headers, || render(&caller, &device).to_string().into_bytes()))
 }
 
-/// GET of a page, the newest first.
+/// GET: lists a page of requests, newest first.
 pub(crate) async fn list(
     State(app): AppState,
     caller: Caller,
@@ -135,7 +138,7 @@ pub(crate) async fn list(
     Ok(found(&headers, "newdevicerequestcollection", body))
 }
 
-/// GET of one.
+/// GET: returns one request.
 pub(crate) async fn get(
     State(app): AppState,
     caller: Caller,
@@ -147,7 +150,7 @@ pub(crate) async fn get(
     Ok(found(&headers, "newdevicerequest", render(&caller, &device).to_string().into_bytes()))
 }
 
-/// PUT: accepts a device that has asked for credentials.
+/// PUT: accepts a device that has requested credentials.
 pub(crate) async fn accept(
     State(app): AppState,
     caller: Caller,
@@ -178,7 +181,7 @@ pub(crate) async fn accept(
     Ok(reply.respond(&headers, || render(&caller, &device).to_string().into_bytes()))
 }
 
-/// POST of `…/acceptAll`: accepts all devices that have asked for credentials, but none that needs a security token.
+/// POST `…/acceptAll`: accepts all pending devices, except those that need a security token.
 pub(crate) async fn accept_all(State(app): AppState, caller: Caller) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::DeviceControlAdmin)?.tenant;
     let _held = app.accounts.lock(tenant.clone()).await;
@@ -197,14 +200,14 @@ pub(crate) async fn accept_all(State(app): AppState, caller: Caller) -> Result<R
     Ok(plain(&pending.into_iter().map(outcome).collect()))
 }
 
-/// GET of `…/limit`: whether the tenant has room for the user of another device.
+/// GET `…/limit`: whether the tenant has reached its user limit.
 pub(crate) async fn limit(State(app): AppState, caller: Caller) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::DeviceControlRead)?.tenant;
     let is_reached = users(&app, tenant).count("").await? >= app.config.limits.users_per_tenant as u64;
     Ok(plain(&json!({"isReached": is_reached})))
 }
 
-/// DELETE.
+/// DELETE: removes a request.
 pub(crate) async fn delete(
     State(app): AppState,
     caller: Caller,
@@ -218,8 +221,8 @@ pub(crate) async fn delete(
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-/// POST of a device that wants a user. It asks again and again: 404 until somebody has accepted it. A question that changes nothing
-/// writes nothing.
+/// POST: a device polls for its credentials and gets 404 until it is accepted. A poll that changes nothing writes
+/// nothing.
 pub(crate) async fn credentials(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::DeviceBootstrap)?.tenant;
     let (_, body) = read(&app, request).await?;
@@ -232,7 +235,7 @@ pub(crate) async fn credentials(State(app): AppState, caller: Caller, request: R
     if !is_accepted(&device) {
         if device.status == WAITING || device.status == PENDING && device.token != token {
             let _held = app.accounts.lock(tenant.clone()).await;
-            // It may have been accepted or deleted meanwhile.
+            // The request may have been accepted or deleted before we got the lock.
             if let Some(device) = find(&app, tenant, &id).await?.filter(|device| device.status != ACCEPTED) {
                 set_status(&app, tenant, &NewDevice { status: PENDING.to_owned(), token, ..device }).await?;
             }
@@ -246,7 +249,7 @@ pub(crate) async fn credentials(State(app): AppState, caller: Caller, request: R
     let (users, name) = (users(&app, tenant), device_user(&device.id));
     let roles: Roles = DEVICE_ROLES.into_iter().collect();
     let (account, mut statements) = match users.get(&name).await {
-        // It was registered before, and has lost its password.
+        // The device was registered before and has lost its password.
         Ok(mut known) => {
             (known.row.hash, known.row.roles) = (hash, roles);
             let statements = users.change(&known).await?;
@@ -264,7 +267,7 @@ pub(crate) async fn credentials(State(app): AppState, caller: Caller, request: R
     let url = format!("{}/devicecontrol/deviceCredentials/{}", caller.base_url, path_segment(&device.id));
     let told =
         json!({"id": device.id, "self": url, "tenantId": tenant.as_str(), "username": name, "password": password});
-    // Whatever the request accepts: nobody can ask for the password again.
+    // Always send a body, regardless of `Accept`, because the password cannot be requested again.
     let headers = [(CONTENT_TYPE, "application/json"), (CACHE_CONTROL, "no-store")];
     Ok((StatusCode::CREATED, headers, told.to_string()).into_response())
 }
@@ -291,7 +294,7 @@ impl Registration for App {
             }
             let account = Account::new(tenant, device_user(id), no_password(), DEVICE_ROLES.into_iter().collect())?;
             let mut statements = match users(self, tenant).add(&account).await {
-                // Another connection was quicker.
+                // Another connection created the user first.
                 Err(AccountError::Taken(_)) => return Ok(()),
                 added => added?,
             };
@@ -339,7 +342,7 @@ async fn find(app: &App, tenant: &Tenant, id: &str) -> Result<Option<NewDevice>,
     Ok(find_any(app, tenant, id).await?.filter(|device| device.status != LOCKED_OUT))
 }
 
-/// Finds one that is locked out, too.
+/// Like `find`, but includes locked-out devices.
 async fn find_any(app: &App, tenant: &Tenant, id: &str) -> Result<Option<NewDevice>, ApiError> {
     let find =
         sqlx::query("SELECT id, status, token, owner, created, body FROM new_device WHERE tenant = ? AND id = ?");

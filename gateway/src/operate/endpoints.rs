@@ -1,4 +1,4 @@
-//! Those outside of the gateway to whom messages are sent: endpoints of push consumers and of NGSI-LD subscriptions, and brokers.
+//! The health of external destinations: the endpoints and brokers of push consumers and NGSI-LD subscriptions.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -12,26 +12,27 @@ use crate::line::backlog::{TopicFigures, TopicKey};
 use crate::line::push::Push;
 use crate::ngsi::subscriptions::{CONSUMER, Subscription};
 
-/// How sending to them goes.
+/// A snapshot of the delivery state of external destinations.
 pub(super) struct Endpoints {
-    /// Push consumers.
+    /// The number of push consumers.
     pub(super) pushes: usize,
-    /// The subscriptions of NGSI-LD, by their topics.
+    /// NGSI-LD subscriptions, by topic.
     pub(super) subscriptions: HashMap<Arc<TopicKey>, Arc<Subscription>>,
-    /// Those that took no message when it was last tried.
+    /// The destinations whose last delivery attempt failed.
     pub(super) failing: Vec<Failing>,
 }
 
-/// A consumer whose endpoint or broker takes no messages.
+/// A consumer whose endpoint or broker is not accepting messages.
 pub(super) struct Failing {
     pub(super) topic: Arc<TopicKey>,
     pub(super) consumer: Box<str>,
-    /// Where it is, and what is known of the failure; holds no secret.
+    /// The address and the details of the failure. Contains no secrets.
     pub(super) about: String,
 }
 
 impl Endpoints {
-    /// Those of `topics`, which are all topics with consumers of one tenant or of all.
+    /// Collects the state for the tenants in `topics`, which lists all topics with consumers of one tenant or of all
+    /// tenants.
     pub(super) fn of(app: &App, topics: &[TopicFigures]) -> Self {
         let tenants: HashSet<&Tenant> = topics.iter().map(|topic| &topic.key.tenant).collect();
         let pushes: Vec<_> = tenants.iter().flat_map(|tenant| app.pushes.list(tenant)).collect();
@@ -43,7 +44,7 @@ impl Endpoints {
         Self { failing: failing.collect(), pushes: pushes.len(), subscriptions }
     }
 
-    /// The consumers whose endpoint or broker takes no messages.
+    /// Returns the topic and name of each failing consumer.
     pub(super) fn failing_consumers(&self) -> HashSet<(&TopicKey, &str)> {
         self.failing.iter().map(|failing| (&*failing.topic, &*failing.consumer)).collect()
     }
@@ -56,7 +57,7 @@ fn failing_push(push: &Push) -> Option<Failing> {
     Some(Failing { topic: push.topic.clone(), consumer: push.consumer.clone(), about })
 }
 
-/// The part of a URI that holds no secret: `mqtts://broker:8883`.
+/// Reduces a URI to its scheme, host and port, which contain no secrets: `mqtts://broker:8883`.
 fn place(uri: &str) -> String {
     let (scheme, rest) = uri.split_once("://").unwrap_or(("", uri));
     let authority = rest.split(['/', '?']).next().unwrap_or_default();

@@ -16,15 +16,15 @@ use crate::store::{Size, Statement, StoreError, Value};
 
 /// Eviction keeps the store below this percentage of its capacity.
 const HIGH_WATERMARK_PERCENT: u64 = 90;
-/// Rows that one commit deletes at most.
+/// Limit on the rows deleted per commit.
 const MAX_ROWS: u32 = 1000;
-/// Bytes of bodies that one commit deletes at most, beyond its first row.
+/// Limit on the body bytes deleted per commit. The last row may exceed it.
 const MAX_BYTES: u64 = 4 << 20;
 /// Minimum time between two checks, which keeps eviction from crowding out producers.
 const MIN_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum time between two checks: other programs can fill the disk, too.
 const MAX_INTERVAL: Duration = Duration::from_secs(10);
-/// A store that stays nearly full evicts all the time, which needs no more than an occasional log line.
+/// A store that stays nearly full evicts continuously, so the warning is rate limited.
 const LOG_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
 /// The background task that evicts history.
@@ -33,7 +33,7 @@ pub struct Eviction {
     pub store: SqlitePool,
     /// Commits the deletions.
     pub writer: Writer,
-    /// The limits that make up the capacity.
+    /// The settings that determine the store's capacity.
     pub limits: config::Store,
 }
 
@@ -80,7 +80,7 @@ impl Eviction {
         Ok(true)
     }
 
-    /// Ids of the oldest objects, just enough to free `bytes`. An event counts with its attachment.
+    /// Returns the ids of just enough of the oldest objects to free `bytes`. An event's size includes its attachment.
     async fn oldest(&self, bytes: u64) -> Result<Vec<i64>, StoreError> {
         let sql = "SELECT id, length(body) FROM measurement
                    UNION ALL

@@ -1,7 +1,8 @@
-//! An alarm for each topic that is full: raised when it refuses messages, cleared when it has room again.
+//! Raises an alarm when a full topic refuses messages, and clears it when the topic has free space again.
 //!
-//! It is an ordinary alarm, of a managed object that stands for the gateway in the tenant. Its messages leave out topics without
-//! room, so that no alarm can be refused and cause the next one. Whoever was refused does not wait for it.
+//! These are ordinary alarms on a managed object that represents the gateway in the tenant. Their notifications skip
+//! full topics, so that an alarm is never refused and cannot cause another. A background task raises them, so the
+//! refused producer does not wait.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -24,16 +25,15 @@ use crate::line::backlog::{OnFull, Policy, Rejected, TopicKey};
 use crate::line::pipeline::Request;
 use crate::line::writer::Change;
 
-/// Pause between two looks at the topics.
 const PERIOD: Duration = Duration::from_secs(1);
-/// An open alarm counts up at most this often, and a refusal is over when none has followed for so long.
+/// An open alarm is repeated at most this often. A refusal older than this no longer prevents clearing.
 const AGAIN: Duration = Duration::from_secs(60);
-/// The alarm is cleared when at least so much of the quota is left, in percent.
+/// The alarm is cleared once this percentage of the quota is free.
 const ROOM_PERCENT: u64 = 20;
-/// Types of these alarms begin so; the topic's name follows, so that two full topics have two alarms.
+/// The topic name is appended to this, so that each full topic has its own alarm.
 const KIND: &str = "tidegate_BacklogQuota_";
 
-/// Runs until the gateway stops. Links in what it makes begin with `base_url`.
+/// Runs until the gateway stops. `base_url` is the prefix of links in the objects that it creates.
 pub(crate) async fn watch(app: Arc<App>, base_url: String) {
     let known = open(&app.store).await.unwrap_or_else(|error| {
         tracing::warn!(%error, "the open alarms of full topics could not be read, and will not be cleared");
@@ -46,7 +46,7 @@ pub(crate) async fn watch(app: Arc<App>, base_url: String) {
     }
 }
 
-/// Topics that refuse, and those with an open alarm.
+/// Tracks the topics that refuse messages or have an open alarm.
 struct Alarms {
     app: Arc<App>,
     base_url: String,
@@ -55,11 +55,11 @@ struct Alarms {
 
 #[derive(Default)]
 struct Known {
-    /// When it refused last, and for how many bytes it had no room; `None`: it did in an earlier process.
+    /// The time and size of the last refusal. `None` if it happened before the last restart.
     refused: Option<(Instant, u64)>,
-    /// What the alarm does not tell yet.
+    /// The latest refusal that the alarm does not report yet.
     untold: Option<Rejected>,
-    /// When the alarm was raised last.
+    /// When the alarm was last raised.
     raised: Option<Instant>,
     is_open: bool,
 }
@@ -69,7 +69,7 @@ impl Known {
         self.raised.is_some_and(|raised| raised.elapsed() < AGAIN)
     }
 
-    /// Bytes that have to find room before all is well: those that were refused last, if that is not long ago.
+    /// The free space required to clear the alarm: the size of the last refusal if it is recent, and 0 otherwise.
     fn need(&self) -> u64 {
         self.refused.filter(|(at, _)| at.elapsed() < AGAIN).map_or(0, |(_, need)| need)
     }
@@ -83,12 +83,12 @@ impl Alarms {
         for (topic, mut known) in std::mem::take(&mut self.known) {
             if self.has_room(&topic, known.need()) {
                 if !known.is_open || went_well(&topic.tenant, "cleared", self.clear(&topic).await) {
-                    tracing::info!(tenant = %topic.tenant, topic = %topic.name, "a topic has room again");
+                    tracing::info!(tenant = %topic.tenant, topic = %topic.name, "a full topic has free space again");
                     continue;
                 }
             } else if !(known.is_open && known.is_recent())
                 && let Some(refusal) = known.untold.take()
-                // What fails is tried again when the topic refuses the next time.
+                // A failure is retried at the topic's next refusal.
                 && went_well(&topic.tenant, "raised", self.raise(&refusal).await)
             {
                 (known.raised, known.is_open) = (Some(Instant::now()), true);
@@ -109,7 +109,7 @@ impl Alarms {
         known.untold = Some(refusal);
     }
 
-    /// Whether a request of `need` bytes is not refused, nor those that follow soon.
+    /// Whether the topic would accept `needed_bytes`, with some headroom for later requests.
     fn has_room(&self, topic: &TopicKey, need: u64) -> bool {
         let Policy { quota_bytes, on_full, .. } = self.app.topics.policy(topic);
         let Some(topic) = self.app.topics.get(topic) else { return true };
@@ -134,7 +134,7 @@ impl Alarms {
         }
     }
 
-    /// The managed object that stands for the gateway; made where there is none (any more).
+    /// Returns the id of the managed object that represents the gateway, creating it if necessary.
     async fn source(&self, caller: &Caller) -> Result<u64, ApiError> {
         let (app, tenant, id) = (&*self.app, &caller.principal.tenant, external_id());
         let _id = app.external_ids.lock((tenant.clone(), id.clone())).await;
@@ -157,7 +157,7 @@ fn went_well(tenant: &Tenant, done: &str, result: Result<(), ApiError>) -> bool 
     result.map_err(|error| tracing::warn!(%tenant, ?error, "the alarm of a full topic could not be {done}")).is_ok()
 }
 
-/// By what the object is found again.
+/// The external id of the gateway's managed object.
 fn external_id() -> ExternalId {
     ExternalId { kind: "tidegate_Gateway".into(), value: "tidegate".into() }
 }
@@ -166,7 +166,7 @@ fn kind(topic: &TopicKey) -> String {
     format!("{KIND}{}", topic.name)
 }
 
-/// The topics whose alarms are open in the store.
+/// Loads the topics that have an open alarm.
 async fn open(store: &SqlitePool) -> sqlx::Result<HashMap<Arc<TopicKey>, Known>> {
     let ExternalId { kind, value } = external_id();
     let rows: Vec<(String, String)> = sqlx::query_as(

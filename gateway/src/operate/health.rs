@@ -1,4 +1,4 @@
-//! `/health`: whether the gateway answers, and whether it takes requests.
+//! `/health`: liveness and readiness probes.
 
 use axum::extract::State;
 use hyper::StatusCode;
@@ -6,12 +6,12 @@ use hyper::StatusCode;
 use super::{App, AppState};
 use crate::store;
 
-/// The process answers.
+/// Liveness: always responds with 200.
 pub(crate) async fn live() -> &'static str {
     "ok\n"
 }
 
-/// The gateway takes requests, or why it does not.
+/// Readiness: 200 if the gateway can accept requests, and otherwise 503 with the reason.
 pub(crate) async fn ready(State(app): AppState) -> (StatusCode, String) {
     match trouble(&app) {
         None => (StatusCode::OK, "ok\n".to_owned()),
@@ -19,7 +19,7 @@ pub(crate) async fn ready(State(app): AppState) -> (StatusCode, String) {
     }
 }
 
-/// Why the gateway should get no requests now.
+/// Returns the reason why the gateway is not ready, if any.
 pub(crate) fn trouble(app: &App) -> Option<String> {
     if app.stopping.is_cancelled() {
         return Some("the gateway is stopping".to_owned());

@@ -1,6 +1,6 @@
-//! `/service/messaging-management`: the platform's view of topics and their subscribers (Cumulocity, "Messaging management").
+//! `/service/messaging-management`: Cumulocity's "Messaging management" API for topics and their subscribers.
 //!
-//! Of its namespaces there is the one of Notifications 2.0. A subscriber is what Notifications 2.0 calls a consumer.
+//! Only the Notifications 2.0 namespace exists. A subscriber here is what Notifications 2.0 calls a consumer.
 
 use std::sync::Arc;
 
@@ -22,10 +22,10 @@ use crate::http::request::{Names, parameter, query};
 use crate::line::backlog::{ConsumerFigures, TopicFigures, TopicKey};
 use crate::operate::{App, AppState};
 
-/// Notifications 2.0.
+/// The namespace of Notifications 2.0.
 const NAMESPACE: &str = "relnotif";
 
-/// GET of the namespaces.
+/// GET: lists the namespaces.
 pub(crate) async fn namespaces(
     State(app): AppState,
     caller: Caller,
@@ -35,7 +35,7 @@ pub(crate) async fn namespaces(
     Ok(plain(&json!({"namespaces": [{"name": NAMESPACE}]})))
 }
 
-/// GET of what there is in a namespace. Each topic with subscriptions has one publisher, the gateway.
+/// GET: returns a namespace's counts. Each topic with subscriptions has one publisher, the gateway.
 pub(crate) async fn namespace(
     State(app): AppState,
     caller: Caller,
@@ -51,7 +51,7 @@ pub(crate) async fn namespace(
     })))
 }
 
-/// GET of what holds for topics that have no settings of their own.
+/// GET: returns the default policy for topics without their own settings.
 pub(crate) async fn policies(
     State(app): AppState,
     caller: Caller,
@@ -62,7 +62,7 @@ pub(crate) async fn policies(
     Ok(plain(&json!({"backlogQuota": {"limit": policy.quota_bytes}, "messageTTL": policy.ttl_seconds})))
 }
 
-/// GET of a page of topics whose name holds `name`.
+/// GET: lists a page of the topics whose name contains `name`.
 pub(crate) async fn topics(
     State(app): AppState,
     caller: Caller,
@@ -77,7 +77,7 @@ pub(crate) async fn topics(
     Ok(plain(&json!({"topics": shown, "pageStatistics": statistics(page, topics.len())})))
 }
 
-/// GET of one topic.
+/// GET: returns one topic.
 pub(crate) async fn get(
     State(app): AppState,
     caller: Caller,
@@ -88,7 +88,7 @@ pub(crate) async fn get(
     Ok(plain(&topic(&app, &key)))
 }
 
-/// GET of a page of a topic's subscribers whose name holds `name`.
+/// GET: lists a page of a topic's subscribers whose name contains `name`.
 pub(crate) async fn subscribers(
     State(app): AppState,
     caller: Caller,
@@ -109,8 +109,8 @@ pub(crate) async fn subscribers(
     Ok(plain(&json!({"subscribers": shown, "pageStatistics": statistics(page, consumers.len())})))
 }
 
-/// DELETE of a subscriber: what a POST of `/notification2/unsubscribe` does, without a token. Whoever may make the token may do
-/// it, and whoever manages the tenants.
+/// DELETE: removes a subscriber, like `POST /notification2/unsubscribe` but without a token. Allowed for users who
+/// could create that token, and for tenant managers.
 pub(crate) async fn unsubscribe(
     State(app): AppState,
     caller: Caller,
@@ -153,7 +153,7 @@ fn check_namespace(namespace: &str) -> Result<(), ApiError> {
     Err(ApiError::not_found("reliable-notification", format!("The only namespace is '{NAMESPACE}'.")))
 }
 
-/// The topic of a path, which has subscriptions or consumers.
+/// Resolves a path to a topic. Returns 404 unless the topic has subscriptions or consumers.
 fn known(app: &App, tenant: &Tenant, persistence: &str, name: &str) -> Result<Arc<TopicKey>, ApiError> {
     let key = key(tenant, persistence, name)?;
     if app.topics.wants(&key) || !subscriptions(app, &key).is_empty() {
@@ -192,7 +192,7 @@ fn subscriber(consumer: &ConsumerFigures, quota_bytes: u64) -> Value {
     shown
 }
 
-#[expect(clippy::cast_precision_loss, reason = "to two digits")]
+#[expect(clippy::cast_precision_loss, reason = "the result is rounded to two decimals")]
 fn percentage(bytes: u64, quota_bytes: u64) -> f64 {
     rounded(bytes as f64 * 100.0 / quota_bytes as f64)
 }

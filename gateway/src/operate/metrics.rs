@@ -1,4 +1,4 @@
-//! `/metrics`: what was counted, and what is so at the moment: sizes, queues, and what waits for whom.
+//! `/metrics`: the Prometheus endpoint. Gauges for sizes, queues and backlogs are read at each scrape.
 
 use std::cmp::Reverse;
 use std::collections::HashSet;
@@ -22,12 +22,12 @@ use crate::http::problem::Problem;
 use crate::line::backlog::{ConsumerFigures, OnFull, TopicFigures, TopicKey};
 use crate::plugin::{Fault, Plugins};
 
-/// The text format of Prometheus (docs of the exposition formats).
+/// The content type of the Prometheus text exposition format.
 const TEXT_FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 type Labels = Vec<(&'static str, String)>;
 
-/// Metrics in Prometheus' text format.
+/// GET: returns all metrics in the Prometheus text format.
 pub(crate) async fn get(State(app): AppState, request: Request) -> Result<Response, ApiError> {
     if !app.config.metrics.public {
         let caller = Caller::from_request_parts(&mut request.into_parts().0, &app).await?;
@@ -36,7 +36,7 @@ pub(crate) async fn get(State(app): AppState, request: Request) -> Result<Respon
         }
     }
     let usage = StoreUsage::read(&app).await;
-    // With thousands of series it takes milliseconds, which others would wait for.
+    // Rendering thousands of series takes milliseconds, so keep it off the async runtime.
     let render = move || app.metrics.render(|| observe(&app, usage));
     let text = tokio::task::spawn_blocking(render).await.map_err(|error| {
         tracing::error!(%error, "the metrics could not be rendered");
@@ -45,7 +45,7 @@ pub(crate) async fn get(State(app): AppState, request: Request) -> Result<Respon
     Ok(([(CONTENT_TYPE, TEXT_FORMAT)], text).into_response())
 }
 
-/// Sets the gauges of the moment.
+/// Records the current value of each gauge.
 fn observe(app: &App, usage: Option<StoreUsage>) {
     gauge!("tidegate_ready").set(if health::trouble(app).is_none() { 1.0 } else { 0.0 });
     gauge!("tidegate_writer_queue_commands").set(app.writer.waiting() as f64);
@@ -86,12 +86,12 @@ fn observe(app: &App, usage: Option<StoreUsage>) {
     observe_backlogs(&topics, &failing, app.config.metrics.topics, app.config.metrics.consumers);
 }
 
-/// The time since 1970 by the clock of the machine, while that of the gateway may go on without it.
+/// The system clock's time since the epoch. The gateway's own clock may differ from it.
 pub(super) fn machine_time() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
-/// What the process may take: the limit of its control group, such as `MemoryMax=` of a service, or the memory of the machine.
+/// The process's memory limit: that of its cgroup, such as systemd's `MemoryMax=`, or else the machine's total memory.
 fn memory_limit() -> Option<u64> {
     let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let group = groups.lines().find_map(|line| line.strip_prefix("0::")).unwrap_or("/");
@@ -99,11 +99,12 @@ fn memory_limit() -> Option<u64> {
     if let Some(bytes) = limit.ok().and_then(|limit| limit.trim().parse().ok()) {
         return Some(bytes);
     }
-    // The service of the package cannot see /proc/meminfo.
+    // The packaged systemd service cannot read /proc/meminfo.
     nix::sys::sysinfo::sysinfo().ok().map(|machine| machine.ram_total())
 }
 
-/// A built-in plugin has its series for all tenants together; those of an uploaded one go with it.
+/// A built-in plugin's series are aggregated over all tenants. An uploaded plugin's series are removed when it is
+/// deleted.
 fn observe_plugins(plugins: &Plugins) {
     gauge!("tidegate_plugin_instances").set(plugins.live_instances() as f64);
     gauge!("tidegate_plugin_quarantined").set(plugins.quarantine().list(None).len() as f64);
@@ -126,7 +127,7 @@ fn observe_plugins(plugins: &Plugins) {
     }
 }
 
-/// At most so many topics and consumers have series of their own: those with the most bytes.
+/// Only the `max_topics` topics and `max_consumers` consumers with the largest backlogs get their own series.
 fn observe_backlogs(
     topics: &[TopicFigures],
     failing: &HashSet<(&TopicKey, &str)>,
@@ -141,7 +142,7 @@ fn observe_backlogs(
     gauge!("tidegate_topics_left_out").set(topics.len().saturating_sub(most_topics) as f64);
     gauge!("tidegate_consumers").set(consumers.len() as f64);
     gauge!("tidegate_consumers_left_out").set(consumers.len().saturating_sub(most_consumers) as f64);
-    // By name where bytes say nothing, so that it is not chance who is left out.
+    // Break ties by name, so that the selection is deterministic.
     let name = |key: &TopicKey| (key.tenant.as_str().to_owned(), key.name.clone(), key.non_persistent);
     let mut topics: Vec<_> = topics.iter().collect();
     topics.sort_by_cached_key(|topic| (Reverse(topic.bytes), name(&topic.key)));
@@ -263,7 +264,7 @@ mod tests {
         has(r#"tidegate_consumer_endpoint_failing{tenant="edge",topic="B",persistent="true",consumer="b"} 1"#);
         has(r#"tidegate_consumer_endpoint_failing{tenant="edge",topic="LiveC",persistent="false",consumer="a"} 0"#);
         has(r#"tidegate_consumer_lag_seconds{tenant="edge",topic="LiveC",persistent="false",consumer="a"} 1.5"#);
-        // Only what is on disk expires, and only what waits.
+        // Only persistent topics with pending messages have an expiry time.
         assert_eq!(
             (names("tidegate_topic_expires_in_seconds{"), names("tidegate_consumer_expires_in_seconds{")),
             (1, 1)

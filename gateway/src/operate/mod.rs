@@ -1,4 +1,5 @@
-//! What operators see and do: `/tidegate/v1`, users, health and metrics, the whole HTTP surface, and the jobs in the background.
+//! Administration: the `/tidegate/v1` API, users, health, metrics, the top-level router and background maintenance
+//! jobs.
 
 mod backup;
 mod device_registration;
@@ -35,23 +36,23 @@ use crate::http::shared_state::{Core, HandlerState};
 use crate::store::DataLoss;
 use crate::{dsh, ngsi};
 
-/// The state of the operators' handlers: Cumulocity's, and what only they need.
+/// Shared state of the admin handlers. Dereferences to the Cumulocity state.
 pub struct App {
-    /// Cumulocity's APIs, and through them the core.
+    /// The Cumulocity APIs and the shared core.
     pub cumulocity: Arc<cumulocity::App>,
     /// Streams and the Messaging API.
     pub dsh: Arc<dsh::App>,
-    /// The third one.
+    /// The NGSI-LD API.
     pub ngsi: Arc<ngsi::App>,
-    /// Locks on tenants whose users are being changed; the gateway's own stands for the set of all tenants as well.
+    /// Per-tenant locks for changes to users and settings. The default tenant's lock also guards the set of tenants.
     pub accounts: KeyedLocks<Tenant>,
-    /// Places for plugins that are tried.
+    /// Limits concurrent plugin trials.
     pub trials: Permits<Tenant>,
     /// Renders `/metrics`.
     pub metrics: Metrics,
-    /// What is spoken where, for the status.
+    /// A description of the listeners, for the status report.
     pub listeners: String,
-    /// What the start found to be lost, for the status.
+    /// Data loss detected at startup, for the status report.
     pub data_loss: Option<DataLoss>,
 }
 

@@ -1,4 +1,4 @@
-//! `/openapi.json`: every endpoint, parameter, field and code of the HTTP surface (OpenAPI 3.1).
+//! `/openapi.json`: the OpenAPI 3.1 description of the HTTP API.
 
 use std::convert::Infallible;
 use std::iter;
@@ -12,10 +12,11 @@ use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use crate::http::caller::Origin;
 use crate::http::unread_answers::PIECE_BYTES;
 
-/// All of it but the address at which the gateway is reached.
+/// The whole document except `servers`, which depends on the request.
 const DOCUMENT: &str = include_str!("../../../docs/openapi.json");
 
-/// GET, for anybody. It is sent from where it is: those who have no login must not take the room of others' answers.
+/// GET, without authentication. Streams from static memory, so that anonymous clients cannot use up the budget for
+/// unsent responses.
 pub(crate) async fn document(Origin(base): Origin) -> Response {
     let servers = serde_json::json!([{"url": base}]);
     let head = format!("{{\"servers\":{servers},");
@@ -59,15 +60,15 @@ mod tests {
         serde_json::from_str(DOCUMENT).unwrap()
     }
 
-    /// What a reference in the document points to; anything else is itself.
+    /// Resolves a `$ref`. Any other value is returned unchanged.
     #[track_caller]
     fn followed<'d>(document: &'d Value, value: &'d Value) -> &'d Value {
         let Some(reference) = value.get("$ref") else { return value };
         let target = document.pointer(reference.as_str().unwrap().strip_prefix('#').unwrap());
-        target.unwrap_or_else(|| panic!("{reference} leads nowhere"))
+        target.unwrap_or_else(|| panic!("{reference} does not resolve"))
     }
 
-    /// The methods of a path as an `Allow` header names them, in order.
+    /// Returns a path's methods, sorted and in upper case as in an `Allow` header.
     fn methods(item: &Value) -> BTreeSet<String> {
         let names = item.as_object().unwrap().keys().filter(|name| *name != "parameters");
         names.map(|name| name.to_ascii_uppercase()).collect()
@@ -91,7 +92,7 @@ mod tests {
         assert_eq!(documented, routed);
     }
 
-    /// The names of the parameters in the query.
+    /// Returns the names of an operation's query parameters.
     fn query_parameters<'d>(document: &'d Value, operation: &'d Value) -> Vec<&'d str> {
         let parameters = operation["parameters"].as_array().into_iter().flatten();
         let parameters = parameters.map(|parameter| followed(document, parameter));
@@ -120,7 +121,7 @@ mod tests {
         assert_eq!(query_parameters(&document, &document["paths"]["/alarm/alarms/count"]["get"]), alarm::PARAMETERS);
     }
 
-    /// Of two members with one name a parser sees only the last.
+    /// Checks for duplicate field names, which an ordinary parser would silently drop.
     fn check_names(raw: &str) {
         let limits = Limits { members: usize::MAX, ..Limits::default() };
         if raw.starts_with('{') {

@@ -32,8 +32,8 @@ use crate::operate::{App, AppState};
 const ROLE: Role = Role::Notification2Admin;
 const PATH: &str = "/tidegate/v1/consumers";
 
-/// POST of `{"subscription", "subscriber", "nonPersistent", "push"}`; for that see [`Target::parse`]. The consumer exists from now on, and is
-/// owed what comes, or what waits already for one of that name.
+/// POST `{"subscription", "subscriber", "nonPersistent", "push"}`: creates a push consumer. See [`Target::parse`] for
+/// `push`. The consumer receives all later messages, and any that are already pending for a consumer of that name.
 pub(crate) async fn create(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
     let tenant = &caller.require(ROLE)?.tenant;
     let (Parts { headers, .. }, body) = request.into_parts();
@@ -46,7 +46,7 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
         }
     }
     let _subscribing = app.subscribing.lock().await;
-    // The tenant may have been removed since the caller was let in.
+    // The tenant may have been removed since the caller authenticated.
     if !app.auth.knows(tenant) {
         return Err(AuthError::BadCredentials.into());
     }
@@ -55,7 +55,7 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
     Ok(created(&render(&caller, &push)))
 }
 
-/// GET of a page.
+/// GET: lists a page of push consumers.
 pub(crate) async fn list(
     State(app): AppState,
     caller: Caller,
@@ -72,7 +72,7 @@ pub(crate) async fn list(
     Ok(found(&headers, "consumercollection", body))
 }
 
-/// GET of one.
+/// GET: returns one push consumer.
 pub(crate) async fn get(
     State(app): AppState,
     caller: Caller,
@@ -83,7 +83,7 @@ pub(crate) async fn get(
     Ok(found(&headers, "consumer", render(&caller, &push).to_string().into_bytes()))
 }
 
-/// DELETE: unsubscribes the consumer; what waits for it goes, and a request on its way is given up.
+/// DELETE: unsubscribes the consumer, deletes its backlog and abandons any request in flight.
 pub(crate) async fn delete(
     State(app): AppState,
     caller: Caller,
@@ -107,7 +107,7 @@ fn find(app: &App, caller: &Caller, id: &str) -> Result<Arc<Push>, ApiError> {
     push.ok_or_else(|| ApiError::not_found("reliable-notification", "There is no such push consumer."))
 }
 
-/// The body of a POST for a push consumer.
+/// The body of a request to create a push consumer.
 struct Wanted {
     topic: Arc<TopicKey>,
     consumer: Box<str>,
@@ -119,7 +119,7 @@ impl Wanted {
         let members = Members::parse(body, limits)?;
         const KNOWN: [&str; 4] = ["subscription", "subscriber", "nonPersistent", "push"];
         if let Some(unknown) = members.iter().find(|member| !KNOWN.contains(&&*member.name)) {
-            return Err(Invalid::new(&unknown.name, "is not a known member of a push consumer"));
+            return Err(Invalid::new(&unknown.name, "is not a known field of a push consumer"));
         }
         let mandatory = |field: &str| {
             let missing = || Invalid::new("", format!("Following mandatory fields should be included: {field}"));

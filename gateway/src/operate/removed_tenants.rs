@@ -1,8 +1,8 @@
-//! What is left of tenants that were removed goes from the disk: a consumer when nothing waits for it any more, a topic with its
-//! last consumer, settings with the last topic. Of tenants that are to be purged all topics go at once, and the objects, too.
+//! Cleans up after removed tenants. A consumer is deleted once its backlog is empty, a topic with its last consumer,
+//! and settings with the last topic. For a purged tenant, all topics are deleted at once, and its objects too.
 //!
-//! Nothing new arrives for such a tenant, so that its topics can only shrink: they are delivered, or expire. Objects go a few at
-//! a time, as [`super::retention`] deletes, which also deletes what belonged to them.
+//! A removed tenant receives no new messages, so its topics can only shrink through delivery or expiry. Managed objects
+//! are deleted in small batches, and [`super::retention`] then deletes their data.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,45 +21,43 @@ use crate::line::writer::{Unfinished, Writer};
 use crate::ngsi::subscriptions::is_notification_queue;
 use crate::ngsi::tenants::OfTenants;
 
-/// Pause between two looks.
 const PERIOD: Duration = Duration::from_secs(1);
-/// Pause after a look that failed.
+/// Delay after a failed run.
 const RETRY: Duration = Duration::from_secs(10);
-/// Pause between two commits that delete objects.
+/// Delay between two commits that delete objects.
 const PAUSE: Duration = Duration::from_millis(50);
-/// Managed objects that one commit deletes.
 const CHUNK: u32 = 1000;
-/// What was accepted before the removal may be written for this long after it.
+/// Messages accepted before the removal may still be written for this long.
 const TURN_MS: i64 = 5_000;
-/// A request that was authenticated before the removal may arrive for this long after it.
+/// Requests authenticated before the removal may still arrive for this long.
 const REQUEST_MS: i64 = 600_000;
 
-/// Deletes what is left of removed tenants.
+/// The background task that deletes the remaining data of removed tenants.
 pub struct Removal {
-    /// Where it is read.
+    /// Read connections.
     pub store: SqlitePool,
-    /// Where it is deleted.
+    /// Commits the deletions.
     pub writer: Writer,
-    /// Topics with a consumer.
+    /// The topics that have consumers.
     pub topics: Topics,
-    /// Managed objects that exist.
+    /// The in-memory index of managed objects.
     pub sources: Arc<Sources>,
     /// The streams of the gateway.
     pub streams: Arc<Streams>,
-    /// Entities and subscriptions to them.
+    /// NGSI-LD entities and subscriptions.
     pub ngsi: Arc<OfTenants>,
-    /// The time.
+    /// The gateway's clock.
     pub clock: Clock,
 }
 
 impl Removal {
-    /// Runs until `stop` ends.
+    /// Runs until `stop` is cancelled.
     pub async fn run(self, stop: CancellationToken) {
         let mut pause = PERIOD;
         while stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
             pause = match stop.run_until_cancelled(self.round()).await {
                 Some(Err(error)) => {
-                    tracing::warn!(%error, cause = ?error, "what is left of removed tenants could not be deleted");
+                    tracing::warn!(%error, cause = ?error, "the data of removed tenants could not be deleted");
                     RETRY
                 }
                 _ => PERIOD,
@@ -76,7 +74,7 @@ impl Removal {
 
     async fn delete(&self, tenant: &Removed) -> Result<(), Unfinished> {
         let now_ms = self.clock.now_ms();
-        // After the clock has gone back, it is as if the tenant had been removed when the gateway started.
+        // If the clock has gone back past the removal, count from the gateway's start instead.
         let removed_ms = if tenant.removed_ms > now_ms { now_ms - self.clock.running_ms() } else { tenant.removed_ms };
         let is_past = |ms| removed_ms < self.clock.ago_ms(ms);
         let topics = self.topics.figures(Some(&tenant.name));
@@ -102,7 +100,7 @@ impl Removal {
         Ok(())
     }
 
-    /// False if there was none.
+    /// Deletes one batch of managed objects. Returns `false` if none were left.
     async fn delete_objects(&self, tenant: &Removed) -> Result<bool, Unfinished> {
         let ids: Vec<i64> = sqlx::query_scalar("SELECT id FROM managed_object WHERE tenant = ? LIMIT ?")
             .bind(tenant.name.as_str())
@@ -141,7 +139,7 @@ mod tests {
     const REMOVED_MS: i64 = 1_000_000;
     const OBJECTS: u64 = 1_500;
 
-    /// A tenant that was just removed, with objects and settings, beside another one.
+    /// Sets up a newly removed tenant with objects and settings, and a second tenant.
     async fn removal(dir: &std::path::Path, rest: &'static str) -> Removal {
         let Store { mut writer, readers, .. } = Store::open(dir, &crate::base::config::Store::default()).await.unwrap();
         let clock = Clock::manual(REMOVED_MS);
@@ -193,7 +191,7 @@ mod tests {
         removal.round().await.unwrap();
         assert_eq!(removal.number("SELECT count(*) FROM managed_object").await, 100);
         assert_eq!(removal.sources.counts(&"gone".into()).objects, 0);
-        assert_eq!(removal.number("SELECT count(*) FROM gone").await, 1_500, "what belonged to them goes, too");
+        assert_eq!(removal.number("SELECT count(*) FROM gone").await, 1_500, "their data is queued for deletion");
     }
 
     #[tokio::test]

@@ -1,7 +1,7 @@
-//! Deletes objects that are too old, and the data of deleted managed objects.
+//! Retention: deletes expired objects, and the data of deleted managed objects.
 //!
-//! A few rows at a time, the oldest first, each time in one small commit among the others: producers hardly notice, and a device
-//! with millions of measurements is no different from one with ten. There are no notifications.
+//! Rows are deleted oldest first in small commits that interleave with other writes. Producers are barely affected,
+//! even by a device with millions of measurements. Deletions send no notifications.
 
 use std::time::Duration;
 
@@ -14,36 +14,35 @@ use crate::cumulocity::device_data::stored::id_list;
 use crate::line::writer::{Refused, Unfinished, Writer};
 use crate::store::{Statement, Value};
 
-/// Pause between two looks for something to delete.
 const PERIOD: Duration = Duration::from_secs(10);
-/// Pause between two commits while there is something.
+/// Delay between two commits that delete rows.
 const PAUSE: Duration = Duration::from_millis(50);
-/// Rows that one commit deletes.
 const CHUNK: u32 = 1000;
-/// Managed objects that are gone and read at a time.
+/// How many rows of `gone`, the tombstones of deleted managed objects, are read at a time.
 const GONE: u32 = 100;
-/// How long a managed object that is gone is remembered at least: a request that found it may still be on its way to the disk.
+/// The minimum lifetime of a tombstone. A request that saw the managed object may still be waiting for its commit.
 const LINGER_SECONDS: i64 = 60;
 const DAY_MS: i64 = 86_400_000;
 
-/// A table that objects are deleted from.
+/// The queries for one table that is subject to retention.
 struct Table {
-    /// Its tenants, one after another along the index on tenant and time.
+    /// Lists the table's tenants by skipping through the index on tenant and time.
     tenants: &'static str,
-    /// A tenant's objects between two times, the oldest first.
+    /// A tenant's objects in a time range, oldest first.
     expired: Doomed,
-    /// A source's objects.
+    /// All objects of one source.
     of_source: Doomed,
 }
 
-/// Objects that have to go for one reason.
+/// A pair of queries that select and delete objects for one reason.
 struct Doomed {
-    /// In metrics.
+    /// `table` and `reason` are metric labels.
     table: &'static str,
     reason: &'static str,
-    /// Their ids, for some values and a limit. The times come along, or SQLite would sort a whole view instead of merging it.
+    /// Selects ids, given the condition's values and a limit. It also selects the time, or SQLite would sort a whole
+    /// view instead of merging it.
     select: &'static str,
-    /// For the same values and a list of ids: an object may have changed since it was selected.
+    /// Deletes a list of ids. It repeats the condition, because an object may have changed since it was selected.
     delete: &'static str,
 }
 
@@ -104,22 +103,22 @@ const TABLES: [Table; 4] = [
         ""
     ),
     table!("event", ""),
-    // On the platform, too, an alarm must be cleared before it can be forgotten.
+    // As on Cumulocity, only cleared alarms expire.
     table!("alarm", " AND status = 'CLEARED'"),
     table!("operation", ""),
 ];
 
-/// Deletes what is too old, or whose managed object is gone.
+/// The background task that deletes expired and orphaned objects.
 pub struct Retention {
     store: SqlitePool,
     writer: Writer,
     clock: Clock,
-    /// For each of [`TABLES`], how long its objects are kept.
+    /// The retention period of each of [`TABLES`].
     keep_ms: [i64; TABLES.len()],
 }
 
 impl Retention {
-    /// Nothing is done before [`Retention::run`].
+    /// Creates the task. Nothing is deleted until [`RetentionTask::run`] is called.
     #[must_use]
     pub fn new(config: &config::Retention, store: SqlitePool, writer: Writer, clock: Clock) -> Self {
         let days = [config.measurements_days, config.events_days, config.alarms_days, config.operations_days];
@@ -127,7 +126,7 @@ impl Retention {
         Self { store, writer, clock, keep_ms }
     }
 
-    /// Runs until `stop` ends.
+    /// Runs until `stop` is cancelled.
     pub async fn run(self, stop: CancellationToken) {
         let rounds = async {
             loop {
@@ -143,7 +142,7 @@ impl Retention {
         }
     }
 
-    /// Deletes all that there is to delete.
+    /// Deletes everything that is currently due.
     async fn round(&self) -> Result<(), Unfinished> {
         for (table, keep_ms) in TABLES.iter().zip(self.keep_ms) {
             let tenants: Vec<String> = sqlx::query_scalar(table.tenants).fetch_all(&self.store).await?;
@@ -156,11 +155,11 @@ impl Retention {
         self.forget_gone().await
     }
 
-    /// Objects of managed objects that are gone; nobody has seen them since.
+    /// Deletes the objects of deleted managed objects. Their tombstones have hidden them from queries so far.
     async fn forget_gone(&self) -> Result<(), Unfinished> {
         let mut after = 0;
         loop {
-            // The database goes by the clock of the operating system, which may have gone back.
+            // `abs`, because SQLite uses the system clock, which may have gone back.
             let page = "SELECT source, abs(unixepoch() - since) > ? FROM gone WHERE source > ? ORDER BY source LIMIT ?";
             let gone: Vec<(i64, bool)> =
                 sqlx::query_as(page).bind(LINGER_SECONDS).bind(after).bind(GONE).fetch_all(&self.store).await?;
@@ -175,13 +174,14 @@ impl Retention {
                 }
                 emptied.extend(is_old.then_some(source.cast_unsigned()));
             }
-            // By id: the objects of any other would be seen again.
+            // Delete only the tombstones that we emptied. Deleting any other would make its objects visible again.
             self.delete("DELETE FROM gone WHERE source IN (SELECT value FROM json_each(?))", Vec::new(), &emptied)
                 .await?;
         }
     }
 
-    /// Returns whether there may be more. The clock is asked each time, since it may be set meanwhile.
+    /// Deletes one chunk of expired objects and returns whether there may be more. Reads the clock each time, since it
+    /// may be set between chunks.
     async fn expire_some(&self, table: &Table, tenant: &str, keep_ms: i64) -> Result<bool, Unfinished> {
         for older in self.clock.older(keep_ms) {
             let values = vec![Value::Text(tenant.to_owned()), Value::Int(older.start), Value::Int(older.end)];
@@ -192,7 +192,7 @@ impl Retention {
         Ok(false)
     }
 
-    /// Returns whether there may be more.
+    /// Deletes one chunk and returns whether there may be more.
     async fn delete_chunk(&self, doomed: &Doomed, values: Vec<Value>) -> Result<bool, Unfinished> {
         let mut query = sqlx::query_scalar(doomed.select);
         for value in &values {
@@ -231,7 +231,7 @@ mod tests {
     use crate::line::writer::{Change, ConsumerLimits};
     use crate::store::{ObjectRow, Store};
 
-    /// A store with its writer, and a retention of one day that has a clock of its own.
+    /// A store, its writer, and a retention task with a manual clock.
     struct Place {
         _dir: tempfile::TempDir,
         retention: Retention,
@@ -318,7 +318,7 @@ mod tests {
         place.retention.clock.advance(DAY_MS - 1);
         assert_eq!(left().await, [1, 2]);
         place.retention.clock.advance(2);
-        assert!(left().await.is_empty(), "both have had their day");
+        assert!(left().await.is_empty(), "both have been stored for a day");
         place.write(Change { measurements: vec![row(3, "a", 20_101 * DAY_MS)], ..Change::default() }).await;
         place.retention.clock.jump(-10_000 * DAY_MS);
         place.write(Change { measurements: vec![row(4, "a", 10_101 * DAY_MS)], ..Change::default() }).await;
@@ -329,7 +329,7 @@ mod tests {
     async fn a_commit_deletes_no_more_than_a_chunk_and_the_oldest_first() {
         let place = Place::at(10 * DAY_MS).await;
         let count = i64::from(CHUNK) + 5;
-        // The newest come first.
+        // Lower ids have later times.
         let rows = (1..=count).map(|id| row(id.cast_unsigned(), "a", count - id)).collect();
         place.write(Change { measurements: rows, ..Change::default() }).await;
         assert!(place.retention.expire_some(&TABLES[0], "a", DAY_MS).await.unwrap());
@@ -358,7 +358,7 @@ mod tests {
         place.write(Change { measurements: vec![row(4, "a", 0)], ..Change::default() }).await;
         place.sql("UPDATE gone SET since = since - 100").await;
         place.retention.round().await.unwrap();
-        assert_eq!(place.numbers("SELECT id FROM measurement").await, [2], "a late one");
+        assert_eq!(place.numbers("SELECT id FROM measurement").await, [2], "a late measurement is deleted too");
         assert_eq!(place.numbers("SELECT count(*) FROM gone").await, [0]);
 
         place.sql("INSERT INTO gone VALUES (9, unixepoch() + 100)").await;

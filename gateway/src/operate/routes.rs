@@ -1,4 +1,4 @@
-//! The whole HTTP surface: the paths of operators and those of the protocol families.
+//! The top-level HTTP router: the admin routes, merged with those of each protocol family.
 
 use std::sync::Arc;
 
@@ -54,7 +54,7 @@ pub(super) fn families() -> [Family; 4] {
     ]
 }
 
-/// The router of the gateway, for paths without empty segments: the listener drops those.
+/// Builds the gateway's router. It expects paths without empty segments, which the listener removes.
 pub fn router(app: &Arc<App>) -> Router {
     let routers = families().into_iter().map(|family| (family.router)(app));
     let router = routers.fold(Router::new(), Router::merge).fallback(nothing_here);
@@ -64,7 +64,7 @@ pub fn router(app: &Arc<App>) -> Router {
     router.layer(middleware::from_fn_with_state(Arc::new(app.config.http.clone()), cors::answer))
 }
 
-/// 404. Clients tell by the identifier whether a microservice is installed.
+/// The 404 fallback. Clients check the error identifier to detect whether a microservice is installed.
 async fn nothing_here(uri: Uri, headers: HeaderMap) -> Response {
     if let Some(response) = ngsi::unsupported::response(uri.path(), &headers) {
         return response;
@@ -73,13 +73,13 @@ async fn nothing_here(uri: Uri, headers: HeaderMap) -> Response {
     ApiError::not_found(api, "There is nothing at this path.").into_response()
 }
 
-/// Where locks are taken or memory is changed.
+/// Routes whose handlers take locks or change in-memory state, and so run in their own task.
 fn changing() -> impl Iterator<Item = Route<Arc<App>>> {
     let own = route("/tidegate/v1/backup", "POST", post(backup::create));
     subscription_routes().chain(account_routes()).chain(topic_routes()).chain(plugin_routes()).chain([own])
 }
 
-/// What is Tidegate's own about subscriptions and consumers.
+/// Tidegate's extensions for subscriptions and consumers.
 fn subscription_routes() -> impl Iterator<Item = Route<Arc<App>>> {
     [
         route(
@@ -95,7 +95,7 @@ fn subscription_routes() -> impl Iterator<Item = Route<Arc<App>>> {
     .into_iter()
 }
 
-/// Users and tenants, and devices that are to become users.
+/// Users, tenants and device registration.
 fn account_routes() -> impl Iterator<Item = Route<Arc<App>>> {
     [
         route("/user/currentUser", "GET, PUT", get(users::current).put(users::update_current)),
@@ -150,7 +150,7 @@ fn topic_routes() -> impl Iterator<Item = Route<Arc<App>>> {
     .into_iter()
 }
 
-/// The registry of plugins.
+/// The plugin registry.
 fn plugin_routes() -> impl Iterator<Item = Route<Arc<App>>> {
     const VERSION: &str = "/tidegate/v1/plugins/{name}/versions/{version}";
     [
@@ -164,7 +164,7 @@ fn plugin_routes() -> impl Iterator<Item = Route<Arc<App>>> {
     .into_iter()
 }
 
-/// What takes no locks and changes no memory, and so needs no task of its own.
+/// Routes whose handlers neither take locks nor change in-memory state, and so need no task of their own.
 fn others() -> impl Iterator<Item = Route<Arc<App>>> {
     [
         route("/tidegate/v1/subscriptions/{id}/explain", "POST", post(explain::explain)),

@@ -1,6 +1,7 @@
-//! `/tidegate/v1/status`: whether the gateway is well, and by name what needs a look.
+//! `/tidegate/v1/status`: a health report that names everything that needs attention.
 //!
-//! Everything is in memory but the size and growth of the database, so that it answers while the disk takes no writes, and with thousands of topics.
+//! Everything except the database's size and growth comes from memory, so the report works while the disk rejects
+//! writes, and with thousands of topics.
 
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
@@ -29,24 +30,23 @@ use crate::line::backlog::{ConsumerFigures, OnFull, TopicFigures, TopicKey};
 use crate::ngsi::subscriptions::Subscription;
 use crate::plugin::{PluginId, Quarantined};
 
-/// Troubles of a part that are told one by one; the others are counted, so that all fits on a screen.
+/// The number of problems listed per section. The rest are only counted, so that the report fits on a screen.
 const TOLD: usize = 5;
-/// Percent of a limit from which on something is nearly full.
 const NEARLY_FULL: u64 = 80;
-/// The same for a store that deletes its oldest data from 90 % on: it only gets this full if there is nothing left to delete.
+/// The threshold for a store that evicts from 90 % on. It only gets this full if there is nothing left to delete.
 const EVICTION_FAILS: u64 = 93;
-/// How far ahead a full store is a trouble: enough for somebody to come after a weekend.
+/// Report a store that will be full within this time, which leaves operators time to react after a weekend.
 const FULL_SOON: Duration = Duration::from_secs(7 * 86_400);
-/// How long a refused publication is a trouble: long enough for a check that runs every few minutes to see it.
+/// How long a refused publication counts as a problem: long enough for a check that runs every few minutes to see it.
 const RECENT_REFUSAL: Duration = Duration::from_secs(15 * 60);
-/// A consumer is behind when a message has waited for so long, or for a quarter of its time to live if that is shorter.
+/// A consumer is behind when its oldest message is this old, or a quarter of its TTL if that is shorter.
 const BEHIND_MS: u64 = 3_600_000;
-/// How long after the start a loss of data counts as trouble. Nothing can repair it, so it has to end by itself.
+/// How long after startup a data loss counts as a problem. It cannot be repaired, so the warning has to expire.
 const DATA_LOSS_SHOWN_MS: i64 = 24 * 3_600_000;
-/// A clock before 2026 was never set: no version of the gateway is that old.
+/// The start of 2026. No version of the gateway is older, so an earlier time means that the clock was never set.
 const CLOCK: Duration = Duration::from_secs(1_767_225_600);
 
-/// What is said of a part of the gateway.
+/// One line of the report.
 #[derive(Debug, PartialEq, Eq)]
 struct Line {
     part: &'static str,
@@ -56,10 +56,10 @@ struct Line {
 
 const OK: &str = "ok";
 
-/// Troubles with their states, the worst first.
+/// Pairs of state and description, most severe first.
 type Troubles = Vec<(&'static str, String)>;
 
-/// GET. Who may read the metrics sees all of the gateway, others their tenant.
+/// GET: users who may read the metrics see the whole gateway, and others see only their tenant.
 pub(crate) async fn get(State(app): AppState, caller: Caller) -> Result<Response, ApiError> {
     let principal = &caller.principal;
     let sees_all = principal.allows(Role::TidegateMetricsRead) || principal.allows(Role::TidegateOperator);
@@ -67,11 +67,11 @@ pub(crate) async fn get(State(app): AppState, caller: Caller) -> Result<Response
         principal.require(Role::TenantStatisticsRead)?;
     }
     let usage = if sees_all { StoreUsage::read(&app).await } else { None };
-    // With thousands of topics it takes milliseconds, which others would wait for.
+    // With thousands of topics this takes milliseconds, so keep it off the async runtime.
     let look = move || lines(&app, &caller.principal, sees_all, usage);
     let lines = tokio::task::spawn_blocking(look).await.map_err(|error| {
-        tracing::error!(%error, "the status could not be found out");
-        Problem::internal("the status could not be found out")
+        tracing::error!(%error, "the status could not be determined");
+        Problem::internal("the status could not be determined")
     })?;
     let shown = |line: &Line| json!({"part": line.part, "state": line.state, "about": line.about});
     Ok(plain(&json!({
@@ -105,7 +105,7 @@ fn lines(app: &App, principal: &Principal, sees_all: bool, usage: Option<StoreUs
     lines
 }
 
-/// The summary of a part that is well, or its troubles. A part without a summary is only told of when it has some.
+/// Returns a section's problems, or its summary if it has none. A healthy section with an empty summary is omitted.
 fn part(part: &'static str, (summary, mut troubles): (String, Troubles)) -> Vec<Line> {
     if troubles.is_empty() {
         let summary = Some(summary).filter(|summary| !summary.is_empty());
@@ -120,9 +120,9 @@ fn part(part: &'static str, (summary, mut troubles): (String, Troubles)) -> Vec<
     troubles.into_iter().map(|(state, about)| Line { part, state, about }).collect()
 }
 
-/// How topics and consumers are called.
+/// Formats the names of topics and consumers for the report.
 struct Names<'a> {
-    /// The tenant of who asks, which is not named.
+    /// The caller's tenant, which is omitted from names.
     own: &'a Tenant,
     subscriptions: &'a HashMap<Arc<TopicKey>, Arc<Subscription>>,
 }
@@ -136,7 +136,7 @@ impl Names<'_> {
         self.within(&key.tenant, &key.name)
     }
 
-    /// Those of NGSI-LD are known by their subscription.
+    /// NGSI-LD consumers are named after their subscription.
     fn of_consumer(&self, key: &TopicKey, consumer: &str) -> String {
         match self.subscriptions.get(key) {
             Some(subscription) => self.within(&key.tenant, &subscription.id),
@@ -162,10 +162,10 @@ fn gateway(app: &App, sees_all: bool) -> (String, Troubles) {
 
 fn clock(now: Duration) -> Option<(&'static str, String)> {
     let shown = time::text(i64::try_from(now.as_millis()).unwrap_or(i64::MAX));
-    (now < CLOCK).then(|| ("clock", format!("it is {shown} by the clock of the machine: set it")))
+    (now < CLOCK).then(|| ("clock", format!("the system clock says {shown}: set the correct time")))
 }
 
-/// Refused MQTT publications. Recent ones are troubles; after that, the summary keeps the latest.
+/// Reports refused MQTT publications. Recent refusals are problems, and older ones appear only in the summary.
 fn publications(
     mut all: Vec<RefusalSummary>,
     principal: &Principal,
@@ -178,7 +178,7 @@ fn publications(
         names.within(tenant.as_ref().unwrap_or(names.own), &format!("{count} {}", reason.as_str()))
     };
     let latest = |summary: &RefusalSummary| {
-        // An example is message data, which the roles for metrics and statistics do not open.
+        // The example contains message data, which the metrics and statistics roles may not read.
         let reads_messages = summary.tenant.as_ref() == Some(names.own) && principal.allows(Role::Notification2Admin);
         let ago = format!("the latest {} ago", span(age(summary).as_secs()));
         if reads_messages || principal.allows(Role::TidegateOperator) {
@@ -187,7 +187,7 @@ fn publications(
             ago
         }
     };
-    // A row with a warning was stored.
+    // A warning is not a problem, because its row was stored.
     let is_trouble =
         |summary: &&RefusalSummary| age(summary) < RECENT_REFUSAL && summary.reason != RefusalReason::RowWarning;
     let trouble =
@@ -199,7 +199,7 @@ fn publications(
     (summary.unwrap_or_default(), all.iter().filter(is_trouble).map(trouble).collect())
 }
 
-/// How full the latest values of each stream are.
+/// Reports the memory used by each stream's latest values.
 fn streams(mut used: Vec<(Arc<str>, LatestUsage)>, limit: u64) -> (String, Troubles) {
     if used.is_empty() {
         return (String::new(), Vec::new());
@@ -208,7 +208,7 @@ fn streams(mut used: Vec<(Arc<str>, LatestUsage)>, limit: u64) -> (String, Troub
     let share = |usage: &LatestUsage| percent(usage.bytes as u64, limit);
     let trouble = |(name, usage): &(Arc<str>, LatestUsage)| {
         let about = format!(
-            "the latest values of {name} use {} % of {} for {}; full, it refuses new topics: clear some, or raise dsh.latest_bytes",
+            "the latest values of {name} use {} % of {} for {}; when full, it refuses new topics: clear some, or raise dsh.latest_bytes",
             share(usage),
             in_units(limit),
             counted(usage.values, "topic")
@@ -224,11 +224,11 @@ fn topics(all: &[TopicFigures], names: &Names<'_>) -> (String, Troubles) {
     let mut troubles = Vec::new();
     for topic in all {
         let percent = percent(topic.bytes, topic.policy.quota_bytes);
-        // The others make room by themselves.
+        // Other topics free space by themselves.
         let refuses = topic.policy.on_full == OnFull::Reject && !topic.key.non_persistent;
         if percent >= NEARLY_FULL && refuses {
             let about =
-                format!("{} uses {percent} % of its quota; full, it refuses messages", names.of_topic(&topic.key));
+                format!("{} uses {percent} % of its quota; when full, it refuses messages", names.of_topic(&topic.key));
             troubles.push((Reverse(percent), "filling", about));
         }
         let held: u64 = topic.held.values().map(|held| held.messages).sum();
@@ -251,7 +251,8 @@ fn topics(all: &[TopicFigures], names: &Names<'_>) -> (String, Troubles) {
     (summary, troubles.into_iter().map(|(_, state, about)| (state, about)).collect())
 }
 
-/// Those that are far behind. Of those with a failing endpoint, that is told already.
+/// Reports lagging consumers. Those with a failing endpoint are reported elsewhere, unless their messages are about to
+/// expire.
 fn consumers(all: &[TopicFigures], failing: &HashSet<(&TopicKey, &str)>, names: &Names<'_>) -> (String, Troubles) {
     let mut lagging = Vec::new();
     for TopicFigures { key, consumers, policy, .. } in all {
@@ -268,16 +269,16 @@ fn consumers(all: &[TopicFigures], failing: &HashSet<(&TopicKey, &str)>, names: 
     (String::new(), lagging.into_iter().map(trouble).collect())
 }
 
-/// In the order in which somebody should look.
+/// The kinds of consumer lag, most urgent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Lag {
-    /// It loses messages soon.
+    /// Its messages will expire soon.
     Expiring,
-    /// A message is too long for its client.
+    /// Its client rejects a message as too large.
     Refusing,
-    /// It has skipped messages.
+    /// It skipped messages because the topic was full.
     Parked,
-    /// It has not acknowledged for long.
+    /// It has not acknowledged messages for a long time.
     Behind,
 }
 
@@ -296,7 +297,7 @@ impl Lag {
         let in_words = |ms: Option<u64>| span(ms.unwrap_or_default() / 1000);
         match self {
             Self::Expiring | Self::Behind => format!(
-                "{}, the oldest for {}, and is deleted in {}; {}",
+                "{}; the oldest is {} old and expires in {}; {}",
                 waiting(*backlog_messages),
                 in_words(consumer.oldest_age_ms),
                 in_words(consumer.expires_in_ms),
@@ -310,7 +311,7 @@ impl Lag {
     }
 }
 
-/// Whether a consumer is far behind. Messages of non-persistent topics do not wait.
+/// Classifies a consumer's lag, if any. Message age is ignored for non-persistent topics.
 fn lag(consumer: &ConsumerFigures, ttl_ms: u64, non_persistent: bool) -> Option<Lag> {
     if consumer.refused_bytes.is_some() {
         return Some(Lag::Refusing);
@@ -337,7 +338,7 @@ fn outside(endpoints: &Endpoints, names: &Names<'_>) -> (String, Troubles) {
 }
 
 fn plugins(quarantined: &[(Tenant, PluginId, Quarantined)], names: &Names<'_>) -> (String, Troubles) {
-    // Not why: that may repeat what a plugin has said of a message.
+    // Omit the reason, which may contain message data.
     let trouble = |(tenant, plugin, why): &(Tenant, PluginId, Quarantined)| {
         ("quarantined", format!("{} since {}", names.within(tenant, &plugin.to_string()), time::text(why.since_ms)))
     };
@@ -355,10 +356,10 @@ fn open_streams(app: &App) -> Option<(&'static str, String)> {
     })
 }
 
-/// `evicted`: the objects that were deleted early to make room.
+/// `evicted` is the number of objects deleted early to free space.
 fn disk(usage: Option<StoreUsage>, config: &Config, evicted: u64) -> (String, Troubles) {
     let Some(StoreUsage { size, used, capacity, full_in }) = usage else {
-        return (String::new(), vec![("silent", "the database did not tell its size in time".to_owned())]);
+        return (String::new(), vec![("silent", "the database did not report its size in time".to_owned())]);
     };
     let (limit, percent) = (config.store.max_bytes, percent(used, capacity));
     let mut about = format!("the database uses {} of {}", in_units(used), in_units(limit));
@@ -397,7 +398,7 @@ fn percent(part: u64, whole: u64) -> u64 {
     part.saturating_mul(100) / whole.max(1)
 }
 
-/// A list that fits on a line.
+/// Joins the first few items and counts the rest.
 fn first_few(items: &[String]) -> String {
     match items.split_at_checked(TOLD) {
         Some((first, more)) if !more.is_empty() => format!("{} and {} more", first.join(", "), more.len()),
@@ -405,7 +406,7 @@ fn first_few(items: &[String]) -> String {
     }
 }
 
-/// Bytes, in a unit that leaves few digits.
+/// Formats a size with a binary unit.
 fn in_units(bytes: u64) -> String {
     let units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
     let Some((bits, unit)) = units.into_iter().find(|(bits, _)| bytes >> bits > 0) else {
@@ -492,12 +493,12 @@ mod tests {
                 .collect::<Vec<_>>()
         };
         assert_eq!(told(&HashSet::new()), ["expiring gone", "refusing small", "parked left", "behind slow"]);
-        // That an endpoint fails is told elsewhere, but not that messages are about to be lost.
+        // A failing endpoint is reported elsewhere, but expiring messages are still reported here.
         let failing = [(&*topics[0].key, "gone"), (&*topics[0].key, "slow")].into();
         assert_eq!(told(&failing), ["expiring gone", "refusing small", "parked left"]);
         let (_, troubles) = consumers(&topics, &HashSet::new(), &names());
         let wanted =
-            "gone of pumps: 5 messages wait, the oldest for 1 d 3 h, and is deleted in 9 h; it is not connected";
+            "gone of pumps: 5 messages wait; the oldest is 1 d 3 h old and expires in 9 h; it is not connected";
         assert_eq!(troubles[0].1, wanted);
     }
 
@@ -512,7 +513,7 @@ mod tests {
         assert_eq!(summary, "4 topics, 0 consumers, 20 messages wait (2.3 KiB)");
         assert!(topics(&all[..1], &names()).0.starts_with("1 topic, "));
         let wanted = [
-            ("filling", "full uses 80 % of its quota; full, it refuses messages".to_owned()),
+            ("filling", "full uses 80 % of its quota; when full, it refuses messages".to_owned()),
             ("held", "held: 7 messages wait for a plugin that fails".to_owned()),
         ];
         assert_eq!(troubles, wanted);

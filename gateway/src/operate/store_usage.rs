@@ -1,7 +1,7 @@
-//! How full the store is, and when it will be full.
+//! Store usage, and a forecast of when the store will be full.
 //!
-//! The growth of each hour is kept in the table `meta`, so the forecast survives restarts. The rows hold differences without
-//! times, so neither a stopped gateway nor a clock jump distorts them. An hour is one of running time, and can span restarts.
+//! Hourly growth is kept in the `meta` table, so the forecast survives restarts. The rows hold differences without
+//! timestamps, so neither downtime nor a clock jump distorts them. Hours are measured in uptime and can span restarts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,36 +15,36 @@ use crate::store::{Size, Statement, Value};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 const DAY: Duration = Duration::from_secs(86_400);
-/// When the unfinished hour is first saved after a start.
+/// The delay after startup before the partial hour is first saved.
 const FIRST_CHECKPOINT: Duration = Duration::from_secs(60);
-/// Hours of growth that are kept: several days, so that the rhythm of a working day evens out.
+/// Several days of history, so that daily patterns average out.
 const KEPT_HOURS: i64 = 72;
-/// There is no forecast from fewer hours.
+/// The minimum history needed for a forecast.
 const MIN_HOURS: usize = 6;
-/// The hours with the most and with the least growth that are ignored, each. A short burst can touch two.
+/// The number of hours trimmed from each end of the sorted history. A short burst can span two.
 const OUTLIERS: usize = 2;
-/// How long the status and the metrics wait for the database; they go without its figures then.
+/// How long the status and metrics endpoints wait for the database before omitting its statistics.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The store at one moment.
+/// A snapshot of the store's usage.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StoreUsage {
     pub(crate) size: Size,
     /// Bytes of the pages in use.
     pub(crate) used: u64,
-    /// Bytes that can be used before `store.max_bytes` or the disk ends.
+    /// The usable size, limited by `store.max_bytes` and the free disk space.
     pub(crate) capacity: u64,
-    /// `None` if the store does not grow, will stop growing in time, or makes room by itself.
+    /// `None` if the store is not growing, will stop growing before it is full, or evicts old data.
     pub(crate) full_in: Option<Duration>,
 }
 
 impl StoreUsage {
-    /// Without a forecast.
+    /// Creates a snapshot without a forecast.
     pub(crate) fn new(size: Size, config: &Config) -> Self {
         Self { size, used: size.used(), capacity: size.capacity(&config.store), full_in: None }
     }
 
-    /// `None` if the database does not tell its size soon.
+    /// Reads the usage and the forecast. Returns `None` if the size cannot be read in time.
     pub(crate) async fn read(app: &App) -> Option<Self> {
         let size = tokio::time::timeout(READ_TIMEOUT, Size::of(&app.store)).await.ok()?.ok()?;
         let mut usage = Self::new(size, &app.config);
@@ -60,7 +60,7 @@ impl StoreUsage {
         if growth.len() < MIN_HOURS {
             return Ok(None);
         }
-        // The first to arrive, not the earliest time: one device with a wrong clock would decide that.
+        // Use the first measurement to arrive. The earliest timestamp could come from a device with a wrong clock.
         let oldest = sqlx::query_scalar("SELECT time FROM measurement ORDER BY id LIMIT 1");
         let oldest_ms: Option<i64> = oldest.fetch_optional(&app.store).await?;
         let retention = Duration::from_secs(app.config.retention.measurements_days.saturating_mul(DAY.as_secs()));
@@ -70,9 +70,10 @@ impl StoreUsage {
     }
 }
 
-/// When `free` bytes are used up. `growth` has the bytes of each hour, the oldest first.
+/// Estimates the time until `free` bytes are used up. `growth` holds the bytes added in each hour, oldest first.
 ///
-/// Growth ends when retention starts to delete measurements, in `expiry_starts_in`. Once it does, `growth` includes its effect.
+/// Growth is assumed to stop when retention starts deleting measurements, in `expiry_starts_in`. After that, `growth`
+/// already includes the effect.
 fn time_until_full(growth: &[i64], free: u64, expiry_starts_in: Option<Duration>) -> Option<Duration> {
     // Growth that has ended should not raise an alarm for days.
     let last_day = &growth[growth.len().saturating_sub(24)..];
@@ -93,7 +94,7 @@ fn trimmed_mean(growth: &[i64]) -> Option<i64> {
     Some(usual.iter().copied().fold(0, i64::saturating_add) / usual.len() as i64)
 }
 
-/// The number of each hour and its growth in bytes, the oldest first.
+/// Returns pairs of hour number and growth in bytes, oldest first.
 async fn read_growth(store: &SqlitePool) -> sqlx::Result<Vec<(i64, i64)>> {
     let sql = "SELECT CAST(substr(k, 8) AS INTEGER) AS hour, v FROM meta WHERE k GLOB 'growth_*' ORDER BY hour";
     sqlx::query_as(sql).fetch_all(store).await
@@ -121,8 +122,8 @@ impl PartialHour {
         }
     }
 
-    /// The time to the next measurement. It doubles from the start on, so at least half of a short run is saved, and a
-    /// long run writes once an hour.
+    /// The delay until the next sample. It doubles after startup, so that at least half of a short run is saved, while
+    /// a long run writes once an hour.
     fn next_interval(self, uptime: Duration) -> Duration {
         uptime.max(FIRST_CHECKPOINT).min(HOUR.saturating_sub(self.elapsed))
     }
@@ -159,7 +160,7 @@ pub(crate) async fn record_growth(app: Arc<App>) {
     app.stopping.run_until_cancelled(hours).await;
 }
 
-/// The bytes in use without waiting messages, which quotas limit and consumers take away again.
+/// The bytes in use, excluding backlogs, which are limited by quotas and drained by consumers.
 async fn lasting_bytes(app: &App) -> Option<i64> {
     let used = Size::of(&app.store).await.ok()?.used();
     let topics = app.topics.figures(None);
@@ -226,6 +227,6 @@ mod tests {
     fn retention_ends_the_growth_only_if_it_starts_in_time() {
         assert_eq!(hours_left(&[100; 24], Some(99)), None);
         assert_eq!(hours_left(&[100; 24], Some(101)), Some(100));
-        assert_eq!(hours_left(&[100; 24], Some(0)), Some(100), "it grows although retention deletes");
+        assert_eq!(hours_left(&[100; 24], Some(0)), Some(100), "the store grows despite retention");
     }
 }

@@ -1,4 +1,4 @@
-//! `/tidegate/v1/tenants`: the tenants of the gateway, for the operators in its own one.
+//! `/tidegate/v1/tenants`: tenant management, for operators in the default tenant.
 
 use std::borrow::Cow;
 
@@ -27,11 +27,11 @@ use crate::operate::{App, AppState};
 const ROLE: Role = Role::TenantManagementAdmin;
 const PATH: &str = "/tidegate/v1/tenants";
 
-/// Name of a tenant's first administrator where the request gives none.
+/// The name of a tenant's first administrator if the request specifies none.
 pub(crate) const ADMIN: &str = "admin";
 
-/// POST of `{"id", "adminName", "adminPassword"}`; the last two may be absent. A password that was not given is made up, and
-/// shown in the answer to this request only.
+/// POST `{"id", "adminName", "adminPassword"}`: creates a tenant. Only `id` is required. If there is no password, one
+/// is generated and shown only in this response.
 pub(crate) async fn create(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
     operator(&caller)?;
     let (Parts { headers, .. }, body) = request.into_parts();
@@ -41,7 +41,7 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
     let made = if password.is_none() { Some(generate_password()) } else { None };
     let hash = app.auth.hash(password.or_else(|| made.clone()).unwrap_or_default()).await?;
     let account = Account::new(&tenant, admin, hash, Roles::all_of(&tenant))?;
-    // They are counted together.
+    // The default tenant's lock guards the tenant count.
     let _held = app.accounts.lock(DEFAULT_TENANT.into()).await;
     let now_ms = app.clock.now_ms();
     let statements = tenants(&app).add(&tenant, &account, now_ms).await?;
@@ -56,7 +56,7 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
     Ok(([(CACHE_CONTROL, "no-store")], created(&body)).into_response())
 }
 
-/// GET of a page.
+/// GET: lists a page of tenants.
 pub(crate) async fn list(
     State(app): AppState,
     caller: Caller,
@@ -74,7 +74,7 @@ pub(crate) async fn list(
     Ok(found(&headers, "tenantcollection", body))
 }
 
-/// GET of one.
+/// GET: returns one tenant.
 pub(crate) async fn get(
     State(app): AppState,
     caller: Caller,
@@ -86,8 +86,8 @@ pub(crate) async fn get(
     Ok(found(&headers, "tenant", render(&caller, &row).to_string().into_bytes()))
 }
 
-/// DELETE: users and subscriptions go, so that nobody gets in and nothing new arrives; consumers that have a token still get
-/// what waits for them. With `purge` topics and objects go, too, see [`super::removed_tenants`].
+/// DELETE: removes the tenant's users and subscriptions, which stops logins and new messages. Consumers that have a
+/// token still receive their backlog. With `purge`, topics and objects are deleted too; see [`super::removed_tenants`].
 pub(crate) async fn delete(
     State(app): AppState,
     caller: Caller,
@@ -100,7 +100,7 @@ pub(crate) async fn delete(
     let purge = match parameter(&query, "purge").map(str::to_ascii_lowercase).as_deref() {
         None | Some("false") => false,
         Some("true") => true,
-        // What deletes data must not be guessed.
+        // Be strict, since this parameter deletes data.
         Some(_) => return Err(Invalid::new("purge", "must be true or false").into()),
     };
     let tenant = Tenant::from(name.as_str());
@@ -122,7 +122,7 @@ pub(crate) async fn delete(
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-/// What a request for a tenant asks for.
+/// The body of a request to create a tenant.
 struct Wanted {
     tenant: Tenant,
     admin: String,
@@ -134,7 +134,7 @@ impl Wanted {
         let members = Members::parse(body, limits)?;
         const KNOWN: [&str; 3] = ["id", "adminName", "adminPassword"];
         if let Some(unknown) = members.iter().find(|member| !KNOWN.contains(&&*member.name)) {
-            return Err(Invalid::new(&unknown.name, "is not a known member of a tenant"));
+            return Err(Invalid::new(&unknown.name, "is not a known field of a tenant"));
         }
         let text = |name: &str| members.get(name).map(|raw| json::string(raw, name)).transpose();
         let missing = || Invalid::new("", "Following mandatory fields should be included: id");
@@ -148,7 +148,7 @@ impl Wanted {
     }
 }
 
-/// Tenants are the business of the gateway's own tenant.
+/// Only users of the default tenant may manage tenants.
 fn operator(caller: &Caller) -> Result<(), ApiError> {
     let principal = caller.require(ROLE)?;
     if principal.tenant.as_str() == DEFAULT_TENANT { Ok(()) } else { Err(AuthError::NotAllowed(ROLE).into()) }

@@ -1,6 +1,6 @@
-//! `/tidegate/v1/topics` and `/tidegate/v1/tenants/{tenant}/backlog`: how topics fare, and what is set for them.
+//! `/tidegate/v1/topics` and `/tidegate/v1/tenants/{tenant}/backlog`: topic statistics and settings.
 //!
-//! What may be set for a topic does not depend on whether it exists: quotas can be there before the first consumer.
+//! A topic does not have to exist to have settings, so quotas can be set before the first consumer connects.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ use crate::operate::{App, AppState};
 
 const PATH: &str = "/tidegate/v1/topics";
 
-/// GET of a page of the topics that have subscriptions, consumers or settings, by name.
+/// GET: lists a page of the topics that have subscriptions, consumers or settings, sorted by name.
 pub(crate) async fn list(
     State(app): AppState,
     caller: Caller,
@@ -51,7 +51,7 @@ pub(crate) async fn list(
     Ok(found(&headers, "topiccollection", listed(&url, &query, "topics", page, shown, topics.len() as u64)))
 }
 
-/// GET of one, with its consumers.
+/// GET: returns one topic with its consumers.
 pub(crate) async fn get(
     State(app): AppState,
     caller: Caller,
@@ -64,7 +64,7 @@ pub(crate) async fn get(
     Ok(plain(&rendered(&app, &caller, &key)))
 }
 
-/// PUT of settings: those that are left out stay, null takes one back.
+/// PUT: changes a topic's settings. Omitted fields are unchanged, and null resets a field.
 pub(crate) async fn update(
     State(app): AppState,
     caller: Caller,
@@ -98,7 +98,7 @@ pub(crate) async fn update(
     Ok(plain(&rendered(&app, &caller, &key)))
 }
 
-/// DELETE: takes the settings back. The topic itself goes with its last consumer.
+/// DELETE: resets the topic's settings. The topic itself is deleted with its last consumer.
 pub(crate) async fn delete(
     State(app): AppState,
     caller: Caller,
@@ -114,7 +114,7 @@ pub(crate) async fn delete(
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-/// GET of what is set for the topics of a tenant that have no settings of their own.
+/// GET: returns a tenant's default topic settings.
 pub(crate) async fn get_defaults(
     State(app): AppState,
     caller: Caller,
@@ -124,7 +124,7 @@ pub(crate) async fn get_defaults(
     Ok(plain(&rendered_defaults(&app, &caller, &tenant)))
 }
 
-/// PUT of settings, as of a topic.
+/// PUT: changes a tenant's default settings, with the same body as for a topic.
 pub(crate) async fn update_defaults(
     State(app): AppState,
     caller: Caller,
@@ -141,7 +141,7 @@ pub(crate) async fn update_defaults(
     Ok(plain(&rendered_defaults(&app, &caller, &tenant)))
 }
 
-/// DELETE: takes the settings back.
+/// DELETE: resets a tenant's default settings.
 pub(crate) async fn delete_defaults(
     State(app): AppState,
     caller: Caller,
@@ -153,7 +153,8 @@ pub(crate) async fn delete_defaults(
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-/// The tenant whose topics a caller asks about: their own, or any for an operator and for who may read the metrics, which tell of all.
+/// Returns the tenant whose topics to read. Operators and metrics readers may read any tenant, since the metrics cover
+/// all of them. Other users may read only their own.
 pub(crate) async fn readable(app: &App, caller: &Caller, wanted: Option<&str>) -> Result<Tenant, ApiError> {
     let principal = &caller.principal;
     if !principal.allows(Role::TidegateOperator) && !principal.allows(Role::TidegateMetricsRead) {
@@ -166,13 +167,14 @@ pub(crate) async fn readable(app: &App, caller: &Caller, wanted: Option<&str>) -
     existing(app, caller, wanted).await
 }
 
-/// The tenant whose topics a caller changes.
+/// Checks for the operator role and returns the tenant whose topics to change.
 async fn changeable(app: &App, caller: &Caller, wanted: Option<&str>) -> Result<Tenant, ApiError> {
     caller.require(Role::TidegateOperator)?;
     existing(app, caller, wanted).await
 }
 
-/// The tenant that is meant. Of a removed one the topics may still be there.
+/// Resolves the requested tenant, defaulting to the caller's. Removed tenants are accepted, since their topics may
+/// still exist.
 pub(crate) async fn existing(app: &App, caller: &Caller, wanted: Option<&str>) -> Result<Tenant, ApiError> {
     let own = &caller.principal.tenant;
     match wanted.map(Tenant::from).filter(|wanted| wanted != own) {
@@ -182,8 +184,8 @@ pub(crate) async fn existing(app: &App, caller: &Caller, wanted: Option<&str>) -
     }
 }
 
-/// The topics of a tenant that have subscriptions or consumers and whose name holds `name`, each with its number of
-/// subscriptions, by name.
+/// Returns a tenant's topics that have subscriptions or consumers and whose name contains `name`, each with its number
+/// of subscriptions.
 pub(crate) fn of_tenant(app: &App, tenant: &Tenant, name: &str) -> BTreeMap<Arc<TopicKey>, usize> {
     let mut topics = BTreeMap::new();
     for route in app.routes.of(tenant) {
@@ -196,7 +198,7 @@ pub(crate) fn of_tenant(app: &App, tenant: &Tenant, name: &str) -> BTreeMap<Arc<
     topics
 }
 
-/// The topic of these two segments of a path.
+/// Builds a topic key from two path segments.
 pub(crate) fn key(tenant: &Tenant, persistence: &str, name: &str) -> Result<Arc<TopicKey>, ApiError> {
     let non_persistent = match persistence {
         "persistent" => false,
@@ -206,7 +208,7 @@ pub(crate) fn key(tenant: &Tenant, persistence: &str, name: &str) -> Result<Arc<
     Ok(Arc::new(TopicKey { tenant: tenant.clone(), name: name.into(), non_persistent }))
 }
 
-/// The settings after a PUT.
+/// Applies the body of a PUT to `settings`.
 fn changed(mut settings: Settings, members: &Members<'_>) -> Result<Settings, Invalid> {
     for Member { name, raw } in members.iter() {
         match &**name {
@@ -224,7 +226,7 @@ fn given(raw: &str) -> Option<&str> {
     Some(raw).filter(|raw| !json::is_null(raw))
 }
 
-/// A whole number in the range of the configuration's key.
+/// Parses an integer within the range of the configuration setting `key`. JSON null yields `None`.
 fn whole(name: &str, raw: &str, key: &str) -> Result<Option<u64>, Invalid> {
     let range = config::range(key);
     let refusal = || Invalid::new(name, format!("must be a whole number from {} to {}", range.start(), range.end()));
@@ -242,7 +244,7 @@ fn rendered_defaults(app: &App, caller: &Caller, tenant: &Tenant) -> Value {
     json!({"self": url, "settings": render_settings(settings), "policy": render_policy(policy)})
 }
 
-/// A topic for which nothing can be set, as the tenant's settings make it.
+/// A topic key that can have no settings of its own, so its policy is the tenant's default.
 pub(crate) fn default_of(tenant: &Tenant) -> TopicKey {
     TopicKey { tenant: tenant.clone(), name: "".into(), non_persistent: false }
 }
@@ -254,7 +256,6 @@ pub(crate) fn subscriptions(app: &App, key: &TopicKey) -> Vec<Arc<Route>> {
     routes
 }
 
-/// A topic with its consumers.
 pub(crate) fn rendered(app: &App, caller: &Caller, key: &Arc<TopicKey>) -> Value {
     let mut topic = render(app, caller, key, subscriptions(app, key).len());
     let (consumers, held) =
@@ -328,7 +329,7 @@ fn render_figures(figures: &TopicFigures) -> Value {
     shown
 }
 
-/// What the plugins of a subscription failed on, and what waits behind it.
+/// Renders the messages that a subscription's plugins failed on, and those queued behind them.
 fn render_held(subscription: u64, held: &HeldFigures) -> Value {
     let mut shown = json!({"subscription": subscription.to_string(), "messages": held.messages, "bytes": held.bytes});
     add_ages(&mut shown, held.oldest_age_ms, None);
@@ -358,7 +359,7 @@ fn render_consumer(consumer: &ConsumerFigures, push: bool) -> Value {
     shown
 }
 
-/// Of the oldest message; absent where there is none.
+/// Adds the age and expiry of the oldest message, if there is one.
 fn add_ages(shown: &mut Value, age_ms: Option<u64>, expires_ms: Option<u64>) {
     for (name, ms) in [("oldestAgeSeconds", age_ms), ("expiresInSeconds", expires_ms)] {
         if let Some(ms) = ms {
@@ -367,7 +368,7 @@ fn add_ages(shown: &mut Value, age_ms: Option<u64>, expires_ms: Option<u64>) {
     }
 }
 
-/// A rate or a percentage, to two digits.
+/// Rounds a rate or percentage to two decimal places.
 pub(crate) fn rounded(number: f64) -> f64 {
     (number * 100.0).round() / 100.0
 }

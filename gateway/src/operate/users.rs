@@ -1,6 +1,6 @@
-//! `/user`: the users of the caller's tenant, the caller, and the roles that there are (Cumulocity OpenAPI, "Users").
+//! `/user`: the users of the caller's tenant, the current user, and the available roles (Cumulocity OpenAPI, "Users").
 //!
-//! Of a user's members the gateway keeps those of [`UserFields::parse`]. A password is never shown.
+//! Only the user fields read by [`UserFields::parse`] are stored. Passwords are never returned.
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
@@ -24,7 +24,7 @@ use crate::store::Statement;
 
 const ROLE: Role = Role::UserManagementAdmin;
 
-/// POST of `/user/{tenant}/users`.
+/// POST `/user/{tenant}/users`: creates a user.
 pub(crate) async fn create(
     State(app): AppState,
     caller: Caller,
@@ -51,7 +51,7 @@ pub(crate) async fn create(
     Ok(reply.respond(&headers, || render(&caller, &account).to_string().into_bytes()))
 }
 
-/// GET of a page of `/user/{tenant}/users`.
+/// GET `/user/{tenant}/users`: lists a page of users.
 pub(crate) async fn list(
     State(app): AppState,
     caller: Caller,
@@ -71,7 +71,8 @@ pub(crate) async fn list(
     Ok(found(&headers, "usercollection", body))
 }
 
-/// GET of `/user/{tenant}/users/{id}`, and of `/user/{tenant}/userByName/{id}`, which is the same: the id is the name.
+/// GET `/user/{tenant}/users/{id}` and `/user/{tenant}/userByName/{id}`. They are equivalent, since a user's id is its
+/// name.
 pub(crate) async fn get(
     State(app): AppState,
     caller: Caller,
@@ -83,7 +84,7 @@ pub(crate) async fn get(
     Ok(found(&headers, "user", render(&caller, &account).to_string().into_bytes()))
 }
 
-/// PUT of `/user/{tenant}/users/{id}`: what is absent stays.
+/// PUT `/user/{tenant}/users/{id}`. Omitted fields are unchanged.
 pub(crate) async fn update(
     State(app): AppState,
     caller: Caller,
@@ -97,7 +98,7 @@ pub(crate) async fn update(
     Ok(reply.respond(&headers, || render(&caller, &account).to_string().into_bytes()))
 }
 
-/// DELETE of `/user/{tenant}/users/{id}`.
+/// DELETE `/user/{tenant}/users/{id}`.
 pub(crate) async fn delete(
     State(app): AppState,
     caller: Caller,
@@ -111,14 +112,14 @@ pub(crate) async fn delete(
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-/// GET of `/user/currentUser`: who asks, with the roles in force.
+/// GET `/user/currentUser`: returns the caller with their effective roles.
 pub(crate) async fn current(State(app): AppState, caller: Caller, headers: HeaderMap) -> Result<Response, ApiError> {
     let account = users(&app, &caller.principal.tenant).get(&caller.principal.user).await?;
     let (media, body) = render_current(&caller, &headers, &account);
     Ok(found(&headers, media, body))
 }
 
-/// PUT of `/user/currentUser`: everybody may change their own password and profile.
+/// PUT `/user/currentUser`. Any user may change their own password and profile.
 pub(crate) async fn update_current(
     State(app): AppState,
     caller: Caller,
@@ -134,7 +135,7 @@ pub(crate) async fn update_current(
     Ok(Reply { status: StatusCode::OK, location: None, media }.respond(&headers, || body))
 }
 
-/// PUT of `/user/currentUser/password`.
+/// PUT `/user/currentUser/password`.
 pub(crate) async fn update_own_password(
     State(app): AppState,
     caller: Caller,
@@ -143,7 +144,7 @@ pub(crate) async fn update_own_password(
     change_password(&app, &caller.principal, &caller.principal.user, request).await
 }
 
-/// PUT of `/user/{tenant}/users/{id}/password`.
+/// PUT `/user/{tenant}/users/{id}/password`.
 pub(crate) async fn update_password(
     State(app): AppState,
     caller: Caller,
@@ -154,7 +155,7 @@ pub(crate) async fn update_password(
     change_password(&app, &caller.principal, &name, request).await
 }
 
-/// Gives the user `name` a new password, if the caller knows their own.
+/// Sets the password of the user `name`, after verifying the caller's own password.
 async fn change_password(app: &App, caller: &Principal, name: &str, request: Request) -> Result<Response, ApiError> {
     let Principal { tenant, user, .. } = caller;
     let (Parts { headers, extensions, .. }, body) = request.into_parts();
@@ -177,7 +178,7 @@ async fn change_password(app: &App, caller: &Principal, name: &str, request: Req
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-/// GET of `/user/roles`: those that the caller's tenant can give, in one page.
+/// GET `/user/roles`: lists the roles that the caller's tenant can grant, on a single page.
 pub(crate) async fn roles(caller: Caller, uri: Uri, headers: HeaderMap) -> Result<Response, ApiError> {
     let query = query(&uri);
     let page = PageRequest { size: crate::cumulocity::paging::MAX_SIZE, ..PageRequest::parse(&query)? };
@@ -189,13 +190,13 @@ pub(crate) async fn roles(caller: Caller, uri: Uri, headers: HeaderMap) -> Resul
     Ok(found(&headers, "rolecollection", listed(&url, &query, "roles", page, shown, total)))
 }
 
-/// GET of `/user/roles/{id}`.
+/// GET `/user/roles/{id}`.
 pub(crate) async fn role(caller: Caller, Names(name): Names<String>, headers: HeaderMap) -> Result<Response, ApiError> {
     let role = name.parse().map_err(|_| ApiError::not_found("user", "There is no such role."))?;
     Ok(found(&headers, "role", render_role(&caller, role).to_string().into_bytes()))
 }
 
-/// The caller's tenant, when it is the one in the path and the caller may manage its users.
+/// Checks that `tenant` is the caller's and that the caller may manage its users.
 fn own<'a>(caller: &'a Caller, tenant: &str) -> Result<&'a Tenant, ApiError> {
     let own = &caller.require(ROLE)?.tenant;
     if own.as_str() == tenant { Ok(own) } else { Err(AuthError::OtherTenant.into()) }
@@ -215,13 +216,13 @@ async fn read(app: &App, tenant: &Tenant, request: Request) -> Result<(HeaderMap
     Ok((headers, fields))
 }
 
-/// Refuses a caller who was removed or got another password while the request was arriving. A client could otherwise
-/// hold back the body of a request, and use it to undo the password change that was meant to lock it out.
+/// Rejects a caller who was removed, or whose password changed, while the request was arriving. Otherwise a client
+/// could delay the body of a request and use it to undo the password change that was meant to lock it out.
 fn check_login(app: &App, caller: &Principal) -> Result<(), AuthError> {
     app.auth.refresh(caller).map(drop).ok_or(AuthError::BadCredentials)
 }
 
-/// Changes the user `name` and returns it as it is then.
+/// Updates the user `name` and returns the result.
 async fn change(app: &App, caller: &Principal, name: &str, mut fields: UserFields) -> Result<Account, ApiError> {
     let tenant = &caller.tenant;
     if fields.name.as_deref().is_some_and(|new| new != name) {
@@ -241,7 +242,7 @@ async fn change(app: &App, caller: &Principal, name: &str, mut fields: UserField
     Ok(account)
 }
 
-/// Commits, and puts the user in force.
+/// Commits `statements`, then updates the user in the authenticator.
 pub(super) async fn store(app: &App, account: Account, statements: Vec<Statement>) -> Result<(), ApiError> {
     app.writer.commit_rows(statements).await?;
     app.auth.put(account.row).expect("invariant: the name was checked and the hash is fresh or was loaded");
@@ -260,7 +261,8 @@ fn render(caller: &Caller, account: &Account) -> Value {
     user
 }
 
-/// The caller, and the media type: a user like others if that is what the client accepts, else with the roles in force.
+/// Renders the current user and returns it with its media type: a plain user if the client accepts that, and otherwise
+/// a user with effective roles.
 fn render_current(caller: &Caller, headers: &HeaderMap, account: &Account) -> (&'static str, Vec<u8>) {
     let accept = headers.get(ACCEPT).map_or(&b""[..], |accept| accept.as_bytes());
     if memchr::memmem::find(accept, b"cumulocity.user+json").is_some() {
@@ -272,7 +274,7 @@ fn render_current(caller: &Caller, headers: &HeaderMap, account: &Account) -> (&
     ("currentuser", user.to_string().into_bytes())
 }
 
-/// What both views of a user have in common.
+/// The fields shared by both representations of a user.
 fn render_person(caller: &Caller, account: &Account) -> Value {
     let name = &account.row.name;
     let mut user = json!({

@@ -1,4 +1,4 @@
-//! API clients: who may ask for tokens of the Messaging API, and for which topics.
+//! API clients: the accounts that may request Messaging API tokens, and their topic permissions.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -15,44 +15,44 @@ use crate::base::random::random;
 use crate::line::writer::{Refused, Writer};
 use crate::store::{Statement, Value};
 
-/// The longest id.
 const ID_CHARS: usize = 64;
-/// The most that the permissions of an API client take in a token, in bytes. As base64 they still fit into it.
+/// Size limit of an API client's permissions when serialized as claims. After base64 encoding they still fit into a
+/// token.
 const ACL_BYTES: usize = 32 << 10;
 
 /// An API client. The protocol calls its id a tenant.
 #[derive(Clone, Debug)]
 pub struct ApiClient {
-    /// Its name.
+    /// The unique name.
     pub id: Arc<str>,
-    /// Tells it from an earlier one of the same name, whose tokens are still about.
+    /// A random number that invalidates the tokens of a deleted API client with the same id.
     pub generation: u32,
-    /// What its tokens may allow.
+    /// The widest permissions that this client's tokens can grant.
     pub acl: Permissions,
-    /// SHA-256 of its API key: that is random, so nobody finds it by trying.
+    /// SHA-256 of the API key. The key is random, so a fast hash is safe against brute force.
     pub key_hash: Option<Box<[u8]>>,
-    /// When it was made, in milliseconds since the epoch.
+    /// Creation time, in milliseconds since the epoch.
     pub created_ms: i64,
 }
 
-/// All API clients.
+/// The registry of API clients.
 #[derive(Default)]
 pub struct ApiClients {
     known: RwLock<BTreeMap<Arc<str>, Arc<ApiClient>>>,
-    /// Held from before a change is decided until it is in force.
+    /// Serializes changes. Held from reading the old state until the new state is stored and visible.
     changing: Mutex<()>,
 }
 
-/// Why an API client is not changed.
+/// An error from creating, updating or deleting an API client.
 #[derive(Debug, thiserror::Error)]
 pub enum ApiClientError {
-    /// It cannot be like this.
+    /// The id or the ACL is invalid.
     #[error(transparent)]
     Invalid(#[from] Invalid),
-    /// It is not there.
+    /// No API client has this id.
     #[error("There is no such API client.")]
     Missing,
-    /// There are as many as there may be.
+    /// The limit `dsh.api_clients` has been reached.
     #[error("There may be at most {0} API clients (dsh.api_clients).")]
     TooMany(usize),
     /// The change could not be stored.
@@ -61,16 +61,16 @@ pub enum ApiClientError {
 }
 
 impl ApiClients {
-    /// These.
+    /// Creates a registry that contains `clients`.
     pub fn new(clients: impl IntoIterator<Item = ApiClient>) -> Self {
         let known = clients.into_iter().map(|client| (client.id.clone(), client.into())).collect();
         Self { known: RwLock::new(known), changing: Mutex::default() }
     }
 
-    /// Reads them from the database.
+    /// Loads all API clients from the database.
     ///
     /// # Errors
-    /// Those of the database, and a list of permissions that cannot be read.
+    /// Fails if the query fails or a stored ACL cannot be parsed.
     pub async fn load(store: &SqlitePool) -> anyhow::Result<Self> {
         let rows =
             sqlx::query("SELECT id, generation, acl, key_hash, created FROM api_client").fetch_all(store).await?;
@@ -86,19 +86,19 @@ impl ApiClients {
         Ok(Self::new(clients.collect::<anyhow::Result<Vec<_>>>()?))
     }
 
-    /// One of them.
+    /// Looks up an API client by id.
     #[must_use]
     pub fn get(&self, id: &str) -> Option<Arc<ApiClient>> {
         self.read().get(id).cloned()
     }
 
-    /// The one that a token was issued to, unless it was deleted since.
+    /// Looks up the API client that a token was issued to. Returns `None` if it has since been deleted.
     #[must_use]
     pub fn current(&self, id: &str, generation: u32) -> Option<Arc<ApiClient>> {
         self.get(id).filter(|client| client.generation == generation)
     }
 
-    /// The one that has this API key.
+    /// Returns the API client `id` if `key` is its API key.
     #[must_use]
     pub fn with_key(&self, id: &str, key: &[u8]) -> Option<Arc<ApiClient>> {
         self.get(id).filter(|client| {
@@ -107,16 +107,16 @@ impl ApiClients {
         })
     }
 
-    /// All of them, by id.
+    /// Returns all API clients, sorted by id.
     #[must_use]
     pub fn list(&self) -> Vec<Arc<ApiClient>> {
         self.read().values().cloned().collect()
     }
 
-    /// Makes an API client, of which there may be `limit`, or gives it other permissions. Returns whether it is new.
+    /// Creates an API client or replaces its ACL. Returns the client and whether it was created.
     ///
     /// # Errors
-    /// [`ApiClientError`].
+    /// Fails if the id or ACL is invalid, a new client would exceed `limit`, or the write fails.
     pub async fn put(
         &self,
         writer: &Writer,
@@ -127,7 +127,7 @@ impl ApiClients {
     ) -> Result<(Arc<ApiClient>, bool), ApiClientError> {
         check_id(id)?;
         if serde_json::to_string(&acl).map_or(usize::MAX, |claims| claims.len()) > ACL_BYTES {
-            let reason = "is too long: with all of it a token would not fit into a request; use wider patterns";
+            let reason = "is too long for a token to fit into a request; use fewer, wider patterns";
             return Err(Invalid::new("acl", reason).into());
         }
         let _held = self.changing.lock().await;
@@ -140,7 +140,7 @@ impl ApiClients {
             Some(known) => ApiClient { acl, ..known.clone() },
             None => ApiClient {
                 id: id.into(),
-                // Some clients read it as a signed number.
+                // Some clients parse the generation as a signed 32-bit integer.
                 generation: u32::from_be_bytes(random()) >> 1,
                 acl,
                 key_hash: None,
@@ -150,10 +150,11 @@ impl ApiClients {
         Ok((self.store(writer, client).await?, is_new))
     }
 
-    /// Gives an API client a new key, which is shown now and never again. The one before it does not count any more.
+    /// Generates a new API key and invalidates the previous one. Only the hash is stored, so the key cannot be shown
+    /// again.
     ///
     /// # Errors
-    /// [`ApiClientError`].
+    /// Fails if the client does not exist or the write fails.
     pub async fn new_key(&self, writer: &Writer, id: &str) -> Result<String, ApiClientError> {
         let _held = self.changing.lock().await;
         let known = self.get(id).ok_or(ApiClientError::Missing)?;
@@ -163,10 +164,10 @@ impl ApiClients {
         Ok(key)
     }
 
-    /// Deletes an API client, with which all of its tokens end.
+    /// Deletes an API client, which revokes all of its tokens.
     ///
     /// # Errors
-    /// [`ApiClientError`].
+    /// Fails if the client does not exist or the write fails.
     pub async fn remove(&self, writer: &Writer, id: &str) -> Result<(), ApiClientError> {
         let _held = self.changing.lock().await;
         let known = self.get(id).ok_or(ApiClientError::Missing)?;
@@ -204,14 +205,13 @@ fn hash_key(key: &[u8]) -> Box<[u8]> {
     digest::digest(&digest::SHA256, key).as_ref().into()
 }
 
-/// Refuses what cannot be an id.
 fn check_id(id: &str) -> Result<(), Invalid> {
     let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-_.".contains(&byte);
     let begins_well = id.starts_with(|first: char| first.is_ascii_lowercase() || first.is_ascii_digit());
     if begins_well && id.len() <= ID_CHARS && id.bytes().all(is_allowed) {
         return Ok(());
     }
-    Err(Invalid::new("id", "must have 1 to 64 small letters, digits and - _ . and begin with a letter or a digit"))
+    Err(Invalid::new("id", "must have 1 to 64 lowercase letters, digits and - _ . and begin with a letter or a digit"))
 }
 
 #[cfg(test)]

@@ -1,18 +1,18 @@
-//! How clients reach the gateway: what tokens say of it.
+//! The gateway's addresses, as advertised in tokens.
 
-/// The ports of the listeners that speak TLS, as clients reach them.
+/// The ports of the TLS listeners, as seen by clients.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TlsPorts {
     /// HTTPS, and MQTT over WebSockets.
     pub https: Option<u16>,
-    /// MQTT.
+    /// MQTT over TLS.
     pub mqtts: Option<u16>,
 }
 
-/// Where a token says that the gateway is.
+/// The hosts and ports that a token advertises.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Endpoint {
-    /// Where the REST API is: what stands behind `https://`.
+    /// Address of the REST API, without the `https://` prefix.
     pub api: String,
     /// Host for MQTT.
     pub mqtt: String,
@@ -23,17 +23,17 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
-    /// For somebody who reaches the gateway at `base_url`, such as `http://box:8080`.
+    /// Derives the addresses for a client that reaches the gateway at `base_url`, such as `http://box:8080`.
     #[must_use]
     pub fn new(base_url: &str, ports: TlsPorts) -> Self {
         let (scheme, rest) = base_url.split_once("://").unwrap_or(("http", base_url));
         let authority = rest.split('/').next().unwrap_or_default();
-        // The colons of an IPv6 address stand within brackets.
+        // An IPv6 address is enclosed in brackets, so its last group does not parse as a port.
         let port = authority.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
         let (host, port) = port.map_or((authority, None), |(host, port)| (host, Some(port)));
         let https = if scheme == "https" { Some(port.unwrap_or(443)) } else { ports.https };
         let api = match https {
-            // Clients put https:// before it.
+            // Clients prepend `https://`.
             Some(443) if scheme != "https" => host.to_owned(),
             Some(https) if scheme != "https" => format!("{host}:{https}"),
             _ => rest.to_owned(),
@@ -53,7 +53,7 @@ mod tests {
             ("http://box:8080", both, "box:8443", "box", Some(8443)),
             ("https://box:8443", both, "box:8443", "box", Some(8443)),
             ("http://[::1]", both, "[::1]:8443", "[::1]", Some(8443)),
-            // Behind a proxy, of which http.public_url tells.
+            // Behind a proxy, configured with `http.public_url`.
             ("https://edge.example", both, "edge.example", "edge.example", Some(443)),
             ("https://edge.example/plant", both, "edge.example/plant", "edge.example", Some(443)),
             ("http://box", TlsPorts { https: Some(443), mqtts: None }, "box", "box", Some(443)),

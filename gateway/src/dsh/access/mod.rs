@@ -1,4 +1,4 @@
-//! Who may use the Messaging API: API clients, their tokens, and which topics these open.
+//! Access control for the Messaging API: API clients, tokens, topic permissions and rate limits.
 
 pub mod api_clients;
 pub mod endpoint;
@@ -23,24 +23,25 @@ use crate::base::clock::Clock;
 use crate::base::config;
 use crate::base::locks::KeyedLocks;
 
-/// Who may do what.
+/// Shared state for authentication, authorization and rate limiting.
 pub struct Access {
-    /// Who may ask for tokens.
+    /// The API clients that may request tokens.
     pub clients: Arc<ApiClients>,
     /// Issues and verifies tokens.
     pub tokens: Tokens,
-    /// How much clients may publish.
+    /// Limits each client's publish rate.
     pub rates: Rates,
-    /// By client: held by the MQTT connection whose publications come first.
+    /// One lock per client, which keeps publications in order across reconnects. The oldest connection with pending
+    /// publications holds it.
     pub publishers: KeyedLocks<String>,
     ports: TlsPorts,
 }
 
 impl Access {
-    /// Reads what there is. The keys sign REST tokens and MQTT tokens.
+    /// Loads the API clients. `rest_key` and `mqtt_key` sign the two kinds of token.
     ///
     /// # Errors
-    /// When the API clients cannot be read.
+    /// Fails if the API clients cannot be loaded.
     pub async fn load(
         settings: &config::Dsh,
         store: &SqlitePool,
@@ -58,7 +59,7 @@ impl Access {
         })
     }
 
-    /// What tokens say to somebody who reaches the gateway at `base_url`.
+    /// Returns the addresses to advertise to a client that reaches the gateway at `base_url`.
     pub(crate) fn endpoint(&self, base_url: &str) -> Endpoint {
         Endpoint::new(base_url, self.ports)
     }

@@ -1,23 +1,22 @@
-//! Topic patterns of access control lists.
+//! Topic patterns in access control lists.
 //!
-//! They are no filters: `+` stands for a level that a client has to name, `#` for levels that it may leave open. So `a/+` allows to
-//! subscribe to `a/b`, but not to `a/+`.
+//! Patterns are not MQTT filters. `+` matches one level that the client must spell out, and only the levels matched by
+//! `#` may contain wildcards. So `a/+` allows subscribing to `a/b`, but not to `a/+`.
 
-/// The longest pattern, in bytes.
 const PATTERN_BYTES: usize = 1_024;
 
-/// A pattern for what stands behind the name of a stream, such as `z/+/#`.
+/// A pattern for the part of a topic after the stream name, such as `z/+/#`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pattern(Box<str>);
 
 impl Pattern {
-    /// Reads a pattern.
+    /// Parses a pattern.
     ///
     /// # Errors
-    /// Says what a pattern looks like.
+    /// Returns the reason why `text` is not a valid pattern.
     pub fn parse(text: &str) -> Result<Self, &'static str> {
         if text.is_empty() {
-            return Err("is empty; # stands for all topics");
+            return Err("is empty; use # to match all topics");
         }
         if text.len() > PATTERN_BYTES {
             return Err("is longer than 1024 bytes");
@@ -28,24 +27,24 @@ impl Pattern {
         let (rest, last) = text.rsplit_once('/').map_or((None, text), |(rest, last)| (Some(rest), last));
         let is_sound = |level| is_concrete(level) || level == "+";
         if !(is_sound(last) || last == "#") || !rest.is_none_or(|rest| rest.split('/').all(is_sound)) {
-            return Err("has a + or # that is not a level of its own, or a # that is not the last level");
+            return Err("has a + or # that is not a whole level, or a # that is not the last level");
         }
         Ok(Self(text.into()))
     }
 
-    /// As it was written.
+    /// Returns the original text.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// Whether it allows to publish to `topic`, which stands below the stream as well.
+    /// Whether the pattern allows publishing to `topic`, given relative to the stream.
     #[must_use]
     pub fn may_publish(&self, topic: &str) -> bool {
         self.allows(topic, |mut open| open.all(is_concrete))
     }
 
-    /// Whether it allows to subscribe to `filter`, which stands below the stream as well.
+    /// Whether the pattern allows subscribing to `filter`, given relative to the stream.
     #[must_use]
     pub fn may_subscribe(&self, filter: &str) -> bool {
         self.allows(filter, |mut open| {
@@ -54,7 +53,7 @@ impl Pattern {
         })
     }
 
-    /// Compares level by level; `open` judges what stands in place of the `#`.
+    /// Compares level by level. `check_tail` validates the levels matched by `#`.
     fn allows<'t>(&self, topic: &'t str, open: impl FnOnce(std::str::Split<'t, char>) -> bool) -> bool {
         let mut levels = topic.split('/');
         for part in self.0.split('/') {
@@ -69,7 +68,7 @@ impl Pattern {
         levels.next().is_none()
     }
 
-    /// Whether it allows nothing that `limit` does not.
+    /// Whether `limit` allows everything that this pattern allows.
     #[must_use]
     pub fn is_within(&self, limit: &Self) -> bool {
         let mut levels = self.0.split('/');
@@ -178,7 +177,7 @@ mod tests {
                 prop_assert!(!narrow.may_publish(&topic) || limit.may_publish(&topic));
                 prop_assert!(!narrow.may_subscribe(&topic) || limit.may_subscribe(&topic));
             }
-            // Whoever may publish to a topic names it, and so would be allowed to subscribe to it.
+            // A topic that may be published to has no wildcards, so the same pattern allows subscribing to it.
             prop_assert!(!limit.may_publish(&topic) || limit.may_subscribe(&topic));
             prop_assert!(!limit.may_publish(&topic) || is_concrete(&topic));
             prop_assert!(limit.is_within(&limit) && limit.is_within(&pattern("#")));

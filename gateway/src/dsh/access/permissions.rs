@@ -1,4 +1,4 @@
-//! What an API client, or a client with a token of it, may do with topics.
+//! Topic permissions of API clients and their tokens.
 
 use serde::ser::{Serialize, Serializer};
 use serde_json::{Value, json};
@@ -6,36 +6,35 @@ use serde_json::{Value, json};
 use super::pattern::Pattern;
 use crate::base::json::{self, Invalid, Limits, Members, each_element};
 
-/// What all topics begin with: `/tt/<stream>/...`.
+/// The prefix of every topic: `/tt/<stream>/...`.
 pub const PREFIX: &str = "/tt";
-/// The longest name of a stream, in bytes.
 const STREAM_BYTES: usize = 143;
 
-/// What clients do with topics.
+/// An operation on a topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Write.
+    /// Write to a topic.
     Publish,
-    /// Read.
+    /// Read from a topic.
     Subscribe,
 }
 
 /// Permission for some topics of one stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Permission {
-    /// What for.
+    /// The permitted operation.
     pub action: Action,
     /// The stream's name.
     pub stream: Box<str>,
-    /// Which topics below the stream.
+    /// The permitted topics, relative to the stream.
     pub pattern: Pattern,
 }
 
-/// A list of permissions, each of which allows what it says.
+/// An allowlist: an operation is permitted if any entry permits it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Permissions(pub Box<[Permission]>);
 
-/// The stream and what stands behind it, of a topic or filter such as `/tt/weather/a/#`.
+/// Splits a topic or filter such as `/tt/weather/a/#` into the stream name and the remainder.
 #[must_use]
 pub fn split_topic(topic: &str) -> Option<(&str, &str)> {
     topic.strip_prefix(PREFIX)?.strip_prefix('/')?.split_once('/')
@@ -49,7 +48,7 @@ impl Action {
         }
     }
 
-    /// Some clients send it with a capital.
+    /// Also accepts the capitalized form, which some clients send.
     fn parse(raw: &str) -> Result<Self, Invalid> {
         match &*json::string(raw, "action")? {
             "publish" | "Publish" => Ok(Self::Publish),
@@ -69,20 +68,20 @@ impl Permission {
         }
         let topic = json::string(topic, "topic")?;
         if topic.starts_with("/tt/") {
-            return Err(Invalid::new("topic", "begins below the stream, as in z/+/#, not with /tt"));
+            return Err(Invalid::new("topic", "must be relative to the stream: start as in z/+/#, not with /tt"));
         }
         let pattern = Pattern::parse(&topic).map_err(|reason| Invalid::new("topic", reason))?;
         Ok(Self { action, stream: (*stream).into(), pattern })
     }
 
-    /// As it stands in the list of an API client: `{"action","stream","topic"}`.
+    /// Parses an ACL entry: `{"action","stream","topic"}`.
     fn parse_entry(raw: &str, limits: &Limits) -> Result<Self, Invalid> {
         let members = Members::of(raw, limits)?;
         members.only(&["action", "stream", "topic"])?;
         Self::new(required(&members, "action")?, required(&members, "stream")?, required(&members, "topic")?)
     }
 
-    /// As it stands in a token: `{"action","resource":{"type","stream","prefix","topic"}}`.
+    /// Parses a token claim: `{"action","resource":{"type","stream","prefix","topic"}}`.
     fn parse_claim(raw: &str, limits: &Limits) -> Result<Self, Invalid> {
         let members = Members::of(raw, limits)?;
         members.only(&["action", "resource"])?;
@@ -108,18 +107,18 @@ impl Permission {
 }
 
 impl Permissions {
-    /// Reads the list of an API client, which is the member `field`. The text must lie within a body that was parsed.
+    /// Parses an API client's ACL. `field` is its name in error messages. `raw` must be part of already validated JSON.
     ///
     /// # Errors
-    /// Names the entry at fault.
+    /// The error names the invalid entry.
     pub fn parse_entries(raw: &str, field: &str) -> Result<Self, Invalid> {
         Self::parse(raw, field, Permission::parse_entry)
     }
 
-    /// As [`Permissions::parse_entries`], of a token or of a request for one.
+    /// Like [`Permissions::parse_entries`], but for the claims format used in tokens and token requests.
     ///
     /// # Errors
-    /// Names the claim at fault.
+    /// The error names the invalid claim.
     pub fn parse_claims(raw: &str, field: &str) -> Result<Self, Invalid> {
         Self::parse(raw, field, Permission::parse_claim)
     }
@@ -138,20 +137,20 @@ impl Permissions {
         Ok(Self(all.into()))
     }
 
-    /// As [`Permissions::parse_entries`] reads it.
+    /// Serializes to the format that [`Permissions::parse_entries`] accepts.
     #[must_use]
     pub fn entries(&self) -> Value {
         let entry = |one: &Permission| json!({"action": one.action.as_str(), "stream": one.stream, "topic": one.pattern.as_str()});
         self.0.iter().map(entry).collect()
     }
 
-    /// Whether one of them allows to publish to a topic such as `/tt/weather/a`.
+    /// Whether publishing to a topic such as `/tt/weather/a` is permitted.
     #[must_use]
     pub fn may_publish(&self, topic: &str) -> bool {
         self.allow(Action::Publish, topic, Pattern::may_publish)
     }
 
-    /// Whether one of them allows to subscribe to a filter such as `/tt/weather/a/#`.
+    /// Whether subscribing to a filter such as `/tt/weather/a/#` is permitted.
     #[must_use]
     pub fn may_subscribe(&self, filter: &str) -> bool {
         self.allow(Action::Subscribe, filter, Pattern::may_subscribe)
@@ -164,13 +163,13 @@ impl Permissions {
         })
     }
 
-    /// The place of the first that allows more than each of `limits` does.
+    /// Returns the index of the first permission that no single entry of `limits` covers.
     #[must_use]
     pub fn first_beyond(&self, limits: &Self) -> Option<usize> {
         self.0.iter().position(|one| !limits.allow_all_of(one))
     }
 
-    /// Those that allow no more than one of `limits` does.
+    /// Returns the permissions that are covered by an entry of `limits`.
     #[must_use]
     pub fn within(&self, limits: &Self) -> Self {
         Self(self.0.iter().filter(|one| limits.allow_all_of(one)).cloned().collect())
@@ -181,7 +180,7 @@ impl Permissions {
     }
 }
 
-/// As claims of a token.
+/// Serializes to the claims format used in tokens.
 impl Serialize for Permissions {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_seq(self.0.iter().map(|Permission { action, stream, pattern }| {

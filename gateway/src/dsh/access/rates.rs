@@ -1,4 +1,4 @@
-//! How many messages a second a client may publish, over MQTT and HTTP together.
+//! The per-client publish rate limit, shared between MQTT and HTTP.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
@@ -6,38 +6,38 @@ use std::time::{Duration, Instant};
 
 use super::tokens::MqttClaims;
 
-/// Clients that are known before those are forgotten that have published nothing for a second.
+/// Full buckets are not pruned until the map has at least this many entries.
 const FEW: usize = 1_024;
 
-/// Counts what clients publish. Whoever has been quiet may send the messages of one second at once.
+/// A token bucket for each client. An idle client may send a burst of one second's worth of messages.
 pub struct Rates {
-    /// Between two messages.
+    /// Time to refill one token.
     interval: Duration,
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
-    /// When those that have published lately have their whole second again.
+    /// When each client's token bucket is full again.
     full: HashMap<Box<str>, Instant>,
-    /// The last key that was looked up, kept for its memory.
+    /// Reusable buffer for the lookup key.
     key: String,
-    /// How many clients there may be before some are forgotten.
+    /// The map size at which full buckets are next pruned.
     many: usize,
 }
 
 impl Rates {
-    /// So many messages a second for each client.
+    /// Creates a limiter that allows each client `messages_per_second`.
     #[must_use]
     pub fn new(messages_per_second: u32) -> Self {
         let state = State { many: FEW, ..State::default() };
         Self { interval: Duration::from_secs(1) / messages_per_second.max(1), state: Mutex::new(state) }
     }
 
-    /// Counts a message of this client.
+    /// Takes one token from the client's bucket.
     ///
     /// # Errors
-    /// There have been too many, and this one is not counted; the time until the next is allowed.
+    /// If the bucket is empty, takes nothing and returns the time until the next token is available.
     pub fn take(&self, client: &MqttClaims) -> Result<(), Duration> {
         self.take_at(&client.tenant, &client.client_id, Instant::now())
     }
@@ -57,7 +57,7 @@ impl Rates {
         };
         let next = (*full).max(now) + self.interval;
         let excess = next.duration_since(now).saturating_sub(Duration::from_secs(1));
-        // Intervals of a fraction may add up to a little more than a second.
+        // Tolerate rounding: the intervals may add up to slightly more than a second.
         if excess > self.interval / 2 {
             return Err(excess);
         }
@@ -75,9 +75,9 @@ mod tests {
         for rate in [1, 3, 10, 7_000] {
             let (rates, start) = (Rates::new(rate), Instant::now());
             let taken = |at| (0..2 * rate).filter(|_| rates.take_at("t", "c", start + at).is_ok()).count();
-            assert_eq!(taken(Duration::ZERO), rate as usize, "at once");
+            assert_eq!(taken(Duration::ZERO), rate as usize, "initial burst");
             assert_eq!(taken(Duration::from_secs(1)), rate as usize, "{rate}");
-            assert_eq!(taken(Duration::from_secs(60)), rate as usize, "nobody saves up");
+            assert_eq!(taken(Duration::from_secs(60)), rate as usize, "the burst is capped at one second");
         }
     }
 

@@ -1,4 +1,4 @@
-//! `/tidegate/v1/api-clients`: who may ask for tokens, for the gateway's operators.
+//! Handlers for `/tidegate/v1/api-clients`, where operators manage API clients.
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
@@ -22,21 +22,21 @@ use crate::http::request::{Names, json_limits, read_body};
 const PATH: &str = "/tidegate/v1/api-clients";
 const ROLE: Role = Role::TidegateStreamAdmin;
 
-/// GET of all.
+/// GET: lists all API clients.
 pub(crate) async fn list(State(app): AppState, caller: Caller) -> Result<Response, Error> {
     caller.require(ROLE)?;
     let clients: Vec<_> = app.access.clients.list().iter().map(|client| render(&caller, client)).collect();
     Ok(plain(&json!({"self": format!("{}{PATH}", caller.base_url), "apiClients": clients})))
 }
 
-/// GET of one.
+/// GET: returns one API client.
 pub(crate) async fn get(State(app): AppState, caller: Caller, Names(id): Names<String>) -> Result<Response, Error> {
     caller.require(ROLE)?;
     let client = app.access.clients.get(&id).ok_or(ApiClientError::Missing)?;
     Ok(plain(&render(&caller, &client)))
 }
 
-/// PUT: makes an API client, or gives it other permissions.
+/// PUT: creates an API client or replaces its ACL.
 pub(crate) async fn put(
     State(app): AppState,
     caller: Caller,
@@ -47,7 +47,7 @@ pub(crate) async fn put(
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let limits = json_limits(&app.config);
-    // What GET shows may be sent back.
+    // Ignore read-only fields, so that a GET response can be sent back.
     let members = Members::parse(&body, &limits)?.without(&["id", "self", "creationTime", "hasKey"]);
     members.only(&["acl"])?;
     let missing = || Invalid::new("acl", "is required; [] allows nothing");
@@ -61,14 +61,14 @@ pub(crate) async fn put(
     Ok(created(&body))
 }
 
-/// DELETE, which ends all tokens of the API client.
+/// DELETE: removes the API client and revokes all of its tokens.
 pub(crate) async fn delete(State(app): AppState, caller: Caller, Names(id): Names<String>) -> Result<Response, Error> {
     caller.require(ROLE)?;
     app.access.clients.remove(&app.writer, &id).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-/// POST of `…/key`: a new API key in place of the one before.
+/// POST `…/key`: replaces the API key.
 pub(crate) async fn new_key(State(app): AppState, caller: Caller, Names(id): Names<String>) -> Result<Response, Error> {
     caller.require(ROLE)?;
     let key = app.access.clients.new_key(&app.writer, &id).await?;

@@ -1,4 +1,4 @@
-//! What a client may ask for in an MQTT token, and what it gets: the rules between the two kinds of tokens.
+//! Restrictions in a REST token, and how they limit the MQTT tokens requested with it.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -9,75 +9,75 @@ use serde_json::value::RawValue;
 use super::permissions::Permissions;
 use crate::base::json::{self, Invalid, Limits, Members, each_member};
 
-/// How long tokens are valid at most, in seconds: those for the REST API, and those for MQTT.
+/// Maximum lifetime of a REST token.
 pub const REST_SECONDS: i64 = 30 * 86_400;
-/// See [`REST_SECONDS`].
+/// Maximum lifetime of an MQTT token.
 pub const MQTT_SECONDS: i64 = 7 * 86_400;
-/// The longest client id.
 const CLIENT_ID_CHARS: usize = 64;
 
-/// A client's own claims, whose values nobody reads here.
+/// Client-defined claims (`dshclc`). The gateway does not interpret their values.
 pub type OwnClaims = BTreeMap<String, Box<RawValue>>;
 
-/// What a REST token allows in the MQTT tokens that are asked for with it. What is absent restricts nothing.
+/// Limits that a REST token places on the MQTT tokens requested with it. An absent field imposes no limit.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Restriction {
-    /// The API client.
+    /// The id of the API client.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tenant: Option<String>,
-    /// The only client id.
+    /// The only client id allowed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
-    /// The latest end, in seconds since the epoch.
+    /// The latest expiry time, in seconds since the epoch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub exp: Option<i64>,
-    /// The longest life, in seconds.
+    /// The maximum lifetime, in seconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub relexp: Option<i64>,
-    /// The widest permissions.
+    /// The widest permissions allowed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub claims: Option<Permissions>,
-    /// Claims of the client's own that every token gets.
+    /// Custom claims added to every token. They override requested claims of the same name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dshclc: Option<OwnClaims>,
 }
 
-/// What is asked for in an MQTT token.
+/// The body of a request for an MQTT token.
 #[derive(Clone, Debug)]
 pub struct Wanted {
-    /// The API client, if it is named.
+    /// The id of the API client, if given.
     pub tenant: Option<String>,
     /// The client id.
     pub id: String,
-    /// The end, in seconds since the epoch.
+    /// The requested expiry time, in seconds since the epoch.
     pub exp: Option<i64>,
-    /// The permissions; absent, all that there are.
+    /// The requested permissions. If absent, all available permissions are granted.
     pub claims: Option<Permissions>,
-    /// The client's own claims.
+    /// Custom claims to include.
     pub dshclc: Option<OwnClaims>,
 }
 
-/// What an MQTT token gets.
+/// The contents of an MQTT token after restrictions are applied.
 #[derive(Debug)]
 pub struct Granted {
-    /// The end, in seconds since the epoch.
+    /// The expiry time, in seconds since the epoch.
     pub exp: i64,
-    /// The permissions.
+    /// The granted permissions.
     pub claims: Permissions,
-    /// The client's own claims.
+    /// The merged custom claims.
     pub dshclc: Option<OwnClaims>,
 }
 
-/// The REST token does not allow what was asked for. Names the member at fault.
+/// The request exceeds what the REST token allows. The message names the offending field.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Beyond(String);
 
 impl Restriction {
-    /// Reads a restriction. The text must lie within a body that was parsed.
+    /// Parses a restriction. `raw` must be part of already validated JSON.
     ///
     /// # Errors
-    /// Names the member at fault. Unknown ones are refused: a misspelt restriction would restrict nothing.
+    /// The error names the invalid field. Unknown fields are rejected, because a misspelt restriction would have no
+    /// effect.
     pub fn parse(raw: &str) -> Result<Self, Invalid> {
         let members = Members::of(raw, &Limits::default())?;
         members.only(&["tenant", "id", "exp", "relexp", "claims", "dshclc"])?;
@@ -95,13 +95,14 @@ impl Restriction {
         })
     }
 
-    /// What a token gets that is asked for at `now` with a REST token that ends at `rest_exp`, by an API client that may do `acl`.
+    /// Applies this restriction and the API client's `acl` to a token request. `rest_exp` is the REST token's expiry
+    /// time.
     ///
     /// # Errors
-    /// Names what goes beyond the restriction, or beyond what the API client may do.
+    /// The error names the field that exceeds the restriction or the ACL.
     pub fn grant(&self, wanted: Wanted, acl: &Permissions, rest_exp: i64, now: i64) -> Result<Granted, Beyond> {
         if let Some(id) = self.id.as_ref().filter(|id| **id != wanted.id) {
-            return Err(Beyond(format!("id: the REST token is for the client id '{id}' alone")));
+            return Err(Beyond(format!("id: the REST token is only for the client id '{id}'")));
         }
         let claims = match (wanted.claims, &self.claims) {
             (Some(wanted), limits) => {
@@ -114,13 +115,13 @@ impl Restriction {
                 }
                 wanted
             }
-            // The API client may have lost some meanwhile.
+            // The ACL may have been narrowed since the REST token was issued.
             (None, Some(limits)) => limits.within(acl),
             (None, None) => acl.clone(),
         };
         let exp = expiry(now, rest_exp, self, wanted.exp);
         if exp <= now {
-            return Err(Beyond("exp: the token would have ended already".to_owned()));
+            return Err(Beyond("exp: the token would already be expired".to_owned()));
         }
         let dshclc = match (wanted.dshclc, self.dshclc.clone()) {
             (Some(mut wanted), Some(fixed)) => {
@@ -134,10 +135,10 @@ impl Restriction {
 }
 
 impl Wanted {
-    /// Reads the body of a request.
+    /// Parses a request body.
     ///
     /// # Errors
-    /// Names the member at fault.
+    /// The error names the invalid field.
     pub fn parse(body: &[u8]) -> Result<Self, Invalid> {
         let members = Members::parse(body, &Limits::default())?;
         no_relexp(&members)?;
@@ -152,17 +153,18 @@ impl Wanted {
     }
 }
 
-/// The end of an MQTT token: the earliest of the five that bound it.
+/// Returns an MQTT token's expiry time: the earliest of its five upper bounds.
 fn expiry(now: i64, rest_exp: i64, restriction: &Restriction, wanted: Option<i64>) -> i64 {
     let relative = restriction.relexp.map(|seconds| now.saturating_add(seconds));
     let others = [restriction.exp, relative, wanted].into_iter().flatten();
     others.fold(rest_exp.min(now + MQTT_SECONDS), i64::min)
 }
 
-/// Whoever sets it outside of a restriction wants a short life, and would get a long one.
+/// Rejects `relexp` outside a restriction. Ignoring it would give a long-lived token to a caller that wants a
+/// short-lived one.
 pub(super) fn no_relexp(members: &Members<'_>) -> Result<(), Invalid> {
     match members.get("relexp") {
-        Some(_) => Err(Invalid::new("relexp", "belongs into the restriction of a REST token; here it is exp")),
+        Some(_) => Err(Invalid::new("relexp", "belongs in the restriction of a REST token; use exp here")),
         None => Ok(()),
     }
 }
@@ -171,8 +173,8 @@ pub(super) fn text(members: &Members<'_>, name: &str) -> Result<Option<String>, 
     members.get(name).map(|raw| json::string(raw, name).map(Cow::into_owned)).transpose()
 }
 
-/// A number of seconds. Some languages tell time with fractions.
-#[allow(clippy::cast_possible_truncation, reason = "what is beyond the range becomes its end")]
+/// Reads a number of seconds, rounded down. Some languages produce fractional timestamps.
+#[allow(clippy::cast_possible_truncation, reason = "out-of-range values saturate")]
 pub(super) fn seconds(members: &Members<'_>, name: &str) -> Result<Option<i64>, Invalid> {
     members.get(name).map(|raw| json::number(raw, name).map(|seconds| seconds.floor() as i64)).transpose()
 }
@@ -193,7 +195,7 @@ fn own_claims(members: &Members<'_>) -> Result<Option<OwnClaims>, Invalid> {
     Ok(Some(all))
 }
 
-/// A client id as the protocol has it.
+/// Checks a client id against the rules of the Messaging API.
 fn client_id(id: String) -> Result<String, Invalid> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"@-_.:".contains(&byte);
     if id.is_empty() || id.len() > CLIENT_ID_CHARS || !id.bytes().all(is_allowed) {
@@ -272,7 +274,7 @@ mod tests {
         assert_eq!(grant(&only, &json!({"id": "x"})).unwrap().claims, permissions(&["a/+"]));
         let asked = json!({"id": "x", "claims": claims(&["a/b"])});
         assert_eq!(grant(&only, &asked).unwrap().claims, permissions(&["a/b"]));
-        // Allowed when the REST token was made, but not any more.
+        // The ACL allowed `c` when the REST token was issued, but no longer does.
         let old = json!({"claims": claims(&["a/b", "c"])});
         assert_eq!(grant(&old, &json!({"id": "x"})).unwrap().claims, permissions(&["a/b"]));
     }

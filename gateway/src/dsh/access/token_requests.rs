@@ -1,6 +1,7 @@
-//! `/auth/v0/token` and `/datastreams/v0/mqtt/token`: from an API key to a REST token, and from that to MQTT tokens.
+//! Handlers for `/auth/v0/token`, which exchanges an API key for a REST token, and `/datastreams/v0/mqtt/token`, which
+//! exchanges a REST token for an MQTT token.
 //!
-//! Clients send JSON under any Content-Type, and get the bare token.
+//! Requests are JSON regardless of their Content-Type. The response body is the token as plain text.
 
 use std::sync::Arc;
 
@@ -22,17 +23,17 @@ use crate::http::caller::{Origin, peer};
 use crate::http::problem::{Kind, Problem};
 use crate::http::request::read_body;
 
-/// The largest request: more than fits into a token.
+/// Large enough for any request whose claims fit into a token.
 const BODY_BYTES: usize = 2 * TOKEN_BYTES;
-/// What a REST token can be restricted for.
+/// The only endpoint for which a REST token can carry a restriction.
 const MQTT_TOKENS: &str = "datastreams/v0/mqtt/token";
 
-/// POST of `/auth/v0/token`.
+/// POST `/auth/v0/token`.
 pub(crate) async fn rest(State(app): AppState, Origin(base_url): Origin, request: Request) -> Result<Response, Error> {
     let (Parts { headers, extensions, .. }, body) = request.into_parts();
     let peer = peer(&extensions)?;
     let Some(key) = headers.get("apikey") else {
-        return Err(refuse_missing(&app, peer, "The header apikey is missing. It has the API key of the tenant."));
+        return Err(refuse_missing(&app, peer, "The header apikey is missing. Set it to the tenant's API key."));
     };
     let body = read(&app, &headers, body).await?;
     let members = Members::parse(&body, &Limits::default()).map_err(wrong)?;
@@ -40,7 +41,7 @@ pub(crate) async fn rest(State(app): AppState, Origin(base_url): Origin, request
     let tenant = tenant.ok_or_else(|| wrong(Invalid::new("tenant", "is required: the id of the API client")))?;
     let Some(client) = app.access.clients.with_key(&tenant, key.as_bytes()) else {
         app.refused_logins.count_and_delay(peer, "api_key").await;
-        let message = "No API client has the id in 'tenant', or it has another API key.";
+        let message = "The API client in 'tenant' does not exist, or the API key is wrong.";
         return Err(Problem::new(Kind::Unauthorized, message).into());
     };
     let now = app.clock.now_ms().div_euclid(1_000);
@@ -52,7 +53,7 @@ pub(crate) async fn rest(State(app): AppState, Origin(base_url): Origin, request
     bare(app.access.tokens.issue_rest(claims, &app.access.endpoint(&base_url), now))
 }
 
-/// What a REST token gets that is asked for at `now`.
+/// Builds the claims of a REST token requested at `now`.
 fn wanted_rest(members: &Members<'_>, client: Arc<ApiClient>, now: i64) -> Result<RestClaims, Invalid> {
     no_relexp(members)?;
     let exp = seconds(members, "exp")?.map_or(now + REST_SECONDS, |exp| exp.min(now + REST_SECONDS));
@@ -71,18 +72,20 @@ fn wanted_rest(members: &Members<'_>, client: Arc<ApiClient>, now: i64) -> Resul
         .map_err(|error| error.within("claims"))?;
     }
     if restriction.tenant.as_ref().is_some_and(|tenant| **tenant != *client.id) {
-        return Err(Invalid::new("tenant", "must be that of the request").within(MQTT_TOKENS).within("claims"));
+        return Err(Invalid::new("tenant", "must match the tenant of the request")
+            .within(MQTT_TOKENS)
+            .within("claims"));
     }
     Ok(RestClaims { client, exp, restriction })
 }
 
-/// POST of `/datastreams/v0/mqtt/token`.
+/// POST `/datastreams/v0/mqtt/token`.
 pub(crate) async fn mqtt(State(app): AppState, Origin(base_url): Origin, request: Request) -> Result<Response, Error> {
     let (Parts { headers, extensions, .. }, body) = request.into_parts();
     let peer = peer(&extensions)?;
     let now = app.clock.now_ms().div_euclid(1_000);
     let token = bearer(&headers)
-        .ok_or_else(|| refuse_missing(&app, peer, "A REST token is needed, as Authorization: Bearer."))?;
+        .ok_or_else(|| refuse_missing(&app, peer, "A REST token is required. Send it as Authorization: Bearer."))?;
     let rest = match app.access.tokens.verify_rest(token, now) {
         Ok(rest) => rest,
         Err(error) => return Err(refuse_token(&app, peer, &error).await),
@@ -117,7 +120,7 @@ pub(crate) async fn refuse_token(app: &App, peer: &ClientConnection, error: &Ref
     Problem::new(Kind::Unauthorized, error.to_string()).into()
 }
 
-/// Tokens expire in normal operation, so only other refusals are delayed.
+/// Counts a refused login and delays the response, except for expired tokens, which occur in normal operation.
 pub(crate) async fn count_refused_token(app: &App, peer: &ClientConnection, error: &Refused) {
     match error {
         Refused::Expired => app.refused_logins.count(peer, "token"),
@@ -125,8 +128,8 @@ pub(crate) async fn count_refused_token(app: &App, peer: &ClientConnection, erro
     }
 }
 
-/// At the paths of the Messaging API all that is wrong with a request is 400.
-#[allow(clippy::needless_pass_by_value, reason = "the form that map_err calls")]
+/// The Messaging API responds with 400 to every kind of invalid request.
+#[allow(clippy::needless_pass_by_value, reason = "passed to map_err")]
 pub(crate) fn wrong(invalid: Invalid) -> Error {
     Problem::new(Kind::BadRequest, invalid.to_string()).into()
 }
@@ -138,7 +141,7 @@ async fn read(app: &App, headers: &HeaderMap, body: Body) -> Result<bytes::Bytes
 fn bare(token: Option<String>) -> Result<Response, Error> {
     let Some(token) = token else {
         let message =
-            format!("The token would be longer than {TOKEN_BYTES} bytes: ask for fewer claims and less in dshclc.");
+            format!("The token would be longer than {TOKEN_BYTES} bytes: request fewer claims or a smaller dshclc.");
         return Err(Problem::new(Kind::BadRequest, message).into());
     };
     Ok(([(CONTENT_TYPE, "text/plain"), (CACHE_CONTROL, "no-store")], token).into_response())

@@ -1,6 +1,6 @@
-//! The tokens of the Messaging API: an API key leads to a REST token, a REST token to MQTT tokens.
+//! Messaging API tokens. A client exchanges its API key for a REST token, and the REST token for MQTT tokens.
 //!
-//! Their claims are those of the Data Services Hub, whose clients read them.
+//! The claims match those of the Data Services Hub, because its client libraries read them.
 
 use std::sync::Arc;
 
@@ -15,11 +15,11 @@ use super::restriction::{Granted, OwnClaims, Restriction};
 use crate::access::{Jwts, SigningKey, is_alive};
 use crate::base::clock::Clock;
 
-/// The longest token, in bytes. It has to fit into the head of an HTTP request.
+/// A token must fit into the headers of an HTTP request.
 pub const TOKEN_BYTES: usize = 48 << 10;
 const ISSUER: &str = "tidegate";
 
-/// Issues and verifies tokens, each kind with a key of its own.
+/// Issues and verifies tokens. REST and MQTT tokens are signed with separate keys.
 pub struct Tokens {
     rest: Jwts,
     mqtt: Jwts,
@@ -27,46 +27,46 @@ pub struct Tokens {
     clock: Clock,
 }
 
-/// Whose a REST token is, and what it allows.
+/// The owner and the limits of a REST token.
 #[derive(Clone, Debug)]
 pub struct RestClaims {
     /// The API client.
     pub client: Arc<ApiClient>,
-    /// When it ends, in seconds since the epoch.
+    /// The expiry time, in seconds since the epoch.
     pub exp: i64,
-    /// What it allows.
+    /// Limits on the MQTT tokens requested with this token.
     pub restriction: Restriction,
 }
 
-/// Whose an MQTT token is, and what it allows.
+/// The owner and the permissions of an MQTT token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MqttClaims {
-    /// The API client.
+    /// The id of the API client.
     pub tenant: Box<str>,
-    /// Its [`ApiClient::generation`].
+    /// The API client's [`ApiClient::generation`].
     pub generation: u32,
-    /// The client id; that in a CONNECT packet does not count.
+    /// The client id. It overrides the one in the CONNECT packet.
     pub client_id: Box<str>,
-    /// What its client may do.
+    /// The topics that the client may use.
     pub permissions: Permissions,
 }
 
-/// Why a token does not count.
+/// The reason why a token was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
-    /// It was not made by this gateway, or for another API.
+    /// The token was issued by another gateway or for another API.
     #[error("This is not a token of the Messaging API, or another gateway has issued it.")]
     Foreign,
-    /// An MQTT token is needed.
+    /// A REST token was sent where an MQTT token is required.
     #[error("This is a REST token. Get an MQTT token with it: POST /datastreams/v0/mqtt/token.")]
     IsRest,
-    /// A REST token is needed.
+    /// An MQTT token was sent where a REST token is required.
     #[error("This is an MQTT token. Get a REST token with the API key: POST /auth/v0/token.")]
     IsMqtt,
-    /// It has ended.
+    /// The token has expired.
     #[error("The token has expired.")]
     Expired,
-    /// There is no such API client any more.
+    /// The API client has been deleted.
     #[error("The API client of the token was deleted.")]
     Revoked,
 }
@@ -87,7 +87,7 @@ struct RestPayload {
 
 #[derive(Serialize, Deserialize)]
 struct RestScopes {
-    /// A [`Restriction`].
+    /// A [`TokenRestriction`].
     #[serde(rename = "datastreams/v0/mqtt/token")]
     mqtt_tokens: Box<RawValue>,
 }
@@ -124,7 +124,7 @@ impl Tokens {
         Self { rest: Jwts::typed(rest, TOKEN_BYTES), mqtt: Jwts::typed(mqtt, TOKEN_BYTES), clients, clock }
     }
 
-    /// A REST token, issued at `now`; `None` if it would be longer than [`TOKEN_BYTES`].
+    /// Issues a REST token at `now`. Returns `None` if it would exceed [`MAX_TOKEN_BYTES`].
     #[must_use]
     pub fn issue_rest(&self, claims: RestClaims, endpoint: &Endpoint, now: i64) -> Option<String> {
         let RestClaims { client, exp, restriction } = claims;
@@ -140,10 +140,10 @@ impl Tokens {
         sign(&self.rest, &payload)
     }
 
-    /// The claims of a REST token that is valid at `now`, in seconds since the epoch.
+    /// Verifies a REST token at `now`, in seconds since the epoch, and returns its claims.
     ///
     /// # Errors
-    /// [`Refused`].
+    /// Returns the reason why the token is rejected.
     pub fn verify_rest(&self, token: &str, now: i64) -> Result<RestClaims, Refused> {
         let payload: RestPayload = self.rest.open(token).map_err(|_| mistaken(token, &self.mqtt, Refused::IsMqtt))?;
         let mut restriction = Restriction::parse(payload.claims.mqtt_tokens.get()).map_err(|_| Refused::Foreign)?;
@@ -155,7 +155,7 @@ impl Tokens {
         Ok(RestClaims { client, exp: payload.exp.saturating_add(shift), restriction })
     }
 
-    /// An MQTT token for `client_id`; `None` if it would be longer than [`TOKEN_BYTES`].
+    /// Issues an MQTT token for `client_id`. Returns `None` if it would exceed [`MAX_TOKEN_BYTES`].
     #[must_use]
     pub fn issue_mqtt(
         &self,
@@ -180,10 +180,10 @@ impl Tokens {
         sign(&self.mqtt, &payload)
     }
 
-    /// The claims of an MQTT token that is valid at `now_ms`, in milliseconds since the epoch.
+    /// Verifies an MQTT token at `now_ms`, in milliseconds since the epoch, and returns its claims.
     ///
     /// # Errors
-    /// [`Refused`].
+    /// Returns the reason why the token is rejected.
     pub fn verify_mqtt(&self, token: &str, now_ms: i64) -> Result<MqttClaims, Refused> {
         let payload: MqttPayload = self.mqtt.open(token).map_err(|_| mistaken(token, &self.rest, Refused::IsRest))?;
         let permissions = Permissions::parse_claims(payload.claims.get(), "claims").map_err(|_| Refused::Foreign)?;
@@ -197,13 +197,13 @@ impl Tokens {
         if is_alive(iat, exp, now_ms, &self.clock) { Ok(()) } else { Err(Refused::Expired) }
     }
 
-    /// The API client of a token, unless it was deleted.
+    /// Looks up the API client that a token was issued to.
     fn client(&self, id: &str, generation: u32) -> Result<Arc<ApiClient>, Refused> {
         self.clients.current(id, generation).ok_or(Refused::Revoked)
     }
 }
 
-/// Why a token is not of the kind that is needed: people mix up the two.
+/// Returns `wrong_kind` if the token is of the other kind, since users often confuse REST and MQTT tokens.
 fn mistaken(token: &str, other_kind: &Jwts, if_so: Refused) -> Refused {
     if other_kind.open::<IgnoredAny>(token).is_ok() { if_so } else { Refused::Foreign }
 }
@@ -212,10 +212,11 @@ fn sign(jwts: &Jwts, payload: &impl Serialize) -> Option<String> {
     Some(jwts.sign(&raw(payload))).filter(|token| token.len() <= TOKEN_BYTES)
 }
 
-/// JSON whose base64url has neither `-` nor `_`, since clients decode tokens with the common alphabet. Of ASCII text only `>`, `?`,
-/// `~` and DEL lead to these, and they stand in strings alone.
+/// Serializes to JSON whose base64url encoding contains neither `-` nor `_`, because clients decode tokens with the
+/// standard alphabet. In ASCII text, only `>`, `?`, `~` and DEL produce those characters. They occur only inside
+/// strings, so they can be escaped.
 fn raw(value: &impl Serialize) -> Box<RawValue> {
-    let text = serde_json::to_string(value).expect("invariant: claims have text keys");
+    let text = serde_json::to_string(value).expect("invariant: claims have string keys");
     let mut plain = String::with_capacity(text.len());
     for char in text.chars() {
         if char.is_ascii() && !matches!(char, '>' | '?' | '~' | '\x7f') {
@@ -224,7 +225,7 @@ fn raw(value: &impl Serialize) -> Box<RawValue> {
             char.encode_utf16(&mut [0; 2]).iter().for_each(|unit| plain.push_str(&format!("\\u{unit:04x}")));
         }
     }
-    RawValue::from_string(plain).expect("invariant: characters of strings are escaped")
+    RawValue::from_string(plain).expect("invariant: only characters inside strings are escaped")
 }
 
 #[cfg(test)]
@@ -264,7 +265,7 @@ mod tests {
         tokens.issue_mqtt(client, "d1", granted, &endpoint(), NOW).unwrap()
     }
 
-    /// As clients do.
+    /// Decodes the payload with the standard base64 alphabet, as clients do.
     fn payload(token: &str) -> Value {
         serde_json::from_slice(&STANDARD_NO_PAD.decode(token.split('.').nth(1).unwrap()).unwrap()).unwrap()
     }
@@ -315,7 +316,7 @@ mod tests {
         let access = mqtt(&tokens, &client(7), &Value::Null);
         assert_eq!(tokens.verify_rest(&access, NOW).unwrap_err(), Refused::IsMqtt);
         assert_eq!(self::tokens().verify_mqtt(&access, NOW * 1_000), Err(Refused::Foreign));
-        // Another one has the name now.
+        // The API client was deleted and recreated with the same id.
         let old = mqtt(&tokens, &client(6), &Value::Null);
         assert_eq!(tokens.verify_mqtt(&old, NOW * 1_000), Err(Refused::Revoked));
     }

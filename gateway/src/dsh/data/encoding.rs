@@ -1,16 +1,16 @@
-//! How payloads are written in requests and answers.
+//! Payload encodings in HTTP requests and responses.
 
 use base64::Engine as _;
 use base64::alphabet::{STANDARD, URL_SAFE};
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig, general_purpose};
 use bytes::Bytes;
 
-/// A form of a payload. `base64` is a name of the Messaging API, not a media type.
+/// The encoding of a payload. `base64` is specific to the Messaging API and is not a media type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Encoding {
     /// `text/plain`
     Text,
-    /// `application/json`; only in answers, and the payload as it is.
+    /// `application/json`. Only used in responses, where the payload is sent unchanged.
     Json,
     /// `application/octet-stream`
     Binary,
@@ -22,7 +22,7 @@ const ANY_PADDING: GeneralPurposeConfig =
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent);
 
 impl Encoding {
-    /// How it is called in headers.
+    /// The name used in `Content-Type` and `Accept`.
     pub(super) fn as_str(self) -> &'static str {
         match self {
             Self::Text => "text/plain",
@@ -32,7 +32,7 @@ impl Encoding {
         }
     }
 
-    /// That of a header's value, without its parameters.
+    /// Parses a header value, ignoring its parameters.
     fn named(value: &str) -> Option<Self> {
         let name = value.split(';').next().unwrap_or_default().trim();
         [Self::Text, Self::Json, Self::Binary, Self::Base64]
@@ -40,8 +40,8 @@ impl Encoding {
             .find(|one| name.eq_ignore_ascii_case(one.as_str()))
     }
 
-    /// How the body of a request is written. A Content-Type that says nothing of it, as curl's own, means the bytes as they are; `None`
-    /// for JSON, which the Messaging API does not take.
+    /// Returns the encoding of a request body. A missing or unknown Content-Type, such as curl's default, means raw
+    /// bytes. Returns `None` for JSON, which the Messaging API does not accept.
     pub(super) fn of_body(content_type: Option<&str>) -> Option<Self> {
         match content_type.map_or(Some(Self::Binary), Self::named) {
             Some(Self::Json) => None,
@@ -49,7 +49,7 @@ impl Encoding {
         }
     }
 
-    /// How an answer is to be written: the first of an `Accept` header that is known; `None` if none is.
+    /// Returns the first supported encoding in an `Accept` header, or `None` if it lists none.
     pub(super) fn accepted(accept: Option<&str>) -> Option<Self> {
         let Some(accept) = accept.filter(|accept| !accept.trim().is_empty()) else { return Some(Self::Binary) };
         accept.split(',').find_map(|range| match range.split(';').next().unwrap_or_default().trim() {
@@ -59,7 +59,7 @@ impl Encoding {
         })
     }
 
-    /// The payload that a body stands for; `None` if it is not in this form.
+    /// Decodes a request body. Returns `None` if it is invalid base64.
     pub(super) fn decode(self, body: Bytes) -> Option<Bytes> {
         if self != Self::Base64 {
             return Some(body);
@@ -69,7 +69,7 @@ impl Encoding {
         GeneralPurpose::new(&alphabet, ANY_PADDING).decode(text).ok().map(Bytes::from)
     }
 
-    /// The payload in this form; `None` if that is text and the payload is none.
+    /// Encodes a payload. Returns `None` if the encoding requires UTF-8 and the payload is not valid UTF-8.
     pub(super) fn encode(self, payload: &Bytes) -> Option<Bytes> {
         match self {
             Self::Text | Self::Json => str::from_utf8(payload).is_ok().then(|| payload.clone()),
@@ -116,7 +116,7 @@ mod tests {
         for text in ["+/8A", "-_8A", " +/8A\n"] {
             assert_eq!(Encoding::Base64.decode(text.into()), Some(payload.clone()), "{text}");
         }
-        assert_eq!(Encoding::Base64.decode("aGk".into()), Some("hi".into()), "padding may be missing");
+        assert_eq!(Encoding::Base64.decode("aGk".into()), Some("hi".into()), "padding is optional");
         assert_eq!(Encoding::Base64.decode("a$b".into()), None);
         assert_eq!(Encoding::Base64.encode(&payload), Some("+/8A".into()));
         assert_eq!(Encoding::Text.encode(&payload), None);

@@ -1,4 +1,4 @@
-//! `/data/v0`: publications and latest values over HTTP, for clients with an MQTT token.
+//! `/data/v0`: publishing and reading latest values over HTTP, authenticated with an MQTT token.
 
 mod encoding;
 pub(crate) mod multi;
@@ -20,7 +20,7 @@ use super::streams::Stream;
 use crate::http::caller::peer;
 use crate::http::problem::{Kind, Problem};
 
-/// The client that asks.
+/// Extractor that verifies the request's MQTT token.
 pub(crate) struct Client(MqttClaims);
 
 impl FromRequestParts<Arc<App>> for Client {
@@ -29,7 +29,7 @@ impl FromRequestParts<Arc<App>> for Client {
     async fn from_request_parts(parts: &mut Parts, app: &Arc<App>) -> Result<Self, Error> {
         let peer = peer(&parts.extensions)?;
         let Some(token) = bearer(&parts.headers) else {
-            return Err(refuse_missing(app, peer, "An MQTT token is needed, as Authorization: Bearer."));
+            return Err(refuse_missing(app, peer, "An MQTT token is required. Send it as Authorization: Bearer."));
         };
         match app.access.tokens.verify_mqtt(token, app.clock.now_ms()) {
             Ok(claims) => Ok(Self(claims)),
@@ -38,25 +38,24 @@ impl FromRequestParts<Arc<App>> for Client {
     }
 }
 
-/// The stream of a topic or filter such as `/tt/weather/a/#`, and what stands below it.
+/// Resolves a topic or filter such as `/tt/weather/a/#` to its stream and the part after the stream name.
 fn find<'t>(app: &App, topic: &'t str) -> Result<(Arc<Stream>, &'t str), Error> {
     let (stream, rest) = split_topic(topic).ok_or_else(|| no_topic(topic))?;
     let found = app.streams.get(stream).ok_or_else(|| Error::not_found(format!("There is no stream '{stream}'.")))?;
     Ok((found, rest))
 }
 
-/// The text of a header.
 fn text<'h>(headers: &'h HeaderMap, name: &HeaderName) -> Option<&'h str> {
     headers.get(name)?.to_str().ok()
 }
 
 fn no_topic(topic: &str) -> Error {
     let shown: String = topic.chars().take(100).collect();
-    Error::not_found(format!("'{shown}' is no topic; one looks like /tt/STREAM/a/b."))
+    Error::not_found(format!("'{shown}' is not a valid topic; use the form /tt/STREAM/a/b."))
 }
 
 fn forbidden(action: &str, topic: &str) -> Error {
-    Problem::new(Kind::Forbidden, format!("The token does not allow to {action} {topic}.")).into()
+    Problem::new(Kind::Forbidden, format!("The token does not allow the client to {action} {topic}.")).into()
 }
 
 fn bad_request(message: impl Into<std::borrow::Cow<'static, str>>) -> Error {

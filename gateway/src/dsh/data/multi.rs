@@ -1,4 +1,4 @@
-//! `/data/v0/multi`: the latest values of all topics that filters select.
+//! `/data/v0/multi`: the latest values of all topics that match a set of filters.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,6 @@ use crate::http::unread_answers::MayBeRepeated;
 
 const BODY_BYTES: usize = 64 << 10;
 const FILTERS: usize = 100;
-/// The longest answer.
 const ANSWER_BYTES: usize = 16 << 20;
 
 /// POST, with the filters in the body.
@@ -67,7 +66,8 @@ fn read(body: &[u8]) -> Result<(Encoding, Vec<String>), Invalid> {
     Ok((encoding, filters))
 }
 
-/// The latest values as JSON, by topic; where filters overlap, each once.
+/// Responds with the matching latest values as JSON, sorted by topic. A topic that matches several filters appears
+/// once.
 fn select(app: &App, client: &Client, encoding: Encoding, filters: &[String]) -> Result<Response, Error> {
     let mut found = BTreeMap::new();
     for filter in filters {

@@ -1,4 +1,4 @@
-//! `/data/v0/single/tt/STREAM/TOPIC`: one value.
+//! `/data/v0/single/tt/STREAM/TOPIC`: publishes, reads or clears the value of one topic.
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
@@ -18,7 +18,7 @@ use crate::dsh::{App, AppState};
 use crate::http::problem::{Kind, Problem};
 use crate::http::request::{Names, query, read_bytes};
 
-/// The largest payload, as on the Data Services Hub.
+/// Matches the limit of the Data Services Hub.
 const PAYLOAD_BYTES: usize = 128 << 10;
 
 /// POST: publishes a value, which becomes the latest one unless `retained` is false.
@@ -35,17 +35,17 @@ pub(crate) async fn publish(
     let (Parts { headers, uri, .. }, body) = request.into_parts();
     let (qos, retained) = options(&uri)?;
     let Some(encoding) = Encoding::of_body(text(&headers, &CONTENT_TYPE)) else {
-        let message = "JSON is sent as text/plain; other types are application/octet-stream and base64.";
+        let message = "Send JSON as text/plain. The other supported types are application/octet-stream and base64.";
         return Err(Problem::new(Kind::UnsupportedMediaType, message).into());
     };
-    // Four characters of base64 stand for three bytes.
+    // Base64 uses four characters for three bytes.
     let limit = if encoding == Encoding::Base64 { PAYLOAD_BYTES.div_ceil(3) * 4 + 2 } else { PAYLOAD_BYTES };
     let body = read_bytes(&app, &headers, body, limit.into()).await?;
     let payload = encoding.decode(body).ok_or_else(|| bad_request("The body is not base64."))?;
     if payload.len() > PAYLOAD_BYTES {
         return Err(Problem::too_large(format!("The payload must have at most {PAYLOAD_BYTES} bytes.")).into());
     }
-    // As over MQTT: who retains nothing clears the latest value.
+    // As in MQTT, an empty retained payload clears the latest value.
     let payload = Some(payload).filter(|payload| !(retained && payload.is_empty()));
     write(&app, &client, &topic, payload, retained, qos).await
 }
@@ -102,14 +102,14 @@ async fn write(
     Ok(StatusCode::OK.into_response())
 }
 
-/// The topic that a path names: it has a slash at its beginning that the path does not have.
+/// Converts a path parameter to a topic by restoring the leading slash, and validates it.
 fn topic(path: &str) -> Result<String, Error> {
     let topic = format!("/{path}");
     let Some((_, key)) = split_topic(&topic).filter(|(stream, key)| !stream.is_empty() && !key.is_empty()) else {
         return Err(no_topic(&topic));
     };
     if topic.contains(['+', '#']) {
-        return Err(bad_request("A single topic has no + and #; /data/v0/multi takes filters."));
+        return Err(bad_request("A single topic cannot contain + or #. Use /data/v0/multi for filters."));
     }
     check_key(key).map_err(|reason| bad_request(format!("The topic cannot be used: {reason}.")))?;
     Ok(topic)
@@ -125,7 +125,7 @@ fn options(uri: &Uri) -> Result<(Qos, bool), Error> {
             ("retained", "false") => retained = false,
             ("qos", _) => return Err(bad_request("qos: must be 0 or 1.")),
             ("retained", _) => return Err(bad_request("retained: must be true or false.")),
-            _ => return Err(bad_request("The parameters are qos and retained.")),
+            _ => return Err(bad_request("Unknown query parameter. Only qos and retained are supported.")),
         }
     }
     Ok((qos, retained))

@@ -1,4 +1,5 @@
-//! What waits for one client, in the order in which it gets it. For a client that is too slow, it notes where to read on in the log.
+//! A subscriber's outgoing queue. When the queue is full, it records offset ranges to replay from the log instead of
+//! packets.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,11 +12,11 @@ use super::latest::Cursor;
 use super::tree::Tree;
 use crate::dsh::log::{Publication, Qos};
 
-/// Packets that wait for a client, and their bytes.
+/// Limits on the number and total size of queued packets.
 const PACKETS: usize = 4_096;
 const BYTES: usize = 1 << 20;
 
-/// What waits for a client.
+/// The ordered queue of everything still to be sent to one client.
 #[derive(Default)]
 pub struct Inbox {
     queue: Mutex<Queue>,
@@ -27,57 +28,57 @@ struct Queue {
     items: VecDeque<Item>,
     packets: usize,
     bytes: usize,
-    /// Subscriptions that were made so far.
+    /// The number of subscriptions made so far.
     subscriptions: u64,
-    /// A stream is gone to which the client has subscribed.
+    /// Set when a stream that the client subscribes to is deleted.
     has_lost_stream: bool,
 }
 
-/// A part of what waits.
+/// An entry in the queue.
 pub enum Item {
-    /// A message as it is sent.
+    /// An encoded PUBLISH packet.
     Packet(Bytes),
-    /// The latest values of topics that the client has subscribed to.
+    /// The latest values for new subscriptions.
     Latest(LatestValues),
-    /// Messages that are read from the log.
+    /// Messages to replay from the log.
     Missed(Missed),
 }
 
-/// Latest values that a client is to get.
+/// The state of sending latest values for one or more new subscriptions.
 pub struct LatestValues {
     /// The name of the stream.
     pub stream: Arc<str>,
-    /// Below the stream. A value that several find is sent once.
+    /// Filters relative to the stream. A value that matches several of them is sent once.
     pub(super) filters: Vec<Box<str>>,
-    /// The change of the stream that was the last one before; the client gets later ones as they come.
+    /// The stream's change number when the client subscribed. Later changes are delivered live.
     pub(super) until: u64,
-    /// How far the client has got: this filter, from this cursor on.
+    /// Progress so far: the index of the current filter and the cursor within its scan.
     pub(super) filter: usize,
     pub(super) cursor: Option<Cursor>,
-    /// The filters before that one, and the topics of wildcard publications that they have found.
+    /// For deduplication: the filters already scanned, and the topics already sent for wildcard publications.
     pub(super) done: Tree<()>,
     pub(super) expanded: BTreeSet<String>,
 }
 
 impl LatestValues {
-    /// Those of the subscriptions that ask for them.
+    /// Returns the filters of the new subscriptions.
     pub fn filters(&self) -> impl Iterator<Item = &str> {
         self.filters.iter().map(|filter| &**filter)
     }
 }
 
-/// Stream, origin, and number.
+/// Stream name, origin and partition number.
 pub type Partition = (Arc<str>, Arc<str>, u32);
 
-/// Messages that found no room.
+/// Messages that did not fit into the queue and must be replayed from the log.
 pub struct Missed {
-    /// Where they are: the first offset, and the last.
+    /// The first and last missed offset in each partition.
     pub ranges: BTreeMap<Partition, (u64, u64)>,
-    /// Subscriptions that there were at the time.
+    /// The client's subscription count at the time. Later subscriptions do not get these messages.
     pub subscriptions: u64,
 }
 
-/// Whether a client that is too slow may go without this message.
+/// Whether this message may be dropped for a slow client.
 pub fn may_be_dropped(publication: &Publication) -> bool {
     publication.qos == Qos::BestEffort && !publication.retained && publication.payload.is_some()
 }
@@ -87,11 +88,11 @@ impl Inbox {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes a message; false if it is dropped.
+    /// Queues a message. Returns `false` if it is dropped.
     pub(super) fn take(&self, stream: &Arc<str>, publication: &Publication, packet: &Bytes) -> bool {
         let mut queue = self.queue();
         let was_empty = queue.items.is_empty();
-        // A client that has fallen behind makes some room first, so that the log is not read for single messages.
+        // After an overflow, wait until the queue is half empty, so that we do not read the log for single messages.
         let part = if matches!(queue.items.back(), Some(Item::Missed(_))) { 2 } else { 1 };
         let fits = queue.packets < PACKETS / part && queue.bytes + packet.len() <= BYTES / part;
         if fits || queue.packets == 0 {
@@ -118,12 +119,13 @@ impl Inbox {
         true
     }
 
-    /// Takes note of a subscription, whose latest values are those until a change. Returns its number.
+    /// Queues the latest values for a new subscription, up to change number `until`. Returns the subscription's
+    /// sequence number.
     pub(super) fn subscribed(&self, stream: &Arc<str>, filter: &str, until: u64) -> u64 {
         let mut queue = self.queue();
         queue.subscriptions += 1;
         match queue.items.back_mut() {
-            // Nothing came between, so they belong together.
+            // Nothing was queued since the previous subscription, so merge the two.
             Some(Item::Latest(latest)) if latest.stream == *stream => {
                 latest.filters.push(filter.into());
                 latest.until = until;
@@ -145,25 +147,26 @@ impl Inbox {
         queue.subscriptions
     }
 
-    /// Takes note that a stream was deleted.
+    /// Signals that a subscribed stream was deleted.
     pub(super) fn lose_stream(&self) {
         self.queue().has_lost_stream = true;
         self.filled.wake();
     }
 
-    /// Whether a stream was deleted since the last call.
+    /// Whether a subscribed stream was deleted since the last call.
     pub fn take_lost_stream(&self) -> bool {
         std::mem::take(&mut self.queue().has_lost_stream)
     }
 
-    /// Ready once something waits, or a stream was deleted. For one task.
+    /// Ready when the queue is non-empty or a stream was deleted. Only one task may poll this.
     pub fn poll_filled(&self, context: &Context<'_>) -> Poll<()> {
         self.filled.register(context.waker());
         let queue = self.queue();
         if queue.items.is_empty() && !queue.has_lost_stream { Poll::Pending } else { Poll::Ready(()) }
     }
 
-    /// The next packets, up to so many bytes and one more, and what follows them if that is no packet.
+    /// Moves packets into `packets` until they reach `max_bytes`. Stops at the first item that is not a packet and
+    /// returns it.
     pub fn next(&self, bytes: usize, packets: &mut Vec<Bytes>) -> Option<Item> {
         let (mut queue, mut taken) = (self.queue(), 0);
         while taken < bytes {
@@ -180,7 +183,7 @@ impl Inbox {
         None
     }
 
-    /// Messages that have not been taken: for sure, and at least one for each partition that was to be read from the log.
+    /// A lower bound on the undelivered messages: the queued packets, plus one for each missed range.
     pub fn waiting(&self) -> usize {
         let missed = |item: &Item| if let Item::Missed(missed) = item { missed.ranges.len() } else { 0 };
         let queue = self.queue();
@@ -215,13 +218,16 @@ mod tests {
         let mut taken = Vec::new();
         assert!(inbox.next(1, &mut taken).is_none());
         assert_eq!(taken, [Bytes::from_static(b"0")]);
-        assert!(take(&inbox, 1, packets + 6, Qos::Reliable), "with so little room, it goes to the log as well");
+        assert!(
+            take(&inbox, 1, packets + 6, Qos::Reliable),
+            "the queue is still over half full, so the message is replayed from the log"
+        );
         taken.clear();
-        let Some(Item::Missed(missed)) = inbox.next(usize::MAX, &mut taken) else { panic!("it is missing") };
+        let Some(Item::Missed(missed)) = inbox.next(usize::MAX, &mut taken) else { panic!("expected missed ranges") };
         assert_eq!(taken.len(), PACKETS - 1);
         let ranges: Vec<_> = missed.ranges.iter().map(|((_, _, partition), range)| (*partition, *range)).collect();
         assert_eq!(ranges, [(1, (packets + 1, packets + 6)), (2, (7, 7))]);
-        assert!(take(&inbox, 1, packets + 7, Qos::BestEffort), "the client is quick again");
+        assert!(take(&inbox, 1, packets + 7, Qos::BestEffort), "the client has caught up");
         assert!(inbox.next(usize::MAX, &mut taken).is_none());
         assert_eq!(taken.last(), Some(&Bytes::from((packets + 7).to_string())));
     }

@@ -1,4 +1,4 @@
-//! The latest values of a stream: the memory that they take, and which of them a filter gets.
+//! A stream's latest values: memory accounting and lookup by filter.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,23 +10,24 @@ use crate::dsh::log::Publication;
 #[derive(Default)]
 pub(super) struct Latest {
     topics: ValueSet,
-    /// Those of wildcard publications, which stand for topics that have no value of their own.
+    /// Retained wildcard publications. They apply to topics that have no value of their own.
     wildcards: ValueSet,
-    /// The memory that all of them take.
+    /// Memory used by both sets.
     bytes: usize,
 }
 
-/// A value that a filter gets.
+/// A latest value that matches a filter.
 pub(super) struct Match {
     pub(super) value: Arc<LatestValue>,
-    /// For a wildcard publication, the topic below the stream: each level with a `/` in front, as there may be none.
+    /// For a wildcard publication, the expanded topic relative to the stream. Each level has a leading `/`, so that
+    /// zero levels can be represented.
     pub(super) expanded: Option<String>,
 }
 
-/// Where a scan continues. It names a key, not a position, so it stays valid while values come and go.
+/// Where a scan resumes. It holds a key instead of an index, so it stays valid across inserts and removals.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cursor {
-    /// In a pass over wildcard publications, the position of their `#`.
+    /// During a pass over wildcard publications, the level of their `#`.
     pub wildcard_level: Option<usize>,
     /// The last key that was examined.
     pub key: Arc<str>,
@@ -38,8 +39,8 @@ impl Cursor {
     }
 }
 
-/// Whether a value of `new` bytes fits beside `used`. One that replaces another has twice the limit, so that known
-/// topics keep working in a full stream.
+/// Whether a value of `new` bytes fits when `used` bytes are taken. Replacements may use twice the limit, so that
+/// existing topics keep working in a full stream.
 fn fits(used: usize, old: Option<usize>, new: usize, limit: usize) -> bool {
     match old {
         Some(old) => new <= old || used + new - old <= limit.saturating_mul(2),
@@ -78,7 +79,7 @@ impl Latest {
                 return Some(position);
             }
             used = used + new.unwrap_or(0) - old.unwrap_or(0);
-            // Spares a single publication the allocation.
+            // Avoid allocating for a single publication.
             if position + 1 < changes.len() {
                 changed.insert(key, new);
             }
@@ -94,10 +95,10 @@ impl Latest {
         if key.contains('#') { &mut self.wildcards } else { &mut self.topics }
     }
 
-    /// Adds the values that `filter` gets to `found`, except those that were stored after the change `until`.
+    /// Appends the values that match `filter` to `found`, skipping those stored after change number `until`.
     ///
-    /// There is a pass over the wildcard publications for each position that their `#` can have, then one over the
-    /// ordinary topics. At most `steps` keys are examined. Returns where to continue, or `None` at the end.
+    /// The scan makes one pass over the wildcard publications for each possible level of their `#`, then one over the
+    /// ordinary topics. It examines at most `steps` keys. Returns where to resume, or `None` at the end.
     pub(super) fn scan(
         &self,
         filter: &Filter<'_>,
@@ -125,8 +126,8 @@ impl Latest {
         last.map(|key| Cursor { wildcard_level: None, key })
     }
 
-    /// A wildcard publication under the topic that `filter` gets it as. Of several for one topic, the one with the
-    /// longest prefix counts, then the newest; a topic that has a value of its own gets none.
+    /// Expands a wildcard publication for `filter`. If several expand to the same topic, the longest prefix wins, then
+    /// the newest. Returns `None` if this one loses or the topic has its own value.
     fn expansion(&self, value: &Arc<LatestValue>, filter: &Filter<'_>, until: u64) -> Option<Match> {
         let (topic, rank) = expand_value(value, filter).filter(|_| value.change <= until)?;
         if !topic.is_empty() && self.topics.get(&topic.join("/")).is_some() {
@@ -147,7 +148,8 @@ impl Latest {
     }
 }
 
-/// The levels of the topic under which `filter` gets a wildcard publication, and its rank among those for that topic.
+/// Returns the topic levels that a wildcard publication expands to for `filter`, and its rank among those for that
+/// topic.
 fn expand_value<'a>(value: &'a LatestValue, filter: &Filter<'a>) -> Option<(Vec<&'a str>, (usize, u64))> {
     let Ok(Key::Wildcard { prefix, suffix }) = Key::parse(&value.key) else { return None };
     Some((expand(&prefix, suffix, filter)?, (prefix.len(), value.change)))
@@ -199,7 +201,7 @@ mod tests {
         scan(latest, filter, u64::MAX, steps).iter().map(|found| found.value.key.to_string()).collect()
     }
 
-    /// Topics and keys, sorted.
+    /// Returns sorted pairs of expanded topic and wildcard key.
     fn wildcards(latest: &Latest, filter: &str) -> Vec<(String, String)> {
         let pair = |found: Match| Some((found.expanded?.get(1..)?.to_owned(), found.value.key.to_string()));
         let mut pairs: Vec<_> = scan(latest, filter, u64::MAX, 1).into_iter().filter_map(pair).collect();
@@ -219,7 +221,7 @@ mod tests {
             assert_eq!(all("#"), ["", "/x", "a", "a/", "a/b", "a/b/c", "a-b", "b", "b/b"]);
             assert_eq!(all("c/#"), [""; 0]);
         }
-        assert_eq!(scan(&latest, "#", 2, 100).len(), 3, "younger ones are left out");
+        assert_eq!(scan(&latest, "#", 2, 100).len(), 3, "values stored after `until` are skipped");
     }
 
     #[test]
@@ -239,7 +241,7 @@ mod tests {
         assert_eq!(wildcards(&latest, "a/b/x"), []);
         let pair = |topic: &str, key: &str| (topic.to_owned(), key.to_owned());
         assert_eq!(wildcards(&latest, "a/b/y"), [pair("a/b/y", "a/b/#")], "the longest prefix wins");
-        assert_eq!(wildcards(&latest, "a/c/s"), [pair("a/c/s", "a/#/s")], "of the same length the newest");
+        assert_eq!(wildcards(&latest, "a/c/s"), [pair("a/c/s", "a/#/s")], "with equal prefixes the newest wins");
         assert_eq!(wildcards(&latest, "a/b/#"), [pair("a/b", "a/b/#"), pair("a/b/s", "a/#/s")]);
         let two = [pair("/s", "#/s"), pair("a/", "a/#"), pair("a/b", "a/b/#"), pair("a/s", "a/#/s")];
         assert_eq!(wildcards(&latest, "+/+"), two);
@@ -260,7 +262,7 @@ mod tests {
         for known in ["a/b", "a/#"] {
             assert!(is_accepted(&latest, known, 2_000, limit));
             assert!(!is_accepted(&latest, known, 2 * limit, limit));
-            assert!(is_accepted(&latest, known, 0, 0), "it does not grow");
+            assert!(is_accepted(&latest, known, 0, 0), "a value that does not grow always fits");
         }
         latest.clear("a/b");
         assert!(is_accepted(&latest, "a/c", 1_000, limit));

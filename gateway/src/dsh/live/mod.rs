@@ -1,4 +1,4 @@
-//! What clients of a stream see: its latest values, and each publication as it comes.
+//! The in-memory side of a stream: its latest values and the fan-out of publications to subscribers.
 
 mod inbox;
 mod latest;
@@ -24,28 +24,28 @@ use super::log::Publication;
 use crate::base::telemetry::messages_dropped;
 use crate::mqtt::publish_packet;
 
-/// Keys of latest values that are examined at a time, since nothing else happens to the stream meanwhile.
+/// Keys examined per lock acquisition. A scan blocks all other activity on the stream.
 const AT_A_TIME: usize = 256;
-/// Keys that are examined for one page, so that a filter with few matches does not cost a pass over all values.
+/// Keys examined per page, so that a filter with few matches does not scan all values in one request.
 const PAGE_STEPS: usize = 20_000;
-/// Bytes of topics and payloads after which a page gets no more values.
+/// A page ends once its topics and payloads reach this size.
 const PAGE_BYTES: usize = 4 << 20;
 
-/// A latest value, with the whole topic that a client gets it under.
+/// A latest value and the full topic on which it is delivered.
 pub type TopicValue = (String, Arc<LatestValue>);
 
-/// How full the latest values of a stream are.
+/// Memory usage of a stream's latest values.
 #[derive(Clone, Copy, Debug)]
 pub struct LatestUsage {
-    /// How many there are.
+    /// The number of values.
     pub values: usize,
-    /// The memory that they take.
+    /// The memory they use.
     pub bytes: usize,
     /// `dsh.latest_bytes`
     pub limit_bytes: usize,
 }
 
-/// The live side of one stream.
+/// The latest values and subscribers of one stream.
 pub struct Live {
     stream: Arc<str>,
     /// `dsh.latest_bytes`
@@ -56,15 +56,15 @@ pub struct Live {
 #[derive(Default)]
 struct State {
     latest: Latest,
-    /// By filter, those who have subscribed to it.
+    /// Subscribers by filter.
     subscribers: Tree<Vec<Arc<Inbox>>>,
-    /// Publications so far.
+    /// The number of publications forwarded so far.
     changes: u64,
     is_deleted: bool,
 }
 
 impl Live {
-    /// The live side of the stream of this name.
+    /// Creates the empty state for the stream named `stream`.
     #[must_use]
     pub fn new(stream: &str, latest_bytes: usize) -> Self {
         Self { stream: stream.into(), latest_bytes, state: Mutex::default() }
@@ -74,8 +74,9 @@ impl Live {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes each publication once, in the order of its partition: it may become the latest value, and goes to all who have subscribed
-    /// to it. Its key has passed [`check_key`]. Never waits.
+    /// Delivers a publication to its subscribers and updates the latest value. Never blocks.
+    ///
+    /// Must be called once per publication, in partition order. The key must have passed [`check_key`].
     pub fn forward(&self, publication: Publication) {
         let Ok(key) = Key::parse(&publication.key) else { return };
         let mut state = self.state();
@@ -83,7 +84,7 @@ impl Live {
         receivers(&state.subscribers, &key, |topic, mut inboxes| {
             let packet = self.packet(topic, &publication);
             if inboxes.len() > 1 {
-                // A client may have subscribed to the topic in several ways.
+                // A client may match the topic through several filters.
                 inboxes.sort_unstable_by_key(|inbox| Arc::as_ptr(inbox));
                 inboxes.dedup_by_key(|inbox| Arc::as_ptr(inbox));
             }
@@ -102,31 +103,31 @@ impl Live {
         }
     }
 
-    /// The position of the first change that the latest values have no room for. A change is a key with the length of
-    /// its payload, or with `None` if it clears the value. What still waits for its commit is not counted.
+    /// Returns the index of the first change that would exceed `dsh.latest_bytes`. A change is a key with the length of
+    /// its payload, or with `None` if it clears the value. Uncommitted records are not counted.
     pub fn first_over_limit(&self, changes: &[(&str, Option<usize>)]) -> Option<usize> {
         self.state().latest.first_over_limit(changes, self.latest_bytes)
     }
 
-    /// How full the latest values are.
+    /// Returns the memory usage of the latest values.
     pub fn latest_usage(&self) -> LatestUsage {
         let latest = &self.state().latest;
         LatestUsage { values: latest.count(), bytes: latest.bytes(), limit_bytes: self.latest_bytes }
     }
 
-    /// Whether the latest value of exactly this key is from this origin.
+    /// Whether `origin` wrote the latest value of exactly this key.
     pub fn is_latest_from(&self, key: &str, origin: &str) -> bool {
         self.state().latest.get(key).is_some_and(|latest| *latest.origin == *origin)
     }
 
-    /// The stream is deleted: tells all who have subscribed to it.
+    /// Marks the stream as deleted and notifies all subscribers.
     pub fn delete(&self) {
         let mut state = self.state();
         state.is_deleted = true;
         state.subscribers.each(&mut |inboxes| inboxes.iter().for_each(|inbox| inbox.lose_stream()));
     }
 
-    /// A new message for clients.
+    /// Encodes a publication as a PUBLISH packet without the retain flag.
     pub fn packet(&self, topic: &[&str], publication: &Publication) -> Bytes {
         publish_packet(&self.topic(topic), publication.payload.as_deref().unwrap_or_default(), false)
     }
@@ -135,7 +136,7 @@ impl Live {
         (expanded.map_or_else(|| self.topic(&[&value.key]), |expanded| self.topic(&[]) + &expanded), value)
     }
 
-    /// The topic as clients see it.
+    /// Builds the full topic, `/tt/<stream>/<levels>`.
     fn topic(&self, levels: &[&str]) -> String {
         let below: usize = levels.iter().map(|level| 1 + level.len()).sum();
         let mut topic = String::with_capacity(PREFIX.len() + 1 + self.stream.len() + below);
@@ -147,7 +148,8 @@ impl Live {
         topic
     }
 
-    /// Begins to give a client what fits a filter: the latest values first, then all that comes. Returns the number of the subscription.
+    /// Subscribes a client: it gets the matching latest values first, then live messages. Returns the subscription's
+    /// sequence number.
     pub fn subscribe(&self, filter: &str, inbox: &Arc<Inbox>) -> u64 {
         let mut state = self.state();
         let subscribers = state.subscribers.place(filter).get_or_insert_default();
@@ -160,7 +162,7 @@ impl Live {
         inbox.subscribed(&self.stream, filter, state.changes)
     }
 
-    /// Ends that.
+    /// Removes a subscription.
     pub fn unsubscribe(&self, filter: &str, inbox: &Arc<Inbox>) {
         self.state().subscribers.change(filter, |subscribers| {
             if let Some(all) = subscribers {
@@ -172,7 +174,7 @@ impl Live {
         });
     }
 
-    /// The next messages with latest values; false if there are no more.
+    /// Appends packets for the next few pending latest values. Returns `false` when there are no more.
     pub fn next_latest(&self, wanted: &mut LatestValues, packets: &mut Vec<Bytes>) -> bool {
         let LatestValues { filters, until, filter: number, cursor, done, expanded, .. } = wanted;
         let Some(name) = filters.get(*number) else { return false };
@@ -196,8 +198,8 @@ impl Live {
         true
     }
 
-    /// The latest value of each topic that `filter` selects below the stream: first the expanded wildcard publications,
-    /// then the others, each in the order of their topics.
+    /// Returns the latest value of each topic that matches `filter`, which is relative to the stream. Expanded wildcard
+    /// publications come first, and each group is sorted by topic.
     #[must_use]
     pub fn latest(&self, filter: &str) -> Vec<TopicValue> {
         let Ok(filter) = Filter::parse(filter) else { return Vec::new() };
@@ -211,12 +213,13 @@ impl Live {
         let expanded = matches.partition_point(|found| found.expanded.is_some());
         let mut all: Vec<_> = matches.into_iter().map(|found| self.with_topic(found)).collect();
         all[..expanded].sort_by(|(one, _), (other, _)| compare_keys(one, other));
-        // Between two steps of the scan, another wildcard publication may have taken over a topic.
+        // Between two steps of the scan, another wildcard publication may have become the best match for a topic.
         all.dedup_by(|(one, _), (other, _)| one == other);
         all
     }
 
-    /// Up to `max` of those values from `cursor` on, and the cursor of the next page unless this is the last one.
+    /// A paginated [`Self::latest`]. Returns up to `max` values after `cursor`, and the next page's cursor if there is
+    /// one.
     #[must_use]
     pub fn latest_page(
         &self,
@@ -245,7 +248,7 @@ impl Live {
     }
 }
 
-/// Tells `each` who gets a publication with this key, and the levels of the topic under which they do.
+/// Calls `deliver` with each topic on which a publication with this key is delivered, and that topic's subscribers.
 fn receivers<'a>(
     subscribers: &'a Tree<Vec<Arc<Inbox>>>,
     key: &Key<'a>,

@@ -11,11 +11,11 @@ fn publication(key: &str, payload: Option<&str>, retained: bool) -> Publication 
     Publication { key: key.into(), payload, retained, qos: Qos::Reliable, place, time_ms: 0 }
 }
 
-/// What a client gets now, as `topic=payload`, with a `*` where it is told that it is not new.
+/// Drains the inbox and formats each message as `topic=payload`, with a `*` appended if it has the retain flag.
 fn taken(live: &Live, inbox: &Inbox) -> Vec<String> {
     let mut packets = Vec::new();
     while let Some(item) = inbox.next(usize::MAX, &mut packets) {
-        let Item::Latest(mut latest) = item else { panic!("nothing is missed") };
+        let Item::Latest(mut latest) = item else { panic!("unexpected missed ranges") };
         while live.next_latest(&mut latest, &mut packets) {}
     }
     let text = |packet: &Bytes| match MqttPacket::from_bytes_v3(packet).unwrap() {
@@ -23,7 +23,7 @@ fn taken(live: &Live, inbox: &Inbox) -> Vec<String> {
             let payload = String::from_utf8(message.payload).unwrap();
             format!("{}={payload}{}", message.topic_name, if message.retain { "*" } else { "" })
         }
-        other => panic!("no message but {other:?}"),
+        other => panic!("expected a PUBLISH packet, got {other:?}"),
     };
     packets.iter().map(text).collect()
 }
@@ -43,7 +43,7 @@ fn a_client_gets_the_latest_values_and_then_each_message_once() {
     live.forward(publication("a/b", Some(""), false));
     assert_eq!(taken(&live, &inbox), ["/tt/s/a=3", "/tt/s/a/b=", "/tt/s/a/b="]);
 
-    // What changes while the client is still getting the latest values comes once, as it happens.
+    // A value that changes while latest values are pending is delivered once, as a live message.
     live.forward(publication("a", Some("4"), true));
     assert_eq!(taken(&live, &inbox), ["/tt/s/a=4"]);
     live.subscribe("a/#", &inbox);
@@ -64,7 +64,7 @@ fn a_wildcard_publication_comes_once_for_each_topic_that_it_becomes() {
     let (live, inbox) = (Live::new("s", usize::MAX), Arc::default());
     live.forward(publication("a/#", Some("1"), true));
     live.forward(publication("a/x", Some("2"), true));
-    // The first one does not get it, although it has topics that the others get it under.
+    // The filter `#` does not receive `a/#`, although it matches the topics on which the other filters do.
     for filter in ["#", "a/+", "+/y", "a/y/#", "a/x"] {
         live.subscribe(filter, &inbox);
     }
@@ -84,7 +84,7 @@ fn the_latest_values_of_a_filter_are_found_under_whole_topics() {
     assert_eq!((latest.len(), &*latest[0].0, &*latest[1].0), (1_001, "/tt/s", "/tt/s/a/0"));
     assert_eq!(live.latest("b/c")[0].0, "/tt/s/b/c");
     assert_eq!(&*live.latest("a/7")[0].1.payload, b"1");
-    assert!(live.latest("a/#/b").is_empty(), "there is no such filter");
+    assert!(live.latest("a/#/b").is_empty(), "the filter is invalid");
 }
 
 #[test]

@@ -1,18 +1,18 @@
-//! Values by topic or filter, level by level.
+//! A trie of values keyed by the levels of a topic or filter.
 
 use std::collections::BTreeMap;
 
-/// About what a level takes in memory if it is the only one below its parent.
+/// Approximate memory of a node that is an only child.
 const LEVEL_BYTES: usize = 640;
 
-/// A level, with what is below it. As deep as the longest name, so names have to be checked first.
+/// A trie node. Operations recurse once per level, so callers must limit the depth of names.
 #[derive(Debug)]
 pub struct Tree<T> {
     pub(super) value: Option<T>,
     pub(super) below: BTreeMap<Box<str>, Tree<T>>,
 }
 
-/// About how many bytes a name takes in a tree with which it shares no level.
+/// Estimates the memory that `name` uses in a tree if it shares no level with other names.
 pub fn most_bytes(name: &str) -> usize {
     name.split('/').map(|level| LEVEL_BYTES + level.len()).sum()
 }
@@ -28,14 +28,14 @@ impl<T> Tree<T> {
         self.below.get(level)
     }
 
-    /// The place of a name, which is made if it is not there.
+    /// Returns the slot for `name`, creating nodes as needed.
     pub fn place(&mut self, name: &str) -> &mut Option<T> {
         let mut node = self;
         for level in name.split('/') {
             if !node.below.contains_key(level) {
                 node.below.insert(level.into(), Self::default());
             }
-            node = node.below.get_mut(level).expect("invariant: it was just made");
+            node = node.below.get_mut(level).expect("invariant: the child was inserted above");
         }
         &mut node.value
     }
@@ -46,7 +46,7 @@ impl<T> Tree<T> {
         self.below.values().for_each(|node| node.each(visit));
     }
 
-    /// Changes the value of a name, if there is one, and forgets the name if nothing is left of it.
+    /// Updates the slot for `name` if it exists, then prunes empty nodes.
     pub(super) fn change(&mut self, name: &str, change: impl FnOnce(&mut Option<T>)) {
         let (level, rest) = name.split_once('/').map_or((name, None), |(level, rest)| (level, Some(rest)));
         let Some(node) = self.below.get_mut(level) else { return };
@@ -72,7 +72,7 @@ mod tests {
         }
         let get = |name: &str| name.split('/').try_fold(&tree, Tree::at).and_then(|node| node.value);
         assert_eq!((get("a/b/c"), get("a")), (Some(5), None));
-        tree.change("a/b/x", |_| panic!("it was never there"));
+        tree.change("a/b/x", |_| panic!("the name does not exist"));
         for name in ["a/b", "a/b/c", "x", "a//"] {
             tree.change(name, |value| assert_eq!(value.take(), Some(name.len())));
         }

@@ -1,7 +1,7 @@
-//! Latest values in one ordered set, and how a filter walks through it.
+//! An ordered set of latest values, and filter scans over it.
 //!
-//! The set has an entry for each key and none for its levels, since a node for each level would take several times the
-//! memory of a small value. Keys sort level by level, so all keys below a level are adjacent and can be skipped at once.
+//! The set has one entry per key instead of a node per level, which would take several times the memory of a small
+//! value. Keys sort level by level, so keys with a common prefix are adjacent and a scan can skip them together.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
@@ -13,7 +13,7 @@ use crate::dsh::log::{Publication, Qos};
 
 /// The reference counts in front of the contents of an `Arc`.
 const ARC_BYTES: usize = 2 * size_of::<usize>();
-/// A value's share of the B-tree's nodes when they are half full, as keys that arrive in order leave them.
+/// A value's share of the B-tree's nodes when they are half full, as they are after inserts in key order.
 const SLOT_BYTES: usize = 24;
 /// Sorts after `/` and before every other character of a key.
 const AFTER_SEPARATOR: char = '\u{1}';
@@ -21,11 +21,11 @@ const AFTER_SEPARATOR: char = '\u{1}';
 /// The latest value of a key.
 #[derive(Debug)]
 pub struct LatestValue {
-    /// The topic below the stream, or the key of a wildcard publication.
+    /// The topic relative to the stream, or the key of a wildcard publication.
     pub key: Arc<str>,
     /// A copy, so that the value does not keep alive the buffer that it arrived in.
     pub payload: Box<[u8]>,
-    /// How it was delivered.
+    /// The record's quality of service.
     pub qos: Qos,
     /// The origin of its record.
     pub origin: Arc<str>,
@@ -33,9 +33,9 @@ pub struct LatestValue {
     pub partition: u32,
     /// The offset of its record.
     pub offset: u64,
-    /// When it arrived, ms since the epoch.
+    /// Arrival time, in milliseconds since the epoch.
     pub time_ms: i64,
-    /// The number of the stream's change that stored it.
+    /// The stream's change number when the value was stored.
     pub(super) change: u64,
 }
 
@@ -51,7 +51,7 @@ impl LatestValue {
     }
 }
 
-/// The memory that a value with this key and a payload of this length takes.
+/// Estimates the memory used by a value with this key and payload length.
 pub(super) fn memory(key: &str, payload_bytes: usize) -> usize {
     let blocks = [ARC_BYTES + size_of::<LatestValue>(), ARC_BYTES + key.len(), payload_bytes];
     SLOT_BYTES + blocks.into_iter().map(allocated).sum::<usize>()
@@ -63,7 +63,7 @@ fn allocated(bytes: usize) -> usize {
     bytes.next_multiple_of((bytes.next_power_of_two() / 8).clamp(16, 4096))
 }
 
-/// What the set is ordered by. A trait object lets a plain `&str` be looked up in an order other than that of `str`.
+/// The sort key of the set. Using a trait object allows lookups by `&str` under an ordering other than `str`'s.
 trait Keyed {
     fn key(&self) -> &str;
 }
@@ -155,7 +155,7 @@ impl ValueSet {
         self.0.get(&key as &dyn Keyed).map(|slot| &slot.0)
     }
 
-    /// Returns the value that it replaces.
+    /// Returns the replaced value, if any.
     pub(super) fn insert(&mut self, value: LatestValue) -> Option<Arc<LatestValue>> {
         self.0.replace(Slot(Arc::new(value))).map(|slot| slot.0)
     }
@@ -164,10 +164,11 @@ impl ValueSet {
         self.0.take(&key as &dyn Keyed).map(|slot| slot.0)
     }
 
-    /// Visits the values after the key `after` that match a filter with these levels, followed by `#` if `ends_with_hash`.
+    /// Visits the values after the key `after` that match a filter with these levels, followed by `#` if
+    /// `ends_with_hash`.
     ///
-    /// Each key that is examined uses up one of `steps`, which must not be 0. If none is left, returns the key after
-    /// which the scan continues.
+    /// Each examined key decrements `steps`, which must not be 0. When it reaches 0, returns the key after which to
+    /// resume.
     pub(super) fn scan<'a>(
         &'a self,
         (levels, ends_with_hash): (&[&str], bool),
@@ -193,11 +194,11 @@ impl ValueSet {
     }
 }
 
-/// What a scan does at a key.
+/// The action that a scan takes at a key.
 enum Step {
     Visit,
     Next,
-    /// Nothing matches before this key.
+    /// Skip ahead to this key, since nothing before it can match.
     Seek(String),
     /// No later key matches.
     End,

@@ -1,11 +1,11 @@
-//! Wildcard publications: which filters a key like `a/#` reaches, and under which topic. Their mirror image, filters with wildcards,
-//! are ordinary MQTT.
+//! Wildcard publications: which filters a key like `a/#` matches, and on which topic it is delivered. Wildcards in
+//! filters follow the ordinary MQTT rules.
 
 use super::tree::Tree;
 
-/// Most levels that a key or a filter has.
+/// Applies to keys and filters.
 const LEVELS: usize = 128;
-/// Longest key or filter, so that what is made of both is still a topic.
+/// Applies to keys and filters, so that a topic combined from both still fits MQTT's length limit.
 const BYTES: usize = 16 << 10;
 
 /// The key of a publication.
@@ -15,43 +15,44 @@ pub enum Key<'a> {
     Topic(Vec<&'a str>),
     /// `prefix/#`, or `prefix/#/suffix`.
     Wildcard {
-        /// The levels before its `#`.
+        /// The levels before the `#`.
         prefix: Vec<&'a str>,
-        /// The level behind it.
+        /// The level after the `#`, if any.
         suffix: Option<&'a str>,
     },
 }
 
-/// What a client subscribes to.
+/// A parsed subscription filter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Filter<'a> {
     pub(super) levels: Vec<&'a str>,
-    /// Whether a `#` follows.
+    /// Whether a `#` follows `levels`.
     pub(super) is_open: bool,
 }
 
-/// Whether publications can have this key, which may be that of a wildcard publication.
+/// Validates the key of an ordinary or wildcard publication.
 ///
 /// # Errors
-/// What is wrong with it.
+/// Returns the reason why the key is invalid.
 pub fn check_key(key: &str) -> Result<(), &'static str> {
     if is_plain(key) { Ok(()) } else { Key::parse(key).map(|_| ()) }
 }
 
-/// Most keys are too short to pass a limit, and have no special character.
+/// Fast path: most keys are too short to exceed a limit and have no special characters.
 fn is_plain(key: &str) -> bool {
     key.len() < LEVELS && key.bytes().all(|byte| matches!(byte, b' '..=b'~') && !matches!(byte, b'#' | b'+'))
 }
 
-/// Whether clients can subscribe to this filter.
+/// Validates a subscription filter.
 ///
 /// # Errors
-/// What is wrong with it.
+/// Returns the reason why the filter is invalid.
 pub fn check_filter(filter: &str) -> Result<(), &'static str> {
     Filter::parse(filter).map(|_| ())
 }
 
-/// A client may disconnect over these in a topic (MQTT 3.1.1, 1.5.3), as Mosquitto's do: a latest value with one would lock them out.
+/// Clients may disconnect when a topic contains such a character (MQTT 3.1.1, 1.5.3), and Mosquitto's do. A latest
+/// value with one would lock them out.
 fn ends_connections(char: char) -> bool {
     char.is_control() || matches!(char, '\u{fdd0}'..='\u{fdef}') || u32::from(char) & 0xfffe == 0xfffe
 }
@@ -61,17 +62,17 @@ fn levels(name: &str) -> Result<Vec<&str>, &'static str> {
         return Err("it is longer than 16 KiB");
     }
     if name.contains(ends_connections) {
-        return Err("it contains a control character, or a noncharacter of Unicode");
+        return Err("it contains a control character or a Unicode noncharacter");
     }
     let levels: Vec<_> = name.split('/').take(LEVELS + 1).collect();
     if levels.len() > LEVELS { Err("it has more than 128 levels") } else { Ok(levels) }
 }
 
 impl<'a> Key<'a> {
-    /// Reads a key.
+    /// Parses a key.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// Returns the reason why the key is invalid.
     pub fn parse(key: &'a str) -> Result<Self, &'static str> {
         if is_plain(key) {
             return Ok(Self::Topic(key.split('/').collect()));
@@ -79,7 +80,7 @@ impl<'a> Key<'a> {
         let mut levels = levels(key)?;
         let wildcard = levels.iter().position(|level| *level == "#");
         if levels.iter().enumerate().any(|(at, level)| Some(at) != wildcard && level.contains(['+', '#'])) {
-            return Err("of the wildcards, it can have one #, which is a whole level, and no +");
+            return Err("it must not contain +, and may contain only one #, as a whole level");
         }
         let Some(at) = wildcard else { return Ok(Self::Topic(levels)) };
         let mut rest = levels.drain(at..).skip(1);
@@ -106,7 +107,7 @@ impl<'a> Filter<'a> {
     }
 }
 
-/// The topic that `filter` gets a wildcard publication under, by its levels; `None` if it does not get it.
+/// Returns the levels of the topic on which `filter` receives a wildcard publication, or `None` if it does not match.
 pub(super) fn expand<'a>(prefix: &[&'a str], suffix: Option<&'a str>, filter: &Filter<'a>) -> Option<Vec<&'a str>> {
     let beyond = filter.levels.get(prefix.len()..)?;
     if !prefix.iter().zip(&filter.levels).all(|(own, wanted)| *wanted == "+" || own == wanted) {
@@ -118,7 +119,7 @@ pub(super) fn expand<'a>(prefix: &[&'a str], suffix: Option<&'a str>, filter: &F
         None => {}
         Some(suffix) if filter.is_open => topic.push(suffix),
         Some(suffix) => {
-            // The last level stands for the suffix, and is none of the prefix.
+            // The filter's last level must match the suffix and must not be part of the prefix.
             let last = beyond.last().filter(|last| **last == "+" || **last == suffix)?;
             if *last == "+" {
                 topic.pop();
@@ -129,7 +130,7 @@ pub(super) fn expand<'a>(prefix: &[&'a str], suffix: Option<&'a str>, filter: &F
     Some(topic)
 }
 
-/// Calls `found` for each filter that the key reaches, with the levels of the topic under which it does.
+/// Calls `visit` for each filter that matches `key`, with the levels of the topic to deliver on.
 pub fn reached<'a, T>(filters: &'a Tree<T>, key: &Key<'a>, found: &mut impl FnMut(&[&'a str], &'a T)) {
     match key {
         Key::Topic(levels) => matching(filters, levels, &mut |value| found(levels, value)),
@@ -145,7 +146,7 @@ pub fn reached<'a, T>(filters: &'a Tree<T>, key: &Key<'a>, found: &mut impl FnMu
     }
 }
 
-/// The filters that match a topic, as MQTT has it.
+/// Visits the filters that match an ordinary topic under the MQTT rules.
 fn matching<'a, T>(node: &'a Tree<T>, levels: &[&str], found: &mut impl FnMut(&'a T)) {
     if let Some(value) = node.at("#").and_then(|open| open.value.as_ref()) {
         found(value);
@@ -160,7 +161,8 @@ fn matching<'a, T>(node: &'a Tree<T>, levels: &[&str], found: &mut impl FnMut(&'
     }
 }
 
-/// The filters that have at least the levels of the prefix, as [`expand`] has it. `last` is their last level, if it is beyond these.
+/// Visits the filters at or below `node`, which matches the key's prefix, following the rules of [`expand`]. `last` is
+/// the level of `node` if it is deeper than the prefix.
 fn below<'a, T>(
     node: &'a Tree<T>,
     last: Option<&str>,
@@ -206,7 +208,7 @@ mod tests {
 
     use super::*;
 
-    /// The topic below the stream `s`, as a client sees it.
+    /// The full topic in stream `s`.
     fn seen(topic: &[&str]) -> String {
         topic.iter().fold("/tt/s".to_owned(), |topic, level| topic + "/" + level)
     }
@@ -219,7 +221,7 @@ mod tests {
         }
     }
 
-    /// MQTT's own rule.
+    /// Reference implementation of MQTT matching.
     fn matches(filter: &Filter<'_>, topic: &[&str]) -> bool {
         (topic.len() == filter.levels.len() || (filter.is_open && topic.len() > filter.levels.len()))
             && filter.levels.iter().zip(topic).all(|(wanted, level)| *wanted == "+" || wanted == level)
@@ -277,7 +279,7 @@ mod tests {
         ) {
             let filter = Filter { levels, is_open };
             let topic = expand(&prefix, suffix, &filter);
-            // What the key stands for: anything that begins and ends like it.
+            // The key matches any topic with its prefix and suffix.
             let stands_for = |topic: &[&str]| match suffix {
                 None => topic.starts_with(&prefix),
                 Some(suffix) => topic.len() > prefix.len() && topic.starts_with(&prefix) && topic.ends_with(&[suffix]),

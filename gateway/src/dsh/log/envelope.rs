@@ -1,4 +1,4 @@
-//! The envelopes around keys and payloads, in Protocol Buffers, and what they say to clients.
+//! The Protocol Buffers envelopes around a record's key and payload, and their conversion to publications.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,12 +9,12 @@ use prost::Message;
 use super::record::{EXTERNAL, Envelopes, Place, Publication, Qos, Record};
 use crate::dsh::live::check_key;
 
-/// Around the key of a record.
+/// Wraps the key of a record.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct KeyEnvelope {
     #[prost(message, optional, tag = "1")]
     pub(crate) header: Option<KeyHeader>,
-    /// The topic below the stream.
+    /// The topic relative to the stream.
     #[prost(string, tag = "2")]
     pub(crate) key: String,
 }
@@ -29,7 +29,7 @@ pub(crate) struct KeyHeader {
     pub(crate) qos: i32,
 }
 
-/// Who wrote a record. Some producers say what kind of publisher they are by the number of the field.
+/// The writer of a record. Some producers indicate the kind of publisher by which name field they set.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Identity {
     #[prost(string, tag = "1")]
@@ -51,39 +51,40 @@ impl Identity {
     }
 }
 
-/// Around the payload of a record.
+/// Wraps the payload of a record.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct DataEnvelope {
-    /// Absent: the record deletes the latest value. An empty one is there.
+    /// If absent, the record clears the latest value. An empty payload counts as present.
     #[prost(bytes = "bytes", optional, tag = "1")]
     pub(crate) payload: Option<Bytes>,
-    /// What tracers pass on.
+    /// Distributed tracing context.
     #[prost(btree_map = "string, string", tag = "2")]
     pub(crate) tracing: BTreeMap<String, String>,
 }
 
-/// Why a record is kept for services alone, and neither becomes a latest value nor reaches clients.
+/// The reason why a record is invalid. Services can still read it from the log, but it is not delivered to clients and
+/// does not become a latest value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
-    /// No `KeyEnvelope`.
-    #[error("the key is no KeyEnvelope")]
+    /// The key does not decode as a `KeyEnvelope`.
+    #[error("the key is not a KeyEnvelope")]
     Key,
-    /// No `DataEnvelope`.
-    #[error("the data is no DataEnvelope")]
+    /// The data does not decode as a `DataEnvelope`.
+    #[error("the data is not a DataEnvelope")]
     Data,
-    /// No header, or nobody in it.
+    /// The header is missing or has no tenant.
     #[error("the key envelope does not name a tenant")]
     Anonymous,
-    /// Somebody else's name.
-    #[error("the key envelope names another tenant than the one that has written it")]
+    /// The header's tenant differs from the record's origin.
+    #[error("the key envelope names a tenant other than the one that wrote the record")]
     Foreign,
-    /// A key with wildcards in the wrong places, or one that is too long.
-    #[error("the key within the key envelope is no topic, nor that of a wildcard publication")]
+    /// The key has misplaced wildcards or is too long.
+    #[error("the key within the key envelope is neither a valid topic nor a valid wildcard key")]
     Topic,
 }
 
 impl Fault {
-    /// In metrics.
+    /// Metric label values, in variant order.
     pub(crate) const REASONS: [&'static str; 5] = ["key", "data", "anonymous", "foreign", "topic"];
 
     pub(crate) fn reason(self) -> &'static str {
@@ -91,7 +92,7 @@ impl Fault {
     }
 }
 
-/// What a valid record says, wherever it lies.
+/// The contents of a valid record, without its location in the log.
 pub(super) struct Said {
     pub(super) key: Arc<str>,
     pub(super) payload: Option<Bytes>,
@@ -106,32 +107,32 @@ impl Said {
     }
 }
 
-/// A record for the log, with what it says to clients.
+/// A record to append: its envelopes and the result of decoding them.
 pub struct Entry {
     pub(super) envelopes: Envelopes,
     pub(super) said: Result<Said, Fault>,
 }
 
 impl Entry {
-    /// Of envelopes as `origin` has encoded them.
+    /// Creates an entry from envelopes that `origin` encoded.
     pub(crate) fn read(origin: &str, envelopes: Envelopes) -> Self {
         Self { said: read(origin, &envelopes), envelopes }
     }
 
-    /// Of envelopes that the gateway makes.
+    /// Creates an entry by encoding new envelopes.
     pub(crate) fn encode(headers: &Headers, key: String, retained: bool, qos: Qos, data: DataEnvelope) -> Self {
-        // In Protocol Buffers, two messages in a row are one with the fields of both.
+        // In Protocol Buffers, concatenating two messages merges their fields.
         let (header, rest) = (&headers.0[usize::from(retained)][qos as usize], KeyEnvelope { header: None, key });
         let mut key = Vec::with_capacity(header.len() + rest.encoded_len());
         key.extend_from_slice(header);
-        rest.encode(&mut key).expect("invariant: a vector has room");
+        rest.encode(&mut key).expect("invariant: a Vec grows as needed");
         let envelopes = Envelopes { key: key.into(), data: data.encode_to_vec().into() };
         let said = check_key(&rest.key).map(|()| Said { key: rest.key.into(), payload: data.payload, retained, qos });
         Self { said: said.map_err(|_| Fault::Topic), envelopes }
     }
 }
 
-/// How the key envelopes of one publisher begin, by whether they are retained and by their quality of service.
+/// One publisher's pre-encoded key headers, indexed by retain flag and then by QoS.
 pub(crate) struct Headers([[Vec<u8>; 2]; 2]);
 
 impl Headers {
@@ -145,7 +146,7 @@ impl Headers {
     }
 }
 
-/// Reads the envelopes of a record that `origin` has written. The payload shares their memory.
+/// Decodes and validates the envelopes of a record written by `origin`. The payload is not copied.
 pub(super) fn read(origin: &str, envelopes: &Envelopes) -> Result<Said, Fault> {
     let KeyEnvelope { header, key } = KeyEnvelope::decode(&*envelopes.key).map_err(|_| Fault::Key)?;
     let header = header.unwrap_or_default();
@@ -163,10 +164,10 @@ pub(super) fn read(origin: &str, envelopes: &Envelopes) -> Result<Said, Fault> {
 }
 
 impl Record {
-    /// What it says to clients.
+    /// Decodes the record into a publication.
     ///
     /// # Errors
-    /// [`Fault`], if it says nothing to them.
+    /// Fails if the record is invalid and must not be delivered to clients.
     pub fn publication(&self) -> Result<Publication, Fault> {
         let envelopes = Envelopes { key: self.key_envelope.clone(), data: self.data_envelope.clone() };
         Ok(read(&self.place.origin, &envelopes)?.at(self.place.clone(), self.time_ms))
@@ -174,19 +175,19 @@ impl Record {
 }
 
 impl Envelopes {
-    /// Why clients would hear nothing of a record that `origin` writes.
+    /// Returns the reason why these envelopes are invalid when written by `origin`, if they are.
     #[must_use]
     pub fn fault(&self, origin: &str) -> Option<Fault> {
         read(origin, self).err()
     }
 }
 
-/// The key within a key envelope, which decides on the partition; empty if there is none.
+/// Returns the key inside a key envelope, which determines the partition. It is empty if the envelope is invalid.
 pub(crate) fn inner_key(envelope: &Bytes) -> String {
     KeyEnvelope::decode(envelope.clone()).map_or_else(|_| String::new(), |envelope| envelope.key)
 }
 
-/// The key within a key envelope, without the cost of decoding and checking its header.
+/// Returns the key inside a key envelope, without the cost of decoding and checking the header.
 pub(super) fn key_only(envelope: &[u8]) -> Option<String> {
     #[derive(Message)]
     struct KeyOnly {
@@ -273,7 +274,7 @@ mod tests {
         };
         for (key, fault) in [
             (bytes("ff"), Fault::Key),
-            // No UTF-8.
+            // Invalid UTF-8.
             (bytes("1201ff"), Fault::Key),
             (bytes("120161"), Fault::Anonymous),
             (with("", "a"), Fault::Anonymous),

@@ -1,20 +1,20 @@
-//! 64-bit signatures of keys, by which a search rules out most records without reading them.
+//! 64-bit key signatures, which let a search rule out most records without reading them.
 //!
 //! Signatures are stored, so their format must not change:
 //!
 //! | bits | content |
 //! |---|---|
-//! | 0 to 47 | a byte for each of the first six levels: its hash, never 0; 0 if the key has no such level |
+//! | 0 to 47 | one hash byte for each of the first six levels, never 0; 0 if the key has no such level |
 //! | 48 to 63 | the hash of the whole key, never 0 |
 //!
-//! A wildcard publication has only the levels before its `#`, and 0 in place of the whole key.
+//! For a wildcard publication, only the levels before the `#` are hashed, and the whole-key hash is 0.
 
 use super::partitioner::murmur2;
 
 const LEVELS: usize = 6;
 const WHOLE_KEY_SHIFT: usize = 8 * LEVELS;
 
-/// Stands for a missing record, or one without a key. It matches a filter no more often than any other signature.
+/// Placeholder for a missing record or one without a key. It causes no more false positives than any other signature.
 pub(super) const NO_KEY: u64 = u64::MAX;
 
 /// The signature of a record's key.
@@ -27,7 +27,7 @@ fn hash_key(key: &str) -> u64 {
     u64::from(murmur2(key.as_bytes()) % 0xffff + 1) << WHOLE_KEY_SHIFT
 }
 
-/// The bytes of the levels before a `#`, with 0 for each `+`.
+/// Hashes each level before a `#` into one byte. A `+` yields 0.
 fn hash_levels(name: &str) -> u64 {
     let mut bits = 0;
     for (position, level) in name.split('/').take(LEVELS).enumerate() {
@@ -45,7 +45,7 @@ fn level_mask(bits: u64) -> u64 {
     (0..LEVELS).map(|position| 0xff << (8 * position)).filter(|byte| bits & byte != 0).sum()
 }
 
-/// The bits that the signatures of all keys that match a filter have in common.
+/// The signature bits shared by all keys that match a filter.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct KeyPattern {
     bits: u64,

@@ -1,4 +1,4 @@
-//! The logs of streams: records in partitions, each in its envelopes.
+//! The stream log abstraction: enveloped records in ordered partitions.
 
 pub(crate) mod envelope;
 mod key_signature;
@@ -20,19 +20,21 @@ use crate::http::problem::{Kind, Problem};
 use crate::line::writer::{self, Unfinished};
 use crate::store::StoreError;
 
-/// The log of one stream, whatever keeps it.
+/// The log of one stream, independent of the storage backend.
 pub trait Log: Send + Sync {
-    /// Takes a record. It has its place among the others of the partition once this is ready; the receipt tells when it is safe.
+    /// Appends a record. When the returned future resolves, the record's order in its partition is fixed. The receipt
+    /// then resolves once the record is committed.
     fn append(&self, origin: &Arc<str>, partition: u32, record: Entry) -> Placing;
 
-    /// Takes records, each with the number of its partition, as one unit: all of them are stored, in one commit, or none.
+    /// Appends pairs of partition number and record atomically, in one commit.
     fn append_all<'a>(
         &'a self,
         origin: &'a Arc<str>,
         records: Vec<(u32, Entry)>,
     ) -> BoxFuture<'a, Result<Vec<Place>, BatchError>>;
 
-    /// Takes a record of the gateway's own if `condition` holds once the follower has got all earlier ones. Others wait meanwhile.
+    /// Appends a gateway-generated record if `condition` holds after all earlier records have reached the sink. Other
+    /// appends wait in the meantime.
     fn append_if<'a>(
         &'a self,
         origin: &'a Arc<str>,
@@ -41,26 +43,27 @@ pub trait Log: Send + Sync {
         condition: &'a (dyn Fn() -> bool + Sync),
     ) -> BoxFuture<'a, Option<Receipt>>;
 
-    /// The records of a partition from a place on: at most `most`, or fewer that are large. None: there are no more.
+    /// Reads up to `max` records of one partition, starting at `from`, or fewer if they are large. An empty result
+    /// means the end of the partition.
     fn read<'a>(&'a self, from: &'a Place, most: usize) -> BoxFuture<'a, Result<Vec<Record>, StoreError>>;
 
-    /// The next records that may match a query, in the order in which they came; as many as [`Log::read`] finds.
+    /// Returns the next records that may match `query`, in arrival order, with the same limits as [`RecordLog::read`].
     fn search<'a>(&'a self, query: Query<'a>, max: usize) -> BoxFuture<'a, Result<SearchResult, StoreError>>;
 
-    /// How far all partitions have come.
+    /// Watches the mark of the newest committed record in any partition.
     fn newest(&self) -> watch::Receiver<Mark>;
 
-    /// The keys whose latest values are from this origin.
+    /// Returns the keys whose latest values were written by `origin`.
     fn latest_of<'a>(&'a self, origin: &'a str) -> BoxFuture<'a, Result<Vec<Arc<str>>, Unfinished>>;
 
-    /// Deletes the records of this origin.
+    /// Deletes all records written by `origin`.
     fn purge<'a>(&'a self, origin: &'a str) -> BoxFuture<'a, Result<(), Unfinished>>;
 
-    /// Takes no more records. Returns once all that it has taken are safe or refused.
+    /// Rejects further appends, and waits until all accepted records have been committed or have failed.
     fn close(&self) -> BoxFuture<'_, ()>;
 }
 
-/// Where a reader continues.
+/// Where a read starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Position {
     /// In one partition, at this offset.
@@ -69,32 +72,33 @@ pub enum Position {
     Mark(Mark),
 }
 
-/// The records that a reader looks for.
+/// The parameters of a search.
 #[derive(Clone, Copy, Debug)]
 pub struct Query<'a> {
     /// Where to begin.
     pub from: &'a Position,
-    /// Only the partitions of this origin.
+    /// If set, search only this origin's partitions.
     pub origin: Option<&'a str>,
-    /// An MQTT filter. The log may leave out records whose keys do not match it; the reader has to check the others.
+    /// An MQTT filter, used as a hint. The log may skip records that do not match it, but the caller must check the
+    /// rest.
     pub filter: Option<&'a str>,
 }
 
-/// One step of a search.
+/// The result of one step of a search.
 #[derive(Debug)]
 pub struct SearchResult {
     /// The records that were found.
     pub records: Vec<Record>,
     /// Where the next step begins. It can be far beyond the last record.
     pub next: Position,
-    /// Whether the search has not reached the end of the log.
+    /// Whether the search stopped before the end of the log.
     pub more: bool,
 }
 
-/// Why the records of a batch are not in the log.
+/// An error from appending a batch. None of its records were stored.
 #[derive(Debug)]
 pub struct BatchError {
-    /// The position of the record that caused it, if it was one record.
+    /// The index of the offending record, if a single record caused the error.
     pub record: Option<usize>,
     /// The reason.
     pub refused: Refused,
@@ -106,28 +110,29 @@ impl From<Refused> for BatchError {
     }
 }
 
-/// A record that is getting its place. Mostly it has it at once.
+/// Resolves once a record is queued, which is immediate except under backpressure.
 pub type Placing = Either<Ready<Receipt>, BoxFuture<'static, Receipt>>;
 
-/// Gets the publications of a stream.
+/// Receives the publications of a stream.
 pub trait Follower: Send + Sync {
-    /// Takes each one once, in the order of its partition; those that change latest values in one order for all partitions. Never waits.
+    /// Called once per publication, in partition order. Changes to latest values are also ordered across partitions.
+    /// Must not block.
     fn forward(&self, publication: Publication);
 
-    /// The position of the first of these changes of latest values that it has no room for. A change is a key with the
-    /// length of its payload, or with `None` if it clears the value.
+    /// Returns the index of the first change that would exceed the memory limit for latest values. A change is a key
+    /// with the length of its payload, or with `None` if it clears the value.
     fn first_over_limit(&self, changes: &[(&str, Option<usize>)]) -> Option<usize>;
 }
 
-/// Tells where a record is once it is safe.
+/// Resolves to the record's location once it is committed.
 #[derive(Debug)]
 pub struct Receipt {
     outcome: oneshot::Receiver<Result<Place, Refused>>,
-    /// Told once somebody waits for that.
+    /// Used on the first poll to request an immediate commit.
     awaited: Option<Arc<Awaited>>,
 }
 
-/// Whether somebody waits for a record that has no commit yet.
+/// Tells the commit task that a caller is waiting, so it should commit without lingering.
 #[derive(Debug, Default)]
 struct Awaited {
     is_so: AtomicBool,
@@ -141,7 +146,7 @@ impl Awaited {
     }
 }
 
-/// Where a log tells it.
+/// The sending half of an [`AppendReceipt`].
 type Answer = oneshot::Sender<Result<Place, Refused>>;
 
 impl Receipt {
@@ -156,7 +161,7 @@ impl Receipt {
         receipt
     }
 
-    /// Whether it is known already what became of the record.
+    /// Whether the result is already available.
     pub(crate) fn is_known(&self) -> bool {
         !self.outcome.is_empty()
     }
@@ -174,24 +179,24 @@ impl Future for Receipt {
     }
 }
 
-/// Why a record is not in the log.
+/// An error from appending a record.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
-    /// It is gone.
+    /// The stream was deleted.
     #[error("the stream was deleted")]
     Deleted,
-    /// The record would pass `dsh.record_bytes`.
+    /// The record exceeds `dsh.record_bytes`.
     #[error("the record would have {bytes} bytes with its envelopes, at most {limit} are allowed (dsh.record_bytes)")]
     TooLarge {
-        /// What it has.
+        /// The size of the record with its envelopes.
         bytes: usize,
         /// `dsh.record_bytes`
         limit: usize,
     },
-    /// The latest values would pass `dsh.latest_bytes`.
+    /// The latest values would exceed `dsh.latest_bytes`.
     #[error("the latest values of the stream have no room for this one; clear some, or raise dsh.latest_bytes")]
     LatestFull,
-    /// The disk did not take it.
+    /// The write failed.
     #[error(transparent)]
     Store(#[from] writer::Refused),
 }

@@ -1,16 +1,16 @@
-//! Which partition a key belongs to: as Kafka's own clients and those of DSH find it.
+//! Maps keys to partitions, compatibly with Kafka and DSH clients.
 
-/// What of a key decides on the partition.
+/// Which part of a key determines its partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Partitioner {
-    /// All of it.
+    /// The whole key.
     WholeKey,
-    /// So many levels at its beginning.
+    /// The first N levels.
     TopicLevel(u32),
 }
 
 impl Partitioner {
-    /// The partition of `key`, one of so many.
+    /// Returns the partition of `key`, in `0..partitions`.
     #[must_use]
     pub fn partition(self, key: &str, partitions: u32) -> u32 {
         let key = match self {

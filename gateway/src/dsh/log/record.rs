@@ -1,90 +1,90 @@
-//! What a log holds, and what that says to clients.
+//! Log records, and the publications that they decode to.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-/// The origin of what external clients publish; all others are tenants.
+/// The origin of records published by external clients. Every other origin is a tenant.
 pub const EXTERNAL: &str = "dsh";
 
-/// How a record is handled on its way to clients.
+/// The delivery guarantee of a record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Qos {
-    /// It may be dropped where there is too much to do.
+    /// May be dropped under load.
     #[default]
     BestEffort,
-    /// It is never dropped.
+    /// Never dropped.
     Reliable,
 }
 
-/// Where a record is: the same on every engine.
+/// The location of a record, independent of the storage backend.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Place {
-    /// Who writes to the partition: `dsh` for external clients, else a tenant, for its services.
+    /// The writer of the partition: `dsh` for external clients, or a tenant's name for its services.
     pub origin: Arc<str>,
-    /// Number of the partition, from 0.
+    /// The zero-based partition number.
     pub partition: u32,
-    /// Number of the record in its partition. Some may be missing.
+    /// The offset within the partition. Offsets may have gaps.
     pub offset: u64,
 }
 
-/// A moment in the order in which the records of all partitions came. 0 is before the first.
+/// A sequence number in the arrival order of records across all partitions. 0 precedes the first record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Mark(pub u64);
 
-/// A record on its way to the log, byte for byte.
+/// The encoded key and data of a record to append.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Envelopes {
-    /// `KeyEnvelope`.
+    /// An encoded `KeyEnvelope`.
     pub key: Bytes,
-    /// `DataEnvelope`.
+    /// An encoded `DataEnvelope`.
     pub data: Bytes,
 }
 
 impl Envelopes {
-    /// Bytes of both.
+    /// The combined size of both envelopes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.key.len() + self.data.len()
     }
 }
 
-/// A record as it lies in the log, byte for byte.
+/// A stored record, with its envelopes exactly as they were appended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// Where it is.
+    /// The partition and offset.
     pub place: Place,
-    /// Where it is among those of all partitions.
+    /// The sequence number across all partitions.
     pub mark: Mark,
-    /// When it came, ms since the epoch.
+    /// Arrival time, in milliseconds since the epoch.
     pub time_ms: i64,
-    /// `KeyEnvelope`.
+    /// An encoded `KeyEnvelope`.
     pub key_envelope: Bytes,
-    /// `DataEnvelope`.
+    /// An encoded `DataEnvelope`.
     pub data_envelope: Bytes,
 }
 
 impl Record {
-    /// Bytes of both envelopes.
+    /// The combined size of both envelopes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.key_envelope.len() + self.data_envelope.len()
     }
 }
 
-/// What a valid record says to MQTT and HTTP clients.
+/// A valid record, decoded for delivery to MQTT and HTTP clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Publication {
-    /// The topic below the stream. Of a wildcard publication it holds a `#`, as in `a/#/b`.
+    /// The topic relative to the stream. In a wildcard publication it contains a `#`, as in `a/#/b`.
     pub key: Arc<str>,
-    /// `None`: a DELETE record, which clears the latest value.
+    /// `None` for a DELETE record, which clears the latest value.
     pub payload: Option<Bytes>,
     /// Whether it becomes the latest value.
     pub retained: bool,
-    /// How it is delivered.
+    /// The delivery guarantee.
     pub qos: Qos,
-    /// Where its record is.
+    /// The location of the record in the log.
     pub place: Place,
-    /// When it came, ms since the epoch.
+    /// Arrival time, in milliseconds since the epoch.
     pub time_ms: i64,
 }

@@ -1,4 +1,4 @@
-//! What a client has subscribed to, and what it gets of that.
+//! A client's subscriptions and the delivery of matching messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,12 +12,13 @@ use crate::dsh::log::{Mark, Place, Record};
 use crate::dsh::streams::{Stream, Streams};
 use crate::store::StoreError;
 
-/// Subscriptions of a client, and the memory that their filters may take: enough for all of them with five levels each.
+/// Per-client limits on subscriptions and on the memory of their filters. The memory suffices for the maximum number of
+/// five-level filters.
 const SUBSCRIPTIONS: usize = 10_000;
 const FILTER_BYTES: usize = 32 << 20;
-/// Bytes that are taken at a time.
+/// Packets are returned in batches of about this size.
 const BYTES: usize = 64 << 10;
-/// Records that are read from the log at a time.
+/// Records read from the log per replay step.
 const RECORDS: usize = 64;
 
 pub(super) struct Deliveries {
@@ -25,11 +26,12 @@ pub(super) struct Deliveries {
     inbox: Arc<Inbox>,
     /// By stream and filter.
     subscriptions: BTreeMap<(Arc<str>, Box<str>), Subscription>,
-    /// What their filters take.
+    /// Estimated memory of the subscribed filters.
     filter_bytes: usize,
-    /// The same of those whose latest values wait in the inbox, each time that the client has asked for them.
+    /// Estimated memory of the filters whose latest values are pending in the inbox. A repeated subscription counts
+    /// again.
     unanswered_bytes: usize,
-    /// What was begun and does not fit into one packet.
+    /// An inbox item that expands to several packets and is only partly sent.
     begun: Option<Item>,
 }
 
@@ -44,7 +46,7 @@ impl Deliveries {
         Self { streams, inbox, subscriptions, filter_bytes: 0, unanswered_bytes: 0, begun: None }
     }
 
-    /// The client wants what fits `filter`, which stands below the stream.
+    /// Subscribes to `filter`, which is relative to the stream.
     pub(super) fn subscribe(&mut self, stream: Arc<Stream>, filter: &str) -> Result<(), String> {
         let (key, bytes) = ((stream.name.clone(), filter.into()), most_bytes(filter));
         if !self.subscriptions.contains_key(&key) {
@@ -62,7 +64,7 @@ impl Deliveries {
         Ok(())
     }
 
-    /// Whether the client has to take latest values before it asks for more.
+    /// Whether the client must receive its pending latest values before it may subscribe again.
     pub(super) fn is_held_up(&self) -> bool {
         self.unanswered_bytes > FILTER_BYTES
     }
@@ -74,17 +76,17 @@ impl Deliveries {
         }
     }
 
-    /// Ready once there is something to take.
+    /// Ready when there is something to send.
     pub(super) fn poll_filled(&self, context: &Context<'_>) -> Poll<()> {
         if self.begun.is_some() { Poll::Ready(()) } else { self.inbox.poll_filled(context) }
     }
 
-    /// Whether a stream was deleted since the last call that the client has subscribed to.
+    /// Whether a subscribed stream was deleted since the last call.
     pub(super) fn take_lost_stream(&self) -> bool {
         self.inbox.take_lost_stream()
     }
 
-    /// The next messages, as they are sent.
+    /// Returns the next batch of encoded packets.
     pub(super) async fn take(&mut self) -> Result<Vec<Bytes>, StoreError> {
         let mut packets = Vec::new();
         loop {
@@ -105,7 +107,7 @@ impl Deliveries {
                     more.then_some(Item::Latest(latest))
                 }
                 Some(Item::Missed(mut missed)) => {
-                    // Boxed, or every call would carry room for it.
+                    // Boxed, so that this rare path does not enlarge the future of every call.
                     Box::pin(self.read(&mut missed, &mut packets)).await?;
                     (!missed.ranges.is_empty()).then_some(Item::Missed(missed))
                 }
@@ -120,7 +122,7 @@ impl Deliveries {
         }
     }
 
-    /// Reads some of the messages that the client has missed.
+    /// Replays some of the missed messages from the log.
     async fn read(&self, missed: &mut Missed, packets: &mut Vec<Bytes>) -> Result<(), StoreError> {
         let Some((name, _, partition)) = missed.ranges.keys().next().cloned() else { return Ok(()) };
         let Some(stream) = self.streams.get(&name) else {
@@ -129,7 +131,7 @@ impl Deliveries {
         };
         let records = take_missed(missed, &stream, partition).await?;
         let mut filters = Tree::default();
-        // Whoever subscribed later has got the latest values instead.
+        // Skip later subscriptions, which got the latest values instead.
         for ((stream, filter), subscription) in &self.subscriptions {
             if *stream == name && subscription.number <= missed.subscriptions {
                 *filters.place(filter) = Some(());
@@ -146,16 +148,17 @@ impl Deliveries {
         Ok(())
     }
 
-    /// The client is disconnected since it reads nothing.
+    /// Counts the pending messages as dropped, when the client is disconnected for not reading.
     pub(super) fn give_up(&self) {
         messages_dropped("stalled_client").increment(self.inbox.waiting() as u64);
     }
 }
 
-/// The next missed records in the partitions of this number, in the order in which they came: several origins may write to one topic.
+/// Reads the next missed records with this partition number. Origins are merged in arrival order, since several may
+/// write to one topic.
 async fn take_missed(missed: &mut Missed, stream: &Stream, partition: u32) -> Result<Vec<Record>, StoreError> {
     let mut records = Vec::new();
-    // Beyond this, some of an origin are not read yet.
+    // Past this mark, at least one origin still has unread records.
     let mut end = Mark(u64::MAX);
     let ranges = missed.ranges.iter_mut().filter(|((name, _, number), _)| *name == stream.name && *number == partition);
     for ((_, origin, _), (first, last)) in ranges {
@@ -164,7 +167,7 @@ async fn take_missed(missed: &mut Missed, stream: &Stream, partition: u32) -> Re
         match found.last() {
             Some(record) if record.place.offset < *last => end = end.min(record.mark),
             Some(_) => {}
-            // Retention has taken them.
+            // Retention has deleted the records.
             None => *first = *last + 1,
         }
         records.append(&mut found);

@@ -1,4 +1,4 @@
-//! The Messaging API over MQTT, for clients that show an MQTT token as their password.
+//! The Messaging API over MQTT. Clients authenticate with an MQTT token as their password.
 
 mod deliveries;
 mod publications;
@@ -17,7 +17,7 @@ use crate::mqtt::client_ids::ClientIds;
 use crate::mqtt::refusal::{Refusal, RefusalCode};
 use crate::mqtt::session::{Door, Login, Opened, Session};
 
-/// Lets in the clients that have an MQTT token, whatever else they say of themselves.
+/// Opens sessions for clients with an MQTT token, ignoring their user name and client id.
 pub struct Clients(pub Arc<App>);
 
 impl Door for Clients {
@@ -35,10 +35,10 @@ impl Door for Clients {
                     let code = if is_wrong_kind { RefusalCode::Credentials } else { RefusalCode::NotAuthorized };
                     return Err(Refusal::new(code, error.to_string()));
                 }
-                // It may be the password or the token of somebody else.
+                // The credential may belong to another protocol family.
                 Err(_) => return Ok(None),
             };
-            // Neither name has a slash.
+            // The key is unambiguous, since neither name can contain a slash.
             let place = clients.take(&format!("dsh/{}/{}", claims.tenant, claims.client_id)).await?;
             let session: Box<dyn Session> = Box::new(ClientSession::new(app.clone(), claims));
             Ok(Some((session, place)))

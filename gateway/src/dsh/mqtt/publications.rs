@@ -1,4 +1,4 @@
-//! What a client has published, on its way into the streams.
+//! The queue between a client's PUBLISH packets and the stream logs. It applies the rate limit and preserves order.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -19,10 +19,10 @@ use crate::dsh::access::tokens::MqttClaims;
 use crate::dsh::log::{Placing, Qos, Receipt, Refused};
 use crate::dsh::streams::{NewPublication, Publisher, Stream};
 
-/// A publication for a stream.
+/// A publication and its target stream.
 pub(super) type New = (Arc<Stream>, NewPublication);
 
-/// What is kept of a publication until it is done, to report it if it is refused.
+/// The details of an unfinished publication, kept for reporting in case it is refused.
 struct Sent {
     stream: Arc<Stream>,
     key: String,
@@ -30,27 +30,29 @@ struct Sent {
     qos: Qos,
 }
 
-/// The publications of a client. They get their places in their order, and are done in it.
+/// One connection's publications. They are appended and completed in arrival order.
 pub(super) struct Publications {
     app: Arc<App>,
     claims: Arc<MqttClaims>,
     publisher: Publisher,
     /// The API client and the client id.
     client: String,
-    /// The client's lock. An earlier connection holds it until its publications are done, so that these cannot overtake them.
+    /// The per-client lock. An earlier connection holds it until its publications are complete, so that ours cannot
+    /// overtake them.
     lock: MaybeDone<BoxFuture<'static, OwnedMutexGuard<()>>>,
-    /// Those that wait for the lock or the rate limit, the oldest first. The connection bounds them: it stops reading.
+    /// Publications waiting for the lock or the rate limit, oldest first. The connection bounds this queue by pausing
+    /// reads.
     waiting: VecDeque<New>,
-    /// Until the rate allows the next one.
+    /// Fires when the rate limit allows the next publication.
     delay: Option<Pin<Box<Sleep>>>,
     is_rate_limited: bool,
-    /// Those that have passed the rate limit and have no place yet, the oldest first.
+    /// Publications that have passed the rate limit but are not yet appended, oldest first.
     new: VecDeque<New>,
-    /// The one that is getting its place.
+    /// The append in progress.
     placing: Option<(Sent, Placing)>,
-    /// Those that have theirs, with what tells when they are on the disk, if the client waits for that.
+    /// Appended publications, each with its receipt if the outcome has to be awaited.
     placed: VecDeque<(Sent, Option<Receipt>)>,
-    /// How many are done.
+    /// Completions not yet reported to the connection.
     done: usize,
     failure: Option<Cow<'static, str>>,
 }
@@ -76,37 +78,37 @@ impl Publications {
         }
     }
 
-    /// Takes the next one, which counts for the client's rate.
+    /// Queues a publication, which counts against the client's rate limit.
     pub(super) fn push(&mut self, new: New) {
         self.waiting.push_back(new);
         // No waker is needed: the connection calls `poll_ready` next.
         self.admit(&mut Context::from_waker(Waker::noop()));
     }
 
-    /// Whether some wait for the rate limit, or for those of an earlier connection.
+    /// Whether any publication is waiting for the rate limit or for an earlier connection.
     pub(super) fn is_throttled(&self) -> bool {
         !self.waiting.is_empty()
     }
 
-    /// Whether no earlier connection of the client has publications left.
+    /// Whether we hold the per-client lock, which means that no earlier connection has publications left.
     pub(super) fn is_first(&self) -> bool {
         matches!(self.lock, MaybeDone::Done(_))
     }
 
-    /// Lets all pass at once. They would be lost if the gateway stopped before their time.
+    /// Disables the rate limit, so that throttled publications are not lost when the gateway stops.
     pub(super) fn lift_rate_limit(&mut self) {
         (self.is_rate_limited, self.delay) = (false, None);
     }
 
-    /// Ready once some are done.
+    /// Ready when a publication has completed or failed.
     pub(super) fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<()> {
         self.admit(context);
-        // All that can do so get their places first, so that they share a commit.
+        // Append as many as possible before returning, so that they share a commit.
         while self.step(context).is_ready() {}
         if self.done > 0 || self.failure.is_some() { Poll::Ready(()) } else { Poll::Pending }
     }
 
-    /// Ready once all are done, or one has failed.
+    /// Ready when all publications have completed, or one has failed.
     pub(super) fn poll_drained(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let _ = self.poll_ready(context);
         let is_empty =
@@ -114,13 +116,13 @@ impl Publications {
         if is_empty || self.failure.is_some() { Poll::Ready(()) } else { Poll::Pending }
     }
 
-    /// Drops the waiting publications that the client will send again. Kept, they would use up the rate ahead of their
-    /// copies, and a client that reconnects often would never get an acknowledgement.
+    /// Drops the throttled QoS 1 publications, which the client will resend. Otherwise they would use up the rate limit
+    /// ahead of their duplicates, and a client that reconnects often would never get an acknowledgement.
     pub(super) fn discard_unacknowledged(&mut self) {
         self.waiting.retain(|(_, new)| new.qos == Qos::BestEffort);
     }
 
-    /// Gives up those that still wait, and counts them, since the client does not send them again.
+    /// Drops the remaining throttled publications and counts them as lost, since the client will not resend them.
     pub(super) fn discard_waiting(&mut self) {
         let why = self.failure.as_deref().unwrap_or("its API client was deleted");
         let mut lost = self.waiting.drain(..);
@@ -138,7 +140,7 @@ impl Publications {
         .record(1 + lost.count() as u64);
     }
 
-    /// Reports that the connection ended with publications unread. How many is not known.
+    /// Reports that the connection ended with an unknown number of publications unread.
     pub(super) fn count_unread(&self) {
         let why =
             "it connected again while its queue for the rate limit was full; publications beyond the queue are lost";
@@ -146,13 +148,13 @@ impl Publications {
         RefusedPublication { reason, tenant: None, client: &self.client, topic: "", payload: &[], why }.record(1);
     }
 
-    /// How many are done since the last call, and why no more will be.
+    /// Returns the number of completions since the last call, and the failure that stopped the queue, if any.
     pub(super) fn take(&mut self) -> (usize, Option<Cow<'static, str>>) {
-        // It stays, so that nothing later is done and acknowledged in the place of what was refused.
+        // The failure is sticky. Otherwise a later completion would acknowledge the refused publication.
         (std::mem::take(&mut self.done), self.failure.clone())
     }
 
-    /// Moves on as many of those that wait as the rate allows.
+    /// Admits as many throttled publications as the rate limit allows.
     fn admit(&mut self, context: &mut Context<'_>) {
         if self.failure.is_some() || self.lock.poll_unpin(context).is_pending() {
             return;
@@ -177,7 +179,7 @@ impl Publications {
             if let Poll::Ready(receipt) = placing.poll_unpin(context)
                 && let Some((sent, _)) = self.placing.take()
             {
-                // What is refused at once is worth telling in any case.
+                // Keep the receipt of a QoS 0 publication only if it is already resolved, to report immediate refusals.
                 let receipt = (sent.qos == Qos::Reliable || receipt.is_known()).then_some(receipt);
                 self.placed.push_back((sent, receipt));
                 return Poll::Ready(());
@@ -198,7 +200,7 @@ impl Publications {
             Ok(()) => self.done += 1,
             Err(error) => {
                 self.count(&sent, &error);
-                // MQTT 3.1.1 has no other way to say that a message was not taken.
+                // Disconnecting is the only way to reject a message in MQTT 3.1.1.
                 self.failure = Some(format!("a message could not be stored: {error}").into());
             }
         }
@@ -211,7 +213,7 @@ impl Publications {
             Refused::TooLarge { .. } => RefusalReason::TooLarge,
             Refused::LatestFull => RefusalReason::LatestFull,
             Refused::Store(_) if sent.qos == Qos::BestEffort => RefusalReason::Interrupted,
-            // The client sends it again.
+            // Not a loss: the client will resend it.
             Refused::Store(_) => return,
         };
         let (topic, why) = (&format!("{PREFIX}/{}/{}", sent.stream.name, sent.key), &error.to_string());

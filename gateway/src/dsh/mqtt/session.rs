@@ -1,4 +1,4 @@
-//! What a client of the Messaging API may do over MQTT.
+//! The MQTT session of a Messaging API client: authorizes its publications and subscriptions.
 
 use std::borrow::Cow;
 use std::future::poll_fn;
@@ -20,7 +20,6 @@ use crate::dsh::log::Qos;
 use crate::dsh::streams::NewPublication;
 use crate::mqtt::session::{Denied, Drain, Event, Publication, Receipt, Session};
 
-/// Longest payload of a publication.
 const PAYLOAD_BYTES: usize = 128 << 10;
 
 pub(super) struct ClientSession {
@@ -38,7 +37,7 @@ impl ClientSession {
         Self { app, claims, publications, deliveries }
     }
 
-    /// A connection outlives its token, but not its API client.
+    /// A connection stays open after its token expires, but not after its API client is deleted.
     fn check_client(&self) -> Result<(), Cow<'static, str>> {
         let client = self.app.access.clients.current(&self.claims.tenant, self.claims.generation);
         client.map(drop).ok_or("its API client was deleted".into())
@@ -47,17 +46,17 @@ impl ClientSession {
     fn read(&self, publication: Publication) -> Result<New, Cow<'static, str>> {
         let Publication { mut topic, payload, qos, retained, .. } = publication;
         if qos > 1 {
-            return Err("it has published with quality of service 2, which the Messaging API does not have".into());
+            return Err("it has published with quality of service 2, which the Messaging API does not support".into());
         }
         if !self.claims.permissions.may_publish(&topic) {
-            return Err(format!("its token does not allow to publish to {topic:?}").into());
+            return Err(format!("its token does not allow it to publish to {topic:?}").into());
         }
         let Some(payload) = payload else {
             return Err(format!("it has published a message of more than {PAYLOAD_BYTES} bytes").into());
         };
         let found = split_topic(&topic).and_then(|(stream, key)| Some((self.app.streams.get(stream)?, key)));
         let Some((stream, key)) = found else { return Err(format!("there is no stream for {topic:?}").into()) };
-        check_key(key).map_err(|error| format!("it has published to a topic that cannot be: {error}"))?;
+        check_key(key).map_err(|error| format!("it has published to an invalid topic: {error}"))?;
         // A retained message without a payload clears the latest value.
         let payload = Some(payload).filter(|payload| !(retained && payload.is_empty())).map(Into::into);
         let qos = if qos == 0 { Qos::BestEffort } else { Qos::Reliable };
@@ -92,7 +91,7 @@ impl Session for ClientSession {
 
     fn drain(&mut self, Drain { place, stopping, has_unread }: Drain) -> BoxFuture<'_, ()> {
         async move {
-            // Ends the subscriptions.
+            // Dropping the old value unsubscribes from everything.
             self.deliveries = Deliveries::new(self.app.streams.clone());
             self.publications.discard_unacknowledged();
             if has_unread {
@@ -107,7 +106,8 @@ impl Session for ClientSession {
                     self.publications.lift_rate_limit();
                 }
                 let drained = self.publications.poll_drained(context);
-                // The next connection may begin once no earlier one is draining, so a client has at most two queues.
+                // Release the client id only once no earlier connection is draining, so that a client has at most two
+                // queues.
                 place.take_if(|_| self.publications.is_first());
                 drained
             })
@@ -133,14 +133,14 @@ impl Session for ClientSession {
         async move {
             self.check_client().map_err(Denied::Connection)?;
             if !self.claims.permissions.may_subscribe(filter) {
-                let reason = format!("its token does not allow to subscribe to {filter:?}");
+                let reason = format!("its token does not allow it to subscribe to {filter:?}");
                 return Err(Denied::Connection(reason.into()));
             }
-            let (stream, below) = split_topic(filter).ok_or("it names no stream")?;
+            let (stream, below) = split_topic(filter).ok_or("the filter does not name a stream")?;
             check_filter(below)?;
             let stream = self.app.streams.get(stream).ok_or("there is no such stream")?;
             self.deliveries.subscribe(stream, below)?;
-            // Messages have quality of service 0, whatever was asked for.
+            // Always grant QoS 0, regardless of the requested level.
             Ok(false)
         }
         .boxed()
@@ -173,10 +173,10 @@ impl Session for ClientSession {
             let mut events: Vec<_> = std::iter::repeat_with(|| Event::Published).take(done).collect();
             match self.deliveries.take().await {
                 Ok(packets) => events.extend(packets.into_iter().map(Event::Packets)),
-                Err(error) => end = Some(format!("messages could not be read again: {error}").into()),
+                Err(error) => end = Some(format!("missed messages could not be read from the log: {error}").into()),
             }
             if self.deliveries.take_lost_stream() {
-                // It sees what is left when it connects again.
+                // When the client resubscribes, it finds out which streams still exist.
                 end = Some("a stream that it has subscribed to was deleted".into());
             }
             events.extend(end.map(Event::End));

@@ -1,4 +1,4 @@
-//! Several records in one request: a JSON array, or JSON Lines.
+//! Parses requests with several records, as a JSON array or as JSON Lines.
 
 use std::fmt;
 
@@ -37,12 +37,12 @@ impl Format {
     }
 }
 
-/// Where a record is in the body, for errors.
+/// The position of a record in the request body, for error messages.
 #[derive(Clone, Copy)]
 pub(super) enum Location {
-    /// From 0.
+    /// A zero-based array index.
     Index(usize),
-    /// The line and the number of the record, both from 1. They differ if not each line has one record.
+    /// The line number and the record number, both one-based. They differ unless each line holds exactly one record.
     Line(usize, usize),
 }
 

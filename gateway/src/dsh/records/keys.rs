@@ -1,4 +1,4 @@
-//! The keys that services name: topics and filters below a stream.
+//! Validates the keys and filters in record requests. Both are relative to a stream.
 
 use crate::base::json::Invalid;
 use crate::dsh::access::permissions::split_topic;
@@ -10,7 +10,7 @@ pub(super) fn topic(key: &str) -> Result<(), Invalid> {
     check_key(key).map_err(|reason| Invalid::new("key", format!("cannot be a topic: {reason}")))
 }
 
-/// Checks a key that selects records or latest values.
+/// Checks a filter that selects records or latest values.
 pub(super) fn filter(key: &str) -> Result<(), Invalid> {
     below_stream(key)?;
     if key.split('/').any(|level| level == " ") {
@@ -19,11 +19,11 @@ pub(super) fn filter(key: &str) -> Result<(), Invalid> {
     check_filter(key).map_err(|reason| Invalid::new("key", format!("cannot be a filter: {reason}")))
 }
 
-/// A topic as MQTT clients write it would be a valid key, which nobody looks for.
+/// Rejects a full MQTT topic such as `/tt/s/a`. It would be a valid key, but no subscriber would expect it.
 fn below_stream(key: &str) -> Result<(), Invalid> {
     match split_topic(key) {
         Some((stream, _)) => {
-            Err(Invalid::new("key", format!("is the topic below the stream: leave out /tt/{stream}/")))
+            Err(Invalid::new("key", format!("must be relative to the stream: leave out /tt/{stream}/")))
         }
         None => Ok(()),
     }

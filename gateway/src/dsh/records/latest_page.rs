@@ -1,4 +1,4 @@
-//! The parameters that ask for a page of latest values.
+//! Pagination parameters for latest values.
 
 use std::borrow::Cow;
 
@@ -35,7 +35,7 @@ impl LatestPageRequest {
     }
 }
 
-/// Base64, so that clients do not rely on the contents, and so that the longest key fits into a request line.
+/// Uses base64 so that clients treat the cursor as opaque, and so that the longest key fits into a request line.
 fn encode(Cursor { wildcard_level, key }: &Cursor) -> String {
     let level = wildcard_level.map(|level| level.to_string()).unwrap_or_default();
     URL_SAFE_NO_PAD.encode(format!("{level}:{key}"))

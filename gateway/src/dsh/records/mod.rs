@@ -1,4 +1,4 @@
-//! What services on the box do with the records of streams, over HTTP.
+//! The HTTP API through which local services write and read stream records.
 
 mod bulk;
 mod keys;

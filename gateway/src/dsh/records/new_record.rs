@@ -1,4 +1,4 @@
-//! A record as services send it: as JSON, or in the envelopes that they have made themselves.
+//! Parses a record sent by a service, either as plain JSON fields or as ready-made envelopes.
 
 use std::collections::BTreeMap;
 
@@ -13,15 +13,14 @@ use crate::base::json::{self, Invalid, Limits, Members};
 use crate::dsh::log::{Envelopes, Qos};
 use crate::dsh::streams::{NewPublication, NewRecord};
 
-/// Takes base64 with padding and without.
+/// Accepts base64 with or without padding.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &STANDARD,
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
-/// Longest name of a publisher, in bytes.
 const PUBLISHER_BYTES: usize = 1024;
 
-/// Reads one JSON object.
+/// Parses one JSON object.
 pub(super) fn parse(body: &[u8], limits: &Limits) -> Result<NewRecord, Invalid> {
     let members = Members::parse(body, limits)?;
     if members.get("keyEnvelope").is_none() && members.get("dataEnvelope").is_none() {
@@ -29,7 +28,7 @@ pub(super) fn parse(body: &[u8], limits: &Limits) -> Result<NewRecord, Invalid> 
     }
     members.only(&["keyEnvelope", "dataEnvelope"])?;
     let envelope = |name| {
-        let raw = members.get(name).ok_or_else(|| Invalid::new(name, "is missing; a record has both envelopes"))?;
+        let raw = members.get(name).ok_or_else(|| Invalid::new(name, "is missing; a record needs both envelopes"))?;
         decode(&json::string(raw, name)?, name)
     };
     Ok(NewRecord::Enveloped(Envelopes { key: envelope("keyEnvelope")?, data: envelope("dataEnvelope")? }))
@@ -38,7 +37,8 @@ pub(super) fn parse(body: &[u8], limits: &Limits) -> Result<NewRecord, Invalid> 
 fn plain(members: &Members<'_>, limits: &Limits) -> Result<NewRecord, Invalid> {
     members.only(&["key", "payload", "encoding", "retained", "qos", "publisher", "tracing"])?;
     let text = |name: &str| members.get(name).map(|raw| json::string(raw, name)).transpose();
-    let key = text("key")?.ok_or_else(|| Invalid::new("key", "is missing: the topic below the stream"))?;
+    let key =
+        text("key")?.ok_or_else(|| Invalid::new("key", "is missing; set it to the topic, relative to the stream"))?;
     keys::topic(&key)?;
     let payload = text("payload")?;
     let payload = match text("encoding")?.as_deref() {
@@ -48,7 +48,7 @@ fn plain(members: &Members<'_>, limits: &Limits) -> Result<NewRecord, Invalid> {
     };
     let retained = members.get("retained").map(|raw| json::boolean(raw, "retained")).transpose()?;
     let qos = match members.get("qos") {
-        // Data frames write a column of whole numbers with a decimal point if some of them are missing.
+        // Data frame libraries write integers with a decimal point if a column has missing values.
         None | Some("0" | "0.0") => Qos::BestEffort,
         Some("1" | "1.0") => Qos::Reliable,
         Some(_) => return Err(Invalid::new("qos", "must be 0 or 1")),
@@ -106,17 +106,17 @@ mod tests {
         for (body, said) in [
             ("{}", "key: is missing"),
             (r#"{"key":"a/+"}"#, "key: cannot be a topic"),
-            (r#"{"key":"/tt/s/a"}"#, "key: is the topic below the stream: leave out /tt/s/"),
+            (r#"{"key":"/tt/s/a"}"#, "key: must be relative to the stream: leave out /tt/s/"),
             (r#"{"key":"a","payload":5}"#, "payload: must be a string"),
             (r#"{"key":"a","payload":"ü","encoding":"base64"}"#, "payload: must be base64"),
             (r#"{"key":"a","encoding":"hex"}"#, "encoding: must be text or base64"),
             (r#"{"key":"a","qos":2}"#, "qos: must be 0 or 1"),
             (r#"{"key":"a","tracing":{"k":1}}"#, "tracing.k: must be a string"),
-            (r#"{"key":"a","retain":true}"#, "retain: is not a known member"),
+            (r#"{"key":"a","retain":true}"#, "retain: is not a known field"),
             (r#"{"keyEnvelope":"Cg=="}"#, "dataEnvelope: is missing"),
             (r#"{"keyEnvelope":"Cg==","dataEnvelope":null}"#, "dataEnvelope: is missing"),
             (r#"{"keyEnvelope":"?","dataEnvelope":""}"#, "keyEnvelope: must be base64"),
-            (r#"{"keyEnvelope":"","dataEnvelope":"","key":"a"}"#, "key: is not a known member"),
+            (r#"{"keyEnvelope":"","dataEnvelope":"","key":"a"}"#, "key: is not a known field"),
         ] {
             let error = parse(body).unwrap_err().to_string();
             assert!(error.starts_with(said), "{body}: {error}");

@@ -1,4 +1,4 @@
-//! Records and latest values as JSON.
+//! Renders records and latest values as JSON.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -10,7 +10,7 @@ use crate::dsh::live::TopicValue;
 use crate::dsh::log::envelope::{DataEnvelope, KeyEnvelope};
 use crate::dsh::log::{Fault, Place, Qos, Record};
 
-/// A record, with both envelopes byte for byte. What they say stands beside them, as a service would send it.
+/// Renders a record with its raw envelopes, plus their decoded fields in the format that services send.
 pub(super) fn record(record: &Record) -> Value {
     let mut body = json!({
         "origin": &*record.place.origin,
@@ -42,7 +42,7 @@ pub(super) fn record(record: &Record) -> Value {
     body
 }
 
-/// Where a new record is, and why clients get nothing of it.
+/// Renders the location of a new record, and the fault if it is invalid.
 pub(super) fn receipt(Place { origin, partition, offset }: &Place, fault: Option<Fault>) -> Value {
     let mut body = json!({"origin": &**origin, "partition": partition, "offset": offset});
     if let Some(fault) = fault {
@@ -51,7 +51,6 @@ pub(super) fn receipt(Place { origin, partition, offset }: &Place, fault: Option
     body
 }
 
-/// The latest value of a topic.
 pub(super) fn latest((topic, value): &TopicValue) -> Value {
     let mut body = json!({
         "topic": topic,
@@ -66,7 +65,7 @@ pub(super) fn latest((topic, value): &TopicValue) -> Value {
     body
 }
 
-/// As text, if it is some.
+/// Sets the payload as text if it is valid UTF-8, and as base64 otherwise.
 fn put_payload(body: &mut Value, payload: Option<&[u8]>) {
     let Some(payload) = payload else { return };
     let (text, encoding) = match std::str::from_utf8(payload) {

@@ -1,4 +1,4 @@
-//! `/tidegate/v1/streams/{name}/records` and `latest`.
+//! Handlers for `/tidegate/v1/streams/{name}/records` and `/tidegate/v1/streams/{name}/latest`.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -33,10 +33,10 @@ use crate::http::request::{Names, json_limits, parameter, query, read_body, too_
 use crate::store::StoreError;
 
 const ROLE: Role = Role::TidegateStreamData;
-/// An answer that goes on says so when nothing comes, so that both ends notice if the other is gone.
+/// An idle streaming response sends an empty line this often, so that each end notices a dead peer.
 const SIGN_OF_LIFE: Duration = Duration::from_secs(20);
 
-/// POST of one record or of several. Its answer follows the commit.
+/// POST: appends one or more records, and responds after the commit.
 pub(crate) async fn create(
     State(app): AppState,
     caller: Caller,
@@ -45,7 +45,7 @@ pub(crate) async fn create(
 ) -> Result<Response, Error> {
     let principal = caller.require(ROLE)?;
     let (Parts { headers, .. }, body) = request.into_parts();
-    // Only the body tells whether it is one record.
+    // Read with the larger limit, since only the body shows whether this is a bulk request.
     let (single_limit, bulk_limit) = (app.body_limit(), app.bulk_limit());
     let limit = if bulk_limit.bytes > single_limit.bytes { bulk_limit } else { single_limit };
     let body = read_body(&app, &headers, body, limit).await?;
@@ -76,7 +76,7 @@ async fn append_bulk(stream: &Stream, origin: &str, user: &str, bulk: Bulk) -> R
     })?;
     let receipts: Vec<_> = places.iter().zip(faults).map(|(place, fault)| rendering::receipt(place, fault)).collect();
     let mut answer = match &receipts[..] {
-        // This body is also a single record, whose sender may expect the answer to that.
+        // One JSON line is also a valid single-record request, so include the fields of that response.
         [only] if format == Format::Lines => only.clone(),
         _ => json!({}),
     };
@@ -91,7 +91,7 @@ fn fault_of(record: &NewRecord, origin: &str) -> Option<Fault> {
     }
 }
 
-/// GET of records, or of all that come.
+/// GET: returns a page of records, or streams them with `follow=true`.
 pub(crate) async fn list(
     State(app): AppState,
     caller: Caller,
@@ -111,7 +111,7 @@ pub(crate) async fn list(
     Ok(plain(&json!({"records": records, "more": more, "next": next})))
 }
 
-/// GET of latest values: all of them, or a page.
+/// GET: returns all latest values, or one page of them.
 pub(crate) async fn latest(
     State(app): AppState,
     caller: Caller,
@@ -137,23 +137,23 @@ pub(crate) async fn latest(
     Ok(plain(&page))
 }
 
-/// The stream `name`, if it is open to the caller's tenant.
+/// Looks up the stream and checks that the caller's tenant may use it.
 fn permitted_stream(app: &App, caller: &Caller, name: &str) -> Result<Arc<Stream>, Error> {
     let stream = app.stream(name)?;
     stream.check_tenant(&caller.principal.tenant)?;
     Ok(stream)
 }
 
-/// A service writes as its own tenant.
+/// A service's records have its tenant as their origin.
 fn origin(principal: &Principal) -> Result<&str, Problem> {
     if principal.tenant.as_str() == EXTERNAL {
-        let message = "The tenant 'dsh' cannot write records, since its name stands for external clients.";
+        let message = "The tenant 'dsh' cannot write records, because that name is reserved for external clients.";
         return Err(Problem::new(Kind::Forbidden, message));
     }
     Ok(principal.tenant.as_str())
 }
 
-/// A line of JSON for each record, for as long as the client wants them, and may have them.
+/// Streams one JSON line per record until the client disconnects or loses access.
 fn follow(app: Arc<App>, login: Option<LastingLogin>, stream: Arc<Stream>, mut selection: Selection) -> Response {
     let newest = stream.newest();
     selection.begin(*newest.borrow());
@@ -177,7 +177,7 @@ struct Following {
 }
 
 impl Following {
-    /// The next lines; an empty one if nothing has come for a while, `None` at the end.
+    /// Returns the next lines, an empty line as a heartbeat, or `None` to end the response.
     async fn next(&mut self) -> Option<Bytes> {
         loop {
             self.newest.mark_unchanged();

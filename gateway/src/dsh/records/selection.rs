@@ -1,4 +1,4 @@
-//! Which records a request asks for, and how they are found.
+//! Parses the query parameters that select records, and reads the matching records page by page.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -15,43 +15,44 @@ use crate::http::request::parameter;
 use crate::store::StoreError;
 
 const PARAMETERS: [&str; 7] = ["origin", "partition", "offset", "after", "key", "max", "follow"];
-/// Records of an answer, if the request does not say how many.
 const DEFAULT: usize = 100;
 const MOST: usize = 1000;
-/// Bytes of envelopes after which an answer gets no more records.
+/// A page ends once its envelopes reach this size.
 const BYTES: usize = 4 << 20;
-/// Records that are looked at for one answer, so that a filter that the index cannot narrow does not take for ever.
+/// Bounds the work per page when the key index cannot narrow a filter.
 const LOOKED_AT: usize = 20_000;
 
-/// What to read, and from where on.
+/// Which records to read, and the current read position.
 pub(super) struct Selection {
     from: Position,
-    /// Whose records, where all partitions are read.
+    /// When reading all partitions, restricts them to this origin.
     origin: Option<Arc<str>>,
     filter: Option<(String, Tree<()>)>,
     most: usize,
-    /// Whether the answer goes on with what comes.
+    /// Whether to keep streaming new records.
     pub(super) follows: bool,
-    /// Whether the request says where to begin.
+    /// Whether the request specifies a start position.
     has_start: bool,
 }
 
-/// Some of what was asked for.
+/// One page of matching records.
 pub(super) struct Page {
     pub(super) records: Vec<Record>,
-    /// Whether there may be more now.
+    /// Whether more records may be available right now.
     pub(super) more: bool,
 }
 
-/// Refuses parameters of other names.
+/// Rejects any query parameter that is not in `names`.
 pub(super) fn check_names(query: &[(Cow<'_, str>, Cow<'_, str>)], names: &[&str]) -> Result<(), Invalid> {
     match query.iter().find(|(name, _)| !names.contains(&&**name)) {
-        Some((name, _)) => Err(Invalid::new(name, format!("is not a parameter; there are {}", names.join(", ")))),
+        Some((name, _)) => {
+            Err(Invalid::new(name, format!("is not a parameter; the supported ones are {}", names.join(", "))))
+        }
         None => Ok(()),
     }
 }
 
-/// The parameter `max`.
+/// Parses the `max` parameter.
 pub(super) fn page_size(query: &[(Cow<'_, str>, Cow<'_, str>)]) -> Result<usize, Invalid> {
     match parameter(query, "max").map(str::parse::<u64>) {
         None => Ok(DEFAULT),
@@ -71,13 +72,12 @@ impl Selection {
         let (partition, offset, after) = (whole("partition")?, whole("offset")?, whole("after")?);
         let from = match (partition, offset, after) {
             (Some(_), _, Some(_)) => {
-                return Err(Invalid::new("after", "is for all partitions; name an offset instead"));
+                return Err(Invalid::new("after", "applies to all partitions; use offset with partition"));
             }
             (None, Some(_), _) => return Err(Invalid::new("offset", "needs a partition")),
             (Some(partition), offset, None) => Position::Place(Place {
                 origin: origin.clone().unwrap_or_else(|| EXTERNAL.into()),
-                partition: u32::try_from(partition)
-                    .map_err(|_| Invalid::new("partition", "is none of the stream's"))?,
+                partition: u32::try_from(partition).map_err(|_| Invalid::new("partition", "is out of range"))?,
                 offset: offset.unwrap_or_default(),
             }),
             (None, None, after) => Position::Mark(Mark(after.unwrap_or_default())),
@@ -98,18 +98,18 @@ impl Selection {
         Ok(Self { from, origin, filter: filter.transpose()?, most, follows, has_start })
     }
 
-    /// Without a place to begin at, only what comes from now on is followed.
+    /// Without an explicit start position, follow only the records after `newest`.
     pub(super) fn begin(&mut self, newest: Mark) {
         if !self.has_start {
             self.from = Position::Mark(newest);
         }
     }
 
-    /// The next records. The selection then begins after them.
+    /// Reads the next page and advances the position past it.
     pub(super) async fn next(&mut self, stream: &Stream) -> Result<Page, StoreError> {
         let (mut records, mut looked_at, mut bytes) = (Vec::new(), 0, 0);
         loop {
-            // Once the filter has dropped some, many more may have to be looked at.
+            // Once the filter has rejected a record, read larger batches, since matches may be sparse.
             let max = if looked_at > records.len() { MOST } else { self.most - records.len() };
             let filter = self.filter.as_ref().map(|(filter, _)| filter.as_str());
             let query = Query { from: &self.from, origin: self.origin.as_deref(), filter };
@@ -145,7 +145,7 @@ impl Selection {
         is_reached
     }
 
-    /// The parameters that ask for what follows.
+    /// Returns the query string for the next page.
     pub(super) fn query(&self) -> String {
         let mut query = form_urlencoded::Serializer::new(String::new());
         match &self.from {

@@ -1,4 +1,4 @@
-//! What is set for a stream.
+//! Stream settings: defaults, limits, parsing and serialization.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -14,19 +14,18 @@ const PARTITIONS: RangeInclusive<u64> = 1..=128;
 const TOPIC_LEVELS: RangeInclusive<u64> = 1..=128;
 const SECONDS: RangeInclusive<u64> = 1..=1_000_000_000;
 const BYTES: RangeInclusive<u64> = 65_536..=1 << 40;
-/// Names in `tenants`.
 const MAX_TENANTS: usize = 1_000;
-/// What else a client has that sends back what it got.
+/// Ignored in requests, so that a GET response can be sent back.
 const SHOWN: [&str; 4] = ["name", "self", "creationTime", "latest"];
 
 /// The settings of a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Definition {
-    /// Whether it keeps the latest value of a topic.
+    /// Whether the stream keeps the latest value of each topic.
     pub can_retain: bool,
-    /// Partitions of each origin.
+    /// The number of partitions per origin.
     pub partitions: u32,
-    /// What of a key decides on the partition.
+    /// Which part of a key determines its partition.
     pub partitioner: Partitioner,
     /// How long records are kept.
     pub retention: Retention,
@@ -34,12 +33,12 @@ pub struct Definition {
     pub tenants: Option<Arc<BTreeSet<String>>>,
 }
 
-/// How long records are kept.
+/// Limits on the age and total size of a stream's records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Retention {
-    /// Older ones go.
+    /// Records older than this are deleted.
     pub seconds: u64,
-    /// The oldest go as long as all together have more.
+    /// The oldest records are deleted while the total size exceeds this.
     pub bytes: u64,
 }
 
@@ -56,10 +55,10 @@ impl Default for Definition {
 }
 
 impl Definition {
-    /// These settings with those of `body` in their place. What is left out stays.
+    /// Applies the settings in a JSON body. Omitted fields keep their values.
     ///
     /// # Errors
-    /// Names the member that cannot be.
+    /// The error names the invalid field.
     pub fn with(mut self, body: &[u8], limits: &Limits) -> Result<Self, Invalid> {
         let members = Members::parse(body, limits)?.without(&SHOWN);
         members.only(&["canRetain", "partitions", "partitioner", "retention", "tenants"])?;
@@ -82,10 +81,10 @@ impl Definition {
         Ok(self)
     }
 
-    /// Refuses to change what decides where records lie, and whether clients rely on latest values.
+    /// Rejects changes to the settings that determine partitioning or whether latest values are kept.
     ///
     /// # Errors
-    /// Names the member that would change.
+    /// The error names the immutable field.
     pub fn may_become(&self, new: &Self) -> Result<(), Invalid> {
         let changed = [
             ("canRetain", self.can_retain != new.can_retain),
@@ -95,13 +94,13 @@ impl Definition {
         match changed.iter().find(|(_, changed)| *changed) {
             Some((name, _)) => Err(Invalid::new(
                 name,
-                "cannot change while the stream exists; delete the stream first, or make another",
+                "cannot change while the stream exists; delete the stream first, or create another",
             )),
             None => Ok(()),
         }
     }
 
-    /// As JSON: what [`Definition::with`] reads.
+    /// Serializes to the format that [`StreamSettings::merge_json`] accepts.
     #[must_use]
     pub fn to_json(&self) -> Value {
         let partitioner = match self.partitioner {
@@ -203,7 +202,7 @@ mod tests {
             (r#"{"partitioner":{"kind":"kafkaDefault","topicLevel":1}}"#, "partitioner.topicLevel: is not"),
             (r#"{"retention":{"seconds":0}}"#, "retention.seconds: "),
             (r#"{"retention":{"bytes":1}}"#, "retention.bytes: "),
-            (r#"{"replicas":3}"#, "replicas: is not a known member"),
+            (r#"{"replicas":3}"#, "replicas: is not a known field"),
         ] {
             let error = with(body).unwrap_err().to_string();
             assert!(error.starts_with(said), "{body}: {error}");

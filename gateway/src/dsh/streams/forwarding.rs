@@ -1,4 +1,4 @@
-//! Topics that are forwarded into a stream.
+//! Lets push consumers forward the messages of a topic into a stream.
 
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, ready};
@@ -41,7 +41,10 @@ impl stream::Streams for Streams {
                 Err(NotForwarded { is_lasting, reason: refused.to_string() })
             }
         };
-        #[allow(clippy::async_yields_async, reason = "a message has its place before it is safe")]
+        #[allow(
+            clippy::async_yields_async,
+            reason = "the outer future queues the message, the inner one awaits its commit"
+        )]
         let placed = async move { stream.publish(&publisher, publication).await };
         placed.map(move |receipt| receipt.map(written).boxed()).boxed()
     }

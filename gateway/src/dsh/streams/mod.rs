@@ -1,4 +1,4 @@
-//! Streams: what they are called, what is set for them, and what belongs to each.
+//! The registry of streams. Each stream has a name, settings, a log and in-memory state.
 
 mod definition;
 mod forwarding;
@@ -26,7 +26,7 @@ use crate::store::{Statement, StoreError, Value};
 /// The streams of the gateway, by name.
 pub struct Streams {
     by_name: RwLock<BTreeMap<Arc<str>, Arc<Stream>>>,
-    /// The row that the next stream gets; held while streams change.
+    /// The row id for the next stream. Its lock also serializes changes to streams.
     next: tokio::sync::Mutex<i64>,
     logs: Logs,
     writer: Writer,
@@ -34,13 +34,13 @@ pub struct Streams {
     latest_bytes: usize,
 }
 
-/// One stream.
+/// A stream: a partitioned log with latest values and subscribers.
 pub struct Stream {
-    /// Its name, as in `/tt/NAME/...`.
+    /// The name, as in `/tt/NAME/...`.
     pub name: Arc<str>,
-    /// What clients see of it now.
+    /// The latest values and subscribers.
     pub live: Arc<Live>,
-    /// Ends when the stream is deleted.
+    /// Cancelled when the stream is deleted.
     pub deleted: CancellationToken,
     log: Box<dyn Log>,
     row: i64,
@@ -48,7 +48,7 @@ pub struct Stream {
     definition: RwLock<Definition>,
 }
 
-/// A stream's list of tenants lacks the caller's.
+/// The caller's tenant is not in the stream's list of tenants.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "Access is denied. The stream '{stream}' is not open to the tenant '{tenant}'; a stream administrator can add it \
@@ -76,7 +76,7 @@ impl Follower for Live {
 }
 
 impl Stream {
-    /// What is set for it.
+    /// Returns the current settings.
     #[must_use]
     pub fn definition(&self) -> Definition {
         self.definition.read().unwrap_or_else(PoisonError::into_inner).clone()
@@ -85,7 +85,7 @@ impl Stream {
     /// Checks that the services of `tenant` may read and write this stream.
     ///
     /// # Errors
-    /// When the stream has a list of tenants that lacks this one.
+    /// Fails if the stream has a list of tenants and `tenant` is not in it.
     pub fn check_tenant(&self, tenant: &Tenant) -> Result<(), TenantNotListed> {
         match self.definition().tenants {
             Some(tenants) if !tenants.contains(tenant.as_str()) => {
@@ -95,23 +95,24 @@ impl Stream {
         }
     }
 
-    /// The records of a partition from a place on, at most `most`, or fewer that are large. None: there are no more.
+    /// Reads up to `max` records of one partition, starting at `from`, or fewer if they are large. An empty result
+    /// means the end of the partition.
     ///
     /// # Errors
-    /// When they cannot be read.
+    /// Fails if the database cannot be read.
     pub async fn read(&self, from: &Place, most: usize) -> Result<Vec<Record>, StoreError> {
         self.log.read(from, most).await
     }
 
-    /// The next records that may match a query, in the order in which they came; as many as [`Stream::read`] finds.
+    /// Returns the next records that may match `query`, in arrival order, with the same limits as [`Stream::read`].
     ///
     /// # Errors
-    /// When they cannot be read.
+    /// Fails if the database cannot be read.
     pub async fn search(&self, query: Query<'_>, max: usize) -> Result<SearchResult, StoreError> {
         self.log.search(query, max).await
     }
 
-    /// How far its records have come.
+    /// Watches the mark of the newest committed record.
     #[must_use]
     pub fn newest(&self) -> tokio::sync::watch::Receiver<Mark> {
         self.log.newest()
@@ -119,10 +120,10 @@ impl Stream {
 }
 
 impl Streams {
-    /// The streams of an earlier run.
+    /// Loads all streams from the database.
     ///
     /// # Errors
-    /// When they cannot be read.
+    /// Fails if the database cannot be read or holds invalid settings.
     pub async fn load(store: &SqlitePool, writer: Writer, logs: Logs, latest_bytes: usize) -> Result<Self, StoreError> {
         let next: i64 = sqlx::query_scalar("SELECT ifnull(max(id), 0) + 1 FROM stream").fetch_one(store).await?;
         let rows = sqlx::query("SELECT id, name, created, body FROM stream WHERE name IS NOT NULL");
@@ -136,18 +137,18 @@ impl Streams {
         Ok(streams)
     }
 
-    /// Returns once all that was published before is on the disk, or refused.
+    /// Waits until all earlier publications have been committed or have failed.
     pub async fn settle(&self) {
         self.logs.settle().await;
     }
 
-    /// The stream of this name.
+    /// Looks up a stream by name.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<Arc<Stream>> {
         self.by_name.read().unwrap_or_else(PoisonError::into_inner).get(name).cloned()
     }
 
-    /// All of them, by name.
+    /// Returns all streams, sorted by name.
     #[must_use]
     pub fn list(&self) -> Vec<Arc<Stream>> {
         self.by_name.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
@@ -160,7 +161,7 @@ impl Streams {
         open.map(|stream| stream.name.clone()).collect()
     }
 
-    /// Puts a stream in force whose row is there.
+    /// Opens and registers a stream whose row already exists.
     async fn open(
         &self,
         row: i64,
@@ -198,7 +199,7 @@ impl Streams {
         Ok(())
     }
 
-    /// Removes a stream at once; what it has on the disk goes a little at a time.
+    /// Removes a stream immediately. Its stored data is deleted gradually in the background.
     async fn remove(&self, stream: &Stream) -> Result<(), Refused> {
         stream.log.close().await;
         let values = vec![Value::Int(stream.row)];
@@ -209,10 +210,11 @@ impl Streams {
         Ok(())
     }
 
-    /// Deletes what the services of a removed tenant have written. Clients learn that its latest values are gone.
+    /// Deletes everything written by the services of a removed tenant. Subscribers receive a deletion for each of its
+    /// latest values.
     ///
     /// # Errors
-    /// When some of it is left; it can be tried again.
+    /// Fails if the purge is incomplete. It is safe to retry.
     pub async fn purge(&self, tenant: &str) -> Result<(), Unfinished> {
         let gateway = Publisher::client(DEFAULT_TENANT, "tidegate");
         for stream in self.list() {

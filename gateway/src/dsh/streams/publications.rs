@@ -1,4 +1,4 @@
-//! How publications become records.
+//! Encodes publications as records and appends them to a stream's log.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,9 +9,9 @@ use super::Stream;
 use crate::dsh::log::envelope::{DataEnvelope, Headers, inner_key};
 use crate::dsh::log::{BatchError, EXTERNAL, Entry, Envelopes, Place, Placing, Qos, Receipt};
 
-/// Who publishes.
+/// The identity under which records are written.
 pub struct Publisher {
-    /// Whose partitions get the records: `dsh`, or a tenant.
+    /// The origin whose partitions receive the records: `dsh` or a tenant.
     origin: Arc<str>,
     headers: Headers,
 }
@@ -23,7 +23,7 @@ impl Publisher {
         Self { origin: EXTERNAL.into(), headers: Headers::new(tenant, client_id) }
     }
 
-    /// A service on the box.
+    /// A local service of `tenant`.
     #[must_use]
     pub fn service(tenant: &str, name: &str) -> Self {
         Self { origin: tenant.into(), headers: Headers::new(tenant, name) }
@@ -34,37 +34,38 @@ impl Publisher {
     }
 }
 
-/// What is published.
+/// A message to publish.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NewPublication {
-    /// The topic below the stream. Only services may put a `#` in it.
+    /// The topic relative to the stream. Only services may use a `#` in it.
     pub key: String,
-    /// `None` deletes the latest value, as a retained message without content does over MQTT.
+    /// `None` clears the latest value, like an empty retained message in MQTT.
     pub payload: Option<Bytes>,
     /// Whether it becomes the latest value.
     pub retained: bool,
-    /// How it is delivered.
+    /// The delivery guarantee.
     pub qos: Qos,
-    /// What tracers pass on.
+    /// Distributed tracing context.
     pub tracing: BTreeMap<String, String>,
 }
 
-/// What a service writes.
+/// A record submitted by a service.
 #[derive(Debug, PartialEq, Eq)]
 pub enum NewRecord {
-    /// To be put into envelopes. The name is that of the publisher, if it has one of its own.
+    /// A publication for the gateway to wrap in envelopes, with an optional publisher name.
     Plain(Option<String>, NewPublication),
-    /// To be passed on byte for byte.
+    /// Ready-made envelopes, which are stored unchanged.
     Enveloped(Envelopes),
 }
 
 impl Stream {
-    /// Publishes a message. It has its place in the order once this is ready; the receipt tells when it is safe.
+    /// Publishes a message. Its order is fixed when the returned future resolves, and the receipt then resolves after
+    /// the commit.
     pub fn publish(&self, from: &Publisher, message: NewPublication) -> Placing {
         self.log.append(&from.origin, self.partition(&message.key), from.entry(message))
     }
 
-    /// Deletes a latest value of `origin`, unless somebody else has replaced it.
+    /// Clears a latest value written by `origin`, unless another origin has replaced it.
     pub(super) async fn delete_latest(&self, from: &Publisher, key: &str, origin: &str) -> Option<Receipt> {
         let deletion =
             from.entry(NewPublication { key: key.to_owned(), qos: Qos::Reliable, ..NewPublication::default() });
@@ -72,17 +73,17 @@ impl Stream {
         self.log.append_if(&from.origin, self.partition(key), deletion, &is_there).await
     }
 
-    /// Appends a record of a service of the tenant `origin`. `user` is the publisher unless the record names one.
+    /// Appends a record from a service of the tenant `origin`. `user` is the publisher unless the record names one.
     pub fn append(&self, origin: &str, user: &str, record: NewRecord) -> Placing {
         let service = Publisher::service(origin, user);
         let (partition, entry) = self.entry(&service, record);
         self.log.append(&service.origin, partition, entry)
     }
 
-    /// As [`Stream::append`], for several records in one commit. Returns their places once they are on the disk.
+    /// Like [`Stream::append`], but commits several records atomically and returns their locations.
     ///
     /// # Errors
-    /// When one of them is refused; then none is stored.
+    /// Fails if any record is refused, in which case none is stored.
     pub async fn append_all(
         &self,
         origin: &str,
@@ -94,7 +95,6 @@ impl Stream {
         self.log.append_all(&service.origin, entries).await
     }
 
-    /// The partition of a service's record, and its entry for the log.
     fn entry(&self, service: &Publisher, record: NewRecord) -> (u32, Entry) {
         match record {
             NewRecord::Plain(None, publication) => (self.partition(&publication.key), service.entry(publication)),

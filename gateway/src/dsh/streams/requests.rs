@@ -1,4 +1,4 @@
-//! `/tidegate/v1/streams`: the streams of the gateway, for its operators.
+//! Handlers for `/tidegate/v1/streams`, where operators manage streams.
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
@@ -20,24 +20,24 @@ use crate::http::request::{Names, json_limits, read_body};
 
 const PATH: &str = "/tidegate/v1/streams";
 const ROLE: Role = Role::TidegateStreamAdmin;
-/// Longest name: what DSH has for streams of several owners.
+/// Matches DSH's limit for streams with several owners.
 const NAME_BYTES: usize = 143;
 
-/// GET of all.
+/// GET: lists all streams.
 pub(crate) async fn list(State(app): AppState, caller: Caller) -> Result<Response, Error> {
     caller.require(ROLE)?;
     let streams: Vec<_> = app.streams.list().iter().map(|stream| render(&caller, stream)).collect();
     Ok(plain(&json!({"self": format!("{}{PATH}", caller.base_url), "streams": streams})))
 }
 
-/// GET of one.
+/// GET: returns one stream.
 pub(crate) async fn get(State(app): AppState, caller: Caller, Names(name): Names<String>) -> Result<Response, Error> {
     caller.require(ROLE)?;
     let stream = app.stream(&name)?;
     Ok(plain(&render(&caller, &stream)))
 }
 
-/// PUT: makes a stream, or changes its retention and tenants. What is left out stays, or is the default.
+/// PUT: creates a stream, or changes its retention and tenants. Omitted fields keep their current or default values.
 pub(crate) async fn put(
     State(app): AppState,
     caller: Caller,
@@ -69,7 +69,7 @@ pub(crate) async fn put(
     Ok(created(&render(&caller, &stream)))
 }
 
-/// DELETE, with all records and latest values.
+/// DELETE: removes the stream with all its records and latest values.
 pub(crate) async fn delete(
     State(app): AppState,
     caller: Caller,
@@ -82,7 +82,7 @@ pub(crate) async fn delete(
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-/// A name is a level of MQTT topics and a part of the names of Kafka's.
+/// The name must be valid both as an MQTT topic level and as part of a Kafka topic name.
 fn check_name(name: &str) -> Result<(), Invalid> {
     let belongs = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || matches!(byte, b'-' | b'_');
     let begins = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
@@ -90,7 +90,7 @@ fn check_name(name: &str) -> Result<(), Invalid> {
         return Ok(());
     }
     let rule =
-        format!("must have 1 to {NAME_BYTES} small letters, digits, '-' and '_', and begin with a letter or digit");
+        format!("must have 1 to {NAME_BYTES} lowercase letters, digits, '-' and '_', and begin with a letter or digit");
     Err(Invalid::new("name", rule))
 }
 

@@ -1,6 +1,7 @@
-//! `/tidegate/v1/subscriptions/{id}/canary`: another version of one of a subscription's plugins, for a share of the sources first.
+//! `/tidegate/v1/subscriptions/{id}/canary`: rolls out a new version of a subscription's plugin to a share of the
+//! sources first.
 //!
-//! A version is rolled between messages: each finds one route in the index, and goes its way to the end.
+//! Versions switch atomically between messages: each message looks up its route once and keeps it to the end.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,10 +30,9 @@ use crate::line::subscription_extension::{Canary, PluginSettings, PluginSlot, Pl
 use crate::operate::{App, AppState};
 use crate::store::{Statement, Value};
 
-/// Pause between two looks at the canaries.
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// GET: the canary, and how it compares; or what became of the last one.
+/// GET: returns the canary and its comparison with the current version, or the last rollback.
 pub(crate) async fn get(State(app): AppState, caller: Caller, Names(id): Names<String>) -> Result<Response, ApiError> {
     let route = find(&app, &caller, &id)?;
     if route.canary.is_none() && route.extension.rolled_back.is_none() {
@@ -41,7 +41,7 @@ pub(crate) async fn get(State(app): AppState, caller: Caller, Names(id): Names<S
     Ok(rendered(&app, &caller, &route, None))
 }
 
-/// PUT: in the place of any other.
+/// PUT: starts a canary, replacing any existing one.
 pub(crate) async fn update(
     State(app): AppState,
     caller: Caller,
@@ -54,16 +54,16 @@ pub(crate) async fn update(
     let before = find(&app, &caller, &id)?;
     let request = CanaryRequest::parse(&body, &json_limits(&app.config))?;
     let mut canary = request.of(&before.extension, app.clock.now_ms())?;
-    // Others need not wait until the plugin is loaded.
+    // Load the plugin before taking the lock, so that other requests do not wait for it.
     let loading = Loading { registry: &app.registry, tenant, stage: Stage::Asked };
     let instance = loading.canary(before.id, &mut canary).await?;
     if before.extension.at(canary.place) == Some(&canary.named) {
-        let text = format!("is what the subscription has at {}", canary.place);
+        let text = format!("is already the subscription's version at {}", canary.place);
         return Err(Invalid::new("version", text).into());
     }
     let _subscribing = app.subscribing.lock().await;
     if !Arc::ptr_eq(&find(&app, &caller, &id)?, &before) {
-        let text = "The subscription was changed meanwhile.";
+        let text = "The subscription was changed by another request. Try again.";
         return Err(ApiError::new(StatusCode::CONFLICT, "reliable-notification/Conflict", text));
     }
     loading.still_there([&canary.named]).await?;
@@ -71,7 +71,7 @@ pub(crate) async fn update(
     Ok(rendered(&app, &caller, &route, before.extension.canary.as_ref()))
 }
 
-/// DELETE: all sources go back to the version that they had.
+/// DELETE: ends the canary and returns all sources to the current version.
 pub(crate) async fn delete(
     State(app): AppState,
     caller: Caller,
@@ -86,7 +86,7 @@ pub(crate) async fn delete(
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-/// POST: the canary becomes the subscription's version. What the old one has held is judged anew.
+/// POST: makes the canary the current version. Messages held by the old version are evaluated again.
 pub(crate) async fn promote(
     State(app): AppState,
     caller: Caller,
@@ -101,7 +101,7 @@ pub(crate) async fn promote(
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-/// Takes canaries back that fail too often, until the gateway stops.
+/// Rolls back canaries that fail too often. Runs until the gateway stops.
 pub(crate) async fn watch(app: Arc<App>) {
     let limits = CanaryLimits {
         messages: app.config.plugins.canary_messages,
@@ -131,13 +131,13 @@ async fn roll_back(app: &App, failing: &Arc<Route>, reason: String) {
     match put_in_force(app, tenant, failing.without_canary(Some(rolled_back))).await {
         Ok(_) => {
             canaries_rolled_back().increment(1);
-            tracing::error!(%tenant, subscription = failing.id, plugin, version, reason, "canary taken back");
+            tracing::error!(%tenant, subscription = failing.id, plugin, version, reason, "canary rolled back");
         }
-        Err(error) => tracing::warn!(%error, "the canary stays until it can be written down"),
+        Err(error) => tracing::warn!(%error, "the canary stays active until its rollback can be stored"),
     }
 }
 
-/// The caller's subscription; `ROLE` is required.
+/// Checks for `ROLE` and looks up the subscription's route in the caller's tenant.
 fn find(app: &App, caller: &Caller, id: &str) -> Result<Arc<Route>, ApiError> {
     let tenant = &caller.require(ROLE)?.tenant;
     parse_id(id).and_then(|id| app.routes.get(tenant, id)).ok_or_else(missing)
@@ -147,7 +147,7 @@ fn no_canary() -> ApiError {
     ApiError::not_found("reliable-notification", "The subscription has no canary.")
 }
 
-/// Writes the subscription down as it is from now on. It has to be done while subscriptions are locked.
+/// Stores the changed subscription and activates its route. The caller must hold the subscription lock.
 async fn put_in_force(app: &App, tenant: &Tenant, route: Route) -> Result<Arc<Route>, ApiError> {
     let subscription = app.index.get(tenant, route.id).ok_or_else(missing)?;
     let route = Arc::new(route);
@@ -162,7 +162,7 @@ async fn put_in_force(app: &App, tenant: &Tenant, route: Route) -> Result<Arc<Ro
     fault_points::point("canary-changing");
     app.writer.commit_rows(vec![statement]).await?;
     fault_points::point("canary-changed");
-    // It may have gone with its source.
+    // The subscription may have been deleted with its source.
     if app.routes.replace(route.clone()) { Ok(route) } else { Err(missing()) }
 }
 
@@ -185,7 +185,7 @@ fn rendered(app: &App, caller: &Caller, route: &Route, replaced: Option<&Canary>
     });
     let link = format!("{}/tidegate/v1/subscriptions/{}/canary", caller.base_url, route.id);
     let body = Rendered { link, canary, comparison, rolled_back };
-    let body = serde_json::to_string(&body).expect("invariant: texts and numbers serialize");
+    let body = serde_json::to_string(&body).expect("invariant: strings and numbers serialize");
     ([(CONTENT_TYPE, "application/json")], body).into_response()
 }
 
@@ -211,9 +211,9 @@ struct RenderedCanary<'a> {
     share: f64,
     place: PluginSlot,
     since: String,
-    /// What it may take the place of.
+    /// The version that the canary would replace.
     current: Option<&'a PluginUse>,
-    /// The canary that was there before.
+    /// The previous canary.
     #[serde(skip_serializing_if = "Option::is_none")]
     replaced: Option<&'a PluginUse>,
 }

@@ -1,4 +1,4 @@
-//! `/tidegate/v1/subscriptions/{id}/explain`: the way that one message would take through the line, without sending it.
+//! `/tidegate/v1/subscriptions/{id}/explain`: a dry run that shows how the engine would process one message.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -32,42 +32,42 @@ use crate::line::subscription_extension::OnFault;
 use crate::operate::{App, AppState, topics};
 use crate::plugin::{Fault, Instance, PluginError, Trial, Verdict, World};
 
-/// The answer.
+/// The response body.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Explained<'a> {
     message: Meta<'a>,
-    /// Whether it was checked as its API checks a POST.
+    /// Whether the message was validated like a POST to its API.
     validated: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     refusal: Option<ValidationFailure>,
     index: Hit,
-    /// What the plugins said, in the order of the line, as far as the message came.
+    /// The result of each plugin that the message reached, in execution order.
     steps: Vec<Step>,
-    /// The plugins ran on instances of their own, which have seen no other message.
+    /// Always `fresh`: the plugins ran on new instances that have seen no other message.
     instances: &'static str,
     on_fault: OnFault,
     outcome: &'static str,
     /// The body that is forwarded.
     #[serde(flatten)]
     content: Content,
-    /// One for each of `index.types`, of what is forwarded.
+    /// The forwarded frames, one for each entry of `index.types`.
     frames: Vec<Frame>,
-    /// Whether the topic has a consumer to keep messages for.
+    /// Whether the topic has a consumer, and so would store the message.
     wanted: bool,
-    /// Whether it would wait behind a held message of its source.
+    /// Whether the message would queue behind a held message from the same source.
     waits: bool,
-    /// Whether the quota has room for the frames.
+    /// Whether the frames fit into the topic's quota.
     fits: bool,
     topic: Value,
 }
 
-/// What the index says.
+/// The result of matching the message against the subscription index.
 #[derive(Serialize)]
 struct Hit {
-    /// Under which the message is taken; none: it is not.
+    /// The notification types under which the message matches. Empty if it does not match.
     types: Vec<&'static str>,
-    /// Why it is not.
+    /// The reason why it does not match.
     #[serde(skip_serializing_if = "Option::is_none")]
     reason: Option<String>,
 }
@@ -75,29 +75,29 @@ struct Hit {
 #[derive(Serialize)]
 struct Step {
     plugin: String,
-    /// Built-in plugins have none.
+    /// Absent for built-in plugins.
     #[serde(skip_serializing_if = "Option::is_none")]
     version: Option<u32>,
     world: &'static str,
-    /// What it was configured with, where it dropped the message.
+    /// The plugin's settings, included only if it dropped the message.
     #[serde(skip_serializing_if = "Option::is_none")]
     settings: Option<String>,
-    /// Whether it decides in the place of the version in force.
+    /// Whether this step ran the canary instead of the active version.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     canary: bool,
     #[serde(flatten)]
     outcome: Outcome,
 }
 
-/// A frame, without acknowledgement id, message id and body.
+/// A frame's headers, without the acknowledgement id and message id.
 #[derive(Serialize)]
 struct Frame {
     headers: Vec<String>,
-    /// Of all of it.
+    /// The size of the whole frame.
     bytes: usize,
 }
 
-/// POST of a message, as in the samples for plugins.
+/// POST: explains one message, given in the format of plugin samples.
 pub(crate) async fn explain(
     State(app): AppState,
     caller: Caller,
@@ -155,7 +155,7 @@ pub(crate) async fn explain(
     Ok(([(CONTENT_TYPE, "application/json")], explained).into_response())
 }
 
-/// What the index says, and why.
+/// Matches the message against the subscription, and explains a mismatch.
 fn hit(app: &App, route: &Route, message: &Message) -> Result<Hit, ApiError> {
     let tenant = &route.topic.tenant;
     let subscription = app.index.get(tenant, route.id).ok_or_else(missing)?;
@@ -167,16 +167,16 @@ fn hit(app: &App, route: &Route, message: &Message) -> Result<Hit, ApiError> {
 
 const FORWARDED: &str = "forwarded";
 
-/// A message on its way.
+/// The state of a message during the dry run.
 struct Walk {
-    /// As it is shaped so far.
+    /// The message with the transforms so far applied.
     message: Arc<Message>,
     steps: Vec<Step>,
     outcome: &'static str,
 }
 
 impl Walk {
-    /// Asks the plugins until one drops the message, or fails on it and the subscription does not let it pass.
+    /// Runs the plugins in order, until the message is dropped or held.
     async fn through(&mut self, app: &App, route: &Route) -> Result<(), ApiError> {
         let all =
             |world| route.instances(world).iter().enumerate().map(move |(step, instance)| (world, step, instance));
@@ -225,7 +225,8 @@ impl Walk {
     }
 }
 
-/// What an instance like this one, but new, makes of the message. One that can't be made, or may not be asked, fails on it.
+/// Runs the message through a fresh copy of `instance`. A plugin that is quarantined or cannot be instantiated yields a
+/// fault.
 async fn trial(app: &App, instance: &Instance, message: &Arc<Message>) -> Result<Trial, ApiError> {
     let failed =
         |fault| Trial { outcome: Err(fault), processor_time: Duration::ZERO, memory_bytes: 0, log: Vec::new() };

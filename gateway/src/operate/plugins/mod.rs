@@ -1,4 +1,4 @@
-//! `/tidegate/v1/plugins`: uploading plugins, trying them, and rolling versions out.
+//! `/tidegate/v1/plugins`: plugin uploads, trials and rollouts.
 
 pub(crate) mod canary;
 pub(crate) mod explain;

@@ -1,4 +1,4 @@
-//! `/tidegate/v1/plugins`: the plugins of a tenant, uploaded as components or scripts, and those that are built in.
+//! Handlers for `/tidegate/v1/plugins`: a tenant's uploaded components and scripts, and the built-in plugins.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ptr;
@@ -33,11 +33,11 @@ use crate::operate::{App, AppState};
 use crate::plugin::{Fault, Instance, LastFault, PluginId, Quarantined, Usage, World, built_ins};
 
 const PATH: &str = "/tidegate/v1/plugins";
-/// Subscriptions that a refusal names.
+/// How many subscriptions the "in use" error lists.
 const NAMED: usize = 10;
 
-/// POST of a component or a script, which becomes the next version of the plugin `name`, even if the one before has the same bytes.
-/// `settings` are tried on it; `world` says what a script is for.
+/// POST: uploads a component or script as the next version of the plugin `name`, even if it is identical to the
+/// previous one. The `settings` parameter is tested against it, and `world` gives a script's role.
 pub(crate) async fn upload(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
     let principal = caller.require(Role::TidegatePluginAdmin)?;
     let (Parts { headers, uri, .. }, body) = request.into_parts();
@@ -64,7 +64,7 @@ pub(crate) async fn upload(State(app): AppState, caller: Caller, request: Reques
     Ok(created(&body))
 }
 
-/// GET of a page, by name; each plugin with its versions.
+/// GET: lists a page of plugins with their versions, sorted by name.
 pub(crate) async fn list(
     State(app): AppState,
     caller: Caller,
@@ -77,7 +77,7 @@ pub(crate) async fn list(
     let uploaded = app.registry.list(tenant).await?;
     let mut plugins: Vec<Value> =
         uploaded.iter().map(|(name, versions)| render(&app, &caller, name, versions)).collect();
-    // A name that is built in today may have been anybody's when it was uploaded.
+    // An uploaded plugin hides a built-in one of the same name, which may have been added after the upload.
     plugins.extend(built_ins().filter(|(name, _)| !uploaded.contains_key(*name)).map(render_built_in(&app, &caller)));
     plugins.sort_by(|one, other| one["name"].as_str().cmp(&other["name"].as_str()));
     let total = plugins.len() as u64;
@@ -86,7 +86,7 @@ pub(crate) async fn list(
     Ok(found(&headers, "plugincollection", body))
 }
 
-/// GET of one, with its versions.
+/// GET: returns one plugin with its versions.
 pub(crate) async fn get(
     State(app): AppState,
     caller: Caller,
@@ -104,7 +104,7 @@ pub(crate) async fn get(
     Ok(found(&headers, "plugin", body.to_string().into_bytes()))
 }
 
-/// GET of a version.
+/// GET: returns one version.
 pub(crate) async fn get_version(
     State(app): AppState,
     caller: Caller,
@@ -115,7 +115,7 @@ pub(crate) async fn get_version(
     Ok(found(&headers, "pluginversion", render_version(&app, &caller, &version).to_string().into_bytes()))
 }
 
-/// GET of the component or script, as it was uploaded.
+/// GET: downloads the component or script as it was uploaded.
 pub(crate) async fn download(
     State(app): AppState,
     caller: Caller,
@@ -127,7 +127,7 @@ pub(crate) async fn download(
     Ok(([(CONTENT_TYPE, version.language.media_type())], body).into_response())
 }
 
-/// DELETE of a plugin with all its versions.
+/// DELETE: removes a plugin with all its versions.
 pub(crate) async fn delete(
     State(app): AppState,
     caller: Caller,
@@ -142,7 +142,7 @@ pub(crate) async fn delete(
     remove(&app, tenant, &versions).await
 }
 
-/// DELETE of a version.
+/// DELETE: removes one version.
 pub(crate) async fn delete_version(
     State(app): AppState,
     caller: Caller,
@@ -154,7 +154,7 @@ pub(crate) async fn delete_version(
     remove(&app, tenant, &[version]).await
 }
 
-/// POST: the plugin is asked again, in all its versions, and judges what it has failed on.
+/// POST: releases all versions of the plugin from quarantine and evaluates their held messages again.
 pub(crate) async fn release(
     State(app): AppState,
     caller: Caller,
@@ -171,7 +171,7 @@ pub(crate) async fn release(
     Ok(let_out(&app, tenant, &plugins).await)
 }
 
-/// POST: the version is asked again, and judges what it has failed on.
+/// POST: releases one version from quarantine and evaluates its held messages again.
 pub(crate) async fn release_version(
     State(app): AppState,
     caller: Caller,
@@ -182,7 +182,7 @@ pub(crate) async fn release_version(
     Ok(let_out(&app, tenant, &[version.id(tenant)]).await)
 }
 
-/// Lifts the quarantine of plugins in the tenant, and has their subscriptions judge anew what they hold.
+/// Lifts the tenant's quarantine of `plugins`, and evaluates the held messages of their subscriptions again.
 async fn let_out(app: &App, tenant: &Tenant, plugins: &[PluginId]) -> Response {
     let lifted = plugins.iter().filter(|plugin| app.plugins.quarantine().lift(tenant, plugin)).count();
     let users = plugins.iter().flat_map(|plugin| app.routes.users(tenant, plugin));
@@ -208,7 +208,7 @@ async fn let_out(app: &App, tenant: &Tenant, plugins: &[PluginId]) -> Response {
     plain(&body)
 }
 
-/// The latest fault of the plugins of a subscription on its messages.
+/// Returns the most recent fault of any of a subscription's plugins.
 fn last_fault(route: &Route) -> Option<(PluginId, LastFault)> {
     let instances = route.filters.iter().chain(&route.transforms);
     let faults =
@@ -216,7 +216,7 @@ fn last_fault(route: &Route) -> Option<(PluginId, LastFault)> {
     faults.max_by_key(|(_, fault)| fault.time_ms)
 }
 
-/// GET of what the plugins of a subscription have made of its messages, in the order in which they are asked, and its canary.
+/// GET: returns the usage statistics of a subscription's plugins, in execution order, and of its canary.
 pub(crate) async fn usage_of_subscription(
     State(app): AppState,
     caller: Caller,
@@ -248,7 +248,8 @@ pub(crate) async fn usage_of_subscription(
     Ok(plain(&body))
 }
 
-/// The tenant of somebody who may see plugins: those who install them, and those who name them in subscriptions.
+/// Returns the caller's tenant if the caller may view plugins, as plugin administrators and subscription administrators
+/// may.
 fn reader(caller: &Caller) -> Result<&Tenant, ApiError> {
     let principal = &caller.principal;
     if !principal.allows(Role::Notification2Admin) {
@@ -275,7 +276,7 @@ async fn find(app: &App, tenant: &Tenant, (name, version): (String, String)) -> 
     }
 }
 
-/// The version that a path names; `None`: the latest.
+/// Parses a version from a path. `latest` yields `None`.
 pub(crate) fn version_number(text: &str) -> Result<Option<u32>, ApiError> {
     match text {
         "latest" => Ok(None),
@@ -286,7 +287,7 @@ pub(crate) fn version_number(text: &str) -> Result<Option<u32>, ApiError> {
     }
 }
 
-/// Deletes versions of one plugin that no subscription uses.
+/// Deletes versions of one plugin, unless a subscription uses any of them.
 async fn remove(app: &App, tenant: &Tenant, versions: &[Version]) -> Result<Response, ApiError> {
     for row in versions {
         let users = app.routes.users(tenant, &row.id(tenant));
@@ -349,7 +350,7 @@ fn render_version(app: &App, caller: &Caller, version: &Version) -> Value {
     with_state(app, caller, &version.id(&caller.principal.tenant), body)
 }
 
-/// How the plugin fares in the caller's tenant.
+/// Adds the plugin's usage and quarantine state in the caller's tenant to `body`.
 fn with_state(app: &App, caller: &Caller, plugin: &PluginId, mut body: Value) -> Value {
     let tenant = &caller.principal.tenant;
     let users = app.routes.users(tenant, plugin);
@@ -366,7 +367,7 @@ fn with_state(app: &App, caller: &Caller, plugin: &PluginId, mut body: Value) ->
     body
 }
 
-/// With the plugin's name, and its version if it has one.
+/// Adds the plugin's name to `body`, and its version unless it is built in.
 fn named(PluginId { tenant, name, version }: &PluginId, mut body: Value) -> Value {
     body["plugin"] = (&**name).into();
     if tenant.is_some() {
@@ -383,7 +384,7 @@ fn render_fault(LastFault { time_ms, kind, reason }: &LastFault) -> Value {
     json!({"time": time::text(*time_ms), "kind": kind, "reason": reason})
 }
 
-/// What became of messages, and what that took of the processor.
+/// Renders message counts, faults and CPU time.
 fn render_usage(usage: &Usage) -> Value {
     let faults = Fault::KINDS.into_iter().zip(usage.faults).filter(|(_, faults)| *faults > 0);
     let mut body = json!({

@@ -1,7 +1,7 @@
-//! Reads sample messages for trying plugins, and renders the results as JSON.
+//! Parses sample messages for plugin trials, and renders the results as JSON.
 //!
 //! ```text
-//! JSON ─▶ Message ─▶ plugin::Trials ─▶ Outcome ─▶ JSON
+//! JSON ─▶ Message ─▶ plugin::Trials ─▶ TrialOutcome ─▶ JSON
 //! ```
 
 use std::borrow::Cow;
@@ -23,15 +23,15 @@ use crate::cumulocity::device_data::object::member;
 use crate::cumulocity::fields::parse_id;
 use crate::plugin::{Fault, LogLine, PluginError, Trial, Verdict, World};
 
-/// Reads `{"api","action","source","type","time","body"}`. Only `body` is needed, a JSON object: the API is measurements, the
-/// action CREATE, and everything else is read from the body, where the API puts it, unless the sample says otherwise.
+/// Parses `{"api","action","source","type","time","body"}`. Only `body`, a JSON object, is required. `api` defaults to
+/// measurements and `action` to CREATE. The other fields default to their values in the body.
 ///
 /// # Errors
-/// Names the first member that is wrong.
+/// The error names the first invalid field.
 pub fn message(tenant: &Tenant, sample: &Members<'_>, limits: &Limits) -> Result<Message, Invalid> {
     const MEMBERS: [&str; 6] = ["api", "action", "source", "type", "time", "body"];
     if let Some(unknown) = sample.iter().find(|member| !MEMBERS.contains(&&*member.name)) {
-        return Err(Invalid::new(&unknown.name, "is not a known member of a message"));
+        return Err(Invalid::new(&unknown.name, "is not a known field of a message"));
     }
     let api = word(sample, "api", &Api::ALL, Api::as_str)?.unwrap_or(Api::Measurements);
     let action = word(sample, "action", &Action::ALL, Action::as_str)?.unwrap_or(Action::Create);
@@ -51,30 +51,31 @@ pub fn message(tenant: &Tenant, sample: &Members<'_>, limits: &Limits) -> Result
     Ok(message)
 }
 
-/// Reads a sample, or the bare body of a measurement: what has no `body`, or a source as stored objects have it.
+/// Parses either a sample or a bare measurement body.
 ///
 /// # Errors
-/// Syntax errors, and those of [`message`].
+/// Fails on invalid JSON, and like [`parse_message`].
 pub fn message_or_body(tenant: &Tenant, text: &[u8], limits: &Limits) -> Result<Message, Invalid> {
     let members = Members::parse(text, limits)?;
     if !is_bare(&members) {
         return message(tenant, &members, limits);
     }
-    let text = std::str::from_utf8(text).expect("invariant: it was parsed");
+    let text = std::str::from_utf8(text).expect("invariant: parsed JSON is valid UTF-8");
     Ok(message_of_members(tenant, Api::Measurements, Action::Create, text, &members))
 }
 
-/// A sample for a request, of a sample or of the bare body of a measurement.
+/// Wraps a bare measurement body in a sample. A sample is returned unchanged.
 ///
 /// # Errors
-/// Syntax errors.
+/// Fails on invalid JSON.
 pub fn sample(text: &str, limits: &Limits) -> Result<Box<RawValue>, Invalid> {
     let bare = is_bare(&Members::parse(text.as_bytes(), limits)?);
     let sample = if bare { format!("{{\"body\":{text}}}") } else { text.to_owned() };
     RawValue::from_string(sample).map_err(|error| Invalid::new("", error.to_string()))
 }
 
-/// Whether it is no sample, but a body: a fragment of that may be called `body`, too.
+/// Whether the object is a bare body instead of a sample. A bare body may have its own `body` fragment, so an
+/// object-valued `source` is checked too.
 fn is_bare(members: &Members<'_>) -> bool {
     let is_object = |name: &str| members.get(name).is_some_and(|raw| raw.starts_with('{'));
     members.get("body").is_none() || (is_object("source") && !is_object("body"))
@@ -96,10 +97,10 @@ fn word<T: Copy>(
     found.map(Some).ok_or_else(refusal)
 }
 
-/// What is told of a message beside its body.
+/// A message's metadata.
 #[derive(Serialize)]
 pub struct Meta<'a> {
-    /// Of the object that it tells of, if its body says so.
+    /// The id of the object that the message is about, if the body has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     id: Option<Cow<'a, str>>,
     api: &'a str,
@@ -112,7 +113,7 @@ pub struct Meta<'a> {
 }
 
 impl<'a> Meta<'a> {
-    /// Of this message.
+    /// Extracts the metadata of `message`.
     #[must_use]
     pub fn of(message: &'a Message) -> Self {
         let Message { api, action, source, kind, time, body, .. } = message;
@@ -121,7 +122,7 @@ impl<'a> Meta<'a> {
     }
 }
 
-/// A body: JSON as it is, any other text as a text, everything else as Base64.
+/// A message body, rendered as `body` if it is JSON, as `text` if it is other UTF-8, and as `base64` otherwise.
 #[derive(Serialize, Default)]
 pub struct Content {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -133,7 +134,7 @@ pub struct Content {
 }
 
 impl Content {
-    /// Of this body.
+    /// Renders `body` in the first form that fits.
     #[must_use]
     pub fn of(body: &Bytes) -> Self {
         match (serde_json::from_slice(body), std::str::from_utf8(body)) {
@@ -144,26 +145,25 @@ impl Content {
     }
 }
 
-/// What became of a message.
+/// The result of running a plugin on one message.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Outcome {
-    /// `pass` or `drop`, `shaped`, or `fault`.
+    /// `pass`, `drop`, `shaped` or `fault`.
     pub verdict: &'static str,
     #[serde(flatten)]
     content: Content,
     #[serde(skip_serializing_if = "Option::is_none")]
     fault: Option<Told>,
-    /// What the plugin wrote into the log.
+    /// The plugin's log output.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     log: Vec<LogLine>,
-    /// Processor time.
+    /// CPU time used.
     pub processor_microseconds: u64,
-    /// Linear memory of the instance after it; 0 if the fault has cost it.
+    /// The instance's linear memory afterwards, or 0 if a fault destroyed the instance.
     pub memory_bytes: usize,
 }
 
-/// A fault, as it is told.
 #[derive(Serialize)]
 struct Told {
     kind: &'static str,
@@ -171,7 +171,7 @@ struct Told {
 }
 
 impl Outcome {
-    /// Of this trial.
+    /// Renders the result of `trial`.
     #[must_use]
     pub fn of(trial: &Trial) -> Self {
         let Trial { outcome, processor_time, memory_bytes, log } = trial;
@@ -199,19 +199,19 @@ const DROP: &str = "drop";
 const SHAPED: &str = "shaped";
 const FAULT: &str = "fault";
 
-/// What goes wrong only when the plugin gets many messages at once.
+/// A fault that occurs only when the plugin gets messages in a batch.
 #[derive(Serialize, Deserialize)]
 pub struct Batched {
-    /// How it answered otherwise.
+    /// How the batch result differed.
     pub fault: String,
 }
 
-/// How many messages met each verdict.
+/// The number of messages with each verdict.
 #[derive(Serialize, Deserialize)]
 pub struct Tally(BTreeMap<Cow<'static, str>, usize>);
 
 impl Tally {
-    /// Nothing yet, of all that a plugin of this world may answer.
+    /// Starts with a zero count for each verdict that a plugin of this world can return.
     #[must_use]
     pub fn new(world: World) -> Self {
         let verdicts: &[_] = match world {
@@ -221,12 +221,12 @@ impl Tally {
         Self(verdicts.iter().map(|verdict| (Cow::from(*verdict), 0)).collect())
     }
 
-    /// Counts a message.
+    /// Counts one outcome.
     pub fn count(&mut self, outcome: &Outcome) {
         *self.0.entry(outcome.verdict.into()).or_default() += 1;
     }
 
-    /// How many messages the plugin failed on.
+    /// The number of messages on which the plugin failed.
     #[must_use]
     pub fn faults(&self) -> usize {
         self.0.get(FAULT).copied().unwrap_or_default()
@@ -240,16 +240,16 @@ impl fmt::Display for Tally {
     }
 }
 
-/// What somebody who tries a plugin has to change; the error itself, where that is nothing.
+/// Converts a plugin error that the user can fix into a validation error.
 ///
 /// # Errors
-/// The same.
+/// Returns any other error unchanged.
 pub fn refusal(error: PluginError) -> Result<Invalid, PluginError> {
     match error {
         PluginError::Settings(text) => Ok(Invalid::new("settings", text)),
         PluginError::Component { reason, .. } => Ok(Invalid::new("", format!("The plugin cannot be used: {reason}"))),
         PluginError::Fault { fault, .. } if fault != Fault::Stopped => {
-            Ok(Invalid::new("settings", format!("configure failed on them: {fault}")))
+            Ok(Invalid::new("settings", format!("configure failed with these settings: {fault}")))
         }
         error => Err(error),
     }
@@ -316,7 +316,7 @@ mod tests {
             (r#"{"body":{},"action":"create"}"#, "action: must be one of CREATE, UPDATE, DELETE"),
             (r#"{"body":{},"source":{}}"#, "source: must be an id"),
             (r#"{"body":{},"type":1}"#, "type: must be a string"),
-            (r#"{"body":{},"kind":"t"}"#, "kind: is not a known member of a message"),
+            (r#"{"body":{},"kind":"t"}"#, "kind: is not a known field of a message"),
             (r#"{"body":{"a":1,"a":2}}"#, "body.a: occurs twice"),
             (r#"{"body":5}"#, "body: must be a JSON object"),
         ] {
@@ -350,7 +350,11 @@ mod tests {
             assert_eq!(outcome.as_object().unwrap().len(), 4, "{outcome}");
         }
         let body = Content::of(&Bytes::from_static(br#"{"a":1.50}"#));
-        assert_eq!(serde_json::to_string(&body).unwrap(), r#"{"body":{"a":1.50}}"#, "as the plugin wrote it");
+        assert_eq!(
+            serde_json::to_string(&body).unwrap(),
+            r#"{"body":{"a":1.50}}"#,
+            "the plugin's formatting is preserved"
+        );
         let fault = told(Err(Fault::Refused("no".into())));
         assert_eq!(fault["fault"], json!({"kind": "refused", "reason": "the plugin refused: no"}));
     }

@@ -1,4 +1,5 @@
-//! `/tidegate/v1/plugins/{name}/versions/{version}/try`: what a plugin makes of samples, or of what is stored, without anybody noticing.
+//! `/tidegate/v1/plugins/{name}/versions/{version}/try`: runs a plugin on samples or stored objects, without side
+//! effects.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -31,44 +32,45 @@ use crate::line::uploaded_plugins::{NO_SETTINGS, RegistryError};
 use crate::operate::{App, AppState};
 use crate::plugin::{Plugin, PluginError};
 
-/// Messages of one request.
+/// Limit on the messages in one request.
 const MESSAGES: u32 = 1000;
-/// Objects that are tried where the request does not say how many.
+/// How many stored objects to try if the request does not specify `last`.
 const LAST: u32 = 100;
-/// How long one request may try messages, by the wall clock; at least one is tried.
+/// Wall-clock limit for one request. At least one message is always tried.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Requests at a time, and those of one tenant: each holds its messages and its answer in memory, some [`MAX_BYTES`] of either.
+/// Limits on concurrent requests. Each holds up to about [`MAX_BYTES`] of messages in memory, and as much again for its
+/// response.
 const REQUESTS: usize = 4;
 const REQUESTS_OF_TENANT: usize = 2;
 
-/// The places of requests.
+/// Creates the permits that limit concurrent trials.
 pub(crate) fn permits() -> Permits<Tenant> {
     Permits::new(REQUESTS, REQUESTS_OF_TENANT)
 }
 
-/// The answer.
+/// The response body.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Report {
     plugin: String,
-    /// Built-in plugins have none.
+    /// Absent for built-in plugins.
     #[serde(skip_serializing_if = "Option::is_none")]
     version: Option<u32>,
     world: &'static str,
-    /// That there were to be tried.
+    /// The number of messages selected.
     messages: usize,
-    /// That were.
+    /// The number of messages actually tried.
     tried: usize,
-    /// Why not all of them.
+    /// The reason why the trial stopped early.
     #[serde(skip_serializing_if = "Option::is_none")]
     truncated: Option<String>,
     verdicts: Tally,
     #[serde(skip_serializing_if = "Option::is_none")]
     batch: Option<Batched>,
     processor_microseconds: u64,
-    /// The most that the instance had.
+    /// The instance's peak memory.
     memory_bytes: usize,
-    /// One for each that was tried, in order.
+    /// One result per tried message, in order.
     results: Vec<Box<RawValue>>,
 }
 
@@ -79,8 +81,8 @@ struct Tried<'a> {
     outcome: Outcome,
 }
 
-/// POST of `{"settings","messages":[…]}` or `{"settings","subscription","last"}`. The version may be `latest`, which built-in plugins
-/// have, too.
+/// POST `{"settings","messages":[…]}` or `{"settings","subscription","last"}`. The version may be `latest`, which also
+/// works for built-in plugins.
 pub(crate) async fn try_out(
     State(app): AppState,
     caller: Caller,
@@ -99,9 +101,11 @@ pub(crate) async fn try_out(
     Ok(([(CONTENT_TYPE, "application/json")], report).into_response())
 }
 
-/// A place for one request that runs plugins.
+/// Acquires a permit for one request that runs plugins.
 pub(crate) fn take_permit<'a>(app: &'a App, tenant: &Tenant) -> Result<Permit<'a, Tenant>, ApiError> {
-    app.trials.take(tenant).ok_or_else(|| Problem::unavailable("Too many plugins are being tried.").into())
+    app.trials
+        .take(tenant)
+        .ok_or_else(|| Problem::unavailable("Too many plugin trials are running. Try again later.").into())
 }
 
 async fn plugin(app: &App, tenant: &Tenant, name: String, version: &str) -> Result<Plugin, ApiError> {
@@ -114,22 +118,22 @@ async fn plugin(app: &App, tenant: &Tenant, name: String, version: &str) -> Resu
     }
 }
 
-/// What the request wants to be tried.
+/// Returns the messages to try: the request's samples, or the newest stored objects that match a subscription.
 async fn messages(app: &App, caller: &Caller, members: &Members<'_>) -> Result<VecDeque<Arc<Message>>, ApiError> {
     for member in members {
         if !["settings", "messages", "subscription", "last"].contains(&&*member.name) {
-            return Err(Invalid::new(&member.name, "is not a known member of a trial").into());
+            return Err(Invalid::new(&member.name, "is not a known field of a trial").into());
         }
     }
     match (members.get("messages"), members.get("subscription")) {
-        (Some(_), Some(_)) => Err(Invalid::new("messages", "must not stand beside 'subscription'").into()),
+        (Some(_), Some(_)) => Err(Invalid::new("messages", "cannot be combined with 'subscription'").into()),
         (None, None) => Err(Invalid::new("messages", "is missing, and so is 'subscription'").into()),
         (Some(array), None) if members.get("last").is_none() => {
             Ok(written(&caller.principal.tenant, array, &json_limits(&app.config))?)
         }
         (Some(_), None) => Err(Invalid::new("last", "is only for 'subscription'").into()),
         (None, Some(id)) => {
-            // Whoever may make a subscription may see what it forwards.
+            // A user who may create subscriptions may also see what they forward.
             let tenant = &caller.require(Role::Notification2Admin)?.tenant;
             let id = id_value(id, "subscription")?;
             let subscription = app.index.get(tenant, id).ok_or_else(missing)?;
@@ -144,7 +148,7 @@ fn last(raw: &str) -> Result<u32, Invalid> {
     number.ok_or_else(|| Invalid::new("last", format!("must be a number from 1 to {MESSAGES}")))
 }
 
-/// The samples in the request.
+/// Parses the request's array of samples.
 fn written(tenant: &Tenant, array: &str, limits: &Limits) -> Result<VecDeque<Arc<Message>>, Invalid> {
     let mut messages = VecDeque::new();
     json::each_element(array, |raw| {
@@ -160,7 +164,7 @@ fn written(tenant: &Tenant, array: &str, limits: &Limits) -> Result<VecDeque<Arc
     Ok(messages)
 }
 
-/// Tries the messages in order, until time or room for the answer are used up.
+/// Tries the messages in order, until the time limit or the response size limit is reached.
 async fn run(
     app: &App,
     tenant: &Tenant,

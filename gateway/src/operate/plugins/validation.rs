@@ -22,7 +22,7 @@ use crate::cumulocity::operations::requests::check_device;
 use crate::http::caller::Caller;
 use crate::http::request::json_limits;
 
-/// What the API would answer to an invalid message.
+/// The error that the API would return for an invalid message.
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) struct ValidationFailure {
     #[serde(default)]
@@ -31,17 +31,19 @@ pub(crate) struct ValidationFailure {
     pub(crate) message: String,
 }
 
-/// The body of the POST that a sample stands for. `None` if it describes only a notification: the body of an update or a deletion is
-/// not that of its request, and a sample with its own source, type or time needs no complete body.
+/// Returns the POST body that a sample represents, or `None` if the sample only describes a notification. That is the
+/// case for updates and deletions, whose body differs from the request's, and for samples that override source, type or
+/// time, whose body may be incomplete.
 pub(super) fn request_body<'a>(sample: &Members<'a>, message: &Message) -> Option<&'a str> {
     let has_overrides = ["source", "type", "time"].into_iter().any(|name| sample.get(name).is_some());
     sample.get("body").filter(|_| message.action == Action::Create && !has_overrides)
 }
 
-/// Why the API of `message` would refuse `body`, if it would. Roles are not checked, since the sender is not the caller.
+/// Returns the error with which the API of `message` would refuse `body`, if any. Roles are not checked, since the real
+/// sender is not the caller.
 ///
 /// # Errors
-/// When the gateway fails, which says nothing about the message.
+/// Fails on a temporary gateway error, which says nothing about the message.
 pub(super) async fn refusal(
     app: &App,
     caller: &Caller,
@@ -77,7 +79,7 @@ async fn validate(app: &App, caller: &Caller, api: Api, body: &[u8]) -> Result<(
     }
 }
 
-/// `parse` validates one object, and returns its source.
+/// Validates `body` and checks that its sources exist. `parse` validates one object and returns its source.
 fn of_source<T: ApiObject>(
     app: &App,
     caller: &Caller,

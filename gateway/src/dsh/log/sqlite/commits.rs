@@ -1,4 +1,4 @@
-//! From the queue to the disk, and from there to clients.
+//! Group commit: writes queued records to the database, then forwards them to subscribers.
 
 use std::pin::pin;
 use std::sync::atomic::Ordering;
@@ -17,18 +17,18 @@ use crate::dsh::log::record::Mark;
 use crate::line::writer::{Change, Refused};
 use crate::store::{Statement, Value};
 
-/// Records of one change at most, except that a batch is never split.
+/// Soft limit on the records in one commit. A batch from `append_all` is never split.
 pub(super) const RECORDS: usize = 1024;
-/// Bytes after which no more are added to it.
+/// No more records are added to a commit once it reaches this size.
 const BYTES: usize = 1 << 20;
 
-/// Records that the writer has, and where it tells what became of them.
+/// Records handed to the writer, and the channel that reports their outcome.
 type UnderWay = (Vec<Waiting>, oneshot::Receiver<Result<(), Refused>>);
 
-/// How long records that nobody waits for wait for company, so that not each of them takes a commit.
+/// How long to delay records that no caller is waiting for, so that they share a commit.
 const COMPANY_WAIT: Duration = Duration::from_millis(50);
 
-/// Writes what is queued for as long as the gateway runs.
+/// Commits queued records for as long as the gateway runs.
 pub(super) async fn run(shared: Arc<Shared>) {
     let mut under_way: Option<UnderWay> = None;
     loop {
@@ -39,7 +39,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
                 None
             }
         };
-        // The writer gets the next ones before clients get these, so that neither waits for the other.
+        // Start the next commit before forwarding these records, so that writing and fan-out overlap.
         if written.is_none() || shared.is_awaited() {
             let next = shared.take();
             if !next.is_empty() {
@@ -67,10 +67,10 @@ fn refuse(records: Vec<Waiting>, refused: &Refused) {
     }
 }
 
-/// The statements that write records, many in each as far as there are many.
+/// Builds the INSERT statements for `records`, with several rows per statement where possible.
 fn inserts(records: &[Waiting]) -> impl Iterator<Item = Statement> {
     const ROWS: usize = 16;
-    // OR FAIL spares SQLite a journal for the statement: after an error the whole transaction is rolled back.
+    // OR FAIL avoids SQLite's statement journal. It is safe because any error rolls back the whole transaction.
     const ONE: &str = "INSERT OR FAIL INTO stream_record(id, seq, time, key, data) VALUES (?, ?, ?, ?, ?)";
     static MANY: LazyLock<String> = LazyLock::new(|| ONE.to_owned() + &", (?, ?, ?, ?, ?)".repeat(ROWS - 1));
     let row = |Waiting { partition, offset, seq, time_ms, envelopes, .. }: &Waiting| {
@@ -87,7 +87,7 @@ impl Shared {
         self.awaited.is_so.load(Ordering::Acquire)
     }
 
-    /// Returns once there are records to be written.
+    /// Waits until records are queued and either a commit is requested or [`LINGER`] has passed.
     async fn until_due(&self) {
         while self.queue().records.is_empty() {
             self.awaited.told.notified().await;
@@ -101,7 +101,7 @@ impl Shared {
         }
     }
 
-    /// The oldest records that wait, as many as one change takes.
+    /// Removes the oldest queued records, up to the limits of one commit.
     fn take(&self) -> Vec<Waiting> {
         let mut queue = self.queue();
         let mut bytes = 0;
@@ -112,7 +112,7 @@ impl Shared {
         });
         let mut count = fits.count();
         count += queue.records[count..].iter().take_while(|record| record.joins_previous).count();
-        // Whoever waits for one of the others may have said so.
+        // If records remain, keep the request set, since it may have been for one of them.
         self.awaited.is_so.store(count < queue.records.len(), Ordering::Release);
         queue.records.drain(..count).collect()
     }
@@ -127,7 +127,7 @@ impl Shared {
                 let number = Value::Int(partition.number.into());
                 let next = Value::Int(self.first_offset.cast_signed());
                 statements.push(Statement {
-                    // It is there if this change follows the first one closely.
+                    // The row already exists if the previous commit created it and `is_stored` is not yet set.
                     sql: "INSERT OR IGNORE INTO stream_partition(id, stream, origin, number, next, saved, bytes)
                           VALUES (?, ?, ?, ?, ?, 0, 0)",
                     values: vec![Value::Int(partition.row), Value::Int(log.row), origin, number, next],
@@ -140,7 +140,7 @@ impl Shared {
         (records, outcome)
     }
 
-    /// Records are safe: clients get what they say, producers their receipts.
+    /// Handles a successful commit: forwards the publications and resolves the receipts.
     fn written(&self, records: Vec<Waiting>) {
         fault_points::point("records-written");
         count().records_stored.increment(records.len() as u64);

@@ -25,9 +25,9 @@ use crate::dsh::log::key_signature::{KeyPattern, NO_KEY, signature};
 use crate::line::writer::{Change, Refused, Unfinished};
 use crate::store::{Statement, StoreError, Value};
 
-/// Ids in a block. A search reads up to this many records of each partition from the log.
+/// A search reads up to this many unindexed records of each partition from the log.
 const BLOCK_IDS: i64 = 1024;
-/// Blocks that one commit writes, and that one step of a search reads.
+/// Blocks written per commit, and read per search step.
 const BATCH_BLOCKS: usize = 32;
 /// Longer key envelopes are read one by one, so that reading a block takes bounded memory.
 const SHORT_KEY_BYTES: usize = 2048;
@@ -47,8 +47,8 @@ impl Block {
     }
 }
 
-/// Indexes new records for as long as the gateway runs. After a failure it waits for further records: a store that is
-/// full or damaged would only fail again.
+/// Indexes new records for as long as the gateway runs. After a failure it does not retry until more records arrive,
+/// because a full or damaged store would fail again.
 pub(super) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
     while stop.run_until_cancelled(tokio::time::sleep(INTERVAL)).await.is_some() {
         if !shared.has_new_records.swap(false, Ordering::AcqRel) {
@@ -70,7 +70,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Returns the number of blocks that it has added.
+    /// Returns the number of blocks added.
     async fn index_batch(&self) -> Result<usize, Unfinished> {
         let _deleting = self.deleting.lock().await;
         // The first and the last unindexed record of each partition that has enough of them for a block.
@@ -134,7 +134,7 @@ impl Shared {
 
     /// Computes the block that begins with the first record in a range of ids; `None` if there is no record.
     async fn compute_block(&self, ids: Range<i64>) -> Result<Option<Block>, StoreError> {
-        // Fetch all keys in one row, because the overhead of a row for each exceeds the cost of writing the records.
+        // Fetch all keys in one row, because a row per key would cost more than writing the records did.
         let row = sqlx::query(
             "SELECT first, group_concat(id - first), group_concat(length(key)),
                     unhex(group_concat(iif(length(key) > ?4, '', hex(key)), ''))

@@ -1,4 +1,4 @@
-//! What a start finds: partitions, latest values as they were saved, and what the log has said since.
+//! Opens logs at startup: loads partitions and checkpointed latest values, then replays newer records.
 
 use std::collections::HashMap;
 use std::sync::atomic::Ordering;
@@ -22,10 +22,11 @@ use crate::line::writer::Writer;
 use crate::store::StoreError;
 
 impl Logs {
-    /// Logs in this database. What is open when `stop` ends stays as it is.
+    /// Opens the logs in `store` and spawns their background tasks. Cancelling `stop` ends indexing and retention, and
+    /// leaves unfinished work as it is.
     ///
     /// # Errors
-    /// When it cannot be read.
+    /// Fails if the database cannot be read.
     pub async fn open(
         store: SqlitePool,
         writer: Writer,
@@ -59,10 +60,11 @@ impl Logs {
         Ok(Self(shared))
     }
 
-    /// The log of the stream with this row. With `keeps_latest`, the follower first gets the latest values that it had.
+    /// Opens the log of the stream with id `row`. If `keeps_latest` is set, first replays the latest values into
+    /// `sink`.
     ///
     /// # Errors
-    /// When it cannot be read.
+    /// Fails if the database cannot be read.
     pub async fn of_stream(
         &self,
         row: i64,
@@ -89,14 +91,14 @@ impl Logs {
 }
 
 impl Logs {
-    /// Returns once all that was appended before is safe or refused.
+    /// Waits until all earlier appends have been committed or have failed.
     pub async fn settle(&self) {
         self.0.settle().await;
     }
 }
 
 impl Shared {
-    /// The partitions of a stream, by row.
+    /// Loads a stream's partitions, keyed by row id.
     async fn partitions(&self, stream: i64) -> Result<HashMap<i64, Arc<Partition>>, StoreError> {
         let rows = sqlx::query(
             "SELECT id, origin, number, max(next, saved),
@@ -124,7 +126,7 @@ impl Shared {
             .bind(stream)
             .fetch(&self.store);
         while let Some(row) = rows.try_next().await? {
-            // What is in the table was valid when it was saved.
+            // Only valid records are saved in this table.
             if let Some(publication) = record(&row, partitions)?.and_then(|record| record.publication().ok()) {
                 follower.forward(publication);
             }
@@ -132,7 +134,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Reads what came after the last time that partitions and latest values were saved. Returns the mark of the last record.
+    /// Replays the records written since the last checkpoint. Returns the mark of the newest record.
     async fn catch_up(
         &self,
         stream: i64,
@@ -177,14 +179,14 @@ impl Shared {
     }
 }
 
-/// A record of `id, seq, time, key, data`; `None` if its partition is gone.
+/// Parses a row of `id, seq, time, key, data`. Returns `None` if its partition no longer exists.
 pub(super) fn record(row: &SqliteRow, partitions: &HashMap<i64, Arc<Partition>>) -> Result<Option<Record>, StoreError> {
     let id: i64 = row.try_get(0)?;
     let Some(partition) = partitions.get(&(id >> OFFSET_BITS)) else { return Ok(None) };
     record_of(row, partition).map(Some)
 }
 
-/// A record of `id, seq, time, key, data` in its partition.
+/// Parses a row of `id, seq, time, key, data` that belongs to `partition`.
 pub(super) fn record_of(row: &SqliteRow, partition: &Partition) -> Result<Record, StoreError> {
     Ok(Record {
         place: partition.place(offset_of(row.try_get(0)?)),

@@ -1,10 +1,38 @@
-//! Logs in the gateway's own database.
+//! The stream log, stored in the gateway's SQLite database.
 //!
 //! ```text
-//! append ─▶ queue ─▶ one change for all that waits ─▶ Writer ─▶ latest values, clients, receipts
+//! append ─▶ queue ─▶ group commit ─▶ Writer ─▶ latest values, subscribers, receipts
 //! ```
-//! A record takes its offset and its place in the queue under the lock of its partition. What the log says of latest values is saved only
-//! now and then (`upkeep.rs`), since each of them would change a page of its own; a start reads the rest from the log.
+//!
+//! # Stored format
+//!
+//! | table | one row per | contents |
+//! |---|---|---|
+//! | `stream` | stream | settings; a NULL `name` marks a deleted stream whose rows are still being removed |
+//! | `stream_partition` | stream, origin and number | `next`: lowest assignable offset; `saved`: checkpoint offset |
+//! | `stream_record` | record | `id = partition row << 40 \| offset`, `seq`, arrival time, key and data envelopes |
+//! | `stream_latest` | stream and topic | a copy of the topic's latest value, as of a checkpoint |
+//! | `stream_key_index` | block of up to 1,024 ids | an 8-byte key signature per id (see `key_index.rs`) |
+//!
+//! A partition is a contiguous range of ids, so reading by offset needs no index. `seq` (a [`LogMark`]) orders records
+//! across partitions. In `meta`, `record_seq` is a lower bound for the next `seq`, and `first_offset` is where new
+//! partitions start. After a possible data loss, `first_offset` and each `next` are moved forward.
+//!
+//! # Invariants
+//!
+//! - A record gets its offset and its `seq` and is queued under its partition's lock, and the queue is committed in
+//!   order. Offsets can have gaps, for example after a failed commit. A committed offset is never reused.
+//! - A batch from `append_all` is committed atomically.
+//! - Subscribers receive each partition's records in offset order, after the commit. But a best-effort record that
+//!   changes no latest value is forwarded at once, unless an earlier record of its partition is held back.
+//! - Only records below `saved` are deleted, so retention never loses a latest value or the next offset.
+//!
+//! # Durability
+//!
+//! A receipt resolves after its record's commit, which is as durable as `store.durability` specifies. A crash can lose
+//! queued records, including those forwarded early. Latest values live in memory and are checkpointed after about 8 MiB
+//! of records and before deletions (`maintenance.rs`). Startup loads the checkpoint and replays each partition from
+//! `saved`. The key index is written in the background, and searches compute missing blocks from the log.
 
 mod commits;
 mod key_index;
@@ -34,15 +62,15 @@ use crate::base::telemetry::invalid_records;
 use crate::line::writer::{Unfinished, Writer};
 use crate::store::StoreError;
 
-/// Bits of a record's id that are its offset.
+/// The number of low bits of a record id that hold the offset.
 const OFFSET_BITS: u32 = 40;
-/// KiB of records that wait for their commit; the next ones wait before they get a place.
+/// Limit on the size of uncommitted records. When it is reached, appends wait before they get an offset (backpressure).
 const ROOM_KIB: usize = 32 << 10;
 
 /// The logs of all streams.
 pub struct Logs(Arc<Shared>);
 
-/// What all logs share.
+/// State shared by the logs of all streams.
 struct Shared {
     store: SqlitePool,
     writer: Writer,
@@ -50,17 +78,17 @@ struct Shared {
     /// `dsh.record_bytes`
     record_bytes: usize,
     queue: Mutex<Queue>,
-    /// Told, too, when the queue is not empty any more.
+    /// Also woken when the queue becomes non-empty.
     awaited: Arc<Awaited>,
     room: Arc<Semaphore>,
     unsaved: Mutex<Unsaved>,
     next_partition: AtomicI64,
-    /// Where new partitions begin. Above 0 after a loss of data, which may have taken a whole partition.
+    /// The first offset of new partitions. It is above 0 after a data loss, which may have destroyed a whole partition.
     first_offset: u64,
-    /// Held while that is saved.
+    /// Held during a checkpoint.
     saving: tokio::sync::Mutex<()>,
-    /// Held while records are deleted, since partitions count their bytes; and while they are indexed, so that no block
-    /// of the index outlives its records.
+    /// Held while deleting records, to keep the partitions' byte counts right, and while indexing, so that no index
+    /// block outlives its records.
     deleting: tokio::sync::Mutex<()>,
     /// Whether the key index may have a block to add.
     has_new_records: AtomicBool,
@@ -71,7 +99,7 @@ struct Queue {
     records: Vec<Waiting>,
 }
 
-/// A record that waits for its commit.
+/// A record that is waiting for its commit.
 struct Waiting {
     log: Arc<StreamLog>,
     partition: Arc<Partition>,
@@ -79,10 +107,10 @@ struct Waiting {
     seq: i64,
     time_ms: i64,
     envelopes: Envelopes,
-    /// What clients get after the commit. `None`: they have it already, or it says nothing to them.
+    /// Forwarded after the commit. `None` if it was forwarded early or the record is invalid.
     publication: Option<Box<Publication>>,
     answer: Answer,
-    /// Whether it has to be in the same commit as the record before it.
+    /// Whether this record must be in the same commit as the previous one.
     joins_previous: bool,
     /// The last record of a batch holds the permit for all of them.
     _permit: Option<OwnedSemaphorePermit>,
@@ -91,13 +119,13 @@ struct Waiting {
 /// The log of one stream.
 struct StreamLog {
     shared: Arc<Shared>,
-    /// Of the stream.
+    /// The stream's row id.
     row: i64,
     keeps_latest: bool,
     is_closed: AtomicBool,
     partitions: RwLock<Partitions>,
     follower: Arc<dyn Follower>,
-    /// All records up to this mark are committed, and their partitions know it.
+    /// All records up to this mark are committed and reflected in their partitions' `newest`.
     newest: watch::Sender<Mark>,
 }
 
@@ -108,20 +136,20 @@ struct Partition {
     row: i64,
     origin: Arc<str>,
     number: u32,
-    /// Whether its row is there.
+    /// Whether the partition's row has been committed.
     is_stored: AtomicBool,
-    /// The mark of its last record.
+    /// The mark of the partition's last committed record.
     newest: AtomicI64,
     order: Mutex<Order>,
 }
 
 struct Order {
     next_offset: u64,
-    /// Publications that clients get after their commit. As long as there is one, no later one may overtake it.
+    /// The number of publications held back until their commit. While it is above 0, no record may be forwarded early.
     held: usize,
 }
 
-/// The log of a stream.
+/// A handle to the log of one stream.
 #[derive(Clone)]
 pub struct Handle(Arc<StreamLog>);
 
@@ -242,7 +270,7 @@ impl StreamLog {
         (*retained || payload.is_none()).then(|| (&**key, payload.as_ref().map(bytes::Bytes::len)))
     }
 
-    /// Queues a batch with no other record in between. Nothing of it reaches clients before its commit.
+    /// Queues a batch contiguously. None of its records is forwarded before the commit.
     fn enqueue_all(
         self: &Arc<Self>,
         origin: &Arc<str>,
@@ -253,7 +281,7 @@ impl StreamLog {
         for (number, _) in &records {
             partitions.entry(*number).or_insert_with(|| self.partition(origin, *number));
         }
-        // Locked in the order of their numbers, so that two batches cannot deadlock.
+        // Lock the partitions in ascending order, so that two batches cannot deadlock.
         let mut orders: BTreeMap<_, _> = partitions.iter().map(|(number, one)| (*number, (one, one.order()))).collect();
         if self.is_closed.load(Ordering::Acquire) {
             return Err(Refused::Deleted);
@@ -293,7 +321,7 @@ impl StreamLog {
         let (answer, mut receipt) = Receipt::new();
         let partition = self.partition(origin, number);
         let mut order = partition.order();
-        // Whoever closes the log waits for those who have room.
+        // `close` waits for every permit, so a record that passes this check is committed before `close` returns.
         if self.is_closed.load(Ordering::Acquire) {
             return Receipt::refused(Refused::Deleted);
         }
@@ -341,7 +369,7 @@ impl StreamLog {
         Publication { retained, ..publication }
     }
 
-    /// A partition, which begins with its first record.
+    /// Returns a partition, creating it on first use.
     fn partition(&self, origin: &Arc<str>, number: u32) -> Arc<Partition> {
         let key = (origin.clone(), number);
         if let Some(partition) = self.partitions.read().unwrap_or_else(PoisonError::into_inner).get(&key) {
@@ -355,7 +383,7 @@ impl StreamLog {
         made.clone()
     }
 
-    /// The partitions of an origin.
+    /// Returns the row ids of an origin's partitions.
     fn rows_of(&self, origin: &str) -> Vec<i64> {
         let partitions = self.partitions();
         partitions.iter().filter(|partition| *partition.origin == *origin).map(|partition| partition.row).collect()
@@ -366,7 +394,7 @@ impl StreamLog {
     }
 }
 
-/// What a record counts towards [`ROOM_KIB`].
+/// The number of permits that a record takes from [`QUEUE_CAPACITY_KIB`].
 fn queue_kib(entry: &Entry) -> usize {
     entry.envelopes.bytes() / 1024 + 1
 }
@@ -377,7 +405,7 @@ fn count_fault(entry: &Entry) {
     }
 }
 
-/// What clients may get before it is written.
+/// Whether subscribers may receive the publication before it is committed.
 fn may_be_lost(publication: &Publication) -> bool {
     publication.qos == Qos::BestEffort && !changes_latest(publication)
 }
@@ -400,18 +428,18 @@ impl Partition {
         Place { origin: self.origin.clone(), partition: self.number, offset }
     }
 
-    /// No id of a record is as high.
+    /// The exclusive upper bound of this partition's record ids.
     fn end(&self) -> i64 {
         record_id(self.row + 1, 0)
     }
 
-    /// Of the record with this offset. Readers can name any offset, and a higher one would reach into other partitions.
+    /// The id of the record at `offset`. Readers can pass any offset, so it is clamped to stay out of other partitions.
     fn id(&self, offset: u64) -> i64 {
         if offset >> OFFSET_BITS == 0 { record_id(self.row, offset) } else { self.end() }
     }
 }
 
-/// The id of a record in the partition with this row.
+/// Combines a partition's row id and an offset into a record id.
 fn record_id(partition: i64, offset: u64) -> i64 {
     partition << OFFSET_BITS | offset.cast_signed()
 }
@@ -421,10 +449,11 @@ fn offset_of(id: i64) -> u64 {
 }
 
 impl Shared {
-    /// Returns once all that was appended before is safe or refused. Nothing is appended until the result is dropped.
+    /// Waits until all earlier appends have been committed or have failed. New appends wait until the result is
+    /// dropped.
     async fn settle(&self) -> Option<OwnedSemaphorePermit> {
         self.awaited.tell();
-        // Each record keeps some of the room until then.
+        // Queued records hold permits until their commit ends.
         self.room.clone().acquire_many_owned(ROOM_KIB as u32).await.ok()
     }
 

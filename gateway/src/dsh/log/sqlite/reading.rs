@@ -1,4 +1,4 @@
-//! Reads records back: of one partition by offset, or of all in the order in which they came.
+//! Reads records from one partition by offset, or from all partitions in arrival order.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,15 +13,15 @@ use crate::dsh::log::record::{Mark, Place, Record};
 use crate::dsh::log::{Position, Query, SearchResult};
 use crate::store::StoreError;
 
-/// Bytes after which a read adds no more records.
+/// A read adds no more records once it reaches this size.
 const BYTES: usize = 4 << 20;
 
-/// What one step through a partition has found.
+/// The result of one read step in a partition.
 struct Step {
     records: Vec<Record>,
     /// The offset at which the next step begins.
     next: u64,
-    /// Unless the partition has ended: it has no further match up to this mark.
+    /// The partition has no further match up to this mark. `None` at the end of the partition.
     searched_to: Option<Mark>,
 }
 
@@ -46,8 +46,8 @@ impl StreamLog {
         Ok(SearchResult { records, next: Position::Place(partition.place(next)), more: searched_to.is_some() })
     }
 
-    /// Merges the partitions by mark. The one that is furthest behind takes the next step, so that none is searched much
-    /// further than the last record of the result.
+    /// Merges the partitions by mark. The partition that is furthest behind is read next, so that none is searched far
+    /// past the last record of the result.
     async fn search_all(
         &self,
         after: Mark,
@@ -55,7 +55,8 @@ impl StreamLog {
         pattern: Option<KeyPattern>,
         max: usize,
     ) -> Result<SearchResult, StoreError> {
-        // Beyond this, some of a partition may be missing: commits go on while one partition after the other is read.
+        // Stop at this watermark. Commits continue while we read the partitions one by one, so going further could skip
+        // records.
         let committed = *self.newest.borrow();
         let (mut open, mut newest) = (Vec::new(), after);
         for partition in self.partitions() {
@@ -82,7 +83,7 @@ impl StreamLog {
         self.partitions().into_iter().find(|one| one.origin == place.origin && one.number == place.partition)
     }
 
-    /// Reads on in a partition: all records, or with a pattern those that the key index does not rule out.
+    /// Reads the next records of a partition. With a pattern, skips those that the key index rules out.
     async fn step(
         &self,
         partition: &Partition,
@@ -126,7 +127,8 @@ impl StreamLog {
         Ok(Step { records, next, searched_to })
     }
 
-    /// The offset of the first record after `mark`. Who follows the stream is near its end, so the search begins there.
+    /// Finds the offset of the first record after `mark`. Searches from the end, since most readers are tailing the
+    /// stream.
     async fn first_after(&self, partition: &Partition, mark: Mark) -> Result<u64, StoreError> {
         if mark == Mark(0) {
             return Ok(0);
@@ -134,7 +136,7 @@ impl StreamLog {
         let end = partition.order().next_offset;
         let (mut low, mut high, mut step) = (0, end, 1);
         while low < high {
-            // From the end in growing steps, until one is too far; then by halves.
+            // Exponential search backwards from the end, then binary search.
             let middle = if step > 0 { high.saturating_sub(step) } else { low + (high - low) / 2 }.max(low);
             match self.at(partition, middle).await? {
                 Some((offset, found)) if found <= mark => (low, step) = (offset + 1, 0),
@@ -144,7 +146,7 @@ impl StreamLog {
         Ok(low)
     }
 
-    /// The first record at this offset or after it.
+    /// Returns the offset and mark of the first record at or after `offset`.
     async fn at(&self, partition: &Partition, offset: u64) -> Result<Option<(u64, Mark)>, StoreError> {
         let row = sqlx::query("SELECT id, seq FROM stream_record WHERE id >= ? AND id < ? ORDER BY id LIMIT 1")
             .bind(partition.id(offset))
@@ -158,7 +160,7 @@ impl StreamLog {
     }
 }
 
-/// Sorts records by mark and keeps as many as one read returns. Returns the mark of the last one if they fill a read.
+/// Sorts records by mark and truncates them to the limits of one read. Returns the last mark if a limit was reached.
 fn keep_first(records: &mut Vec<Record>, max: usize) -> Option<Mark> {
     records.sort_by_key(|record| record.mark);
     let mut bytes = 0;

@@ -1,4 +1,4 @@
-//! The log against a real database: order, restarts, and what may be deleted.
+//! Tests of ordering, restarts and retention against a real database.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::path::Path;
@@ -20,7 +20,7 @@ use crate::store::{Statement, Store, Value};
 
 const HOUR_MS: i64 = 3_600_000;
 
-/// What clients got, in order.
+/// Records the forwarded publications in order.
 #[derive(Default)]
 struct Client(Mutex<Vec<Publication>>);
 
@@ -40,7 +40,7 @@ impl Client {
     }
 }
 
-/// A log of one stream, and the database below it.
+/// The log of one stream with its database.
 struct Run {
     logs: Logs,
     log: Handle,
@@ -65,7 +65,7 @@ impl Run {
         let sql = "INSERT OR IGNORE INTO stream(id, name, created, body) VALUES (1, 's', 0, ?)";
         writer.commit_rows(vec![Statement { sql, values: vec![Value::Text(retention.into())] }]).await.unwrap();
         let stop = CancellationToken::new();
-        // The tests look after the log themselves.
+        // The tests run maintenance explicitly.
         stop.cancel();
         let logs = Logs::open(readers, writer, clock.clone(), 1 << 20, stop).await.unwrap();
         let client = Arc::<Client>::default();
@@ -90,7 +90,7 @@ impl Run {
         self.log.search(Query { from: &Position::Mark(after), origin: None, filter: None }, max).await.unwrap().records
     }
 
-    /// Key and payload of all records, in the order in which they came.
+    /// Returns the key and payload of every record, in arrival order.
     async fn all(&self) -> Vec<(String, Option<Bytes>)> {
         let records = self.read_all(Mark(0), 10_000).await;
         assert!(records.is_sorted_by(|one, next| one.mark < next.mark));
@@ -182,7 +182,7 @@ async fn readers_find_what_came_after_a_mark_wherever_it_lies() {
 async fn best_effort_comes_at_once_but_never_before_an_older_record() {
     let dir = TempDir::new().unwrap();
     let run = Run::start(dir.path(), FOR_EVER).await;
-    // Nothing is written as long as the queue is locked.
+    // A best-effort record is forwarded before its commit.
     let first = run.append("dsh", 0, record("early", Some(b"x"), false, 0)).await;
     assert_eq!(run.client.keys(), ["early"]);
     let reliable = run.append("dsh", 0, record("reliable", Some(b"x"), false, 1)).await;
@@ -194,7 +194,7 @@ async fn best_effort_comes_at_once_but_never_before_an_older_record() {
     let keys = run.client.keys();
     let place = |key: &str| keys.iter().position(|other| other == key).unwrap();
     assert!(place("reliable") < place("late"), "{keys:?}");
-    assert_eq!(keys.len(), 4, "each comes once: {keys:?}");
+    assert_eq!(keys.len(), 4, "each record is forwarded once: {keys:?}");
     run.stop().await;
 }
 
@@ -266,11 +266,11 @@ async fn old_records_go_and_offsets_and_latest_values_stay() {
     run.clock.advance(HOUR_MS + HOUR_MS / 32);
     run.append("dsh", 0, record("new", Some(b"x"), false, 1)).await.await.unwrap();
     run.logs.0.round().await.unwrap();
-    assert_eq!(run.all().await.len(), 101, "they go many at a time");
+    assert_eq!(run.all().await.len(), 101, "expired records are kept until the slack has passed");
     run.clock.advance(HOUR_MS / 32 + 1);
     run.logs.0.round().await.unwrap();
     assert_eq!(run.all().await, [("new".to_owned(), Some("x".into()))]);
-    // What passes the bytes goes, the oldest first.
+    // Records over the size limit are deleted, oldest first.
     for number in 0..300 {
         let partition = number % 3;
         run.append("dsh", partition, record(&number.to_string(), Some(&[0; 1000]), false, 1)).await.await.unwrap();
@@ -291,7 +291,7 @@ async fn old_records_go_and_offsets_and_latest_values_stay() {
     let run = Run::start(dir.path(), FOR_EVER).await;
     assert_eq!(run.latest.iter().map(said).collect::<Vec<_>>(), [("old/5".to_owned(), Some("x".into()))]);
     let place = run.append("dsh", 0, record("a", Some(b"x"), false, 1)).await.await.unwrap();
-    assert_eq!(place.offset, 201, "an offset is given once");
+    assert_eq!(place.offset, 201, "offsets are never reused");
     assert_eq!(run.all().await.len(), 1);
     run.stop().await;
 }
@@ -318,7 +318,7 @@ async fn a_full_store_gets_room_again_when_records_are_old() {
     run.stop().await;
 }
 
-/// What happens to a topic: a value, an empty one, a deletion, a value that is not retained; or latest values are saved.
+/// One step of a random history: a publication (retained or not, empty, or a deletion), a checkpoint or a restart.
 #[derive(Clone, Debug)]
 enum Step {
     Publish { origin: bool, topic: u8, payload: Option<Vec<u8>>, retained: bool },

@@ -1,4 +1,4 @@
-//! What the log says, and the tables of partitions and latest values do not say yet.
+//! The next checkpoint: changes that are in the log but not yet in `stream_partition` and `stream_latest`.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -9,22 +9,23 @@ use crate::base::quick_hash::QuickMap;
 use crate::dsh::log::record::Publication;
 use crate::store::{Statement, Value};
 
-/// Latest values of one commit at most, and the bytes after which no more are added to it.
+/// Limits on the number and size of the latest values saved in one commit.
 const VALUES: usize = 500;
 const BYTES: usize = 1 << 20;
 
 #[derive(Default)]
 pub(super) struct Unsaved {
-    /// Of the records that a start would have to read.
+    /// The size of the records that a restart would have to replay.
     pub(super) bytes: usize,
-    /// By stream and topic; `None`: deleted.
+    /// Keyed by stream and topic. `None` means that the value was cleared.
     latest: HashMap<(i64, Arc<str>), Option<Latest>>,
-    /// By partition, the offset after its last record, and the bytes of its new records.
+    /// For each partition, the offset after its last record and the size of its new records.
     partitions: QuickMap<i64, (u64, usize)>,
     next_seq: i64,
 }
 
-/// The record with a latest value. It is not deleted before it is saved, so its contents need not be kept in memory.
+/// A reference to the record that holds a latest value. Retention keeps the record until the checkpoint, so its
+/// contents need not be held in memory.
 struct Latest {
     record: i64,
     bytes: usize,
@@ -39,7 +40,7 @@ impl Unsaved {
         partition.1 += bytes;
     }
 
-    /// Has to be told in the order of marks.
+    /// Must be called in mark order.
     pub(super) fn note_latest(&mut self, stream: i64, record: i64, bytes: usize, publication: &Publication) {
         if changes_latest(publication) {
             let latest = Latest { record, bytes };
@@ -47,17 +48,17 @@ impl Unsaved {
         }
     }
 
-    /// Bytes of this partition.
+    /// The size of a partition's records since the last checkpoint.
     pub(super) fn bytes_of(&self, partition: i64) -> usize {
         self.partitions.get(&partition).map_or(0, |(_, bytes)| *bytes)
     }
 
-    /// Drops what is known of a stream.
+    /// Discards the pending latest values of a stream.
     pub(super) fn forget(&mut self, stream: i64) {
         self.latest.retain(|(other, _), _| *other != stream);
     }
 
-    /// Takes back what could not be saved; what was noted since then counts.
+    /// Merges a failed checkpoint back in. Changes tracked since then take precedence.
     pub(super) fn put_back(&mut self, earlier: Self) {
         self.bytes += earlier.bytes;
         self.next_seq = self.next_seq.max(earlier.next_seq);
@@ -72,13 +73,15 @@ impl Unsaved {
         }
     }
 
-    /// What saves it, a commit each. Only the last one says that it is saved: a start that finds the others reads the log over them.
+    /// Returns the checkpoint's statements, grouped by commit. Only the last commit advances `saved`, so after a crash
+    /// startup replays the log over a partial checkpoint.
     pub(super) fn statements(&self) -> impl Iterator<Item = Vec<Statement>> {
         // Sorted, so that a commit changes few pages of the table's index.
         let mut sorted: Vec<_> = self.latest.iter().collect();
         sorted.sort_unstable_by_key(|(key, _)| *key);
         let (mut sorted, mut is_done) = (sorted.into_iter(), false);
-        // One commit at a time, since the statements for all values would take almost as much memory as the values.
+        // Build one commit at a time, since the statements for all values would take almost as much memory as the
+        // values.
         std::iter::from_fn(move || {
             let (mut commit, mut bytes) = (Vec::new(), 0);
             for ((stream, topic), latest) in sorted.by_ref() {

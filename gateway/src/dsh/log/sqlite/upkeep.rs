@@ -1,4 +1,4 @@
-//! What is done now and then: latest values are saved, old records deleted, and what is left of deleted streams.
+//! Periodic maintenance: checkpoints latest values, enforces retention, and removes the rows of deleted streams.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,18 +10,18 @@ use super::{OFFSET_BITS, Shared, record_id};
 use crate::line::writer::{Refused, Unfinished};
 use crate::store::{Statement, StoreError, Value};
 
-/// Pause between two looks.
 const PERIOD: Duration = Duration::from_secs(2);
-/// Pause after one that failed.
+/// Delay after a failed maintenance run.
 const RETRY: Duration = Duration::from_secs(10);
-/// Pause between two commits that delete.
+/// Delay between two commits that delete rows.
 const PAUSE: Duration = Duration::from_millis(20);
-/// Bytes of records that a start has to read at most, or a little more.
+/// Checkpoint after this many bytes of new records. This roughly bounds the replay at startup.
 const UNSAVED_BYTES: usize = 8 << 20;
-/// Records and bytes that one commit deletes.
+/// Limits on the records deleted in one commit.
 const RECORDS: i64 = 1000;
 const BYTES: i64 = 4 << 20;
-/// Records may stay longer, and be more, by this part: each commit then deletes many, which saves the disk.
+/// Records may outlive their retention by 1/16, and a full stream shrinks to 1/16 below its size limit. Each commit
+/// then deletes many records, which reduces disk wear.
 const SLACK: i64 = 16;
 
 pub(super) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
@@ -37,13 +37,13 @@ pub(super) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
     }
 }
 
-/// A partition, and what it may keep.
+/// A partition's usage and its stream's retention limits.
 struct Kept {
     stream: i64,
     partition: i64,
     saved: i64,
     bytes: i64,
-    /// Of the first record.
+    /// `seq` and time of the first record.
     oldest: Option<(i64, i64)>,
     seconds: i64,
     most_bytes: i64,
@@ -67,7 +67,8 @@ impl Shared {
         };
         let due: Vec<_> =
             kept.iter().filter(|kept| too_old(kept, kept.seconds * 1000 / SLACK) || is_full(kept.stream)).collect();
-        // In a full store, what was saved earlier can still go.
+        // If the checkpoint fails because the store is full, records covered by earlier checkpoints can still be
+        // deleted.
         let saved = if !due.is_empty() || self.unsaved().bytes >= UNSAVED_BYTES { self.save().await } else { Ok(()) };
         let mut full: Vec<_> = due.iter().map(|kept| kept.stream).filter(|stream| is_full(*stream)).collect();
         full.dedup();
@@ -82,9 +83,10 @@ impl Shared {
         saved
     }
 
-    /// Writes down what the log says of latest values and partitions, so that its records may go.
+    /// Saves latest values and partition offsets, after which the covered records may be deleted.
     pub(super) async fn save(self: &Arc<Self>) -> Result<(), Unfinished> {
-        // Dropped halfway, it would lose what it has taken, and the next one would call that saved.
+        // Spawned for cancellation safety. If dropped halfway, it would lose the changes it took, and the next
+        // checkpoint would advance `saved` past them.
         tokio::spawn(self.clone().save_all()).await.unwrap_or(Err(Refused::Stopping.into()))
     }
 
@@ -104,7 +106,8 @@ impl Shared {
         Ok(outcome?)
     }
 
-    /// From when on the records of a stream are kept just now: its retention may be raised while old ones are deleted.
+    /// Returns the time before which records are expired. Read for each commit, since retention may be raised during a
+    /// deletion.
     async fn kept_from(&self, stream: i64) -> sqlx::Result<i64> {
         let seconds = sqlx::query_scalar("SELECT body ->> '$.retention.seconds' FROM stream WHERE id = ?");
         let seconds: i64 = seconds.bind(stream).fetch_one(&self.store).await?;
@@ -138,7 +141,8 @@ impl Shared {
         rows.iter().map(kept).collect()
     }
 
-    /// Deletes the oldest records of a stream until the others fit: some of the partition that begins earliest, then again.
+    /// Deletes a stream's oldest records until it fits its size limit. Each step deletes a slice from the partition
+    /// with the oldest record.
     async fn shrink(&self, stream: i64) -> Result<(), Unfinished> {
         let mut slice = None;
         loop {
@@ -158,10 +162,11 @@ impl Shared {
         }
     }
 
-    /// Deletes the oldest records of a partition that are from before this time, until they had so many bytes. How many it were.
+    /// Deletes up to about `max_bytes` of a partition's records from before `before_ms`, oldest first. Returns how many
+    /// were deleted.
     async fn delete_some(&self, partition: i64, before_ms: i64, most_bytes: i64) -> Result<usize, Unfinished> {
         let _deleting = self.deleting.lock().await;
-        // What is not saved yet stays.
+        // Never delete records that are not covered by a checkpoint.
         let rows: Vec<(i64, i64, i64)> = sqlx::query_as(
             "SELECT id, time, length(key) + length(data) FROM stream_record
              WHERE id >= ?1 AND id < ?1 + (SELECT saved FROM stream_partition WHERE id = ?2) ORDER BY id LIMIT ?3",
@@ -171,7 +176,7 @@ impl Shared {
         .bind(RECORDS)
         .fetch_all(&self.store)
         .await?;
-        // The clock may have gone back: what is before an old record is old.
+        // The clock may have gone back, so treat every record before an expired one as expired.
         let old = rows.iter().rposition(|(_, time, _)| *time < before_ms).map_or(0, |last| last + 1);
         let mut bytes = 0;
         let count = rows[..old].iter().take_while(|(_, _, more)| {
@@ -186,7 +191,7 @@ impl Shared {
             return Ok(0);
         };
         let range = vec![Value::Int(*first), Value::Int(*last)];
-        // A block has the id of its last record, so it goes with that.
+        // An index block has the id of its last record, so it is deleted with that record.
         let blocks = range.clone();
         let less = vec![Value::Int(bytes), Value::Int(partition)];
         self.writer
@@ -199,7 +204,7 @@ impl Shared {
         Ok(count)
     }
 
-    /// Deletes what is left of a stream; its row goes last.
+    /// Deletes the remaining rows of a deleted stream, ending with its `stream` row.
     async fn delete_stream(&self, stream: i64) -> Result<(), Unfinished> {
         {
             let _saving = self.saving.lock().await;
@@ -234,7 +239,7 @@ impl Shared {
         }
     }
 
-    /// The topics of a stream whose latest values lie in one of these partitions.
+    /// Returns the topics whose latest values are in one of `partitions`.
     pub(super) async fn latest_of(
         self: &Arc<Self>,
         stream: i64,
@@ -255,7 +260,7 @@ impl Shared {
         Ok(topics.into_iter().map(Arc::from).collect())
     }
 
-    /// Deletes all records that these partitions have now.
+    /// Deletes all records that are currently in `partitions`.
     pub(super) async fn purge(self: &Arc<Self>, partitions: &[i64]) -> Result<(), Unfinished> {
         if !partitions.is_empty() {
             self.save().await?;
