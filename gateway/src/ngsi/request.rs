@@ -1,4 +1,4 @@
-//! What the requests of this family have in common: tenants, contexts, media types, and how answers look.
+//! Helpers for all NGSI-LD handlers: authorization, tenants, contexts and content negotiation.
 
 use std::sync::Arc;
 
@@ -26,15 +26,15 @@ use crate::http::caller::{Caller, Origin};
 use crate::http::problem::{Kind as Common, Problem};
 use crate::http::request::{json_limits, read_body};
 
-/// What a link to a context has to say.
+/// The relation type of a `Link` header that names a context.
 const RELATION: &str = "http://www.w3.org/ns/json-ld#context";
 
 const WRITE_ROLE: Role = Role::InventoryAdmin;
 
-/// Who asks, and for which tenant.
+/// The user and tenant of a request.
 pub(crate) struct Asker {
     pub(crate) tenant: Tenant,
-    /// How the gateway is called from there.
+    /// The gateway's URL as the caller sees it.
     pub(crate) base_url: String,
     /// `None` with `ngsi.auth = none`.
     pub(crate) principal: Option<Principal>,
@@ -80,7 +80,7 @@ impl Asker {
         Ok(Self { tenant: principal.tenant.clone(), base_url, principal: Some(principal) })
     }
 
-    /// Whether the caller could also pass [`WriteAccess`].
+    /// Whether the caller would also pass the [`WriteAccess`] check.
     pub(crate) fn may_write(&self) -> bool {
         self.principal.as_ref().is_none_or(|principal| principal.allows(WRITE_ROLE))
     }
@@ -90,7 +90,7 @@ impl Asker {
         self.principal.as_ref().map_or(Visibility::All, Visibility::of)
     }
 
-    /// Refuses a tenant that does not exist.
+    /// Returns the tenant, or an error if it does not exist.
     pub(crate) fn existing(&self, app: &App) -> Result<&Tenant, Error> {
         if app.tenants.has(&self.tenant) {
             return Ok(&self.tenant);
@@ -99,7 +99,7 @@ impl Asker {
         Err(Error::new(Kind::NonexistentTenant, format!("{HEADER}: there is no tenant '{name}' yet")))
     }
 
-    /// An answer that names the tenant.
+    /// Adds the tenant header to a response.
     pub(crate) fn answer(&self, answer: impl IntoResponse) -> Response {
         let mut answer = answer.into_response();
         if let Some(name) = named(&self.tenant).and_then(|name| HeaderValue::from_bytes(name.as_bytes()).ok()) {
@@ -109,17 +109,17 @@ impl Asker {
     }
 }
 
-/// A body with the context of its terms.
+/// A request body with its JSON-LD context.
 pub(crate) struct Document {
     pub(crate) text: Bytes,
     pub(crate) context: Arc<Context>,
-    /// As it is written there, or in the link; null if there is none.
+    /// The context as given in the body or the `Link` header. Null if there is none.
     pub(crate) written: Value,
     pub(crate) limits: Limits,
 }
 
 impl Document {
-    /// Reads a body that is an object, whose context lies in it or in a link.
+    /// Reads a JSON object, and resolves the context from the body or the `Link` header.
     pub(crate) async fn read(app: &App, asker: &Asker, headers: &HeaderMap, body: Body) -> Result<Self, Error> {
         let (text, is_linked_data) = read(app, headers, body).await?;
         let limits = json_limits(&app.config);
@@ -129,13 +129,12 @@ impl Document {
         Ok(Self { text, context, written, limits })
     }
 
-    /// The members of the object.
     pub(crate) fn members(&self) -> Result<Members<'_>, Error> {
         Ok(Members::parse(&self.text, &self.limits)?)
     }
 }
 
-/// Reads a body; returns whether it is JSON-LD.
+/// Reads a body, and also returns whether it is JSON-LD.
 pub(crate) async fn read(app: &App, headers: &HeaderMap, body: Body) -> Result<(Bytes, bool), Error> {
     let media_type =
         headers.get(CONTENT_TYPE).map(|value| String::from_utf8_lossy(value.as_bytes()).to_ascii_lowercase());
@@ -154,7 +153,7 @@ pub(crate) async fn read(app: &App, headers: &HeaderMap, body: Body) -> Result<(
     Ok((read_body(app, headers, body, app.bulk_limit()).await?, is_linked_data))
 }
 
-/// The context of a body, which only JSON-LD has within.
+/// Returns the context of a body: its `@context` for JSON-LD, and the `Link` header for plain JSON.
 pub(crate) fn written(headers: &HeaderMap, inside: Option<&str>, is_linked_data: bool) -> Result<Value, Error> {
     match (linked(headers)?, inside) {
         (Some(_), _) if is_linked_data => {
@@ -163,13 +162,13 @@ pub(crate) fn written(headers: &HeaderMap, inside: Option<&str>, is_linked_data:
         (None, Some(inside)) if is_linked_data => {
             serde_json::from_str(inside).map_err(|error| Error::new(Kind::InvalidRequest, error.to_string()))
         }
-        (None, None) if is_linked_data => Err(Error::bad("@context: is missing, which JSON-LD needs")),
+        (None, None) if is_linked_data => Err(Error::bad("@context: is missing, but application/ld+json requires it")),
         (_, Some(_)) => Err(Error::bad("@context: is for application/ld+json only; send a Link header instead")),
         (url, None) => Ok(url.map_or(Value::Null, Value::String)),
     }
 }
 
-/// The context that a link names.
+/// Returns the context URL from the `Link` headers.
 fn linked(headers: &HeaderMap) -> Result<Option<String>, Error> {
     let mut found = None;
     for value in headers.get_all(LINK) {
@@ -194,7 +193,7 @@ fn linked(headers: &HeaderMap) -> Result<Option<String>, Error> {
     Ok(found)
 }
 
-/// The context of a request without a body.
+/// Resolves the context of a request without a body.
 pub(crate) async fn context(app: &App, asker: &Asker, headers: &HeaderMap) -> Result<Arc<Context>, Error> {
     let written = linked(headers)?.map_or(Value::Null, Value::String);
     app.contexts.context(&asker.tenant, &written).await
@@ -213,7 +212,7 @@ pub(crate) fn accepted(headers: &HeaderMap, has_places: bool) -> Result<Accept, 
     if ranges.is_empty() {
         return Ok(Accept::Json);
     }
-    // The most specific range decides, so a wildcard does not bring back a type that has `q=0`.
+    // The most specific range decides, so a wildcard does not re-enable a type that has `q=0`.
     let weight = |media_type: &str| {
         [media_type, "application/*", "*/*"].into_iter().find_map(|wanted| {
             ranges.iter().filter(|(name, _)| name == wanted).map(|(_, weight)| *weight).max_by(f32::total_cmp)
@@ -228,7 +227,7 @@ pub(crate) fn accepted(headers: &HeaderMap, has_places: bool) -> Result<Accept, 
     best.map(|(accept, _)| accept).ok_or_else(|| Problem::new(Common::NotAcceptable, reason).into())
 }
 
-/// 200 with JSON text in the terms of a context: an object, or an array of some.
+/// Builds a 200 response. Plain JSON gets a `Link` header that names the context.
 pub(crate) fn found(accept: Accept, context: &Context, body: String) -> Response {
     let mut answer = (StatusCode::OK, [(CONTENT_TYPE, accept.media_type())], body).into_response();
     if accept == Accept::Json

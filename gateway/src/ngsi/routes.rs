@@ -1,4 +1,4 @@
-//! The paths of the family.
+//! The routes of the NGSI-LD API.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use super::entities::{discovery, requests as entities};
 use super::subscriptions::requests as subscriptions;
 use crate::http::routes::{Route, route};
 
-/// Where locks are taken or memory is changed.
+/// All NGSI-LD routes. Their handlers take locks or change in-memory state, so they must run to completion.
 pub(crate) fn changing() -> impl Iterator<Item = Route<Arc<App>>> {
     let all = get(entities::list).post(entities::create).delete(purge);
     let entity = get(entities::get).put(entities::replace).patch(entities::merge).delete(entities::delete);

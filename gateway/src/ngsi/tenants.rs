@@ -1,4 +1,5 @@
-//! Tenants of NGSI-LD: those of the gateway or, where nobody logs in, whatever the header names.
+//! NGSI-LD tenants. With authentication they are the gateway's tenants; without it, the tenant header can name any
+//! tenant.
 
 use std::collections::HashSet;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -14,19 +15,18 @@ use crate::base::message::Tenant;
 use crate::line::writer::{Unfinished, Writer};
 use crate::store::{Statement, Value};
 
-/// Names the tenant in requests, answers and notifications.
+/// Names the tenant in requests, responses and notifications.
 pub(crate) const HEADER: &str = "NGSILD-Tenant";
-/// Keeps them apart from the gateway's own tenants, whose names have no colon.
+/// Separates tenants created by the header from the gateway's own, whose names have no colon.
 const PREFIX: &str = "ngsi-ld:";
-/// Pause between two commits that delete entities.
+/// The delay between two commits that delete entities.
 const PAUSE: Duration = Duration::from_millis(50);
-/// Longest name.
 const NAME_BYTES: usize = 256;
 
-/// Those that a header has named.
+/// The tenants that were created through the tenant header.
 pub(crate) struct Tenants {
     known: RwLock<HashSet<Tenant>>,
-    /// Held while one is made, lest several take the last place.
+    /// Held while a tenant is created, so that concurrent requests cannot exceed the limit.
     creating: tokio::sync::Mutex<()>,
     writer: Writer,
     /// `ngsi.tenants`
@@ -34,19 +34,17 @@ pub(crate) struct Tenants {
 }
 
 impl Tenants {
-    /// Those of earlier runs.
     pub(crate) async fn load(store: &SqlitePool, writer: Writer, limit: usize) -> Result<Self, sqlx::Error> {
         let names: Vec<String> = sqlx::query_scalar("SELECT name FROM ngsi_tenant").fetch_all(store).await?;
         let known = names.iter().map(|name| of_name(name)).collect();
         Ok(Self { known: RwLock::new(known), creating: tokio::sync::Mutex::default(), writer, limit })
     }
 
-    /// Whether there is such a tenant.
     pub(crate) fn has(&self, tenant: &Tenant) -> bool {
         named_by_header(tenant).is_none() || self.known.read().unwrap_or_else(PoisonError::into_inner).contains(tenant)
     }
 
-    /// Makes a tenant with its first entity or subscription.
+    /// Creates the tenant unless it exists. Called for its first entity, subscription or context.
     pub(crate) async fn create(&self, tenant: &Tenant) -> Result<(), Error> {
         let Some(name) = named_by_header(tenant).filter(|_| !self.has(tenant)) else { return Ok(()) };
         let _creating = self.creating.lock().await;
@@ -61,7 +59,7 @@ impl Tenants {
     }
 }
 
-/// What tenants of the gateway have here, so that it can be deleted with them.
+/// The NGSI-LD data of all tenants, so that it can be deleted when a tenant is removed.
 pub struct OfTenants {
     pub(super) entities: Arc<Entities>,
     pub(super) subscriptions: Arc<Index>,
@@ -70,17 +68,17 @@ pub struct OfTenants {
 }
 
 impl OfTenants {
-    /// Nothing yet.
+    /// Creates an empty entity cache and subscription index.
     #[must_use]
     pub fn new(store: SqlitePool, writer: Writer) -> Self {
         let entities = Arc::new(Entities::new(store.clone()));
         Self { entities, subscriptions: Arc::default(), store, writer }
     }
 
-    /// Deletes all of it. Its topics are deleted as all others are.
+    /// Deletes the entities, subscriptions and contexts of a tenant. Its topics are deleted with all its other topics.
     ///
     /// # Errors
-    /// When it cannot be finished now.
+    /// If the deletion cannot be finished now.
     pub async fn purge(&self, tenant: &Tenant) -> Result<(), Unfinished> {
         let sql = "SELECT EXISTS (SELECT 1 FROM ngsi_type WHERE tenant = ?1)
                      OR EXISTS (SELECT 1 FROM ngsi_entity WHERE tenant = ?1)
@@ -103,7 +101,7 @@ impl OfTenants {
     }
 }
 
-/// The tenant that a header names where nobody logs in.
+/// Returns the tenant that a header names when authentication is off.
 pub(crate) fn of_header(name: &str) -> Result<Tenant, Error> {
     if name.is_empty() || name.len() > NAME_BYTES || name.chars().any(char::is_control) {
         return Err(Error::bad(format!("{HEADER}: must have 1 to {NAME_BYTES} bytes")));
@@ -119,7 +117,7 @@ pub(super) fn named_by_header(tenant: &Tenant) -> Option<&str> {
     tenant.as_str().strip_prefix(PREFIX)
 }
 
-/// What a tenant is called in headers; the default one is not named.
+/// The value of the tenant header for a tenant. `None` for the default tenant.
 pub(crate) fn named(tenant: &Tenant) -> Option<&str> {
     let name = named_by_header(tenant).unwrap_or(tenant.as_str());
     (name != DEFAULT_TENANT).then_some(name)

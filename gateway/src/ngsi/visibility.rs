@@ -25,9 +25,9 @@ const ROLES: [Role; 4] = [Role::InventoryRead, Role::MeasurementRead, Role::Even
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Visibility {
     All,
-    /// Those whose managed object belongs to this user.
+    /// Only entities whose managed object belongs to this user.
     OwnedBy(Arc<str>),
-    /// None, because the user no longer exists.
+    /// No mirrored entities, because the user no longer exists.
     NoDevices,
 }
 
@@ -75,7 +75,7 @@ impl Visibility {
 
 /// Whether the tenant has any mirrored entity.
 pub(crate) async fn has_mirrored_entities(store: &SqlitePool, tenant: &Tenant) -> Result<bool, StoreError> {
-    // A range of the index: `:` is the character after the digits.
+    // An index range scan: `:` is the character after the digits.
     let sql = "SELECT EXISTS (SELECT 1 FROM ngsi_entity WHERE tenant = ?1 AND name >= ?2 || '0' AND name < ?2 || ':')";
     Ok(sqlx::query_scalar(sql).bind(tenant.as_str()).bind(MIRRORED_ID).fetch_one(store).await?)
 }

@@ -1,4 +1,4 @@
-//! What plugins answer, and how they fail.
+//! The results of plugin calls, and their errors.
 
 use std::time::Duration;
 
@@ -7,48 +7,49 @@ use serde::Serialize;
 
 use super::PluginId;
 
-/// Why a plugin gave no answer for a message. The texts come from the guest or from wasmtime, cut, and hold no paths.
+/// Why a plugin returned no result for a message. The texts come from the guest or from wasmtime. They are truncated
+/// and contain no file paths.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Fault {
-    /// The guest's code failed.
+    /// The guest trapped.
     #[error("the plugin failed: {0}")]
     Trap(Box<str>),
-    /// It took longer than `call_ms`, or than `configure_ms` to be configured.
-    #[error("the plugin took longer than it may")]
+    /// The call exceeded `call_ms`, or configuration exceeded `configure_ms`.
+    #[error("the plugin exceeded its time limit")]
     Deadline,
-    /// It asked for more than `memory_bytes`.
-    #[error("the plugin asked for more memory than it may use")]
+    /// The guest tried to use more than `memory_bytes`.
+    #[error("the plugin exceeded its memory limit")]
     Memory,
-    /// It gave more or fewer answers than there were messages.
+    /// The number of results differs from the number of messages.
     #[error("the plugin gave {answers} answers to {messages} messages")]
     WrongLength {
-        /// Asked.
+        /// The number of messages passed in.
         messages: usize,
-        /// Given.
+        /// The number of results returned.
         answers: usize,
     },
-    /// What it returned cannot be used: see the text.
+    /// The output is invalid. The text says why.
     #[error("the plugin returned {0}")]
     Output(Box<str>),
-    /// The guest's own error text, for this message or for its settings.
+    /// The guest returned an error for this message or for its settings.
     #[error("the plugin refused: {0}")]
     Refused(Box<str>),
-    /// The gateway is stopping; the message was not judged.
+    /// The gateway is stopping, so the message was not evaluated.
     #[error("the gateway is stopping")]
     Stopped,
-    /// The plugin has failed too often; it was not asked.
+    /// The plugin failed too often and was not called.
     #[error("the plugin is in quarantine: {0}")]
     Quarantined(Box<str>),
-    /// The plugin could not be loaded or not be configured; it was not asked.
+    /// The plugin could not be loaded or configured, and was not called.
     #[error("the plugin is unavailable: {0}")]
     Unavailable(Box<str>),
-    /// The gateway has just started, and has not come to this plugin yet; it was not asked.
+    /// The gateway has just started and has not loaded this plugin yet.
     #[error("the plugin is being loaded")]
     Loading,
 }
 
 impl Fault {
-    /// What [`Fault::kind`] may say.
+    /// All values of [`PluginFault::kind`].
     pub(crate) const KINDS: [&str; 10] = [
         "trap",
         "deadline",
@@ -62,7 +63,7 @@ impl Fault {
         "loading",
     ];
 
-    /// The kind in metrics.
+    /// The label for this fault in metrics.
     #[must_use]
     pub fn kind(&self) -> &'static str {
         match self {
@@ -80,12 +81,12 @@ impl Fault {
     }
 }
 
-/// What a plugin has made of a message.
+/// A plugin's result for one message.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Verdict {
-    /// The filter passes it on.
+    /// The filter accepts the message.
     Pass,
-    /// The filter does not.
+    /// The filter drops the message.
     Drop,
     /// The transform's new body.
     Body(Bytes),
@@ -103,12 +104,12 @@ impl From<Bytes> for Verdict {
     }
 }
 
-/// What was answered to a batch.
+/// The results of a plugin for one batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Answered<T> {
-    /// One for each message, in their order.
+    /// One for each message, in the same order.
     pub answers: Vec<Result<T, Fault>>,
-    /// The processor time of the calls; none where nobody was asked.
+    /// The CPU time of the calls. Zero if the plugin was not called.
     pub processor_time: Duration,
 }
 
@@ -119,56 +120,55 @@ impl<T> Default for Answered<T> {
 }
 
 impl<T> Answered<T> {
-    /// What was answered to the messages that follow.
+    /// Appends the results for the following messages.
     pub(super) fn add(&mut self, mut next: Self) {
         self.answers.append(&mut next.answers);
         self.processor_time += next.processor_time;
     }
 }
 
-/// What a plugin with its settings wants to be told of each message.
+/// The parts of each message that a configured plugin asks to receive.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Interest {
     /// The fields of `meta` in `wit/plugin.wit`.
     pub meta: Vec<&'static str>,
-    /// How it takes the body: `none`, `bytes` or `text`.
+    /// The form of the body: `none`, `bytes` or `text`.
     pub body: &'static str,
-    /// JSON pointers to the values that it is handed.
+    /// JSON pointers to the values that the plugin receives.
     pub pointers: Vec<String>,
-    /// Whether it keeps something for each source.
+    /// Whether the plugin keeps state for each source.
     pub keeps_state: bool,
 }
 
-/// Why plugins could not be started or an instance not be configured.
+/// Why the plugin runtime could not be started, or an instance could not be configured.
 #[derive(Debug, thiserror::Error)]
 pub enum PluginError {
-    /// The plugin does not accept the settings; the text is the guest's own, for the user.
+    /// The plugin rejected the settings. The text comes from the guest and is meant for the user.
     #[error("{0}")]
     Settings(Box<str>),
     /// The component file is unusable.
     #[error("plugin {plugin}: {reason}")]
     Component {
-        /// Which.
+        /// The affected plugin.
         plugin: PluginId,
-        /// What is wrong with it.
+        /// Why it is unusable.
         reason: String,
     },
-    /// It failed while it was configured.
+    /// The plugin failed during configuration.
     #[error("plugin {plugin}: {fault}")]
     Fault {
-        /// Which.
+        /// The affected plugin.
         plugin: PluginId,
-        /// How.
+        /// How it failed.
         fault: Fault,
     },
-    /// It keeps state, and so many instances do, which is as many as may.
+    /// The plugin keeps state, and the limit on stateful instances is reached.
     #[error(
-        "it keeps state for the subscription, and there is room for {0} such plugins (plugins.instances); raise that, or name the \
-         plugin in one subscription for many devices"
+        "it keeps state for the subscription, but at most {0} such plugins are allowed (plugins.instances); raise that limit, or use the plugin in one subscription for many devices"
     )]
     Places(usize),
-    /// The engine or a thread could not be started.
+    /// The wasmtime engine or a thread could not be started.
     #[error("plugins could not be started: {0}")]
     Start(String),
 }

@@ -1,5 +1,5 @@
-//! Rust's view of the worlds in `wit/plugin.wit` and of the script runner's own, generated. Arguments are borrowed: a batch is lowered straight from the
-//! messages.
+//! Generated bindings for the worlds in `wit/plugin.wit` and for the script runner. Arguments are borrowed, so a batch
+//! is lowered directly from the messages.
 #![allow(
     missing_docs,
     unreachable_pub,

@@ -1,4 +1,4 @@
-//! The plugins that come with the gateway, and files that replace them.
+//! The plugins that are built into the gateway, and loading of files that replace them.
 
 use std::fs::File;
 use std::io::Read as _;
@@ -7,12 +7,12 @@ use std::path::Path;
 use super::answer::PluginError;
 use super::{Plugin, PluginId, World};
 
-/// The built-in plugins that properties of subscriptions stand for. They are loaded at the start.
+/// The built-in plugins that implement properties of subscriptions. They are loaded at startup.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum BuiltIn {
-    /// A filter: passes the messages whose type its settings name.
+    /// A filter that passes the message types listed in its settings.
     TypeFilter,
-    /// A transform: copies the fragments that its settings name.
+    /// A transform that copies the fragments listed in its settings.
     FragmentsToCopy,
 }
 
@@ -25,7 +25,7 @@ impl BuiltIn {
         COMPONENTS[self as usize].0
     }
 
-    /// Refuses a replacement that is for something else.
+    /// Rejects a replacement that implements a different world.
     pub(super) fn check(self, loaded: &Plugin) -> Result<(), PluginError> {
         let world = COMPONENTS[self as usize].1;
         if loaded.world() == world {
@@ -42,7 +42,8 @@ macro_rules! component {
     };
 }
 
-/// The components in the program by name: those of [`BuiltIn`] in its order, then those that are loaded when they are first named.
+/// The embedded components by name: first those of [`BuiltInPlugin`] in the same order, then those that are loaded on
+/// first use.
 pub(super) static COMPONENTS: [(&str, World, &[u8]); 9] = [
     component!("type-filter", Filter),
     component!("fragments-to-copy", Transform),
@@ -60,7 +61,8 @@ pub fn built_ins() -> impl Iterator<Item = (&'static str, World)> {
     COMPONENTS.iter().map(|(name, world, _)| (*name, *world))
 }
 
-/// The digest of a component in the program, as it was noted when that was built: to compute them all would be a third of a start.
+/// The digest of an embedded component, as recorded at build time. Computing all digests would take a third of the
+/// startup time.
 pub(super) fn noted_digest(name: &str) -> Option<&'static str> {
     let mut noted = include_str!("../../components/DIGESTS").lines().filter_map(|line| line.split_once("  "));
     noted.find(|(_, file)| file.strip_suffix(".wasm") == Some(name)).map(|(digest, _)| digest)

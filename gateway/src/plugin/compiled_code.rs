@@ -1,11 +1,12 @@
-//! Compiled code on disk, so that a start compiles nothing, and mapped from there, so that many plugins take little memory.
+//! The on-disk cache of compiled plugin code. It saves compiling at startup, and its files are memory-mapped so that
+//! many plugins use little memory.
 //!
-//! Compiled code is machine code: whoever writes it owns the process. So the directory and its files belong to the gateway's user, and
-//! nobody else may write to them. A file ends with a digest of its name and content, which finds damage. What doesn't fit is compiled
-//! anew, never trusted.
+//! Compiled code is machine code, so anyone who can write it controls the process. The directory and its files must
+//! therefore belong to the gateway's user and not be writable by others. Each file ends with a checksum of its name and
+//! content, which detects corruption. A file that fails a check is never loaded; the component is compiled again.
 //!
-//! Code that was [compiled on another machine](super::compiled_elsewhere) is found by the component and the processor alone. It is never
-//! deleted here: whoever has brought it may have no compiler.
+//! Code that was [compiled on another machine](super::precompiled) is looked up by component and target alone. It is
+//! never deleted here, because this build may have no compiler.
 
 use std::collections::HashSet;
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -23,30 +24,31 @@ use wasmtime::component::Component;
 use super::processor::name_of;
 use crate::base::data_dir::open_to;
 
-/// What comes after the digest in the name of a file from elsewhere; own ones have a hyphen there.
+/// Follows the digest in the name of a precompiled file. Locally compiled files have a hyphen there.
 const ELSEWHERE: char = '.';
 const DIGEST_CHARS: usize = 2 * SHA256_OUTPUT_LEN;
 
 type Digest = [u8; SHA256_OUTPUT_LEN];
 
-/// Directories of compiled components.
+/// The directories that hold compiled components.
 pub(super) struct Cache {
-    /// `None`: there is none to be trusted.
+    /// `None` if no trustworthy directory could be created.
     dir: Option<PathBuf>,
-    /// What others have compiled, only to be read.
+    /// `plugins.compiled_dir`, which is only read.
     elsewhere: Option<PathBuf>,
 }
 
 impl Cache {
-    /// A directory that can't be made is no error: then every start compiles. One that others may write to is made anew.
+    /// If the directory cannot be created, plugins are compiled at every start. If others can write to it, it is
+    /// deleted and recreated.
     pub(super) fn open(dir: &Path, elsewhere: Option<&Path>) -> Self {
         let made = make_private(dir).or_else(|error| {
-            tracing::warn!(%error, "the directory for compiled plugins is not used as it is, but made anew");
+            tracing::warn!(%error, "the directory for compiled plugins cannot be used as it is; recreating it");
             fs::remove_dir_all(dir).and_then(|()| make_private(dir))
         });
         if let Err(error) = &made {
             let dir = dir.display();
-            tracing::warn!(%error, "compiled plugins are not kept in {dir}, and are compiled at every start; delete it to change that");
+            tracing::warn!(%error, "compiled plugins cannot be cached in {dir} and are compiled at every start; delete it to fix that");
         }
         let elsewhere = elsewhere.filter(|dir| match open_to(dir) {
             Ok(None) => true,
@@ -62,7 +64,7 @@ impl Cache {
         Self { dir: made.is_ok().then(|| dir.to_owned()), elsewhere: elsewhere.map(Path::to_owned) }
     }
 
-    /// The component of these wasm bytes, if it is here.
+    /// Loads the compiled code for `wasm`, if it is cached.
     pub(super) fn find(&self, engine: &Engine, wasm: &[u8]) -> Option<Component> {
         let own = self.dir.as_deref().and_then(|dir| load(engine, dir, &name(engine, wasm)));
         own.or_else(|| {
@@ -71,27 +73,28 @@ impl Cache {
         })
     }
 
-    /// Keeps what the compiler has made of these wasm bytes. If it can't be kept, it is still loaded.
+    /// Stores the compiler's output for `wasm` and loads it. The code is loaded even if it cannot be stored.
     pub(super) fn keep(&self, engine: &Engine, wasm: &[u8], code: &[u8]) -> wasmtime::Result<Component> {
         let Some(dir) = &self.dir else { return deserialize(engine, code) };
         let name = name(engine, wasm);
         let path = dir.join(&name);
         match write(&name, &path, code, 0o600) {
-            // Somebody else may have deleted it meanwhile.
+            // The file may have been deleted in the meantime.
             Ok(()) => map(engine, &path).or_else(|_| deserialize(engine, code)),
             Err(error) => {
-                tracing::warn!(%error, "a compiled plugin could not be kept for the next start");
+                tracing::warn!(%error, "a compiled plugin could not be cached for the next start");
                 deserialize(engine, code)
             }
         }
     }
 
-    /// Deletes the code of the component with this digest. Whoever has it loaded keeps it.
+    /// Deletes the code of the component with this digest. Plugins that have it loaded keep working.
     pub(super) fn forget(&self, component: &str) {
         self.delete(|digest| digest == component);
     }
 
-    /// Deletes all but the code of the components with these digests: old releases and replaced builds leave theirs behind.
+    /// Deletes all code except that of the components with these digests. Old releases and replaced builds leave files
+    /// behind.
     pub(super) fn tidy(&self, components: &HashSet<String>) {
         self.delete(|digest| !components.contains(digest));
     }
@@ -108,7 +111,7 @@ impl Cache {
     }
 }
 
-/// What a file has made of a component, unless it is damaged, or others may have written it.
+/// Loads a component from a file, unless the file is corrupt or writable by others.
 fn load(engine: &Engine, dir: &Path, name: &str) -> Option<Component> {
     let path = dir.join(name);
     let metadata = fs::symlink_metadata(&path).ok()?;
@@ -119,7 +122,7 @@ fn load(engine: &Engine, dir: &Path, name: &str) -> Option<Component> {
     let loaded = if !metadata.is_file() {
         None
     } else if is_from_elsewhere(name) {
-        // Not mapped: whoever copies it once more would change code while it runs.
+        // Read instead of mapped, because copying over the file would change running code.
         let bytes = fs::read(&path).ok().filter(|bytes| is_whole(name, &bytes[..], bytes.len() as u64));
         bytes.map(|bytes| deserialize(engine, &bytes[..bytes.len() - SHA256_OUTPUT_LEN]))
     } else {
@@ -131,7 +134,7 @@ fn load(engine: &Engine, dir: &Path, name: &str) -> Option<Component> {
     };
     loaded
         .inspect_err(
-            |error| tracing::warn!(%error, "compiled plugin code does not fit, and is not used: {}", path.display()),
+            |error| tracing::warn!(%error, "compiled plugin code is incompatible and not used: {}", path.display()),
         )
         .ok()
 }
@@ -145,7 +148,7 @@ fn make_private(dir: &Path) -> io::Result<()> {
     open_to(dir)?.map_or(Ok(()), |who| Err(io::Error::other(format!("it {who}"))))
 }
 
-/// In one step: nobody finds half a file.
+/// Writes the code and its checksum to a temporary file and renames it, so that readers never see a partial file.
 pub(super) fn write(name: &str, path: &Path, code: &[u8], mode: u32) -> io::Result<()> {
     static SERIAL: AtomicU64 = AtomicU64::new(0);
     let serial = SERIAL.fetch_add(1, Ordering::Relaxed);
@@ -167,13 +170,13 @@ pub(super) fn write(name: &str, path: &Path, code: &[u8], mode: u32) -> io::Resu
     written
 }
 
-/// The lower-case hexadecimal SHA-256 of a component: its name here.
+/// The SHA-256 hash of a component in lowercase hex, which identifies it in the cache.
 #[must_use]
 pub fn digest(component: &[u8]) -> String {
     hex(aws_lc_rs::digest::digest(&SHA256, component).as_ref())
 }
 
-/// What decides over the compiled code: the wasm, the compiler and its settings.
+/// The name covers everything that determines the compiled code: the wasm, the compiler and its settings.
 #[cfg(feature = "compiler")]
 fn name(engine: &Engine, wasm: &[u8]) -> String {
     let mut settings = Sha256(Context::new(&SHA256));
@@ -182,18 +185,18 @@ fn name(engine: &Engine, wasm: &[u8]) -> String {
     format!("{}-{}.cwasm", digest(wasm), hex(&settings.as_ref()[..8]))
 }
 
-/// Without a compiler, there is only what others have compiled.
+/// Without a compiler, only precompiled code is available.
 #[cfg(not(feature = "compiler"))]
 fn name(engine: &Engine, wasm: &[u8]) -> String {
     name_elsewhere(wasm, name_of(engine))
 }
 
-/// The file of a component that was compiled for this processor. Whether it fits is seen when it is loaded.
+/// The name of a precompiled file for this target. wasmtime checks compatibility when it loads the file.
 pub(super) fn name_elsewhere(wasm: &[u8], processor: &str) -> String {
     format!("{}{ELSEWHERE}{processor}.cwasm", digest(wasm))
 }
 
-/// The name is part of it, so that no file passes for another.
+/// Includes the name, so that one file cannot pass for another.
 fn seal(name: &str, code: impl io::Read) -> io::Result<Digest> {
     let mut context = Sha256(Context::new(&SHA256));
     context.0.update(name.as_bytes());
@@ -209,21 +212,22 @@ fn is_whole(name: &str, mut file: impl io::Read, length: u64) -> bool {
     file.read_exact(&mut stored).is_ok() && expected.is_ok_and(|expected| expected == stored)
 }
 
-/// The file must have been found whole, or be just written.
+/// The file must have passed [`is_intact`], or have just been written.
 fn map(engine: &Engine, path: &Path) -> wasmtime::Result<Component> {
     #[allow(unsafe_code, reason = "wasmtime's only way to map compiled code")]
-    // SAFETY: the bytes come from wasmtime's own compiler through a directory and a file that nobody else may write, with a
-    // digest that binds them to this wasm, this compiler and these settings. The gateway never writes into a file that has its
-    // name, and a deleted one stays mapped.
+    // SAFETY: the bytes come from wasmtime's own compiler, through a directory and a file that nobody else may write,
+    // with a checksum that binds them to this wasm, this compiler and these settings. The gateway never writes to a
+    // file after giving it its final name, and a deleted file stays mapped.
     unsafe {
         Component::deserialize_file(engine, path)
     }
 }
 
-/// `code` must come from this gateway's compiler, or have been found whole.
+/// `code` must come from this gateway's compiler, or have passed [`is_intact`].
 fn deserialize(engine: &Engine, code: &[u8]) -> wasmtime::Result<Component> {
     #[allow(unsafe_code, reason = "wasmtime's only way to load compiled code")]
-    // SAFETY: the bytes come from wasmtime's own compiler, from a child process of this program or a file as in `map`.
+    // SAFETY: the bytes come from wasmtime's own compiler, either from a child process of this binary or from a file
+    // that was checked as for `map_file`.
     unsafe {
         Component::deserialize(engine, code)
     }
@@ -237,7 +241,7 @@ fn hex(bytes: &[u8]) -> String {
     })
 }
 
-/// Digests what a type hashes, the same in every process, or what is written to it.
+/// Adapts SHA-256 to `Hasher`, for a hash that is the same in every process, and to `Write`.
 struct Sha256(Context);
 
 impl Hasher for Sha256 {
@@ -286,15 +290,18 @@ mod tests {
         assert!(cache.find(&engine, wasm).is_some() && Cache::open(&dir, None).find(&engine, wasm).is_some());
         let file = dir.join(name(&engine, wasm));
         open_up(&file, 0o620);
-        assert!(cache.find(&engine, wasm).is_none(), "its group may write to it");
+        assert!(cache.find(&engine, wasm).is_none(), "the file is group-writable");
         open_up(&file, 0o600);
         open_up(&dir, 0o777);
         let cache = Cache::open(&dir, None);
-        assert!(cache.find(&engine, wasm).is_none(), "anybody may have put it there");
+        assert!(cache.find(&engine, wasm).is_none(), "the directory was world-writable");
         cache.keep(&engine, wasm, &code).unwrap();
-        assert!(cache.find(&engine, wasm).is_some() && matches!(open_to(&dir), Ok(None)), "made anew, it is used");
+        assert!(
+            cache.find(&engine, wasm).is_some() && matches!(open_to(&dir), Ok(None)),
+            "the recreated directory is used"
+        );
 
-        // Where there can be none, plugins are loaded all the same.
+        // Plugins load even if the directory cannot be created.
         let cache = Cache::open(&file.join("cache"), None);
         cache.keep(&engine, wasm, &code).unwrap();
         assert!(cache.find(&engine, wasm).is_none());

@@ -1,4 +1,4 @@
-//! Compiled code for other machines: those whose gateway has no compiler, or should not have to use it.
+//! Ahead-of-time compilation for other machines, whose gateway has no compiler or should not have to run it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,15 +11,15 @@ use super::engine::engine_for;
 use super::loader::{SCRIPT_RUNNER, SCRIPT_RUNNER_NAME, check_preamble};
 use super::processor::Processor;
 
-/// The components that come with the gateway, with their names.
+/// The names and bytes of the components embedded in the gateway.
 pub fn components() -> impl Iterator<Item = (&'static str, &'static [u8])> {
     COMPONENTS.iter().map(|(name, _, wasm)| (*name, *wasm)).chain([(SCRIPT_RUNNER_NAME, SCRIPT_RUNNER)])
 }
 
-/// Writes the code of a component for such a processor, by default this machine's, into a directory, and returns the file.
+/// Compiles a component for `target` (by default this machine) into a directory, and returns the path of the file.
 ///
 /// # Errors
-/// What is wrong with the component, this build or the directory.
+/// If the component is invalid, this build cannot compile for the target, or the directory cannot be written.
 pub fn compile(wasm: &[u8], processor: Option<Processor>, dir: &Path) -> Result<PathBuf, String> {
     check_preamble(wasm)?;
     let stack_bytes = PluginLimits::default().stack_bytes;
@@ -37,7 +37,7 @@ pub fn compile(wasm: &[u8], processor: Option<Processor>, dir: &Path) -> Result<
     let code = precompile(&engine, wasm)?;
     let name = name_elsewhere(wasm, processor.file_name());
     let path = dir.join(&name);
-    // For whoever runs the gateway there.
+    // World-readable, since the gateway may run as another user.
     fs::create_dir_all(dir)
         .and_then(|()| write(&name, &path, &code, 0o644))
         .map_err(|error| format!("{} cannot be written: {error}", path.display()))?;

@@ -1,8 +1,8 @@
-//! The compiler of components, in a process of its own.
+//! Compiles components in a child process.
 //!
-//! wasmtime bounds neither the time nor the memory that compiling takes, so the work is done by a child process that bounds
-//! itself before it looks at the component. The gateway keeps the memory that it had, too: what a compiler has touched is
-//! never given back whole.
+//! wasmtime limits neither the time nor the memory of a compilation, so a child process does the work and sets its own
+//! resource limits before it reads the component. This also keeps the gateway small, since memory that a compiler has
+//! used is never fully returned to the system.
 
 use std::io::{self, Read as _, Write as _};
 use std::path::PathBuf;
@@ -20,27 +20,27 @@ use super::processor::Processor;
 use super::{PluginError, PluginId, PluginLimits};
 use crate::base::config::PluginEngine;
 
-/// Name of the hidden command that compiles.
+/// The hidden subcommand that the child runs.
 pub const COMMAND: &str = "compile-plugin";
 
-/// How much the child stands back behind the gateway.
+/// The niceness of the child.
 const NICE: i32 = 10;
-/// With what the child ends when it has said what is wrong.
+/// The child exits with this code after writing an error message.
 const REFUSED: i32 = 1;
 
-/// What the child is told. Its limits are for itself, the others for the engine that the code is made for.
+/// The arguments of the child: its own resource limits, and the settings of the engine that will run the code.
 #[derive(clap::Args, Clone, Debug)]
 pub struct ChildArgs {
     /// Bytes of stack that a call may use.
     #[arg(long)]
     stack_bytes: usize,
-    /// What runs the code.
+    /// The backend that runs the code.
     #[arg(long, default_value = "auto")]
     engine: PluginEngine,
-    /// Seconds of processor time.
+    /// Limit on CPU time, in seconds.
     #[arg(long)]
     seconds: u64,
-    /// Bytes of memory.
+    /// Limit on memory, in bytes.
     #[arg(long)]
     bytes: u64,
 }
@@ -48,14 +48,14 @@ pub struct ChildArgs {
 /// Where components are compiled.
 #[derive(Clone, Debug)]
 pub enum Compiler {
-    /// In a child process that runs this program with [`COMMAND`].
+    /// In a child process that runs this executable with [`CHILD_COMMAND`].
     Child(PathBuf),
-    /// In this process, without bounds: for programs that are not the gateway, with components that they trust.
+    /// In this process, without limits. For binaries other than the gateway, with components that they trust.
     Here,
 }
 
 impl Compiler {
-    /// The compiled code of `wasm`; the error says what is wrong with it.
+    /// Returns the compiled code of `wasm`, or a message that says what is wrong with it.
     pub(super) fn compile(
         &self,
         engine: &Engine,
@@ -91,7 +91,7 @@ pub(super) fn precompile(engine: &Engine, _wasm: &[u8]) -> Result<Vec<u8>, Strin
     Err(elsewhere(engine))
 }
 
-/// What to do where nothing can be compiled.
+/// Explains how to get compiled code for a build that has no compiler.
 fn elsewhere(engine: &Engine) -> String {
     format!(
         "this build of tidegate has no compiler, and there is no compiled code for it. With a build that has one, run 'tidegate \
@@ -107,14 +107,14 @@ fn in_child(program: &PathBuf, limits: &PluginLimits, wasm: &[u8]) -> Result<Vec
         .args([COMMAND, "--engine", limits.engine.name(), "--stack-bytes", &limits.stack_bytes.to_string()])
         .args(["--seconds", &limits.compile_seconds.to_string(), "--bytes", &limits.compile_bytes.to_string()])
         .env_clear()
-        // The allocator takes address space in advance, which would count as memory.
+        // The allocator commits address space eagerly, which would count against the memory limit.
         .env("MIMALLOC_ARENA_EAGER_COMMIT", "0")
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
         .map_err(unusable)?;
-    // It reads all of its input first. If it ends before that, its status tells why.
+    // The child reads all its input before it writes. If it exits earlier, its status says why.
     let _ = child.stdin.take().map(|mut stdin| stdin.write_all(wasm));
     let output = child.wait_with_output().map_err(unusable)?;
     if output.status.success() {
@@ -129,7 +129,7 @@ fn in_child(program: &PathBuf, limits: &PluginLimits, wasm: &[u8]) -> Result<Vec
     })
 }
 
-/// A child that dies without a word has met one of its limits, or an error of the compiler.
+/// A child that dies without a message has hit one of its limits, or a bug in the compiler.
 fn gave_up(status: ExitStatus, limits: &PluginLimits) -> String {
     let PluginLimits { compile_seconds, compile_bytes, .. } = limits;
     format!(
@@ -138,17 +138,18 @@ fn gave_up(status: ExitStatus, limits: &PluginLimits) -> String {
     )
 }
 
-/// The child: compiles what comes in at standard input to standard output. The error is for standard error.
+/// The child's main function: compiles standard input to standard output. The caller prints the error to standard
+/// error.
 pub fn run_child(args: &ChildArgs) -> Result<(), String> {
     let bound = |resource, limit: u64| {
-        #[allow(clippy::useless_conversion, reason = "it has 32 bits on some processors")]
+        #[allow(clippy::useless_conversion, reason = "the type has 32 bits on some targets")]
         let limit = limit.try_into().unwrap_or(libc::RLIM_INFINITY);
         setrlimit(resource, limit, limit).map_err(|error| error.to_string())
     };
     bound(Resource::RLIMIT_CPU, args.seconds)?;
     bound(Resource::RLIMIT_DATA, args.bytes)?;
     stand_back().map_err(|error| error.to_string())?;
-    // Nobody waits for its work once the gateway is gone.
+    // Exit when the gateway does.
     set_pdeathsig(Signal::SIGKILL).map_err(|error| error.to_string())?;
     let text = |error: io::Error| error.to_string();
     let mut wasm = Vec::new();
@@ -159,10 +160,11 @@ pub fn run_child(args: &ChildArgs) -> Result<(), String> {
     io::stdout().write_all(&precompile(&engine, &wasm)?).map_err(text)
 }
 
-/// Gives this thread a low priority, and what it starts from then on.
+/// Lowers the priority of this thread, and of the threads that it starts later.
 pub(super) fn stand_back() -> io::Result<()> {
     #[allow(unsafe_code, reason = "no crate at hand wraps it")]
-    // SAFETY: it takes a number and touches no memory. On Linux a thread has a priority of its own, see setpriority(2), "BUGS".
+    // SAFETY: `nice` takes a number and touches no memory. On Linux each thread has its own priority; see
+    // setpriority(2), "BUGS".
     let priority = unsafe { libc::nice(NICE) };
     if priority == -1 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }

@@ -1,5 +1,7 @@
-//! Asks plugins of the world `metadata`. Their messages have the body that goes to an MQTT broker, `{"metadata": {...}, "body": ...}`,
-//! where the metadata are what the gateway proposes; an answer is a JSON object with those that go along.
+//! Calls plugins of the world `metadata`.
+//!
+//! The message body has the form that is sent to an MQTT broker, `{"metadata": {...}, "body": ...}`, where `metadata`
+//! has the entries that the gateway proposes. The result is a JSON object with the entries to send.
 
 use std::sync::Arc;
 
@@ -42,11 +44,12 @@ impl Work for Describe {
 
     fn call(live: &mut Live, messages: &[Arc<Message>]) -> Result<Vec<Result<Bytes, Fault>>, Fault> {
         let Guest::Metadata(metadata, interest) = &live.guest else {
-            return Err(Fault::Refused("it says nothing of notifications".into()));
+            return Err(Fault::Refused("it is not a metadata plugin".into()));
         };
-        // What is none shows only where samples are tried.
+        // Only trial samples can fail to parse.
         let sent = messages.iter().map(|message| Sent::of(message)).collect::<Result<Vec<_>, _>>();
-        let sent = sent.map_err(|error| Fault::Refused(format!("the message is no notification: {error}").into()))?;
+        let sent =
+            sent.map_err(|error| Fault::Refused(format!("the message is not a notification: {error}").into()))?;
         let proposed: Vec<Vec<EntryParam<'_>>> = sent
             .iter()
             .map(|sent| sent.proposed.iter().map(|(name, value)| EntryParam { name, value }).collect())
@@ -70,7 +73,8 @@ impl Work for Describe {
                 push_string_member(&entry.name, &entry.value, &mut members);
             }
             if members.len() > limit {
-                let reason = format!("metadata of {} bytes, of at most {limit} (plugins.output_bytes)", members.len());
+                let reason =
+                    format!("metadata of {} bytes, above the limit of {limit} (plugins.output_bytes)", members.len());
                 return Err(Fault::Output(reason.into()));
             }
             Ok([b"{", &members[..], b"}"].concat().into())

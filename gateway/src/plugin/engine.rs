@@ -1,4 +1,4 @@
-//! One engine for all plugins, and the clock that ends their calls.
+//! The wasmtime engine that all plugins share, and the epoch ticker that enforces their deadlines.
 
 use std::env::consts::ARCH;
 use std::num::NonZeroUsize;
@@ -13,27 +13,27 @@ use super::{PluginError, PluginLimits};
 use crate::base::config::PluginEngine;
 use crate::base::supervisor::supervised_thread;
 
-/// How exact a deadline is.
+/// The resolution of deadlines.
 const TICK: Duration = Duration::from_millis(5);
-/// Addresses that each memory of a plugin takes on 64-bit ARM. Many of its kernels give a process 512 GiB, which wasmtime's usual 4 GiB
-/// use up after 40 scripts. The price is a check at each access.
+/// The address space reserved for each plugin memory on 64-bit ARM. Many ARM kernels give a process 512 GiB, which
+/// wasmtime's default of 4 GiB exhausts after 40 scripts. The cost is a bounds check on each access.
 const ARM_ADDRESSES: u64 = 32 << 20;
-/// Pulley for the pointers of this machine.
+/// The Pulley interpreter target for this machine's pointer width.
 pub(super) const INTERPRETER: &str = if cfg!(target_pointer_width = "64") { "pulley64" } else { "pulley32" };
 
-/// The engine of a gateway. Without a choice, wasmtime interprets where it can make no machine code.
+/// Creates the gateway's engine. By default, wasmtime interprets on targets for which it cannot generate machine code.
 pub(super) fn engine(limits: &PluginLimits) -> Result<Engine, PluginError> {
     let target = (limits.engine == PluginEngine::Pulley).then_some(INTERPRETER);
     let engine = engine_for(target, limits.stack_bytes)?;
-    // To name the machine as a target would make code for the least of its kind.
+    // Check instead of naming this machine as the target, which would generate code for the baseline CPU.
     if limits.engine == PluginEngine::Cranelift && engine.is_pulley() {
         return Err(PluginError::Start("plugins.engine is cranelift, which has no backend for this machine".into()));
     }
     Ok(engine)
 }
 
-/// An engine whose compiled code answers equally on every CPU and offers no more of WebAssembly than Rust, C and QuickJS
-/// guests need. Without a target, its code is for the processor that this program runs on.
+/// Creates an engine whose code gives the same results on every CPU, and that enables only the WebAssembly features
+/// that Rust, C and QuickJS guests need. Without a target, it compiles for this machine.
 pub(super) fn engine_for(target: Option<&str>, stack_bytes: usize) -> Result<Engine, PluginError> {
     let failed = |error: wasmtime::Error| PluginError::Start(error.root_cause().to_string());
     let mut config = Config::new();
@@ -62,7 +62,7 @@ pub(super) fn engine_for(target: Option<&str>, stack_bytes: usize) -> Result<Eng
     Engine::new(&config).map_err(failed)
 }
 
-/// Advances the engine's epoch while calls run, and sleeps otherwise, so that an idle box is not woken.
+/// Advances the engine's epoch while calls run, and sleeps otherwise so that an idle machine is not woken.
 pub(super) struct Clock {
     state: Arc<State>,
     ticker: Thread,
@@ -75,11 +75,11 @@ struct State {
     stopped: AtomicBool,
 }
 
-/// The clock ticks as long as this lives.
+/// The ticker runs while this guard exists.
 pub(super) struct Ticking<'a>(&'a State);
 
 impl Clock {
-    /// Starts the thread that ticks; it ends at `stop`, or with the engine.
+    /// Starts the ticker thread. It ends on `stop`, or when the engine is dropped.
     pub(super) fn start(engine: EngineWeak) -> std::io::Result<Self> {
         let state = Arc::new(State::default());
         let shared = Arc::clone(&state);
@@ -90,7 +90,7 @@ impl Clock {
         Ok(Self { state, ticker: handle.thread().clone(), handle: Mutex::new(Some(handle)) })
     }
 
-    /// Keeps the clock going. Must be held around everything that enters a guest.
+    /// The guard must be held during every call into a guest.
     pub(super) fn ticking(&self) -> Ticking<'_> {
         if self.state.running.fetch_add(1, SeqCst) == 0 {
             self.ticker.unpark();
@@ -98,7 +98,7 @@ impl Clock {
         Ticking(&self.state)
     }
 
-    /// From now on no call ends by its deadline.
+    /// Stops the ticker. After this, deadlines no longer interrupt calls.
     pub(super) fn stop(&self) {
         self.state.stopped.store(true, SeqCst);
         self.ticker.unpark();
@@ -106,10 +106,10 @@ impl Clock {
         let _ = handle.map(JoinHandle::join);
     }
 
-    /// How many ticks are at least this long.
+    /// The number of ticks that lasts at least `time`.
     pub(super) fn ticks(time: Duration) -> u64 {
         let whole = time.as_nanos().div_ceil(TICK.as_nanos());
-        // The tick that is under way may end at once.
+        // Add one, because the current tick may end immediately.
         u64::try_from(whole).unwrap_or(u64::MAX >> 1) + 1
     }
 }
@@ -118,7 +118,7 @@ impl State {
     fn tick(&self, engine: &EngineWeak) {
         while !self.stopped.load(SeqCst) {
             if self.running.load(SeqCst) == 0 {
-                // An `unpark` since the look at `running` makes this return at once.
+                // If `unpark` was called after `running` was read, this returns immediately.
                 thread::park();
                 continue;
             }

@@ -1,23 +1,23 @@
-//! Numbers that a script passes on keep their digits.
+//! Preserves the digits of long numbers that pass through a script.
 //!
-//! JavaScript's numbers have some 16 digits: once it is parsed, 8949020000012345678 is 8949020000012345000. Where the new body has what
-//! such a number has become, it gets the number back as it was written.
+//! JavaScript numbers have about 16 digits, so 8949020000012345678 is parsed as 8949020000012345000. Where the script's
+//! output contains such a rounded value, it is replaced with the original text.
 
 use std::collections::HashMap;
 
 use crate::base::json::{Number, compare_numbers, numbers};
 
-/// Digits that every number of JavaScript keeps.
+/// The number of digits that JavaScript always preserves.
 const DIGITS: usize = 15;
 
-/// The body that a script has made of `before`, with the digits that numbers have lost. An error tells the number that cannot be found
-/// again.
+/// Restores rounded numbers in a script's output `after` from its input `before`. The error names a number that cannot
+/// be restored.
 pub(super) fn restored(before: &str, after: String) -> Result<String, String> {
     if !may_be_rounded(before) {
         return Ok(after);
     }
     let all = numbers(before);
-    // Those that are rounded, and all that are the same number then.
+    // Group the input numbers by `f64` value, for each value that at least one number was rounded to.
     let mut rounded: HashMap<u64, Vec<&Number<'_>>> =
         all.iter().filter(|number| is_rounded(number.text)).map(|number| (bits(number.text), Vec::new())).collect();
     if rounded.is_empty() {
@@ -43,7 +43,7 @@ pub(super) fn restored(before: &str, after: String) -> Result<String, String> {
     }
 }
 
-/// Which of the numbers it is that JavaScript cannot tell apart.
+/// Picks the original among numbers that JavaScript cannot tell apart, by its path if they differ.
 fn original<'a>(same: &[&Number<'a>], path: u64) -> Result<&'a str, String> {
     let first = same[0];
     if same.iter().all(|number| compare_numbers(number.text, first.text).is_eq()) {
@@ -57,16 +57,16 @@ fn lost(number: &str) -> String {
     format!("{number} has more digits than numbers in JavaScript, and would not be passed on as it is")
 }
 
-/// Whether it is rounded in some string of the new body, or as `null`, which stands for what is too large.
+/// Whether the output has the rounded number inside a string, or has `null` for a number that is too large.
 fn is_within(number: &str, after: &str, before: &str) -> bool {
     let float: f64 = number.parse().unwrap_or_default();
     let text = if float.is_finite() { float.to_string() } else { "null".to_owned() };
-    // Shorter ones may well be there for another reason.
+    // Shorter texts may occur by coincidence.
     let is_telling = !float.is_finite() || (text.len() > DIGITS && !text.contains('.'));
     is_telling && after.contains(&text) && !before.contains(&text)
 }
 
-/// Looks no closer than needed to let most bodies go.
+/// A fast check that rules out most bodies.
 fn may_be_rounded(text: &str) -> bool {
     let mut digits = 0;
     text.bytes().any(|byte| match byte {
@@ -83,7 +83,7 @@ fn may_be_rounded(text: &str) -> bool {
     })
 }
 
-/// Whether JavaScript writes another number than it has read.
+/// Whether a round trip through JavaScript changes the number.
 fn is_rounded(number: &str) -> bool {
     let float: f64 = number.parse().unwrap_or_default();
     float != 0.0 && (float.is_infinite() || compare_numbers(&format!("{float:e}"), number).is_ne())
@@ -110,7 +110,7 @@ mod tests {
             ),
             (r#"{"a":1.50,"b":"12345678901234567890"}"#, r#"{"a":1.5}"#, r#"{"a":1.5}"#),
             (r#"{"a":12345678901234567890123}"#, r#"{"a":1.2345678901234568e+22}"#, r#"{"a":12345678901234567890123}"#),
-            // Both are one number to JavaScript.
+            // JavaScript parses both as the same number.
             (
                 r#"{"sim":{"a":8949020000012345678,"b":8949020000012345679},"n":1}"#,
                 r#"{"n":2,"sim":{"b":8949020000012345000,"a":8949020000012345000}}"#,

@@ -1,4 +1,4 @@
-//! One live WebAssembly instance and what can be asked of it.
+//! A running WebAssembly instance, and the filter and transform calls into it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -28,7 +28,7 @@ use crate::base::message::Message;
 use crate::base::{frame, json};
 
 const COMPONENT_HANDLES: usize = 1000;
-/// Pointers that a filter may have extracted from each message.
+/// The limit on JSON pointers that a filter may have extracted from each message.
 const POINTERS: usize = 32;
 /// The fields of a message's metadata, and their names.
 const FIELDS: [(MetaFields, &str); 6] = [
@@ -40,7 +40,7 @@ const FIELDS: [(MetaFields, &str); 6] = [
     (MetaFields::TIME, "time"),
 ];
 
-/// A configured instance in a store of its own. After an error it is dead and must be dropped.
+/// A configured instance in its own store. After an error it is unusable and must be dropped.
 pub(super) struct Live {
     pub(super) store: Store<Host>,
     pub(super) guest: Guest,
@@ -56,18 +56,18 @@ pub(super) enum Guest {
     Filter(Filter, filtering::Interest, Pointers),
     Transform(Transform, transforming::Interest),
     Metadata(Metadata, describing::Interest),
-    /// Runs a script.
+    /// The script runner.
     Script(ScriptRunner, World, State),
 }
 
-/// How large what a transform returns may be.
+/// Size limits for the output of a transform.
 #[derive(Clone, Copy)]
 pub(super) struct Sizes {
     pub(super) body_bytes: usize,
     frame_bytes: usize,
 }
 
-/// Counts the live instances of the process.
+/// Keeps an instance in the process-wide count of live instances.
 struct Counted(Arc<AtomicUsize>);
 
 impl Counted {
@@ -84,7 +84,8 @@ impl Drop for Counted {
 }
 
 impl Live {
-    /// Instantiates and configures, within `time`. `Fault::Refused` is the guest's word on the settings.
+    /// Instantiates and configures a plugin within `time`. `PluginFault::Refused` means that the guest rejected the
+    /// settings.
     pub(super) fn new(
         instance: &Instance,
         limits: &PluginLimits,
@@ -101,7 +102,7 @@ impl Live {
             Some(left) => Ok(UpdateDeadline::Continue(Clock::ticks(left))),
             None => Err(Trap::Interrupt.into()),
         });
-        // Instantiating runs guest code, so the deadline comes first.
+        // Instantiation runs guest code, so set the deadline first.
         let watch = Stopwatch::start();
         allow(&mut store, watch, time);
         let guest = match loaded.configure(&mut store, instance.settings()) {
@@ -110,14 +111,15 @@ impl Live {
             Err(error) => return Err(fault(&store, &error)),
         };
         guest.check()?;
-        // Twice as long may pass the next time.
+        // Allow for configuration taking twice as long next time.
         let slow = watch.shows() > limits.call() / 2;
         let (used, _counted) = (watch.started, Counted::new(count));
         let sizes = Sizes { body_bytes: limits.output_bytes, frame_bytes: limits.frame_bytes };
         Ok(Self { store, guest, imports: loaded.imports, sizes, slow, used, _counted })
     }
 
-    /// Gives a script that keeps no state the settings of another instance; false if it does not take them.
+    /// Reuses a stateless script instance for the settings of another instance. Returns false if the script rejects
+    /// them.
     pub(super) fn turn_into(&mut self, instance: &Instance, time: Duration) -> bool {
         let (Guest::Script(runner, ..), Some(text)) = (&self.guest, instance.plugin().0.script()) else { return false };
         allow(&mut self.store, Stopwatch::start(), time);
@@ -125,7 +127,6 @@ impl Live {
         matches!(scripting.call_configure(&mut self.store, text, Some(instance.settings())), Ok(Ok(false)))
     }
 
-    /// What it has said of itself.
     pub(super) fn traits(&self) -> Traits {
         Traits {
             kind_decides: matches!(&self.guest, Guest::Filter(_, interest, _) if !self.imports && names_kinds_alone(interest)),
@@ -134,13 +135,13 @@ impl Live {
         }
     }
 
-    /// What it has asked for.
+    /// The parts of messages that the guest asked for.
     pub(super) fn interest(&self) -> Interest {
         let (meta, body, pointers) = match &self.guest {
             Guest::Filter(_, interest, _) => (interest.meta, interest.body, interest.pointers.clone()),
             Guest::Transform(_, interest) => (interest.meta, interest.body, Vec::new()),
             Guest::Metadata(_, interest) => (MetaFields::empty(), interest.body, Vec::new()),
-            // As `columns` hands over.
+            // These are the fields of `ScriptBatch`.
             Guest::Script(..) => (MetaFields::all() ^ MetaFields::TENANT, BodyForm::Text, Vec::new()),
         };
         let meta = FIELDS.iter().filter(|(field, _)| meta.contains(*field)).map(|(_, name)| *name).collect();
@@ -152,17 +153,17 @@ impl Live {
         Interest { meta, body, pointers, keeps_state: self.traits().keeps_state }
     }
 
-    /// Bytes of linear memory that it holds; it never gives any back.
+    /// The size of the instance's linear memory, which never shrinks.
     pub(super) fn memory_bytes(&self) -> usize {
         self.store.data().limiter.held()
     }
 
-    /// What it has written into the log since it was made, or since the last call began.
+    /// Takes the lines that the guest has logged since it was created, or since the last call began.
     pub(super) fn take_written(&mut self) -> Vec<LogLine> {
         std::mem::take(&mut self.store.data_mut().written)
     }
 
-    /// Asks about a batch, until `watch` shows `time`.
+    /// Calls the guest with a batch. The call is interrupted when `watch` reaches `time`.
     pub(super) fn call<W: Work>(
         &mut self,
         batch: &Batch,
@@ -179,14 +180,15 @@ impl Live {
     }
 }
 
-/// What a plugin with its settings is like.
+/// Properties of a configured plugin that affect how it is run.
 #[derive(Clone, Copy)]
 pub(super) struct Traits {
-    /// Whether API, action and type of a message decide over the verdict: a filter that is told nothing else.
+    /// Whether this is a filter that sees only the API, action and type of a message, so that its verdicts can be
+    /// cached.
     pub(super) kind_decides: bool,
-    /// Whether it keeps something for each source.
+    /// Whether the plugin keeps state for each source.
     pub(super) keeps_state: bool,
-    /// Whether to configure it takes longer than a call may.
+    /// Whether configuring it may take longer than the time limit of a call.
     pub(super) slow: bool,
 }
 
@@ -215,32 +217,31 @@ impl Guest {
         }
     }
 
-    /// Refuses what this gateway can't give.
+    /// Rejects requests for too many or invalid JSON pointers.
     fn check(&self) -> Result<(), Fault> {
         let Self::Filter(_, filtering::Interest { pointers, .. }, _) = self else { return Ok(()) };
         if pointers.len() > POINTERS {
             return Err(Fault::Refused(format!("it asks for more than {POINTERS} pointers").into()));
         }
         pointers.iter().try_for_each(|pointer| {
-            let refusal = |reason| refused(&format!("`{}` is no JSON pointer: {reason}", cut(pointer)));
+            let refusal = |reason| refused(&format!("`{}` is not a JSON pointer: {reason}", cut(pointer)));
             pointer::check(pointer).map_err(refusal)
         })
     }
 }
 
-/// A kind of question that a batch is put.
+/// A kind of call into a guest: filter, transform or metadata.
 pub(super) trait Work: 'static {
-    /// What is answered for each message.
+    /// The result for one message.
     type Answer: Into<Verdict> + Send + 'static;
 
-    /// Whether the answer is that the message is not passed on.
+    /// Whether the result drops the message.
     fn is_drop(answer: &Self::Answer) -> bool;
 
-    /// An outer error leaves the instance dead.
+    /// After an outer error, the instance is unusable.
     fn call(live: &mut Live, messages: &[Arc<Message>]) -> Result<Vec<Result<Self::Answer, Fault>>, Fault>;
 }
 
-/// Asks a filter.
 pub(super) struct Judge;
 
 impl Work for Judge {
@@ -254,7 +255,7 @@ impl Work for Judge {
         let (filter, interest, pointers) = match &live.guest {
             Guest::Filter(filter, interest, pointers) => (filter, interest, pointers),
             Guest::Script(runner, World::Filter, _) => return judge_by_script(runner, &mut live.store, messages),
-            _ => return Err(Fault::Refused("it is no filter".into())),
+            _ => return Err(Fault::Refused("it is not a filter".into())),
         };
         let width = pointers.len();
         let mut found: Vec<Found<'_>> = Vec::with_capacity(messages.len() * width);
@@ -277,7 +278,6 @@ impl Work for Judge {
     }
 }
 
-/// Asks a transform.
 pub(super) struct Shape;
 
 impl Work for Shape {
@@ -293,7 +293,7 @@ impl Work for Shape {
             Guest::Script(runner, World::Transform, _) => {
                 return shape_by_script(runner, &mut live.store, messages, live.sizes);
             }
-            _ => return Err(Fault::Refused("it is no transform".into())),
+            _ => return Err(Fault::Refused("it is not a transform".into())),
         };
         let batch: Vec<transforming::Message<'_>> = messages
             .iter()
@@ -355,7 +355,7 @@ fn shape_by_script(
     Ok(bodies.into_iter().zip(messages).map(body).collect())
 }
 
-/// A batch as the script runner wants it.
+/// A batch in the columnar form that the script runner takes.
 struct Columns<'a> {
     apis: Vec<&'a str>,
     sources: Vec<&'a str>,
@@ -385,7 +385,7 @@ impl<'a> Columns<'a> {
     }
 }
 
-/// Refuses answers that can't be told which message they belong to.
+/// Rejects results unless there is exactly one for each message.
 pub(super) fn one_each<T>(answers: Vec<T>, messages: &[Arc<Message>]) -> Result<Vec<T>, Fault> {
     if answers.len() == messages.len() {
         Ok(answers)
@@ -414,12 +414,12 @@ fn time(message: &Message) -> Option<&str> {
     Some(&*message.time).filter(|time| !time.is_empty())
 }
 
-/// In milliseconds since 1970, which a number of JavaScript holds exactly.
+/// Milliseconds since the epoch, which a JavaScript number represents exactly.
 fn instant(message: &Message) -> Option<f64> {
     time(message).and_then(|time| crate::base::time::parse(time).ok()).map(|ms| ms as f64)
 }
 
-/// A body is JSON text from where it is made; one that isn't has nothing to show.
+/// Bodies are created as JSON text. Returns `None` for one that is not UTF-8.
 fn text(message: &Message) -> Option<&str> {
     std::str::from_utf8(&message.body).ok()
 }
@@ -443,23 +443,23 @@ fn value<'a>(found: &'a Found<'_>) -> ValueParam<'a> {
     }
 }
 
-/// A body as it goes on, if it may.
+/// Checks the size of a transform's output, and puts JSON on one line.
 fn checked(body: Vec<u8>, message: &Message, sizes: Sizes) -> Result<Bytes, Fault> {
     let check = |what, bytes, limit, key| {
-        let too_long = || Fault::Output(format!("{what} of {bytes} bytes, of at most {limit} ({key})").into());
+        let too_long = || Fault::Output(format!("{what} of {bytes} bytes, above the limit of {limit} ({key})").into());
         (bytes <= limit).then_some(()).ok_or_else(too_long)
     };
     check("a body", body.len(), sizes.body_bytes, "plugins.output_bytes")?;
     let body = on_one_line(body);
-    // Whoever sent the message is not to blame for what the transform makes of it.
+    // An oversized frame is the transform's fault, not the sender's.
     let frame_bytes = frame::frame_bytes(message, &body);
     check("a body that makes a notification", frame_bytes, sizes.frame_bytes, "limits.frame_bytes")?;
     Ok(body)
 }
 
-/// JSON is put on one line, since clients that read frames by lines would break it; everything else stays as it is.
+/// Puts JSON on one line, for clients that read frames line by line. Other bodies are unchanged.
 fn on_one_line(body: Vec<u8>) -> Bytes {
-    // Without a way out of the loop it is done many bytes at a time.
+    // No early exit, so that the compiler can vectorize the loop.
     let plain = body.iter().fold(true, |plain, byte| plain & (b' '..=b'~').contains(byte));
     if !plain && let Ok(json) = serde_json::from_slice::<&RawValue>(&body) {
         let mut line = Vec::with_capacity(body.len());
@@ -469,18 +469,18 @@ fn on_one_line(body: Vec<u8>) -> Bytes {
     body.into()
 }
 
-/// Lets the next call go on until `watch` shows `time`.
+/// Interrupts the next call when `watch` reaches `time`.
 fn allow(store: &mut Store<Host>, watch: Stopwatch, time: Duration) {
     store.data_mut().budget = Budget::new(watch, time);
     store.set_epoch_deadline(Clock::ticks(time));
 }
 
-/// The guest's own word.
+/// Wraps an error text from the guest.
 pub(super) fn refused(text: &str) -> Fault {
     Fault::Refused(cut(text).into())
 }
 
-/// What an error of wasmtime means to the plugin's user. Its backtrace is left out: names in it may hold paths.
+/// Converts a wasmtime error to a fault for the plugin's user. Omits the backtrace, whose names may contain file paths.
 pub(super) fn fault(store: &Store<Host>, error: &wasmtime::Error) -> Fault {
     if store.data().limiter.denied {
         return Fault::Memory;
@@ -498,7 +498,7 @@ pub(super) fn fault(store: &Store<Host>, error: &wasmtime::Error) -> Fault {
             if text.contains("instance count too high") {
                 return Fault::Trap("it has more core instances than it may (plugins.max_instances)".into());
             }
-            // Panic hooks write what the trap itself does not tell.
+            // A panic hook logs the message, which the trap itself does not carry.
             let words = store.data().written.last().filter(|line| line.level == "error");
             let text = words.map_or(text.clone(), |words| format!("{text}; it wrote: {}", words.text));
             Fault::Trap(cut(&text).into())
@@ -582,13 +582,14 @@ mod tests {
         let sizes = Sizes { body_bytes: 20, frame_bytes: frame::frame_bytes(&message, &[0xff; 18]) };
         let check = |body: &[u8]| checked(body.to_vec(), &message, sizes).map_err(|fault| fault.to_string());
         assert!(check(&[b'x'; 20]).is_ok());
-        let too_long = "the plugin returned a body of 21 bytes, of at most 20 (plugins.output_bytes)";
+        let too_long = "the plugin returned a body of 21 bytes, above the limit of 20 (plugins.output_bytes)";
         assert_eq!(check(&[b'x'; 21]).unwrap_err(), too_long);
-        // It would go as Base64.
+        // A binary body is sent as Base64.
         assert!(check(&[0xff; 18]).is_ok());
         let found = check(&[0xff; 19]).unwrap_err();
         let most = sizes.frame_bytes;
-        let too_large = format!("makes a notification of {} bytes, of at most {most} (limits.frame_bytes)", most + 4);
+        let too_large =
+            format!("makes a notification of {} bytes, above the limit of {most} (limits.frame_bytes)", most + 4);
         assert!(found.ends_with(&too_large), "{found}");
     }
 }

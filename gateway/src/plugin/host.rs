@@ -1,4 +1,4 @@
-//! What a guest finds outside: its limits, the log, and the bodies of the running batch.
+//! The host side of a guest: its resource limits, the log, and access to the bodies of the current batch.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -14,9 +14,9 @@ use super::{Instance, PluginId, PluginLimits, json_pointer as pointer};
 use crate::base::message::{Message, Tenant};
 use crate::base::telemetry::Throttle;
 
-/// Bytes of a guest's text that reach a user or the log.
+/// The limit on guest text that is shown to a user or logged.
 const TEXT_BYTES: usize = 512;
-/// Lines that a guest wrote in one call, for who tries it.
+/// The limit on log lines that are collected per call, for trials.
 const LINES: usize = 20;
 const TABLE_ELEMENTS: usize = 20_000;
 
@@ -32,7 +32,7 @@ impl Batch {
         Self { messages: Arc::clone(messages), range }
     }
 
-    /// All of them, if there are any.
+    /// Returns `None` if there are no messages.
     pub(super) fn whole(messages: Vec<Arc<Message>>) -> Option<Self> {
         let size = messages.len();
         (size > 0).then(|| Self::new(&Arc::new(messages), 0..size))
@@ -42,43 +42,43 @@ impl Batch {
         &self.messages[self.range.clone()]
     }
 
-    /// What comes after the first `count` messages, if anything does.
+    /// The messages after the first `count`, or `None` if there are none.
     pub(super) fn after(&self, count: usize) -> Option<Self> {
         let rest = self.range.start + count..self.range.end;
         (!rest.is_empty()).then(|| Self::new(&self.messages, rest))
     }
 
-    /// Its first `count` messages.
+    /// The first `count` messages.
     pub(super) fn first(&self, count: usize) -> Self {
         Self::new(&self.messages, self.range.start..self.range.start + count)
     }
 
-    /// The same messages, each by itself.
+    /// Splits the batch into batches of one message.
     pub(super) fn singly(&self) -> impl Iterator<Item = Self> + '_ {
         self.range.clone().map(|i| Self::new(&self.messages, i..i + 1))
     }
 }
 
-/// A line that a guest wrote into the log, cut.
+/// A line that a guest logged.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct LogLine {
     /// `debug`, `info`, `warn` or `error`.
     pub level: &'static str,
-    /// What it says.
+    /// The text, truncated.
     pub text: Box<str>,
 }
 
-/// The state of a store.
+/// The data of a wasmtime store.
 pub(super) struct Host {
     pub(super) limiter: Limiter,
-    /// What the running call may still use.
+    /// The CPU time that the current call may still use.
     pub(super) budget: Budget,
-    /// There while a call runs.
+    /// Set during a call.
     pub(super) batch: Option<Batch>,
-    /// What it wrote into the log since the last call began, or while it was configured.
+    /// The lines logged since the last call began, or during configuration.
     pub(super) written: Vec<LogLine>,
     lines: Arc<Throttle>,
-    // Not the instance itself, so that it is seen when nobody else has that.
+    // Holding the instance itself would keep its reference count up, so it would never look unused.
     plugin: PluginId,
     tenant: Tenant,
 }
@@ -97,12 +97,12 @@ impl Host {
     }
 }
 
-/// Bounds what an instance holds, over all its memories and tables.
+/// Limits the memories and tables of one instance.
 pub(super) struct Limiter {
     memory_bytes: usize,
     memory_left: usize,
     instances: usize,
-    /// The guest has asked for more memory than it may have.
+    /// Set once the guest has exceeded its memory limit.
     pub(super) denied: bool,
 }
 
@@ -113,7 +113,7 @@ impl Limiter {
         Self { memory_bytes, memory_left: memory_bytes, instances: core_instances, denied: false }
     }
 
-    /// Bytes that its memories have.
+    /// The total size of the instance's memories.
     pub(super) fn held(&self) -> usize {
         self.memory_bytes - self.memory_left
     }
@@ -183,7 +183,7 @@ impl log::Host for Host {
             return Ok(());
         };
         let (plugin, tenant) = (&self.plugin, &self.tenant);
-        // Debug form: a guest's text must not forge lines.
+        // Log with `Debug` formatting, so that a guest cannot forge log lines.
         match level {
             log::Level::Debug => tracing::debug!(%plugin, %tenant, ?text, suppressed, "plugin"),
             log::Level::Info => tracing::info!(%plugin, %tenant, ?text, suppressed, "plugin"),
@@ -194,7 +194,7 @@ impl log::Host for Host {
     }
 }
 
-/// The start of a guest's text.
+/// Truncates a guest's text to [`MAX_TEXT_BYTES`].
 pub(super) fn cut(text: &str) -> &str {
     &text[..text.floor_char_boundary(TEXT_BYTES)]
 }

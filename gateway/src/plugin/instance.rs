@@ -11,12 +11,13 @@ use super::usage::TenantUsage;
 use super::{Plugin, Usage};
 use crate::base::message::{SourceId, Tenant};
 
-/// A plugin with its settings, in one tenant. All subscriptions with the same three share one live instance, unless the plugin
-/// keeps state. Then it has one of the places for such.
+/// A plugin with its settings, in one tenant. Subscriptions with the same plugin, settings and tenant share one live
+/// instance. A stateful plugin instead gets one per subscription, and holds a permit from the limit on stateful
+/// instances.
 #[derive(Clone)]
 pub struct Instance(
     pub(super) Arc<Key>,
-    #[expect(dead_code, reason = "it counts as long as it lives")] Option<Arc<Place>>,
+    #[expect(dead_code, reason = "held so that the permit is released on drop")] Option<Arc<Place>>,
 );
 
 pub(super) struct Key {
@@ -25,15 +26,16 @@ pub(super) struct Key {
     pub(super) plugin: Plugin,
     /// JSON text; empty if a script is only to be compiled.
     pub(super) settings: Box<str>,
-    /// The subscription that it belongs to, if it keeps state.
+    /// The subscription that owns the instance, if it keeps state.
     pub(super) owner: Option<u64>,
-    /// What the tenant has used of the plugin.
+    /// The tenant's total usage of the plugin.
     pub(super) usage: Arc<TenantUsage>,
-    /// What was answered to the subscription that it was configured for; equal instances of others count for themselves.
+    /// The usage by the subscription that this handle was configured for. Equal instances of other subscriptions have
+    /// their own.
     pub(super) own: TenantUsage,
-    /// Whether API, action and type of a message decide over the verdict.
+    /// Whether the verdict depends only on the API, action and type of a message.
     pub(super) kind_decides: bool,
-    /// Whether to configure it takes longer than a call may.
+    /// Whether configuring it may take longer than the time limit of a call.
     pub(super) slow: bool,
 }
 
@@ -42,7 +44,7 @@ impl Instance {
         Self(Arc::new(key), place.map(Arc::new))
     }
 
-    /// The same for who only looks it up.
+    /// A handle for use as a lookup key, which does not hold the permit.
     pub(super) fn without_place(&self) -> Self {
         Self(Arc::clone(&self.0), None)
     }
@@ -53,13 +55,13 @@ impl Instance {
         &self.0.plugin
     }
 
-    /// Whose it is.
+    /// The tenant that uses the instance.
     #[must_use]
     pub fn tenant(&self) -> &Tenant {
         &self.0.tenant
     }
 
-    /// Whether it once took all the time or memory that a call may take.
+    /// Whether a call of this instance has ever hit the time or memory limit.
     pub(crate) fn has_used_up_limits(&self) -> bool {
         self.0.usage.has_used_up_limits(self.0.hash)
     }
@@ -70,7 +72,7 @@ impl Instance {
         &self.0.settings
     }
 
-    /// Counts an answer for the subscription that this was configured for, with its share of the processor time of the call.
+    /// Records a result for this handle's subscription, with its share of the call's CPU time.
     pub fn count<T: Clone + Into<Verdict>>(&self, answer: &Result<T, Fault>, processor_time: Duration) {
         let dropped = answer.clone().is_ok_and(|answer| answer.into() == Verdict::Drop);
         self.0.own.judged(1, usize::from(dropped));
@@ -80,7 +82,7 @@ impl Instance {
         self.0.own.used(processor_time);
     }
 
-    /// Counts the answer for the plugin once more: it was given once, and is that to several subscriptions.
+    /// Adds a result to the plugin's usage once more, because one call served several subscriptions.
     pub fn count_again<T: Clone + Into<Verdict>>(&self, answer: &Result<T, Fault>) {
         let dropped = answer.clone().is_ok_and(|answer| answer.into() == Verdict::Drop);
         self.0.usage.judged(1, usize::from(dropped));
@@ -89,26 +91,26 @@ impl Instance {
         }
     }
 
-    /// Counts a verdict on a message of this source that nobody had to be asked for.
+    /// Records a verdict that came from the cache, for a message from `source`.
     pub fn count_known(&self, passes: bool, source: &SourceId) {
         self.0.own.judged(1, usize::from(!passes));
         self.0.usage.judged(1, usize::from(!passes));
         self.0.usage.refusals().answered(source);
     }
 
-    /// Counts a message of this source that this and equal instances are known to drop, for the plugin but not for each subscription.
+    /// Records that the cache dropped a message from `source` for several subscriptions. Counts it for the plugin, but
+    /// not for each subscription.
     pub fn count_dropped_for(&self, subscriptions: usize, source: &SourceId) {
         self.0.usage.judged(subscriptions, subscriptions);
         self.0.usage.refusals().answered(source);
     }
 
-    /// What was counted so. Calls and memory are shared with equal instances, and not in it.
+    /// The usage by this handle's subscription. Excludes calls and memory, which equal instances share.
     #[must_use]
     pub fn own_usage(&self) -> Usage {
         self.0.own.usage()
     }
 
-    /// Whether it keeps something for each source.
     pub(super) fn keeps_state(&self) -> bool {
         self.0.owner.is_some()
     }

@@ -1,4 +1,4 @@
-//! Looks values up in JSON text without building a tree of it.
+//! Resolves JSON pointers in JSON text without building a tree.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -7,33 +7,33 @@ use serde::Deserialize;
 use serde::de::{DeserializeSeed, Deserializer, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 
-/// What stands at a pointer.
+/// The value at a pointer.
 #[derive(Debug, PartialEq)]
 pub(super) enum Found<'a> {
-    /// Nothing, or the text is not JSON.
+    /// There is no such value, or the text is not JSON.
     Missing,
     Null,
     Boolean(bool),
     Number(f64),
     Text(Cow<'a, str>),
-    /// An object or an array, as it is written.
+    /// An object or an array, as text.
     Json(&'a str),
 }
 
-/// RFC 6901 pointers that are looked up together, in one pass over a text however many they are and however deep they go. Only
-/// below a value that is itself asked for, the text is read once more.
+/// RFC 6901 pointers that are resolved together in one pass, regardless of their number and depth. Text is only read
+/// again if one pointer leads into the value of another.
 #[derive(Default)]
 pub(super) struct Pointers {
     count: usize,
     root: Node,
 }
 
-/// What is asked of a value.
+/// A node in the trie of pointers.
 #[derive(Default)]
 struct Node {
-    /// The pointers that end here.
+    /// The pointers that end at this value.
     here: Vec<usize>,
-    /// What is asked of its members or elements, by name or index.
+    /// Keyed by field name or array index.
     below: Vec<(Box<str>, Node)>,
 }
 
@@ -42,7 +42,7 @@ impl Pointers {
         let mut root = Node::default();
         for (number, pointer) in pointers.iter().enumerate() {
             let mut tokens = pointer.as_ref().split('/');
-            // What is no pointer finds nothing.
+            // An invalid pointer matches nothing.
             if tokens.next() == Some("") {
                 let end =
                     tokens.fold(&mut root, |node, token| node.child(&token.replace("~1", "/").replace("~0", "~")));
@@ -52,12 +52,11 @@ impl Pointers {
         Self { count: pointers.len(), root }
     }
 
-    /// How many they are.
     pub(super) fn len(&self) -> usize {
         self.count
     }
 
-    /// What stands at each of them; of equal keys the last one counts.
+    /// Appends the value at each pointer to `found`. If a key is duplicated, the last one wins.
     pub(super) fn find<'a>(&self, json: &'a [u8], found: &mut Vec<Found<'a>>) {
         let start = found.len();
         found.resize_with(start + self.count, || Found::Missing);
@@ -88,14 +87,14 @@ impl Node {
         self.below.iter().find(|(name, _)| index(name) == Some(place)).map(|(_, node)| node)
     }
 
-    /// Takes back what an earlier member of the same name has answered.
+    /// Discards the results from an earlier field with the same name.
     fn forget(&self, found: &mut [Found<'_>]) {
         self.here.iter().for_each(|number| found[*number] = Found::Missing);
         self.below.iter().for_each(|(_, node)| node.forget(found));
     }
 }
 
-/// Says what is wrong with what is to be an RFC 6901 pointer (section 3).
+/// Validates the syntax of a pointer (RFC 6901, section 3).
 pub(super) fn check(pointer: &str) -> Result<(), &'static str> {
     if !pointer.is_empty() && !pointer.starts_with('/') {
         return Err("it does not start with a slash");
@@ -117,7 +116,7 @@ fn look<'a>(node: &Node, json: &'a str, found: &mut [Found<'a>]) -> serde_json::
     Look { node, found }.deserialize(&mut serde_json::Deserializer::from_str(json))
 }
 
-/// Answers what is asked of the value that comes.
+/// Resolves the pointers under `node` in the next JSON value.
 struct Look<'n, 'f, 'a> {
     node: &'n Node,
     found: &'f mut [Found<'a>],
@@ -176,7 +175,7 @@ impl<'de> Visitor<'de> for Look<'_, '_, 'de> {
         Ok(())
     }
 
-    // Nothing is below the others.
+    // Scalars have no children.
 
     fn visit_unit<E>(self) -> Result<(), E> {
         Ok(())
@@ -218,7 +217,7 @@ fn classify(json: &str) -> Found<'_> {
 #[derive(Deserialize)]
 struct Text<'a>(#[serde(borrow)] Cow<'a, str>);
 
-/// RFC 6901 knows neither signs nor leading zeros.
+/// RFC 6901 allows neither signs nor leading zeros.
 fn index(token: &str) -> Option<usize> {
     let plain = token == "0" || token.starts_with(|first: char| matches!(first, '1'..='9'));
     plain.then(|| token.parse().ok()).flatten()
@@ -259,7 +258,7 @@ mod tests {
                 Some(serde_json::Value::Number(value)) => Found::Number(value.as_f64().unwrap()),
                 Some(serde_json::Value::String(value)) => Found::Text(value.as_str().into()),
                 Some(_) => {
-                    let Found::Json(text) = find(json, pointer) else { panic!("{pointer} is no structure") };
+                    let Found::Json(text) = find(json, pointer) else { panic!("{pointer} is not an object or array") };
                     assert_eq!(Some(&serde_json::from_str::<serde_json::Value>(text).unwrap()), tree.pointer(pointer));
                     continue;
                 }
@@ -295,16 +294,16 @@ mod tests {
         let pointers = ["/a", "/a/b/1/c", "/missing", "no pointer", "/a/b", "/d", "/a/b/0", "/a/b", "/d/e", ""];
         let mut found = vec![Found::Null];
         Pointers::new(&pointers).find(json, &mut found);
-        assert_eq!(found.remove(0), Found::Null, "what was there stays");
+        assert_eq!(found.remove(0), Found::Null, "earlier results are kept");
         let alone: Vec<Found<'_>> = pointers.iter().map(|pointer| find(json, pointer)).collect();
         assert_eq!(found, alone);
         assert_eq!(found[1], Found::Text("x".into()));
         found.clear();
         Pointers::new(&pointers).find(&json[..json.len() - 1], &mut found);
-        assert!(found.iter().all(|found| *found == Found::Missing), "a text that breaks off has nothing");
+        assert!(found.iter().all(|found| *found == Found::Missing), "truncated JSON has no values");
     }
 
-    /// The work grows with the text alone, not with what is asked of it.
+    /// The work depends on the length of the text, not on the number or depth of the pointers.
     #[test]
     fn deep_and_many_pointers_take_one_pass() {
         let depth = 50;

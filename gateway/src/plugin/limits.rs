@@ -1,57 +1,59 @@
-//! What plugins may use.
+//! Resource limits for plugins.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::base::config::{Config, PluginEngine};
 
-/// What a plugin may use. At each limit the call ends in a [`Fault`], unless said otherwise.
+/// Resource limits for plugins. Unless noted otherwise, exceeding one ends the call with a [`PluginFault`].
 #[derive(Clone, Debug)]
 pub struct PluginLimits {
-    /// What runs WebAssembly.
+    /// The backend that runs WebAssembly.
     pub engine: PluginEngine,
-    /// Code that was compiled on another machine, if there is any.
+    /// A directory with code that was compiled on another machine.
     pub compiled_dir: Option<PathBuf>,
-    /// Bytes of linear memory that one instance may hold, all its memories together; more is [`Fault::Memory`].
+    /// The total linear memory of one instance. Exceeding it is [`PluginFault::Memory`].
     pub memory_bytes: usize,
-    /// The same for an instance that runs a script.
+    /// Replaces `memory_bytes` for instances that run a script.
     pub script_memory_bytes: usize,
-    /// Bytes of stack that a call may use; more is [`Fault::Trap`].
+    /// The stack size of a call. Exceeding it is [`PluginFault::Trap`].
     pub stack_bytes: usize,
-    /// Milliseconds of processor time that a call may take, kept to within some 10 ms; more is [`Fault::Deadline`]. A failed batch
-    /// is run again message by message, each for as long.
+    /// The CPU time of a call, enforced to within about 10 ms. Exceeding it is [`PluginFault::Deadline`]. A failed
+    /// batch is retried message by message, each with the full limit.
     pub call_ms: u64,
-    /// The same for the start and the configuration of an instance, if it is more.
+    /// The CPU time for instantiation and configuration. `call_ms` applies if it is larger.
     pub configure_ms: u64,
-    /// Bytes of one body that a transform returns; more is [`Fault::Output`].
+    /// The size of one body that a transform returns. Exceeding it is [`PluginFault::Output`].
     pub output_bytes: usize,
-    /// Bytes of the frame that it makes; more is [`Fault::Output`].
+    /// The size of the frame with that body. Exceeding it is [`PluginFault::Output`].
     pub frame_bytes: usize,
-    /// Bytes that one call may make the gateway copy out of a guest; more is [`Fault::Output`].
+    /// How much the gateway copies out of a guest in one call. Exceeding it is [`PluginFault::Output`].
     pub copy_bytes: usize,
-    /// Bytes of settings text; more is refused with [`PluginError::Settings`].
+    /// The size of the settings text. Longer settings are rejected with [`PluginError::Settings`].
     pub settings_bytes: usize,
-    /// Core instances of one component: most have one or three, Python's more than 20. More is [`Fault::Trap`].
+    /// The core instances of one component. Most have one or three; Python's have more than 20. Exceeding it is
+    /// [`PluginFault::Trap`].
     pub core_instances: usize,
-    /// Bytes of a component that is loaded or replaces a built-in one; more is [`PluginError::Component`].
+    /// The size of a component that is loaded or replaces a built-in one. Exceeding it is [`PluginError::Component`].
     pub component_bytes: u64,
-    /// Seconds of processor time that compiling a component may take; more is [`PluginError::Component`].
+    /// The CPU time for compiling a component. Exceeding it is [`PluginError::Component`].
     pub compile_seconds: u64,
-    /// Bytes of memory that the compiler may use; more is [`PluginError::Component`].
+    /// The memory of the compiler. Exceeding it is [`PluginError::Component`].
     pub compile_bytes: u64,
-    /// Failed calls of one version in one tenant, or messages that it refuses one after another, within `quarantine_seconds`, after
-    /// which it is asked no more; then its messages are answered with [`Fault::Quarantined`].
+    /// The number of failed calls, or of consecutively refused messages, within `quarantine_seconds` that puts a plugin
+    /// version into quarantine for a tenant. Its messages then fail with [`PluginFault::Quarantined`].
     pub quarantine_faults: u32,
-    /// See `quarantine_faults`.
+    /// The time window for `quarantine_faults`.
     pub quarantine_seconds: u64,
-    /// Instances that keep state for a subscription, about 100 KiB each; past it the subscription is refused. As many others may be
-    /// live; past it the next one, or one of the tenant that has most, is dropped, to be made anew when it is needed.
+    /// The limit on stateful instances, about 100 KiB each; a subscription that would exceed it is rejected. The same
+    /// number of stateless instances may be live. Beyond that, the new one or one of the tenant with the most is
+    /// dropped, and recreated when needed.
     pub instances: usize,
     /// Seconds after which an unused live instance is dropped.
     pub idle_seconds: u64,
-    /// Batches that wait for one worker thread, from 1 to 4096; at the limit the callers wait.
+    /// The queue length of each worker thread, from 1 to 4096. Callers wait while the queue is full.
     pub queue: usize,
-    /// Lines that one plugin may write into the log in a second; more are counted and left out.
+    /// The log lines that one plugin may write per second. Further lines are counted and dropped.
     pub log_lines: u32,
 }
 
@@ -84,7 +86,7 @@ impl From<&Config> for PluginLimits {
     }
 }
 
-/// Those of the default configuration.
+/// The limits of the default configuration.
 impl Default for PluginLimits {
     fn default() -> Self {
         Self::from(&Config::default())

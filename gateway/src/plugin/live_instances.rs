@@ -1,5 +1,7 @@
-//! The live instances of one thread. Those that keep state stay as long as their subscription, of which there are no more than there are
-//! [`Places`]. Of the others there are so many, and the tenant with the most makes room.
+//! The live instances of one worker thread.
+//!
+//! Stateful instances live as long as their subscription, and [`StatefulLimit`] bounds their number. Stateless
+//! instances are cached up to a capacity, and are evicted from the tenant that has the most.
 
 use std::collections::HashMap;
 use std::num::NonZeroUsize;
@@ -14,18 +16,20 @@ use super::guest::Live;
 use super::{Instance, Plugin};
 use crate::base::message::Tenant;
 
-/// Of the new instances for which a tenant has no room, one in so many takes the place of its least recently used one.
+/// When the cache is full and the largest tenant adds an instance, only one in this many replaces its least recently
+/// used one.
 const TURNED_AWAY: usize = 8;
-/// Scripts of which an instance without room stays for their next settings.
+/// The number of scripts for which an evicted instance is kept, to be reused with other settings.
 const SPARES: NonZeroUsize = NonZeroUsize::new(8).expect("not zero");
 
-/// Instances that keep state, over all threads and tenants.
+/// Limits the stateful instances across all threads and tenants.
 pub(super) struct Places {
     taken: AtomicUsize,
     most: usize,
 }
 
-/// One of the [`Places`]. Whoever configures an instance for a subscription has it, and the last handle gives it back.
+/// A permit from [`StatefulLimit`]. It is acquired when an instance is configured for a subscription, and released with
+/// the last handle.
 pub(super) struct Place(Arc<Places>);
 
 impl Places {
@@ -33,19 +37,18 @@ impl Places {
         Arc::new(Self { taken: AtomicUsize::new(0), most })
     }
 
-    /// A place, if one is free.
     pub(super) fn take_free(self: &Arc<Self>) -> Option<Place> {
         let one_more = |taken| (taken < self.most).then_some(taken + 1);
         self.taken.fetch_update(Relaxed, Relaxed, one_more).ok().map(|_| Place(Arc::clone(self)))
     }
 
-    /// A place even if none is free: for subscriptions that are older than the limit.
+    /// Acquires a permit even above the limit, for subscriptions that existed before the limit was set.
     pub(super) fn take(self: &Arc<Self>) -> Place {
         self.taken.fetch_add(1, Relaxed);
         Place(Arc::clone(self))
     }
 
-    /// How many are taken, if those are more than there are.
+    /// The number of permits in use, if it is above the limit.
     pub(super) fn too_many(&self) -> Option<usize> {
         Some(self.taken.load(Relaxed)).filter(|taken| *taken > self.most)
     }
@@ -61,18 +64,18 @@ impl Drop for Place {
     }
 }
 
-/// See the head of this file.
+/// See the module documentation.
 pub(super) struct Lives {
     stateless: Group,
     stateful: Group,
-    /// Instances of scripts for which there was no room: with other settings they serve again, in a tenth of the time of a new one.
+    /// Evicted script instances. Reconfiguring one takes a tenth of the time of creating a new one.
     spares: LruCache<Plugin, Live>,
     places: Arc<Places>,
-    /// Instances without state; with state, if there are more than [`Places`].
+    /// The limit on stateless instances. It also applies to stateful ones while [`StatefulLimit`] is exceeded.
     bound: usize,
     idle: Duration,
     turned_away: usize,
-    /// So many with state are reason to look for those whose subscriptions are gone.
+    /// With more stateful instances than this, those of deleted subscriptions are swept.
     crowd: usize,
 }
 
@@ -83,17 +86,17 @@ impl Lives {
         Self { stateless, stateful, spares, places, bound: bound.get(), idle, turned_away: 0, crowd: 0 }
     }
 
-    /// Takes it out for a call.
+    /// Removes an instance from the cache for a call.
     pub(super) fn take(&mut self, instance: &Instance) -> Option<Live> {
         if instance.keeps_state() { self.stateful.take(instance) } else { self.stateless.take(instance) }
     }
 
-    /// An instance of the same script that has other settings, and no state.
+    /// Takes a stateless instance of the same script that has other settings.
     pub(super) fn take_spare(&mut self, instance: &Instance) -> Option<Live> {
         if instance.keeps_state() { None } else { self.spares.pop(instance.plugin()) }
     }
 
-    /// Puts it back, or a new one in.
+    /// Returns an instance after a call, or adds a new one.
     pub(super) fn put(&mut self, instance: &Instance, live: Live) {
         if instance.keeps_state() {
             self.put_stateful(instance, live);
@@ -110,10 +113,11 @@ impl Lives {
         }
     }
 
-    /// Whether there is room for one more without state of this tenant. Who has many takes nothing from who has few.
+    /// Tries to evict a stateless instance so that `tenant` can add one. A tenant with many instances never evicts from
+    /// one with few.
     ///
-    /// Messages ask all instances by turns. If the least recently used one went each time, each would be gone before it is asked again,
-    /// once there is one more than there is room for. So most new ones go themselves.
+    /// Messages call all instances in a cycle. With plain LRU and one instance more than the capacity, each would be
+    /// evicted just before its next use. So most new instances are not admitted.
     fn makes_room(&mut self, tenant: &Tenant) -> bool {
         let Some(largest) = self.stateless.largest() else { return true };
         if largest == *tenant {
@@ -149,7 +153,7 @@ impl Lives {
         self.spares.clear();
     }
 
-    /// When the next look is due.
+    /// The time until the next instance becomes idle.
     pub(super) fn next_expiry(&self) -> Option<Duration> {
         let lives = self.stateless.tenants.values().chain(self.stateful.tenants.values());
         let oldest = lives.filter_map(LruCache::peek_lru).map(|(_, live)| live);
@@ -159,7 +163,7 @@ impl Lives {
             .min()
     }
 
-    /// Drops what nobody has used for long; what keeps state only if its subscription is gone, too.
+    /// Drops idle instances. A stateful one is only dropped if its subscription is gone too.
     pub(super) fn drop_idle(&mut self) {
         self.stateless.drop_idle(self.idle, |_| true);
         self.stateful.drop_idle(self.idle, |instance| !is_owned(instance));
@@ -169,7 +173,7 @@ impl Lives {
     }
 }
 
-/// Instances by tenant, each tenant's in the order of their last use.
+/// Instances by tenant, in LRU order.
 #[derive(Default)]
 struct Group {
     tenants: HashMap<Tenant, LruCache<Instance, Live>>,
@@ -187,11 +191,10 @@ impl Group {
         if !self.tenants.contains_key(instance.tenant()) {
             self.tenants.insert(instance.tenant().clone(), LruCache::unbounded());
         }
-        let lives = self.tenants.get_mut(instance.tenant()).expect("invariant: it was just put in");
+        let lives = self.tenants.get_mut(instance.tenant()).expect("invariant: it was just inserted");
         self.count += usize::from(lives.push(instance.without_place(), live).is_none());
     }
 
-    /// The tenant that has most.
     fn largest(&self) -> Option<Tenant> {
         self.tenants.iter().max_by_key(|(_, lives)| lives.len()).map(|(tenant, _)| tenant.clone())
     }
@@ -202,10 +205,10 @@ impl Group {
         oldest
     }
 
-    /// Drops what was not used for so long and `may_go`.
+    /// Drops the instances that are idle and for which `can_drop` returns true.
     fn drop_idle(&mut self, idle: Duration, may_go: impl Fn(&Instance) -> bool) {
         for lives in self.tenants.values_mut() {
-            // Each at most once: one that stays is looked at again after a while.
+            // Visit each instance at most once. One that is kept is checked again after another idle timeout.
             for _ in 0..lives.len() {
                 if lives.peek_lru().is_none_or(|(_, live)| live.used.elapsed() < idle) {
                     break;
@@ -224,7 +227,7 @@ impl Group {
 
     fn drop_unowned(&mut self) {
         for lives in self.tenants.values_mut() {
-            // No clones: they would own them.
+            // Move the instances instead of cloning them, since a clone would count as an owner.
             let (owned, unowned): (Vec<_>, Vec<_>) =
                 std::iter::from_fn(|| lives.pop_lru()).partition(|(instance, _)| is_owned(instance));
             self.count -= unowned.len();
@@ -233,12 +236,12 @@ impl Group {
     }
 }
 
-/// Whether a subscription has it, or a message that is on its way.
+/// Whether a subscription or an in-flight message still holds the instance.
 fn is_owned(instance: &Instance) -> bool {
     Arc::strong_count(&instance.0) > 1
 }
 
-/// Counts the instances that took with them what they kept.
+/// Counts stateful instances that were dropped with their state.
 pub(super) fn state_lost(reason: &'static str) -> Counter {
     counter!("tidegate_plugin_state_lost_total", "reason" => reason)
 }

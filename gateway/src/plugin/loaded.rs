@@ -1,4 +1,4 @@
-//! A plugin as it was loaded: who it is, what it is for, and its compiled code, ready to make instances of.
+//! A loaded plugin: its id, its world, and its compiled and linked code.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -21,25 +21,25 @@ use super::usage::{TenantUsage, Usage};
 use crate::base::message::Tenant;
 use crate::base::telemetry::Throttle;
 
-/// What a plugin does: its world in `wit/plugin.wit`.
+/// The kind of a plugin, which is its world in `wit/plugin.wit`.
 #[derive(clap::ValueEnum, Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum World {
     /// Decides which messages pass.
     Filter,
-    /// Reshapes their bodies.
+    /// Rewrites message bodies.
     Transform,
-    /// Says what goes along with notifications.
+    /// Sets the headers of notifications.
     Metadata,
 }
 
-/// Which plugin.
+/// Identifies one version of a plugin.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct PluginId {
-    /// Whose it is; `None`: built in, and there for everybody.
+    /// The owner. `None` for built-in plugins, which all tenants can use.
     pub tenant: Option<Tenant>,
-    /// Its name, unique among those of its owner.
+    /// Unique among the owner's plugins.
     pub name: Arc<str>,
-    /// Counts from 1, and never comes again.
+    /// Starts at 1. Numbers are never reused.
     pub version: u32,
 }
 
@@ -47,12 +47,12 @@ pub struct PluginId {
 #[derive(Clone)]
 pub struct Plugin(pub(super) Arc<Loaded>);
 
-/// A plugin that stays in memory only as long as somebody holds a [`Plugin`].
+/// A weak reference to a [`Plugin`].
 #[derive(Clone)]
 pub struct WeakPlugin(Weak<Loaded>);
 
 impl WeakPlugin {
-    /// The plugin, if it is still there.
+    /// Returns the plugin if it is still in memory.
     #[must_use]
     pub fn upgrade(&self) -> Option<Plugin> {
         self.0.upgrade().map(Plugin)
@@ -63,11 +63,11 @@ impl WeakPlugin {
 pub(super) struct Loaded {
     id: PluginId,
     code: Code,
-    /// Whether it imports functions: then its answers may depend on more than its arguments.
+    /// Whether the plugin imports functions, so that its results may depend on more than its arguments.
     pub(super) imports: bool,
-    /// By who uses it: one if it is uploaded, each tenant if it is built in.
+    /// Usage by tenant. An uploaded plugin has only one entry.
     usages: Mutex<HashMap<Tenant, Arc<TenantUsage>>>,
-    /// Of a batch, tries included.
+    /// The duration of a batch, including retries.
     pub(super) seconds: Histogram,
     /// Keeps faults from flooding the log.
     pub(super) faults: Throttle,
@@ -79,16 +79,16 @@ enum Code {
     Filter(FilterPre<Host>),
     Transform(TransformPre<Host>),
     Metadata(MetadataPre<Host>),
-    /// The script runner, and what it is told to run in which world.
+    /// The script runner, with the script's world and text.
     Script(ScriptRunnerPre<Host>, World, Box<str>),
-    /// There is none, and so it answers this.
+    /// There is no code. Every call fails with this fault.
     None(World, Fault),
 }
 
 impl World {
     pub(super) const ALL: [Self; 3] = [Self::Filter, Self::Transform, Self::Metadata];
 
-    /// Its name in `wit/plugin.wit`.
+    /// The name in `wit/plugin.wit`.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -98,13 +98,12 @@ impl World {
         }
     }
 
-    /// The world of that name.
+    /// Parses a name from `wit/plugin.wit`.
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|world| world.name() == name)
     }
 
-    /// The interface that a plugin of it exports.
     pub(super) fn export(self) -> &'static str {
         match self {
             Self::Filter => "filtering",
@@ -117,7 +116,6 @@ impl World {
         Self::ALL.into_iter().find(|world| world.export() == interface)
     }
 
-    /// The interfaces that a plugin of it may import.
     pub(super) fn imports(self) -> &'static [&'static str] {
         match self {
             Self::Filter => &["types", "body-access", "log"],
@@ -127,13 +125,13 @@ impl World {
 }
 
 impl PluginId {
-    /// A plugin that is in the program.
+    /// The id of a plugin that is embedded in the binary.
     #[must_use]
     pub fn built_in(name: &str) -> Self {
         Self { tenant: None, name: name.into(), version: 1 }
     }
 
-    /// Its name in metrics that stay when it is deleted: uploaded ones have one for all.
+    /// The label for metrics that outlive the plugin. All uploaded plugins share one.
     pub(super) fn family(&self) -> &str {
         if self.tenant.is_some() { "uploaded" } else { &self.name }
     }
@@ -149,8 +147,8 @@ impl fmt::Display for PluginId {
 }
 
 impl Plugin {
-    /// Links a component to what its world offers; it is the script runner if there is a `script`. The error says what is missing
-    /// on either side.
+    /// Links a component to the imports of its world. With `script`, the component must be the script runner. The error
+    /// names the missing import or export.
     pub(super) fn new(
         engine: &Engine,
         id: PluginId,
@@ -165,13 +163,13 @@ impl Plugin {
         Ok(Self::with(id, code, imports, lines))
     }
 
-    /// A plugin that could not be loaded. Whatever it is asked, it answers [`Fault::Unavailable`].
+    /// A placeholder for a plugin that could not be loaded. Every call fails with [`PluginFault::Unavailable`].
     #[must_use]
     pub fn unavailable(id: PluginId, world: World, reason: &str) -> Self {
         Self::with(id, Code::None(world, Fault::Unavailable(reason.into())), false, 0)
     }
 
-    /// A plugin that is still to be loaded. Whatever it is asked, it answers [`Fault::Loading`].
+    /// A placeholder for a plugin that is not loaded yet. Every call fails with [`PluginFault::Loading`].
     #[must_use]
     pub fn loading(id: PluginId, world: World) -> Self {
         Self::with(id, Code::None(world, Fault::Loading), false, 0)
@@ -190,19 +188,19 @@ impl Plugin {
         }))
     }
 
-    /// Which one it is.
+    /// The owner, name and version.
     #[must_use]
     pub fn id(&self) -> &PluginId {
         &self.0.id
     }
 
-    /// Finds it as long as somebody else holds it.
+    /// Creates a weak reference.
     #[must_use]
     pub fn downgrade(&self) -> WeakPlugin {
         WeakPlugin(Arc::downgrade(&self.0))
     }
 
-    /// What it does.
+    /// The kind of plugin.
     #[must_use]
     pub fn world(&self) -> World {
         match self.0.code {
@@ -213,7 +211,7 @@ impl Plugin {
         }
     }
 
-    /// The names of the interfaces that it imports.
+    /// The names of the interfaces that the component imports.
     #[must_use]
     pub fn imports(&self) -> Vec<String> {
         let (engine, component) = match &self.0.code {
@@ -226,7 +224,7 @@ impl Plugin {
         component.component_type().imports(engine).map(|(name, _)| name.to_owned()).collect()
     }
 
-    /// Why it is asked nothing, if so.
+    /// The fault of a placeholder, or `None` if the plugin can be called.
     pub(super) fn blocked(&self) -> Option<&Fault> {
         match &self.0.code {
             Code::None(_, fault) => Some(fault),
@@ -256,7 +254,7 @@ impl fmt::Debug for Plugin {
 }
 
 impl Loaded {
-    /// A store of its engine, for one instance.
+    /// Creates the store for one instance.
     pub(super) fn store(&self, host: Host) -> Result<Store<Host>, Fault> {
         match &self.code {
             Code::Filter(pre) => Ok(Store::new(pre.engine(), host)),
@@ -267,17 +265,16 @@ impl Loaded {
         }
     }
 
-    /// Whether its component is the script runner.
     pub(super) fn is_script(&self) -> bool {
         self.script().is_some()
     }
 
-    /// What the script runner is told to run.
+    /// The text of the script.
     pub(super) fn script(&self) -> Option<&str> {
         if let Code::Script(.., text) = &self.code { Some(text) } else { None }
     }
 
-    /// Whether its code is interpreted, not compiled.
+    /// Whether the code runs in the interpreter.
     pub(super) fn is_interpreted(&self) -> bool {
         match &self.code {
             Code::Filter(pre) => pre.engine().is_pulley(),
@@ -288,7 +285,7 @@ impl Loaded {
         }
     }
 
-    /// Instantiates and configures. The inner error is the guest's word on the settings.
+    /// Instantiates and configures the plugin. The inner error is the guest's rejection of the settings.
     pub(super) fn configure(&self, store: &mut Store<Host>, settings: &str) -> wasmtime::Result<Result<Guest, String>> {
         Ok(match &self.code {
             Code::Filter(pre) => {
@@ -316,13 +313,12 @@ impl Loaded {
         })
     }
 
-    /// Where the tenant's use of it is counted.
     pub(super) fn usage_of(&self, tenant: &Tenant) -> Arc<TenantUsage> {
         let mut usages = self.usages.lock().unwrap_or_else(PoisonError::into_inner);
         Arc::clone(usages.entry(tenant.clone()).or_default())
     }
 
-    /// The use of it by one tenant, or by all.
+    /// The usage by one tenant, or by all tenants.
     pub(super) fn usage(&self, tenant: Option<&Tenant>) -> Usage {
         let usages = self.usages.lock().unwrap_or_else(PoisonError::into_inner);
         let selected = usages.iter().filter(|(owner, _)| tenant.is_none_or(|tenant| tenant == *owner));

@@ -1,4 +1,4 @@
-//! From the bytes of a component to a plugin: checked, compiled unless the cache has its code, and linked to what its world offers.
+//! Loads a component: validates it, compiles it unless it is cached, and links it to the imports of its world.
 
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -16,15 +16,15 @@ use super::loaded::{Loaded, Plugin, PluginId, World};
 use super::tenant_turns::Turns;
 use super::{Fault, PluginError, PluginLimits, compiled_code as cache};
 
-/// What a component and a core module begin with: magic number, version and layer (component model, "Component Definitions";
-/// core specification, "Modules").
+/// The first bytes of a component and of a core module: magic number, version and layer (component model, "Component
+/// Definitions"; core specification, "Modules").
 const COMPONENT: &[u8] = b"\0asm\x0d\0\x01\0";
 const MODULE: &[u8] = b"\0asm\x01\0\0\0";
 
-/// What Rust crates import that take this target for a browser.
+/// Imported by Rust crates that assume that this target is a browser.
 const BROWSER_IMPORT: &str = "__wbindgen_placeholder__";
 
-/// The package of `wit/plugin.wit`, and its version. Others of the same major version are compatible.
+/// The package and version of `wit/plugin.wit`. Versions with the same major number are compatible.
 const PACKAGE: &str = "tidegate:plugin/";
 const VERSION: &str = "1.1.0";
 
@@ -32,18 +32,16 @@ const VERSION: &str = "1.1.0";
 pub(super) const SCRIPT_RUNNER_NAME: &str = "script-runner";
 pub(super) static SCRIPT_RUNNER: &[u8] = include_bytes!("../../components/script-runner.wasm");
 
-/// The bytes of a component.
 pub(super) type Wasm = Cow<'static, [u8]>;
 
-/// Loads plugins.
 pub(super) struct Loader {
     engine: Engine,
     limits: PluginLimits,
     compiler: Compiler,
     cache: Cache,
-    /// A compiler takes a core and much memory.
+    /// Only one compilation runs at a time, since it takes a core and much memory.
     compiling: Turns,
-    /// [`SCRIPT_RUNNER`], once a script was loaded.
+    /// The compiled [`SCRIPT_RUNNER`], set when the first script is loaded.
     script_runner: OnceCell<Component>,
     compiled: AtomicUsize,
     loaded: Mutex<Vec<Weak<Loaded>>>,
@@ -63,13 +61,13 @@ impl Loader {
         }
     }
 
-    /// Loads without a runtime, and blocks as long as that takes.
+    /// Loads a plugin on this thread, without a tokio runtime.
     pub(super) fn load_blocking(&self, id: &PluginId, wasm: &[u8]) -> Result<Plugin, PluginError> {
         let component = self.find(id, wasm).map_or_else(|| self.compile(id, wasm), Ok);
         component.and_then(|component| self.link(id, wasm, &component)).map_err(|reason| unusable(id, reason))
     }
 
-    /// Loads on the threads that may block; a component that must be compiled waits for its tenant's turn.
+    /// Loads a plugin on the blocking thread pool. If it must be compiled, waits for the compile lock.
     pub(super) async fn load(self: &Arc<Self>, id: PluginId, wasm: Wasm) -> Result<Plugin, PluginError> {
         check_preamble(&wasm).map_err(|reason| unusable(&id, reason.to_owned()))?;
         let wasm = Arc::new(wasm);
@@ -77,7 +75,7 @@ impl Loader {
         self.blocking(&id, &wasm, move |loader, id, wasm| loader.link(id, wasm, &component)).await
     }
 
-    /// A script, for the script runner. Whether it is one is not known before it is configured.
+    /// Pairs a script with the script runner. Syntax errors only show when it is configured.
     pub(super) async fn load_script(
         self: &Arc<Self>,
         id: PluginId,
@@ -92,7 +90,7 @@ impl Loader {
             .map_err(|reason| unusable(&runner, reason))
     }
 
-    /// Compiles what no cache has, for whoever comes for it later.
+    /// Compiles a component into the cache, unless it is there already.
     pub(super) async fn prepare(self: &Arc<Self>, name: &str, wasm: Wasm) -> Result<(), PluginError> {
         self.component(&PluginId::built_in(name), &Arc::new(wasm)).await.map(drop)
     }
@@ -136,7 +134,7 @@ impl Loader {
         self.cache.keep(&self.engine, wasm, &code).map_err(|error| format!("{error:#}"))
     }
 
-    /// What can't be linked leaves nothing behind.
+    /// If linking fails, the compiled code is removed from the cache.
     fn link(&self, id: &PluginId, wasm: &[u8], component: &Component) -> Result<Plugin, String> {
         world(&self.engine, component)
             .and_then(|world| Plugin::new(&self.engine, id.clone(), world, component, None, self.limits.log_lines))
@@ -150,7 +148,7 @@ impl Loader {
         loaded.push(Arc::downgrade(&plugin.0));
     }
 
-    /// The plugins that somebody has.
+    /// The plugins that are still in use.
     pub(super) fn loaded(&self) -> Vec<Plugin> {
         let loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
         loaded.iter().filter_map(Weak::upgrade).map(Plugin).collect()
@@ -162,7 +160,7 @@ impl Loader {
         let _ = tokio::task::spawn_blocking(move || loader.cache.forget(&component)).await;
     }
 
-    /// Deletes all compiled code but that of the components with these digests.
+    /// Deletes all compiled code except that of the components with these digests.
     pub(super) async fn tidy(self: &Arc<Self>, components: HashSet<String>) {
         let loader = Arc::clone(self);
         let _ = tokio::task::spawn_blocking(move || loader.cache.tidy(&components)).await;
@@ -173,7 +171,7 @@ impl Loader {
         self.compiled.load(Relaxed)
     }
 
-    /// Compiles nothing more.
+    /// Makes waiting and future compilations fail.
     pub(super) fn stop(&self) {
         self.compiling.close();
     }
@@ -195,12 +193,12 @@ pub(super) fn check_preamble(wasm: &[u8]) -> Result<(), &'static str> {
         Err("it is a core module; 'wasm-tools component new' makes a component of it")
     } else {
         Err(
-            "it is no WebAssembly component; a script is one by its name, which ends in .js, over HTTP by the type text/javascript",
+            "it is not a WebAssembly component; to upload a script, use a file name that ends in .js, or the type text/javascript over HTTP",
         )
     }
 }
 
-/// The world that a component is made for. The error tells its author what to change.
+/// Returns the world that a component implements. The error says what its author has to change.
 fn world(engine: &Engine, component: &Component) -> Result<World, String> {
     let component = component.component_type();
     let exports = component.exports(engine).filter_map(|(name, _)| of_package(name));
@@ -225,20 +223,19 @@ fn world(engine: &Engine, component: &Component) -> Result<World, String> {
             }
             _ if name.starts_with("wasi:") => {
                 return Err(format!(
-                    "it imports {name}, and plugins reach nothing outside: build it for wasm32-unknown-unknown, or with \
-                     --stub-wasi"
+                    "it imports {name}, but plugins have no access to the system: build it for wasm32-unknown-unknown, or with --stub-wasi"
                 ));
             }
             _ => {
                 let offered = world.imports().join(", ");
-                return Err(format!("it imports {name}; a {} may import {PACKAGE}{{{offered}}} alone", world.name()));
+                return Err(format!("it imports {name}; a {} may only import {PACKAGE}{{{offered}}}", world.name()));
             }
         }
     }
     Ok(world)
 }
 
-/// Name and version of one of our interfaces.
+/// Splits the name of a gateway interface into interface and version.
 fn of_package(name: &str) -> Option<(&str, &str)> {
     let name = name.strip_prefix(PACKAGE)?;
     Some(name.split_once('@').unwrap_or((name, "")))

@@ -1,8 +1,8 @@
-//! Sandboxed WebAssembly plugins: which messages pass, and what their bodies become.
+//! Sandboxed WebAssembly plugins, which filter messages and transform their bodies.
 //!
-//! A batch goes to the one thread that its [`Instance`] belongs to, into a live WebAssembly instance that is made on demand.
-//! A plugin that fails loses its live instance, and only the messages that make it fail are answered with a [`Fault`].
-//! No other module names wasmtime.
+//! Each [`PluginInstance`] is assigned to one worker thread, where a live WebAssembly instance is created on demand. A
+//! failed call discards the live instance, and only the messages that cause the failure get a [`PluginFault`]. No other
+//! module uses wasmtime.
 
 mod answer;
 mod bindings;
@@ -64,28 +64,28 @@ pub use self::verdict_cache::KnownVerdicts;
 use self::verdict_cache::Memory;
 use crate::base::message::{Message, Tenant};
 
-/// Bytes of a script.
 const SCRIPT_BYTES: usize = 256 << 10;
-/// How often a place for an instance that keeps state is looked for, and the pause between: a subscription that was just deleted has
-/// its own until the last message has passed it.
+/// How often to try to acquire a permit for a stateful instance, and the delay in between. A subscription that was just
+/// deleted holds its permit until its last in-flight message is done.
 const LOOKS: usize = 10;
 const LOOK_PAUSE: Duration = Duration::from_millis(50);
 
-/// What a plugin is made of.
+/// The code of a plugin.
 #[derive(Clone, Copy, Debug)]
 pub enum Source<'a> {
     /// A component of one of the worlds in `wit/plugin.wit`.
     Component(&'a [u8]),
-    /// The text of a JavaScript function, which the script runner compiles: `plugins/script-runner/runner.js` says what it may be.
+    /// A JavaScript function, which the script runner compiles. `plugins/script-runner/runner.js` defines what is
+    /// allowed.
     Script {
-        /// What it is for.
+        /// Whether the script is a filter or a transform.
         world: World,
-        /// The text.
+        /// The source text.
         text: &'a str,
     },
 }
 
-/// The loaded plugins and the threads that run them; a handle, cheap to clone. The last handle stops them.
+/// A cheaply cloned handle to the loaded plugins and their worker threads. Dropping the last handle stops the threads.
 #[derive(Clone)]
 pub struct Plugins(Arc<Inner>);
 
@@ -102,13 +102,13 @@ struct Inner {
 }
 
 impl Plugins {
-    /// Loads the plugins of [`BuiltIn`], having `compiler` compile those that `cache_dir` doesn't hold, and starts a thread for each core
-    /// but one, and one for trials. Files `<name>.wasm` in `replace_dir` take the place of the built-in components, sandboxed
-    /// the same.
+    /// Loads the plugins of [`BuiltInPlugin`], compiling those that are not in `cache_dir`, and starts the worker
+    /// threads: one for each core but one, one for slow instances, and one for trials. A file `<name>.wasm` in
+    /// `replace_dir` replaces the built-in component of that name, and runs in the same sandbox.
     ///
     /// # Errors
-    /// [`PluginError::Component`] for a replacement that is unreadable, too long, not of the plugin's world or that imports
-    /// what the gateway doesn't offer; [`PluginError::Start`].
+    /// [`PluginError::Component`] if a replacement is unreadable, too long, of the wrong world, or has an import that
+    /// the gateway does not offer. [`PluginError::Start`] if the engine or a thread cannot be started.
     pub fn start(
         limits: &PluginLimits,
         compiler: &Compiler,
@@ -136,13 +136,13 @@ impl Plugins {
         Ok(Self(Arc::new(inner)))
     }
 
-    /// A plugin that a property of subscriptions stands for.
+    /// Returns a plugin that implements a property of subscriptions.
     #[must_use]
     pub fn built_in(&self, plugin: BuiltIn) -> &Plugin {
         self.0.built_in[plugin as usize].get().expect("invariant: these are loaded at the start")
     }
 
-    /// A built-in plugin by its name, loaded when it is first asked for; `None`: there is none of that name.
+    /// Returns a built-in plugin by name, loading it on first use. `None` if there is no such plugin.
     pub async fn built_in_named(&self, name: &str) -> Option<Result<Plugin, PluginError>> {
         let at = COMPONENTS.iter().position(|(known, ..)| *known == name)?;
         let load = || async {
@@ -152,10 +152,10 @@ impl Plugins {
         Some(self.0.built_in[at].get_or_try_init(load).await.cloned())
     }
 
-    /// Compiles what comes with the gateway and nobody has used yet, so that the first use need not wait for it.
+    /// Compiles the embedded components that are not cached yet, so that their first use does not have to wait.
     ///
     /// # Errors
-    /// The first that occurs.
+    /// The first error that occurs.
     pub async fn compile_ahead(&self) -> Result<(), PluginError> {
         for (at, (name, ..)) in COMPONENTS.iter().enumerate() {
             self.0.loader.prepare(name, self.0.built_in_wasm(at)?).await?;
@@ -163,19 +163,20 @@ impl Plugins {
         self.0.loader.prepare(SCRIPT_RUNNER_NAME, SCRIPT_RUNNER.into()).await
     }
 
-    /// Compiles (in the child, one component at a time; or finds the compiled code), finds out the world, and links.
+    /// Compiles a plugin unless it is cached, detects its world, and links it. A script is also checked for errors.
     ///
     /// # Errors
-    /// [`PluginError::Component`] with what the author has to change; [`PluginError::Fault`] if the gateway is stopping.
+    /// [`PluginError::Component`] with what the author has to change; [`PluginError::Fault`] if the gateway is
+    /// stopping.
     pub async fn load(&self, id: PluginId, source: Source<'_>) -> Result<Plugin, PluginError> {
         let plugin = self.load_again(id, source).await?;
         if plugin.0.is_script() { self.check_script(plugin).await } else { Ok(plugin) }
     }
 
-    /// [`Plugins::load`] of what was sound before.
+    /// Like [`Plugins::load`] for a plugin that was accepted before, so a script is not checked again.
     ///
     /// # Errors
-    /// Those of [`Plugins::load`].
+    /// See [`Plugins::load`].
     pub async fn load_again(&self, id: PluginId, source: Source<'_>) -> Result<Plugin, PluginError> {
         let unusable = |reason| Err(PluginError::Component { plugin: id.clone(), reason });
         let limit = self.0.component_bytes;
@@ -191,7 +192,7 @@ impl Plugins {
         }
     }
 
-    /// Has the script compiled, without settings: what is wrong with it is told now, not when it is used.
+    /// Compiles a script without settings, so that errors are reported at upload and not at first use.
     async fn check_script(&self, plugin: Plugin) -> Result<Plugin, PluginError> {
         let tenant = plugin.id().tenant.clone().unwrap_or_else(|| "edge".into());
         let reason = match self.trial(&tenant, &plugin, "", Vec::new()).await {
@@ -205,26 +206,26 @@ impl Plugins {
         Err(PluginError::Component { plugin: plugin.id().clone(), reason })
     }
 
-    /// Deletes what is kept for a plugin that was deleted; `component` is the [`digest`] of what it was loaded from, which may be
-    /// built in as well.
+    /// Deletes the compiled code of a deleted plugin, unless a built-in plugin uses it too. `component` is its
+    /// [`digest`].
     pub async fn forget(&self, component: &str) {
         if !self.0.built_in_digests().any(|digest| digest == component) {
             self.0.loader.forget(component.to_owned()).await;
         }
     }
 
-    /// Deletes the compiled code of all components but those whose [`digest`]s are in `registered`, and the built-in ones.
+    /// Deletes all compiled code except that of built-in components and of those whose [`digest`] is in `registered`.
     pub async fn tidy(&self, mut registered: HashSet<String>) {
         registered.extend(self.0.built_in_digests());
         self.0.loader.tidy(registered).await;
     }
 
-    /// The instance for these settings, after one on the trial lane has accepted them. If the plugin keeps state, it belongs to
+    /// Validates the settings on the trial thread and returns the instance. A stateful instance belongs to
     /// `subscription`.
     ///
     /// # Errors
-    /// [`PluginError::Settings`] with the guest's text for the user; [`PluginError::Fault`] if the guest fails on them;
-    /// [`PluginError::Places`] if it keeps state and as many do as may.
+    /// [`PluginError::Settings`] if the guest rejects the settings; [`PluginError::Fault`] if it fails on them;
+    /// [`PluginError::TooManyStatefulInstances`] if it keeps state and the limit is reached.
     pub async fn configure(
         &self,
         tenant: &Tenant,
@@ -248,10 +249,10 @@ impl Plugins {
         Err(PluginError::Places(places.most()))
     }
 
-    /// [`Plugins::configure`] for a subscription that is in force: it has a place, even if it is one too many.
+    /// Like [`Plugins::configure`] for an existing subscription, which may exceed the limit on stateful instances.
     ///
     /// # Errors
-    /// Those of [`Plugins::configure`] but the last.
+    /// Those of [`Plugins::configure`], except for that limit.
     pub async fn configure_again(
         &self,
         tenant: &Tenant,
@@ -263,19 +264,18 @@ impl Plugins {
         Ok(Instance::new(key, keeps_state.then(|| self.0.pool.places().take())))
     }
 
-    /// Says what to raise if more plugins keep state than may.
+    /// Logs a warning if there are more stateful instances than `plugins.instances` allows.
     pub fn warn_of_too_many(&self) {
         let places = self.0.pool.places();
         if let Some(taken) = places.too_many() {
             tracing::warn!(
-                "{taken} plugins keep state for subscriptions, and there is room for {}: the one that is unused for longest \
-                 loses its state to the next; raise plugins.instances to {taken}",
+                "{taken} plugins keep state for subscriptions, but the limit is {}: the least recently used one loses its state to the next; raise plugins.instances to {taken}",
                 places.most()
             );
         }
     }
 
-    /// What an instance is made of that has accepted its settings, and whether it keeps state.
+    /// Has the guest check the settings. Returns the key of the instance, and whether it keeps state.
     async fn accepted(
         &self,
         tenant: &Tenant,
@@ -293,20 +293,20 @@ impl Plugins {
         Ok((Key { kind_decides, slow, ..key(keeps_state.then_some(subscription)) }, keeps_state))
     }
 
-    /// An instance on the trial lane, for samples. Nothing live is touched.
+    /// Creates an instance on the trial thread for running samples. Live traffic is not affected.
     ///
     /// # Errors
-    /// Those of [`Plugins::configure`].
+    /// See [`Plugins::configure`].
     pub async fn trials(&self, tenant: &Tenant, plugin: &Plugin, settings: &str) -> Result<Trials, PluginError> {
         let instance = self.candidate(tenant, plugin, settings)?;
         let live = self.0.pool.begin(&instance).await.map_err(|fault| refused(plugin, settings, fault))?;
         Ok(Trials::new(self.clone(), instance, live))
     }
 
-    /// [`Plugins::trials`] of as many messages as are given, without a limit on the whole.
+    /// Runs each message through a new trial instance, with no limit on the total time.
     ///
     /// # Errors
-    /// Those of [`Plugins::configure`].
+    /// See [`Plugins::configure`].
     pub async fn trial(
         &self,
         tenant: &Tenant,
@@ -322,7 +322,7 @@ impl Plugins {
         Ok(tried)
     }
 
-    /// An instance that nobody has asked whether it accepts its settings.
+    /// An instance whose settings the guest has not checked yet.
     fn candidate(&self, tenant: &Tenant, plugin: &Plugin, settings: &str) -> Result<Instance, PluginError> {
         let limit = self.0.settings_bytes;
         if settings.len() > limit {
@@ -331,27 +331,28 @@ impl Plugins {
         Ok(Instance::new(Key::new(&self.0.hasher, tenant, plugin, settings, None), None))
     }
 
-    /// A verdict for each message of each batch, in their order: `true` passes it on. The instances must be of filters.
+    /// Calls filters, bypassing the verdict cache. Returns a verdict for each message of each batch, in order; `true`
+    /// passes the message. The instances must be filters.
     pub async fn judge(&self, batches: Vec<(Instance, Vec<Arc<Message>>)>) -> Vec<Answered<bool>> {
         self.0.pool.run::<Judge>(batches).await
     }
 
-    /// What filters have said of messages like this one.
+    /// The cached verdicts of all filters for this kind of message.
     #[must_use]
     pub fn known(&self, message: &Message) -> KnownVerdicts {
         self.0.memory.recall(message)
     }
 
-    /// The filter's verdict, if it is among those and the filter may be asked.
+    /// The cached verdict of one filter. `None` if there is none, or if the filter is quarantined or unavailable.
     #[must_use]
     pub fn known_verdict(&self, known: &KnownVerdicts, filter: &Instance) -> Option<bool> {
         known.of(filter).filter(|_| self.0.pool.blocked(filter).is_none())
     }
 
-    /// What [`Plugins::judge`] answers, without asking where the verdicts on all messages of a batch are known.
+    /// Like [`Plugins::filter_uncached`], but skips the call for a batch whose verdicts are all cached.
     pub async fn verdicts(&self, batches: Vec<(Instance, Vec<Arc<Message>>)>) -> Vec<Answered<bool>> {
         let memory = &self.0.memory;
-        // Batches of many filters have the same messages.
+        // The batches of many filters contain the same messages, so reuse the last lookup.
         let mut last: Option<(Arc<Message>, KnownVerdicts)> = None;
         let mut recall = |(instance, messages): &(Instance, Vec<Arc<Message>>)| {
             let mut verdict = |message: &Arc<Message>| {
@@ -379,18 +380,19 @@ impl Plugins {
         known.into_iter().map(|known| known.or_else(|| asked.next()).unwrap_or_default()).collect()
     }
 
-    /// A new body for each message of each batch, in their order, at most `output_bytes` long and in a frame of at most `frame_bytes`:
-    /// whatever the transform makes, but JSON on one line. Unchanged bodies may be longer.
-    /// The instances must be of transforms.
+    /// Calls transforms. Returns a new body for each message of each batch, in order. The instances must be transforms.
+    ///
+    /// A new body may have any format, but JSON is put on one line. It is at most `output_bytes` long and fits in a
+    /// frame of `frame_bytes`. Unchanged bodies may be longer.
     pub async fn shape(&self, batches: Vec<(Instance, Vec<Arc<Message>>)>) -> Vec<Answered<Bytes>> {
         self.0.pool.run::<Shape>(batches).await
     }
 
-    /// What goes along with a notification, as a JSON object of texts; [`describe`] says what the message has to be. The instance must be
-    /// of the world `metadata`.
+    /// Calls a metadata plugin, and returns the entries to send with a notification as a JSON object of strings. The
+    /// module `metadata_call` describes the form of the message.
     ///
     /// # Errors
-    /// The plugin's fault.
+    /// If the plugin fails.
     pub async fn describe(&self, instance: &Instance, notification: Arc<Message>) -> Result<Bytes, Fault> {
         let answered = self.0.pool.run::<Describe>(vec![(instance.clone(), vec![notification])]).await.pop();
         let Answered { mut answers, processor_time } = answered.unwrap_or_default();
@@ -399,13 +401,13 @@ impl Plugins {
         answer
     }
 
-    /// The plugins that are asked no more, since they have failed too often.
+    /// The plugins that are no longer called because they failed too often.
     #[must_use]
     pub fn quarantine(&self) -> &Quarantine {
         self.0.pool.quarantine()
     }
 
-    /// What the tenant has used of a plugin since that was loaded; nothing if it is not.
+    /// A tenant's usage of a plugin since it was loaded. Empty if the plugin is not loaded.
     #[must_use]
     pub fn usage(&self, tenant: &Tenant, plugin: &PluginId) -> Usage {
         let loaded = self.0.loader.loaded();
@@ -416,14 +418,15 @@ impl Plugins {
             .unwrap_or_default()
     }
 
-    /// What all tenants together have used of each loaded plugin.
+    /// The usage of each loaded plugin, summed over all tenants.
     #[must_use]
     pub fn usages(&self) -> Vec<(PluginId, Usage)> {
         self.0.loader.loaded().iter().map(|plugin| (plugin.id().clone(), plugin.0.usage(None))).collect()
     }
 
-    /// Ends the threads after the calls that they are at; what is not judged by then is answered with [`Fault::Stopped`].
-    /// Blocks for about `call_ms` at most, or `configure_ms` where an instance is being configured.
+    /// Stops the threads after their current calls. Messages that are not processed by then fail with
+    /// [`PluginFault::Stopped`]. Blocks for up to about `call_ms`, or `configure_ms` if an instance is being
+    /// configured.
     pub fn stop(&self) {
         self.0.loader.stop();
         self.0.pool.stop();
@@ -443,7 +446,7 @@ impl Plugins {
 }
 
 impl Inner {
-    /// The digests of the components that come with the gateway, and of what replaces them.
+    /// The digests of the embedded components, or of their replacements.
     fn built_in_digests(&self) -> impl Iterator<Item = String> {
         let components = (0..COMPONENTS.len()).filter_map(|at| match self.built_in_wasm(at).ok()? {
             Wasm::Borrowed(_) => noted_digest(COMPONENTS[at].0).map(str::to_owned),
@@ -452,7 +455,7 @@ impl Inner {
         components.chain(noted_digest(SCRIPT_RUNNER_NAME).map(str::to_owned))
     }
 
-    /// The component of a built-in plugin, or what replaces it.
+    /// The component of a built-in plugin, or its replacement.
     fn built_in_wasm(&self, at: usize) -> Result<Wasm, PluginError> {
         let (name, _, wasm) = COMPONENTS[at];
         let replaced = self.replace_dir.as_deref().map_or(Ok(None), |dir| replacement(name, dir, self.component_bytes));
@@ -462,7 +465,7 @@ impl Inner {
     }
 }
 
-/// What a fault at configuring means to who configures.
+/// Converts a fault during configuration to an error for the caller.
 fn refused(plugin: &Plugin, settings: &str, fault: Fault) -> PluginError {
     match fault {
         Fault::Refused(text) => PluginError::Settings(named(settings, text)),

@@ -1,11 +1,11 @@
-//! Names the setting that a plugin refuses.
+//! Adds the field name to a plugin's error about its settings.
 
 use serde::de::IgnoredAny;
 
 use crate::base::json::each_member;
 
-/// What a plugin has against its settings, with the name of the member. Plugins that read them with serde tell a line and a column in
-/// its place, as in `invalid type: string "80", expected f64 at line 1 column 29`.
+/// Prefixes an error with the path of the field that it refers to. Plugins that parse their settings with serde only
+/// report a position, as in `invalid type: string "80", expected f64 at line 1 column 29`.
 pub(super) fn named(settings: &str, text: Box<str>) -> Box<str> {
     match place(&text).and_then(|(line, column)| member(settings, line, column)) {
         Some(name) => format!("{name}: {text}").into(),
@@ -13,7 +13,7 @@ pub(super) fn named(settings: &str, text: Box<str>) -> Box<str> {
     }
 }
 
-/// Line and column at the end of an error, both from 1 on.
+/// Parses the line and column at the end of an error. Both start at 1.
 fn place(text: &str) -> Option<(usize, usize)> {
     let (_, place) = text.rsplit_once(" at line ")?;
     let (line, column) = place.split_once(" column ")?;
@@ -26,7 +26,7 @@ fn member(settings: &str, line: usize, column: usize) -> Option<String> {
     holder(settings, before + column.checked_sub(1)?)
 }
 
-/// The path of the member whose value has the byte at `offset` of `object`.
+/// The path of the field whose value contains the byte at `offset` in `object`.
 fn holder(object: &str, offset: usize) -> Option<String> {
     let mut found = None;
     let all = each_member(object, |name, value| {

@@ -1,4 +1,4 @@
-//! What compiled code runs on.
+//! The targets that plugins can be compiled for.
 
 use std::env::consts::ARCH;
 
@@ -7,7 +7,7 @@ use wasmtime::Engine;
 
 use super::engine::INTERPRETER;
 
-/// What code can be compiled for.
+/// A target that plugins can be compiled for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub enum Processor {
     /// Machine code for 64-bit PCs
@@ -16,29 +16,29 @@ pub enum Processor {
     /// Machine code for 64-bit ARM
     #[value(name = "aarch64")]
     Arm,
-    /// For the interpreter on 32-bit processors, such as ARMv7
+    /// For the interpreter on 32-bit CPUs, such as ARMv7
     #[value(name = "armv7")]
     Interpreter32,
-    /// For the interpreter on 64-bit processors (`plugins.engine = "pulley"`)
+    /// For the interpreter on 64-bit CPUs (`plugins.engine = "pulley"`)
     #[value(name = "pulley")]
     Interpreter64,
 }
 
 impl Processor {
-    /// What the code of this engine runs on. One that is not listed has no compiler, and is interpreted.
+    /// The target of an engine. Architectures that are not listed have no compiler backend and use the interpreter.
     pub(super) fn of(engine: &Engine) -> Self {
         let name = name_of(engine);
         let known = Self::value_variants().iter().copied().find(|one| one.file_name() == name);
         known.unwrap_or(Self::Interpreter64)
     }
 
-    /// As on the command line.
+    /// The name on the command line.
     #[must_use]
     pub fn name(self) -> String {
         self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
     }
 
-    /// As in the names of files.
+    /// The name in file names.
     pub(super) fn file_name(self) -> &'static str {
         match self {
             Self::X86 => "x86_64",
@@ -48,7 +48,7 @@ impl Processor {
         }
     }
 
-    /// As wasmtime calls it. The code then runs on the oldest processors of its kind.
+    /// The name in wasmtime. Code for an explicit target runs on the oldest CPUs of that architecture.
     pub(super) fn target(self) -> &'static str {
         match self {
             Self::X86 => "x86_64-unknown-linux-gnu",
@@ -58,7 +58,7 @@ impl Processor {
     }
 }
 
-/// What the code of this engine runs on, as in the names of files.
+/// The target of an engine, as it appears in file names.
 pub(super) fn name_of(engine: &Engine) -> &'static str {
     if engine.is_pulley() { INTERPRETER } else { ARCH }
 }

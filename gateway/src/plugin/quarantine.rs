@@ -1,4 +1,4 @@
-//! The plugins that have failed too often: nobody asks them until somebody lets them out.
+//! Quarantine for plugins that failed too often. They are not called until the quarantine is lifted.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -11,22 +11,22 @@ use super::{Fault, Instance, PluginId};
 use crate::base::clock::Clock;
 use crate::base::message::Tenant;
 
-/// Why a plugin is in quarantine.
+/// Why and since when a plugin is in quarantine.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Quarantined {
-    /// Since when, in milliseconds since 1970.
+    /// Milliseconds since the epoch.
     pub since_ms: i64,
-    /// The fault that was one too many.
+    /// The fault that triggered the quarantine.
     pub reason: Box<str>,
 }
 
-/// In or, with `None`, out.
+/// A plugin entered quarantine or, with `None`, left it.
 pub type QuarantineChange = (Tenant, PluginId, Option<Quarantined>);
 
-/// Which plugins are in quarantine, by tenant: a built-in one may be in for one and not for another.
+/// The plugins in quarantine, by tenant. A built-in plugin can be in quarantine for one tenant and not for another.
 pub struct Quarantine {
     entries: Mutex<HashMap<(Tenant, PluginId), Quarantined>>,
-    /// How many; mostly none, which costs no look then.
+    /// The number of entries. It is usually zero, and then lookups skip the lock.
     count: AtomicUsize,
     changes: UnboundedSender<QuarantineChange>,
     follower: Mutex<Option<UnboundedReceiver<QuarantineChange>>>,
@@ -38,7 +38,7 @@ impl Quarantine {
         Self { entries: Mutex::default(), count: AtomicUsize::new(0), changes, follower: Mutex::new(Some(follower)) }
     }
 
-    /// Why this version is in quarantine for this tenant, if it is.
+    /// Returns the entry if this version is in quarantine for this tenant.
     #[must_use]
     pub fn is(&self, tenant: &Tenant, plugin: &PluginId) -> Option<Quarantined> {
         if self.count.load(Relaxed) == 0 {
@@ -47,7 +47,7 @@ impl Quarantine {
         self.entries().get(&(tenant.clone(), plugin.clone())).cloned()
     }
 
-    /// All that are in quarantine for this tenant, or for any.
+    /// The entries of one tenant, or of all tenants.
     #[must_use]
     pub fn list(&self, tenant: Option<&Tenant>) -> Vec<(Tenant, PluginId, Quarantined)> {
         let entries = self.entries();
@@ -55,7 +55,7 @@ impl Quarantine {
         selected.map(|((tenant, plugin), why)| (tenant.clone(), plugin.clone(), why.clone())).collect()
     }
 
-    /// Lets it out; false if it is not in.
+    /// Releases a plugin from quarantine. Returns false if it was not in quarantine.
     pub fn lift(&self, tenant: &Tenant, plugin: &PluginId) -> bool {
         let lifted = self.set(tenant, plugin, None);
         if lifted {
@@ -64,14 +64,14 @@ impl Quarantine {
         lifted
     }
 
-    /// Puts back what an earlier process has put in.
+    /// Restores a stored entry at startup, without reporting it as a change.
     pub fn restore(&self, tenant: Tenant, plugin: PluginId, why: Quarantined) {
         let mut entries = self.entries();
         entries.insert((tenant, plugin), why);
         self.count.store(entries.len(), Relaxed);
     }
 
-    /// All changes from the start on, for one who writes them down.
+    /// Takes the receiver of all changes since startup, for persisting them. Later calls return `None`.
     pub fn follow(&self) -> Option<UnboundedReceiver<QuarantineChange>> {
         self.follower.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
@@ -82,7 +82,7 @@ impl Quarantine {
         self.set(tenant, plugin, Some(Quarantined { since_ms: Clock::system().now_ms(), reason }));
     }
 
-    /// What its messages are answered, if it is in.
+    /// The fault for the instance's messages, if its plugin is in quarantine.
     pub(super) fn blocks(&self, instance: &Instance) -> Option<Fault> {
         self.is(instance.tenant(), instance.plugin().id()).map(|why| Fault::Quarantined(why.reason))
     }
@@ -96,7 +96,7 @@ impl Quarantine {
         };
         self.count.store(entries.len(), Relaxed);
         if changed {
-            // Nobody may follow.
+            // The receiver may have been dropped.
             let _ = self.changes.send((tenant.clone(), plugin.clone(), why));
         }
         changed

@@ -1,53 +1,56 @@
-//! The processor time that guests take, measured and bounded. Time that passes while others have the processor does not count:
-//! on a busy box it would end calls of healthy plugins.
+//! Measures and limits the CPU time of guests. Wall time is not used for limits, because on a busy machine it would
+//! interrupt healthy plugins.
 //!
-//! To read the processor time of a thread takes as long as a filter takes for some messages; the time of day costs next to nothing. So
-//! calls that end within [`BRIEF`] count with the time that has passed, which is never less. For longer ones the thread's clock is read.
+//! Reading a thread's CPU clock takes as long as filtering several messages, while reading the wall clock is almost
+//! free. So calls shorter than [`WALL_CLOCK_THRESHOLD`] are charged their wall time, which is never less than their CPU
+//! time. Only longer calls read the CPU clock.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use nix::time::{ClockId, clock_gettime};
 
-/// What is done sooner counts whole, even if others had the processor for a part of it.
+/// Shorter spans are charged their wall time, even if the thread was preempted.
 const BRIEF: Duration = Duration::from_micros(100);
-/// A reading of the thread's clock serves so long. What the thread has done since without a stopwatch may count for the next one.
+/// How long a reading of the CPU clock is reused. Unmeasured work since the reading may be charged to the next
+/// stopwatch.
 const SLACK: Duration = Duration::from_millis(1);
 
 thread_local! {
-    /// When this thread's clock was read last, and what it said; with what has been shown for the time since.
+    /// The time and value of the last reading of this thread's CPU clock, plus the time that stopwatches have measured
+    /// since.
     static LAST: Cell<Option<(Instant, Duration)>> = const { Cell::new(None) };
 }
 
-/// Measures the processor time of this thread.
+/// Measures the CPU time of this thread.
 #[derive(Clone, Copy)]
 pub(super) struct Stopwatch {
-    /// When it was started.
     pub(super) started: Instant,
-    /// What the thread had used by then, as far as is known.
+    /// The thread's CPU time at the start, as far as it is known.
     used: Duration,
 }
 
 impl Stopwatch {
-    /// Is exact.
+    /// Starts with a fresh reading of the CPU clock.
     pub(super) fn start() -> Self {
         let started = Instant::now();
         Self { started, used: read(started) }
     }
 
-    /// Costs next to nothing most of the time, but may show up to [`SLACK`] too much, though never more than the time that has passed.
+    /// Reuses a recent reading if there is one. May then overcount by up to [`MAX_READING_AGE`], but never exceeds the
+    /// wall time.
     pub(super) fn start_cheaply() -> Self {
         let started = Instant::now();
         let last = LAST.get().filter(|(time, _)| started.duration_since(*time) < SLACK);
         Self { started, used: last.map_or_else(|| read(started), |(_, used)| used) }
     }
 
-    /// What the thread has used since the start.
+    /// The CPU time since the start.
     pub(super) fn shows(&self) -> Duration {
         self.shows_at(Instant::now())
     }
 
-    /// The same at the end, for who knows what time it is. It counts for no other one.
+    /// Returns the CPU time up to `now`, and makes sure that it is not charged to the next stopwatch too.
     pub(super) fn stop(self, now: Instant) -> Duration {
         let shown = self.shows_at(now);
         if let Some((time, used)) = LAST.get().filter(|(time, _)| *time <= self.started) {
@@ -62,21 +65,19 @@ impl Stopwatch {
     }
 }
 
-/// What this thread's clock says, which is remembered.
 fn read(now: Instant) -> Duration {
     let used = clock();
     LAST.set(Some((now, used)));
     used
 }
 
-/// The processor time that this thread has used.
 fn clock() -> Duration {
     clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID)
         .map(Duration::from)
         .expect("invariant: every thread has a clock of its own")
 }
 
-/// The processor time that a call may use.
+/// The CPU time that a call may use.
 pub(super) struct Budget {
     watch: Stopwatch,
     time: Duration,
@@ -87,7 +88,7 @@ impl Budget {
         Self { watch, time: time + SLACK }
     }
 
-    /// What is left, if anything is.
+    /// Returns `None` once the budget is used up.
     pub(super) fn left(&self) -> Option<Duration> {
         self.time.checked_sub(self.watch.shows()).filter(|left| !left.is_zero())
     }
@@ -99,7 +100,6 @@ mod tests {
 
     use super::*;
 
-    /// Uses that much of the processor.
     fn work(time: Duration) {
         let end = clock() + time;
         while clock() < end {}
@@ -123,14 +123,14 @@ mod tests {
         let watch = Stopwatch::start_cheaply();
         let at = |passed| watch.shows_at(watch.started + passed);
         assert_eq!([at(Duration::ZERO), at(BRIEF / 2)], [Duration::ZERO, BRIEF / 2]);
-        // It has not used that.
+        // A long span is charged its CPU time, not its wall time.
         assert!(at(Duration::from_secs(3600)) < Duration::from_secs(1));
     }
 
     #[test]
     fn a_start_is_exact_or_cheap() {
         let same = || Stopwatch::start().used == Stopwatch::start_cheaply().used;
-        assert!((0..1000).any(|_| same()), "each reads the clock");
+        assert!((0..1000).any(|_| same()), "a cached start never reused the reading");
         let watch = Stopwatch::start();
         work(BRIEF);
         assert!(Stopwatch::start().used >= watch.used + BRIEF);

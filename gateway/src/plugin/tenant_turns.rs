@@ -1,4 +1,4 @@
-//! One at a time, and the tenants by turns: who asks for much waits behind itself.
+//! A lock that tenants acquire in round-robin order, so that a tenant with many requests only delays itself.
 
 use std::sync::Arc;
 
@@ -8,13 +8,13 @@ use super::Fault;
 use crate::base::locks::KeyedLocks;
 use crate::base::message::Tenant;
 
-/// What one at a time may use. Of each tenant one waits for it, the others wait for that one.
+/// An exclusive lock with at most one waiter per tenant. Further requests of a tenant queue behind that waiter.
 pub(super) struct Turns {
     tenants: KeyedLocks<Option<Tenant>>,
     place: Arc<Semaphore>,
 }
 
-/// The turn lasts as long as this lives.
+/// Releases the lock on drop.
 pub(super) struct Turn {
     _tenant: OwnedMutexGuard<()>,
     _place: OwnedSemaphorePermit,
@@ -25,14 +25,14 @@ impl Turns {
         Self { tenants: KeyedLocks::new(), place: Arc::new(Semaphore::new(1)) }
     }
 
-    /// Waits for the tenant's turn; plugins that are nobody's are one tenant more.
+    /// Waits for the lock. `None`, for built-in plugins, counts as one more tenant.
     pub(super) async fn take(&self, tenant: Option<&Tenant>) -> Result<Turn, Fault> {
         let _tenant = self.tenants.lock(tenant.cloned()).await;
         let _place = Arc::clone(&self.place).acquire_owned().await.map_err(|_| Fault::Stopped)?;
         Ok(Turn { _tenant, _place })
     }
 
-    /// Nobody gets a turn any more.
+    /// Makes waiting and future acquisitions fail.
     pub(super) fn close(&self) {
         self.place.close();
     }
@@ -56,7 +56,7 @@ mod tests {
         let mut other = Box::pin(turns.take(Some(&modest)));
         assert!(other.as_mut().now_or_never().is_none());
         drop(first);
-        assert!(second.as_mut().now_or_never().is_none(), "it has just had its turn");
+        assert!(second.as_mut().now_or_never().is_none(), "this tenant has just held the lock");
         let other = other.await.unwrap();
         assert!(second.as_mut().now_or_never().is_none());
         drop(other);

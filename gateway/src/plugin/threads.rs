@@ -1,4 +1,4 @@
-//! The threads that run guests. A live instance stays on the one that made it, so stores never move.
+//! The worker threads that run guests. A live instance stays on the thread that created it.
 
 use std::num::NonZeroUsize;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -24,13 +24,13 @@ use crate::base::message::Message;
 use crate::base::supervisor::supervised_thread;
 use crate::base::telemetry::at_zero;
 
-/// Host code needs its share of the stack besides the guest's: an overflow there would end the process.
+/// Stack for host code, in addition to the guest's. An overflow in host code would abort the process.
 const HOST_STACK: usize = 2 << 20;
-/// The channels take their memory at once.
+/// Bounded channels allocate their full capacity up front.
 const MAX_QUEUE: usize = 4096;
 
-/// One call gets no more messages, and no more bytes of bodies unless one message has them: it must fit into a guest and into
-/// the time of a call.
+/// Limits the messages and body bytes of one call, so that it fits in the guest's memory and time limits. A single
+/// message may exceed `bytes`.
 pub(super) struct Most {
     pub(super) messages: usize,
     pub(super) bytes: usize,
@@ -39,17 +39,17 @@ pub(super) struct Most {
 impl Most {
     pub(super) fn of(instance: &Instance) -> Self {
         match &instance.plugin().0 {
-            // It once used up the limits: one message at a time, so that others need not wait for a whole batch.
+            // One message at a time, so that other instances do not have to wait for a whole batch.
             _ if instance.has_used_up_limits() => Self { messages: 1, bytes: 0 },
-            // Some twenty times slower.
+            // The interpreter is about twenty times slower.
             plugin if plugin.is_interpreted() => Self { messages: 8, bytes: 32 << 10 },
-            // It may parse each body, at some 30 MB/s.
+            // A script may parse each body, at about 30 MB/s.
             plugin if plugin.is_script() => Self { messages: 64, bytes: 256 << 10 },
             _ => Self { messages: 256, bytes: 1 << 20 },
         }
     }
 
-    /// The first messages, which one call gets.
+    /// The first messages of `batch` that fit in one call.
     fn of_batch(&self, batch: &Batch) -> Batch {
         let mut bytes = 0;
         let fits = |message: &&Arc<Message>| {
@@ -61,12 +61,12 @@ impl Most {
     }
 }
 
-/// What became of a call that was tried.
+/// The outcome of one call on the trial thread.
 pub(super) struct Tried {
     pub(super) answers: Result<Vec<Result<Verdict, Fault>>, Fault>,
-    /// With that of a new instance, if one was made.
+    /// Includes instantiation, if a new instance was needed.
     pub(super) processor_time: Duration,
-    /// The linear memory that the instance has; 0 if there is none.
+    /// The instance's linear memory, or 0 if the call failed.
     pub(super) memory_bytes: usize,
     pub(super) log: Vec<LogLine>,
 }
@@ -74,7 +74,7 @@ pub(super) struct Tried {
 type Messages = Vec<Arc<Message>>;
 type Answers<W> = Vec<Result<<W as Work>::Answer, Fault>>;
 
-/// What is to be answered yet of a batch, and the place of that among those of its run.
+/// The unprocessed rest of a batch, with the batch's index in the request.
 struct Open {
     place: usize,
     instance: Instance,
@@ -84,26 +84,26 @@ struct Open {
 type Job = Box<dyn FnOnce(&mut Worker) + Send>;
 
 enum Order {
-    /// The permit is the job's place in the queue.
+    /// The permit reserves the job's slot in the queue.
     Run(Job, OwnedSemaphorePermit),
-    /// Wakes the thread up to see that the pool is stopped.
+    /// Wakes the thread so that it sees that the pool is stopped.
     Stop,
 }
 
 /// The worker threads.
 pub(super) struct Pool {
     shared: Arc<Shared>,
-    /// The last one is for those who have taken all the time or memory that they may, or take long to be configured: who does so
-    /// again holds up nobody else.
+    /// The last worker runs instances that have hit the time or memory limit, or are slow to configure, so that they
+    /// cannot delay the others.
     lanes: Vec<Lane>,
-    /// Where settings and samples are tried, so that who never ends there holds nobody up that judges.
+    /// Validates settings and runs samples, so that a guest that hangs there does not delay live messages.
     trials: Lane,
-    /// Who may use it.
+    /// Shares the trial thread fairly between tenants.
     trying: Turns,
     threads: Mutex<Vec<JoinHandle<()>>>,
 }
 
-/// The way to one worker. The channel has room for all permits and the order to stop, so sending never blocks.
+/// The queue of one worker. The channel has capacity for all permits plus the stop command, so sending never blocks.
 struct Lane {
     permits: Arc<Semaphore>,
     orders: SyncSender<Order>,
@@ -153,17 +153,18 @@ impl Pool {
         Ok(Self { shared, lanes, trials, trying: Turns::new(), threads: Mutex::new(threads) })
     }
 
-    /// Has an instance configured on the trial lane. It is dropped then; where the messages are, it is made anew.
+    /// Configures a throwaway instance on the trial thread. The worker that gets the messages creates its own.
     pub(super) async fn configure(&self, instance: &Instance) -> Result<Traits, Fault> {
         Ok(self.begin(instance).await?.traits())
     }
 
-    /// A live instance on the trial lane, which has accepted its settings.
+    /// Creates and configures a live instance on the trial thread.
     pub(super) async fn begin(&self, instance: &Instance) -> Result<Live, Fault> {
         self.attempt(instance, Shared::configure).await?
     }
 
-    /// Runs messages through it as one call; where there is none, through a new one. Returns what is left of it.
+    /// Runs the messages as one call on the trial thread, creating an instance if `live` is `None`. Also returns the
+    /// instance, unless the call failed.
     pub(super) async fn trial<W: Work>(
         &self,
         instance: &Instance,
@@ -173,7 +174,7 @@ impl Pool {
         self.attempt(instance, move |shared, instance| shared.trial::<W>(instance, live, messages)).await
     }
 
-    /// One piece of work on the trial lane, in the tenant's turn.
+    /// Waits for the trial lock, then runs `work` on the trial thread.
     async fn attempt<T: Send + 'static>(
         &self,
         instance: &Instance,
@@ -188,7 +189,7 @@ impl Pool {
         answer.await?.await.map_err(|_| Fault::Stopped)
     }
 
-    /// Runs the batches, all those of one thread as one job, in as many rounds as it takes to have an answer for each message.
+    /// Runs the batches, with one job per worker and round, until every message has a result.
     pub(super) async fn run<W: Work>(&self, batches: Vec<(Instance, Messages)>) -> Vec<Answered<W::Answer>> {
         let sizes: Vec<usize> = batches.iter().map(|(_, messages)| messages.len()).collect();
         let mut answered: Vec<Answered<W::Answer>> = sizes.iter().map(|_| Answered::default()).collect();
@@ -219,7 +220,7 @@ impl Pool {
         answered
     }
 
-    /// What goes to each thread. What is blocked is answered at once.
+    /// Groups the batches by worker. Batches of quarantined or unavailable plugins fail immediately.
     fn shares<A>(&self, open: Vec<Open>, answered: &mut [Answered<A>]) -> Vec<Vec<Open>> {
         let mut shares: Vec<Vec<Open>> = self.lanes.iter().map(|_| Vec::new()).collect();
         for open in open {
@@ -239,11 +240,11 @@ impl Pool {
         if instance.0.slow || instance.has_used_up_limits() {
             return last;
         }
-        // The upper half: the worker's own map uses the lower one.
+        // Use the upper half of the hash, since the worker's hash map uses the lower half.
         (instance.0.hash >> 32) as usize % last
     }
 
-    /// What an instance answers without being asked, if so.
+    /// The fault of an instance that must not be called, because it is quarantined or not loaded.
     pub(super) fn blocked(&self, instance: &Instance) -> Option<Fault> {
         instance.plugin().blocked().cloned().or_else(|| self.quarantine().blocks(instance))
     }
@@ -252,7 +253,6 @@ impl Pool {
         &self.shared.quarantine
     }
 
-    /// The places of instances that keep state.
     pub(super) fn places(&self) -> &Arc<Places> {
         &self.shared.places
     }
@@ -272,7 +272,7 @@ impl Pool {
         for thread in threads {
             let _ = thread.join();
         }
-        // Last, for its ticks end what the workers are at.
+        // Stop the ticker last, because it interrupts the workers' running calls.
         self.shared.clock.stop();
     }
 }
@@ -284,7 +284,7 @@ impl Drop for Pool {
 }
 
 impl Lane {
-    /// Waits for a place in the queue. A job that is dropped unfinished drops its answer's sender.
+    /// Waits for a slot in the queue and submits a job. If the job is dropped, the reply channel closes.
     async fn submit<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut Worker) -> T + Send + 'static,
@@ -301,17 +301,16 @@ impl Lane {
     }
 }
 
-/// What one thread owns.
+/// The state of one worker thread.
 struct Worker {
     shared: Arc<Shared>,
     live: Lives,
 }
 
 impl Worker {
-    /// Works with a low priority.
     fn work_behind(self, inbox: &Receiver<Order>) {
         if let Err(error) = stand_back() {
-            tracing::warn!(%error, "trials of plugins have the priority of everything else");
+            tracing::warn!(%error, "could not lower the priority of the thread for plugin trials");
         }
         self.work(inbox);
     }
@@ -341,8 +340,8 @@ impl Worker {
         }
     }
 
-    /// Answers the first messages of the batches: all of them, if that takes no longer than one call may. Others wait for this
-    /// thread: what is left goes on behind them.
+    /// Processes batches for about as long as one call may take. The rest is queued again, behind other work for this
+    /// thread.
     fn share<W: Work>(&mut self, share: Vec<Open>) -> Vec<(Open, Answered<W::Answer>)> {
         let end = Instant::now() + self.shared.limits.call();
         let mut answered = Vec::with_capacity(share.len());
@@ -354,7 +353,8 @@ impl Worker {
         answered
     }
 
-    /// Answers at least one message until `end`, unless the instance has to go on on another thread.
+    /// Processes messages until `end`, but at least one. Stops early if the instance has to move to the worker for slow
+    /// instances.
     fn batch<W: Work>(&mut self, instance: &Instance, batch: &Batch, end: Instant) -> Answered<W::Answer> {
         let watch = Stopwatch::start_cheaply();
         let mut of_call = watch;
@@ -391,7 +391,7 @@ impl Shared {
         Live::new(instance, &self.limits, &self.live, time)
     }
 
-    /// A new instance, which has accepted its settings.
+    /// Creates and configures a new instance.
     fn configure(&self, instance: &Instance) -> Result<Live, Fault> {
         self.instantiate(instance, self.limits.configure()).inspect_err(|fault| match fault {
             Fault::Refused(_) => {} // the user's mistake, not the plugin's
@@ -399,12 +399,12 @@ impl Shared {
         })
     }
 
-    /// How long an instance may take to be made where the messages are.
+    /// The time limit for creating an instance on a worker.
     fn making(&self, instance: &Instance) -> Duration {
         if instance.0.slow { self.limits.configure() } else { self.limits.call() }
     }
 
-    /// One call of the instance, and what is left of that.
+    /// Makes one trial call. Also returns the instance, unless the call failed.
     fn trial<W: Work>(&self, instance: &Instance, live: Option<Live>, messages: Messages) -> (Tried, Option<Live>) {
         let watch = Stopwatch::start();
         let (mut memory_bytes, mut log) = (0, Vec::new());
@@ -426,10 +426,11 @@ impl Shared {
         (Tried { answers, processor_time: watch.shows(), memory_bytes, log }, live)
     }
 
-    /// Answers one call's messages. If it fails, the messages are tried each by itself on an instance that no other message
-    /// has touched, so that only those answer for it that are to blame. What keeps state goes on message by message, in order.
-    /// Only the first one has to be answered now: others wait for the thread, and an instance that has just taken all goes on
-    /// on another one.
+    /// Makes one call. If it fails, retries each message on a fresh instance, so that only the messages that cause the
+    /// failure get a fault. A stateful instance is instead kept between the retries, which run in order.
+    ///
+    /// May return results for only the first messages: retries stop at `end`, since other work is waiting for the
+    /// thread, and when the instance has to move to the worker for slow instances.
     fn call<W: Work>(
         &self,
         instance: &Instance,
@@ -443,7 +444,7 @@ impl Shared {
             Ok(answers) => answers,
             Err(fault) if fresh && batch.messages().len() == 1 => vec![Err(fault)],
             Err(fault) => {
-                // Counted and logged even if every message passes at its second try.
+                // Counted and logged even if every message succeeds on retry.
                 self.report(instance, &fault);
                 let mut answers = Vec::new();
                 for single in batch.singly() {
@@ -463,10 +464,10 @@ impl Shared {
             *live = None;
         }
         let answers = self.attempt::<W>(instance, live, single, Stopwatch::start())?;
-        answers.into_iter().next().expect("invariant: one answer for each message")
+        answers.into_iter().next().expect("invariant: one result for each message")
     }
 
-    /// One call; a fault costs the live instance.
+    /// Makes one call. A fault discards the live instance.
     fn attempt<W: Work>(
         &self,
         instance: &Instance,
@@ -502,7 +503,7 @@ impl Shared {
         answered.inspect_err(|fault| self.failed(instance, fault))
     }
 
-    /// Counts a failed call, and puts who fails often into quarantine.
+    /// Counts a failed call, and quarantines the plugin if it fails too often.
     fn failed(&self, instance: &Instance, fault: &Fault) {
         let is_to_blame = match fault {
             Fault::Trap(_) | Fault::Memory | Fault::WrongLength { .. } | Fault::Output(_) | Fault::Deadline => true,
@@ -542,7 +543,7 @@ impl Shared {
         instance.0.usage.faulted(fault, 1);
         if let Some(suppressed) = instance.plugin().0.faults.pass(Instant::now()) {
             let (plugin, tenant, kind) = (instance.plugin().id(), instance.tenant(), fault.kind());
-            // Debug form: a guest's text must not forge lines.
+            // Log with `Debug` formatting, so that a guest cannot forge log lines.
             let fault = fault.to_string();
             tracing::warn!(%plugin, %tenant, kind, ?fault, suppressed, "plugin fault");
         }

@@ -1,8 +1,8 @@
-//! Messages that are tried on instances of their own: one by one, and once more in batches.
+//! Runs sample messages on separate instances: one by one, and again in batches.
 //!
 //! ```text
-//! message ─▶ instance ─▶ Trial
-//!    └─ with others, as many as the gateway hands over at once ─▶ another instance ─▶ is anything answered otherwise?
+//! message ─▶ instance ─▶ TrialResult
+//!    └─ in batches of the gateway's size ─▶ a second instance ─▶ do the results differ?
 //! ```
 
 use std::sync::Arc;
@@ -15,20 +15,20 @@ use super::threads::{Most, Tried};
 use super::{Fault, Instance, Interest, LogLine, PluginError, Plugins, Verdict, World, refused};
 use crate::base::message::Message;
 
-/// One message that was tried.
+/// The result of one sample message.
 #[derive(Clone, Debug)]
 pub struct Trial {
-    /// What became of it.
+    /// The verdict or fault.
     pub outcome: Result<Verdict, Fault>,
-    /// The processor time of its call; for the first after a fault, with that of a new instance.
+    /// The CPU time of the call. After a fault, this includes creating a new instance.
     pub processor_time: Duration,
-    /// The linear memory that the instance has after it; 0 if there is none.
+    /// The instance's linear memory after the call, or 0 if the call failed.
     pub memory_bytes: usize,
-    /// What the plugin wrote into the log meanwhile, at most 20 lines for each call.
+    /// The lines that the plugin logged, at most 20 for each call.
     pub log: Vec<LogLine>,
 }
 
-/// Messages that are tried one by one, in order, on an instance of their own; and once more in batches, on another one.
+/// Runs sample messages one by one, in order, on its own instance, and again in batches on a second instance.
 pub struct Trials {
     plugins: Plugins,
     instance: Instance,
@@ -37,15 +37,16 @@ pub struct Trials {
     rehearsal: Rehearsal,
 }
 
-/// What is tried once more in batches as large as the gateway's: a plugin must not care how many messages it gets at once.
+/// Repeats the samples in batches as large as the gateway's, since a plugin's results must not depend on the batch
+/// size.
 #[derive(Default)]
 struct Rehearsal {
     live: Option<Live>,
-    /// The next batch, with what became of its messages one by one.
+    /// The next batch, with the result that each message had on its own.
     batch: Vec<(Arc<Message>, Result<Verdict, Fault>)>,
-    /// Messages of the batches before it.
+    /// The number of messages in earlier batches.
     done: usize,
-    /// Nothing is left to be compared.
+    /// Set once further comparison is pointless.
     over: bool,
     difference: Option<String>,
 }
@@ -56,13 +57,13 @@ impl Trials {
         Self { plugins, instance, live: Some(live), interest, rehearsal: Rehearsal::default() }
     }
 
-    /// What the plugin wants to be told.
+    /// The parts of messages that the plugin asked for.
     #[must_use]
     pub fn interest(&self) -> &Interest {
         &self.interest
     }
 
-    /// Tries one more message. After a fault the instance is made anew, and has forgotten what it kept.
+    /// Runs one message. After a fault the instance is recreated and loses its state.
     ///
     /// # Errors
     /// [`PluginError::Fault`] if the gateway is stopping.
@@ -76,12 +77,12 @@ impl Trials {
         Ok(Trial { outcome, processor_time, memory_bytes, log })
     }
 
-    /// How the plugin answered otherwise when it got the messages in batches, if it did.
+    /// Describes how the results in batches differed from the single results, if they did.
     ///
     /// # Errors
     /// [`PluginError::Fault`] if the gateway is stopping.
     pub async fn finish(mut self) -> Result<Option<String>, PluginError> {
-        // One message by itself is what was tried.
+        // A batch of one message would only repeat the single call.
         if self.rehearsal.done + self.rehearsal.batch.len() > 1 {
             self.compare().await?;
         }
@@ -102,9 +103,9 @@ impl Trials {
         tried.map_err(|fault| refused(instance.plugin(), instance.settings(), fault))
     }
 
-    /// Takes a message that was tried for a batch.
+    /// Adds a message to the next batch, and first compares that batch if it is full.
     async fn rehearse(&mut self, message: Arc<Message>, outcome: &Result<Verdict, Fault>) -> Result<(), PluginError> {
-        // What costs the instance fails the whole batch, and a new instance has kept nothing.
+        // Stop after a failed call: it would fail the whole batch, and the new instance has lost its state.
         self.rehearsal.over |= self.live.is_none();
         let most = Most::of(&self.instance);
         let batch = &self.rehearsal.batch;
@@ -140,7 +141,7 @@ impl Trials {
     }
 }
 
-/// Where the first difference is, but for the texts of faults.
+/// The index of the first differing result. Faults are compared by kind only.
 fn differing(alone: &[Result<Verdict, Fault>], together: &[Result<Verdict, Fault>]) -> Option<usize> {
     alone.iter().zip(together).position(|pair| match pair {
         (Err(one), Err(other)) => one.kind() != other.kind(),

@@ -1,4 +1,4 @@
-//! Counts what each plugin uses and how often it fails, and decides when it has to go into quarantine.
+//! Tracks the resource usage and failures of each plugin, and decides when to quarantine it.
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -13,37 +13,36 @@ use crate::base::message::SourceId;
 /// What the instances of a plugin have used since it was loaded.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct Usage {
-    /// Calls, those that failed and were tried again included.
+    /// Calls, including failed ones and their retries.
     pub calls: u64,
-    /// Instances that were made for them.
+    /// Live instances created for those calls.
     pub instances: u64,
-    /// Messages judged or shaped.
+    /// Messages filtered or transformed.
     pub messages: u64,
-    /// Messages that a filter did not pass.
+    /// Messages that a filter dropped.
     pub dropped: u64,
-    /// Messages that were answered with a fault, and failed calls whose messages passed at the second try.
+    /// Counts by fault kind: messages that got a fault, and failed calls whose messages were retried.
     pub faults: [u64; Fault::KINDS.len()],
-    /// Processor time of its calls, and of what the gateway does around them.
+    /// The CPU time of the calls, including the gateway's work around them.
     pub processor_time: Duration,
-    /// Linear memory of its largest instance, in bytes.
+    /// The linear memory of the largest instance, in bytes.
     pub memory_bytes: u64,
-    /// The latest fault that says what is wrong with it.
+    /// The latest fault that was caused by the plugin.
     pub last_fault: Option<LastFault>,
 }
 
-/// A fault that was.
+/// The most recent fault of a plugin.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LastFault {
-    /// When, in milliseconds since 1970.
+    /// Milliseconds since the epoch.
     pub time_ms: i64,
     /// [`Fault::kind`].
     pub kind: &'static str,
-    /// Its text, cut.
+    /// The message of the fault, truncated.
     pub reason: Box<str>,
 }
 
 impl Usage {
-    /// Adds what another has used.
     pub(super) fn add(&mut self, other: &Self) {
         self.calls += other.calls;
         self.instances += other.instances;
@@ -59,7 +58,7 @@ impl Usage {
     }
 }
 
-/// Once so many instances of a plugin have used up their limits, all others are treated alike.
+/// Once this many instances of a plugin have hit their limits, all its instances are treated as if they had.
 const MOST_REMEMBERED: usize = 1000;
 
 /// One tenant's use of one plugin.
@@ -72,16 +71,16 @@ pub(super) struct TenantUsage {
     faults: [AtomicU64; Fault::KINDS.len()],
     processor_ns: AtomicU64,
     memory_bytes: AtomicU64,
-    /// Whether `used_up_limits` has entries: checked first, since it mostly has none.
+    /// Whether `exceeded_limits` has entries. It is usually empty, and then the lock is skipped.
     any_used_up: AtomicBool,
-    /// The hashes of the instances that once took all the time or memory that a call may take.
+    /// The hashes of the instances that have ever hit the time or memory limit of a call.
     used_up_limits: Mutex<HashSet<u64>>,
     failures: Mutex<Run>,
     refusals: Mutex<Refusals>,
     last_fault: Mutex<Option<LastFault>>,
 }
 
-/// Failures since the first one of a time.
+/// Counts failures in a time window that starts with the first one.
 #[derive(Default)]
 struct Run {
     since: Option<Instant>,
@@ -89,7 +88,7 @@ struct Run {
 }
 
 impl Run {
-    /// Counts one more. True if there have been too many; then it begins anew.
+    /// Counts a failure. If that reaches the limit, resets the window and returns true.
     fn is_too_long(&mut self, limits: &PluginLimits, now: Instant) -> bool {
         let since = *self.since.get_or_insert(now);
         if now.saturating_duration_since(since) >= Duration::from_secs(limits.quarantine_seconds) {
@@ -104,13 +103,13 @@ impl Run {
     }
 }
 
-/// Counts messages that the plugin refused without an answer in between: whether it fails on everything, or only on bad messages.
+/// Counts consecutive refusals, to tell a plugin that fails on everything from one that only refuses bad messages.
 #[derive(Default)]
 pub(super) struct Refusals {
-    /// Refusals since the last answer.
+    /// Refusals since the last success.
     run: Run,
     refused: Sources,
-    /// Of all times.
+    /// Never reset.
     answered: Sources,
 }
 
@@ -120,15 +119,15 @@ impl Refusals {
         self.answered.add(source);
     }
 
-    /// True if there have been too many without an answer in between. Those of one source count only if it has answered no other:
-    /// one bad device may send, or have held, any number.
+    /// Returns true if there have been too many consecutive refusals. Refusals of a single source do not count if the
+    /// plugin has succeeded for another source, since one bad device may send, or have held, any number of messages.
     pub(super) fn refused(&mut self, source: &SourceId, limits: &PluginLimits, now: Instant) -> bool {
         self.refused.add(source);
         !self.refused.is_one_beside(&self.answered) && self.run.is_too_long(limits, now)
     }
 }
 
-/// Whose messages.
+/// Distinguishes no source, one source and several.
 #[derive(Default)]
 enum Sources {
     #[default]
@@ -146,7 +145,7 @@ impl Sources {
         }
     }
 
-    /// Whether it is one, and the others are not that one alone.
+    /// Whether this is exactly one source, and `others` contains a different one.
     fn is_one_beside(&self, others: &Self) -> bool {
         match (self, others) {
             (Self::One(one), Self::One(other)) => one != other,
@@ -178,7 +177,7 @@ impl TenantUsage {
         self.memory_bytes.fetch_max(memory_bytes as u64, Relaxed);
     }
 
-    /// Remembers for good that an instance took all the time or memory that a call may take.
+    /// Permanently marks an instance as having hit the time or memory limit.
     pub(super) fn remember_used_up(&self, instance: u64) {
         let mut hashes = self.used_up_limits.lock().unwrap_or_else(PoisonError::into_inner);
         if hashes.len() < MOST_REMEMBERED {
@@ -197,7 +196,7 @@ impl TenantUsage {
     pub(super) fn faulted(&self, fault: &Fault, messages: usize) {
         let kind = Fault::KINDS.iter().position(|kind| *kind == fault.kind());
         self.faults[kind.expect("invariant: all kinds are known")].fetch_add(messages as u64, Relaxed);
-        // These tell nothing of what is wrong with it.
+        // These faults say nothing about the plugin itself.
         if !matches!(fault, Fault::Stopped | Fault::Quarantined(_) | Fault::Loading) {
             let (time_ms, reason) = (Clock::system().now_ms(), cut(&fault.to_string()).into());
             *self.last_fault() = Some(LastFault { time_ms, kind: fault.kind(), reason });
@@ -208,7 +207,7 @@ impl TenantUsage {
         self.last_fault.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Counts a call that failed. True if there have been too many.
+    /// Counts a failed call. Returns true if there have been too many.
     pub(super) fn failed(&self, limits: &PluginLimits, now: Instant) -> bool {
         self.failures.lock().unwrap_or_else(PoisonError::into_inner).is_too_long(limits, now)
     }
@@ -242,10 +241,11 @@ mod tests {
         let start = Instant::now();
         let at = |seconds| usage.failed(&limits, start + Duration::from_secs(seconds));
         assert_eq!([at(0), at(9), at(10), at(11), at(12)], [false, false, false, false, true]);
-        assert_eq!([at(12), at(13), at(14)], [false, false, true], "begins anew");
+        assert_eq!([at(12), at(13), at(14)], [false, false, true], "the window is reset");
     }
 
-    /// Whether it is too much at the end, after messages of these sources: `+` is answered, `-` refused.
+    /// Whether the sequence triggers quarantine. Each word is a source, followed by `+` for a success or `-` for a
+    /// refusal.
     fn is_too_much(messages: &str) -> bool {
         let limits = PluginLimits { quarantine_faults: 3, ..PluginLimits::default() };
         let (mut refusals, mut is_too_much) = (Refusals::default(), false);

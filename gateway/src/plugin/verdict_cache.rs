@@ -1,8 +1,8 @@
-//! Verdicts that need not be asked for again.
+//! Caches the verdicts of simple filters.
 //!
-//! A filter that keeps no state and is told of a message no more than its API, its action and its type gives all messages
-//! that have these in common the same verdict. So it is asked once. What all filters have said of such a kind of messages is in one place:
-//! a message looks once, however many filters it has to pass.
+//! The kind of a message is its API, action and type. A stateless filter that sees nothing else gives the same verdict
+//! to all messages of a kind, so it is called once per kind. The verdicts of all filters for one kind share a table, so
+//! a message needs one lookup however many filters it has to pass.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -13,14 +13,13 @@ use super::{Fault, Instance};
 use crate::base::message::Message;
 use crate::base::quick_hash::QuickMap;
 
-/// Verdicts that are remembered, some 30 bytes each: of 10,000 filters on 50 kinds, or of 100 on 5,000. The kind that was not seen for
-/// longest is forgotten first.
+/// The capacity of the cache, at about 30 bytes per verdict: enough for 10,000 filters and 50 kinds, or for 100 and
+/// 5,000. The least recently seen kind is evicted first.
 const VERDICTS: usize = 500_000;
 
-/// Verdicts by the keyed hashes of the filters.
+/// Keyed by the hash of the filter instance.
 type Verdicts = QuickMap<u64, bool>;
 
-/// What filters have said.
 pub(super) struct Memory {
     kinds: Mutex<Kinds>,
     hasher: RandomState,
@@ -29,11 +28,11 @@ pub(super) struct Memory {
 
 struct Kinds {
     by_hash: LruCache<u64, Arc<Verdicts>>,
-    /// Of all kinds together.
+    /// The total over all kinds.
     verdicts: usize,
 }
 
-/// What was said of messages of one kind.
+/// The cached verdicts of all filters for one kind of message.
 #[derive(Clone, Default)]
 pub struct KnownVerdicts(Option<Arc<Verdicts>>);
 
@@ -56,13 +55,12 @@ impl Memory {
         Self { kinds: Mutex::new(kinds), hasher: RandomState::new(), most }
     }
 
-    /// What is known of messages like this one.
     pub(super) fn recall(&self, message: &Message) -> KnownVerdicts {
         let kind = self.kind(message);
         KnownVerdicts(self.kinds.lock().unwrap_or_else(PoisonError::into_inner).by_hash.get(&kind).cloned())
     }
 
-    /// Takes what the instances have said of the messages, but where more than their kind decides.
+    /// Caches the verdicts of those instances that are cacheable.
     pub(super) fn keep<'a>(&self, said: impl Iterator<Item = (&'a Instance, &'a Message, &'a Result<bool, Fault>)>) {
         let mut kinds = self.kinds.lock().unwrap_or_else(PoisonError::into_inner);
         for (instance, message, verdict) in said {
@@ -81,7 +79,7 @@ impl Memory {
         }
     }
 
-    /// To a plugin, a message without a type has an empty one.
+    /// A plugin cannot tell a missing type from an empty one, so they hash the same.
     fn kind(&self, message: &Message) -> u64 {
         self.hasher.hash_one((message.api.as_str(), message.action, message.kind.as_deref().unwrap_or_default()))
     }

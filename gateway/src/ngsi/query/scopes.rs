@@ -1,18 +1,17 @@
-//! Scopes, which put entities into a hierarchy: `/Madrid/Gardens`.
+//! Scopes and scope queries (`scopeQ`). Scopes place entities in a hierarchy, such as `/Madrid/Gardens`.
 
 use crate::base::json::Invalid;
 
-/// Whether this is a scope.
 pub(crate) fn is_scope(text: &str) -> bool {
     levels(text).all(is_level)
 }
 
-/// Selects entities by their scopes: one of several lists, all of which have to hold.
+/// A scope query in disjunctive normal form: it matches if all patterns of any one list match.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ScopeQuery(Vec<Vec<Box<str>>>);
 
 impl ScopeQuery {
-    /// Reads patterns with `+` for one level and `#` for all that follow; `;` means and, `,` and `|` mean or.
+    /// Parses a query. `+` matches one level and `#` all remaining levels; `;` means AND, and `,` and `|` mean OR.
     pub(crate) fn parse(text: &str) -> Result<Self, Invalid> {
         let is_pattern = |pattern: &str| {
             let levels: Vec<_> = levels(pattern).collect();
@@ -27,14 +26,14 @@ impl ScopeQuery {
         parts.map(Self).ok_or_else(|| Invalid::new("scopeQ", "must be like /Madrid/Gardens, /Madrid/+ or /Madrid/#"))
     }
 
-    /// Whether an entity with these scopes is selected.
+    /// Whether an entity with these scopes matches.
     pub(crate) fn selects(&self, scopes: &[Box<str>]) -> bool {
         let holds = |pattern: &str| scopes.iter().any(|scope| fits(pattern, scope));
         self.0.iter().any(|all| all.iter().all(|pattern| holds(pattern)))
     }
 }
 
-/// The levels of a scope, whose first slash may be missing.
+/// Splits a scope into its levels. The leading slash is optional.
 fn levels(scope: &str) -> std::str::Split<'_, char> {
     scope.strip_prefix('/').unwrap_or(scope).split('/')
 }

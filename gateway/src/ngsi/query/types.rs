@@ -1,20 +1,20 @@
-//! Selections of types: `A|B`, `(A;B)|C`, `*`.
+//! Entity type selections, such as `A|B`, `(A;B)|C` and `*`.
 
 use crate::base::json::Invalid;
 use crate::ngsi::context::Context;
 use crate::ngsi::names::expanded;
 
-/// Parentheses within each other at most.
+/// The nesting limit for parentheses.
 const DEPTH: usize = 8;
-/// Lists of types that a selection may mean.
+/// The limit on alternatives once the parentheses are multiplied out.
 const ALTERNATIVES: usize = 1_000;
 
-/// Selects entities by their types: one of several lists, all of which an entity needs.
+/// A type selection in disjunctive normal form: an entity matches if it has all types of any one list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TypeSelection(Vec<Vec<Box<str>>>);
 
 impl TypeSelection {
-    /// Reads a selection of names; `;` means and, `,` and `|` mean or.
+    /// Parses a selection. `;` means AND, and `,` and `|` mean OR.
     pub(crate) fn parse(text: &str, context: &Context) -> Result<Self, Invalid> {
         if text == "*" {
             return Ok(Self(vec![Vec::new()]));
@@ -24,23 +24,24 @@ impl TypeSelection {
         if parser.rest.is_empty() { Ok(Self(selection)) } else { Err(parser.refused()) }
     }
 
-    /// Whether an entity of these types is selected.
+    /// Whether an entity with these types matches.
     pub(crate) fn selects(&self, types: &[Box<str>]) -> bool {
         self.0.iter().any(|all| all.iter().all(|wanted| types.contains(wanted)))
     }
 
-    /// Whether one type is enough for each alternative, so that [`TypeSelection::necessary`] is exact.
+    /// Whether each alternative has at most one type, so that [`TypeSelection::required_types`] is exact.
     pub(crate) fn is_union(&self) -> bool {
         self.0.iter().all(|all| all.len() <= 1)
     }
 
-    /// A type for each alternative, which every entity that it selects has. `None`: any type will do.
+    /// Returns one type from each alternative; every matching entity has at least one of them. `None` if any type
+    /// matches.
     pub(crate) fn necessary(&self) -> Option<Vec<&str>> {
         self.0.iter().map(|all| all.first().map(|name| &**name)).collect()
     }
 }
 
-/// Reads alternatives of types that an entity needs together.
+/// A recursive descent parser that produces disjunctive normal form.
 struct Parser<'a> {
     rest: &'a str,
     context: &'a Context,
@@ -59,9 +60,9 @@ impl Parser<'_> {
         let mut all = self.one(depth)?;
         while self.skip(';') {
             let next = self.one(depth)?;
-            // Before they are made: two lists in a short text can mean more than fit into memory.
+            // Check before multiplying out: a short expression can expand to more than fits in memory.
             if all.len().saturating_mul(next.len()) > ALTERNATIVES {
-                return Err(Invalid::new("type", format!("means more than {ALTERNATIVES} alternatives")));
+                return Err(Invalid::new("type", format!("expands to more than {ALTERNATIVES} alternatives")));
             }
             let both =
                 |one: &Vec<Box<str>>| next.iter().map(|other| [&one[..], &other[..]].concat()).collect::<Vec<_>>();
@@ -88,7 +89,7 @@ impl Parser<'_> {
     }
 
     fn refused(&self) -> Invalid {
-        Invalid::new("type", format!("cannot be read from '{}' on", self.rest))
+        Invalid::new("type", format!("has a syntax error at '{}'", self.rest))
     }
 }
 

@@ -13,11 +13,11 @@ use crate::ngsi::entity::json::{elements, field, fields, is_number};
 use crate::ngsi::entity::{Attribute, Entity, Instance, Json, Kind, find};
 use crate::ngsi::names::{expanded, is_system_name};
 
-/// Terms of a query at most, and brackets within each other.
+/// Limits on the number of terms, and on the nesting of parentheses.
 const TERMS: usize = 200;
 const DEPTH: usize = 16;
 
-/// What is asked of the values of entities.
+/// A parsed `q` expression.
 #[derive(Clone, Debug)]
 pub(crate) struct ValueQuery(Node);
 
@@ -28,17 +28,17 @@ enum Node {
     Term(Term),
 }
 
-/// A question about one attribute.
+/// A condition on one attribute.
 #[derive(Clone, Debug)]
 struct Term {
-    /// The attribute, and those within it.
+    /// The attribute, followed by its sub-attributes.
     path: Vec<Step>,
-    /// Where to look within the value; a language for texts in several.
+    /// The path inside the value, or the language of a LanguageProperty.
     inner: Vec<Box<str>>,
     test: Test,
 }
 
-/// A name, as it is written for members that are no attributes, and as it is stored.
+/// A name in a path. The raw form finds fields such as `observedAt`, and the expanded form finds attributes.
 #[derive(Clone, Debug)]
 struct Step {
     written: Box<str>,
@@ -48,12 +48,12 @@ struct Step {
 #[derive(Clone, Debug)]
 enum Test {
     Exists,
-    /// Whether it is one of these, or is not.
+    /// `==` or `!=` with a list of values and ranges.
     Is {
         wanted: Vec<Wanted>,
         negated: bool,
     },
-    /// Whether it comes before or after this.
+    /// `<`, `<=`, `>` or `>=`.
     Order {
         orders: &'static [Ordering],
         than: Operand,
@@ -67,17 +67,17 @@ enum Test {
 #[derive(Clone, Debug)]
 enum Wanted {
     One(Operand),
-    /// From and to, both included.
+    /// Both ends are inclusive.
     Range(Operand, Operand),
 }
 
-/// What values are compared with.
+/// A literal in a query.
 #[derive(Clone, Debug, PartialEq)]
 enum Operand {
     Flag(bool),
-    /// As it is written, so that every digit counts.
+    /// Kept as text, so that no digits are lost.
     Number(Box<str>),
-    /// With the time that it stands for, if it is one.
+    /// `time_ms` is set if the text is a timestamp.
     Text {
         text: Box<str>,
         time_ms: Option<i64>,
@@ -85,26 +85,26 @@ enum Operand {
 }
 
 impl ValueQuery {
-    /// Reads a query whose names are terms of `context`.
+    /// Parses a query and expands its names with `context`.
     ///
     /// # Errors
-    /// Says where it ends to make sense.
+    /// Reports the position of a syntax error.
     pub(crate) fn parse(text: &str, context: &Context) -> Result<Self, Invalid> {
         let mut parser = Parser { text, at: 0, context, paths: Vec::new() };
         let node = parser.any(DEPTH)?;
         if parser.at < text.len() {
-            return Err(parser.wrong("cannot be read from here on"));
+            return Err(parser.wrong("has unexpected text"));
         }
         Ok(Self(node))
     }
 
-    /// As [`ValueQuery::parse`], for a query in a body, which some clients encode as in a URL.
+    /// Like [`ValueQuery::parse`], for a query in a request body, which some clients percent-encode.
     pub(crate) fn parse_encoded(text: &str, context: &Context) -> Result<Self, Invalid> {
         Self::parse(&decoded(text), context)
     }
 
-    /// A query of a body with its attributes in the terms of another context. `None`: it cannot be said there, since a URI would
-    /// have to stand in a path. One that cannot be read stays as it is.
+    /// Rewrites the attribute names of a query from a request body into the terms of another context. Returns `None` if
+    /// that would put a URI into a path where it is ambiguous. A query that does not parse is returned unchanged.
     pub(crate) fn translated(written: &str, from: &Context, to: &Context) -> Option<String> {
         let text = decoded(written);
         let mut parser = Parser { text: &text, at: 0, context: from, paths: Vec::new() };
@@ -124,11 +124,12 @@ impl ValueQuery {
         Some(if translated == text { written.to_owned() } else { translated.replace('%', "%25") })
     }
 
-    /// Applies `expandValues` and `jsonKeys`, each a comma-separated list of attributes. Texts that are compared with an
-    /// attribute of the first list also match what they stand for in `context`, unless it is in the second list too.
+    /// Applies `expandValues` and `jsonKeys`, each a comma-separated list of attributes. A string that is compared with
+    /// an attribute of the first list also matches its expansion in `context`, unless the attribute is in the second
+    /// list too.
     ///
     /// # Errors
-    /// When a list has an invalid name.
+    /// If a list has an invalid name.
     pub(crate) fn expand_values(
         &mut self,
         expand_values: Option<&str>,
@@ -145,12 +146,11 @@ impl ValueQuery {
         Ok(())
     }
 
-    /// Whether a term is about an attribute, and not all are about system attributes such as `createdAt`.
+    /// Whether at least one term tests an ordinary attribute rather than a system attribute such as `createdAt`.
     pub(crate) fn names_an_attribute(&self) -> bool {
         self.0.names_an_attribute()
     }
 
-    /// Whether the entity is as asked.
     pub(crate) fn selects(&self, entity: &Entity) -> bool {
         self.0.holds(entity)
     }
@@ -164,7 +164,7 @@ fn ends_path(char: char) -> bool {
     "=!<>~;|()[]{".contains(char)
 }
 
-/// The names in a path. The dots of a URL are a part of it.
+/// Splits a path at its dots, unless it is a URL.
 fn steps(path: &str) -> Vec<&str> {
     if path.contains("://") { vec![path] } else { path.split('.').collect() }
 }
@@ -193,7 +193,7 @@ impl Node {
             Self::Term(Term { path, test: Test::Is { wanted, .. }, .. })
                 if path.iter().any(|step| attributes.iter().any(|name| **name == *step.expanded)) =>
             {
-                // The short form stays, because only VocabProperties are stored expanded.
+                // Keep the short form too, because only VocabProperties are stored expanded.
                 let expanded = wanted.iter().filter_map(|wanted| match wanted {
                     Wanted::One(Operand::Text { text, .. }) => Some(Wanted::One(Operand::text(&context.expand(text)))),
                     _ => None,
@@ -226,7 +226,7 @@ impl Term {
 
     fn holds_within(&self, instance: &Instance, rest: &[Step]) -> bool {
         let [next, rest @ ..] = rest else {
-            // The target of a relationship is either equal or not (GS CIM 009, 4.9).
+            // Relationship targets only support equality tests (GS CIM 009, 4.9).
             if matches!(instance.kind, Kind::Relationship | Kind::ListRelationship)
                 && matches!(self.test, Test::Order { .. } | Test::Fits { .. })
             {
@@ -248,7 +248,7 @@ impl Term {
     }
 }
 
-/// The JSON texts at the path `inner` of an instance's value. An array stands for each of its elements.
+/// Returns the JSON texts at the path `inner` of an instance's value. Arrays are flattened.
 fn targets<'a>(instance: &'a Instance, inner: &[Box<str>]) -> Vec<&'a str> {
     let value = instance.value.as_str();
     let flatten = |value: &'a str| if value.starts_with('[') { elements(value) } else { vec![value] };
@@ -297,9 +297,9 @@ impl Operand {
         Self::Text { time_ms: time::parse(text).ok(), text: text.into() }
     }
 
-    /// How a JSON text compares with this operand; `None` if their types differ.
+    /// Compares a JSON text with this operand. Returns `None` if their types differ.
     fn compare(&self, value: &str) -> Option<Ordering> {
-        // As in `{"@type": "DateTime", "@value": ...}`.
+        // Unwrap typed values such as `{"@type": "DateTime", "@value": ...}`.
         let value = field(value, "@value").unwrap_or(value);
         match self {
             Self::Flag(flag) => (boolean(value, "").ok()? == *flag).then_some(Ordering::Equal),
@@ -317,12 +317,12 @@ struct Parser<'a> {
     text: &'a str,
     at: usize,
     context: &'a Context,
-    /// The path of each term so far, and where it begins.
+    /// The offset and text of each term's path, for [`ValueQuery::translate`].
     paths: Vec<(usize, &'a str)>,
 }
 
 impl<'a> Parser<'a> {
-    /// Parts of which one has to hold; `;` binds them more closely than `|`.
+    /// Parses alternatives separated by `|`. `;` binds more tightly than `|`.
     fn any(&mut self, depth: usize) -> Result<Node, Invalid> {
         let mut any = vec![self.all(depth)?];
         while self.skip("|") {
@@ -343,9 +343,9 @@ impl<'a> Parser<'a> {
         if !self.skip("(") {
             return self.term().map(Node::Term);
         }
-        let inside = depth.checked_sub(1).ok_or_else(|| self.wrong("has too many brackets within each other"))?;
+        let inside = depth.checked_sub(1).ok_or_else(|| self.wrong("has parentheses that are nested too deeply"))?;
         let node = self.any(inside)?;
-        if self.skip(")") { Ok(node) } else { Err(self.wrong("lacks a )")) }
+        if self.skip(")") { Ok(node) } else { Err(self.wrong("is missing a closing )")) }
     }
 
     fn term(&mut self) -> Result<Term, Invalid> {
@@ -362,7 +362,7 @@ impl<'a> Parser<'a> {
             let inner = self.take_until(|char| char == ']');
             let names = inner.split('.').map(|name| name.trim_matches('"').into()).collect();
             if inner.is_empty() || !self.skip("]") {
-                return Err(self.wrong("lacks a name or a ]"));
+                return Err(self.wrong("is missing a name or a closing ]"));
             }
             names
         } else {
@@ -426,7 +426,7 @@ impl<'a> Parser<'a> {
             let word = &rest[..end(rest).unwrap_or(rest.len())];
             self.at += word.len();
             match word.trim() {
-                "" => return Err(self.wrong("lacks a value")),
+                "" => return Err(self.wrong("is missing a value")),
                 "true" => return Ok(Operand::Flag(true)),
                 "false" => return Ok(Operand::Flag(false)),
                 word if word.parse().is_ok_and(f64::is_finite) => return Ok(Operand::Number(word.into())),
@@ -436,7 +436,7 @@ impl<'a> Parser<'a> {
         Ok(Operand::text(&text))
     }
 
-    /// A JSON string.
+    /// Parses a JSON string.
     fn literal(&mut self) -> Result<String, Invalid> {
         let rest = self.rest();
         let mut strings = serde_json::Deserializer::from_str(rest).into_iter::<String>();
@@ -445,11 +445,12 @@ impl<'a> Parser<'a> {
                 self.at += strings.byte_offset();
                 Ok(text)
             }
-            _ => Err(self.wrong("has a text that does not end")),
+            _ => Err(self.wrong("has an unterminated string")),
         }
     }
 
-    /// A regular expression, which ends with the term: within brackets of its own it may have any character.
+    /// Parses a regular expression. An unquoted one extends to the end of the term, but may contain any character
+    /// inside its own brackets.
     fn pattern(&mut self) -> Result<Regex, Invalid> {
         let pattern = if self.rest().starts_with('"') {
             self.literal()?
@@ -491,16 +492,15 @@ impl<'a> Parser<'a> {
     }
 }
 
-/// A regular expression of a client.
+/// Compiles a client's regular expression with a size limit.
 pub(crate) fn regex(pattern: &str) -> Result<Regex, Invalid> {
-    /// Of a compiled one.
     const BYTES: usize = 1 << 20;
     let regex = regex_lite::RegexBuilder::new(pattern).size_limit(BYTES).build();
-    regex.map_err(|error| Invalid::new("", format!("'{pattern}' is no regular expression: {error}")))
+    regex.map_err(|error| Invalid::new("", format!("'{pattern}' is not a valid regular expression: {error}")))
 }
 
-/// Refuses a `*` directly after another repetition. It is no POSIX regular expression, but [`regex`] has to accept it for
-/// stored subscriptions.
+/// Rejects a `*` directly after another repetition. POSIX does not allow that, but [`compile_regex`] has to accept it
+/// for stored subscriptions.
 pub(crate) fn refuse_double_repetition(pattern: &str) -> Result<(), Invalid> {
     let (mut chars, mut in_class, mut after_repetition) = (pattern.chars(), false, false);
     while let Some(char) = chars.next() {
@@ -611,13 +611,13 @@ mod tests {
     #[test]
     fn errors_tell_where_they_are() {
         for (query, cause) in [
-            ("", "is no name"),
-            ("a==", "lacks a value (at character 4)"),
-            ("(a", "lacks a )"),
-            ("a==\"b", "does not end"),
-            ("a)b", "from here on (at character 2)"),
-            ("a~=[", "no regular expression"),
-            ("a[", "a ]"),
+            ("", "is not a valid name"),
+            ("a==", "is missing a value (at character 4)"),
+            ("(a", "is missing a closing )"),
+            ("a==\"b", "unterminated string"),
+            ("a)b", "unexpected text (at character 2)"),
+            ("a~=[", "not a valid regular expression"),
+            ("a[", "a closing ]"),
             ("a{b}", "linked entities"),
         ] {
             let error = ValueQuery::parse(query, &Context::default()).unwrap_err().to_string();

@@ -1,4 +1,4 @@
-//! Where the notifications of a subscription go, and how.
+//! Parses `notification.endpoint`: where and how the notifications of a subscription are sent.
 
 use std::time::Duration;
 
@@ -14,20 +14,20 @@ use crate::line::push::target::parse_uri;
 /// Headers that the gateway sets itself.
 const RESERVED: [&str; 8] =
     ["connection", "content-length", "date", "host", "keep-alive", "ngsild-tenant", "transfer-encoding", "upgrade"];
-/// A name and what is said under it.
+/// An entry of `receiverInfo` or `notifierInfo`.
 type Pair = (Box<str>, Box<str>);
-/// Pairs of each list at most.
+/// The limit for each of the two lists.
 const PAIRS: usize = 64;
 
-/// What a notification is written in.
+/// The media type of a notification or response.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Accept {
-    /// With a link to the context.
+    /// The context is in a `Link` header.
     #[default]
     Json,
-    /// With the context within.
+    /// The context is in the body.
     JsonLd,
-    /// Places with what is there.
+    /// Entities are GeoJSON features.
     GeoJson,
 }
 
@@ -38,49 +38,45 @@ impl Accept {
         ("application/geo+json", Self::GeoJson),
     ];
 
-    /// The media type.
     pub(crate) fn media_type(self) -> &'static str {
         Self::ALL.into_iter().find(|(_, accept)| *accept == self).map_or("", |(name, _)| name)
     }
 }
 
-/// Where notifications go.
 #[derive(Clone, Debug)]
 pub(crate) enum Address {
-    /// They are posted there.
+    /// Notifications are sent to this URI by POST.
     Http(Uri),
-    /// They are published there.
+    /// Notifications are published to this broker and topic.
     Mqtt(Broker),
 }
 
-/// Where notifications go, and how.
+/// The delivery settings of a subscription.
 #[derive(Clone, Debug)]
 pub(crate) struct Endpoint {
-    /// The place.
     pub(crate) address: Address,
-    /// What they are written in.
     pub(crate) accept: Accept,
-    /// What else the receiver is told, by name.
+    /// Additional headers, or metadata for MQTT.
     pub(crate) receiver_info: Vec<Pair>,
-    /// How long an answer may take.
+    /// The timeout for the receiver's response.
     pub(crate) timeout: Option<Duration>,
-    /// How long nothing is sent after a failure.
+    /// How long to wait after a failure before sending again.
     pub(crate) cooldown: Duration,
 }
 
 impl Endpoint {
-    /// Reads the member `endpoint`.
+    /// Parses the field `endpoint`.
     ///
     /// # Errors
-    /// Names the first member that is wrong.
+    /// Reports the first invalid field.
     pub(crate) fn parse(endpoint: &Value) -> Result<Self, Invalid> {
         let Value::Object(members) = endpoint else { return Err(Invalid::new("", "must be an object with a uri")) };
         let known = ["uri", "accept", "receiverInfo", "notifierInfo", "timeout", "cooldown"];
         if let Some(name) = members.keys().find(|name| !known.contains(&&***name)) {
-            return Err(Invalid::new(name, "is no member of an endpoint"));
+            return Err(Invalid::new(name, "is not a field of an endpoint"));
         }
         let Some(uri) = members.get("uri").and_then(Value::as_str) else {
-            return Err(Invalid::new("uri", "must be a text"));
+            return Err(Invalid::new("uri", "must be a string"));
         };
         let accept = match members.get("accept") {
             None => Accept::default(),
@@ -118,7 +114,7 @@ impl Endpoint {
         })
     }
 
-    /// Where connections lead.
+    /// The scheme, host and port to connect to.
     pub(crate) fn place(&self) -> endpoint::Endpoint {
         match &self.address {
             Address::Http(uri) => endpoint::Endpoint::of(uri),
@@ -134,7 +130,7 @@ fn milliseconds(members: &Map<String, Value>, name: &str) -> Result<Option<Durat
     duration.map(Some).ok_or_else(|| Invalid::new(name, "must be a number of milliseconds from 1 to 86400000"))
 }
 
-/// `[{"key": "...", "value": "..."}]`
+/// Parses `[{"key": "...", "value": "..."}]`.
 fn pairs(members: &Map<String, Value>, name: &str) -> Result<Vec<Pair>, Invalid> {
     let Some(list) = members.get(name) else { return Ok(Vec::new()) };
     let text = |pair: &Value, member: &str| pair.get(member).and_then(Value::as_str).map(str::to_owned);
@@ -144,7 +140,7 @@ fn pairs(members: &Map<String, Value>, name: &str) -> Result<Vec<Pair>, Invalid>
     };
     let pairs: Option<Vec<Pair>> = list.as_array().and_then(|all| all.iter().map(pair).collect());
     let pairs = pairs.filter(|pairs| pairs.len() <= PAIRS).ok_or_else(|| {
-        Invalid::new(name, format!("must be an array of at most {PAIRS} objects with the texts key and value"))
+        Invalid::new(name, format!("must be an array of at most {PAIRS} objects with the string fields key and value"))
     })?;
     let twice = pairs.iter().enumerate().find(|(at, (key, _))| pairs[..*at].iter().any(|(known, _)| known == key));
     match twice {
@@ -153,7 +149,7 @@ fn pairs(members: &Map<String, Value>, name: &str) -> Result<Vec<Pair>, Invalid>
     }
 }
 
-/// The version of MQTT and the quality of service.
+/// Returns the MQTT version and QoS.
 fn notifier_info(pairs: &[Pair]) -> Result<(Version, u8), Invalid> {
     let (mut version, mut qos) = (Version::V5, 0);
     for (key, value) in pairs {
@@ -174,7 +170,7 @@ fn notifier_info(pairs: &[Pair]) -> Result<(Version, u8), Invalid> {
     Ok((version, qos))
 }
 
-/// Refuses what cannot be said beside a body.
+/// Rejects headers that are reserved or invalid.
 pub(super) fn check_header(name: &str, value: &str) -> Result<(), String> {
     if RESERVED.contains(&name.to_ascii_lowercase().as_str()) {
         return Err(format!("has '{name}', a header that the gateway sets itself"));
@@ -236,7 +232,7 @@ mod tests {
         let of_http = json!({"uri": "http://h/", "receiverInfo": [{"key": "Host", "value": "x"}]});
         assert!(Endpoint::parse(&of_http).unwrap_err().to_string().contains("Host"));
         let alone = json!({"uri": "mqtt://:pw@h/t", "notifierInfo": [{"key": "MQTT-Version", "value": "mqtt3.1.1"}]});
-        assert!(Endpoint::parse(&alone).is_err(), "3.1.1 has no password without a user");
+        assert!(Endpoint::parse(&alone).is_err(), "MQTT 3.1.1 allows no password without a user name");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Subscriptions by what they select, so that a change costs little where nobody wants to hear of it.
+//! Indexes subscriptions by entity id and type, so that a change without subscribers is cheap.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -13,15 +13,16 @@ pub(crate) struct Index(RwLock<HashMap<Tenant, OfTenant>>);
 
 #[derive(Default)]
 struct OfTenant {
-    /// By object id, and so by age.
+    /// Keyed by row id, and therefore ordered by age.
     all: BTreeMap<u64, Arc<Subscription>>,
     by_id: HashMap<Box<str>, u64>,
-    /// Those that name entities, or types; what both leave open has an empty name.
+    /// Row ids by the entity ids or types that subscriptions select. Those that select neither are under the empty
+    /// type.
     by_entity: HashMap<Box<str>, Vec<u64>>,
     by_type: HashMap<Box<str>, Vec<u64>>,
 }
 
-/// Under which names an entity leads to a subscription.
+/// The entity ids and types under which a subscription is indexed.
 struct Names {
     entities: Vec<Box<str>>,
     types: Vec<Box<str>>,
@@ -50,7 +51,7 @@ impl Names {
 }
 
 impl Index {
-    /// Adds a subscription. False if there is one with this id.
+    /// Adds a subscription. Returns false if its id is already in use.
     pub(crate) fn insert(&self, subscription: Arc<Subscription>) -> bool {
         let mut tenants = self.0.write().unwrap_or_else(PoisonError::into_inner);
         let tenant = tenants.entry(subscription.topic.tenant.clone()).or_default();
@@ -63,7 +64,7 @@ impl Index {
         true
     }
 
-    /// Puts other terms of a subscription in force.
+    /// Replaces the settings of a subscription and reindexes it.
     pub(crate) fn change(&self, subscription: &Subscription, terms: Terms) {
         let mut tenants = self.0.write().unwrap_or_else(PoisonError::into_inner);
         let tenant = tenants.entry(subscription.topic.tenant.clone()).or_default();
@@ -72,7 +73,6 @@ impl Index {
         subscription.change(terms);
     }
 
-    /// Takes a subscription out of force.
     pub(crate) fn remove(&self, subscription: &Subscription) {
         let mut tenants = self.0.write().unwrap_or_else(PoisonError::into_inner);
         if let Some(tenant) = tenants.get_mut(&subscription.topic.tenant) {
@@ -82,37 +82,36 @@ impl Index {
         }
     }
 
-    /// Takes those of a tenant out of force.
+    /// Removes all subscriptions of a tenant.
     pub(crate) fn remove_all(&self, tenant: &Tenant) {
         self.0.write().unwrap_or_else(PoisonError::into_inner).remove(tenant);
     }
 
-    /// One by its URI.
+    /// Finds a subscription by its URI.
     pub(crate) fn get(&self, tenant: &Tenant, id: &str) -> Option<Arc<Subscription>> {
         let tenants = self.0.read().unwrap_or_else(PoisonError::into_inner);
         let tenant = tenants.get(tenant)?;
         tenant.all.get(tenant.by_id.get(id)?).cloned()
     }
 
-    /// Those of a tenant, the oldest first.
+    /// The subscriptions of a tenant, oldest first.
     pub(crate) fn list(&self, tenant: &Tenant) -> Vec<Arc<Subscription>> {
         let tenants = self.0.read().unwrap_or_else(PoisonError::into_inner);
         tenants.get(tenant).map_or_else(Vec::new, |tenant| tenant.all.values().cloned().collect())
     }
 
-    /// How many a tenant has.
     pub(crate) fn count(&self, tenant: &Tenant) -> usize {
         let tenants = self.0.read().unwrap_or_else(PoisonError::into_inner);
         tenants.get(tenant).map_or(0, |tenant| tenant.all.len())
     }
 
-    /// All of them.
+    /// The subscriptions of all tenants.
     pub(crate) fn all(&self) -> Vec<Arc<Subscription>> {
         let tenants = self.0.read().unwrap_or_else(PoisonError::into_inner);
         tenants.values().flat_map(|tenant| tenant.all.values().cloned()).collect()
     }
 
-    /// Those that may be about an entity, the oldest first.
+    /// The subscriptions that may match an entity, oldest first.
     pub(crate) fn about(&self, tenant: &Tenant, entity: &Entity) -> Vec<Arc<Subscription>> {
         let tenants = self.0.read().unwrap_or_else(PoisonError::into_inner);
         let Some(tenant) = tenants.get(tenant) else { return Vec::new() };

@@ -1,4 +1,4 @@
-//! Subscriptions in force: which of them a change concerns, and how their notifications go.
+//! Active subscriptions, and the rules for which changes trigger a notification.
 
 pub(crate) mod endpoint;
 pub(crate) mod index;
@@ -28,10 +28,10 @@ use crate::base::telemetry::Throttle;
 use crate::line::backlog::TopicKey;
 use crate::store::Statement;
 
-/// The consumer of the topic of a subscription.
+/// The name of the push consumer on each subscription's topic.
 pub(crate) const CONSUMER: &str = "notifications";
 
-/// The topic of a subscription is named by this prefix and its row.
+/// The topic of a subscription is named by this prefix and its row id.
 const TOPIC_PREFIX: &str = "ngsi-ld:";
 
 /// Whether `topic` is the queue of a subscription.
@@ -39,69 +39,68 @@ pub(crate) fn is_notification_queue(topic: &TopicKey) -> bool {
     topic.name.strip_prefix(TOPIC_PREFIX).is_some_and(|row| row.parse::<u64>().is_ok())
 }
 
-/// Bounds the lines on lost notifications in a second.
+/// Limits log lines about lost notifications per second.
 static LOSSES: LazyLock<Throttle> = LazyLock::new(|| Throttle::new(20));
 
-/// What a client has subscribed to.
+/// The part of a subscription that a client can change.
 #[derive(Debug)]
 pub(crate) struct Terms {
-    /// As the client has written it, in the terms of `context`.
+    /// The JSON as the client wrote it, in the terms of `context`.
     pub(crate) members: Map<String, Value>,
-    /// The context that came with it.
+    /// The context with which the subscription was created.
     pub(crate) context: Arc<Context>,
-    /// The one that notifications are written in.
+    /// The context in which notifications are written.
     pub(crate) told_in: Arc<Context>,
-    /// What it means.
+    /// The parsed form of `fields`.
     pub(crate) meaning: Meaning,
-    /// The user whose rights limit the notifications. `None` if it was created without a login, or before users were
-    /// recorded.
+    /// The user whose permissions limit the notifications. `None` if the subscription was created without a login, or
+    /// before users were recorded.
     pub(crate) subscriber: Option<Arc<str>>,
 }
 
-/// A subscription.
+/// An NGSI-LD subscription with its runtime state.
 pub(crate) struct Subscription {
-    /// Its URI.
+    /// A URI.
     pub(crate) id: Box<str>,
-    /// An object id.
+    /// The row id, taken from the gateway's object ids.
     pub(crate) row: u64,
-    /// Its own.
+    /// The queue for this subscription's notifications.
     pub(crate) topic: Arc<TopicKey>,
-    /// When it was made, ms since the epoch.
+    /// Milliseconds since the epoch.
     pub(crate) created_ms: i64,
     terms: RwLock<Arc<Terms>>,
-    /// Told when they change.
+    /// Notified when the settings change.
     pub(crate) changed: Notify,
-    /// How its notifications go.
+    /// Delivery statistics.
     pub(crate) status: Mutex<Status>,
-    /// What it is still to hear of.
+    /// The state of throttled and periodic notifications.
     pub(crate) waiting: Mutex<Waiting>,
 }
 
-/// What happened to an entity.
+/// The creation, update or deletion of an entity.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Happened<'a> {
-    /// As it was; `None`: it is new.
+    /// `None` if the entity was created.
     pub(crate) before: Option<&'a Entity>,
-    /// As it is; `None`: it is gone.
+    /// `None` if the entity was deleted.
     pub(crate) after: Option<&'a Entity>,
-    /// When, ms since the epoch.
+    /// Milliseconds since the epoch.
     pub(crate) now_ms: i64,
 }
 
 impl<'a> Happened<'a> {
-    /// The entity as subscriptions select it.
+    /// The state that subscriptions are matched against: the new one, or the last one for a deletion.
     pub(crate) fn entity(&self) -> Option<&'a Entity> {
         self.after.or(self.before)
     }
 
-    /// What has changed, by attribute.
+    /// The changed attributes.
     pub(crate) fn changes(&self) -> Vec<(&'a str, Change)> {
         changes(self.before, self.after)
     }
 }
 
 impl Subscription {
-    /// One that nothing was heard of yet.
     pub(crate) fn new(id: &str, row: u64, tenant: &Tenant, created_ms: i64, terms: Terms, status: Status) -> Self {
         let topic =
             TopicKey { tenant: tenant.clone(), name: format!("{TOPIC_PREFIX}{row}").into(), non_persistent: false };
@@ -117,18 +116,17 @@ impl Subscription {
         }
     }
 
-    /// What the client wants now.
+    /// The current settings.
     pub(crate) fn terms(&self) -> Arc<Terms> {
         self.terms.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Puts other terms in force, also for what is queued.
+    /// Replaces the settings. The new ones also apply to the delivery of queued notifications.
     pub(crate) fn change(&self, terms: Terms) {
         *self.terms.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(terms);
         self.changed.notify_one();
     }
 
-    /// How its notifications go.
     pub(crate) fn status(&self) -> MutexGuard<'_, Status> {
         self.status.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -142,29 +140,27 @@ impl Subscription {
         self.status().lose(count, now_ms);
     }
 
-    /// Stores how its notifications go.
+    /// The statement that stores the delivery statistics.
     pub(crate) fn status_row(&self) -> Statement {
         self.status().statement(self.row)
     }
 
-    /// What it is still to hear of.
     pub(crate) fn waiting(&self) -> MutexGuard<'_, Waiting> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Meaning {
-    /// Whether notifications are made at this time.
+    /// Whether the subscription is neither paused nor expired.
     pub(crate) fn is_in_force(&self, now_ms: i64) -> bool {
         self.is_active && !self.is_expired(now_ms)
     }
 
-    /// Whether its time is over.
     pub(crate) fn is_expired(&self, now_ms: i64) -> bool {
         self.expires_ms.is_some_and(|expires_ms| expires_ms <= now_ms)
     }
 
-    /// Whether a change is one to tell of.
+    /// Whether an event triggers a notification.
     pub(crate) fn concerns(&self, happened: &Happened<'_>, changes: &[(&str, Change)]) -> bool {
         let Some(entity) = happened.entity() else { return false };
         let triggers = self.triggers;
@@ -177,7 +173,7 @@ impl Meaning {
             (Some(_), Some(_)) => changes.iter().any(|(name, change)| triggers.has(*change) && self.watches(name)),
             _ => self.watched.is_none() || entity.attributes.iter().any(|attribute| self.watches(&attribute.name)),
         };
-        // An entity without attributes creates none.
+        // Creating an entity without attributes yields no attribute change, but still counts as `attributeCreated`.
         let is_bare = entity.attributes.is_empty() && happened.before.is_none() && triggers.has(Change::Created);
         self.interval.is_none() && (is_triggered || is_bare) && is_watched && self.selects(entity)
     }

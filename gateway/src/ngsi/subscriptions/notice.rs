@@ -1,4 +1,5 @@
-//! What a subscriber is told of a change: the entity in its terms, made when it happens, since only then both states are known.
+//! Renders the entities in a notification. This happens at the time of the change, since only then are both the old and
+//! the new state known.
 
 use std::sync::Arc;
 
@@ -14,9 +15,9 @@ use crate::ngsi::visibility::Visibility;
 use crate::store::StoreError;
 
 pub(super) const API: ApiName = ApiName::new("entities", "entities".len());
-/// Related entities that come along with one at most.
+/// The limit on related entities that are joined to one entity.
 const RELATED: usize = 100;
-/// Names the context of an entity; it becomes a link where the answer is no JSON-LD.
+/// The field that names an entity's context. It becomes a `Link` header unless the notification is JSON-LD.
 pub(crate) const CONTEXT: &str = "@context";
 
 impl Terms {
@@ -39,18 +40,18 @@ impl Terms {
         }
     }
 
-    /// An entity as it is.
+    /// Renders the current state of an entity.
     pub(crate) fn state(&self, entity: &Entity, related: &Related) -> String {
         self.finish(self.view(related).entity(entity))
     }
 
-    /// An entity that comes along with one that is related to it.
+    /// Renders a related entity for a flat join.
     fn companion(&self, entity: &Entity) -> String {
         let view = View { members: &Members::All, datasets: &[], ..self.view(&Related::new()) }.entity(entity);
         self.finish(view)
     }
 
-    /// What happened to an entity.
+    /// Renders the creation, update or deletion of an entity.
     pub(crate) fn news(&self, happened: &Happened<'_>, changes: &[(&str, Change)], related: &Related) -> String {
         match (happened.before, happened.after) {
             (Some(before), None) => self.obituary(before, happened.now_ms),
@@ -64,7 +65,8 @@ impl Terms {
         object.finish()
     }
 
-    /// An entity that is gone. Of its attributes is told what the client watches, or how they were, if it wants that.
+    /// Renders a deleted entity. Includes all attributes with `showChanges`, and the watched ones with the trigger
+    /// `attributeDeleted`.
     fn obituary(&self, entity: &Entity, now_ms: i64) -> String {
         let none = Related::new();
         let (view, meaning) = (self.view(&none), &self.meaning);
@@ -79,7 +81,7 @@ impl Terms {
         self.finish(object)
     }
 
-    /// An entity that is another than it was.
+    /// Renders an updated entity, with previous values and deleted attributes if the subscription asks for them.
     fn difference(
         &self,
         before: &Entity,
@@ -105,7 +107,7 @@ impl Terms {
         }
         let is_deleted = |old: &&Attribute| is_gone(&old.name) && after.attribute(&old.name).is_none();
         for attribute in before.attributes.iter().filter(is_deleted) {
-            // That it is gone as a whole is said once, unless there is more to say.
+            // Report a deleted multi-instance attribute only once, unless previous values or timestamps are requested.
             let is_plain = !self.meaning.shows_changes && !self.meaning.system && attribute.instances.len() > 1;
             let first = attribute.instance(None).or(attribute.instances.first()).filter(|_| is_plain);
             let instances = first.map_or(&attribute.instances[..], std::slice::from_ref);
@@ -120,7 +122,7 @@ impl Terms {
     }
 }
 
-/// The entities that an entity is related to, as far as a subscriber wants them.
+/// Loads the targets of an entity's relationships, up to the subscription's `joinLevel`.
 pub(crate) async fn related(
     app: &App,
     tenant: &Tenant,
@@ -154,7 +156,7 @@ fn objects(entity: &Entity) -> Vec<String> {
         .collect()
 }
 
-/// The messages that carry the news of an entity to a subscriber: `body`, and the related entities that stand beside it.
+/// Builds the messages for one entity: `body`, followed by the related entities of a flat join.
 pub(crate) fn messages(
     subscription: &Subscription,
     terms: &Terms,
@@ -168,7 +170,7 @@ pub(crate) fn messages(
     [message(subscription, entity, action, body)].into_iter().chain(companions).collect()
 }
 
-/// Whether the messages of one entity can be queued. If not, they count as a lost notification.
+/// Returns whether the messages of one entity fit in a frame. If not, records a lost notification.
 pub(crate) fn admit(app: &App, subscription: &Subscription, messages: &[Arc<Message>]) -> bool {
     let limit = app.config.limits.frame_bytes;
     let Some(long) = messages.iter().find(|message| frame_bytes(message, &message.body) > limit) else { return true };
@@ -177,7 +179,6 @@ pub(crate) fn admit(app: &App, subscription: &Subscription, messages: &[Arc<Mess
     false
 }
 
-/// The message that carries the news of an entity to a subscriber.
 fn message(subscription: &Subscription, entity: &Entity, action: Action, body: String) -> Arc<Message> {
     Arc::new(Message {
         tenant: subscription.topic.tenant.clone(),

@@ -1,4 +1,5 @@
-//! Makes notifications of what waits in the topic of a subscription, and sends them as the subscription says at that moment.
+//! Builds notifications from the messages in a subscription's topic, and delivers them with the subscription's current
+//! settings.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -28,9 +29,9 @@ use crate::ngsi::tenants;
 use crate::plugin::{Fault, Instance, Plugins};
 use crate::store::Statement;
 
-/// Attempts at a notification that its endpoint refuses.
+/// How often to try a notification that the endpoint refuses.
 const REFUSALS: u32 = 3;
-/// What a link to a context looks like behind the URL.
+/// The parameters that follow the URL in a context link.
 const LINK: &str = "rel=\"http://www.w3.org/ns/json-ld#context\"; type=\"application/ld+json\"";
 
 /// The value of a `Link` header that names a context.
@@ -45,9 +46,10 @@ pub(crate) struct SubscriptionNotifier {
     clock: Clock,
     routes: Arc<Routes>,
     plugins: Plugins,
-    /// The way to the endpoint, and for which terms that was made.
+    /// The cached delivery settings, and the subscription settings they were built from.
     way: Mutex<Option<(Arc<Terms>, lane::Terms)>>,
-    /// The newest message that was no entity. Behind one that fails it is read at each attempt, but lost only once.
+    /// The id of the newest message that was not an entity. Such a message is read again on each retry of an earlier
+    /// one, but must count as lost only once.
     unusable: AtomicU64,
 }
 
@@ -72,7 +74,7 @@ impl SubscriptionNotifier {
         lane::Terms { lane, endpoint: endpoint.place(), cooldown: endpoint.cooldown, refusals: Some(REFUSALS) }
     }
 
-    /// Has a plugin say what goes along with a notification. What its body is remains as it is.
+    /// Replaces the headers of a notification with those that the metadata plugin returns. The body is unchanged.
     async fn described(&self, parcel: Parcel, metadata: &Instance) -> Result<Parcel, Failure> {
         let body = message(&parcel, std::iter::empty()).into();
         let sent = Arc::new(Message {
@@ -96,7 +98,7 @@ impl SubscriptionNotifier {
             let entry = |entry: &Member<'_>| {
                 let value = string(entry.raw, &entry.name)?.into_owned();
                 let is_own = entry.name.eq_ignore_ascii_case(tenants::HEADER);
-                // The notification matters more than what goes along.
+                // Drop the invalid header rather than fail the notification.
                 if let Err(reason) = check_header(&entry.name, &value)
                     && !is_own
                 {
@@ -128,7 +130,7 @@ impl SubscriptionNotifier {
         let body = str::from_utf8(&body).ok();
         let Some(data) = body.and_then(|body| Data::read(&format!("[{body}]"), terms.told_in.reference())) else {
             if self.unusable.fetch_max(id, Ordering::Relaxed) < id {
-                self.subscription.lose(1, "a plugin has made something else than an entity", now_ms);
+                self.subscription.lose(1, "a plugin returned something that is not an entity", now_ms);
             }
             return Ok(None);
         };
@@ -163,7 +165,7 @@ impl Notifier for SubscriptionNotifier {
     fn terms(&self) -> Option<lane::Terms> {
         let terms = self.subscription.terms();
         let mut way = self.way.lock().unwrap_or_else(PoisonError::into_inner);
-        // The queue of an expired one is read to its end, and nothing of it is sent.
+        // The queue of an expired subscription is still drained, without sending anything.
         if !terms.meaning.is_active && !terms.meaning.is_expired(self.clock.now_ms()) {
             *way = None;
             return None;
@@ -199,7 +201,7 @@ impl Notifier for SubscriptionNotifier {
     }
 }
 
-/// Whether a message only tells of others that are gone: `/TENANT/gap/CONSUMER`.
+/// Whether this is a gap message, which reports dropped messages: `/TENANT/gap/CONSUMER`.
 fn is_gap(description: &[u8]) -> bool {
     description.split(|byte| *byte == b'/').nth(2) == Some(b"gap")
 }
@@ -207,12 +209,12 @@ fn is_gap(description: &[u8]) -> bool {
 /// The entities of a notification.
 struct Data {
     entities: Vec<String>,
-    /// Their context.
+    /// The URL of the entities' context.
     context: String,
 }
 
 impl Data {
-    /// Takes the context out of each. `None`: there is something else than entities.
+    /// Parses an array of entities and removes `@context` from each. Returns `None` unless all elements are objects.
     fn read(array: &str, context: &str) -> Option<Self> {
         let mut data = Self { entities: Vec::new(), context: context.to_owned() };
         serde_json::from_str::<serde::de::IgnoredAny>(array).ok()?;
@@ -247,11 +249,11 @@ impl Data {
     }
 }
 
-/// An object with the context of its names.
+/// Appends `@context` to the text of a JSON object.
 pub(crate) fn with_context(object: &str, url: &str) -> String {
     let mut context = Vec::new();
     push_string_member(CONTEXT, url, &mut context);
-    let context = String::from_utf8(context).expect("invariant: that was text before");
+    let context = String::from_utf8(context).expect("invariant: the input was UTF-8");
     let comma = if object.len() > 2 { "," } else { "" };
     format!("{}{comma}{context}}}", &object[..object.len() - 1])
 }

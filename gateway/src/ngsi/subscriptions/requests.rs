@@ -1,4 +1,4 @@
-//! `/ngsi-ld/v1/subscriptions`
+//! HTTP handlers for `/ngsi-ld/v1/subscriptions`, and loading of stored subscriptions.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -45,7 +45,7 @@ use crate::store::{Statement, Value as Column};
 
 const PATH: &str = "/ngsi-ld/v1/subscriptions";
 
-/// POST.
+/// POST: creates a subscription.
 pub(crate) async fn create(
     State(app): AppState,
     WriteAccess(asker): WriteAccess,
@@ -58,7 +58,7 @@ pub(crate) async fn create(
     let id = match members.remove("id") {
         None => format!("urn:ngsi-ld:Subscription:{:032x}", u128::from_be_bytes(random())),
         Some(Value::String(id)) if is_uri(&id) => id,
-        Some(_) => return Err(Error::bad("id: must be a URI, as urn:ngsi-ld:Subscription:1")),
+        Some(_) => return Err(Error::bad("id: must be a URI, such as urn:ngsi-ld:Subscription:1")),
     };
     let extension = Extension::of(&document.text)?;
     members.remove("tidegate");
@@ -90,9 +90,9 @@ pub(crate) async fn create(
         return Err(Error::new(Kind::OperationNotSupported, reason));
     }
     if app.subscriptions.get(&asker.tenant, &id).is_some() {
-        return Err(Error::new(Kind::AlreadyExists, format!("there is a subscription {id} already")));
+        return Err(Error::new(Kind::AlreadyExists, format!("the subscription {id} already exists")));
     }
-    // Only now, so that a subscription that is refused leaves none behind.
+    // Host the context only after all checks, so that a rejected subscription leaves none behind.
     if let Some(id) = implicit.filter(|id| app.contexts.get(&asker.tenant, id).is_none()) {
         app.contexts.host(&asker.tenant, &id, library::Kind::ImplicitlyCreated, document.written).await?;
     }
@@ -102,7 +102,7 @@ pub(crate) async fn create(
     statements.push(insert(&subscription, &terms, context, &route.extension));
     let stored = app.writer.commit_rows(statements).await;
     if let Err(refused) = stored {
-        // Without its row nobody would ever look for it.
+        // Without the subscription's row, the consumer would be orphaned.
         let _ = app.writer.unsubscribe(subscription.topic.clone(), CONSUMER).await;
         return Err(refused.into());
     }
@@ -112,7 +112,7 @@ pub(crate) async fn create(
     Ok(asker.answer((StatusCode::CREATED, [(LOCATION, location(PATH, &id))])))
 }
 
-/// GET of a page.
+/// GET: lists one page of subscriptions.
 pub(crate) async fn list(
     State(app): AppState,
     ReadAccess(asker): ReadAccess,
@@ -135,7 +135,7 @@ pub(crate) async fn list(
     Ok(asker.answer(answer))
 }
 
-/// GET of one.
+/// GET: returns one subscription.
 pub(crate) async fn get(
     State(app): AppState,
     ReadAccess(asker): ReadAccess,
@@ -159,7 +159,8 @@ fn wants_system_attributes(parameters: &Parameters<'_>, options: &[&str]) -> Res
     Ok(parameters.flag("sysAttrs")? || parameters.has_option("sysAttrs"))
 }
 
-/// Says that an answer is as a client of an earlier version wants it, since subscriptions look the same in all of them (`Prefer`, RFC 7240).
+/// Confirms a client's preference for an NGSI-LD version (`Prefer`, RFC 7240). Subscriptions look the same in all
+/// versions, so no conversion is needed.
 fn apply_preference(asked: &HeaderMap, answer: &mut HeaderMap) {
     let values = asked.get_all("prefer").iter().filter_map(|value| value.to_str().ok());
     let version = values.flat_map(|value| value.split(',')).find_map(|preference| {
@@ -171,7 +172,7 @@ fn apply_preference(asked: &HeaderMap, answer: &mut HeaderMap) {
     }
 }
 
-/// PATCH: each member is replaced as a whole.
+/// PATCH: replaces each given field as a whole.
 pub(crate) async fn update(
     State(app): AppState,
     WriteAccess(asker): WriteAccess,
@@ -238,9 +239,9 @@ pub(crate) async fn update(
     Ok(asker.answer(StatusCode::NO_CONTENT))
 }
 
-/// Whose rights apply to a subscription once `asker` has changed it.
+/// Returns the user whose permissions apply to a subscription after `caller` has changed it.
 ///
-/// A user who may not read all devices must not gain the rights of another subscriber by redirecting that user's
+/// A user who may not read all devices must not gain the permissions of another subscriber by redirecting that user's
 /// notifications, including those that are already queued.
 async fn subscriber_after_change(app: &App, asker: &Asker, old: &Terms) -> Result<Option<Arc<str>>, Error> {
     let Some(principal) = &asker.principal else { return Ok(old.subscriber.clone()) };
@@ -256,7 +257,7 @@ async fn subscriber_after_change(app: &App, asker: &Asker, old: &Terms) -> Resul
     Ok(Some(principal.user.clone()))
 }
 
-/// DELETE, with all that was not delivered.
+/// DELETE: deletes a subscription and its undelivered notifications.
 pub(crate) async fn delete(
     State(app): AppState,
     WriteAccess(asker): WriteAccess,
@@ -274,7 +275,7 @@ pub(crate) async fn delete(
     Ok(asker.answer(StatusCode::NO_CONTENT))
 }
 
-/// Goes on with the subscriptions of earlier runs.
+/// Loads and activates the stored subscriptions at startup.
 pub(crate) async fn resume(app: &Arc<App>) -> anyhow::Result<()> {
     let sql = "SELECT id, tenant, name, context, body, plugins, status, created, subscriber FROM ngsi_subscription ORDER BY id";
     let mut waiting = Vec::new();
@@ -312,7 +313,7 @@ pub(crate) async fn resume(app: &Arc<App>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The contexts of the subscriptions of earlier runs, most of which share one.
+/// Compiles each stored context only once at startup, since most subscriptions share the same one.
 struct Known {
     terms: HashMap<String, String>,
     made: HashMap<(String, String), Arc<Context>>,
@@ -320,7 +321,7 @@ struct Known {
 
 impl Known {
     async fn load(app: &App) -> anyhow::Result<Self> {
-        // Nobody else needs what subscriptions have left that are gone.
+        // Delete the terms that only deleted subscriptions used.
         let sql = "DELETE FROM ngsi_terms WHERE id NOT IN
                      (SELECT part.value ->> 0 FROM ngsi_subscription, json_each(ngsi_subscription.context) AS part)";
         app.writer.delete_rows(vec![Statement { sql, values: Vec::new() }]).await?;
@@ -334,7 +335,7 @@ impl Known {
             if let Some(known) = self.made.get(&place) {
                 return Ok(known.clone());
             }
-            let body = self.terms.get(&place.0).context("the terms of a subscription are missing")?;
+            let body = self.terms.get(&place.0).context("the stored context of a subscription is missing")?;
             let context = Arc::new(Context::restored(&place.1, body)?);
             self.made.insert(place, context.clone());
             anyhow::Ok(context)
@@ -343,7 +344,7 @@ impl Known {
     }
 }
 
-/// The contexts of a subscription as its row has them, and the rows that they need.
+/// Returns the value of a subscription's `context` column, and the statements that store the terms it refers to.
 fn contexts(terms: &Terms) -> (Column, Vec<Statement>) {
     let (mut places, mut statements) = (Vec::new(), Vec::new());
     for context in [&terms.context, &terms.told_in] {
@@ -355,7 +356,8 @@ fn contexts(terms: &Terms) -> (Column, Vec<Statement>) {
     (Column::Text(Value::from(places).to_string()), statements)
 }
 
-/// Loads plugins, which may have to be compiled. What has come meanwhile is judged then.
+/// Loads plugins in the background, since they may have to be compiled. Then releases the messages held in the
+/// meantime.
 async fn load_plugins(app: Arc<App>, waiting: Vec<Arc<Subscription>>) {
     for subscription in waiting {
         let tenant = &subscription.topic.tenant;
@@ -366,7 +368,7 @@ async fn load_plugins(app: Arc<App>, waiting: Vec<Arc<Subscription>>) {
             None => return,
             Some(Ok(route)) => {
                 let subscribing = app.subscribing.lock().await;
-                // A PATCH may have brought other plugins meanwhile.
+                // A PATCH may have replaced the plugins in the meantime.
                 if app.routes.get(tenant, subscription.row).is_some_and(|now| Arc::ptr_eq(&now, &before)) {
                     app.routes.replace(Arc::new(route));
                 }
@@ -374,20 +376,20 @@ async fn load_plugins(app: Arc<App>, waiting: Vec<Arc<Subscription>>) {
                 app.pipeline.release(tenant, [subscription.row]).await;
             }
             Some(Err(error)) => {
-                tracing::error!(%tenant, subscription = %subscription.id, %error, "its plugins cannot be loaded");
+                tracing::error!(%tenant, subscription = %subscription.id, %error, "the subscription's plugins cannot be loaded");
             }
         }
     }
 }
 
-/// Begins to notify the endpoint of a subscription.
+/// Starts the push consumer that notifies the subscription's endpoint.
 async fn begin(app: &App, subscription: &Arc<Subscription>) -> Result<(), Error> {
     let notifier = SubscriptionNotifier::new(app, subscription.clone());
     app.pushes.begin_for(&subscription.topic, CONSUMER, Arc::new(notifier)).await?;
     Ok(())
 }
 
-/// What the line needs of a subscription.
+/// Loads the plugins of a subscription and builds its route for the engine.
 async fn route(
     loading: Loading<'_>,
     subscription: &Subscription,
@@ -404,7 +406,7 @@ async fn route(
     Ok(Route { id: row, topic, extension, filters, own_filters: 0, transforms, metadata, canary: None })
 }
 
-/// What a client wants, in the terms of `context`.
+/// Parses the fields of a subscription, which are in the terms of `context`.
 async fn read(
     app: &App,
     tenant: &Tenant,
@@ -421,7 +423,7 @@ async fn read(
     Ok(Terms { members, context, told_in, meaning, subscriber })
 }
 
-/// Refuses what would never be sent.
+/// Rejects a subscription whose notifications could never be sent.
 fn check(app: &App, terms: &Terms) -> Result<(), Error> {
     if terms.meaning.is_expired(app.clock.now_ms()) {
         return Err(Error::bad("expiresAt: must be in the future"));
@@ -438,7 +440,8 @@ fn check_endpoint(app: &App, terms: &Terms) -> Result<(), Error> {
     checked.map_err(|invalid| invalid.within("notification.endpoint").into())
 }
 
-/// Keeps the `q` of a client that sends what it was shown, and refuses one that the terms of the subscription cannot say.
+/// Keeps the stored `q` if the client sends back what a GET returned. Rejects a `q` that cannot be expressed in the
+/// subscription's context.
 fn check_query(new: &mut Map<String, Value>, context: &Arc<Context>, old: &Terms) -> Result<(), Error> {
     if new.get("q") == translated(&old.members, &old.context, context).get("q") {
         new.remove("q");
@@ -454,7 +457,7 @@ fn check_query(new: &mut Map<String, Value>, context: &Arc<Context>, old: &Terms
 
 fn existing(app: &App, asker: &Asker, id: &str) -> Result<Arc<Subscription>, Error> {
     if !is_uri(id) {
-        return Err(Error::bad(format!("id: '{id}' is no URI")));
+        return Err(Error::bad(format!("id: '{id}' is not a URI")));
     }
     let subscription = app.subscriptions.get(asker.existing(app)?, id);
     subscription.ok_or_else(|| Error::not_found(format!("there is no subscription {id}")))
@@ -489,7 +492,7 @@ fn plugins(extension: &Extension) -> String {
     serde_json::to_string(extension).expect("invariant: an extension serializes")
 }
 
-/// Puts the password back into the URI of a client that sends what it was shown.
+/// Restores the password in the endpoint URI if the client sends back the masked URI from a GET.
 fn restore_uri(new: &mut Map<String, Value>, old: &Terms) {
     let uri = new.get_mut("notification").and_then(|notification| notification.pointer_mut("/endpoint/uri"));
     if let (Some(uri), Address::Mqtt(address)) = (uri, &old.meaning.endpoint.address)
@@ -499,7 +502,7 @@ fn restore_uri(new: &mut Map<String, Value>, old: &Terms) {
     }
 }
 
-/// A subscription as a client sees it, in the terms of `context`.
+/// Renders a subscription for a response, in the terms of `context`.
 fn render(
     app: &App,
     asker: &Asker,

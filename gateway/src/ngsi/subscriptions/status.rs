@@ -1,4 +1,4 @@
-//! What became of the notifications of a subscription: it is stored with each acknowledgement, and so true after a restart.
+//! The delivery statistics of a subscription. They are stored with each acknowledgement, so they survive a restart.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 use crate::base::time;
 use crate::store::{Statement, Value as Column};
 
-/// Counts and times of attempts, ms since the epoch.
+/// Counts and times of delivery attempts. Times are in milliseconds since the epoch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Status {
@@ -20,7 +20,6 @@ pub(crate) struct Status {
 }
 
 impl Status {
-    /// Takes an attempt down.
     pub(crate) fn note(&mut self, has_succeeded: bool, now_ms: i64) {
         self.sent += 1;
         self.last = Some(now_ms);
@@ -33,7 +32,7 @@ impl Status {
         }
     }
 
-    /// Takes down notifications that were given up without an attempt.
+    /// Records notifications that were dropped without a delivery attempt.
     pub(crate) fn lose(&mut self, count: u64, now_ms: i64) {
         self.sent += count;
         self.failed += count;
@@ -41,12 +40,12 @@ impl Status {
         (self.last, self.failed_at) = (Some(now_ms), Some(now_ms));
     }
 
-    /// The time of the last attempt.
     pub(crate) fn last_attempt_ms(&self) -> Option<i64> {
         self.last
     }
 
-    /// Stores it for the subscription `row`, unless a later one has overtaken it on the way to the disk.
+    /// The statement that stores this status for the subscription `row`. It does nothing if a newer status is already
+    /// stored.
     pub(crate) fn statement(&self, row: u64) -> Statement {
         let status = serde_json::to_string(self).expect("invariant: numbers serialize");
         Statement {
@@ -55,7 +54,7 @@ impl Status {
         }
     }
 
-    /// Adds what there is to tell to the member `notification`.
+    /// Adds the statistics to the subscription's `notification` object.
     pub(crate) fn tell(&self, notification: &mut Map<String, Value>) {
         let Some(last) = self.last else { return };
         notification.insert("status".to_owned(), if self.fails { "failed" } else { "ok" }.into());

@@ -1,4 +1,4 @@
-//! Subscriptions as clients write them, and what that means.
+//! Parses and validates the JSON of a subscription, and translates it between contexts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,11 +20,11 @@ use crate::ngsi::query::scopes::ScopeQuery;
 use crate::ngsi::query::types::TypeSelection;
 use crate::ngsi::query::values::{ValueQuery, regex};
 
-/// Members that the gateway tells; a client's are ignored.
+/// Fields that the gateway sets. They are ignored in requests.
 pub(crate) const TOLD: [&str; 3] = ["status", "createdAt", "modifiedAt"];
 pub(crate) const TOLD_OF_NOTIFICATIONS: [&str; 6] =
     ["status", "timesSent", "timesFailed", "lastNotification", "lastSuccess", "lastFailure"];
-/// What a client may say.
+/// The fields that a client may send.
 const MEMBERS: [&str; 27] = [
     "id",
     "type",
@@ -56,14 +56,13 @@ const MEMBERS: [&str; 27] = [
 ];
 const OF_NOTIFICATIONS: [&str; 10] =
     ["endpoint", "format", "attributes", "pick", "omit", "sysAttrs", "showChanges", "join", "joinLevel", "id"];
-/// What members were called in early versions.
+/// Field names of early NGSI-LD versions, with their current names.
 const RENAMED: [(&str, &str); 2] = [("name", "subscriptionName"), ("expires", "expiresAt")];
-/// Steps over which related entities come along.
 const JOINED_LEVELS: u64 = 5;
-/// The shortest interval of periodic notifications and of throttling.
+/// The lower limit for `timeInterval` and `throttling`.
 const SHORTEST: f64 = 0.001;
 
-/// What a client hears of.
+/// The kinds of change that trigger a notification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Triggers {
     pub(crate) entity_created: bool,
@@ -80,7 +79,6 @@ impl Default for Triggers {
 }
 
 impl Triggers {
-    /// Whether a change of an attribute is one of them.
     pub(crate) fn has(self, change: Change) -> bool {
         match change {
             Change::Created => self.created,
@@ -90,14 +88,13 @@ impl Triggers {
     }
 }
 
-/// Which entities are meant.
+/// One element of `entities`.
 #[derive(Clone, Debug)]
 pub(crate) struct Selector {
-    /// Of these types.
     pub(crate) types: TypeSelection,
-    /// These; any if there are none.
+    /// Empty means any id.
     pub(crate) ids: Vec<Box<str>>,
-    /// Those whose id is like this, unless ids are named.
+    /// A pattern for the id. Subscriptions ignore it if `ids` is set.
     pub(crate) pattern: Option<Regex>,
 }
 
@@ -109,17 +106,17 @@ impl Selector {
     }
 }
 
-/// What a subscription means.
+/// A parsed and validated subscription.
 #[derive(Clone, Debug)]
 pub(crate) struct Meaning {
-    /// `None`: entities of any type.
+    /// `None` matches entities of any type.
     pub(crate) selectors: Option<Vec<Selector>>,
-    /// `None`: any attribute.
+    /// `None` watches all attributes.
     pub(crate) watched: Option<Vec<Box<str>>>,
     pub(crate) triggers: Triggers,
-    /// How often to notify, whatever has changed.
+    /// The interval of periodic notifications, which are sent regardless of changes.
     pub(crate) interval: Option<Duration>,
-    /// How long to wait after a notification.
+    /// The minimum time between two notifications.
     pub(crate) throttling: Option<Duration>,
     values: Option<ValueQuery>,
     place: Option<GeoQuery>,
@@ -132,22 +129,22 @@ pub(crate) struct Meaning {
     pub(crate) members: Members,
     pub(crate) system: bool,
     pub(crate) shows_changes: bool,
-    /// Whether entities come along that others are related to, and over how many steps.
+    /// How to include related entities, and to what depth.
     pub(crate) join: Option<(Join, usize)>,
     pub(crate) endpoint: Endpoint,
 }
 
-/// Where related entities stand in a notification.
+/// Where related entities appear in a notification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Join {
-    /// Beside the one that they are related to.
+    /// Next to the entity that refers to them.
     Flat,
-    /// Within the relationship.
+    /// Inside the relationship.
     Inline,
 }
 
 impl Meaning {
-    /// Whether an entity in this state is one of those that the subscription is about.
+    /// Whether an entity satisfies the selectors and queries.
     pub(crate) fn selects(&self, entity: &Entity) -> bool {
         let of_kind = |selectors: &Vec<Selector>| selectors.iter().any(|selector| selector.selects(entity));
         self.selectors.as_ref().is_none_or(of_kind)
@@ -156,18 +153,17 @@ impl Meaning {
             && self.scopes.as_ref().is_none_or(|query| query.selects(&entity.scopes))
     }
 
-    /// Whether an attribute is watched.
     pub(crate) fn watches(&self, name: &str) -> bool {
         self.watched.as_ref().is_none_or(|watched| watched.iter().any(|known| &**known == name))
     }
 
-    /// Reads a subscription in the terms of `context`.
+    /// Parses a subscription that is written in the terms of `context`.
     ///
     /// # Errors
-    /// Names the first member that is wrong.
+    /// Reports the first invalid field.
     pub(crate) fn read(members: &Map<String, Value>, context: &Context) -> Result<Self, Invalid> {
         if let Some(name) = members.keys().find(|name| !MEMBERS.contains(&&***name)) {
-            return Err(Invalid::new(name, "is no member of a subscription"));
+            return Err(Invalid::new(name, "is not a field of a subscription"));
         }
         if members.get("type").and_then(Value::as_str) != Some("Subscription") {
             return Err(Invalid::new("type", "must be \"Subscription\""));
@@ -185,7 +181,7 @@ impl Meaning {
         if interval.is_some()
             && let Some(name) = ["throttling", "watchedAttributes"].into_iter().find(|name| members.contains_key(*name))
         {
-            return Err(Invalid::new(name, "cannot go with timeInterval"));
+            return Err(Invalid::new(name, "cannot be combined with timeInterval"));
         }
         let is_local = flag(members, "localOnly")? == Some(true);
         flag(members, "splitEntities")?;
@@ -193,7 +189,7 @@ impl Meaning {
             return Err(Invalid::new("entities", "is missing; without it, watchedAttributes is needed"));
         }
         if text("ngsildConformance")?.is_some_and(|version| !is_version(version)) {
-            return Err(Invalid::new("ngsildConformance", "must be a version, as 1.8"));
+            return Err(Invalid::new("ngsildConformance", "must be a version, such as 1.8"));
         }
         let notification = match members.get("notification") {
             Some(Value::Object(notification)) => notification,
@@ -242,7 +238,7 @@ impl Meaning {
     }
 }
 
-/// `notification`
+/// The parsed field `notification`.
 struct Notification {
     format: Format,
     members: Members,
@@ -255,7 +251,7 @@ struct Notification {
 impl Notification {
     fn read(members: &Map<String, Value>, context: &Context) -> Result<Self, Invalid> {
         if let Some(name) = members.keys().find(|name| !OF_NOTIFICATIONS.contains(&&***name)) {
-            return Err(Invalid::new(name, "is no member of notification"));
+            return Err(Invalid::new(name, "is not a field of notification"));
         }
         let endpoint = members.get("endpoint").ok_or_else(|| Invalid::new("endpoint", "is missing"))?;
         let format = match text(members, "format")? {
@@ -278,7 +274,7 @@ impl Notification {
         };
         let shows_changes = flag(members, "showChanges")? == Some(true);
         if shows_changes && format == Format::Simplified {
-            return Err(Invalid::new("showChanges", "cannot go with simplified notifications"));
+            return Err(Invalid::new("showChanges", "cannot be combined with the simplified format"));
         }
         let own = ["id", "type", "scope"];
         let attributes = names(members, "attributes", context)?;
@@ -288,10 +284,10 @@ impl Notification {
         let (pick, omit) = (names(members, "pick", context)?, names(members, "omit", context)?);
         let members_shown = match (attributes, pick, omit) {
             (Some(attributes), None, None) => Members::Attributes(attributes),
-            (Some(_), ..) => return Err(Invalid::new("attributes", "cannot go with pick or omit")),
+            (Some(_), ..) => return Err(Invalid::new("attributes", "cannot be combined with pick or omit")),
             (None, Some(pick), Some(omit)) => {
                 if pick.iter().any(|name| omit.contains(name)) {
-                    return Err(Invalid::new("omit", "has a member that pick has, too"));
+                    return Err(Invalid::new("omit", "lists a field that is also in pick"));
                 }
                 Members::Pick(pick)
             }
@@ -310,7 +306,7 @@ impl Notification {
     }
 }
 
-/// A subscription as it is stored: without what the gateway tells, and with today's names for members.
+/// Prepares a subscription for storage: removes read-only fields and updates old field names.
 pub(crate) fn cleaned(mut members: Map<String, Value>) -> Map<String, Value> {
     for (old, new) in RENAMED {
         if let Some(value) = members.remove(old) {
@@ -324,7 +320,7 @@ pub(crate) fn cleaned(mut members: Map<String, Value>) -> Map<String, Value> {
     members
 }
 
-/// The same in the terms of another context.
+/// Rewrites the type and attribute names of a subscription into the terms of another context.
 pub(crate) fn translated(members: &Map<String, Value>, from: &Context, to: &Arc<Context>) -> Map<String, Value> {
     let mut members = members.clone();
     if from == &**to {
@@ -334,7 +330,7 @@ pub(crate) fn translated(members: &Map<String, Value>, from: &Context, to: &Arc<
         "*" | "id" | "type" | "scope" => name.to_owned(),
         _ => to.compact(&from.expand(name)).into_owned(),
     };
-    // Of a selection, each name by itself.
+    // Translate each name in a type selection, and keep the operators.
     let selection = |text: &str| {
         let mut translated = String::new();
         for part in text.split_inclusive(['(', ')', ';', '|', ',']) {
@@ -387,7 +383,7 @@ pub(crate) fn selectors(entities: &Value, context: &Context) -> Result<Vec<Selec
         let read = || {
             let Value::Object(members) = entity else { return Err(Invalid::new("", "must be an object with a type")) };
             if let Some(name) = members.keys().find(|name| !["id", "idPattern", "type"].contains(&&***name)) {
-                return Err(Invalid::new(name, "is no member of it"));
+                return Err(Invalid::new(name, "is not a field of an entity selector"));
             }
             let types = text(members, "type")?.ok_or_else(|| Invalid::new("type", "is missing"))?;
             let ids = match members.get("id") {
@@ -432,7 +428,7 @@ fn triggers(members: &Map<String, Value>) -> Result<Triggers, Invalid> {
     Ok(triggers)
 }
 
-/// `geoQ`
+/// Parses the field `geoQ`.
 pub(crate) fn place(query: &Value, context: &Context) -> Result<GeoQuery, Invalid> {
     let Value::Object(members) = query else {
         return Err(Invalid::new("", "must be an object with geometry, coordinates and georel"));
@@ -447,7 +443,7 @@ fn text<'a>(members: &'a Map<String, Value>, name: &str) -> Result<Option<&'a st
     match members.get(name) {
         None => Ok(None),
         Some(Value::String(text)) if !text.is_empty() => Ok(Some(text)),
-        Some(_) => Err(Invalid::new(name, "must be a text, and not empty")),
+        Some(_) => Err(Invalid::new(name, "must be a non-empty string")),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Notifications that come by the clock: periodic ones, and those that were held back since the last one was too recent.
+//! Timer-driven notifications: periodic ones, and those delayed by throttling.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,28 +17,27 @@ use crate::ngsi::entities::scan::{Filter, Search};
 use crate::ngsi::entities::selection::candidates;
 use crate::ngsi::error::Error;
 
-/// Entities of which news are held back for one subscription; with one more, they go at once.
+/// The limit on entities with a delayed message per subscription. Further messages are sent at once.
 const HELD_BACK: usize = 1_000;
-/// The longest pause between two looks.
+/// The longest sleep between two passes over the subscriptions.
 const LONGEST: Duration = Duration::from_secs(3_600);
-/// The shortest one.
 const SHORTEST: Duration = Duration::from_millis(10);
 
-/// What a subscriber is still to hear of. Times are those of [`crate::base::clock::Clock::running_ms`].
+/// The throttling and periodic state of one subscription. Times are from [`crate::base::clock::Clock::running_ms`].
 #[derive(Debug, Default)]
 pub(crate) struct Waiting {
-    /// When it was last told something.
+    /// When the last notification was queued.
     last_ms: Option<i64>,
-    /// The last news of each entity since.
+    /// The latest delayed message for each entity.
     news: BTreeMap<Box<str>, Arc<Message>>,
-    /// Whether news that were held back are on their way into the queue: newer ones must not overtake them.
+    /// Set while delayed messages are being queued, so that newer ones do not overtake them.
     is_telling: bool,
-    /// When the period began at whose end the next periodic notification is due.
+    /// The start of the current period. The next periodic notification is due at its end.
     period_ms: Option<i64>,
 }
 
 impl Waiting {
-    /// When what is held back may go.
+    /// When the delayed messages may be sent.
     fn release_ms(&self, meaning: &Meaning) -> Option<i64> {
         let pause = meaning.throttling.map_or(0, millis);
         self.last_ms.filter(|_| !self.news.is_empty()).map(|last_ms| last_ms + pause)
@@ -50,18 +49,19 @@ impl Waiting {
     }
 }
 
-/// News for a subscription with throttling, until the change that they tell of is stored or refused.
+/// Messages for a throttled subscription whose change is not committed yet.
 pub(crate) struct Throttled {
     subscription: Arc<Subscription>,
     news: Vec<Arc<Message>>,
-    /// Whether they are told later, since the last ones are too recent.
+    /// Whether the messages are delayed because the last notification is too recent.
     pub(crate) is_held: bool,
-    /// What was held back of the same entities.
+    /// Older delayed messages about the same entities. They are restored if the commit fails.
     superseded: Vec<Arc<Message>>,
 }
 
 impl Throttled {
-    /// Decides when news are told. `None`: nothing is held back here.
+    /// Decides whether to delay the messages. Returns `None` if the subscription has no throttling and no delayed
+    /// messages.
     pub(crate) fn new(
         subscription: &Arc<Subscription>,
         now_ms: i64,
@@ -73,11 +73,11 @@ impl Throttled {
             return None;
         }
         let news: Vec<_> = news.collect();
-        // Older news must not come after these.
+        // Remove older messages about the same entities, so that they are not sent after these.
         let superseded = news.iter().filter_map(|news| waiting.news.remove(news.source.as_str())).collect();
         let is_early = waiting.last_ms.zip(pause).is_some_and(|(last_ms, pause)| now_ms < last_ms + pause);
         let is_held = waiting.is_telling || is_early && waiting.news.len() + news.len() <= HELD_BACK;
-        // What goes early for lack of room does not put off what is held back.
+        // Messages that are sent early because of the limit do not postpone the delayed ones.
         if !is_held && !is_early {
             waiting.last_ms = Some(now_ms);
         }
@@ -85,7 +85,7 @@ impl Throttled {
         Some(Self { subscription: subscription.clone(), news, is_held, superseded })
     }
 
-    /// Follows what became of the change.
+    /// Records the messages if their change was committed, and otherwise restores the superseded ones.
     pub(crate) fn settle(self, is_stored: bool) {
         let mut waiting = self.subscription.waiting();
         if !is_stored {
@@ -107,8 +107,8 @@ fn millis(duration: Duration) -> i64 {
 
 /// Continues the period that was running when the gateway stopped. The downtime counts.
 ///
-/// The period began with the last notification, or with the subscription. Both times are stored anyway, so a schedule
-/// costs no extra writes.
+/// The period began with the last notification, or with the creation of the subscription. Both times are stored anyway,
+/// so a schedule costs no extra writes.
 pub(super) fn resume(app: &App, subscription: &Subscription) {
     let Some(interval_ms) = subscription.terms().meaning.interval.map(millis) else { return };
     let began_ms = subscription.status().last_attempt_ms().unwrap_or(subscription.created_ms);
@@ -118,7 +118,7 @@ pub(super) fn resume(app: &App, subscription: &Subscription) {
     subscription.waiting().period_ms = Some(app.clock.running_ms() - elapsed_ms);
 }
 
-/// Runs until the gateway stops.
+/// The timer loop. Runs until the gateway stops.
 pub(crate) async fn run(app: Arc<App>) {
     let mut pause = Duration::ZERO;
     loop {
@@ -127,7 +127,7 @@ pub(crate) async fn run(app: Arc<App>) {
             () = app.timing.notified() => {}
             () = sleep(pause) => {}
         }
-        // Each look passes all subscriptions, however often one is told something.
+        // Each pass visits all subscriptions, so limit the rate of passes however often the loop is woken.
         sleep(SHORTEST).await;
         let mut next_ms = app.clock.running_ms() + millis(LONGEST);
         for subscription in app.subscriptions.all() {
@@ -137,7 +137,7 @@ pub(crate) async fn run(app: Arc<App>) {
     }
 }
 
-/// Lets news go that are held back, before the gateway stops.
+/// Queues all delayed messages at shutdown.
 pub(crate) async fn settle(app: &App) {
     for subscription in app.subscriptions.all() {
         let news = std::mem::take(&mut subscription.waiting().news);
@@ -145,7 +145,7 @@ pub(crate) async fn settle(app: &App) {
     }
 }
 
-/// Has a subscriber told.
+/// Adds messages to the subscription's topic.
 async fn tell(app: &App, subscription: &Subscription, messages: Vec<Arc<Message>>) {
     if messages.is_empty() {
         return;
@@ -164,11 +164,11 @@ async fn lose(app: &App, subscription: &Subscription, reason: &str) {
 }
 
 async fn store_status(app: &App, subscription: &Subscription) {
-    // What could not be stored comes with the next one.
+    // If this write fails, the next status write includes the same counts.
     let _ = app.writer.commit_bookkeeping(vec![subscription.status_row()]).await;
 }
 
-/// Does what is due for a subscription; returns when the next thing is.
+/// Queues the notifications that are due for a subscription. Returns when to check it again.
 async fn look_after(app: &App, subscription: &Subscription) -> Option<i64> {
     let terms = subscription.terms();
     let meaning = &terms.meaning;
@@ -178,7 +178,7 @@ async fn look_after(app: &App, subscription: &Subscription) -> Option<i64> {
     if end_ms.is_some_and(|end_ms| end_ms <= now_ms) {
         *subscription.waiting() = Waiting::default();
         if has_queue() {
-            // Its sender drops it, but may be paused or waiting for the next attempt.
+            // Wake the consumer so that it drops the backlog. It may be paused or in backoff.
             subscription.changed.notify_one();
         }
         return None;
@@ -204,7 +204,7 @@ async fn look_after(app: &App, subscription: &Subscription) -> Option<i64> {
         (news, is_due)
     };
     let mut messages: Vec<_> = news.into_values().collect();
-    // One that was not delivered yet says enough.
+    // Skip the periodic notification while an earlier one is still undelivered.
     if is_due && !has_queue() {
         match periodic(app, subscription).await {
             Ok(more) => messages.extend(more),
@@ -217,7 +217,7 @@ async fn look_after(app: &App, subscription: &Subscription) -> Option<i64> {
     [waiting.release_ms(meaning), waiting.due_ms(meaning), end_ms].into_iter().flatten().min()
 }
 
-/// All entities that a subscription is about, as they are.
+/// Builds messages with the current state of all matching entities.
 async fn periodic(app: &App, subscription: &Subscription) -> Result<Vec<Arc<Message>>, Error> {
     let terms = subscription.terms();
     let selectors = terms.meaning.selectors.as_deref().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! The built-in plugins: their test cases, what is remembered of their answers, and the cache of compiled code.
+//! Tests of the built-in plugins: their test vectors, the verdict cache, and the cache of compiled code.
 
 use super::*;
 use crate::base::config::PluginEngine;
@@ -121,7 +121,7 @@ async fn what_is_known_of_a_kind_is_not_asked_again() {
     assert_eq!(verdicts(&plugins, &a, of_types(["a", "b", ""])).await, [Ok(true), Ok(false), Ok(false)]);
     let same = instance(&plugins, FILTER, "'a'").await;
     let other = instance(&plugins, FILTER, "'b'").await;
-    // From here on nobody can be asked.
+    // After the stop, only cached verdicts are available.
     plugins.stop();
     for instance in [&a, &same] {
         let known = verdicts(&plugins, instance, of_types(["", "b", "a", "a"])).await;
@@ -133,7 +133,7 @@ async fn what_is_known_of_a_kind_is_not_asked_again() {
     assert_eq!(verdicts(&plugins, &a, vec![with_api("events", "{}")]).await, asked);
 }
 
-// Where as many filters look at types as a tenant may have subscriptions.
+// A tenant may have a type filter for each of its subscriptions.
 #[tokio::test]
 async fn each_filter_is_asked_once_for_a_kind_however_many_there_are() {
     let plugins = start(&PluginLimits { instances: 4, ..PluginLimits::default() });
@@ -154,7 +154,7 @@ async fn each_filter_is_asked_once_for_a_kind_however_many_there_are() {
     assert_eq!(filters.iter().filter(passing).collect::<Vec<_>>(), [&filters[2]]);
 }
 
-// One that goes through all of them by turns would find none if the least recently used one made room.
+// With plain LRU, cycling through all instances would miss the cache every time.
 #[tokio::test]
 async fn most_instances_stay_where_a_few_have_no_room() {
     let workers = std::thread::available_parallelism().map_or(1, |cores| (cores.get() - 1).max(1));

@@ -1,4 +1,4 @@
-//! The plugins that subscriptions name without an upload, held against the vectors that their sources meet natively.
+//! Runs the built-in plugins that subscriptions use by name against the same vectors as their native unit tests.
 
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -33,7 +33,7 @@ struct Shaped {
     error: Option<String>,
 }
 
-/// The cases of a plugin whose settings it accepts, each with an instance of its own. The others are checked.
+/// Returns an instance for each case with valid settings, and checks the error of each other case.
 async fn accepted<M: DeserializeOwned>(plugins: &Plugins, name: &str) -> Vec<(Instance, Case<M>)> {
     let plugin = plugins.built_in_named(name).await.unwrap().unwrap();
     let vectors = vectors(name);
@@ -42,7 +42,7 @@ async fn accepted<M: DeserializeOwned>(plugins: &Plugins, name: &str) -> Vec<(In
     for (subscription, case) in (1..).zip(cases) {
         match (plugins.configure(&"t1".into(), &plugin, case.settings.get(), subscription).await, &case.error) {
             (Ok(instance), None) => accepted.push((instance, case)),
-            // The gateway puts the name of the member before it.
+            // The gateway prefixes the name of the field.
             (Err(PluginError::Settings(text)), Some(expected)) => {
                 assert!(text.ends_with(&**expected), "{}: {text}", case.name);
             }

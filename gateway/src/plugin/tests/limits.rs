@@ -1,4 +1,4 @@
-//! Plugins that fail, loop or take too much: what it costs them, and nobody else.
+//! Tests that plugins that fail, loop or exceed their limits affect only themselves.
 
 use std::time::Instant;
 
@@ -10,7 +10,11 @@ async fn an_endless_loop_ends() {
     let instance = instance(&plugins, FILTER, "").await;
     let started = Instant::now();
     assert_eq!(judge(&plugins, &instance, messages(4)).await, vec![Err(Fault::Deadline); 4]);
-    assert!(started.elapsed() >= Duration::from_millis(200), "each had the whole time: {:?}", started.elapsed());
+    assert!(
+        started.elapsed() >= Duration::from_millis(200),
+        "each message gets the full time limit: {:?}",
+        started.elapsed()
+    );
     assert!(started.elapsed() < Duration::from_secs(30), "{:?}", started.elapsed());
 }
 
@@ -87,7 +91,10 @@ async fn a_body_has_a_limit() {
     let batch = [10, 100].map(|length| message("", &format!(r#"{{"f":"{}"}}"#, "x".repeat(length))));
     let answers = shape(&plugins, &transform, batch.to_vec()).await;
     assert!(answers[0].is_ok());
-    assert_eq!(answers[1], Err(Fault::Output("a body of 108 bytes, of at most 64 (plugins.output_bytes)".into())));
+    assert_eq!(
+        answers[1],
+        Err(Fault::Output("a body of 108 bytes, above the limit of 64 (plugins.output_bytes)".into()))
+    );
 }
 
 #[tokio::test]
@@ -110,7 +117,7 @@ async fn who_takes_all_the_time_holds_up_nobody_twice() {
     let shaped = async { (shape(&plugins, &sound, messages(1)).await, Instant::now()) };
     let ((judged, late), (shaped, soon)) = tokio::join!(judged, shaped);
     assert!(judged == [Err(Fault::Deadline)] && shaped[0].is_ok());
-    assert!(soon < late, "asked after it, answered before it");
+    assert!(soon < late, "the later call finishes first");
 }
 
 #[tokio::test]
@@ -138,13 +145,13 @@ async fn instances_are_shared_bounded_and_dropped_when_idle() {
     let first = instance(&plugins, FILTER, "'a'").await;
     assert_eq!(first, instance(&plugins, FILTER, "'a'").await);
     assert_ne!(first, plugins.configure(&"t2".into(), plugins.built_in(FILTER), "'a'", 1).await.unwrap());
-    assert_eq!(plugins.live_instances(), 0, "none before there are messages");
+    assert_eq!(plugins.live_instances(), 0, "instances are created on the first message");
     for i in 0..40 {
         let filter = instance(&plugins, FILTER, &format!("'{i}'")).await;
         judge(&plugins, &filter, messages(1)).await;
         assert!(plugins.live_instances() <= 3 * workers);
     }
-    assert_eq!(judge(&plugins, &first, messages(1)).await, [Ok(true)], "made anew");
+    assert_eq!(judge(&plugins, &first, messages(1)).await, [Ok(true)], "an evicted instance is recreated");
 
     let hasty = start(&PluginLimits { idle_seconds: 0, ..PluginLimits::default() });
     let filter = instance(&hasty, FILTER, "'a'").await;
@@ -181,7 +188,7 @@ async fn a_tenant_with_many_instances_takes_none_from_one_with_few() {
         assert!(plugins.live_instances() <= 4 * workers);
     }
     judge(&plugins, &modest, messages(1)).await;
-    assert_eq!(plugins.usage(&"t1".into(), plugins.built_in(FILTER).id()).instances, 1, "it was not pushed out");
+    assert_eq!(plugins.usage(&"t1".into(), plugins.built_in(FILTER).id()).instances, 1, "the instance was not evicted");
 }
 
 #[tokio::test]
@@ -201,8 +208,8 @@ async fn there_are_so_many_places_for_state_and_each_keeps_it() {
         let refused = plugins.configure(&"t2".into(), plugins.built_in(FILTER), "", 12).await;
         refused.map_err(|error| error.to_string())
     };
-    assert!(configure().await.unwrap_err().contains("there is room for 12 such plugins (plugins.instances)"));
-    // Who has gone leaves a place, and who is found in the database gets one.
+    assert!(configure().await.unwrap_err().contains("at most 12 such plugins are allowed (plugins.instances)"));
+    // Dropping an instance frees its permit, and an existing subscription always gets one.
     kept.pop();
     kept.push(configure().await.unwrap());
     assert!(passes(&kept[11]).await && !passes(&kept[11]).await && !passes(&kept[0]).await);
@@ -249,19 +256,19 @@ async fn who_fails_too_often_is_asked_no_more() {
     let filter = plugins.configure(&filter.1, &filter.0, "", 1).await.unwrap();
     let other = plugins.configure(&other.1, &other.0, "", 1).await.unwrap();
     let id = plugins.built_in(FILTER).id();
-    // The batch and each message by itself.
+    // Five failures: the batch, and each message on retry.
     let fault = Fault::WrongLength { messages: 1, answers: 0 };
     assert_eq!(judge(&plugins, &filter, messages(4)).await, vec![Err(fault.clone()); 4]);
     assert_eq!(plugins.quarantine().is(&tenants[0], id), None);
     let last = Fault::WrongLength { messages: 3, answers: 2 }.to_string();
     let quarantined = Fault::Quarantined(last.as_str().into());
     let answers = judge(&plugins, &filter, messages(3)).await;
-    assert_eq!(answers, vec![Err(quarantined.clone()); 3], "the batch's failure was one too many");
+    assert_eq!(answers, vec![Err(quarantined.clone()); 3], "the failed batch reached the limit");
     let calls = plugins.usage(&tenants[0], id).calls;
     assert_eq!(verdicts(&plugins, &filter, messages(2)).await, vec![Err(quarantined); 2]);
     assert_eq!(plugins.usage(&tenants[0], id).calls, calls);
     assert_eq!(kinds(&plugins, FILTER, "quarantined"), 5);
-    assert_eq!(judge(&plugins, &other, messages(1)).await, [Err(fault.clone())], "another tenant's");
+    assert_eq!(judge(&plugins, &other, messages(1)).await, [Err(fault.clone())], "another tenant is not affected");
 
     let why = plugins.quarantine().is(&tenants[0], id).unwrap();
     assert_eq!(*why.reason, *last);
@@ -320,14 +327,14 @@ async fn what_is_used_is_counted_by_tenant_and_version() {
     assert_eq!((usage.calls, usage.messages, usage.dropped), (1, 3, 2));
     assert!(usage.processor_time > Duration::ZERO && usage.memory_bytes >= 1 << 16);
     let usage = plugins.usage(&"t1".into(), plugins.built_in(FILTER).id());
-    assert_eq!((usage.calls, usage.messages, usage.dropped), (1, 2, 0), "one was remembered");
+    assert_eq!((usage.calls, usage.messages, usage.dropped), (1, 2, 0), "one verdict came from the cache");
     assert_eq!(plugins.usage(&"t2".into(), uploaded.id()), Usage::default());
     assert!(plugins.usages().iter().any(|(id, _)| id == uploaded.id()));
     let id = uploaded.id().clone();
     drop((first, uploaded));
     let patience = Instant::now() + Duration::from_secs(10);
     while plugins.usages().iter().any(|(known, _)| *known == id) {
-        assert!(Instant::now() < patience, "its figures stay");
+        assert!(Instant::now() < patience, "the usage of a dropped plugin is still listed");
         tokio::task::yield_now().await;
     }
 }
@@ -350,14 +357,14 @@ async fn a_stopped_pool_answers_at_once() {
     assert_eq!(plugins.live_instances(), 0);
 }
 
-/// Kilobytes from `/proc/self/status`.
 fn address_space_kib() -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find(|line| line.starts_with("VmSize")).unwrap();
     line.split_whitespace().nth(1).unwrap().parse().unwrap()
 }
 
-/// 1800 instances that are lost in 300 rounds would hold 7 TiB of addresses. Other tests run beside, with some hundred instances.
+/// Leaking the 1800 instances of 300 rounds would take 7 TiB of address space. Concurrent tests hold a few hundred
+/// instances.
 #[tokio::test]
 async fn endless_faults_leave_nothing_behind() {
     let plugins = start_with(&quick(), FILTER, "wrong-length");

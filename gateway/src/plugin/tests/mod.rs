@@ -30,7 +30,7 @@ fn vectors(name: &str) -> Vec<u8> {
     fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/vectors/{name}.json"))).unwrap()
 }
 
-/// One cache for all tests and runs: compiling takes most of their time.
+/// One cache for all tests and runs, since compiling takes most of their time.
 fn shared_cache() -> PathBuf {
     std::env::current_exe().unwrap().with_file_name("tidegate-plugin-cache")
 }
@@ -111,7 +111,7 @@ async fn load(plugins: &Plugins, wasm: &[u8]) -> Result<Plugin, String> {
     }
 }
 
-/// The built-in plugins, or those of the directory that the build script names to compare two builds.
+/// Starts with the built-in plugins, or with those in the directory that the build script sets to compare two builds.
 fn start_components() -> Plugins {
     let components = std::env::var_os("TIDEGATE_COMPONENTS").map(PathBuf::from);
     Plugins::start(&PluginLimits::default(), &Compiler::Here, &shared_cache(), components.as_deref()).unwrap()
@@ -126,7 +126,7 @@ async fn keeper(plugins: &Plugins, subscription: u64) -> Instance {
 }
 
 async fn script(plugins: &Plugins, world: World, text: &str) -> Result<Plugin, String> {
-    // Each is a plugin of its own.
+    // Give each script its own plugin id.
     static VERSION: AtomicU32 = AtomicU32::new(1);
     let id = PluginId { version: VERSION.fetch_add(1, Relaxed), ..id("script") };
     match plugins.load(id.clone(), Source::Script { world, text }).await {

@@ -1,10 +1,10 @@
-//! Plugins in JavaScript.
+//! Tests of JavaScript plugins.
 
 use std::time::Instant;
 
 use super::*;
 
-/// What a filter script says to one message with this body, of type `t`.
+/// Runs a filter script on one message of type `t` with this body.
 async fn verdict(plugins: &Plugins, text: &str, settings: &str, body: &str) -> Result<bool, Fault> {
     let script = script(plugins, World::Filter, text).await.unwrap();
     let filter = configure(plugins, &script, settings).await;
@@ -129,13 +129,13 @@ async fn an_exception_is_a_fault_of_its_message_alone() {
     let batch = [r#"{"a":{"b":1}}"#, "{}", r#"{"a":{"b":3}}"#, "no JSON"].map(|body| message("", body)).to_vec();
     let answers = judge(&plugins, &filter, batch).await;
     let fault = |text: &str| Err(Fault::Refused(text.into()));
-    // The count shows that the instance has lived on.
+    // The count shows that the instance survived.
     assert_eq!(answers[..2], [Ok(true), fault("TypeError: cannot read property 'b' of undefined (line 4, column 10)")]);
     assert_eq!(answers[2], Ok(true));
     assert!(matches!(&answers[3], Err(Fault::Refused(text)) if text.starts_with("SyntaxError")), "{answers:?}");
 }
 
-// The instance and what it keeps live on.
+// The instance and its state survive.
 #[tokio::test]
 async fn whatever_a_script_throws_or_returns_is_a_fault_of_one_message() {
     let plugins = start(&PluginLimits::default());
@@ -213,7 +213,7 @@ async fn what_a_sandbox_lacks_harms_no_script() {
     assert_eq!(verdict(&plugins, "() => { for (;;); }", "null", "{}").await, Err(Fault::Deadline));
 }
 
-/// Takes some tenths of a second to be compiled, and no time to be called.
+/// Takes a few tenths of a second to configure, but almost no time per call.
 const SLOW: &str = "let n = 0;\nfor (let i = 0; i < 5_000_000; i++) n += i;\nexport default () => true;";
 
 #[tokio::test]
@@ -227,16 +227,16 @@ async fn who_takes_long_to_be_configured_may_and_holds_up_nobody() {
     let shaped = async { (shape(&plugins, &sound, messages(1)).await, Instant::now()) };
     let ((judged, late), (shaped, soon)) = tokio::join!(judged, shaped);
     assert!(judged == [Ok(true)] && shaped[0].is_ok(), "{judged:?}");
-    assert!(soon < late, "asked after it, answered before it");
+    assert!(soon < late, "the later call finishes first");
     assert_eq!(plugins.usage(&"t1".into(), slow.plugin().id()).faults, [0; Fault::KINDS.len()]);
     let hasty = start(&PluginLimits { configure_ms: 1, ..quick() });
     let refused = script(&hasty, World::Filter, SLOW).await.unwrap_err();
-    assert!(refused.contains("longer than it may while the script was compiled"), "{refused}");
+    assert!(refused.contains("exceeded its time limit while the script was compiled"), "{refused}");
 }
 
 #[tokio::test]
 async fn scripts_have_a_limit_of_their_own_on_memory() {
-    // Some 12 MB.
+    // Allocates about 12 MB.
     let holds =
         "() => { const held = []; for (let n = 0; n < 1500; n++) held.push(new Array(1000).fill(0)); return true }";
     let tight = PluginLimits { script_memory_bytes: 8 << 20, call_ms: 2000, ..PluginLimits::default() };
@@ -263,14 +263,14 @@ async fn a_script_with_a_third_parameter_keeps_state_for_each_source() {
         [true, true, false, true, false].map(Ok),
         "another subscription"
     );
-    assert_eq!(judge(&plugins, &first, vec![of("1"), of("2")]).await, [false, true].map(Ok), "goes on");
-    // The source that was not seen for longest is forgotten when there are more than 10,000.
+    assert_eq!(judge(&plugins, &first, vec![of("1"), of("2")]).await, [false, true].map(Ok), "the state is kept");
+    // Above 10,000 sources, the least recently seen one is evicted.
     let crowd = (0..10_000).map(|n| of(&format!("crowd {n}"))).collect();
     judge(&plugins, &first, crowd).await;
-    assert_eq!(judge(&plugins, &first, vec![of("1")]).await, [Ok(true)], "from the start");
+    assert_eq!(judge(&plugins, &first, vec![of("1")]).await, [Ok(true)], "the state was reset");
 }
 
-// There is room for one of a hundred.
+// The cache holds only one of the hundred instances.
 #[tokio::test]
 async fn one_instance_of_a_script_serves_many_settings() {
     let plugins = start(&PluginLimits { instances: 1, ..PluginLimits::default() });

@@ -1,4 +1,4 @@
-//! Plugins that keep state.
+//! Tests of plugins that keep state.
 
 use std::time::Instant;
 
@@ -12,7 +12,11 @@ async fn what_keeps_state_belongs_to_one_subscription() {
     let batch = || ["x", "y", "x"].map(|source| from_source(source, "")).to_vec();
     for instance in [&one, &two] {
         assert_eq!(verdicts(&plugins, instance, batch()).await, [Ok(true), Ok(true), Ok(false)]);
-        assert_eq!(verdicts(&plugins, instance, batch()).await, vec![Ok(false); 3], "not remembered, but known");
+        assert_eq!(
+            verdicts(&plugins, instance, batch()).await,
+            vec![Ok(false); 3],
+            "the verdicts come from the plugin's state, not from the cache"
+        );
     }
     assert_eq!(plugins.live_instances(), 2);
     // A trial has an instance of its own.
@@ -34,7 +38,7 @@ async fn after_a_trap_what_keeps_state_begins_anew_and_goes_on_in_order() {
     assert_eq!(
         passes,
         [Some(true), Some(false), None, Some(true), Some(false)],
-        "anew at the start and after the culprit"
+        "the state is reset before the retries and after the trap"
     );
     assert_eq!(judge(&plugins, &filter, vec![from_source("x", "")]).await, [Ok(false)]);
 }
@@ -53,13 +57,13 @@ async fn what_keeps_state_goes_last() {
         assert_eq!(
             judge(&plugins, &filter, vec![from_source("x", "")]).await,
             [Ok(false)],
-            "neither pushed out nor idle"
+            "the instance is neither evicted nor dropped as idle"
         );
     }
     drop(filter);
     let patience = Instant::now() + Duration::from_secs(10);
     while plugins.live_instances() > 0 {
-        assert!(Instant::now() < patience, "its subscription is gone");
+        assert!(Instant::now() < patience, "the instance outlives its subscription");
         tokio::task::yield_now().await;
     }
 }
@@ -75,7 +79,7 @@ fn a_guest_sees_the_running_batch_only() {
     let plugin = start(&quick()).built_in(FILTER).clone();
     let key = Key::new(&RandomState::new(), &"t1".into(), &plugin, "", None);
     let mut host = Host::new(&plugin.0.lines, &Instance::new(key, None), &quick());
-    assert!(host.get(0, "/n".into()).is_err(), "nothing runs");
+    assert!(host.get(0, "/n".into()).is_err(), "no call is running");
     let bodies = (0..3).map(|n| message("", &format!(r#"{{"n":{n},"s":"é","o":{{"x":[1]}},"b":true,"z":null}}"#)));
     host.batch = Some(Batch::new(&Arc::new(bodies.collect()), 1..3));
     let mut get = |index, pointer: &str| host.get(index, pointer.into());
@@ -90,5 +94,5 @@ fn a_guest_sees_the_running_batch_only() {
     for _ in 0..20 {
         host.write(log::Level::Info, "é".repeat(1000)).unwrap();
     }
-    assert!(plugin.0.lines.pass(Instant::now()).is_none(), "the guest has used its lines up");
+    assert!(plugin.0.lines.pass(Instant::now()).is_none(), "the guest has used up its log budget");
 }

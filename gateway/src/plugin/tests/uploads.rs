@@ -1,4 +1,4 @@
-//! What uploads are checked for, and what becomes of versions that nobody uses.
+//! Tests of upload validation, and of the cleanup of unused versions.
 
 use super::*;
 
@@ -28,7 +28,7 @@ async fn a_component_says_itself_what_it_is_for() {
     assert!(shape(&plugins, &transform, messages(1)).await[0].is_ok());
 }
 
-/// The component with other names of the same length in it.
+/// Replaces a name in the component with another of the same length.
 fn renamed(wasm: &[u8], from: &str, to: &str) -> Vec<u8> {
     assert_eq!(from.len(), to.len());
     let mut wasm = wasm.to_vec();
@@ -50,8 +50,8 @@ async fn authors_are_told_what_to_change() {
     // An import section with one function of one type.
     let for_browsers = b"\0asm\x01\0\0\0\x01\x04\x01\x60\0\0\x02\x1d\x01\x18__wbindgen_placeholder__\x01f\0\0";
     let cases: [(&[u8], &str); 9] = [
-        (b"not wasm", "it is no WebAssembly component"),
-        (b"", "it is no WebAssembly component"),
+        (b"not wasm", "it is not a WebAssembly component"),
+        (b"", "it is not a WebAssembly component"),
         (b"\0asm\x01\0\0\0", "it is a core module; 'wasm-tools component new' makes a component of it"),
         (for_browsers, "give that crate 'default-features = false' in Cargo.toml"),
         (&filter[..filter.len() / 2], "it can't be compiled: failed to parse"),
@@ -76,7 +76,7 @@ async fn an_import_that_is_not_offered_is_named() {
     for (import, expected) in [
         ("wasi:filesystem/types@0.2.0", "build it for wasm32-unknown-unknown, or with --stub-wasi"),
         ("tidegate:plugin/types@2.0.0", "it imports tidegate:plugin/types@2.0.0, and this gateway has version 1.1.0"),
-        ("tidegate:plugin/tides@1.1.0", "a filter may import tidegate:plugin/{types, body-access, log} alone"),
+        ("tidegate:plugin/tides@1.1.0", "a filter may only import tidegate:plugin/{types, body-access, log}"),
     ] {
         let reason = load(&plugins, &renamed(&filter, "tidegate:plugin/types@1.1.0", import)).await.unwrap_err();
         assert!(reason.contains(import) && reason.contains(expected), "{reason}");
@@ -127,7 +127,7 @@ async fn who_asks_for_what_is_no_pointer_is_refused() {
         match plugins.configure(&"t1".into(), &plugin, &format!("\"{pointer}\""), 1).await {
             Err(PluginError::Settings(text)) => {
                 assert!(
-                    text.starts_with(&format!("`{pointer}` is no JSON pointer: ")) && text.contains(reason),
+                    text.starts_with(&format!("`{pointer}` is not a JSON pointer: ")) && text.contains(reason),
                     "{text}"
                 );
             }
@@ -152,10 +152,10 @@ async fn what_is_forgotten_or_nobodys_is_deleted() {
     assert_eq!(count(), 3);
     plugins.forget(&digest(&two)).await;
     assert_eq!(count(), 2);
-    // Who has it goes on.
+    // A plugin that is already loaded keeps working.
     let filter = plugins.configure(&"t1".into(), &kept, "", 1).await.unwrap();
     assert_eq!(judge(&plugins, &filter, messages(1)).await, [Ok(true)]);
     let of_none = renamed(&one, "tidegate:plugin/transforming@1.1.0", "somebody:plugin/transforming@1.1.0");
     load(&plugins, &of_none).await.unwrap_err();
-    assert_eq!(count(), 2, "what is refused leaves nothing behind");
+    assert_eq!(count(), 2, "a rejected component leaves no file behind");
 }
