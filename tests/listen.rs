@@ -33,7 +33,7 @@ async fn listening(gateway: &Gateway, name: &str, flags: &[&str]) -> Program {
 }
 
 async fn lines(program: &Program, count: usize) -> Vec<String> {
-    eventually("the lines", async || {
+    eventually("enough lines are printed", async || {
         let lines: Vec<_> = program.stdout().lines().map(str::to_owned).collect();
         (lines.len() >= count).then_some(lines)
     })
@@ -43,7 +43,7 @@ async fn lines(program: &Program, count: usize) -> Vec<String> {
 /// Waits for a line with this value. Around a kill, the line may be printed more than once.
 async fn printed(program: &Program, value: u64) {
     let member = format!("\"value\":{value}");
-    eventually("the line", async || program.stdout().contains(&member).then_some(())).await;
+    eventually("the value is printed", async || program.stdout().contains(&member).then_some(())).await;
 }
 
 async fn subscribed() -> (Gateway, String) {

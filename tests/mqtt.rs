@@ -46,7 +46,10 @@ async fn who_is_refused_learns_why_as_mqtt_says_it() {
     assert_eq!(Mqtt::connect_as(addr, &MqttConnect::new("me".into(), 0, true)).await.err(), Some(4), "no credentials");
     let no_id = Mqtt::connect_packet(V3_1_1, 0xC0, &["", USER, PASSWORD]);
     assert_eq!(Mqtt::connect_with_bytes(addr, &no_id).await.err(), Some(2));
-    eventually("the log", async || gateway.stderr().contains("no such user, a wrong password").then_some(())).await;
+    eventually("the reason is logged", async || {
+        gateway.stderr().contains("no such user, a wrong password").then_some(())
+    })
+    .await;
 
     // Level 5 is MQTT 5. A Mosquitto bridge sends level 4 with the highest bit set.
     let connect = |level: u8| {
@@ -64,7 +67,7 @@ async fn who_is_refused_learns_why_as_mqtt_says_it() {
         tokio::io::AsyncReadExt::read_exact(&mut stream, &mut answer).await.unwrap();
         assert_eq!(answer, [0x20, 2, 0, code], "level {level}");
     }
-    eventually("the log", async || gateway.stderr().contains("use MQTT 3.1.1").then_some(())).await;
+    eventually("the reason is logged", async || gateway.stderr().contains("use MQTT 3.1.1").then_some(())).await;
 }
 
 #[tokio::test]
