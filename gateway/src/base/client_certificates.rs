@@ -1,4 +1,4 @@
-//! Certificates of clients: which are taken, and why one is not.
+//! Verification of TLS client certificates, and explanations of why one was rejected.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,8 @@ use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, 
 
 use super::tls::{AUTHORITY_AS_SERVER, authorities, provider};
 
-/// The authorities in `mqtt.client_ca`, which can be replaced while the gateway serves. Clients do not need a certificate of them.
+/// Verifies client certificates against the CAs in `mqtt.client_ca`, which can be reloaded at run time. A client
+/// certificate is optional.
 #[derive(Debug)]
 pub struct ClientAuthorities {
     file: PathBuf,
@@ -22,23 +23,23 @@ pub struct ClientAuthorities {
 #[derive(Debug)]
 struct Trusted {
     chains: Arc<dyn ClientCertVerifier>,
-    /// The certificates in the file. A client may also present one of these itself.
+    /// The certificates in the file. A client may also present one of them as its own certificate.
     listed: Vec<CertificateDer<'static>>,
 }
 
 impl ClientAuthorities {
-    /// Reads the file, which is in PEM form.
+    /// Loads the CAs from a PEM file.
     ///
     /// # Errors
-    /// For the operator, when there is no authority in it.
+    /// If the file contains no CA certificate. The message is meant for the operator.
     pub fn load(file: &Path) -> anyhow::Result<Self> {
         Ok(Self { file: file.to_owned(), current: RwLock::new(read(file)?) })
     }
 
-    /// Reads the file again, for new connections.
+    /// Reloads the file. The new CAs apply to new connections.
     ///
     /// # Errors
-    /// Those of [`ClientAuthorities::load`]; the present authorities stay then.
+    /// As for [`ClientCaVerifier::load`]. The current CAs then stay active.
     pub fn reload(&self) -> anyhow::Result<()> {
         let new = read(&self.file)?;
         *self.current.write().unwrap_or_else(PoisonError::into_inner) = new;
@@ -61,7 +62,7 @@ impl ClientCertVerifier for ClientAuthorities {
         false
     }
 
-    /// None, since they can change. Clients then show what they have.
+    /// Empty, because the CAs can change. Without hints, clients present whichever certificate they have.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
@@ -106,17 +107,17 @@ impl ClientCertVerifier for ClientAuthorities {
     }
 }
 
-/// What is wrong with the certificate that a client has shown, if the handshake has failed for that.
+/// Explains what is wrong with the client's certificate, if that is why the handshake failed.
 #[must_use]
 pub fn why_refused(error: &io::Error) -> Option<String> {
     let Some(Error::InvalidCertificate(reason)) = error.get_ref()?.downcast_ref::<Error>() else { return None };
     let text = reason.to_string();
     Some(match reason {
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            "no authority in mqtt.client_ca has issued it".to_owned()
+            "it was not issued by a CA in mqtt.client_ca".to_owned()
         }
         _ if text.contains("UnsupportedCertVersion") => {
-            "it is of version 1 of X.509; give it an extension, as docs/mqtt.md does".to_owned()
+            "it is an X.509 version 1 certificate; add an extension to it, as shown in docs/mqtt.md".to_owned()
         }
         _ if text.contains(AUTHORITY_AS_SERVER) => {
             "it is marked as a CA, as self-signed certificates often are, and is not listed in mqtt.client_ca"

@@ -1,4 +1,4 @@
-//! The data directory: what is in it, and who has it.
+//! The data directory: its layout, permissions and lock.
 
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io;
@@ -8,19 +8,20 @@ use std::path::Path;
 use anyhow::Context as _;
 use nix::unistd::geteuid;
 
-/// The data directory where none is given.
+/// The default data directory.
 pub(crate) const DEFAULT: &str = "tidegate-data";
-/// The folder of the keys that sign tokens.
+/// The subdirectory with the keys that sign tokens.
 pub(crate) const KEYS: &str = "keys";
 
-/// Takes the data directory, which is created if absent, for this process; `None` when another has it.
+/// Locks the data directory for this process, creating it if necessary. Returns `None` if another process holds the
+/// lock.
 pub(crate) fn lock(data: &Path) -> anyhow::Result<Option<File>> {
     create_private_dir(data).with_context(|| format!("{} could not be created", directory(data)))?;
-    // An error would stop containers, whose volumes often belong to somebody else.
+    // Only warn: an error would break containers, whose volumes often belong to another user.
     if let Ok(Some(who)) = open_to(data) {
         let data = directory(data);
         tracing::warn!(
-            "{data} {who}, who can read and change messages, users and keys: give it to the gateway's user, with mode 700"
+            "{data} {who}, who can read and change messages, users and keys: make the gateway's user its owner, with mode 700"
         );
     }
     let file = File::create(data.join("lock")).with_context(|| format!("{} cannot be written", directory(data)))?;
@@ -31,21 +32,24 @@ pub(crate) fn lock(data: &Path) -> anyhow::Result<Option<File>> {
     }
 }
 
-/// Creates a directory and its missing parents with mode 700, since they hold messages, password hashes and keys. Each
-/// new name is flushed in its parent; otherwise a power cut could take the directory with all that was flushed inside it.
+/// Creates a directory and its missing parents with mode 700, since they hold messages, password hashes and keys. The
+/// parent of each new directory is synced; otherwise a power cut could lose the directory, including data that was
+/// flushed inside it.
 pub(crate) fn create_private_dir(path: &Path) -> io::Result<()> {
     let path = std::path::absolute(path)?;
     let missing = path.ancestors().take_while(|ancestor| !ancestor.exists()).count();
     DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
     let mut flushes = path.ancestors().skip(1).map(|parent| File::open(parent)?.sync_all());
     if missing == 0 {
-        // A killed process may have created it without the flush. But the parent need not be readable for this user.
+        // A killed process may have created the directory without syncing its parent. Ignore errors, since this user
+        // may not be able to read the parent.
         let _ = flushes.next();
     }
     flushes.take(missing).collect()
 }
 
-/// Who else may write to a file or directory than this user and root, if somebody may; as in "belongs to the user 1000".
+/// Describes why someone other than this user and root can write to `path`, such as "belongs to the user 1000". Returns
+/// `None` if nobody else can.
 pub(crate) fn open_to(path: &Path) -> io::Result<Option<String>> {
     let metadata = fs::metadata(path)?;
     let (owner, mode) = (metadata.uid(), metadata.mode() & 0o7777);
@@ -78,7 +82,7 @@ mod tests {
             assert_eq!(open_to(dir.path()).unwrap().is_some(), is_open, "{mode:o}");
         }
         fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o700)).unwrap();
-        // Only root can give it away.
+        // Only root can change the owner.
         if chown(dir.path(), Some(12_345), None).is_ok() {
             assert_eq!(open_to(dir.path()).unwrap().as_deref(), Some("belongs to the user 12345"));
         }

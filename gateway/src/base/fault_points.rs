@@ -1,7 +1,8 @@
-//! Faults that tests ask for by environment variables. Release builds have none.
+//! Fault injection for tests, controlled by environment variables. Release builds contain none of it.
 
-/// A place where `TIDEGATE_FAULT=kill-at:<name>` ends the process as kill -9 would; with `kill-at:<name>:<n>` at the n-th time.
-/// `panic-at` lets the task panic there, `stop-at` ends the process as SIGTERM does, and `slow-at` takes a while there each time.
+/// Marks a fault point. `TIDEGATE_FAULT=kill-at:<name>` kills the process here with SIGKILL; `kill-at:<name>:<n>` does
+/// so on the n-th pass. Similarly, `panic-at` panics the task, `stop-at` raises SIGTERM, and `slow-at` adds a delay on
+/// every pass.
 #[inline]
 pub(crate) fn point(name: &str) {
     #[cfg(debug_assertions)]
@@ -45,14 +46,15 @@ mod asked {
             if how == "slow" {
                 return std::thread::sleep(SLOW);
             }
-            assert!(how != "panic", "TIDEGATE_FAULT asks for it");
+            assert!(how != "panic", "panic injected by TIDEGATE_FAULT");
             let _ = raise(if how == "stop" { Signal::SIGTERM } else { Signal::SIGKILL });
         }
     }
 
-    /// `TIDEGATE_FAULT=answer-before-commit`: producers are told that a batch is safe before it is. A gateway that does this loses
-    /// messages when it is killed, and the crash test has to notice. So batches with messages wait for longer than a commit takes on
-    /// a slow machine, and the others not at all: most kills have to fall into that time.
+    /// With `TIDEGATE_FAULT=answer-before-commit`, replies to producers before their batch is committed. The gateway
+    /// then loses messages when it is killed, which the crash test must detect. To make most kills fall between reply
+    /// and commit, batches with messages are delayed for longer than a commit takes on a slow machine, and other
+    /// batches are not delayed.
     pub(crate) async fn answer_before_commit<I>(
         batch: Vec<I>,
         has_messages: fn(&I) -> bool,
@@ -69,7 +71,8 @@ mod asked {
         }
     }
 
-    /// `TIDEGATE_FAULT_CLOCK=FILE`: the time of day is wrong by the milliseconds in the file, which is read again every now and then.
+    /// With `TIDEGATE_FAULT_CLOCK=FILE`, the wall clock is offset by the milliseconds in that file, which is reread
+    /// periodically.
     pub(crate) fn clock_ms() -> i64 {
         const READ_EVERY: Duration = Duration::from_millis(50);
         static KNOWN: Mutex<Option<(Instant, i64)>> = Mutex::new(None);

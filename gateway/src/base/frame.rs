@@ -1,6 +1,6 @@
-//! Notifications as they are stored and sent: header lines, a blank line, the body.
+//! The frame in which notifications are stored and sent: header lines, a blank line, and the body.
 //!
-//! What is stored is the same for all consumers. A delivery adds lines of its own: see `line::delivery`.
+//! The stored frame is the same for all consumers. Each delivery adds its own header lines; see `line::delivery`.
 
 use std::ops::Range;
 
@@ -11,15 +11,15 @@ use serde::de::IgnoredAny;
 
 use super::message::{Action, Message, Tenant};
 
-/// What a delivery adds to the stored form at most: acknowledgement line and `message-id` line.
+/// The maximum that a delivery adds to a stored frame: the acknowledgement line and the `message-id` line.
 pub const HEADER_BYTES: usize = 25 + "message-id:".len() + 19 + 1;
 
-/// The header line of a body that is Base64; there is none where the body is as it was.
+/// The header line that marks a Base64-encoded body. Other bodies have no such line.
 pub(crate) const BASE64: &str = "content-transfer-encoding:base64";
 
-/// The frame of `message` without what a delivery adds, see [`form`].
+/// Encodes `message` as a stored frame; see [`encode_frame`].
 ///
-/// A body that is no UTF-8 text goes as Base64, and a header line says so.
+/// A body that is not valid UTF-8 is encoded as Base64 and marked by a header line.
 #[must_use]
 pub fn stored_form(message: &Message, kind: &str, body: &[u8]) -> Bytes {
     let form = |headers: &str, body: &[u8]| {
@@ -31,7 +31,7 @@ pub fn stored_form(message: &Message, kind: &str, body: &[u8]) -> Bytes {
     }
 }
 
-/// Bytes of the frame that `message` makes with this body, under the longest type that it may go by.
+/// The size of the delivered frame for `message` with this body, assuming the longest type name that it can have.
 #[must_use]
 pub fn frame_bytes(message: &Message, body: &[u8]) -> usize {
     let encoded = || BASE64.len() + 1 + base64::encoded_len(body.len(), true).unwrap_or(usize::MAX / 2);
@@ -41,8 +41,8 @@ pub fn frame_bytes(message: &Message, body: &[u8]) -> usize {
     HEADER_BYTES + head + message.api.longest_type() + body
 }
 
-/// The parts of a stored form: description line, action line, `headers` (whole lines), blank line, `body`. The
-/// description is `/<tenant>/<type>/<source>`, of which `kind` is the type.
+/// Builds a stored frame: description line, action line, `headers` (complete lines), blank line, `body`. The
+/// description is `/<tenant>/<kind>/<source>`.
 #[must_use]
 pub fn form(tenant: &Tenant, kind: &str, source: &str, action: Action, headers: &str, body: &[u8]) -> Bytes {
     let head = head(tenant, kind, source, action, headers);
@@ -54,7 +54,7 @@ pub fn form(tenant: &Tenant, kind: &str, source: &str, action: Action, headers: 
     form.into()
 }
 
-/// Where the header lines of a stored form end, and where its body begins.
+/// Returns the range from the end of a stored frame's header lines to the start of its body.
 #[must_use]
 pub fn blank_line(stored: &[u8]) -> Range<usize> {
     let end = memchr::memchr_iter(b'\n', stored).find(|at| stored.get(at + 1) == Some(&b'\n'));
@@ -67,21 +67,21 @@ fn head<'a>(tenant: &'a Tenant, kind: &'a str, source: &'a str, action: Action, 
     ["/", tenant.as_str(), "/", kind, "/", source, "\n", action.as_str(), "\n", headers, "\n"]
 }
 
-/// What a stored form says, for those to whom it does not go as a frame.
+/// The parts of a stored frame, for transports that do not send the frame as it is.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Notification {
     /// `/<tenant>/<type>/<source>`.
     pub description: Bytes,
-    /// What happened.
+    /// The action, such as `CREATE`.
     pub action: Bytes,
-    /// The object, or whatever a transform has made of it.
+    /// The object, or the output of a transform.
     pub body: Bytes,
-    /// What the body is.
+    /// The media type of the body.
     pub media_type: &'static str,
 }
 
 impl Notification {
-    /// Takes the parts of a stored form, the body as it was before it went into Base64.
+    /// Splits a stored frame into its parts, and decodes a Base64 body.
     #[must_use]
     pub fn of(stored: &Bytes) -> Self {
         let blank = blank_line(stored);
@@ -90,7 +90,7 @@ impl Notification {
         let mut body = stored.slice(blank.end..);
         let mut media_type = "application/octet-stream";
         if lines.any(|line| line == BASE64) {
-            // What the disk has spoilt goes as it is.
+            // A body that was corrupted on disk is passed on undecoded.
             body = STANDARD.decode(&body).map_or(body, Bytes::from);
         } else {
             let is_json = serde_json::from_slice::<IgnoredAny>(&body).is_ok();
@@ -127,7 +127,7 @@ mod tests {
                 (&b"/edge/measurements/1001"[..], &b"CREATE"[..], body, media_type)
             );
         }
-        // No form is beyond it.
+        // Unusual and truncated frames can be parsed too.
         for (stored, body) in [("/t/a/1\nDELETE\n\n\n\n", "\n\n"), ("/t/a/1", "")] {
             assert_eq!(Notification::of(&Bytes::from_static(stored.as_bytes())).body, body);
         }

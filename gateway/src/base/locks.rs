@@ -1,4 +1,4 @@
-//! Keyed locks, held from a read until the commit that follows from it; and limits on how many requests of a kind run at once.
+//! Per-key locks, which are held from a read until the commit that depends on it, and per-key concurrency limits.
 
 use std::collections::{BTreeSet, HashMap};
 use std::hash::Hash;
@@ -6,34 +6,34 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use tokio::sync::OwnedMutexGuard;
 
-/// Locks by key. A lock exists only while somebody holds it or waits for it.
+/// One async mutex per key. A mutex exists only while it is held or awaited.
 #[derive(Debug)]
 pub struct KeyedLocks<K>(Mutex<Locks<K>>);
 
 #[derive(Debug)]
 struct Locks<K> {
     by_key: HashMap<K, Weak<tokio::sync::Mutex<()>>>,
-    /// Locks at which those without a holder are swept: twice those that the last sweep left, so that sweeping costs little
-    /// for each lock.
+    /// The table size at which unused entries are removed. It is twice the size after the last sweep, so the cost of
+    /// sweeping is amortized.
     sweep_at: usize,
 }
 
-/// Fewer locks are never swept.
+/// Smaller tables are never swept.
 const SWEEP_AT: usize = 1024;
 
 impl<K: Eq + Hash> KeyedLocks<K> {
-    /// No locks.
+    /// Creates an empty set of locks.
     #[must_use]
     pub fn new() -> Self {
         Self(Mutex::new(Locks { by_key: HashMap::new(), sweep_at: SWEEP_AT }))
     }
 
-    /// Waits for the key's turn.
+    /// Acquires the lock for `key`.
     pub async fn lock(&self, key: K) -> OwnedMutexGuard<()> {
         self.of(key).lock_owned().await
     }
 
-    /// Waits for the turns of all keys, in their order, so that two who want the same ones never wait for each other.
+    /// Acquires the locks for all keys. They are taken in sorted order, to avoid deadlocks.
     pub async fn lock_all(&self, keys: BTreeSet<K>) -> Vec<OwnedMutexGuard<()>>
     where
         K: Ord,
@@ -66,7 +66,7 @@ impl<K: Eq + Hash> Default for KeyedLocks<K> {
     }
 }
 
-/// Places for what takes much: some for all together, fewer for each key. Who gets none is refused.
+/// Limits expensive operations, both in total and per key. Callers that get no permit are refused instead of queued.
 #[derive(Debug)]
 pub struct Permits<K> {
     all: usize,
@@ -74,7 +74,7 @@ pub struct Permits<K> {
     taken: Mutex<HashMap<K, usize>>,
 }
 
-/// A place, until it is dropped.
+/// A permit of a [`KeyedSemaphore`], released on drop.
 #[derive(Debug)]
 pub struct Permit<'a, K: Eq + Hash + Clone> {
     places: &'a Permits<K>,
@@ -82,13 +82,13 @@ pub struct Permit<'a, K: Eq + Hash + Clone> {
 }
 
 impl<K: Eq + Hash + Clone> Permits<K> {
-    /// So many for all together, and so many of them for each key.
+    /// Allows `max_total` permits in all, and at most `max_per_key` for one key.
     #[must_use]
     pub fn new(all: usize, each: usize) -> Self {
         Self { all, each, taken: Mutex::default() }
     }
 
-    /// A place for the key, if one is left.
+    /// Takes a permit for `key`, or returns `None` if either limit is reached.
     #[must_use]
     pub fn take(&self, key: &K) -> Option<Permit<'_, K>> {
         let mut taken = self.taken.lock().unwrap_or_else(PoisonError::into_inner);
@@ -125,7 +125,7 @@ mod tests {
         held.extend((0..4).map(|_| places.take(&2).unwrap()));
         assert!(places.take(&3).is_none());
         held.remove(0);
-        assert!(places.take(&3).is_some() && places.take(&1).is_some(), "each gave its place back at once");
+        assert!(places.take(&3).is_some() && places.take(&1).is_some(), "each permit was released at once");
         drop(held);
         assert!(places.taken.lock().unwrap().is_empty());
     }
@@ -141,7 +141,7 @@ mod tests {
             drop(locks.lock(key).await);
         }
         let left = locks.0.lock().unwrap_or_else(PoisonError::into_inner).by_key.len();
-        assert!(left <= 8192, "{left} locks that nobody holds");
+        assert!(left <= 8192, "{left} unused locks remain");
     }
 
     #[tokio::test]

@@ -1,6 +1,6 @@
-//! The vocabulary of the line: what a message is, whose it is and where it came from.
+//! The engine's core types: a message, its tenant and its source.
 //!
-//! Everything here is a value. Bodies are bytes of JSON text on one line; they are parsed only where that is unavoidable.
+//! All of them are plain values. A body is JSON text on one line, and is parsed only where necessary.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -13,11 +13,11 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Tenant(Arc<str>);
 
-/// The object that generated a message or is its subject; the key by which shared consumers divide the load.
+/// The object that generated a message or is its subject. Shared consumers partition messages by this key.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct SourceId(Arc<str>);
 
-/// The API whose object a message tells about, by its name, such as `events`. Each protocol family has its own.
+/// The name of the API that a message's object belongs to, such as `events`. Each protocol family defines its own.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(from = "String", into = "String")]
 pub struct ApiName {
@@ -28,28 +28,28 @@ pub struct ApiName {
 /// What happened to the object; the third header line of a notification.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Action {
-    /// It is new.
+    /// The object was created.
     Create,
-    /// It has changed.
+    /// The object was updated.
     Update,
-    /// It is gone.
+    /// The object was deleted.
     Delete,
 }
 
-/// One thing that happened in one tenant, before any subscription has looked at it.
+/// A change to one object of one tenant, before subscriptions are applied.
 #[derive(Clone, Debug)]
 pub struct Message {
-    /// Whose it is.
+    /// The tenant that owns the object.
     pub tenant: Tenant,
-    /// Which API it belongs to.
+    /// The API that the object belongs to.
     pub api: ApiName,
-    /// What happened.
+    /// What happened to the object.
     pub action: Action,
-    /// The object that it came from or is about.
+    /// The object that generated the message or is its subject.
     pub source: SourceId,
     /// The `type` of the original object; filters match against this.
     pub kind: Option<Box<str>>,
-    /// RFC 3339 time of the object, as the producer wrote it; empty where it has none.
+    /// The object's RFC 3339 time as the producer wrote it; empty if it has none.
     pub time: Box<str>,
     /// JSON text on one line.
     pub body: Bytes,
@@ -57,7 +57,7 @@ pub struct Message {
 
 #[cfg(test)]
 impl Message {
-    /// What most tests need: a new measurement of device 1001.
+    /// A new measurement of device 1001, which suits most tests.
     pub(crate) fn example(body: Bytes) -> Self {
         Self {
             tenant: "edge".into(),
@@ -72,25 +72,27 @@ impl Message {
 }
 
 impl ApiName {
-    /// An API whose messages go out under types of at most `longest_type` bytes: its name, or a longer word.
+    /// Creates the name of an API. Its frames carry a type name of at most `max_type_bytes`, which may be longer than
+    /// `name`.
     #[must_use]
     pub const fn new(name: &'static str, longest_type: usize) -> Self {
         Self { name: Cow::Borrowed(name), longest_type }
     }
 
-    /// The name itself.
+    /// The name as a string.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.name
     }
 
-    /// The API of a message that goes out under the type `kind`: where the name was read from the disk, nothing else tells its length.
+    /// Raises the maximum type length to cover `kind`. Needed for a name that was read from disk, because the maximum
+    /// is not stored.
     #[must_use]
     pub fn with_type(self, kind: &str) -> Self {
         Self { longest_type: self.longest_type.max(kind.len()), ..self }
     }
 
-    /// Bytes of the longest type that may stand in a frame of this API.
+    /// The length of the longest type name in a frame of this API.
     pub(super) fn longest_type(&self) -> usize {
         self.longest_type
     }
@@ -117,7 +119,7 @@ impl From<ApiName> for String {
 }
 
 impl Action {
-    /// All of them.
+    /// Every action.
     pub const ALL: [Self; 3] = [Self::Create, Self::Update, Self::Delete];
 
     /// The name on the wire.
@@ -134,7 +136,7 @@ impl Action {
 macro_rules! text_id {
     ($name:ident) => {
         impl $name {
-            /// The text itself.
+            /// The id as a string.
             #[must_use]
             pub fn as_str(&self) -> &str {
                 &self.0

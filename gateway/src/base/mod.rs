@@ -1,4 +1,5 @@
-//! What all other folders may use: messages and their frames, JSON, time, settings, logs and metrics, connections to others.
+//! Foundations for all other modules: messages and frames, JSON, time, configuration, logs and metrics, TLS and
+//! outgoing connections.
 
 pub mod client_certificates;
 pub mod clock;

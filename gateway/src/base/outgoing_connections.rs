@@ -1,7 +1,7 @@
-//! Connections that the gateway makes: a host, a port and who may be reached in, a stream in plain or over TLS out.
+//! Outgoing TCP and TLS connections, restricted by an address policy.
 //!
-//! Names are looked up anew for each connection, and what is judged is the address that is then connected to, so that a name
-//! that points elsewhere a moment later is of no use.
+//! The host name is resolved for every connection, and the policy is applied to the very addresses that are then
+//! connected to. This defeats DNS rebinding.
 
 use std::error::Error;
 use std::io;
@@ -17,10 +17,11 @@ use tokio_rustls::TlsConnector;
 
 use super::tls::AUTHORITY_AS_SERVER;
 
-/// Names that are looked up at a time. Each lookup holds a thread, perhaps for long, and others need threads, too.
+/// Limits concurrent DNS lookups. Each may occupy a blocking thread for a long time, and other work needs those threads
+/// too.
 static LOOKUPS: Semaphore = Semaphore::const_new(64);
 
-/// A connection.
+/// An outgoing connection, plain or over TLS.
 pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send + Sync {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send + Sync> Stream for S {}
@@ -31,12 +32,12 @@ impl Connection for Box<dyn Stream> {
     }
 }
 
-/// Networks, as `push.allowed_networks` lists them.
+/// A list of IP networks, as in `push.allowed_networks`.
 #[derive(Clone, Debug, Default)]
 pub struct Networks(Vec<IpNet>);
 
 impl Networks {
-    /// Reads networks (`10.0.0.0/8`) and addresses, separated by commas; `None` for anything else.
+    /// Parses comma-separated networks (`10.0.0.0/8`) and addresses. Returns `None` if any item is invalid.
     #[must_use]
     pub fn parse(list: &str) -> Option<Self> {
         let network =
@@ -49,27 +50,27 @@ impl Networks {
     }
 }
 
-/// Which addresses may be connected to.
+/// The addresses that the gateway may connect to.
 #[derive(Clone, Debug)]
 pub enum Reach {
-    /// All.
+    /// Any address.
     Anywhere,
-    /// Those of the public internet, and these networks.
+    /// The public internet and these networks.
     Public(Networks),
-    /// These networks.
+    /// Only these networks.
     Within(Networks),
 }
 
-/// An address that may not be connected to.
+/// The error for an address that the policy forbids.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the address {0} may not be reached")]
 pub struct Unreachable(pub IpAddr);
 
 impl Reach {
-    /// Whether `address` may be connected to.
+    /// Checks that the policy allows `address`.
     ///
     /// # Errors
-    /// Names the address that may not.
+    /// [`ForbiddenAddress`] if it does not.
     pub fn check(&self, address: IpAddr) -> Result<(), Unreachable> {
         // An IPv4 address written as an IPv6 address counts as IPv4.
         let address = address.to_canonical();
@@ -81,16 +82,16 @@ impl Reach {
         if allowed { Ok(()) } else { Err(Unreachable(address)) }
     }
 
-    /// Whether nothing at all may be connected to.
+    /// Whether the policy allows no address at all.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         matches!(self, Self::Within(Networks(networks)) if networks.is_empty())
     }
 }
 
-/// Whether an address is one of the public internet: IPv4 but for what the IANA registry of special-purpose addresses
-/// (RFC 6890) keeps from it, multicast and the reserved rest; of IPv6, global unicast without the parts that lead to IPv4
-/// addresses or are for documentation.
+/// Whether an address is on the public internet. For IPv4, this excludes the IANA special-purpose ranges (RFC 6890),
+/// multicast and the reserved block. For IPv6, it is global unicast without the ranges that map to IPv4 or are for
+/// documentation.
 fn is_public(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(address) => {
@@ -120,19 +121,19 @@ fn is_public(address: IpAddr) -> bool {
 /// The host, port and TLS settings of an outgoing connection.
 #[derive(Clone)]
 pub struct Peer {
-    /// A name or an address, without brackets.
+    /// A host name or an IP address, without brackets.
     pub host: String,
     /// The port.
     pub port: u16,
-    /// For TLS, and the name that the certificate has to have.
+    /// For TLS: the connector, and the name that the server's certificate must have.
     pub tls: Option<(TlsConnector, ServerName<'static>)>,
 }
 
 impl Peer {
-    /// Connects to the first of the peer's addresses within `reach` that answers.
+    /// Connects to the first of the host's addresses that `policy` allows and that responds.
     ///
     /// # Errors
-    /// With [`Unreachable`] inside when there is none within reach, with [`rustls::Error`] when TLS fails.
+    /// The error wraps [`ForbiddenAddress`] if no address is allowed, and [`rustls::Error`] if TLS fails.
     pub async fn connect(&self, reach: &Reach) -> io::Result<Box<dyn Stream>> {
         let mut addresses = lookup(&self.host, self.port).await?;
         let mut refused = None;
@@ -153,7 +154,7 @@ async fn lookup(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     if let Ok(address) = host.parse() {
         return Ok(vec![SocketAddr::new(address, port)]);
     }
-    // The thread keeps the place, even if nobody waits for it any more.
+    // The thread holds the permit, because the lookup continues even if this future is dropped.
     let place = LOOKUPS.acquire().await.map_err(io::Error::other)?;
     let host = host.to_owned();
     tokio::task::spawn_blocking(move || {
@@ -163,7 +164,7 @@ async fn lookup(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     .await?
 }
 
-/// Whether `error` is, or holds, an error of this type.
+/// Whether `error` or any error in its chain has the type `E`.
 #[must_use]
 pub fn is_caused_by<E: Error + 'static>(error: &(dyn Error + 'static)) -> bool {
     let mut next = Some(error);
@@ -177,7 +178,7 @@ pub fn is_caused_by<E: Error + 'static>(error: &(dyn Error + 'static)) -> bool {
     false
 }
 
-/// The innermost cause, since the outer ones of an HTTP client only say that something failed.
+/// Describes the innermost cause of `error`, since the outer errors of an HTTP client only say that something failed.
 #[must_use]
 pub fn root_cause(error: &(dyn Error + 'static)) -> String {
     let mut cause = error;
@@ -188,17 +189,17 @@ pub fn root_cause(error: &(dyn Error + 'static)) -> String {
     let plain = [
         ("InvalidContentType", NO_TLS),
         ("invalid HTTP version", NO_PLAIN_HTTP),
-        (AUTHORITY_AS_SERVER, "the server's certificate is self-signed, and is not one of those that are trusted"),
-        ("UnknownIssuer", "the authority of the server's certificate is not trusted (UnknownIssuer)"),
+        (AUTHORITY_AS_SERVER, "the server's certificate is self-signed, and is not among the trusted certificates"),
+        ("UnknownIssuer", "the CA of the server's certificate is not trusted (UnknownIssuer)"),
         ("not valid for any names", "the server's certificate names no host: it needs a subjectAltName"),
     ];
     plain.into_iter().find(|(known, _)| text.contains(known)).map_or(text.clone(), |(_, plain)| plain.to_owned())
 }
 
-/// What [`root_cause`] says where `https://` leads to a port for plain HTTP.
-pub const NO_TLS: &str = "the port does not speak TLS; is it one for plain HTTP?";
-/// And where `http://` leads to a port for HTTPS.
-pub const NO_PLAIN_HTTP: &str = "the port does not speak plain HTTP; is it one for HTTPS?";
+/// The text of [`root_cause`] when an `https://` URL points to a plain HTTP port.
+pub const NO_TLS: &str = "the port does not speak TLS; is it a plain HTTP port?";
+/// The text of [`root_cause`] when an `http://` URL points to an HTTPS port.
+pub const NO_PLAIN_HTTP: &str = "the port does not speak plain HTTP; is it an HTTPS port?";
 
 #[cfg(test)]
 mod tests {
@@ -288,7 +289,7 @@ mod tests {
         assert!(!Reach::Within(networks).is_empty() && !Reach::Public(Networks::default()).is_empty());
     }
 
-    // What a name leads to counts, however it is written.
+    // The resolved address counts, however the host is written.
     #[tokio::test]
     async fn names_are_judged_by_the_addresses_that_they_lead_to() {
         for host in ["localhost", "127.0.0.1", "::1", "2130706433", "0x7f.1"] {

@@ -1,14 +1,14 @@
-//! The program that runs, and its environment.
+//! The executable and the environment of this process.
 
 use std::io;
 use std::path::PathBuf;
 
-/// What of the environment is text; nothing else can be a setting.
+/// The environment variables that are valid UTF-8. Others cannot be settings.
 pub(crate) fn environment() -> impl Iterator<Item = (String, String)> {
     std::env::vars_os().filter_map(|(key, value)| Some((key.into_string().ok()?, value.into_string().ok()?)))
 }
 
-/// The program that this process runs, even if its file has been replaced by a newer one.
+/// A path to the running executable, which stays valid even if an upgrade has replaced the file.
 pub(crate) fn own_program() -> io::Result<PathBuf> {
     let running = PathBuf::from("/proc/self/exe");
     if running.exists() { Ok(running) } else { std::env::current_exe() }

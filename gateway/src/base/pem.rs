@@ -1,5 +1,6 @@
-//! Certificates and keys in PEM files, as people put them together: joined without a line feed, with byte order marks inside,
-//! indented. Nothing is left out silently: what cannot be read is an error that names its line.
+//! Reads certificates and keys from PEM files. It tolerates hand-assembled files: concatenated without a line feed,
+//! with byte order marks inside, or indented. Nothing is skipped silently: unreadable content is an error that names
+//! its line.
 
 use std::fs::File;
 use std::io::Read as _;
@@ -11,29 +12,28 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::text::{MARK, decode};
 
-/// The largest file that is read, in bytes.
 const FILE_BYTES: u64 = 1024 * 1024;
-/// The longest label, as in `-----BEGIN LABEL-----`; the known ones are shorter.
+/// Maximum length of the label in `-----BEGIN LABEL-----`. All known labels are shorter.
 const LABEL_BYTES: usize = 40;
 const BEGIN: &str = "-----BEGIN ";
 
-/// A certificate, and the line in which it begins.
+/// A certificate and the line on which it begins.
 pub(super) struct Certificate {
     pub(super) line: usize,
     pub(super) der: CertificateDer<'static>,
 }
 
-/// What stands between `-----BEGIN LABEL-----` and `-----END LABEL-----`.
+/// The text between `-----BEGIN LABEL-----` and `-----END LABEL-----`.
 struct Section<'a> {
     line: usize,
     label: &'a str,
     body: &'a str,
 }
 
-/// All certificates of a file.
+/// Reads all certificates in a file.
 ///
 /// # Errors
-/// Without any, and for what cannot be read.
+/// If the file has no certificate, or has content that cannot be parsed.
 pub(super) fn certificates(file: &Path) -> anyhow::Result<Vec<Certificate>> {
     let text = read(file)?;
     let mut certificates = Vec::new();
@@ -47,7 +47,7 @@ pub(super) fn certificates(file: &Path) -> anyhow::Result<Vec<Certificate>> {
             }
             "TRUSTED CERTIFICATE" => {
                 bail!(
-                    "line {line}: a '{label}' cannot be read; 'openssl x509 -in FILE -out NEW' writes it as a plain one"
+                    "line {line}: a '{label}' cannot be read; 'openssl x509 -in FILE -out NEW' converts it to a plain certificate"
                 )
             }
             _ => {}
@@ -55,7 +55,7 @@ pub(super) fn certificates(file: &Path) -> anyhow::Result<Vec<Certificate>> {
     }
     if certificates.is_empty() {
         let way_out = if text.as_bytes().first() == Some(&SEQUENCE) && text.contains('\0') {
-            "; 'openssl x509 -inform DER -in FILE -out NEW' writes a binary one so"
+            "; 'openssl x509 -inform DER -in FILE -out NEW' converts a binary certificate"
         } else {
             ""
         };
@@ -64,10 +64,10 @@ pub(super) fn certificates(file: &Path) -> anyhow::Result<Vec<Certificate>> {
     Ok(certificates)
 }
 
-/// The first private key of a file.
+/// Reads the first private key in a file.
 ///
 /// # Errors
-/// Without any, and when it is encrypted or cannot be read.
+/// If the file has no key, or the key is encrypted or cannot be parsed.
 pub(super) fn private_key(file: &Path) -> anyhow::Result<PrivateKeyDer<'static>> {
     let text = read(file)?;
     if text.contains("ENCRYPTED") {
@@ -75,11 +75,9 @@ pub(super) fn private_key(file: &Path) -> anyhow::Result<PrivateKeyDer<'static>>
     }
     let key = sections(&text)?.into_iter().find(|section| section.label.ends_with("PRIVATE KEY"));
     let Section { line, label, body } = key.context("the file holds no private key in PEM form")?;
-    // What the library says of a damaged one may hold parts of it.
+    // Discard the library's error, because it may quote parts of the key.
     let key = PrivateKeyDer::from_pem_slice(pem(label, body).as_bytes()).ok();
-    key.with_context(|| {
-        format!("line {line}: the '{label}' that begins here is damaged, or of a kind that is not known")
-    })
+    key.with_context(|| format!("line {line}: the '{label}' that begins here is damaged or of an unknown type"))
 }
 
 /// The first byte of every certificate: the tag of an ASN.1 sequence.
@@ -89,13 +87,13 @@ fn read(file: &Path) -> anyhow::Result<String> {
     let mut bytes = Vec::new();
     File::open(file)?.take(FILE_BYTES + 1).read_to_end(&mut bytes)?;
     ensure!(bytes.len() as u64 <= FILE_BYTES, "the file is longer than 1 MiB");
-    // Remarks between the certificates may be in any encoding.
+    // Comments between the certificates may be in any encoding.
     let text = decode(bytes).unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned());
-    // Joined files have one in the middle.
+    // Concatenated files can have a byte order mark in the middle.
     Ok(if text.contains(MARK) { text.replace(MARK, "") } else { text })
 }
 
-/// The sections of a text, wherever in a line they begin.
+/// Splits a text into its sections, which may begin anywhere in a line.
 fn sections(text: &str) -> anyhow::Result<Vec<Section<'_>>> {
     let (mut sections, mut rest, mut line) = (Vec::new(), text, 1);
     while let Some(at) = rest.find(BEGIN) {
@@ -117,7 +115,7 @@ fn sections(text: &str) -> anyhow::Result<Vec<Section<'_>>> {
     Ok(sections)
 }
 
-/// Refuses what is left of a certificate whose first or last line is damaged.
+/// Rejects text between sections that contains the remains of a certificate with a damaged first or last line.
 fn refuse_torn(between: &str, line: usize) -> anyhow::Result<()> {
     let torn = ["BEGIN CERTIFICATE", "END CERTIFICATE"].into_iter().find_map(|mark| between.find(mark));
     match torn {
@@ -130,7 +128,7 @@ fn line_feeds(text: &str) -> usize {
     text.bytes().filter(|byte| *byte == b'\n').count()
 }
 
-/// A section as the library reads it: each line from its beginning.
+/// Rebuilds a section in the form that the library accepts, without indentation.
 fn pem(label: &str, body: &str) -> String {
     let lines: Vec<_> = body.lines().map(str::trim).collect();
     format!("{BEGIN}{label}-----\n{}\n-----END {label}-----\n", lines.join("\n"))
@@ -175,7 +173,7 @@ mod tests {
         assert_eq!(
             read_all(&[b"# M\xfcller\n", first.as_bytes()].concat()).unwrap(),
             [2],
-            "a remark in another encoding"
+            "a comment in another encoding"
         );
     }
 
@@ -201,7 +199,7 @@ mod tests {
         ] {
             let error = format!("{:#}", read_all(text.as_bytes()).unwrap_err());
             assert!(error.starts_with(&reason), "{error}");
-            assert!(error.len() < 150 && !error.contains('['), "no bytes of the file: {error}");
+            assert!(error.len() < 150 && !error.contains('['), "the error must not quote the file: {error}");
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Maps for what is looked up for each message. Their hash is quick but can be guessed at, so their keys are numbers that the gateway has
-//! chosen, or names that only users can add, up to a limit.
+//! A hash map for per-message lookups. Its hash is fast but not collision-resistant, so keys must be numbers that the
+//! gateway chose, or names that only authenticated users can add in limited numbers.
 
-/// Made by `default`.
+/// Create one with `default`.
 pub(crate) type QuickMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::RandomState>;

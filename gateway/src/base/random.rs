@@ -1,14 +1,14 @@
-//! Randomness.
+//! Random values from the operating system.
 
-/// Bytes that nobody can guess.
+/// Returns cryptographically secure random bytes.
 pub(crate) fn random<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
-    // From the kernel: aws-lc first gathers entropy of its own, which takes longer than the rest of a start.
+    // Ask the kernel directly: aws-lc first gathers its own entropy, which takes longer than the rest of startup.
     getrandom::fill(&mut bytes).expect("invariant: the system's random source does not fail");
     bytes
 }
 
-/// Anything from 0 to 1.
+/// Returns a random number from 0 to 1, inclusive.
 pub(crate) fn chance() -> f64 {
     f64::from(u32::from_be_bytes(random())) / f64::from(u32::MAX)
 }

@@ -1,11 +1,11 @@
-//! Text as people's editors and shells save it.
+//! Decodes text files in the encodings that editors and shells commonly save.
 
 use std::string::FromUtf8Error;
 
-/// The text of a file: UTF-8, or UTF-16 if it begins with the byte order mark of that. The mark itself goes.
+/// Decodes a file as UTF-8, or as UTF-16 if it starts with a UTF-16 byte order mark. The mark is removed.
 ///
 /// # Errors
-/// For other encodings.
+/// If the bytes are in another encoding.
 pub fn decode(bytes: Vec<u8>) -> Result<String, FromUtf8Error> {
     let utf16 = |unit: fn([u8; 2]) -> u16| {
         let units: Vec<u16> = bytes[2..].chunks(2).map(|pair| unit([pair[0], *pair.get(1).unwrap_or(&0)])).collect();
@@ -24,7 +24,7 @@ pub fn decode(bytes: Vec<u8>) -> Result<String, FromUtf8Error> {
     }
 }
 
-/// The byte order mark, as it stands in a text.
+/// The byte order mark, U+FEFF.
 pub const MARK: &str = "\u{feff}";
 
 #[cfg(test)]
@@ -40,6 +40,6 @@ mod tests {
             assert_eq!(decode(bytes).unwrap(), "aä\n");
         }
         assert_eq!(decode(Vec::new()).unwrap(), "");
-        assert!(decode(b"a\xe4".to_vec()).is_err(), "a code page");
+        assert!(decode(b"a\xe4".to_vec()).is_err(), "a legacy code page");
     }
 }

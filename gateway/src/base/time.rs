@@ -1,4 +1,4 @@
-//! Times as the platform's clients write them, in milliseconds since 1970.
+//! Parses and formats timestamps as Cumulocity clients write them. Internally, a time is milliseconds since 1970.
 
 use std::borrow::Cow;
 
@@ -6,39 +6,38 @@ use jiff::Timestamp;
 use jiff::civil::Time;
 use jiff::fmt::temporal::{DateTimePrinter, Pieces, PiecesOffset};
 
-/// Why a text is not a usable time.
+/// Why a text is not a valid timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TimeError {
-    /// Not ISO 8601, or without a zone where one is needed.
+    /// The text is not ISO 8601, or lacks a required time zone.
     #[error("must be a date and time with a zone in ISO 8601, such as 2021-09-03T12:29:01.664Z")]
     Syntax,
-    /// A time that no device means.
+    /// The time is outside the supported years.
     #[error("must lie in the years 1970 to 2261")]
     Range,
 }
 
-/// 2262-01-01T00:00:00Z; later times do not fit the nanoseconds of many clients.
+/// 2262-01-01T00:00:00Z. Later times overflow the nanosecond timestamps of many clients.
 const END_MS: i64 = 9_214_646_400_000;
-/// Longest text that is looked at, in bytes.
 const MAX_LEN: usize = 64;
 const PRINTER: DateTimePrinter = DateTimePrinter::new().precision(Some(3));
 const PRINTS: &str = "invariant: writing to memory succeeds";
 const ASCII: &str = "invariant: a time is ASCII";
 
-/// Parses an ISO 8601 date and time with `Z` or an offset (`+02:00`, `+0200`, `+02`); finer fractions than milliseconds are cut.
+/// Parses an ISO 8601 date and time with `Z` or an offset (`+02:00`, `+0200`, `+02`), truncated to milliseconds.
 ///
 /// # Errors
 /// See [`TimeError`].
 pub fn parse(text: &str) -> Result<i64, TimeError> {
-    // The parser would also take, and ignore, RFC 9557 annotations in brackets.
+    // The parser would accept, and ignore, RFC 9557 annotations in brackets.
     if text.len() > MAX_LEN || text.contains('[') {
         return Err(TimeError::Syntax);
     }
     in_range(text.parse().map_err(|_| TimeError::Syntax)?)
 }
 
-/// Parses what objects may give: what is left out of a date or of a time stands for its beginning, and without a zone it is UTC.
-/// Returns also how others are told of it: with milliseconds, and the client's offset.
+/// Parses the time of an object, which may be incomplete. Omitted parts default to the start of the period, and the
+/// zone to UTC. Also returns the normalized text that other clients see, with milliseconds and the client's offset.
 ///
 /// # Errors
 /// See [`TimeError`].
@@ -74,7 +73,8 @@ pub fn parse_partial(text: &str) -> Result<(i64, Cow<'_, str>), TimeError> {
     Ok((ms, Cow::Owned(told)))
 }
 
-/// Whether it has the form of `2021-09-03T12:29:01.664Z` or `2021-09-03T12:29:01.664+02:00`, in which most clients write times.
+/// Whether `text` looks like `2021-09-03T12:29:01.664Z` or `2021-09-03T12:29:01.664+02:00`, the formats that most
+/// clients use.
 fn is_complete(text: &str) -> bool {
     let text = text.as_bytes();
     text.get(10) == Some(&b'T')
@@ -86,8 +86,8 @@ fn is_complete(text: &str) -> bool {
         }
 }
 
-/// Parses what queries may give: a date, which is its first moment in UTC, or a time as [`parse`] takes it. Fields may have one digit,
-/// and a `+` that was not encoded has become a blank.
+/// Parses a query parameter: either a date, meaning midnight UTC, or a time that [`parse`] accepts. Fields may have a
+/// single digit. A space before the offset is read as a `+` that was not URL-encoded.
 ///
 /// # Errors
 /// See [`TimeError`].
@@ -105,7 +105,7 @@ pub fn parse_parameter(text: &str) -> Result<i64, TimeError> {
     parse(&full)
 }
 
-/// Puts a zero before each number of one digit, but in a fraction.
+/// Pads each single-digit number with a zero, except in a fraction.
 fn with_two_digits(text: &str) -> String {
     let mut full = String::with_capacity(text.len() + 5);
     let mut before = None;
@@ -129,13 +129,13 @@ fn in_range(time: Timestamp) -> Result<i64, TimeError> {
     Ok(ms)
 }
 
-/// Appends `ms` as `2021-09-03T12:29:01.664Z`; a time outside the years 1970 to 2261 as the nearest one inside.
+/// Appends `ms` in the format `2021-09-03T12:29:01.664Z`, clamped to the years 1970 to 2261.
 pub fn write(ms: i64, out: &mut Vec<u8>) {
     let time = Timestamp::from_millisecond(ms.clamp(0, END_MS - 1)).expect("invariant: the range lies within jiff's");
     PRINTER.print_timestamp(&time, out).expect(PRINTS);
 }
 
-/// `ms` as [`write()`] writes it.
+/// Like [`write()`], but returns a string.
 #[must_use]
 pub fn text(ms: i64) -> String {
     let mut out = Vec::new();
@@ -143,7 +143,7 @@ pub fn text(ms: i64) -> String {
     String::from_utf8(out).expect(ASCII)
 }
 
-/// A length of time in its two largest units, as `3 h 12 min`.
+/// Formats a duration in its two largest units, such as `3 h 12 min`.
 #[must_use]
 pub fn span(seconds: u64) -> String {
     const UNITS: [(u64, &str); 4] = [(86_400, "d"), (3_600, "h"), (60, "min"), (1, "s")];

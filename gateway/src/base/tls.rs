@@ -1,6 +1,7 @@
-//! TLS: the certificate that the gateway shows, and the certificates that it and its client commands trust.
+//! TLS configuration: the gateway's own certificate, and the certificates that the gateway and its client commands
+//! trust.
 //!
-//! aws-lc-rs is the one crypto provider of the process; it is named here, so that nothing has to be installed for all.
+//! aws-lc-rs is the only crypto provider. It is passed explicitly, so no process-wide default has to be installed.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -23,7 +24,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::pem;
 
-/// The gateway's certificate and its key, which can be replaced while it serves.
+/// The gateway's certificate and private key, which can be reloaded at run time.
 #[derive(Debug)]
 pub struct Certificate {
     cert: PathBuf,
@@ -35,16 +36,17 @@ impl Certificate {
     /// Reads `http.tls_cert` and `http.tls_key`.
     ///
     /// # Errors
-    /// For the operator: says which file is absent or wrong, or that they do not belong together.
+    /// If a file is missing or invalid, or the key does not match the certificate. The message is meant for the
+    /// operator.
     pub fn load(cert: &Path, key: &Path) -> anyhow::Result<Self> {
         let current = RwLock::new(Arc::new(certified_key(cert, key)?));
         Ok(Self { cert: cert.to_owned(), key: key.to_owned(), current })
     }
 
-    /// Reads both files again; new connections get what they hold now.
+    /// Reloads both files. The new certificate applies to new connections.
     ///
     /// # Errors
-    /// Those of [`Certificate::load`]; the present certificate stays then.
+    /// As for [`ServerCertificate::load`]. The current certificate then stays active.
     pub fn reload(&self) -> anyhow::Result<()> {
         let new = Arc::new(certified_key(&self.cert, &self.key)?);
         *self.current.write().unwrap_or_else(PoisonError::into_inner) = new;
@@ -58,7 +60,7 @@ impl ResolvesServerCert for Certificate {
     }
 }
 
-/// Takes TLS connections (1.2 and 1.3) that speak HTTP/1.1.
+/// Creates an acceptor for HTTP/1.1 over TLS 1.2 and 1.3.
 #[must_use]
 pub fn acceptor(certificate: Arc<Certificate>) -> TlsAcceptor {
     let mut config = server(certificate, WebPkiClientVerifier::no_client_auth());
@@ -66,7 +68,8 @@ pub fn acceptor(certificate: Arc<Certificate>) -> TlsAcceptor {
     TlsAcceptor::from(Arc::new(config))
 }
 
-/// Takes TLS connections that speak MQTT, whose clients name that as they like, and may show a certificate that `clients` takes.
+/// Creates an acceptor for MQTT over TLS. It does not use ALPN, because clients send all kinds of protocol names. If
+/// `clients` is given, it verifies optional client certificates.
 #[must_use]
 pub fn mqtt_acceptor(certificate: Arc<Certificate>, clients: Option<Arc<dyn ClientCertVerifier>>) -> TlsAcceptor {
     let Some(clients) = clients else {
@@ -87,11 +90,12 @@ fn server(certificate: Arc<Certificate>, clients: Arc<dyn ClientCertVerifier>) -
         .with_cert_resolver(certificate)
 }
 
-/// Makes TLS connections to peers whose certificate is, or leads to, one of those in `ca`, a PEM file; without it, leads to one that
-/// the system trusts (`SSL_CERT_FILE` and `SSL_CERT_DIR` are honoured). `option`: how the file is named by whoever configures it.
+/// Creates a connector for outgoing TLS. The server's certificate must be one of those in the PEM file `ca`, or chain
+/// to one. Without `ca`, the system's CAs are used (`SSL_CERT_FILE` and `SSL_CERT_DIR` are honoured). `option` is the
+/// name of the setting for `ca`, for error messages.
 ///
 /// # Errors
-/// When no certificate could be read.
+/// If no certificate could be read.
 pub fn connector(option: &str, ca: Option<&Path>) -> anyhow::Result<TlsConnector> {
     let mut config = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
@@ -119,7 +123,7 @@ fn trust(option: &str, ca: Option<&Path>) -> anyhow::Result<Trust> {
     Ok(Trust { chains, named })
 }
 
-/// The certificates in a file.
+/// Reads the certificates in a PEM file, both as a root store and as a list.
 pub(super) fn authorities(option: &str, file: &Path) -> anyhow::Result<(RootCertStore, Vec<CertificateDer<'static>>)> {
     let (mut roots, mut named) = (RootCertStore::empty(), Vec::new());
     let failed = || format!("{option} {}", file.display());
@@ -131,12 +135,12 @@ pub(super) fn authorities(option: &str, file: &Path) -> anyhow::Result<(RootCert
     Ok((roots, named))
 }
 
-/// What a server's certificate has to be. `openssl req -x509` marks the certificate that it makes as an authority, and webpki takes
-/// no authority for a server; where the very certificate is named as trusted, it is taken all the same, as curl does.
+/// Verifies server certificates. `openssl req -x509` marks its certificate as a CA, and webpki rejects a CA as a server
+/// certificate. Like curl, this verifier accepts such a certificate if it is itself listed as trusted.
 #[derive(Debug)]
 struct Trust {
     chains: Arc<WebPkiServerVerifier>,
-    /// Those of `ca`.
+    /// The certificates in the `ca` file.
     named: Vec<CertificateDer<'static>>,
 }
 
@@ -150,7 +154,7 @@ impl ServerCertVerifier for Trust {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         match self.chains.verify_server_cert(certificate, intermediates, server, ocsp, now) {
-            // It is not expired: webpki looks at that first.
+            // The certificate has not expired, because webpki checks that first.
             Err(error) if error.to_string().contains(AUTHORITY_AS_SERVER) && self.named.contains(certificate) => {
                 verify_server_name(&ParsedCertificate::try_from(certificate)?, server)?;
                 Ok(ServerCertVerified::assertion())
@@ -182,7 +186,7 @@ impl ServerCertVerifier for Trust {
     }
 }
 
-/// What webpki calls the error; rustls has no name of its own for it.
+/// webpki's name for the error; rustls has no variant for it.
 pub(super) const AUTHORITY_AS_SERVER: &str = "CaUsedAsEndEntity";
 
 pub(super) fn provider() -> Arc<CryptoProvider> {
@@ -209,7 +213,7 @@ fn certified_key(cert: &Path, key: &Path) -> anyhow::Result<CertifiedKey> {
     let private = pem::private_key(key).with_context(|| format!("http.tls_key {}", key.display()))?;
     let with =
         |chain: Vec<CertificateDer<'static>>| CertifiedKey::from_der(chain, private.clone_key(), &default_provider());
-    // Clients would find out, each by itself.
+    // Detect damaged certificates now, instead of letting every client fail on them.
     let damaged = |one: &&pem::Certificate| {
         matches!(ParsedCertificate::try_from(&one.der), Err(Error::InvalidCertificate(CertificateError::BadEncoding)))
     };
@@ -230,8 +234,7 @@ fn certified_key(cert: &Path, key: &Path) -> anyhow::Result<CertifiedKey> {
         Err(Error::InconsistentKeys(_)) => {
             if let Some(own) = chain.iter().skip(1).find(|one| with(vec![one.der.clone()]).is_ok()) {
                 bail!(
-                    "{}: the certificates are in the wrong order: that of the gateway, in line {}, must come first, and then \
-                     those of its authorities",
+                    "{}: the certificates are in the wrong order: the gateway's certificate, in line {}, must come first, followed by its CAs",
                     in_cert(),
                     own.line
                 );
@@ -256,7 +259,7 @@ mod tests {
 
     use super::*;
 
-    /// A directory with `cert.pem` and `key.pem`.
+    /// Creates a directory with `cert.pem` and `key.pem`.
     fn pair() -> tempfile::TempDir {
         let place = tempfile::tempdir().unwrap();
         let Generated { cert, signing_key } = generate_simple_self_signed(["localhost".to_owned()]).unwrap();
@@ -310,7 +313,7 @@ mod tests {
         let line = authority.lines().count() + 1;
         let said = refusal(one.path());
         assert!(
-            said.contains(&format!("in the wrong order: that of the gateway, in line {line}, must come")),
+            said.contains(&format!("in the wrong order: the gateway's certificate, in line {line}, must come")),
             "{said}"
         );
         let damaged = "-----BEGIN CERTIFICATE-----\nMIIB\n-----END CERTIFICATE-----\n";
@@ -321,7 +324,7 @@ mod tests {
         );
     }
 
-    // What `openssl req -x509` makes, as a server shows it.
+    // The server presents a certificate like the one that `openssl req -x509` creates.
     #[test]
     fn a_certificate_that_is_its_own_authority_is_trusted_by_name() {
         let place = tempfile::tempdir().unwrap();

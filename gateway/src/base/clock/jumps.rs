@@ -1,25 +1,26 @@
-//! How far the time of day was set forward, and when: by so much is everything younger than its date says.
+//! A record of forward jumps of the wall clock. Data from before a jump is younger than its timestamp suggests, by the
+//! size of the jump.
 
 use serde::{Deserialize, Serialize};
 
-/// More are added up, the oldest first.
+/// Above this number, the oldest jumps are merged.
 const MOST: usize = 500;
 
-/// The time of day was set forward.
+/// A forward jump of the wall clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Jump {
-    /// When, by the clock as it is set now; ms since the epoch.
+    /// When the jump happened, in ms since the epoch according to the clock's current setting.
     at_ms: i64,
     by_ms: i64,
 }
 
-/// The oldest first.
+/// The recorded jumps, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(super) struct Jumps(Vec<Jump>);
 
 impl Jumps {
-    /// The clock was set forward by `by_ms`, backwards if negative, and shows `now_ms` since.
+    /// Records that the clock jumped by `by_ms` (backward if negative) to `now_ms`.
     pub(super) fn add(&mut self, by_ms: i64, now_ms: i64) {
         for jump in &mut self.0 {
             jump.at_ms = jump.at_ms.saturating_add(by_ms);
@@ -27,7 +28,7 @@ impl Jumps {
         if by_ms > 0 {
             self.0.push(Jump { at_ms: now_ms, by_ms });
         }
-        // The way back takes away what the way there has added.
+        // A backward jump cancels the most recent forward jumps.
         let mut back_ms = by_ms.min(0).saturating_neg();
         while back_ms > 0
             && let Some(last) = self.0.last_mut()
@@ -44,13 +45,13 @@ impl Jumps {
         }
     }
 
-    /// By how much the clock was set forward in the `within_ms` before `now_ms`.
+    /// The total of the forward jumps in the `within_ms` before `now_ms`.
     pub(super) fn forward_ms(&self, now_ms: i64, within_ms: i64) -> i64 {
         let recent = self.0.iter().rev().take_while(|jump| jump.at_ms > now_ms.saturating_sub(within_ms));
         recent.fold(0, |sum: i64, jump| sum.saturating_add(jump.by_ms))
     }
 
-    /// By how much the clock was set forward since it showed `then_ms`.
+    /// The total of the forward jumps since the clock showed `then_ms`.
     pub(super) fn forward_since_ms(&self, then_ms: i64) -> i64 {
         // `at_ms` includes this jump and all later ones. Without them, it is what the clock showed just before the jump.
         let mut total_ms: i64 = 0;
@@ -95,7 +96,7 @@ mod tests {
         let mut jumps = Jumps::default();
         jumps.add(YEAR, 50 * YEAR);
         jumps.add(2 * YEAR, 52 * YEAR + DAY);
-        assert_eq!(jumps.forward_ms(52 * YEAR + 2 * DAY, 3 * DAY), 3 * YEAR, "the first was two days ago");
+        assert_eq!(jumps.forward_ms(52 * YEAR + 2 * DAY, 3 * DAY), 3 * YEAR, "the first jump was two days ago");
         jumps.add(-2 * YEAR, 50 * YEAR + 3 * DAY);
         assert_eq!(jumps.forward_ms(50 * YEAR + 3 * DAY, 4 * DAY), YEAR);
         assert_eq!(jumps.forward_ms(50 * YEAR + 3 * DAY, 3 * DAY), 0);
@@ -112,6 +113,6 @@ mod tests {
         }
         assert_eq!(jumps.0.len(), MOST);
         assert_eq!(jumps.forward_ms(count * 2 * DAY, i64::MAX), count * DAY);
-        assert_eq!(jumps.forward_ms(count * 2 * DAY, 10 * DAY), 10 * DAY, "a day has passed between two");
+        assert_eq!(jumps.forward_ms(count * 2 * DAY, 10 * DAY), 10 * DAY, "jumps are one day apart");
     }
 }

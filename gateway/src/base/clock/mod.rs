@@ -1,6 +1,8 @@
-//! Time, from one place, so that tests can set it: the time of day, which may jump, and the time that has run, which does not.
+//! The gateway's only source of time, so that tests can control it. It provides wall-clock time, which may jump, and
+//! monotonic time, which does not.
 //!
-//! What is deleted or ends by its age asks [`Clock::ago_ms`] or [`Clock::forward_ms`]: a jump makes nothing older.
+//! Code that expires data by age must use [`Clock::expiry_cutoff_ms`] or [`Clock::forward_ms`], so that a clock jump
+//! does not expire anything.
 
 mod jumps;
 mod setting;
@@ -23,14 +25,14 @@ use self::setting::{JUMP_MS, NOTE_MS, Reading, Setting};
 use self::wrong_dates::WrongDates;
 use super::time;
 
-/// The file in the data directory that says when the gateway ran last.
+/// The file in the data directory that records when the gateway last ran.
 const FILE_NAME: &str = "clock.json";
-/// 2026-12-01T00:00:00Z, when this version was made.
+/// The release date of this version, 2026-12-01T00:00:00Z.
 const RELEASE_MS: i64 = 1_796_083_200_000;
-/// Pause between two looks whether there is something to write down.
+/// How often to check whether a checkpoint is due.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// Where the gateway reads the time. Clones share the same time.
+/// A source of wall-clock and monotonic time. Clones share their state.
 #[derive(Clone, Debug)]
 pub struct Clock(Arc<Shared>);
 
@@ -46,7 +48,7 @@ enum Source {
     Manual { wall_ms: AtomicI64, running_ms: AtomicI64 },
 }
 
-/// What is written down.
+/// The contents of `clock.json`.
 #[derive(Serialize, Deserialize)]
 struct Note {
     time_ms: i64,
@@ -63,21 +65,21 @@ impl Note {
 }
 
 impl Clock {
-    /// The time of the operating system.
+    /// Creates a clock that follows the system clock.
     #[must_use]
     pub fn system() -> Self {
         Self::new(Source::System { started: Instant::now() }, RELEASE_MS)
     }
 
-    /// The same, for a gateway with this data directory: if nobody has set the operating system's clock yet, time goes on from when
-    /// the gateway ran last.
+    /// Like [`Clock::system`], but restores the checkpoint in the data directory. If the system clock is not set yet,
+    /// time continues from when the gateway last ran.
     #[must_use]
     pub fn of(data: &Path) -> Self {
         let clock = Self::system();
         let file = data.join(FILE_NAME);
         let note = Note::read(&file).inspect_err(|error| {
             if error.kind() != io::ErrorKind::NotFound {
-                tracing::warn!(%error, "{} cannot be used, so the clock is taken to have been right", file.display());
+                tracing::warn!(%error, "{} cannot be used; assuming that the clock has been correct", file.display());
             }
         });
         let note = note.ok();
@@ -90,8 +92,7 @@ impl Clock {
         setting.resume(last_ms, reading, || is_confirmed(reading.shown_ms));
         if setting.is_unset {
             tracing::warn!(
-                "the clock is not set yet: it shows {}, and the gateway goes on from {} until it is; if it is right, stop the gateway and \
-                 delete {}",
+                "the clock is not set yet: it shows {}, so the gateway continues from {} until it is set; if the clock is correct, stop the gateway and delete {}",
                 time::text(reading.shown_ms),
                 time::text(setting.now_ms(reading)),
                 file.display()
@@ -101,7 +102,8 @@ impl Clock {
         clock
     }
 
-    /// A time that stands still at `ms` since the epoch until [`Clock::advance`] or [`Clock::jump`] moves it; for tests.
+    /// Creates a clock for tests that stays at `ms` since the epoch until [`Clock::advance`] or [`Clock::jump`] moves
+    /// it.
     #[must_use]
     pub fn manual(ms: i64) -> Self {
         Self::new(Source::Manual { wall_ms: ms.into(), running_ms: 0.into() }, i64::MIN)
@@ -116,7 +118,8 @@ impl Clock {
         self.0.setting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Reads the clocks under the lock, so that whoever waits for it sees no jump where there is none.
+    /// Reads the time while holding the lock. A reading taken before waiting for the lock would be stale and look like
+    /// a jump.
     fn read(&self) -> (i64, MutexGuard<'_, Setting>) {
         let mut setting = self.setting();
         let now_ms = setting.now_ms(self.0.source.read());
@@ -129,33 +132,34 @@ impl Clock {
         self.read().0
     }
 
-    /// Milliseconds since the clock was made. Whatever happens to the time of day, they go on evenly.
+    /// Monotonic milliseconds since the clock was created.
     #[must_use]
     pub fn running_ms(&self) -> i64 {
         self.0.source.running_ms()
     }
 
-    /// By how much the time of day was set forward within the last `within_ms`.
+    /// The total of the wall clock's forward jumps in the last `within_ms`.
     #[must_use]
     pub fn forward_ms(&self, within_ms: i64) -> i64 {
         let (now_ms, setting) = self.read();
         setting.jumps.forward_ms(now_ms, within_ms)
     }
 
-    /// By how much the time of day was set forward since it was `then_ms`.
+    /// The total of the wall clock's forward jumps since it showed `then_ms`.
     #[must_use]
     pub fn forward_since_ms(&self, then_ms: i64) -> i64 {
         self.read().1.jumps.forward_since_ms(then_ms)
     }
 
-    /// What has an earlier time than this is older than `age_ms`, also if the time of day was set forward since.
+    /// The timestamp before which data is older than `age_ms`, corrected for forward jumps.
     #[must_use]
     pub fn ago_ms(&self, age_ms: i64) -> i64 {
         let (now_ms, setting) = self.read();
         now_ms.saturating_sub(age_ms).saturating_sub(setting.jumps.forward_ms(now_ms, age_ms))
     }
 
-    /// The dates that make something older than `age_ms`, whoever gave them: [`Clock::ago_ms`] for what other programs have dated.
+    /// The ranges of timestamps that are older than `age_ms`. Use this instead of [`Clock::expiry_cutoff_ms`] for
+    /// timestamps from other programs, which may have read the system clock while it was not set.
     #[must_use]
     pub fn older(&self, age_ms: i64) -> Vec<Range<i64>> {
         let end_ms = self.ago_ms(age_ms);
@@ -163,7 +167,7 @@ impl Clock {
         setting.wrong_dates.older(end_ms, now_ms, age_ms)
     }
 
-    /// Lets `ms` pass on a manual clock. The system's clock does not listen.
+    /// Advances a manual clock by `ms`. Has no effect on the system clock.
     pub fn advance(&self, ms: i64) {
         if let Source::Manual { wall_ms, running_ms } = &self.0.source {
             let _setting = self.setting();
@@ -172,16 +176,17 @@ impl Clock {
         }
     }
 
-    /// Sets a manual clock's time of day forward by `ms`, backwards if negative, while no time passes.
+    /// Makes a manual clock's wall time jump by `ms` (backward if negative), without advancing its monotonic time.
     pub fn jump(&self, ms: i64) {
         if let Source::Manual { wall_ms, .. } = &self.0.source {
             wall_ms.fetch_add(ms, Ordering::Relaxed);
         }
-        // Or a way back right after it would hide it.
+        // Record the jump now, or an immediate jump back would hide it.
         drop(self.read());
     }
 
-    /// Writes down in the data directory what time it is, whenever it has jumped or `busy`, a file, has changed, until `stop` ends.
+    /// Saves a checkpoint in the data directory whenever the clock has jumped or `activity_file` has changed, until
+    /// `stop` is cancelled.
     pub async fn keep(self, data: PathBuf, busy: PathBuf, stop: CancellationToken) {
         let changed = || fs::metadata(&busy).and_then(|file| file.modified()).ok();
         let (mut seen, mut noted_ms) = (None, i64::MIN);
@@ -222,7 +227,7 @@ impl Source {
                 Self::System { .. } => system_ms(),
                 Self::Manual { wall_ms, .. } => wall_ms.load(Ordering::Relaxed),
             };
-            // Whoever was interrupted in between would see a jump.
+            // Retry if the thread was preempted between the two reads, since that would look like a jump.
             if self.running_ms() - running_ms < JUMP_MS / 10 {
                 return Reading { shown_ms, running_ms };
             }
@@ -248,7 +253,8 @@ fn system_ms() -> i64 {
     ms
 }
 
-/// Whether this time is right for another reason: systemd has it from the network, or the box has a clock that goes on while it is off.
+/// Whether there is independent evidence that the system time `ms` is correct: systemd has synchronized it over the
+/// network, or a real-time clock agrees with it.
 fn is_confirmed(ms: i64) -> bool {
     let seconds = fs::read_to_string("/sys/class/rtc/rtc0/since_epoch");
     let seconds: Option<i64> = seconds.ok().and_then(|text| text.trim().parse().ok());
@@ -293,9 +299,9 @@ mod tests {
         assert_eq!(clock.forward_ms(DAY), 3 * YEAR);
         assert_eq!(clock.ago_ms(DAY), 50 * YEAR - 1);
         clock.advance(1);
-        assert_eq!(clock.ago_ms(DAY), 53 * YEAR, "all of before is older now");
+        assert_eq!(clock.ago_ms(DAY), 53 * YEAR, "everything from before the jump has expired");
         clock.jump(-2 * YEAR);
-        assert_eq!(clock.ago_ms(DAY), 51 * YEAR, "and what comes now is not");
+        assert_eq!(clock.ago_ms(DAY), 51 * YEAR, "new data has not expired");
     }
 
     #[test]

@@ -1,45 +1,45 @@
-//! How the time of day is set: what the operating system says, if somebody has told it.
+//! Derives the gateway's wall-clock time from the system clock, which may not be set yet.
 //!
-//! Many boxes at the edge have no clock that goes on while they are off: theirs begins in 1970, or when its software was built, until
-//! the network sets it. Until then, the gateway goes on from when it ran last.
+//! Many edge devices have no real-time clock. Their system clock starts in 1970, or at the build date of their
+//! software, until it is set over the network. Until then, the gateway continues from the time when it last ran.
 
 use super::jumps::Jumps;
 use super::wrong_dates::WrongDates;
 
-/// A difference in ms that is no jump: clocks are set a little at a time, too.
+/// Differences up to this size are routine clock corrections, not jumps.
 pub(super) const JUMP_MS: i64 = 5_000;
-/// How long after something was stored the time is written down, at most.
+/// The maximum delay between storing data and saving a clock checkpoint.
 pub(super) const NOTE_MS: i64 = 60_000;
-/// Nobody is off for that long; a clock that says so was set forward.
+/// The longest plausible downtime. A longer gap between two runs is treated as a forward jump.
 pub const LONGEST_OFF_MS: i64 = 30 * 86_400_000;
 
-/// Two clocks, read at one moment.
+/// Simultaneous readings of the system clock and the monotonic clock.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Reading {
-    /// The time of day that the operating system shows, ms since the epoch.
+    /// The time that the system clock shows, in ms since the epoch.
     pub(super) shown_ms: i64,
-    /// Ms since some moment of this process.
+    /// Monotonic time, in ms since an arbitrary moment in this process.
     pub(super) running_ms: i64,
 }
 
 #[derive(Debug)]
 pub(super) struct Setting {
-    /// No clock that is right shows an earlier time.
+    /// A system clock that shows an earlier time than this is not set.
     earliest_ms: i64,
-    /// The time of day, less the time that has run.
+    /// The gateway's wall-clock time minus the monotonic time.
     lead_ms: i64,
-    /// The same of the time that the operating system showed last.
+    /// The system time minus the monotonic time, at the last reading.
     shown_lead_ms: i64,
-    /// Whether the operating system's clock is yet to be set.
+    /// Whether the system clock is not set yet.
     pub(super) is_unset: bool,
     pub(super) jumps: Jumps,
     pub(super) wrong_dates: WrongDates,
-    /// Whether the jumps were written down.
+    /// Whether all jumps have been saved in a checkpoint.
     pub(super) is_noted: bool,
 }
 
 impl Setting {
-    /// Follows what the operating system shows.
+    /// Creates a wall clock that follows the system clock.
     pub(super) fn new(reading: Reading, earliest_ms: i64) -> Self {
         let lead_ms = reading.shown_ms - reading.running_ms;
         Self {
@@ -53,8 +53,9 @@ impl Setting {
         }
     }
 
-    /// The start of a gateway that ran until `last_ms`, or up to [`NOTE_MS`] longer; `None`: it never did. `is_confirmed`:
-    /// whether there is another reason to believe the operating system.
+    /// Restores the time at startup. The previous run ended at `last_ms`, or up to [`CHECKPOINT_INTERVAL_MS`] later;
+    /// `None` means that this is the first run. `is_confirmed` returns whether there is independent evidence that the
+    /// system clock is correct.
     pub(super) fn resume(&mut self, last_ms: Option<i64>, reading: Reading, is_confirmed: impl FnOnce() -> bool) {
         let Reading { shown_ms, running_ms } = reading;
         let is_early = last_ms.is_some_and(|last_ms| shown_ms + NOTE_MS < last_ms);
@@ -68,7 +69,7 @@ impl Setting {
         }
     }
 
-    /// The time of day, ms since the epoch.
+    /// Applies a new reading and returns the wall-clock time in ms since the epoch.
     pub(super) fn now_ms(&mut self, Reading { shown_ms, running_ms }: Reading) -> i64 {
         let shown_lead_ms = shown_ms - running_ms;
         let was_set = shown_lead_ms.abs_diff(self.shown_lead_ms) > JUMP_MS.unsigned_abs();
@@ -125,7 +126,7 @@ mod tests {
             assert_eq!(setting.now_ms(at(shown + HOUR, 5 + HOUR)), begins + HOUR);
             assert_eq!(setting.jumps, Jumps::default());
             let now = begins + 10 * HOUR;
-            assert_eq!(setting.now_ms(at(now, 5 + 2 * HOUR)), now, "somebody has set it");
+            assert_eq!(setting.now_ms(at(now, 5 + 2 * HOUR)), now, "the system clock has been set");
             assert_eq!(setting.jumps.forward_ms(now, HOUR), 8 * HOUR);
             assert!(!setting.is_noted);
             assert_eq!(setting.now_ms(at(now + HOUR, 5 + 3 * HOUR)), now + HOUR);
@@ -161,7 +162,7 @@ mod tests {
         assert_eq!(setting.now_ms(at(HOUR, HOUR)), NOW + HOUR);
         assert_eq!(setting.now_ms(at(2 * HOUR, 2 * HOUR)), NOW + 2 * HOUR);
         assert_eq!(setting.now_ms(at(NOW + 3 * HOUR, 3 * HOUR)), NOW + 3 * HOUR);
-        assert_eq!(setting.jumps, Jumps::default(), "it is as if nothing had happened");
+        assert_eq!(setting.jumps, Jumps::default(), "no jump is recorded");
         assert_eq!(setting.now_ms(at(NOW + 4 * YEAR, 3 * HOUR)), NOW + 4 * YEAR);
         assert_eq!(setting.now_ms(at(NOW - HOUR, 3 * HOUR)), NOW - HOUR, "a wrong year is corrected");
         assert_eq!(setting.jumps, Jumps::default());

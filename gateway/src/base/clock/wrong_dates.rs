@@ -1,24 +1,24 @@
-//! What the operating system's clock showed while it was not set. Other programs on the box have read it, too, and have dated what they
-//! send: by such a date nothing is old.
+//! The times that the system clock showed while it was not set. Other programs on the device read the same clock and
+//! used it to timestamp their messages, so these timestamps must not count as old.
 
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-/// A program may have read the clock that long before the gateway started.
+/// Another program may have read the clock up to this long before the gateway started.
 const BEFORE_MS: i64 = 3_600_000;
-/// What was shown after the last note before a power cut is not known.
+/// Covers the time between the last checkpoint and a power cut, for which there is no record.
 const AFTER_MS: i64 = 60_000;
-/// Spans that do not touch each other, as of clocks that begin somewhere else each time.
+/// Maximum number of disjoint spans. There are several if the clock starts at a different time on each boot.
 const MOST: usize = 10;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Span {
     from_ms: i64,
     to_ms: i64,
-    /// What the clock showed last,
+    /// The last time that the system clock showed.
     shown_ms: i64,
-    /// and when that was, by the clock as it is set now.
+    /// When the system clock showed `shown_ms`, according to the clock's current setting.
     at_ms: i64,
 }
 
@@ -27,7 +27,7 @@ struct Span {
 pub(super) struct WrongDates(Vec<Span>);
 
 impl WrongDates {
-    /// The clock shows `shown_ms` when it is `now_ms`.
+    /// Records that the system clock showed `shown_ms` at the actual time `now_ms`.
     pub(super) fn add(&mut self, shown_ms: i64, now_ms: i64) {
         let from_ms = shown_ms - BEFORE_MS;
         if let Some(span) = self.0.iter_mut().find(|span| span.from_ms <= shown_ms && from_ms <= span.to_ms) {
@@ -41,14 +41,14 @@ impl WrongDates {
         self.0.push(Span { from_ms, to_ms: shown_ms, shown_ms, at_ms: now_ms });
     }
 
-    /// The clock was set forward by `by_ms`.
+    /// Adjusts the spans after the clock has jumped by `by_ms`.
     pub(super) fn jump(&mut self, by_ms: i64) {
         for span in &mut self.0 {
             span.at_ms = span.at_ms.saturating_add(by_ms);
         }
     }
 
-    /// Of the dates before `end_ms`, those that make something older than `age_ms` at `now_ms`.
+    /// The ranges of timestamps before `end_ms` that are really older than `age_ms` at `now_ms`.
     pub(super) fn older(&self, end_ms: i64, now_ms: i64, age_ms: i64) -> Vec<Range<i64>> {
         let young = |span: &Span| {
             let from_ms = span.shown_ms.saturating_add(now_ms - span.at_ms).saturating_sub(age_ms);

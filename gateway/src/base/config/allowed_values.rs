@@ -1,4 +1,5 @@
-//! The keys by name, and what each accepts. A value is checked where it comes from, so that an error can say where that is.
+//! The configuration keys and the values that each accepts. Each source is validated before merging, so that an error
+//! can name the source.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -9,7 +10,7 @@ use tracing_subscriber::filter::Targets;
 use super::ListenAddr;
 use crate::base::outgoing_connections::Networks;
 
-/// What a key accepts.
+/// The values that a key accepts.
 #[derive(Debug)]
 pub(super) enum Kind {
     /// A whole number.
@@ -28,13 +29,13 @@ pub(super) enum Kind {
     Path,
     /// The name of a tenant.
     Tenant,
-    /// A filter of log lines.
+    /// A log filter.
     Filter,
     /// One of these words.
     Choice(&'static [&'static str]),
 }
 
-/// Where a value was written; the environment knows only text.
+/// Where a value comes from. Values from the environment are always strings.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Medium {
     File,
@@ -45,7 +46,8 @@ const KIB: u64 = 1_024;
 const MIB: u64 = 1_024 * KIB;
 const GIB: u64 = 1_024 * MIB;
 
-/// Every key. Byte ranges end where a value would no longer be a limit on a gateway with a few gigabytes of memory.
+/// All keys. Byte ranges end where a larger value would no longer limit anything on a gateway with a few gigabytes of
+/// memory.
 pub(super) const KEYS: &[(&str, Kind)] = &[
     ("http.addr", Kind::Address),
     ("http.https_addr", Kind::Address),
@@ -142,7 +144,7 @@ pub(super) const KEYS: &[(&str, Kind)] = &[
     ("retention.when_full", Kind::Choice(&["refuse", "delete-oldest"])),
     ("store.max_bytes", Kind::Number(MIB..=1_024 * GIB)),
     ("store.reserve_bytes", Kind::Number(0..=1_024 * GIB)),
-    // The log is 4 MiB long at all times.
+    // The write-ahead log always takes at least 4 MiB.
     ("store.wal_bytes", Kind::Number(8 * MIB..=1_024 * GIB)),
     ("store.read_seconds", Kind::Number(1..=3_600)),
     ("store.cache_bytes", Kind::Number(64 * KIB..=GIB)),
@@ -158,12 +160,12 @@ pub(super) const KEYS: &[(&str, Kind)] = &[
     ("log.format", Kind::Choice(&["text", "json"])),
 ];
 
-/// The kind of a key; `None` when there is no such key.
+/// The rule for a key, or `None` if the key is unknown.
 pub(super) fn kind(key: &str) -> Option<&'static Kind> {
     KEYS.iter().find(|(known, _)| *known == key).map(|(_, kind)| kind)
 }
 
-/// What a key that is a number may be, for whoever accepts the same value elsewhere.
+/// The range of a numeric key, for code that accepts the same setting from another source.
 pub(crate) fn range(key: &str) -> RangeInclusive<u64> {
     match kind(key) {
         Some(Kind::Number(range)) => range.clone(),
@@ -171,7 +173,7 @@ pub(crate) fn range(key: &str) -> RangeInclusive<u64> {
     }
 }
 
-/// The known key that looks most like `key`, as a whole or without its section.
+/// The known key that is most similar to `key`, compared with and without its section.
 pub(super) fn nearest(key: &str) -> &'static str {
     let distance = |known: &str| {
         let name = known.split_once('.').map_or(known, |(_, name)| name);
@@ -181,12 +183,12 @@ pub(super) fn nearest(key: &str) -> &'static str {
 }
 
 impl Kind {
-    /// Whether a value has several items: a string with commas between them or, in a file, a list.
+    /// Whether the value is a list: a comma-separated string or, in a file, an array.
     pub(super) fn is_list(&self) -> bool {
         matches!(self, Self::Origins | Self::Networks | Self::Filter)
     }
 
-    /// Whether `value` is of this kind and in its range.
+    /// Whether `value` has the right type and is in range.
     pub(super) fn accepts(&self, value: &Value, medium: Medium) -> bool {
         match (self, &value.kind) {
             (Self::Number(range), ValueKind::I64(number)) => {
@@ -242,7 +244,8 @@ impl fmt::Display for Kind {
     }
 }
 
-/// Scheme, host, perhaps port and path: links are this and an absolute path.
+/// Whether `text` is a scheme, a host, and optionally a port and a path. Links are built by appending an absolute path
+/// to it.
 fn is_url(text: &str) -> bool {
     let rest = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://"));
     rest.is_some_and(|rest| {
@@ -252,7 +255,7 @@ fn is_url(text: &str) -> bool {
     })
 }
 
-/// A URL without a path, not even a slash: browsers write an origin so.
+/// Whether `text` is an origin as browsers send it: a URL without a path or a trailing slash.
 fn is_origin(text: &str) -> bool {
     is_url(text) && text.bytes().filter(|byte| *byte == b'/').count() == 2
 }

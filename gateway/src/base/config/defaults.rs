@@ -1,4 +1,4 @@
-//! Every setting with its default, its unit and what happens at it.
+//! Every setting, with its default, its unit and what happens when a limit is reached.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Profile;
 
-/// Everything that can be configured.
+/// The complete configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
@@ -19,13 +19,13 @@ pub struct Config {
     pub mqtt: Mqtt,
     /// Limits on what clients send and create.
     pub limits: Limits,
-    /// Messages that wait for consumers.
+    /// Messages that are queued for consumers.
     pub backlog: Backlog,
-    /// Connections of consumers.
+    /// Consumer connections.
     pub consumer: Consumer,
-    /// Messages that are pushed to endpoints.
+    /// Delivery to push endpoints.
     pub push: Push,
-    /// The sandbox of plugins.
+    /// The plugin sandbox.
     pub plugins: Plugins,
     /// Streams and the Messaging API.
     pub dsh: Dsh,
@@ -33,63 +33,63 @@ pub struct Config {
     pub ngsi: Ngsi,
     /// How long objects are kept.
     pub retention: Retention,
-    /// The file that holds everything.
+    /// The database.
     pub store: Store,
-    /// What operators' tools see.
+    /// The `/metrics` endpoint.
     pub metrics: Metrics,
-    /// The log.
+    /// Logging.
     pub log: Log,
 }
 
-/// `http`
+/// The `http` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Http {
-    /// Where plain HTTP is spoken.
+    /// Address of the plain HTTP listener.
     pub addr: ListenAddr,
-    /// Where HTTP over TLS is spoken.
+    /// Address of the HTTPS listener.
     pub https_addr: ListenAddr,
-    /// PEM file with the certificate of the TLS listeners, and those that lead from it to the root.
+    /// PEM file with the certificate chain of the TLS listeners.
     pub tls_cert: Option<PathBuf>,
-    /// PEM file with the private key of that certificate.
+    /// PEM file with the private key for `tls_cert`.
     pub tls_key: Option<PathBuf>,
-    /// Whether plain HTTP may be spoken off loopback, where others can read passwords.
+    /// Whether to allow plain HTTP on non-loopback addresses, where others can read passwords.
     pub allow_plain: bool,
-    /// How clients reach the gateway, as in `https://gateway.example:8443/edge1`; stands in `self` links. Without it the `Host` of
-    /// the request does.
+    /// The URL at which clients reach the gateway, such as `https://gateway.example:8443/edge1`. It is used in `self`
+    /// links, which otherwise use the request's `Host` header.
     pub public_url: Option<String>,
-    /// Origins, separated by commas, whose pages may use the API from a browser.
+    /// Comma-separated origins whose pages may use the API from a browser.
     pub cors_origins: Option<String>,
 }
 
-/// `mqtt`
+/// The `mqtt` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Mqtt {
-    /// Where plain MQTT is spoken. Without it at 127.0.0.1:1883, if that port is free.
+    /// Address of the plain MQTT listener. Defaults to 127.0.0.1:1883, if that port is free.
     pub addr: Option<ListenAddr>,
-    /// Where MQTT over TLS is spoken, with the certificate of HTTPS.
+    /// Address of the listener for MQTT over TLS, which uses the HTTPS certificate.
     pub mqtts_addr: Option<ListenAddr>,
-    /// Whether plain MQTT may be spoken off loopback, where others can read passwords.
+    /// Whether to allow plain MQTT on non-loopback addresses, where others can read passwords.
     pub allow_plain: bool,
-    /// PEM file with the authorities whose certificates let devices in over TLS.
+    /// PEM file with the CAs whose client certificates authenticate devices over TLS.
     pub client_ca: Option<PathBuf>,
-    /// The tenant of these devices.
+    /// The tenant of devices that log in with a client certificate.
     pub client_tenant: String,
 }
 
-/// Where a listener listens, if it does. As text, an IP address and a port, or `off`.
+/// The address of a listener, written as an IP address and a port, or `off`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub enum ListenAddr {
-    /// Nowhere.
+    /// The listener is disabled.
     Off,
-    /// Here; port 0 picks a free one.
+    /// Listen on this address. Port 0 picks a free port.
     At(SocketAddr),
 }
 
 impl ListenAddr {
-    /// The address of a listener that is not off.
+    /// The socket address, or `None` if the listener is disabled.
     #[must_use]
     pub fn at(self) -> Option<SocketAddr> {
         match self {
@@ -108,7 +108,7 @@ impl FromStr for ListenAddr {
             _ => text
                 .parse()
                 .map(Self::At)
-                .map_err(|_| "neither an IP address and a port, as in 127.0.0.1:8080, nor off"),
+                .map_err(|_| "expected an IP address and a port, as in 127.0.0.1:8080, or off"),
         }
     }
 }
@@ -144,177 +144,183 @@ impl Http {
     }
 }
 
-/// `limits`
+/// The `limits` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Limits {
-    /// Which defaults all other keys have, here and elsewhere.
+    /// Selects the defaults of all other keys, in every section.
     pub profile: Profile,
-    /// Bytes of a request body; a longer one is 413.
+    /// Maximum size of a request body; a larger one gets 413.
     pub body_bytes: usize,
-    /// Bytes of the body of a bulk request; a longer one is 413.
+    /// Maximum size of the body of a bulk request; a larger one gets 413.
     pub bulk_bytes: usize,
-    /// Bytes of a file, or of an event's attachment; a longer one is 413.
+    /// Maximum size of a file or an event attachment; a larger one gets 413.
     pub binary_bytes: usize,
-    /// Bytes of a notification with its header lines; a request that would make a longer one is 413 and stores nothing.
+    /// Maximum size of a notification, including its header lines. A request that would exceed it gets 413 and stores
+    /// nothing.
     pub frame_bytes: usize,
-    /// Messages that a request appends to all topics together; one that would append more is 413 and stores nothing.
+    /// Maximum number of messages that one request appends across all topics. A request that would exceed it gets 413
+    /// and stores nothing.
     pub fan_out_messages: usize,
-    /// Bytes of these messages' bodies, before they are shaped; one that would append more is 413 and stores nothing.
+    /// Maximum total size of the bodies that one request appends, before transforms. A request that would exceed it
+    /// gets 413 and stores nothing.
     pub fan_out_bytes: usize,
-    /// Levels of nesting in a JSON body; a deeper one is 422.
+    /// Maximum nesting depth of a JSON body; a deeper one gets 422.
     pub json_depth: usize,
-    /// Objects in a bulk request, or in a hierarchy that one request deletes; more are 422.
+    /// Maximum number of objects in a bulk request, or in a hierarchy that one request deletes (422 if exceeded).
     pub bulk_count: usize,
-    /// Open connections of a listener; the next ones wait in the kernel until one ends.
+    /// Maximum open connections per listener. Further connections wait in the kernel's queue until one closes.
     pub connections: usize,
-    /// Managed objects of a tenant; the next one is 422.
+    /// Maximum managed objects per tenant (422 if exceeded).
     pub objects_per_tenant: usize,
-    /// Links between managed objects of a tenant; a request that would make more is 422.
+    /// Maximum links between managed objects per tenant (422 if exceeded).
     pub links_per_tenant: usize,
-    /// Children of a managed object, of all kinds together; a request that would make more is 422.
+    /// Maximum children per managed object, of all kinds together (422 if exceeded).
     pub children_per_object: usize,
-    /// Managed objects above another; a child that would have more is 422, and so is a message of one that has, where a
-    /// subscription follows children.
+    /// Maximum ancestors per managed object. Adding a child that would have more gets 422. So does a message from an
+    /// object that has more, if a subscription includes children.
     pub ancestors: usize,
-    /// External ids of a managed object; the next one is 422.
+    /// Maximum external ids per managed object (422 if exceeded).
     pub external_ids_per_object: usize,
-    /// Tenants, with those that were removed, whose names are not given again; the next one is 422.
+    /// Maximum number of tenants (422 if exceeded). Removed tenants count, because their names are never reused.
     pub tenants: usize,
-    /// Users of a tenant; the next one is 422.
+    /// Maximum users per tenant (422 if exceeded).
     pub users_per_tenant: usize,
-    /// Subscriptions of a tenant; the next one is 422.
+    /// Maximum subscriptions per tenant (422 if exceeded).
     pub subscriptions_per_tenant: usize,
-    /// Topics of a tenant; a consumer whose first connect would make the next one is 503.
+    /// Maximum topics per tenant. A consumer whose first connection would create another gets 503.
     pub topics_per_tenant: usize,
-    /// Consumers of a topic, connected or not; the next one to connect is 503.
+    /// Maximum consumers per topic, connected or not. A further consumer gets 503 when it connects.
     pub consumers_per_topic: usize,
-    /// Clients that share a consumer; the next one is 503.
+    /// Maximum clients that share one consumer (503 if exceeded).
     pub clients_per_consumer: usize,
-    /// Push consumers of all tenants together; the next one is 422.
+    /// Maximum push consumers across all tenants (422 if exceeded).
     pub push_consumers: usize,
-    /// Requests of a tenant that wait for their turn; the next ones wait before they queue.
+    /// Maximum queued requests per tenant. Further requests wait until the queue has capacity.
     pub admission: usize,
-    /// Seconds for a request's head to arrive, or the connection is closed; then for its body, or it is 408.
+    /// Timeout for receiving the request head (the connection is closed), and then again for the body (408).
     pub request_seconds: u64,
-    /// Bytes of answers that are longer than 64 KiB and not read yet; where the next one has no room it is 503.
+    /// Memory budget for responses larger than 64 KiB that clients have not read yet. A response that does not fit is
+    /// replaced by 503.
     pub unsent_bytes: usize,
-    /// Bytes per second that a client has to take of an answer; one that takes less over `request_seconds` is cut off.
+    /// Minimum rate at which a client must read a response. A client that is slower over `request_seconds` is
+    /// disconnected.
     pub answer_bytes_per_second: u64,
 }
 
-/// `backlog`
+/// The `backlog` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Backlog {
-    /// Stored bytes of a topic; a request that would pass it is 500 and appends nothing.
+    /// Maximum stored bytes per topic. A request that would exceed it gets 500 and appends nothing.
     pub quota_bytes: u64,
     /// Seconds after which a message is deleted, acknowledged or not.
     pub ttl_seconds: u64,
-    /// Bytes of message bodies kept in memory for live consumers; older ones are read from the store.
+    /// Bytes of message bodies cached in memory for live consumers. Older messages are read from the store.
     pub tail_bytes: usize,
-    /// Bytes of a non-persistent topic; beyond it the oldest messages go, whoever has not seen them.
+    /// Maximum size of a non-persistent topic. Above it, the oldest messages are dropped even if they were not
+    /// delivered.
     pub volatile_bytes: u64,
 }
 
-/// `consumer`
+/// The `consumer` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Consumer {
-    /// Messages sent and not yet acknowledged on a connection; delivery pauses there.
+    /// Maximum unacknowledged messages per connection. Delivery pauses at this limit.
     pub window: usize,
-    /// Seconds without a text frame in either direction and without a ping of the client; then the connection is closed.
+    /// A connection is closed after this long without a text frame in either direction or a ping from the client.
     pub idle_seconds: u64,
-    /// Seconds without an answer of the peer's TCP; then the connection is closed and its place is free.
+    /// A connection is closed, and its slot freed, after this long without a TCP response from the peer.
     pub dead_seconds: u64,
 }
 
-/// `push`
+/// The `push` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Push {
-    /// Networks and addresses, separated by commas, that may be reached though they are not of the public internet, and over
-    /// plain HTTP.
+    /// Comma-separated non-public networks and addresses that endpoints may be in. Plain HTTP is allowed for them.
     pub allowed_networks: Option<String>,
-    /// Whether plain HTTP may be spoken with the public internet, where others can read the messages.
+    /// Whether to allow plain HTTP to the public internet, where others can read the messages.
     pub allow_plain: bool,
-    /// PEM file with the certificates that are trusted, in place of those that the system trusts.
+    /// PEM file with the CA certificates to trust instead of the system's.
     pub ca: Option<PathBuf>,
-    /// Requests to one scheme, host and port at a time; the next ones wait for their turn.
+    /// Maximum concurrent requests per scheme, host and port. Further requests are queued.
     pub connections_per_endpoint: usize,
-    /// Seconds for an endpoint to answer; then the request has failed.
+    /// A request fails if the endpoint has not responded within this time.
     pub timeout_seconds: u64,
-    /// Seconds between two attempts at most, unless the endpoint asks for more.
+    /// Maximum backoff between attempts, unless the endpoint asks for a longer one.
     pub retry_seconds: u64,
 }
 
-/// `plugins`
+/// The `plugins` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Plugins {
-    /// What runs WebAssembly.
+    /// The WebAssembly backend.
     pub engine: PluginEngine,
-    /// Directory with the components of the built-in plugins, in place of those in the program.
+    /// Directory with components that replace the built-in plugins embedded in the binary.
     pub builtin_dir: Option<PathBuf>,
-    /// Directory with code that was compiled elsewhere.
+    /// Directory with precompiled code.
     pub compiled_dir: Option<PathBuf>,
-    /// Bytes of linear memory of an instance; asking for more is a fault.
+    /// Maximum linear memory per instance; requesting more is a fault.
     pub memory_bytes: usize,
-    /// The same of an instance that runs a script.
+    /// Like `memory_bytes`, for an instance that runs a script.
     pub script_memory_bytes: usize,
-    /// Bytes of stack of a call; past it the call is a fault.
+    /// Maximum stack size of a call; exceeding it is a fault.
     pub stack_bytes: usize,
-    /// Milliseconds of processor time of a call; past it the call is a fault.
+    /// Maximum CPU time of a call; exceeding it is a fault.
     pub call_ms: u64,
-    /// The same of the start and the configuration of an instance; never less than `call_ms`.
+    /// Maximum CPU time to start and configure an instance; never less than `call_ms`.
     pub configure_ms: u64,
-    /// Bytes of one body that a transform returns; more are a fault of that message.
+    /// Maximum size of one body that a transform returns; exceeding it is a fault for that message.
     pub output_bytes: usize,
-    /// Bytes that a call may make the gateway copy out of a plugin; more are a fault.
+    /// Maximum bytes that the gateway copies out of a plugin per call; exceeding it is a fault.
     pub copy_bytes: usize,
-    /// Plugins of all subscriptions that keep state; past it a subscription is refused. As many instances without state stay running.
+    /// Maximum stateful plugins across all subscriptions; a subscription that would exceed it is refused. The same
+    /// number of stateless instances is kept running.
     pub instances: usize,
-    /// Seconds after which an unused instance goes.
+    /// An instance is dropped after being unused for this long.
     pub idle_seconds: u64,
-    /// Bytes of a component; a longer one is refused.
+    /// Maximum size of a component; a larger one is refused.
     pub max_bytes: u64,
-    /// Core instances of a component; one with more fails when it is configured.
+    /// Maximum core instances per component. A component with more fails when it is configured.
     pub max_instances: usize,
-    /// Seconds of processor time that compiling a component may take; past it the component is refused.
+    /// Maximum CPU time to compile a component; if it takes longer, the component is refused.
     pub compile_seconds: u64,
-    /// Bytes of memory that the compiler may use; past it the component is refused.
+    /// Maximum memory of the compiler; if it needs more, the component is refused.
     pub compile_bytes: u64,
-    /// Messages that a canary judges before it may be taken back.
+    /// Number of messages that a canary must process before it can be rolled back.
     pub canary_messages: u64,
-    /// Percent of the messages that a canary may fail on; with more it is taken back.
+    /// A canary is rolled back if it fails on more than this percentage of messages.
     pub canary_fault_percent: u64,
-    /// Versions of plugins that a tenant may upload; the next one is refused.
+    /// Maximum plugin versions that a tenant may upload.
     pub versions_per_tenant: u64,
-    /// Bytes of them all; an upload that passes it is refused.
+    /// Maximum total size of a tenant's plugin versions; an upload that would exceed it is refused.
     pub tenant_bytes: u64,
-    /// Longest pause in seconds between two attempts at messages that a plugin failed on.
+    /// Maximum backoff between retries of messages that a plugin failed on.
     pub retry_seconds: u64,
-    /// Failed calls, or refusals in a row, within `quarantine_seconds` after which a plugin is asked no more.
+    /// A plugin is quarantined after this many failed calls, or consecutive refusals, within `quarantine_seconds`.
     pub quarantine_faults: u32,
-    /// Seconds in which they are counted.
+    /// The window in which `quarantine_faults` are counted.
     pub quarantine_seconds: u64,
 }
 
-/// What runs WebAssembly.
+/// The WebAssembly backend.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum PluginEngine {
-    /// Machine code where Cranelift can make it, else the interpreter.
+    /// Native code where Cranelift supports the CPU, otherwise the interpreter.
     #[default]
     Auto,
-    /// Machine code.
+    /// Native code, compiled by Cranelift.
     Cranelift,
-    /// The interpreter.
+    /// The Pulley interpreter.
     Pulley,
 }
 
 impl PluginEngine {
-    /// Its name in the configuration.
+    /// The name used in the configuration.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -325,17 +331,17 @@ impl PluginEngine {
     }
 }
 
-/// `retention`
+/// The `retention` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Retention {
-    /// Days after its time that a measurement is deleted.
+    /// Days to keep a measurement, counted from its timestamp.
     pub measurements_days: u64,
-    /// Days after its time that an event is deleted.
+    /// Days to keep an event, counted from its timestamp.
     pub events_days: u64,
-    /// Days after its time that a cleared alarm is deleted; open ones stay.
+    /// Days to keep a cleared alarm, counted from its timestamp. Open alarms are never deleted.
     pub alarms_days: u64,
-    /// Days after its creation that an operation is deleted.
+    /// Days to keep an operation, counted from its creation.
     pub operations_days: u64,
     /// Whether measurements and events are deleted early when the store is nearly full.
     pub when_full: WhenFull,
@@ -351,75 +357,76 @@ pub enum WhenFull {
     DeleteOldest,
 }
 
-/// `dsh`
+/// The `dsh` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Dsh {
-    /// Streams; the next one is 422.
+    /// Maximum number of streams (422 if exceeded).
     pub streams: usize,
-    /// API clients; the next one is 422.
+    /// Maximum number of API clients (422 if exceeded).
     pub api_clients: usize,
-    /// What each external client may publish; over HTTP the next message is 429.
+    /// Publish rate limit per external client. Over HTTP, a message above the limit gets 429.
     pub messages_per_second: u32,
-    /// Where clients reach `mqtt.mqtts_addr`, if it is not the same port.
+    /// The port at which clients reach `mqtt.mqtts_addr`, if it differs from the listener's port.
     pub mqtts_port: u16,
-    /// Seconds in which an MQTT client may take nothing of what it is sent; then it is disconnected.
+    /// An MQTT client is disconnected if it reads nothing of its pending data for this long.
     pub stalled_seconds: u64,
-    /// Bytes of a record with its envelopes; a longer one is 413.
+    /// Maximum size of a record, including its envelopes; a larger one gets 413.
     pub record_bytes: usize,
-    /// Memory for the latest values of each stream; a new one above it is 507.
+    /// Memory budget per stream for latest values. A new value that would exceed it gets 507.
     pub latest_bytes: usize,
 }
 
-/// `ngsi`
+/// The `ngsi` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Ngsi {
-    /// Who may use the API.
+    /// How clients of the API authenticate.
     pub auth: NgsiAuth,
-    /// Whether that may be everybody off loopback, too.
+    /// Whether to allow unauthenticated access on non-loopback addresses.
     pub allow_open: bool,
-    /// Tenants that only the header `NGSILD-Tenant` names; the next one is 422.
+    /// Maximum number of tenants that exist only through the `NGSILD-Tenant` header (422 if exceeded).
     pub tenants: usize,
-    /// Folder with JSON-LD contexts; its `index.json` tells which file lies at which URL.
+    /// Directory with JSON-LD contexts. Its `index.json` maps URLs to files.
     pub contexts: Option<PathBuf>,
-    /// Whether contexts are fetched that are not there.
+    /// Whether to download contexts that are not available locally.
     pub fetch_contexts: bool,
-    /// Whether there is an entity for each managed object, with what it reports.
+    /// Whether to mirror each managed object, with the data that it reports, as an entity.
     pub mirror: bool,
 }
 
-/// Who may use the NGSI-LD API.
+/// How clients of the NGSI-LD API authenticate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum NgsiAuth {
-    /// Users of the gateway.
+    /// Basic authentication as a user of the gateway.
     Basic,
-    /// Everybody.
+    /// No authentication.
     None,
 }
 
-/// `store`
+/// The `store` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Store {
-    /// Bytes of the database; a request that would pass it is 507.
+    /// Maximum size of the database. A request that would exceed it gets 507.
     pub max_bytes: u64,
-    /// Bytes that stay free on the disk; a request that would grow the database into them is 507.
+    /// Disk space to keep free. A request that would grow the database into it gets 507.
     pub reserve_bytes: u64,
-    /// Bytes of the write-ahead log; past it, reads that keep it from being reused are given up with 503.
+    /// Maximum size of the write-ahead log. Above it, reads that prevent the log from being reused are aborted with
+    /// 503.
     pub wal_bytes: u64,
-    /// Seconds that the read of a list may take; then it is given up with 503.
+    /// Timeout for reading a list; a slower read is aborted with 503.
     pub read_seconds: u64,
-    /// Bytes of the database that the writing connection keeps in memory, up to 2 MiB; each of those that read keeps half of it.
+    /// Page cache size of the writing connection, up to 2 MiB. Each reading connection gets half of this setting.
     pub cache_bytes: u64,
     /// When a commit is flushed to the disk.
     pub durability: Durability,
-    /// Milliseconds that a commit may wait for others to share it.
+    /// How long a commit may be delayed so that other requests can share it (group commit).
     pub max_commit_delay_ms: u64,
-    /// Whether the database is copied before a newer version converts it.
+    /// Whether to back up the database before a newer version migrates it.
     pub backup_before_upgrade: bool,
-    /// Whether a start recovers a damaged database instead of refusing it.
+    /// Whether to recover a damaged database at startup instead of refusing to start.
     pub recover_at_start: bool,
 }
 
@@ -427,39 +434,39 @@ pub struct Store {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Durability {
-    /// Before the producer gets its answer.
+    /// Before the producer gets its response.
     Commit,
     /// Once a second.
     Second,
 }
 
-/// `metrics`
+/// The `metrics` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Metrics {
-    /// Whether `/metrics` is for everybody, without a login.
+    /// Whether `/metrics` is accessible without a login.
     pub public: bool,
-    /// Topics that have series of their own.
+    /// Maximum number of topics that get their own series.
     pub topics: usize,
-    /// Consumers that have series of their own, over all topics.
+    /// Maximum number of consumers, across all topics, that get their own series.
     pub consumers: usize,
 }
 
-/// `log`
+/// The `log` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Log {
     /// What is logged, in the syntax of `RUST_LOG`: a level, or levels per module.
     pub filter: String,
-    /// How a line looks.
+    /// The format of log lines.
     pub format: LogFormat,
 }
 
-/// How the log is written.
+/// The format of log lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     Text,
     /// One JSON object per line.
     Json,

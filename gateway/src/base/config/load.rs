@@ -1,4 +1,4 @@
-//! Loading: read the sources, check each by itself, merge.
+//! Loads the configuration: reads each source, validates it separately, and merges them.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -10,13 +10,13 @@ use super::Config;
 use super::allowed_values::{KEYS, Kind, Medium, kind, nearest};
 use crate::base::text::decode;
 
-/// The largest configuration file.
+/// Maximum size of the configuration file.
 const MAX_FILE_BYTES: u64 = 1_024 * 1_024;
 
 const PREFIX: &str = "TIDEGATE_";
 const SEPARATOR: &str = "__";
 
-/// Why a configuration is refused. The text is for the operator.
+/// Why a configuration was rejected. The text is meant for the operator.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// The file cannot be read.
@@ -24,7 +24,7 @@ pub enum ConfigError {
     Read {
         /// The file.
         origin: String,
-        /// What the system said.
+        /// The underlying error.
         reason: io::Error,
     },
     /// The file is not TOML.
@@ -32,27 +32,27 @@ pub enum ConfigError {
     Syntax {
         /// The file.
         origin: String,
-        /// Where and why.
+        /// The parser's message, with the position.
         reason: String,
     },
-    /// There is no such key.
+    /// The key does not exist.
     #[error("{origin}: there is no key {key:?}; did you mean {nearest:?}?")]
     UnknownKey {
         /// The file or the variable.
         origin: String,
-        /// What was written.
+        /// The key as it was written.
         key: String,
-        /// The known key that looks most like it; a variable's name when the environment is meant.
+        /// The most similar known key, or its variable name if the source is the environment.
         nearest: String,
     },
-    /// There is no such key, since what it means is set elsewhere.
+    /// The key does not exist, but what it describes can be set another way.
     #[error("{origin}: there is no key {key:?}; {elsewhere}")]
     Elsewhere {
         /// The file or the variable.
         origin: String,
-        /// What was written.
+        /// The key as it was written.
         key: String,
-        /// Where it is set.
+        /// How to set it instead.
         elsewhere: &'static str,
     },
     /// A value has the wrong type or is out of range.
@@ -62,9 +62,9 @@ pub enum ConfigError {
         origin: String,
         /// The key.
         key: String,
-        /// What the key accepts.
+        /// A description of the accepted values.
         expected: String,
-        /// What was written.
+        /// The value as it was written.
         found: String,
     },
     /// The sources could not be merged.
@@ -73,12 +73,12 @@ pub enum ConfigError {
 }
 
 impl Config {
-    /// Merges the defaults of the profile that `file` or `env` names, `file` (TOML, at most 1 MiB) and the variables `TIDEGATE_<SECTION>__<KEY>` of `env`; the later one
-    /// wins. Variables without the double underscore belong to others (`TIDEGATE_URL`) and are ignored, unless they are a key
-    /// but for it.
+    /// Merges the profile's defaults, `file` (TOML, at most 1 MiB) and the `TIDEGATE_<SECTION>__<KEY>` variables in
+    /// `env`. Later sources win, and either `file` or `env` may select the profile. Variables without the double
+    /// underscore, such as `TIDEGATE_URL`, are ignored, unless they look like a key with one underscore missing.
     ///
     /// # Errors
-    /// [`ConfigError`] names the first value that is wrong, in the order file, environment, key.
+    /// [`ConfigError`] names the first invalid value. The file is checked before the environment, each in key order.
     pub fn load(file: Option<&Path>, env: impl Iterator<Item = (String, String)>) -> Result<Self, ConfigError> {
         let mut builder = Merged::builder();
         if let Some(path) = file {
@@ -112,14 +112,15 @@ impl Config {
     }
 }
 
-/// A list as the comma-separated string that the environment uses too. An empty list leaves the key unset.
+/// Converts a list to the comma-separated string that the environment uses. An empty list leaves the key unset.
 fn joined_list((key, value): &(String, Value)) -> Option<(String, Option<String>)> {
     let ValueKind::Array(items) = &value.kind else { return None };
     let items: Vec<_> = items.iter().map(Value::to_string).collect();
     Some((key.clone(), (!items.is_empty()).then(|| items.join(","))))
 }
 
-/// The relative paths in a file that lead to nothing from the working directory, and to something from the folder of the file.
+/// Resolves relative paths against the directory of the configuration file, if they exist there but not in the working
+/// directory.
 fn paths_beside(file: &Path, values: &[(String, Value)]) -> Vec<(String, String)> {
     let folder = file.parent().unwrap_or(Path::new(""));
     let beside = |(key, value): &(String, Value)| {
@@ -132,7 +133,7 @@ fn paths_beside(file: &Path, values: &[(String, Value)]) -> Vec<(String, String)
     values.iter().filter_map(beside).collect()
 }
 
-#[allow(clippy::needless_pass_by_value, reason = "the shape of map_err")]
+#[allow(clippy::needless_pass_by_value, reason = "the signature that map_err needs")]
 fn merge(error: ::config::ConfigError) -> ConfigError {
     ConfigError::Merge(error.to_string())
 }
@@ -147,7 +148,7 @@ fn read(path: &Path, origin: &str) -> Result<String, ConfigError> {
     decode(text).map_err(|_| failed(io::Error::new(io::ErrorKind::InvalidData, "it is not UTF-8")))
 }
 
-/// The variables that are configuration keys.
+/// Selects the environment variables that are configuration keys.
 fn variables(env: impl Iterator<Item = (String, String)>) -> Result<Map<String, String>, ConfigError> {
     let mut variables = Map::new();
     for (name, value) in env {
@@ -175,7 +176,7 @@ fn variable(key: &str) -> String {
     format!("the environment variable {}", variable_name(key))
 }
 
-/// Values by dotted key. An unknown section that holds nothing counts as a value, so that its name is checked.
+/// Collects the values by dotted key. An empty unknown section counts as a value, so that its name is validated.
 fn flatten(prefix: &str, table: Map<String, Value>, values: &mut Vec<(String, Value)>) {
     for (name, value) in table {
         let key = if prefix.is_empty() { name } else { format!("{prefix}.{name}") };
@@ -192,7 +193,7 @@ fn is_section(name: &str) -> bool {
     KEYS.iter().any(|(key, _)| key.split_once('.').is_some_and(|(section, _)| section == name))
 }
 
-/// Refuses the first wrong value; `origin` says where a key was written.
+/// Fails on the first invalid value. `origin` describes where a key was set.
 fn check(mut values: Vec<(String, Value)>, medium: Medium, origin: impl Fn(&str) -> String) -> Result<(), ConfigError> {
     values.sort_by(|(a, _), (b, _)| a.cmp(b));
     for (key, value) in values {
@@ -222,7 +223,7 @@ fn check(mut values: Vec<(String, Value)>, medium: Medium, origin: impl Fn(&str)
     Ok(())
 }
 
-/// Where something is set that people look for among the keys.
+/// A hint for an unknown key that users are likely to try, saying where the setting really is.
 fn elsewhere(key: &str) -> Option<&'static str> {
     if key.split_once('.').is_some_and(|(section, rest)| is_section(section) && kind(rest).is_some()) {
         return Some("a line belongs to the [section] above it, so write SECTION.KEY as KEY below [SECTION]");
@@ -230,9 +231,9 @@ fn elsewhere(key: &str) -> Option<&'static str> {
     let name = key.rsplit('.').next().unwrap_or(key).to_lowercase().replace(['-', '_'], "");
     match name.as_str() {
         "data" | "datadir" | "datadirectory" | "datapath" => Some("the data directory is set by the option --data"),
-        "readyfile" => Some("it is the option --ready-file"),
+        "readyfile" => Some("use the option --ready-file"),
         "password" | "adminpassword" => {
-            Some("TIDEGATE_ADMIN_PASSWORD sets the first password, 'tidegate user password' a new one")
+            Some("TIDEGATE_ADMIN_PASSWORD sets the first password, and 'tidegate user password' changes it")
         }
         _ => None,
     }
@@ -452,7 +453,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("tidegate.toml");
         std::fs::write(folder.path().join("cert.pem"), "").unwrap();
-        // The tests run where a `Cargo.toml` is.
+        // The working directory of the tests also contains a `Cargo.toml`.
         std::fs::write(folder.path().join("Cargo.toml"), "").unwrap();
         let text = "\u{feff}[http]\ntls_cert = \"cert.pem\"\ntls_key = \"none.pem\"\n[push]\nca = \"Cargo.toml\"";
         std::fs::write(&file, text).unwrap();

@@ -1,5 +1,6 @@
-//! The configuration. Later sources win: the defaults of the profile, a TOML file, the environment (`TIDEGATE_<SECTION>__<KEY>`), flags (applied by
-//! the caller). `docs/configuration.md` is the reference for operators; a test compares it with this module.
+//! The configuration. Later sources win: the profile's defaults, a TOML file, the environment
+//! (`TIDEGATE_<SECTION>__<KEY>`), and command-line flags (applied by the caller). `docs/configuration.md` is the
+//! reference for operators; tests compare it with this module.
 
 mod allowed_values;
 mod defaults;
@@ -21,7 +22,7 @@ mod tests {
 
     const REFERENCE: &str = include_str!("../../../../docs/configuration.md");
 
-    /// Key and default, as the reference writes them, in the order of the code.
+    /// Each key with its default, formatted as in the reference and sorted by key.
     fn defaults(profile: Profile) -> Vec<(String, String)> {
         let config = serde_json::to_string(&Config::of(profile)).unwrap();
         let config: Value = serde_json::from_str(&config).unwrap();
@@ -41,7 +42,7 @@ mod tests {
         keys
     }
 
-    /// The cells of the reference's rows.
+    /// The cells of each row in the reference's tables of keys.
     fn rows() -> Vec<Vec<&'static str>> {
         cells("| `")
     }
@@ -72,7 +73,7 @@ mod tests {
         assert_eq!(documented, defaults(Profile::Standard));
     }
 
-    /// Its rows begin with links to the keys.
+    /// The rows of the profile's table begin with links to the keys.
     #[test]
     fn the_reference_lists_what_the_small_profile_changes() {
         let standard = defaults(Profile::Standard);

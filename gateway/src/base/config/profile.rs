@@ -1,18 +1,18 @@
-//! Defaults for boxes of different sizes.
+//! Sets of defaults for devices of different sizes.
 
 use serde::{Deserialize, Serialize};
 
 use super::Config;
 use super::defaults::{KIB, MIB};
 
-/// For which boxes the defaults are meant.
+/// The class of device that the defaults are chosen for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Profile {
-    /// With a gigabyte of memory or more.
+    /// Devices with 1 GB of memory or more.
     #[default]
     Standard,
-    /// With 128 to 256 MB.
+    /// Devices with 128 to 256 MB of memory.
     Small,
 }
 
@@ -26,7 +26,7 @@ impl Config {
         }
     }
 
-    /// Lower wherever a limit is one on memory.
+    /// Lowers every limit that bounds memory use.
     fn small() -> Self {
         let mut config = Self::default();
         let limits = &mut config.limits;
@@ -40,7 +40,7 @@ impl Config {
         config.backlog.tail_bytes = MIB;
         config.plugins.instances = 100;
         config.plugins.script_memory_bytes = 8 * MIB;
-        // The engine of scripts takes 160 MiB, of which it uses half.
+        // Compiling the script engine allocates 160 MiB, of which half is used.
         config.plugins.compile_bytes = 192 * MIB as u64;
         config.dsh.latest_bytes = 4 * MIB;
         config.store.cache_bytes = 512 * KIB as u64;

@@ -23,7 +23,7 @@ struct Decimal<'a> {
     significant: &'a [u8],
     shift: i128,
     exponent_sign: i8,
-    /// Stays text, because JSON does not limit its length.
+    /// Kept as text, because JSON does not limit the length of an exponent.
     exponent: &'a [u8],
 }
 

@@ -1,4 +1,4 @@
-//! Objects and arrays as slices of the body that they came in.
+//! Access to the fields of objects and the elements of arrays, as slices of the original body.
 
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -8,24 +8,24 @@ use serde::de::IgnoredAny;
 use super::scan::{Cursor, check_nesting_and_strings};
 use super::{Invalid, Limits, is_null, plain, syntax_errors};
 
-/// One member of an object.
+/// One field of a JSON object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member<'a> {
-    /// The name, its escapes resolved.
+    /// The name, with escapes resolved.
     pub name: Cow<'a, str>,
-    /// The text of the value as the client wrote it, without whitespace around it.
+    /// The value as the client wrote it, without surrounding whitespace.
     pub raw: &'a str,
 }
 
-/// The members of one JSON object, in the client's order, each name once.
+/// The fields of a JSON object, in the client's order. Names are unique.
 #[derive(Debug)]
 pub struct Members<'a>(pub(super) Vec<Member<'a>>);
 
 impl<'a> Members<'a> {
-    /// Parses a body that is UTF-8 and one JSON object with nothing behind it.
+    /// Parses a UTF-8 body that consists of exactly one JSON object.
     ///
     /// # Errors
-    /// Syntax errors with line and column, halves of surrogate pairs, names that occur twice, and what passes a limit.
+    /// On a syntax error (with line and column), an unpaired surrogate, a duplicate name, or an exceeded limit.
     pub fn parse(body: &'a [u8], limits: &Limits) -> Result<Self, Invalid> {
         let text = std::str::from_utf8(body)
             .map_err(|error| Invalid::unreadable("", format!("invalid UTF-8 after byte {}", error.valid_up_to())))?;
@@ -35,24 +35,24 @@ impl<'a> Members<'a> {
         }
     }
 
-    /// Parses what is not plain, or wrong.
+    /// The slow path, for bodies that the fast path does not handle, including invalid ones.
     pub(super) fn parse_text(text: &'a str, limits: &Limits) -> Result<Self, Invalid> {
-        // Before the parser, whose error would echo the whole text of another kind of value.
+        // Check this first, because the parser's error for another type of value would echo the whole text.
         Cursor::open(text, b'{').map_err(|error| syntax_errors::not_an_object(text, &error))?;
         serde_json::from_str::<IgnoredAny>(text).map_err(|error| syntax_errors::explain(text, &error))?;
         check_nesting_and_strings(text, limits.depth)?;
         Self::of(text, limits)
     }
 
-    /// The members of an object inside text that [`Members::parse`] has already accepted.
+    /// Splits an object within text that [`JsonFields::parse`] has already accepted.
     ///
     /// # Errors
-    /// When it is no object, and as [`Members::parse`] for names and limits.
+    /// If the text is not an object, has a duplicate name, or exceeds a limit.
     pub fn of(object: &'a str, limits: &Limits) -> Result<Self, Invalid> {
         let mut members = Vec::with_capacity(8);
         each_member(object, |name, raw| {
             if members.len() == limits.members {
-                return Err(Invalid::new("", format!("has more than {} members", limits.members)));
+                return Err(Invalid::new("", format!("has more than {} fields", limits.members)));
             }
             members.push(Member { name, raw });
             Ok(())
@@ -67,20 +67,20 @@ impl<'a> Members<'a> {
         }
     }
 
-    /// The raw value of a member; JSON null counts as absent.
+    /// The raw value of a field. JSON null counts as absent.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&'a str> {
         let member = self.0.iter().find(|member| member.name == name)?;
         (!is_null(member.raw)).then_some(member.raw)
     }
 
-    /// The members whose names are none of `names`.
+    /// Returns a copy without the fields in `names`.
     #[must_use]
     pub fn without(&self, names: &[&str]) -> Self {
         Self(self.0.iter().filter(|member| !names.contains(&&*member.name)).cloned().collect())
     }
 
-    /// The members with this one instead of those that have one of `names`.
+    /// Removes the fields in `names` and appends the given field.
     #[must_use]
     pub fn with(mut self, name: &'a str, raw: &'a str, names: &[&str]) -> Self {
         self.0.retain(|member| !names.contains(&&*member.name));
@@ -88,18 +88,18 @@ impl<'a> Members<'a> {
         self
     }
 
-    /// Refuses members of other names.
+    /// Checks that every field is in `names`.
     ///
     /// # Errors
-    /// That names the first of them.
+    /// Names the first unknown field.
     pub fn only(&self, names: &[&str]) -> Result<(), Invalid> {
         match self.0.iter().find(|member| !names.contains(&&*member.name)) {
-            Some(unknown) => Err(Invalid::new(&unknown.name, "is not a known member of it")),
+            Some(unknown) => Err(Invalid::new(&unknown.name, "is not a known field")),
             None => Ok(()),
         }
     }
 
-    /// All members in order.
+    /// All fields in order.
     pub fn iter(&self) -> std::slice::Iter<'_, Member<'a>> {
         self.0.iter()
     }
@@ -114,7 +114,8 @@ impl<'m, 'a> IntoIterator for &'m Members<'a> {
     }
 }
 
-/// Few names are compared with each other; many go through a set, lest a hostile body cost quadratic time.
+/// Finds the first repeated name. A few names are compared pairwise; many go through a set, so that a hostile body
+/// cannot cost quadratic time.
 pub(super) fn first_duplicate<'m>(members: &'m [Member<'_>]) -> Option<&'m str> {
     const FEW: usize = 16;
     let names = || members.iter().map(|member| &*member.name);
@@ -125,12 +126,12 @@ pub(super) fn first_duplicate<'m>(members: &'m [Member<'_>]) -> Option<&'m str> 
     names().find(|name| !seen.insert(*name))
 }
 
-/// Calls `each` with the name and the raw value of every member of `object`, in order.
+/// Calls `visit` with the name and the raw value of every field of `object`, in order.
 ///
-/// The text must lie within a body that [`Members::parse`] has accepted: its syntax is not checked again.
+/// The text must be part of a body that [`JsonFields::parse`] has accepted, because its syntax is not checked again.
 ///
 /// # Errors
-/// The first error of `each`, or that the text is no object.
+/// If `visit` fails or the text is not an object.
 pub fn each_member<'a>(
     object: &'a str,
     mut each: impl FnMut(Cow<'a, str>, &'a str) -> Result<(), Invalid>,
@@ -142,11 +143,11 @@ pub fn each_member<'a>(
     Ok(())
 }
 
-/// Calls `each` with the name of every member of `object` that is an object itself, and with a walk through that; otherwise as
-/// [`each_member`], with which the text would be read twice.
+/// Calls `visit` for every field of `object` whose value is an object, with the field's name and a reader for the
+/// nested fields. Equivalent to nested calls of [`for_each_field`], but scans the text only once.
 ///
 /// # Errors
-/// The first error of `each`, or that the text is no object.
+/// If `visit` fails or the text is not an object.
 pub fn each_object<'a>(
     object: &'a str,
     mut each: impl FnMut(Cow<'a, str>, &mut Walk<'a>) -> Result<(), Invalid>,
@@ -164,20 +165,20 @@ pub fn each_object<'a>(
     Ok(())
 }
 
-/// A place in an object, before a member or at its end.
+/// Reads the fields of an object one at a time.
 pub struct Walk<'a>(Cursor<'a>);
 
 impl<'a> Walk<'a> {
-    /// The next member.
+    /// Returns the next field, or `None` at the end of the object.
     ///
     /// # Errors
-    /// When its name cannot be decoded.
+    /// If the field's name cannot be decoded.
     #[inline]
     pub fn member(&mut self) -> Result<Option<Member<'a>>, Invalid> {
         Ok(self.name()?.map(|name| Member { name, raw: self.0.value() }))
     }
 
-    /// Goes to the value of the next member.
+    /// Reads the name of the next field and advances to its value.
     #[inline]
     fn name(&mut self) -> Result<Option<Cow<'a, str>>, Invalid> {
         self.0.skip(b',');
@@ -190,10 +191,11 @@ impl<'a> Walk<'a> {
     }
 }
 
-/// Calls `each` with the raw text of every element of `array`, in order; otherwise as [`each_member`].
+/// Calls `visit` with the raw text of every element of `array`, in order. As for [`for_each_field`], the text must
+/// already be validated.
 ///
 /// # Errors
-/// The first error of `each`, or that the text is no array.
+/// If `visit` fails or the text is not an array.
 pub fn each_element<'a>(array: &'a str, mut each: impl FnMut(&'a str) -> Result<(), Invalid>) -> Result<(), Invalid> {
     let mut cursor = Cursor::open(array, b'[')?;
     while cursor.peek().is_some_and(|next| next != b']') {

@@ -1,7 +1,7 @@
-//! JSON text without trees: the members of an object as slices of the body they came in, and text on one line.
+//! JSON handling without a document tree. Fields are slices of the original body, and output is written on one line.
 //!
-//! A body is parsed once, its values stay raw text. What a module needs from a value it reads with [`string`], [`number`] and
-//! [`boolean`]; what it passes on it copies with [`one_line`].
+//! A body is parsed once, and its values stay raw text. Use [`string`], [`number`] and [`boolean`] to read a value, and
+//! [`write_one_line`] to copy it to the output.
 
 mod compare;
 mod members;
@@ -24,35 +24,37 @@ pub use self::numbers::{Number, numbers};
 pub(crate) use self::syntax_errors::explain;
 pub use self::write::{one_line, push_member, push_string_member, write_escaped, write_string};
 
-/// What is wrong with a client's input and where; safe to show to the client.
+/// What is wrong with a client's input, and where. Safe to show to the client.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{field}{}{reason}", if field.is_empty() { "" } else { ": " })]
 pub struct Invalid {
-    /// Path of the member or name of the parameter, as `measurements[3].source.id`; empty where the text as a whole is wrong.
+    /// The path of the field or the name of the parameter, such as `measurements[3].source.id`. Empty if the error
+    /// concerns the whole text.
     pub field: String,
-    /// The reason, as `must be a string`.
+    /// The reason, such as `must be a string`.
     pub reason: String,
-    /// The text cannot be read at all, as JSON or as what has to stand there; some APIs tell that apart from a wrong value.
+    /// Whether the text could not be parsed at all, as JSON or in the expected format. Some APIs distinguish this from
+    /// an invalid value.
     pub is_unreadable: bool,
 }
 
 impl Invalid {
-    /// Longest part of a client's name that is echoed, in bytes.
+    /// Maximum length of a client-supplied name that is echoed in an error.
     const MAX_ECHO: usize = 128;
 
-    /// An error of `field`, a long one cut.
+    /// Creates an error for `field`, truncating a long field name.
     #[must_use]
     pub fn new(field: &str, reason: impl Into<String>) -> Self {
         Self { field: shortened(field).into_owned(), reason: reason.into(), is_unreadable: false }
     }
 
-    /// As [`Invalid::new`], of a text that cannot be read.
+    /// Like [`InvalidInput::new`], for text that cannot be parsed.
     #[must_use]
     pub fn unreadable(field: &str, reason: impl Into<String>) -> Self {
         Self { is_unreadable: true, ..Self::new(field, reason) }
     }
 
-    /// The same error seen from the object or array that holds the field: `id` within `source` is `source.id`.
+    /// Prefixes the field's path with its parent: `id` within `source` becomes `source.id`.
     #[must_use]
     pub fn within(mut self, parent: &str) -> Self {
         let dot = if self.field.is_empty() { "" } else { "." };
@@ -68,14 +70,14 @@ pub(super) fn shortened(name: &str) -> Cow<'_, str> {
     Cow::Owned(format!("{}…", &name[..name.floor_char_boundary(Invalid::MAX_ECHO)]))
 }
 
-/// How large the structure of a body may be; its bytes are limited by whoever receives it.
+/// Limits on the structure of a body. The code that receives the body limits its size in bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Objects and arrays within each other, the outermost included.
+    /// Maximum nesting depth of objects and arrays, including the outermost.
     pub depth: usize,
-    /// Members of a top-level object, or of one element of a bulk request.
+    /// Maximum fields in a top-level object, or in one element of a bulk request.
     pub members: usize,
-    /// Elements of the array of a bulk request.
+    /// Maximum elements in the array of a bulk request.
     pub elements: usize,
 }
 
@@ -94,7 +96,7 @@ pub fn is_null(raw: &str) -> bool {
 /// Reads a raw value as a string.
 ///
 /// # Errors
-/// When it is something else; the error names `field`.
+/// If the value is not a string. The error names `field`.
 pub fn string<'a>(raw: &'a str, field: &str) -> Result<Cow<'a, str>, Invalid> {
     let inner = raw.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
     match inner {
@@ -104,7 +106,7 @@ pub fn string<'a>(raw: &'a str, field: &str) -> Result<Cow<'a, str>, Invalid> {
     }
 }
 
-/// Longest type, name, owner, fragment or series name, in characters.
+/// Maximum length of a type, name, owner, fragment or series name, in characters.
 pub const MAX_NAME_CHARS: usize = 256;
 
 /// Reads a raw JSON value as a string of at most [`MAX_NAME_CHARS`].
@@ -120,10 +122,10 @@ pub(crate) fn is_too_long(text: &str) -> bool {
     text.len() > MAX_NAME_CHARS && text.chars().nth(MAX_NAME_CHARS).is_some()
 }
 
-/// Reads a raw value as a number that a double can hold.
+/// Reads a raw value as a finite `f64`.
 ///
 /// # Errors
-/// When it is something else or out of range; the error names `field`.
+/// If the value is not a number or is out of range. The error names `field`.
 pub fn number(raw: &str, field: &str) -> Result<f64, Invalid> {
     if !raw.starts_with(|first: char| first == '-' || first.is_ascii_digit()) {
         return Err(Invalid::new(field, "must be a number"));
@@ -137,7 +139,7 @@ pub fn number(raw: &str, field: &str) -> Result<f64, Invalid> {
 /// Reads a raw value as a boolean.
 ///
 /// # Errors
-/// When it is something else; the error names `field`.
+/// If the value is not a boolean. The error names `field`.
 pub fn boolean(raw: &str, field: &str) -> Result<bool, Invalid> {
     match raw {
         "true" => Ok(true),

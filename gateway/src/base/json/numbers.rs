@@ -1,28 +1,29 @@
-//! The numbers of a text, each with its place.
+//! Finds the numbers in a JSON text, with their positions.
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::ops::Range;
 
 use super::scan::{literal_len, scalar_len};
 
-/// A number as it is written.
+/// A number as it appears in the text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Number<'a> {
-    /// Its digits, sign, point and exponent.
+    /// The number's digits, sign, decimal point and exponent.
     pub text: &'a str,
-    /// Where it stands in the text.
+    /// The number's byte range in the text.
     pub range: Range<usize>,
-    /// Stands for the names and indices that lead to it: the same in each text that has a number there.
+    /// A hash of the names and indices that lead to the number. Numbers at the same path in different texts have the
+    /// same hash.
     pub path: u64,
 }
 
-/// All numbers, in their order; those in strings are none. Of what is no JSON, it finds what looks like one.
+/// Returns all numbers outside strings, in order. In invalid JSON, it returns whatever looks like a number.
 #[must_use]
 pub fn numbers(text: &str) -> Vec<Number<'_>> {
     let hasher = BuildHasherDefault::<DefaultHasher>::default();
     let (bytes, mut at) = (text.as_bytes(), 0);
     let mut numbers = Vec::new();
-    // The path of each object or array that is open, and the name or index of what comes next in it.
+    // For each open object or array: the hash of its path, and the name or index of its next value.
     let mut open = vec![(0, 0)];
     while at < bytes.len() {
         let path = open.last().copied().unwrap_or_default();

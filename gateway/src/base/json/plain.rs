@@ -1,12 +1,12 @@
-//! The members of a body in one pass, for bodies as devices send them: valid, not deeply nested, without escapes.
+//! A single-pass parser for typical device bodies: valid, not deeply nested, and without escapes.
 //!
-//! Whatever else comes is left to those who can say what is wrong with it.
+//! Any other input is left to the slow path, which can also explain what is wrong with it.
 
 use super::scan::skip_blanks;
 use super::words::find;
 use super::{Limits, Member};
 
-/// The members of an object with nothing behind it, if all of it is plain and within the limits.
+/// Returns the fields if the text is exactly one object, without escapes and within the limits.
 pub(super) fn members<'a>(text: &'a str, limits: &Limits) -> Option<Vec<Member<'a>>> {
     let bytes = text.as_bytes();
     let mut members = Vec::with_capacity(8);
@@ -20,8 +20,8 @@ pub(super) fn members<'a>(text: &'a str, limits: &Limits) -> Option<Vec<Member<'
 
 type Span = (usize, usize);
 
-/// The end of the object that begins at `at`, whose values may be nested `depth` levels deep. `found` gets each name and each value, and says
-/// whether there may be more.
+/// Returns the end of the object that starts at `at`, whose values may be nested `depth` levels deep. `on_field`
+/// receives each name and value, and returns `false` to abort.
 #[inline]
 fn object(bytes: &[u8], at: usize, depth: usize, mut found: impl FnMut(Span, Span) -> bool) -> Option<usize> {
     let mut at = skip_blanks(bytes, token(bytes, at, b'{')?);
@@ -72,7 +72,7 @@ fn value(bytes: &[u8], at: usize, depth: usize) -> Option<usize> {
     }
 }
 
-/// The end of a literal without escapes.
+/// Returns the end of a string literal without escapes.
 #[inline]
 fn literal(bytes: &[u8], at: usize) -> Option<usize> {
     let at = token(bytes, at, b'"')?;

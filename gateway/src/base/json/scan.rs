@@ -1,4 +1,4 @@
-//! Finds where values end, and what is wrong with them.
+//! Low-level scanning: finds where values end, and checks nesting and escapes.
 
 use std::borrow::Cow;
 
@@ -7,14 +7,15 @@ use memchr::{memchr, memchr2};
 use super::words::{Word, find};
 use super::{Invalid, string};
 
-/// A walk through valid text, which needs no more than the ends of values. On other text it ends somewhere.
+/// A cursor over valid JSON that only finds the ends of values. On invalid JSON it still terminates, at an unspecified
+/// position.
 pub(super) struct Cursor<'a> {
     pub(super) text: &'a str,
     pub(super) at: usize,
 }
 
 impl<'a> Cursor<'a> {
-    /// Steps into an object or array.
+    /// Creates a cursor just inside the object or array that `text` starts with.
     pub(super) fn open(text: &'a str, bracket: u8) -> Result<Self, Invalid> {
         let mut cursor = Self { text, at: 0 };
         if cursor.skip(bracket) {
@@ -24,7 +25,7 @@ impl<'a> Cursor<'a> {
         Err(Invalid::new("", format!("must be a JSON {wanted}")))
     }
 
-    /// The first byte of the next token.
+    /// Skips whitespace and returns the first byte of the next token.
     pub(super) fn peek(&mut self) -> Option<u8> {
         self.at = skip_blanks(self.text.as_bytes(), self.at);
         self.text.as_bytes().get(self.at).copied()
@@ -36,7 +37,7 @@ impl<'a> Cursor<'a> {
         found
     }
 
-    /// The name of a member, whose opening quote was peeked at.
+    /// Reads a field name. The cursor must be at its opening quote.
     #[inline]
     pub(super) fn name(&mut self) -> Result<Cow<'a, str>, Invalid> {
         let rest = &self.text[self.at + 1..];
@@ -49,7 +50,7 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// The next value.
+    /// Reads the next value as raw text.
     pub(super) fn value(&mut self) -> &'a str {
         let first = self.peek();
         let rest = &self.text[self.at..];
@@ -64,7 +65,7 @@ impl<'a> Cursor<'a> {
     }
 }
 
-/// What a byte means to a scan, since a table is faster than comparisons. Bits.
+/// The class of each byte, as bit flags. A table lookup is faster than comparisons.
 static MEANINGS: [u8; 256] = {
     let mut meanings = [0; 256];
     meanings[b'"' as usize] = QUOTE;
@@ -85,7 +86,7 @@ const COMMA: u8 = 4;
 const OPENING: u8 = 8;
 const CLOSING: u8 = 16;
 
-/// Whether a byte means one of these.
+/// Whether `byte` is in one of the classes in `mask`.
 #[inline]
 pub(super) fn means(byte: u8, any: u8) -> bool {
     MEANINGS[usize::from(byte)] & any != 0
@@ -95,7 +96,7 @@ pub(super) fn is_blank(byte: u8) -> bool {
     means(byte, BLANK)
 }
 
-/// The place of the first byte from `at` on that is no whitespace.
+/// The index of the first non-whitespace byte at or after `at`.
 #[inline]
 pub(super) fn skip_blanks(bytes: &[u8], mut at: usize) -> usize {
     while bytes.get(at).is_some_and(|byte| is_blank(*byte)) {
@@ -147,12 +148,12 @@ pub(super) fn container_len(bytes: &[u8]) -> usize {
     bytes.len()
 }
 
-/// Length of the number, boolean or null at the start of the text; at least 1, so that every walk ends.
+/// Length of the number, boolean or null at the start of the text. At least 1, so that a scan always makes progress.
 pub(super) fn scalar_len(bytes: &[u8]) -> usize {
     bytes.iter().position(|byte| means(*byte, COMMA | CLOSING | BLANK)).unwrap_or(bytes.len()).max(1)
 }
 
-/// The brackets of the text and the opening quotes of its literals, each with its place.
+/// Iterates over the brackets of the text and the opening quotes of its strings, each with its index.
 pub(super) fn structure(bytes: &[u8]) -> impl Iterator<Item = (usize, u8)> {
     let mut next = 0;
     std::iter::from_fn(move || {
@@ -165,7 +166,8 @@ pub(super) fn structure(bytes: &[u8]) -> impl Iterator<Item = (usize, u8)> {
     })
 }
 
-/// The parser skips values without a limit of depth or a look at surrogates; consumers and plugins would stumble over them.
+/// Checks nesting depth and surrogate pairs. `serde_json` checks neither in values that it skips, and consumers and
+/// plugins would fail on them.
 pub(super) fn check_nesting_and_strings(text: &str, max_depth: usize) -> Result<(), Invalid> {
     let bytes = text.as_bytes();
     let openings = bytes.iter().filter(|byte| matches!(byte, b'{' | b'[')).count();
@@ -187,7 +189,7 @@ pub(super) fn check_nesting_and_strings(text: &str, max_depth: usize) -> Result<
 }
 
 pub(super) fn check_escapes(literal: &str) -> Result<(), Invalid> {
-    // In accepted syntax only half of a surrogate pair keeps a literal from being decoded.
+    // Once the syntax is valid, only an unpaired surrogate can make decoding fail.
     if memchr(b'\\', literal.as_bytes()).is_some() && serde_json::from_str::<String>(literal).is_err() {
         return Err(Invalid::new("", "a string holds half of a surrogate pair"));
     }

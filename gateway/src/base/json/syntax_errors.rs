@@ -10,7 +10,7 @@ pub(super) fn not_an_object(text: &str, error: &Invalid) -> Invalid {
     Invalid::unreadable("", format!("{}, but line {line} starts with something else: {cause}", error.reason))
 }
 
-/// The parser's error, which has the line and column, with its cause.
+/// Converts the parser's error, which has the line and column, and appends the likely cause.
 pub(crate) fn explain(text: &str, error: &serde_json::Error) -> Invalid {
     let line_start: usize = text.split_inclusive('\n').take(error.line().saturating_sub(1)).map(str::len).sum();
     let at = (line_start + error.column()).saturating_sub(1);

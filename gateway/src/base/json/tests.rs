@@ -25,7 +25,7 @@ fn literal(text: &str) -> String {
     String::from_utf8(out).unwrap()
 }
 
-/// Where Python's `str.splitlines` splits.
+/// Whether Python's `str.splitlines` would split the text.
 fn splits_lines(text: &str) -> bool {
     text.contains(|c: char| {
         matches!(c, '\n' | '\r' | '\x0b' | '\x0c' | '\x1c'..='\x1e' | '\u{85}' | '\u{2028}' | '\u{2029}')
@@ -76,7 +76,7 @@ fn depth_is_limited() {
     assert_eq!(refusal(&nested(65)), "nested deeper than 64 levels");
     assert_eq!(refusal(&nested(100_000)), "nested deeper than 64 levels");
     let flat = format!("{{\"a\":[{}[]],\"b\":\"{}\"}}", "[],".repeat(99), "[".repeat(99));
-    assert!(parse(&flat).is_ok(), "many brackets are not depth");
+    assert!(parse(&flat).is_ok(), "sibling brackets do not add depth");
 }
 
 #[test]
@@ -86,7 +86,7 @@ fn the_number_of_members_is_limited() {
         format!("{{{}}}", members.join(","))
     };
     assert!(parse(&wide(1000)).is_ok());
-    assert_eq!(refusal(&wide(1001)), "has more than 1000 members");
+    assert_eq!(refusal(&wide(1001)), "has more than 1000 fields");
     let twice = wide(100).replace("\"m99\"", "\"m7\"");
     assert_eq!(refusal(&twice), "m7: occurs twice");
 }
@@ -160,7 +160,7 @@ fn members_are_joined_with_commas() {
     assert_eq!(out, br#""a":{},"b\"":[1,2],"c":"1\\"#.iter().chain(b"\"").copied().collect::<Vec<_>>());
 }
 
-/// JSON text of any shape, with any layout and any escape.
+/// Generates JSON text with arbitrary structure, whitespace and escapes.
 fn json_text() -> impl Strategy<Value = String> {
     let blank = "[ \t\r\n]{0,3}";
     let text = prop_oneof![
@@ -185,7 +185,7 @@ fn json_text() -> impl Strategy<Value = String> {
     })
 }
 
-/// The tree of a text by walks alone.
+/// Builds the tree of a text with the scanner alone.
 fn walked(raw: &str) -> Value {
     match raw.trim_start().as_bytes()[0] {
         b'{' => {
@@ -227,7 +227,7 @@ proptest! {
         prop_assert_eq!(lined(&written), written);
     }
 
-    /// With one character in the place of another, most texts are no JSON any more.
+    /// Replacing one character makes most texts invalid, so this covers both outcomes.
     #[test]
     fn plain_text_is_read_as_any_other(
         raw in json_text(), at in any::<prop::sample::Index>(), other in prop::option::of("[\\[\\]{}:,\" .eE+0-9x\\n\\x01-]"),

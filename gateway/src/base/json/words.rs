@@ -1,16 +1,17 @@
-//! Searches short texts eight bytes at a time. Names and values mostly end before a vector search would have begun.
+//! Searches short texts eight bytes at a time (SWAR). Most names and values are too short for a SIMD search to pay off.
 
 const ONES: u64 = u64::MAX / 255;
 const HIGH_BITS: u64 = ONES << 7;
 
-/// Eight bytes, the first one lowest.
+/// Eight bytes in little-endian order.
 ///
-/// Its tests set the highest bit of each byte that they hold for. Borrows and carries may mark others, but only behind the first.
+/// Each test sets the high bit of every matching byte. Borrows and carries may also mark other bytes, but only after
+/// the first match.
 #[derive(Clone, Copy)]
 pub(super) struct Word(u64);
 
 impl Word {
-    /// For a `limit` of at most 128.
+    /// Marks bytes below `limit`, which must be at most 128.
     #[inline]
     pub(super) fn is_below(self, limit: u8) -> u64 {
         self.0.wrapping_sub(ONES * u64::from(limit)) & !self.0
@@ -21,7 +22,7 @@ impl Word {
         Self(self.0 ^ (ONES * u64::from(byte))).is_below(1)
     }
 
-    /// DEL, or no ASCII.
+    /// Marks DEL and non-ASCII bytes.
     #[inline]
     pub(super) fn is_above_printable(self) -> u64 {
         self.0.wrapping_add(ONES) | self.0
@@ -33,7 +34,7 @@ impl Word {
     }
 }
 
-/// The place of the first byte that passes the test.
+/// The index of the first byte that passes the test.
 #[inline]
 pub(super) fn find(bytes: &[u8], test: impl Fn(Word) -> u64) -> Option<usize> {
     let first = |word: u64| {
@@ -48,7 +49,7 @@ pub(super) fn find(bytes: &[u8], test: impl Fn(Word) -> u64) -> Option<usize> {
         rest = behind;
     }
     match bytes.last_chunk() {
-        // It overlaps with what is known not to pass.
+        // The last word overlaps bytes that are already known not to match.
         Some(last) => first(u64::from_le_bytes(*last)).map(|at| bytes.len() - 8 + at),
         None => first(bytes.iter().rfold(0, |word, byte| word << 8 | u64::from(*byte))).filter(|at| *at < bytes.len()),
     }

@@ -1,12 +1,12 @@
-//! Writes JSON text: strings, members, and whole values on one line.
+//! Writes JSON strings, fields and whole values on one line.
 
 use super::scan::{BLANK, QUOTE, is_blank, literal_len, means};
 use super::words::{Word, find};
 
 /// Appends valid JSON text to `out` on one line.
 ///
-/// Whitespace between tokens goes, and the characters at which clients that split a frame into lines would break a string
-/// (U+007F to U+009F, U+2028, U+2029) become `\u` escapes. Numbers, order and existing escapes stay as they are.
+/// Whitespace between tokens is removed. Characters that some clients treat as line breaks when they split a frame
+/// (U+007F to U+009F, U+2028, U+2029) become `\u` escapes. Numbers, field order and existing escapes are preserved.
 pub fn one_line(raw: &str, out: &mut Vec<u8>) {
     let bytes = raw.as_bytes();
     if find(bytes, |word| word.is_below(0x21) | word.is_above_printable()).is_none() {
@@ -44,14 +44,14 @@ pub(super) fn push_without_line_breaks(literal: &str, out: &mut Vec<u8>) {
     out.extend_from_slice(&literal.as_bytes()[copied..]);
 }
 
-/// Appends a JSON string literal of `text`, escaped as [`one_line`] does.
+/// Appends `text` as a JSON string literal, with the same escapes as [`write_one_line`].
 pub fn write_string(text: &str, out: &mut Vec<u8>) {
     out.push(b'"');
     write_escaped(text, out);
     out.push(b'"');
 }
 
-/// Appends `text` as it stands between the quotes of a literal, for literals made of several parts.
+/// Appends `text` escaped but without quotes, for literals that are built from several parts.
 pub fn write_escaped(text: &str, out: &mut Vec<u8>) {
     let needs_escape = |word: Word| word.is_below(0x20) | word.is_above_printable() | word.is_quote_or_backslash();
     if find(text.as_bytes(), needs_escape).is_none() {
@@ -71,13 +71,13 @@ pub fn write_escaped(text: &str, out: &mut Vec<u8>) {
     }
 }
 
-/// Appends `"name":value` of a raw value on one line, with a comma before it unless `out` is empty.
+/// Appends `"name":value` for a raw value on one line, preceded by a comma unless `out` is empty.
 pub fn push_member(name: &str, raw: &str, out: &mut Vec<u8>) {
     push_name(name, out);
     one_line(raw, out);
 }
 
-/// Appends `"name":"text"`, as [`push_member`] does.
+/// Like [`push_field`], for a string value.
 pub fn push_string_member(name: &str, text: &str, out: &mut Vec<u8>) {
     push_name(name, out);
     write_string(text, out);
@@ -95,7 +95,7 @@ pub(super) fn breaks_lines(char: char) -> bool {
     char.is_control() || matches!(char, '\u{2028}' | '\u{2029}')
 }
 
-/// All characters that break lines lie in the basic plane, so four digits are enough.
+/// All line-breaking characters are in the Basic Multilingual Plane, so four digits are enough.
 pub(super) fn push_unicode_escape(char: char, out: &mut Vec<u8>) {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
     let code = u32::from(char);

@@ -1,5 +1,5 @@
-//! What is counted and timed where it happens. Handles of what happens often are looked up once; everything that can be known
-//! before it happens stands at 0 from the start, so that a rate sees the first time.
+//! The counters and histograms that are updated where an event happens. Handles for frequent events are looked up only
+//! once. Every series that is known in advance starts at 0, so that a rate includes its first event.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock};
@@ -31,7 +31,7 @@ const LOST: [&str; 2] = ["no_room", "slow"];
 const INVALID_RECORDS: [&str; 5] = ["key", "data", "anonymous", "foreign", "topic"];
 const CONNECTIONS: [&str; 4] = ["http", "https", "mqtt", "websocket"];
 
-/// Outside the recorder, whose counters cannot be read back: the status shows this one.
+/// Kept outside the recorder, whose counters cannot be read back, because the status shows this value.
 static EVICTED: LazyLock<Arc<AtomicU64>> = LazyLock::new(Arc::default);
 
 static OFTEN: LazyLock<Often> = LazyLock::new(|| Often {
@@ -48,7 +48,7 @@ static OFTEN: LazyLock<Often> = LazyLock::new(|| Often {
         .map(|class| counter!("tidegate_http_responses_total", "class" => class)),
 });
 
-/// What happens often.
+/// Cached handles for the metrics of frequent events.
 pub(crate) struct Often {
     pub(crate) messages_appended: Counter,
     pub(crate) messages_delivered: Counter,
@@ -56,28 +56,28 @@ pub(crate) struct Often {
     pub(crate) messages_acknowledged: Counter,
     /// Measurements and events.
     pub(crate) objects_stored: Counter,
-    /// Measurements and events that were deleted early to make room.
+    /// Measurements and events that were deleted early to free space.
     pub(crate) objects_evicted: Counter,
-    /// In the logs of streams.
+    /// Records appended to stream logs.
     pub(crate) records_stored: Counter,
     pub(crate) commit_seconds: Histogram,
     pub(crate) commit_commands: Histogram,
-    /// By the first digit of the status, from 1 on.
+    /// Indexed by the first digit of the status, minus 1.
     responses: [Counter; 5],
 }
 
-/// The handles of what happens often.
+/// The cached handles for frequent events.
 pub(crate) fn count() -> &'static Often {
     &OFTEN
 }
 
-/// The value of [`Often::objects_evicted`].
+/// The value of [`HotPathMetrics::objects_evicted`].
 pub(crate) fn objects_evicted() -> u64 {
     EVICTED.load(Ordering::Relaxed)
 }
 
 impl Often {
-    /// An answer over HTTP.
+    /// Counts an HTTP response by its status class.
     pub(crate) fn response(&self, status: StatusCode) {
         if let Some(counter) = self.responses.get(usize::from(status.as_u16() / 100).wrapping_sub(1)) {
             counter.increment(1);
@@ -106,19 +106,19 @@ pub(super) fn register() {
     }
 }
 
-/// A counter exists once it was named.
+/// Creates the counter's series for each label value, so that it is exported as 0.
 pub(crate) fn at_zero(counter: impl Fn(&'static str) -> Counter, values: &[&'static str]) {
     for value in values {
         counter(value).increment(0);
     }
 }
 
-/// Texts of a consumer that acknowledge nothing.
+/// Frames from a consumer that do not acknowledge any message.
 pub(crate) fn acknowledgements_ignored(reason: &'static str) -> Counter {
     counter!("tidegate_acks_ignored_total", "reason" => reason)
 }
 
-/// Messages that a consumer should have got, and will not; once for each consumer.
+/// Messages that a consumer should have received but never will, counted once per consumer.
 pub(crate) fn messages_dropped(reason: &'static str) -> Counter {
     counter!("tidegate_messages_dropped_total", "reason" => reason)
 }
@@ -141,7 +141,7 @@ pub(crate) fn push_requests(outcome: &'static str) -> Counter {
     counter!("tidegate_push_requests_total", "outcome" => outcome)
 }
 
-/// Canaries that were taken back since they failed too often.
+/// Canaries that were rolled back because they failed too often.
 pub(crate) fn canaries_rolled_back() -> Counter {
     counter!("tidegate_canaries_rolled_back_total")
 }
@@ -150,12 +150,12 @@ pub(crate) fn tls_handshakes_failed() -> Counter {
     counter!("tidegate_tls_handshakes_failed_total")
 }
 
-/// Answers that clients did not get, or not whole, since they or others read too slowly.
+/// Responses that were dropped or cut short because this client or others read too slowly.
 pub(crate) fn answers_lost(reason: &'static str) -> Counter {
     counter!("tidegate_answers_lost_total", "reason" => reason)
 }
 
-/// Records of services that say nothing to clients.
+/// Records from services that are invalid and so are not delivered to clients.
 pub(crate) fn invalid_records(reason: &'static str) -> Counter {
     counter!("tidegate_stream_records_invalid_total", "reason" => reason)
 }
@@ -164,7 +164,7 @@ fn unsent_bytes() -> Gauge {
     gauge!("tidegate_unsent_bytes")
 }
 
-/// Counts the bytes of a large answer while it lives.
+/// Adds the size of a large response to the gauge until it is dropped.
 pub(crate) struct UnsentBytes(f64);
 
 impl UnsentBytes {
@@ -185,7 +185,7 @@ fn connections(kind: &'static str) -> Gauge {
     gauge!("tidegate_connections", "kind" => kind)
 }
 
-/// Counts as one of its kind while it lives.
+/// Counts a connection in the gauge until it is dropped.
 pub(crate) struct Connected(Gauge);
 
 impl Connected {

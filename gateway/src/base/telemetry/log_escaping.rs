@@ -1,6 +1,6 @@
-//! Keeps text from clients from forging log lines or controlling a terminal.
+//! Prevents client-supplied text from forging log lines or controlling a terminal.
 //!
-//! Every field of every event passes through here, so call sites can log client text with `%` or `?` alike.
+//! Every field of every event passes through here, so call sites can log client text with either `%` or `?`.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::borrow::Cow;
@@ -38,7 +38,8 @@ pub(crate) fn escape(text: &str) -> Cow<'_, str> {
     escaped.into()
 }
 
-/// Formats the fields of the text log, the message among them. The colours around them stay as they are.
+/// Formats and escapes the fields of the text log, including the message. The colour codes around them are not
+/// affected.
 pub(super) struct EscapedFields;
 
 impl<'writer> FormatFields<'writer> for EscapedFields {
@@ -49,7 +50,8 @@ impl<'writer> FormatFields<'writer> for EscapedFields {
     }
 }
 
-/// Standard error for the JSON log. JSON itself escapes only the ASCII control characters below the space.
+/// Writes the JSON log to standard error, with extra escaping: JSON itself escapes only control characters below
+/// U+0020.
 pub(super) struct EscapedJson;
 
 impl io::Write for EscapedJson {
@@ -65,7 +67,8 @@ impl io::Write for EscapedJson {
     }
 }
 
-/// The message of a panic can quote a client's text, too, and does not pass through the subscriber.
+/// Installs a panic hook that escapes the message. A panic can quote client text too, and does not pass through the
+/// subscriber.
 pub(super) fn escape_panics() {
     std::panic::set_hook(Box::new(|panic| {
         let (thread, backtrace) = (std::thread::current(), Backtrace::capture());

@@ -1,10 +1,9 @@
 //! Logs and metrics.
 //!
-//! ```text
-//! what happens ─▶ counters, where it happens ─┐
-//! what is so (backlogs, sizes) ─▶ asked ──────┴─▶ Metrics::render ─▶ Prometheus' text
-//! ```
-//! `docs/metrics.md` has the one table of all metrics. Its texts are the help texts of the output.
+//! [`MetricsExporter::render`] combines two kinds of metrics in the Prometheus text format: events, which are counted
+//! where they happen, and current state (backlogs, sizes), which is read at each scrape.
+//!
+//! `docs/metrics.md` has the only table of all metrics. Its descriptions become the help texts of the output.
 
 mod counters;
 mod log_escaping;
@@ -33,15 +32,15 @@ use super::config::{Log, LogFormat};
 
 const REFERENCE: &str = include_str!("../../../../docs/metrics.md");
 
-/// Upper bounds in seconds: from a commit that waits for no disk to one that somebody notices.
+/// Bucket bounds in seconds, from a commit that does not wait for the disk to one with a noticeable delay.
 const COMMIT_SECONDS: &[f64] = &[0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0];
 const COMMIT_COMMANDS: &[f64] = &[1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0];
 const PLUGIN_SECONDS: &[f64] = &[0.0001, 0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.5];
 
-/// How often what was timed is summed up: the single values wait in memory until then.
+/// How often histogram samples are aggregated. They accumulate in memory until then.
 const UPKEEP: Duration = Duration::from_secs(5);
 
-/// Starts logging to stderr and collecting metrics. Once per process, on its runtime.
+/// Starts logging to stderr and collecting metrics. Call it once per process, from within the runtime.
 pub fn start(log: &Log) -> anyhow::Result<Metrics> {
     let filter: Targets = log.filter.parse().with_context(|| format!("log.filter '{}' is not a filter", log.filter))?;
     log_escaping::escape_panics();
@@ -89,14 +88,14 @@ impl Metrics {
         Ok(Self(handle))
     }
 
-    /// Everything in Prometheus' text format: what was counted, and what `observe` finds to be so now. It sets gauges and counters
-    /// by name as usual; they are in this answer alone, so what has gone is in no later one.
+    /// Renders all metrics in the Prometheus text format. `observe` reports the current state by setting gauges and
+    /// counters as usual. Its values appear only in this output, so deleted objects leave no stale series.
     pub fn render(&self, observe: impl FnOnce()) -> String {
         self.0.render() + &observed(observe)
     }
 }
 
-/// What `observe` finds, and the process.
+/// Renders the process metrics and the metrics that `observe` sets, using a temporary recorder.
 pub(crate) fn observed(observe: impl FnOnce()) -> String {
     let recorder = PrometheusBuilder::new().build_recorder();
     metrics::with_local_recorder(&recorder, || {
@@ -108,13 +107,13 @@ pub(crate) fn observed(observe: impl FnOnce()) -> String {
     recorder.handle().render()
 }
 
-/// A name of others as the value of a label. The exporter takes two backslashes for one that is escaped already, and none for a
-/// quote's.
+/// Prepares a user-supplied name for use as a label value. Backslashes are doubled, because the exporter would
+/// otherwise treat a backslash before a quote or another backslash as an existing escape.
 pub(crate) fn label(name: &str) -> String {
     name.replace('\\', r"\\")
 }
 
-/// Gives each metric its text in the reference.
+/// Registers each metric's help text from the reference.
 fn describe() {
     for [name, kind, _, _, text, _] in rows() {
         match kind {
@@ -125,7 +124,7 @@ fn describe() {
     }
 }
 
-/// Name, type, labels, unit, meaning and alarm of each metric.
+/// The rows of the reference: name, type, labels, unit, meaning and alert of each metric.
 fn rows() -> impl Iterator<Item = [&'static str; 6]> {
     REFERENCE.lines().filter_map(|line| {
         let cells: Vec<_> = line.strip_prefix("| `")?.strip_suffix(" |")?.split(" | ").collect();
@@ -160,7 +159,7 @@ mod tests {
         assert!(!observed(|| ()).contains("tidegate_ready"));
     }
 
-    /// The texts in the code that are names of metrics.
+    /// Collects the string literals under `directory` that are metric names.
     fn named(directory: &Path, names: &mut BTreeSet<String>) {
         for entry in std::fs::read_dir(directory).unwrap() {
             let path = entry.unwrap().path();
@@ -177,7 +176,7 @@ mod tests {
         }
     }
 
-    // A scene shows what appears; this, that nothing is missed that appears in rare cases.
+    // An end-to-end test checks the metrics that usually appear. This test also covers the rare ones.
     #[test]
     fn the_reference_lists_every_name_in_the_code() {
         let mut names = BTreeSet::new();

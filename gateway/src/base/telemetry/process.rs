@@ -1,4 +1,4 @@
-//! The process itself, under the names that Prometheus' own clients give it.
+//! Process metrics, under the names that the official Prometheus clients use.
 
 use std::fs;
 use std::sync::LazyLock;
@@ -15,7 +15,7 @@ pub(super) fn register() {
     LazyLock::force(&STARTED);
 }
 
-/// What cannot be asked on this system is left out.
+/// Sets the process metrics, omitting those that this system does not provide.
 pub(super) fn observe() {
     gauge!("tidegate_build_info", "version" => env!("CARGO_PKG_VERSION")).set(1.0);
     gauge!("process_start_time_seconds").set(*STARTED);
@@ -27,7 +27,7 @@ pub(super) fn observe() {
         gauge!("process_resident_memory_bytes").set(bytes as f64);
     }
     if let Ok(open) = fs::read_dir("/proc/self/fd") {
-        // One of them is the directory itself.
+        // One of the descriptors is the open directory itself.
         gauge!("process_open_fds").set(open.count().saturating_sub(1) as f64);
     }
     if let Ok((most, _)) = getrlimit(Resource::RLIMIT_NOFILE) {

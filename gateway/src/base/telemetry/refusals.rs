@@ -1,7 +1,7 @@
-//! MQTT publications that were refused or lost: how many for each reason, and the latest example.
+//! Statistics of refused or lost MQTT publications: a count and the latest example for each reason.
 //!
-//! MQTT 3.1.1 cannot refuse a publication, so its sender usually sees success and only this record shows the loss. It is bounded:
-//! one entry for each tenant and reason, with texts of limited length.
+//! MQTT 3.1.1 cannot refuse a publication, so the sender usually sees success and only this record shows the loss. Its
+//! size is bounded: one entry per tenant and reason, with texts of limited length.
 
 use std::collections::HashMap;
 use std::sync::{LazyLock, Mutex, PoisonError};
@@ -12,22 +12,22 @@ use metrics::{Counter, counter};
 use super::log_escaping::escape;
 use crate::base::message::Tenant;
 
-/// Characters of a client id, topic or payload in an example.
+/// Maximum length of a client id, topic or payload in an example.
 const EXAMPLE_CHARS: usize = 64;
-/// Bytes of a payload that are enough for an example, and for recognising a secret that starts at its end.
+/// How much of a payload is needed for an example, including enough to recognise a secret that starts near its end.
 pub(crate) const EXAMPLE_BYTES: usize = 96;
 const WHY_CHARS: usize = 400;
-/// A secret may follow these, in any case. `eyj` starts a JSON Web Token.
+/// A secret may follow one of these strings, matched case-insensitively. `eyj` starts a JSON Web Token.
 const SECRET_MARKERS: [&str; 11] =
     ["bearer", "pass", "pwd", "psk", "secret", "token", "key", "auth", "cred", "://", "eyj"];
-/// A run of this many letters and digits that has both is taken for a key.
+/// A run of at least this length that mixes letters and digits is treated as a key.
 const KEY_CHARS: usize = 16;
 
 type Summaries = HashMap<(Option<Tenant>, RefusalReason), RefusalSummary>;
 
 static LATEST: LazyLock<Mutex<Summaries>> = LazyLock::new(Mutex::default);
 
-/// The label `reason` of the metric; `docs/mqtt.md` explains each.
+/// The values of the metric's `reason` label. `docs/mqtt.md` explains each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum RefusalReason {
     InvalidRow,
@@ -73,26 +73,26 @@ impl RefusalReason {
     }
 }
 
-/// A publication, or a row of one, that was not carried out as its sender meant it.
+/// A publication, or one row of it, that was not processed as its sender intended.
 pub(crate) struct RefusedPublication<'a> {
     pub(crate) reason: RefusalReason,
-    /// `None` for clients of streams, which belong to the whole gateway.
+    /// `None` for stream clients, which belong to no tenant.
     pub(crate) tenant: Option<&'a Tenant>,
     pub(crate) client: &'a str,
     pub(crate) topic: &'a str,
-    /// Empty if it is not known.
+    /// Empty if the payload is not known.
     pub(crate) payload: &'a [u8],
     pub(crate) why: &'a str,
 }
 
-/// The refusals of one tenant for one reason since the start.
+/// The refusals of one tenant for one reason since startup.
 #[derive(Clone, Debug)]
 pub(crate) struct RefusalSummary {
     pub(crate) tenant: Option<Tenant>,
     pub(crate) reason: RefusalReason,
     pub(crate) count: u64,
     pub(crate) latest_at: Instant,
-    /// One line, escaped and without secrets. It is the tenant's data all the same.
+    /// One line, escaped and without secrets. It is still the tenant's data.
     pub(crate) example: String,
 }
 
@@ -108,12 +108,13 @@ impl RefusedPublication<'_> {
     }
 
     fn example(&self) -> String {
-        // The topic can say that the payload is a secret, as in `wifi/password`. The row 70 holds a device's credentials.
+        // The topic can reveal that the payload is a secret, as in `wifi/password`. SmartREST row 70 holds a device's
+        // credentials.
         let payload = String::from_utf8_lossy(self.payload);
         let topic_secret = secret_start(self.topic);
         let payload_secret =
             if topic_secret.is_some() || payload.starts_with("70,") { Some(0) } else { secret_start(&payload) };
-        // Error messages quote parts of the topic or payload; that of a full topic quotes only names.
+        // Error messages quote parts of the topic or payload, except the one for a full topic, which quotes only names.
         let quotes_secret = payload_secret.is_some() && self.reason != RefusalReason::TopicFull;
         let why_secret = self.why.find(['\'', '"']).filter(|_| quotes_secret);
         let mut example = format!("client '{}'", excerpt(self.client, None, EXAMPLE_CHARS));
@@ -126,7 +127,7 @@ impl RefusedPublication<'_> {
     }
 }
 
-/// All refusals since the start, in no particular order.
+/// All refusal summaries since startup, in no particular order.
 pub(crate) fn refusal_summaries() -> Vec<RefusalSummary> {
     LATEST.lock().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
 }

@@ -1,11 +1,11 @@
-//! Keeps what others cause from flooding the log.
+//! Rate limiting for log lines that clients can trigger.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 const WINDOW: Duration = Duration::from_secs(1);
 
-/// Lets so many pass in a second, and counts the others.
+/// Allows a fixed number of log lines per second, and counts the suppressed ones.
 pub(crate) struct Throttle {
     per_second: u32,
     state: Mutex<State>,
@@ -23,7 +23,8 @@ impl Throttle {
         Self { per_second, state: Mutex::new(state) }
     }
 
-    /// Some number of those suppressed since the last that passed, if this one may pass.
+    /// Returns `None` if this line must be suppressed. Otherwise returns how many lines were suppressed since the last
+    /// allowed one.
     pub(crate) fn pass(&self, now: Instant) -> Option<u64> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         if now.saturating_duration_since(state.since) >= WINDOW {
