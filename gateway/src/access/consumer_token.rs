@@ -1,5 +1,5 @@
-//! Tokens of notification consumers: HS256 JWTs whose claims are the platform's (Notifications 2.0; the Java and Go clients
-//! parse them).
+//! Tokens of notification consumers. They are HS256 JWTs with the claims of Cumulocity's Notifications 2.0, because the
+//! Java and Go clients parse them.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,51 +9,52 @@ use crate::base::clock::Clock;
 use crate::base::message::Tenant;
 use crate::base::random::random;
 
-/// The longest life of a token: 100 years. Longer ones are cut to this: a client of the platform asks for 60 times
-/// the time that it means when it renews a token.
+/// Maximum token lifetime: 100 years. Longer requests are capped rather than refused, because one Cumulocity client
+/// asks for 60 times the intended time when it renews a token.
 pub const MAX_TOKEN_MINUTES: u64 = 100 * 365 * 24 * 60;
 
-/// The middle part of the topic of a consumer token.
+/// The middle segment of the `topic` claim.
 const TOPIC_KIND: &str = "relnotif";
 
-/// Who may consume what.
+/// The consumer and topic that a token grants access to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConsumerClaims {
     /// The tenant that owns the topic.
     pub tenant: Tenant,
-    /// The name of the consumer, unique within the topic. Letters and digits.
+    /// The consumer's name, unique within the topic. Only letters and digits.
     pub subscriber: String,
-    /// The name of the subscription, which is the topic's. Letters and digits.
+    /// The subscription's name, which is also the topic's name. Only letters and digits.
     pub subscription: String,
     /// Whether several connections share the consumer.
     pub shared: bool,
-    /// Whether the topic is the non-persistent one of that name.
+    /// Whether the token is for the non-persistent topic of that name.
     pub non_persistent: bool,
 }
 
-/// Why a token is not accepted. The text may be sent to the client.
+/// Why a token was rejected. The text is safe to send to the client.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
-    /// It is not a token as this gateway writes them, or names in it are not what names may be.
+    /// The token is not in this gateway's format, or contains an invalid name.
     #[error("The token is malformed.")]
     Malformed,
-    /// It was not signed by this gateway, or for another purpose, or was changed.
+    /// The token was signed by another gateway or for another purpose, or was modified.
     #[error("The signature of the token is not valid.")]
     BadSignature,
-    /// It is genuine, but not for a notification consumer.
+    /// The signature is valid, but the token is not for a notification consumer.
     #[error("The token is not for a notification consumer.")]
     WrongKind,
-    /// It is genuine, and was valid until `expired_at`. It may still unsubscribe its consumer.
+    /// The signature is valid, but the token expired at `expired_at`. It can still be used to unsubscribe its consumer.
     #[error("The token has expired.")]
     Expired {
-        /// What it granted.
+        /// The token's claims.
         claims: ConsumerClaims,
         /// Seconds since the epoch.
         expired_at: i64,
     },
 }
 
-/// The claims on the wire, in the platform's order. Flags are the string `"true"` or absent: a JSON boolean breaks the Go client.
+/// The claims on the wire, in Cumulocity's order. A flag is the string `"true"` or absent, because a JSON boolean
+/// breaks the Go client.
 #[derive(Serialize, Deserialize)]
 struct Payload {
     sub: String,
@@ -89,17 +90,19 @@ pub struct ConsumerTokens {
 }
 
 impl ConsumerTokens {
-    /// Uses the key of [`super::KeyKind::Consumer`]. A token has its whole life even if this clock is set forward.
+    /// Takes the key of [`super::KeyKind::Consumer`]. A forward jump of `clock` does not shorten the lifetime of a
+    /// token.
     #[must_use]
     pub fn new(key: &SigningKey, clock: Clock) -> Self {
         Self { jwts: Jwts::new(key), clock }
     }
 
-    /// A token that is valid for `minutes` (at most [`MAX_TOKEN_MINUTES`]; more is cut) from `now_ms`, milliseconds since the
-    /// epoch. Its payload holds only letters and digits, because clients decode it with the standard base64 alphabet.
+    /// Mints a token that is valid for `minutes` (capped at [`MAX_TOKEN_MINUTES`]) from `now_ms`, in milliseconds since
+    /// the epoch. Its encoded payload contains only letters and digits, because clients decode it with the standard
+    /// base64 alphabet.
     ///
     /// # Errors
-    /// [`TokenError::Malformed`] when a name is not one that [`ConsumerTokens::verify`] accepts.
+    /// [`TokenError::Malformed`] if [`ConsumerTokens::verify`] would not accept one of the names.
     pub fn mint(&self, claims: &ConsumerClaims, minutes: u64, now_ms: i64) -> Result<String, TokenError> {
         if !claims.are_sound() {
             return Err(TokenError::Malformed);
@@ -119,21 +122,21 @@ impl ConsumerTokens {
         if token.len() > MAX_TOKEN_BYTES { Err(TokenError::Malformed) } else { Ok(token) }
     }
 
-    /// The claims of a token that is genuine and valid at `now_ms`, milliseconds since the epoch.
+    /// Verifies a token's signature and its expiry at `now_ms` (milliseconds since the epoch), and returns its claims.
     ///
     /// # Errors
-    /// [`TokenError`]; [`TokenError::Expired`] carries the claims of a genuine token.
+    /// [`TokenError`]. [`TokenError::Expired`] still carries the claims.
     pub fn verify(&self, token: &str, now_ms: i64) -> Result<ConsumerClaims, TokenError> {
         self.open_valid(token, now_ms).map(|(_, claims)| claims)
     }
 
-    /// The claims of such a token as JSON, as they stand in it.
+    /// Verifies a token and returns its payload as JSON.
     ///
     /// # Errors
-    /// As [`ConsumerTokens::verify`].
+    /// As for [`ConsumerTokens::verify`].
     pub fn describe(&self, token: &str, now_ms: i64) -> Result<String, TokenError> {
         let (payload, _) = self.open_valid(token, now_ms)?;
-        Ok(serde_json::to_string(&payload).expect("invariant: texts and numbers serialize"))
+        Ok(serde_json::to_string(&payload).expect("invariant: strings and numbers serialize"))
     }
 
     fn open_valid(&self, token: &str, now_ms: i64) -> Result<(Payload, ConsumerClaims), TokenError> {
@@ -148,7 +151,7 @@ impl ConsumerTokens {
 }
 
 impl ConsumerClaims {
-    /// Names that keep the topic unambiguous and, in base64, the payload free of `-` and `_`.
+    /// Whether the names keep the topic unambiguous and the base64 payload free of `-` and `_`.
     fn are_sound(&self) -> bool {
         let is_word = |name: &str| !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric());
         let tenant = self.tenant.as_str();
@@ -230,7 +233,7 @@ mod tests {
         String::from_utf8(STANDARD_NO_PAD.decode(part).unwrap()).unwrap()
     }
 
-    /// A genuine signature over any header and payload.
+    /// Signs an arbitrary header and payload with the real key.
     fn sign(tokens: &ConsumerTokens, header: &str, payload: &str) -> String {
         let message = format!("{}.{}", URL_SAFE_NO_PAD.encode(header), URL_SAFE_NO_PAD.encode(payload));
         let signature =

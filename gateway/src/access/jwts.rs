@@ -1,4 +1,4 @@
-//! HS256 JWTs, as all kinds of tokens are.
+//! Signs and verifies HS256 JWTs, the format of all the gateway's tokens.
 
 use jsonwebtoken::errors::ErrorKind;
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
@@ -8,31 +8,31 @@ use serde::de::DeserializeOwned;
 use super::signing_keys::SigningKey;
 use crate::base::clock::Clock;
 
-/// The longest token that is looked at, in bytes.
+/// Maximum length of a token. Longer ones are rejected without being parsed.
 pub const MAX_TOKEN_BYTES: usize = 4_096;
 
-/// base64url of `{"alg":"HS256"}`. The gateway reads no header but the one that it writes for this kind of token: whatever else a
-/// header may ask for is refused before it is parsed.
+/// The base64url of `{"alg":"HS256"}`. A token must have exactly the header that the gateway writes for its kind. Any
+/// other header is rejected without being parsed.
 pub(super) const HEADER: &str = "eyJhbGciOiJIUzI1NiJ9";
-/// The same of `{"typ":"JWT","alg":"HS256"}`.
+/// The base64url of `{"typ":"JWT","alg":"HS256"}`.
 const TYPED_HEADER: &str = "eyJ0eXAiOiJKV1QiLCJhbGciOiJIUzI1NiJ9";
 
-/// Whether a token still counts at `now_ms`, ms since the epoch. Its claims are in seconds. One that `clock` made old by being set forward
-/// has the rest of its life.
+/// Whether a token is still valid at `now_ms` (ms since the epoch). `iat` and `exp` are in seconds. A forward jump of
+/// `clock` does not shorten the token's lifetime.
 pub(crate) fn is_alive(iat: i64, exp: i64, now_ms: i64, clock: &Clock) -> bool {
     let life_ms = exp.saturating_sub(iat).saturating_mul(1_000);
     now_ms.saturating_sub(clock.forward_ms(life_ms)).div_euclid(1_000) < exp
 }
 
-/// Why there are no claims.
+/// Why a JWT was rejected.
 pub(crate) enum Unsound {
-    /// It is not a token as this gateway writes them.
+    /// The token is not in this gateway's format.
     Malformed,
-    /// It was signed with another key, or was changed.
+    /// The token was signed with another key, or was modified.
     BadSignature,
 }
 
-/// Signs the claims of one kind of token, and reads them again.
+/// Signs and verifies one kind of token.
 pub(crate) struct Jwts {
     pub(super) encoding: EncodingKey,
     decoding: DecodingKey,
@@ -44,7 +44,7 @@ pub(crate) struct Jwts {
 impl Jwts {
     pub(super) fn new(key: &SigningKey) -> Self {
         let mut validation = Validation::new(Algorithm::HS256);
-        // Callers check time against the gateway's clock.
+        // Callers check expiry against the gateway's clock.
         validation.validate_exp = false;
         validation.validate_aud = false;
         validation.required_spec_claims.clear();
@@ -57,7 +57,7 @@ impl Jwts {
         }
     }
 
-    /// For tokens of at most `max_bytes` whose header says that they are JWTs, as most do.
+    /// Creates a codec for tokens of at most `max_bytes` that have the usual `"typ":"JWT"` in their header.
     pub(crate) fn typed(key: &SigningKey, max_bytes: usize) -> Self {
         Self { is_typed: true, max_bytes, ..Self::new(key) }
     }
@@ -71,7 +71,7 @@ impl Jwts {
         token.expect("invariant: plain values serialize and HS256 signs with any key")
     }
 
-    /// The claims of a genuine token, whether it has expired or not.
+    /// Verifies the signature and returns the claims. Does not check expiry.
     pub(crate) fn open<T: DeserializeOwned>(&self, token: &str) -> Result<T, Unsound> {
         let header = if self.is_typed { TYPED_HEADER } else { HEADER };
         let is_ours = token.strip_prefix(header).is_some_and(|rest| rest.starts_with('.'));

@@ -10,7 +10,7 @@ use super::passwords::parse_hash;
 use super::roles::Roles;
 use crate::base::message::Tenant;
 
-/// The longest name of a tenant or a user, in characters.
+/// Maximum length of a tenant or user name, in characters.
 pub const MAX_USER_CHARS: usize = 255;
 
 /// A user as stored.
@@ -18,18 +18,18 @@ pub const MAX_USER_CHARS: usize = 255;
 pub struct UserRow {
     /// The tenant that the user belongs to.
     pub tenant: Tenant,
-    /// The name within the tenant.
+    /// The user name, unique within the tenant.
     pub name: String,
     /// The argon2id hash of the password, a PHC string.
     pub hash: String,
-    /// What the user may do.
+    /// The user's roles.
     pub roles: Roles,
 }
 
-/// Why a user cannot be taken in.
+/// Why a user row is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UserError {
-    /// The named field is empty, too long, or holds a character that Basic credentials cannot carry.
+    /// The named field is empty, too long, or contains a character that Basic credentials cannot carry.
     #[error("{0} must have 1 to {MAX_USER_CHARS} characters and no slash, colon or control character")]
     Name(&'static str),
     /// The stored hash is damaged or not argon2id.
@@ -37,11 +37,11 @@ pub enum UserError {
     Hash(String),
 }
 
-/// Changes whenever a user's password is set, also to the same text. The default value belongs to no user.
+/// Changes whenever a user's password is set, even to the same text. The default value matches no user.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PasswordVersion(u64);
 
-/// What is known of one user.
+/// The in-memory record of one user.
 #[derive(Clone)]
 pub(super) struct User {
     pub(super) hash: Arc<PasswordHash>,
@@ -54,10 +54,10 @@ pub(super) struct User {
 pub struct Users(HashMap<Tenant, HashMap<Arc<str>, User>>);
 
 impl Users {
-    /// Takes in all rows. Of two rows with the same tenant and name the last counts.
+    /// Builds the map from rows. If two rows have the same tenant and name, the last one wins.
     ///
     /// # Errors
-    /// Those of [`Users::put`].
+    /// As for [`UserMap::put`].
     pub fn load(rows: impl IntoIterator<Item = UserRow>) -> Result<Self, UserError> {
         let mut users = Self::default();
         for row in rows {
@@ -69,21 +69,21 @@ impl Users {
     /// Adds or replaces one user.
     ///
     /// # Errors
-    /// [`UserError`]; the map is unchanged then.
+    /// [`UserError`]. The map is unchanged in that case.
     pub fn put(&mut self, row: UserRow) -> Result<(), UserError> {
         check("tenant", row.tenant.as_str())?;
         check_name(&row.name)?;
         let Some(hash) = parse_hash(&row.hash) else {
             return Err(UserError::Hash(row.name));
         };
-        // The stored hash contains a random salt, so each new one gives another version.
+        // The stored hash contains a random salt, so each new hash gives a different version.
         let password = PasswordVersion(SipHasher24::new().hash(row.hash.as_bytes()));
         let user = User { hash: Arc::new(hash), password, roles: row.roles };
         self.0.entry(row.tenant).or_default().insert(row.name.into(), user);
         Ok(())
     }
 
-    /// Removes one user; `false` when there was none.
+    /// Removes one user. Returns `false` if the user did not exist.
     pub fn remove(&mut self, tenant: &Tenant, name: &str) -> bool {
         self.0.get_mut(tenant).is_some_and(|users| users.remove(name).is_some())
     }
@@ -116,7 +116,7 @@ impl Users {
     }
 }
 
-/// Refuses what cannot be the name of a user.
+/// Validates a user name.
 ///
 /// # Errors
 /// [`UserError::Name`].

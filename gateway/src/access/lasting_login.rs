@@ -1,4 +1,5 @@
-//! Logins of connections: they are checked once, and hold as long as the user does.
+//! Logins of long-lived connections. They are verified once, and stay valid until the user is removed or gets a new
+//! password.
 
 use std::sync::Arc;
 
@@ -11,19 +12,19 @@ use super::{Authenticator, Principal};
 pub struct LastingLogin {
     auth: Authenticator,
     principal: Principal,
-    /// Of the password that was given.
+    /// The user's password hash at the time of the login.
     pub(super) hash: Arc<PasswordHash>,
 }
 
 impl LastingLogin {
-    /// `None` if the user was removed or got another password after `principal` was verified.
+    /// Returns `None` if the user was removed or got a new password after `principal` was verified.
     #[must_use]
     pub fn new(auth: &Authenticator, principal: Principal) -> Option<Self> {
         let user = auth.user(&principal.tenant, &principal.user)?;
         (user.password == principal.password).then(|| Self { auth: auth.clone(), principal, hash: user.hash })
     }
 
-    /// The user with the roles of now; `None` if the user was removed or has another password.
+    /// Returns the user with the current roles, or `None` if the user was removed or has a new password.
     #[must_use]
     pub fn principal(&self) -> Option<Principal> {
         self.auth.refresh(&self.principal)

@@ -1,7 +1,7 @@
 //! Backoff for failed logins.
 //!
-//! Attempts with the same key run one at a time, in order of arrival, and each waits out the delay that earlier
-//! failures have earned. So parallel connections gain nothing. No attempt is rejected, so a client with the right
+//! Attempts with the same key run one at a time, in order of arrival, and each waits for the delay caused by earlier
+//! failures. So an attacker gains nothing from parallel connections. No attempt is rejected: a client with the right
 //! password is delayed but never locked out. A queue holds at most one attempt per open connection.
 
 use std::hash::Hash;
@@ -15,16 +15,16 @@ use tokio::time::{Instant, sleep_until};
 
 use super::ClientConnection;
 
-/// Failures that cause no delay: people mistype.
+/// The number of failures that cause no delay, to allow for typos.
 const FREE_FAILURES: u32 = 10;
 /// Each further failure adds this much to the delay, up to [`MAX_DELAY`].
 const DELAY_STEP: Duration = Duration::from_millis(50);
 /// Kept short, because legitimate clients behind the same address share the queue.
 const MAX_DELAY: Duration = Duration::from_secs(1);
-/// Failures are forgotten after this long without a new one. A success does not reset them, or a client could
-/// alternate its guesses with a login of its own.
+/// The failure count resets after this long without a new failure. A success does not reset it, or a client could
+/// alternate its guesses with a valid login.
 const RESET_AFTER: Duration = Duration::from_secs(60);
-/// Keys that are tracked, about 250 bytes each. The least recently used one is evicted.
+/// Maximum number of tracked keys, at about 250 bytes each. The least recently used key is evicted.
 const MAX_KEYS: NonZeroUsize = NonZeroUsize::new(8_192).expect("not zero");
 
 /// Failure counts and queues by key.
@@ -32,7 +32,7 @@ pub(crate) struct LoginThrottle<K: Hash + Eq>(Mutex<LruCache<K, Arc<Entry>>>);
 
 #[derive(Default)]
 struct Entry {
-    /// Fair: tokio hands it over in order of arrival.
+    /// tokio's mutex is fair, so attempts run in order of arrival.
     queue: Arc<tokio::sync::Mutex<()>>,
     counts: Mutex<Counts>,
 }
@@ -45,8 +45,8 @@ struct Counts {
     pending: u32,
 }
 
-/// One login attempt. Dropping it counts as a failure unless [`Attempt::forgive`] was called, so a client cannot avoid
-/// the count by disconnecting as soon as it can tell the outcome.
+/// One login attempt. Dropping it counts as a failure unless [`LoginAttempt::forgive`] was called, so a client cannot
+/// avoid the count by disconnecting as soon as it can tell the outcome.
 pub(crate) struct Attempt {
     entry: Arc<Entry>,
     is_failure: bool,
@@ -98,7 +98,7 @@ impl Attempt {
         self.is_failure = false;
     }
 
-    /// Failures of this key so far, if they are enough to delay this attempt.
+    /// The key's failure count, if it is high enough to delay this attempt.
     pub(crate) fn excess_failures(&self) -> Option<u32> {
         Some(lock(&self.entry.counts).recent_failures()).filter(|failures| *failures > FREE_FAILURES)
     }

@@ -1,4 +1,4 @@
-//! Tokens with which devices use the REST API as the users that they are over MQTT.
+//! Tokens that let a device use the REST API as the user that it logged in as over MQTT.
 
 use argon2::password_hash::phc::PasswordHash;
 use aws_lc_rs::hmac;
@@ -11,23 +11,23 @@ use super::signing_keys::SigningKey;
 use super::{AuthError, Authenticator, LastingLogin, Principal};
 use crate::base::clock::Clock;
 
-/// How long a token is valid, as on the platform.
+/// Token lifetime; the same as in Cumulocity.
 const LIFE_SECONDS: i64 = 3_600;
 
-/// The claims on the wire, with the platform's names for tenant and user.
+/// The JWT claims, with Cumulocity's names for tenant and user.
 #[derive(Serialize, Deserialize)]
 struct Payload {
     /// The gateway's host without a port: thin-edge.io compares it with the host that it was configured with.
     iss: String,
     sub: String,
     ten: String,
-    /// Stands for the user's password, so that a new one ends the token.
+    /// An HMAC of the user's password hash, so that a password change revokes the token.
     pwd: String,
     iat: i64,
     exp: i64,
 }
 
-/// Issues and verifies these tokens.
+/// Issues and verifies login tokens.
 pub struct LoginTokens {
     jwts: Jwts,
     passwords: hmac::Key,
@@ -35,13 +35,13 @@ pub struct LoginTokens {
 }
 
 impl LoginTokens {
-    /// Uses the key of [`super::KeyKind::Login`]. A token has its whole life even if this clock is set forward.
+    /// Takes the key of [`super::KeyKind::Login`]. A forward jump of `clock` does not shorten the lifetime of a token.
     #[must_use]
     pub fn new(key: &SigningKey, clock: Clock) -> Self {
         Self { jwts: Jwts::new(key), passwords: hmac::Key::new(hmac::HMAC_SHA256, key.as_bytes()), clock }
     }
 
-    /// The token in the value of an `Authorization` header, if that is what it has.
+    /// Extracts the token from an `Authorization` header value, if its scheme is `Bearer`.
     #[must_use]
     pub fn in_header(header: &[u8]) -> Option<&[u8]> {
         let (scheme, token) = header.split_at_checked(b"Bearer".len())?;
@@ -49,8 +49,8 @@ impl LoginTokens {
         is_bearer.then(|| token.trim_ascii())
     }
 
-    /// A token for an hour from `now_ms` on, milliseconds since the epoch; `None` if the login does not hold any more.
-    /// `authority` is `HOST[:PORT]` of the gateway, as clients know it.
+    /// Issues a token that is valid for an hour from `now_ms` (milliseconds since the epoch). Returns `None` if the
+    /// login is no longer valid. `authority` is the gateway's `HOST[:PORT]` as clients know it.
     #[must_use]
     pub fn issue(&self, login: &LastingLogin, authority: &str, now_ms: i64) -> Option<String> {
         let Principal { tenant, user, .. } = login.principal()?;
@@ -67,7 +67,7 @@ impl LoginTokens {
         }))
     }
 
-    /// The user of a token, with the roles of now.
+    /// Verifies a token and returns its user with the user's current roles.
     ///
     /// # Errors
     /// [`AuthError::ForeignToken`], [`AuthError::ExpiredToken`] and [`AuthError::RevokedToken`].
@@ -120,10 +120,10 @@ mod tests {
         auth.put(row("edge", "ann", &hash, roles)).unwrap();
         let ann = Principal { roles, ..auth.principal(&"edge".into(), "ann").unwrap() };
         let end_ms = (NOW_MS / 1_000 + LIFE_SECONDS) * 1_000;
-        assert_eq!(verify(&token, end_ms - 1), Ok(ann), "it has the roles of now");
+        assert_eq!(verify(&token, end_ms - 1), Ok(ann), "the token has the user's current roles");
         assert_eq!(verify(&token, end_ms), Err(AuthError::ExpiredToken));
 
-        // Also the same password set anew.
+        // Any new hash revokes the token, even a hash of the same password.
         auth.put(row("edge", "ann", &cheap_hash("y"), roles)).unwrap();
         assert_eq!(verify(&token, NOW_MS), Err(AuthError::RevokedToken));
         auth.remove(&"edge".into(), "ann");
@@ -144,7 +144,7 @@ mod tests {
             shared: false,
             non_persistent: false,
         };
-        // Even with the same key.
+        // Rejected even though it is signed with the same key.
         let consumers = ConsumerTokens::new(&key, Clock::manual(NOW_MS)).mint(&claims, 60, NOW_MS).unwrap();
         for token in [&*foreign, &consumers, "", "a.b.c", &"x".repeat(100_000), "\u{e4}"] {
             assert_eq!(tokens.verify(token.as_bytes(), &auth, NOW_MS), Err(AuthError::ForeignToken), "{token:.99}");

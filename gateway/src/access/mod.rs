@@ -1,4 +1,4 @@
-//! Who asks, and what they may do: users and roles, Basic credentials, signing keys and tokens.
+//! Authentication and authorization: users and roles, Basic credentials, signing keys and tokens.
 
 pub mod accounts;
 mod basic_auth;
@@ -33,24 +33,24 @@ use crate::base::message::Tenant;
 /// A user whose credentials were verified.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Principal {
-    /// The tenant whose data the user may reach.
+    /// The tenant whose data the user may access.
     pub tenant: Tenant,
-    /// The name within the tenant.
+    /// The user name, unique within the tenant.
     pub user: Arc<str>,
-    /// What the user may do.
+    /// The user's roles.
     pub roles: Roles,
-    /// The password that the user had when the credentials were verified.
+    /// The version of the user's password at the time of verification.
     pub password: PasswordVersion,
 }
 
 impl Principal {
-    /// Whether the user holds `role`. No role implies another: ADMIN does not include READ, as on the platform.
+    /// Whether the user holds `role`. As in Cumulocity, no role implies another: ADMIN does not include READ.
     #[must_use]
     pub fn allows(&self, role: Role) -> bool {
         self.roles.contains(role)
     }
 
-    /// Refuses a user who does not hold `role`.
+    /// Checks that the user holds `role`.
     ///
     /// # Errors
     /// [`AuthError::NotAllowed`].
@@ -59,51 +59,51 @@ impl Principal {
     }
 }
 
-/// Why a request is not let in. The text is the platform's `message` (Cumulocity REST, error responses) where it has one.
+/// Why a request was denied. The text is Cumulocity's `message` (Cumulocity REST, error responses) where one exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AuthError {
     /// No credentials were sent.
     #[error("Invalid credentials! : Bad credentials")]
     Missing,
-    /// The header is not Basic, or its user is unknown, or its password is wrong; a caller cannot tell which.
+    /// The scheme is not Basic, the user is unknown or the password is wrong. The client cannot tell which.
     #[error("Invalid credentials! : Bad credentials")]
     BadCredentials,
-    /// It is not a token with which this gateway lets devices in.
-    #[error("This is no token for the REST API. Devices get one over MQTT, from the topic s/uat.")]
+    /// The token is not a login token issued by this gateway.
+    #[error("This token is not valid for the REST API. Devices get one over MQTT, from the topic s/uat.")]
     ForeignToken,
-    /// The token was valid until now.
+    /// The token has expired.
     #[error("The token has expired. Devices get a new one over MQTT, from the topic s/uat.")]
     ExpiredToken,
-    /// The token is not valid any more, since its user has changed.
-    #[error("The user of the token was removed, or has another password.")]
+    /// The token's user was removed or has changed their password.
+    #[error("The token's user was removed or has a new password.")]
     RevokedToken,
-    /// Too many logins wait for their verification.
+    /// Too many logins are queued for verification.
     #[error("Too many logins are waiting for verification. Try again in a second.")]
     Busy,
     /// The user lacks this role.
     #[error("Access is denied. This needs the role {}{}.", .0, whose(.0))]
     NotAllowed(Role),
-    /// What is asked for are users of another tenant, which no role opens.
-    #[error("Access is denied. Users are managed by administrators of their own tenant alone.")]
+    /// The request is about users of another tenant, which no role allows.
+    #[error("Access is denied. Only administrators of a tenant can manage its users.")]
     OtherTenant,
     /// A new password is shorter than [`MIN_PASSWORD_CHARS`] or longer than [`MAX_PASSWORD_BYTES`].
     #[error("password must have at least {MIN_PASSWORD_CHARS} characters and at most {MAX_PASSWORD_BYTES} bytes.")]
     Password,
 }
 
-/// Who can have a role, unless all can.
+/// The end of the error message for a role that exists only in the default tenant; otherwise empty.
 fn whose(role: &Role) -> &'static str {
-    if role.is_over_the_gateway() { ", which exists in the tenant 'edge' alone" } else { "" }
+    if role.is_over_the_gateway() { ", which exists only in the tenant 'edge'" } else { "" }
 }
 
 impl AuthError {
-    /// Whether the client has sent wrong credentials, as opposed to none or a token that has just expired.
+    /// Whether the client sent wrong credentials, as opposed to none or an expired token.
     #[must_use]
     pub fn is_wrong_credentials(self) -> bool {
         matches!(self, Self::BadCredentials | Self::ForeignToken | Self::RevokedToken)
     }
 
-    /// The reason in metrics and logs.
+    /// The reason label for metrics and logs.
     #[must_use]
     pub fn reason(self) -> &'static str {
         match self {
@@ -137,7 +137,7 @@ mod tests {
         assert_eq!(refused.to_string(), "Access is denied. This needs the role ROLE_MEASUREMENT_READ.");
         let refused = principal.require(Role::TidegateOperator).unwrap_err();
         assert!(
-            refused.to_string().ends_with("the role ROLE_TIDEGATE_OPERATOR, which exists in the tenant 'edge' alone.")
+            refused.to_string().ends_with("the role ROLE_TIDEGATE_OPERATOR, which exists only in the tenant 'edge'.")
         );
     }
 }

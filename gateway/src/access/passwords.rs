@@ -10,14 +10,14 @@ use super::AuthError;
 use crate::base::memory;
 use crate::base::random::random;
 
-/// The shortest new password in characters.
+/// Minimum length of a new password, in characters.
 pub const MIN_PASSWORD_CHARS: usize = 8;
 
-/// The longest password in bytes.
+/// Maximum length of a password, in bytes.
 pub const MAX_PASSWORD_BYTES: usize = 256;
 
-/// Of OWASP's recommendations for argon2id, which are equally strong, the one that takes the least memory: 7 MiB, five passes,
-/// one lane.
+/// OWASP recommends several equally strong argon2id settings. This one needs the least memory: 7 MiB, five passes, one
+/// lane.
 const PARAMS: Params = match Params::new(7 * 1024, 5, 1, None) {
     Ok(params) => params,
     Err(_) => panic!("valid parameters"),
@@ -27,11 +27,12 @@ const PARAMS: Params = match Params::new(7 * 1024, 5, 1, None) {
 const ALPHABET: &[u8; 55] = b"23456789abcdefghjkmnpqrstuvwxyzABCDEFGHJKLMNPQRSTUVWXYZ";
 const GENERATED_CHARS: usize = 24;
 
-/// The argon2id hash of a password as a PHC string, with a new salt. Takes 7 MiB and some 20 ms of processor time: call it
-/// where blocking is allowed.
+/// Hashes a password with argon2id and a new salt, and returns a PHC string. Takes 7 MiB and about 20 ms of CPU time,
+/// so call it only where blocking is allowed.
 ///
 /// # Errors
-/// [`AuthError::Password`] when the password is shorter than [`MIN_PASSWORD_CHARS`] or longer than [`MAX_PASSWORD_BYTES`].
+/// [`AuthError::Password`] when the password is shorter than [`MIN_PASSWORD_CHARS`] or longer than
+/// [`MAX_PASSWORD_BYTES`].
 pub fn hash_password(password: &str) -> Result<String, AuthError> {
     if password.chars().count() < MIN_PASSWORD_CHARS || password.len() > MAX_PASSWORD_BYTES {
         return Err(AuthError::Password);
@@ -39,31 +40,32 @@ pub fn hash_password(password: &str) -> Result<String, AuthError> {
     let hash = hasher(PARAMS)
         .hash_password_with_salt(password.as_bytes(), &random::<16>())
         .expect("invariant: the parameters and the salt's length are valid");
-    // Or what a first start allocates next would be spread over these megabytes, and keep them.
+    // Release the 7 MiB now. Otherwise later allocations of a first start would be scattered over them and keep them
+    // resident.
     memory::purge();
     Ok(hash.to_string())
 }
 
-/// Compares a password with a hash, at the hash's cost.
+/// Checks a password against a hash, with the cost parameters of that hash.
 pub(super) fn verify(password: &[u8], hash: &PasswordHash) -> bool {
     hasher(PARAMS).verify_password(password, hash).is_ok()
 }
 
-/// A hash that belongs to nobody, so that an unknown user costs the same time as a wrong password.
+/// The hash to verify against for an unknown user, so that the check takes as long as for a wrong password.
 pub(super) fn nobody() -> PasswordHash {
     let hash = "$argon2id$v=19$m=7168,t=5,p=1$bm9ib2R5IGlzIGhlcmUh$AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
     PasswordHash::new(hash).expect("invariant: a valid PHC string")
 }
 
-/// A new hash for a user without a password: nobody knows one that leads to it.
+/// A random hash that matches no known password, for a user who has none.
 #[must_use]
 pub fn no_password() -> String {
     let (salt, hash) = (STANDARD_NO_PAD.encode(random::<16>()), STANDARD_NO_PAD.encode(random::<32>()));
     format!("$argon2id$v=19$m=7168,t=5,p=1${salt}${hash}")
 }
 
-/// Reads a stored hash: argon2id, with salt and output, at most 64 MiB, 10 passes and 4 lanes, so that a damaged row cannot
-/// make a login arbitrarily expensive.
+/// Parses a stored hash. It must be argon2id, have a salt and an output, and use at most 64 MiB, 10 passes and 4 lanes,
+/// so that a corrupt row cannot make a login arbitrarily expensive.
 pub(super) fn parse_hash(text: &str) -> Option<PasswordHash> {
     let hash = PasswordHash::new(text).ok()?;
     let params = Params::try_from(&hash).ok()?;
@@ -76,10 +78,11 @@ pub(super) fn parse_hash(text: &str) -> Option<PasswordHash> {
     sound.then_some(hash)
 }
 
-/// A password of 24 letters and digits (138 bits) that survives copying by hand: no two characters look alike.
+/// Generates a password of 24 letters and digits (138 bits). No two characters look alike, so it is safe to copy by
+/// hand.
 #[must_use]
 pub fn generate_password() -> String {
-    // Bytes past the last whole multiple of the alphabet would favour its first characters.
+    // Discard bytes above the last whole multiple of the alphabet's size, to avoid modulo bias.
     let fair = u8::MAX - u8::MAX % 55;
     std::iter::repeat_with(random::<32>)
         .flatten()
@@ -93,7 +96,7 @@ fn hasher(params: Params) -> Argon2<'static> {
     Argon2::new(Algorithm::Argon2id, Version::V0x13, params)
 }
 
-/// A hash that is quick to verify, for tests of what stands around it.
+/// A hash that is cheap to verify, for tests of the code that uses hashes.
 #[cfg(test)]
 pub(super) fn cheap_hash(password: &str) -> String {
     let params = Params::new(8, 1, 1, None).expect("valid parameters");
@@ -174,6 +177,6 @@ mod tests {
             used.extend(password.bytes());
             assert!(seen.insert(password));
         }
-        assert_eq!(used.len(), ALPHABET.len(), "every character comes up");
+        assert_eq!(used.len(), ALPHABET.len(), "every character is used");
     }
 }

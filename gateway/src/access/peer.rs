@@ -1,4 +1,4 @@
-//! The client end of a connection, as far as logins need to know it.
+//! The per-connection state that authentication needs.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
@@ -19,7 +19,7 @@ struct Inner {
 }
 
 impl ClientConnection {
-    /// A new connection from `address`.
+    /// Creates the state for a new connection from `address`.
     #[must_use]
     pub fn new(address: IpAddr) -> Self {
         // A dual-stack listener reports IPv4 clients as ::ffff:a.b.c.d, which all lie in one /64.
@@ -27,7 +27,7 @@ impl ClientConnection {
         Self(Arc::new(Inner { address, accepted: AtomicU64::new(0), closed: CancellationToken::new() }))
     }
 
-    /// The connection that continues this one after a protocol upgrade.
+    /// Returns the state for the connection that continues this one after a protocol upgrade.
     pub(crate) fn upgraded(&self) -> Self {
         Self::new(self.0.address)
     }

@@ -1,4 +1,4 @@
-//! Roles, by the platform's names.
+//! Roles, named as in Cumulocity.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,8 +8,8 @@ use crate::base::message::Tenant;
 
 macro_rules! roles {
     ($($role:ident = $name:literal, $doc:literal;)+) => {
-        /// Permission to use one kind of resource. The names are the platform's (Cumulocity OpenAPI, "Required roles"); those
-        /// that begin with `ROLE_TIDEGATE_` are the gateway's own.
+        /// Permission to use one kind of resource. The names are Cumulocity's (Cumulocity OpenAPI, "Required roles"),
+        /// except those that begin with `ROLE_TIDEGATE_`.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
         pub enum Role {
             $(#[doc = concat!("`", $name, "`: ", $doc)] $role,)+
@@ -31,13 +31,13 @@ macro_rules! roles {
 }
 
 impl Role {
-    /// Whether users of this tenant can hold the role. Those over the gateway as a whole exist in its own tenant only.
+    /// Whether users of `tenant` can hold the role. Gateway-wide roles exist only in the default tenant.
     #[must_use]
     pub fn exists_in(self, tenant: &Tenant) -> bool {
         tenant.as_str() == DEFAULT_TENANT || !self.is_over_the_gateway()
     }
 
-    /// Whether it is about more than one tenant.
+    /// Whether the role affects more than one tenant.
     pub(super) fn is_over_the_gateway(self) -> bool {
         matches!(
             self,
@@ -63,19 +63,19 @@ roles! {
     AlarmAdmin = "ROLE_ALARM_ADMIN", "create, change and delete alarms.";
     DeviceControlRead = "ROLE_DEVICE_CONTROL_READ", "read operations.";
     DeviceControlAdmin = "ROLE_DEVICE_CONTROL_ADMIN", "create, change and delete operations.";
-    DeviceBootstrap = "ROLE_DEVICE_BOOTSTRAP", "ask for the credentials of new devices.";
+    DeviceBootstrap = "ROLE_DEVICE_BOOTSTRAP", "request credentials for new devices.";
     Notification2Admin = "ROLE_NOTIFICATION_2_ADMIN", "manage subscriptions, tokens and consumers.";
-    TenantStatisticsRead = "ROLE_TENANT_STATISTICS_READ", "read how the topics of the tenant fare.";
+    TenantStatisticsRead = "ROLE_TENANT_STATISTICS_READ", "read the statistics of the tenant's topics.";
     TenantManagementAdmin = "ROLE_TENANT_MANAGEMENT_ADMIN", "create and delete tenants; exists in tenant `edge`.";
     UserManagementAdmin = "ROLE_USER_MANAGEMENT_ADMIN", "manage the users of the tenant.";
     TidegatePluginAdmin = "ROLE_TIDEGATE_PLUGIN_ADMIN", "install and remove plugins.";
     TidegateStreamAdmin = "ROLE_TIDEGATE_STREAM_ADMIN", "manage streams; exists in tenant `edge`.";
     TidegateStreamData = "ROLE_TIDEGATE_STREAM_DATA", "write and read the records of streams.";
-    TidegateMetricsRead = "ROLE_TIDEGATE_METRICS_READ", "read metrics, the status, and the figures of topics and consumers; exists in tenant `edge`.";
-    TidegateOperator = "ROLE_TIDEGATE_OPERATOR", "read metrics, make backups, and see and change what is set for the topics of all tenants; exists in tenant `edge`.";
+    TidegateMetricsRead = "ROLE_TIDEGATE_METRICS_READ", "read metrics, the status, and topic and consumer statistics; exists in tenant `edge`.";
+    TidegateOperator = "ROLE_TIDEGATE_OPERATOR", "read metrics, create backups, and read and change the topic settings of all tenants; exists in tenant `edge`.";
 }
 
-/// A name that is no role.
+/// The error for an unknown role name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a role")]
 pub struct UnknownRole(String);
@@ -102,16 +102,16 @@ pub struct Roles(u32);
 const _: () = assert!(Role::ALL.len() <= u32::BITS as usize);
 
 impl Roles {
-    /// No role.
+    /// The empty set.
     pub const NONE: Self = Self(0);
 
-    /// Every role that exists in this tenant: what its first administrator gets.
+    /// Every role that exists in `tenant`. The tenant's first administrator gets these.
     #[must_use]
     pub fn all_of(tenant: &Tenant) -> Self {
         Role::ALL.iter().copied().filter(|role| role.exists_in(tenant)).collect()
     }
 
-    /// This set and `role`.
+    /// Returns this set with `role` added.
     #[must_use]
     pub const fn with(self, role: Role) -> Self {
         Self(self.0 | 1 << role as u32)

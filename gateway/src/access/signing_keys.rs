@@ -1,4 +1,4 @@
-//! The keys that sign tokens, one per kind, each in a file of its own.
+//! The keys that sign tokens. Each kind of token has its own key in its own file.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _, Write as _};
@@ -8,15 +8,15 @@ use std::path::{Path, PathBuf};
 use crate::base::data_dir::{KEYS, create_private_dir};
 use crate::base::random::random;
 
-/// Length of a key: that of the hash of HS256 (RFC 7518, section 3.2).
+/// The key length equals the hash length of HS256 (RFC 7518, section 3.2).
 const KEY_BYTES: usize = 32;
 
-/// What a key signs. A token is verified with the key of its kind, so that no kind passes for another.
+/// The kind of token that a key signs. Separate keys ensure that a token of one kind is never accepted as another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyKind {
     /// Tokens of notification consumers.
     Consumer,
-    /// Tokens with which devices use the REST API.
+    /// Tokens that devices use for the REST API.
     Login,
     /// REST tokens of the Messaging API.
     MessagingRest,
@@ -43,30 +43,30 @@ impl KeyKind {
 /// Why a key cannot be used. The text is for the operator and names the file.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
-    /// The file system refused.
+    /// A file system operation failed.
     #[error("the key file {} cannot be read or created: {source}", path.display())]
     Io {
-        /// The key's file.
+        /// The key file.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
     /// The file does not hold a key.
     #[error(
-        "the key file {} is damaged: it does not hold exactly {KEY_BYTES} bytes; restore it, or delete it, which voids \
+        "the key file {} is damaged: it does not hold exactly {KEY_BYTES} bytes; restore it, or delete it, which invalidates \
          every token that it signed",
         path.display()
     )]
     Damaged {
-        /// The key's file.
+        /// The key file.
         path: PathBuf,
     },
-    /// Others than the owner may read or write the file.
+    /// Users other than the owner can read or write the file.
     #[error("the key file {} is open to other users (mode {mode:03o}); run: chmod 600 {}", path.display(), path.display())]
     Open {
-        /// The key's file.
+        /// The key file.
         path: PathBuf,
-        /// Its permission bits.
+        /// The file's permission bits.
         mode: u32,
     },
 }
@@ -75,7 +75,7 @@ pub enum KeyError {
 pub struct SigningKey([u8; KEY_BYTES]);
 
 impl SigningKey {
-    /// Refuses a key that [`SigningKey::open`] would refuse, and creates none.
+    /// Fails if [`SigningKey::open`] would reject the existing key. Does not create a key.
     ///
     /// # Errors
     /// [`KeyError`].
@@ -86,8 +86,8 @@ impl SigningKey {
         }
     }
 
-    /// Reads `<data>/keys/<kind>.key`, and creates it with mode 0600 if it is absent. The caller holds the lock of the data
-    /// directory. A crash leaves either no key or a whole one.
+    /// Reads `<data>/keys/<kind>.key`, and creates it with mode 0600 if it is missing. The caller must hold the lock of
+    /// the data directory. A crash leaves either no key or a complete one.
     ///
     /// # Errors
     /// [`KeyError`].
@@ -102,7 +102,7 @@ impl SigningKey {
         }
     }
 
-    /// A key that lives as long as the process; for tests and for tools without a data directory.
+    /// Creates a key that is not stored, for tests and for tools without a data directory.
     #[must_use]
     pub fn ephemeral() -> Self {
         Self(random())
@@ -131,10 +131,10 @@ fn read(path: &Path) -> Result<SigningKey, KeyError> {
 }
 
 fn create(path: &Path) -> io::Result<()> {
-    let directory = path.parent().expect("invariant: a key lies in its directory");
+    let directory = path.parent().expect("invariant: a key path has a parent directory");
     create_private_dir(directory)?;
     let unfinished = path.with_extension("key.new");
-    // One that a crash left behind may have any mode.
+    // A temporary file left by a crash may have the wrong mode.
     match fs::remove_file(&unfinished) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
@@ -168,7 +168,7 @@ mod tests {
         assert_eq!(mode(&data.path().join("keys")), 0o700);
         assert_eq!(fs::read(&path).unwrap(), key.as_bytes());
         assert_eq!(open(data.path()).unwrap().as_bytes(), key.as_bytes());
-        assert_eq!(fs::read_dir(data.path().join("keys")).unwrap().count(), 1, "nothing unfinished stays");
+        assert_eq!(fs::read_dir(data.path().join("keys")).unwrap().count(), 1, "no temporary file remains");
     }
 
     #[test]
@@ -187,7 +187,7 @@ mod tests {
             let error = open(data.path()).err().unwrap();
             assert!(matches!(error, KeyError::Damaged { .. }), "{length}");
             assert!(error.to_string().contains("exactly 32 bytes"), "{error}");
-            assert_eq!(fs::read(&path).unwrap().len(), length, "it is left as it is");
+            assert_eq!(fs::read(&path).unwrap().len(), length, "the file is unchanged");
         }
     }
 

@@ -1,4 +1,4 @@
-//! New connections of a listener, plain and over TLS.
+//! Accepts a listener's connections, plain and over TLS.
 
 use std::io;
 use std::net::SocketAddr;
@@ -14,26 +14,27 @@ use super::socket::{Pace, Socket};
 use crate::access::ClientConnection;
 use crate::base::telemetry::tls_handshakes_failed;
 
-/// Pause after a failed accept, as when the process is out of file descriptors.
+/// Delay after a failed accept, for example when the process is out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Bounds on connections.
+/// The limits on a listener's connections.
 #[derive(Clone, Copy, Debug)]
 pub struct ConnectionLimits {
-    /// Open connections, upgraded ones too; the next ones wait in the kernel.
+    /// Maximum open connections, including upgraded ones. Further connections wait in the kernel's queue.
     pub connections: usize,
-    /// A request's head has to arrive within this time, once it has begun; the handshake of TLS before it as well.
+    /// Timeout for a request head, from its first byte. The TLS handshake has the same timeout.
     pub head: Duration,
-    /// Bytes per second that a peer has to take of what there is for it; one that takes less over [`ConnectionLimits::head`] is left.
+    /// Minimum rate at which a peer must read its responses. A peer that is slower over
+    /// [`ConnectionLimits::head_timeout`] is disconnected.
     pub answer_bytes_per_second: u64,
-    /// A peer whose TCP does not answer for this long is gone.
+    /// A peer that does not respond on TCP for this long is considered dead.
     pub dead: Duration,
 }
 
-/// A bound socket that takes as many connections as its limits say.
+/// A bound socket that accepts connections up to its limit.
 pub(crate) struct Accept {
     listener: TcpListener,
-    /// One for each connection that may be open.
+    /// One permit for each connection that may be open.
     pub(crate) places: Arc<Semaphore>,
     limits: ConnectionLimits,
 }
@@ -43,7 +44,7 @@ impl Accept {
         Self { listener, places: Arc::new(Semaphore::new(limits.connections)), limits }
     }
 
-    /// The next connection. Waits while all places are taken.
+    /// Waits for a free permit, then for the next connection.
     pub(crate) async fn next(&self) -> (Socket, ClientConnection) {
         loop {
             let accepted = async {
@@ -61,7 +62,7 @@ impl Accept {
             let pace = Pace::new(self.limits.answer_bytes_per_second, self.limits.head);
             match Socket::new(stream, self.limits.dead, pace, place) {
                 Ok(socket) => return (socket, ClientConnection::new(address.ip())),
-                Err(error) => tracing::debug!(%error, "a connection was gone at once"),
+                Err(error) => tracing::debug!(%error, "a connection closed before it was set up"),
             }
         }
     }

@@ -1,10 +1,8 @@
-//! Memory for large request bodies. They share it from their arrival until their requests are answered: what is made of a body takes
-//! several times its room.
+//! A shared memory budget for large request bodies. A body holds its share until the response is sent, because the data
+//! derived from it takes several times its size.
 //!
-//! ```text
-//! body ─▶ BodyRoom::extend with each piece ─▶ none left: wait, then 503
-//!                └─▶ one body at a time goes on beyond the room, so that bodies that are half there never all wait for each other
-//! ```
+//! The reader calls [`BodyBudget::reserve`] as data arrives. If the budget is exhausted, the request waits, and gets
+//! 503 after a timeout. One body at a time may overdraw the budget, so that partly received bodies cannot deadlock.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,20 +11,20 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::problem::Problem;
 
-/// Bodies up to this size need no room.
+/// Bodies up to this size do not count against the budget.
 pub(crate) const SMALL_BODY: usize = 64 << 10;
 
-/// The room for the parts of bodies beyond their first [`SMALL_BODY`] bytes.
+/// The memory budget for request bodies beyond their first [`SMALL_BODY_BYTES`].
 pub struct BodyRoom {
-    /// Parts of that size.
+    /// One permit per chunk of [`SMALL_BODY_BYTES`].
     parts: Arc<Semaphore>,
-    /// Whose turn it is to take more than there is.
+    /// A single permit, whose holder may exceed the budget.
     beyond: Arc<Semaphore>,
-    /// How long a body waits.
+    /// How long a body waits for a permit.
     patience: Duration,
 }
 
-/// What a body has of the room until it is dropped.
+/// A body's share of the budget, released on drop.
 #[derive(Default)]
 pub(crate) struct Taken {
     parts: Option<OwnedSemaphorePermit>,
@@ -34,13 +32,13 @@ pub(crate) struct Taken {
 }
 
 impl BodyRoom {
-    /// For so many bytes.
+    /// Creates a budget of `bytes`.
     #[must_use]
     pub fn new(bytes: usize, patience: Duration) -> Self {
         Self { parts: Arc::new(Semaphore::new(bytes / SMALL_BODY)), beyond: Arc::new(Semaphore::new(1)), patience }
     }
 
-    /// Makes sure that a body of which `bytes` have come has its room.
+    /// Grows `reservation` to cover a body of which `bytes` have arrived.
     pub(crate) async fn extend(&self, taken: &mut Taken, bytes: usize) -> Result<(), Problem> {
         while taken.beyond.is_none() && bytes > SMALL_BODY * (taken.count() + 1) {
             tokio::select! {
@@ -51,7 +49,7 @@ impl BodyRoom {
                 },
                 Ok(turn) = self.beyond.clone().acquire_owned() => taken.beyond = Some(turn),
                 () = tokio::time::sleep(self.patience) => {
-                    return Err(Problem::unavailable("Too many large bodies are being worked on."));
+                    return Err(Problem::unavailable("Too many large bodies are being processed."));
                 }
             }
         }
@@ -64,7 +62,7 @@ impl Taken {
         self.parts.as_ref().map_or(0, OwnedSemaphorePermit::num_permits)
     }
 
-    /// Whether it is a small body, which has none.
+    /// Whether nothing is reserved, as for a small body.
     pub(crate) fn is_nothing(&self) -> bool {
         self.parts.is_none() && self.beyond.is_none()
     }
@@ -106,7 +104,7 @@ mod tests {
         room.extend(&mut first, 2 * PART).await.unwrap();
         room.extend(&mut second, 9 * PART).await.unwrap();
         room.extend(&mut third, PART).await.unwrap();
-        assert!(third.is_nothing(), "small bodies need none");
+        assert!(third.is_nothing(), "small bodies need no reservation");
         let refused = room.extend(&mut third, PART + 1).await.unwrap_err();
         assert_eq!(refused.header, Some(("retry-after", "1")));
         drop(first);

@@ -1,4 +1,4 @@
-//! The authenticated user of a request, and the base URL for links in its answer.
+//! The authenticated user of a request, and the base URL for links in the response.
 
 use axum::extract::FromRequestParts;
 use hyper::header::{AUTHORIZATION, HOST, HeaderValue, ORIGIN};
@@ -13,30 +13,30 @@ use crate::access::{AuthError, ClientConnection, LoginTokens, PasswordVersion, P
 use crate::base::config::Config;
 use crate::base::message::Tenant;
 
-/// What a 401 asks for.
+/// The default `WWW-Authenticate` challenge of a 401.
 const BASIC: &str = "Basic realm=\"Tidegate\"";
-/// What it asks for if a token was sent (RFC 6750, section 3).
+/// The challenge if the client sent a token (RFC 6750, section 3).
 const BEARER: &str = "Bearer realm=\"Tidegate\", error=\"invalid_token\"";
-/// Longest `Host` header: a name of 255 bytes and a port.
+/// Maximum length of the `Host` header: a name of 255 bytes and a port.
 const HOST_BYTES: usize = 261;
 
-/// Who asks, and how the gateway is called from there.
+/// The authenticated user of a request, and the URL at which that client reaches the gateway.
 #[derive(Clone)]
 pub struct Caller {
     pub(crate) principal: Principal,
-    /// `self` links begin with this.
+    /// The prefix of `self` links.
     pub(crate) base_url: String,
 }
 
 impl Caller {
-    /// The gateway itself, for what it makes unasked. Links in it begin with `base_url`.
+    /// The gateway itself, as the caller for objects that it creates on its own. Links start with `base_url`.
     pub(crate) fn own(tenant: &Tenant, base_url: &str) -> Self {
         let password = PasswordVersion::default();
         let principal = Principal { tenant: tenant.clone(), user: "tidegate".into(), roles: Roles::NONE, password };
         Self { principal, base_url: base_url.to_owned() }
     }
 
-    /// Who asks, if they have the role.
+    /// Returns the user, if they hold `role`.
     pub(crate) fn require(&self, role: Role) -> Result<&Principal, AuthError> {
         self.principal.require(role)?;
         Ok(&self.principal)
@@ -47,7 +47,7 @@ impl<S: HandlerState> FromRequestParts<S> for Caller {
     type Rejection = S::Error;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, S::Error> {
-        // A request that another protocol has made of what its client sent.
+        // Another protocol built this request, and has already authenticated its client.
         if let Some(known) = parts.extensions.remove() {
             return Ok(known);
         }
@@ -68,7 +68,7 @@ impl<S: HandlerState> FromRequestParts<S> for Caller {
             Err(error) => app.refused_logins.count(peer, error.reason()),
         }
         let principal = verified.map_err(|error| {
-            // Clients that send this do not want a browser's own dialog.
+            // Clients send this header to suppress the browser's login dialog.
             let quiet =
                 parts.headers.get("UseXBasic").is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"true"));
             let error = Problem::from(error);
@@ -79,7 +79,7 @@ impl<S: HandlerState> FromRequestParts<S> for Caller {
     }
 }
 
-/// The connection that a request came over.
+/// The connection that a request arrived on.
 pub(crate) fn peer(extensions: &Extensions) -> Result<&ClientConnection, Problem> {
     extensions.get().ok_or_else(|| Problem::internal("The request has no client address."))
 }
@@ -94,7 +94,7 @@ pub(crate) fn require_password_login(headers: &HeaderMap) -> Result<(), Problem>
     Ok(())
 }
 
-/// How the gateway is called by somebody of whom nothing else is known.
+/// Extracts the gateway's base URL for a request without authenticating it.
 pub(crate) struct Origin(pub(crate) String);
 
 impl<S: HandlerState> FromRequestParts<S> for Origin {
@@ -105,8 +105,8 @@ impl<S: HandlerState> FromRequestParts<S> for Origin {
     }
 }
 
-/// A page of another site must not be able to change anything with the credentials that a browser keeps, unless the operator
-/// has named it.
+/// CSRF protection: a page of another site must not change anything with the browser's stored credentials, unless the
+/// operator has allowed its origin.
 fn refuse_foreign_origin(config: &Config, parts: &Parts) -> Result<(), Problem> {
     let Some(origin) = parts.headers.get(ORIGIN) else { return Ok(()) };
     let origin = origin.to_str().unwrap_or_default();
@@ -121,9 +121,9 @@ fn refuse_foreign_origin(config: &Config, parts: &Parts) -> Result<(), Problem> 
     Err(Problem::new(Kind::Forbidden, "Requests from other sites are refused."))
 }
 
-/// How the gateway is called from where the request comes. Headers of proxies are not believed: anybody can send them.
+/// The URL at which the client reaches the gateway. Proxy headers are ignored, because anyone can send them.
 ///
-/// Every object in an answer repeats it, so it has to be short.
+/// Every object in a response repeats this URL, so its length is limited.
 fn base_url(config: &Config, parts: &Parts) -> Result<String, Problem> {
     if let Some(url) = &config.http.public_url {
         return Ok(url.trim_end_matches('/').to_owned());

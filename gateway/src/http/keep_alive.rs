@@ -1,8 +1,7 @@
-//! A connection that clients may keep between their requests, though not for ever, and on which a request that has begun has to
-//! arrive.
+//! Separate timeouts for an idle keep-alive connection and for a request head that has started to arrive.
 //!
-//! hyper has one limit for both, which would close a connection that a client's pool holds just when the next request is on its way: a
-//! POST that nobody may repeat.
+//! hyper has one timeout for both. A short one would close a pooled connection just as the client sends its next
+//! request, which may be a POST that is unsafe to retry.
 
 use std::io;
 use std::mem::MaybeUninit;
@@ -18,29 +17,31 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, Sleep, sleep};
 use tokio_util::sync::CancellationToken;
 
-/// How long a connection is kept without a request. The pools of the usual clients give one up before: those of Go and Rust after 90 s,
-/// that of `OkHttp` after 5 min.
+/// How long a connection stays open without a request. Common client pools close theirs earlier: Go's and Rust's after
+/// 90 s, `OkHttp`'s after 5 min.
 pub(super) const IDLE: Duration = Duration::from_secs(10 * 60);
 
-/// How long a client may go on sending after the last answer, before its connection is closed.
+/// How long a client may keep sending after the last response before its connection is closed.
 const LINGER: Duration = Duration::from_secs(5);
 
-/// Marks an answer that goes on for as long as its client wants. Its connection can take no other request, and so has to be closed after it.
+/// Marks a response that streams until the client disconnects. Its connection cannot serve another request and must be
+/// closed afterwards.
 #[derive(Clone, Copy)]
 pub(crate) struct GoesOn;
 
-/// The requests of one connection: odd while one is being answered.
+/// A counter that is odd while the connection is handling a request.
 #[derive(Clone, Default)]
 pub(super) struct Requests(Arc<AtomicU32>);
 
 impl Requests {
-    /// A request begins to be answered, or is.
+    /// Call this at the start and at the end of each request.
     pub(super) fn turn(&self) {
         self.0.fetch_add(1, Ordering::Relaxed);
     }
 }
 
-/// A timer that never goes off, and costs nothing: hyper looks at a connection again after an answer only if it has a time limit.
+/// A timer that never fires and costs nothing. hyper polls a connection again after a response only if it has a
+/// timeout, which needs a timer.
 pub(super) struct Never;
 
 impl Timer for Never {
@@ -63,15 +64,15 @@ impl Future for Never {
     }
 }
 
-/// What a connection may take.
+/// The timeout of a connection, and the shared state that affects it.
 pub(super) struct Patience {
-    /// For the head of a request to arrive, once it has begun, and for the first one to begin.
+    /// Timeout for a request head from its first byte, and for the first request of a connection.
     pub(super) head: Duration,
-    /// The places of all connections: where none is free, nobody keeps one for longer than `head` without a request.
+    /// The listener's connection permits. If none is free, idle connections are closed after `head_timeout`.
     pub(super) places: Arc<Semaphore>,
-    /// Set once the connection is a WebSocket, which has limits of its own.
+    /// Set once the connection is a WebSocket, which has its own timeouts.
     pub(super) upgraded: Arc<AtomicBool>,
-    /// Ends when the gateway stops.
+    /// Cancelled when the gateway stops.
     pub(super) stop: CancellationToken,
 }
 
@@ -79,24 +80,24 @@ pub(super) struct Patience {
 pub(super) struct KeptAlive<S> {
     stream: S,
     requests: Requests,
-    /// The state of `requests` that `waiting` belongs to.
+    /// The value of `phase` that `waiting` refers to.
     seen: u32,
     waiting: Waiting,
     timer: Pin<Box<Sleep>>,
-    /// How long the rest of a request is waited for once the sending half is closed.
+    /// How long to drain the rest of a request after closing the sending half.
     linger: Duration,
     is_half_closed: bool,
     patience: Patience,
 }
 
-/// What the timer is set for.
+/// What the timer is currently set for.
 #[derive(Clone, Copy)]
 enum Waiting {
-    /// Nothing yet.
+    /// The timer is not set.
     Nothing,
-    /// The next request, since then.
+    /// The next request. The connection has been idle since this instant.
     Request(Instant),
-    /// The rest of a head; the timer is set when there is something to wait for.
+    /// The rest of a request head. The timer is set only once a read has to wait.
     Head { timed: bool },
 }
 
@@ -115,7 +116,7 @@ impl<S> KeptAlive<S> {
         }
     }
 
-    /// Whether a request is being answered, or the connection is none for requests any more.
+    /// Whether a request is being handled, or the connection has been upgraded.
     fn is_busy(&mut self) -> bool {
         let state = self.requests.0.load(Ordering::Relaxed);
         if state != self.seen {
@@ -125,7 +126,8 @@ impl<S> KeptAlive<S> {
         state % 2 == 1 || self.patience.upgraded.load(Ordering::Relaxed)
     }
 
-    /// Ready when the client has let the gateway wait for too long: with the end of the stream if it owes nothing, else with an error.
+    /// Resolves when the client has timed out: with end of stream if it is idle, and with an error if a request head is
+    /// overdue.
     fn poll_patience(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
             let now = Instant::now;
@@ -166,7 +168,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for KeptAlive<S> {
         }
         if read.is_pending() {
             let ended = ready!(this.poll_patience(context));
-            // It has had its time.
+            // The client has already timed out, so do not linger.
             this.linger = Duration::ZERO;
             return Poll::Ready(ended);
         }
@@ -180,7 +182,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for KeptAlive<S> {
 impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for KeptAlive<S> {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
-        // The answer is still on its way.
+        // The response is still being written, so the connection is not idle yet.
         if let Waiting::Request(_) = this.waiting {
             this.waiting = Waiting::Nothing;
         }
@@ -191,8 +193,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for KeptAlive<S> {
         Pin::new(&mut self.get_mut().stream).poll_flush(context)
     }
 
-    /// Throws away what the client still sends. Most send all of a request before they read: if that met a closed socket, they would
-    /// report a broken pipe instead of the answer that refuses it (RFC 9112, 9.6).
+    /// Closes the sending half, then discards what the client still sends. Most clients send the whole request before
+    /// they read. If they hit a closed socket, they would report a broken pipe instead of the error response (RFC 9112,
+    /// 9.6).
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         if !this.is_half_closed {

@@ -1,4 +1,4 @@
-//! The HTTP listeners, plain and over TLS: sockets in, a hyper connection for each.
+//! The HTTP and HTTPS listeners, which run a hyper connection for each accepted socket.
 
 use std::convert::Infallible;
 use std::io;
@@ -30,7 +30,7 @@ use super::unread_answers::Unsent;
 use crate::access::ClientConnection;
 use crate::base::telemetry::{Connected, count};
 
-/// Bytes that are read ahead of a connection; a head that does not fit is 431.
+/// Size of a connection's read buffer. A request head that does not fit gets 431.
 const HEAD_BYTES: usize = 64 << 10;
 /// How long requests may take to finish when the gateway stops.
 const DRAIN_WAIT: Duration = Duration::from_secs(3);
@@ -39,22 +39,23 @@ const DRAIN_WAIT: Duration = Duration::from_secs(3);
 pub struct Http {
     listener: TcpListener,
     tls: Option<TlsAcceptor>,
-    /// Where it listens.
+    /// The bound address.
     pub addr: SocketAddr,
 }
 
 impl Http {
-    /// Binds `addr`; port 0 picks a free one. Speaks TLS if it is given what that takes.
+    /// Binds `addr`; port 0 picks a free one. Uses TLS if `tls` is given.
     pub async fn bind(addr: SocketAddr, tls: Option<TlsAcceptor>) -> io::Result<Self> {
         let (listener, addr) = accept::bind(addr).await?;
         Ok(Self { listener, tls, addr })
     }
 
-    /// Serves until `stop` ends; then closes the listener and returns when the requests at hand are answered.
-    /// Upgraded connections are not waited for. Requests carry their [`ClientConnection`] as an extension, and over TLS their [`Scheme`].
+    /// Serves until `stop` is cancelled, then closes the listener and waits for the requests in flight, but not for
+    /// upgraded connections. Each request carries its [`ClientConnection`] as an extension, and over TLS also its
+    /// [`Scheme`].
     pub async fn serve(self, handlers: Handlers, limits: ConnectionLimits, unsent: Unsent, stop: CancellationToken) {
         let is_secure = self.tls.is_some();
-        // Done here, since each layer of a router costs every request some boxes.
+        // These steps are not router layers, because each layer would cost every request several allocations.
         let service = service_fn(move |mut request: Request<Incoming>| {
             drop_empty_segments(request.uri_mut());
             take_meant_method(&mut request);
@@ -66,8 +67,9 @@ impl Http {
             let answer = handlers.call(request);
             async move {
                 let response = answer.await;
-                // hyper closes a connection on which a body was left unread, but says so only if it sees that before the answer.
-                // Whoever has created something has read it.
+                // hyper closes a connection whose request body was left unread, but sends `Connection: close` only if
+                // it notices before writing the response. Yield so that it can. A handler that returns 201 has read the
+                // body.
                 if has_body && response.status() != StatusCode::CREATED {
                     tokio::task::yield_now().await;
                 }
@@ -108,7 +110,7 @@ impl Http {
     }
 }
 
-/// Answers the requests of one connection until it ends, or the gateway stops and the request at hand is answered.
+/// Serves one connection until it closes, or until the gateway stops and the request in flight is finished.
 async fn speak<S, V>(stream: S, peer: ClientConnection, service: V, patience: Patience)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -129,7 +131,7 @@ where
             }
         })
     });
-    // Answers are short: to put them together takes less than to have the kernel gather them.
+    // Responses are short, so copying them into one buffer is cheaper than a vectored write.
     server.writev(false);
     let mut connection = pin!(server.serve_connection(TokioIo::new(stream), service).with_upgrades());
     let ended = tokio::select! {
@@ -140,7 +142,7 @@ where
         }
     };
     drop(closing);
-    // What is left of it is a WebSocket, if anything.
+    // If the socket is still in use now, it is a WebSocket.
     upgraded.store(true, Ordering::Relaxed);
     if let Err(error) = ended {
         tracing::debug!(%error, "a connection ended");

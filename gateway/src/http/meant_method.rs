@@ -1,12 +1,12 @@
-//! The method of a request, as clients say it that cannot send it.
+//! Method override with the `X-HTTP-METHOD` header.
 
 use hyper::header::HeaderName;
 use hyper::{Method, Request};
 
-/// Names the method that a POST stands for.
 static HEADER: HeaderName = HeaderName::from_static("x-http-method");
 
-/// Clients behind proxies that pass only GET and POST send a POST, and say in a header that they mean PUT or DELETE.
+/// Turns a POST into the PUT or DELETE that its header names. Clients use this behind proxies that pass only GET and
+/// POST.
 pub(crate) fn take_meant_method<B>(request: &mut Request<B>) {
     if request.method() != Method::POST {
         return;

@@ -1,4 +1,5 @@
-//! HTTP: listeners, and what the handlers of all protocol families share. A family has handlers and a form for errors of its own.
+//! HTTP listeners, and the code that the handlers of all protocol families share. Each family has its own handlers and
+//! error format.
 
 pub mod accept;
 pub mod body_room;

@@ -1,20 +1,20 @@
-//! Paths as clients write them.
+//! Normalizes request paths before routing.
 
 use hyper::Uri;
 use hyper::http::uri::PathAndQuery;
 
-/// Names behind these prefixes are the client's own: external ids may hold slashes, and levels of MQTT topics be empty.
+/// Paths with these prefixes are not normalized: external ids may contain slashes, and MQTT topic levels may be empty.
 const KEPT: [&str; 2] = ["/identity/externalIds/", "/data/v0/"];
 
-/// Drops the segments of a path that say nothing, empty ones and single dots: c8y_api 3.7.3 creates alarms at `/alarm/alarms/` and
-/// updates them at `/alarm/alarms//1`, and consumers connect to `/notification2/consumer/` as well as without the last slash.
+/// Removes empty and `.` segments from the path. c8y_api 3.7.3 creates alarms at `/alarm/alarms/` and updates them at
+/// `/alarm/alarms//1`, and consumers connect to `/notification2/consumer/` with or without the trailing slash.
 pub(crate) fn drop_empty_segments(uri: &mut Uri) {
     if let Some(clean) = cleaned(uri) {
         *uri = clean;
     }
 }
 
-/// `None` if there is nothing to drop.
+/// Returns the normalized URI, or `None` if it needs no change.
 fn cleaned(uri: &Uri) -> Option<Uri> {
     let path = uri.path();
     let is_clean = path.len() <= 1 || path.as_bytes().split(|byte| *byte == b'/').skip(1).all(says_something);
@@ -60,7 +60,7 @@ mod tests {
             ("/./alarm/./alarms/.", "/alarm/alarms"),
             ("http://edge:80/alarm/alarms/", "http://edge:80/alarm/alarms"),
         ] {
-            let cleaned = cleaned(&path.parse().unwrap()).unwrap_or_else(|| panic!("{path} was left alone"));
+            let cleaned = cleaned(&path.parse().unwrap()).unwrap_or_else(|| panic!("{path} was not normalized"));
             assert_eq!(cleaned, expected.parse::<Uri>().unwrap(), "{path}");
         }
         for path in [

@@ -1,4 +1,4 @@
-//! Errors of requests, independent of the protocol; each family writes them in its own format.
+//! Protocol-independent request errors. Each protocol family renders them in its own format.
 
 use std::borrow::Cow;
 
@@ -14,47 +14,47 @@ use crate::line::writer::{AttachError, Refused};
 use crate::plugin::{Fault, PluginError};
 use crate::store::{CopyError, StoreError};
 
-/// An error as clients may see it: no paths, no SQL, no tokens.
+/// An error that is safe to show to clients: it contains no paths, SQL or tokens.
 #[derive(Debug)]
 pub struct Problem {
-    /// What kind it is.
+    /// Determines the status and the error identifier.
     pub kind: Kind,
-    /// For people: the cause and the way out.
+    /// A human-readable description of the cause and the remedy.
     pub message: Cow<'static, str>,
-    /// A header that belongs to the answer.
+    /// A header to add to the response.
     pub header: Option<(&'static str, &'static str)>,
 }
 
-/// The kinds of problems. Each family has its own names for them.
+/// The category of a [`Problem`]. Each protocol family has its own names for these.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
-    /// What HTTP itself asks for is not there.
+    /// The request is malformed at the HTTP level.
     BadRequest,
-    /// Nobody knows who asks.
+    /// The client is not authenticated.
     Unauthorized,
-    /// Who asks lacks a role.
+    /// The user lacks a role.
     Forbidden,
-    /// There is no such plugin.
+    /// The plugin does not exist.
     NoPlugin,
-    /// The path does not know the method.
+    /// The path does not support the method.
     MethodNotAllowed,
-    /// The path speaks WebSocket alone.
+    /// The path supports only WebSocket.
     UpgradeRequired,
     /// The body did not arrive in time.
     Timeout,
-    /// Another client has the consumer.
+    /// Another client is connected to the consumer.
     ConsumerBusy,
-    /// What is there is in no form that the client accepts.
+    /// The resource is not available in a format that the client accepts.
     NotAcceptable,
-    /// The client sends too much at a time.
+    /// The client has exceeded a rate or concurrency limit.
     TooMany,
-    /// A body or what becomes of it is too large.
+    /// The body, or data derived from it, is too large.
     TooLarge,
-    /// The body is in a form that is not taken.
+    /// The body's format is not supported.
     UnsupportedMediaType,
-    /// What came is no JSON, or not what has to stand there; the message names the field.
+    /// The input cannot be parsed as JSON or in the expected format. The message names the field.
     Unreadable,
-    /// What is asked for is wrong; the message names the field.
+    /// The input is well-formed but invalid. The message names the field.
     Invalid,
     /// The gateway failed.
     Internal,
@@ -62,11 +62,11 @@ pub enum Kind {
     PluginFault,
     /// The quota of a topic is reached.
     BacklogQuota,
-    /// There are too many logins to check.
+    /// Too many logins are queued for verification.
     Busy,
-    /// The same request may succeed later; in a moment, if the answer says so.
+    /// The same request may succeed later, or shortly if the response has `Retry-After`.
     Unavailable,
-    /// The database has no room.
+    /// The database is full.
     StoreFull,
 }
 
@@ -88,14 +88,14 @@ impl Kind {
             Self::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
             Self::UnsupportedMediaType => StatusCode::UNSUPPORTED_MEDIA_TYPE,
             Self::Invalid => StatusCode::UNPROCESSABLE_ENTITY,
-            // The platform answers 500 when a backlog is full, and so do we for everybody.
+            // Cumulocity responds with 500 when a backlog is full, and we do the same for all APIs.
             Self::Internal | Self::PluginFault | Self::BacklogQuota => StatusCode::INTERNAL_SERVER_ERROR,
             Self::Busy | Self::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
             Self::StoreFull => StatusCode::INSUFFICIENT_STORAGE,
         }
     }
 
-    /// What programs tell errors apart by, at the gateway's own paths as on Cumulocity's platform.
+    /// The machine-readable error identifier, used by both the gateway's own API and the Cumulocity API.
     #[must_use]
     pub fn identifier(self) -> &'static str {
         match self {
@@ -124,32 +124,32 @@ impl Kind {
 }
 
 impl Problem {
-    /// A problem of this kind.
+    /// Creates a problem without an extra header.
     pub fn new(kind: Kind, message: impl Into<Cow<'static, str>>) -> Self {
         Self { kind, message: message.into(), header: None }
     }
 
-    /// [`Kind::BadRequest`].
+    /// Creates a [`ProblemKind::BadRequest`].
     pub fn bad_request(message: &'static str) -> Self {
         Self::new(Kind::BadRequest, message)
     }
 
-    /// [`Kind::TooLarge`].
+    /// Creates a [`ProblemKind::TooLarge`].
     pub fn too_large(message: impl Into<Cow<'static, str>>) -> Self {
         Self::new(Kind::TooLarge, message)
     }
 
-    /// [`Kind::Internal`].
+    /// Creates a [`ProblemKind::Internal`].
     pub fn internal(message: impl Into<Cow<'static, str>>) -> Self {
         Self::new(Kind::Internal, message)
     }
 
-    /// [`Kind::Unavailable`], with the time after which to try again.
+    /// Creates a [`ProblemKind::Unavailable`] with a `Retry-After` header.
     pub fn unavailable(message: impl Into<Cow<'static, str>>) -> Self {
         Self { header: Some(("retry-after", "1")), ..Self::new(Kind::Unavailable, message) }
     }
 
-    /// A compressed body (RFC 9110, 12.5.3 and 15.5.16).
+    /// Creates the 415 for a compressed body (RFC 9110, 12.5.3 and 15.5.16).
     #[must_use]
     pub fn encoded() -> Self {
         let message = "The body must be sent as it is, without a Content-Encoding.";
@@ -157,14 +157,14 @@ impl Problem {
         Self { header, ..Self::new(Kind::UnsupportedMediaType, message) }
     }
 
-    /// 405 that names what is allowed.
+    /// Creates a 405 that lists the allowed methods.
     #[must_use]
     pub fn method_not_allowed(allowed: &'static str) -> Self {
         let message = format!("This method is not allowed here; allowed: {allowed}.");
         Self { header: Some(("allow", allowed)), ..Self::new(Kind::MethodNotAllowed, message) }
     }
 
-    /// Tells browsers and tools how to log in.
+    /// Adds a `WWW-Authenticate` challenge if this is a 401.
     #[must_use]
     pub fn with_challenge(mut self, challenge: &'static str) -> Self {
         if self.kind == Kind::Unauthorized {
@@ -211,7 +211,7 @@ impl From<Refused> for Problem {
             Refused::Unselectable { .. } => Self::new(Kind::Invalid, message),
             Refused::FrameTooLarge { .. } | Refused::FanOut { .. } => Self::too_large(message),
             Refused::Full => {
-                let way_out = "deleting objects, consuming messages and unsubscribing consumers make room";
+                let way_out = "free space by deleting objects, consuming messages or unsubscribing consumers";
                 Self::new(Kind::StoreFull, format!("{message}; {way_out}"))
             }
             Refused::Failed => Self::internal(message),
@@ -224,7 +224,7 @@ impl From<AttachError> for Problem {
     fn from(error: AttachError) -> Self {
         match error {
             AttachError::Busy(Busy::Full) => Self::unavailable(error.to_string()),
-            // Nothing changes by itself: who tries again at once only does so for ever.
+            // No `Retry-After`: these limits do not clear by themselves, so a client would retry forever.
             AttachError::Topics(_) | AttachError::Consumers(_) => Self::new(Kind::Unavailable, error.to_string()),
             AttachError::Busy(_) => Self::new(Kind::ConsumerBusy, error.to_string()),
             AttachError::Refused(refused) => refused.into(),
@@ -283,7 +283,7 @@ impl From<StoreError> for Problem {
     fn from(error: StoreError) -> Self {
         if matches!(error, StoreError::Interrupted) {
             return Self::unavailable(
-                "The list took too long to read; narrow it by source, type or time, or try again when there is less to do.",
+                "The list took too long to read; narrow it by source, type or time, or try again when the gateway is less busy.",
             );
         }
         if let StoreError::Database(cause) = &error
@@ -303,7 +303,7 @@ impl From<CopyError> for Problem {
             CopyError::Busy | CopyError::Overtaken => Self::unavailable(error.to_string()),
             CopyError::Store(error) => error.into(),
             CopyError::Io(ref cause) => {
-                tracing::error!(%cause, "a backup could not be made");
+                tracing::error!(%cause, "a backup could not be created");
                 Self::internal(error.to_string())
             }
         }

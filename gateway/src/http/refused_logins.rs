@@ -6,15 +6,16 @@ use std::time::{Duration, Instant};
 use crate::access::{ClientConnection, LoginThrottle};
 use crate::base::telemetry::{Throttle, logins_refused};
 
-/// Log lines per second about addresses that are slowed down.
+/// Maximum log lines per second about throttled addresses.
 const LINES: u32 = 5;
-/// How long a refusal is held back at most. A legitimate client with an outdated token needs the answer to renew it.
+/// Maximum delay of a refusal. A legitimate client with an outdated token needs the response in order to renew it.
 const MAX_WAIT: Duration = Duration::from_secs(10);
 
-/// Logs no part of the credentials, since people type passwords into the field for the name.
+/// Records refused logins. It logs no part of the credentials, since people sometimes type their password as the user
+/// name.
 pub struct RefusedLogins {
     refusal_lines: Throttle,
-    /// Separate, so that a flood of refusals cannot suppress these.
+    /// A separate throttle, so that a flood of refusals cannot suppress these lines.
     backoff_lines: Throttle,
     backoff: LoginThrottle<IpAddr>,
 }
@@ -34,9 +35,9 @@ impl RefusedLogins {
         }
     }
 
-    /// Counts wrong credentials, and returns when the client may be answered.
+    /// Counts a login with wrong credentials, and waits until the client may get its response.
     ///
-    /// This delays only the answer, which is enough for keys and tokens, since they are too long to guess. Passwords
+    /// This delays only the response, which is enough for keys and tokens, since they are too long to guess. Passwords
     /// are also throttled before they are checked, by the [`crate::access::Authenticator`].
     pub(crate) async fn count_and_delay(&self, peer: &ClientConnection, reason: &'static str) {
         self.count(peer, reason);

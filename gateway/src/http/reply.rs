@@ -1,16 +1,16 @@
-//! Answers of the APIs that have no vendor types.
+//! JSON responses for the APIs that have no vendor media types.
 
 use axum::response::{IntoResponse, Response};
 use hyper::StatusCode;
 use hyper::header::{CONTENT_TYPE, LOCATION};
 use serde_json::Value;
 
-/// An answer of such an API.
+/// A 200 response with a JSON body.
 pub(crate) fn plain(body: &Value) -> Response {
     ([(CONTENT_TYPE, "application/json")], body.to_string()).into_response()
 }
 
-/// The 201 of such an API, for something that says itself where it is.
+/// A 201 response whose `Location` is the body's `self` link.
 pub(crate) fn created(body: &Value) -> Response {
     let location = body["self"].as_str().unwrap_or_default().to_owned();
     (StatusCode::CREATED, [(LOCATION, location)], plain(body)).into_response()

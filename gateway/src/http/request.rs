@@ -1,4 +1,4 @@
-//! What handlers take out of a request: its body, the names in its path, its parameters.
+//! Helpers that extract the body, the path parameters and the query of a request.
 
 use std::borrow::Cow;
 use std::pin::pin;
@@ -23,11 +23,11 @@ use crate::base::config::Config;
 use crate::base::json;
 use crate::base::text::MARK;
 
-/// How long a body may be.
+/// The maximum size of a request body.
 #[derive(Clone, Copy)]
 pub(crate) struct BodyLimit {
     pub(crate) bytes: usize,
-    /// What changes it, if anything does.
+    /// The setting that controls the limit, if any, for the error message.
     pub(crate) setting: Option<&'static str>,
 }
 
@@ -38,18 +38,18 @@ impl From<usize> for BodyLimit {
 }
 
 impl Core {
-    /// Of a request with one object.
+    /// The limit for a request with one object.
     pub(crate) fn body_limit(&self) -> BodyLimit {
         BodyLimit { bytes: self.config.limits.body_bytes, setting: Some("limits.body_bytes") }
     }
 
-    /// Of a request that may hold many.
+    /// The limit for a bulk request.
     pub(crate) fn bulk_limit(&self) -> BodyLimit {
         BodyLimit { bytes: self.config.limits.bulk_bytes, setting: Some("limits.bulk_bytes") }
     }
 }
 
-/// The length that a body says it has. A compressed one is refused, and one that says to have more than `limit`.
+/// Returns the declared `Content-Length`. Rejects a compressed body, and a length above `limit`.
 pub(crate) fn announced_length(headers: &HeaderMap, limit: BodyLimit) -> Result<Option<usize>, Problem> {
     if headers.get_all(CONTENT_ENCODING).iter().any(|coding| !coding.as_bytes().eq_ignore_ascii_case(b"identity")) {
         return Err(Problem::encoded());
@@ -58,18 +58,18 @@ pub(crate) fn announced_length(headers: &HeaderMap, limit: BodyLimit) -> Result<
     if announced.is_some_and(|length: usize| length > limit.bytes) { Err(too_large(limit)) } else { Ok(announced) }
 }
 
-/// 413 for a body of more than `limit`.
+/// The 413 for a body that exceeds `limit`.
 pub(crate) fn too_large(limit: BodyLimit) -> Problem {
     let setting = limit.setting.map(|setting| format!(" ({setting})")).unwrap_or_default();
     Problem::too_large(format!("The body must have at most {} bytes{setting}.", limit.bytes))
 }
 
-/// 408 for a body that has taken too long.
+/// The 408 for a body that did not arrive in time.
 pub(crate) fn too_late() -> Problem {
     Problem::new(Kind::Timeout, "The body did not arrive in time.")
 }
 
-/// The next bytes of a body; `None` at its end.
+/// Reads the next chunk of a body, or `None` at its end.
 pub(crate) async fn next_data(body: &mut Body) -> Result<Option<Bytes>, Problem> {
     while let Some(frame) = body.frame().await {
         let Ok(frame) = frame else { return Err(Problem::bad_request("The body could not be read.")) };
@@ -80,12 +80,13 @@ pub(crate) async fn next_data(body: &mut Body) -> Result<Option<Bytes>, Problem>
     Ok(None)
 }
 
-/// Reads the text of a request, at most `limit`, without a byte order mark. It has its room for as long as it is kept.
+/// Reads a text body up to `limit` and strips a byte order mark. The result holds its share of the body budget until it
+/// is dropped.
 pub(crate) async fn read_body(app: &Core, headers: &HeaderMap, body: Body, limit: BodyLimit) -> Result<Bytes, Problem> {
     Ok(without_mark(read_bytes(app, headers, body, limit).await?))
 }
 
-/// As [`read_body`], for what may be no text: as it came.
+/// Like [`read_body`], but returns the bytes unchanged, for bodies that may be binary.
 pub(crate) async fn read_bytes(
     app: &Core,
     headers: &HeaderMap,
@@ -96,12 +97,12 @@ pub(crate) async fn read_bytes(
     Ok(if taken.is_nothing() { bytes } else { Bytes::from_owner(Held { bytes, _room: taken }) })
 }
 
-/// Some senders put a byte order mark before their text, where they cannot see it (RFC 8259, 8.1 lets parsers ignore it).
+/// Some clients unknowingly send a byte order mark. RFC 8259, 8.1 lets parsers ignore it.
 fn without_mark(text: Bytes) -> Bytes {
     if text.starts_with(MARK.as_bytes()) { text.slice(MARK.len()..) } else { text }
 }
 
-/// A body with its room.
+/// A body together with its share of the body budget.
 struct Held {
     bytes: Bytes,
     _room: Taken,
@@ -113,7 +114,8 @@ impl AsRef<[u8]> for Held {
     }
 }
 
-/// As [`read_body`], for those who keep what they make of the body rather than the body: they hold its room as long.
+/// Like [`read_body`], but returns the reservation separately. Callers that drop the body can hold it for as long as
+/// they keep the derived data.
 pub(crate) async fn read_and_hold(
     app: &Core,
     headers: &HeaderMap,
@@ -140,7 +142,7 @@ async fn read(app: &Core, headers: &HeaderMap, body: Body, limit: BodyLimit) -> 
         Ok((read.freeze(), taken))
     };
     let mut read = pin!(read);
-    // Most bodies come with their heads, and need no timer.
+    // Most bodies arrive together with the request head, and need no timer.
     if let Some(read) = poll_immediate(&mut read).await {
         return read;
     }
@@ -148,7 +150,7 @@ async fn read(app: &Core, headers: &HeaderMap, body: Body, limit: BodyLimit) -> 
     tokio::time::timeout(patience, read).await.unwrap_or_else(|_| Err(too_late()))
 }
 
-/// The names in a path, decoded.
+/// Extracts the percent-decoded path parameters.
 pub(crate) struct Names<T>(pub(crate) T);
 
 impl<S: HandlerState, T: DeserializeOwned + Send> FromRequestParts<S> for Names<T> {
@@ -160,7 +162,7 @@ impl<S: HandlerState, T: DeserializeOwned + Send> FromRequestParts<S> for Names<
     }
 }
 
-/// A name as it stands in a path.
+/// Percent-encodes a name for use as a path segment.
 pub(crate) fn path_segment(name: &str) -> String {
     let mut segment = String::with_capacity(name.len());
     for byte in name.bytes() {
@@ -173,7 +175,7 @@ pub(crate) fn path_segment(name: &str) -> String {
     segment
 }
 
-/// Waits for a list's turn to read.
+/// Waits for a database connection for reading a list.
 pub(crate) async fn list_turn(app: &Core) -> Result<PoolConnection<Sqlite>, Problem> {
     Ok(app.long_reads.begin().await?)
 }
@@ -183,12 +185,12 @@ pub(crate) fn query(uri: &Uri) -> Vec<(Cow<'_, str>, Cow<'_, str>)> {
     form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()).collect()
 }
 
-/// The first parameter of that name that is not empty.
+/// The first non-empty value of the query parameter `name`.
 pub(crate) fn parameter<'a>(query: &'a [(Cow<'_, str>, Cow<'_, str>)], name: &str) -> Option<&'a str> {
     query.iter().find(|(key, value)| key == name && !value.is_empty()).map(|(_, value)| &**value)
 }
 
-/// Limits of the JSON that clients send.
+/// The configured limits for JSON from clients.
 pub(crate) fn json_limits(config: &Config) -> json::Limits {
     json::Limits { depth: config.limits.json_depth, elements: config.limits.bulk_count, ..json::Limits::default() }
 }

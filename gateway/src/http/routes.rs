@@ -1,4 +1,4 @@
-//! Routers made of tables of paths and methods: the OpenAPI document is held against the same tables.
+//! Builds routers from tables of paths and methods. The OpenAPI document is checked against the same tables.
 
 use std::borrow::Cow;
 
@@ -11,11 +11,11 @@ use axum::routing::MethodRouter;
 use super::problem::Problem;
 use super::shared_state::HandlerState;
 
-/// A path and what it answers.
+/// A path and its handlers.
 pub(crate) struct Route<S> {
-    /// As the router matches it.
+    /// The path pattern, in the router's syntax.
     pub(crate) path: Cow<'static, str>,
-    /// The methods, as an `Allow` header names them; HEAD comes with GET.
+    /// The methods, formatted for an `Allow` header. GET implies HEAD.
     pub(crate) allowed: &'static str,
     methods: MethodRouter<S>,
 }
@@ -28,7 +28,8 @@ pub(crate) fn route<S>(
     Route { path: path.into(), allowed, methods }
 }
 
-/// The router of a family. `changing` are the routes that take locks or change memory: they are carried out to their end.
+/// Builds the router of a protocol family. The `mutating` routes take locks or change in-memory state, so they always
+/// run to completion.
 pub(crate) fn router<S: HandlerState>(
     changing: impl Iterator<Item = Route<S>>,
     others: impl Iterator<Item = Route<S>>,
@@ -43,11 +44,11 @@ pub(crate) fn router<S: HandlerState>(
     S::add_middleware(others.merge(changing.route_layer(middleware::from_fn(to_the_end::<S>))).with_state(state))
 }
 
-/// Carries a request out to its end even if the client goes away, since hyper would drop it: memory follows its commit, and
-/// locks are held until then.
+/// Runs a request in its own task, because hyper drops the future when the client disconnects. In-memory state must be
+/// updated after the commit, and locks must be held until then.
 async fn to_the_end<S: HandlerState>(request: Request, next: Next) -> Result<Response, S::Error> {
     let done = tokio::spawn(next.run(request)).await.map_err(|error| {
-        tracing::error!(%error, "a request was not carried out");
+        tracing::error!(%error, "a request's task failed");
         Problem::internal("the request failed")
     });
     Ok(done?)

@@ -25,58 +25,58 @@ use crate::line::writer::Writer;
 use crate::plugin::Plugins;
 use crate::store::LongReads;
 
-/// The running gateway, without what belongs to one family.
+/// The state of the running gateway that all protocol families share.
 pub struct Core {
-    /// Settings.
+    /// The configuration.
     pub config: Config,
-    /// Time.
+    /// The source of time.
     pub clock: Clock,
     /// Verifies Basic credentials.
     pub auth: Authenticator,
-    /// Tokens with which devices use the REST API.
+    /// Issues and verifies the tokens that devices use for the REST API.
     pub login_tokens: LoginTokens,
-    /// Logins that were refused.
+    /// Counts and delays refused logins.
     pub refused_logins: RefusedLogins,
-    /// Reads of the operational store.
+    /// Read connections to the operational store.
     pub store: SqlitePool,
-    /// Reads of lists, which may look at every row of a tenant.
+    /// Connections for list queries, which may scan every row of a tenant.
     pub long_reads: LongReads,
-    /// Object ids.
+    /// Allocates object ids.
     pub ids: ObjectIds,
-    /// Topics with a consumer.
+    /// The topics that have a consumer.
     pub topics: Topics,
-    /// Subscriptions in force.
+    /// The active subscriptions.
     pub routes: Arc<Routes>,
-    /// Held while subscriptions are made or deleted, while push consumers are made, and while plugins are deleted.
+    /// Held while creating or deleting subscriptions, creating push consumers, and deleting plugins.
     pub subscribing: Mutex<()>,
-    /// The sandbox.
+    /// The plugin sandbox.
     pub plugins: Plugins,
     /// The uploaded plugins.
     pub registry: Registry,
-    /// The line up to the disk.
+    /// The message path from ingest to the writer.
     pub pipeline: Pipeline,
     /// The single writer.
     pub writer: Writer,
-    /// Bodies of messages.
+    /// Access to message bodies.
     pub bodies: Bodies,
-    /// Tells connections apart.
+    /// Issues the epochs that distinguish consumer connections.
     pub epochs: Epochs,
-    /// Push consumers.
+    /// The push consumers.
     pub pushes: Pushes,
-    /// Ends when consumers have to close.
+    /// Cancelled when consumers must close for shutdown.
     pub stopping: CancellationToken,
-    /// Consumers that are connected, and push consumers.
+    /// The tasks of connected consumers and push consumers.
     pub consumers: TaskTracker,
-    /// Memory for large bodies.
+    /// The memory budget for large request bodies.
     pub body_room: BodyRoom,
 }
 
 /// The state of a family's handlers: the shared part, and the family's error type.
 pub trait HandlerState: Clone + Send + Sync + 'static {
-    /// An error in the family's form.
+    /// An error in the family's format.
     type Error: From<Problem> + IntoResponse;
 
-    /// What it shares with the others.
+    /// The state shared with the other families.
     fn core(&self) -> &Core;
 
     /// Adds the middleware that applies to all routes of the family.

@@ -1,4 +1,4 @@
-//! A way past the router for the requests that devices send all the time: it would box and copy each of them several times.
+//! Bypasses the router for the most frequent device requests, which it would box and copy several times.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use hyper::body::Incoming;
 use hyper::header::ORIGIN;
 use tower_service::Service as _;
 
-/// The handler that the router has for a POST to this path.
+/// A direct call of the handler that the router has for a POST to this path.
 pub(crate) struct Shortcut {
     path: &'static str,
     call: Box<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync>,
@@ -30,7 +30,7 @@ impl Shortcut {
     }
 }
 
-/// All that answers requests. Cheap to clone.
+/// The router and its fast routes. Cheap to clone.
 #[derive(Clone)]
 pub struct Handlers {
     pub(crate) router: Router,

@@ -1,7 +1,7 @@
-//! A TCP connection that ends when its peer has vanished, or reads its answers too slowly, and only then.
+//! A TCP connection that is closed if its peer is dead or reads responses too slowly.
 //!
-//! The kernel's own user timeout would also end the connection of a peer that is there and does not read for a while: a
-//! consumer that is busy with a message. So the kernel is asked from time to time when it last heard from the peer.
+//! `TCP_USER_TIMEOUT` would also disconnect a live peer that stops reading for a while, such as a consumer that is busy
+//! with a message. Instead, we periodically ask the kernel when the peer last acknowledged anything.
 
 use std::io;
 use std::pin::Pin;
@@ -18,23 +18,23 @@ use tokio::time::{Instant, Sleep, sleep};
 
 use crate::base::telemetry::answers_lost;
 
-/// Bytes that the kernel queues for a connection beyond what is on its way, so that what is urgent (the answer to a consumer's
-/// ping) does not stand behind megabytes.
+/// Limits the unsent bytes that the kernel queues per connection, so that an urgent frame (the reply to a consumer's
+/// ping) is not stuck behind megabytes.
 #[cfg(target_os = "linux")]
 const UNSENT_BYTES: u32 = 128 << 10;
 
-/// A connection under watch while it is being read, or waits to be written.
+/// A TCP stream that checks its peer whenever a read or write is pending.
 pub(crate) struct Socket {
     stream: TcpStream,
     watch: Watch,
-    /// How fast the peer takes what there is for it; of no interest once the connection is upgraded.
+    /// Detects a slow reader. Ignored once the connection is upgraded.
     pace: Pace,
     upgraded: Arc<AtomicBool>,
-    /// Given back with the connection, whatever it has been upgraded to.
+    /// Released when the socket closes, even after an upgrade.
     _place: OwnedSemaphorePermit,
 }
 
-/// Looks at the connection six times within the time after which a peer counts as vanished.
+/// Detects a dead peer by sampling the connection six times per dead-peer timeout.
 struct Watch {
     pause: Duration,
     silence: Duration,
@@ -42,35 +42,35 @@ struct Watch {
     suspect: bool,
 }
 
-/// How fast a peer takes what there is for it. Only time counts in which it is waited for, so that neither pauses between
-/// answers nor short answers make anybody slow.
+/// Measures how fast a peer reads. Only time spent blocked on a write counts, so gaps between responses and short
+/// responses do not make a peer look slow.
 pub(super) struct Pace {
-    /// Bytes that it has to take within [`Pace::period`].
+    /// The bytes that the peer must read within [`ReadRateCheck::period`].
     least: u64,
     period: Duration,
     taken: u64,
     waited: Duration,
-    /// Since when it is being waited for.
+    /// When the current write became blocked.
     waiting: Option<Instant>,
 }
 
-/// What the kernel knows of a peer.
+/// The kernel's view of a peer.
 #[derive(Clone, Copy, Debug)]
 struct Heard {
-    /// Whether something that it has to answer was sent after its last answer.
+    /// Whether data or a probe was sent after the peer's last ACK.
     owing: bool,
-    /// Since it last answered anything.
+    /// The time since the peer's last ACK.
     silent_for: Duration,
 }
 
 impl Socket {
-    /// Watches over `stream`, which holds `place` while it is open: a peer that does not answer on TCP for `dead` is gone, and
-    /// so is one that is slower than `pace`.
+    /// Monitors `stream`, and holds `permit` while it is open. I/O fails if the peer does not respond on TCP for
+    /// `dead_peer_timeout`, or fails the `read_rate` check.
     pub(super) fn new(stream: TcpStream, dead: Duration, pace: Pace, place: OwnedSemaphorePermit) -> io::Result<Self> {
         stream.set_nodelay(true)?;
         let socket = SockRef::from(&stream);
         let third = (dead / 3).max(Duration::from_secs(1));
-        // While nothing is on its way, these are what it has to answer.
+        // On an idle connection, keep-alive probes give the peer something to acknowledge.
         socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(third).with_interval(third).with_retries(2))?;
         #[cfg(target_os = "linux")]
         socket.set_tcp_notsent_lowat(UNSENT_BYTES)?;
@@ -79,12 +79,12 @@ impl Socket {
         Ok(Self { stream, watch, pace, upgraded: Arc::default(), _place: place })
     }
 
-    /// To be set when the connection is a WebSocket: then who does not read is a matter of its idle time.
+    /// The flag to set when the connection becomes a WebSocket. Its idle timeout then replaces the read rate check.
     pub(crate) fn upgraded(&self) -> Arc<AtomicBool> {
         self.upgraded.clone()
     }
 
-    /// `pending`, or that the peer is gone.
+    /// Returns `pending`, or an error if the peer is dead or too slow.
     fn unless_gone<T>(&mut self, context: &mut Context<'_>, pending: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if pending.is_ready() {
             return pending;
@@ -93,7 +93,7 @@ impl Socket {
             ready!(self.watch.next.as_mut().poll(context));
             self.watch.next.as_mut().reset(Instant::now() + self.watch.pause);
             if self.watch.is_gone(heard(&self.stream)?) {
-                return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the peer has vanished")));
+                return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the peer has stopped responding")));
             }
             if self.pace.is_slow() && !self.upgraded.load(Ordering::Relaxed) {
                 answers_lost("slow").increment(1);
@@ -104,14 +104,14 @@ impl Socket {
 }
 
 impl Pace {
-    /// At least so many bytes per second, over `period`.
+    /// Requires an average of `bytes_per_second` over each `period`.
     #[must_use]
     pub(super) fn new(bytes_per_second: u64, period: Duration) -> Self {
         let least = bytes_per_second.saturating_mul(period.as_secs()).max(1);
         Self { least, period, taken: 0, waited: Duration::ZERO, waiting: None }
     }
 
-    /// Notes what a write came to.
+    /// Records the result of a write.
     fn note(&mut self, written: &Poll<io::Result<usize>>) {
         match written {
             Poll::Ready(taken) => {
@@ -124,7 +124,7 @@ impl Pace {
         }
     }
 
-    /// Whether too little was taken in a whole period; begins the next one when one is over.
+    /// Whether the peer read too little in a full period. Starts a new period when one has ended.
     fn is_slow(&mut self) -> bool {
         let waited = self.waited + self.waiting.map_or(Duration::ZERO, |since| since.elapsed());
         if waited < self.period {
@@ -138,8 +138,8 @@ impl Pace {
 }
 
 impl Watch {
-    /// A peer that owes an answer at two looks in a row, and gave none for long, is gone. One look is not enough: what it owes
-    /// may have been sent a moment ago, after a long silence of both.
+    /// A peer is dead if, in two consecutive samples, an ACK is pending and the peer has been silent for too long. One
+    /// sample is not enough: the data may have been sent a moment ago, after a long idle period.
     fn is_gone(&mut self, Heard { owing, silent_for }: Heard) -> bool {
         let suspect = owing && silent_for >= self.silence;
         std::mem::replace(&mut self.suspect, suspect) && suspect
@@ -147,13 +147,13 @@ impl Watch {
 }
 
 #[cfg(target_os = "linux")]
-#[allow(unsafe_code, reason = "the only way to ask the kernel when it last heard from a peer")]
+#[allow(unsafe_code, reason = "the only way to ask the kernel when a peer last sent an ACK")]
 fn heard(stream: &TcpStream) -> io::Result<Heard> {
     use std::os::fd::AsRawFd as _;
 
     use nix::libc;
 
-    // SAFETY: the struct holds only integers, for which zero is a value.
+    // SAFETY: the struct holds only integers, for which zero is valid.
     let mut info: libc::tcp_info = unsafe { std::mem::zeroed() };
     let mut len = libc::socklen_t::try_from(size_of_val(&info)).expect("invariant: a small struct");
     // SAFETY: the descriptor is open, and the kernel writes at most `len` bytes to `info`.
@@ -163,18 +163,18 @@ fn heard(stream: &TcpStream) -> io::Result<Heard> {
     if failed != 0 {
         return Err(io::Error::last_os_error());
     }
-    // What has no room at a peer that does not read is sent again ever more rarely, and answered each time.
+    // A peer with a full receive window still acknowledges each retransmission, although these become ever rarer.
     let unanswered = info.tcpi_unacked > 0 && info.tcpi_last_ack_recv > info.tcpi_last_data_sent;
     Ok(Heard {
-        // One probe may go unanswered, since kernels limit the rate of such answers.
+        // One probe may go unanswered, since kernels rate-limit these ACKs.
         owing: unanswered || info.tcpi_probes > 1,
         silent_for: Duration::from_millis(info.tcpi_last_ack_recv.into()),
     })
 }
 
-/// Elsewhere only keep-alive finds vanished peers, and what is on its way delays it.
+/// On other systems only TCP keep-alive detects dead peers, and data in flight delays it.
 #[cfg(not(target_os = "linux"))]
-#[allow(clippy::unnecessary_wraps, reason = "as where the kernel is asked")]
+#[allow(clippy::unnecessary_wraps, reason = "same signature as on Linux")]
 fn heard(_: &TcpStream) -> io::Result<Heard> {
     Ok(Heard { owing: false, silent_for: Duration::ZERO })
 }
@@ -265,11 +265,11 @@ mod tests {
         let (Socket { mut watch, .. }, _peer) = pair(Duration::from_secs(30)).await;
         let heard = |owing, seconds| Heard { owing, silent_for: Duration::from_secs(seconds) };
         let looks = [
-            // A long silence of both, and a message a moment ago.
+            // A long idle period, then a message sent a moment ago.
             (heard(false, 1000), false),
             (heard(true, 1005), false),
             (heard(false, 3), false),
-            // It answers each time at last.
+            // An ACK arrives just in time, and the count starts again.
             (heard(true, 19), false),
             (heard(true, 24), false),
             (heard(true, 2), false),
@@ -281,7 +281,7 @@ mod tests {
         }
     }
 
-    // The peer is there: it answers that it has no room.
+    // The peer is alive: it advertises a zero window.
     #[tokio::test]
     async fn a_peer_that_does_not_read_is_not_gone() {
         let (mut watched, mut peer) = pair(Duration::from_secs(1)).await;

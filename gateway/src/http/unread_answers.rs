@@ -1,9 +1,8 @@
-//! Answers that are not sent yet: large ones take room of a common budget until the client has read them.
+//! A shared memory budget for large responses, which hold their share until the client has read them.
 //!
-//! ```text
-//! answer ─▶ Unsent::hold ─▶ the same, piece by piece ─▶ socket (which ends who reads too slowly)
-//!               └─▶ no room: 503, or the bare status of what was carried out
-//! ```
+//! [`ResponseBudget::reserve`] wraps the body so that it is written in chunks; the socket disconnects clients that read
+//! too slowly. If the budget is exhausted, the client gets 503, or only the status if its request has changed
+//! something.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -20,16 +19,16 @@ use super::body_room::SMALL_BODY;
 use super::problem::Problem;
 use crate::base::telemetry::{UnsentBytes, answers_lost};
 
-/// Bytes that are handed to the connection at a time. It copies them, and keeps room for them afterwards.
+/// How much is handed to the connection at a time. The connection copies each chunk, and keeps the buffer afterwards.
 pub(crate) const PIECE_BYTES: usize = 16 << 10;
-/// What the budget is counted in, since permits are 32 bits.
+/// The budget is counted in units of this size, because permit counts have only 32 bits.
 const UNIT_BYTES: usize = 1 << 10;
 
-/// An extension of answers to POST requests that have changed nothing.
+/// A response extension that marks a POST as having changed nothing.
 #[derive(Clone, Copy)]
 pub(crate) struct MayBeRepeated;
 
-/// The budget for answers that are longer than [`SMALL_BODY`] and not sent yet. Cheap to clone.
+/// The budget for unsent responses that are larger than [`SMALL_BODY_BYTES`]. Cheap to clone.
 #[derive(Clone)]
 pub struct Unsent {
     room: Arc<Semaphore>,
@@ -38,15 +37,16 @@ pub struct Unsent {
 }
 
 impl Unsent {
-    /// Room for so many bytes, or for one answer that is longer. `refuse` makes the answer of those that find none.
+    /// Creates a budget of `bytes`. A single larger response may take all of it. `render_problem` builds the response
+    /// when the budget is exhausted.
     #[must_use]
     pub fn new(bytes: usize, refuse: fn(Problem) -> Response) -> Self {
         let units = bytes.div_ceil(UNIT_BYTES);
         Self { room: Arc::new(Semaphore::new(units)), units, refuse }
     }
 
-    /// Gives an answer its room. Where there is none, one that `may_be_repeated` becomes a 503; another one loses its body, since its
-    /// status has to tell what was done.
+    /// Reserves memory for a response. If the budget is exhausted, a retryable response becomes a 503. Any other
+    /// response loses its body but keeps its status, because the client must learn what was done.
     #[must_use]
     pub fn hold(&self, mut response: Response, may_be_repeated: bool) -> Response {
         let length = response.body().size_hint().exact().and_then(|bytes| usize::try_from(bytes).ok());
@@ -58,7 +58,7 @@ impl Unsent {
         }
         answers_lost("no_room").increment(1);
         if may_be_repeated || response.extensions().get::<MayBeRepeated>().is_some() {
-            return (self.refuse)(Problem::unavailable("Too many large answers wait to be read."));
+            return (self.refuse)(Problem::unavailable("Too many large responses are waiting to be read."));
         }
         for header in [CONTENT_TYPE, CONTENT_LENGTH] {
             response.headers_mut().remove(header);
@@ -67,10 +67,10 @@ impl Unsent {
     }
 }
 
-/// A body that holds its room until the connection has taken all of it.
+/// A body that holds its share of the budget until the connection has taken all of it.
 struct Held {
     body: Body,
-    /// What has come of it and was not handed on yet.
+    /// Data from `body` that has not been passed on yet.
     piece: Bytes,
     _room: OwnedSemaphorePermit,
     _counted: UnsentBytes,
@@ -113,7 +113,7 @@ mod tests {
 
     use super::*;
 
-    #[expect(clippy::needless_pass_by_value, reason = "the signature of `Unsent::new`")]
+    #[expect(clippy::needless_pass_by_value, reason = "the signature that the budget expects")]
     fn refuse(problem: Problem) -> Response {
         (problem.kind.status(), [problem.header.unwrap()]).into_response()
     }
@@ -145,7 +145,11 @@ mod tests {
     async fn without_room_large_answers_are_refused_or_lose_their_bodies() {
         let unsent = Unsent::new(200 << 10, refuse);
         let _held = unsent.hold(answer(150 << 10), true);
-        assert_eq!(unsent.hold(answer(SMALL_BODY), true).status(), StatusCode::CREATED, "small ones need none");
+        assert_eq!(
+            unsent.hold(answer(SMALL_BODY), true).status(),
+            StatusCode::CREATED,
+            "small responses need no reservation"
+        );
         let refused = unsent.hold(answer(100 << 10), true);
         assert_eq!(
             (refused.status(), &refused.headers()["retry-after"]),

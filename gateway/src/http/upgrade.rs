@@ -14,15 +14,15 @@ use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 
 use super::problem::{Kind, Problem};
 
-/// Refuses what is no GET of HTTP/1.1 without a body: nothing else can be upgraded.
+/// Rejects anything but an HTTP/1.1 GET without a body, since nothing else can be upgraded.
 pub(crate) fn check_request(request: &Request) -> Result<(), Problem> {
     if request.method() != Method::GET || request.version() != Version::HTTP_11 || !request.body().is_end_stream() {
-        return Err(Problem::bad_request("An upgrade is a GET of HTTP/1.1 without a body."));
+        return Err(Problem::bad_request("An upgrade request must be an HTTP/1.1 GET without a body."));
     }
     Ok(())
 }
 
-/// The answer to the handshake, with the subprotocol if the client speaks it.
+/// Builds the handshake response. It selects `subprotocol` if the client offers it.
 pub(crate) fn answer(request: &Request, subprotocol: Option<&'static str>) -> Result<Response, Problem> {
     let has = |name: HeaderName, token: &str| {
         let values = request.headers().get_all(name).iter().filter_map(|value| value.to_str().ok());
@@ -43,5 +43,5 @@ pub(crate) fn answer(request: &Request, subprotocol: Option<&'static str>) -> Re
     if let Some(spoken) = subprotocol.filter(|spoken| has(SEC_WEBSOCKET_PROTOCOL, spoken)) {
         response = response.header(SEC_WEBSOCKET_PROTOCOL, spoken);
     }
-    response.body(Body::empty()).map_err(|_| Problem::bad_request("The upgrade cannot be answered."))
+    response.body(Body::empty()).map_err(|_| Problem::bad_request("The upgrade response could not be built."))
 }

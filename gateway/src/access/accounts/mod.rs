@@ -1,5 +1,5 @@
-//! Checks changes of tenants and users, and returns the SQL for them. The caller commits it, and holds the tenant's lock from before
-//! the call until then.
+//! Validates changes to tenants and users, and returns the SQL statements for them. The caller must hold the tenant's
+//! lock from before the call until it has committed the statements.
 
 mod tenants;
 mod users;
@@ -10,32 +10,32 @@ pub use users::{Account, LOCKED_OUT, UserFields, Users, device_user, load as loa
 use crate::base::json::Invalid;
 use crate::store::StoreError;
 
-/// Why accounts are not changed as asked. The text may be shown to whoever asked, but for that of the store.
+/// Why a change to tenants or users failed. The text is safe to show to the client, except for store errors.
 #[derive(Debug, thiserror::Error)]
 pub enum AccountError {
-    /// What was asked for is not allowed.
+    /// The request is invalid.
     #[error(transparent)]
     Invalid(#[from] Invalid),
-    /// The name is taken; says by what.
+    /// The name is already in use. Holds the message.
     #[error("{0}")]
     Taken(String),
-    /// There is no such `tenant` or `user`.
+    /// The `tenant` or `user` does not exist.
     #[error("There is no such {0}.")]
     Missing(&'static str),
-    /// Somebody has to remain who may manage the users of the tenant.
-    #[error("This is the last user of the tenant with ROLE_USER_MANAGEMENT_ADMIN, which somebody has to hold.")]
+    /// At least one user must remain who can manage the tenant's users.
+    #[error("This is the tenant's last user with ROLE_USER_MANAGEMENT_ADMIN; at least one user must keep that role.")]
     LastAdministrator,
-    /// A limit of the configuration is reached.
+    /// A configured limit is reached.
     #[error("There may be at most {limit} {what} ({key}).")]
     TooMany {
-        /// What there are too many of.
+        /// The plural name of what is limited.
         what: &'static str,
-        /// The limit's key.
+        /// The configuration key of the limit.
         key: &'static str,
-        /// The limit.
+        /// The value of the limit.
         limit: usize,
     },
-    /// The disk refused.
+    /// The store failed.
     #[error(transparent)]
     Store(#[from] StoreError),
 }

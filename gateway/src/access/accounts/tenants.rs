@@ -1,4 +1,4 @@
-//! Tenants.
+//! Creates, lists and removes tenants.
 
 use sqlx::{Row as _, SqlitePool};
 
@@ -11,31 +11,32 @@ use crate::store::{Statement, StoreError, Value};
 /// Length of a tenant's name in characters.
 const NAME_CHARS: std::ops::RangeInclusive<usize> = 2..=32;
 
-/// What is still to be deleted of a removed tenant: topics as they drain, or topics and objects at once. 0 is nothing.
+/// Values of the column `rest`, which holds the pending cleanup of a removed tenant: delete its topics once they have
+/// drained, or delete its topics and objects at once. 0 means that nothing is pending.
 const REST_TOPICS: i64 = 1;
 const REST_ALL: i64 = 2;
 
-/// A tenant that is there.
+/// A tenant that exists and has not been removed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TenantRow {
-    /// Its name.
+    /// The tenant's name.
     pub name: Tenant,
-    /// When it was made, ms since the epoch.
+    /// Creation time, in ms since the epoch.
     pub created_ms: i64,
 }
 
-/// A tenant that was removed, and of which something is left.
+/// A removed tenant whose data has not been fully deleted yet.
 #[derive(Clone, Debug)]
 pub struct Removed {
-    /// Its name.
+    /// The tenant's name.
     pub name: Tenant,
-    /// When it was removed, ms since the epoch.
+    /// Removal time, in ms since the epoch.
     pub removed_ms: i64,
-    /// Whether its topics and objects are to be deleted at once.
+    /// Whether to delete its topics and objects at once.
     pub purge: bool,
 }
 
-/// The tenants that were removed, and of which something is left.
+/// Lists the removed tenants whose data has not been fully deleted yet.
 pub async fn removed(store: &SqlitePool) -> Result<Vec<Removed>, StoreError> {
     let rows: Vec<(String, i64, i64)> =
         sqlx::query_as("SELECT name, removed, rest FROM tenant WHERE removed IS NOT NULL AND rest > 0")
@@ -50,7 +51,7 @@ pub async fn removed(store: &SqlitePool) -> Result<Vec<Removed>, StoreError> {
 }
 
 impl Removed {
-    /// Nothing is left of it, unless more was asked for meanwhile.
+    /// The statement that marks the cleanup as done. It has no effect if a purge was requested in the meantime.
     #[must_use]
     pub fn settle(&self) -> Statement {
         let rest = if self.purge { REST_ALL } else { REST_TOPICS };
@@ -59,27 +60,27 @@ impl Removed {
     }
 }
 
-/// The rows of tenants.
+/// Access to the `tenant` table.
 #[derive(Clone, Copy)]
 pub struct Tenants<'a> {
-    /// Where they are read.
+    /// The connection pool for reads.
     pub store: &'a SqlitePool,
     /// `limits.tenants`.
     pub limit: usize,
 }
 
 impl Tenants<'_> {
-    /// Makes a tenant with its first administrator.
+    /// Creates a tenant with its first administrator.
     ///
     /// # Errors
-    /// For a name that is not allowed or was given before, and at the limit.
+    /// If the name is invalid or has been used before, or the limit is reached.
     pub async fn add(&self, name: &Tenant, admin: &Account, now_ms: i64) -> Result<Vec<Statement>, AccountError> {
         check_name(name.as_str())?;
         match self.removed(name).await? {
             Some(None) => return Err(AccountError::Taken(format!("Tenant '{name}' exists already."))),
             Some(Some(_)) => {
                 let message =
-                    format!("Tenant '{name}' was removed, and the name of a removed tenant is not given again.");
+                    format!("Tenant '{name}' was removed, and the name of a removed tenant cannot be reused.");
                 return Err(AccountError::Taken(message));
             }
             None => {}
@@ -96,11 +97,12 @@ impl Tenants<'_> {
         Ok(vec![Statement { sql: "INSERT INTO tenant(name, created) VALUES (?, ?)", values }, admin.insert()])
     }
 
-    /// Removes a tenant with its users, subscriptions and plugins. What waits in its topics stays for the consumers that have tokens,
-    /// unless it is to be purged: then the topics go, too, and all objects. A tenant that was removed before can still be purged.
+    /// Removes a tenant with its users, subscriptions and plugins. Messages in its topics remain available to consumers
+    /// that have tokens, unless `purge` is set, which also deletes the topics and all objects. A tenant that was
+    /// removed earlier can still be purged.
     ///
     /// # Errors
-    /// When it is not there, or is the gateway's own.
+    /// If the tenant does not exist, or is the default tenant.
     pub async fn remove(&self, name: &Tenant, purge: bool, now_ms: i64) -> Result<Vec<Statement>, AccountError> {
         if name.as_str() == DEFAULT_TENANT {
             return Err(Invalid::new(
@@ -128,21 +130,21 @@ impl Tenants<'_> {
         ])
     }
 
-    /// When a tenant was removed; `None` for one that never was there.
+    /// Returns `None` if the tenant never existed, `Some(None)` if it exists, and otherwise the time of its removal.
     async fn removed(&self, name: &Tenant) -> Result<Option<Option<i64>>, StoreError> {
         let removed = sqlx::query_scalar("SELECT removed FROM tenant WHERE name = ?");
         Ok(removed.bind(name.as_str()).fetch_optional(self.store).await?)
     }
 
-    /// Whether there is or was such a tenant.
+    /// Whether the tenant exists or has been removed.
     pub async fn was_there(&self, name: &Tenant) -> Result<bool, StoreError> {
         Ok(self.removed(name).await?.is_some())
     }
 
-    /// A tenant that is there.
+    /// Looks up a tenant that has not been removed.
     ///
     /// # Errors
-    /// [`AccountError::Missing`].
+    /// [`AccountError::NotFound`].
     pub async fn get(&self, name: &Tenant) -> Result<TenantRow, AccountError> {
         let created: Option<i64> = sqlx::query_scalar("SELECT created FROM tenant WHERE name = ? AND removed IS NULL")
             .bind(name.as_str())
@@ -154,7 +156,7 @@ impl Tenants<'_> {
         }
     }
 
-    /// At most `count` tenants that are there, by name, after the first `offset`.
+    /// Lists up to `count` existing tenants in name order, skipping the first `offset`.
     pub async fn list(&self, offset: u64, count: u64) -> Result<Vec<TenantRow>, StoreError> {
         let rows = sqlx::query("SELECT name, created FROM tenant WHERE removed IS NULL ORDER BY name LIMIT ? OFFSET ?")
             .bind(i64::try_from(count).unwrap_or(i64::MAX))
@@ -166,7 +168,7 @@ impl Tenants<'_> {
             .collect()
     }
 
-    /// How many are there.
+    /// The number of tenants that have not been removed.
     pub async fn count(&self) -> Result<u64, StoreError> {
         let count: i64 =
             sqlx::query_scalar("SELECT count(*) FROM tenant WHERE removed IS NULL").fetch_one(self.store).await?;
@@ -174,13 +176,13 @@ impl Tenants<'_> {
     }
 }
 
-/// Names that stand for something else: where the users of a tenant are found, and as the origin of records in streams.
+/// `roles` would collide with the paths of a tenant's users, and `dsh` with the origin of stream records.
 const TAKEN: [&str; 2] = ["roles", "dsh"];
 
-/// Refuses what cannot be the name of a tenant: a small letter, then small letters and digits, as on the platform.
+/// Validates a tenant name. As in Cumulocity, it is a lower-case letter followed by lower-case letters and digits.
 ///
 /// # Errors
-/// Says what a name looks like.
+/// Describes the format of a valid name.
 pub fn check_name(name: &str) -> Result<(), Invalid> {
     let sound = NAME_CHARS.contains(&name.len())
         && name.starts_with(|first: char| first.is_ascii_lowercase())
@@ -192,7 +194,9 @@ pub fn check_name(name: &str) -> Result<(), Invalid> {
     let (min, max) = (NAME_CHARS.start(), NAME_CHARS.end());
     Err(Invalid::new(
         "id",
-        format!("must have {min} to {max} small letters and digits, a letter first, and not be 'roles' or 'dsh'"),
+        format!(
+            "must have {min} to {max} lower-case letters and digits, start with a letter, and not be 'roles' or 'dsh'"
+        ),
     ))
 }
 

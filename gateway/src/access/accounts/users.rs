@@ -1,4 +1,4 @@
-//! Users of a tenant.
+//! Creates, lists, updates and removes the users of a tenant.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -13,58 +13,58 @@ use crate::base::json::{Invalid, Limits, Members, short_string};
 use crate::base::message::Tenant;
 use crate::store::{Statement, StoreError, Value};
 
-/// What a user's record may tell of the person.
+/// The optional fields that describe the person.
 const PROFILE: [&str; 5] = ["displayName", "email", "firstName", "lastName", "phone"];
 
-/// Members of a user that say what only the gateway can know; clients send back what they have read.
+/// Fields that only the gateway sets. They are ignored in requests, because clients send back what they have read.
 const READ_ONLY: [&str; 5] = ["id", "self", "effectiveRoles", "groups", "lastPasswordChange"];
 
 const COLUMNS: &str = "SELECT tenant, name, hash, roles, profile FROM user WHERE tenant = ?";
 
-/// What the names of devices' users begin with.
 const DEVICE: &str = "device_";
 
-/// The status, in the table `new_device`, of a device whose user was removed: its certificate does not make another one.
+/// The status, in the table `new_device`, of a device whose user was removed. It keeps the device's certificate from
+/// creating a new user.
 pub const LOCKED_OUT: &str = "LOCKED_OUT";
 
-/// The name of the user of a device.
+/// The user name of the device with this id.
 #[must_use]
 pub fn device_user(id: &str) -> String {
     format!("{DEVICE}{id}")
 }
 
-/// Whether a name begins with a text, in any case.
+/// SQL condition for a case-insensitive prefix match on the name.
 const BEGINS: &str = "instr(lower(name), lower(?)) = 1";
 
-/// A user with everything that is stored.
+/// A user with all stored fields.
 #[derive(Clone)]
 pub struct Account {
-    /// What authentication works with.
+    /// The fields that authentication needs.
     pub row: UserRow,
-    /// Of [`PROFILE`] what is set.
+    /// Those of [`PROFILE_FIELDS`] that are set.
     pub profile: BTreeMap<String, String>,
 }
 
-/// What a client sets of a user. A member that is absent or null stays as it is.
+/// The user fields in a request. A field that is absent or null is left unchanged.
 #[derive(Debug, Default)]
 pub struct UserFields {
     /// `userName`.
     pub name: Option<String>,
-    /// `password`, in the clear.
+    /// `password`, in plain text.
     pub password: Option<String>,
     /// `roles`.
     pub roles: Option<Roles>,
-    /// Members of the profile; an empty text takes the member away.
+    /// Profile fields. An empty string removes the field.
     profile: Vec<(String, String)>,
 }
 
 impl UserFields {
-    /// Reads the body of a request about a user of `tenant`: `userName`, `password`, `roles` (an array of names, or the
-    /// platform's `{"references":[{"role":{"id":…}}]}`), `displayName`, `email`, `firstName`, `lastName`, `phone`. `enabled` may
-    /// only be true, and what is about mails and second factors only false.
+    /// Parses the body of a request about a user of `tenant`: `userName`, `password`, `roles` (an array of names, or
+    /// Cumulocity's `{"references":[{"role":{"id":…}}]}`), `displayName`, `email`, `firstName`, `lastName` and `phone`.
+    /// `enabled` must be true, and the flags for password reset and two-factor authentication must be false.
     ///
     /// # Errors
-    /// Names the member that is unknown or wrong.
+    /// Names the field that is unknown or invalid.
     pub fn parse(body: &[u8], tenant: &Tenant, limits: &Limits) -> Result<Self, Invalid> {
         let mut fields = Self::default();
         for member in &Members::parse(body, limits)? {
@@ -73,7 +73,7 @@ impl UserFields {
             match name {
                 _ if json::is_null(raw) || READ_ONLY.contains(&name) => {}
                 "userName" => fields.name = Some(text()?),
-                // A password has a length limit of its own.
+                // Passwords have their own length limit.
                 "password" => fields.password = Some(json::string(raw, name)?.into_owned()),
                 "roles" => fields.roles = Some(roles(raw, tenant, limits)?),
                 "enabled" if !json::boolean(raw, name)? => {
@@ -82,23 +82,23 @@ impl UserFields {
                 "shouldResetPassword" if json::boolean(raw, name)? => {
                     return Err(Invalid::new(name, "must be false: passwords are not reset by mail"));
                 }
-                // c8y_api says of every new user that no mail is to be sent.
+                // c8y_api sends `sendPasswordResetEmail: false` for every new user.
                 "sendPasswordResetEmail" | "twoFactorAuthenticationEnabled" if json::boolean(raw, name)? => {
                     return Err(Invalid::new(name, "must be false: users log in with a password alone"));
                 }
                 "enabled" | "shouldResetPassword" | "sendPasswordResetEmail" | "twoFactorAuthenticationEnabled" => {}
                 _ if PROFILE.contains(&name) => fields.profile.push((name.to_owned(), text()?)),
-                _ => return Err(Invalid::new(name, "is not a known member of a user")),
+                _ => return Err(Invalid::new(name, "is not a known field of a user")),
             }
         }
         Ok(fields)
     }
 }
 
-/// The rows of one tenant's users.
+/// Access to one tenant's rows in the `user` table.
 #[derive(Clone, Copy)]
 pub struct Users<'a> {
-    /// Where they are read.
+    /// The connection pool for reads.
     pub store: &'a SqlitePool,
     /// The tenant.
     pub tenant: &'a Tenant,
@@ -107,10 +107,10 @@ pub struct Users<'a> {
 }
 
 impl Users<'_> {
-    /// Makes a user.
+    /// Creates a user.
     ///
     /// # Errors
-    /// For a name that is not allowed or taken, when the tenant is gone, and at the limit.
+    /// If the name is invalid or taken, the tenant has been removed, or the limit is reached.
     pub async fn add(&self, account: &Account) -> Result<Vec<Statement>, AccountError> {
         Tenants { store: self.store, limit: 0 }.get(self.tenant).await?;
         if self.find(&account.row.name).await?.is_some() {
@@ -126,10 +126,10 @@ impl Users<'_> {
         Ok(vec![account.insert()])
     }
 
-    /// Changes the user that is there into `after`.
+    /// Replaces an existing user with `updated`.
     ///
     /// # Errors
-    /// When nobody would be left who may manage users.
+    /// If no user would be left who can manage users.
     pub async fn change(&self, after: &Account) -> Result<Vec<Statement>, AccountError> {
         let row = &after.row;
         if !row.roles.contains(Role::UserManagementAdmin) {
@@ -150,7 +150,7 @@ impl Users<'_> {
     /// Removes a user.
     ///
     /// # Errors
-    /// When there is none, or nobody would be left who may manage users.
+    /// If the user does not exist, or no user would be left who can manage users.
     pub async fn remove(&self, name: &str) -> Result<Vec<Statement>, AccountError> {
         self.get(name).await?;
         self.keep_an_administrator(name).await?;
@@ -166,15 +166,15 @@ impl Users<'_> {
         Ok(statements)
     }
 
-    /// A user that is there.
+    /// Looks up a user.
     ///
     /// # Errors
-    /// [`AccountError::Missing`].
+    /// [`AccountError::NotFound`].
     pub async fn get(&self, name: &str) -> Result<Account, AccountError> {
         self.find(name).await?.ok_or_else(|| AccountError::Missing("user"))
     }
 
-    /// At most `count` users whose names begin with `prefix`, by name, after the first `offset`.
+    /// Lists up to `count` users whose names start with `prefix`, in name order, skipping the first `offset`.
     pub async fn list(&self, prefix: &str, offset: u64, count: u64) -> Result<Vec<Account>, AccountError> {
         let sql = sqlx::AssertSqlSafe(format!("{COLUMNS} AND {BEGINS} ORDER BY name LIMIT ? OFFSET ?"));
         let rows = sqlx::query(sql)
@@ -187,7 +187,7 @@ impl Users<'_> {
         rows.iter().map(read).collect()
     }
 
-    /// How many there are whose names begin with `prefix`.
+    /// The number of users whose names start with `prefix`.
     pub async fn count(&self, prefix: &str) -> Result<u64, StoreError> {
         let sql = sqlx::AssertSqlSafe(format!("SELECT count(*) FROM user WHERE tenant = ? AND {BEGINS}"));
         let count: i64 = sqlx::query_scalar(sql).bind(self.tenant.as_str()).bind(prefix).fetch_one(self.store).await?;
@@ -200,7 +200,7 @@ impl Users<'_> {
         row.as_ref().map(read).transpose()
     }
 
-    /// Refuses when `leaving` is the only user that may manage users.
+    /// Fails unless a user other than `user_name` can manage users.
     async fn keep_an_administrator(&self, leaving: &str) -> Result<(), AccountError> {
         let others: bool = sqlx::query_scalar(
             "SELECT EXISTS(SELECT 1 FROM user WHERE tenant = ? AND name <> ? AND instr(',' || roles || ',', ?))",
@@ -215,20 +215,20 @@ impl Users<'_> {
 }
 
 impl Account {
-    /// A new user.
+    /// Creates an account with an empty profile.
     ///
     /// # Errors
-    /// For a name that is not allowed.
+    /// If the name is invalid.
     pub fn new(tenant: &Tenant, name: String, hash: String, roles: Roles) -> Result<Self, Invalid> {
         check_user_name(&name).map_err(|error| Invalid::new("", error.to_string()))?;
         if matches!(name.as_str(), "." | "..") {
-            return Err(Invalid::new("userName", "must not be a step in a path"));
+            return Err(Invalid::new("userName", "must not be '.' or '..'"));
         }
         let row = UserRow { tenant: tenant.clone(), name, hash, roles };
         Ok(Self { row, profile: BTreeMap::new() })
     }
 
-    /// This user with what the client sets, but for the password.
+    /// Applies the roles and profile fields of a request. The password is not applied.
     #[must_use]
     pub fn with(mut self, fields: UserFields) -> Self {
         self.row.roles = fields.roles.unwrap_or(self.row.roles);
@@ -258,7 +258,7 @@ impl Account {
     }
 
     fn profile(&self) -> String {
-        serde_json::to_string(&self.profile).expect("invariant: texts serialize")
+        serde_json::to_string(&self.profile).expect("invariant: strings serialize")
     }
 }
 
@@ -275,7 +275,7 @@ fn read(row: &SqliteRow) -> Result<Account, AccountError> {
     })
 }
 
-/// Reads `roles`. Roles over the gateway as a whole exist in its own tenant only.
+/// Parses the `roles` field. Gateway-wide roles are allowed only in the default tenant.
 fn roles(raw: &str, tenant: &Tenant, limits: &Limits) -> Result<Roles, Invalid> {
     let mut roles = Roles::NONE;
     let mut take = |raw: &str| {
@@ -301,10 +301,10 @@ fn roles(raw: &str, tenant: &Tenant, limits: &Limits) -> Result<Roles, Invalid> 
     Ok(roles)
 }
 
-/// The users of all tenants, as logins need them.
+/// Loads the users of all tenants for authentication.
 ///
 /// # Errors
-/// Those of the database, and rows that are damaged.
+/// If the database fails or a row is damaged.
 pub async fn load(store: &sqlx::SqlitePool) -> anyhow::Result<crate::access::Users> {
     let rows = sqlx::query("SELECT tenant, name, hash, roles FROM user").fetch_all(store).await?;
     let mut users = Vec::with_capacity(rows.len());
@@ -356,7 +356,7 @@ mod tests {
     #[test]
     fn unknown_and_wrong_members_are_named() {
         for (body, reason) in [
-            (r#"{"pasword":"x"}"#, "pasword: is not a known member of a user"),
+            (r#"{"pasword":"x"}"#, "pasword: is not a known field of a user"),
             (r#"{"userName":5}"#, "userName: must be a string"),
             (r#"{"password":[]}"#, "password: must be a string"),
             (r#"{"enabled":false}"#, "enabled: must be true: users are removed, not disabled"),

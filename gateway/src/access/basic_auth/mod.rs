@@ -1,11 +1,12 @@
-//! Basic authentication whose hot path never meets argon2.
+//! Basic authentication, with argon2 kept off the hot path.
 //!
-//! An argon2id run takes megabytes and tens of milliseconds, so one runs at a time, a bounded line waits for it, requests with the
-//! same header share one run, and its outcome is remembered for a minute under a keyed hash of the header.
+//! An argon2id run takes megabytes and tens of milliseconds. So only one runs at a time, behind a bounded queue.
+//! Requests with the same header share one run, and its outcome is cached for a minute under a keyed hash of the
+//! header.
 //!
-//! A password that has to be checked passes two [`LoginThrottle`] queues: that of its user name at the client's
-//! address, then that of the address. Each name has at most one attempt in the second queue, so guessing at one user
-//! hardly delays the other users behind the same address.
+//! A password that has to be checked passes two [`LoginThrottle`] queues: one for its user name at the client's
+//! address, then one for the address. Each name has at most one attempt in the second queue, so guessing one user's
+//! password hardly delays other users behind the same address.
 
 #[cfg(test)]
 mod tests;
@@ -33,19 +34,20 @@ use crate::access::{AuthError, ClientConnection, LoginThrottle, MAX_PASSWORD_BYT
 use crate::base::message::Tenant;
 use crate::base::random::random;
 
-/// The tenant of a user name without one.
+/// The tenant that is assumed for a user name without a tenant prefix.
 pub const DEFAULT_TENANT: &str = "edge";
 
-/// How long an outcome is believed.
+/// How long an outcome stays in the cache.
 const REMEMBERED: Duration = Duration::from_secs(60);
 
-/// Outcomes kept of each sort, less than 100 bytes each. Refusals have a store of their own, so that guessing does not push out good logins.
+/// Capacity of each outcome cache; an entry takes less than 100 bytes. Refusals have their own cache, so that guessing
+/// cannot evict good logins.
 const REMEMBERED_COUNT: NonZeroUsize = NonZeroUsize::new(16_384).expect("not zero");
 
-/// Verifications that wait for the running one; the next is [`AuthError::Busy`].
+/// Maximum verifications queued behind the running one. Further ones fail with [`AuthError::Busy`].
 const WAITING: usize = 64;
 
-/// The longest header that can be right: two names of four-byte characters and a password, in base64.
+/// Maximum length of a valid header: two names of four-byte characters and a password, in base64.
 const MAX_HEADER_BYTES: usize = (2 * 4 * MAX_USER_CHARS + MAX_PASSWORD_BYTES + 2).div_ceil(3) * 4 + 16;
 
 const BASE64: GeneralPurpose = GeneralPurpose::new(
@@ -57,31 +59,31 @@ type Outcome = Result<Principal, AuthError>;
 type Fingerprint = u128;
 type Flight = watch::Receiver<Option<Outcome>>;
 
-/// Verifies `Authorization: Basic` headers. Clones share users and memory.
+/// Verifies `Authorization: Basic` headers. Clones share the users and the cache.
 #[derive(Clone)]
 pub struct Authenticator(Arc<Inner>);
 
 struct Inner {
-    /// Has a random key, so nobody can make a header that has the fingerprint of another.
+    /// Randomly keyed, so that nobody can craft a header with the fingerprint of another.
     hasher: SipHasher24,
     state: Mutex<State>,
-    /// Places of the running verification and of those that wait.
+    /// Permits for the running verification and the queued ones.
     places: Arc<Semaphore>,
-    /// One verification at a time, in the order of arrival.
+    /// Lets one verification run at a time, in order of arrival.
     turn: Semaphore,
     verifications: AtomicU64,
-    /// By client address and hash of the user name, whether or not that user exists.
+    /// Keyed by client address and hash of the user name, whether or not that user exists.
     by_name: LoginThrottle<(IpAddr, u64)>,
     by_address: LoginThrottle<IpAddr>,
 }
 
 struct State {
     users: Users,
-    /// Counts the changes of `users`: an outcome that was found before a change is not remembered after it.
+    /// Incremented on each change of `users`, so that an outcome from before a change is not cached after it.
     generation: u64,
     accepted: Memory,
     refused: Memory,
-    /// Verifications under way; as many as there are places.
+    /// The verifications in flight, bounded by `queue_permits`.
     flights: HashMap<Fingerprint, Flight>,
 }
 
@@ -90,7 +92,7 @@ enum Check {
     UnderWay(Flight),
 }
 
-/// What a verification needs, taken from the header and the users when it was queued.
+/// The inputs of a verification, captured from the header and the users when it was queued.
 struct Job {
     fingerprint: Fingerprint,
     login: Login,
@@ -101,7 +103,7 @@ struct Job {
 }
 
 impl Authenticator {
-    /// Starts with these users and an empty memory.
+    /// Creates an authenticator with these users and an empty cache.
     #[must_use]
     pub fn new(users: Users) -> Self {
         Self(Arc::new(Inner {
@@ -121,13 +123,16 @@ impl Authenticator {
         }))
     }
 
-    /// Verifies the value of an `Authorization` header: `Basic`, then base64 (padded or not) of `tenant/user:password`, or of
-    /// `user:password` for the tenant [`DEFAULT_TENANT`], in UTF-8 or Latin-1. The password may hold colons. Must be called in a tokio runtime.
+    /// Verifies the value of an `Authorization` header: `Basic`, then the base64 (padded or not) of
+    /// `tenant/user:password`, or of `user:password` for [`DEFAULT_TENANT`], in UTF-8 or Latin-1. The password may
+    /// contain colons. Must be called within a tokio runtime.
     ///
-    /// An outcome is remembered for 60 s, a good one for as long after its last use. A caller that goes away does not stop the verification that others wait for.
+    /// The outcome is cached for 60 s, and each use renews a successful one. Dropping the future does not cancel a
+    /// verification that other requests are waiting for.
     ///
     /// # Errors
-    /// [`AuthError::Missing`], [`AuthError::BadCredentials`], and [`AuthError::Busy`] when 64 verifications wait already.
+    /// [`AuthError::Missing`], [`AuthError::BadCredentials`], or [`AuthError::Busy`] if 64 verifications are already
+    /// queued.
     pub async fn basic(&self, header: Option<&[u8]>, peer: &ClientConnection) -> Result<Principal, AuthError> {
         let header = header.ok_or(AuthError::Missing)?;
         if header.len() > MAX_HEADER_BYTES {
@@ -140,7 +145,7 @@ impl Authenticator {
             if peer.has_accepted(fingerprint) {
                 return Ok(principal);
             }
-            // An immediate answer from the cache would confirm a guess without its waiting in the queue.
+            // While the name is throttled, a reply from the cache would confirm a guess without the wait in the queue.
             if !self.0.by_name.is_throttled(&self.0.name_key(peer, &principal.tenant, &principal.user)) {
                 peer.set_accepted(fingerprint);
                 return Ok(principal);
@@ -180,44 +185,45 @@ impl Authenticator {
             Check::Remembered(outcome) => outcome,
             Check::UnderWay(mut flight) => match flight.wait_for(Option::is_some).await {
                 Ok(outcome) => outcome.clone().expect("invariant: waited for an outcome"),
-                // The verification died with its runtime.
+                // The runtime shut down during the verification.
                 Err(_) => Err(AuthError::Busy),
             },
         }
     }
 
-    /// Verifies a user, written as in [`Authenticator::basic`], and the password.
+    /// Verifies a password. `user` has the same format as in [`Authenticator::verify_basic`].
     ///
     /// # Errors
-    /// Those of [`Authenticator::basic`].
+    /// As for [`Authenticator::verify_basic`].
     pub async fn login(&self, user: &str, password: &[u8], peer: &ClientConnection) -> Result<Principal, AuthError> {
         let credentials = [user.as_bytes(), b":", password].concat();
         self.basic(Some(format!("Basic {}", BASE64.encode(credentials)).as_bytes()), peer).await
     }
 
-    /// What is known of a user now.
+    /// The current record of a user.
     pub(super) fn user(&self, tenant: &Tenant, name: &str) -> Option<User> {
         self.0.state().users.get(tenant, name).cloned()
     }
 
-    /// A user as it is now. This verifies nothing: the caller has established the identity in another way.
+    /// Returns a user's current principal without verifying anything. The caller must have established the identity in
+    /// another way.
     #[must_use]
     pub fn principal(&self, tenant: &Tenant, name: &str) -> Option<Principal> {
         let User { roles, password, .. } = self.user(tenant, name)?;
         Some(Principal { tenant: tenant.clone(), user: name.into(), roles, password })
     }
 
-    /// `principal` with its current roles; `None` if the user was removed or got another password since.
+    /// Returns `principal` with its current roles, or `None` if the user has since been removed or has a new password.
     #[must_use]
     pub fn refresh(&self, principal: &Principal) -> Option<Principal> {
         let user = self.user(&principal.tenant, &principal.user)?;
         (user.password == principal.password).then(|| Principal { roles: user.roles, ..principal.clone() })
     }
 
-    /// Adds or replaces one user and forgets what was remembered of it.
+    /// Adds or replaces a user, and invalidates the user's cached outcomes.
     ///
     /// # Errors
-    /// Those of [`Users::put`]; nothing is changed then.
+    /// As for [`UserMap::put`]. Nothing is changed in that case.
     pub fn put(&self, row: UserRow) -> Result<(), UserError> {
         let mut state = self.0.state();
         let (tenant, name) = (row.tenant.clone(), row.name.clone());
@@ -226,21 +232,21 @@ impl Authenticator {
         Ok(())
     }
 
-    /// Removes one user and forgets what was remembered of it; `false` when there was none.
+    /// Removes a user and invalidates the user's cached outcomes. Returns `false` if the user did not exist.
     pub fn remove(&self, tenant: &Tenant, name: &str) -> bool {
         let mut state = self.0.state();
         state.forget(tenant, Some(name));
         state.users.remove(tenant, name)
     }
 
-    /// Removes all users of a tenant and forgets what was remembered of them.
+    /// Removes all users of a tenant and invalidates their cached outcomes.
     pub fn remove_tenant(&self, tenant: &Tenant) {
         let mut state = self.0.state();
         state.forget(tenant, None);
         state.users.remove_tenant(tenant);
     }
 
-    /// Whether the tenant is there: one always has users.
+    /// Whether the tenant exists. Every tenant has at least one user.
     #[must_use]
     pub fn knows(&self, tenant: &Tenant) -> bool {
         self.0.state().users.knows(tenant)
@@ -252,10 +258,10 @@ impl Authenticator {
         self.0.state().users.tenants() > 1
     }
 
-    /// The hash of a new password. Waits its turn among the logins, since it costs what one of them does.
+    /// Hashes a new password. It is queued with the logins, since it costs as much as one.
     ///
     /// # Errors
-    /// [`AuthError::Password`], and [`AuthError::Busy`] when 64 wait already.
+    /// [`AuthError::Password`], or [`AuthError::Busy`] if 64 jobs are already queued.
     pub async fn hash(&self, password: String) -> Result<String, AuthError> {
         let _place = self.0.places.try_acquire().map_err(|_| AuthError::Busy)?;
         let _turn = self.0.turn.acquire().await.expect("invariant: never closed");
@@ -304,7 +310,7 @@ impl Inner {
         Ok(Check::UnderWay(flight))
     }
 
-    /// Has a task of its own, so that it outlives the request that started it.
+    /// Runs in its own task, so that it outlives the request that started it.
     async fn run(self: Arc<Self>, job: Job) {
         let turn = self.turn.acquire().await.expect("invariant: never closed");
         self.verifications.fetch_add(1, Ordering::Relaxed);
@@ -320,11 +326,12 @@ impl Inner {
 
 impl State {
     fn recall(&mut self, fingerprint: &Fingerprint, now: Instant) -> Option<Outcome> {
-        // A client that is heard of stays known, however many others are waiting to be verified. Changes of users forget it.
+        // Renewing keeps an active client cached, so it never queues behind other verifications. Changes to its user
+        // still invalidate it.
         self.accepted.renew(fingerprint, now).or_else(|| self.refused.recall(fingerprint, now))
     }
 
-    /// Ends a verification and remembers its outcome, unless the users have changed since it began.
+    /// Ends a verification and caches its outcome, unless the users have changed since it began.
     fn land(&mut self, generation: u64, fingerprint: Fingerprint, outcome: &Outcome, now: Instant) {
         if generation != self.generation {
             return;
@@ -337,8 +344,8 @@ impl State {
         }
     }
 
-    /// Forgets good outcomes of this user, or of all of the tenant, and all refusals, whose user is not known. The outcomes of
-    /// others stay: to verify everybody anew would keep many clients waiting.
+    /// Drops the successful outcomes of this user (or of the whole tenant), and all refusals, since those do not record
+    /// their user. Other users stay cached, because verifying everyone again would stall many clients.
     fn forget(&mut self, tenant: &Tenant, user: Option<&str>) {
         self.generation += 1;
         self.accepted
@@ -348,7 +355,7 @@ impl State {
     }
 }
 
-/// Outcomes with the time at which they stop to count; the least recently used goes first.
+/// An LRU cache of outcomes with their expiry times.
 struct Memory(LruCache<Fingerprint, (Outcome, Instant)>);
 
 impl Memory {
@@ -361,7 +368,7 @@ impl Memory {
         (now < *until).then(|| outcome.clone())
     }
 
-    /// As [`Memory::recall`]; what is found counts for as long again.
+    /// Like [`OutcomeCache::get`], but also restarts the entry's time to live.
     fn renew(&mut self, fingerprint: &Fingerprint, now: Instant) -> Option<Outcome> {
         let (outcome, until) = self.0.get_mut(fingerprint).filter(|(_, until)| now < *until)?;
         *until = now + REMEMBERED;
@@ -380,7 +387,7 @@ impl Memory {
     }
 }
 
-/// Credentials as they came.
+/// The unverified credentials from a header.
 struct Login {
     tenant: Tenant,
     user: Arc<str>,
@@ -395,7 +402,8 @@ impl Login {
             return None;
         }
         let decoded = BASE64.decode(encoded.trim_ascii()).ok()?;
-        // Python's `requests`, and so c8y_api, sends Latin-1 where curl sends UTF-8; the client may choose (RFC 7617, 2).
+        // Python's `requests`, and thus c8y_api, sends Latin-1, while curl sends UTF-8. RFC 7617, section 2, allows
+        // both.
         let text = String::from_utf8(decoded)
             .unwrap_or_else(|latin_1| latin_1.into_bytes().into_iter().map(char::from).collect());
         let (name, password) = text.split_once(':')?;

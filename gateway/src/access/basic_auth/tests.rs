@@ -22,7 +22,7 @@ fn basic(credentials: impl AsRef<[u8]>) -> Vec<u8> {
     format!("Basic {}", PADDED.encode(credentials)).into_bytes()
 }
 
-/// A connection from an address of its own, so that no throttle applies.
+/// A connection from a random address, so that no throttle applies.
 fn peer() -> ClientConnection {
     ClientConnection::new(random::<16>().into())
 }
@@ -129,7 +129,7 @@ async fn memory_ends_a_minute_after_the_last_use() {
     let ended = Instant::now();
     let at = |now| auth.0.check(&header, now).unwrap();
     assert!(matches!(at(begun + REMEMBERED - Duration::from_millis(1)), Check::Remembered(Ok(_))));
-    // Its use has renewed it.
+    // The previous lookup renewed the entry.
     assert!(matches!(at(ended + REMEMBERED), Check::Remembered(Ok(_))));
     assert!(matches!(at(ended + 3 * REMEMBERED), Check::UnderWay(_)));
 }
@@ -202,7 +202,7 @@ async fn the_waiting_line_is_bounded_and_remembered_logins_pass_it() {
     check(&auth, basic("admin:secret")).await.unwrap();
     let held = auth.0.turn.acquire().await.unwrap();
     let headers: Vec<_> = (0..=WAITING).map(|i| basic(format!("admin:guess{i}"))).collect();
-    // Unconstrained, or the task's budget would end before the last ones have taken their places.
+    // Unconstrained, or tokio's cooperative budget would run out before the last requests have their permits.
     let mut waiting: Vec<_> =
         headers.iter().map(|header| Box::pin(tokio::task::unconstrained(check(&auth, header)))).collect();
     for request in &mut waiting {
@@ -214,7 +214,7 @@ async fn the_waiting_line_is_bounded_and_remembered_logins_pass_it() {
     for request in waiting {
         assert_eq!(request.await, Err(AuthError::BadCredentials));
     }
-    assert_eq!(check(&auth, basic("admin:more")).await, Err(AuthError::BadCredentials), "Busy is not remembered");
+    assert_eq!(check(&auth, basic("admin:more")).await, Err(AuthError::BadCredentials), "Busy is not cached");
     assert!(auth.0.state().flights.is_empty());
 }
 
@@ -272,7 +272,7 @@ async fn an_outcome_from_before_a_change_is_not_remembered_after_it() {
     let mut after = Box::pin(check(&auth, &header));
     assert!(futures_util::poll!(&mut after).is_pending());
     drop(held);
-    assert!(before.await.is_ok(), "it had begun when the user was there");
+    assert!(before.await.is_ok(), "the verification started while the user existed");
     assert_eq!(after.await, Err(AuthError::BadCredentials));
     assert_eq!(check(&auth, &header).await, Err(AuthError::BadCredentials));
 }
