@@ -1,4 +1,4 @@
-//! Curves over time, as text and as a picture.
+//! Draws time series as text and as SVG.
 
 use std::fmt::Write as _;
 
@@ -6,12 +6,12 @@ use crate::stats::median;
 
 const COLUMNS: usize = 72;
 const ROWS: usize = 8;
-/// Of the picture and of each curve in it, in pixels.
+/// The size of each plot in the SVG and the margin around it, in pixels.
 const WIDTH: f64 = 720.0;
 const HEIGHT: f64 = 160.0;
 const MARGIN: f64 = 40.0;
 
-/// Values taken at equal distances of time.
+/// Values sampled at regular intervals.
 pub(crate) struct Curve {
     pub(crate) name: &'static str,
     pub(crate) values: Vec<f64>,
@@ -22,7 +22,7 @@ impl Curve {
         self.values.iter().copied().fold(1.0, f64::max)
     }
 
-    /// Columns whose heights are the medians of what they stand for, from 0 to the greatest value.
+    /// Draws a text bar chart from 0 to the maximum. Each column shows the median of its samples.
     pub(crate) fn text(&self) -> String {
         let columns = self.values.chunks(self.values.len().div_ceil(COLUMNS).max(1));
         let heights: Vec<f64> =
@@ -63,7 +63,7 @@ impl Curve {
     }
 }
 
-/// All curves, one below the other, each from 0 to its greatest value.
+/// Draws the series one below the other, each scaled from 0 to its maximum.
 pub(crate) fn svg(title: &str, curves: &[Curve]) -> String {
     let (width, height) = (WIDTH + 2.0 * MARGIN, MARGIN + curves.len() as f64 * (HEIGHT + MARGIN));
     let mut picture = format!(

@@ -1,4 +1,4 @@
-//! A Notifications 2.0 consumer with hand-written framing, so that it takes little of the machine that is measured.
+//! A Notifications 2.0 consumer. Its framing is hand-written, so that it takes little CPU from the gateway under test.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -14,7 +14,7 @@ use crate::measurement::SendTimes;
 
 const BUFFER_BYTES: usize = 2 << 20;
 const PATIENCE: Duration = Duration::from_secs(10);
-/// How often a waiting thread looks whether it should end.
+/// How often a blocked thread checks whether it should stop.
 const TICK: Duration = Duration::from_millis(50);
 
 const TEXT: u8 = 1;
@@ -58,7 +58,7 @@ impl Socket {
             if let Some(head) = memchr::memmem::find(&self.buffer[..self.end], b"\r\n\r\n") {
                 break head;
             }
-            ensure!(Instant::now() < deadline, "no answer to the upgrade");
+            ensure!(Instant::now() < deadline, "no response to the upgrade request");
         };
         let answer = String::from_utf8_lossy(&self.buffer[..self.end]);
         ensure!(answer.starts_with("HTTP/1.1 101"), "the upgrade was refused: {answer}");
@@ -66,7 +66,7 @@ impl Socket {
         Ok(())
     }
 
-    /// Reads what has come, or nothing for a tick.
+    /// Reads the available bytes, waiting at most [`READ_TIMEOUT`].
     fn fill(&mut self) -> Result<()> {
         self.buffer.copy_within(self.start..self.end, 0);
         self.end -= self.start;
@@ -81,7 +81,7 @@ impl Socket {
         Ok(())
     }
 
-    /// The next frame that is complete in the buffer.
+    /// Returns the next complete frame in the buffer.
     fn next(&mut self) -> Result<Option<Frame<'_>>> {
         let bytes = &self.buffer[self.start..self.end];
         let Some((&[first, second], rest)) = bytes.split_first_chunk() else { return Ok(None) };
@@ -102,27 +102,27 @@ impl Socket {
         Ok(Some(Frame { opcode: first & 0x0f, payload }))
     }
 
-    /// Waits for the first notification, unacknowledged, and says when it came.
+    /// Waits for the first notification and returns its arrival time, without acknowledging it.
     pub(crate) fn first_notification(mut self, patience: Duration) -> Result<Instant> {
         self.wait_for(TEXT, patience).context("no notification")
     }
 
-    /// Makes sure that the consumer is known, and leaves.
+    /// Makes sure that the gateway has registered the consumer, then closes the connection.
     pub(crate) fn leave(mut self) -> Result<()> {
         // A pong proves that the gateway has begun to serve this consumer.
         self.send(PING, b"")?;
         self.wait_for(PONG, PATIENCE).context("no pong")?;
         self.send(CLOSE, &1000u16.to_be_bytes())?;
-        self.wait_for(CLOSE, PATIENCE).context("the closing was not answered")?;
+        self.wait_for(CLOSE, PATIENCE).context("no reply to the close frame")?;
         Ok(())
     }
 
-    /// From now on a turn takes what has come and does not wait for more.
+    /// Makes [`ConsumerSocket::read_and_ack`] return at once if nothing has arrived.
     pub(crate) fn do_not_wait(&self) -> Result<()> {
         Ok(self.stream.set_nonblocking(true)?)
     }
 
-    /// Reads what has come, or nothing for a tick, and acknowledges it: all acknowledgements go out in one write.
+    /// Reads the available notifications, waiting at most [`READ_TIMEOUT`], and acknowledges them in one write.
     pub(crate) fn turn(&mut self, mut on_notification: impl FnMut(&[u8], Instant)) -> Result<()> {
         self.fill()?;
         let now = Instant::now();
@@ -137,7 +137,7 @@ impl Socket {
                 }
                 PING => put(&mut out, PONG, payload),
                 PONG => {}
-                other => bail!("a frame of kind {other}"),
+                other => bail!("unexpected opcode {other}"),
             }
         }
         Ok(self.stream.write_all(&out)?)
@@ -153,7 +153,7 @@ impl Socket {
             }
             self.fill()?;
         }
-        bail!("nothing within {patience:?}")
+        bail!("timed out after {patience:?}")
     }
 
     fn send(&mut self, opcode: u8, payload: &[u8]) -> Result<()> {
@@ -163,14 +163,14 @@ impl Socket {
     }
 }
 
-/// Appends a client's frame; its mask is zero, so that the payload stays as it is.
+/// Appends a client frame. Its mask is zero, so the payload needs no masking.
 fn put(out: &mut Vec<u8>, opcode: u8, payload: &[u8]) {
     debug_assert!(payload.len() < 126, "acknowledgements and control frames are short");
     out.extend_from_slice(&[0x80 | opcode, 0x80 | payload.len() as u8, 0, 0, 0, 0]);
     out.extend_from_slice(payload);
 }
 
-/// A consumer on a thread of its own that acknowledges each message.
+/// A consumer on its own thread that acknowledges every message.
 pub(crate) struct Consumer {
     thread: Option<JoinHandle<()>>,
     pub(crate) inbox: Inbox,
@@ -193,7 +193,7 @@ impl Consumer {
         Ok(Self { thread: Some(thread), inbox, ending })
     }
 
-    /// Waits for exactly `count` frames since the last call, each of another post; fewer and more are errors.
+    /// Waits for exactly `count` distinct messages since the last call. Fewer or more are an error.
     pub(crate) fn take(&self, count: u64, patience: Duration) -> Result<Received> {
         self.inbox.wait(count, patience)?;
         std::thread::sleep(LINGER);

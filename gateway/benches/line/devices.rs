@@ -1,5 +1,5 @@
-//! Many devices over MQTT that send a row a second, and vanish. What was acknowledged has to reach a consumer, in the order of each
-//! device, and memory has to level off.
+//! Many MQTT devices that each publish one row per second and then drop their connection. Every acknowledged row must
+//! reach a consumer in per-device order, and memory must level off.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -24,13 +24,13 @@ use crate::soak::level;
 use crate::stats::percentile;
 
 const PAUSE: Duration = Duration::from_secs(1);
-/// How long all may take to connect, before the first row.
+/// The time for all devices to connect, before the first row is sent.
 const CONNECTED_WITHIN: Duration = Duration::from_secs(10);
 const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
 const DRAINED_WITHIN: Duration = Duration::from_secs(30);
-/// The memory for new messages, which would take a minute to fill.
+/// A smaller cache for new messages, because the default would take a minute to fill.
 const TAIL_BYTES: &str = "1048576";
-/// The value of a row is its number and that of its device times this.
+/// A row's value is its device's number times this constant, plus the row's number.
 const ROWS: usize = 1_000;
 
 pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
@@ -50,11 +50,11 @@ pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
         while received.load(Ordering::Relaxed) < expected && Instant::now() < deadline && !consumer.is_finished() {
             std::thread::sleep(Duration::from_millis(10));
         }
-        // Rows that were not acknowledged may have come before the last ones that were.
+        // Unacknowledged rows may have been counted in place of the last acknowledged ones, so wait a little longer.
         std::thread::sleep(PAUSE);
         ending.store(true, Ordering::Relaxed);
         let newest = consumer.join().map_err(|_| anyhow!("the consumer panicked"))??;
-        let memory = watching.join().map_err(|_| anyhow!("the watch panicked"))??;
+        let memory = watching.join().map_err(|_| anyhow!("the memory sampler panicked"))??;
         let delays = delays?;
         let missing = newest.iter().filter(|newest| **newest < plan.rows).count();
         ensure!(missing == 0, "acknowledged rows of {missing} devices are missing at the consumer");
@@ -63,22 +63,22 @@ pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
     .with_context(|| format!("the gateway's log ends with {}", gateway.last_words()))?;
     let [p50, p99] = [0.5, 0.99].map(|rank| percentile(acknowledged.clone(), rank));
     report.add(Row {
-        figure: format!("{} MQTT devices, a row a second", plan.devices),
+        figure: format!("{} MQTT devices, 1 row/s each", plan.devices),
         measured: format!("{} rows, acknowledged in p50 {p50:.1} ms, p99 {p99:.1} ms", acknowledged.len()),
         ..Row::default()
     });
     note(&memory.text());
-    report.add(Row { figure: "their gateway's memory, last third".into(), ..level(&memory) });
+    report.add(Row { figure: "MQTT devices: resident memory, last third".into(), ..level(&memory) });
     gateway.stop()
 }
 
-/// Lets all devices send; how long each acknowledgement took, in milliseconds.
+/// Runs all devices, and returns the latency of each acknowledgement in milliseconds.
 fn send(mqtt: SocketAddr, devices: usize, rows: usize) -> Result<Vec<f64>> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         let first = Instant::now() + CONNECTED_WITHIN;
         let mut sending = JoinSet::new();
         for number in 0..devices {
-            // Each has its own moment in the second.
+            // Spread the devices evenly over the second.
             let first = first + PAUSE * number as u32 / devices as u32;
             sending.spawn(async move {
                 device(mqtt, number, rows, first).await.with_context(|| format!("device {number}"))
@@ -98,7 +98,7 @@ async fn device(mqtt: SocketAddr, number: usize, rows: usize, first: Instant) ->
     let mut connect = MqttConnect::new(format!("device{number}"), 60, true);
     (connect.username, connect.password) = (Some(USER.to_owned()), Some(PASSWORD.into()));
     exchange(&mut stream, &connect, [0x20, 2, 0, 0]).await?;
-    ensure!(Instant::now() < first, "it took too long until all were connected");
+    ensure!(Instant::now() < first, "the devices took too long to connect");
     let mut seconds = interval_at(first, PAUSE);
     let mut delays = Vec::with_capacity(rows);
     let row = |row: usize| {
@@ -113,7 +113,7 @@ async fn device(mqtt: SocketAddr, number: usize, rows: usize, first: Instant) ->
         exchange(&mut stream, &publish, [0x40, 2, high, low]).await?;
         delays.push(sent.elapsed().as_secs_f64() * 1e3);
     }
-    // It vanishes while the last one is on its way, which may arrive or not.
+    // Drop the connection with the last row in flight. That row may or may not arrive.
     seconds.tick().await;
     stream.write_all(&bytes(&row(rows).0)?).await?;
     Ok(delays)
@@ -122,8 +122,8 @@ async fn device(mqtt: SocketAddr, number: usize, rows: usize, first: Instant) ->
 async fn exchange(stream: &mut TcpStream, packet: &impl MqttControlPacket, expected: [u8; 4]) -> Result<()> {
     stream.write_all(&bytes(packet)?).await?;
     let mut answer = [0; 4];
-    timeout(ANSWERED_WITHIN, stream.read_exact(&mut answer)).await.context("no answer")??;
-    ensure!(answer == expected, "the answer is {answer:?}, not {expected:?}");
+    timeout(ANSWERED_WITHIN, stream.read_exact(&mut answer)).await.context("no reply")??;
+    ensure!(answer == expected, "the reply is {answer:?}, not {expected:?}");
     Ok(())
 }
 
@@ -131,7 +131,7 @@ fn bytes(packet: &impl MqttControlPacket) -> Result<Vec<u8>> {
     packet.to_bytes().map_err(|error| anyhow!("{error:?}"))
 }
 
-/// Receives everything; how many rows came of each device.
+/// Consumes all messages, and returns the number of rows received from each device.
 fn consume(
     gateway: &Gateway,
     token: &str,
@@ -153,7 +153,7 @@ fn consume(
     }
     match strange {
         None => Ok(newest),
-        Some(frame) => Err(anyhow!("it is missing what came before, or came twice: {frame}")),
+        Some(frame) => Err(anyhow!("a row is out of order or duplicated: {frame}")),
     }
 }
 
@@ -162,7 +162,7 @@ fn value(frame: &[u8]) -> Option<usize> {
     text.split(|char: char| !char.is_ascii_digit()).next()?.parse().ok()
 }
 
-/// The gateway's memory, once a second, while rows come.
+/// Samples the gateway's memory once a second while the devices publish.
 fn watch(gateway: &Gateway, ending: &AtomicBool) -> Result<Curve> {
     std::thread::sleep(CONNECTED_WITHIN);
     let mut values = Vec::new();

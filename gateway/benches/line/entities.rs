@@ -1,5 +1,5 @@
-//! Updates of NGSI-LD entities that become notifications at an MQTT broker: beside measurements that go to a consumer of Notifications 2.0,
-//! past subscriptions that do not match, and beside an endpoint that never answers.
+//! Throughput of NGSI-LD entity updates that are pushed to an MQTT broker. It is compared with measurements delivered
+//! over Notifications 2.0, and measured with many non-matching subscriptions and with an endpoint that never responds.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -24,13 +24,13 @@ const SUBSCRIPTIONS: [usize; 3] = [1, 100, 5_000];
 const ENDPOINTS: usize = 100;
 const ROOMS: usize = 100;
 const IN_FLIGHT: usize = 64;
-/// Updates, each of which goes to all endpoints.
+/// The update rate when each update goes to all endpoints.
 const PER_SECOND: f64 = 20.0;
 const PATIENCE: Duration = Duration::from_secs(60);
 const JSON: &str = "Content-Type: application/json\r\n";
 const ALLOWED: (&str, &str) = ("TIDEGATE_PUSH__ALLOWED_NETWORKS", "127.0.0.1");
 
-/// A gateway, what is sent to it, and who receives that.
+/// A gateway, the requests sent to it, and the receiver of its notifications.
 struct Place {
     gateway: Gateway,
     requests: Arc<[Request]>,
@@ -54,7 +54,7 @@ pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
         let sink = Sink::start(&sent, false)?;
         let mut client = Client::connect(gateway.http)?;
         for number in 1..count {
-            // One half is about another type, the other about another entity.
+            // Half of the subscriptions are for another type, and half for another entity.
             let other = if number % 2 == 0 {
                 json!({"type": "Car"})
             } else {
@@ -70,7 +70,8 @@ pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
         places.iter_mut().try_for_each(|place| place.round(plan, &sent))?;
     }
     for (at, (count, place)) in SUBSCRIPTIONS.into_iter().zip(&places).enumerate() {
-        let (beside, name, must) = if at == 0 { (&line, "line", 0.5) } else { (&places[0], "1 subscription", 0.8) };
+        let (beside, name, must) =
+            if at == 0 { (&line, "measurements to WebSocket", 0.5) } else { (&places[0], "1 subscription", 0.8) };
         let ratios: Vec<_> = place.rates.iter().zip(&beside.rates).map(|(rate, beside)| rate / beside).collect();
         let (rate, p99) = (median(place.rates.clone()), median(place.p99.clone()));
         report.add(Row {
@@ -86,7 +87,7 @@ pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
 }
 
 impl Place {
-    /// Sends for as long as a round, and waits until all has arrived.
+    /// Sends requests for one round, and waits until all notifications have arrived.
     fn round(&mut self, plan: &Plan, sent: &Arc<SendTimes>) -> Result<()> {
         sent.clear();
         let began = Instant::now();
@@ -98,11 +99,11 @@ impl Place {
     }
 }
 
-/// Many endpoints, of which one never answers in every second round.
+/// Compares the latency at many endpoints with and without one endpoint that never responds.
 fn silence(plan: &Plan, folder: &Path, sent: &Arc<SendTimes>, report: &mut Report) -> Result<()> {
     let mut all = Vec::new();
     for is_silent in [false, true] {
-        // Of several rooms, each would get the value of the round before again, which is no change.
+        // Use one room. With several, each would get the same value as in the previous round, which is not a change.
         let (gateway, requests) = rooms(&folder.join(format!("silent-{is_silent}")), 1)?;
         let mut client = Client::connect(gateway.http)?;
         let mut sinks = Vec::new();
@@ -128,9 +129,9 @@ fn silence(plan: &Plan, folder: &Path, sent: &Arc<SendTimes>, report: &mut Repor
     let [without, with] = [0, 1].map(|at| all[at].3.clone());
     let ratios: Vec<_> = with.iter().zip(&without).map(|(with, without)| with / without).collect();
     report.add(Row {
-        figure: format!("p99 at {} endpoints beside a silent one", ENDPOINTS - 1),
+        figure: format!("p99 at {} endpoints while another does not respond", ENDPOINTS - 1),
         measured: format!("{:.1} ms", median(with)),
-        beside: format!("without it {:.1} ms", median(without)),
+        beside: format!("all responding {:.1} ms", median(without)),
         target: Some(Target::at_most(median(ratios.clone()), 1.2, "")),
         ratios,
     });
@@ -152,7 +153,7 @@ fn room(number: usize) -> String {
     format!("urn:ngsi-ld:Room:{number}")
 }
 
-/// A gateway with rooms, and updates of them.
+/// Starts a gateway with `count` room entities, and returns it with an update request for each room.
 fn rooms(data: &Path, count: usize) -> Result<(Gateway, Arc<[Request]>)> {
     let gateway = Gateway::start_with(data, &[ALLOWED])?;
     let mut client = Client::connect(gateway.http)?;
@@ -175,7 +176,7 @@ fn subscribe(client: &mut Client, entities: &Value, sink: &Sink) -> Result<()> {
 
 fn create(client: &mut Client, path: &str, body: &Value) -> Result<()> {
     let answer = client.exchange(post(USER, &format!("/ngsi-ld/v1/{path}"), JSON, &body.to_string()).as_bytes())?;
-    let parsed = Answer::parse(&answer)?.context("incomplete answer")?;
+    let parsed = Answer::parse(&answer)?.context("incomplete response")?;
     ensure!(parsed.status == 201, "{path}: {}", String::from_utf8_lossy(&answer));
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Queries for NGSI-LD entities: what they take with ten times as many entities.
+//! How NGSI-LD entity queries scale with ten times as many entities.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,12 +15,12 @@ use crate::stats::median;
 
 const ENTITIES: &str = "/ngsi-ld/v1/entities?type=Sensor";
 const BATCH: usize = 500;
-/// A quick request is repeated for this long, and the median counts.
+/// A fast request is repeated for this long, and the median is reported.
 const SAMPLE_TIME: Duration = Duration::from_millis(300);
-/// Scans that run while another API is measured.
+/// The number of entity scans that run while another API is measured.
 const SCANS: usize = 4;
 
-/// A name, the most that ten times the entities may multiply the time by, and the request for a number of entities.
+/// A name, the maximum slowdown for ten times the entities, and a function from the entity count to the request path.
 type Query = (&'static str, f64, fn(usize) -> String);
 
 const QUERIES: [Query; 8] = [
@@ -49,7 +49,7 @@ pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
         let rounds = (0..plan.rounds).map(|_| round()).collect::<Result<Vec<_>>>();
         let (small, large): (Vec<f64>, Vec<f64>) = match rounds {
             Ok(rounds) => rounds.into_iter().unzip(),
-            // An older binary may lack the request, or time out.
+            // An older binary may not support the request, or may time out.
             Err(error) => {
                 report.add(Row { figure, measured: format!("failed: {error}"), ..Row::default() });
                 continue;
@@ -66,9 +66,9 @@ pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
     }
     let (idle, busy) = (many.measurement_list(0)?, many.measurement_list(SCANS)?);
     report.add(Row {
-        figure: format!("list of measurements beside {SCANS} entity scans"),
+        figure: format!("list of measurements during {SCANS} entity scans"),
         measured: format!("{busy:.2} ms"),
-        beside: format!("without them {idle:.2} ms"),
+        beside: format!("without scans {idle:.2} ms"),
         ratios: vec![busy / idle],
         target: None,
     });
@@ -105,7 +105,7 @@ impl Site {
             let sent = Instant::now();
             let answer = client.exchange(request.as_bytes())?;
             times.push(sent.elapsed().as_secs_f64() * 1e3);
-            let status = Answer::parse(&answer)?.context("incomplete answer")?.status;
+            let status = Answer::parse(&answer)?.context("incomplete response")?.status;
             ensure!(status == 200, "status {status} with {} entities", self.entities);
         }
         Ok(median(times))
@@ -123,7 +123,7 @@ impl Site {
         };
         std::thread::scope(|scope| {
             let scans: Vec<_> = (0..scans).map(|_| scope.spawn(scan)).collect();
-            // Lets the scans get under way.
+            // Give the scans time to start.
             std::thread::sleep(SAMPLE_TIME);
             let time = self.time("/measurement/measurements");
             ended.store(true, Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! Many subscriptions for the whole tenant, each with a filter that has other settings: what a POST costs that none of them takes.
+//! The cost of a POST that matches none of many tenant-wide subscriptions, each of which has a filter.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -17,21 +17,21 @@ use crate::scene::{SUBSCRIPTIONS, device, token};
 use crate::stats::median;
 
 const COUNTS: [usize; 2] = [250, 2_500];
-/// Asked about every message, since it is told more than the type.
+/// This filter runs for every message: it can read more than the type, so its verdicts cannot be cached.
 const SCRIPT: &str = "(message, settings) => message.type === settings";
 
-/// Gives the subscription of this number its filter.
+/// Sets the filter of the subscription with this number.
 type SetFilter = fn(usize, &mut Value);
 
-/// What the subscriptions filter by.
+/// The kinds of filters that are measured.
 const FILTERS: [(&str, SetFilter); 3] = [
-    ("equal typeFilters", |_, subscription| {
+    ("identical typeFilters", |_, subscription| {
         subscription["subscriptionFilter"]["typeFilter"] = "'t'".into();
     }),
-    ("typeFilters", |number, subscription| {
+    ("distinct typeFilters", |number, subscription| {
         subscription["subscriptionFilter"]["typeFilter"] = json!(format!("'t{number}'"));
     }),
-    ("settings of a script", |number, subscription| {
+    ("script filters", |number, subscription| {
         let filter = json!({"plugin": "by-type", "settings": format!("t{number}")});
         subscription["tidegate"] = json!({"filters": [filter]});
     }),
@@ -47,7 +47,7 @@ pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
             let cost = microseconds(plan, &data, count, filter)?;
             let fewest = *fewest.get_or_insert(cost);
             report.add(Row {
-                figure: format!("POST past {count} {name}"),
+                figure: format!("POST with {count} non-matching {name}"),
                 measured: format!("{cost:.0} us CPU"),
                 beside: format!("{} {fewest:.0} us CPU", COUNTS[0]),
                 ratios: vec![cost / fewest],
@@ -58,28 +58,28 @@ pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// Processor time of a POST, one after another.
+/// The gateway's CPU time per POST, with one request in flight.
 fn microseconds(plan: &Plan, data: &Path, count: usize, filter: fn(usize, &mut Value)) -> Result<f64> {
     let gateway = Gateway::start(data)?;
     let mut client = Client::connect(gateway.http)?;
     let upload =
         post(USER, "/tidegate/v1/plugins?name=by-type&world=filter", "Content-Type: text/javascript\r\n", SCRIPT);
-    let answer = Answer::parse(&client.exchange(upload.as_bytes())?)?.context("incomplete answer")?;
-    ensure!(answer.status == 201, "the script is refused: {}", answer.status);
+    let answer = Answer::parse(&client.exchange(upload.as_bytes())?)?.context("incomplete response")?;
+    ensure!(answer.status == 201, "the script was refused: {}", answer.status);
     for number in 0..count {
         let topic = format!("topic{number}");
         let apis = json!({"apis": ["measurements"]});
         let mut subscription = json!({"context": "tenant", "subscription": topic, "subscriptionFilter": apis});
         filter(number, &mut subscription);
         client.create(SUBSCRIPTIONS, &subscription)?;
-        // Without a consumer, a topic needs no message, and nobody is asked.
+        // Filters run only for topics that have a consumer.
         Socket::connect(gateway.http, &token(&mut client, &topic, "once")?)?;
     }
     let poster = device(&mut client, 0)?;
     let requests: Arc<[Request]> = [Request::single(&poster, TYPES[0], &now(), "TRANSIENT")].into();
     let sent = Arc::new(SendTimes::new());
     let mut costs = Vec::new();
-    // The first round would pay for what is made on demand.
+    // Discard the first round, which includes lazy initialization.
     for _ in 0..=plan.rounds {
         let before = gateway.process.cpu();
         let (to, time) = (gateway.http, plan.round);

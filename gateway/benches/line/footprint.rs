@@ -1,4 +1,4 @@
-//! Memory for the largest requests, and how quickly the gateway is there with a backlog.
+//! Memory use for the largest requests, and restart time with a large backlog.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -17,9 +17,8 @@ use crate::report::{Report, Row, Target, note};
 use crate::scene::{Scene, device};
 
 const BULK: usize = 1_000;
-/// How many of the largest requests come at once: a few, and ten times as many.
 const LARGE: [usize; 2] = [4, 40];
-/// Measurements in such a request, as many as there may be, and about 16 MB in all.
+/// The most measurements that one request may have. Together they take about 16 MB.
 const MOST_MEASUREMENTS: usize = 10_000;
 const MEASUREMENT_BYTES: usize = 1_600;
 const FILLED_WITHIN: Duration = Duration::from_secs(600);
@@ -31,7 +30,8 @@ pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
     backlog(plan, &folder.path().join("backlog"), report)
 }
 
-/// The memory for the largest requests at once. Those that find no room in time are refused, and could be sent again.
+/// Measures peak memory for concurrent requests of the maximum size. Requests that time out waiting for the body budget
+/// are refused, and could be retried.
 fn large_bodies(folder: &Path, report: &mut Report) -> Result<()> {
     let mut of_few = None;
     for count in LARGE {
@@ -41,7 +41,7 @@ fn large_bodies(folder: &Path, report: &mut Report) -> Result<()> {
         let request = Request::large(&source, MOST_MEASUREMENTS, MEASUREMENT_BYTES);
         let send = || {
             let answer = Client::connect(gateway.http)?.exchange(&request)?;
-            Ok(Answer::parse(&answer)?.context("incomplete answer")?.status)
+            Ok(Answer::parse(&answer)?.context("incomplete response")?.status)
         };
         let statuses: Vec<Result<u16>> = thread::scope(|scope| {
             let senders: Vec<_> = (0..count).map(|_| scope.spawn(send)).collect();
@@ -54,7 +54,7 @@ fn large_bodies(folder: &Path, report: &mut Report) -> Result<()> {
         report.add(Row {
             figure: format!("{count} bodies of 16 MB at once"),
             measured: format!("peak {peak:.0} MB, {} refused", count - stored),
-            beside: format!("{} peak {few:.0} MB", LARGE[0]),
+            beside: format!("{} bodies: peak {few:.0} MB", LARGE[0]),
             ratios: vec![peak / few],
             ..Row::default()
         });
@@ -63,7 +63,7 @@ fn large_bodies(folder: &Path, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// Fills a backlog for a consumer that has gone, and restarts: after a clean stop, and after a kill.
+/// Fills the backlog of a disconnected consumer, then restarts the gateway after a clean stop and after a kill.
 fn backlog(plan: &Plan, data: &Path, report: &mut Report) -> Result<()> {
     note(&format!("footprint: a backlog of {}", plan.backlog));
     let gateway = Gateway::start(data)?;
@@ -106,7 +106,7 @@ fn first_frame(plan: &Plan, gateway: &Gateway, scene: &Scene, how: &str, report:
     let came: Instant = Socket::connect(gateway.http, &scene.token)?.first_notification(FIRST_FRAME_WITHIN)?;
     let seconds = came.duration_since(gateway.spawned).as_secs_f64();
     report.add(Row {
-        figure: format!("first frame of {} {how}", plan.backlog),
+        figure: format!("first delivery from a backlog of {} {how}", plan.backlog),
         measured: format!("{seconds:.3} s, ready after {:.3} s", gateway.ready_after.as_secs_f64()),
         target: Some(Target::at_most(seconds, 2.0, " s")),
         ..Row::default()

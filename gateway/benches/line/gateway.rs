@@ -1,4 +1,4 @@
-//! The gateway under test: the real binary in a data directory of the run.
+//! Runs the gateway under test: the real binary, with a temporary data directory.
 
 use std::fs::File;
 use std::net::SocketAddr;
@@ -12,9 +12,8 @@ use serde_json::Value;
 
 use crate::process::Guarded;
 
-/// Who posts.
+/// The user that sends all requests.
 pub(crate) const USER: &str = "edge/admin";
-/// Their password.
 pub(crate) const PASSWORD: &str = "a password of the benchmark";
 
 const READY_WITHIN: Duration = Duration::from_secs(60);
@@ -26,13 +25,13 @@ pub(crate) fn profile() -> &'static str {
     folder.unwrap_or("unknown")
 }
 
-/// A binary that is measured, and what runs it.
+/// A gateway binary to measure, and how to run it.
 pub(crate) struct Program {
-    /// Empty if there is only one.
+    /// Empty if only one binary is measured.
     pub(crate) name: String,
-    /// The binary; before it, for one of another processor, the emulator with its options.
+    /// The path of the binary. For another architecture, it is preceded by the emulator and its options.
     words: Vec<PathBuf>,
-    /// Where its plugins are, once they are compiled.
+    /// The directory of its compiled plugins, set on first use.
     plugins: OnceLock<PathBuf>,
 }
 
@@ -41,7 +40,8 @@ impl Program {
         Self { name: String::new(), words: vec![crate::binary().to_owned()], plugins: OnceLock::new() }
     }
 
-    /// Those that `BENCH_BINARIES` names, as in `native=target/dist/tidegate,arm=qemu-arm -L /usr/arm-linux-gnueabihf PATH`.
+    /// The binaries that `BENCH_BINARIES` lists, as in `native=target/dist/tidegate,arm=qemu-arm -L
+    /// /usr/arm-linux-gnueabihf PATH`.
     pub(crate) fn all() -> Result<Vec<Self>> {
         let Ok(named) = std::env::var("BENCH_BINARIES") else { return Ok(vec![Self::this()]) };
         let program = |entry: &str| {
@@ -57,12 +57,12 @@ impl Program {
         self.words.last().expect("invariant: there is a binary")
     }
 
-    /// The plugins of a binary without a compiler: the folder `compiled` beside it.
+    /// The plugins of a binary that has no compiler, in the directory `compiled` next to it.
     pub(crate) fn compiled(&self) -> Option<PathBuf> {
         Some(self.file().with_file_name("compiled")).filter(|folder| folder.is_dir())
     }
 
-    /// The setting that gives it the compiled code of the built-in plugins, which is made once.
+    /// Compiles the built-in plugins once, and returns the environment variable that points to the result.
     pub(crate) fn compile_plugins(&self) -> Result<(&str, &str)> {
         let folder = match self.plugins.get().cloned().or_else(|| self.compiled()) {
             Some(folder) => folder,
@@ -79,17 +79,17 @@ impl Program {
         Ok(("TIDEGATE_PLUGINS__COMPILED_DIR", folder))
     }
 
-    /// Of those only the size, the starts and the messages say something.
+    /// Under an emulator, only binary size, startup and message figures are meaningful.
     pub(crate) fn is_emulated(&self) -> bool {
         self.words.len() > 1
     }
 }
 
-/// A running gateway; it is killed when it is dropped.
+/// A running gateway, which is killed on drop.
 pub(crate) struct Gateway {
     pub(crate) process: Guarded,
     pub(crate) http: SocketAddr,
-    /// If it was asked for.
+    /// The MQTT address, if the listener is enabled.
     pub(crate) mqtt: Option<SocketAddr>,
     pub(crate) spawned: Instant,
     pub(crate) ready_after: Duration,
@@ -97,13 +97,13 @@ pub(crate) struct Gateway {
 }
 
 impl Gateway {
-    /// Starts it on `data` and waits until it is ready.
+    /// Starts the gateway on `data` and waits until it is ready.
     pub(crate) fn start(data: &Path) -> Result<Self> {
         Self::start_with(data, &[])
     }
 
-    /// Starts it with these variables in its environment, and with compiled plugins, as the package has them. It would otherwise
-    /// compile them beside the first rounds.
+    /// Starts the gateway with extra environment variables. Its plugins are precompiled, as in the packages; otherwise
+    /// it would compile them during the first rounds.
     pub(crate) fn start_with(data: &Path, variables: &[(&str, &str)]) -> Result<Self> {
         static THIS: LazyLock<Program> = LazyLock::new(Program::this);
         Self::start_program(&THIS, data, &[variables, &[THIS.compile_plugins()?]].concat())
@@ -136,24 +136,24 @@ impl Gateway {
             wait_for(&ready, &mut process).with_context(|| format!("the gateway is not ready: {}", tail(&log)))?;
         let ready_after = spawned.elapsed();
         let addresses: Value = serde_json::from_str(&written)?;
-        let http = addresses["http"].as_str().context("the ready file has no http")?.parse()?;
+        let http = addresses["http"].as_str().context("the ready file has no HTTP address")?.parse()?;
         let mqtt = addresses["mqtt"].as_str().map(str::parse).transpose()?;
         Ok(Self { process, http, mqtt, spawned, ready_after, log })
     }
 
-    /// The end of its log.
+    /// The last lines of the gateway's log.
     pub(crate) fn last_words(&self) -> String {
         tail(&self.log)
     }
 
-    /// Stops it cleanly, and says what it has written to the disk.
+    /// Stops the gateway cleanly, and returns the bytes that it wrote to disk.
     pub(crate) fn stop_and_tell_written(self) -> Result<u64> {
-        self.process.terminate_and_tell_written(STOPPED_WITHIN).context("the gateway does not stop cleanly")
+        self.process.terminate_and_tell_written(STOPPED_WITHIN).context("the gateway did not stop cleanly")
     }
 
-    /// Stops it cleanly.
+    /// Stops the gateway cleanly.
     pub(crate) fn stop(self) -> Result<()> {
-        self.process.terminate(STOPPED_WITHIN).context("the gateway does not stop cleanly")
+        self.process.terminate(STOPPED_WITHIN).context("the gateway did not stop cleanly")
     }
 }
 
@@ -164,9 +164,9 @@ fn wait_for(ready: &Path, process: &mut Guarded) -> Result<String> {
             return Ok(text);
         }
         if let Some(status) = process.child().try_wait()? {
-            bail!("it ended with {status}");
+            bail!("it exited with {status}");
         }
-        ensure!(Instant::now() < deadline, "nothing after {READY_WITHIN:?}");
+        ensure!(Instant::now() < deadline, "timed out after {READY_WITHIN:?}");
         std::thread::sleep(Duration::from_millis(1));
     }
 }

@@ -1,4 +1,4 @@
-//! As much of HTTP/1.1 as the run needs: answers with a Content-Length over kept-alive connections.
+//! A minimal HTTP/1.1 client: keep-alive connections, and responses with a `Content-Length`.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -12,18 +12,18 @@ use serde_json::Value;
 
 use crate::gateway::{PASSWORD, USER};
 
-/// The first script waits until its engine is compiled.
+/// Long, because the first script upload waits for the script engine to compile.
 const PATIENCE: Duration = Duration::from_secs(120);
 const ANSWER_BYTES: usize = 1 << 20;
 
-/// Where the parts of a complete answer lie.
+/// The status of a complete response, and the position of its body.
 pub(crate) struct Answer {
     pub(crate) status: u16,
     pub(crate) body: Range<usize>,
 }
 
 impl Answer {
-    /// Finds the answer at the beginning of `bytes`, or nothing as long as its end is missing.
+    /// Parses the response at the start of `bytes`. Returns `None` while it is incomplete.
     pub(crate) fn parse(bytes: &[u8]) -> Result<Option<Self>> {
         let Some(head) = memchr::memmem::find(bytes, b"\r\n\r\n") else { return Ok(None) };
         let digits = bytes.get(9..12).and_then(|digits| std::str::from_utf8(digits).ok());
@@ -41,17 +41,17 @@ fn content_length(head: &[u8]) -> Option<usize> {
     std::str::from_utf8(&line[NAME.len()..]).ok()?.trim().parse().ok()
 }
 
-/// A POST of `user`, whose password is [`PASSWORD`].
+/// Formats a POST from `user`, whose password is [`PASSWORD`].
 pub(crate) fn post(user: &str, path: &str, headers: &str, body: &str) -> String {
     format!("{}{headers}Content-Length: {}\r\n\r\n{body}", head("POST", user, path), body.len())
 }
 
-/// A GET of the same user.
+/// Formats a GET from `user`.
 pub(crate) fn get(user: &str, path: &str) -> String {
     request("GET", user, path)
 }
 
-/// A request without a body.
+/// Formats a request without a body.
 pub(crate) fn request(method: &str, user: &str, path: &str) -> String {
     format!("{}\r\n", head(method, user, path))
 }
@@ -61,7 +61,7 @@ fn head(method: &str, user: &str, path: &str) -> String {
     format!("{method} {path} HTTP/1.1\r\nHost: tidegate.local\r\nAuthorization: Basic {credentials}\r\n")
 }
 
-/// A blocking client on one connection, for what is not measured.
+/// A blocking client with one connection.
 pub(crate) struct Client(TcpStream);
 
 impl Client {
@@ -73,29 +73,29 @@ impl Client {
         Ok(Self(stream))
     }
 
-    /// Posts JSON and gives the JSON that comes back with a 200 or 201.
+    /// Posts JSON and returns the JSON body of the response, which must be a 200 or 201.
     pub(crate) fn create(&mut self, path: &str, body: &Value) -> Result<Value> {
         let headers = "Accept: application/json\r\nContent-Type: application/json\r\n";
         let answer = self.exchange(post(USER, path, headers, &body.to_string()).as_bytes())?;
-        let parsed = Answer::parse(&answer)?.context("incomplete answer")?;
+        let parsed = Answer::parse(&answer)?.context("incomplete response")?;
         let body = &answer[parsed.body];
         ensure!(matches!(parsed.status, 200 | 201), "{path}: {} {}", parsed.status, String::from_utf8_lossy(body));
-        serde_json::from_slice(body).with_context(|| format!("{path}: the answer is not JSON"))
+        serde_json::from_slice(body).with_context(|| format!("{path}: the response is not JSON"))
     }
 
-    /// Sends a complete request and gives the complete answer.
+    /// Sends a request and returns the raw response.
     pub(crate) fn exchange(&mut self, request: &[u8]) -> Result<Vec<u8>> {
         self.0.write_all(request)?;
         let mut answer = Vec::new();
         let mut piece = [0; 4096];
         while answer.len() < ANSWER_BYTES {
             let count = self.0.read(&mut piece)?;
-            ensure!(count > 0, "closed in the middle of an answer");
+            ensure!(count > 0, "the connection closed in the middle of a response");
             answer.extend_from_slice(&piece[..count]);
             if Answer::parse(&answer)?.is_some() {
                 return Ok(answer);
             }
         }
-        bail!("an answer longer than {ANSWER_BYTES} bytes")
+        bail!("a response is longer than {ANSWER_BYTES} bytes")
     }
 }

@@ -1,4 +1,4 @@
-//! What a consumer has received, held against what was sent.
+//! Records the messages that a consumer receives, and checks them against those that were sent.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -7,24 +7,24 @@ use anyhow::{Result, ensure};
 
 use crate::measurement::{SendTimes, number};
 
-/// How long a message too many is waited for.
+/// How long to wait for surplus messages.
 pub(crate) const LINGER: Duration = Duration::from_millis(100);
 
-/// What has come since the last look.
+/// The messages received since the last [`Inbox::take`].
 #[derive(Default)]
 pub(crate) struct Received {
     messages: u64,
-    /// Messages whose number was not sent or had come before.
+    /// Messages whose sequence number was never sent or is a duplicate.
     strange: u64,
-    /// One bit for each number that has come.
+    /// A bitmap of the sequence numbers received.
     seen: Vec<u64>,
-    /// From the sending of the post to the reading of its message, in milliseconds.
+    /// The latency of each message from POST to receipt, in milliseconds.
     pub(crate) delays: Vec<f64>,
     failure: Option<anyhow::Error>,
 }
 
 impl Received {
-    /// Takes note of a message that came at `now`.
+    /// Records a message that arrived at `now`.
     pub(crate) fn note(&mut self, body: &[u8], sent: &SendTimes, now: Instant) {
         self.messages += 1;
         let delay = number(body).filter(|number| self.is_new(*number)).and_then(|number| sent.since(number, now));
@@ -45,7 +45,7 @@ impl Received {
     }
 }
 
-/// Between a consumer and those who wait for what it receives.
+/// Shared between a consumer and the threads that wait for its messages.
 #[derive(Clone, Default)]
 pub(crate) struct Inbox(Arc<Mutex<Received>>);
 
@@ -54,12 +54,12 @@ impl Inbox {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes how the consumer ended, for those who wait.
+    /// Records how the consumer ended, so that waiting threads see its error.
     pub(crate) fn end(&self, outcome: Result<()>) {
         self.lock().failure = outcome.err();
     }
 
-    /// Waits for at least `count` messages since they were last taken.
+    /// Waits until at least `count` messages have arrived since the last [`Inbox::take`].
     pub(crate) fn wait(&self, count: u64, patience: Duration) -> Result<()> {
         let deadline = Instant::now() + patience;
         loop {
@@ -72,16 +72,17 @@ impl Inbox {
             }
             let messages = received.messages;
             drop(received);
-            ensure!(Instant::now() < deadline, "{messages} messages for {count} that were sent, after {patience:?}");
+            ensure!(Instant::now() < deadline, "received {messages} of {count} messages within {patience:?}");
             std::thread::sleep(Duration::from_millis(1));
         }
     }
 
-    /// What has come since the last time: exactly `count` messages, each another one that was sent, or an error.
+    /// Takes the messages received since the last call. Fails unless they are exactly `count` distinct messages that
+    /// were sent.
     pub(crate) fn take(&self, count: u64) -> Result<Received> {
         let received = std::mem::take(&mut *self.lock());
-        ensure!(received.messages == count, "{} messages for {count} that were sent", received.messages);
-        ensure!(received.strange == 0, "{} messages came twice or were never sent", received.strange);
+        ensure!(received.messages == count, "received {} messages, but {count} were sent", received.messages);
+        ensure!(received.strange == 0, "{} messages were duplicates or never sent", received.strange);
         Ok(received)
     }
 }

@@ -1,4 +1,4 @@
-//! Lists of managed objects, filtered and sorted: what they take with ten times as many devices.
+//! How filtered and sorted lists of managed objects scale with ten times as many devices.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -19,31 +19,31 @@ use crate::stats::median;
 const PATH: &str = "/inventory/managedObjects";
 const IN_FLIGHT: usize = 16;
 const CREATED_WITHIN: Duration = Duration::from_secs(600);
-/// Devices have a model each of so many.
+/// The number of distinct device models.
 const MODELS: usize = 100;
 const FRAGMENTS: usize = 20;
-/// Requests beside a long list.
+/// The number of POSTs that are timed during a slow list.
 const POSTS: usize = 500;
 
-/// What is asked for, and how.
+/// The name and the query string of each list.
 const LISTS: [(&str, &str); 11] = [
     ("first page", ""),
     ("page 1000", "currentPage=1000"),
     ("devices sorted by name", "q=$filter=+$orderby=name%20desc"),
     ("one type, counted", "type=model7&withTotalPages=true"),
     ("one name", "query=name%20eq%20'%230000777'"),
-    ("a part of names", "query=name%20eq%20'*777*'"),
-    ("a word", "text=0000777"),
-    ("a fragment that none has, by name", "query=has(c8y_None)%20$orderby=name"),
+    ("substring of the name", "query=name%20eq%20'*777*'"),
+    ("text search", "text=0000777"),
+    ("absent fragment, sorted by name", "query=has(c8y_None)%20$orderby=name"),
     (
-        "the last change, sorted by it",
+        "filtered and sorted by last update",
         "query=lastUpdated.date%20gt%20'2026-01-01T00:00:00Z'%20$orderby=lastUpdated%20desc",
     ),
-    ("a value that none has", "query=c8y_Hardware.model%20eq%20'none'"),
+    ("value without a match", "query=c8y_Hardware.model%20eq%20'none'"),
     ("all sorted by a value", "query=$orderby=c8y_Hardware.model"),
 ];
 
-/// A gateway with so many devices.
+/// A gateway that holds `devices` devices.
 struct Inventory {
     devices: usize,
     gateway: Gateway,
@@ -55,7 +55,7 @@ pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
     let [few, many] = plan.inventory;
     let mut few = Inventory::set_up(&folder.path().join("few"), few, report)?;
     let mut many = Inventory::set_up(&folder.path().join("many"), many, report)?;
-    // The gateway has closed the connection on which nothing was asked meanwhile.
+    // The gateway has closed the first connection, which was idle during the second setup.
     few.client = Client::connect(few.gateway.http)?;
     for (figure, query) in LISTS {
         let mut round = || -> Result<(f64, f64)> { Ok((few.list(query)?, many.list(query)?)) };
@@ -72,9 +72,9 @@ pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
     let rounds = (0..plan.rounds).map(|_| Ok((many.post(false)?, many.post(true)?))).collect::<Result<Vec<_>>>()?;
     let (alone, beside): (Vec<f64>, Vec<f64>) = rounds.into_iter().unzip();
     report.add(Row {
-        figure: "POST while all are sorted by a value".to_owned(),
+        figure: "POST during lists sorted by a value".to_owned(),
         measured: format!("{:.1} ms", median(beside.iter().copied())),
-        beside: format!("without that {:.1} ms", median(alone.iter().copied())),
+        beside: format!("without lists {:.1} ms", median(alone.iter().copied())),
         ratios: beside.iter().zip(&alone).map(|(beside, alone)| beside / alone).collect(),
         target: None,
     });
@@ -85,7 +85,7 @@ pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
 impl Inventory {
     fn set_up(data: &Path, devices: usize, report: &mut Report) -> Result<Self> {
         note(&format!("lists: {devices} devices"));
-        // A few more are made beside the lists.
+        // Raise the limit, because the timed POSTs create more objects.
         let gateway = Gateway::start_with(data, &[("TIDEGATE_LIMITS__OBJECTS_PER_TENANT", "1000000")])?;
         let load = Load {
             to: gateway.http,
@@ -97,17 +97,17 @@ impl Inventory {
             time: CREATED_WITHIN,
         };
         let posted = load.run()?;
-        ensure!(posted.created == devices as u64, "only {} of {devices} devices were made", posted.created);
+        ensure!(posted.created == devices as u64, "only {} of {devices} devices were created", posted.created);
         report.add(Row {
             figure: format!("{devices} devices of 2.9 KB"),
-            measured: format!("made at {:.0}/s", posted.per_second()),
+            measured: format!("created at {:.0}/s", posted.per_second()),
             ..Row::default()
         });
         let client = Client::connect(gateway.http)?;
         Ok(Self { devices, gateway, client })
     }
 
-    /// The milliseconds of a POST, while somebody else asks for the longest list again and again or not.
+    /// The median time of a POST in milliseconds. If `is_busy`, another client requests the slowest list in a loop.
     fn post(&self, is_busy: bool) -> Result<f64> {
         let ended = AtomicBool::new(false);
         let (_, longest) = LISTS[LISTS.len() - 1];
@@ -126,29 +126,29 @@ impl Inventory {
                 let begun = Instant::now();
                 let answer = client.exchange(request.as_bytes())?;
                 let time = begun.elapsed();
-                let status = Answer::parse(&answer)?.context("incomplete answer")?.status;
+                let status = Answer::parse(&answer)?.context("incomplete response")?.status;
                 ensure!(status == 201, "a POST was refused: {status}");
                 Ok(time.as_secs_f64() * 1e3)
             });
             let times = times.collect::<Result<Vec<_>>>();
             ended.store(true, Ordering::Relaxed);
-            listing.join().map_err(|_| anyhow!("the lists have failed"))??;
+            listing.join().map_err(|_| anyhow!("the list thread panicked"))??;
             Ok(median(times?))
         })
     }
 
-    /// The milliseconds until a list is there.
+    /// The time of one list request, in milliseconds.
     fn list(&mut self, query: &str) -> Result<f64> {
         let begun = Instant::now();
         let answer = self.client.exchange(get(USER, &format!("{PATH}?{query}")).as_bytes())?;
         let time = begun.elapsed();
-        let status = Answer::parse(&answer)?.context("incomplete answer")?.status;
+        let status = Answer::parse(&answer)?.context("incomplete response")?.status;
         ensure!(status == 200, "{query}: {}", String::from_utf8_lossy(&answer));
         Ok(time.as_secs_f64() * 1e3)
     }
 }
 
-/// Makes a device that is named after the number of the request.
+/// A request that creates a device named after the request's sequence number.
 fn device(model: usize) -> Request {
     let mut body = json!({"name": "#0000000", "type": format!("model{model}"), "c8y_IsDevice": {}});
     body["c8y_Hardware"] = json!({"model": format!("M{model}"), "revision": "1.0"});

@@ -1,4 +1,4 @@
-//! The load: kept-alive connections with one request in flight each, all on the calling thread.
+//! The load generator: keep-alive connections with one request in flight each, all on the calling thread.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -15,24 +15,24 @@ use crate::http::Answer;
 use crate::measurement::{Request, SendTimes};
 
 const ANSWER_BYTES: usize = 16 << 10;
-/// For connecting, and for the answers that are still out when the time is up.
+/// Extra time for connecting, and for responses that are outstanding when the load ends.
 const GRACE: Duration = Duration::from_secs(30);
 
-/// What to send, and until when.
+/// The requests to send, and the limits on their number, rate and duration.
 pub(crate) struct Load<'a> {
     pub(crate) to: SocketAddr,
     pub(crate) requests: &'a Arc<[Request]>,
     pub(crate) sent: &'a Arc<SendTimes>,
     pub(crate) in_flight: usize,
     pub(crate) most: u64,
-    /// At most; without it, as many as are answered.
+    /// The rate limit. `None` sends as fast as the server responds.
     pub(crate) per_second: Option<f64>,
     pub(crate) time: Duration,
 }
 
-/// What came of it; every answer was a 201 or 204.
+/// The result of a load in which every response was a 201 or 204.
 pub(crate) struct Posted {
-    /// Measurements that carry a number, and requests without one.
+    /// The number of sequence-numbered measurements, plus requests that have no number.
     pub(crate) created: u64,
     pub(crate) elapsed: Duration,
 }
@@ -44,11 +44,11 @@ impl Posted {
 }
 
 impl Load<'_> {
-    /// Runs to the end; any answer but 201 is an error that says how many there were.
+    /// Runs the load to its end. Fails with the count of each status if any response is not a 201 or 204.
     pub(crate) fn run(&self) -> Result<Posted> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let finished = runtime.block_on(async { tokio::time::timeout(self.time + GRACE, self.drive()).await });
-        finished.context("answers are missing long after the end of the load")?
+        finished.context("responses are still missing long after the end of the load")?
     }
 
     async fn drive(&self) -> Result<Posted> {
@@ -70,7 +70,7 @@ impl Load<'_> {
     }
 }
 
-/// The numbers of one load, which its connections share.
+/// Hands out sequence numbers to the connections of one load, at the requested rate.
 pub(crate) struct Turn {
     pub(crate) started: Instant,
     sent: Arc<SendTimes>,
@@ -86,7 +86,8 @@ impl Turn {
         Self { started, sent, next: AtomicU64::new(0), most, per_second, until: started + time }
     }
 
-    /// The next `count` numbers, sent from now on, when the first is due; nothing when the load is over.
+    /// Reserves the next `count` sequence numbers, waits until the first is due, and records their send time. Returns
+    /// the first number, or `None` when the load is over.
     pub(crate) async fn next(&self, count: u64) -> Option<u64> {
         let number = self.next.fetch_add(count, Ordering::Relaxed);
         if let Some(per_second) = self.per_second {
@@ -99,7 +100,7 @@ impl Turn {
     }
 }
 
-/// Answers by status, with the first body that was not wanted.
+/// Response counts by status, and the body of the first unexpected response.
 #[derive(Default)]
 struct Statuses {
     counts: BTreeMap<u16, u64>,
@@ -116,7 +117,7 @@ impl Statuses {
 
     fn all_created(self) -> Result<u64> {
         match self.refusal {
-            Some(body) => bail!("not every answer was 201: {:?}; the first other one said {body}", self.counts),
+            Some(body) => bail!("not every response was 201: {:?}; the first error body was {body}", self.counts),
             None => Ok(self.counts.values().sum()),
         }
     }
@@ -138,7 +139,7 @@ impl Connection {
     async fn run(mut self, requests: Arc<[Request]>, turn: Arc<Turn>) -> Result<Statuses> {
         let mut created = 0;
         let mut others = Statuses::default();
-        // Each takes as many numbers as the others.
+        // All requests of a load use the same number of sequence numbers.
         let takes = requests[0].takes();
         while let Some(number) = turn.next(takes).await {
             requests[(number / takes) as usize % requests.len()].write(number, &mut self.request);
@@ -159,7 +160,7 @@ impl Connection {
         let mut filled = 0;
         loop {
             let count = self.stream.read(&mut self.answer[filled..]).await?;
-            ensure!(count > 0, "the connection was closed, or an answer was longer than {ANSWER_BYTES} bytes");
+            ensure!(count > 0, "the connection was closed, or a response was longer than {ANSWER_BYTES} bytes");
             filled += count;
             if let Some(answer) = Answer::parse(&self.answer[..filled])? {
                 return Ok(answer);

@@ -1,11 +1,15 @@
-//! Every published figure of the line, measured in one run on one machine: `cargo bench --bench line`.
+//! The gateway's benchmarks. `cargo bench --bench line` measures every published result in one run on one machine.
 //!
-//! What is measured stands beside what it is compared with, in interleaved rounds; the table ends with each target and whether
-//! it was met. `-- --quick` takes a few minutes; `-- posts`, `-- plugins`, `-- filters`, `-- box`, `-- wear`, `-- footprint`,
-//! `-- scale`, `-- lists`, `-- devices`, `-- entities`, `-- queries` and `-- streams` run one part; `BENCH_BACKLOG` sets the
-//! messages that wait at the restart (1,000,000). `-- soak` is run on its own: `BENCH_MINUTES` (10). So is `-- builds`, which
-//! compares binaries. `BENCH_BINARY` names a binary to measure instead of that of this build.
-//! `cargo bench --profile dist --bench line` measures the binary of the packages.
+//! Each measurement alternates with its baseline in interleaved rounds. The table shows each target and whether it was
+//! met.
+//!
+//! - `-- --quick` takes only a few minutes.
+//! - `-- PART` runs one of `posts`, `plugins`, `filters`, `box`, `wear`, `footprint`, `scale`, `lists`, `devices`,
+//!   `entities`, `queries` and `streams`.
+//! - `-- soak` runs only on request, for `BENCH_MINUTES` (default 10). So does `-- builds`, which compares binaries.
+//! - `BENCH_BACKLOG` sets the size of the backlog at the restart (default 1,000,000 messages).
+//! - `BENCH_BINARY` names a binary to measure instead of this build's.
+//! - `cargo bench --profile dist --bench line` measures the binary of the packages.
 
 mod builds;
 mod chart;
@@ -47,34 +51,36 @@ use anyhow::{Result, anyhow, bail};
 
 use report::Report;
 
-/// The gateway's: plugins are measured in this process.
+/// The gateway's allocator, because plugins are measured in this process.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// How long and how often everything is measured.
+/// The parts to run, and the sizes, durations and repetitions of the measurements.
 struct Plan {
     parts: Vec<Part>,
     devices: usize,
-    /// Rows that each device sends over MQTT, one a second.
+    /// Rows that each device sends over MQTT, one per second.
     rows: usize,
     in_flight: &'static [usize],
     rounds: usize,
-    /// Of posts that have a target: the median of three varies by more than they are away from it.
+    /// Rounds for the POST results that have a target. The median of three rounds varies by more than their margin to
+    /// the target.
     judged_rounds: usize,
     round: Duration,
     starts: usize,
-    /// How long writes are counted.
+    /// How long disk writes are counted.
     wear: Duration,
     backlog: u64,
-    /// Subscriptions that do not match.
+    /// Numbers of non-matching subscriptions.
     subscriptions: [usize; 2],
-    /// Consumers that are connected at once.
+    /// Consumers that are connected at the same time.
     crowd: usize,
-    /// Devices, or entities, of the two gateways whose lists are compared.
+    /// The number of devices, or entities, in the two gateways whose lists are compared.
     inventory: [usize; 2],
-    /// Measurements of the two histories whose lists are compared.
+    /// The number of measurements in the two gateways whose lists are compared.
     measurements: [usize; 2],
-    /// Latest values of the two streams that are compared; their logs are compared at ten times as many records.
+    /// The number of latest values in the two streams that are compared. Their logs are compared with ten times as many
+    /// records.
     latest_values: [usize; 2],
     soak: Duration,
 }
@@ -189,13 +195,13 @@ impl Plan {
     }
 }
 
-/// A number from the environment.
+/// Parses an optional number from an environment variable.
 fn variable<T: FromStr>(name: &str) -> Result<Option<T>> {
     let Ok(text) = std::env::var(name) else { return Ok(None) };
     text.parse().map(Some).map_err(|_| anyhow!("{name} is not a number"))
 }
 
-/// The binary that is measured: that of this build, unless `BENCH_BINARY` names another one to compare it with.
+/// The binary to measure: this build's, unless `BENCH_BINARY` names another.
 fn binary() -> &'static Path {
     static BINARY: LazyLock<PathBuf> =
         LazyLock::new(|| std::env::var_os("BENCH_BINARY").map_or(env!("CARGO_BIN_EXE_tidegate").into(), PathBuf::from));
@@ -217,7 +223,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Prints what was measured also when a later part fails.
+/// Runs the benchmarks. The results so far are printed even if a later part fails.
 fn bench(args: &[String]) -> Result<()> {
     let plan = Plan::read(args)?;
     let mut report = Report::default();

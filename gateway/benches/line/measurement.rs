@@ -1,4 +1,5 @@
-//! The requests that are posted: measurements of about 300 bytes, each carrying a number that comes out again in its frame.
+//! The requests that the benchmarks post: measurements of about 300 bytes, each with a sequence number that identifies
+//! its notification.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -6,9 +7,9 @@ use std::time::{Duration, Instant};
 use crate::gateway::USER;
 use crate::http::post;
 
-/// Most numbered posts of a round.
+/// Maximum number of sequence numbers in one round.
 pub(crate) const MOST: u64 = 1 << 20;
-/// What the type filter of the subscription lets through, and all that is posted.
+/// The types of all posted measurements. The subscription's type filter passes them.
 pub(crate) const TYPES: [&str; 2] = ["temperature", "pressure"];
 
 const DIGITS: usize = 7;
@@ -16,14 +17,14 @@ const MARK: &[u8] = b"\"#";
 const BATTERY: &str = r#","c8y_Battery":{"T":{"value":87}}}"#;
 const PATH: &str = "/measurement/measurements";
 
-/// A request ready to send, except for its numbers.
+/// A serialized request with placeholders for its sequence numbers.
 pub(crate) struct Request {
     bytes: Vec<u8>,
     numbers_at: Vec<usize>,
 }
 
 impl Request {
-    /// These bytes; the number of each [`body`] among them can be set.
+    /// Wraps a serialized request, and finds the sequence number placeholder of each [`body`] in it.
     pub(crate) fn new(bytes: Vec<u8>) -> Self {
         let numbers_at = memchr::memmem::find_iter(&bytes, MARK).map(|at| at + MARK.len()).collect();
         Self { bytes, numbers_at }
@@ -41,19 +42,19 @@ impl Request {
         Self::collection(sources.iter().map(|source| short_body(source, TYPES[0], &time)), mode)
     }
 
-    /// The same, each with a number.
+    /// Like [`RequestTemplate::bulk`], but each measurement has a sequence number.
     pub(crate) fn numbered(sources: &[String], mode: &str) -> Self {
         let time = now();
         Self::collection(sources.iter().map(|source| body(source, TYPES[0], &time)), mode)
     }
 
-    /// These measurements in a single request.
+    /// A single request that holds all of `bodies`.
     pub(crate) fn collection(bodies: impl Iterator<Item = String>, mode: &str) -> Self {
         let body = format!(r#"{{"measurements":[{}]}}"#, bodies.collect::<Vec<_>>().join(","));
         Self::new(post(USER, PATH, &headers("measurementcollection", mode), &body).into_bytes())
     }
 
-    /// So many measurements of so many bytes each, to be stored.
+    /// A persistent bulk request with `count` measurements of about `bytes` each.
     pub(crate) fn large(source: &str, count: usize, bytes: usize) -> Vec<u8> {
         let one = short_body(source, TYPES[0], &now());
         let note = "x".repeat(bytes.saturating_sub(one.len()));
@@ -61,12 +62,12 @@ impl Request {
         Self::collection(std::iter::repeat_n(one, count), "PERSISTENT").bytes
     }
 
-    /// How many numbers it takes: of its measurements, or one if they carry none.
+    /// The number of sequence numbers that the request uses: one per placeholder, and at least one.
     pub(crate) fn takes(&self) -> u64 {
         self.numbers_at.len().max(1) as u64
     }
 
-    /// Puts the request with numbers from `first` on into `buffer`.
+    /// Writes the request to `buffer`, with sequence numbers starting at `first`.
     pub(crate) fn write(&self, first: u64, buffer: &mut Vec<u8>) {
         buffer.clear();
         buffer.extend_from_slice(&self.bytes);
@@ -83,12 +84,12 @@ fn headers(kind: &str, mode: &str) -> String {
     format!("Content-Type: application/vnd.com.nsn.cumulocity.{kind}+json\r\nX-Cumulocity-Processing-Mode: {mode}\r\n")
 }
 
-/// The time as a device writes it.
+/// The current time, formatted as a device would send it.
 pub(crate) fn now() -> String {
     format!("{:.3}", jiff::Timestamp::now())
 }
 
-/// A measurement of about 300 bytes, with room for a number.
+/// A measurement of about 300 bytes, with a placeholder for a sequence number.
 pub(crate) fn body(source: &str, type_: &str, time: &str) -> String {
     [
         &head(source, type_, time),
@@ -109,21 +110,21 @@ fn head(source: &str, type_: &str, time: &str) -> String {
     format!(r#"{{"source":{{"id":"{source}"}},"type":"{type_}","time":"{time}""#)
 }
 
-/// The filter that lets [`TYPES`] through.
+/// The type filter that passes [`TYPES`].
 pub(crate) fn type_filter() -> String {
     TYPES.map(|name| format!("'{name}'")).join(" or ")
 }
 
-/// The number that a body carries.
+/// Extracts the sequence number from a body.
 pub(crate) fn number(body: &[u8]) -> Option<u64> {
     let at = memchr::memmem::find(body, MARK)? + MARK.len();
     std::str::from_utf8(body.get(at..at + DIGITS)?).ok()?.parse().ok()
 }
 
-/// When each numbered post of a round was sent; shared by the load and the consumers.
+/// The send time of each sequence number in a round, shared by the load and the consumers.
 pub(crate) struct SendTimes {
     origin: Instant,
-    /// Nanoseconds since `origin`; 0: not sent.
+    /// Nanoseconds since `origin`, or 0 if not sent.
     nanoseconds: Box<[AtomicU64]>,
 }
 
@@ -141,7 +142,7 @@ impl SendTimes {
         self.nanoseconds[number as usize].store(since, Ordering::Relaxed);
     }
 
-    /// How long ago the post was sent, if it was.
+    /// The time since `number` was sent, or `None` if it was not.
     pub(crate) fn since(&self, number: u64, now: Instant) -> Option<Duration> {
         let sent = self.nanoseconds.get(number as usize)?.load(Ordering::Relaxed);
         let since = now.duration_since(self.origin).as_nanos() as u64;

@@ -1,4 +1,4 @@
-//! Lists, charts and the deletion of measurements: what they take with ten times as many.
+//! How lists, charts and deletion of measurements scale with ten times as many measurements.
 
 use std::path::Path;
 use std::time::Instant;
@@ -16,23 +16,23 @@ use crate::stats::median;
 const PATH: &str = "/measurement/measurements";
 const DEVICES: usize = 100;
 const TYPES: usize = 10;
-/// Measurements in a request.
+/// Measurements per request.
 const BULK: usize = 2_000;
-/// What the measurements are spread over: 300 days from the first of January on.
+/// The measurements are spread over 300 days, starting on 1 January.
 const SECONDS: usize = 300 * 24 * 60 * 60;
 
-/// What is asked for; `{}` is a device.
+/// The name and the query string of each list. `{}` is replaced by a device id.
 const LISTS: [(&str, &str); 7] = [
     ("newest of a device", "?source={}"),
     ("one type of a device", "?source={}&type=t3"),
     ("one type of all devices", "?type=t3"),
     ("page 50 of a device", "?source={}&currentPage=50&pageSize=20"),
-    ("a month of a device, the oldest first", "?source={}&dateFrom=2026-03-01&dateTo=2026-04-01&revert=false"),
+    ("one month of a device, oldest first", "?source={}&dateFrom=2026-03-01&dateTo=2026-04-01&revert=false"),
     ("a fragment of all devices, counted", "?valueFragmentType=c8y_T&withTotalPages=true"),
-    ("a chart of the year by days", "/series?source={}&dateFrom=2026-01-01&dateTo=2027-01-01&aggregationInterval=1d"),
+    ("daily series for one year", "/series?source={}&dateFrom=2026-01-01&dateTo=2027-01-01&aggregationInterval=1d"),
 ];
 
-/// A gateway with so many measurements.
+/// A gateway that holds `count` measurements.
 struct History {
     count: usize,
     gateway: Gateway,
@@ -49,8 +49,8 @@ pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
         let (beside, measured): (Vec<f64>, Vec<f64>) = rounds.into_iter().unzip();
         report.add(Row {
             figure: format!("measurements: {figure}"),
-            measured: format!("of {} {:.1} ms", many.count, median(measured.iter().copied())),
-            beside: format!("of {} {:.1} ms", few.count, median(beside.iter().copied())),
+            measured: format!("{} measurements {:.1} ms", many.count, median(measured.iter().copied())),
+            beside: format!("{} measurements {:.1} ms", few.count, median(beside.iter().copied())),
             ratios: measured.iter().zip(&beside).map(|(many, few)| many / few).collect(),
             target: None,
         });
@@ -71,7 +71,7 @@ pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
 impl History {
     fn set_up(data: &Path, count: usize) -> Result<Self> {
         note(&format!("lists: {count} measurements"));
-        // They are older than measurements usually get.
+        // The measurements are older than the default retention.
         let gateway = Gateway::start_with(data, &[("TIDEGATE_RETENTION__MEASUREMENTS_DAYS", "36500")])?;
         let mut client = Client::connect(gateway.http)?;
         let devices = (0..DEVICES).map(|number| device(&mut client, number)).collect::<Result<Vec<_>>>()?;
@@ -88,20 +88,20 @@ impl History {
             });
             let body = json!({"measurements": measurements.collect::<Vec<_>>()}).to_string();
             let answer = client.exchange(post(USER, PATH, "Content-Type: application/json\r\n", &body).as_bytes())?;
-            let status = Answer::parse(&answer)?.context("incomplete answer")?.status;
-            ensure!(status == 201, "measurements are refused: {}", String::from_utf8_lossy(&answer));
+            let status = Answer::parse(&answer)?.context("incomplete response")?.status;
+            ensure!(status == 201, "the measurements were refused: {}", String::from_utf8_lossy(&answer));
         }
         let device = devices.into_iter().nth(7).context("no device")?;
         Ok(Self { count, gateway, device })
     }
 
-    /// The milliseconds until the answer is there.
+    /// The time of one request, in milliseconds.
     fn ask(&self, request: &str) -> Result<f64> {
         let mut client = Client::connect(self.gateway.http)?;
         let begun = Instant::now();
         let answer = client.exchange(request.as_bytes())?;
         let time = begun.elapsed();
-        let status = Answer::parse(&answer)?.context("incomplete answer")?.status;
+        let status = Answer::parse(&answer)?.context("incomplete response")?.status;
         ensure!(matches!(status, 200 | 204), "{}", String::from_utf8_lossy(&answer));
         Ok(time.as_secs_f64() * 1e3)
     }

@@ -1,4 +1,4 @@
-//! A consumer over MQTT that takes one message after the other.
+//! An MQTT consumer that receives one message at a time.
 
 use std::io::{Read, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -19,7 +19,7 @@ const PUBACK: [u8; 2] = [0x40, 2];
 pub(crate) struct MqttConsumer(TcpStream);
 
 impl MqttConsumer {
-    /// Its client id is the name of the consumer.
+    /// Connects and subscribes. The client id is the consumer's name.
     pub(crate) fn connect(to: SocketAddr, id: &str, subscription: &str) -> Result<Self> {
         let mut stream = log_in(to, id)?;
         let filter = format!("notification2/{subscription}");
@@ -32,13 +32,13 @@ impl MqttConsumer {
     /// Waits for a message and acknowledges it.
     pub(crate) fn take(&mut self) -> Result<()> {
         let (kind, packet) = read_packet(&mut self.0)?;
-        ensure!(kind & 0xf0 == PUBLISH, "a packet of kind {kind:x} in place of a message");
+        ensure!(kind & 0xf0 == PUBLISH, "expected PUBLISH, but got packet type {kind:x}");
         let topic = usize::from(u16::from_be_bytes([packet[0], packet[1]]));
         Ok(self.0.write_all(&[&PUBACK, &packet[2 + topic..4 + topic]].concat())?)
     }
 }
 
-/// The first byte of the next packet, and what follows its length.
+/// Reads a packet, and returns its first byte and the bytes after its length field.
 pub(crate) fn read_packet(stream: &mut impl Read) -> Result<(u8, Vec<u8>)> {
     let mut next_byte = || {
         let mut byte = [0];
@@ -77,6 +77,6 @@ pub(crate) fn log_in_with(to: SocketAddr, id: &str, user: &str, password: &str) 
 fn expect<const N: usize>(stream: &mut TcpStream, expected: [u8; N]) -> Result<()> {
     let mut answer = [0; N];
     stream.read_exact(&mut answer)?;
-    ensure!(answer == expected, "the answer is {answer:x?}, not {expected:x?}");
+    ensure!(answer == expected, "the reply is {answer:x?}, not {expected:x?}");
     Ok(())
 }

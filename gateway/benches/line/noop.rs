@@ -1,4 +1,4 @@
-//! What an HTTP server costs that does nothing: it reads the body and answers 201. It runs in a process of its own.
+//! The baseline for POSTs: an HTTP server in its own process that only reads the body and responds with 201.
 
 use std::convert::Infallible;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -17,7 +17,8 @@ use hyper_util::rt::TokioIo;
 
 use crate::process::Guarded;
 
-/// The first argument with which this program becomes the server; a `name: value` for each header of its answers follows.
+/// The first argument that makes this binary run as the server. It is followed by a `name: value` for each response
+/// header.
 pub(crate) const ARGUMENT: &str = "noop-server";
 
 /// The running server.
@@ -27,7 +28,7 @@ pub(crate) struct NoOp {
 }
 
 impl NoOp {
-    /// Starts the server; its answers have the headers of `answer`, which came from the gateway.
+    /// Starts the server. Its responses have the same headers as `response`, which came from the gateway.
     pub(crate) fn start(answer: &[u8]) -> Result<Self> {
         let mut command = Command::new(std::env::current_exe()?);
         command.arg(ARGUMENT).args(headers(answer)).stdin(Stdio::piped()).stdout(Stdio::piped());
@@ -35,11 +36,11 @@ impl NoOp {
         let output = process.child().stdout.take().context("invariant: the output is piped")?;
         let mut line = String::new();
         BufReader::new(output).read_line(&mut line)?;
-        Ok(Self { process, http: line.trim().parse().context("the no-op server has not started")? })
+        Ok(Self { process, http: line.trim().parse().context("the no-op server did not start")? })
     }
 }
 
-/// The header lines of an answer, without those that hyper writes itself.
+/// The header lines of a response, except those that hyper adds itself.
 fn headers(answer: &[u8]) -> Vec<String> {
     let text = String::from_utf8_lossy(answer);
     let head = text.split("\r\n\r\n").next().unwrap_or_default();
@@ -48,7 +49,7 @@ fn headers(answer: &[u8]) -> Vec<String> {
     head.lines().skip(1).filter(is_other).map(String::from).collect()
 }
 
-/// Serves on a free port, which is the only line on standard output, until standard input ends.
+/// Serves on a free port until standard input is closed. Prints only the address to standard output.
 pub(crate) fn serve(lines: &[String]) -> Result<()> {
     let mut headers = HeaderMap::new();
     for line in lines {

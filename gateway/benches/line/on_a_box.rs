@@ -1,4 +1,4 @@
-//! What each binary takes on a box, with the standard and the small profile: memory, and the time of a start.
+//! Binary size, startup time and memory of each binary, with the standard and the small profile.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -18,25 +18,24 @@ use crate::report::{Report, Row, Target, note};
 use crate::scene::{SUBSCRIPTIONS, Scene, device, token};
 use crate::stats::median;
 
-/// Until a gateway has done what it leaves for when there is nothing else to do.
+/// The time that a gateway needs to finish the work that it defers until it is idle.
 const IDLE: Duration = Duration::from_secs(12);
 const SUBSCRIBED: usize = 1_000;
-/// Consumers of each protocol.
+/// Consumers per protocol.
 const CONSUMERS: usize = 100;
 const DRAINED_WITHIN: Duration = Duration::from_secs(60);
 
 const PROFILES: [&str; 2] = ["standard", "small"];
-/// Idle memory in MB that each is meant to take, and a warm start in milliseconds.
+/// The target for idle memory, for each of [`PROFILES`].
 const MOST_MEMORY: [f64; 2] = [30.0, 20.0];
 const WARM_START: f64 = 50.0;
-/// MB of a binary.
 const WITH_COMPILER: f64 = 32.0;
 const WITHOUT_COMPILER: f64 = 18.0;
-/// So many idle MQTT clients, and the KB that each is meant to take.
+/// The number of idle MQTT clients that are connected to measure the memory of one.
 const IDLE_CLIENTS: usize = 300;
 const IDLE_CLIENT: f64 = 20.0;
 
-/// One figure of one binary with one profile.
+/// One result for one binary with one profile.
 struct Figure {
     name: String,
     measured: String,
@@ -57,7 +56,7 @@ pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
             program.name.clone(),
             vec![figure("binary", format!("{size:.1} MB"), Some(Target::at_most(size, most, " MB")))],
         ));
-        // They differ in memory, of which an emulator tells nothing.
+        // The profiles differ only in memory use, which cannot be measured under an emulator.
         let profiles = if program.is_emulated() { &PROFILES[..1] } else { &PROFILES };
         for (&profile, most_memory) in profiles.iter().zip(MOST_MEMORY) {
             let name = [&*program.name, profile].join(" ").trim_start().to_owned();
@@ -66,7 +65,7 @@ pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
             columns.push((name, place.figures(&folder.path().join(format!("{number}{profile}")))?));
         }
     }
-    // What is compared stands side by side.
+    // Group the rows by result, so that binaries and profiles are listed next to each other.
     while let Some(name) = columns.iter().find_map(|(_, figures)| Some(figures.first()?.name.clone())) {
         for (column, figures) in &mut columns {
             if let Some(at) = figures.iter().position(|figure| figure.name == name) {
@@ -101,7 +100,7 @@ impl Place<'_> {
         Gateway::start_program(self.program, data, &variables)
     }
 
-    /// Starts on empty directories, then again on one in which a plugin has been used.
+    /// Measures cold starts on empty directories, then warm starts on a directory in which a plugin has been used.
     fn starts(&self, folder: &Path) -> Result<Vec<Figure>> {
         let starts = if self.program.is_emulated() { 1 } else { self.plan.starts };
         let used = folder.join("0");
@@ -138,7 +137,7 @@ impl Place<'_> {
         if self.program.is_emulated() {
             return Ok(None);
         }
-        // After a first start it compiles plugins, which is not idle.
+        // After its first start, the gateway compiles plugins in child processes. Wait until they are done.
         let mut quiet_since = Instant::now();
         while quiet_since.elapsed() < IDLE {
             std::thread::sleep(Duration::from_millis(100));
@@ -150,7 +149,8 @@ impl Place<'_> {
         Ok(Some(figure(name, memory(gateway)?, Some(Target::at_most(resident, self.most_memory, " MB")))))
     }
 
-    /// Subscriptions with a topic each, and connected consumers of the first ones, each of which has had a message.
+    /// Measures memory with many subscriptions, each with its own topic. The first topics have a connected consumer
+    /// that has received one message.
     fn crowd(&self, data: &Path) -> Result<[Figure; 2]> {
         let gateway = self.start(data)?;
         let mut client = Client::connect(gateway.http)?;
@@ -186,7 +186,7 @@ impl Place<'_> {
         drop((sockets, clients, idle));
         gateway.stop()?;
         let target = Target::at_most(each, IDLE_CLIENT, " KB");
-        Ok([crowd, figure("one more idle MQTT consumer", format!("{each:.1} KB"), Some(target))])
+        Ok([crowd, figure("each additional idle MQTT consumer", format!("{each:.1} KB"), Some(target))])
     }
 }
 
@@ -196,7 +196,7 @@ fn topic(number: usize) -> String {
 
 fn memory(gateway: &Gateway) -> Result<String> {
     let memory = gateway.process.memory()?;
-    Ok(format!("{:.1} MB, {:.1} MB of it in no file", memory.resident, memory.anonymous))
+    Ok(format!("{:.1} MB, of which {:.1} MB anonymous", memory.resident, memory.anonymous))
 }
 
 fn post(gateway: &Gateway, requests: &Arc<[Request]>, most: u64) -> Result<()> {

@@ -1,5 +1,5 @@
-//! What a message costs in guests, beside native code: processor time of the call, as the gateway accounts it. What the caller
-//! waits is shown too: a lone call wakes the plugins' thread up, which takes longer than most calls.
+//! The cost per message of plugins, compared with native code, in CPU time as the gateway accounts it. The caller's
+//! wall time is shown too, because a single call has to wake the plugin thread, which takes longer than most calls.
 
 use std::fs;
 use std::hint::black_box;
@@ -29,19 +29,19 @@ const FRAGMENTS: &str = r#"["c8y_Temperature"]"#;
 const MOST: usize = 256;
 const TENANT: &str = "edge";
 
-/// How many messages a guest gets in one call, and how many calls are handed over to its thread at once.
+/// Pairs of messages per call, and calls submitted to the plugin thread at once.
 const CASES: [(usize, usize); 5] = [(1, 1), (16, 1), (16, 16), (64, 1), (256, 1)];
 
-/// The same for filters that users upload, and for those that are interpreted.
+/// Like [`CASES`], for uploaded and interpreted filters.
 const UPLOADED: [(usize, usize); 2] = [(1, 1), (64, 1)];
 
-/// A filter that a user uploads, and what does the same natively. Another one is another entry here.
+/// A filter that a user could upload, and its native equivalent.
 struct Uploaded {
     name: &'static str,
     source: Source<'static>,
     settings: &'static str,
     twin: fn(&Message) -> bool,
-    /// Nanoseconds of a message in large batches, compiled.
+    /// The target in nanoseconds per message, for compiled code and large batches.
     limit: Option<f64>,
 }
 
@@ -85,22 +85,22 @@ fn by_body(message: &Message) -> bool {
     body.and_then(|body| body.pointer("/c8y_Temperature/inside/value")?.as_f64()).is_some_and(|value| value > 20.0)
 }
 
-/// Each round of the line is cut into so many: the medians of many short ones are steadier on a busy machine.
+/// Each round is split into this many slices, because the median of many short rounds is steadier on a busy machine.
 const CUTS: usize = 8;
 
-/// How many plugins are weighed at once.
+/// The number of plugins that are loaded to measure their memory.
 const MANY: usize = 100;
 
 type Batches = Vec<(Instance, Vec<Arc<Message>>)>;
 
-/// Nanoseconds of a message.
+/// Nanoseconds per message.
 #[derive(Clone, Copy)]
 struct Cost {
     processor: f64,
     wall: f64,
 }
 
-/// The cost of a guest in each round, and the nanoseconds of what it is compared with.
+/// For each round, the plugin's cost and the baseline's nanoseconds per message.
 type Costs = Vec<(Cost, f64)>;
 
 struct Bench {
@@ -120,14 +120,14 @@ pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
     let bench = Bench::set_up(folder.path(), PluginEngine::Cranelift, plan.round / (6 * CUTS as u32))?;
     bench.check()?;
     for (size, calls) in CASES {
-        // The first cases would pay for what is made on demand.
+        // Warm up, so that the first cases do not pay for lazy initialization.
         bench.judge(size, calls)?;
         let costs = (0..rounds).map(|_| Ok((bench.judge(size, calls)?, bench.parse()?))).collect::<Result<_>>()?;
         let limit = (size >= 16).then_some(Limit::Times(0.2));
         report.add(row("type-filter", size, calls, costs, "serde_json", limit));
     }
     let remembered = (0..rounds).map(|_| Ok((bench.recall(16)?, bench.parse()?))).collect::<Result<_>>()?;
-    report.add(row("type-filter as the line asks it", 16, 1, remembered, "serde_json", None));
+    report.add(row("type-filter with cached verdicts", 16, 1, remembered, "serde_json", None));
     for (size, calls) in CASES {
         bench.shape(size, calls)?;
         let costs = (0..rounds).map(|_| Ok((bench.shape(size, calls)?, bench.project()?))).collect::<Result<_>>()?;
@@ -141,7 +141,7 @@ pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
             let source = Source::Component(&component);
             bench.as_built_in("threshold in C, uploaded", source, r#"{"limit":20}"#, 2.0, rounds, report)?;
         }
-        Err(error) => note(&format!("no filter in C: {error:#}")),
+        Err(error) => note(&format!("skipping the C filter: {error:#}")),
     }
     let limits: Vec<String> = (0..MANY).map(|number| THRESHOLD_SETTINGS.replace("20", &number.to_string())).collect();
     let threshold = bench.upload("threshold", 2, Source::Component(THRESHOLD), THRESHOLD_SETTINGS)?;
@@ -168,7 +168,7 @@ pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
 }
 
 enum Limit {
-    /// What it is compared with, so many times.
+    /// A multiple of the baseline.
     Times(f64),
     Nanoseconds(f64),
 }
@@ -180,8 +180,8 @@ fn row(guest: &str, size: usize, calls: usize, costs: Costs, twin: &str, limit: 
     let wall = median(ours.iter().map(|cost| cost.wall));
     let ours = median(ours.iter().map(|cost| cost.processor));
     Row {
-        figure: format!("{guest}, {size} a call{together}"),
-        measured: format!("{ours:.0} ns a message, {wall:.0} ns until it is answered"),
+        figure: format!("{guest}, {size} per call{together}"),
+        measured: format!("{ours:.0} ns CPU, {wall:.0} ns wall time per message"),
         beside: format!("{twin} {:.0} ns", median(twins)),
         target: limit.map(|limit| match limit {
             Limit::Times(limit) => Target::at_most(median(ratios.iter().copied()), limit, ""),
@@ -207,7 +207,7 @@ impl Bench {
         Ok(Self { runtime, plugins, filter, transform, projection, messages, round })
     }
 
-    /// The guests do what their twins do.
+    /// Checks that the plugins produce the same results as their native equivalents.
     fn check(&self) -> Result<()> {
         let verdicts = self.runtime.block_on(self.plugins.judge(self.batches(&self.filter, MOST, 1)));
         ensure!(
@@ -217,19 +217,19 @@ impl Bench {
         let shaped = self.runtime.block_on(self.plugins.shape(self.batches(&self.transform, MOST, 1)));
         for (message, body) in self.messages.iter().zip(&shaped[0].answers) {
             let guest = body.as_ref().map_err(Fault::clone)?;
-            ensure!(*guest == self.projected(message)?, "fragments-to-copy differs from its twin");
-            ensure!(guest.len() < message.body.len(), "fragments-to-copy cuts nothing off");
+            ensure!(*guest == self.projected(message)?, "fragments-to-copy differs from the native code");
+            ensure!(guest.len() < message.body.len(), "fragments-to-copy removes nothing");
         }
         Ok(())
     }
 
-    /// Rows for the filters that users upload.
+    /// Adds the rows for uploaded filters.
     fn uploaded(&self, how: &str, limited: bool, rounds: usize, report: &mut Report) -> Result<()> {
         for (version, Uploaded { name, source, settings, twin, limit }) in (1..).zip(&FILTERS) {
             let filter = self.upload("uploaded", version, *source, settings)?;
             let verdicts = self.runtime.block_on(self.plugins.judge(self.batches(&filter, MOST, 1)));
             for (message, verdict) in self.messages.iter().zip(&verdicts[0].answers) {
-                ensure!(*verdict == Ok(twin(message)), "{name} differs from its twin");
+                ensure!(*verdict == Ok(twin(message)), "{name} differs from the native code");
             }
             self.beside(&filter, *twin, rounds, |size, costs| {
                 let limit = limit.filter(|_| limited && size >= 16).map(Limit::Nanoseconds);
@@ -249,7 +249,7 @@ impl Bench {
         Ok(self.runtime.block_on(self.plugins.configure(&TENANT.into(), plugin, settings, 1))?)
     }
 
-    /// Rows for a filter that is uploaded beside one of the same logic that is built in.
+    /// Adds rows that compare an uploaded filter with a built-in one that has the same logic.
     fn as_built_in(
         &self,
         name: &str,
@@ -261,7 +261,8 @@ impl Bench {
     ) -> Result<()> {
         let uploaded = self.upload(name, 1, source, settings)?;
         let built_in = self.runtime.block_on(self.plugins.built_in_named("threshold"));
-        let built_in = self.configure(&built_in.context("there is no threshold")??, THRESHOLD_SETTINGS)?;
+        let built_in =
+            self.configure(&built_in.context("the built-in threshold filter is missing")??, THRESHOLD_SETTINGS)?;
         for (size, calls) in UPLOADED {
             self.ask(&uploaded, size, calls)?;
             let both = || Ok((self.ask(&uploaded, size, calls)?, self.ask(&built_in, size, calls)?.processor));
@@ -272,7 +273,7 @@ impl Bench {
         Ok(())
     }
 
-    /// What [`MANY`] filters, each of which has judged a message, add to the memory.
+    /// Measures the memory that [`MEMORY_TEST_PLUGINS`] filters add after each has evaluated one message.
     fn weigh(
         &self,
         what: &str,
@@ -293,14 +294,14 @@ impl Bench {
         let (resident, anonymous) = (after.resident - before.resident, after.anonymous - before.anonymous);
         report.add(Row {
             figure: format!("{MANY} {what}"),
-            measured: format!("{resident:.1} MB, {anonymous:.1} MB of it in no file"),
+            measured: format!("{resident:.1} MB, of which {anonymous:.1} MB anonymous"),
             target: Some(Target::at_most(resident, limit, " MB")),
             ..Row::default()
         });
         Ok(())
     }
 
-    /// The costs of a filter and of its native twin, by the size of a call.
+    /// Measures a filter and its native equivalent for each call size.
     fn beside(
         &self,
         filter: &Instance,
@@ -329,7 +330,8 @@ impl Bench {
         })
     }
 
-    /// What [`Bench::ask`] does, as the line does it: of types that it has been asked about, the verdicts are remembered.
+    /// Like [`PluginBench::time_filter`], but through the verdict cache that the engine uses for types it has seen
+    /// before.
     fn recall(&self, size: usize) -> Result<Cost> {
         let (before, started) = (processor_time()?, Instant::now());
         let messages = self.for_a_round(|| {
@@ -382,7 +384,7 @@ impl Bench {
         (0..calls).map(|_| (instance.clone(), self.messages[..size].to_vec())).collect()
     }
 
-    /// What the calls that `work` makes of the instance cost.
+    /// The cost per message of the calls that `work` makes to `instance`.
     fn cost(&self, instance: &Instance, work: impl FnMut() -> Result<usize>) -> Result<Cost> {
         let used = || self.plugins.usage(instance.tenant(), instance.plugin().id()).processor_time;
         let (before, started) = (used(), Instant::now());
@@ -390,7 +392,7 @@ impl Bench {
         Ok(Cost { wall: each(started.elapsed(), messages), processor: each(used().saturating_sub(before), messages) })
     }
 
-    /// The messages that `work` has handled; it tells how many each time.
+    /// Calls `work` repeatedly for one round, and returns the sum of the message counts that it returns.
     fn for_a_round(&self, mut work: impl FnMut() -> Result<usize>) -> Result<usize> {
         let until = Instant::now() + self.round;
         let mut messages = 0;
@@ -401,17 +403,15 @@ impl Bench {
     }
 }
 
-/// Of this thread.
 fn processor_time() -> Result<Duration> {
     Ok(clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID)?.into())
 }
 
-/// Nanoseconds.
 fn each(time: Duration, messages: usize) -> f64 {
     time.as_nanos() as f64 / messages as f64
 }
 
-/// What `tidegate plugin new --lang c` writes, built as its README says.
+/// Builds the project that `tidegate plugin new --lang c` generates, as its README describes.
 fn threshold_in_c(folder: &Path) -> Result<Vec<u8>> {
     let new = ["plugin", "new", "--lang", "c", "--world", "filter", "in-c"];
     run(Command::new(crate::binary()).args(new).current_dir(folder))?;
@@ -419,7 +419,7 @@ fn threshold_in_c(folder: &Path) -> Result<Vec<u8>> {
     let source = project.join("plugin.c");
     let text = fs::read_to_string(&source)?;
     let adapted = text.replace("/c8y_Temperature/T/value", "/c8y_Temperature/inside/value");
-    ensure!(adapted != text, "the project reads another value");
+    ensure!(adapted != text, "the generated project no longer reads the expected value");
     fs::write(&source, adapted)?;
     run(Command::new("make").current_dir(&project))?;
     Ok(fs::read(project.join("in-c.wasm"))?)

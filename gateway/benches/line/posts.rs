@@ -1,4 +1,4 @@
-//! Durable posts per second beside a server that does nothing, and how long a message takes from its POST to its frame.
+//! Durable POSTs per second compared with a no-op server, and the latency from POST to delivery.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,13 +18,13 @@ use crate::report::{Report, Row, Target, note};
 use crate::scene::Scene;
 use crate::stats::{median, percentile};
 
-/// How long the consumer may need for what was posted.
+/// How long the consumer may take to receive everything that was posted.
 const DRAINED_WITHIN: Duration = Duration::from_secs(60);
 
-/// Requests in flight for which there are targets.
+/// The number of requests in flight at which the targets apply.
 const JUDGED: usize = 64;
 
-/// A processing mode and what it promises at [`JUDGED`] in flight, as shares of the no-op server's rate.
+/// A processing mode and its targets at [`TARGET_IN_FLIGHT`], as fractions of the no-op server's rate.
 struct Mode {
     name: &'static str,
     must: f64,
@@ -34,16 +34,16 @@ struct Mode {
 const MODES: [Mode; 2] =
     [Mode { name: "TRANSIENT", must: 0.45, ambition: 0.50 }, Mode { name: "PERSISTENT", must: 0.30, ambition: 0.40 }];
 
-/// What one load against one server came to.
+/// The result of one load against one server.
 struct Round {
     rate: f64,
-    /// CPU time of the server for each post, in microseconds.
+    /// The server's CPU time per POST, in microseconds.
     cpu: f64,
-    /// Milliseconds from POST to frame; empty for the no-op server.
+    /// Milliseconds from POST to delivery; empty for the no-op server.
     delays: Vec<f64>,
 }
 
-/// Everything that the rounds need.
+/// The servers, the consumer and the requests that all rounds use.
 struct Bench<'a> {
     plan: &'a Plan,
     gateway: Gateway,
@@ -83,14 +83,14 @@ impl Bench<'_> {
             let typed = scene.devices.iter().zip(TYPES.iter().cycle());
             typed.map(|(device, type_)| Request::single(device, type_, &time, mode.name)).collect()
         });
-        // Nobody has connected yet, so that this post leaves no message.
+        // No consumer has connected yet, so this POST leaves no message.
         let answer = sample(gateway.http, &requests[0][0])?;
         let sent = Arc::new(SendTimes::new());
         let consumer = Consumer::connect(gateway.http, &scene.token, sent.clone())?;
         Ok(Bench { plan, noop: NoOp::start(&answer)?, gateway, consumer, sent, requests })
     }
 
-    /// The no-op server and each mode, one after the other, `rounds` times.
+    /// Measures the no-op server and each mode in sequence, `rounds` times.
     fn rounds(&mut self, in_flight: usize, rounds: usize) -> Result<Vec<[Round; 3]>> {
         let mut round = || -> Result<[Round; 3]> {
             let noop = self.load(&self.noop.process, self.noop.http, &self.requests[0], in_flight)?.1;
@@ -122,13 +122,13 @@ impl Bench<'_> {
     }
 }
 
-/// The gateway's answer to one post, headers and all.
+/// The gateway's raw response to one POST, including the headers.
 fn sample(to: SocketAddr, request: &Request) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
     request.write(0, &mut bytes);
     let answer = Client::connect(to)?.exchange(&bytes)?;
-    let status = Answer::parse(&answer)?.context("incomplete answer")?.status;
-    ensure!(status == 201, "the first post was answered with {}", String::from_utf8_lossy(&answer));
+    let status = Answer::parse(&answer)?.context("incomplete response")?.status;
+    ensure!(status == 201, "the first POST failed: {}", String::from_utf8_lossy(&answer));
     Ok(answer)
 }
 
@@ -147,7 +147,7 @@ impl Mode {
         });
         let delay = |rank| median(ours.iter().map(|round| percentile(round.delays.clone(), rank)));
         report.add(Row {
-            figure: format!("POST to frame {}, {in_flight} in flight", self.name),
+            figure: format!("POST to delivery {}, {in_flight} in flight", self.name),
             measured: format!("p50 {:.2} ms, p99 {:.2} ms", delay(0.5), delay(0.99)),
             ..Row::default()
         });

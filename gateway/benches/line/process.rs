@@ -1,4 +1,4 @@
-//! Children that never outlive the run, and what the kernel says about a process.
+//! Child processes that never outlive the run, and their statistics from procfs.
 
 use std::path::Path;
 use std::process::{Child, Command};
@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 
-/// A child that is killed when it is dropped.
+/// A child process that is killed on drop.
 pub(crate) struct Guarded(Child);
 
 /// Memory of a process in MB (10^6 bytes).
 pub(crate) struct Memory {
     pub(crate) resident: f64,
-    /// The part of it that no file holds.
+    /// The part of `resident` that is not file-backed.
     pub(crate) anonymous: f64,
     pub(crate) peak: f64,
 }
@@ -39,19 +39,19 @@ impl Guarded {
         Ok(threads.any(|thread| std::fs::read(thread.path().join("children")).is_ok_and(|ids| !ids.is_empty())))
     }
 
-    /// Bytes that it has written to the disk, in whole pages, without what the file system writes for itself. Other programs, which
-    /// the figures of the disk would include, do not count.
+    /// The bytes that the process has written to disk, in whole pages. Unlike the disk's own statistics, this excludes
+    /// file system metadata and other processes.
     pub(crate) fn written(&self) -> Result<u64> {
         let counted = std::fs::read_to_string(format!("/proc/{}/io", self.0.id()))?;
         let line = counted.lines().find_map(|line| line.strip_prefix("write_bytes: ")).context("no write_bytes")?;
         Ok(line.parse()?)
     }
 
-    /// Asks for a clean end and waits for it; then [`Guarded::written`].
+    /// Sends SIGTERM, waits for the exit, and returns [`ChildGuard::written_bytes`].
     pub(crate) fn terminate_and_tell_written(self, patience: Duration) -> Result<u64> {
         self.ask_to_end()?;
         let (status, deadline) = (format!("/proc/{}/stat", self.0.id()), Instant::now() + patience);
-        // It is a zombie until somebody waits for it, and still has its figures.
+        // The process stays a zombie until it is reaped, and its statistics can still be read.
         while !std::fs::read_to_string(&status)?.contains(") Z ") {
             ensure!(Instant::now() < deadline, "still running {patience:?} after SIGTERM");
             std::thread::sleep(Duration::from_millis(5));
@@ -60,13 +60,13 @@ impl Guarded {
     }
 
     fn ask_to_end(&self) -> Result<()> {
-        // The shell's own kill: the standard library has no signals.
+        // Use the shell's `kill`, because the standard library cannot send SIGTERM.
         let asked = Command::new("sh").args(["-c", "kill -TERM \"$0\"", &self.0.id().to_string()]).status()?;
-        ensure!(asked.success(), "the process has ended before it was asked to");
+        ensure!(asked.success(), "the process exited before it was sent SIGTERM");
         Ok(())
     }
 
-    /// Asks for a clean end and waits for it.
+    /// Sends SIGTERM and waits for a successful exit.
     pub(crate) fn terminate(mut self, patience: Duration) -> Result<()> {
         self.end(patience)
     }
@@ -76,7 +76,7 @@ impl Guarded {
         let deadline = Instant::now() + patience;
         loop {
             if let Some(status) = self.0.try_wait()? {
-                ensure!(status.success(), "ended with {status} after SIGTERM");
+                ensure!(status.success(), "exited with {status} after SIGTERM");
                 return Ok(());
             }
             ensure!(Instant::now() < deadline, "still running {patience:?} after SIGTERM");
@@ -87,7 +87,7 @@ impl Guarded {
 
 impl Drop for Guarded {
     fn drop(&mut self) {
-        // A program that counts for profile-guided optimisation writes its counts when it ends by itself.
+        // A binary that is instrumented for profile-guided optimisation writes its profile only on a normal exit.
         if std::env::var_os("LLVM_PROFILE_FILE").is_some() && matches!(self.0.try_wait(), Ok(None)) {
             let _ = self.end(Duration::from_secs(60));
         }
@@ -96,7 +96,7 @@ impl Drop for Guarded {
     }
 }
 
-/// Memory of the process of this id.
+/// The memory of the process with this id, or of `self`.
 pub(crate) fn memory(process: &str) -> Result<Memory> {
     let status = std::fs::read_to_string(format!("/proc/{process}/status"))?;
     let field = |name: &str| -> Result<f64> {
@@ -107,7 +107,7 @@ pub(crate) fn memory(process: &str) -> Result<Memory> {
     Ok(Memory { resident: field("VmRSS:")?, anonymous: field("RssAnon:")?, peak: field("VmHWM:")? })
 }
 
-/// CPU time of the living threads in a `task` folder of procfs.
+/// The total CPU time of the live threads in a procfs `task` directory.
 pub(crate) fn cpu(tasks: impl AsRef<Path>) -> Duration {
     let Ok(threads) = std::fs::read_dir(tasks) else { return Duration::ZERO };
     threads.flatten().map(|thread| on_cpu(&thread.path())).sum()

@@ -1,4 +1,4 @@
-//! The table, with each target and whether it was met, under a description of the machine.
+//! Prints a description of the machine and the table of results, with each target and whether it was met.
 
 use std::fmt::Write as _;
 use std::io::{self, Write as _};
@@ -7,19 +7,19 @@ use std::process::Command;
 use crate::gateway;
 use crate::stats::median;
 
-/// One line of the table.
+/// One row of the table.
 #[derive(Default)]
 pub(crate) struct Row {
     pub(crate) figure: String,
     pub(crate) measured: String,
-    /// What it is compared with, measured in the same rounds.
+    /// The result that `measured` is compared with, from the same rounds.
     pub(crate) beside: String,
-    /// Measured by beside, one for each round.
+    /// The ratio of measured to baseline, for each round.
     pub(crate) ratios: Vec<f64>,
     pub(crate) target: Option<Target>,
 }
 
-/// A promise and whether it was kept.
+/// A performance target and whether it was met.
 pub(crate) struct Target {
     text: String,
     met: bool,
@@ -27,7 +27,7 @@ pub(crate) struct Target {
 
 impl Target {
     pub(crate) fn at_least(value: f64, must: f64, ambition: f64) -> Self {
-        Self { text: format!(">= {must} (ambition {ambition})"), met: value >= must }
+        Self { text: format!(">= {must} (goal {ambition})"), met: value >= must }
     }
 
     pub(crate) fn at_most(value: f64, must: f64, unit: &str) -> Self {
@@ -35,7 +35,7 @@ impl Target {
     }
 }
 
-/// All lines so far.
+/// The rows measured so far.
 #[derive(Default)]
 pub(crate) struct Report {
     rows: Vec<Row>,
@@ -49,7 +49,7 @@ impl Report {
 
     pub(crate) fn print(&self) -> io::Result<()> {
         let mut lines =
-            vec![["figure", "measured", "beside", "ratio (min..max)", "target", "verdict"].map(String::from)];
+            vec![["benchmark", "result", "baseline", "ratio (min..max)", "target", "status"].map(String::from)];
         lines.extend(self.rows.iter().map(Row::cells));
         let widths = [0, 1, 2, 3, 4, 5].map(|column| lines.iter().map(|line| line[column].len()).max().unwrap_or(0));
         let mut text = machine();
@@ -61,7 +61,7 @@ impl Report {
             text.push('\n');
         }
         let missed = self.rows.iter().filter(|row| row.target.as_ref().is_some_and(|target| !target.met)).count();
-        let _ = writeln!(text, "\n{missed} targets missed");
+        let _ = writeln!(text, "\n{missed} targets not met");
         io::stdout().lock().write_all(text.as_bytes())
     }
 }
@@ -69,7 +69,7 @@ impl Report {
 impl Row {
     fn cells(&self) -> [String; 6] {
         let (target, verdict) = match &self.target {
-            Some(target) => (target.text.clone(), if target.met { "ok" } else { "MISSED" }),
+            Some(target) => (target.text.clone(), if target.met { "met" } else { "not met" }),
             None => (String::new(), ""),
         };
         [self.figure.clone(), self.measured.clone(), self.beside.clone(), ratio(&self.ratios), target, verdict.into()]
@@ -85,7 +85,7 @@ pub(crate) fn ratio(ratios: &[f64]) -> String {
     }
 }
 
-/// Says on standard error how far the run is.
+/// Prints a progress line to standard error.
 pub(crate) fn note(text: &str) {
     let _ = writeln!(io::stderr(), "{text}");
 }

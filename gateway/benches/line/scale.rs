@@ -1,4 +1,4 @@
-//! Many subscriptions and many consumers: what they weigh, and what the subscriptions that do not match cost those who post.
+//! The memory that many subscriptions and consumers take, and the cost of non-matching subscriptions for each POST.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -19,16 +19,16 @@ use crate::scene::{SUBSCRIPTIONS, device, token};
 use crate::stats::median;
 
 const IN_FLIGHT: usize = 64;
-/// Times the CPU time of a post without any subscription.
+/// The target for a POST's CPU time, relative to a gateway without subscriptions.
 const FLAT: f64 = 1.2;
 const CREATED_WITHIN: Duration = Duration::from_secs(600);
 const DRAINED_WITHIN: Duration = Duration::from_secs(60);
-/// Between two looks at all connections of a crowd.
+/// The interval between two polls of all consumer connections.
 const PAUSE: Duration = Duration::from_millis(2);
 const SETTLED_AFTER: Duration = Duration::from_secs(1);
 const JSON: &str = "Content-Type: application/json\r\n";
 
-/// Why subscriptions do not match what is posted.
+/// The reason why the subscriptions do not match the posted messages.
 #[derive(Clone, Copy, PartialEq)]
 enum Other {
     Source,
@@ -39,7 +39,8 @@ enum Other {
 impl Other {
     const ALL: [(Self, &str); 3] = [(Self::Source, "source"), (Self::Api, "api"), (Self::Tenant, "tenant")];
 
-    /// Requests that make so many subscriptions, each with a topic of its own. `sources` are not those that post.
+    /// Requests that create `count` subscriptions, each with its own topic. `sources` must not include the posting
+    /// device.
     fn subscriptions(self, count: usize, sources: &[String]) -> Arc<[Request]> {
         let user = if self == Self::Tenant { "other/admin" } else { USER };
         let subscription = |number| match self {
@@ -61,15 +62,15 @@ fn subscription(number: usize, api: &str) -> serde_json::Value {
     json!({"context": "tenant", "subscription": topic(number), "subscriptionFilter": {"apis": [api]}})
 }
 
-/// A gateway with subscriptions, and what is posted past them.
+/// A gateway with subscriptions, and requests that match none of them.
 struct Place {
     figure: String,
     gateway: Gateway,
-    /// Sources of its subscriptions, if these are of other sources.
+    /// The sources of its subscriptions, for [`Mismatch::Source`].
     sources: Vec<String>,
     requests: Arc<[Request]>,
     rates: Vec<f64>,
-    /// CPU time of each post, in microseconds.
+    /// CPU time per POST in each round, in microseconds.
     cpu: Vec<f64>,
 }
 
@@ -89,7 +90,7 @@ pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
         places.iter_mut().try_for_each(|place| place.round(plan, &sent))?;
     }
     places.iter().for_each(|place| place.report(&none, report));
-    // The most of other sources: each of these has a topic.
+    // Reuse the largest fixture with other sources, in which each source has its own topic.
     let many = plan.subscriptions.len() - 1;
     crowd(plan, places.swap_remove(many), &folder.path().join(format!("source{}", plan.subscriptions[many])), report)
 }
@@ -105,12 +106,12 @@ impl Place {
             client.create("/tidegate/v1/tenants", &json!({"id": "other", "adminPassword": PASSWORD}))?;
         }
         let requests = [Request::single(&poster, TYPES[0], &now(), "TRANSIENT")].into();
-        let figure = format!("{count} subscriptions of another {name}");
+        let figure = format!("{count} subscriptions for another {name}");
         if count > 0 {
             let before = settled(&gateway, &requests)?;
             let created = create(gateway.http, &other.subscriptions(count, &sources))?;
             let weight = (settled(&gateway, &requests)? - before) * 1e3 / count as f64;
-            let measured = format!("{weight:.1} KB each, made at {created:.0}/s");
+            let measured = format!("{weight:.1} KB each, created at {created:.0}/s");
             report.add(Row { figure: figure.clone(), measured, ..Row::default() });
         }
         Ok(Self { figure, gateway, sources, requests, rates: Vec::new(), cpu: Vec::new() })
@@ -127,9 +128,9 @@ impl Place {
     fn report(&self, none: &Self, report: &mut Report) {
         let ratios: Vec<f64> = self.cpu.iter().zip(&none.cpu).map(|(ours, none)| ours / none).collect();
         report.add(Row {
-            figure: format!("POST past {}", self.figure),
+            figure: format!("POST with {}", self.figure),
             measured: self.shown(),
-            beside: format!("none {}", none.shown()),
+            beside: format!("no subscriptions {}", none.shown()),
             target: Some(Target::at_most(median(ratios.iter().copied()), FLAT, " of the CPU")),
             ratios,
         });
@@ -145,21 +146,21 @@ fn load<'a>(to: SocketAddr, requests: &'a Arc<[Request]>, sent: &'a Arc<SendTime
     Load { to, requests, sent, in_flight: IN_FLIGHT, most: MOST, per_second: None, time }
 }
 
-/// Memory in MB after some posts that nobody wants, so that it is compared in the same state.
+/// Resident memory in MB after a short load of non-matching POSTs, so that all readings are taken in the same state.
 fn settled(gateway: &Gateway, requests: &Arc<[Request]>) -> Result<f64> {
     load(gateway.http, requests, &Arc::new(SendTimes::new()), SETTLED_AFTER).run()?;
     Ok(gateway.process.memory()?.resident)
 }
 
-/// Sends each of the requests once and says how many there were each second.
+/// Sends each request once, and returns the rate per second.
 fn create(to: SocketAddr, requests: &Arc<[Request]>) -> Result<f64> {
     let sent = Arc::new(SendTimes::new());
     let posted = Load { most: requests.len() as u64, ..load(to, requests, &sent, CREATED_WITHIN) }.run()?;
-    ensure!(posted.created == requests.len() as u64, "only {} of {} were made", posted.created, requests.len());
+    ensure!(posted.created == requests.len() as u64, "only {} of {} were created", posted.created, requests.len());
     Ok(posted.per_second())
 }
 
-/// Consumers that are all connected, each to a topic of its own, to which one device posts.
+/// Measures many connected consumers, each with its own topic and one device that posts to it.
 fn crowd(plan: &Plan, place: Place, data: &Path, report: &mut Report) -> Result<()> {
     let Place { gateway, sources, requests, .. } = place;
     let all = format!("{} consumers, {} subscriptions", plan.crowd, sources.len());
@@ -190,7 +191,7 @@ fn crowd(plan: &Plan, place: Place, data: &Path, report: &mut Report) -> Result<
     }
     let memory = gateway.process.memory()?;
     report.add(Row {
-        figure: format!("{all}: all in turn"),
+        figure: format!("{all}: round-robin delivery"),
         measured: format!("{:.0}/s, {:.1} us CPU, RSS {:.1} MB", median(rates), median(cpu), memory.resident),
         ..Row::default()
     });
@@ -205,7 +206,7 @@ fn crowd(plan: &Plan, place: Place, data: &Path, report: &mut Report) -> Result<
     gateway.stop()
 }
 
-/// Posts, and returns how many when the consumers have acknowledged as many.
+/// Runs a load, waits until the consumers have acknowledged every message, and returns the number of messages.
 fn serve(to: SocketAddr, requests: &Arc<[Request]>, sockets: &mut [Socket], time: Duration) -> Result<u64> {
     let sent = Arc::new(SendTimes::new());
     std::thread::scope(|scope| {
@@ -217,15 +218,15 @@ fn serve(to: SocketAddr, requests: &Arc<[Request]>, sockets: &mut [Socket], time
         }
         let created = posting.join().map_err(|_| anyhow::anyhow!("the load panicked"))??.created;
         while messages < created {
-            ensure!(Instant::now() < deadline, "{messages} frames for {created} answers of 201");
+            ensure!(Instant::now() < deadline, "received {messages} messages for {created} successful POSTs");
             messages += look(sockets)?;
         }
-        ensure!(messages == created, "{messages} frames for {created} answers of 201");
+        ensure!(messages == created, "received {messages} messages for {created} successful POSTs");
         Ok(created)
     })
 }
 
-/// Takes and acknowledges what has come for each of the consumers.
+/// Reads and acknowledges the pending messages of every consumer, and returns their number.
 fn look(sockets: &mut [Socket]) -> Result<u64> {
     std::thread::sleep(PAUSE);
     let mut messages = 0;

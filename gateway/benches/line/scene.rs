@@ -1,4 +1,4 @@
-//! What stands ready before anything is measured: devices, a subscription, a consumer's token.
+//! The setup that precedes a measurement: devices, a subscription and a consumer token.
 
 use std::net::SocketAddr;
 
@@ -7,19 +7,19 @@ use serde_json::json;
 
 use crate::http::Client;
 
-/// Where subscriptions are made.
+/// The path for creating subscriptions.
 pub(crate) const SUBSCRIPTIONS: &str = "/notification2/subscriptions";
-/// The one that a scene has.
+/// The name of a scenario's only subscription.
 pub(crate) const SUBSCRIPTION: &str = "line";
 
-/// The devices of the run and the token of its one consumer.
+/// The devices of a run, and the token of its only consumer.
 pub(crate) struct Scene {
     pub(crate) devices: Vec<String>,
     pub(crate) token: String,
 }
 
 impl Scene {
-    /// Without a filter, everything that is measured comes through.
+    /// Creates the devices and the subscription. Without a type filter, all measurements match.
     pub(crate) fn set_up(http: SocketAddr, devices: usize, type_filter: Option<&str>) -> Result<Self> {
         let mut client = Client::connect(http)?;
         let devices = (0..devices).map(|number| device(&mut client, number)).collect::<Result<_>>()?;
@@ -36,14 +36,14 @@ impl Scene {
     }
 }
 
-/// The token of a consumer.
+/// Creates a token for a consumer.
 pub(crate) fn token(client: &mut Client, subscription: &str, subscriber: &str) -> Result<String> {
     let asked = json!({"subscription": subscription, "subscriber": subscriber});
     let token = client.create("/notification2/token", &asked)?;
     Ok(token["token"].as_str().context("no token")?.to_owned())
 }
 
-/// The id of a new device.
+/// Creates a device and returns its id.
 pub(crate) fn device(client: &mut Client, number: usize) -> Result<String> {
     let created =
         client.create("/inventory/managedObjects", &json!({"name": format!("Device {number}"), "c8y_IsDevice": {}}))?;

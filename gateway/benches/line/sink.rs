@@ -1,4 +1,4 @@
-//! As much of an MQTT 5 broker as acknowledges what is published to it.
+//! A minimal MQTT 5 broker that only acknowledges and records what is published to it.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -14,14 +14,14 @@ const CONNECT: u8 = 0x10;
 const PUBLISH: u8 = 0x30;
 const PING: u8 = 0xc0;
 
-/// It listens until the benchmark ends.
+/// Listens until the benchmark ends.
 pub(crate) struct Sink {
     pub(crate) at: SocketAddr,
     pub(crate) inbox: Inbox,
 }
 
 impl Sink {
-    /// A silent one takes connections, and says nothing.
+    /// Starts the broker. If `is_silent`, it accepts connections but never responds.
     pub(crate) fn start(sent: &Arc<SendTimes>, is_silent: bool) -> Result<Self> {
         let listener = TcpListener::bind("127.0.0.1:0")?;
         let (at, inbox, sent) = (listener.local_addr()?, Inbox::default(), sent.clone());
@@ -32,7 +32,7 @@ impl Sink {
                 if is_silent {
                     silent.push(stream);
                 } else {
-                    // Whoever leaves comes again.
+                    // Ignore errors, because the gateway reconnects.
                     let _ = serve(stream, &shared, &sent);
                 }
             }
@@ -71,7 +71,7 @@ fn serve(mut stream: TcpStream, inbox: &Inbox, sent: &SendTimes) -> Result<()> {
     }
 }
 
-/// The kind of the first packet, and where its body begins and ends, once it is complete.
+/// Returns the first packet's type byte and the start and end of its body, or `None` if it is incomplete.
 fn packet(bytes: &[u8]) -> Option<(u8, usize, usize)> {
     let (mut length, mut at) = (0, 1);
     loop {

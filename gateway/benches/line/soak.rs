@@ -1,4 +1,5 @@
-//! Half of the peak rate for minutes, while retention deletes and consumers come and go: memory and files have to level off.
+//! A soak test at half the peak rate, while retention deletes data and consumers connect and disconnect. Memory and
+//! file sizes must level off.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -22,31 +23,31 @@ use crate::report::{Report, Row, Target, note};
 use crate::scene::{SUBSCRIPTION, Scene, token};
 use crate::stats::median;
 
-/// Measurements are posted as old as retention lets them be, but for this: so long they stay.
+/// Measurements are backdated so that retention deletes them after this long.
 const KEPT: SignedDuration = SignedDuration::from_secs(30);
 const RETENTION_DAYS: i64 = 1;
 /// The time to live of messages, in seconds.
 const TTL_SECONDS: &str = "20";
-/// How long a consumer that comes and goes stays, and how long it is away.
+/// How long an intermittent consumer stays connected, and then disconnected.
 const VISIT: Duration = Duration::from_secs(5);
-/// So many guests in a row say that they will not come again; the next one just stays away.
+/// This many one-time consumers in a row unsubscribe. The next one just never returns.
 const POLITE: u64 = 2;
 const IN_FLIGHT: usize = 64;
-/// Time for which requests are made at a time, since their time has to advance.
+/// The requests are rebuilt at this interval, because their timestamps must advance.
 const SLICE: Duration = Duration::from_secs(5);
 const SAMPLE: Duration = Duration::from_secs(1);
 const DRAINED_WITHIN: Duration = Duration::from_secs(30);
-/// The last third by the middle third.
+/// The maximum ratio of the last third of the run to the middle third.
 const LEVEL: f64 = 1.1;
 const PICTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/soak.svg");
 
-/// What everybody shares.
+/// The state that the load and the consumers share.
 struct Soak {
     gateway: Gateway,
     scene: Scene,
     sent: Arc<SendTimes>,
     ending: AtomicBool,
-    /// Messages that the consumer which stays has acknowledged.
+    /// The number of messages that the always-connected consumer has acknowledged.
     steady: AtomicU64,
 }
 
@@ -76,7 +77,7 @@ impl Soak {
                 scope.spawn(|| self.come_and_go()),
                 scope.spawn(|| self.one_after_another()),
             ];
-            // Everybody has to be there before the first post.
+            // All consumers must be connected before the first POST.
             std::thread::sleep(SAMPLE);
             let outcome = self.post_and_watch(plan, data, report, &consumers);
             self.ending.store(true, Ordering::Relaxed);
@@ -94,7 +95,7 @@ impl Soak {
         report: &mut Report,
         consumers: &[ScopedJoinHandle<'_, Result<()>>],
     ) -> Result<()> {
-        note("soak: looking for the peak");
+        note("soak: measuring the peak rate");
         let peak = self.post(None)?;
         let half = peak.per_second() / 2.0;
         let title = format!("{} minutes at {half:.0} messages/s", plan.soak.as_secs_f64() / 60.0);
@@ -112,12 +113,12 @@ impl Soak {
             }
             self.ending.store(outcome.is_err(), Ordering::Relaxed);
             outcome?;
-            watching.join().map_err(|_| anyhow!("the watch panicked"))?
+            watching.join().map_err(|_| anyhow!("the sampler panicked"))?
         })?;
         self.drained(created)?;
         report.add(Row {
-            figure: "soak at half of the peak".into(),
-            measured: format!("{title}, {created} in all"),
+            figure: "soak at half the peak rate".into(),
+            measured: format!("{title}, {created} in total"),
             ..Row::default()
         });
         for curve in &samples {
@@ -125,11 +126,11 @@ impl Soak {
             report.add(level(curve));
         }
         std::fs::write(PICTURE, chart::svg(&title, &samples))?;
-        note("the picture is docs/soak.svg");
+        note("wrote the chart to docs/soak.svg");
         Ok(())
     }
 
-    /// One slice; half of the devices have their measurements stored.
+    /// Posts for one slice. The measurements of half the devices are stored.
     fn post(&self, per_second: Option<f64>) -> Result<Posted> {
         let time = format!("{:.3}", Timestamp::now() - SignedDuration::from_hours(24 * RETENTION_DAYS) + KEPT);
         let devices = self.scene.devices.iter().zip(["TRANSIENT", "PERSISTENT"].iter().cycle());
@@ -138,7 +139,7 @@ impl Soak {
         Load { to, requests: &requests, sent, in_flight: IN_FLIGHT, most: MOST, per_second, time: SLICE }.run()
     }
 
-    /// Memory and files, once a second.
+    /// Samples memory and file sizes once a second.
     fn watch(&self, data: &Path, time: Duration) -> Result<[Curve; 3]> {
         let mut curves =
             ["resident memory", "database", "write-ahead log"].map(|name| Curve { name, values: Vec::new() });
@@ -152,14 +153,14 @@ impl Soak {
         Ok(curves)
     }
 
-    /// Waits until the consumer that stays has had every message once.
+    /// Waits until the always-connected consumer has received every message exactly once.
     fn drained(&self, created: u64) -> Result<()> {
         let deadline = Instant::now() + DRAINED_WITHIN;
         while self.steady.load(Ordering::Relaxed) < created && Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(10));
         }
         let messages = self.steady.load(Ordering::Relaxed);
-        ensure!(messages == created, "{messages} frames for {created} answers of 201");
+        ensure!(messages == created, "received {messages} messages for {created} successful POSTs");
         Ok(())
     }
 
@@ -173,7 +174,7 @@ impl Soak {
         Ok(())
     }
 
-    /// The same one leaves and comes back for what has waited.
+    /// Runs one consumer that repeatedly disconnects and returns for its backlog.
     fn come_and_go(&self) -> Result<()> {
         let token = token(&mut Client::connect(self.gateway.http)?, SUBSCRIPTION, "visitor")?;
         while !self.ending.load(Ordering::Relaxed) {
@@ -183,7 +184,7 @@ impl Soak {
         Ok(())
     }
 
-    /// Each is another one. What waits for one that does not unsubscribe goes when it has had its time.
+    /// Runs a series of consumers that each connect once. If one does not unsubscribe, its backlog expires by TTL.
     fn one_after_another(&self) -> Result<()> {
         for number in 1.. {
             if self.ending.load(Ordering::Relaxed) {
@@ -200,7 +201,7 @@ impl Soak {
     }
 
     fn visit(&self, token: &str) -> Result<()> {
-        let mut socket = Socket::connect(self.gateway.http, token).context("a visit")?;
+        let mut socket = Socket::connect(self.gateway.http, token).context("connecting an intermittent consumer")?;
         let until = Instant::now() + VISIT;
         while Instant::now() < until && !self.ending.load(Ordering::Relaxed) {
             socket.turn(|_, _| {})?;
@@ -209,7 +210,7 @@ impl Soak {
     }
 }
 
-/// Whether a curve is as high in its last third as in its middle third.
+/// A row that compares the last third of a series with its middle third.
 pub(crate) fn level(curve: &Curve) -> Row {
     let third = curve.values.len() / 3;
     let [middle, last] = [1, 2].map(|at| median(curve.values[at * third..][..third].iter().copied()));

@@ -1,11 +1,11 @@
 //! Medians and percentiles.
 
-/// The median; of an even number the upper of the two in the middle. NaN for nothing.
+/// The median, or the upper of the two middle values for an even count. NaN if there are no values.
 pub(crate) fn median(values: impl IntoIterator<Item = f64>) -> f64 {
     percentile(values.into_iter().collect(), 0.5)
 }
 
-/// The smallest value that is greater than or equal to the share `rank` (0 to 1) of all. NaN for nothing.
+/// The percentile at `rank` (0 to 1), without interpolation. NaN if there are no values.
 pub(crate) fn percentile(mut values: Vec<f64>, rank: f64) -> f64 {
     values.sort_unstable_by(f64::total_cmp);
     let at = (values.len() as f64 * rank) as usize;

@@ -1,6 +1,6 @@
-//! Streams at a tenth and at full size: latest values, the history of one key, and bulk writes.
+//! Benchmarks of streams at two sizes, one ten times the other: latest values, the history of one key, and bulk writes.
 //!
-//! Data is written over MQTT, which every release supports, so `BENCH_BINARY` can name an older one.
+//! Data is written over MQTT, which every release supports, so `BENCH_BINARY` can name an older release.
 //!
 //! Memory per value is the growth of the whole process divided by the count. It includes SQLite's cache and other fixed
 //! costs of several MB, which dominate at the smaller size.
@@ -98,7 +98,7 @@ fn latest_values(plan: &Plan, data: &Path, count: usize) -> Result<Vec<Metric>> 
     Ok(vec![
         ("memory per value, after writing", "B", Some(written)),
         ("memory per value, after a restart", "B", Some(restarted)),
-        ("counted per value", "B", counted),
+        ("accounted size per value", "B", counted),
         ("restart", "ms", Some(gateway.ready_after.as_secs_f64() * 1e3)),
         ("a page of 1000", "ms", page.map(median)),
         ("subscribe to #", "ms", Some(median(subscribe))),
@@ -116,7 +116,7 @@ fn records(plan: &Plan, data: &Path, count: usize) -> Result<Vec<Metric>> {
     let mut client = Client::connect(gateway.http)?;
     let mut search = |key: &str| -> Result<(f64, f64)> {
         let mut rounds: Vec<Vec<f64>> = Vec::new();
-        // A binary without an index takes long enough for one round.
+        // A binary without an index is so slow that one round is enough.
         while rounds.len() < plan.rounds && rounds.last().is_none_or(|requests| requests.len() < 3) {
             rounds.push(walk(&mut client, &format!("{STREAM}/records?key={key}"), "records", 1)?);
         }
@@ -127,7 +127,7 @@ fn records(plan: &Plan, data: &Path, count: usize) -> Result<Vec<Metric>> {
     Ok(vec![
         ("write over MQTT", "ms", Some(took.as_secs_f64() * 1e3)),
         ("write over MQTT, CPU", "ms", Some(cpu.as_secs_f64() * 1e3)),
-        ("written to the disk per record", "B", Some(disk as f64 / count as f64)),
+        ("disk writes per record", "B", Some(disk as f64 / count as f64)),
         ("?key= of one record", "ms", Some(exact)),
         ("?key= of one record, requests", "", Some(requests)),
         ("?key=site/device/# of one record", "ms", Some(filter)),
@@ -171,7 +171,7 @@ fn topic(number: usize) -> String {
     format!("site{}/dev{}/temp", number % 10, number / 10)
 }
 
-/// A gateway with the stream, and an MQTT token for all of it.
+/// Starts a gateway with the stream, and returns it with an MQTT token for all of the stream's topics.
 fn start(data: &Path) -> Result<(Gateway, String)> {
     let gateway = Gateway::start_with(data, &SETTINGS)?;
     let mut client = Client::connect(gateway.http)?;
@@ -197,7 +197,7 @@ fn start(data: &Path) -> Result<(Gateway, String)> {
 
 fn exchange(client: &mut Client, request: &str) -> Result<(u16, String)> {
     let answer = client.exchange(request.as_bytes())?;
-    let Answer { status, body } = Answer::parse(&answer)?.context("incomplete answer")?;
+    let Answer { status, body } = Answer::parse(&answer)?.context("incomplete response")?;
     Ok((status, String::from_utf8_lossy(&answer[body]).into_owned()))
 }
 

@@ -23,7 +23,7 @@ const SECONDS_PER_YEAR: f64 = 365.0 * 86_400.0;
 struct Workload {
     per_second: f64,
     has_consumer: bool,
-    /// Each request has a measurement of every device.
+    /// Whether each request has one measurement from every device.
     is_bulk: bool,
     commit_delay_ms: u32,
     max_kb_per_message: Option<f64>,
@@ -42,7 +42,7 @@ const WORKLOADS: [Workload; 7] = [
     Workload { per_second: 100.0, commit_delay_ms: 1000, ..DEFAULT },
 ];
 
-/// With several binaries, each is compared with the first.
+/// If there are several binaries, each is compared with the first.
 pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
     let (folder, programs) = (tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?, Program::all()?);
     let mut bytes = Vec::new();
@@ -65,8 +65,8 @@ pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
             let (kb, first_kb) = (bytes[column][row] / 1e3, bytes[0][row] / 1e3);
             let terabytes = kb * workload.per_second * SECONDS_PER_YEAR / 1e9;
             report.add(Row {
-                figure: format!("written, {} {}", workload.name(), program.name).trim_end().to_owned(),
-                measured: format!("{kb:.1} KB a message, {terabytes:.2} TB a year"),
+                figure: format!("disk writes, {} {}", workload.name(), program.name).trim_end().to_owned(),
+                measured: format!("{kb:.1} KB per message, {terabytes:.2} TB per year"),
                 beside: if column > 0 { format!("{} {first_kb:.1} KB", programs[0].name) } else { String::new() },
                 ratios: (column > 0).then_some(kb / first_kb).into_iter().collect(),
                 target: workload.max_kb_per_message.map(|max| Target::at_most(kb, max, " KB")),
@@ -81,14 +81,14 @@ impl Workload {
         let consumer = if self.has_consumer { "" } else { ", no consumer" };
         let delay =
             if self.commit_delay_ms > 0 { format!(", delay {} ms", self.commit_delay_ms) } else { String::new() };
-        let bulk = if self.is_bulk { format!(", {DEVICES} in a request") } else { String::new() };
+        let bulk = if self.is_bulk { format!(", {DEVICES} per request") } else { String::new() };
         format!("{}/s{bulk}{consumer}{delay}", self.per_second)
     }
 
     /// Counts until the gateway has stopped, when all messages are acknowledged and in the database file.
     fn bytes_per_message(&self, program: &Program, data: &Path, time: Duration) -> Result<f64> {
         let delay = self.commit_delay_ms.to_string();
-        // Without compiled plugins, the code that the gateway compiles meanwhile would count, too.
+        // Precompile the plugins, or the code that the gateway compiles during the run would count too.
         let variables = [
             program.compile_plugins()?,
             ("TIDEGATE_MQTT__ADDR", "off"),
