@@ -127,7 +127,6 @@ async fn paste_tutorial(gateway: &Gateway, commands: &str) -> String {
     printed
 }
 
-// "The first start prints lines that can be pasted, and pasting them works."
 #[tokio::test]
 #[ignore = "needs programs that .ci/run installs"]
 async fn what_the_first_start_prints_can_be_pasted() {
