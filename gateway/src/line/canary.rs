@@ -1,7 +1,8 @@
-//! A canary: another version of one of a subscription's plugins, which decides for a share of the sources before all get it.
+//! Canaries. A canary is another version of one of a subscription's plugins, which handles a share of the sources
+//! before it is rolled out to all.
 //!
-//! In: the answers of both versions to the same messages. Out: the one that counts, and how they compare. The version that the
-//! subscription names is asked about every message all the time, so that its state stays whole for the way back.
+//! Both versions evaluate the canary's messages. This module compares their results and picks the one to use. The
+//! current version keeps getting every message, so that its state is complete after a rollback.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -11,15 +12,14 @@ use super::subscription_extension::{Canary, Extension, PluginSettings, PluginSlo
 use crate::base::json::{self, Invalid, Limits, Members};
 use crate::plugin::{BuiltIn, Fault, Instance, Verdict, World};
 
-/// How many slots there are.
 const SLOTS: f64 = 65_536.0;
 
-/// A share in slots: at least one, at most all of them.
+/// Converts a share of the sources to a number of slots, rounding up.
 fn slots(share: f64) -> u32 {
     (share * SLOTS).ceil() as u32
 }
 
-/// The body of a PUT of a canary.
+/// The body of a PUT request for a canary.
 #[derive(Clone, PartialEq, Debug)]
 pub struct CanaryRequest {
     plugin: String,
@@ -30,16 +30,17 @@ pub struct CanaryRequest {
 }
 
 impl CanaryRequest {
-    /// Reads `{"plugin","version","settings","share","place"}`; `plugin` and `share` have to be there.
+    /// Parses `{"plugin","version","settings","share","place"}`. `plugin` and `share` are required.
     ///
     /// # Errors
-    /// What is wrong, by its member.
+    /// The error names the invalid field.
     pub fn parse(body: &[u8], limits: &Limits) -> Result<Self, Invalid> {
         let members = Members::parse(body, limits)?;
         members.only(&["plugin", "version", "settings", "share", "place"])?;
         let (plugin, version, settings) = PluginUse::parts(&members)?;
-        let share =
-            members.get("share").ok_or_else(|| Invalid::new("share", "must say for which part of the sources"))?;
+        let share = members
+            .get("share")
+            .ok_or_else(|| Invalid::new("share", "is required: the fraction of the sources that the canary handles"))?;
         let share = json::number(share, "share")?;
         if !(share > 0.0 && share <= 1.0) {
             return Err(Invalid::new("share", "must be more than 0 and at most 1"));
@@ -50,10 +51,10 @@ impl CanaryRequest {
         Ok(Self { plugin, version, settings, share, place: place.transpose()? })
     }
 
-    /// The canary of this subscription that it means; its version may be open yet.
+    /// Resolves the request against a subscription. The canary's version may still be unspecified.
     ///
     /// # Errors
-    /// If it has no place there.
+    /// Fails if the subscription has no plugin that the canary can replace.
     pub fn of(self, subscription: &Extension, since_ms: i64) -> Result<Canary, Invalid> {
         let place = match self.place {
             Some(place) => place,
@@ -64,7 +65,7 @@ impl CanaryRequest {
             .ok_or_else(|| Invalid::new("place", format!("the subscription has no plugin at {place}")))?;
         let fragments = BuiltIn::FragmentsToCopy.name();
         if [current.plugin.as_str(), &self.plugin].contains(&fragments) {
-            let text = format!("'{fragments}' stands for 'fragmentsToCopy', and has no versions");
+            let text = format!("'{fragments}' implements 'fragmentsToCopy' and has no versions");
             return Err(Invalid::new("plugin", text));
         }
         let settings = self.settings.unwrap_or_else(|| current.settings.clone());
@@ -73,61 +74,61 @@ impl CanaryRequest {
     }
 }
 
-/// When a canary is taken back.
+/// Thresholds for rolling back a canary.
 #[derive(Clone, Copy, Debug)]
 pub struct CanaryLimits {
-    /// Messages that it has to have judged.
+    /// Number of messages that the canary must evaluate before its fault rate counts.
     pub messages: u64,
-    /// Percent of them that it may fail on.
+    /// Percentage of those messages on which it may fail.
     pub fault_percent: u64,
 }
 
-/// A canary in force.
+/// A running canary.
 #[derive(Debug)]
 pub struct ActiveCanary {
-    /// Its plugin.
+    /// The canary's plugin instance.
     pub instance: Instance,
-    /// Which list of the route's instances it has its place in, and where.
+    /// Whether the canary replaces a filter or a transform, and at which index.
     pub(super) world: World,
     pub(super) step: usize,
-    /// It decides for the slots below.
+    /// The canary handles the slots below this number.
     slots: u32,
     since: Instant,
     figures: Mutex<Figures>,
 }
 
-/// How the answers of a canary and of the version in force to the same messages compare. Each message counts once, to `equal`,
-/// `passes_more`, `drops_more`, `bodies_differ` or where somebody failed.
+/// Compares the results of a canary and the current version on the same messages. Each message counts as `equal`,
+/// `passes_more`, `drops_more` or `bodies_differ`, unless either version failed on it.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct Figures {
-    /// Messages that both judged.
+    /// Messages that both versions evaluated.
     pub messages: u64,
     /// Same verdict, same body.
     pub equal: u64,
-    /// The canary passes what would have been dropped.
+    /// Messages that the canary passes and the current version drops.
     pub passes_more: u64,
-    /// The canary drops what would have passed.
+    /// Messages that the canary drops and the current version passes.
     pub drops_more: u64,
-    /// The bodies are not the same, byte for byte.
+    /// Messages whose transformed bodies are not byte for byte the same.
     pub bodies_differ: u64,
-    /// The version in force.
+    /// Statistics of the current version.
     pub current: Side,
-    /// The canary.
+    /// Statistics of the canary.
     pub canary: Side,
-    /// The last thing that the canary failed with.
+    /// The canary's most recent fault.
     pub last_fault: Option<Fault>,
 }
 
-/// One of both versions.
+/// Statistics of one of the two versions.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct Side {
-    /// Messages that it failed on.
+    /// Number of messages on which this version failed.
     pub faults: u64,
-    /// What the messages took of the processor.
+    /// CPU time spent on all messages.
     pub processor_time: Duration,
 }
 
-/// An answer, and the processor time that it took.
+/// A plugin's result and the CPU time that it took.
 pub type Judged<T> = (Result<T, Fault>, Duration);
 
 impl Side {
@@ -142,25 +143,25 @@ impl ActiveCanary {
         Self { instance, world, step, slots: slots(share), since: Instant::now(), figures: Mutex::default() }
     }
 
-    /// Whether it decides for the sources of this slot. A larger share takes all that a smaller one takes.
+    /// Whether the canary handles the sources in this slot. A larger share includes all slots of a smaller one.
     #[must_use]
     pub fn takes(&self, slot: Slot) -> bool {
         u32::from(slot) < self.slots
     }
 
-    /// Which answer counts: the canary's, unless it has failed.
+    /// Records the comparison, and returns the canary's result. If the canary failed, returns the current version's.
     pub fn decide<T: Clone + Into<Verdict>>(&self, current: Judged<T>, canary: Judged<T>) -> Result<T, Fault> {
         self.figures.lock().unwrap_or_else(PoisonError::into_inner).compare(&current, &canary);
         canary.0.or(current.0)
     }
 
-    /// How the answers compare so far.
+    /// The comparison so far.
     #[must_use]
     pub fn figures(&self) -> Figures {
         self.figures.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Since when they are compared.
+    /// When the comparison started.
     #[must_use]
     pub fn since(&self) -> Instant {
         self.since
@@ -188,8 +189,8 @@ impl Figures {
         }
     }
 
-    /// Why the canary has to be taken back: it fails too often, and more often than the version in force. One that is asked no
-    /// more has failed for good.
+    /// Returns a reason if the canary must be rolled back: it fails more often than the current version, and either
+    /// exceeds the limit or is quarantined or unavailable.
     #[must_use]
     pub fn failure(&self, limits: CanaryLimits) -> Option<String> {
         let Self { messages, last_fault, .. } = self;
@@ -198,7 +199,7 @@ impl Figures {
         let for_good = matches!(last, Fault::Quarantined(_) | Fault::Unavailable(_));
         let too_often = *messages >= limits.messages && canary_faults * 100 > limits.fault_percent * messages;
         (canary_faults > current_faults && (for_good || too_often))
-            .then(|| format!("it failed on {canary_faults} of {messages} messages, on the last of them so: {last}"))
+            .then(|| format!("it failed on {canary_faults} of {messages} messages, most recently with: {last}"))
     }
 }
 
@@ -277,7 +278,7 @@ mod tests {
         }
         assert_eq!(
             failure(20, 0, 2).unwrap(),
-            "it failed on 2 of 20 messages, on the last of them so: the plugin failed: unreachable"
+            "it failed on 2 of 20 messages, most recently with: the plugin failed: unreachable"
         );
         let in_quarantine = Figures {
             messages: 1,
@@ -285,7 +286,7 @@ mod tests {
             last_fault: Some(Fault::Quarantined("it traps".into())),
             ..Figures::default()
         };
-        assert!(in_quarantine.failure(LIMITS).is_some(), "it will not be asked again");
+        assert!(in_quarantine.failure(LIMITS).is_some(), "a quarantined canary is never called again");
     }
 
     #[test]
@@ -294,12 +295,12 @@ mod tests {
         for (text, expected) in [
             ("[]", ""),
             (r#"{"share":1}"#, "plugin: must name a plugin"),
-            (r#"{"plugin":"a"}"#, "share: must say"),
+            (r#"{"plugin":"a"}"#, "share: is required"),
             (r#"{"plugin":"a","share":0}"#, "share: must be more than 0 and at most 1"),
             (r#"{"plugin":"a","share":1.01}"#, "share: must be more than 0"),
             (r#"{"plugin":"a","share":"1"}"#, "share: "),
             (r#"{"plugin":"a","share":1,"place":"filters"}"#, "place: must be like 'filters[0]'"),
-            (r#"{"plugin":"a","share":1,"version":0}"#, "version: must be a number from 1 on"),
+            (r#"{"plugin":"a","share":1,"version":0}"#, "version: must be a positive integer"),
             (r#"{"plugin":"a","share":1,"x":1}"#, "x: is not a known member"),
         ] {
             let error = parse(text).unwrap_err().to_string();
@@ -316,8 +317,8 @@ mod tests {
         let other = canary(r#"{"plugin":"z","settings":[],"share":1,"place":"transforms[0]"}"#).unwrap();
         assert_eq!((other.named.plugin.as_str(), other.named.settings.as_str()), ("z", "[]"));
         for (text, expected) in [
-            (r#"{"plugin":"z","share":1}"#, "plugin: 'z' is not among those that the subscription names"),
-            (r#"{"plugin":"b","share":1}"#, "place: must say which, since the subscription names 'b' more than once"),
+            (r#"{"plugin":"z","share":1}"#, "plugin: the subscription does not use 'z'"),
+            (r#"{"plugin":"b","share":1}"#, "place: is required, because the subscription uses 'b' more than once"),
             (r#"{"plugin":"b","share":1,"place":"filters[3]"}"#, "place: the subscription has no plugin at filters[3]"),
         ] {
             let error = canary(text).unwrap_err().to_string();
@@ -326,7 +327,7 @@ mod tests {
     }
 
     proptest! {
-        /// The share is kept to within one slot, is stable, and grows without giving anything back.
+        /// The share is accurate to one slot, and a larger share never has fewer slots.
         #[test]
         fn a_share_is_a_part_of_the_slots(share in 1e-9..=1.0_f64, larger in 0.0..=1.0_f64) {
             let of = f64::from(slots(share));

@@ -1,8 +1,9 @@
-//! The lower half of the line: from the backlog to frames or requests for one consumer, and from its acknowledgements back.
+//! The outbound half of the engine: turns the backlog into frames for one consumer, and passes its acknowledgements
+//! back.
 //!
 //! ```text
-//! backlog ─▶ Group::claim (window, share, order) ─▶ bodies ─▶ frame, Notification ─▶ websocket or push
-//! websocket or push ─▶ acknowledgement ─▶ Group::acknowledge ─▶ writer (the last reference frees the message)
+//! backlog ─▶ claim (window, share, order) ─▶ read bodies ─▶ frame or Notification ─▶ WebSocket or push
+//! WebSocket or push ─▶ acknowledgement ─▶ consumer group ─▶ writer (the last reference deletes the message)
 //! ```
 
 use std::borrow::Cow;
@@ -18,12 +19,14 @@ use crate::base::message::{Action, Message, Tenant};
 use crate::base::random::random;
 use crate::store::StoreError;
 
-/// Messages that are read and rendered at a time.
+/// Limit on messages that are read and rendered at a time.
 const PAGE_MESSAGES: usize = 256;
-/// Bytes that are read and rendered at a time, which each consumer that does not read costs (at least one message).
+/// Limit on bytes that are read and rendered at a time, which is the memory cost of a stalled consumer. The first
+/// message may exceed it.
 const PAGE_BYTES: usize = 128 << 10;
 
-/// What a stored form was made of, and the type that stands in it; `None` if the disk has spoilt it.
+/// Reconstructs a held message, and the type in its description line, from its stored form. Returns `None` if that is
+/// corrupt.
 #[must_use]
 pub fn original(tenant: &Tenant, stored: &Bytes, held: &Held) -> Option<(Message, String)> {
     let Notification { description, action, body, .. } = Notification::of(stored);
@@ -46,7 +49,7 @@ pub fn original(tenant: &Tenant, stored: &Bytes, held: &Held) -> Option<(Message
     ))
 }
 
-/// The frame as the consumer gets it: acknowledgement, description, action, `message-id`, blank line, body.
+/// Renders the frame that a consumer receives: acknowledgement id, description, action, `message-id`, blank line, body.
 fn frame(epoch: u64, id: u64, stored: &str) -> String {
     let mut frame = String::with_capacity(HEADER_BYTES + stored.len());
     STANDARD.encode_string(ack_bytes(epoch, id), &mut frame);
@@ -54,7 +57,7 @@ fn frame(epoch: u64, id: u64, stored: &str) -> String {
     with_id(frame, id, stored)
 }
 
-/// The stored form with the line `message-id`, behind what is there.
+/// Appends the stored form to `frame`, inserting the `message-id` line.
 fn with_id(mut frame: String, id: u64, stored: &str) -> String {
     let blank = blank_line(stored.as_bytes());
     frame.push_str(&stored[..blank.start]);
@@ -65,9 +68,9 @@ fn with_id(mut frame: String, id: u64, stored: &str) -> String {
     frame
 }
 
-/// A stored form is text, unless the disk has spoilt it.
+/// A stored form is UTF-8, unless it was corrupted on disk.
 fn text(stored: &[u8]) -> Cow<'_, str> {
-    // To replace what is wrong takes much longer, even where nothing is.
+    // The lossy conversion is much slower, even for valid input.
     str::from_utf8(stored).map_or_else(|_| String::from_utf8_lossy(stored), Cow::Borrowed)
 }
 
@@ -78,12 +81,12 @@ fn ack_bytes(epoch: u64, id: u64) -> [u8; 16] {
     bytes
 }
 
-/// Tells the connections apart, so that an acknowledgement that belongs to another one is not taken for this one's.
+/// Gives each connection a unique epoch, so that acknowledgements from another connection can be recognised.
 #[derive(Debug)]
 pub struct Epochs(AtomicU64);
 
 impl Epochs {
-    /// Begins at random, so that epochs of different starts differ too.
+    /// Starts at a random number, so that epochs also differ across restarts.
     #[must_use]
     pub fn new() -> Self {
         Self(AtomicU64::new(u64::from_be_bytes(random())))
@@ -100,39 +103,40 @@ impl Default for Epochs {
     }
 }
 
-/// What a text from a consumer turned out to be.
+/// The meaning of a text message from a consumer.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Acknowledgement {
-    /// Of this connection, for a message that was perhaps sent on it; see [`Delivery::acknowledge`].
+    /// An acknowledgement with this connection's epoch. [`Delivery::acknowledge`] checks whether the message is in
+    /// flight.
     Own(u64),
-    /// Of another connection.
+    /// An acknowledgement for a message that was sent on another connection.
     Foreign,
-    /// Not an acknowledgement at all.
+    /// Not an acknowledgement.
     Garbage,
 }
 
-/// The delivery to one connection.
+/// Delivers a consumer's messages to one connection.
 pub struct Delivery {
-    /// The hold on the consumer.
+    /// The connection's membership in its consumer.
     pub attached: Attached,
     bodies: Bodies,
     epoch: u64,
 }
 
 impl Delivery {
-    /// Begins with what the consumer has not acknowledged.
+    /// Starts delivery at the consumer's first unacknowledged message.
     #[must_use]
     pub fn new(attached: Attached, bodies: Bodies, epochs: &Epochs) -> Self {
         Self { attached, bodies, epoch: epochs.next() }
     }
 
-    /// The next frames, in order; none while the window is full or nothing waits.
+    /// Returns the next frames in order. Empty if the window is full or there are no messages.
     pub async fn next(&mut self) -> Result<Vec<String>, StoreError> {
         let epoch = self.epoch;
         Ok(self.claim(|id, stored| frame(epoch, id, stored)).await?.into_iter().map(|(_, frame)| frame).collect())
     }
 
-    /// The next messages by their ids, for a transport that has acknowledgements of its own.
+    /// Returns the next messages with their ids, for a transport that has its own acknowledgements.
     pub async fn next_messages(&mut self) -> Result<Vec<(u64, String)>, StoreError> {
         self.claim(|id, stored| with_id(String::with_capacity(HEADER_BYTES + stored.len()), id, stored)).await
     }
@@ -142,7 +146,7 @@ impl Delivery {
             let ids = self.attached.claim(PAGE_MESSAGES, PAGE_BYTES);
             let stored = self.attached.read(&ids, &self.bodies).await?;
             if stored.is_empty() && !ids.is_empty() {
-                // All of them were given up meanwhile; what follows may be there.
+                // All claimed messages were dropped in the meantime, but later ones may exist.
                 continue;
             }
             let render = |(id, stored): (u64, Bytes)| (id, render(id, &text(&stored)));
@@ -150,7 +154,7 @@ impl Delivery {
         }
     }
 
-    /// Reads a text from the consumer. Each acknowledgement stands for one message.
+    /// Parses a text message from the consumer. Each acknowledgement covers one message.
     #[must_use]
     pub fn acknowledgement(&self, text: &str) -> Acknowledgement {
         let mut bytes = [0; 18];
@@ -160,7 +164,7 @@ impl Delivery {
         if epoch == self.epoch { Acknowledgement::Own(id) } else { Acknowledgement::Foreign }
     }
 
-    /// Takes acknowledgements. Returns those of messages that were sent on this connection and not acknowledged before.
+    /// Acknowledges messages. Returns those that were in flight on this connection.
     pub fn acknowledge(&mut self, ids: Vec<u64>) -> Vec<u64> {
         self.attached.acknowledge_all(ids)
     }

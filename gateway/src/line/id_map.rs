@@ -1,13 +1,14 @@
-//! Values by message id. Ids mostly come and go in ascending order, and for that a sorted queue is much quicker than a tree.
+//! A map keyed by message id. Ids are mostly inserted and removed in ascending order, for which a sorted deque is much
+//! faster than a tree.
 
 use std::collections::VecDeque;
 
-/// Room that an empty map keeps.
+/// Capacity that the map keeps when it becomes empty.
 const KEPT: usize = 256;
 
-/// Where `id` is among items with ascending ids, or else where it belongs.
+/// Like `binary_search`, for items sorted by id, with fast paths for consecutive ids and for appending.
 pub(super) fn search<T>(items: &VecDeque<T>, id: u64, id_of: impl Fn(&T) -> u64) -> Result<usize, usize> {
-    // Where it is if no id before it is missing.
+    // The index that `id` has if there are no gaps before it.
     let guess = items.front().and_then(|first| usize::try_from(id.checked_sub(id_of(first))?).ok());
     match guess {
         Some(at) if items.get(at).is_some_and(|item| id_of(item) == id) => Ok(at),
@@ -16,7 +17,7 @@ pub(super) fn search<T>(items: &VecDeque<T>, id: u64, id_of: impl Fn(&T) -> u64)
     }
 }
 
-/// A change in the middle moves what stands between it and the nearer end.
+/// Inserting or removing in the middle shifts the entries up to the nearer end.
 #[derive(Clone, Debug)]
 pub(super) struct IdMap<V>(VecDeque<(u64, V)>);
 
@@ -60,12 +61,12 @@ impl<V> IdMap<V> {
         Some(value)
     }
 
-    /// The one with the lowest id.
+    /// The entry with the lowest id.
     pub(super) fn first(&self) -> Option<(u64, &V)> {
         self.0.front().map(|(id, value)| (*id, value))
     }
 
-    /// Ascending.
+    /// Iterates in ascending order of ids.
     pub(super) fn iter(&self) -> impl Iterator<Item = (u64, &V)> {
         self.0.iter().map(|(id, value)| (*id, value))
     }

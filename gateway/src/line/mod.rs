@@ -1,7 +1,7 @@
-//! The line that every message takes, whichever protocol family it belongs to.
+//! The engine: the path that every message takes, whichever protocol family it belongs to.
 //!
 //! ```text
-//! pipeline: select ─▶ filters ─▶ transforms ─▶ writer: ONE COMMIT with the objects ─▶ backlog ─▶ consumer ─▶ websocket, push
+//! pipeline (select, filter, transform) ─▶ writer (one commit with the objects) ─▶ backlog ─▶ WebSocket or push
 //! ```
 
 pub mod backlog;

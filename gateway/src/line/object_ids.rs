@@ -1,14 +1,15 @@
-//! Object ids: one counter for all kinds and tenants, reserved in blocks, so that an id is never given twice.
+//! Allocates object ids from one counter for all types and tenants. Ids are reserved on disk in blocks, so none is ever
+//! reused.
 
 use std::sync::{Mutex, PoisonError};
 
 use super::writer::{Refused, Writer};
 use crate::store::{Statement, StoreError, Value};
 
-/// Ids that one reservation covers. A restart leaves the rest of a block unused.
+/// Number of ids per reservation. A restart skips the rest of a block.
 const BLOCK: u64 = 1 << 16;
 
-/// The counter.
+/// The allocator of object ids.
 pub struct ObjectIds {
     block: Mutex<Block>,
     /// Held while a block is being reserved.
@@ -22,20 +23,20 @@ struct Block {
 }
 
 impl ObjectIds {
-    /// Begins with the next id that no block has reserved.
+    /// Starts at the first id that has not been reserved.
     pub async fn load(store: &sqlx::SqlitePool) -> Result<Self, StoreError> {
         let next: i64 = sqlx::query_scalar("SELECT v FROM meta WHERE k = 'object_id'").fetch_one(store).await?;
         let next = next.cast_unsigned();
         Ok(Self { block: Mutex::new(Block { next, end: next }), reserving: tokio::sync::Mutex::new(()) })
     }
 
-    /// The first of `count` consecutive ids; waits for a commit when the block is used up.
+    /// Allocates `count` consecutive ids and returns the first. Waits for a commit if the block is used up.
     pub async fn take(&self, count: u64, writer: &Writer) -> Result<u64, Refused> {
         if let Some(first) = self.try_take(count) {
             return Ok(first);
         }
         let _reserving = self.reserving.lock().await;
-        // Another request may have reserved while this one waited.
+        // Another request may have reserved a block while this one waited.
         if let Some(first) = self.try_take(count) {
             return Ok(first);
         }
@@ -43,7 +44,7 @@ impl ObjectIds {
         let end = start + count + BLOCK;
         let values = vec![Value::Int(end.cast_signed())];
         let statement = Statement { sql: "UPDATE meta SET v = ? WHERE k = 'object_id'", values };
-        // Boxed, or every request would carry room for it.
+        // Boxed to keep the future of every request small.
         Box::pin(writer.commit_bookkeeping(vec![statement])).await?;
         *self.block.lock().unwrap_or_else(PoisonError::into_inner) = Block { next: start + count, end };
         Ok(start)

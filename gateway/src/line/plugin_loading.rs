@@ -1,4 +1,4 @@
-//! Gives a subscription the plugins that it names: found, configured, and ready to be asked.
+//! Finds, loads and configures the plugins of a subscription.
 
 use super::subscription_extension::{Canary, PluginUse};
 use super::uploaded_plugins::{Registry, RegistryError};
@@ -9,18 +9,18 @@ use crate::plugin::{BuiltIn, Fault, Instance, Plugin, PluginError, PluginId, Wor
 /// How strictly plugins are loaded.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Stage {
-    /// Somebody asks for it, and is told what is wrong with it.
+    /// For a request from a client: any problem is returned as an error.
     Asked,
-    /// It is in force, and the plugins that it names are still to be loaded.
+    /// For a stored subscription at startup: placeholders stand in for the plugins until they are loaded.
     Starting,
-    /// It is in force as it is: what cannot be had stands in for itself and answers with faults.
+    /// For an active subscription: a plugin that cannot be loaded is replaced by one that always faults.
     InForce,
 }
 
-/// Why a subscription cannot have its plugins.
+/// Why a subscription's plugins cannot be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
-    /// The request has to be changed.
+    /// The request is invalid.
     #[error(transparent)]
     Invalid(#[from] Invalid),
     /// The plugin failed.
@@ -34,27 +34,27 @@ pub enum LoadError {
 /// Loads plugins for the subscriptions of a tenant.
 #[derive(Clone, Copy)]
 pub struct Loading<'a> {
-    /// What there is.
+    /// The uploaded plugins.
     pub registry: &'a Registry,
-    /// Whose subscription it is.
+    /// The tenant that owns the subscriptions.
     pub tenant: &'a Tenant,
-    /// How far it is.
+    /// How to handle plugins that cannot be loaded.
     pub stage: Stage,
 }
 
 impl Loading<'_> {
-    /// The instance of a subscription's canary, whose version is filled in.
+    /// Loads a subscription's canary, and fills in its version.
     ///
     /// # Errors
-    /// Names the member that is wrong.
+    /// The error names the invalid field.
     pub async fn canary(&self, subscription: u64, canary: &mut Canary) -> Result<Instance, LoadError> {
         self.named(canary.place.world, &mut canary.named, subscription, "canary").await
     }
 
-    /// An instance of each plugin that the list `field` names.
+    /// Loads each plugin in `list`. `field` is the list's name in errors.
     ///
     /// # Errors
-    /// Those of [`Loading::named`].
+    /// See [`PluginLoader::load`].
     pub async fn list(
         &self,
         world: World,
@@ -69,10 +69,10 @@ impl Loading<'_> {
         Ok(instances)
     }
 
-    /// An instance of the plugin that `field` names. A version that it leaves open is filled in.
+    /// Loads one plugin, and fills in its version if that is unspecified. `field` is its path in errors.
     ///
     /// # Errors
-    /// Names the member that is wrong.
+    /// The error names the invalid field.
     pub async fn named(
         &self,
         world: World,
@@ -93,10 +93,11 @@ impl Loading<'_> {
         self.configure(&plugin, named.settings.as_str(), subscription, field).await
     }
 
-    /// An instance with the settings of `field`, which is empty where the plugin itself says where they come from.
+    /// Configures an instance of a plugin. `field` is its path in errors, or empty if the plugin's own errors name the
+    /// field.
     ///
     /// # Errors
-    /// What the plugin has against its settings.
+    /// Fails if the plugin rejects the settings.
     pub async fn configure(
         &self,
         plugin: &Plugin,
@@ -113,7 +114,7 @@ impl Loading<'_> {
         };
         let error = match configured {
             Err(error) if self.stage != Stage::Asked => {
-                tracing::error!(tenant = %self.tenant, subscription, ?plugin, %error, "a plugin takes its settings no more");
+                tracing::error!(tenant = %self.tenant, subscription, ?plugin, %error, "a plugin no longer accepts its settings");
                 let unavailable = Plugin::unavailable(plugin.id().clone(), plugin.world(), &error.to_string());
                 return Ok(plugins.configure_again(self.tenant, &unavailable, settings, subscription).await?);
             }
@@ -131,10 +132,10 @@ impl Loading<'_> {
         })
     }
 
-    /// Refuses plugins that were deleted while they were loaded.
+    /// Checks that none of the plugins was deleted while it was being loaded.
     ///
     /// # Errors
-    /// Names the first that is gone.
+    /// The error names the first deleted plugin.
     pub async fn still_there(&self, plugins: impl IntoIterator<Item = &PluginUse>) -> Result<(), LoadError> {
         for named in plugins.into_iter().filter(|named| named.version.is_some()) {
             match self.registry.version(self.tenant, &named.plugin, named.version).await {
@@ -147,13 +148,14 @@ impl Loading<'_> {
         Ok(())
     }
 
-    /// The tenant's own plugin, or the built-in one: so a plugin stays itself when a later gateway has one of its name built in.
+    /// Looks for the tenant's own plugin before a built-in one, so that an upgrade that adds a built-in plugin of the
+    /// same name changes nothing.
     async fn find(&self, PluginUse { plugin, version, .. }: &PluginUse, field: &str) -> Result<Plugin, LoadError> {
         if plugin == BuiltIn::TypeFilter.name() {
             let text = "use subscriptionFilter.typeFilter instead";
             return Err(Invalid::new(&format!("{field}.plugin"), text).into());
         }
-        // What was made without a version, and still has none, is built in.
+        // In a stored subscription, a plugin without a version is built in.
         if self.stage == Stage::Asked || version.is_some() {
             match self.registry.get(self.tenant, plugin, *version).await {
                 Err(RegistryError::Missing { .. }) => {}
@@ -175,11 +177,11 @@ impl Loading<'_> {
 
     fn stand_in(&self, world: World, named: &PluginUse, error: &LoadError) -> Plugin {
         let PluginUse { plugin, version, .. } = named;
-        tracing::error!(tenant = %self.tenant, plugin, version, %error, "a plugin that a subscription names cannot be had");
+        tracing::error!(tenant = %self.tenant, plugin, version, %error, "cannot load a plugin of a subscription");
         Plugin::unavailable(self.id(named), world, &error.to_string())
     }
 
-    /// The plugin that a subscription in force names.
+    /// The id of a plugin in a stored subscription.
     fn id(&self, PluginUse { plugin, version, .. }: &PluginUse) -> PluginId {
         let tenant = version.map(|_| self.tenant.clone());
         PluginId { tenant, name: plugin.as_str().into(), version: version.unwrap_or(1) }

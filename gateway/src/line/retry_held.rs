@@ -1,6 +1,6 @@
-//! Held messages are tried again: soon after their plugin has failed, then less and less often. They go with their subscription.
+//! Retries held messages with exponential backoff, and deletes those of deleted subscriptions.
 //!
-//! In: the queues of held messages, read once a second. Out: releases.
+//! The queues of held messages are scanned once a second.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -18,30 +18,29 @@ use crate::base::random::chance;
 use crate::base::supervisor::supervised;
 use crate::base::telemetry::messages_dropped;
 
-/// Time between two looks.
 const PERIOD: Duration = Duration::from_secs(1);
-/// The pause before the first attempt; each that changes nothing doubles it.
+/// Delay before the first attempt. It doubles after each attempt that releases nothing.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
-/// Messages that one transaction deletes, and the pause after it.
+/// Messages deleted per transaction, and the delay after each transaction.
 const CHUNK: usize = 1000;
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// What is needed for it.
+/// The background job that retries held messages.
 pub struct Retries {
-    /// Subscriptions in force.
+    /// The active subscriptions.
     pub routes: Arc<Routes>,
-    /// Where messages are held.
+    /// The topics to scan.
     pub topics: Topics,
-    /// Releases them.
+    /// Releases held messages.
     pub pipeline: Pipeline,
-    /// Deletes them.
+    /// Deletes held messages.
     pub writer: Writer,
-    /// The longest pause between two attempts.
+    /// Upper bound on the delay between attempts.
     pub longest_pause: Duration,
 }
 
 impl Retries {
-    /// Runs until `stop` ends.
+    /// Runs until `stop` is cancelled.
     pub async fn run(self, stop: CancellationToken) {
         let mut attempts = HashMap::new();
         while stop.run_until_cancelled(tokio::time::sleep(PERIOD)).await.is_some() {
@@ -49,7 +48,7 @@ impl Retries {
         }
     }
 
-    /// `attempts` has a task for each subscription, by its id, that leads a queue.
+    /// `retry_tasks` has a task for each subscription whose message is at the head of a queue, by subscription id.
     async fn look(&self, attempts: &mut HashMap<u64, AbortOnDropHandle<()>>) {
         let mut leading = BTreeMap::new();
         for (topic, subscriptions) in self.topics.holding() {
@@ -59,7 +58,7 @@ impl Retries {
             leading.extend(kept.iter().filter(|one| one.leads).map(|one| (one.subscription, tenant.clone())));
             self.forget(&topic, deleted.iter().map(|one| one.subscription).collect()).await;
         }
-        // Whoever leads a queue again begins with a short pause.
+        // Abort the other tasks, so that a subscription's backoff starts over if it fails again.
         attempts.retain(|subscription, _| leading.contains_key(subscription));
         for (subscription, tenant) in leading {
             attempts.entry(subscription).or_insert_with(|| {
@@ -69,7 +68,7 @@ impl Retries {
         }
     }
 
-    /// What subscriptions held that were deleted goes.
+    /// Deletes the held messages of deleted subscriptions.
     async fn forget(&self, topic: &Arc<Topic>, deleted: Vec<u64>) {
         loop {
             let ids: Vec<u64> = deleted.iter().flat_map(|id| topic.held_by(*id, CHUNK)).take(CHUNK).collect();
@@ -79,7 +78,7 @@ impl Retries {
             }
             let releases = ids.into_iter().map(|id| Release { id, body: None }).collect();
             if self.writer.release(topic.clone(), releases).await.is_err() {
-                // The writer has said why; the next look tries it again.
+                // The writer has logged the error. The next scan tries again.
                 return;
             }
             messages_dropped("subscription_deleted").increment(missed as u64);
@@ -91,10 +90,10 @@ impl Retries {
 async fn retry(pipeline: Pipeline, tenant: Tenant, subscription: u64, longest: Duration) {
     let mut pause = FIRST_PAUSE.min(longest);
     loop {
-        // Subscriptions of one plugin do not all come at once.
+        // Add jitter, so that the subscriptions of one plugin do not all retry at once.
         tokio::time::sleep(pause.mul_f64(0.5 + chance() / 2.0)).await;
         let released = pipeline.release(&tenant, [subscription]).await;
-        tracing::debug!(%tenant, subscription, ?released, "held messages were tried again");
+        tracing::debug!(%tenant, subscription, ?released, "retried held messages");
         let idle = released.passed + released.dropped == 0;
         pause = if idle { (2 * pause).min(longest) } else { FIRST_PAUSE.min(longest) };
     }

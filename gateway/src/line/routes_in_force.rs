@@ -1,4 +1,4 @@
-//! Subscriptions in force, as the line sees them: by their ids, whichever protocol family they belong to.
+//! The routing table: the active subscriptions of all protocol families, by tenant and id.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -11,29 +11,30 @@ use crate::base::message::{SourceId, Tenant};
 use crate::base::quick_hash::QuickMap;
 use crate::plugin::{Fault, Instance, PluginId, World};
 
-/// A subscription in force: where its messages go, and which plugins they pass.
+/// An active subscription: the topic that gets its messages, and the plugins that process them.
 #[derive(Debug)]
 pub struct Route {
-    /// Id of the subscription.
+    /// The subscription's id.
     pub id: u64,
-    /// The topic that it feeds.
+    /// The topic that the subscription feeds.
     pub topic: Arc<TopicKey>,
-    /// What the subscription says of its plugins.
+    /// The subscription's plugin configuration.
     pub extension: Extension,
-    /// Decide one after another whether a message is forwarded.
+    /// Run in order to decide whether a message is forwarded.
     pub filters: Vec<Instance>,
-    /// How many of the filters stand for properties of the subscription, before those that `extension` names.
+    /// Number of leading filters that implement the subscription's own properties. The filters of `extension` follow
+    /// them.
     pub own_filters: usize,
-    /// Reshape one after another what is forwarded.
+    /// Run in order on each forwarded message.
     pub transforms: Vec<Instance>,
-    /// Says what goes along with notifications.
+    /// Produces the metadata that is sent with notifications.
     pub metadata: Option<Instance>,
-    /// Decides in the place of one of them for a share of the sources.
+    /// Replaces one of the plugins for a share of the sources.
     pub canary: Option<ActiveCanary>,
 }
 
 impl Route {
-    /// Its plugins of a world, in order.
+    /// The route's plugins of one world, in order.
     #[must_use]
     pub fn instances(&self, world: World) -> &[Instance] {
         match world {
@@ -43,23 +44,23 @@ impl Route {
         }
     }
 
-    /// The canary, if it has its place at this step and decides for this source.
+    /// Returns the canary if it replaces the plugin at this step and covers this source.
     #[must_use]
     pub fn canary_for(&self, world: World, step: usize, source: &SourceId) -> Option<&ActiveCanary> {
         let canary = self.canary.as_ref().filter(|canary| (canary.world, canary.step) == (world, step))?;
         canary.takes(slot(source)).then_some(canary)
     }
 
-    /// What becomes of a message that one of its plugins fails on so.
+    /// What to do with a message on which a plugin of this route fails with `fault`.
     #[must_use]
     pub fn on_fault(&self, fault: &Fault) -> OnFault {
         let wanted = match fault {
-            // The gateway is still loading the plugin; that is no failure of it.
+            // The plugin is still loading, which is not its fault.
             Fault::Loading => OnFault::Hold,
             _ => self.extension.on_fault.unwrap_or_default(),
         };
         match wanted {
-            // Nothing of a non-persistent topic is kept.
+            // Non-persistent topics cannot hold messages.
             OnFault::Hold if self.topic.non_persistent => OnFault::Drop,
             wanted => wanted,
         }
@@ -79,7 +80,7 @@ impl Route {
         self.extension.gap_messages == Some(true)
     }
 
-    /// The same with this canary, of which `instance` is the plugin, instead of any other.
+    /// Returns a copy with this canary, which replaces any previous one.
     #[must_use]
     pub fn with(&self, canary: Canary, instance: Instance) -> Self {
         let PluginSlot { world, at } = canary.place;
@@ -89,7 +90,7 @@ impl Route {
         Self { extension, canary: Some(active), ..self.without_canary(None) }
     }
 
-    /// The same without a canary, and with what became of it.
+    /// Returns a copy without a canary. `rolled_back` records why the canary was removed, if it failed.
     #[must_use]
     pub fn without_canary(&self, rolled_back: Option<RolledBack>) -> Self {
         Self {
@@ -104,7 +105,7 @@ impl Route {
         }
     }
 
-    /// The same with the canary in its place, if there is one.
+    /// Returns a copy in which the canary has replaced the current version, or `None` if there is no canary.
     #[must_use]
     pub fn promoted(&self) -> Option<Self> {
         let ActiveCanary { world, step, instance, .. } = self.canary.as_ref()?;
@@ -125,30 +126,30 @@ impl Route {
 #[derive(Default)]
 pub struct Routes {
     tenants: RwLock<QuickMap<Tenant, OfTenant>>,
-    /// Takes the messages of all tenants.
+    /// A route that gets every message of every tenant.
     of_all: OnceLock<Arc<Route>>,
 }
 
 #[derive(Default)]
 struct OfTenant {
     by_id: BTreeMap<u64, Arc<Route>>,
-    /// How many ask for gap messages, by topic.
+    /// Number of subscriptions that request gap messages, by topic.
     gaps: QuickMap<Arc<TopicKey>, usize>,
 }
 
 impl Routes {
-    /// Puts a subscription in force.
+    /// Activates a subscription.
     pub fn insert(&self, route: Route) {
         self.write().entry(route.topic.tenant.clone()).or_default().insert(Arc::new(route));
     }
 
-    /// Puts a subscription out of force; false if there is none with this id.
+    /// Deactivates a subscription. Returns false if it does not exist.
     pub fn remove(&self, tenant: &Tenant, id: u64) -> bool {
         self.write().get_mut(tenant).is_some_and(|routes| routes.remove(id))
     }
 
-    /// Puts a subscription in force in the place of what it was before; false if it was deleted meanwhile. Messages that have found
-    /// the old one go its way to the end.
+    /// Replaces a subscription's route. Returns false if the subscription has been deleted. Messages that were already
+    /// routed finish on the old route.
     pub fn replace(&self, route: Arc<Route>) -> bool {
         let mut tenants = self.write();
         let Some(routes) = tenants.get_mut(&route.topic.tenant) else { return false };
@@ -159,13 +160,13 @@ impl Routes {
         is_there
     }
 
-    /// One subscription of the tenant.
+    /// Looks up one of a tenant's subscriptions.
     #[must_use]
     pub fn get(&self, tenant: &Tenant, id: u64) -> Option<Arc<Route>> {
         self.read().get(tenant)?.by_id.get(&id).cloned()
     }
 
-    /// Those of these subscriptions that are in force, each with what came along with its id.
+    /// Looks up several subscriptions, keeping the value paired with each id. Unknown ids are skipped.
     #[must_use]
     pub fn all<T>(&self, tenant: &Tenant, ids: Vec<(u64, T)>) -> Vec<(Arc<Route>, T)> {
         let tenants = self.read();
@@ -173,7 +174,7 @@ impl Routes {
         ids.into_iter().filter_map(|(id, with)| Some((routes.by_id.get(&id)?.clone(), with))).collect()
     }
 
-    /// Has every message of every tenant appended to this topic, too.
+    /// Also appends every message of every tenant to this topic.
     pub(crate) fn send_everything_to(&self, topic: Arc<TopicKey>) {
         self.of_all.get_or_init(|| {
             let (extension, filters, transforms) = (Extension::default(), Vec::new(), Vec::new());
@@ -195,13 +196,13 @@ impl Routes {
         self.of_all.get().cloned()
     }
 
-    /// The tenant's subscriptions by ascending id.
+    /// The tenant's subscriptions, sorted by id.
     #[must_use]
     pub fn of(&self, tenant: &Tenant) -> Vec<Arc<Route>> {
         self.read().get(tenant).map_or_else(Vec::new, |routes| routes.by_id.values().cloned().collect())
     }
 
-    /// The tenant's subscriptions whose messages pass this plugin, by ascending id.
+    /// The tenant's subscriptions that use this plugin, sorted by id.
     #[must_use]
     pub fn users(&self, tenant: &Tenant, plugin: &PluginId) -> Vec<Arc<Route>> {
         let tenants = self.read();
@@ -217,7 +218,7 @@ impl Routes {
         routes.filter(|route| route.canary.is_some()).cloned().collect()
     }
 
-    /// Whether a subscription asks for gap messages in its topic.
+    /// Whether any subscription of this topic requests gap messages.
     #[must_use]
     pub fn asks_for_gaps(&self, topic: &TopicKey) -> bool {
         self.read().get(&topic.tenant).is_some_and(|routes| routes.gaps.contains_key(topic))
@@ -266,7 +267,7 @@ pub(super) mod tests {
 
     use super::*;
 
-    /// A subscription of tenant `t` that names no plugins.
+    /// A subscription of tenant `t` without plugins.
     pub(crate) fn route(id: u64, topic: &str) -> Route {
         Route {
             id,
@@ -297,7 +298,7 @@ pub(super) mod tests {
         let ids = |ids: &[u64]| routes.all(&"t".into(), ids.iter().map(|id| (*id, ())).collect()).len();
         assert_eq!((ids(&[1, 2]), ids(&[1, 3]), ids(&[])), (2, 1, 0));
         assert!(routes.remove(&"t".into(), 1));
-        assert!(!routes.replace(changed), "it is gone");
+        assert!(!routes.replace(changed), "the subscription was removed");
         assert!(!routes.asks_for_gaps(&topic) && routes.of(&"t".into()).len() == 1);
     }
 

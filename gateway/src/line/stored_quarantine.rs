@@ -1,4 +1,4 @@
-//! Writes down which plugins are in quarantine, so that a restart lets none out.
+//! Stores which plugins are in quarantine, so that a restart does not release them.
 
 use sqlx::{Row as _, SqlitePool};
 use tokio_util::sync::CancellationToken;
@@ -8,10 +8,10 @@ use crate::base::message::Tenant;
 use crate::plugin::{PluginId, Plugins, QuarantineChange, Quarantined};
 use crate::store::{Statement, Value};
 
-/// Puts back those that are written down.
+/// Restores the stored quarantines.
 ///
 /// # Errors
-/// Those of the database.
+/// Fails if the database cannot be read.
 pub async fn load(store: &SqlitePool, plugins: &Plugins) -> Result<(), sqlx::Error> {
     let rows = sqlx::query("SELECT tenant, owner, plugin, version, since, reason FROM plugin_quarantine");
     for row in rows.fetch_all(store).await? {
@@ -23,12 +23,12 @@ pub async fn load(store: &SqlitePool, plugins: &Plugins) -> Result<(), sqlx::Err
     Ok(())
 }
 
-/// Follows the changes until the gateway stops.
+/// Stores each change of a quarantine, until the gateway stops.
 pub async fn keep(plugins: Plugins, writer: Writer, stopping: CancellationToken) {
     let Some(mut changes) = plugins.quarantine().follow() else { return };
     while let Some(Some(change)) = stopping.run_until_cancelled(changes.recv()).await {
         if let Err(error) = writer.commit_bookkeeping(vec![statement(change)]).await {
-            tracing::warn!(%error, "a change of a plugin's quarantine was not written down; a restart will not know it");
+            tracing::warn!(%error, "cannot store a change of a plugin's quarantine; it will be lost on restart");
         }
     }
 }

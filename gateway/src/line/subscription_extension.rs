@@ -1,4 +1,5 @@
-//! What subscriptions of every protocol family have in common: which plugins their messages pass, and what happens when one fails.
+//! The `tidegate` field that subscriptions of all protocol families share: their plugins, and what happens when one
+//! fails.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,57 +10,56 @@ use serde_json::value::RawValue;
 use crate::base::json::{self, Invalid, Limits, Members, each_element};
 use crate::plugin::World;
 
-/// Filters, and transforms, that a subscription may name.
+/// Limit on a subscription's filters, and separately on its transforms.
 pub(crate) const PLUGINS: usize = 8;
 
-/// What subscriptions of every protocol family may say beside their own properties, as it is stored with them: the member `tidegate`,
-/// and the canary that was asked for since.
+/// Tidegate's additions to a subscription, as they are stored: the `tidegate` field and the state of the canary.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Extension {
-    /// Whether consumers of the topic are told what they missed (`gapMessages`).
+    /// Whether consumers of the topic get gap messages (`gapMessages`).
     pub gap_messages: Option<bool>,
-    /// Decide one after another whether a message is forwarded (`filters`).
+    /// Run in order to decide whether a message is forwarded (`filters`).
     pub filters: Vec<PluginUse>,
-    /// Reshape one after another what is forwarded (`transforms`).
+    /// Run in order on each forwarded message (`transforms`).
     pub transforms: Vec<PluginUse>,
-    /// Says what goes along with notifications (`metadata`).
+    /// Produces the metadata that is sent with notifications (`metadata`).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub metadata: Option<PluginUse>,
     /// See [`OnFault`].
     pub on_fault: Option<OnFault>,
-    /// What may take the place of one of its plugins.
+    /// A candidate to replace one of the plugins.
     pub canary: Option<Canary>,
-    /// What became of the last canary, if that was no success.
+    /// Set if the last canary was rolled back.
     pub rolled_back: Option<RolledBack>,
 }
 
-/// What becomes of a message that a plugin fails on (`tidegate.onFault`).
+/// What happens to a message on which a plugin fails (`tidegate.onFault`).
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum OnFault {
-    /// It stays on disk, unjudged, and later ones of the same source wait behind it.
+    /// Keep the message on disk for a retry. Later messages of the same source wait behind it.
     #[default]
     Hold,
-    /// It is not forwarded.
+    /// Discard the message.
     Drop,
-    /// It is forwarded as if the plugin were not there.
+    /// Forward the message as if the plugin were not there.
     Pass,
 }
 
-/// A plugin that a subscription names, with what it is told (a member of `tidegate.filters` or `tidegate.transforms`).
+/// A plugin with its version and settings: an element of `tidegate.filters` or `tidegate.transforms`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PluginUse {
-    /// Its name.
+    /// The plugin's name.
     pub plugin: String,
-    /// `None` in a request: the newest one, whose number takes its place. Built-in plugins have none.
+    /// In a request, `None` means the latest version, whose number is then filled in. Built-in plugins have no version.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub version: Option<u32>,
-    /// What it is told.
+    /// The settings that the plugin is configured with.
     pub settings: PluginSettings,
 }
 
-/// JSON text that is handed to a plugin's `configure` as it was written, so that numbers keep their digits.
+/// JSON text that is passed unchanged to a plugin's `configure`, so that numbers keep their digits.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct PluginSettings(Box<RawValue>);
@@ -67,7 +67,7 @@ pub struct PluginSettings(Box<RawValue>);
 /// An empty object.
 impl Default for PluginSettings {
     fn default() -> Self {
-        Self(RawValue::from_string("{}".to_owned()).expect("invariant: that is JSON"))
+        Self(RawValue::from_string("{}".to_owned()).expect("invariant: an empty object is valid JSON"))
     }
 }
 
@@ -77,7 +77,7 @@ impl PluginSettings {
         raw.map(Self).map_err(|error| Invalid::new("settings", error.to_string()))
     }
 
-    /// The text.
+    /// The JSON text.
     #[must_use]
     pub fn as_str(&self) -> &str {
         self.0.get()
@@ -92,13 +92,13 @@ impl PartialEq for PluginSettings {
 
 impl Eq for PluginSettings {}
 
-/// Where a subscription names a plugin: `filters[0]`, `transforms[1]`.
+/// The position of a plugin in a subscription, such as `filters[0]` or `transforms[1]`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct PluginSlot {
-    /// The list.
+    /// Selects the list.
     pub world: World,
-    /// The place in it.
+    /// The index in that list.
     pub at: usize,
 }
 
@@ -135,37 +135,38 @@ impl TryFrom<String> for PluginSlot {
     }
 }
 
-/// A canary as it is kept with its subscription.
+/// A canary, as it is stored with its subscription.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Canary {
-    /// Whose place it may take.
+    /// The position of the plugin that it replaces.
     pub place: PluginSlot,
-    /// What it is.
+    /// The canary's plugin, version and settings.
     pub named: PluginUse,
-    /// Which part of the sources it decides for: more than 0, at most 1.
+    /// The fraction of the sources that it handles: more than 0, at most 1.
     pub share: f64,
-    /// When it was asked for, ms since the epoch.
+    /// Start time in ms since the epoch.
     pub since_ms: i64,
 }
 
-/// A canary that was taken back since it failed too often.
+/// A canary that was rolled back because it failed too often.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RolledBack {
-    /// What it was.
+    /// The plugin's name.
     pub plugin: String,
-    /// Which version.
+    /// The plugin's version.
     pub version: Option<u32>,
-    /// When, ms since the epoch.
+    /// Time of the rollback in ms since the epoch.
     pub at_ms: i64,
-    /// Why, for people.
+    /// A human-readable reason.
     pub reason: String,
 }
 
 impl Extension {
-    /// Reads it from a whole request, whose syntax has been checked: what is within has to stay as it is written.
+    /// Extracts the extension from a request body whose syntax has been checked. Works on the raw text, so that plugin
+    /// settings stay unchanged.
     ///
     /// # Errors
-    /// What is wrong, by its member.
+    /// The error names the invalid field.
     pub fn of(body: &[u8]) -> Result<Self, Invalid> {
         #[derive(Deserialize)]
         struct Body<'a> {
@@ -199,13 +200,13 @@ impl Extension {
         })
     }
 
-    /// The plugins that it names, a canary included.
+    /// All plugins of the subscription, including the canary.
     pub fn plugins(&self) -> impl Iterator<Item = &PluginUse> {
         let canary = self.canary.as_ref().map(|canary| &canary.named);
         self.filters.iter().chain(&self.transforms).chain(&self.metadata).chain(canary)
     }
 
-    /// The plugin that it names at a place.
+    /// The plugin at a position.
     #[must_use]
     pub fn at(&self, place: PluginSlot) -> Option<&PluginUse> {
         match place.world {
@@ -216,7 +217,7 @@ impl Extension {
         .get(place.at)
     }
 
-    /// The one place where it names this plugin.
+    /// Finds the position of a plugin, which must occur exactly once.
     pub(super) fn place_of(&self, plugin: &str) -> Result<PluginSlot, Invalid> {
         let places = |world, list: &[PluginUse]| {
             let named = list.iter().enumerate().filter(|(_, named)| named.plugin == plugin);
@@ -226,18 +227,18 @@ impl Extension {
             [place] => Ok(place),
             [] => {
                 let text = format!(
-                    "'{plugin}' is not among those that the subscription names; 'place' says whose place it may take"
+                    "the subscription does not use '{plugin}'; set 'place' to the plugin that the canary replaces"
                 );
                 Err(Invalid::new("plugin", text))
             }
             [..] => {
-                let text = format!("must say which, since the subscription names '{plugin}' more than once");
+                let text = format!("is required, because the subscription uses '{plugin}' more than once");
                 Err(Invalid::new("place", text))
             }
         }
     }
 
-    /// With the canary where it has its place, if there is one.
+    /// Replaces the current version with the canary, if there is one.
     pub(crate) fn promote(&mut self) {
         let Some(Canary { place, named, .. }) = self.canary.take() else { return };
         let list = match place.world {
@@ -250,7 +251,7 @@ impl Extension {
         }
     }
 
-    /// The member `tidegate` as clients see it; `None` if nothing is set.
+    /// The `tidegate` field as clients see it, or `None` if nothing is set.
     #[must_use]
     pub fn rendered(&self) -> Option<impl Serialize + use<'_>> {
         let Self { filters, transforms, metadata, on_fault, gap_messages, .. } = self;
@@ -260,7 +261,7 @@ impl Extension {
     }
 }
 
-/// What was set in the extension.
+/// The fields of the extension that clients see.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Rendered<'a> {
@@ -294,14 +295,14 @@ impl PluginUse {
         Ok(Self { plugin, version, settings: settings.unwrap_or_default() })
     }
 
-    /// Its name, version and settings, among other members.
+    /// Parses `plugin`, `version` and `settings` from an object that may have other fields.
     pub(super) fn parts(members: &Members<'_>) -> Result<(String, Option<u32>, Option<PluginSettings>), Invalid> {
         let plugin = members.get("plugin").ok_or_else(|| Invalid::new("plugin", "must name a plugin"))?;
         let version = match members.get("version") {
             None | Some("\"latest\"") => None,
             Some(number) => match number.parse() {
                 Ok(version) if version > 0 => Some(version),
-                _ => return Err(Invalid::new("version", "must be a number from 1 on, or \"latest\"")),
+                _ => return Err(Invalid::new("version", "must be a positive integer or \"latest\"")),
             },
         };
         let settings = members.get("settings").map(PluginSettings::new).transpose()?;
@@ -314,7 +315,7 @@ fn plugins(extension: &Members<'_>, name: &str) -> Result<Vec<PluginUse>, Invali
     let mut plugins = Vec::new();
     each_element(list, |raw| {
         if plugins.len() == PLUGINS {
-            return Err(Invalid::new(name, format!("must have at most {PLUGINS} members")));
+            return Err(Invalid::new(name, format!("must have at most {PLUGINS} elements")));
         }
         let parsed = PluginUse::parse(raw).map_err(|error| error.within(&format!("{name}[{}]", plugins.len())))?;
         plugins.push(parsed);

@@ -1,8 +1,8 @@
-//! The uploaded plugins: components and scripts in, rows and loaded plugins out.
+//! The registry of uploaded plugins: stores components and scripts in the database, and loads them on demand.
 //!
-//! What is uploaded is compiled, linked and configured before it becomes a row, so that nothing unusable is kept. Each upload is a
-//! version of its name, which never changes and, once deleted, never comes again. A version is loaded when somebody asks for
-//! it, once for all who do, and stays in memory as long as one of them holds it.
+//! An upload is compiled, linked and configured before it is stored, so unusable plugins are never stored. Each upload
+//! becomes an immutable version of its name, and the number of a deleted version is never reused. A version is loaded
+//! once for all of its users, and stays in memory as long as any of them holds it.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -19,38 +19,37 @@ use crate::plugin;
 use crate::plugin::{Fault, Plugin, PluginError, PluginId, Plugins, Source, WeakPlugin, World};
 use crate::store::{Statement, StoreError, Value};
 
-/// Longest name of a plugin, in characters.
 const NAME_CHARS: usize = 64;
-/// Names that a tenant may ever use: their numbers are kept when their versions are gone.
+/// Limit on the names that a tenant ever uses, because a name's version counter outlives its versions.
 const NAMES: i64 = 10_000;
-/// Uploads that are at work or wait in the process, and those of one tenant: each holds its body in memory.
+/// Limits on uploads that are running or queued, in total and per tenant. Each keeps its body in memory.
 const UPLOADS: usize = 8;
 const UPLOADS_OF_TENANT: usize = 4;
-/// What a plugin is configured with if its author names nothing.
+/// The settings that a plugin gets if none are given.
 pub const NO_SETTINGS: &str = "{}";
 
-/// How much a tenant may upload.
+/// Limits on a tenant's uploads.
 #[derive(Clone, Copy, Debug)]
 pub struct RegistryLimits {
-    /// Versions of all plugins together.
+    /// Limit on the versions of all plugins together.
     pub versions: u64,
-    /// Their bytes.
+    /// Limit on their total size.
     pub bytes: u64,
 }
 
-/// What a plugin is written in, as the gateway takes it.
+/// The format of an uploaded plugin.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Language {
     /// A WebAssembly component.
     Wasm,
-    /// The text of a function.
+    /// A script that exports one function.
     JavaScript,
 }
 
 impl Language {
     const ALL: [Self; 2] = [Self::Wasm, Self::JavaScript];
 
-    /// Its name in rows and answers.
+    /// The name used in the database and the API.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -59,7 +58,7 @@ impl Language {
         }
     }
 
-    /// What a body in it is.
+    /// The media type of a plugin in this format.
     #[must_use]
     pub fn media_type(self) -> &'static str {
         match self {
@@ -68,92 +67,93 @@ impl Language {
         }
     }
 
-    /// The one whose bodies are of this type, without its parameters.
+    /// Looks up a format by its media type, which must have no parameters.
     #[must_use]
     pub fn of_media_type(media_type: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|language| language.media_type().eq_ignore_ascii_case(media_type))
     }
 }
 
-/// What somebody uploads.
+/// A request to upload a plugin.
 #[derive(Clone, Debug)]
 pub struct Upload {
-    /// The plugin that it becomes a version of.
+    /// The plugin's name. The upload becomes its next version.
     pub name: String,
-    /// What the body is.
+    /// The format of the body.
     pub language: Language,
-    /// What it is for; a component says so itself.
+    /// The plugin's world. Optional for a component, which declares its own.
     pub world: Option<World>,
-    /// JSON text that its `configure` has to accept; without it, it is shown an empty object, and may refuse that.
+    /// JSON settings that `configure` must accept. If absent, `configure` is tried with an empty object, which it may
+    /// reject.
     pub settings: Option<String>,
-    /// The user.
+    /// The user who uploads the plugin.
     pub author: String,
     /// The component or the script.
     pub body: Bytes,
 }
 
-/// A version, without its body.
+/// The metadata of one version of a plugin.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Version {
     /// The plugin's name.
     pub name: String,
-    /// From 1 on.
+    /// The version number, starting at 1.
     pub version: u32,
-    /// What it is for.
+    /// The interface that the plugin implements.
     pub world: World,
-    /// What it is written in.
+    /// The format of the body.
     pub language: Language,
     /// SHA-256 of the body, hex.
     pub digest: String,
-    /// Bytes of the body.
+    /// Size of the body in bytes.
     pub size: u64,
     /// The user who uploaded it.
     pub author: String,
-    /// When, ms since the epoch.
+    /// Upload time in ms since the epoch.
     pub created_ms: i64,
 }
 
 impl Version {
-    /// What it is once it is loaded.
+    /// The id of this version in the sandbox.
     #[must_use]
     pub fn id(&self, tenant: &Tenant) -> PluginId {
         PluginId { tenant: Some(tenant.clone()), name: self.name.as_str().into(), version: self.version }
     }
 }
 
-/// What became of an upload.
+/// The result of a successful upload.
 #[derive(Clone, Debug)]
 pub struct Uploaded {
     /// The new version.
     pub version: Version,
-    /// Why it does not accept an empty object as settings, if that was tried.
+    /// The plugin's error, if it was tried with empty settings and rejected them.
     pub refusal: Option<Box<str>>,
 }
 
-/// Why a plugin could not be had, kept or deleted.
+/// Why a plugin could not be loaded, stored or deleted.
 #[derive(Debug, thiserror::Error)]
 pub enum RegistryError {
-    /// The tenant has none of that name, or not in that version.
+    /// The tenant has no such plugin or version.
     #[error("There is no plugin '{name}'{}.", version.map(|version| format!(" in version {version}")).unwrap_or_default())]
     Missing {
-        /// Its name.
+        /// The plugin's name.
         name: String,
-        /// `None`: any.
+        /// The requested version, or `None` for any.
         version: Option<u32>,
     },
-    /// What was sent cannot be used, or there is too much already.
+    /// The upload is invalid or exceeds a limit.
     #[error(transparent)]
     Invalid(#[from] Invalid),
-    /// It cannot be loaded.
+    /// The plugin cannot be loaded.
     #[error(transparent)]
     Plugin(#[from] PluginError),
-    /// Others have to be finished first.
+    /// Too many uploads are in progress.
     #[error("Too many plugins are being uploaded.")]
     Busy,
-    /// It could not be read.
+    /// The database could not be read.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// It could not be written.
+    /// The database could not be written.
     #[error(transparent)]
     Refused(#[from] Refused),
 }
@@ -164,22 +164,22 @@ impl From<sqlx::Error> for RegistryError {
     }
 }
 
-/// The uploaded plugins.
+/// Stores and loads the uploaded plugins of all tenants.
 pub struct Registry {
     store: SqlitePool,
     writer: Writer,
     plugins: Plugins,
     limits: RegistryLimits,
-    /// Of uploads at work.
+    /// Limits concurrent uploads.
     uploads: Permits<Tenant>,
-    /// One upload of a tenant at a time: they count versions and bytes.
+    /// Serializes a tenant's uploads, because each checks the limits on versions and bytes.
     uploading: KeyedLocks<Tenant>,
     loading: KeyedLocks<PluginId>,
     loaded: Mutex<HashMap<PluginId, WeakPlugin>>,
 }
 
 impl Registry {
-    /// The registry of what `store` holds.
+    /// Creates a registry for the plugins in `store`.
     #[must_use]
     pub fn new(store: SqlitePool, writer: Writer, plugins: Plugins, limits: RegistryLimits) -> Self {
         Self {
@@ -200,10 +200,10 @@ impl Registry {
         &self.plugins
     }
 
-    /// Keeps an upload as the next version of its name. `now_ms` is since the epoch.
+    /// Stores an upload as the next version of its name. `now_ms` is the time since the epoch.
     ///
     /// # Errors
-    /// What its author has to change; at the limits; and when it cannot be written. Nothing is kept then.
+    /// Fails if the plugin is invalid, a limit is reached, or the commit fails. Nothing is stored in that case.
     pub async fn upload(&self, tenant: &Tenant, upload: Upload, now_ms: i64) -> Result<Uploaded, RegistryError> {
         check_name(&upload.name)?;
         if let Some(Err(error)) = upload.settings.as_deref().map(serde_json::from_str::<IgnoredAny>) {
@@ -216,7 +216,7 @@ impl Registry {
         let id = PluginId { tenant: Some(tenant.clone()), name: upload.name.as_str().into(), version };
         let plugin = self.plugins.load(id, source).await.map_err(|error| match error {
             PluginError::Component { reason, .. } => unusable(reason),
-            // A script is run once to see that it is one.
+            // Loading runs a script once to validate it.
             PluginError::Fault { fault, .. } if fault != Fault::Stopped => unusable(fault),
             error => error.into(),
         })?;
@@ -245,7 +245,7 @@ impl Registry {
         Ok(Uploaded { version, refusal })
     }
 
-    /// The number of the next version, if there is room for it.
+    /// Checks the tenant's limits, and returns the next version number.
     async fn next_version(&self, tenant: &Tenant, upload: &Upload) -> Result<u32, RegistryError> {
         let RegistryLimits { versions, bytes } = self.limits;
         let (count, sum): (i64, i64) =
@@ -276,14 +276,15 @@ impl Registry {
                 .fetch_one(&self.store)
                 .await?;
             if names >= NAMES {
-                let text = format!("must be one that was used before: a tenant may use at most {NAMES} names");
+                let text = format!("must be a name that was used before: a tenant may use at most {NAMES} names");
                 return Err(Invalid::new("name", text).into());
             }
         }
         Ok(last.unwrap_or_default() + 1)
     }
 
-    /// Whether it is what it is said to be and takes settings; the text is its refusal of settings that nobody has named.
+    /// Checks the plugin's world, and that it accepts the given settings. If none were given, returns the plugin's
+    /// error for empty settings, if it has one.
     async fn accept(
         &self,
         tenant: &Tenant,
@@ -292,13 +293,13 @@ impl Registry {
     ) -> Result<Option<Box<str>>, RegistryError> {
         let world = plugin.world();
         if let Some(wanted) = upload.world.filter(|wanted| *wanted != world) {
-            let text = format!("is '{}', and the component is for the world '{}'", wanted.name(), world.name());
+            let text = format!("is '{}', but the component is for the world '{}'", wanted.name(), world.name());
             return Err(Invalid::new("world", text).into());
         }
         let other = self.of_name(tenant, &upload.name).await?.into_iter().find(|other| other.world != world);
         if let Some(Version { version, world: other, .. }) = other {
             let text = format!(
-                "is that of a {}, in version {version}; this is a {} and needs another one",
+                "belongs to a {} (version {version}); this upload is a {} and needs another name",
                 other.name(),
                 world.name()
             );
@@ -323,10 +324,10 @@ impl Registry {
         }
     }
 
-    /// A version of a plugin; the newest one that is there unless a number says which.
+    /// Loads a version of a plugin, by default the latest.
     ///
     /// # Errors
-    /// [`RegistryError::Missing`], and when it cannot be loaded any more.
+    /// [`RegistryError::Missing`], or the plugin can no longer be loaded.
     pub async fn get(&self, tenant: &Tenant, name: &str, version: Option<u32>) -> Result<Plugin, RegistryError> {
         let id = |version| PluginId { tenant: Some(tenant.clone()), name: name.into(), version };
         if let Some(plugin) = version.and_then(|version| self.in_memory(&id(version))) {
@@ -344,7 +345,7 @@ impl Registry {
         Ok(plugin)
     }
 
-    /// A version as it was uploaded; the newest one unless a number says which.
+    /// Returns the metadata of a version, by default the latest.
     ///
     /// # Errors
     /// [`RegistryError::Missing`].
@@ -369,10 +370,10 @@ impl Registry {
         body.map(Bytes::from).ok_or_else(|| RegistryError::Missing { name: name.clone(), version: Some(*version) })
     }
 
-    /// The versions of all plugins of a tenant by name, oldest first.
+    /// The versions of all of a tenant's plugins, by name and oldest first.
     ///
     /// # Errors
-    /// When they cannot be read.
+    /// Fails if the database cannot be read.
     pub async fn list(&self, tenant: &Tenant) -> Result<BTreeMap<String, Vec<Version>>, RegistryError> {
         let mut plugins: BTreeMap<String, Vec<Version>> = BTreeMap::new();
         for version in self.rows(tenant, None).await? {
@@ -381,10 +382,10 @@ impl Registry {
         Ok(plugins)
     }
 
-    /// The versions of one plugin, oldest first; none if there is no such plugin.
+    /// The versions of one plugin, oldest first. Empty if the plugin does not exist.
     ///
     /// # Errors
-    /// When they cannot be read.
+    /// Fails if the database cannot be read.
     pub async fn of_name(&self, tenant: &Tenant, name: &str) -> Result<Vec<Version>, RegistryError> {
         self.rows(tenant, Some(name)).await
     }
@@ -401,10 +402,10 @@ impl Registry {
         rows.into_iter().map(Version::read).collect()
     }
 
-    /// Deletes versions of one plugin. The caller sees to it that nobody uses them.
+    /// Deletes versions of one plugin. The caller must ensure that no subscription uses them.
     ///
     /// # Errors
-    /// When it cannot be written.
+    /// Fails if the commit fails.
     pub async fn delete(&self, tenant: &Tenant, versions: &[Version]) -> Result<(), RegistryError> {
         let delete = |row: &Version| Statement {
             sql: "DELETE FROM plugin WHERE tenant = ? AND name = ? AND version = ?",
@@ -419,10 +420,10 @@ impl Registry {
         self.let_go(tenant, versions).await
     }
 
-    /// Lets go of what is kept for versions whose rows are deleted.
+    /// Removes the cache entries, quarantines and compiled code of versions whose rows have been deleted.
     ///
     /// # Errors
-    /// When the other rows cannot be read.
+    /// Fails if the database cannot be read.
     pub async fn let_go(
         &self,
         tenant: &Tenant,
@@ -437,10 +438,10 @@ impl Registry {
         Ok(())
     }
 
-    /// Deletes compiled code that no plugin needs: what a crash or a restored backup has left.
+    /// Deletes compiled code that no plugin needs, as left behind by a crash or a restored backup.
     ///
     /// # Errors
-    /// When the rows cannot be read.
+    /// Fails if the database cannot be read.
     pub async fn tidy(&self) -> Result<(), RegistryError> {
         let digests: Vec<String> =
             sqlx::query_scalar("SELECT DISTINCT digest FROM plugin").fetch_all(&self.store).await?;
@@ -448,7 +449,6 @@ impl Registry {
         Ok(())
     }
 
-    /// Deletes the compiled code of a component that is no plugin's any more.
     async fn forget(&self, digest: &str) -> Result<(), RegistryError> {
         let used: bool = sqlx::query_scalar("SELECT EXISTS (SELECT 1 FROM plugin WHERE digest = ?)")
             .bind(digest)
@@ -479,7 +479,7 @@ type Row = (String, u32, String, String, String, i64, String, i64);
 
 impl Version {
     fn read((name, version, world, language, digest, size, author, created_ms): Row) -> Result<Self, RegistryError> {
-        let unknown = |what: &str| StoreError::Damaged(format!("plugin '{name}' has the unknown {what}"));
+        let unknown = |what: &str| StoreError::Damaged(format!("plugin '{name}' has an unknown {what}"));
         let of_name = |language: &Language| language.name();
         Ok(Self {
             world: World::named(&world).ok_or_else(|| unknown("world"))?,
@@ -496,7 +496,7 @@ impl Version {
         })
     }
 
-    /// A tenant that is removed meanwhile gets no rows.
+    /// The statements insert nothing if the tenant has been removed in the meantime.
     fn insert(&self, tenant: &Tenant, body: Bytes) -> Vec<Statement> {
         let tenant = || Value::Text(tenant.to_string());
         let (name, version) = (|| Value::Text(self.name.clone()), || Value::Int(self.version.into()));
@@ -530,26 +530,28 @@ fn unusable(reason: impl std::fmt::Display) -> RegistryError {
     Invalid::new("", format!("The plugin cannot be used: {reason}")).into()
 }
 
-/// What a body is made into a plugin from.
+/// Interprets an uploaded body as a component or a script.
 pub(crate) fn source(language: Language, world: Option<World>, body: &[u8]) -> Result<Source<'_>, Invalid> {
     match (language, world.or_else(|| named_world(body))) {
         (Language::Wasm, _) => Ok(Source::Component(body)),
         (Language::JavaScript, Some(World::Metadata)) => {
-            Err(Invalid::new("world", "must be 'filter' or 'transform': scripts say nothing of notifications"))
+            Err(Invalid::new("world", "must be 'filter' or 'transform': scripts cannot be metadata plugins"))
         }
         (Language::JavaScript, Some(world)) => match std::str::from_utf8(body) {
             Ok(text) => Ok(Source::Script { world, text }),
-            Err(error) => Err(Invalid::new("", format!("the script is no UTF-8 after byte {}", error.valid_up_to()))),
+            Err(error) => {
+                Err(Invalid::new("", format!("the script is not valid UTF-8 after byte {}", error.valid_up_to())))
+            }
         },
         (Language::JavaScript, None) => {
-            let text = "must say whether the script is a 'filter' or a 'transform', unless the name of its function does, as in \
-                        'export default function filter(message, settings)'";
+            let text = "must say whether the script is a 'filter' or a 'transform', unless the name of its \
+                        function does, as in 'export default function filter(message, settings)'";
             Err(Invalid::new("world", text))
         }
     }
 }
 
-/// What a script is for by the name of the function that it exports.
+/// Infers a script's world from the name of its exported function.
 fn named_world(script: &[u8]) -> Option<World> {
     let text = std::str::from_utf8(script).ok()?;
     let (_, exported) = text.split_once("export default")?;
@@ -557,17 +559,19 @@ fn named_world(script: &[u8]) -> Option<World> {
     World::named(name.trim()).filter(|world| *world != World::Metadata)
 }
 
-/// A small letter, then small letters, digits and hyphens; nothing that is built in.
+/// A name is a lowercase letter followed by lowercase letters, digits and hyphens. Names of built-in plugins are
+/// reserved.
 fn check_name(name: &str) -> Result<(), Invalid> {
     let sound = name.len() <= NAME_CHARS
         && name.starts_with(|first: char| first.is_ascii_lowercase())
         && name.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-');
     if !sound {
-        let text = format!("must have 1 to {NAME_CHARS} small letters, digits and hyphens, a letter first");
+        let text =
+            format!("must have 1 to {NAME_CHARS} lowercase letters, digits and hyphens, and start with a letter");
         return Err(Invalid::new("name", text));
     }
     if plugin::built_ins().any(|(built_in, _)| built_in == name) {
-        return Err(Invalid::new("name", format!("must be another one: '{name}' is built in")));
+        return Err(Invalid::new("name", format!("is reserved: '{name}' is built in")));
     }
     Ok(())
 }

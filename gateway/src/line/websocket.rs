@@ -1,4 +1,4 @@
-//! The WebSocket of one consumer.
+//! Serves a consumer's WebSocket: sends frames, reads acknowledgements, and closes idle connections.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -22,25 +22,26 @@ use super::delivery::{Acknowledgement, Delivery};
 use super::writer::Writer;
 use crate::base::telemetry::{Throttle, acknowledgements_ignored};
 
-/// The in-band command that unsubscribes the consumer; the server then closes without another answer.
+/// The in-band command that unsubscribes the consumer. The server then closes the connection without a reply.
 const UNSUBSCRIBE: &str = "unsubscribe_subscriber";
-/// Largest message that a client may send. An acknowledgement has 24 bytes; what is longer is garbage.
+/// Limit on a message from a client. An acknowledgement has only 24 bytes.
 const INCOMING_BYTES: usize = 64 << 10;
-/// Texts that are read before what they settle is handed on.
+/// Limit on acknowledgements that are read before they are passed to the writer.
 const INCOMING_BURST: usize = 1024;
-/// How long a closing peer may take to answer.
+/// How long to wait for the peer during the closing handshake.
 const CLOSE_WAIT: Duration = Duration::from_secs(2);
 
-/// What a connection is told and what it may do.
+/// The options of a consumer's connection.
 #[derive(Clone, Debug)]
 pub struct Conditions {
-    /// Without a text in either direction or a ping for this long, the connection is closed.
+    /// The connection is closed after this time without a text message in either direction or a ping.
     pub idle: Duration,
-    /// Ends when the gateway stops.
+    /// Cancelled when the gateway stops.
     pub stopping: CancellationToken,
 }
 
-/// The settings for server-side sockets that send messages of at most `frame_bytes`, the longest that waits included.
+/// The configuration of a server-side socket. `frame_bytes` must cover the largest message, including those already in
+/// the backlog.
 #[must_use]
 pub fn config(frame_bytes: usize) -> WebSocketConfig {
     WebSocketConfig::default()
@@ -48,30 +49,31 @@ pub fn config(frame_bytes: usize) -> WebSocketConfig {
         .max_frame_size(Some(INCOMING_BYTES))
         .read_buffer_size(8 << 10)
         .write_buffer_size(64 << 10)
-        // Room for a message and for the answers to pings of a client that does not read; one that goes on is closed.
+        // Space for one message, plus the pongs for a client that does not read. A client that exceeds it is
+        // disconnected.
         .max_write_buffer_size(frame_bytes + (1 << 20))
 }
 
-/// Lines on consumers that come and go, in a second. A client that reconnects in a loop must not flood the log.
+/// Rate limit for log lines about connections, so that a client in a reconnect loop cannot flood the log.
 const LINES: u32 = 20;
 
 static COMING_AND_GOING: LazyLock<Throttle> = LazyLock::new(|| Throttle::new(LINES));
-/// Who comes and goes much must not hide that somebody gets nothing.
+/// A separate limit, so that frequent reconnects cannot hide the warning about oversized messages.
 static REFUSING: LazyLock<Throttle> = LazyLock::new(|| Throttle::new(LINES));
 
 /// Why the loop ended.
 enum End {
-    /// The peer closed, perhaps with a reason.
+    /// The peer sent a close frame, possibly with a code, or ended the stream.
     Gone(Option<CloseCode>),
-    /// The peer vanished, or does not speak the protocol.
+    /// The connection broke, or the peer violated the protocol.
     Lost(Error),
-    /// We close, with this code and reason.
+    /// The server closes the connection with this code and reason.
     Close(CloseCode, &'static str),
     /// The consumer asked to be unsubscribed.
     Unsubscribe,
 }
 
-/// For the log. What the peer has sent is not in it.
+/// For the log. Contains no text from the peer.
 impl fmt::Display for End {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -89,20 +91,20 @@ impl fmt::Display for End {
     }
 }
 
-/// The sending half, with what has been rendered and not yet been taken by the socket.
+/// The sending half, with the rendered frames that the socket has not accepted yet.
 struct Outgoing<S> {
     sink: SplitSink<WebSocketStream<S>, Message>,
     outbox: VecDeque<Message>,
     flushed: bool,
-    /// When a text was last handed to the socket.
+    /// When a frame was last passed to the socket.
     active: Instant,
-    /// Bytes of the longest message that was handed to it.
+    /// Size of the largest frame passed to the socket.
     longest: usize,
 }
 
 type Incoming<S> = SplitStream<WebSocketStream<S>>;
 
-/// Delivers until one side ends it. The hold on the consumer is given up at the return.
+/// Delivers messages until either side closes the connection. Detaches from the consumer on return.
 pub async fn serve<S>(socket: WebSocketStream<S>, mut delivery: Delivery, writer: Writer, conditions: Conditions)
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -124,8 +126,8 @@ where
             tell(&REFUSING, &delivery, |TopicKey { tenant, name, .. }, consumer, suppressed| {
                 tracing::warn!(
                     %tenant, topic = name, consumer, bytes = outgoing.longest, suppressed,
-                    "the client of a consumer takes no message as long as this, and will get it again at each connection; raise \
-                     the limit of the client to limits.frame_bytes"
+                    "a consumer's client rejects a message of this size, and will get it again on every \
+                     connection; raise the limit of the client to limits.frame_bytes"
                 );
             });
             return;
@@ -135,7 +137,7 @@ where
         End::Unsubscribe => {
             let topic = delivery.attached.topic().key().clone();
             if let Err(error) = writer.unsubscribe(topic, delivery.attached.consumer()).await {
-                tracing::warn!(%error, "unsubscribing in band failed");
+                tracing::warn!(%error, "in-band unsubscribe failed");
             }
             (CloseCode::Normal, "unsubscribed")
         }
@@ -154,12 +156,12 @@ async fn exchange<S>(
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    // Made once, or each turn would take locks that all connections share.
+    // Create these futures once, or each iteration would take locks that all connections share.
     let mut stopping = pin!(conditions.stopping.child_token().cancelled_owned());
     let mut kicked = pin!(delivery.attached.kicked().clone().cancelled_owned());
     let mut idle = pin!(sleep(conditions.idle));
     let mut heard_at = Instant::now();
-    // Whether the topic may hold something that was not looked at yet.
+    // Whether the topic may have messages that have not been claimed yet.
     let mut more = true;
     loop {
         if more && outgoing.outbox.is_empty() {
@@ -169,7 +171,7 @@ where
                     outgoing.outbox.extend(frames.into_iter().map(Message::text));
                 }
                 Err(error) => {
-                    tracing::error!(%error, cause = ?error, "reading the backlog failed");
+                    tracing::error!(%error, cause = ?error, "cannot read the backlog");
                     return End::Close(CloseCode::Error, "the backlog cannot be read");
                 }
             }
@@ -195,7 +197,7 @@ where
                     return End::Unsubscribe;
                 }
                 if let Some(code) = heard.closed {
-                    // The answer to a close is the last that is owed; a peer that does not read it is left behind.
+                    // Complete the closing handshake, but do not wait long for a peer that does not read.
                     let _ = timeout(CLOSE_WAIT, outgoing.sink.close()).await;
                     return End::Gone(code);
                 }
@@ -214,8 +216,8 @@ where
     }
 }
 
-/// What a peer has said before it went: a client that closes and goes at once leaves an error to whoever writes, and its reason to
-/// whoever reads.
+/// Reads what the peer sent before a write failed. If a client closes and disconnects at once, the writer sees an error
+/// while the close frame is still waiting to be read.
 async fn last_words<S>(incoming: &mut Incoming<S>, delivery: &mut Delivery, writer: &Writer) -> Option<End>
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -233,7 +235,7 @@ where
     None
 }
 
-/// Hands the topic and the consumer to `line`, with the number of lines left out before, if there is room in the log.
+/// Calls `log` with the topic, consumer and number of suppressed lines, unless the rate limit is reached.
 fn tell(throttle: &Throttle, delivery: &Delivery, line: impl FnOnce(&TopicKey, &str, u64)) {
     if let Some(suppressed) = throttle.pass(std::time::Instant::now()) {
         line(delivery.attached.topic().key(), delivery.attached.consumer(), suppressed);
@@ -247,17 +249,17 @@ async fn acknowledge(writer: &Writer, delivery: &Delivery, ids: Vec<u64>) {
     }
 }
 
-/// What a burst of incoming messages meant.
+/// A summary of the messages that were read together.
 #[derive(Default)]
 struct Heard {
     settled: Vec<u64>,
     active: bool,
     unsubscribe: bool,
-    /// The peer has closed, perhaps with a reason.
+    /// Set if the peer sent a close frame, with its code if it had one.
     closed: Option<Option<CloseCode>>,
 }
 
-/// Takes `first` and whatever else has arrived, so that acknowledgements travel in company.
+/// Processes `first` and all other messages that have already arrived, so that acknowledgements are batched.
 fn hear<S>(incoming: &mut Incoming<S>, first: Message, delivery: &mut Delivery) -> Heard
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -280,7 +282,7 @@ where
                     Acknowledgement::Garbage => acknowledgements_ignored("garbage").increment(1),
                 }
             }
-            // Tungstenite answers pings by itself, ahead of what is queued here.
+            // Tungstenite replies to pings by itself, ahead of the frames that are queued here.
             Message::Ping(_) => heard.active = true,
             Message::Binary(_) => acknowledgements_ignored("binary").increment(1),
             Message::Pong(_) | Message::Frame(_) => {}
@@ -292,7 +294,7 @@ where
         if own.len() < INCOMING_BURST {
             next = match incoming.next().now_or_never() {
                 Some(Some(Ok(message))) => Some(message),
-                // A broken connection shows again at the next read, after what was heard is settled.
+                // The next read reports the broken connection again, after these acknowledgements are processed.
                 Some(Some(Err(_)) | None) | None => None,
             };
         }
@@ -306,7 +308,7 @@ where
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Outgoing<S> {
-    /// Writes the outbox and flushes once. May be dropped and called again at any point.
+    /// Writes the outbox and flushes once. Cancel safe.
     async fn drain(&mut self) -> Result<(), Error> {
         self.flushed = false;
         while !self.outbox.is_empty() {
@@ -323,7 +325,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Outgoing<S> {
     }
 }
 
-/// Closes and waits for the peer's answer, still taking acknowledgements; returns what they settle.
+/// Sends a close frame and waits for the peer's. Returns the messages that the peer acknowledges in the meantime.
 async fn close<S: AsyncRead + AsyncWrite + Unpin>(
     outgoing: &mut Outgoing<S>,
     incoming: &mut Incoming<S>,
@@ -344,7 +346,7 @@ async fn close<S: AsyncRead + AsyncWrite + Unpin>(
         }
         Ok::<_, Error>(())
     };
-    // A peer that does not answer is left behind.
+    // Do not wait long for a peer that does not reply.
     let _ = timeout(CLOSE_WAIT, goodbye).await;
     delivery.acknowledge(own)
 }

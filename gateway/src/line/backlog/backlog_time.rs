@@ -1,26 +1,26 @@
-//! Backlog time, by which messages grow old: a time of day that never jumps.
+//! Backlog time: the monotonic clock by which messages expire.
 //!
-//! The clock of an edge box jumps: it begins in 1970, or where it was when the power went, until the network sets it. A jump
-//! must not make messages old, and a clock that stands still must not keep them for ever. So backlog time goes on evenly while
-//! the process runs; what the time of day did besides is in the offset, which is stored. The time of day counts over a restart
-//! alone, less the offset, and never backwards.
+//! The wall clock of an edge device jumps. It starts in 1970, or where it was when the power failed, until the network
+//! sets it. A jump must not expire messages, and a stalled clock must not keep them forever. So backlog time advances
+//! steadily while the process runs, and jumps of the wall clock go into a stored offset. The wall clock (minus the
+//! offset) is only used to measure the downtime across a restart, and never moves backlog time backwards.
 
 use crate::base::clock::{Clock, LONGEST_OFF_MS};
 use crate::store::{Statement, StoreError, Value, Writing};
 
-/// A difference between the time of day and backlog time, in ms, that is no jump: clocks are set a little at a time, too.
+/// Smaller changes of the offset are not treated as jumps, because clocks are also adjusted gradually.
 const JUMP_MS: i64 = 5_000;
-/// 2020-01-01T00:00:00Z. A clock that is earlier has not been set yet, and says nothing.
+/// 2020-01-01T00:00:00Z. An earlier wall clock has not been set yet and is ignored.
 const UNSET_MS: i64 = 1_577_836_800_000;
-/// How much backlog time a power cut may take back while nothing is written that tells it, in ms.
+/// The most backlog time that a power cut can lose while no commit stores a timestamp.
 const NOTE_MS: i64 = 600_000;
 
-/// What the clock says.
+/// The wall clock and the monotonic clock, read together.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Reading {
-    /// Time of day, ms since the epoch.
+    /// Milliseconds since the epoch.
     pub(super) wall_ms: i64,
-    /// Ms since some moment of this process.
+    /// Milliseconds since an arbitrary moment in this process.
     pub(super) running_ms: i64,
 }
 
@@ -30,18 +30,18 @@ impl Reading {
     }
 }
 
-/// What is stored of it.
+/// The stored state of the backlog clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Note {
-    /// A backlog time that was reached, ms.
+    /// The latest backlog time known to have been reached.
     pub(super) reached_ms: i64,
-    /// Time of day less backlog time, ms.
+    /// Wall time minus backlog time.
     pub(super) offset_ms: i64,
 }
 
 #[derive(Debug)]
 pub(super) struct Steady {
-    /// Backlog time less the time that the process has run.
+    /// Backlog time minus `ClockReading::running_ms`.
     began_ms: i64,
     offset_ms: i64,
     stored: Note,
@@ -66,7 +66,8 @@ impl Note {
 }
 
 impl Steady {
-    /// Goes on from what is stored, and from the time of day if that is later, but not by so much that the clock must have been set.
+    /// Resumes from the checkpoint, or from the wall clock if that is later. A wall clock that is implausibly far ahead
+    /// must have been set during the downtime, and is ignored.
     pub(super) fn start(reading: Reading, stored: Note) -> Self {
         let later_ms = stored.reached_ms.max(reading.wall_ms.saturating_sub(stored.offset_ms));
         let was_set = stored.reached_ms > 0 && later_ms - stored.reached_ms > LONGEST_OFF_MS;
@@ -74,7 +75,7 @@ impl Steady {
         Self { began_ms: now_ms - reading.running_ms, offset_ms: stored.offset_ms, stored }
     }
 
-    /// The time, in ms; a jump of the time of day goes into the offset.
+    /// Returns the backlog time in ms, and adds any jump of the wall clock to the offset.
     pub(super) fn now(&mut self, reading: Reading) -> i64 {
         let now_ms = self.began_ms + reading.running_ms;
         let offset_ms = reading.wall_ms.saturating_sub(now_ms);
@@ -84,24 +85,25 @@ impl Steady {
         now_ms
     }
 
-    /// What the time of day was, or would have been with the clock as it is set now, at backlog time `ms`.
+    /// Converts backlog time to wall time, using the current offset.
     pub(super) fn wall(&self, ms: i64) -> i64 {
         ms.saturating_add(self.offset_ms)
     }
 
-    /// What should be stored with the next commit, which writes down `now_ms` itself if it `tells` it. `None`: nothing.
+    /// Returns the checkpoint that the next commit should store, if any. `stores_time` means that the commit records
+    /// `now_ms` anyway.
     pub(super) fn to_note(&self, now_ms: i64, tells: bool) -> Option<Note> {
         let Note { reached_ms, offset_ms } = self.stored;
         let late = now_ms - reached_ms >= NOTE_MS && !tells;
         (late || offset_ms != self.offset_ms).then_some(Note { reached_ms: now_ms, offset_ms: self.offset_ms })
     }
 
-    /// A commit has stored this.
+    /// Call after a commit has stored the checkpoint.
     pub(super) fn noted(&mut self, note: Note) {
         self.stored = note;
     }
 
-    /// A commit told this time.
+    /// Call after a commit has stored messages with this timestamp.
     pub(super) fn told(&mut self, now_ms: i64) {
         self.stored.reached_ms = now_ms;
     }
@@ -115,7 +117,7 @@ mod tests {
     const NOW: i64 = 60 * YEAR;
     const HOUR: i64 = 3_600_000;
 
-    /// A site whose gateway runs, is stopped, and starts again; all is stored that should be.
+    /// A host whose gateway stops and restarts. Every checkpoint is stored.
     struct Site {
         wall_ms: i64,
         running_ms: i64,
@@ -144,10 +146,10 @@ mod tests {
             self.running_ms += ms;
         }
 
-        /// The time, stored as with every commit.
+        /// Returns the backlog time and stores it, as a commit would.
         fn now(&mut self) -> i64 {
             let reading = self.reading();
-            let steady = self.steady.as_mut().expect("it was started");
+            let steady = self.steady.as_mut().expect("the clock was started");
             let now_ms = steady.now(reading);
             if let Some(note) = steady.to_note(now_ms, true) {
                 steady.noted(note);
@@ -167,7 +169,7 @@ mod tests {
         assert_eq!(site.now(), NOW + HOUR);
         site.pass(HOUR);
         site.start();
-        assert_eq!(site.now(), NOW + 2 * HOUR, "time passes while it is stopped");
+        assert_eq!(site.now(), NOW + 2 * HOUR, "downtime counts");
     }
 
     #[test]
@@ -200,7 +202,7 @@ mod tests {
         assert_eq!(site.now(), NOW);
         site.pass(HOUR);
         site.start();
-        assert_eq!(site.now(), NOW + HOUR, "and goes on from there");
+        assert_eq!(site.now(), NOW + HOUR, "time continues from there");
     }
 
     #[test]
@@ -213,9 +215,9 @@ mod tests {
             site.pass(HOUR);
             site.now();
         }
-        assert_eq!(site.now(), NOW + 3 * HOUR, "messages grow old all the same");
+        assert_eq!(site.now(), NOW + 3 * HOUR, "messages still age");
         assert_eq!(site.stored.offset_ms, 0);
-        // Set while stopped: what would be left of fifty years must not come back as a jump.
+        // The clock is set during the downtime. The fifty years since 1970 must not count as a jump.
         site.wall_ms = NOW + 5 * HOUR;
         site.start();
         assert_eq!(site.now(), NOW + 5 * HOUR);

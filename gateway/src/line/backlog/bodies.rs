@@ -1,4 +1,4 @@
-//! The bodies of messages: the newest from memory, the others from disk.
+//! Reads message bodies: the newest from a cache in memory, the others from disk.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -9,10 +9,10 @@ use super::Held;
 use crate::line::id_map::IdMap;
 use crate::store::StoreError;
 
-/// What a message takes in memory without its body.
+/// Memory overhead of a cache entry, excluding the body.
 const ENTRY_BYTES: usize = size_of::<(u64, Option<Bytes>)>();
 
-/// Reads bodies by id. Consumers that keep up never touch the disk.
+/// Reads bodies by message id. Consumers that keep up are served from memory.
 #[derive(Clone)]
 pub struct Bodies {
     tail: Arc<Mutex<Tail>>,
@@ -20,23 +20,23 @@ pub struct Bodies {
 }
 
 struct Tail {
-    /// Every message committed since the oldest one here; `None` once it is deleted.
+    /// Every message committed since the oldest cached one. `None` marks a deleted message.
     bodies: IdMap<Option<Bytes>>,
     bytes: usize,
     limit: usize,
-    /// Messages below this may be on disk alone.
+    /// Messages below this id may exist only on disk.
     floor: u64,
 }
 
 impl Bodies {
-    /// Keeps at most `tail_bytes` in memory. `floor`: the id that the next message gets.
+    /// Caches at most `tail_bytes`. `floor` is the id of the next message.
     #[must_use]
     pub fn new(readers: SqlitePool, tail_bytes: usize, floor: u64) -> Self {
         let tail = Tail { bodies: IdMap::new(), bytes: 0, limit: tail_bytes, floor };
         Self { tail: Arc::new(Mutex::new(tail)), readers }
     }
 
-    /// Adds what has just been committed, before the topics announce it.
+    /// Caches newly committed bodies. Call this before consumers are notified.
     pub(super) fn push(&self, bodies: impl Iterator<Item = (u64, Bytes)>) {
         let mut tail = self.tail.lock().unwrap_or_else(PoisonError::into_inner);
         for (id, body) in bodies {
@@ -46,7 +46,7 @@ impl Bodies {
         tail.trim();
     }
 
-    /// These messages are deleted. The next ones get their memory while it is still in the processor's cache.
+    /// Frees the bodies of deleted messages, so that new ones can reuse the memory while it is still in the CPU cache.
     pub(super) fn forget(&self, ids: &[u64]) {
         let mut tail = self.tail.lock().unwrap_or_else(PoisonError::into_inner);
         for id in ids {
@@ -56,7 +56,7 @@ impl Bodies {
         tail.trim();
     }
 
-    /// The bodies of `ids` (ascending), in that order. Ids that are gone are left out.
+    /// Returns the bodies of `ids`, which must be ascending. Deleted messages are omitted.
     pub async fn read(&self, ids: &[u64]) -> Result<Vec<(u64, Bytes)>, StoreError> {
         let Some(&first) = ids.first() else { return Ok(Vec::new()) };
         if let Some(bodies) = self.recent(first, ids) {
@@ -73,7 +73,8 @@ impl Bodies {
             .map_err(StoreError::from)
     }
 
-    /// Held messages `ids` (ascending) with what is needed to judge them, in that order. Ids that are gone are left out.
+    /// Returns the bodies and metadata of the held messages `ids`, which must be ascending. Deleted messages are
+    /// omitted.
     pub async fn held(&self, ids: &[u64]) -> Result<Vec<(u64, Bytes, Held)>, StoreError> {
         let list = serde_json::to_string(ids).expect("invariant: numbers always serialize");
         let sql = "SELECT id, body, held FROM msg
@@ -96,7 +97,7 @@ impl Bodies {
 }
 
 impl Tail {
-    /// The oldest go while they are deleted, or there is too much.
+    /// Drops the oldest entry while it is deleted or the cache is over its limit.
     fn trim(&mut self) {
         while let Some((id, body)) = self.bodies.first()
             && (body.is_none() || self.bytes > self.limit)
@@ -126,7 +127,7 @@ mod tests {
         (2..100).for_each(pass);
         assert_eq!(bodies.recent(1, &[1, 2, 99]), Some(vec![(1, body.clone())]));
         (100..1000).for_each(pass);
-        assert_eq!(bodies.recent(1, &[1]), None, "their ids take room, too");
+        assert_eq!(bodies.recent(1, &[1]), None, "entries of deleted messages also take space");
         assert_eq!(bodies.tail.lock().unwrap().bytes, 0);
     }
 }

@@ -1,4 +1,4 @@
-//! A consumer of a topic: its cursor, what it missed, what it did, and who is connected.
+//! The in-memory state of a consumer: its cursor, gaps, counters and connections.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -11,48 +11,48 @@ use crate::base::quick_hash::QuickMap;
 use crate::line::backlog::rate_meter::Meter;
 use crate::line::consumer::{Cursor, Group, Listed, MemberId};
 
-/// By name.
+/// Consumers by name.
 pub(super) type Consumers = QuickMap<Box<str>, Consumer>;
 
 pub(super) struct Consumer {
-    /// Row id; 0 on a non-persistent topic.
+    /// Row id, or 0 on a non-persistent topic.
     pub(super) id: i64,
     pub(super) cursor: Cursor,
     pub(super) gaps: Gaps,
-    /// Of `Log::appended_bytes`, those that it does not need any more.
+    /// The part of `TopicLog::appended_bytes` that this consumer no longer needs.
     pub(super) done_bytes: u64,
-    /// It was left behind, and is owed nothing until it connects.
+    /// The consumer lagged and was parked. No messages are kept for it until it connects again.
     pub(super) parked: bool,
     pub(super) counts: Counts,
-    /// There while anybody is connected.
+    /// `Some` while at least one client is connected.
     pub(super) connected: Option<Connected>,
 }
 
-/// What a consumer did.
+/// Delivery statistics of a consumer.
 pub(super) struct Counts {
     pub(super) delivered: u64,
     pub(super) redelivered: u64,
     pub(super) acknowledged: Meter,
-    /// When it last acknowledged a message, ms since the epoch.
+    /// Time of the last acknowledgement, in ms since the epoch.
     pub(super) acknowledged_ms: Option<i64>,
-    /// Bytes of the longest message of a connection that the client has closed because a message was too long for it; until one is
-    /// acknowledged.
+    /// Set when a client closes its connection because a message is too large: the size of the largest message on that
+    /// connection. The next acknowledgement clears it.
     pub(super) refused_bytes: Option<u64>,
-    /// Messages that were handed to connections that ended without acknowledging them.
+    /// Messages that were still unacknowledged when their connection ended. Used to count redeliveries.
     pub(super) returned: BTreeSet<u64>,
 }
 
 pub(super) struct Connected {
     pub(super) group: Group,
     pub(super) kicked: CancellationToken,
-    /// Wakes the members when one of them has made something possible for another.
+    /// Wakes the members when a change by one of them may let another claim messages.
     pub(super) moved: watch::Sender<()>,
     /// Gaps that the group does not have yet. Offering one before the group reaches its id would send it ahead of older messages.
     pub(super) later_gaps: BTreeSet<u64>,
 }
 
 impl Connected {
-    /// [`Group::claim`], with the later gaps merged into the topic's messages.
+    /// Calls [`ConsumerGroup::claim`] with the pending gaps merged into the topic's messages.
     pub(super) fn claim<I>(
         &mut self,
         member: MemberId,
@@ -64,7 +64,7 @@ impl Connected {
         I: Iterator<Item = Listed>,
     {
         let Self { group, later_gaps, .. } = self;
-        // These are older than the cursor, or the group has jumped over them because later messages expired.
+        // These gaps are older than the cursor, or the group has skipped past them because later messages expired.
         while let Some(&id) = later_gaps.first().filter(|id| **id < group.next()) {
             later_gaps.remove(&id);
             group.offer(gap_messages::listed(id));
@@ -80,14 +80,14 @@ impl Connected {
         claimed
     }
 
-    /// Takes a gap back unless a connection was handed it.
+    /// Withdraws a gap, unless it has been delivered to a connection. Returns true on success.
     fn withdraw_gap(&mut self, id: u64) -> bool {
         self.later_gaps.remove(&id) || self.group.give_up(id)
     }
 }
 
 impl Consumer {
-    /// Messages below `Log::appended_bytes` that it does not need make up `done_bytes`.
+    /// `done_bytes` is the part of `TopicLog::appended_bytes` that the consumer does not need.
     pub(super) fn new(id: i64, cursor: Cursor, done_bytes: u64) -> Self {
         let counts = Counts {
             delivered: 0,
@@ -101,7 +101,7 @@ impl Consumer {
         Self { id, cursor, gaps, done_bytes, parked: false, counts, connected: None }
     }
 
-    /// Whether message `id` of the topic waits for it.
+    /// Whether message `id` is in this consumer's backlog.
     pub(super) fn needs(&self, id: u64) -> bool {
         !self.parked && self.cursor.needs(id)
     }
@@ -110,21 +110,21 @@ impl Consumer {
         self.connected.as_ref().map(|connected| &connected.group)
     }
 
-    /// No message below `below` is waited for.
+    /// Makes the connections drop all messages below `below`, including those in flight. Gaps are kept.
     pub(super) fn skip_below(&mut self, below: u64) {
         let Some(connected) = &mut self.connected else { return };
         connected.group.give_up_below(below, |id| self.gaps.contains(id));
         connected.moved.send_replace(());
     }
 
-    /// Takes back the newest gap that none of its connections was handed. One that stands for held messages can be older than those
-    /// in flight.
+    /// Withdraws the newest gap that has not been delivered. A gap for held messages can be older than the gaps in
+    /// flight.
     pub(super) fn withdraw_gap(&mut self) -> Option<u64> {
         let Self { gaps, connected, .. } = self;
         gaps.newest_first().find(|gap| connected.as_mut().is_none_or(|connected| connected.withdraw_gap(*gap)))
     }
 
-    /// What it missed changes. Gaps that it did not have, or that were withdrawn, go to its connections.
+    /// Replaces the gaps, and offers the new and the withdrawn ones to the connections.
     pub(super) fn set_gaps(&mut self, gaps: Gaps, withdrawn: Option<u64>) {
         if let Some(connected) = &mut self.connected {
             let new = |id| !self.gaps.contains(id) || withdrawn == Some(id);
@@ -141,7 +141,7 @@ impl Consumer {
         self.gaps = gaps;
     }
 
-    /// Ends the live connections, if there are any.
+    /// Closes the consumer's connections, if it has any.
     pub(super) fn kick(&self) {
         if let Some(connected) = &self.connected {
             connected.kicked.cancel();

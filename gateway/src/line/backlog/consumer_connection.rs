@@ -1,5 +1,5 @@
-//! One connection of a consumer: it claims messages, reads their bodies and acknowledges them. When it is dropped, its unacknowledged
-//! messages go to others.
+//! One connection of a consumer. It claims messages, reads their bodies and acknowledges them. When it is dropped, its
+//! unacknowledged messages are reassigned to the other connections.
 
 use std::sync::{Arc, PoisonError};
 use std::time::Instant;
@@ -19,19 +19,19 @@ use crate::line::backlog::topic_key::TopicKey;
 use crate::line::consumer::{Acknowledged, Busy, Group, GroupLimits, Kind, MemberId};
 use crate::store::StoreError;
 
-/// Who connects.
+/// Identifies the consumer that a client connects to.
 pub struct Connecting {
-    /// The topic.
+    /// The topic to read.
     pub topic: Arc<TopicKey>,
     /// The name of the consumer.
     pub consumer: Box<str>,
-    /// What the token says of the consumer.
+    /// Exclusive or shared, according to the client's token.
     pub kind: Kind,
-    /// The name of the connection, which nobody else in the group has.
+    /// The name of the connection. It must be unique within the consumer.
     pub member: Box<str>,
 }
 
-/// A connection's hold on its consumer; dropping it lets the others have what it has not acknowledged.
+/// A connection's membership in a consumer. Dropping it returns its unacknowledged messages to the group.
 pub struct Attached {
     pub(super) topic: Arc<Topic>,
     pub(super) consumer: Box<str>,
@@ -43,7 +43,7 @@ pub struct Attached {
 }
 
 impl Attached {
-    /// Takes the consumer for one connection; `None` if there is no such consumer.
+    /// Joins the consumer's group. Returns `None` if the consumer does not exist.
     pub(super) fn to(
         topic: &Arc<Topic>,
         who: &Connecting,
@@ -76,7 +76,7 @@ impl Attached {
         }))
     }
 
-    /// The topic that it reads.
+    /// The topic that this connection reads.
     #[must_use]
     pub fn topic(&self) -> &Arc<Topic> {
         &self.topic
@@ -88,14 +88,14 @@ impl Attached {
         &self.consumer
     }
 
-    /// Ends when the consumer is unsubscribed.
+    /// A token that is cancelled when the consumer is unsubscribed.
     #[must_use]
     pub fn kicked(&self) -> &CancellationToken {
         &self.kicked
     }
 
-    /// The next messages for this connection, ascending; see [`Group::claim`]. What stands for messages that it missed is among
-    /// them, under an id of its own kind, see [`super::message_id`].
+    /// Claims the next messages for this connection, in ascending order; see [`ConsumerGroup::claim`]. The result
+    /// includes gap messages, whose ids are flagged; see [`super::message_id`].
     #[must_use]
     pub fn claim(&self, most: usize, bytes: usize) -> Vec<u64> {
         let mut log = self.topic.log();
@@ -116,7 +116,8 @@ impl Attached {
         claimed
     }
 
-    /// The bodies of claimed messages, in that order. Those that are gone are settled and left out.
+    /// Returns the bodies of claimed messages, in order. Messages that have been deleted since are omitted and leave
+    /// the window.
     pub async fn read(&self, ids: &[u64], bodies: &Bodies) -> Result<Vec<(u64, Bytes)>, StoreError> {
         if ids.iter().any(|id| is_gap(*id)) {
             return self.read_with_gaps(ids, bodies).await;
@@ -125,7 +126,7 @@ impl Attached {
         if found.len() < ids.len() {
             let gone = ids.iter().filter(|id| found.binary_search_by_key(*id, |(id, _)| *id).is_err());
             let lost = self.release(gone.copied().collect(), |_, _| ()).len() as u64;
-            // Of what is gone from the disk, the commit that deleted it counts who missed it.
+            // For a persistent topic, the commit that deleted the messages has counted the loss.
             if self.topic.key.non_persistent {
                 count_lost(lost);
             }
@@ -149,7 +150,7 @@ impl Attached {
         ids.iter().filter_map(|id| Some((*id, log.ring.get(log.position(*id)?)?.clone()))).collect()
     }
 
-    /// Whether message `id` waits for the connection to acknowledge it; no more, once the topic has given it up.
+    /// Whether message `id` is in flight on this connection. False once the topic has dropped the message.
     #[must_use]
     pub fn holds(&self, id: u64) -> bool {
         let mut log = self.topic.log();
@@ -158,12 +159,12 @@ impl Attached {
         })
     }
 
-    /// The connection has acknowledged message `id`. False if it is not waiting for that.
+    /// Acknowledges message `id` in memory. Returns false if it was not in flight on this connection.
     pub fn acknowledge(&self, id: u64) -> bool {
         !self.acknowledge_all(vec![id]).is_empty()
     }
 
-    /// The connection has acknowledged these messages. Returns those that it was waiting for.
+    /// Acknowledges messages in memory. Returns those that were in flight on this connection.
     pub fn acknowledge_all(&self, ids: Vec<u64>) -> Vec<u64> {
         self.release(ids, |counts, settled| {
             counts.acknowledged.add(settled, Instant::now());
@@ -173,7 +174,8 @@ impl Attached {
         })
     }
 
-    /// The client has closed the connection because a message was too long for it; the longest one had so many bytes.
+    /// Records that the client closed the connection because a message was too large. `bytes` is the size of the
+    /// largest one.
     pub fn refused(&self, bytes: u64) {
         if let Some((_, counts, _)) = self.held(&mut self.topic.log().consumers) {
             counts.refused_bytes = Some(bytes);
@@ -205,7 +207,7 @@ impl Attached {
         ids
     }
 
-    /// Waits until there may be something new to claim. False if there never will be.
+    /// Waits until there may be new messages to claim. Returns false if there will never be any.
     pub async fn changed(&mut self) -> bool {
         tokio::select! {
             changed = self.newest.changed() => changed.is_ok(),
@@ -213,7 +215,7 @@ impl Attached {
         }
     }
 
-    /// `None` once the consumer is unsubscribed: one of the same name is another one.
+    /// Returns `None` once the consumer is unsubscribed, even if a new consumer has taken its name.
     pub(super) fn held<'a>(
         &self,
         consumers: &'a mut Consumers,
@@ -225,7 +227,7 @@ impl Attached {
 
 impl Drop for Attached {
     fn drop(&mut self) {
-        // Nobody may connect to a non-persistent topic while it goes with its last consumer.
+        // Lock the topic list, so that no client connects to a non-persistent topic while its last consumer removes it.
         let mut topics = self.topics.0.list.write().unwrap_or_else(PoisonError::into_inner);
         let mut log = self.topic.log();
         if self.kicked.is_cancelled() {

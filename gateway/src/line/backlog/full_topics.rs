@@ -1,4 +1,4 @@
-//! Topics that are full: why they refuse messages, and which ones did, for whoever tells an operator.
+//! The error for a full topic, and the lists through which full topics are reported to operators and producers.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use super::{ConsumerFigures, TopicFigures, TopicKey, Topics};
 use crate::base::time::span;
 
-/// Why a request's messages were not appended: a topic's backlog is at its quota.
+/// A request's messages were rejected because a topic's backlog has reached its quota.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the backlog quota of topic '{}' leaves no room ({}): {}raise the quota (PUT /tidegate/v1/topics/persistent/{})",
@@ -16,41 +16,41 @@ use crate::base::time::span;
     topic.name
 )]
 pub struct Rejected {
-    /// The topic.
+    /// The full topic.
     pub topic: Arc<TopicKey>,
-    /// Bytes that wait.
+    /// Size of the backlog in bytes.
     pub used: u64,
-    /// Bytes that may wait.
+    /// The topic's quota in bytes.
     pub quota: u64,
-    /// Bytes of the request's messages for the topic.
+    /// Total size of the request's messages for this topic.
     pub need: u64,
-    /// There unless the request alone is too large.
+    /// Why the topic is full. `None` if the request alone exceeds the quota.
     pub holder: Option<Holder>,
 }
 
-/// What keeps the topic full.
+/// What keeps a topic full.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Holder {
-    /// The consumer whose oldest unacknowledged message is the oldest of all.
+    /// The consumer with the oldest unacknowledged message.
     Consumer {
-        /// Its name.
+        /// The consumer's name.
         name: Box<str>,
-        /// Age of that message, ms.
+        /// Age of that message.
         age_ms: u64,
     },
-    /// The subscription whose plugins failed on what is at least half of the messages, by bytes.
+    /// A subscription whose held messages take at least half of the backlog's bytes.
     Subscription {
-        /// Its id.
+        /// The subscription's id.
         id: u64,
-        /// Messages that it holds.
+        /// Number of its held messages.
         messages: u64,
     },
 }
 
 impl Rejected {
-    /// A refusal of the topic as it is now.
+    /// Creates the error from the topic's current state.
     pub(super) fn new(topics: &Topics, topic: &Arc<TopicKey>, used: u64, quota: u64, need: u64) -> Self {
-        // Whoever consumes makes no room for what is larger than the quota.
+        // Consuming does not help if the request alone exceeds the quota.
         let figures = topics.topic_figures(topic).filter(|_| need <= quota);
         let holder =
             figures.and_then(|figures| Holder::plugins(&figures).or_else(|| Holder::consumer(figures.consumers)));
@@ -82,37 +82,37 @@ impl Holder {
     fn advice(&self, topic: &str) -> String {
         match self {
             Self::Consumer { name, age_ms } => format!(
-                "its oldest message has waited {} for consumer '{name}'; let it consume and acknowledge, unsubscribe it (tidegate \
-                 consumers remove --topic {topic} {name}), or ",
+                "its oldest message has waited {} for consumer '{name}'; let it consume and acknowledge, unsubscribe it \
+                 (tidegate consumers remove --topic {topic} {name}), or ",
                 span(age_ms / 1000)
             ),
             Self::Subscription { id, messages } => format!(
-                "{messages} messages are held, as a plugin of subscription '{id}' failed on them or on older ones of their \
-                 sources; mend the plugin, delete the subscription, or "
+                "{messages} messages are held because a plugin of subscription '{id}' failed on them or on \
+                 earlier messages of their sources; fix the plugin, delete the subscription, or "
             ),
         }
     }
 }
 
-/// The last refusal of each topic, until it is taken. Bounded by the number of topics; clones share it.
+/// The latest rejection of each topic, until it is taken. Bounded by the number of topics. Clones share the map.
 #[derive(Clone, Default)]
 pub struct FullTopics(Arc<Mutex<HashMap<Arc<TopicKey>, Rejected>>>);
 
 impl FullTopics {
-    /// A topic has refused a request's messages.
+    /// Records that a topic has rejected a request's messages.
     pub(crate) fn note(&self, refusal: &Rejected) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(refusal.topic.clone(), refusal.clone());
     }
 
-    /// Takes them all.
+    /// Removes and returns all recorded rejections.
     pub fn take(&self) -> Vec<Rejected> {
         let mut refusals = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         refusals.drain().map(|(_, refusal)| refusal).collect()
     }
 }
 
-/// Attached to a request that must not fail because of a full topic: the topics with room get its messages, and the full
-/// ones are reported here before the request is answered. Clones share the list.
+/// Attached to a request that must not fail because of a full topic. Topics with free space get its messages, and the
+/// full ones are reported here before the request gets its reply. Clones share the list.
 #[derive(Clone, Debug, Default)]
 pub struct MissedTopics {
     list: Arc<Mutex<Vec<(usize, Rejected)>>>,
@@ -120,7 +120,7 @@ pub struct MissedTopics {
 }
 
 impl MissedTopics {
-    /// The same list, for the request at `index` in a group of requests.
+    /// Returns a handle to the same list, for the request at `index` in a group of requests.
     #[must_use]
     pub fn for_request(&self, index: usize) -> Self {
         Self { list: self.list.clone(), index }

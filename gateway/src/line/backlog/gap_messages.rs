@@ -1,8 +1,10 @@
-//! Gap messages: where it is switched on, a consumer is told what it missed by one ordinary message, which it acknowledges.
+//! Gap messages. If they are enabled, a consumer that missed messages gets one ordinary message that reports the loss,
+//! and acknowledges it like any other.
 //!
-//! A gap takes the place and the id of the newest message that it stands for, so it comes before what follows. It counts to no
-//! quota. While it was not handed out it grows, so that a consumer has at most one more than its connections have in flight.
-//! Messages that a full topic never got have no id, so their gap takes a new one and follows the backlog.
+//! A gap takes the id of the newest message that it replaces, so it is delivered in order. It does not count towards
+//! the quota. Further losses are merged into a gap until it is delivered, so a consumer has at most one gap besides
+//! those in flight. Messages that a full topic skipped never had an id, so their gap takes a new one and follows the
+//! backlog.
 
 use std::collections::BTreeMap;
 
@@ -14,32 +16,32 @@ use crate::base::{frame, time};
 use crate::line::consumer::{Listed, Slot};
 use crate::store::{Statement, StoreError, Value, Writing};
 
-/// Marks the id of a gap where ids of messages and gaps are handed around together: a late acknowledgement of the message that
-/// was lost is none of the gap.
+/// Distinguishes a gap from the lost message with the same id, so that a late acknowledgement of that message does not
+/// acknowledge the gap.
 const GAP: u64 = 1 << 63;
-/// In a shared consumer, the gap goes where the sources of this slot go.
+/// In a shared consumer, gaps go to the member that owns this slot.
 const SLOT: Slot = 0;
 
-/// The `message-id` of what is handed out as `id`.
+/// Strips the gap flag from a claimed id, which gives the `message-id` that the client sees.
 #[must_use]
 pub fn message_id(id: u64) -> u64 {
     id & !GAP
 }
 
-/// Whether a gap is handed out as `id`.
+/// Whether a claimed id refers to a gap.
 pub(super) fn is_gap(id: u64) -> bool {
     id & GAP != 0
 }
 
-/// A gap as a group takes it.
+/// Describes a gap to a consumer group.
 pub(super) fn listed(id: u64) -> Listed {
     Listed { id, slot: SLOT, len: 0 }
 }
 
-/// What a consumer missed and has not acknowledged. Times of day, ms since the epoch.
+/// An unacknowledged report of missed messages. Times are wall time, in ms since the epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Gap {
-    /// Why the newest of the messages went.
+    /// Why the newest of the messages was dropped.
     pub(super) reason: Reason,
     pub(super) missed: u64,
     pub(super) first_ms: i64,
@@ -47,7 +49,7 @@ pub(super) struct Gap {
 }
 
 impl Gap {
-    /// This, and then another one.
+    /// Combines this gap with a newer one.
     pub(super) fn and(self, newer: Self) -> Self {
         Self {
             reason: newer.reason,
@@ -57,7 +59,7 @@ impl Gap {
         }
     }
 
-    /// Its stored form, as if it were stored.
+    /// Encodes the gap in the stored form of a message.
     fn form(&self, tenant: &Tenant, consumer: &str) -> Bytes {
         let Self { reason, missed, first_ms, last_ms } = *self;
         let mut body = format!(r#"{{"missed":{missed},"from":""#).into_bytes();
@@ -78,20 +80,20 @@ impl Gaps {
         self.0.contains_key(&id)
     }
 
-    /// Marks those of `ids`, which a group handed out, that are gaps.
+    /// Sets the gap flag on those claimed `ids` that are gaps.
     pub(super) fn mark(&self, ids: &mut [u64]) {
         if !self.0.is_empty() {
             ids.iter_mut().filter(|id| self.contains(**id)).for_each(|id| *id |= GAP);
         }
     }
 
-    /// The stored forms of those of `ids` that are gaps.
+    /// Encodes those of `ids` that are gaps.
     pub(super) fn forms(&self, ids: &[u64], tenant: &Tenant, consumer: &str) -> Vec<(u64, Bytes)> {
         let gaps = ids.iter().filter(|id| is_gap(**id));
         gaps.filter_map(|id| Some((*id, self.0.get(&message_id(*id))?.form(tenant, consumer)))).collect()
     }
 
-    /// Forgets those of `ids` that are gaps and leaves the others. True if there were any.
+    /// Removes the gaps among `ids` from both `self` and `ids`. Returns true if `self` had any of them.
     pub(super) fn acknowledge(&mut self, ids: &mut Vec<u64>) -> bool {
         let before = self.0.len();
         ids.retain(|id| {
@@ -107,7 +109,7 @@ impl Gaps {
         self.0.keys().rev().copied()
     }
 
-    /// Adds a gap, which swallows the one at `grows`. Its id is `id`, or that of the other one if that is newer.
+    /// Adds a gap, merging it with the one at `merge_with`. The result has the higher of the two ids.
     pub(super) fn add(&mut self, id: u64, gap: Gap, grows: Option<u64>) {
         let before = grows.and_then(|before| self.0.remove_entry(&before));
         let (id, gap) = before.map_or((id, gap), |(before_id, before)| (before_id.max(id), before.and(gap)));
@@ -118,13 +120,13 @@ impl Gaps {
         self.0.insert(id, gap);
     }
 
-    /// Those of `self` that `before` does not have.
+    /// The gaps that `before` lacks or has with other contents.
     pub(super) fn new_since(&self, before: &Self) -> impl Iterator<Item = (u64, Gap)> {
         self.0.iter().filter(|(id, gap)| before.0.get(id) != Some(gap)).map(|(id, gap)| (*id, *gap))
     }
 }
 
-/// Rows that change with gaps.
+/// Pending changes to the `gap` table.
 #[derive(Default)]
 pub(super) struct Rows {
     gone: Vec<(i64, u64)>,
@@ -132,7 +134,7 @@ pub(super) struct Rows {
 }
 
 impl Rows {
-    /// The gaps of a consumer change.
+    /// Records the difference between a consumer's old and new gaps.
     pub(super) fn add(&mut self, consumer: i64, before: &Gaps, after: &Gaps) {
         self.gone.extend(before.new_since(after).map(|(id, _)| (consumer, id)));
         let row = |(id, Gap { reason, missed, first_ms, last_ms })| {
@@ -148,13 +150,13 @@ impl Rows {
         let gone = (!self.gone.is_empty()).then(|| (delete, serde_json::to_string(&self.gone)));
         let new = (!self.new.is_empty()).then(|| (insert, serde_json::to_string(&self.new)));
         [gone, new].into_iter().flatten().map(|(sql, rows)| {
-            let rows = rows.expect("invariant: numbers and texts always serialize");
+            let rows = rows.expect("invariant: numbers and strings always serialize");
             Statement { sql, values: vec![Value::Text(rows)] }
         })
     }
 }
 
-/// The row id of the topic, the consumer's name, and the gap of each row.
+/// Loads all gaps as (topic row id, consumer name, gap id, gap).
 pub(super) async fn load(writing: &mut Writing) -> Result<Vec<(i64, String, u64, Gap)>, StoreError> {
     let rows: Vec<(i64, String, i64, String, i64, i64, i64)> = sqlx::query_as(
         "SELECT topic, name, gap.id, reason, missed, first, last FROM gap JOIN consumer ON gap.consumer = consumer.id",
@@ -195,7 +197,7 @@ mod tests {
             )
         );
         let mut acknowledged = vec![6, 7];
-        assert!(!gaps.acknowledge(&mut acknowledged), "the message that was lost, late");
+        assert!(!gaps.acknowledge(&mut acknowledged), "a late acknowledgement of the lost message");
         assert_eq!(acknowledged, [6, 7]);
         let mut acknowledged = ids.to_vec();
         assert!(gaps.acknowledge(&mut acknowledged));
@@ -214,7 +216,7 @@ mod tests {
         assert_eq!(rows.gone, [(77, 5)]);
         assert_eq!(rows.new, [(77, 9, "evicted", 6, 30, 60)]);
         assert_eq!(rows.statements().count(), 2);
-        // What is left behind stays where it is.
+        // Merging with a lower id keeps the higher one.
         after.add(8, gap(Reason::Parked, 1, 70, 70), Some(9));
         let mut rows = Rows::default();
         rows.add(77, &before, &after);

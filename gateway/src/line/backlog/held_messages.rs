@@ -1,7 +1,9 @@
-//! Messages that wait to be judged: a plugin failed on them, or on an older one of their source.
+//! Held messages: those that await evaluation because a plugin failed on them, or on an earlier message of their
+//! source.
 //!
-//! They stand in queues, one for each slot of a topic. What comes later of the slot, by whichever subscription, joins its queue, so
-//! consumers know nothing of held messages: what is released is appended like what has just come, in the order of its queue.
+//! A topic has one queue of held messages per slot. Later messages of that slot join the queue, whichever subscription
+//! they match, which keeps each source in order. Consumers never see held messages. Released messages are appended like
+//! new ones, in queue order.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -12,23 +14,23 @@ use super::missed_messages::{Missed, Reason};
 use crate::base::message::ApiName;
 use crate::line::consumer::Slot;
 
-/// Why a record is not handed out: it waits to be judged. With its stored form, this is all that is needed for that.
+/// Stored with a held message. Together with the body, it is all that is needed to evaluate the message again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Held {
-    /// Id of the subscription that it came by.
+    /// The subscription that matched the message.
     pub subscription: u64,
-    /// Filters of the subscription that it has passed.
+    /// How many of the subscription's filters the message has already passed.
     pub step: u8,
     /// The API of the original message.
     pub api: ApiName,
-    /// Its type.
+    /// The type of the original message.
     #[serde(rename = "type")]
     pub kind: Option<Box<str>>,
-    /// Its time.
+    /// The time of the original message.
     pub time: Box<str>,
 }
 
-/// A held message in memory.
+/// The in-memory record of a held message.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Waiter {
     pub(super) id: u64,
@@ -37,15 +39,15 @@ pub(super) struct Waiter {
     pub(super) slot: Slot,
 }
 
-/// The held messages of a topic. Whoever asks for some of them does not walk past the others.
+/// The held messages of a topic, indexed so that a lookup by queue or subscription does not scan the others.
 #[derive(Default)]
 pub(super) struct HeldQueues {
-    /// By their ids: the oldest is the first.
+    /// By message id, and therefore oldest first.
     waiters: BTreeMap<u64, Waiter>,
-    /// The ids of each queue, and of each subscription.
+    /// The message ids of each queue, and of each subscription.
     by_queue: BTreeSet<(Slot, u64)>,
     by_subscription: BTreeSet<(u64, u64)>,
-    /// The subscriptions that the oldest messages of the queues came by.
+    /// For each queue, the subscription of its oldest message.
     leaders: BTreeSet<(u64, Slot)>,
     tallies: BTreeMap<u64, Tally>,
 }
@@ -53,34 +55,34 @@ pub(super) struct HeldQueues {
 /// A subscription with held messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HoldingSubscription {
-    /// Its id.
+    /// The subscription's id.
     pub subscription: u64,
-    /// Whether a queue begins with one of its messages, so that its plugins have to be asked next.
+    /// Whether one of its messages is at the head of a queue, so that its plugins must run next.
     pub leads: bool,
 }
 
-/// What a topic holds for a subscription.
+/// Totals of one subscription's held messages in a topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Tally {
     pub(super) messages: u64,
     pub(super) bytes: u64,
-    /// Id of the oldest.
+    /// Id of the oldest message.
     pub(super) oldest: u64,
 }
 
-/// What a subscription holds.
+/// Statistics of a subscription's held messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HeldFigures {
-    /// Messages that wait to be judged.
+    /// Number of held messages.
     pub messages: u64,
-    /// Their bytes.
+    /// Their total size.
     pub bytes: u64,
-    /// Of the oldest of them.
+    /// Age of the oldest one.
     pub oldest_age_ms: Option<u64>,
 }
 
 impl HeldQueues {
-    /// Adds the newest one.
+    /// Adds a message, which must be newer than all others.
     pub(super) fn push(&mut self, waiter: Waiter) {
         let Waiter { id, subscription, len, slot } = waiter;
         if !self.holds(slot) {
@@ -98,7 +100,7 @@ impl HeldQueues {
         self.waiters.get(&id)
     }
 
-    /// Whether what comes of `slot` has to wait.
+    /// Whether `slot` has held messages, so that new ones must queue behind them.
     pub(super) fn holds(&self, slot: Slot) -> bool {
         self.first_in(slot, 0).is_some()
     }
@@ -108,18 +110,17 @@ impl HeldQueues {
         self.waiters.values()
     }
 
-    /// By the ids of subscriptions.
     pub(super) fn tallies(&self) -> &BTreeMap<u64, Tally> {
         &self.tallies
     }
 
-    /// Takes out those of `ids` that are there. Returns how many those were, and their bytes.
+    /// Removes those of `ids` that are present. Returns their number and total size.
     pub(super) fn remove(&mut self, ids: impl IntoIterator<Item = u64>) -> (u64, u64) {
         let gone = ids.into_iter().filter_map(|id| self.take(id));
         gone.fold((0, 0), |(messages, bytes), len| (messages + 1, bytes + u64::from(len)))
     }
 
-    /// Returns its length.
+    /// Removes a message and returns its length.
     fn take(&mut self, id: u64) -> Option<u32> {
         let Waiter { subscription, len, slot, .. } = self.waiters.remove(&id)?;
         self.by_queue.remove(&(slot, id));
@@ -141,23 +142,24 @@ impl HeldQueues {
         Some(len)
     }
 
-    /// The oldest message of a queue from `id` on.
+    /// The oldest message in a queue whose id is at least `id`.
     fn first_in(&self, slot: Slot, id: u64) -> Option<u64> {
         self.by_queue.range((slot, id)..=(slot, u64::MAX)).next().map(|(_, id)| *id)
     }
 
-    /// The queues whose oldest message came by `subscription`.
+    /// The queues whose oldest message belongs to `subscription`.
     pub(super) fn led_by(&self, subscription: u64) -> impl Iterator<Item = Slot> {
         self.leaders.range((subscription, Slot::MIN)..=(subscription, Slot::MAX)).map(|(_, slot)| *slot)
     }
 
-    /// By which subscriptions messages wait.
+    /// The subscriptions that have held messages.
     pub(super) fn subscriptions(&self) -> Vec<HoldingSubscription> {
         let leads = |id| self.led_by(id).next().is_some();
         self.tallies.keys().map(|id| HoldingSubscription { subscription: *id, leads: leads(*id) }).collect()
     }
 
-    /// The oldest messages of these queues, ascending, each with its queue: at most `most`, and `bytes`, but at least one.
+    /// The oldest messages of these queues, in ascending order, each with its slot. The first message may exceed
+    /// `max_bytes`.
     pub(super) fn first_of(&self, queues: impl Iterator<Item = Slot>, most: usize, bytes: usize) -> Vec<(u64, Slot)> {
         let next = |slot, id| self.first_in(slot, id).map(|id| Reverse((id, slot)));
         let mut heads: BinaryHeap<_> = queues.filter_map(|slot| next(slot, 0)).collect();
@@ -176,7 +178,7 @@ impl HeldQueues {
         found
     }
 
-    /// The messages that came by `subscription`, oldest first.
+    /// The messages of `subscription`, oldest first.
     pub(super) fn of(&self, subscription: u64) -> impl Iterator<Item = u64> {
         self.by_subscription.range((subscription, 0)..=(subscription, u64::MAX)).map(|(_, id)| *id)
     }
@@ -186,7 +188,8 @@ impl HeldQueues {
         self.waiters.range(..below).map(|(id, _)| *id).collect()
     }
 
-    /// What consumers miss if everything from `from` on and below `below` goes; `None`: nothing. It was no part of their backlogs.
+    /// What consumers miss if the messages in `from..below` are dropped, if anything. The byte count is 0, because held
+    /// messages are not in any consumer's backlog.
     pub(super) fn missed(&self, from: u64, below: u64, reason: Reason) -> Option<Missed> {
         let mut gone = self.waiters.range(from..below.max(from)).map(|(id, _)| *id);
         let first = gone.next()?;
@@ -217,7 +220,7 @@ mod tests {
         let mut queues = queues(&[(1, 7), (2, 7), (1, 8), (1, 7), (3, 9)]);
         let led_by = |queues: &HeldQueues, subscription| queues.led_by(subscription).collect::<Vec<_>>();
         assert_eq!(led_by(&queues, 1), [7, 8]);
-        assert!(led_by(&queues, 2).is_empty(), "it stands behind another one's");
+        assert!(led_by(&queues, 2).is_empty(), "its message is not at the head of a queue");
         let holders =
             [(1, true), (2, false), (3, true)].map(|(subscription, leads)| HoldingSubscription { subscription, leads });
         assert_eq!(queues.subscriptions(), holders);
@@ -225,7 +228,7 @@ mod tests {
         assert_eq!(first_of(&[8, 7], 9, 1000), [(1, 7), (2, 7), (3, 8), (4, 7)]);
         assert_eq!(first_of(&[7], 2, 1000), [(1, 7), (2, 7)]);
         assert_eq!(first_of(&[7], 9, 29), [(1, 7), (2, 7)]);
-        assert_eq!(first_of(&[7], 9, 0), [(1, 7)], "one always fits");
+        assert_eq!(first_of(&[7], 9, 0), [(1, 7)], "the first message always fits");
         assert_eq!(queues.remove([1, 2, 6]), (2, 20));
         assert_eq!((led_by(&queues, 1), led_by(&queues, 2)), (vec![7, 8], vec![]));
         assert_eq!(queues.remove([4]), (1, 10));
@@ -234,7 +237,7 @@ mod tests {
         assert_eq!(queues.tallies(), &BTreeMap::from([(1, tally(3)), (3, tally(5))]));
     }
 
-    // A walk past what others hold, for each subscription or at each release, would take a thousand times as long.
+    // Scanning the other subscriptions' messages, per subscription or per release, would take a thousand times as long.
     #[test]
     fn four_thousand_subscriptions_are_released_as_fast_as_one() {
         const SUBSCRIPTIONS: u64 = 4_000;
@@ -255,7 +258,7 @@ mod tests {
         assert!(began.elapsed() < Duration::from_secs(20), "{:?}", began.elapsed());
     }
 
-    /// What is there, and what a walk past all of it finds.
+    /// A plain list of the held messages, which answers every query by a full scan.
     #[derive(Default)]
     struct Walked(Vec<Waiter>);
 
@@ -302,9 +305,9 @@ mod tests {
     #[derive(Clone, Debug)]
     enum Step {
         Push(u64, Slot, u32),
-        /// Some from anywhere, as they are released, and some that are not there.
+        /// Removes arbitrary messages, as a release does. Some of the ids may not exist.
         Remove(Vec<u64>),
-        /// Those below a share of them, as they expire.
+        /// Removes the oldest messages, as expiry does.
         Cut(u8),
     }
 

@@ -1,4 +1,4 @@
-//! What the writer knows of the backlog: it stages a batch, and changes memory only after the batch is committed.
+//! The writer's side of the backlog. It stages a batch, and updates memory only after the batch is committed.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -27,46 +27,46 @@ use crate::line::backlog::topic_key::TopicKey;
 use crate::line::consumer::{Busy, Cursor, GroupLimits, Slot};
 use crate::store::{CursorRow, Effect, MessageRow, Statement, StoreError, Transaction, Value, Writing};
 
-/// Messages that one transaction deletes when a consumer's backlog is given up.
+/// Limit on unreferenced messages deleted per transaction, for example after a consumer unsubscribes.
 const GARBAGE_PER_COMMIT: usize = 1000;
-/// Messages past their time to live that one transaction deletes.
+/// Limit on expired messages deleted per transaction.
 const EXPIRED_PER_COMMIT: usize = 1000;
-/// Time between two looks for them, in ms.
+/// Interval between checks for expired messages.
 const SWEEP_MS: i64 = 1_000;
-/// Messages per query of the start-up scan.
+/// Messages per query in the startup scan.
 const SCAN_PAGE: i64 = 20_000;
 
-/// Topics, cursors and the sequence of message ids. There is one, and the writer owns it.
+/// Manages topics, cursors and the sequence of message ids. The writer owns the only instance.
 pub struct Ledger {
     topics: Topics,
     bodies: Bodies,
     next_id: u64,
-    /// The next message id of non-persistent topics. They begin with the time, since nothing is written down that they could
-    /// go on from.
+    /// The next message id for non-persistent topics. These ids start with a timestamp, because no counter is stored
+    /// from which they could resume.
     next_volatile_id: u64,
-    /// Messages that lost their last reference outside a batch.
+    /// Messages that lost their last reference outside a batch. Their rows are still to be deleted.
     garbage: Vec<u64>,
-    /// Backlog time of the next look for messages that are too old.
+    /// Backlog time of the next check for expired messages.
     sweep_ms: i64,
-    /// Whether there may be messages that grow old.
+    /// Whether there may be messages that will expire.
     ageing: bool,
 }
 
-/// Bounds on what waits.
+/// Size and age limits of backlogs.
 #[derive(Clone, Copy, Debug)]
 pub struct BacklogLimits {
-    /// Stored bytes of a topic, if nothing else is set for it.
+    /// Default quota of a persistent topic.
     pub quota_bytes: u64,
-    /// Seconds that a message is kept, if nothing else is set for its topic.
+    /// Default time to live of a message.
     pub ttl_seconds: u64,
-    /// Bytes of the newest bodies, of all topics together, that are in memory.
+    /// Size of the body cache, which all topics share.
     pub tail_bytes: usize,
-    /// Bytes of a non-persistent topic, if nothing else is set for it.
+    /// Default quota of a non-persistent topic.
     pub volatile_bytes: u64,
 }
 
 impl Ledger {
-    /// Reads the topics, consumers and the list of waiting messages.
+    /// Loads the topics, the consumers and the ids of all stored messages.
     pub async fn load(
         writing: &mut Writing,
         readers: sqlx::SqlitePool,
@@ -92,19 +92,19 @@ impl Ledger {
         Ok(Self { bodies, topics, next_id, next_volatile_id: 0, garbage, sweep_ms: 0, ageing: true })
     }
 
-    /// The topics, for rooms that only look.
+    /// Returns a handle to the topics, for readers.
     #[must_use]
     pub fn topics(&self) -> Topics {
         self.topics.clone()
     }
 
-    /// The bodies, for dispatch.
+    /// Returns a handle to the body cache, for delivery.
     #[must_use]
     pub fn bodies(&self) -> Bodies {
         self.bodies.clone()
     }
 
-    /// An empty batch, with a slice of the garbage.
+    /// Starts a batch. It deletes some of the garbage and is otherwise empty.
     pub fn stage(&mut self) -> Staged {
         let now_ms = self.topics.now_ms();
         self.next_volatile_id = self.next_volatile_id.max(now_ms.cast_unsigned() << VOLATILE_ID_BITS);
@@ -114,7 +114,8 @@ impl Ledger {
         Staged { transaction, garbage, ..Staged::default() }
     }
 
-    /// How long an otherwise idle writer may wait before it commits to delete something; `None`: there is nothing.
+    /// How long an idle writer may wait before it commits to delete garbage or expired messages. `None` if there is
+    /// nothing to delete.
     #[must_use]
     pub fn rest(&self) -> Option<Duration> {
         let until_sweep = self.sweep_ms.saturating_sub(self.topics.now_ms()).max(0).cast_unsigned();
@@ -125,13 +126,13 @@ impl Ledger {
         }
     }
 
-    /// Stages all of a request's records, or none of them if one topic has no room. With `skip_full` or
-    /// [`Record::missed`], only the full topics miss them. What has to go to make room goes with them.
+    /// Stages all of a request's records, or none of them if one topic is full. With `skip_full` or
+    /// [`TopicMessage::missed`], only the full topics miss them. Any eviction or parking is staged in the same batch.
     ///
-    /// Records for topics that no consumer has ever connected to are left out, and so are those
-    /// for topics whose consumers are all left behind. Non-persistent topics always have room.
+    /// Records are not stored for topics that have no consumer, or only parked ones. Non-persistent topics are never
+    /// full.
     pub fn append(&self, staged: &mut Staged, records: &[Record], skip_full: bool) -> Result<(), NoRoom> {
-        // Most requests have one record, for which there is room: that needs no lists.
+        // Fast path without allocations: most requests have a single record that fits.
         if let [Record { topic, slot, body, held, .. }] = records
             && !topic.non_persistent
             && let Some(topic) = self.topics.get(topic)
@@ -151,7 +152,7 @@ impl Ledger {
         let mut reports = Vec::new();
         let missed = records.first().and_then(|record| record.missed.as_ref());
         for (topic, need) in needs.into_values() {
-            // Whoever tells of a refusal looks at the topic.
+            // Release the log's lock before the match, because `QuotaExceeded::new` takes it again.
             let room = making_room::make(&topic.log(), staged.touched.get(&topic.id), need);
             match room {
                 Ok(room) if room == Room::default() => {}
@@ -181,24 +182,24 @@ impl Ledger {
         Ok(())
     }
 
-    /// Stages one message, for which there is room.
+    /// Stages one message without checking the quota.
     fn add(&self, staged: &mut Staged, topic: Arc<Topic>, slot: Slot, body: Bytes, held: Option<&Held>) {
         let heard = staged.is_heard(&topic);
         let touched = staged.touched(&topic);
-        // Those who are left behind miss a held message when it is released.
+        // Parked consumers miss a held message only when it is released.
         touched.messages += u64::from(held.is_none() || !heard);
         if heard {
             touched.bytes += body.len() as u64;
             let id = self.next_id + staged.appended.len() as u64;
-            let row = held.map(|held| serde_json::to_string(held).expect("invariant: texts always serialize"));
+            let row = held.map(|held| serde_json::to_string(held).expect("invariant: strings always serialize"));
             staged.transaction.messages.push(MessageRow { id, topic: topic.id, slot, body: body.clone(), held: row });
             let held = held.map(|held| held.subscription);
             staged.appended.push(Appended { topic, id, slot, body, held });
         }
     }
 
-    /// A batch, sealed, in which held messages of a topic get what they waited for, whether there is room or not. Those that are
-    /// gone meanwhile are left out. There is nothing else in it, so that none of them can go for another reason as well.
+    /// Returns a sealed batch that releases held messages of a topic, ignoring the quota. Messages that were deleted in
+    /// the meantime are skipped. The batch does nothing else, so it cannot also expire or evict these messages.
     pub fn release(&mut self, topic: &Arc<Topic>, releases: Vec<Release>) -> Staged {
         let mut staged = self.stage();
         let mut released = Vec::with_capacity(releases.len());
@@ -223,7 +224,7 @@ impl Ledger {
         staged
     }
 
-    /// Completes a batch: what is too old goes with it, and the rows that follow are added.
+    /// Completes a batch: stages expiry if it is due, and adds the rows for cursors, gaps and the clock.
     pub fn seal(&mut self, staged: &mut Staged) {
         if staged.transaction.now_ms >= self.sweep_ms {
             self.expire(staged);
@@ -240,7 +241,7 @@ impl Ledger {
         staged.note = note;
     }
 
-    /// Stages the end of messages that are past their time to live: the oldest first, and not too many at once.
+    /// Stages the deletion of expired messages, oldest first and at most `EXPIRED_PER_COMMIT`.
     fn expire(&mut self, staged: &mut Staged) {
         let now_ms = staged.transaction.now_ms;
         let mut room = EXPIRED_PER_COMMIT;
@@ -266,14 +267,14 @@ impl Ledger {
                 (touched.expired, touched.gives_up) = (last + 1, true);
             }
         }
-        // As long as there are more, each commit takes some.
+        // If the budget ran out, the next commit continues the sweep.
         if room > 0 {
             self.sweep_ms = now_ms + SWEEP_MS;
         }
         self.topics.times().forget_below(oldest);
     }
 
-    /// The batch is on disk: memory follows, and consumers are woken.
+    /// Applies a committed batch to memory and wakes the consumers.
     pub fn committed(&mut self, staged: Staged) {
         self.next_id += staged.appended.len() as u64 + u64::from(staged.gap_id.is_some());
         for (missed, rejected) in staged.reports {
@@ -333,13 +334,13 @@ impl Ledger {
         self.bodies.forget(&staged.transaction.freed);
     }
 
-    /// The batch failed: nothing has changed. What it settled comes again.
+    /// Discards a batch whose commit failed. Its garbage and withdrawn gaps are put back.
     pub fn failed(&mut self, staged: Staged) {
         self.garbage.extend(staged.garbage);
         staged.moved.into_values().for_each(Moved::undo);
     }
 
-    /// A consumer that was left behind connects: from now on it is owed every message again.
+    /// Unparks a consumer that connects, so that it gets every message from now on.
     pub async fn resume(&self, writing: &mut Writing, who: &Connecting) -> Result<(), StoreError> {
         let Some(topic) = self.topics.get(&who.topic) else { return Ok(()) };
         let parked = |log: &Log| log.consumers.get(&who.consumer).filter(|consumer| consumer.parked).map(|c| c.id);
@@ -358,14 +359,14 @@ impl Ledger {
         Ok(())
     }
 
-    /// Attaches to an existing consumer. `None`: it does not exist, see [`Ledger::create_consumer`].
+    /// Attaches to a consumer. Returns `None` if it does not exist; see [`Ledger::create_consumer`].
     #[must_use]
     pub fn attach(&self, who: &Connecting, limits: GroupLimits) -> Option<Result<Attached, Busy>> {
         Attached::to(&self.topics.get(&who.topic)?, who, limits, &self.topics)
     }
 
-    /// Creates a consumer, and its topic if need be, that is owed every message from now on (a consumer
-    /// begins when it first connects).
+    /// Creates a consumer, and its topic if necessary. A consumer is created when it first connects, and gets every
+    /// message from then on.
     pub async fn create_consumer(
         &mut self,
         writing: &mut Writing,
@@ -412,7 +413,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// Stores settings and puts them in force. Messages that are over a lower quota stay.
+    /// Stores and activates settings. Lowering a quota does not delete messages.
     pub async fn set(&self, writing: &mut Writing, scope: Scope, settings: Settings) -> Result<(), StoreError> {
         let statements = vec![settings::statement(&scope, settings)];
         let effect = if settings == Settings::default() { Effect::Frees } else { Effect::Grows };
@@ -421,7 +422,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// Forgets a consumer and what waits for it alone; its topic goes with the last consumer. False if there is none.
+    /// Removes a consumer and the messages that only it needs. Removing the last consumer also removes the topic.
+    /// Returns false if the consumer does not exist.
     pub async fn remove_consumer(
         &mut self,
         writing: &mut Writing,
@@ -460,7 +462,7 @@ impl Ledger {
             log.parked -= usize::from(consumer.parked);
             consumer.kick();
         }
-        // Whoever needs both takes the topics first.
+        // Lock order: the topic list comes before a topic's log.
         drop(log);
         if last {
             self.topics.remove(key);
@@ -469,7 +471,7 @@ impl Ledger {
     }
 }
 
-/// Ids below `next_id` may have no row left that shows they were used.
+/// Records that all ids below `next_id` are used, since there may be no row left to show it.
 fn floor(next_id: u64) -> Statement {
     Statement { sql: "UPDATE meta SET v = ? WHERE k = 'message_id'", values: vec![Value::Int(next_id.cast_signed())] }
 }
@@ -488,7 +490,7 @@ async fn load_topics(writing: &mut Writing, topics: &Topics) -> Result<HashMap<i
     Ok(by_row)
 }
 
-/// Returns one above the highest id that a cursor knows.
+/// Loads consumers, cursors and gaps. Returns the highest `hi` of all cursors.
 async fn load_consumers(writing: &mut Writing, topics: &HashMap<i64, Arc<Topic>>) -> Result<u64, StoreError> {
     let rows =
         sqlx::query("SELECT id, topic, name, hi, holes, settled, parked FROM consumer JOIN cursor ON consumer = id")
@@ -515,9 +517,10 @@ async fn load_consumers(writing: &mut Writing, topics: &HashMap<i64, Arc<Topic>>
     Ok(highest)
 }
 
-/// Lists what waits, counting references; what nobody needs becomes garbage. Returns one above the highest id.
+/// Loads the message ids and counts their references. Unreferenced messages become garbage. Returns the highest id plus
+/// one.
 ///
-/// Ids come packed by the thousand, since a million rows fetched one by one would take seconds.
+/// Each query concatenates thousands of rows, because fetching a million rows one by one would take seconds.
 async fn load_messages(
     writing: &mut Writing,
     topics: &Topics,
@@ -569,7 +572,7 @@ async fn load_messages(
     }
 }
 
-/// The subscriptions of held messages, by the messages' ids.
+/// Maps the id of each held message to its subscription.
 async fn load_held(writing: &mut Writing) -> Result<HashMap<u64, u64>, StoreError> {
     let sql = "SELECT id, held ->> '$.subscription' FROM msg WHERE held IS NOT NULL";
     let rows: Vec<(i64, i64)> = sqlx::query_as(sql).fetch_all(writing.connection()).await?;

@@ -1,4 +1,4 @@
-//! Decides what is deleted, or which consumers are parked, when a topic is full.
+//! Enforces a topic's quota: decides which messages are evicted, or which consumers are parked, when it is full.
 
 use super::Rejected;
 use super::consumer::Consumer;
@@ -6,34 +6,36 @@ use super::settings::{OnFull, Policy};
 use super::topic_log::Log;
 use crate::line::backlog::staged_batch::{Room, Touched};
 
-/// Why a request's messages have no room in a batch.
+/// Why a request's messages cannot be added to a batch.
 #[derive(Debug)]
 pub enum NoRoom {
-    /// A topic is full, and nothing may go.
+    /// A topic is full, and its policy cannot free enough space.
     Rejected(Rejected),
-    /// What may go is not all on disk yet: the request has to begin a batch. One that does is never told so.
+    /// Space can only be freed once this batch is committed, so the request must start the next one. Never returned for
+    /// the first request of a batch.
     Later,
 }
 
-/// Why a topic has no room for a request's messages.
+/// Why no space can be freed in a topic.
 pub(super) enum Short {
-    /// It is full, and nothing may go.
+    /// The topic's policy cannot free enough space.
     Full { used: u64, quota: u64 },
-    /// See [`NoRoom::Later`].
+    /// See [`AppendError::NeedsNewBatch`].
     Later,
 }
 
-/// Whether `need` bytes fit without anything having to go.
+/// Whether `needed` bytes fit without evicting or parking.
 pub(super) fn is_free(log: &Log, touched: Option<&Touched>, need: u64) -> bool {
     used(log, touched) + need <= log.policy.quota_bytes
 }
 
-/// Bytes that the topic has after what a batch has `touched` of it.
+/// The topic's size, including the changes staged in `update`.
 fn used(log: &Log, touched: Option<&Touched>) -> u64 {
     touched.map_or(log.bytes, |touched| log.bytes - touched.freed + touched.bytes)
 }
 
-/// Makes room for `need` bytes of one request in `log`, of which a batch has `touched` something already.
+/// Plans how to free space for a request of `needed` bytes. `update` holds the changes that the batch has staged so
+/// far.
 pub(super) fn make(log: &Log, touched: Option<&Touched>, need: u64) -> Result<Room, Short> {
     let Policy { quota_bytes: quota, on_full, .. } = log.policy;
     let (used, cut) = (used(log, touched), touched.map_or(0, |touched| touched.evicted));
@@ -61,7 +63,8 @@ pub(super) fn make(log: &Log, touched: Option<&Touched>, need: u64) -> Result<Ro
     Err(Short::Full { used, quota })
 }
 
-/// The oldest messages from `cut` on, just enough. `None`: all together are not.
+/// Selects just enough of the oldest messages, starting at `evicted_below`. Returns `None` if even all of them are not
+/// enough.
 fn evict(log: &Log, cut: u64, missing: u64) -> Option<Room> {
     let mut freed = 0;
     let last = log.waiting().skip_while(|(id, _)| *id < cut).find(|(_, len)| {
@@ -71,7 +74,8 @@ fn evict(log: &Log, cut: u64, missing: u64) -> Option<Room> {
     Some(Room { below: last?.0 + 1, freed, parked: Vec::new() })
 }
 
-/// The consumers that lag most, until what only they need is enough. `None`: all together are not, as messages are held.
+/// Selects the slowest consumers until the messages that only they need free enough space. Returns `None` if even all
+/// of them are not enough, because held messages take the rest.
 fn park(log: &Log, missing: u64) -> Option<Room> {
     let lagging = log.consumers.iter().filter_map(|(name, consumer)| Some((log.oldest(consumer)?, name, consumer)));
     let mut lagging: Vec<(u64, &Box<str>, &Consumer)> = lagging.collect();

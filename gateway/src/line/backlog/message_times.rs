@@ -1,26 +1,27 @@
-//! When messages were admitted, for all topics together.
+//! Approximate creation times of the messages of all topics.
 //!
-//! Message ids are one sequence and their times do not go back, so that one short list says about when each was made, in
-//! place of eight bytes for every message that waits.
+//! Message ids form one sequence and their times never decrease, so one short list can replace an 8-byte timestamp per
+//! message.
 
 use std::collections::VecDeque;
 
-/// How far the times of messages are told apart, in ms, while there are not too many.
+/// Resolution of the times, until the list reaches `MAX_STEPS`.
 const STEP_MS: i64 = 1_000;
-/// Entries, 16 bytes each; past it every other one goes, so that old times get coarser.
+/// Limit on entries, which take 16 bytes each. At the limit every other entry is dropped, which halves the resolution
+/// of old times.
 const MOST: usize = 1 << 17;
 
-/// Ids and times in ms since the epoch.
+/// Maps message ids to backlog time in ms.
 #[derive(Default)]
 pub(super) struct Times {
-    /// The ids up to this one, from the entry before, are no newer than this time.
+    /// Each entry is (id, time). The messages after the previous entry, up to this id, are no newer than this time.
     steps: VecDeque<(u64, i64)>,
-    /// When the newest step began.
+    /// When the newest step started.
     began: i64,
 }
 
 impl Times {
-    /// Message `id`, the newest, was made at `ms`. A time before the last one counts as the last one.
+    /// Records that the newest message, `id`, was created at `ms`. Times are clamped so that they never decrease.
     pub(super) fn push(&mut self, id: u64, ms: i64) {
         if let Some(newest) = self.steps.back_mut() {
             let ms = ms.max(newest.1);
@@ -40,26 +41,26 @@ impl Times {
         self.steps.push_back((id, ms));
     }
 
-    /// About when message `id` was made: never before it was. `None` for one that is newer than all.
+    /// An upper bound on the creation time of message `id`. `None` if the id is newer than all recorded ones.
     pub(super) fn of(&self, id: u64) -> Option<i64> {
         self.steps.get(self.steps.partition_point(|(last, _)| *last < id)).map(|(_, ms)| *ms)
     }
 
-    /// One above the newest message that was made at `ms` or before, for sure.
+    /// All messages below the returned id were created at or before `ms`.
     pub(super) fn until(&self, ms: i64) -> u64 {
         let steps = self.steps.partition_point(|(_, at)| *at <= ms);
         steps.checked_sub(1).map_or(0, |last| self.steps[last].0 + 1)
     }
 
-    /// When the newest message was made; 0 if there is none.
+    /// Creation time of the newest message, or 0 if there is none.
     pub(super) fn newest_ms(&self) -> i64 {
         self.steps.back().map_or(0, |(_, ms)| *ms)
     }
 
-    /// Nobody asks for messages below `id` any more.
+    /// Drops the times of messages below `id`.
     pub(super) fn forget_below(&mut self, id: u64) {
         let gone = self.steps.partition_point(|(last, _)| *last < id);
-        // The newest step stays, so that times do not go back.
+        // Keep the newest step, so that times never decrease.
         self.steps.drain(..gone.min(self.steps.len().saturating_sub(1)));
     }
 }

@@ -4,21 +4,21 @@ use std::str::FromStr;
 
 use crate::base::telemetry::messages_dropped;
 
-/// Why messages are gone that a consumer had not acknowledged.
+/// Why a consumer missed messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reason {
-    /// They were older than the time to live.
+    /// The messages outlived their time to live.
     Expired,
-    /// They were the oldest, and there had to be room.
+    /// The topic was full and dropped its oldest messages.
     Evicted,
-    /// The consumer lagged, and there had to be room.
+    /// The topic was full and parked the consumer because it lagged.
     Parked,
-    /// The topic was full when they arrived, so it never got them.
+    /// The topic was full when the messages arrived, and skipped them.
     Full,
 }
 
 impl Reason {
-    /// As in metrics, gap messages and rows.
+    /// The name used in metrics, gap messages and the database.
     pub(super) fn as_str(self) -> &'static str {
         match self {
             Self::Expired => "expired",
@@ -36,23 +36,23 @@ impl FromStr for Reason {
         [Self::Expired, Self::Evicted, Self::Parked, Self::Full]
             .into_iter()
             .find(|reason| reason.as_str() == text)
-            .ok_or("none of expired, evicted, parked and full")
+            .ok_or("must be expired, evicted, parked or full")
     }
 }
 
-/// Messages that a consumer had not acknowledged and that are gone.
+/// Messages that were dropped before a consumer acknowledged them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Missed {
     pub(super) reason: Reason,
     pub(super) messages: u64,
     pub(super) bytes: u64,
-    /// The oldest and the newest of them.
+    /// Ids of the oldest and the newest message.
     pub(super) first: u64,
     pub(super) last: u64,
 }
 
 impl Missed {
-    /// Two lots that go for the same reason.
+    /// Combines two sets of messages that were dropped for the same reason.
     pub(super) fn both(one: Option<Self>, other: Option<Self>) -> Option<Self> {
         let (Some(one), Some(other)) = (one, other) else { return one.or(other) };
         Some(Self {
@@ -65,7 +65,7 @@ impl Missed {
     }
 }
 
-/// Counts messages that consumers miss.
+/// Adds missed messages to the metric.
 pub(super) fn count(reason: Reason, messages: u64) {
     if messages > 0 {
         messages_dropped(reason.as_str()).increment(messages);

@@ -1,10 +1,33 @@
-//! The backlog: which topics and consumers there are, which messages wait for whom, and their bodies.
+//! The backlog: topics, their consumers, and the messages that those consumers have not acknowledged.
 //!
-//! In: records and acknowledgements, by way of the [`crate::line::writer`]. Out: receipts; pages of messages for a consumer.
-//! A message is stored once for all consumers of its topic, and only while one that has ever connected needs it.
-//! Memory holds the list of ids (16 bytes a message) and the newest bodies; the disk holds all bodies. A non-persistent topic
-//! is in memory alone, and exists while somebody is connected; its newest message outlives that. What waits to be judged is on disk beside the others, and in no
-//! consumer's way.
+//! The [`crate::line::writer`] makes all durable changes, through the [`Ledger`]. Consumers read through a
+//! [`ConsumerConnection`].
+//!
+//! # Invariants
+//!
+//! - A message is stored once per topic, and only while a consumer needs it or it is held. Expiry and eviction delete
+//!   the oldest messages of a topic for all of its consumers at once.
+//! - All persistent topics share one increasing sequence of message ids. A committed id is never reused.
+//! - Memory is updated only after a commit, so consumers never see a message that could be rolled back.
+//! - A cursor moves in the same transaction that deletes the messages it was the last to need. Rows orphaned by
+//!   unsubscribing or parking are deleted by later commits; the startup scan finds any that a crash left behind.
+//! - Held messages count towards the quota but are invisible to consumers. A release appends them under new ids.
+//! - Non-persistent topics keep no messages or consumers on disk. They exist while a client is connected, and only
+//!   their newest message outlives that. Their ids are `backlog time in ms << 20`, counted up from there.
+//!
+//! # Stored format
+//!
+//! - `topic(id, tenant, name)` and `consumer(id, topic, name, created)`: a topic is deleted with its last consumer.
+//! - `msg(id, topic, ts, slot, body, held)`: `ts` is backlog time in ms, `slot` the hash of the source, and `body` the
+//!   description line, action line, blank line and JSON. `held` is NULL, or [`HeldMetadata`] as JSON.
+//! - `cursor(consumer, hi, holes, settled, parked)`: every id below `hi` is acknowledged, except those in the JSON
+//!   array `holes`. `settled` is the time of the last acknowledgement.
+//! - `gap(consumer, id, reason, missed, first, last)`: unacknowledged gap messages.
+//! - `topic_setting` and `tenant_setting`: overrides of the configuration, where NULL inherits.
+//! - `meta`: `message_id` is a lower bound on the next id. `backlog_reached` and `backlog_offset` store the clock.
+//!
+//! `msg` has no index on `topic`. One scan at startup rebuilds each topic's ids and reference counts in memory, at 16
+//! bytes per message. Of the bodies, only the newest are cached.
 
 mod backlog_time;
 mod bodies;
@@ -47,26 +70,27 @@ use bytes::Bytes;
 
 use super::consumer::Slot;
 
-/// One message on its way into one topic.
+/// A message to append to one topic.
 #[derive(Clone, Debug)]
 pub struct Record {
-    /// Where it goes.
+    /// The destination.
     pub topic: Arc<TopicKey>,
-    /// Of its source.
+    /// The slot of the message's source.
     pub slot: Slot,
-    /// Description line, action line, blank line, JSON: a frame without what a delivery adds. Of a held one, the original.
+    /// Description line, action line, blank line and JSON: a frame without the headers that delivery adds. For a held
+    /// message, this is the untransformed original.
     pub body: Bytes,
-    /// There if it still has to be judged.
+    /// Set if the message is held for later evaluation.
     pub held: Option<Held>,
     /// If set and the topic is full, only that topic misses the message, and is reported here.
     pub missed: Option<MissedTopics>,
 }
 
-/// What becomes of a held message.
+/// The outcome of evaluating a held message.
 #[derive(Clone, Debug)]
 pub struct Release {
-    /// Its id.
+    /// The id of the held message.
     pub id: u64,
-    /// Its stored form, judged and shaped: it is appended. `None`: nobody gets it.
+    /// The transformed message to append, in its stored form. `None` drops the message.
     pub body: Option<Bytes>,
 }

@@ -1,11 +1,10 @@
-//! A counter with a rate over about the last minute.
+//! A counter with an exponentially weighted rate over about the last minute.
 
 use std::time::{Duration, Instant};
 
-/// A counter with a rate over about the last minute.
 pub(crate) struct Meter {
     pub(super) total: u64,
-    /// What was counted, each fading with its age.
+    /// The sum of all counts, each decayed by its age.
     fading: f64,
     at: Instant,
 }
@@ -15,14 +14,14 @@ impl Meter {
         Self { total: 0, fading: 0.0, at: now }
     }
 
-    #[expect(clippy::cast_precision_loss, reason = "a rate is no exact number")]
+    #[expect(clippy::cast_precision_loss, reason = "the rate is approximate")]
     pub(super) fn add(&mut self, count: u64, now: Instant) {
         self.fading = self.faded(now) + count as f64;
         self.at = now;
         self.total += count;
     }
 
-    /// Per second.
+    /// Events per second.
     pub(super) fn rate(&self, now: Instant) -> f64 {
         self.faded(now) / LOOK_BACK.as_secs_f64()
     }
@@ -33,7 +32,7 @@ impl Meter {
     }
 }
 
-/// What a rate looks back on.
+/// Time constant of the exponential decay.
 pub(crate) const LOOK_BACK: Duration = Duration::from_secs(60);
 
 #[cfg(test)]

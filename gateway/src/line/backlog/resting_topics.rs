@@ -1,5 +1,5 @@
-//! Non-persistent topics that everybody has left. Each keeps its newest message for a while, since a consumer that comes back goes on
-//! with it.
+//! Non-persistent topics without connected consumers. Each keeps its newest message for a while, because a consumer
+//! that reconnects resumes with it.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -7,10 +7,10 @@ use std::sync::Arc;
 use super::topic::Topic;
 use crate::line::backlog::topic_key::TopicKey;
 
-/// How many there can be; one more takes the place of the one that would go first.
+/// At this limit, a new topic replaces the one that expires first.
 const MOST: usize = 100;
 
-/// The topics, with the backlog time at which they go.
+/// Each topic with the backlog time at which it expires.
 #[derive(Default)]
 pub(super) struct Resting(HashMap<Arc<TopicKey>, (i64, Arc<Topic>)>);
 
@@ -32,7 +32,7 @@ impl Resting {
         self.0.remove(key).map(|(_, topic)| topic)
     }
 
-    /// Those that still rest at `now_ms`; the others go.
+    /// Removes the topics that have expired by `now_ms`, and returns the others.
     pub(super) fn at(&mut self, now_ms: i64) -> Vec<Arc<Topic>> {
         self.0.retain(|_, (end_ms, _)| *end_ms > now_ms);
         self.0.values().map(|(_, topic)| topic.clone()).collect()
@@ -54,10 +54,10 @@ mod tests {
         for (key, end_ms) in keys.iter().zip(1..) {
             resting.insert(Arc::new(Topic::new(0, key.clone(), policy)), end_ms);
         }
-        assert!(resting.get(&keys[0]).is_none(), "it had to make room");
+        assert!(resting.get(&keys[0]).is_none(), "evicted at the limit");
         assert!(resting.get(&keys[1]).is_some());
         assert_eq!(resting.at(1).len(), MOST);
-        assert_eq!(resting.at(100).len(), 1, "the last one");
+        assert_eq!(resting.at(100).len(), 1, "only the newest is left");
         assert!(resting.remove(&keys[MOST]).is_some());
         assert!(resting.get(&keys[MOST]).is_none());
     }

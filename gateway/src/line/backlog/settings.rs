@@ -1,4 +1,5 @@
-//! The settings in force for a topic: its own, else its tenant's, else the configuration's.
+//! Topic settings: quota, time to live, behaviour when full, and gap messages. A topic's own settings override its
+//! tenant's, which override the configuration.
 
 use std::collections::HashMap;
 use std::str::FromStr;
@@ -11,19 +12,19 @@ use super::TopicKey;
 use crate::base::message::Tenant;
 use crate::store::{Statement, StoreError, Value, Writing};
 
-/// What happens when a message finds the quota of its topic used up.
+/// What happens when a message would exceed its topic's quota.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnFull {
-    /// The request is refused, and nothing of it is appended.
+    /// Reject the request and append none of its messages.
     Reject,
-    /// The oldest messages go.
+    /// Delete the oldest messages.
     EvictOldest,
-    /// The consumer that lags most is left behind.
+    /// Park the slowest consumer and drop its backlog.
     Park,
 }
 
 impl OnFull {
-    /// As it stands in settings.
+    /// The name used in settings.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -41,24 +42,24 @@ impl FromStr for OnFull {
         [Self::Reject, Self::EvictOldest, Self::Park]
             .into_iter()
             .find(|on_full| on_full.as_str() == text)
-            .ok_or("none of reject, evict-oldest and park")
+            .ok_or("must be reject, evict-oldest or park")
     }
 }
 
-/// What is set for a topic or a tenant; `None`: the level above decides (topic, then tenant, then configuration).
+/// The settings of a topic or a tenant. `None` inherits: a topic from its tenant, a tenant from the configuration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
-    /// Stored bytes of a topic.
+    /// Limit on the stored bytes of a topic.
     pub quota_bytes: Option<u64>,
-    /// Seconds after which a message goes, acknowledged or not.
+    /// Age at which a message is deleted, even if it is unacknowledged.
     pub ttl_seconds: Option<u64>,
-    /// What happens at the quota.
+    /// What happens when the quota is reached.
     pub on_full: Option<OnFull>,
-    /// Whether a consumer is told what it missed.
+    /// Whether consumers get gap messages for the messages that they miss.
     pub gap_messages: Option<bool>,
 }
 
-/// What holds for a topic.
+/// The effective settings of a topic, after inheritance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Policy {
     /// See [`Settings::quota_bytes`].
@@ -71,12 +72,12 @@ pub struct Policy {
     pub gap_messages: bool,
 }
 
-/// Whom settings are for.
+/// What a set of settings applies to.
 #[derive(Clone, Debug)]
 pub enum Scope {
-    /// A topic, whether it exists or not.
+    /// One topic, which need not exist.
     Topic(Arc<TopicKey>),
-    /// All topics of a tenant that have none of their own.
+    /// All topics of a tenant, unless they override the setting.
     Tenant(Tenant),
 }
 
@@ -120,7 +121,7 @@ impl Settings {
     }
 }
 
-/// All settings.
+/// The defaults, and the settings of all topics and tenants.
 pub(super) struct Book {
     persistent: Policy,
     volatile: Policy,
@@ -129,7 +130,7 @@ pub(super) struct Book {
 }
 
 impl Book {
-    /// Nothing is set: `persistent` and `volatile` hold, by the kind of the topic.
+    /// Creates a registry that has only the defaults for persistent and non-persistent topics.
     pub(super) fn new(persistent: Policy, volatile: Policy) -> Self {
         Self { persistent, volatile, topics: HashMap::new(), tenants: HashMap::new() }
     }
@@ -158,7 +159,8 @@ impl Book {
         self.tenants.get(tenant).copied().unwrap_or_default()
     }
 
-    /// Non-persistent topics are in memory: a tenant's quota is not for them, and their producers are never refused.
+    /// Resolves a topic's settings. Non-persistent topics live in memory, so they ignore the tenant's quota and never
+    /// reject messages.
     pub(super) fn policy(&self, key: &TopicKey) -> Policy {
         let (topic, tenant) = (self.topic(key), self.tenant(&key.tenant));
         if key.non_persistent {
@@ -186,7 +188,7 @@ impl Book {
     }
 }
 
-/// The row that remembers settings, or its end if they say nothing.
+/// Returns the statement that stores the settings, or deletes their row if they are empty.
 pub(super) fn statement(scope: &Scope, settings: Settings) -> Statement {
     let text = |text: &str| Value::Text(text.to_owned());
     let mut values = match scope {
@@ -234,9 +236,9 @@ mod tests {
         let settings = Settings { quota_bytes: Some(7), on_full: Some(OnFull::Park), ..Settings::default() };
         book.set(tenant.clone(), settings);
         assert_eq!(book.policy(&topic), Policy { quota_bytes: 7, on_full: OnFull::Park, ..persistent });
-        assert_eq!(book.policy(&key("b", false)), persistent, "of another tenant");
+        assert_eq!(book.policy(&key("b", false)), persistent, "another tenant");
         let volatile = Policy { quota_bytes: 50, on_full: OnFull::EvictOldest, ..persistent };
-        assert_eq!(book.policy(&key("a", true)), volatile, "in memory");
+        assert_eq!(book.policy(&key("a", true)), volatile, "non-persistent topic");
 
         let settings = Settings { quota_bytes: Some(8), ..Settings::default() };
         book.set(Scope::Topic(Arc::new(topic.clone())), settings);

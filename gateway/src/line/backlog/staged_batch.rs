@@ -1,4 +1,5 @@
-//! A batch on its way to the disk: what it appends, what consumers do not need any more, and the rows that follow.
+//! A batch being prepared for commit: the messages that it appends, its changes to topics and consumers, and the
+//! resulting rows.
 
 use std::sync::Arc;
 
@@ -18,24 +19,24 @@ use crate::line::backlog::topic_log::Parked;
 use crate::line::consumer::{Cursor, Slot};
 use crate::store::{CursorRow, Statement, Transaction, Value};
 
-/// A batch that is ready to be committed.
+/// A batch of changes to commit in one transaction.
 #[derive(Default)]
 pub struct Staged {
-    /// The rows.
+    /// The rows to write.
     pub transaction: Transaction,
     pub(super) appended: Vec<Appended>,
     pub(super) non_persistent: Vec<(Arc<Topic>, Record)>,
-    /// By the topic's row id.
+    /// By topic row id.
     pub(super) touched: QuickMap<i64, Touched>,
-    /// By the consumer's row id.
+    /// By consumer row id.
     pub(super) moved: QuickMap<i64, Moved>,
-    /// Messages that nobody needed before.
+    /// Messages that were already unreferenced, and that this batch deletes.
     pub(super) garbage: Vec<u64>,
-    /// Messages that are held no longer.
+    /// Held messages that this batch releases.
     pub(super) released: Option<(Arc<Topic>, Vec<u64>)>,
     pub(super) note: Option<Note>,
-    /// How many messages each full topic misses, by its row id. Separate from `touched` until the batch is sealed, because
-    /// a request that needs room in a touched topic may have to start a new batch.
+    /// How many messages each full topic misses, by its row id. Separate from `topic_updates` until the batch is
+    /// sealed, because a request that needs space in an updated topic may have to start a new batch.
     pub(super) skipped: QuickMap<i64, (Arc<Topic>, u64)>,
     /// What to report to producers once the batch is committed.
     pub(super) reports: Vec<(MissedTopics, Rejected)>,
@@ -48,28 +49,28 @@ pub(super) struct Appended {
     pub(super) id: u64,
     pub(super) slot: Slot,
     pub(super) body: Bytes,
-    /// The subscription that it waits to be judged for.
+    /// For a held message, the subscription that has to evaluate it.
     pub(super) held: Option<u64>,
 }
 
-/// A consumer that does not need everything any more.
+/// A batch's changes to one consumer.
 pub(super) struct Moved {
     pub(super) topic: Arc<Topic>,
     pub(super) consumer: Box<str>,
     pub(super) cursor: Cursor,
-    /// What it acknowledged.
+    /// The messages that the batch acknowledges.
     pub(super) ids: Vec<u64>,
     pub(super) missed: Vec<Missed>,
     pub(super) parked: Option<Parked>,
     acknowledges: bool,
-    /// What it is to be told of what it missed.
+    /// The consumer's gaps after the commit.
     gaps: Gaps,
-    /// The gap that its connections cannot get meanwhile.
+    /// A gap that is withheld from the connections until the commit ends.
     withdrawn: Option<u64>,
 }
 
 impl Staged {
-    /// Makes room for so many messages.
+    /// Reserves capacity for this many messages.
     pub fn reserve(&mut self, messages: usize) {
         self.appended.reserve(messages);
         self.transaction.messages.reserve(messages);
@@ -79,7 +80,7 @@ impl Staged {
         self.touched.entry(topic.id).or_insert_with(|| Touched::new(topic))
     }
 
-    /// What the batch leaves a consumer with so far.
+    /// Returns the consumer's staged changes, starting from its current state.
     fn moved(&mut self, topic: &Arc<Topic>, name: &str, consumer: &Consumer) -> &mut Moved {
         self.moved.entry(consumer.id).or_insert_with(|| Moved {
             topic: topic.clone(),
@@ -94,13 +95,13 @@ impl Staged {
         })
     }
 
-    /// Whether any consumer gets what is appended to the topic.
+    /// Whether the topic has a consumer that is not parked.
     pub(super) fn is_heard(&self, topic: &Topic) -> bool {
         let log = topic.log();
         log.consumers.len() > log.parked + self.touched.get(&topic.id).map_or(0, |touched| touched.parked)
     }
 
-    /// Stages acknowledgements. Ids that the consumer does not need any more are ignored, as is a consumer that is gone.
+    /// Stages acknowledgements. Ignores ids that the consumer no longer needs, and consumers that no longer exist.
     pub fn acknowledge(&mut self, topic: &Arc<Topic>, name: &str, mut ids: Vec<u64>) {
         ids.sort_unstable();
         ids.dedup();
@@ -115,7 +116,7 @@ impl Staged {
         moved.ids.extend(ids);
     }
 
-    /// Stages what makes room in a topic. `next_id`: of the next message.
+    /// Stages the evictions and parkings of a plan. `next_id` is the id of the next message.
     pub(super) fn give_up(&mut self, topic: &Arc<Topic>, Room { below, freed, parked }: Room, next_id: u64) {
         let touched = self.touched(topic);
         touched.evicted = touched.evicted.max(below);
@@ -133,8 +134,8 @@ impl Staged {
         }
     }
 
-    /// Adds the rows that follow. What the batch acknowledges is not missed, wherever it stood. `next_id` is the first
-    /// id after those of the batch's messages.
+    /// Adds the rows for cursors, gaps and deletions. A message that the batch acknowledges does not count as missed,
+    /// whatever the order of the commands. `next_id` is the first id after the batch's messages.
     pub(super) fn seal(&mut self, topics: &Topics, next_id: u64) {
         for (topic, messages) in std::mem::take(&mut self.skipped).into_values() {
             self.touched(&topic).skipped = messages;
@@ -167,7 +168,7 @@ impl Staged {
         self.touched = touched;
     }
 
-    /// Where it is switched on, each consumer of a topic is to be told what it missed.
+    /// Stages a gap for each consumer of the topic that missed messages, if gap messages are enabled.
     fn tell(&mut self, touched: &Touched, topics: &Topics, next_id: u64) {
         let topic = &touched.topic;
         let mut log = topic.log();
@@ -176,7 +177,7 @@ impl Staged {
         if !has_losses || !(log.policy.gap_messages || topics.asks_for_gaps(topic.key())) {
             return;
         }
-        // What is appended now is missed by those who are left behind, too.
+        // Parked consumers also miss the messages that this batch appends.
         let now_ms = topics.day_time(self.transaction.now_ms);
         let passed = Gap { reason: Reason::Parked, missed: touched.messages, first_ms: now_ms, last_ms: now_ms };
         let skipped = (touched.skipped > 0).then_some(Gap { reason: Reason::Full, missed: touched.skipped, ..passed });
@@ -186,7 +187,7 @@ impl Staged {
             let missed = moved.map_or(&[][..], |moved| &moved.missed);
             let gaps = missed.iter().map(|missed| topics.gap(missed)).chain((passing && waits).then_some(passed));
             let Some(gap) = gaps.chain(skipped).reduce(Gap::and) else { continue };
-            // What passes has no id of its own.
+            // Messages that arrive while a consumer is parked do not advance the id of its gap.
             let newest = missed.iter().map(|missed| missed.last).max().or(consumer.gaps.newest_first().next());
             let id = newest.unwrap_or(consumer.cursor.hi.saturating_sub(1));
             let is_only_skipped = missed.is_empty() && !waits;
@@ -226,8 +227,8 @@ impl Staged {
 }
 
 impl Moved {
-    /// The topic, of which nothing is left below `below`, follows the commit. Returns ids of messages that nobody needs any more,
-    /// whose rows are there still.
+    /// Applies the update after the commit, which deleted all messages below `below`. Returns the messages that became
+    /// unreferenced but still have rows.
     pub(super) fn apply(self, log: &mut Log, below: u64) -> Vec<u64> {
         let Self { consumer, cursor, ids, missed, parked, gaps, withdrawn, .. } = self;
         let garbage = match parked {
@@ -238,14 +239,14 @@ impl Moved {
             Some(how) => log.park(&consumer, cursor, how),
         };
         if let Some(consumer) = log.consumers.get_mut(&consumer) {
-            // A gap has the id of a message that may be in flight: that has to be given up first.
+            // A gap has the id of a message that may be in flight, so drop that message first.
             consumer.skip_below(below);
             consumer.set_gaps(gaps, withdrawn);
         }
         garbage
     }
 
-    /// The commit failed: what was withdrawn for it can be handed out again.
+    /// Makes the withdrawn gap deliverable again after a failed commit.
     pub(super) fn undo(self) {
         if let Some(consumer) = self.topic.log().consumers.get_mut(&self.consumer) {
             let gaps = consumer.gaps.clone();
@@ -254,28 +255,29 @@ impl Moved {
     }
 }
 
-/// Remembers whether a consumer is owed nothing until it connects.
+/// Returns the statement that stores whether a consumer is parked.
 pub(super) fn park(consumer: i64, parked: bool) -> Statement {
     let values = vec![Value::Int(parked.into()), Value::Int(consumer)];
     Statement { sql: "UPDATE cursor SET parked = ? WHERE consumer = ?", values }
 }
 
-/// A topic that changes.
+/// A batch's changes to one topic.
 pub(crate) struct Touched {
     pub(super) topic: Arc<Topic>,
-    /// Messages for it, stored or not,
+    /// Number of new messages, stored or not.
     pub(super) messages: u64,
-    /// and bytes of those that are stored.
+    /// Total size of the new messages that are stored.
     pub(super) bytes: u64,
-    /// All messages below these ids go: first those that are too old, then those that make room, which are so many bytes.
+    /// All messages below these ids are deleted: expired ones first, then evicted ones. `freed` is the size of the
+    /// evicted ones.
     pub(super) expired: u64,
     pub(super) evicted: u64,
     pub(super) freed: u64,
-    /// Consumers that are left behind until they connect.
+    /// Number of disconnected consumers that the batch parks.
     pub(super) parked: usize,
-    /// Whether anything goes that was not acknowledged.
+    /// Whether the batch drops unacknowledged messages.
     pub(super) gives_up: bool,
-    /// Messages that it misses because it is full.
+    /// Number of messages skipped because the topic is full.
     pub(super) skipped: u64,
 }
 
@@ -285,19 +287,19 @@ impl Touched {
         Self { topic, messages: 0, bytes: 0, expired: 0, evicted: 0, freed: 0, parked: 0, gives_up: false, skipped: 0 }
     }
 
-    /// Nothing below is left.
+    /// The batch deletes all messages below this id.
     pub(super) fn cut(&self) -> u64 {
         self.expired.max(self.evicted)
     }
 }
 
-/// What a topic gives up.
+/// How to free space in a full topic.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Room {
-    /// Everything below this id, whoever needs it,
+    /// Evict all messages below this id, even if consumers still need them.
     pub(super) below: u64,
-    /// which makes so many bytes.
+    /// Bytes freed by the eviction.
     pub(super) freed: u64,
-    /// What these consumers need, and no other one.
+    /// Park these consumers, which drops the messages that only they need.
     pub(super) parked: Vec<Box<str>>,
 }

@@ -14,67 +14,67 @@ use crate::base::message::Tenant;
 use crate::line::backlog::topic_key::TopicKey;
 use crate::line::consumer::Group;
 
-/// A topic that has a consumer.
+/// Statistics of a topic that has a consumer.
 #[derive(Clone, Debug)]
 pub struct TopicFigures {
-    /// What identifies it.
+    /// Identifies the topic.
     pub key: Arc<TopicKey>,
-    /// What holds for it.
+    /// The topic's effective settings.
     pub policy: Policy,
-    /// Stored messages.
+    /// Number of stored messages.
     pub messages: u64,
-    /// Their bytes, which the quota bounds.
+    /// Their total size, which the quota limits.
     pub bytes: u64,
-    /// Of the oldest stored message.
+    /// Age of the oldest stored message.
     pub oldest_age_ms: Option<u64>,
-    /// Of the oldest stored message.
+    /// Time until the oldest stored message expires.
     pub expires_in_ms: Option<u64>,
-    /// Those of them that wait to be judged, by the id of their subscription.
+    /// The held messages among them, by subscription id.
     pub held: BTreeMap<u64, HeldFigures>,
     /// Messages appended since the start of the process.
     pub appended: u64,
-    /// Deliveries to all consumers since the start of the process, repeated ones included.
+    /// Deliveries to all consumers since the process started, including redeliveries.
     pub delivered: u64,
     /// Messages appended per second, over about the last minute.
     pub rate_in: f64,
     /// Deliveries per second, over about the last minute.
     pub rate_out: f64,
-    /// By name.
+    /// Sorted by name.
     pub consumers: Vec<ConsumerFigures>,
 }
 
-/// A consumer of a topic.
+/// Statistics of one consumer of a topic.
 #[derive(Clone, Debug)]
 pub struct ConsumerFigures {
-    /// Its name.
+    /// The consumer's name.
     pub name: Box<str>,
-    /// Connections.
+    /// Number of connections.
     pub clients: usize,
-    /// Messages that it has not acknowledged, delivered or not.
+    /// Number of unacknowledged messages, delivered or not.
     pub backlog_messages: u64,
-    /// Their bytes.
+    /// Their total size.
     pub backlog_bytes: u64,
-    /// Of the oldest of them.
+    /// Age of the oldest unacknowledged message.
     pub oldest_age_ms: Option<u64>,
-    /// Of the oldest of them.
+    /// Time until the oldest unacknowledged message expires.
     pub expires_in_ms: Option<u64>,
-    /// Deliveries since the start of the process, repeated ones included.
+    /// Deliveries since the process started, including redeliveries.
     pub delivered: u64,
-    /// Deliveries of messages that were delivered before, since the start of the process.
+    /// Redeliveries since the process started.
     pub redelivered: u64,
     /// Acknowledgements since the start of the process.
     pub acknowledged: u64,
     /// Acknowledgements per second, over about the last minute.
     pub ack_rate: f64,
-    /// The last acknowledgement, in ms since the epoch; survives a restart.
+    /// Time of the last acknowledgement, in ms since the epoch. Survives a restart.
     pub last_ack_ms: Option<i64>,
-    /// Whether it was left behind and is owed nothing until it connects.
+    /// Whether the consumer is parked, so that no messages are kept for it until it connects.
     pub parked: bool,
-    /// Its client closes the connection because a message is too long for it: bytes of the longest one.
+    /// Set if the client closed its connection because a message was too large: the size of the largest message.
     pub refused_bytes: Option<u64>,
 }
 
-/// What waits for a consumer: messages, bytes, and the oldest id.
+/// A consumer's unacknowledged messages: their number, total size and oldest id.
 struct Waiting {
     messages: u64,
     bytes: u64,
@@ -82,7 +82,7 @@ struct Waiting {
 }
 
 impl Topics {
-    /// Of all topics that have a consumer, of one tenant or of all.
+    /// Returns statistics of the topics that have a consumer, for one tenant or for all.
     #[must_use]
     pub fn figures(&self, tenant: Option<&Tenant>) -> Vec<TopicFigures> {
         let topics = self.all();
@@ -90,13 +90,13 @@ impl Topics {
         wanted.map(|topic| self.figures_of(topic)).collect()
     }
 
-    /// Of one topic, if it has a consumer.
+    /// Returns the statistics of one topic, if it has a consumer.
     #[must_use]
     pub fn topic_figures(&self, key: &TopicKey) -> Option<TopicFigures> {
         Some(self.figures_of(&*self.get(key)?))
     }
 
-    /// What a subscription holds in its topic.
+    /// Returns statistics of a subscription's held messages.
     #[must_use]
     pub fn held(&self, topic: &TopicKey, subscription: u64) -> HeldFigures {
         let tally = self.get(topic).and_then(|topic| topic.log().held.tallies().get(&subscription).copied());
@@ -158,13 +158,13 @@ impl Topics {
     }
 }
 
-/// The ids of non-persistent topics begin with the time.
+/// Extracts the timestamp from a message id of a non-persistent topic.
 fn volatile_ms(id: u64) -> i64 {
     (id >> VOLATILE_ID_BITS).cast_signed()
 }
 
 impl Consumer {
-    /// A cursor tells it of a persistent topic; of another one, those who are connected.
+    /// Uses the cursor for a persistent topic, and the connected group for a non-persistent one.
     fn waiting(&self, log: &Log, volatile: bool) -> Waiting {
         if self.parked {
             return Waiting { messages: 0, bytes: 0, oldest: None };

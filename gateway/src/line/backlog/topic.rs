@@ -1,4 +1,4 @@
-//! A topic in memory: its messages' ids, its consumers' cursors, and who is connected.
+//! A topic in memory: its message ids, its consumers' cursors, and their connections.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,9 +17,9 @@ use crate::line::backlog::rate_meter::Meter;
 use crate::line::backlog::topic_key::TopicKey;
 use crate::line::consumer::Slot;
 
-/// One topic.
+/// A stream of messages with its consumers.
 pub struct Topic {
-    /// Row id; 0 of a non-persistent topic.
+    /// Row id, or 0 for a non-persistent topic.
     pub(crate) id: i64,
     pub(super) key: Arc<TopicKey>,
     pub(super) log: Mutex<Log>,
@@ -46,7 +46,7 @@ impl Topic {
         Self { id, key, log: Mutex::new(log), newest: watch::Sender::new(0) }
     }
 
-    /// Bytes of the longest message that waits; 0 where none does.
+    /// Size of the largest message in the backlog, or 0 if it is empty.
     #[must_use]
     pub fn longest(&self) -> usize {
         let log = self.log();
@@ -54,7 +54,7 @@ impl Topic {
         lengths.max().unwrap_or_default() as usize
     }
 
-    /// What identifies the topic.
+    /// The key that identifies the topic.
     #[must_use]
     pub fn key(&self) -> &Arc<TopicKey> {
         &self.key
@@ -68,7 +68,7 @@ impl Topic {
         self.newest.send_replace(newest);
     }
 
-    /// Adds a message to a non-persistent topic, which gives up its oldest ones beyond its quota.
+    /// Appends a message to a non-persistent topic, and drops the oldest messages that exceed the quota.
     pub(super) fn push_volatile(&self, id: u64, slot: Slot, body: Bytes) {
         let mut log = self.log();
         log.push(Entry { id, len: length(&body), refs: 0, slot });
@@ -80,7 +80,7 @@ impl Topic {
         self.announce(id);
     }
 
-    /// A non-persistent topic gives up what is below `below`.
+    /// Drops the messages below `below` from a non-persistent topic.
     pub(super) fn expire_volatile(&self, below: u64) {
         let mut log = self.log();
         let mut expired = 0;
@@ -91,7 +91,7 @@ impl Topic {
         missed_messages::count(Reason::Expired, expired);
     }
 
-    /// All messages below `below` are gone, and so is what waited in flight for acknowledgements of them.
+    /// Removes all messages below `below` from memory, including held ones and those in flight.
     pub(super) fn cut(&self, below: u64) {
         if below == 0 {
             return;
@@ -109,40 +109,40 @@ impl Topic {
         log.consumers.values_mut().for_each(|consumer| consumer.skip_below(below));
     }
 
-    /// Whether messages of `slot` have to wait behind held ones.
+    /// Whether new messages of `slot` must queue behind held ones.
     #[must_use]
     pub fn holds(&self, slot: Slot) -> bool {
         self.log().held.holds(slot)
     }
 
-    /// The queues of held messages whose oldest came by `subscription`.
+    /// The queues of held messages whose oldest message belongs to `subscription`.
     #[must_use]
     pub fn queues_led_by(&self, subscription: u64) -> Vec<Slot> {
         self.log().held.led_by(subscription).collect()
     }
 
-    /// The oldest messages of these queues, ascending, each with its queue: at most `most`, and `bytes`, but at least one. Empty
-    /// queues are removed from `queues`.
+    /// The oldest messages of these queues, in ascending order, each with its slot. The first message may exceed
+    /// `max_bytes`. Empty queues are removed from `queues`.
     pub fn held_in<T>(&self, queues: &mut HashMap<Slot, T>, most: usize, bytes: usize) -> Vec<(u64, Slot)> {
         let log = self.log();
         queues.retain(|slot, _| log.held.holds(*slot));
         log.held.first_of(queues.keys().copied(), most, bytes)
     }
 
-    /// The oldest held messages that came by `subscription`, ascending.
+    /// The oldest held messages of `subscription`, in ascending order.
     #[must_use]
     pub fn held_by(&self, subscription: u64, most: usize) -> Vec<u64> {
         self.log().held.of(subscription).take(most).collect()
     }
 
-    /// How many consumers get what is appended.
+    /// Number of consumers that are not parked.
     #[must_use]
     pub fn hearers(&self) -> usize {
         let log = self.log();
         log.consumers.len() - log.parked
     }
 
-    /// Bytes of the messages that wait.
+    /// Total size of the messages in the backlog.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.log().bytes
@@ -155,13 +155,12 @@ impl Topic {
         log.policy.quota_bytes.saturating_sub(log.bytes)
     }
 
-    /// Row id.
     #[cfg(test)]
     pub(crate) fn row(&self) -> i64 {
         self.id
     }
 
-    /// How many consumers have connected and not unsubscribed.
+    /// Number of consumers, connected or not.
     #[must_use]
     pub fn consumers(&self) -> usize {
         self.log().consumers.len()

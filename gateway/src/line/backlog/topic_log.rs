@@ -13,10 +13,11 @@ use crate::line::backlog::rate_meter::Meter;
 use crate::line::consumer::{Cursor, Listed, Slot};
 use crate::line::id_map;
 
-/// A non-persistent topic's ids are the time in ms and these bits: more messages than a commit takes fit into a millisecond.
+/// A non-persistent topic's ids are the time in ms, shifted left by this many bits. One millisecond then has more ids
+/// than a commit has messages.
 pub(super) const VOLATILE_ID_BITS: u32 = 20;
 
-/// A message that waits for `refs` consumers.
+/// A message that `refs` consumers still need.
 #[derive(Clone, Copy)]
 pub(super) struct Entry {
     pub(super) id: u64,
@@ -25,31 +26,31 @@ pub(super) struct Entry {
     pub(super) slot: Slot,
 }
 
-/// What the writer changes after a commit.
+/// The mutable state of a topic. The writer updates it after each commit.
 pub(super) struct Log {
     pub(super) policy: Policy,
-    /// Ascending ids. Entries without references stay until they are at the front.
+    /// Sorted by id. Unreferenced entries stay until they reach the front.
     pub(super) entries: VecDeque<Entry>,
-    /// What waits to be judged.
+    /// Messages that await evaluation.
     pub(super) held: HeldQueues,
-    /// The bodies of the entries, of a non-persistent topic.
+    /// The bodies of `entries`. Only used by non-persistent topics.
     pub(super) ring: VecDeque<Bytes>,
-    /// Messages that wait, held ones among them.
+    /// Number of messages in the backlog, including held ones.
     pub(super) messages: u64,
-    /// Bytes of their bodies.
+    /// Total size of their bodies.
     pub(super) bytes: u64,
-    /// Bytes that were ever in `bytes` since the start.
+    /// Total size of all entries pushed since the process started.
     pub(super) appended_bytes: u64,
     pub(super) appended: Meter,
     pub(super) delivered: Meter,
     pub(super) consumers: Consumers,
-    /// How many of them are left behind until they connect.
+    /// Number of parked consumers.
     pub(super) parked: usize,
-    /// Of a non-persistent topic: who was connected before, and the first message that they had not acknowledged by then.
+    /// For a non-persistent topic: the consumers that have disconnected, each with its first unacknowledged message id.
     pub(super) left: BTreeMap<Box<str>, u64>,
 }
 
-/// Consumers that a non-persistent topic remembers after they have left.
+/// Limit on the disconnected consumers that a non-persistent topic remembers.
 const LEFT: usize = 1000;
 
 impl Entry {
@@ -58,7 +59,6 @@ impl Entry {
     }
 }
 
-/// Bytes of a message.
 pub(super) fn length(body: &Bytes) -> u32 {
     u32::try_from(body.len()).unwrap_or(u32::MAX)
 }
@@ -84,7 +84,7 @@ impl Log {
         self.entries.range(start..end).map(|entry| entry.id)
     }
 
-    /// Adds the newest message.
+    /// Appends a message, which must be newer than all others.
     pub(super) fn push(&mut self, entry: Entry) {
         self.messages += 1;
         self.bytes += u64::from(entry.len);
@@ -92,27 +92,26 @@ impl Log {
         self.entries.push_back(entry);
     }
 
-    /// Adds a consumer that is owed nothing of what is here.
+    /// Adds a consumer that needs none of the current messages.
     pub(super) fn add_consumer(&mut self, name: &str, row: i64, cursor: Cursor) -> &mut Consumer {
         let consumer = Consumer::new(row, cursor, self.appended_bytes);
         self.consumers.entry(name.into()).insert_entry(consumer).into_mut()
     }
 
-    /// Adds the newest message, which has to be judged.
+    /// Appends a held message.
     pub(super) fn hold(&mut self, waiter: Waiter) {
         self.messages += 1;
         self.bytes += u64::from(waiter.len);
         self.held.push(waiter);
     }
 
-    /// Held messages go.
     pub(super) fn unhold(&mut self, ids: impl IntoIterator<Item = u64>) {
         let (messages, bytes) = self.held.remove(ids);
         self.messages -= messages;
         self.bytes -= bytes;
     }
 
-    /// Id and length of what waits, oldest first.
+    /// Id and length of each message in the backlog, including held ones, oldest first.
     pub(super) fn waiting(&self) -> impl Iterator<Item = (u64, u32)> {
         let mut judged =
             self.entries.iter().filter(|entry| entry.refs > 0).map(|entry| (entry.id, entry.len)).peekable();
@@ -124,13 +123,13 @@ impl Log {
         })
     }
 
-    /// The oldest message that waits.
+    /// The oldest message in the backlog, held or not.
     pub(super) fn oldest_id(&self) -> Option<u64> {
         let (judged, held) = (self.entries.front().map(|entry| entry.id), self.held.iter().next().map(|held| held.id));
         judged.into_iter().chain(held).min()
     }
 
-    /// What a consumer at `cursor` misses if everything below `below` goes; `None`: nothing.
+    /// What a consumer at `cursor` misses if all messages below `below` are dropped, if anything.
     pub(super) fn missed(&self, cursor: &Cursor, below: u64, reason: Reason) -> Option<Missed> {
         let holes = cursor.holes.iter().copied().take_while(|id| *id < below);
         let lens = holes.chain(self.ids_between(cursor.hi, below)).filter_map(|id| self.position(id));
@@ -140,7 +139,7 @@ impl Log {
         })
     }
 
-    /// A consumer leaves a non-persistent topic, having acknowledged everything below `open`.
+    /// Removes a consumer from a non-persistent topic, and remembers its position.
     pub(super) fn leave(&mut self, name: &str, open: u64) {
         self.consumers.remove(name);
         if self.left.len() >= LEFT {
@@ -149,15 +148,16 @@ impl Log {
         self.left.insert(name.into(), open);
     }
 
-    /// Where a consumer of a non-persistent topic begins, whose next message will be `next`: who comes back goes on with the newest
-    /// message that it may not know, and misses the others (Notifications 2.0, "Persistent and non-persistent subscriptions").
+    /// The id at which a consumer of a non-persistent topic starts. `next` is the id of the next message. A consumer
+    /// that reconnects gets the newest message if it has not acknowledged it, and misses the others (Notifications 2.0,
+    /// "Persistent and non-persistent subscriptions").
     pub(super) fn begin(&mut self, name: &str, next: u64) -> u64 {
         let open = self.left.remove(name).unwrap_or(next);
         self.entries.back().map(|newest| newest.id).filter(|newest| *newest >= open).unwrap_or(next)
     }
 
-    /// Drops the oldest messages of a non-persistent topic beyond its quota, and all but the newest while nobody is connected. Returns
-    /// how many deliveries are lost.
+    /// Drops the oldest messages of a non-persistent topic until it fits its quota. Without consumers, only the newest
+    /// message is kept. Returns the number of lost deliveries.
     pub(super) fn shrink_volatile(&mut self) -> u64 {
         let mut lost = 0;
         while self.entries.len() > 1 && (self.bytes > self.policy.quota_bytes || self.consumers.is_empty()) {
@@ -166,7 +166,7 @@ impl Log {
         lost
     }
 
-    /// Drops the oldest message of a non-persistent topic. Returns how many consumers had not been handed it.
+    /// Drops the oldest message of a non-persistent topic. Returns how many consumers had not received it.
     pub(super) fn pop_volatile(&mut self) -> u64 {
         let Some(entry) = self.entries.pop_front() else { return 0 };
         self.ring.pop_front();
@@ -176,7 +176,7 @@ impl Log {
         groups.map(|connected| u64::from(connected.group.give_up(entry.id))).sum()
     }
 
-    /// Moves a consumer's cursor; it acknowledged `ids`, and `missed_bytes` are gone besides.
+    /// Moves a consumer's cursor after it acknowledged `ids` and missed `missed_bytes` of other messages.
     pub(super) fn acknowledge(&mut self, consumer: &str, cursor: Cursor, ids: &[u64], missed_bytes: u64) {
         let bytes = |id: &u64| self.position(*id).map_or(0, |at| u64::from(self.entries[at].len));
         let done_bytes = ids.iter().map(bytes).sum::<u64>() + missed_bytes;
@@ -188,14 +188,14 @@ impl Log {
         }
     }
 
-    /// The oldest message that waits for a consumer.
+    /// The oldest message in a consumer's backlog.
     pub(super) fn oldest(&self, consumer: &Consumer) -> Option<u64> {
         let Cursor { hi, holes } = &consumer.cursor;
         let first = || self.ids_between(*hi, u64::MAX).next();
         if consumer.parked { None } else { holes.first().copied().or_else(first) }
     }
 
-    /// Nothing waits for a consumer any more. Returns what waits for nobody now.
+    /// Drops all of a consumer's references. Returns the messages that became unreferenced.
     pub(super) fn give_up(&mut self, consumer: &str) -> Vec<u64> {
         let Some(consumer) = self.consumers.get(consumer) else { return Vec::new() };
         let needed = self.entries.iter().map(|entry| entry.id).filter(|id| consumer.needs(*id));
@@ -203,7 +203,8 @@ impl Log {
         needed.into_iter().filter(|id| self.release(*id)).collect()
     }
 
-    /// A consumer that lags goes on at `cursor`, above all that is there. Returns what waits for nobody now.
+    /// Drops a lagging consumer's backlog and moves it to `cursor`, past all current messages. Returns the messages
+    /// that became unreferenced.
     pub(super) fn park(&mut self, name: &str, cursor: Cursor, how: Parked) -> Vec<u64> {
         let garbage = self.give_up(name);
         let Some(consumer) = self.consumers.get_mut(name) else { return garbage };
@@ -215,7 +216,7 @@ impl Log {
         garbage
     }
 
-    /// A consumer that was left behind is owed everything from `next_id` on.
+    /// Unparks a consumer, which gets all messages from `next_id` on.
     pub(super) fn resume(&mut self, name: &str, next_id: u64) {
         let Some(consumer) = self.consumers.get_mut(name).filter(|consumer| consumer.parked) else { return };
         consumer.cursor = Cursor::starting_at(next_id);
@@ -224,7 +225,7 @@ impl Log {
         self.parked -= 1;
     }
 
-    /// Drops one reference; true if that was the last one.
+    /// Drops one reference to a message. Returns true if it was the last.
     pub(super) fn release(&mut self, id: u64) -> bool {
         let Some(position) = self.position(id) else { return false };
         let entry = &mut self.entries[position];
@@ -238,7 +239,7 @@ impl Log {
         true
     }
 
-    /// What nobody needs goes from the front.
+    /// Removes unreferenced entries from the front.
     pub(super) fn trim(&mut self) {
         while self.entries.front().is_some_and(|entry| entry.refs == 0) {
             self.entries.pop_front();
@@ -246,11 +247,11 @@ impl Log {
     }
 }
 
-/// A consumer that is owed nothing of what is there.
+/// How a lagging consumer continues after its backlog is dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Parked {
-    /// It is connected, and goes on with what comes next.
+    /// The consumer is connected, and continues with the next message.
     Skips,
-    /// It goes on when it connects.
+    /// The consumer is disconnected, and gets no messages until it reconnects.
     Waits,
 }

@@ -1,4 +1,4 @@
-//! All topics: who they are, what is set for them, and the time by which their messages grow old.
+//! The registry of all topics, with their settings and the clock by which messages expire.
 
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 
@@ -16,12 +16,12 @@ use crate::base::quick_hash::QuickMap;
 use crate::line::backlog::topic_key::TopicKey;
 use crate::line::consumer::Cursor;
 
-/// All topics that have ever had a consumer, and the non-persistent ones that have one now. Only the writer adds; it removes
-/// the persistent ones, and the last connection of a non-persistent one takes that with it.
+/// All topics that have a consumer. Only the writer adds topics, and only it removes persistent ones. A non-persistent
+/// topic is removed when its last connection closes.
 #[derive(Clone)]
 pub struct Topics(pub(super) Arc<Shared>);
 
-/// Whoever needs several of these locks takes them in this order, with that of a [`Log`] after `list`.
+/// Lock order: the order of these fields, with a topic's `TopicLog` after `list`.
 pub(super) struct Shared {
     pub(super) list: RwLock<QuickMap<Arc<TopicKey>, Arc<Topic>>>,
     pub(super) resting: Mutex<Resting>,
@@ -51,25 +51,25 @@ impl Topics {
         }))
     }
 
-    /// Backlog time goes on from what is stored.
+    /// Resumes backlog time from the stored checkpoint.
     pub(super) fn go_on(&self, stored: Note) {
         *self.steady().1 = Steady::start(Reading::of(&self.0.clock), stored);
     }
 
-    /// The topic, if any consumer has ever connected to it.
+    /// Returns the topic, if it has a consumer.
     #[must_use]
     pub fn get(&self, key: &TopicKey) -> Option<Arc<Topic>> {
         self.0.list.read().unwrap_or_else(PoisonError::into_inner).get(key).cloned()
     }
 
-    /// The topic, if anybody is owed its messages or may come back for them.
+    /// Returns the topic if it has a consumer, or if it is non-persistent and a consumer may still reconnect.
     #[must_use]
     pub fn expecting(&self, key: &TopicKey) -> Option<Arc<Topic>> {
         let topic = self.get(key);
         if topic.is_some() || !key.non_persistent { topic } else { self.resting().get(key) }
     }
 
-    /// Whether anybody needs messages of the topic.
+    /// Whether the topic exists, which means that it has a consumer.
     #[must_use]
     pub fn wants(&self, key: &TopicKey) -> bool {
         self.0.list.read().unwrap_or_else(PoisonError::into_inner).contains_key(key)
@@ -88,13 +88,13 @@ impl Topics {
         topics.keys().filter(|key| key.tenant == *tenant).cloned().collect()
     }
 
-    /// The topics of the tenant for which something is set.
+    /// The tenant's topics that have settings of their own.
     #[must_use]
     pub fn with_settings(&self, tenant: &Tenant) -> Vec<Arc<TopicKey>> {
         self.0.settings.read().unwrap_or_else(PoisonError::into_inner).topics(tenant)
     }
 
-    /// The topics with held messages, and by which subscriptions those came.
+    /// The topics with held messages, each with the subscriptions that those messages belong to.
     #[must_use]
     pub fn holding(&self) -> Vec<(Arc<Topic>, Vec<HoldingSubscription>)> {
         let holders = |topic: Arc<Topic>| {
@@ -108,41 +108,41 @@ impl Topics {
         self.0.list.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
     }
 
-    /// What holds for a topic, whether it exists or not.
+    /// The effective settings of a topic, which need not exist.
     #[must_use]
     pub fn policy(&self, key: &TopicKey) -> Policy {
         let policy = self.policy_set(key);
         Policy { gap_messages: policy.gap_messages || self.asks_for_gaps(key), ..policy }
     }
 
-    /// What holds by the settings alone.
+    /// The effective settings, ignoring subscriptions that request gap messages.
     pub(super) fn policy_set(&self, key: &TopicKey) -> Policy {
         self.0.settings.read().unwrap_or_else(PoisonError::into_inner).policy(key)
     }
 
-    /// `asks`: whether a subscription asks for gap messages in its topic, whatever the settings say. Once, at the start.
+    /// Sets the callback that says whether a subscription requests gap messages for a topic, regardless of its
+    /// settings. Call it once, at startup.
     pub fn ask_for_gaps_by(&self, callback: impl Fn(&TopicKey) -> bool + Send + Sync + 'static) {
         let _ = self.0.subscription_wants_gaps.set(Box::new(callback));
     }
 
-    /// Whether the topic's subscriptions ask for gap messages.
     pub(super) fn asks_for_gaps(&self, key: &TopicKey) -> bool {
         self.0.subscription_wants_gaps.get().is_some_and(|callback| callback(key))
     }
 
-    /// What is set for a topic, whether it exists or not.
+    /// A topic's own settings. The topic need not exist.
     #[must_use]
     pub fn topic_settings(&self, key: &TopicKey) -> Settings {
         self.0.settings.read().unwrap_or_else(PoisonError::into_inner).topic(key)
     }
 
-    /// What is set for the topics of a tenant.
+    /// A tenant's default settings for its topics.
     #[must_use]
     pub fn tenant_settings(&self, tenant: &Tenant) -> Settings {
         self.0.settings.read().unwrap_or_else(PoisonError::into_inner).tenant(tenant)
     }
 
-    /// Puts settings in force.
+    /// Activates settings, and updates the policy of every topic.
     pub(super) fn set(&self, scope: Scope, settings: Settings) {
         self.0.settings.write().unwrap_or_else(PoisonError::into_inner).set(scope, settings);
         for topic in self.all() {
@@ -154,12 +154,12 @@ impl Topics {
         self.0.times.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The time of day, ms since the epoch.
+    /// Wall time in ms since the epoch.
     pub(super) fn wall_ms(&self) -> i64 {
         self.0.clock.now_ms()
     }
 
-    /// Backlog time and its state.
+    /// Returns the current backlog time and the locked clock.
     pub(super) fn steady(&self) -> (i64, MutexGuard<'_, Steady>) {
         let mut steady = self.0.steady.lock().unwrap_or_else(PoisonError::into_inner);
         (steady.now(Reading::of(&self.0.clock)), steady)
@@ -170,12 +170,12 @@ impl Topics {
         self.steady().0
     }
 
-    /// The time of day at backlog time `ms`.
+    /// Converts backlog time to wall time.
     pub(super) fn day_time(&self, ms: i64) -> i64 {
         self.steady().1.wall(ms)
     }
 
-    /// What a consumer is to be told of what it missed.
+    /// Creates the gap that reports these missed messages.
     pub(super) fn gap(&self, Missed { reason, messages, first, last, .. }: &Missed) -> Gap {
         let made_ms = |id| self.times().of(id).unwrap_or_else(|| self.now_ms());
         let [first_ms, last_ms] = [made_ms(*first), made_ms(*last)].map(|ms| self.day_time(ms));
@@ -194,7 +194,8 @@ impl Topics {
         self.0.resting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The last consumer has left a non-persistent topic, which is no longer in the list: it keeps the newest message.
+    /// Keeps the newest message of a non-persistent topic that was removed from the list because its last consumer
+    /// left.
     pub(super) fn rest(&self, topic: Arc<Topic>) {
         let now_ms = self.now_ms();
         let mut log = topic.log();
@@ -204,19 +205,20 @@ impl Topics {
         self.resting().insert(topic, end_ms);
     }
 
-    /// The non-persistent topics that nobody is connected to and that still keep a message.
+    /// The idle non-persistent topics that have not expired.
     pub(super) fn rested(&self, now_ms: i64) -> Vec<Arc<Topic>> {
         self.resting().at(now_ms)
     }
 
-    /// Somebody connects to such a topic.
+    /// Takes an idle topic back into use when a consumer connects.
     fn wake(&self, key: &TopicKey) -> Option<Arc<Topic>> {
         let topic = self.resting().remove(key)?;
         topic.log().policy = self.policy_set(key);
         Some(topic)
     }
 
-    /// Adds a consumer to a non-persistent topic, and the topic if need be. `next`: the message that comes next.
+    /// Adds a consumer to a non-persistent topic, creating the topic if necessary. `next` is the id of the next
+    /// message.
     pub(super) fn add_volatile(&self, key: &Arc<TopicKey>, consumer: &str, next: u64) {
         let mut topics = self.0.list.write().unwrap_or_else(PoisonError::into_inner);
         let new = || Arc::new(Topic::new(0, key.clone(), self.policy_set(key)));
@@ -226,7 +228,8 @@ impl Topics {
         log.add_consumer(consumer, 0, Cursor::starting_at(next));
     }
 
-    /// Removes a consumer of a non-persistent topic, and the topic with its last one. False if there is none.
+    /// Removes a consumer from a non-persistent topic, and the topic with its last consumer. Returns false if the
+    /// consumer does not exist.
     pub(super) fn remove_volatile(&self, key: &TopicKey, consumer: &str) -> bool {
         let mut topics = self.0.list.write().unwrap_or_else(PoisonError::into_inner);
         let Some(topic) = topics.get(key) else { return false };

@@ -1,16 +1,16 @@
-//! What a consumer has acknowledged, as it is stored.
+//! The stored record of which messages a consumer has acknowledged.
 
 /// The durable position of a consumer in its topic: everything below `hi` is acknowledged, except the holes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cursor {
-    /// One above the highest acknowledged id, or the id at which the consumer began.
+    /// One above the highest acknowledged id, or the id at which the consumer started.
     pub hi: u64,
-    /// Ids below `hi` that are not acknowledged, ascending; at most a window of them.
+    /// Unacknowledged ids below `hi`, in ascending order. The group's look-ahead limits their number.
     pub holes: Vec<u64>,
 }
 
 impl Cursor {
-    /// A consumer that is owed everything from `hi` on.
+    /// A cursor that needs every message from `hi` on.
     #[must_use]
     pub fn starting_at(hi: u64) -> Self {
         Self { hi, holes: Vec::new() }
@@ -22,14 +22,15 @@ impl Cursor {
         id >= self.hi || self.holes.binary_search(&id).is_ok()
     }
 
-    /// The topic has given up everything below `below`.
+    /// Returns the cursor after the topic has dropped all messages below `below`.
     #[must_use]
     pub fn cut(&self, below: u64) -> Self {
         let holes = self.holes.iter().copied().filter(|id| *id >= below).collect();
         Self { hi: self.hi.max(below), holes }
     }
 
-    /// Acknowledges `ids` (ascending, each still needed). `between` lists the topic's ids in a half-open range.
+    /// Returns the cursor after acknowledging `ids`, which must be ascending and still needed. `between` lists the
+    /// topic's ids in a half-open range.
     #[must_use]
     pub fn settled<I>(&self, ids: &[u64], between: impl FnOnce(u64, u64) -> I) -> Self
     where

@@ -1,9 +1,10 @@
-//! What a consumer is owed: pure rules, without clock or I/O.
+//! The delivery rules for consumers, as pure code without clock or I/O.
 //!
-//! [`Cursor`] is the durable half: what has been acknowledged. [`Group`] is the half that lives as long as anybody is
-//! connected: its members, what each was handed, and what comes next. Each message is acknowledged by itself, in any order; at most a
-//! window of them is unacknowledged on a connection; after a reconnect everything unacknowledged comes again, in order. Members of a
-//! shared consumer divide the messages by their source. An exclusive consumer is a group of one.
+//! [`Cursor`] is the durable state: which messages are acknowledged. [`ConsumerGroup`] exists while a client is
+//! connected, and tracks the members and their messages in flight. Messages are acknowledged individually and in any
+//! order. A window limits the unacknowledged messages per connection. After a reconnect, all unacknowledged messages
+//! are redelivered in order. The members of a shared consumer divide the messages by source. An exclusive consumer is a
+//! group of one.
 
 mod cursor;
 mod group;

@@ -1,4 +1,4 @@
-//! Messages that are to be judged or shaped, sorted into calls to plugins, and the answers sorted back.
+//! Groups the messages of a batch into plugin calls, and maps the results back to the messages.
 
 use std::sync::Arc;
 
@@ -8,33 +8,33 @@ use crate::base::quick_hash::QuickMap;
 use crate::line::canary::Judged;
 use crate::plugin::{Answered, Fault, Instance, Verdict, World};
 
-/// What a turn asks its plugins: one call for each instance.
+/// The plugin calls for one step of a batch, grouped by instance.
 pub(super) struct Batches<'a> {
-    /// What the plugins get.
+    /// Each instance with its input messages.
     pub(super) calls: Vec<(Instance, Vec<Arc<Message>>)>,
     pub(super) questions: Questions<'a>,
 }
 
-/// What each call is about, in the order of the calls.
+/// For each call, the routed messages that its results belong to.
 pub(super) struct Questions<'a>(Vec<Question<'a>>);
 
 struct Question<'a> {
     about: Vec<About<'a>>,
-    /// It goes to a canary, about messages that the version in force is asked about, too.
+    /// The call goes to a canary. The current version gets the same messages.
     to_canary: bool,
 }
 
 struct About<'a> {
     /// Index into the routed messages.
     routed: usize,
-    /// That of its own subscription.
+    /// The subscription's own handle to the instance, which counts its messages.
     instance: &'a Instance,
-    /// Index into the answers to the call.
+    /// Index into the results of the call.
     answer: usize,
 }
 
 impl<'a> Batches<'a> {
-    /// Calls to the plugins at the step that each message is at, and to the canaries that it meets there.
+    /// Creates the calls for the plugin at each message's current step, and for any canary at that step.
     pub(super) fn new(routed: &'a [Routed], world: World, step: impl Fn(&Routed) -> usize) -> Self {
         let mut batches = Self { calls: Vec::new(), questions: Questions(Vec::new()) };
         batches.add(routed, false, |routed| routed.route.instances(world).get(step(routed)));
@@ -49,7 +49,7 @@ impl<'a> Batches<'a> {
         let Self { calls, questions: Questions(questions) } = self;
         for (at, routed) in routed.iter().enumerate() {
             let (Outcome::Passed, Some(instance)) = (routed.outcome, instance(routed)) else { continue };
-            // It is asked once, for however many subscriptions, or types under which one takes the message.
+            // An instance gets each message once, however many subscriptions or types match it.
             let is_last =
                 |messages: &[Arc<Message>]| messages.last().is_some_and(|last| Arc::ptr_eq(last, &routed.message));
             let call = match open.get(instance) {
@@ -71,7 +71,7 @@ impl<'a> Batches<'a> {
 }
 
 impl Questions<'_> {
-    /// The answer that counts for each message, of those to the calls.
+    /// Returns the result for each routed message, choosing between the current version and a canary.
     pub(super) fn decide<T: Clone + Into<Verdict>>(
         self,
         routed: &[Routed],
@@ -79,11 +79,11 @@ impl Questions<'_> {
     ) -> Vec<(usize, Result<T, Fault>)> {
         let (mut in_force, mut of_canaries) = (Vec::new(), QuickMap::default());
         for (Question { about, to_canary }, Answered { answers, processor_time }) in self.0.into_iter().zip(answered) {
-            // The time of a call is shared by its messages.
+            // Divide a call's CPU time evenly among its messages.
             let time = processor_time / u32::try_from(about.len().max(1)).unwrap_or(u32::MAX);
             let mut counted = 0;
             for About { routed: at, instance, answer } in about {
-                // The sandbox has counted each answer once.
+                // The sandbox has already counted each result once.
                 if answer < counted {
                     instance.count_again(&answers[answer]);
                 }

@@ -1,11 +1,13 @@
-//! The upper half of the line: from a request to the commit that holds its objects and messages.
+//! The inbound half of the engine: from a request to the commit that stores its objects and messages.
 //!
 //! ```text
-//! submit ─▶ admission queue (one per tenant) ─▶ turn: route ─▶ judge ─▶ shape ─▶ writer ─▶ answer after the commit
+//! submit ─▶ queue (one per tenant) ─▶ batch: route ─▶ filter ─▶ transform ─▶ writer ─▶ reply after the commit
 //! ```
-//! The place in the admission queue is the order. A turn takes what is queued, without a timer; while the writer commits
-//! one turn, the next is judged. Each plugin instance is called once per turn with all that it has to see. What a plugin fails on is
-//! held, and released by turns between these.
+//!
+//! A tenant's requests are processed in queue order. A batch takes the requests that are queued, without waiting on a
+//! timer. Under load, the next batch is filtered while the writer commits the previous one. Each plugin instance gets
+//! its messages of a batch together. A message on which a plugin fails is held, and released later by batches that
+//! alternate with those of new requests.
 
 mod batches;
 mod release;
@@ -39,51 +41,52 @@ use crate::plugin::{Fault, KnownVerdicts, Plugins, World};
 pub use release::Released;
 use release::{Ask, Releases};
 
-/// Messages that a turn takes before it stops collecting; also what one call of a plugin gets at most.
+/// A batch stops collecting at this many messages. Also the limit for one plugin call.
 const TURN_MESSAGES: usize = 256;
-/// Requests that are enough for a turn: it is judged while the one before is committed.
+/// With this many requests queued, a batch starts without waiting for the previous commit.
 const EARLY_TURN: usize = 32;
-/// Bytes of bodies that a turn takes before it stops collecting.
+/// A batch stops collecting once its bodies reach this size.
 const TURN_BYTES: usize = 1 << 20;
-/// Routed messages after which a turn is handed to the writer in parts, and their bytes.
+/// A batch whose routed messages exceed this number or size goes to the writer in parts.
 const PART_MESSAGES: usize = 1 << 14;
 const PART_BYTES: usize = 8 << 20;
 
-/// Bounds on the upper half of the line.
+/// Limits of the pipeline.
 #[derive(Clone, Copy, Debug)]
 pub struct PipelineLimits {
-    /// Requests of one tenant that wait for their turn; beyond that the next ones wait before they queue.
+    /// Capacity of each tenant's request queue. A full queue applies backpressure.
     pub admission: usize,
-    /// Largest frame in bytes; a request with a larger one is refused whole.
+    /// Limit on the size of a frame. One oversized frame fails the whole request.
     pub frame_bytes: usize,
-    /// Messages that one request may append to all topics together.
+    /// Limit on the messages that one request appends to all topics together.
     pub fan_out_messages: usize,
-    /// Bytes of their bodies before they are shaped.
+    /// Limit on the total size of those messages, before transforms.
     pub fan_out_bytes: usize,
 }
 
-/// Tells which subscriptions take a message, but for what their plugins say: their ids, each with the type under which it takes it. It is
-/// asked in the turn, so that it sees what the requests before have changed.
+/// Returns the subscriptions that match a message before plugins run, as (id, type under which it matches). It is
+/// called when the batch is processed, so it sees the effects of earlier requests.
 ///
-/// Its second argument tells whether the first filter of a subscription is known to drop the message, and counts it as dropped for so many.
+/// The second argument is a callback `(subscription, count)`. It returns whether the subscription's first filter is
+/// known to drop the message, and if so records the drop for `count` subscriptions.
 pub type Select =
     Box<dyn Fn(&Message, &dyn Fn(u64, usize) -> bool) -> Result<Vec<(u64, &'static str)>, Refused> + Send + Sync>;
 
-/// What a producer asks for: all of it or nothing.
+/// Messages and rows that a producer submits together.
 #[derive(Default)]
 pub struct Request {
-    /// What happened, in order.
+    /// The messages to route, in order.
     pub messages: Vec<Arc<Message>>,
-    /// What one subscription each is told, after it was found to be concerned. What it is told one after the other is appended as one
-    /// message, whose body has the others' behind commas.
+    /// Messages addressed to one subscription each, which bypass the selector. Consecutive ones for the same
+    /// subscription are merged into one message, with their bodies separated by commas.
     pub notices: Vec<(u64, Arc<Message>)>,
-    /// The objects' rows. The pipeline adds the records.
+    /// The rows of the objects. The pipeline adds the records.
     pub change: Change,
     /// If set, a full topic does not fail the request: only that topic misses its messages, and is reported here.
     pub missed: Option<MissedTopics>,
 }
 
-/// The upper half of the line. Cheap to clone.
+/// Routes, filters and transforms messages, and passes them to the writer. Cheap to clone.
 #[derive(Clone)]
 pub struct Pipeline(Arc<Inner>);
 
@@ -100,11 +103,11 @@ struct Inner {
     releases_end: CancellationToken,
 }
 
-/// Tells what becomes of queued requests.
+/// The future replies to queued requests.
 pub struct Receipts(Vec<oneshot::Receiver<Result<(), Refused>>>);
 
 impl Receipts {
-    /// Returns once everything that they ask for is on disk.
+    /// Waits until every request has been committed or has failed.
     pub async fn outcomes(self) -> Vec<Result<(), Refused>> {
         let mut outcomes = Vec::with_capacity(self.0.len());
         for outcome in self.0 {
@@ -114,20 +117,20 @@ impl Receipts {
     }
 }
 
-/// What has become of a request. Counts it if it was refused.
+/// Waits for a request's reply, and counts a failure in the metrics.
 async fn told(outcome: oneshot::Receiver<Result<(), Refused>>) -> Result<(), Refused> {
     let outcome = outcome.await.unwrap_or(Err(Refused::Stopping));
     outcome.inspect_err(|refused| requests_refused(refused.reason()).increment(1))
 }
 
-/// What waits for the turns of a tenant.
+/// A tenant's queued requests and releases.
 struct Queue {
     requests: mpsc::Sender<Asked>,
     asks: mpsc::Sender<Ask>,
 }
 
 impl Queue {
-    /// Of a request that nobody takes, the answer goes with it.
+    /// If the queue is closed, dropping the request also drops its reply channel.
     async fn push(&self, asked: Asked) {
         if let Ok(place) = self.requests.reserve().await {
             place.send(asked);
@@ -140,35 +143,35 @@ struct Asked {
     answer: Answer,
 }
 
-/// A message on its way to the topic of one route.
+/// A message paired with one route that it matches.
 struct Routed {
-    /// Index of the request in its turn.
+    /// Index of the request in its batch.
     request: usize,
     original: Arc<Message>,
-    /// As its plugins have shaped it so far.
+    /// The message after the transforms that have run so far.
     message: Arc<Message>,
     route: Arc<Route>,
-    /// The type in line 2 of its frame.
+    /// The type in the frame's description line.
     kind: Cow<'static, str>,
-    /// Filters that it has passed.
+    /// Number of filters that the message has passed.
     step: usize,
     outcome: Outcome,
-    /// Whether it is appended to the one before for the same subscription.
+    /// Whether it may be merged with the previous message for the same subscription.
     is_notice: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Outcome {
-    /// Forwarded.
+    /// The message is forwarded.
     Passed,
-    /// Not wanted.
+    /// The message is discarded.
     Dropped,
-    /// A plugin failed on it, or on an older one of its source.
+    /// A plugin failed on the message, or on an earlier one of its source.
     Held,
 }
 
 impl Pipeline {
-    /// A line without any traffic yet.
+    /// Creates a pipeline. A tenant's task starts with its first request.
     #[must_use]
     pub fn new(
         select: Select,
@@ -183,17 +186,16 @@ impl Pipeline {
         Self(Arc::new(Inner { select, routes, topics, bodies, plugins, writer, limits, queues, turns, releases_end }))
     }
 
-    /// Carries out a request: returns once everything that it asks for is on disk.
+    /// Processes a request, and returns once it is committed.
     ///
-    /// Waits while the tenant's queue is full. Dropping the future does not take back a request that is queued.
+    /// Waits while the tenant's queue is full. Dropping the future does not cancel a request that is already queued.
     pub async fn submit(&self, tenant: &Tenant, request: Request) -> Result<(), Refused> {
         let (answer, outcome) = oneshot::channel();
         self.queue(tenant).push(Asked { request, answer }).await;
         told(outcome).await
     }
 
-    /// Queues requests, which are carried out in their order, each by itself: what is wrong with one is its own affair. They have their
-    /// places when this returns.
+    /// Queues requests in order, and returns once all are queued. Each succeeds or fails independently.
     pub async fn queue_all(&self, tenant: &Tenant, all: Vec<Request>) -> Receipts {
         let queue = self.queue(tenant);
         let mut outcomes = Vec::with_capacity(all.len());
@@ -205,7 +207,7 @@ impl Pipeline {
         Receipts(outcomes)
     }
 
-    /// How many requests of each tenant wait for their turn.
+    /// Number of queued requests of each tenant.
     #[must_use]
     pub fn waiting(&self) -> Vec<(Tenant, usize)> {
         let queues = self.0.queues.lock().unwrap_or_else(PoisonError::into_inner);
@@ -213,12 +215,12 @@ impl Pipeline {
         queues.iter().map(|(tenant, queue)| (tenant.clone(), waiting(queue))).collect()
     }
 
-    /// Gives up the queue of a tenant that was removed; what is in it is carried out.
+    /// Closes the queue of a removed tenant. Requests that are already queued are still processed.
     pub fn remove(&self, tenant: &Tenant) {
         self.0.queues.lock().unwrap_or_else(PoisonError::into_inner).remove(tenant);
     }
 
-    /// Takes no more requests and returns when the queued ones have been handed to the writer.
+    /// Stops accepting requests, and waits until the queued ones have been passed to the writer.
     pub async fn drain(&self) {
         self.0.queues.lock().unwrap_or_else(PoisonError::into_inner).clear();
         self.0.turns.close();
@@ -241,10 +243,11 @@ impl Pipeline {
     }
 }
 
-/// The turns of one tenant, until its queue is closed: one of requests, one of releases, as long as there are both.
+/// Processes a tenant's queue until it is closed, alternating between batches of requests and of releases.
 ///
-/// A turn begins when the one before is on disk, so that it has grown meanwhile: a commit costs the same for one message as for
-/// a hundred. If [`EARLY_TURN`] requests are waiting already, they are judged while the one before is committed.
+/// A batch starts when the previous one is committed, so that it can grow in the meantime: a commit costs about the
+/// same for one message as for a hundred. If [`EARLY_BATCH_REQUESTS`] requests are already queued, they are processed
+/// during that commit.
 async fn turns(line: Arc<Inner>, mut requests: mpsc::Receiver<Asked>, mut asks: mpsc::Receiver<Ask>) {
     let places = Arc::new(Semaphore::new(1));
     let mut releases = Releases::default();
@@ -300,14 +303,13 @@ impl Inner {
             let changes = self.changes(part, routed, &mut newly_held);
             self.writer.changes(changes, place).await;
             if !newly_held.0.is_empty() {
-                // What comes next of these sources has to find them on hold.
+                // Wait for the commit, so that later messages of these sources see the held ones.
                 self.writer.wait_until_written().await;
             }
         }
     }
 
-    /// Which subscriptions each message concerns, for as many requests as make a part. A topic that no consumer has ever
-    /// connected to needs nothing.
+    /// Routes requests until a part is full. Topics without consumers are skipped.
     fn route(&self, rest: &mut impl ExactSizeIterator<Item = Asked>) -> (Vec<Asked>, Vec<Routed>) {
         let mut part = Vec::with_capacity(rest.len());
         let mut routed = Vec::with_capacity(rest.len());
@@ -331,7 +333,7 @@ impl Inner {
         (part, routed)
     }
 
-    /// Returns the bytes of what was routed.
+    /// Routes one request, and returns the total size of the routed bodies.
     fn route_request(&self, at: usize, request: &Request, routed: &mut Vec<Routed>) -> Result<usize, Refused> {
         let PipelineLimits { fan_out_messages, fan_out_bytes, .. } = self.limits;
         let (mut messages, mut bytes) = (0, 0);
@@ -369,7 +371,8 @@ impl Inner {
         Ok(bytes)
     }
 
-    /// Whether the first filter of a subscription is known to drop the message. If so, that counts for `count` subscriptions.
+    /// Whether a subscription's first filter is known to drop the message. If so, records the drop for `count`
+    /// subscriptions.
     fn is_dropped_for(
         &self,
         message: &Message,
@@ -382,10 +385,10 @@ impl Inner {
         dropping.inspect(|filter| filter.count_dropped_for(count, &message.source)).is_some()
     }
 
-    /// Whether the route's filters drop the message, as is known without asking any. So a message costs little where nobody wants it.
+    /// Whether cached verdicts show that the route's filters drop the message. This makes unwanted messages cheap.
     fn is_dropped(&self, message: &Message, route: &Route, known: &impl Deref<Target = KnownVerdicts>) -> bool {
         let verdict = |(step, filter)| {
-            // A canary is compared with the version in force.
+            // Skip the cache where a canary has to be compared with the current version.
             let is_compared = route.canary_for(World::Filter, step, &message.source).is_some();
             (!is_compared).then(|| self.plugins.known_verdict(known, filter)).flatten()
         };
@@ -397,7 +400,7 @@ impl Inner {
         true
     }
 
-    /// Asks the filters of each route in their order, all routes' first ones together, until one drops the message.
+    /// Runs each route's filters in order, until one drops the message. Each step is batched across all routes.
     async fn judge(&self, routed: &mut [Routed]) {
         loop {
             let Batches { calls, questions } = Batches::new(routed, World::Filter, |routed| routed.step);
@@ -416,9 +419,9 @@ impl Inner {
         }
     }
 
-    /// Has the transforms of each route reshape what is forwarded, each what the one before has made of it.
+    /// Runs each route's transforms in order on the messages that passed its filters.
     async fn shape(&self, routed: &mut [Routed]) {
-        // What was made of a message for one route, and is the same for the next.
+        // The last (input, output) pair, so that routes with the same result can share one message.
         let mut last: Option<(Arc<Message>, Arc<Message>)> = None;
         for step in 0.. {
             let Batches { calls, questions } = Batches::new(routed, World::Transform, |_| step);
@@ -445,7 +448,7 @@ impl Inner {
         }
     }
 
-    /// What becomes of a message that a plugin of the route failed on. The sandbox has logged and counted it.
+    /// Applies the route's `onFault` policy. The sandbox has already logged and counted the fault.
     fn faulted(&self, route: &Route, fault: &Fault) -> Outcome {
         match route.on_fault(fault) {
             OnFault::Pass => Outcome::Passed,
@@ -458,7 +461,8 @@ impl Inner {
         }
     }
 
-    /// What the writer commits for each request. One oversized frame refuses its whole request. `newly_held` collects the sources of which a message is held.
+    /// Builds the writer's change for each request. One oversized frame fails its whole request. `newly_held` collects
+    /// the sources that have a held message.
     fn changes(&self, turn: Vec<Asked>, routed: Vec<Routed>, newly_held: &mut NewlyHeld) -> Vec<(Change, Answer)> {
         let mut records: Vec<Result<Vec<Record>, Refused>> = turn.iter().map(|_| Ok(Vec::with_capacity(1))).collect();
         let (mut last, mut notice) = (None, None);
@@ -468,7 +472,8 @@ impl Inner {
                 match self.record(&routed, &mut last) {
                     Ok(Some(record)) if routed.is_notice => self.add_notice(&routed, record, &mut notice, list),
                     Ok(record) => list.extend(record),
-                    // Nobody can be told, and the change that it tells of has happened.
+                    // Drop the notification rather than fail the request, because the change that it reports has
+                    // already happened.
                     Err(Refused::FrameTooLarge { .. }) if routed.is_notice => {
                         messages_dropped("too_large").increment(1);
                     }
@@ -486,7 +491,7 @@ impl Inner {
                     changes.push((Change { records, ..admitted.request.change }, admitted.answer));
                 }
                 Err(refused) => {
-                    // A producer that has gone away does not need its answer.
+                    // The producer may have disconnected.
                     let _ = admitted.answer.send(Err(refused));
                 }
             }
@@ -494,7 +499,8 @@ impl Inner {
         changes
     }
 
-    /// Appends a notice, to the one before if that is for the same subscription and there is room. `last` tells which that is.
+    /// Adds a notification, merging it with the previous one if both are for the same subscription and fit in one
+    /// frame. `last` is the (request, subscription) of the previous one.
     fn add_notice(&self, routed: &Routed, record: Record, last: &mut Option<(usize, u64)>, records: &mut Vec<Record>) {
         let of = (routed.request, routed.route.id);
         let before = records.last_mut().filter(|before| *last == Some(of) && before.held.is_none());
@@ -509,7 +515,7 @@ impl Inner {
         records.push(record);
     }
 
-    /// `last`: the stored form of the message before, which the next one has, too, if it is the same message unshaped.
+    /// `last` caches the previous stored form, which is reused for the same message and type.
     fn record(&self, routed: &Routed, last: &mut Option<Unshaped>) -> Result<Option<Record>, Refused> {
         let kind = &routed.kind;
         let (message, held) = match routed.outcome {
@@ -558,12 +564,12 @@ impl Routed {
     }
 }
 
-/// The topics and slots of which this turn holds messages: what follows of them has to be held, too.
+/// The topics and slots in which this batch holds messages. Later messages of these slots must be held too.
 #[derive(Default)]
 struct NewlyHeld(HashSet<(Arc<TopicKey>, Slot)>);
 
 impl NewlyHeld {
-    /// A held message begins a queue, and what follows of its slot joins it.
+    /// Records the slot of a held message, and holds a passed message if its slot is already recorded.
     fn queue(&mut self, routed: &mut Routed) {
         if routed.outcome == Outcome::Dropped || self.0.is_empty() && routed.outcome == Outcome::Passed {
             return;
@@ -577,7 +583,7 @@ impl NewlyHeld {
     }
 }
 
-/// A message, the type that it was stored under, and its stored form.
+/// A message, the type that it is stored under, and its stored form.
 type Unshaped = (Arc<Message>, Cow<'static, str>, Bytes);
 
 impl Asked {
@@ -623,7 +629,7 @@ mod tests {
         assert!(after("a", "1", Outcome::Passed) == Outcome::Passed);
         assert!(after("a", "1", Outcome::Held) == Outcome::Held);
         assert!(after("a", "1", Outcome::Passed) == Outcome::Held);
-        assert!(after("a", "1", Outcome::Dropped) == Outcome::Dropped, "nobody waits for it");
+        assert!(after("a", "1", Outcome::Dropped) == Outcome::Dropped, "a dropped message is not held");
         assert!(after("a", "2", Outcome::Passed) == Outcome::Passed, "another source");
         assert!(after("b", "1", Outcome::Passed) == Outcome::Passed, "another topic");
     }

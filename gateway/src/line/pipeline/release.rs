@@ -1,11 +1,12 @@
-//! What plugins failed on is judged anew, queue by queue, by turns between those of the tenant's requests.
+//! Releases held messages by running their plugins again, queue by queue.
 //!
 //! ```text
-//! release ─▶ what is asked for by now ─▶ turn: read ─▶ judge ─▶ shape ─▶ writer ─▶ the next, until nothing is left or faults again
+//! release request ─▶ batch: read ─▶ filter ─▶ transform ─▶ writer ─▶ repeat until the queues are empty or fail again
 //! ```
-//! What comes in goes on between these turns: they alternate. Each is on disk before it ends, so that memory tells the next turn who
-//! stands in line. What is asked for meanwhile joins them, so that a thousand subscriptions take no more turns than one that
-//! holds as much.
+//!
+//! These batches alternate with those of the tenant's new requests. Each is committed before it ends, so that the next
+//! batch sees the current state of the queues. Release requests that arrive in the meantime join the running ones, so a
+//! thousand subscriptions need no more batches than one that holds as many messages.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -24,50 +25,51 @@ use crate::line::routes_in_force::Route;
 use crate::line::writer::Refused;
 use crate::store::StoreError;
 
-/// What one turn judges, each as much as another turn brings: so a release catches up with what is held meanwhile.
+/// A release batch has this many parts, each as large as a batch of requests, so that it catches up with newly held
+/// messages.
 const PARTS: usize = 4;
 
-/// What a release has done.
+/// The result of a release.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Released {
     /// Messages that were forwarded.
     pub passed: u64,
-    /// Messages that the plugins do not want, or that nobody wants any more.
+    /// Messages that were filtered out, or whose subscription no longer exists.
     pub dropped: u64,
     /// Messages that the subscriptions still hold.
     pub held: u64,
 }
 
-/// Somebody wants the queues judged that these subscriptions lead in a topic.
+/// A request to release the queues of a topic whose oldest message belongs to one of these subscriptions.
 pub(super) struct Ask {
     topic: Arc<Topic>,
     subscriptions: Vec<u64>,
     teller: Teller,
 }
 
-/// Tells whoever asked what was done in the queues, and by its end that there is nothing more to do.
+/// Reports progress to the caller. Dropping all senders signals that the release is finished.
 type Teller = mpsc::UnboundedSender<Released>;
 
-/// The queues of a topic in which there may be more to do, and who asked for that.
+/// The queues of a topic that are being released, each with the callers that wait for it.
 type Queues = HashMap<Slot, Vec<Teller>>;
 
-/// The releases of a tenant.
+/// A tenant's releases in progress.
 #[derive(Default)]
 pub(super) struct Releases {
-    /// Since the last turn.
+    /// Requests received since the last batch.
     asks: Vec<Ask>,
-    /// By the topics' row ids.
+    /// By topic row id.
     topics: BTreeMap<i64, (Arc<Topic>, Queues)>,
-    /// The topic that came last; its next one is the next.
+    /// The topic that was processed last, for round robin.
     last: i64,
 }
 
 impl Pipeline {
-    /// Judges what is held for these subscriptions anew, in order, in turns. Returns when nothing is left, or what is left faults
-    /// again, or the gateway stops.
+    /// Runs the plugins again on these subscriptions' held messages, in order. Returns when all are released, the
+    /// remaining ones fail again, or the gateway stops.
     ///
-    /// What stands in the same queues by other subscriptions of the topics is judged with it; where one of those leads a line, that
-    /// is left to its own release.
+    /// Other subscriptions' messages in the same queues are released too. A queue that starts with another
+    /// subscription's message is left to that subscription's release.
     pub async fn release(&self, tenant: &Tenant, subscriptions: impl IntoIterator<Item = u64>) -> Released {
         let routes = subscriptions.into_iter().filter_map(|subscription| self.0.routes.get(tenant, subscription));
         let routes: Vec<Arc<Route>> = routes.collect();
@@ -92,7 +94,7 @@ impl Pipeline {
         Released { held: held.sum(), ..released }
     }
 
-    /// Ends the releases, those under way after their next commit: what is held is on disk.
+    /// Stops all releases after their current commit. The remaining held messages stay on disk.
     pub fn stop_releases(&self) {
         self.0.releases_end.cancel();
     }
@@ -107,7 +109,7 @@ impl Releases {
         self.asks.is_empty() && self.topics.is_empty()
     }
 
-    /// Finds the queues of those who asked since the last turn.
+    /// Adds the queues of the requests received since the last batch.
     fn begin(&mut self) {
         for Ask { topic, subscriptions, teller } in self.asks.drain(..) {
             for slot in subscriptions.iter().flat_map(|leader| topic.queues_led_by(*leader)) {
@@ -117,7 +119,7 @@ impl Releases {
         }
     }
 
-    /// The topics take turns.
+    /// Takes the next topic, round robin.
     fn next(&mut self) -> Option<(Arc<Topic>, Queues)> {
         let (&next, _) = self.topics.range(self.last + 1..).next().or(self.topics.first_key_value())?;
         self.last = next;
@@ -127,7 +129,7 @@ impl Releases {
 
 impl Inner {
     pub(super) async fn release(&self, releases: &mut Releases) {
-        // Memory shows what earlier turns have held once the writer has that on disk.
+        // Messages held by earlier batches only appear in memory once they are committed.
         self.writer.wait_until_written().await;
         releases.begin();
         for _ in 0..PARTS {
@@ -138,12 +140,12 @@ impl Inner {
             match self.release_part(&topic, &mut queues).await {
                 Ok(()) if queues.is_empty() => {}
                 Ok(()) => drop(releases.topics.insert(topic.id, (topic, queues))),
-                Err(error) => tracing::warn!(%error, "held messages are not released"),
+                Err(error) => tracing::warn!(%error, "cannot release held messages"),
             }
         }
     }
 
-    /// Judges the oldest messages of the queues, and takes the queues away in which there is nothing more to do.
+    /// Evaluates the oldest messages of the queues, and removes the queues that are empty or failed again.
     async fn release_part(&self, topic: &Arc<Topic>, queues: &mut Queues) -> Result<(), Refused> {
         let waiting = topic.held_in(queues, TURN_MESSAGES, TURN_BYTES);
         if waiting.is_empty() {
@@ -152,7 +154,7 @@ impl Inner {
         let ids: Vec<u64> = waiting.iter().map(|(id, _)| *id).collect();
         let read = self.held(topic.key(), &ids).await;
         let (mut releases, mut routed) = read.map_err(|error| {
-            tracing::warn!(%error, cause = ?error, "held messages could not be read");
+            tracing::warn!(%error, cause = ?error, "cannot read held messages");
             Refused::Failed
         })?;
         self.judge(&mut routed).await;
@@ -161,10 +163,10 @@ impl Inner {
         let mut stuck = HashSet::new();
         for Routed { request, original, message, kind, outcome, .. } in routed {
             let slot = consumer::slot(&original.source);
-            // What came before a lower limit on frames goes all the same: consumers can do with what waits.
+            // The frame size is not checked: a message accepted before the limit was lowered is still delivered.
             let body = (outcome == Outcome::Passed).then(|| stored_form(&message, &kind, &message.body));
             if outcome == Outcome::Held {
-                // What follows in its queue is judged again, after it.
+                // Later messages in this queue stay held, and are evaluated again after this one.
                 stuck.insert(slot);
             } else if !stuck.contains(&slot) {
                 releases.push(Release { id: ids[request], body });
@@ -181,7 +183,7 @@ impl Inner {
             fault_points::point("release-committed");
         }
         for (slot, released) in released {
-            // Whoever has gone away does not need to know.
+            // The caller may have stopped waiting.
             queues.get(&slot).into_iter().flatten().for_each(|teller| {
                 let _ = teller.send(released);
             });
@@ -190,7 +192,8 @@ impl Inner {
         Ok(())
     }
 
-    /// Held messages as they go on from where they are; their `request` is their place in `ids`. Those that nobody wants any more go.
+    /// Reads held messages, ready to resume at the filter that they had reached. Their `request` is their index in
+    /// `ids`. Also returns releases that drop the ones that are unreadable or whose subscription was deleted.
     async fn held(&self, topic: &TopicKey, ids: &[u64]) -> Result<(Vec<Release>, Vec<Routed>), StoreError> {
         let mut gone: HashSet<u64> = ids.iter().copied().collect();
         let mut routed = Vec::with_capacity(ids.len());

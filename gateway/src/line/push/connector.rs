@@ -1,4 +1,4 @@
-//! The connections to endpoints: who may be reached, in plain or over TLS, and what it means when there is none.
+//! Opens plain and TLS connections to push endpoints, enforces the allowed networks, and classifies connection errors.
 
 use std::error::Error;
 use std::sync::{Arc, OnceLock};
@@ -14,20 +14,20 @@ use crate::base::json::Invalid;
 use crate::base::outgoing_connections::{Networks, Peer, Reach, Stream, Unreachable, is_caused_by, root_cause};
 use crate::base::{config, tls};
 
-/// Opens connections under the settings of `push`. Cheap to clone.
+/// Opens connections according to the `push` settings. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Connector(Arc<Ways>);
 
 struct Ways {
     plain: Reach,
     secure: Reach,
-    /// Made when it is first needed: to read what the system trusts takes time and memory.
+    /// Created on first use, because loading the system's CA certificates takes time and memory.
     trust: OnceLock<Result<TlsConnector, String>>,
 }
 
 impl Connector {
     /// # Errors
-    /// When `push.ca` cannot be used.
+    /// Fails if `push.ca` cannot be loaded.
     pub(super) fn new(settings: &config::Push) -> anyhow::Result<Self> {
         let networks = settings.allowed_networks.as_deref().and_then(Networks::parse).unwrap_or_default();
         let ways = Ways {
@@ -41,10 +41,10 @@ impl Connector {
         Ok(Self(Arc::new(ways)))
     }
 
-    /// Refuses what can be seen never to be reached; what a name leads to shows when it is connected to.
+    /// Rejects an endpoint that is certain to be forbidden. The addresses of a host name are checked when connecting.
     ///
     /// # Errors
-    /// Names the key that would allow it.
+    /// The error names the setting that would allow the endpoint.
     pub(super) fn check(&self, endpoint: &Endpoint) -> Result<(), Invalid> {
         let reach = self.reach(endpoint);
         let reason = match endpoint.host.parse() {
@@ -52,15 +52,15 @@ impl Connector {
             Err(_) => reach.is_empty().then(|| {
                 let (scheme, host) = (endpoint.scheme, &endpoint.host);
                 format!(
-                    "plain {scheme} is for push.allowed_networks only: add the address of {host} there, or set push.allow_plain if \
-                     that is a public one"
+                    "plain {scheme} is for push.allowed_networks only: add the address of {host} there, or set \
+                     push.allow_plain if that is a public one"
                 )
             }),
         };
         reason.map_or(Ok(()), |reason| Err(Invalid::new("uri", reason)))
     }
 
-    /// A connection to an endpoint, which may be reached at this moment.
+    /// Connects to an endpoint, if its current address is allowed.
     pub(super) async fn connect(&self, endpoint: &Endpoint) -> io::Result<Box<dyn Stream>> {
         let tls = if endpoint.is_secure() {
             let make = || tls::connector("push.ca", None).map_err(|error| format!("{error:#}"));
@@ -74,7 +74,7 @@ impl Connector {
         peer.connect(self.reach(endpoint)).await
     }
 
-    /// What it means that there is no connection, or that it broke.
+    /// Classifies a failed or broken connection.
     pub(super) fn broken(&self, error: &(dyn Error + 'static), endpoint: &Endpoint) -> Failure {
         let cause = root_cause(error);
         if is_caused_by::<Unreachable>(error) {
@@ -88,7 +88,7 @@ impl Connector {
         if endpoint.is_secure() { &self.0.secure } else { &self.0.plain }
     }
 
-    /// Says what would allow it.
+    /// Adds the setting that would allow the address to the error text.
     fn forbidden(&self, error: &impl fmt::Display, endpoint: &Endpoint) -> String {
         let plain = match self.reach(endpoint) {
             Reach::Within(_) => format!(" over plain {}", endpoint.scheme),
@@ -98,7 +98,7 @@ impl Connector {
     }
 }
 
-/// The same without protocols to choose from, since a broker may refuse one that it does not know.
+/// Copies the connector without ALPN, because a broker may reject protocols that it does not know.
 fn without_alpn(connector: &TlsConnector) -> TlsConnector {
     let mut config = ClientConfig::clone(connector.config());
     config.alpn_protocols.clear();

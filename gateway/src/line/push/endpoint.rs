@@ -1,30 +1,30 @@
-//! Where connections of pushes lead.
+//! The scheme, host and port that a push consumer connects to.
 
 use std::fmt;
 
 use hyper::Uri;
 use hyper::http::uri::Scheme;
 
-/// What consumers share connections by, and what logs may show.
+/// The key by which consumers share connections. It has no secrets, so it can be logged.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Endpoint {
-    /// `http`, `https`, `mqtt` or `mqtts`; something else, without a port, for what is within the gateway.
+    /// `http`, `https`, `mqtt` or `mqtts`. Destinations inside the gateway have other schemes.
     pub scheme: &'static str,
-    /// A name or an address, without brackets.
+    /// A host name or an IP address, without brackets.
     pub host: String,
-    /// The port.
+    /// 0 for a destination inside the gateway.
     pub port: u16,
 }
 
 impl Endpoint {
-    /// That of an HTTP URI.
+    /// Extracts the endpoint of an HTTP URI.
     pub(crate) fn of(uri: &Uri) -> Self {
         let (scheme, port) = if uri.scheme() == Some(&Scheme::HTTPS) { ("https", 443) } else { ("http", 80) };
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
         Self { scheme, host, port: uri.port_u16().unwrap_or(port) }
     }
 
-    /// Whether it speaks TLS.
+    /// Whether the endpoint uses TLS.
     pub(super) fn is_secure(&self) -> bool {
         self.scheme.ends_with('s')
     }

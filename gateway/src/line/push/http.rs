@@ -1,6 +1,6 @@
-//! Pushes over HTTP: each parcel is a POST, and a status of 2xx says that it is there.
+//! Push over HTTP. Each message is a POST, and a 2xx status confirms its delivery.
 //!
-//! Consumers with the same endpoint share its bounded connections.
+//! Consumers with the same endpoint share a limited number of connections.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -29,22 +29,20 @@ use crate::base::clock::Clock;
 use crate::base::config;
 use crate::base::outgoing_connections::Stream;
 
-/// Bytes of an answer's head.
 const HEAD_BYTES: usize = 64 << 10;
-/// Bytes of an answer's body that are read, so that its connection can be used again, and how long that may take.
+/// A response body is drained, within these limits, so that its connection can be reused.
 const ANSWER_BYTES: usize = 64 << 10;
 const ANSWER_WAIT: Duration = Duration::from_secs(1);
-/// How long a connection may wait for its next request.
+/// How long an idle connection stays in the pool.
 const POOL_IDLE: Duration = Duration::from_secs(30);
-/// Bytes of a document that is fetched, and redirects on the way to it.
+/// Limits for fetching a document.
 const DOCUMENT_BYTES: usize = 1 << 20;
 const REDIRECTS: usize = 3;
-/// What the gateway calls itself.
 const AGENT: &str = concat!("Tidegate/", env!("CARGO_PKG_VERSION"));
-/// The longest pause that an endpoint may ask for.
+/// Upper bound on the delay that an endpoint can request with `Retry-After`.
 const RETRY_AFTER_MOST: Duration = Duration::from_secs(3600);
 
-/// Posts parcels to endpoints. Cheap to clone.
+/// Posts messages to HTTP endpoints. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Client(Arc<Shared>);
 
@@ -54,11 +52,11 @@ struct Shared {
     clock: Clock,
     timeout: Duration,
     connections: usize,
-    /// The places of endpoints that are in use.
+    /// Limits the concurrent requests to each endpoint that is in use.
     places: Mutex<HashMap<Endpoint, Weak<Semaphore>>>,
 }
 
-/// One consumer's way to its endpoint, whose connections it shares.
+/// One consumer's transport to an HTTP endpoint.
 struct Posts {
     client: Client,
     uri: Uri,
@@ -68,14 +66,14 @@ struct Posts {
 }
 
 impl Client {
-    /// A client under the settings of `push`.
+    /// Creates a client from the `push` settings.
     pub(super) fn new(settings: &config::Push, connector: Connector, clock: Clock) -> Self {
         let client = legacy::Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(POOL_IDLE)
             .pool_max_idle_per_host(settings.connections_per_endpoint)
             .http1_max_buf_size(HEAD_BYTES)
-            // Some receivers take names of headers for texts like any other.
+            // Some receivers treat header names as case-sensitive.
             .http1_title_case_headers(true)
             .build(Connections(connector.clone()));
         Self(Arc::new(Shared {
@@ -88,7 +86,7 @@ impl Client {
         }))
     }
 
-    /// The way to a URI; `headers` go with each request. An answer may take `timeout`, if that is shorter than for others.
+    /// Creates a transport that sends `headers` with each request. `timeout` can only shorten the configured timeout.
     pub(super) fn lane(
         &self,
         uri: Uri,
@@ -109,10 +107,10 @@ impl Client {
         Arc::new(Posts { client: self.clone(), uri, headers, places, timeout })
     }
 
-    /// Fetches a document. Redirects are followed, to where connections may lead.
+    /// Fetches a document, following redirects to allowed addresses.
     ///
     /// # Errors
-    /// Says why it cannot be had.
+    /// Returns the reason for the failure as text.
     pub(super) async fn get(&self, url: &str, accept: &'static str) -> Result<Bytes, String> {
         let Shared { client, connector, timeout: longest, .. } = &*self.0;
         let mut uri = url.parse::<Uri>().map_err(|error| error.to_string())?;
@@ -123,7 +121,7 @@ impl Client {
             let endpoint = Endpoint::of(&uri);
             connector.check(&endpoint).map_err(|invalid| invalid.reason)?;
             let request = Request::get(uri.clone()).header(ACCEPT, accept).header(USER_AGENT, AGENT);
-            let request = request.body(Full::default()).expect("invariant: a URI is one");
+            let request = request.body(Full::default()).expect("invariant: the URI is already parsed");
             let answer = timeout(*longest, async {
                 let answer =
                     client.request(request).await.map_err(|error| connector.broken(&error, &endpoint).reason)?;
@@ -145,10 +143,11 @@ impl Client {
 
     async fn post(self, uri: Uri, headers: HeaderMap, parcel: Parcel, longest: Duration) -> Result<(), Failure> {
         let endpoint = Endpoint::of(&uri);
-        let mut request = Request::post(uri).body(Full::new(parcel.body)).expect("invariant: a URI is one");
+        let mut request =
+            Request::post(uri).body(Full::new(parcel.body)).expect("invariant: the URI is already parsed");
         request.headers_mut().insert(USER_AGENT, HeaderValue::from_static(AGENT));
         request.headers_mut().extend(headers);
-        // Names and ids hold no control characters, so that there is always a value.
+        // Names and ids have no control characters, so no header is dropped here.
         request.headers_mut().extend(parcel.headers.into_iter().filter_map(|(name, value)| {
             Some((HeaderName::from_bytes(name.as_bytes()).ok()?, HeaderValue::from_bytes(value.as_bytes()).ok()?))
         }));
@@ -168,13 +167,13 @@ fn resolve(base: &Uri, location: &str) -> Option<Uri> {
 }
 
 impl Lane for Posts {
-    /// The order over retries needs it.
+    /// One message at a time, to keep the order across retries.
     fn window(&self) -> usize {
         1
     }
 
-    /// A POST with the headers of the parcel and those of the target, once the endpoint has a place for it. Anything but a status
-    /// of 2xx is a failure, and redirects are not followed.
+    /// Waits for a permit of the endpoint, then POSTs the message with its own and the target's headers. Any status
+    /// other than 2xx is a failure. Redirects are not followed.
     fn send(&self, parcel: Parcel) -> BoxFuture<'static, Result<(), Failure>> {
         let (client, places) = (self.client.clone(), self.places.clone());
         let (uri, headers, timeout) = (self.uri.clone(), self.headers.clone(), self.timeout);
@@ -185,7 +184,7 @@ impl Lane for Posts {
     }
 }
 
-/// What an answer says. Its body is of no interest, but a connection can be used again only when it has been read.
+/// Converts a response to the result of the attempt. The body is only read so that the connection can be reused.
 async fn answered(response: Response<hyper::body::Incoming>, now_ms: i64) -> Result<(), Failure> {
     let (head, body) = response.into_parts();
     let _ = timeout(ANSWER_WAIT, Limited::new(body, ANSWER_BYTES).collect()).await;
@@ -195,12 +194,12 @@ async fn answered(response: Response<hyper::body::Incoming>, now_ms: i64) -> Res
     let asked = head.headers.get(RETRY_AFTER).and_then(|value| retry_after(value.to_str().ok()?, now_ms));
     let reason = format!("the endpoint answered {}", head.status);
     let kind = kind(head.status);
-    // A redirect says that the address is wrong, whatever is sent there.
+    // A redirect means that the address is wrong, whatever the message.
     let is_of_message = kind == FailureKind::Refused && head.status.is_client_error();
     Err(Failure { kind, reason, retry_after: asked, is_of_message })
 }
 
-/// Busy (408, 425, 429) or broken (5xx), or else the request is wrong, or belongs elsewhere (3xx, 4xx).
+/// 408, 425, 429 and 5xx are temporary. Other 3xx and 4xx statuses mean that the request or the address is wrong.
 fn kind(status: StatusCode) -> FailureKind {
     let busy = [StatusCode::REQUEST_TIMEOUT, StatusCode::TOO_EARLY, StatusCode::TOO_MANY_REQUESTS];
     if status.is_server_error() || busy.contains(&status) { FailureKind::Unavailable } else { FailureKind::Refused }
@@ -218,7 +217,7 @@ fn retry_after(value: &str, now_ms: i64) -> Option<Duration> {
     Some(wait.min(RETRY_AFTER_MOST))
 }
 
-/// Makes the connections that the client keeps.
+/// Opens connections for hyper's pool.
 #[derive(Clone)]
 struct Connections(Connector);
 

@@ -1,5 +1,5 @@
-//! What push consumers of all protocols share: a [`Notifier`] makes a [`Parcel`] of a message, and a [`Lane`] brings it to the
-//! endpoint or says why not.
+//! What push consumers of all protocols share. A [`PushNotifier`] renders a stored message as an [`OutgoingMessage`], a
+//! [`PushTransport`] sends it, and a [`PushFailure`] determines the backoff before the next attempt.
 
 use std::borrow::Cow;
 use std::future::pending;
@@ -12,98 +12,97 @@ use futures_util::future::BoxFuture;
 use super::endpoint::Endpoint;
 use crate::store::Statement;
 
-/// The longest pause after a first failure.
+/// Upper bound of the backoff after the first failure.
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
-/// The shortest pause.
 const LEAST_PAUSE: Duration = Duration::from_millis(50);
 
-/// A message as an endpoint gets it, whatever the protocol.
+/// A message to push, independent of the protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Parcel {
-    /// What is said about the message.
+    /// Metadata, sent as HTTP headers or inside the MQTT payload.
     pub headers: Vec<(Cow<'static, str>, String)>,
-    /// What the body is.
+    /// The media type of the body.
     pub media_type: &'static str,
-    /// The message itself.
     pub body: Bytes,
 }
 
-/// How to reach an endpoint at the moment.
+/// The current settings for delivering to an endpoint.
 #[derive(Clone)]
 pub(crate) struct Terms {
-    /// The way there.
+    /// Sends the messages.
     pub lane: Arc<dyn Lane>,
     /// For logs.
     pub endpoint: Endpoint,
-    /// The shortest pause after a failure.
+    /// Minimum delay after a failure.
     pub cooldown: Duration,
-    /// After how many refusals a message is given up; never without it.
+    /// Drop a message after the endpoint has refused it this many times. `None` retries forever.
     pub refusals: Option<u32>,
 }
 
-/// Makes parcels of the messages of one consumer, and hears what becomes of them.
+/// Renders the messages of one consumer, and is informed of each attempt's result.
 pub(crate) trait Notifier: Send + Sync {
-    /// How to reach the endpoint, asked anew for each attempt. `None`: nothing is sent until something changes.
+    /// The current options, read again for each attempt. `None` pauses delivery until they change.
     fn terms(&self) -> Option<Terms>;
 
-    /// Returns when the terms may be others than they were.
+    /// Resolves when the options may have changed.
     fn changed(&self) -> BoxFuture<'_, ()> {
         Box::pin(pending())
     }
 
-    /// The parcel of message `id`. `None`: there is nothing to send of it.
+    /// Renders message `id`. `None` skips the message.
     fn parcel<'a>(&'a self, id: u64, stored: &'a Bytes) -> BoxFuture<'a, Result<Option<Parcel>, Failure>>;
 
-    /// Hears of an attempt.
+    /// Called with the result of each attempt.
     fn attempted(&self, _outcome: &Result<(), Failure>) {}
 
-    /// What to store of that, with the acknowledgement if there is one.
+    /// A statement that stores the recorded results. It is committed with the acknowledgement, if there is one.
     fn row(&self) -> Option<Statement> {
         None
     }
 }
 
-/// One consumer's way to its endpoint.
+/// Sends one consumer's messages to its endpoint.
 pub(crate) trait Lane: Send + Sync {
-    /// Parcels that may be on their way at once.
+    /// Limit on messages in flight.
     fn window(&self) -> usize;
 
-    /// Sends a parcel. It has its place behind those before it when this returns, and is there once the future says so.
+    /// Sends a message. Messages are ordered by the calls of this method. The future resolves when the message is
+    /// delivered.
     fn send(&self, parcel: Parcel) -> BoxFuture<'static, Result<(), Failure>>;
 }
 
 /// Why an attempt failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Failure {
-    /// Of what kind, as metrics name it.
+    /// The category, which is also a metric label.
     pub kind: FailureKind,
-    /// For operators; holds no secret.
+    /// A description for operators. Contains no secrets.
     pub reason: String,
-    /// How long the endpoint asks to wait.
+    /// The delay that the endpoint requested.
     pub retry_after: Option<Duration>,
-    /// Whether it is this message that the endpoint does not take.
+    /// Whether the endpoint rejects this message in particular.
     pub is_of_message: bool,
 }
 
 impl Failure {
-    /// One after which the endpoint asks for nothing.
+    /// Creates a failure without a requested delay.
     pub(crate) fn new(kind: FailureKind, reason: impl Into<String>) -> Self {
         Self { kind, reason: reason.into(), retry_after: None, is_of_message: false }
     }
 
-    /// The same of one message alone.
+    /// Sets whether the failure is caused by this message in particular.
     pub(crate) fn of_message(self, is_of_message: bool) -> Self {
         Self { is_of_message, ..self }
     }
 
-    /// An endpoint that has not answered for so long.
+    /// The endpoint did not respond within `waited`.
     pub(super) fn late(waited: Duration) -> Self {
-        Self::new(FailureKind::Timeout, format!("no answer within {} s", waited.as_secs_f64()))
+        Self::new(FailureKind::Timeout, format!("no response within {} s", waited.as_secs_f64()))
     }
 
-    /// How long to wait after `attempts` failures in a row: anything up to a bound that doubles (full jitter), lest consumers that
-    /// failed together come again together. What only a change can mend waits for at least half of the longest pause. `chance`:
-    /// 0 to 1.
+    /// The delay after `attempts` consecutive failures: exponential backoff with full jitter, so that consumers that
+    /// failed together do not retry together. A permanent failure waits at least half of `max_backoff`. `jitter` is a
+    /// random number from 0 to 1.
     pub(super) fn pause(&self, attempts: u32, longest: Duration, chance: f64) -> Duration {
         let pause = if self.kind.is_lasting() {
             longest.mul_f64(0.5 + chance / 2.0)
@@ -115,18 +114,18 @@ impl Failure {
     }
 }
 
-/// The kinds of failures.
+/// The category of a failed attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FailureKind {
-    /// The endpoint says that the message, its sender or its address is wrong.
+    /// The endpoint rejected the message, the credentials or the address.
     Refused,
-    /// The endpoint is busy or broken.
+    /// The endpoint is overloaded or has an internal error.
     Unavailable,
-    /// There was no answer in time.
+    /// The endpoint did not respond in time.
     Timeout,
-    /// There was no connection, or it broke.
+    /// The connection could not be opened, or broke.
     Unreachable,
-    /// The address may not be connected to.
+    /// The settings do not allow connections to the address.
     Forbidden,
 }
 
@@ -143,7 +142,7 @@ impl FailureKind {
         }
     }
 
-    /// Whether it passes only when somebody changes something.
+    /// Whether the failure persists until somebody changes a configuration.
     #[must_use]
     pub(crate) fn is_lasting(self) -> bool {
         matches!(self, Self::Refused | Self::Forbidden)

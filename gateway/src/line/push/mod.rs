@@ -1,7 +1,7 @@
-//! Push consumers: who they are, and the tasks that serve them.
+//! Push consumers, which send their messages to an HTTP endpoint, an MQTT broker or a stream.
 //!
-//! In: rows of `push` at the start, requests while the gateway runs. Out: for each of them a task that holds the consumer, as a
-//! connection would, and brings its messages to the endpoint. It ends with the consumer, however that is unsubscribed.
+//! They are loaded from the `push` table at startup, or created through the API. Each has a task that attaches to its
+//! consumer like a WebSocket connection does. The task ends when the consumer is unsubscribed, by whatever means.
 
 mod connector;
 pub(crate) mod endpoint;
@@ -41,42 +41,42 @@ use crate::base::message::Tenant;
 use crate::base::supervisor::supervised;
 use crate::store::{Statement, Value};
 
-/// A push consumer.
+/// A consumer whose messages the gateway pushes to a target.
 pub struct Push {
-    /// An object id.
+    /// The id, from the sequence of object ids.
     pub id: u64,
-    /// Its topic.
+    /// The topic that it consumes.
     pub topic: Arc<TopicKey>,
-    /// Its name.
+    /// The consumer's name.
     pub consumer: Box<str>,
-    /// When it was made, ms since the epoch.
+    /// Creation time in ms since the epoch.
     pub created_ms: i64,
-    /// Where its messages go.
+    /// Where the messages are sent.
     pub target: Target,
-    /// How that goes.
+    /// The failures since the last successful delivery.
     pub status: Status,
-    /// Ends when it is unsubscribed.
+    /// Cancelled when the consumer is unsubscribed.
     kicked: CancellationToken,
 }
 
-/// Why there is no new push consumer.
+/// Why a push consumer could not be created.
 #[derive(Debug, thiserror::Error)]
 pub enum CreateError {
-    /// Its endpoint cannot be reached.
+    /// The target is invalid or not allowed.
     #[error(transparent)]
     Target(#[from] Invalid),
-    /// `limits.push_consumers`.
+    /// `limits.push_consumers` is reached.
     #[error("there are {0} push consumers, and no more are allowed (limits.push_consumers)")]
     TooMany(usize),
-    /// It is connected, by push or otherwise, or may not be made.
+    /// The consumer is already connected, or a limit prevents creating it.
     #[error(transparent)]
     Attach(#[from] AttachError),
-    /// It could not be stored.
+    /// The push consumer could not be stored.
     #[error(transparent)]
     Refused(#[from] Refused),
 }
 
-/// All push consumers. Cheap to clone.
+/// Manages all push consumers. Cheap to clone.
 #[derive(Clone)]
 pub struct Pushes(Arc<Shared>);
 
@@ -96,10 +96,10 @@ struct Shared {
 }
 
 impl Pushes {
-    /// Holds no push consumers yet. Their tasks end with `stopping` and are among `tasks`.
+    /// Creates a manager without consumers. Their tasks are spawned on `tasks`, and end when `stopping` is cancelled.
     ///
     /// # Errors
-    /// When `push.ca` cannot be used.
+    /// Fails if `push.ca` cannot be loaded.
     pub fn new(
         config: &Config,
         writer: Writer,
@@ -126,16 +126,17 @@ impl Pushes {
         })))
     }
 
-    /// Goes on with those that are stored, before anybody else can connect in their place.
+    /// Restarts the stored push consumers. Call this before clients can connect and take their consumers.
     pub async fn resume(&self, store: &SqlitePool) -> anyhow::Result<()> {
         let rows = sqlx::query("SELECT id, tenant, topic, non_persistent, consumer, created, target FROM push");
         for row in rows.fetch_all(store).await? {
             let (tenant, name) = (row.try_get::<&str, _>(1)?.into(), row.try_get::<&str, _>(2)?.into());
             let topic = Arc::new(TopicKey { tenant, name, non_persistent: row.try_get(3)? });
             let consumer: Box<str> = row.try_get::<&str, _>(4)?.into();
-            // As where a lower limit leaves a non-persistent topic no room. The others are not to blame.
+            // One consumer may fail, for example if a lowered limit excludes its non-persistent topic. The others still
+            // start.
             let cannot = |error: String| {
-                tracing::error!(error, consumer, topic = topic.name, "a push consumer cannot go on");
+                tracing::error!(error, consumer, topic = topic.name, "cannot resume a push consumer");
             };
             let target = match Target::parse(row.try_get(6)?, &Limits::default()) {
                 Ok(target) => target,
@@ -157,10 +158,10 @@ impl Pushes {
         Ok(())
     }
 
-    /// Makes a push consumer, or turns one that is not connected into one, with all that waits for it.
+    /// Creates a push consumer. An existing consumer that is not connected is converted, and keeps its backlog.
     ///
     /// # Errors
-    /// See [`CreateError`]; there is no push consumer then.
+    /// See [`CreatePushError`].
     pub async fn create(
         &self,
         id: u64,
@@ -187,21 +188,21 @@ impl Pushes {
         Ok(self.begin(push, attached))
     }
 
-    /// Fetches a document, under the same rules as pushes.
+    /// Fetches a document, with the same network restrictions as pushes.
     ///
     /// # Errors
-    /// Says why it cannot be had.
+    /// Returns the reason for the failure as text.
     pub async fn fetch(&self, url: &str, accept: &'static str) -> Result<Bytes, String> {
         self.0.http.get(url, accept).await
     }
 
-    /// Those of a tenant, oldest first.
+    /// A tenant's push consumers, oldest first.
     #[must_use]
     pub fn list(&self, tenant: &Tenant) -> Vec<Arc<Push>> {
         self.all().values().filter(|push| push.topic.tenant == *tenant && push.is_subscribed()).cloned().collect()
     }
 
-    /// One of a tenant.
+    /// Looks up one of a tenant's push consumers.
     #[must_use]
     pub fn get(&self, tenant: &Tenant, id: u64) -> Option<Arc<Push>> {
         self.all().get(&id).filter(|push| push.topic.tenant == *tenant && push.is_subscribed()).cloned()
@@ -232,14 +233,14 @@ impl Pushes {
         }
         self.all().remove(&push.id);
         if let Err(error) = self.0.writer.delete_rows(vec![push.delete()]).await {
-            tracing::warn!(%error, consumer = push.consumer, "an unsubscribed push consumer could not be forgotten");
+            tracing::warn!(%error, consumer = push.consumer, "cannot delete an unsubscribed push consumer");
         }
     }
 
-    /// Serves the consumer of a topic that belongs to a protocol family. It is made if there is none.
+    /// Starts pushing a protocol family's own topic through `notifier`. Creates the consumer if necessary.
     ///
     /// # Errors
-    /// When it cannot be had.
+    /// Fails if the consumer cannot be attached.
     pub(crate) async fn begin_for(
         &self,
         topic: &Arc<TopicKey>,
@@ -260,20 +261,20 @@ impl Pushes {
         Pushing { attached, bodies, writer, notifier, status, clock, longest_pause, stopping }.run().await
     }
 
-    /// Refuses an endpoint that can be seen never to be reached.
+    /// Rejects an endpoint that is certain to be forbidden.
     ///
     /// # Errors
-    /// Names the key that would allow it.
+    /// The error names the setting that would allow the endpoint.
     pub(crate) fn check(&self, endpoint: &Endpoint) -> Result<(), Invalid> {
         self.0.connector.check(endpoint)
     }
 
-    /// The way to an HTTP endpoint, whose answers may take `timeout`.
+    /// Creates a transport to an HTTP endpoint, with an optional response timeout.
     pub(crate) fn http_lane(&self, uri: Uri, timeout: Option<Duration>) -> Arc<dyn Lane> {
         self.0.http.lane(uri, &[], timeout)
     }
 
-    /// The way to a topic of an MQTT broker.
+    /// Creates a transport to a topic on an MQTT broker.
     pub(crate) fn mqtt_lane(&self, address: mqtt::address::Address) -> Arc<dyn Lane> {
         self.0.brokers.lane(address, Vec::new())
     }
@@ -311,7 +312,7 @@ impl Push {
         Self { id, topic, consumer, created_ms, target, status: Status::default(), kicked: kicked.clone() }
     }
 
-    /// False for one whose task is about to end.
+    /// False once the consumer is unsubscribed, even if its task is still running.
     fn is_subscribed(&self) -> bool {
         !self.kicked.is_cancelled()
     }
@@ -319,7 +320,7 @@ impl Push {
     fn insert(&self) -> Statement {
         let TopicKey { tenant, name, non_persistent } = &*self.topic;
         Statement {
-            // The row of one that was just unsubscribed may still be there.
+            // The row of a push consumer that was just unsubscribed may still exist.
             sql: "INSERT OR REPLACE INTO push(id, tenant, topic, non_persistent, consumer, created, target)
                   VALUES (?, ?, ?, ?, ?, ?, ?)",
             values: vec![

@@ -1,4 +1,4 @@
-//! The notifications of a topic, as its push consumers get them.
+//! Renders a topic's notifications for its push consumers.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -10,13 +10,11 @@ use super::lane::{Failure, Notifier, Parcel, Terms};
 use crate::base::frame::Notification;
 use crate::line::backlog::{TopicKey, message_id};
 
-/// Says which message it is, what it is about and for whom.
+/// Adds headers with the message id, description, action, subscription and subscriber.
 pub(super) struct TopicNotifier {
-    /// The topic.
     pub topic: Arc<TopicKey>,
     /// The name of the consumer.
     pub consumer: Box<str>,
-    /// The way to its endpoint.
     pub terms: Terms,
 }
 

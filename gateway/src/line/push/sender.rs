@@ -1,7 +1,8 @@
-//! The pushes of one consumer: messages go to its endpoint in the order of the topic, as many at once as the lane takes.
+//! The delivery loop of one push consumer. It sends messages in topic order, as many at a time as the transport's
+//! window allows.
 //!
-//! The next ones go when those before are acknowledged or given up by the topic. After a failure all from the oldest unacknowledged
-//! one on go again, in order, with pauses that grow.
+//! The next messages are sent once the previous ones are acknowledged or dropped by the topic. After a failure, all
+//! messages from the oldest unacknowledged one are sent again in order, with exponential backoff.
 
 use std::future::ready;
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
@@ -21,34 +22,34 @@ use crate::base::telemetry::{Throttle, push_requests};
 use crate::line::backlog::{Attached, Bodies, TopicKey};
 use crate::line::writer::Writer;
 
-/// What a request that is on its way gets to be answered when the gateway stops.
+/// How long a request in flight may still take when the gateway stops.
 const GRACE: Duration = Duration::from_secs(2);
 
-/// Bytes of messages that are on their way to an endpoint at once (at least one message).
+/// Limit on bytes in flight to an endpoint. The first message may exceed it.
 const WAY_BYTES: usize = 128 << 10;
 
-/// Lines on endpoints that begin or cease to fail, in a second.
+/// Rate limit for log lines about endpoints that start failing or recover.
 const LINES: u32 = 20;
 
 static FAILING: LazyLock<Throttle> = LazyLock::new(|| Throttle::new(LINES));
 
-/// How the pushes of a consumer go, for those who look.
+/// The delivery status of a push consumer, shared with the API.
 #[derive(Debug, Default)]
 pub struct Status(Mutex<Trouble>);
 
-/// What went wrong since the last delivery; nothing at first.
+/// The failures since the last successful delivery.
 #[derive(Clone, Debug, Default)]
 pub struct Trouble {
-    /// Attempts that failed.
+    /// Number of failed attempts.
     pub attempts: u32,
-    /// When the first of them did, ms since the epoch.
+    /// Time of the first failure, in ms since the epoch.
     pub since_ms: Option<i64>,
-    /// Why the last of them did; holds no secret.
+    /// The reason for the latest failure. Contains no secrets.
     pub last_error: Option<String>,
 }
 
 impl Status {
-    /// How it goes now.
+    /// Returns the failures since the last successful delivery.
     #[must_use]
     pub fn trouble(&self) -> Trouble {
         self.lock().clone()
@@ -59,46 +60,44 @@ impl Status {
     }
 }
 
-/// Why pushing ended.
+/// Why the delivery loop ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum End {
-    /// The gateway stops.
+    /// The gateway is stopping.
     Stopping,
-    /// The consumer is unsubscribed.
+    /// The consumer was unsubscribed.
     Unsubscribed,
 }
 
-/// What pushing to one consumer takes.
+/// The delivery loop of one consumer.
 pub(super) struct Pushing<'a> {
-    /// The hold on the consumer.
     pub attached: Attached,
-    /// Bodies of messages.
     pub bodies: &'a Bodies,
-    /// The single writer.
     pub writer: &'a Writer,
-    /// What makes parcels of the messages, and says where they go.
+    /// Renders the messages and provides the transport.
     pub notifier: Arc<dyn Notifier>,
-    /// Told how it goes.
+    /// Updated after each attempt.
     pub status: &'a Status,
-    /// Time of failures.
+    /// For the timestamps of failures.
     pub clock: &'a Clock,
-    /// The longest pause between attempts that an endpoint does not ask for.
+    /// Upper bound on the backoff, unless the endpoint requests a longer delay.
     pub longest_pause: Duration,
-    /// Ends when the gateway stops.
+    /// Cancelled when the gateway stops.
     pub stopping: &'a CancellationToken,
 }
 
-/// How often the oldest message was refused.
+/// Counts how often the endpoint has refused the oldest message.
 #[derive(Default)]
 struct Refusals {
     id: u64,
     count: u32,
-    /// Whether it was, or one before it. The others go one by one then, so that it is certain which one a refusal is about.
+    /// Whether any message was refused. The rest are then sent one by one, so that it is clear which one a refusal is
+    /// about.
     any: bool,
 }
 
 impl Refusals {
-    /// Counts a failure of a message, if the endpoint has refused that.
+    /// Records a failure, and returns how often the endpoint has refused message `id`.
     fn note(&mut self, id: u64, failure: &Failure) -> u32 {
         if self.id != id {
             (self.id, self.count) = (id, 0);
@@ -110,7 +109,7 @@ impl Refusals {
 }
 
 impl Pushing<'_> {
-    /// Delivers until something ends it. The hold on the consumer is given up at the return.
+    /// Delivers until the gateway stops or the consumer is unsubscribed. Detaches from the consumer on return.
     pub(super) async fn run(mut self) -> End {
         let kicked = self.attached.kicked().clone();
         while !self.stopping.is_cancelled() {
@@ -138,11 +137,12 @@ impl Pushing<'_> {
         End::Stopping
     }
 
-    /// Tries until the messages are acknowledged, or given up.
+    /// Retries until the messages are acknowledged or dropped.
     async fn deliver(&self, mut ids: Vec<u64>) -> Result<(), End> {
         let mut refusals = Refusals::default();
         loop {
-            // They are read anew for each attempt: what has waited for long may have been given up, and need not be in memory.
+            // Read the bodies again for each attempt. The topic may have dropped some, and they need not stay in memory
+            // during the backoff.
             ids.retain(|id| self.attached.holds(*id));
             let pause = match (self.notifier.terms(), self.attached.read(&ids, self.bodies).await) {
                 (_, Ok(stored)) if stored.is_empty() => return Ok(()),
@@ -165,7 +165,7 @@ impl Pushing<'_> {
                         Err((_, failure)) => {
                             let pause = self.note(&failure, &terms).max(terms.cooldown);
                             if let Some(row) = self.notifier.row() {
-                                // What could not be stored comes with the next one.
+                                // If this fails, the next attempt stores the status.
                                 let _ = self.writer.commit_bookkeeping(vec![row]).await;
                             }
                             pause
@@ -173,7 +173,7 @@ impl Pushing<'_> {
                     }
                 }
                 (Some(_), Err(error)) => {
-                    tracing::error!(%error, cause = ?error, "reading the backlog failed");
+                    tracing::error!(%error, cause = ?error, "cannot read the backlog");
                     self.longest_pause
                 }
             };
@@ -186,8 +186,9 @@ impl Pushing<'_> {
         }
     }
 
-    /// Sends all messages and takes their acknowledgements in order, up to the first failure, which is returned with its message. What
-    /// is behind that goes again, even if it has arrived, so that the endpoint never has an older message after a newer one for good.
+    /// Sends all messages and acknowledges them in order up to the first failure, which is returned with its message
+    /// id. Later messages are sent again even if they arrived, so that the endpoint ends up with them in the right
+    /// order.
     async fn attempt(&self, terms: &Terms, stored: &[(u64, Bytes)]) -> Result<(), (u64, Failure)> {
         let mut on_their_way = FuturesOrdered::new();
         for (id, stored) in stored {
@@ -205,7 +206,7 @@ impl Pushing<'_> {
                     .increment(1);
             }
             let delivered = outcomes.iter().take_while(|outcome| !matches!(outcome, Some(Err(_)))).count();
-            // What is behind a failure counts when it goes again.
+            // Messages after a failure are recorded when they are sent again.
             outcomes.iter().take(delivered + 1).flatten().for_each(|outcome| self.notifier.attempted(outcome));
             if delivered > 0 {
                 self.recover(terms);
@@ -218,13 +219,13 @@ impl Pushing<'_> {
         Ok(())
     }
 
-    /// Takes down that the endpoint takes messages.
+    /// Clears the failure streak, and logs the recovery.
     fn recover(&self, terms: &Terms) {
         let before = std::mem::take(&mut *self.status.lock());
         if before.since_ms.is_some() {
             self.tell(terms, |TopicKey { tenant, name, non_persistent }, consumer, endpoint, suppressed| {
                 let failures = before.attempts;
-                tracing::info!(%tenant, topic = name, non_persistent, consumer, %endpoint, failures, suppressed, "pushing goes on");
+                tracing::info!(%tenant, topic = name, non_persistent, consumer, %endpoint, failures, suppressed, "push delivery recovered");
             });
         }
     }
@@ -232,7 +233,7 @@ impl Pushing<'_> {
     async fn give_up(&self, id: u64, failure: &Failure, terms: &Terms) {
         self.tell(terms, |TopicKey { tenant, name, .. }, consumer, endpoint, suppressed| {
             let reason = &failure.reason;
-            tracing::warn!(%tenant, topic = name, consumer, %endpoint, reason, suppressed, "a refused message is given up");
+            tracing::warn!(%tenant, topic = name, consumer, %endpoint, reason, suppressed, "dropped a message that the endpoint keeps refusing");
         });
         self.acknowledge(vec![id]).await;
     }
@@ -248,7 +249,7 @@ impl Pushing<'_> {
         }
     }
 
-    /// Takes a failure down; returns how long to wait.
+    /// Records a failure, and returns the backoff.
     fn note(&self, failure: &Failure, terms: &Terms) -> Duration {
         let mut trouble = self.status.lock();
         trouble.attempts = trouble.attempts.saturating_add(1);
@@ -257,13 +258,13 @@ impl Pushing<'_> {
             trouble.since_ms = Some(self.clock.now_ms());
             self.tell(terms, |TopicKey { tenant, name, non_persistent }, consumer, endpoint, suppressed| {
                 let reason = &failure.reason;
-                tracing::warn!(%tenant, topic = name, non_persistent, consumer, %endpoint, reason, suppressed, "pushing fails");
+                tracing::warn!(%tenant, topic = name, non_persistent, consumer, %endpoint, reason, suppressed, "push delivery is failing");
             });
         }
         failure.pause(trouble.attempts, self.longest_pause, chance())
     }
 
-    /// Hands the topic, the consumer and the endpoint to `line`, with the number of lines left out before, if there is room in the log.
+    /// Calls `log` with the topic, consumer, endpoint and number of suppressed lines, unless the rate limit is reached.
     fn tell(&self, terms: &Terms, line: impl FnOnce(&TopicKey, &str, &Endpoint, u64)) {
         if let Some(suppressed) = FAILING.pass(Instant::now()) {
             line(self.attached.topic().key(), self.attached.consumer(), &terms.endpoint, suppressed);

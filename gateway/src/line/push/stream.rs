@@ -1,4 +1,4 @@
-//! Pushes into a stream of this gateway, whose topics are made of what the messages are about: `stream:NAME/{source}/{api}`.
+//! Push into a stream of this gateway. The topic is a template such as `stream:NAME/{source}/{api}`.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -15,26 +15,27 @@ use crate::base::message::Tenant;
 
 const SCHEME: &str = "stream:";
 const PLACEHOLDERS: [&str; 2] = ["{source}", "{api}"];
-/// Records that may be on their way to the disk at once.
+/// Limit on records that wait for their commit.
 const WINDOW: usize = 256;
-/// What would be a level or a wildcard of its own.
+/// Characters that are percent-encoded in a placeholder's value, so that it cannot add a topic level or a wildcard.
 const MEANT: &AsciiSet = &CONTROLS.add(b'/').add(b'+').add(b'#').add(b'%');
 
-/// The streams of the gateway.
+/// Gives push consumers access to the gateway's streams.
 pub trait Streams: Send + Sync {
-    /// Whether there is one of this name.
+    /// Whether a stream with this name exists.
     fn has(&self, name: &str) -> bool;
 
-    /// Publishes a message. It has its place once the first future ends, and is safe once the second does.
+    /// Publishes a message. The outer future resolves when the message is queued in order, the inner one when it is
+    /// durable.
     fn publish(&self, message: Forwarded) -> BoxFuture<'static, BoxFuture<'static, Result<(), NotForwarded>>>;
 }
 
-/// Why a message is not in its stream.
+/// Why a message could not be published to a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NotForwarded {
-    /// Whether it passes only when somebody changes something.
+    /// Whether the error persists until somebody changes a configuration.
     pub is_lasting: bool,
-    /// For operators.
+    /// A description for operators.
     pub reason: String,
 }
 
@@ -44,30 +45,30 @@ impl From<NotForwarded> for Failure {
     }
 }
 
-/// A message on its way into a stream.
+/// A message to publish to a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Forwarded {
     /// The name of the stream.
     pub stream: Box<str>,
-    /// Whose service writes it.
+    /// The tenant that publishes the message.
     pub tenant: Tenant,
     /// The name of the consumer.
     pub publisher: Box<str>,
-    /// Below the stream.
+    /// The topic within the stream.
     pub topic: String,
-    /// The message.
+    /// The encoded message.
     pub payload: Bytes,
-    /// Whether it becomes the latest value.
+    /// Whether the message becomes the topic's latest value.
     pub retained: bool,
-    /// Whether it may be dropped for clients that are too slow.
+    /// Whether the message may be dropped for slow clients.
     pub may_be_dropped: bool,
 }
 
-/// Where messages go.
+/// The destination of a stream push consumer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Address {
     pub(super) stream: Box<str>,
-    /// With placeholders.
+    /// A template with placeholders.
     topic: Box<str>,
     pub(super) qos: u8,
     pub(super) retained: bool,
@@ -79,7 +80,7 @@ impl Address {
     }
 
     /// # Errors
-    /// Says what is wrong with the URI.
+    /// The error says what is wrong with the URI.
     pub(super) fn parse(uri: &str, qos: u8, retained: bool) -> Result<Self, Invalid> {
         let rest = uri.strip_prefix(SCHEME).unwrap_or(uri);
         let Some((stream, topic)) =
@@ -103,12 +104,11 @@ impl Address {
         Ok(Self { stream: stream.into(), topic: topic.into(), qos, retained })
     }
 
-    /// The URI as it was written.
     pub(super) fn written(&self) -> String {
         format!("{SCHEME}{}/{}", self.stream, self.topic)
     }
 
-    /// The topic of a message that is about this, as in `/edge/measurements/1001`.
+    /// Fills in the template from a description such as `/edge/measurements/1001`.
     fn topic_of(&self, notification: &str) -> String {
         let mut parts = notification.splitn(4, '/').skip(2);
         let (api, source) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
@@ -117,14 +117,14 @@ impl Address {
     }
 }
 
-/// One consumer's way into a stream.
+/// One consumer's transport into a stream.
 pub(super) struct Forwarding {
     pub(super) streams: Arc<dyn Streams>,
     pub(super) address: Address,
     pub(super) headers: Vec<(Box<str>, HeaderValue)>,
     pub(super) tenant: Tenant,
     pub(super) consumer: Box<str>,
-    /// Ends when the message before has its place.
+    /// Resolves when the previous message has been queued.
     pub(super) before: Mutex<Option<oneshot::Receiver<()>>>,
 }
 
@@ -150,7 +150,7 @@ impl Lane for Forwarding {
         let streams = self.streams.clone();
         Box::pin(async move {
             if let Some(before) = before {
-                // It has its place, or was given up.
+                // Resolves when the previous message is queued or cancelled.
                 let _ = before.await;
             }
             let receipt = streams.publish(forwarded).await;

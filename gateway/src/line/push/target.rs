@@ -1,4 +1,4 @@
-//! Where the messages of a push consumer go, as a client asks for it.
+//! Parses and validates the target of a push consumer: its URI, headers and options.
 
 use hyper::Uri;
 use hyper::header::{HeaderName, HeaderValue};
@@ -11,22 +11,21 @@ use super::stream;
 use crate::base::json;
 use crate::base::json::{Invalid, Limits, Members};
 
-/// Longest URI, in bytes.
 const URI_BYTES: usize = 2048;
-/// Headers that a consumer may set, and bytes of their names and values together.
+/// Limits on a consumer's own headers: their number, and the total size of names and values.
 const HEADERS: usize = 32;
 const HEADER_BYTES: usize = 8 << 10;
 
-/// Headers that belong to the connection, to the message or to the gateway.
+/// Headers that a consumer may not set, because they belong to the connection, the message or the gateway.
 const RESERVED: [&str; 9] =
     ["connection", "date", "expect", "host", "keep-alive", "te", "trailer", "transfer-encoding", "upgrade"];
 const RESERVED_PREFIXES: [&str; 3] = ["content-", "proxy-", "tidegate-"];
 
-/// Members that are not for HTTP.
+/// Fields that HTTP targets do not accept.
 const OF_MQTT: [&str; 2] = ["mqttVersion", "qos"];
 const OF_STREAMS: &str = "retained";
 
-/// An address of one of the protocols.
+/// The destination, by protocol.
 #[derive(Clone, Debug)]
 pub(crate) enum Address {
     /// `http` or `https`, with a host.
@@ -37,31 +36,30 @@ pub(crate) enum Address {
     Stream(stream::Address),
 }
 
-/// Where the messages of a consumer go, and what goes with each of them.
+/// Where a push consumer sends its messages, and which headers it adds.
 #[derive(Clone, Debug)]
 pub struct Target {
-    /// Where that is.
     pub(super) address: Address,
-    /// Their values are secrets.
+    /// The values are secrets.
     pub(super) headers: Vec<(Box<str>, HeaderValue)>,
 }
 
 impl Target {
-    /// Whether messages stay in this gateway.
+    /// Whether the target is a stream of this gateway.
     #[must_use]
     pub fn is_stream(&self) -> bool {
         matches!(self.address, Address::Stream(_))
     }
 
-    /// Reads `{"uri", "headers", "mqttVersion", "qos", "retained"}`, the text of a JSON object; all but `uri` may be absent.
+    /// Parses the JSON object `{"uri", "headers", "mqttVersion", "qos", "retained"}`. Only `uri` is required.
     ///
     /// # Errors
-    /// Names the member that cannot be used.
+    /// The error names the invalid field.
     pub fn parse(object: &str, limits: &Limits) -> Result<Self, Invalid> {
         let members = Members::of(object, limits)?;
         let is_known = |name: &str| ["uri", "headers", OF_STREAMS].contains(&name) || OF_MQTT.contains(&name);
         if let Some(unknown) = members.iter().find(|member| !is_known(&member.name)) {
-            return Err(Invalid::new(&unknown.name, "is not a known member of a push"));
+            return Err(Invalid::new(&unknown.name, "is not a known field of a push target"));
         }
         let uri = members.get("uri").ok_or_else(|| Invalid::new("uri", "is missing"))?;
         let uri = json::string(uri, "uri")?;
@@ -97,7 +95,7 @@ impl Target {
         Ok(Self { address, headers })
     }
 
-    /// What [`Target::parse`] reads.
+    /// Serializes the target, including its secrets, in the form that [`PushTarget::parse`] reads.
     #[must_use]
     pub fn stored(&self) -> String {
         let uri = match &self.address {
@@ -108,7 +106,7 @@ impl Target {
         self.render(&uri, |value| String::from_utf8_lossy(value.as_bytes()).into_owned()).to_string()
     }
 
-    /// The same for whoever may look: passwords and values of headers are secrets, and that there is one is all that is shown.
+    /// Serializes the target for clients, with the password and the header values redacted.
     #[must_use]
     pub fn shown(&self) -> Value {
         let uri = match &self.address {
@@ -134,7 +132,7 @@ impl Target {
         target
     }
 
-    /// Where its connections lead.
+    /// The endpoint that the target connects to.
     pub(super) fn endpoint(&self) -> Endpoint {
         match &self.address {
             Address::Http(uri) => Endpoint::of(uri),
@@ -161,7 +159,7 @@ fn too_long() -> Invalid {
 pub(crate) fn parse_uri(text: &str) -> Result<Uri, Invalid> {
     let refused = |reason: &str| Err(Invalid::new("uri", reason));
     let Ok(uri) = text.parse::<Uri>() else { return refused("is not a URI") };
-    // As it is kept, it has a path.
+    // Check the stored form, which gains a `/` if the path is empty.
     if uri.to_string().len() > URI_BYTES {
         return Err(too_long());
     }
@@ -169,7 +167,7 @@ pub(crate) fn parse_uri(text: &str) -> Result<Uri, Invalid> {
         return refused("must begin with https://, http://, mqtts:// or mqtt:// and a host, or with stream:");
     };
     if authority.as_str().contains('@') {
-        return refused("must not hold a user; credentials belong into headers");
+        return refused("must not contain a user; put credentials in headers");
     }
     if text.contains('#') {
         return refused("must not have a fragment");
@@ -184,14 +182,14 @@ pub(crate) fn parse_uri(text: &str) -> Result<Uri, Invalid> {
     Ok(uri)
 }
 
-/// Names stay as they are written: over MQTT they are those of JSON members.
+/// Header names keep their case, because over MQTT they become JSON field names.
 fn parse_headers(object: &str, limits: &Limits) -> Result<Vec<(Box<str>, HeaderValue)>, Invalid> {
     let mut headers: Vec<(Box<str>, HeaderValue)> = Vec::new();
     let mut bytes = 0;
     for member in &Members::of(object, limits)? {
         let refused = |reason: &str| Err(Invalid::new(&member.name, reason));
         let Ok(name) = HeaderName::from_bytes(member.name.as_bytes()) else {
-            return refused("is not a name of a header");
+            return refused("is not a valid header name");
         };
         if RESERVED.contains(&name.as_str()) || RESERVED_PREFIXES.iter().any(|prefix| name.as_str().starts_with(prefix))
         {

@@ -1,19 +1,20 @@
-//! What one commit changes, and why it may not come to pass.
+//! The changes that callers submit to the writer, and the writer's errors.
 
 use crate::line::backlog::{Record, Rejected};
 use crate::line::consumer::Busy;
 use crate::store::{Effect, ObjectRow, Statement, StoreError};
 
-/// Everything that one request writes; all of it or, but for the messages over a quota, nothing.
+/// Everything that one request writes. It is committed atomically, except that a full topic can reject the messages
+/// while the rows are stored.
 #[derive(Default)]
 pub struct Change {
     /// Decides whether a full store refuses the change.
     pub effect: Effect,
     /// See [`crate::store::Transaction::invalidates_series`].
     pub invalidates_series: bool,
-    /// Rows of the control plane and of objects that are changed in place.
+    /// Statements for configuration rows and for objects that are updated in place.
     pub statements: Vec<Statement>,
-    /// The statements only add to a log, so nobody holds a lock until they are committed.
+    /// The statements only append to a log, so no caller holds a lock until they are committed.
     pub only_appends: bool,
     /// New measurements.
     pub measurements: Vec<ObjectRow>,
@@ -21,17 +22,17 @@ pub struct Change {
     pub events: Vec<ObjectRow>,
     /// New messages.
     pub records: Vec<Record>,
-    /// Messages for topics without room are left out; the others are appended all the same.
+    /// Skip full topics instead of rejecting all messages.
     pub skip_full: bool,
 }
 
-/// Why a request was not carried out as asked. Unless it says otherwise, nothing was written.
+/// Why a write failed. Nothing was written, unless the variant says otherwise.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
-    /// A topic's backlog is full: objects are stored, but no message was appended.
+    /// A topic's backlog is full. The objects were stored, but no message was appended.
     #[error(transparent)]
     Rejected(#[from] Rejected),
-    /// A frame would pass `limits.frame_bytes`.
+    /// A frame would exceed `limits.frame_bytes`.
     #[error(
         "the message for topic '{topic}' would have {bytes} bytes, at most {limit} are allowed (limits.frame_bytes)"
     )]
@@ -43,9 +44,11 @@ pub enum Refused {
         /// `limits.frame_bytes`.
         limit: usize,
     },
-    /// The request's messages, for all topics together, would pass `limits.fan_out_messages` or `limits.fan_out_bytes`.
+    /// The request's messages, for all topics together, would exceed `limits.fan_out_messages` or
+    /// `limits.fan_out_bytes`.
     #[error(
-        "the request would append more than {messages} messages or {bytes} bytes to all topics together; send less at a time"
+        "the request would append more than {messages} messages or {bytes} bytes to all topics together; send less \
+         at a time"
     )]
     FanOut {
         /// `limits.fan_out_messages`.
@@ -53,24 +56,24 @@ pub enum Refused {
         /// `limits.fan_out_bytes`.
         bytes: usize,
     },
-    /// Nobody can say which subscriptions are meant.
+    /// The matching subscriptions could not be determined.
     #[error("{text}")]
     Unselectable {
-        /// The reason in metrics.
+        /// The metric label.
         reason: &'static str,
-        /// For the producer.
+        /// The error message for the producer.
         text: Box<str>,
     },
-    /// `store.max_bytes` or `store.reserve_bytes` is reached, or the disk is full: make room, then try again.
+    /// `store.max_bytes` or `store.reserve_bytes` is reached, or the disk is full. Free some space, then retry.
     #[error("the store is full")]
     Full,
-    /// The disk takes no writes.
-    #[error("the disk takes no writes; it may be mounted read-only")]
+    /// The disk rejects writes.
+    #[error("the disk rejects writes; it may be mounted read-only")]
     Unwritable,
-    /// Another program holds a lock on the database.
+    /// Another process holds a lock on the database.
     #[error("another program has locked the database; close it")]
     Locked,
-    /// The database refused.
+    /// Any other database error.
     #[error("the store failed")]
     Failed,
     /// The gateway is stopping.
@@ -79,7 +82,7 @@ pub enum Refused {
 }
 
 impl Refused {
-    /// The reason in metrics.
+    /// The label of this error in metrics.
     #[must_use]
     pub fn reason(&self) -> &'static str {
         match self {
@@ -96,36 +99,36 @@ impl Refused {
     }
 }
 
-/// Why a consumer cannot connect.
+/// Why a client cannot attach to a consumer.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum AttachError {
-    /// Those who are connected leave no place.
+    /// The consumer's existing connections exclude this one.
     #[error(transparent)]
     Busy(#[from] Busy),
-    /// It would be the first consumer of one topic too many, of so many.
+    /// A new topic would exceed the tenant's limit, which is given.
     #[error(
-        "the tenant has {0} topics with consumers, as many as it may (limits.topics_per_tenant); raise that, or unsubscribe the consumers \
-         of a topic that is not needed any more"
+        "the tenant has {0} topics with consumers, which is the maximum (limits.topics_per_tenant); raise the \
+         limit, or unsubscribe the consumers of a topic that is no longer needed"
     )]
     Topics(usize),
-    /// The topic has so many consumers, and may have no more.
+    /// A new consumer would exceed the topic's limit, which is given.
     #[error(
-        "the topic has {0} consumers, as many as it may (limits.consumers_per_topic); raise that, or unsubscribe one that is not needed \
-         any more"
+        "the topic has {0} consumers, which is the maximum (limits.consumers_per_topic); raise the limit, or \
+         unsubscribe one that is no longer needed"
     )]
     Consumers(usize),
-    /// The commit that was to create the consumer failed.
+    /// The commit that creates the consumer failed.
     #[error(transparent)]
     Refused(#[from] Refused),
 }
 
-/// Why a job in the background left something to do; its next round goes on.
+/// Why a background job did not finish. Its next run continues the work.
 #[derive(Debug, thiserror::Error)]
 pub enum Unfinished {
-    /// It could not be read.
+    /// The database could not be read.
     #[error(transparent)]
     Read(#[from] StoreError),
-    /// It could not be written.
+    /// The database could not be written.
     #[error(transparent)]
     Write(#[from] Refused),
 }
@@ -137,24 +140,24 @@ impl From<sqlx::Error> for Unfinished {
 }
 
 impl Change {
-    /// Statements that add or change rows.
+    /// Creates a change that adds or updates rows.
     #[must_use]
     pub fn growing(statements: Vec<Statement>) -> Self {
         Self { statements, ..Self::default() }
     }
 
-    /// Statements that delete data.
+    /// Creates a change that deletes data.
     #[must_use]
     pub fn freeing(statements: Vec<Statement>) -> Self {
         Self { effect: Effect::Frees, statements, ..Self::default() }
     }
 
-    /// Whether it changes an object, whose next change waits until this one is committed.
+    /// Whether this updates an object, so that the object's next update waits for this commit.
     pub(super) fn is_in_place(&self) -> bool {
         !self.statements.is_empty() && !self.only_appends
     }
 
-    /// Whether it writes anything besides messages.
+    /// Whether this writes anything besides messages.
     pub(super) fn has_rows(&self) -> bool {
         !self.statements.is_empty() || !self.measurements.is_empty() || !self.events.is_empty()
     }

@@ -1,7 +1,7 @@
-//! Holds consumers' acknowledgements back, so that they share a commit with new messages and with each other.
+//! Delays consumers' acknowledgements, so that they share a commit with new messages and with each other.
 //!
-//! A commit of their own would double the flash wear of a message, and a cursor page in every commit would add a quarter.
-//! The price is that a crash repeats the messages that were acknowledged in the last second.
+//! A separate commit would double the flash wear of a message, and a cursor page in every commit would add a quarter.
+//! The cost is that a crash redelivers the messages that were acknowledged in the last second.
 
 use std::time::Duration;
 
@@ -15,16 +15,16 @@ const MAX_DELAY: Duration = Duration::from_secs(1);
 const JOIN_AFTER: Duration = Duration::from_millis(200);
 /// They also join once this many are waiting. More acknowledged messages would no longer fit into one page.
 const JOIN_COUNT: usize = 4;
-/// This many acknowledgements get their own commit, as when a consumer works off a backlog.
+/// This many acknowledgements get their own commit, as when a consumer catches up on a backlog.
 const BUSY_COUNT: usize = 256;
 /// The delay before the commit that [`BUSY_COUNT`] triggers.
 const BUSY_DELAY: Duration = Duration::from_millis(10);
 
-/// Acknowledgements that are not committed yet, the oldest first.
+/// Uncommitted acknowledgements, oldest first.
 #[derive(Default)]
 pub(super) struct DelayedAcks {
     acks: Vec<Acknowledgement>,
-    /// The number of message ids in them.
+    /// Total number of message ids in `acks`.
     count: usize,
 }
 
@@ -38,19 +38,20 @@ impl DelayedAcks {
         std::mem::take(self).acks
     }
 
-    /// When they need a commit of their own; `None` if there are none. `commit_delay` is `store.max_commit_delay_ms`.
+    /// When the acknowledgements need their own commit, or `None` if there are none. `commit_delay` is
+    /// `store.max_commit_delay_ms`.
     pub(super) fn deadline(&self, commit_delay: Duration) -> Option<Instant> {
         let delay = if self.is_busy() { BUSY_DELAY } else { MAX_DELAY };
         Some(self.acks.first()?.queued_at + delay.max(commit_delay))
     }
 
-    /// Whether they should be part of a commit with `new_bytes` of messages.
+    /// Whether the acknowledgements should join a commit with `new_bytes` of messages.
     pub(super) fn should_join(&self, new_bytes: usize) -> bool {
         self.count >= JOIN_COUNT || self.have_waited(JOIN_AFTER) || self.topic_needs_space(new_bytes)
     }
 
-    /// Whether they must be committed before `new_bytes` of messages. They free their topic's quota only once they are
-    /// committed, and the delay must not make a topic look full.
+    /// Whether the acknowledgements must be committed before `new_bytes` of messages. They free their topic's quota
+    /// only once they are committed, and the delay must not make a topic look full.
     pub(super) fn must_precede(&self, new_bytes: usize) -> bool {
         self.have_waited(BUSY_DELAY) && self.topic_needs_space(new_bytes)
     }

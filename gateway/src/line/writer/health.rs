@@ -1,4 +1,4 @@
-//! What can be seen of the writer from outside: whether it moves, and whether the disk takes what it writes.
+//! The writer's health: whether it makes progress, and whether the disk accepts its writes.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -7,30 +7,30 @@ use tokio::time::Instant;
 
 use super::Refused;
 
-/// A batch that takes so long is stuck: the disk does not answer.
+/// A batch that takes this long counts as stuck on an unresponsive disk.
 const STUCK: Duration = Duration::from_secs(10);
 
-/// Why the gateway should get no requests now.
+/// Why the gateway is not ready for requests.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unwell {
-    /// The disk did not take the last commit.
+    /// The disk rejected the last commit.
     #[error("{0}")]
     Refusing(Refused),
     /// Checkpoints keep failing, so the write-ahead log grows.
     #[error("the write-ahead log cannot be copied into the database file: check the disk and its free space")]
     CheckpointsFail,
-    /// The commit at hand does not end.
-    #[error("the disk has not answered for {} s", .0.as_secs())]
+    /// The current commit has been running for this long.
+    #[error("the disk has not responded for {} s", .0.as_secs())]
     Stuck(Duration),
 }
 
-/// Written by the writer, read by whoever asks.
+/// Updated by the writer, and read by health checks.
 #[derive(Clone, Default)]
 pub(super) struct Health(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
-    /// Since when the writer is at a batch.
+    /// When the current batch started.
     working: Option<Instant>,
     refusing: Option<Refused>,
     checkpoints_fail: bool,
@@ -41,29 +41,28 @@ impl Health {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A batch begins.
     pub(super) fn works(&self, now: Instant) {
         self.state().working = Some(now);
     }
 
-    /// There is nothing to do.
     pub(super) fn rests(&self) {
         self.state().working = None;
     }
 
-    /// Something was written, which says of a full store only sometimes that there is room. Whether that is news.
+    /// Records a successful write. A full store only counts as recovered if `proves_free_space` is set. Returns true if
+    /// this cleared an error.
     pub(super) fn commits(&self, shows_room: bool) -> bool {
         let mut state = self.state();
         let over = shows_room || state.refusing != Some(Refused::Full);
         over && state.refusing.take().is_some()
     }
 
-    /// Whether another program's lock was in the way of the last commit.
+    /// Whether the last commit failed because another process locks the database.
     pub(super) fn is_locked(&self) -> bool {
         self.state().refusing == Some(Refused::Locked)
     }
 
-    /// Nothing could be written. What one command is to blame for says nothing of the next ones. Whether that is news.
+    /// Records a failed write, ignoring errors that a single command caused. Returns true if there was no error before.
     pub(super) fn fails(&self, refused: Refused) -> bool {
         matches!(refused, Refused::Full | Refused::Unwritable | Refused::Locked)
             && self.state().refusing.replace(refused).is_none()
@@ -98,18 +97,21 @@ mod tests {
         assert_eq!(health.check(start + STUCK / 2), Ok(()));
         let stuck = Unwell::Stuck(STUCK);
         assert_eq!(health.check(start + STUCK), Err(stuck.clone()));
-        assert_eq!(stuck.to_string(), "the disk has not answered for 10 s");
+        assert_eq!(stuck.to_string(), "the disk has not responded for 10 s");
         health.works(start + STUCK);
         assert_eq!(health.check(start + STUCK), Ok(()), "the next batch");
         health.rests();
-        assert_eq!(health.check(start + STUCK * 9), Ok(()), "nothing to do");
+        assert_eq!(health.check(start + STUCK * 9), Ok(()), "idle");
         assert!(!health.fails(Refused::Failed));
-        assert_eq!(health.check(start), Ok(()), "the fault of one command");
-        assert!(health.fails(Refused::Full) && !health.fails(Refused::Unwritable), "news once");
+        assert_eq!(health.check(start), Ok(()), "an error of a single command");
+        assert!(health.fails(Refused::Full) && !health.fails(Refused::Unwritable), "reported once");
         assert_eq!(health.check(start), Err(Unwell::Refusing(Refused::Unwritable)));
-        assert!(health.commits(false) && !health.commits(true), "news once");
+        assert!(health.commits(false) && !health.commits(true), "reported once");
         assert_eq!(health.check(start), Ok(()));
-        assert!(health.fails(Refused::Full) && !health.commits(false) && health.commits(true), "what needs no room");
+        assert!(
+            health.fails(Refused::Full) && !health.commits(false) && health.commits(true),
+            "a write that needs no space does not clear a full store"
+        );
         assert!(health.fails(Refused::Locked) && health.is_locked() && health.commits(false) && !health.is_locked());
     }
 }

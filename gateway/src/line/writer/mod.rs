@@ -1,11 +1,33 @@
-//! The single writer: commands in, one commit for as many of them as are waiting, answers after the commit.
+//! The writer: the single thread that commits to the database, using group commit.
 //!
 //! ```text
-//! commands ─▶ collect ─▶ Ledger stages ─▶ Store commits ─▶ Ledger follows, consumers wake ─▶ answers
+//! commands ─▶ collect ─▶ stage in the Ledger ─▶ commit ─▶ update memory, wake consumers ─▶ reply
 //! ```
-//! There is no timer on the way of a producer, unless `store.max_commit_delay_ms` asks for one: a batch is what has queued up while
-//! the last one was committed. Acknowledgements need no answer, so they wait for a commit to share (`delayed_acks.rs`).
-//! If a batch fails, its commands are committed one at a time, so that only the culprit gets the error.
+//!
+//! A batch consists of the commands that were queued during the previous commit. Producers wait for no timer unless
+//! `store.max_commit_delay_ms` is set. A full queue applies backpressure.
+//!
+//! # Invariants
+//!
+//! - Changes are committed in queue order. Memory is updated, and replies are sent, only after the commit.
+//! - A [`Change`] is never split across transactions. If a full topic rejects its messages, none of them is appended,
+//!   but its other rows are still stored.
+//! - If a batch fails, its commands are retried one at a time, so that only the faulty one gets the error. An error
+//!   that concerns all of them, such as an unwritable disk, fails the whole batch.
+//! - Attaching, unsubscribing, changing settings and releasing held messages run alone, between two batches and after
+//!   all earlier acknowledgements. So each batch sees one set of consumers and one policy per topic.
+//! - A failed flush stops the writer, because the state of the disk is then unknown.
+//!
+//! # What is written, and when it is durable
+//!
+//! A batch is one SQLite transaction. It holds the callers' statements, rows of `measurement` and `event`, and the
+//! backlog's changes to `msg`, `cursor`, `gap` and `meta` (see [`crate::line::backlog`] for that format). Messages get
+//! their ids when they are staged, and the sequence advances only if the commit succeeds.
+//!
+//! - A change is durable when its reply is sent. With `store.durability = "second"` it survives a crash of the process,
+//!   but a power failure can lose the last second.
+//! - Acknowledgements get no reply, and wait up to a second to share a commit (`delayed_acks.rs`). After a crash in
+//!   that time the messages are redelivered. Acknowledgements whose commit fails are retried every second.
 
 mod change;
 mod delayed_acks;
@@ -38,7 +60,7 @@ use crate::base::message::Tenant;
 use crate::base::supervisor::supervised;
 use crate::store::{Effect, Statement, StoreError, Writing};
 
-/// Commands that wait; beyond that their senders wait.
+/// When the queue is full, senders wait.
 const QUEUE: usize = 1024;
 /// See [`Writer::flush_acknowledgements`].
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(250);
@@ -52,7 +74,7 @@ pub struct Writer {
     grew: Arc<Notify>,
 }
 
-/// Where the outcome of a change goes, once it is on disk.
+/// Receives the outcome of a change after its commit.
 pub type Answer = oneshot::Sender<Result<(), Refused>>;
 
 enum Command {
@@ -65,29 +87,30 @@ enum Command {
     Stop,
 }
 
-/// What a consumer needs no more.
+/// Messages that one consumer has acknowledged.
 struct Acknowledgement {
     topic: Arc<Topic>,
     consumer: Box<str>,
     ids: Vec<u64>,
-    /// A row that tells about it, for the same commit. The newest one is enough.
+    /// A statement that records the delivery in the same commit. Only the newest one has to be executed.
     row: Option<Statement>,
     queued_at: Instant,
 }
 
-/// Bounds on what consumers may create.
+/// Limits on topics, consumers and connections.
 #[derive(Clone, Copy, Debug)]
 pub struct ConsumerLimits {
-    /// Topics of one tenant.
+    /// Per tenant.
     pub topics: usize,
-    /// Consumers of one topic.
+    /// Per topic.
     pub consumers: usize,
-    /// Connections of one consumer.
+    /// Limits on the connections of one consumer.
     pub group: GroupLimits,
 }
 
 impl Writer {
-    /// Starts the writer, on a thread of its own, since commits block. It ends, with the database closed, after [`Writer::stop`].
+    /// Starts the writer on its own thread, because commits block. After [`Writer::stop`] it closes the database and
+    /// exits.
     pub fn spawn(
         writing: Writing,
         ledger: Ledger,
@@ -119,27 +142,28 @@ impl Writer {
         (Self { commands, health, full, grew }, task)
     }
 
-    /// Whether it commits what it is given, as far as the last commits tell.
+    /// Whether the writer can commit, based on its latest attempts.
     pub fn health(&self) -> Result<(), Unwell> {
         self.health.check(Instant::now())
     }
 
-    /// Resolves when a commit has added data, or was refused for lack of space, since the last call. For a single caller.
+    /// Resolves once a commit has added data, or failed for lack of space, since the last call. Supports only one
+    /// caller.
     pub async fn store_grew(&self) {
         self.grew.notified().await;
     }
 
-    /// How many commands wait.
+    /// Number of queued commands.
     #[must_use]
     pub fn waiting(&self) -> usize {
         self.commands.max_capacity() - self.commands.capacity()
     }
 
-    /// Queues the changes of one turn, in order. Returns when they are queued; the answers follow the commit.
-    /// `place` is given back after the commit.
+    /// Queues a batch of changes, in order. Returns once they are queued; the replies are sent after the commit.
+    /// `permit` is released after the commit.
     pub async fn changes(&self, changes: Vec<(Change, Answer)>, place: Option<OwnedSemaphorePermit>) {
         if changes.is_empty() {
-            // There will be no commit to give the place back after.
+            // No commit will follow, so release the permit now.
             return;
         }
         if let Err(mpsc::error::SendError(Command::Changes { changes, .. })) =
@@ -173,34 +197,34 @@ impl Writer {
         self.commit(Change { effect: Effect::Bookkeeping, statements, ..Change::default() }).await
     }
 
-    /// Queues acknowledgements; they are committed within a second. Of non-persistent topics nothing is written.
+    /// Queues acknowledgements, which are committed within a second. Does nothing for non-persistent topics.
     pub async fn acknowledge(&self, topic: Arc<Topic>, consumer: Box<str>, ids: Vec<u64>) {
         self.acknowledge_with(topic, consumer, ids, None).await;
     }
 
-    /// As [`Writer::acknowledge`], with a row that tells about it in the same commit.
+    /// Like [`Writer::acknowledge`], and also executes `row` in the same commit.
     pub async fn acknowledge_with(&self, topic: Arc<Topic>, consumer: Box<str>, ids: Vec<u64>, row: Option<Statement>) {
         if topic.key().non_persistent {
             return;
         }
-        // A stopping writer takes no more: what was not committed comes again.
+        // If the writer is stopping, the acknowledgement is lost and the messages are redelivered.
         let acknowledgement = Acknowledgement { topic, consumer, ids, row, queued_at: Instant::now() };
         let _ = self.commands.send(Command::Acknowledge(acknowledgement)).await;
     }
 
-    /// Takes the consumer for one connection, creating it at its first connect.
+    /// Attaches a connection to a consumer, creating the consumer on its first connection.
     pub async fn attach(&self, who: Connecting) -> Result<Attached, AttachError> {
         let (answer, result) = oneshot::channel();
         let _ = self.commands.send(Command::Attach { who, answer }).await;
         result.await.unwrap_or(Err(Refused::Stopping.into()))
     }
 
-    /// Stores what is set for a topic, whether it exists or not, and puts it in force. Settings that say nothing are forgotten.
+    /// Stores and activates the settings of a topic, which need not exist. Empty settings delete the stored ones.
     pub async fn set_topic(&self, key: Arc<TopicKey>, settings: Settings) -> Result<(), Refused> {
         self.set(Scope::Topic(key), settings).await
     }
 
-    /// Stores what is set for the topics of a tenant; see [`Writer::set_topic`].
+    /// Stores a tenant's default settings for its topics; see [`Writer::set_topic`].
     pub async fn set_tenant(&self, tenant: Tenant, settings: Settings) -> Result<(), Refused> {
         self.set(Scope::Tenant(tenant), settings).await
     }
@@ -211,17 +235,17 @@ impl Writer {
         result.await.unwrap_or(Err(Refused::Stopping))
     }
 
-    /// Gives held messages of a topic what they waited for, in one commit of its own: they are appended in this order, whether
-    /// there is room or not, or gone. Those that are gone meanwhile stay so.
+    /// Releases held messages of a topic in a commit of their own. Each is dropped or appended, in the given order and
+    /// regardless of the quota. Messages that were deleted in the meantime are skipped.
     pub async fn release(&self, topic: Arc<Topic>, releases: Vec<Release>) -> Result<(), Refused> {
         let (answer, result) = oneshot::channel();
         let _ = self.commands.send(Command::Release { topic, releases, answer }).await;
         result.await.unwrap_or(Err(Refused::Stopping))
     }
 
-    /// Returns once everything that was queued before is on disk, or refused.
+    /// Waits until all previously queued commands have been committed or have failed.
     pub async fn wait_until_written(&self) {
-        // A writer that is stopping settles nothing more.
+        // An error means that the writer is stopping, so there is nothing left to wait for.
         let _ = self.commit(Change::default()).await;
     }
 
@@ -230,18 +254,18 @@ impl Writer {
         let _ = timeout(FLUSH_TIMEOUT, self.wait_until_written()).await;
     }
 
-    /// The topics that have refused messages.
+    /// The topics that have rejected messages.
     #[must_use]
     pub fn full(&self) -> &FullTopics {
         &self.full
     }
 
-    /// Commits what is queued and ends the writer; what is sent later is refused.
+    /// Commits the queued commands and stops the writer. Later commands are refused.
     pub async fn stop(&self) {
         let _ = self.commands.send(Command::Stop).await;
     }
 
-    /// Forgets the consumer and its backlog, closing a live connection. False if there is no such consumer.
+    /// Removes a consumer and its backlog, and closes its connections. Returns false if the consumer does not exist.
     pub async fn unsubscribe(&self, key: Arc<TopicKey>, consumer: &str) -> Result<bool, Refused> {
         let (answer, result) = oneshot::channel();
         let _ = self.commands.send(Command::Unsubscribe { key, consumer: consumer.into(), answer }).await;

@@ -1,4 +1,5 @@
-//! The backlog against a simple model: random requests, acknowledgements, policies, ages, connections and restarts.
+//! Compares the backlog with a simple model, under random requests, acknowledgements, policies, expiry, connections and
+//! restarts.
 
 #![allow(clippy::unwrap_used, reason = "tests")]
 
@@ -14,13 +15,14 @@ const TTL_MS: i64 = super::tests::TTL.cast_signed() * 1_000;
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// Requests that are queued at once: records as topic, length, and whether they are held.
+    /// Requests that are queued together. Each record is (topic, length, held).
     Append(Vec<Vec<(usize, usize, bool)>>),
-    /// The oldest held messages get these lengths, or go.
+    /// Releases the oldest held messages with these new lengths. `None` drops one.
     Release(usize, Vec<Option<usize>>),
     Connect(usize, usize),
     Disconnect(usize, usize),
-    /// Takes some messages, and acknowledges one of what it has, if it takes none.
+    /// (topic, consumer, count, index): claims `count` messages or, if that is 0, acknowledges the one in flight at
+    /// `index`.
     Claim(usize, usize, usize, usize),
     Unsubscribe(usize, usize),
     Policy(usize, OnFull, u64),
@@ -50,9 +52,9 @@ fn step() -> impl Strategy<Value = Step> {
 struct Topic {
     on_full: OnFull,
     quota: u64,
-    /// Length and time of each message that anybody waits for.
+    /// Length and time of each message that a consumer needs.
     messages: BTreeMap<u64, (u64, i64)>,
-    /// The same of each that waits to be judged.
+    /// Length and time of each held message.
     held: BTreeMap<u64, (u64, i64)>,
     consumers: BTreeMap<usize, Consumer>,
 }
@@ -62,17 +64,17 @@ struct Consumer {
     owed: BTreeSet<u64>,
     parked: bool,
     connected: bool,
-    /// What its connection has and did not acknowledge.
+    /// Delivered and not acknowledged.
     hand: BTreeSet<Handed>,
-    /// How much was missed, by the id of the newest message that it stands for.
+    /// Number of missed messages, by gap id.
     gaps: BTreeMap<u64, u64>,
 }
 
-/// An id, and whether it is that of a gap.
+/// An id, and whether it belongs to a gap.
 type Handed = (u64, bool);
 
 impl Consumer {
-    /// Messages up to `id` are gone.
+    /// Records `count` missed messages, the newest of which is `id`.
     fn miss(&mut self, id: u64, count: u64) {
         let open = self.gaps.keys().copied().rfind(|id| !self.hand.contains(&(*id, true)));
         let (before, missed) = open.and_then(|open| self.gaps.remove_entry(&open)).unwrap_or_default();
@@ -108,7 +110,7 @@ impl Topic {
         firsts.map(|(id, (_, at_ms))| (*id, *at_ms)).min()
     }
 
-    /// The oldest go while there is a reason for it: of what one reason takes, each consumer is told at once.
+    /// Drops the oldest message while `should_drop` is true. Each consumer gets one gap for all of them.
     fn drop_oldest(&mut self, goes_on: impl Fn(&Self) -> bool) {
         let mut missed: BTreeMap<usize, (u64, u64)> = BTreeMap::new();
         while goes_on(self)
@@ -141,7 +143,7 @@ impl Topic {
         }
     }
 
-    /// False if there cannot be room for `need` bytes.
+    /// Returns false if the policy cannot free `needed` bytes.
     fn make_room(&mut self, need: u64) -> bool {
         if self.bytes() + need > self.quota && (self.on_full == OnFull::Reject || need > self.quota) {
             return false;
@@ -152,7 +154,7 @@ impl Topic {
                 _ => {
                     let lagging = self.consumers.values_mut().filter(|consumer| !consumer.owed.is_empty());
                     let lagging = lagging.min_by_key(|consumer| consumer.owed.first().copied());
-                    // Nobody frees what is held.
+                    // Parking does not free held messages.
                     let Some(consumer) = lagging else { return false };
                     let owed = std::mem::take(&mut consumer.owed);
                     consumer.miss(*owed.last().unwrap(), owed.len() as u64);
@@ -171,7 +173,7 @@ impl Topic {
 
 struct Scene {
     dir: tempfile::TempDir,
-    /// There but for the moment of a restart.
+    /// `None` only during a restart.
     gateway: Option<Gateway>,
     attached: BTreeMap<(usize, usize), Attached>,
     topics: [Topic; 2],
@@ -308,7 +310,7 @@ impl Scene {
             }
         }
         self.gateway().writer.release(known.clone(), commands.clone()).await.unwrap();
-        // What is gone already is not released again.
+        // Releasing the same messages again has no effect.
         self.gateway().writer.release(known, commands).await.unwrap();
     }
 
@@ -338,7 +340,12 @@ impl Scene {
             {
                 if *is_gap {
                     let missed = format!("{{\"missed\":{},", model.gaps[id]);
-                    prop_assert!(String::from_utf8_lossy(body).contains(&missed), "{:?} is not {}", body, missed);
+                    prop_assert!(
+                        String::from_utf8_lossy(body).contains(&missed),
+                        "{:?} does not contain {}",
+                        body,
+                        missed
+                    );
                 }
             }
             self.topics[topic].consumers.get_mut(&consumer).unwrap().hand.extend(claimed);
@@ -351,15 +358,15 @@ impl Scene {
         let model = self.topics[topic].consumers.get_mut(&consumer).unwrap();
         model.hand.remove(&(id, is_gap));
         let owed = if is_gap { model.gaps.remove(&id).is_some() } else { model.owed.remove(&id) };
-        prop_assert_eq!(settled, owed, "only what is owed can be acknowledged");
+        prop_assert_eq!(settled, owed, "only messages in the backlog can be acknowledged");
         self.topics[topic].forget_unneeded();
         Ok(())
     }
 
-    /// Memory, disk and the model agree.
+    /// Checks that memory, disk and the model agree.
     async fn check(&mut self) -> Result<(), TestCaseError> {
         let Self { gateway: Some(gateway), topics, .. } = self else { unreachable!() };
-        // Garbage goes with the next commit.
+        // Garbage is deleted by the next commit.
         for _ in 0..2 {
             gateway.writer.commit(Change::default()).await.unwrap();
         }
@@ -400,9 +407,14 @@ impl Scene {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
-    /// What a consumer is owed is what it has not acknowledged and what was not dropped by the policy of its topic or for its
-    /// age, in order, and gaps say how much that was; what is held is nobody's until it is released; bytes counted are bytes stored; a
-    /// request is taken whole or not at all; nothing is kept that nobody waits for; and all of that holds over restarts.
+    /// Checks these properties, also across restarts:
+    ///
+    /// - A consumer gets, in order, every message that it has not acknowledged and that was not dropped.
+    /// - Gaps report how many messages were dropped.
+    /// - No consumer gets a held message before it is released.
+    /// - The byte counts match the stored bytes.
+    /// - A request is appended completely or not at all.
+    /// - No unneeded message stays stored.
     #[test]
     fn memory_disk_and_model_agree_whatever_goes(steps in prop::collection::vec(step(), 1..60)) {
         let scene = async { Scene::new().await.run(steps).await };
@@ -410,7 +422,7 @@ proptest! {
     }
 }
 
-// What was held and released without a message after it leaves no row that shows its id.
+// A held message that is dropped, with no message after it, leaves no row that shows its id.
 #[tokio::test]
 async fn the_id_of_what_was_held_is_not_given_again() {
     let append = |held| Step::Append(vec![vec![(1, 1, held)]]);
@@ -418,7 +430,7 @@ async fn the_id_of_what_was_held_is_not_given_again() {
     Scene::new().await.run(steps).await.unwrap();
 }
 
-// A held message is older than the gap in flight. What goes after it adds to its gap, in the same commit or in a later one.
+// A held message is older than the gap in flight. Later losses merge into its gap, in the same commit or a later one.
 #[tokio::test]
 async fn a_gap_behind_one_in_flight_grows() {
     let append = |len, held| Step::Append(vec![vec![(0, len, held)]]);

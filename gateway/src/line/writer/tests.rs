@@ -123,16 +123,18 @@ async fn a_full_topic_takes_nothing_of_a_request_but_its_objects() {
         }],
         ..records(vec![record(&free, 10), record(&full, 60), record(&full, 60)])
     };
-    let Err(Refused::Rejected(refusal)) = gateway.writer.commit(change).await else { panic!("it was not refused") };
+    let Err(Refused::Rejected(refusal)) = gateway.writer.commit(change).await else {
+        panic!("the request was not rejected")
+    };
     assert_eq!((&refusal.topic, refusal.used, refusal.quota, refusal.need), (&full, 900, QUOTA, 120));
     assert!(matches!(refusal.holder.unwrap(), Holder::Consumer { name, .. } if &*name == "c"));
     assert_eq!(gateway.count("SELECT count(*) FROM measurement").await, 1);
     assert_eq!(gateway.count("SELECT count(*) FROM msg").await, 1);
-    // What is not to be refused is left out of the topic alone.
+    // With `skip_full`, only the full topic misses the messages.
     let change = Change { skip_full: true, ..records(vec![record(&full, 101), record(&free, 10), record(&full, 101)]) };
     gateway.writer.commit(change).await.unwrap();
     assert_eq!(gateway.count("SELECT count(*) FROM msg").await, 2);
-    // Up to the last byte there is room, and an acknowledgement makes more.
+    // The quota can be used to the last byte, and an acknowledgement frees space.
     gateway.writer.commit(records(vec![record(&full, 100)])).await.unwrap();
     assert!(gateway.writer.commit(records(vec![record(&full, 1)])).await.is_err());
     let first = consumer.claim(1, 1);
@@ -163,7 +165,7 @@ async fn consumers_and_topics_are_bounded() {
         refusal(gateway.attach(&key("four"), "a").await).unwrap().split(',').next(),
         Some("the tenant has 3 topics with consumers")
     );
-    // The last consumer of a topic takes the topic with it.
+    // Removing the last consumer removes the topic.
     assert!(gateway.writer.unsubscribe(key("two"), "a").await.unwrap());
     assert!(!gateway.writer.unsubscribe(key("two"), "a").await.unwrap());
     gateway.attach(&key("four"), "a").await.unwrap();
@@ -182,7 +184,7 @@ async fn what_an_unsubscribed_consumer_alone_waited_for_is_deleted() {
     assert_eq!(gateway.count("SELECT count(*) FROM msg").await, 5);
     assert!(gateway.writer.unsubscribe(topic.clone(), "gone").await.unwrap());
     gone.kicked().cancelled().await;
-    assert!(gone.claim(9, 1000).is_empty(), "another one of that name would have another backlog");
+    assert!(gone.claim(9, 1000).is_empty(), "an unsubscribed connection can claim nothing");
     gateway.writer.commit(insert_user("next")).await.unwrap();
     assert_eq!(gateway.count("SELECT count(*) FROM msg").await, 0);
     gateway.close().await;
@@ -203,7 +205,7 @@ async fn settings_are_in_force_at_once_and_after_a_restart() {
     gateway.writer.set_topic(key("later"), of(7)).await.unwrap();
     gateway.writer.set_topic(key("never"), of(7)).await.unwrap();
     gateway.writer.set_topic(key("never"), Settings::default()).await.unwrap();
-    // Less than what waits: nothing is dropped, and nothing more fits.
+    // A quota below the current size drops nothing, but rejects new messages.
     let lower = Settings { on_full: Some(OnFull::Reject), ..of(10) };
     gateway.writer.set_topic(topic.clone(), lower).await.unwrap();
     assert_eq!(gateway.topics.get(&topic).unwrap().bytes(), 101);
@@ -263,12 +265,12 @@ async fn figures_tell_what_each_consumer_did() {
     assert_eq!((fast.clients, fast.backlog_messages, fast.backlog_bytes), (0, 0, 0));
     assert_eq!((slow.clients, slow.backlog_messages, slow.backlog_bytes), (0, 2, 40));
     let before = slow_now.last_ack_ms.unwrap();
-    assert!((before..before + 60_000).contains(&slow.last_ack_ms.unwrap()), "when it was committed");
+    assert!((before..before + 60_000).contains(&slow.last_ack_ms.unwrap()), "the time of the commit");
     assert!(gateway.topics.figures(Some(&"other".into())).is_empty());
     gateway.close().await;
 }
 
-/// `count` messages of ten bytes.
+/// Appends `count` messages of ten bytes.
 async fn append(gateway: &Gateway, topic: &Arc<TopicKey>, count: usize) {
     gateway.writer.commit(records(vec![record(topic, 10); count])).await.unwrap();
 }
@@ -291,7 +293,7 @@ async fn messages_past_their_time_to_live_go_for_everybody_and_in_order() {
 
     gateway.clock.advance(i64::try_from(TTL).unwrap() * 1_000 - 60_000 - 1);
     gateway.writer.commit(Change::default()).await.unwrap();
-    assert_eq!(gateway.count("SELECT count(*) FROM msg").await, 5, "a moment too early");
+    assert_eq!(gateway.count("SELECT count(*) FROM msg").await, 5, "not expired yet");
     gateway.clock.advance(1_001);
     gateway.writer.commit(Change::default()).await.unwrap();
     assert_eq!(gateway.count("SELECT count(*) FROM msg").await, 2);
@@ -306,7 +308,7 @@ async fn messages_past_their_time_to_live_go_for_everybody_and_in_order() {
     drop(consumer);
     gateway.close().await;
 
-    // The time of day counts over a restart.
+    // Downtime counts towards the time to live.
     let gateway = Gateway::open_at(dir.path(), Clock::manual(NOW + 160_000 + 1)).await;
     assert!(gateway.attach(&topic, "away").await.unwrap().claim(9, 1000).is_empty());
     assert_eq!(gateway.count("SELECT count(*) FROM msg").await, 0);
@@ -329,12 +331,12 @@ async fn too_old_messages_go_a_thousand_at_a_time_and_a_quiet_writer_goes_on() {
     let left = gateway.topics.figures(None).iter().map(|topic| topic.messages).sum::<u64>();
     assert!(
         (800..=1_800).contains(&left),
-        "{left} of 2800 are left: a thousand in this commit, or in the next one, too"
+        "{left} of 2800 are left, but one or two commits should have deleted 1000 each"
     );
     let mut rounds = 0;
     while gateway.count("SELECT count(*) FROM msg").await > 0 {
         rounds += 1;
-        assert!(rounds < 500, "nobody deletes the rest");
+        assert!(rounds < 500, "the remaining messages were not deleted");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     gateway.close().await;
@@ -396,15 +398,19 @@ async fn under_evict_oldest_just_enough_goes_and_a_batch_may_push_out_its_own() 
     append(&gateway, &topic, 10).await;
     acknowledge(&gateway, &live, 3).await;
     gateway.writer.commit(records(vec![record(&topic, 15)])).await.unwrap();
-    assert_eq!(backlog(&gateway, &topic), [(8, false), (9, false)], "the live one had acknowledged what went");
+    assert_eq!(
+        backlog(&gateway, &topic),
+        [(8, false), (9, false)],
+        "the live consumer had acknowledged the evicted messages"
+    );
     assert_eq!(gateway.topics.topic_figures(&topic).unwrap().bytes, 95);
 
-    // Larger than the quota alone: nothing goes, and the other topic of the request gets nothing.
+    // The request alone exceeds the quota: nothing is evicted, and its other topic gets nothing either.
     let change = records(vec![record(&other, 10), record(&topic, 60), record(&topic, 41)]);
     assert!(matches!(gateway.writer.commit(change).await, Err(Refused::Rejected(_))));
     assert_eq!(gateway.count("SELECT count(*) FROM msg").await, 9);
 
-    // More than the quota in one batch: each request finds what came before it.
+    // The requests together exceed the quota: later ones evict the messages of earlier ones.
     let (changes, answers): (Vec<_>, Vec<_>) = (0..30)
         .map(|_| {
             let (answer, result) = oneshot::channel();
@@ -417,7 +423,7 @@ async fn under_evict_oldest_just_enough_goes_and_a_batch_may_push_out_its_own() 
     }
     assert_eq!(backlog(&gateway, &topic), [(10, false), (10, false)]);
     assert_eq!(gateway.count("SELECT sum(length(body)) FROM msg").await, 100);
-    assert_eq!(live.claim(99, 1000).len(), 10, "what was in flight and went leaves the window");
+    assert_eq!(live.claim(99, 1000).len(), 10, "evicted messages in flight leave the window");
     drop(live);
     gateway.close().await;
 }
@@ -434,7 +440,7 @@ async fn under_park_who_lags_is_left_behind_until_it_connects() {
     acknowledge(&gateway, &live, 9).await;
     append(&gateway, &topic, 2).await;
     assert_eq!(backlog(&gateway, &topic), [(3, false), (0, true)]);
-    assert_eq!(gateway.topics.topic_figures(&topic).unwrap().bytes, 30, "only what somebody waits for");
+    assert_eq!(gateway.topics.topic_figures(&topic).unwrap().bytes, 30, "only needed messages count");
     gateway.writer.commit(Change::default()).await.unwrap();
     assert_eq!(gateway.count("SELECT count(*) FROM msg").await, 3);
     drop(live);
@@ -448,7 +454,8 @@ async fn under_park_who_lags_is_left_behind_until_it_connects() {
     append(&gateway, &topic, 1).await;
     assert_eq!(backlog(&gateway, &topic), [(5, false), (1, false)]);
     assert_eq!(slow.claim(9, 1000).len(), 1);
-    // Now the other one lags most. It alone is not enough for seven: then the next, which is connected and goes on at once.
+    // Now `live` lags most, and is parked for the first append. The second one also drops the backlog of `slow`, which
+    // is connected and continues at once.
     append(&gateway, &topic, 7).await;
     assert_eq!(backlog(&gateway, &topic), [(0, true), (8, false)]);
     append(&gateway, &topic, 9).await;
@@ -456,14 +463,14 @@ async fn under_park_who_lags_is_left_behind_until_it_connects() {
     assert_eq!(slow.claim(99, 1000).len(), 9);
     drop(slow);
     append(&gateway, &topic, 2).await;
-    assert_eq!(backlog(&gateway, &topic), [(0, true), (0, true)], "nobody is left, nothing is stored");
+    assert_eq!(backlog(&gateway, &topic), [(0, true), (0, true)], "all consumers are parked, so nothing is stored");
     append(&gateway, &topic, 99 / 10).await;
     gateway.writer.commit(Change::default()).await.unwrap();
     assert_eq!(gateway.count("SELECT count(*) FROM msg").await, 0);
     gateway.close().await;
 }
 
-/// What waits for a connection that takes all: the lengths of messages, and what gap messages say.
+/// Claims all messages. Returns their ids, and a summary of each: the length of a message, or the contents of a gap.
 async fn take(gateway: &Gateway, consumer: &Attached) -> (Vec<u64>, Vec<String>) {
     let ids = consumer.claim(99, 10_000);
     let bodies = consumer.read(&ids, &gateway.bodies).await.unwrap();
@@ -506,29 +513,30 @@ async fn a_consumer_is_told_what_it_missed_before_what_follows() {
     let (ids, _) = take(&gateway, &live).await;
     acknowledge_ids(&gateway, &live, &[ids[0], ids[2]]).await;
     append(&gateway, &topic, 4).await;
-    // It had two of the four; the other one had none. What it has in flight and what is newer stay.
+    // `live` had acknowledged two of the four evicted messages, and `away` none. Newer messages stay, including those
+    // in flight.
     let (gap, said) = take(&gateway, &live).await;
     assert_eq!(said, ["live CREATE 2 \"evicted\" 1-3", "10", "10", "10", "10"]);
-    assert!(!live.acknowledge(ids[3]), "of the message that is lost, late, and not of the gap in its place");
-    // While it is in flight, the next one is another.
+    assert!(!live.acknowledge(ids[3]), "a late acknowledgement of the lost message does not match its gap");
+    // While that gap is in flight, further losses create a new one.
     append(&gateway, &topic, 2).await;
     let (next, said) = take(&gateway, &live).await;
     assert_eq!(said, ["live CREATE 2 \"evicted\" 4-5", "10", "10"]);
     acknowledge_ids(&gateway, &live, &[gap[0]]).await;
-    assert_eq!(gateway.count("SELECT count(*) FROM gap").await, 2, "one of each consumer");
-    assert_eq!(gateway.count("SELECT sum(length(body)) FROM msg").await, 100, "gaps count to no quota");
+    assert_eq!(gateway.count("SELECT count(*) FROM gap").await, 2, "one per consumer");
+    assert_eq!(gateway.count("SELECT sum(length(body)) FROM msg").await, 100, "gaps do not count towards the quota");
     drop(live);
     gateway.close().await;
 
     let gateway = Gateway::open_at(dir.path(), Clock::manual(NOW + 10_000)).await;
     let away = gateway.attach(&topic, "away").await.unwrap();
     let (ids, said) = take(&gateway, &away).await;
-    assert_eq!(said[..2], ["away CREATE 6 \"evicted\" 0-5", "10"], "it grew until it was handed out");
+    assert_eq!(said[..2], ["away CREATE 6 \"evicted\" 0-5", "10"], "the gap grew until it was delivered");
     assert!(ids[1..].iter().all(|id| *id > crate::line::backlog::message_id(ids[0])), "ids increase");
     let live = gateway.attach(&topic, "live").await.unwrap();
-    assert_eq!(take(&gateway, &live).await.0[0], next[0], "what is not acknowledged comes again");
+    assert_eq!(take(&gateway, &live).await.0[0], next[0], "an unacknowledged gap is redelivered");
     acknowledge_ids(&gateway, &away, &ids[..1]).await;
-    // The time to live, too.
+    // Expiry also creates a gap.
     gateway.clock.advance(1_000_000);
     gateway.writer.commit(Change::default()).await.unwrap();
     assert_eq!(take(&gateway, &away).await.1, ["away CREATE 10 \"expired\" 6-10"]);

@@ -1,4 +1,4 @@
-//! The writer's thread: one commit for as many commands as are waiting, and the care for the files between them.
+//! The writer's thread. It commits the queued commands in batches, and maintains the database files between commits.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,41 +17,43 @@ use crate::base::{fault_points, memory};
 use crate::line::backlog::{Attached, Connecting, FullTopics, Ledger, NoRoom, Rejected, Staged, Topic};
 use crate::store::{Effect, Statement, StoreError, Transaction, Writing};
 
-/// What one commit takes at most.
+/// Limit on commands per commit.
 pub(super) const BATCH_COMMANDS: usize = 1024;
 
-/// Bytes of bodies that one commit takes before it stops collecting.
+/// A batch stops collecting once its bodies reach this size.
 pub(super) const BATCH_BYTES: usize = 4 << 20;
 
-/// So much, in commands or bytes of bodies, waits no longer for `store.max_commit_delay_ms`: more would hardly save any page.
+/// A batch with this many commands or bytes skips `store.max_commit_delay_ms`, since a larger one would save few page
+/// writes.
 pub(super) const ENOUGH_COMMANDS: usize = 256;
 
 pub(super) const ENOUGH_BYTES: usize = 64 << 10;
 
-/// How long the writer must have been idle before it warms up the log.
+/// How long the writer must be idle before it warms up the WAL or vacuums.
 pub(super) const IDLE: Duration = Duration::from_millis(200);
 
-/// How long it must have been idle before each commit that only deletes.
+/// How long the writer must be idle before each commit that only deletes messages.
 pub(super) const PAUSE: Duration = Duration::from_millis(20);
 
-/// How long acknowledgements wait that could not be committed, and how often a lock of another program is looked at.
+/// Interval for retrying failed acknowledgements and checkpoints, and for checking whether another process still locks
+/// the database.
 pub(super) const RETRY_WAIT: Duration = Duration::from_secs(1);
 
-/// How often a writer that is never idle looks whether the file has much free space,
+/// How often a busy writer checks whether the file has free pages to release.
 pub(super) const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// and how much of it goes then, in pages: a millisecond's work. An idle writer gives back more at a time.
+/// Pages released per step. A busy writer's step takes about a millisecond; an idle writer takes larger ones.
 pub(super) const BUSY_PAGES: u64 = 64;
 
 pub(super) const IDLE_PAGES: u64 = 256;
 
 pub(super) const IDLE_STEPS: usize = 64;
 
-/// How long nothing must have been written before memory is given back: what is needed again comes from the system's cache, but not
-/// for nothing.
+/// Time without writes after which memory is returned to the OS. Reloading it from the page cache is cheap, but not
+/// free.
 pub(super) const REST: Duration = Duration::from_secs(10);
 
-/// Pause after housekeeping that failed.
+/// Delay after maintenance has failed.
 pub(super) const FAILED_PAUSE: Duration = Duration::from_secs(10);
 
 pub(super) struct Worker {
@@ -65,12 +67,11 @@ pub(super) struct Worker {
     pub(super) queue: mpsc::Receiver<Command>,
     /// A command that has to run between two commits.
     pub(super) next_alone: Option<Command>,
-    /// Let the tenants' next turns begin; dropped after the commit.
+    /// Permits for the tenants' next batches. Released after the commit.
     pub(super) turn_permits: Vec<OwnedSemaphorePermit>,
     pub(super) delayed_acks: DelayedAcks,
-    /// Acknowledgements whose commit failed, by topic row and consumer. They are tried again until they succeed.
+    /// Acknowledgements whose commit failed, by topic row id and consumer. They are retried until they succeed.
     pub(super) owed: HashMap<(i64, Box<str>), Owed>,
-    /// When they are tried next.
     pub(super) owed_at: Instant,
     pub(super) upkeep: Upkeep,
     pub(super) health: Health,
@@ -78,26 +79,26 @@ pub(super) struct Worker {
     pub(super) grew: Arc<Notify>,
 }
 
-/// Acknowledgements of one consumer.
+/// One consumer's acknowledgements that await a retry.
 pub(super) struct Owed {
     pub(super) topic: Arc<Topic>,
     pub(super) ids: Vec<u64>,
     pub(super) row: Option<Statement>,
 }
 
-/// What is left to do for the files.
+/// Pending maintenance of the database files.
 pub(super) struct Upkeep {
-    /// The write-ahead log has its length.
+    /// The WAL has been grown to its working size.
     pub(super) warm: bool,
-    /// Free space was given back since the last commit.
+    /// All free pages worth releasing have been released since the last commit.
     pub(super) tidy: bool,
-    /// Free space was given back that the file may still have: it becomes shorter with a whole checkpoint.
+    /// Pages were released, but the file only shrinks after a complete checkpoint.
     pub(super) shortens: bool,
-    /// Not before.
+    /// Earliest time for the next vacuum or cleanup.
     pub(super) at: Instant,
-    /// Measurements do not take their places before.
+    /// Earliest retry of measurement indexing.
     pub(super) place_at: Instant,
-    /// When memory is given back, unless something is written before that.
+    /// When to return memory to the OS, unless there is a write before then.
     pub(super) rest_at: Option<Instant>,
 }
 
@@ -108,7 +109,7 @@ impl Upkeep {
     }
 }
 
-/// A part of a batch that succeeds or fails by itself.
+/// A command in a batch. It can be retried, and can fail, on its own.
 pub(super) enum Item {
     Change(Change, Answer),
     Acknowledge(Acknowledgement),
@@ -149,15 +150,15 @@ impl Worker {
         }
     }
 
-    /// What one commit takes: everything that waits, up to the next command that stands alone.
-    /// `None` when there are no more senders, or the disk has failed.
+    /// Collects the queued commands for one commit, up to the next command that must run alone. Returns `None` if all
+    /// senders are gone or the disk has failed.
     pub(super) async fn collect(&mut self) -> Option<Vec<Item>> {
         if self.writing.disk_failed().is_some() {
             return None;
         }
         let mut batch = self.owed_by_now();
         let mut bytes = 0;
-        // Until then the batch waits for company.
+        // Until this time, the batch waits for more commands.
         let mut patience = None;
         // An empty change is a barrier: its sender waits until everything before it is on disk.
         let mut has_barrier = false;
@@ -174,7 +175,7 @@ impl Worker {
                 }
                 Err(_) => {
                     let Some(patience) = patience else { break };
-                    // Tenants can only share the commit if their next turns begin before it.
+                    // Release the permits early, so that the tenants' next batches can share this commit.
                     self.turn_permits.clear();
                     let until = self.writing.flush_due().map_or(patience, |due| due.min(patience));
                     let Ok(Some(command)) = timeout_at(until, self.queue.recv()).await else { break };
@@ -225,7 +226,8 @@ impl Worker {
         self.commit(acks).await;
     }
 
-    /// Waits for a command, using the time for housekeeping. `None` as for [`Worker::collect`].
+    /// Waits for a command, and runs maintenance in the meantime. Returns `None` in the same cases as
+    /// [`CommitLoop::collect`].
     pub(super) async fn idle(&mut self) -> Option<Command> {
         loop {
             self.tend_log().await;
@@ -235,7 +237,7 @@ impl Worker {
             self.health.rests();
             let now = Instant::now();
             if let Some(deadline) = self.delayed_acks.deadline(self.max_delay) {
-                // Housekeeping waits, or a message that is acknowledged already could expire.
+                // Commit acknowledgements before any maintenance, which could otherwise expire an acknowledged message.
                 let until = self.writing.flush_due().map_or(deadline, |due| due.min(deadline));
                 if now < until
                     && let Ok(Some(command)) = timeout_at(until, self.queue.recv()).await
@@ -249,7 +251,7 @@ impl Worker {
             let upkeep = (!self.upkeep.warm || !self.upkeep.tidy).then(|| self.upkeep.at.max(now + IDLE));
             let deletion = self.ledger.rest().map(|rest| self.upkeep.at.max(now + rest.max(PAUSE)));
             let owed = (!self.owed.is_empty()).then_some(self.owed_at);
-            // A gateway that is not ready may get no request that would show that the lock is gone.
+            // Poll the lock, because a gateway that is not ready may get no request that shows that it was released.
             let lock = self.health.is_locked().then(|| now + RETRY_WAIT);
             let rest = self.upkeep.rest_at;
             let checkpoint = self.writing.has_failed_checkpoints().then(|| now + RETRY_WAIT);
@@ -273,7 +275,7 @@ impl Worker {
                 }
             } else if deletion.is_some_and(|at| at <= now) {
                 let deleted = self.try_commit(&[]).await;
-                self.warn_on_error(deleted.map(drop), "what nobody needs could not be deleted");
+                self.warn_on_error(deleted.map(drop), "cannot delete unneeded messages");
             } else if rest.is_some_and(|at| at <= now) {
                 self.upkeep.rest_at = None;
                 memory::rest();
@@ -291,7 +293,7 @@ impl Worker {
         }
     }
 
-    /// What even a writer that is never idle does for the files, a little at a time.
+    /// Maintenance that runs between commits, in small steps, even if the writer is never idle.
     pub(super) async fn keep_up(&mut self) {
         self.tend_log().await;
         if self.writing.flush_due().is_some_and(|due| due <= Instant::now()) {
@@ -302,24 +304,25 @@ impl Worker {
             if placed.is_err() {
                 self.upkeep.place_at = Instant::now() + FAILED_PAUSE;
             }
-            // Of a full store it is told where producers are refused.
+            // A full store is already logged when producers are refused.
             let placed = if matches!(placed, Err(StoreError::Full)) { Ok(()) } else { placed };
-            self.warn_on_error(placed, "measurements could not take their places among those of their source");
+            self.warn_on_error(placed, "cannot index measurements by source");
         }
         if self.upkeep.at <= Instant::now() {
             self.upkeep.at = Instant::now() + LOOK_EVERY;
             let given = self.writing.give_back(BUSY_PAGES).await.map(|given| self.upkeep.shortens |= given);
-            self.warn_on_error(given, "free space could not be given back");
+            self.warn_on_error(given, "cannot release free pages of the database");
         }
     }
 
-    /// What an idle writer does: grows the write-ahead log, once, or makes the file shorter until there is little to gain.
+    /// Maintenance for an idle writer: grows the WAL once, then shrinks the database file until there is little left to
+    /// gain.
     pub(super) async fn tidy_up(&mut self) {
         if !self.upkeep.warm {
             self.upkeep.warm = true;
             let warmed = self.writing.warm_up().await;
             memory::trim();
-            return self.warn_on_error(warmed, "the write-ahead log could not be warmed up");
+            return self.warn_on_error(warmed, "cannot warm up the write-ahead log");
         }
         for step in 0..IDLE_STEPS {
             match self.writing.give_back(IDLE_PAGES).await {
@@ -334,17 +337,17 @@ impl Worker {
                     return;
                 }
                 Ok(false) => break,
-                Err(error) => return self.warn_on_error(Err(error), "free space could not be given back"),
+                Err(error) => return self.warn_on_error(Err(error), "cannot release free pages of the database"),
             }
         }
         let moved = self.writing.checkpoint().map(|all| self.upkeep.shortens = !all);
-        self.warn_on_error(moved, "the write-ahead log could not be emptied");
+        self.warn_on_error(moved, "cannot checkpoint the write-ahead log");
     }
 
     pub(super) async fn flush(&mut self) {
         match self.writing.flush().await {
             Err(error @ StoreError::Unwritable(_)) => self.fails(&error),
-            flushed => self.warn_on_error(flushed, "commits could not be flushed"),
+            flushed => self.warn_on_error(flushed, "cannot flush commits"),
         }
     }
 
@@ -355,7 +358,7 @@ impl Worker {
         }
     }
 
-    /// The acknowledgements that it is time to try again.
+    /// Takes the failed acknowledgements if their retry is due.
     pub(super) fn owed_by_now(&mut self) -> Vec<Item> {
         if self.owed.is_empty() || Instant::now() < self.owed_at {
             return Vec::new();
@@ -408,9 +411,10 @@ impl Worker {
         }
     }
 
-    /// Nothing of `item` is written: its producer has to know, and an acknowledgement is tried again.
+    /// Handles an item that was not written: a change gets an error reply, and an acknowledgement is scheduled for
+    /// retry.
     pub(super) fn refuse(&mut self, item: Item, error: &StoreError) {
-        // Those who go on refusing would fill the log as well.
+        // These errors persist and are logged once by `record_failure`. Logging each one would flood the log.
         if !matches!(error, StoreError::Full | StoreError::Unwritable(_) | StoreError::Locked) {
             tracing::error!(%error, cause = ?error, "a commit failed");
         }
@@ -426,8 +430,8 @@ impl Worker {
         }
     }
 
-    /// Commits the items of `batch` up to one that needs a batch of its own, all of them or none. A verdict for each: messages may
-    /// be rejected while objects are stored.
+    /// Commits the items of `batch` atomically, up to the first one that needs a new batch. Returns an outcome for each
+    /// committed item, since its messages may be rejected while its objects are stored.
     pub(super) async fn try_commit(&mut self, batch: &[Item]) -> Result<Vec<Result<(), Rejected>>, StoreError> {
         let mut staged = self.ledger.stage();
         staged.reserve(batch.len());
@@ -445,7 +449,7 @@ impl Worker {
         Ok(verdicts)
     }
 
-    /// Commits a sealed batch of so many commands; memory follows.
+    /// Commits a sealed batch and applies it to memory. `commands` is for the metrics.
     pub(super) async fn commit_staged(&mut self, staged: Staged, commands: usize) -> Result<(), StoreError> {
         let began = Instant::now();
         let committed = self.writing.commit(&staged.transaction).await;
@@ -478,13 +482,13 @@ impl Worker {
 
     pub(super) fn fails(&self, error: &StoreError) {
         if self.health.fails(refused(error)) {
-            tracing::error!(%error, cause = ?error, "what comes in is refused until this is over");
+            tracing::error!(%error, cause = ?error, "the store rejects writes until this error is resolved");
         }
     }
 
     pub(super) fn commits(&self, shows_room: bool) {
         if self.health.commits(shows_room) {
-            tracing::info!("the store takes data again");
+            tracing::info!("the store accepts writes again");
         }
     }
 
@@ -541,19 +545,19 @@ impl Worker {
 
 impl Item {
     pub(super) fn answer(self, verdict: Result<(), impl Into<Refused>>) {
-        // A producer that has gone away does not need its answer.
+        // The producer may have disconnected.
         if let Self::Change(_, answer) = self {
             let _ = answer.send(verdict.map_err(Into::into));
         }
     }
 }
 
-/// Counts what a commit has written, of so many commands, in this time.
+/// Records the metrics of a commit.
 pub(super) fn count_commit(transaction: &Transaction, commands: usize, time: Duration) {
     let count = count();
     count.commit_seconds.record(time);
     count.commit_commands.record(commands as f64);
-    // A held message is appended when it is released.
+    // A held message counts as appended when it is released.
     let appended = transaction.messages.iter().filter(|message| message.held.is_none());
     count.messages_appended.increment(appended.count() as u64);
     count.objects_stored.increment((transaction.measurements.len() + transaction.events.len()) as u64);

@@ -1,4 +1,4 @@
-//! Who is connected as a consumer, what each was handed, and what comes next.
+//! The connections of a consumer: which messages each has in flight, and which it gets next.
 
 #[cfg(test)]
 mod tests;
@@ -9,89 +9,89 @@ use super::slot::{Slot, hash, mixed};
 use crate::base::quick_hash::QuickMap;
 use crate::line::id_map::IdMap;
 
-/// Messages that a group has looked at and that are not acknowledged. Beyond that a member whose window is full holds up the
-/// others. It bounds the holes of a [`Cursor`] as well.
+/// Limit on open messages: those that the group has read from the topic and that are not acknowledged. At this limit, a
+/// member with a full window blocks the others. It also bounds the holes of a `Cursor`.
 pub const LOOK_AHEAD: usize = 10_000;
 
-/// A message of the topic, as far as the rules need it.
+/// The properties of a message that a group needs to assign it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Listed {
-    /// Its id.
+    /// The message id.
     pub id: u64,
-    /// See [`slot`].
+    /// The hash of the message's source.
     pub slot: Slot,
-    /// Bytes of its stored form.
+    /// Size of the stored message in bytes.
     pub len: u32,
 }
 
 /// Whether a consumer has one connection or several.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// One.
+    /// A single connection.
     Exclusive,
-    /// Any number, each with a share of the sources.
+    /// Several connections, each of which gets a share of the sources.
     Shared,
 }
 
-/// What the members of a group may have.
+/// Limits of a consumer group.
 #[derive(Clone, Copy, Debug)]
 pub struct GroupLimits {
-    /// Messages that a member may have unacknowledged.
+    /// Limit on unacknowledged messages per member.
     pub window: usize,
-    /// Members.
+    /// Limit on connections.
     pub members: usize,
 }
 
-/// Why nobody can join a group.
+/// Why a client cannot join a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Busy {
-    /// It has its one member.
+    /// The exclusive consumer already has a connection.
     #[error("the consumer is connected already")]
     Exclusive,
-    /// Shared and exclusive do not mix.
+    /// Shared and exclusive connections cannot be mixed.
     #[error("clients are connected with tokens of the other kind, shared or exclusive")]
     Kind,
-    /// A member has the name.
+    /// Another member has the same name.
     #[error("a client of this name is connected already")]
     Name,
-    /// There is no room for more members.
-    #[error("as many clients share the consumer as may (limits.clients_per_consumer)")]
+    /// The group has reached its member limit.
+    #[error("the consumer has reached its maximum number of clients (limits.clients_per_consumer)")]
     Full,
 }
 
-/// What became of an acknowledgement.
+/// The outcome of an acknowledgement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Acknowledged {
-    /// The member was not handed this message, or has acknowledged it before.
+    /// The message is not in flight at this member.
     Unknown,
-    /// It is acknowledged.
+    /// The message is now acknowledged.
     Done {
-        /// Whether other members may find something to do now.
+        /// Whether other members may now be able to claim messages.
         others: bool,
     },
 }
 
-/// Tells the members of a group apart.
+/// Identifies a member within its group.
 pub type MemberId = u64;
 
-/// The connected half of a consumer.
+/// Assigns a consumer's messages to its connections, which are the members of the group.
 ///
-/// Each source belongs to the member that a rendezvous hash chooses, so that a member that comes or goes moves no source that
-/// is not its own. A source moves to a new member only when nothing of it is in flight at the old one; until then its next
-/// messages are held, and those of other sources pass.
+/// A rendezvous hash assigns each source to a member, so a member that joins or leaves moves only its own sources. A
+/// source moves to a new member only when none of its messages is in flight at the old one. Until then its next
+/// messages wait, while those of other sources continue.
 #[derive(Clone, Debug)]
 pub struct Group {
     kind: Kind,
     limits: GroupLimits,
     look_ahead: usize,
-    /// Everything below was looked at: it is in `open`, or acknowledged.
+    /// All messages below this id have been read from the topic: each is in `open` or acknowledged.
     next: u64,
     members: BTreeMap<MemberId, Member>,
     joined: MemberId,
     open: IdMap<Open>,
-    /// The slots with messages in flight; none where there is one member at a time.
+    /// The slots with messages in flight. Always empty for an exclusive consumer.
     flights: QuickMap<Slot, Flight>,
-    /// What the rendezvous hash said, until members change.
+    /// Cached results of the rendezvous hash. Cleared when a member joins or leaves.
     owners: QuickMap<Slot, MemberId>,
 }
 
@@ -99,32 +99,32 @@ pub struct Group {
 struct Member {
     name: Box<str>,
     hash: u64,
-    /// Messages that it may be handed, ascending.
+    /// Messages that this member can claim, in ascending order.
     ready: IdMap<()>,
     in_flight: usize,
 }
 
-/// A message that was looked at and is not acknowledged.
+/// A message that the group has read from the topic and that is not acknowledged.
 #[derive(Clone, Debug)]
 struct Open {
     slot: Slot,
     len: u32,
-    /// The member that was handed it.
+    /// The member at which the message is in flight.
     at: Option<MemberId>,
 }
 
 #[derive(Clone, Debug)]
 struct Flight {
-    /// The one member that has messages of the slot.
+    /// The only member that has messages of this slot in flight.
     member: MemberId,
-    /// How many; at least one.
+    /// Number of messages in flight. At least 1.
     count: usize,
     /// Messages of this slot for its new member, sent once the old one has acknowledged.
     waiting: IdMap<()>,
 }
 
 impl Group {
-    /// A group without members that is owed `holes` and everything from `next` on.
+    /// Creates an empty group that needs `holes` and every message from `next` on.
     #[must_use]
     pub fn new(kind: Kind, limits: GroupLimits, next: u64, holes: impl Iterator<Item = Listed>) -> Self {
         let mut open = IdMap::new();
@@ -142,30 +142,30 @@ impl Group {
         }
     }
 
-    /// Whether nobody is connected.
+    /// Whether the group has no members.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.members.is_empty()
     }
 
-    /// How many are connected.
+    /// Number of connected members.
     #[must_use]
     pub fn members(&self) -> usize {
         self.members.len()
     }
 
-    /// Below it, everything that is not acknowledged is open.
+    /// The next id to read from the topic. Every unacknowledged message below it is open.
     #[must_use]
     pub fn next(&self) -> u64 {
         self.next
     }
 
-    /// What was looked at and is not acknowledged, ascending.
+    /// The messages that were read from the topic and are not acknowledged, in ascending order.
     pub fn open(&self) -> impl Iterator<Item = Listed> + '_ {
         self.open.iter().map(|(id, Open { slot, len, .. })| Listed { id, slot: *slot, len: *len })
     }
 
-    /// A client connects with a token of `kind` under a name that is its own. Sources may move to it.
+    /// Adds a member with a unique name, and rebalances the sources.
     pub fn join(&mut self, kind: Kind, name: &str) -> Result<MemberId, Busy> {
         if kind != self.kind {
             return Err(Busy::Kind);
@@ -186,7 +186,8 @@ impl Group {
         Ok(self.joined)
     }
 
-    /// A client is gone: what it has not acknowledged goes to the others, older messages first. Returns that.
+    /// Removes a member. Its unacknowledged messages are reassigned to the others, oldest first, and their ids are
+    /// returned.
     pub fn leave(&mut self, member: MemberId) -> Vec<u64> {
         let mut returned = Vec::new();
         if self.members.remove(&member).is_none() {
@@ -201,8 +202,9 @@ impl Group {
         returned
     }
 
-    /// Hands `member` its next messages, ascending: at most `most`, as its window allows, and `bytes` (but at least one).
-    /// `list` lists the topic from an id on; what is found there for other members waits for them.
+    /// Claims the next messages for `member`, in ascending order, limited by its window, `max_messages` and
+    /// `max_bytes`. The first message may exceed `max_bytes`. `list` iterates over the topic from a given id. Messages
+    /// that it yields for other members are queued for them.
     pub fn claim<I>(&mut self, member: MemberId, most: usize, bytes: usize, list: impl FnOnce(u64) -> I) -> Vec<u64>
     where
         I: Iterator<Item = Listed>,
@@ -216,7 +218,7 @@ impl Group {
         while claimed.len() < most
             && let Some((id, ())) = ready.first()
         {
-            let open = self.open.get_mut(id).expect("invariant: what is ready is open");
+            let open = self.open.get_mut(id).expect("invariant: ready messages are open");
             if !claimed.is_empty() && room < open.len as usize {
                 break;
             }
@@ -235,7 +237,7 @@ impl Group {
         claimed
     }
 
-    /// Looks at new messages until `member` has `most` to take or too many are open.
+    /// Reads new messages until `member` has `max_messages` ready, or too many are open.
     fn look(&mut self, member: MemberId, most: usize, mut list: impl Iterator<Item = Listed>) {
         while self.open.len() < self.look_ahead
             && self.members.get(&member).is_some_and(|member| member.ready.len() < most)
@@ -247,7 +249,7 @@ impl Group {
         }
     }
 
-    /// `member` has acknowledged message `id`.
+    /// Acknowledges message `id` for `member`.
     pub fn acknowledge(&mut self, member: MemberId, id: u64) -> Acknowledged {
         let Some(&Open { slot, at: Some(at), .. }) = self.open.get(id) else { return Acknowledged::Unknown };
         if at != member {
@@ -265,9 +267,10 @@ impl Group {
         self.open.get(id).is_some_and(|open| open.at == Some(member))
     }
 
-    /// A message of `slot` is not in flight at `member` any more. True if that lets others have theirs.
+    /// Records that a message of `slot` is no longer in flight at `member`. Returns true if the slot's waiting messages
+    /// were reassigned as a result.
     fn land(&mut self, member: MemberId, slot: Slot) -> bool {
-        self.members.get_mut(&member).expect("invariant: what is in flight is at a member").in_flight -= 1;
+        self.members.get_mut(&member).expect("invariant: messages in flight belong to a member").in_flight -= 1;
         if self.kind == Kind::Exclusive {
             return false;
         }
@@ -283,14 +286,14 @@ impl Group {
         !waiting.is_empty()
     }
 
-    /// Something comes below what was looked at: it goes where its slot goes.
+    /// Adds a message whose id is below `next`, and assigns it by its slot.
     pub fn offer(&mut self, Listed { id, slot, len }: Listed) {
         self.open.insert(id, Open { slot, len, at: None });
         self.place(id, slot);
     }
 
-    /// The topic has given up all messages below `below` but those to `keep`, and those in flight, too: nobody waits for their
-    /// acknowledgements. All members may find something to do now.
+    /// Discards the messages below `below`, including those in flight, unless `keep` returns true. Afterwards any
+    /// member may be able to claim more.
     pub fn give_up_below(&mut self, below: u64, keep: impl Fn(u64) -> bool) {
         self.next = self.next.max(below);
         let gone = self
@@ -308,7 +311,7 @@ impl Group {
         }
     }
 
-    /// The topic has given up message `id`. True if no member was handed it.
+    /// Discards message `id` unless it has been delivered. Returns true if it had not been.
     pub fn give_up(&mut self, id: u64) -> bool {
         if id >= self.next {
             return true;
@@ -324,7 +327,7 @@ impl Group {
         true
     }
 
-    /// Gives everything that is not in flight to the members anew.
+    /// Reassigns all messages that are not in flight.
     fn deal(&mut self) {
         self.owners.clear();
         self.members.values_mut().for_each(|member| member.ready = IdMap::new());
@@ -336,9 +339,9 @@ impl Group {
         }
     }
 
-    /// Puts an open message where its source belongs.
+    /// Queues an open message for the owner of its slot.
     fn place(&mut self, id: u64, slot: Slot) {
-        // Without members it waits for the first one to join.
+        // Without members, the message waits for the first one to join.
         let Some(owner) = self.owner(slot) else { return };
         match self.flights.get_mut(&slot) {
             Some(flight) if flight.member != owner => &mut flight.waiting,
@@ -347,7 +350,7 @@ impl Group {
         .insert(id, ());
     }
 
-    /// The member whose name and the slot have the highest common hash.
+    /// Rendezvous hashing: the member whose name gives the highest hash with the slot.
     fn owner(&mut self, slot: Slot) -> Option<MemberId> {
         if self.kind == Kind::Exclusive {
             return self.members.keys().next().copied();

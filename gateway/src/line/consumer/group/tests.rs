@@ -11,7 +11,7 @@ use crate::line::consumer::{Cursor, slot};
 const NONE: [u64; 0] = [];
 const LIMITS: GroupLimits = GroupLimits { window: 2, members: 4 };
 
-/// Messages 1, 2, 3 … of the sources given, each of ten bytes.
+/// Messages with ids 1, 2, 3 … from the given sources, each of ten bytes.
 fn topic(sources: &[&str]) -> Vec<Listed> {
     (1..).zip(sources).map(|(id, source)| Listed { id, slot: slot(&SourceId::from(*source)), len: 10 }).collect()
 }
@@ -26,7 +26,7 @@ fn group(kind: Kind, members: &[&str]) -> (Group, Vec<MemberId>) {
     (group, members)
 }
 
-/// A source that belongs to the `nth` member of these names.
+/// Finds a source that belongs to the `nth` member of a group with these names.
 fn source_of(names: &[&str], nth: usize) -> String {
     let (mut group, members) = group(Kind::Shared, names);
     (1000..)
@@ -58,7 +58,7 @@ fn holes_come_first_and_a_page_is_bounded_in_messages_and_bytes() {
     let a = group.join(Kind::Exclusive, "a").unwrap();
     assert_eq!(group.claim(a, 1, 1000, from(&topic)), [3]);
     assert_eq!(group.claim(a, 9, 29, from(&topic)), [7, 8]);
-    assert_eq!(group.claim(a, 9, 0, from(&topic)), [9], "one always fits");
+    assert_eq!(group.claim(a, 9, 0, from(&topic)), [9], "the first message always fits");
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn an_exclusive_group_has_one_member_and_a_shared_one_no_two_of_a_name() {
     shared.join(Kind::Shared, "d").unwrap();
     assert_eq!(shared.join(Kind::Shared, "e"), Err(Busy::Full));
     shared.leave(members[1]);
-    assert_ne!(shared.join(Kind::Shared, "b"), Ok(members[1]), "another connection");
+    assert_ne!(shared.join(Kind::Shared, "b"), Ok(members[1]), "a new connection gets a new id");
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn a_source_moves_to_a_new_member_when_nothing_of_it_is_in_flight() {
     let a = members[0];
     assert_eq!(group.claim(a, 1, 1000, from(&topic)), [1]);
     let b = group.join(Kind::Shared, "b").unwrap();
-    assert_eq!(group.claim(a, 9, 1000, from(&topic)), [3], "the other source goes on");
+    assert_eq!(group.claim(a, 9, 1000, from(&topic)), [3], "the other source continues");
     assert_eq!(group.claim(b, 9, 1000, from(&topic)), NONE);
     assert_eq!(group.acknowledge(a, 3), Acknowledged::Done { others: false });
     assert_eq!(group.acknowledge(a, 1), Acknowledged::Done { others: true });
@@ -119,7 +119,7 @@ fn a_silent_member_harms_no_other_until_too_much_is_open() {
         done.push(*id);
         group.acknowledge(b, *id);
     }
-    // Ten are open, all of them the slow member's: 1, 3, … 19.
+    // Ten messages are open, all for the slow member: 1, 3, … 19.
     assert_eq!(done, [2, 4, 6, 8, 10, 12, 14, 16, 18]);
     assert_eq!(group.acknowledge(a, 1), Acknowledged::Done { others: true });
     assert_eq!(group.claim(b, 1, 1000, from(&topic)), [20]);
@@ -131,10 +131,10 @@ fn a_message_that_the_topic_gave_up_is_not_handed_out() {
     let (mut group, members) = group(Kind::Exclusive, &["a"]);
     let a = members[0];
     assert_eq!(group.claim(a, 9, 1, from(&topic)), [1]);
-    assert!(!group.give_up(1), "it is with the member");
-    assert!(group.give_up(2), "looked at, and waiting");
+    assert!(!group.give_up(1), "already delivered");
+    assert!(group.give_up(2), "read, but not delivered");
     assert!(!group.give_up(2));
-    assert!(group.give_up(3), "not looked at");
+    assert!(group.give_up(3), "not read yet");
     assert_eq!(group.claim(a, 9, 1000, from(&topic[3..])), [4]);
     assert_eq!(group.acknowledge(a, 1), Acknowledged::Done { others: false });
     assert_eq!(group.claim(a, 9, 1000, from(&topic[3..])), [5]);
@@ -149,12 +149,12 @@ fn what_the_topic_gave_up_is_not_waited_for() {
     group.give_up_below(2, |_| false);
     assert!(!group.holds(a, 1) && group.holds(a, 2) && !group.holds(a, 3));
     assert_eq!(group.acknowledge(a, 1), Acknowledged::Unknown, "a late acknowledgement");
-    assert_eq!(group.claim(a, 9, 1000, from(&topic)), [3], "there is room in the window");
+    assert_eq!(group.claim(a, 9, 1000, from(&topic)), [3], "the window has space again");
     group.give_up_below(8, |_| false);
     assert_eq!(group.claim(a, 9, 1000, from(&topic)), [8, 9]);
     group.offer(Listed { id: 7, slot: 0, len: 0 });
     group.give_up_below(9, |id| id == 7);
-    assert_eq!(group.claim(a, 9, 1000, from(&topic)), [7], "in flight is 9");
+    assert_eq!(group.claim(a, 9, 1000, from(&topic)), [7], "9 is still in flight");
 }
 
 #[test]
@@ -204,17 +204,17 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// A topic, the one consumer of it, and what its connections have seen.
+/// A topic, its only consumer, and what the consumer's connections have received.
 struct Scene {
     topic: Vec<Listed>,
     cursor: Cursor,
     group: Group,
     limits: GroupLimits,
-    /// What each connection has and did not acknowledge, and the newest id of each slot that it saw.
+    /// For each connection: its messages in flight, and the newest id that it received from each slot.
     connections: BTreeMap<MemberId, (BTreeSet<u64>, HashMap<Slot, u64>)>,
-    /// Or given up by the topic.
+    /// Messages that were acknowledged, or dropped by the topic.
     acknowledged: BTreeSet<u64>,
-    /// Who was told, since it last found nothing, that there may be something to claim.
+    /// Members that were woken since their last empty claim.
     woken: BTreeSet<MemberId>,
 }
 
@@ -258,12 +258,15 @@ impl Scene {
         }
         for id in &claimed {
             let slot = self.topic.iter().find(|listed| listed.id == *id).unwrap().slot;
-            prop_assert!(!self.acknowledged.contains(id), "acknowledged, and came again");
-            prop_assert!(self.connections.values().all(|(has, _)| !has.contains(id)), "in two shares");
+            prop_assert!(!self.acknowledged.contains(id), "an acknowledged message was redelivered");
+            prop_assert!(self.connections.values().all(|(has, _)| !has.contains(id)), "in flight at two members");
             let (has, seen) = self.connections.get_mut(&member).unwrap();
-            prop_assert!(seen.insert(slot, *id).is_none_or(|before| before < *id), "a connection went back");
+            prop_assert!(
+                seen.insert(slot, *id).is_none_or(|before| before < *id),
+                "a connection received a source's messages out of order"
+            );
             has.insert(*id);
-            // All that is older of the source is acknowledged or with the same member.
+            // Every older message of the source is acknowledged or in flight at the same member.
             let older = self.topic.iter().filter(|listed| listed.slot == slot && listed.id < *id);
             for older in older.filter(|older| !self.acknowledged.contains(&older.id)) {
                 prop_assert!(self.connections[&member].0.contains(&older.id), "out of order");
@@ -277,7 +280,7 @@ impl Scene {
         prop_assert!(self.connections.get_mut(&member).unwrap().0.remove(&id));
         self.woken.insert(member);
         match self.group.acknowledge(member, id) {
-            Acknowledged::Unknown => prop_assert!(false, "it was with the member"),
+            Acknowledged::Unknown => prop_assert!(false, "the message was in flight at the member"),
             Acknowledged::Done { others: true } => self.wake(),
             Acknowledged::Done { others: false } => {}
         }
@@ -345,12 +348,13 @@ impl Scene {
         }
         for member in self.connections.keys().filter(|member| !self.woken.contains(member)) {
             let found = self.group.clone().claim(*member, 1, 1, from(&self.topic));
-            prop_assert!(found.is_empty(), "{found:?} waits, and nobody said so");
+            prop_assert!(found.is_empty(), "{found:?} is ready, but the member was not woken");
         }
         Ok(())
     }
 
-    /// Everybody takes and acknowledges until nothing more comes: then all is acknowledged, and no window has leaked.
+    /// Claims and acknowledges until nothing is left. Then checks that every message is acknowledged and no window has
+    /// leaked.
     fn finish(mut self) -> Result<(), TestCaseError> {
         self.run(Step::Join(0))?;
         loop {
@@ -378,8 +382,8 @@ impl Scene {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(1_000))]
 
-    /// Clients that join, leave, take and acknowledge in any order, and restarts: no message is lost, none is in two
-    /// shares at once, the order of each source is kept, windows and holes stay bounded, and nobody sleeps over a message.
+    /// Clients join, leave, claim and acknowledge in any order, with restarts. No message is lost or in flight twice,
+    /// each source stays in order, windows and holes stay bounded, and no wakeup is missed.
     #[test]
     fn the_members_of_a_group_share_a_topic(
         steps in prop::collection::vec(step(), 1..150),
@@ -392,7 +396,8 @@ proptest! {
         scene.finish()?;
     }
 
-    /// An exclusive consumer gets its whole topic in order, whatever it does not acknowledge again after each connection.
+    /// An exclusive consumer gets the whole topic in order. Unacknowledged messages are redelivered after each
+    /// reconnect.
     #[test]
     fn an_exclusive_consumer_gets_everything_in_order(
         slots in prop::collection::vec(0u16..5, 1..60),

@@ -1,4 +1,4 @@
-//! Endpoints over MQTT: `mqtt[s]://[user[:password]@]host[:port]/topic`.
+//! Parses the URIs of MQTT push targets: `mqtt[s]://[user[:password]@]host[:port]/topic`.
 
 use std::fmt;
 
@@ -8,10 +8,10 @@ use rustls::pki_types::ServerName;
 use crate::base::json::Invalid;
 use crate::line::push::endpoint::Endpoint;
 
-/// The longest topic, user and password of MQTT, in bytes.
+/// MQTT's limit on the length of a topic, user name or password.
 const TEXT_BYTES: usize = u16::MAX as usize;
 
-/// A version of MQTT.
+/// The MQTT version to use with a broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Version {
     /// 3.1.1
@@ -21,54 +21,49 @@ pub(crate) enum Version {
 }
 
 impl Version {
-    /// All that are spoken, by their names.
+    /// The supported versions, with their names.
     pub(crate) const ALL: [(&'static str, Self); 2] = [("mqtt3.1.1", Self::V3), ("mqtt5.0", Self::V5)];
 
-    /// Its name.
+    /// The name used in `mqttVersion`.
     pub(crate) fn name(self) -> &'static str {
         if self == Self::V3 { "mqtt3.1.1" } else { "mqtt5.0" }
     }
 }
 
-/// What consumers share a connection by.
+/// A broker with credentials and a protocol version. Consumers with the same login share a connection.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Login {
     /// The broker.
     pub endpoint: Endpoint,
-    /// The version to speak.
     pub version: Version,
-    /// The user, if there is one.
     pub user: Option<String>,
-    /// The password, if there is one.
     pub password: Option<String>,
 }
 
-/// Where messages go, and how.
+/// The destination of an MQTT push consumer.
 #[derive(Clone)]
 pub(crate) struct Address {
-    /// The URI as it was written.
+    /// The original URI.
     uri: Box<str>,
-    /// The connection.
     pub login: Login,
-    /// The topic.
     pub topic: Box<str>,
     /// The quality of service: 0 to 2.
     pub qos: u8,
 }
 
 impl Address {
-    /// Whether `uri` has one of the schemes.
+    /// Whether `uri` starts with `mqtt://` or `mqtts://`.
     pub(crate) fn is_meant(uri: &str) -> bool {
         split(uri).is_some()
     }
 
     /// # Errors
-    /// Says what is wrong with the URI.
+    /// The error says what is wrong with the URI.
     pub(crate) fn parse(uri: &str, version: Version, qos: u8) -> Result<Self, Invalid> {
         let refused = |reason: &str| Err(Invalid::new("uri", reason));
         let Some((scheme, rest)) = split(uri) else { return refused("must begin with mqtt:// or mqtts://") };
         if !uri.bytes().all(|byte| byte.is_ascii_graphic()) || rest.contains(['?', '#']) {
-            return refused("must have spaces, ?, # and all beyond ASCII percent-encoded, as in %3F");
+            return refused("must have spaces, ?, # and non-ASCII characters percent-encoded, as in %3F");
         }
         let (authority, topic) = rest.split_once('/').unwrap_or((rest, ""));
         let (login, place) = authority.rsplit_once('@').unwrap_or(("", authority));
@@ -108,19 +103,20 @@ impl Address {
         let given = |text: &str| if text.is_empty() { Ok(None) } else { decoded(text).map(Some) };
         let (user, password) = (given(user)?, given(password)?);
         if version == Version::V3 && user.is_none() && password.is_some() {
-            return refused("must name a user beside the password, unless the version is mqtt5.0");
+            return refused("must have a user if it has a password, unless the version is mqtt5.0");
         }
         let endpoint = Endpoint { scheme, host: host.to_owned(), port };
         Ok(Self { uri: uri.into(), login: Login { endpoint, version, user, password }, topic: topic.into(), qos })
     }
 
-    /// Refuses a new address at which brokers take nothing. Not a part of [`Address::parse`], since what is stored has to stay readable.
+    /// Rejects a new address that brokers would refuse. Separate from [`MqttAddress::parse`], so that stored addresses
+    /// stay readable.
     ///
     /// # Errors
-    /// Says what is wrong with the URI.
+    /// The error says what is wrong with the URI.
     pub(crate) fn check(&self) -> Result<(), Invalid> {
         let Login { user, password, .. } = &self.login;
-        // MQTT 5, section 1.5.4: a broker may close the connection over these, which others share.
+        // MQTT 5, section 1.5.4: these characters may make a broker close the connection, which other consumers share.
         let is_unfit = |char: char| {
             char.is_control() || matches!(char, '\u{fdd0}'..='\u{fdef}') || u32::from(char) & 0xfffe == 0xfffe
         };
@@ -136,13 +132,13 @@ impl Address {
         Err(Invalid::new("uri", reason))
     }
 
-    /// The URI as it was written, password and all.
+    /// The original URI, including the password.
     pub(crate) fn written(&self) -> &str {
         &self.uri
     }
 }
 
-/// Shows no password.
+/// Redacts the password.
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let hidden = self.login.password.is_some().then(|| {

@@ -1,4 +1,4 @@
-//! One broker and login: takes publications in order and keeps a connection for them.
+//! The task for one broker connection. It publishes queued messages in order, and reconnects with backoff.
 
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -18,35 +18,32 @@ use crate::base::telemetry::Throttle;
 use crate::line::push::connector::Connector;
 use crate::line::push::lane::{Failure, FailureKind};
 
-/// How long a broker has for what is on its way when nobody needs the connection any more.
+/// How long to wait for publications in flight when the connection is no longer needed.
 const GOODBYE: Duration = Duration::from_secs(1);
-/// Bytes of a publication beside topic and payload, at most.
+/// Upper bound on the size of a PUBLISH packet, excluding topic and payload.
 const HEAD_BYTES: usize = 16;
 
 /// Limits the warnings about connections that broke after QoS 0 messages to one per second.
 static QOS_0_WARNINGS: LazyLock<Throttle> = LazyLock::new(|| Throttle::new(1));
 
-/// A message for the broker.
+/// A message to publish.
 pub(super) struct Publication {
-    /// Its topic.
     pub topic: Box<str>,
-    /// Its quality of service.
     pub qos: u8,
     /// The consumer asked for QoS 0, and uses QoS 1 only to share a connection.
     pub is_qos_raised: bool,
-    /// Its text.
     pub payload: Bytes,
-    /// Told how it went.
+    /// Receives the outcome.
     pub done: oneshot::Sender<Answer>,
 }
 
-/// What becomes of a publication.
+/// The outcome of a publication.
 pub(super) enum Answer {
-    /// The broker has acknowledged it or, with QoS 0, it is written.
+    /// The broker has acknowledged the message or, with QoS 0, it has been written to the socket.
     Delivered,
-    /// It has to be sent again.
+    /// The message must be sent again.
     Failed(Failure),
-    /// It has to be sent again, and its consumer needs a dedicated connection.
+    /// The message must be sent again, and its consumer needs a dedicated connection.
     Isolate(Failure),
 }
 
@@ -61,7 +58,7 @@ impl From<Result<(), Failure>> for Answer {
     }
 }
 
-/// A broker to which somebody logs in.
+/// Publishes to one broker with one login.
 pub(super) struct Broker {
     login: Arc<Login>,
     connector: Connector,
@@ -70,14 +67,14 @@ pub(super) struct Broker {
     client_id: String,
 }
 
-/// No connection before `until`, since the last one failed.
+/// After a failed connection attempt, no new one is made before `until`.
 struct Pause {
     until: Instant,
     failure: Failure,
 }
 
 impl Pause {
-    /// What a publication gets meanwhile: its consumer comes back when it is over.
+    /// The failure that publications get during the backoff. It tells their consumers to retry when the backoff ends.
     fn refusal(&self) -> Option<Failure> {
         let left = self.until.saturating_duration_since(Instant::now());
         (!left.is_zero()).then(|| Failure { retry_after: Some(left), ..self.failure.clone() })
@@ -86,12 +83,12 @@ impl Pause {
 
 impl Broker {
     pub(super) fn new(login: Arc<Login>, connector: Connector, timeout: Duration, longest_pause: Duration) -> Self {
-        // Brokers of version 3.1.1 need not take more than 23 letters and digits.
+        // MQTT 3.1.1 brokers are only required to accept client ids of up to 23 letters and digits.
         let client_id = format!("tidegate{:014x}", u64::from_be_bytes(random()) >> 8);
         Self { login, connector, timeout, longest_pause, client_id }
     }
 
-    /// Publishes until nobody is left who could.
+    /// Publishes until all senders of the queue are dropped.
     pub(super) async fn run(self, mut queue: UnboundedReceiver<Publication>) {
         let mut attempts = 0;
         let mut pause: Option<Pause> = None;
@@ -136,11 +133,11 @@ impl Broker {
         timeout(self.timeout, link).await.unwrap_or_else(|_| Err(Failure::late(self.timeout)))
     }
 
-    /// Publishes over one connection until it breaks, or nobody needs it.
+    /// Publishes over one connection until it breaks or the queue is closed.
     async fn serve(&self, mut link: Link, first: Publication, queue: &mut UnboundedReceiver<Publication>) {
         let mut waiting = FuturesUnordered::new();
         let mut next = Some(first);
-        // When the broker has last acknowledged something, or began to owe it.
+        // The last acknowledgement, or the first publication after an idle period.
         let mut answered = Instant::now();
         let mut sequence = 0u64;
         let mut qos_0_topic = None;
@@ -179,7 +176,7 @@ impl Broker {
                 () = sleep_until(answered + self.timeout), if !waiting.is_empty() => break Failure::late(self.timeout),
             }
         };
-        // Ends the connection, and with it the waiting for what is not acknowledged.
+        // Closing the connection resolves the futures of all unacknowledged publications.
         drop(link);
         // With QoS 0 no attempt fails, so this is the only sign of a forbidden topic or an oversized message.
         if let Some(topic) = qos_0_topic.as_deref()
@@ -195,9 +192,9 @@ impl Broker {
                 None => unanswered.push((sequence, done)),
             }
         }
-        // A broker that closes over a message does not say over which. The oldest unanswered one is the likeliest, and a wrong guess
-        // is corrected at the next close. Isolating all would open a connection per consumer after every outage, so that happens
-        // only if the broker blames a message.
+        // A broker that closes the connection because of a message does not say which one. The oldest unacknowledged
+        // message is the most likely, and a wrong guess is corrected at the next close. Isolating all of them would
+        // open a connection per consumer after every outage, so that happens only if the broker blames a message.
         let oldest = unanswered.iter().map(|(sequence, _)| *sequence).min();
         for (sequence, done) in unanswered {
             let answer =
@@ -208,13 +205,14 @@ impl Broker {
 }
 
 impl Limits {
-    /// Why the broker would close the connection over a message, to the harm of all others.
+    /// Returns a failure if the message exceeds the broker's limits. Sending it would close the connection for all
+    /// consumers.
     fn refusal(&self, qos: u8, bytes: usize) -> Option<Failure> {
         let is_too_long = bytes + HEAD_BYTES > self.packet;
         let reason = if qos > self.qos {
-            format!("the broker takes a qos of at most {}", self.qos)
+            format!("the broker supports a qos of at most {}", self.qos)
         } else if is_too_long {
-            format!("the message is too long for the broker, which takes {} bytes", self.packet)
+            format!("the message is too long for the broker, whose limit is {} bytes", self.packet)
         } else {
             return None;
         };

@@ -1,4 +1,4 @@
-//! A connection to a broker as both versions of MQTT offer it.
+//! The interface to a broker connection that both MQTT versions implement.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -12,54 +12,52 @@ use crate::line::push::connector::Connector;
 use crate::line::push::endpoint::Endpoint;
 use crate::line::push::lane::{Failure, FailureKind};
 
-/// Seconds without a word after which the broker is asked whether it is there.
+/// Idle time after which the client pings the broker.
 pub(super) const KEEP_ALIVE: u16 = 30;
-/// Messages that a broker may have unacknowledged, of all consumers together.
+/// Limit on unacknowledged messages per connection, across all consumers.
 pub(super) const IN_FLIGHT: u16 = 1000;
-/// Messages that go in one write.
+/// Limit on messages per socket write.
 pub(super) const BATCH: usize = 256;
 
-/// What a connection takes.
+/// The parameters for connecting to a broker.
 pub(super) struct Opening {
-    /// The broker, and who logs in there.
+    /// The broker and the credentials.
     pub login: Arc<Login>,
-    /// Known to the broker, which closes an older connection of the same name.
+    /// The broker closes any older connection with the same id.
     pub client_id: String,
     /// Opens the socket.
     pub connector: Connector,
-    /// How long the broker may take to answer.
+    /// How long to wait for the broker's response.
     pub timeout: Duration,
 }
 
 /// An open connection.
 pub(super) struct Link {
-    /// Publishes through it.
+    /// The sending half.
     pub client: Box<dyn Client>,
-    /// Moves bytes while it is polled, and says in the end why the connection is over.
+    /// Performs the connection's I/O while it is polled. Resolves to the reason why the connection ended.
     pub driver: BoxFuture<'static, Failure>,
-    /// What the broker takes.
     pub limits: Limits,
 }
 
-/// What a broker takes at most.
+/// The limits that a broker imposes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Limits {
-    /// Bytes of a packet.
     pub packet: usize,
-    /// The quality of service.
     pub qos: u8,
 }
 
 /// The sending half of a connection.
 pub(super) trait Client: Send + Sync {
-    /// Publishes a message behind those before it. `None`: the connection ended before the broker had acknowledged it.
+    /// Publishes a message after all earlier ones. Resolves to `None` if the connection ends before the
+    /// acknowledgement.
     fn publish(&self, topic: &str, qos: u8, payload: Bytes) -> BoxFuture<'static, Option<Result<(), Failure>>>;
 
-    /// Says goodbye once all is acknowledged.
+    /// Disconnects once all publications are acknowledged.
     fn disconnect(&self);
 }
 
-/// A connection that broke, or never came to be.
+/// Describes a connection that broke or could not be opened.
 pub(super) fn broken(connector: &Connector, error: &(dyn Error + 'static), endpoint: &Endpoint) -> Failure {
     let mut failure = connector.broken(error, endpoint);
     let cause = failure.reason.rsplit("IO: ").next().unwrap_or_default();
@@ -67,7 +65,7 @@ pub(super) fn broken(connector: &Connector, error: &(dyn Error + 'static), endpo
     failure
 }
 
-/// A broker that does not want something, in its words.
+/// Describes a refusal by the broker, with its reason code.
 pub(super) fn refused(what: &str, reason: &impl std::fmt::Debug, is_lasting: bool) -> Failure {
     let kind = if is_lasting { FailureKind::Refused } else { FailureKind::Unavailable };
     Failure::new(kind, format!("the broker refused the {what}: {reason:?}"))

@@ -1,4 +1,5 @@
-//! A parcel as one MQTT message: `{"metadata": {...}, "body": ...}`, since MQTT 3.1.1 has no headers.
+//! Encodes an outgoing message as an MQTT payload: `{"metadata": {...}, "body": ...}`, because MQTT 3.1.1 has no
+//! headers.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -6,8 +7,8 @@ use base64::engine::general_purpose::STANDARD;
 use crate::base::json::{push_member, push_string_member, write_string};
 use crate::line::push::lane::Parcel;
 
-/// The message. A JSON body stays JSON, any other text becomes a string, and bytes become one in Base64; `Content-Type` tells
-/// them apart. `more` are the headers that the consumer has set.
+/// A JSON body is embedded as JSON, other text as a string, and binary data as a Base64 string. `Content-Type`
+/// distinguishes them. `extra_headers` are the consumer's own headers.
 pub(crate) fn message<'a>(parcel: &'a Parcel, more: impl Iterator<Item = (&'a str, &'a str)>) -> Vec<u8> {
     let mut metadata = Vec::new();
     push_string_member("Content-Type", parcel.media_type, &mut metadata);

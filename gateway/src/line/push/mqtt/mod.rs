@@ -1,14 +1,15 @@
-//! Pushes over MQTT: each parcel is a publication, and it is there when the broker has acknowledged it.
+//! Push over MQTT. Each message is a publication, and the broker's acknowledgement confirms its delivery.
 //!
 //! ```text
-//! consumers ─▶ Publications (a lane each) ─▶ Broker: a task for each connection ─▶ v3 or v5 ─▶ broker
+//! consumers ─▶ MqttTransport (one each) ─▶ BrokerPublisher (one task per connection) ─▶ v3 or v5 ─▶ broker
 //! ```
 //!
-//! A connection is opened when there is something to send, and stays while a consumer needs it. When it breaks, all that is not
-//! acknowledged has failed: the consumers send it again, each in its order.
+//! A connection is opened when there is something to send, and stays open while a consumer needs it. When it breaks,
+//! all unacknowledged publications fail, and each consumer sends its own again in order.
 //!
-//! A broker may close the connection over any one message, and discard the messages behind it. So only publications that the broker
-//! acknowledges share the connection of a login: those can be sent again. A consumer with QoS 0 has a dedicated connection.
+//! A broker may close the connection because of any one message, and discard the messages behind it. So only
+//! publications that the broker acknowledges share the connection of a login, since those can be sent again. A consumer
+//! with QoS 0 has a dedicated connection.
 
 pub(crate) mod address;
 mod broker;
@@ -35,14 +36,14 @@ use super::lane::{Failure, FailureKind, Lane, Parcel};
 use crate::base::config;
 use crate::base::supervisor::supervised;
 
-/// Publications of a consumer that may be on their way at once. Many, since the next ones wait for the last acknowledgement, which
-/// some brokers hold back for 40 ms (Nagle's algorithm).
+/// Limit on a consumer's publications in flight. It is large because the next ones wait for the last acknowledgement,
+/// which some brokers delay by 40 ms (Nagle's algorithm).
 const WINDOW: usize = 256;
 /// Dedicated connections for consumers with QoS 0, per login. Brokers limit connections, and there may be thousands of consumers, so
 /// further ones publish with QoS 1 over the shared connection.
 const MAX_QOS_0_CONNECTIONS: usize = 64;
 
-/// Publishes parcels at brokers. Cheap to clone.
+/// Manages the connections to MQTT brokers. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Brokers(Arc<Shared>);
 
@@ -51,21 +52,21 @@ struct Shared {
     timeout: Duration,
     longest_pause: Duration,
     tasks: TaskTracker,
-    /// Those that are in use.
+    /// The logins that are in use.
     logins: Mutex<HashMap<Login, Weak<Connections>>>,
 }
 
-/// What the consumers of one login have in common.
+/// The connection and the permits that the consumers of one login share.
 struct Connections {
     shared: UnboundedSender<Publication>,
     qos_0_permits: Arc<Semaphore>,
 }
 
-/// One consumer's way to its broker.
+/// One consumer's transport to its broker.
 struct Publications {
     brokers: Brokers,
     connections: Arc<Connections>,
-    /// With QoS 0: the right to a dedicated connection, if one was left at the first message.
+    /// With QoS 0: the permit for a dedicated connection, if one was available at the first message.
     qos_0_permit: OnceLock<Option<OwnedSemaphorePermit>>,
     /// Set once a message of this consumer was refused, or may have made the broker close the shared connection.
     is_isolated: Arc<AtomicBool>,
@@ -75,7 +76,8 @@ struct Publications {
 }
 
 impl Brokers {
-    /// Brokers under the settings of `push`; their tasks are among `tasks`, and end with the lanes.
+    /// Creates a pool from the `push` settings. Its tasks are spawned on `tasks`, and end when their transports are
+    /// dropped.
     pub(super) fn new(settings: &config::Push, connector: Connector, tasks: TaskTracker) -> Self {
         Self(Arc::new(Shared {
             connector,
@@ -86,7 +88,7 @@ impl Brokers {
         }))
     }
 
-    /// The way to an address; `headers` go with each message.
+    /// Creates a transport that adds `headers` to each message.
     pub(super) fn lane(&self, address: Address, headers: Vec<(Box<str>, HeaderValue)>) -> Arc<dyn Lane> {
         let mut logins = self.0.logins.lock().unwrap_or_else(PoisonError::into_inner);
         let connections = logins.get(&address.login).and_then(Weak::upgrade).unwrap_or_else(|| {
@@ -107,7 +109,7 @@ impl Brokers {
         })
     }
 
-    /// A connection that lasts as long as somebody holds the queue.
+    /// Spawns the task for a connection. It runs until the returned sender is dropped.
     fn begin(&self, login: &Login) -> UnboundedSender<Publication> {
         let Shared { connector, timeout, longest_pause, tasks, .. } = &*self.0;
         let (queue, publications) = unbounded_channel();
@@ -138,13 +140,13 @@ impl Lane for Publications {
     }
 
     fn send(&self, parcel: Parcel) -> BoxFuture<'static, Result<(), Failure>> {
-        // They were checked to be text.
+        // The header values were validated as ASCII.
         let headers = self.headers.iter().filter_map(|(name, value)| Some((&**name, value.to_str().ok()?)));
         let payload = message::message(&parcel, headers).into();
         let (done, result) = oneshot::channel();
         let (queue, qos) = self.route();
         let (topic, is_qos_raised) = (self.address.topic.clone(), qos > self.address.qos);
-        // It is lost only if the broker's task has failed.
+        // Sending only fails if the publisher's task has died.
         let _ = queue.send(Publication { topic, qos, is_qos_raised, payload, done });
         let is_isolated = self.is_isolated.clone();
         Box::pin(async move {
@@ -155,7 +157,7 @@ impl Lane for Publications {
                     is_isolated.store(true, Ordering::Relaxed);
                     Err(failure)
                 }
-                Err(_) => Err(Failure::new(FailureKind::Unreachable, "the connection was given up")),
+                Err(_) => Err(Failure::new(FailureKind::Unreachable, "the connection was closed")),
             }
         })
     }

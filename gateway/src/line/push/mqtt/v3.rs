@@ -1,4 +1,4 @@
-//! Connections that speak MQTT 3.1.1.
+//! Broker connections over MQTT 3.1.1.
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -9,10 +9,10 @@ use rumqttc_v4::{
 use super::link::{BATCH, Client, KEEP_ALIVE, Limits, Link, Opening, broken, refused};
 use crate::line::push::lane::{Failure, FailureKind};
 
-/// Publications that wait for the broker's answer. Mosquitto takes no more of quality of service 2 unless told to, and this version of
-/// MQTT has no words for that: what is above it would be lost.
+/// Limit on unacknowledged publications. By default Mosquitto accepts no more at QoS 2, and MQTT 3.1.1 cannot announce
+/// such a limit, so further messages would be lost.
 const UNCONFIRMED: u16 = 20;
-/// The longest packet of MQTT, in bytes.
+/// MQTT's limit on the size of a packet.
 const PACKET_BYTES: usize = 268_435_455;
 
 /// Connects and logs in.
@@ -64,7 +64,7 @@ impl Client for AsyncClient {
         let sent = self.try_publish_tracked(topic, payload, PublishOptions::new(qos));
         Box::pin(async move {
             match sent {
-                // This version cannot refuse a message.
+                // In MQTT 3.1.1, a broker cannot refuse a message.
                 Ok(notice) => notice.wait_async().await.ok().map(|_| Ok(())),
                 Err(error) => Some(Err(Failure::new(FailureKind::Unreachable, error.to_string()))),
             }

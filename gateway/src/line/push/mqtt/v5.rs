@@ -1,4 +1,4 @@
-//! Connections that speak MQTT 5.
+//! Broker connections over MQTT 5.
 
 use std::io::ErrorKind;
 
@@ -13,7 +13,7 @@ use rumqttc::{
 use super::link::{BATCH, Client, IN_FLIGHT, KEEP_ALIVE, Limits, Link, Opening, broken, refused};
 use crate::line::push::lane::{Failure, FailureKind};
 
-/// The reasons by which a broker says that a message itself is wrong.
+/// The reason codes by which a broker blames the message itself.
 const TOO_LARGE: u8 = 0x95;
 const WRONG_FORMAT: u8 = 0x99;
 
@@ -45,7 +45,7 @@ pub(super) async fn open(Opening { login, client_id, connector, timeout }: Openi
             Failure::new(FailureKind::Unreachable, format!("the broker closed the connection: {reason_code:?}"))
                 .of_message(matches!(reason_code as u8, TOO_LARGE | WRONG_FORMAT))
         }
-        // Mosquitto says so in an acknowledgement, where the standard has no such reason.
+        // Mosquitto sends this code in an acknowledgement, where the standard does not allow it.
         ConnectionError::MqttState(StateError::Deserialization(PacketError::InvalidConnectReturnCode(TOO_LARGE))) => {
             Failure::new(FailureKind::Unreachable, "the broker refused the message: PacketTooLarge").of_message(true)
         }
@@ -113,7 +113,8 @@ impl Client for AsyncClient {
     }
 }
 
-/// Whether a broker without MQTT 5 answers CONNECT this way. Its CONNACK is no valid packet of MQTT 5, and some just close.
+/// Whether this is how a broker without MQTT 5 responds to CONNECT. Its CONNACK is not a valid MQTT 5 packet, and some
+/// brokers just close the connection.
 fn may_lack_version_5(error: &ConnectionError) -> bool {
     use ConnectReturnCode::{RefusedProtocolVersion, UnsupportedProtocolVersion};
     match error {
@@ -129,7 +130,7 @@ fn may_lack_version_5(error: &ConnectionError) -> bool {
     }
 }
 
-/// Whether only a change can mend it.
+/// Whether the refusal persists until somebody changes a configuration.
 fn is_lasting(reason: ConnectReturnCode) -> bool {
     use ConnectReturnCode as Code;
     !matches!(
