@@ -1,8 +1,8 @@
-//! The platform's APIs that objects belong to.
+//! The Cumulocity APIs that objects belong to.
 
 use crate::base::message::ApiName;
 
-/// An API whose objects notifications tell about; its name stands in line 2 of a frame and in subscriptions.
+/// An API that produces notifications. Its name appears in subscriptions and in line 2 of a notification frame.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
 pub enum Api {
     /// `measurements`
@@ -18,7 +18,7 @@ pub enum Api {
 }
 
 impl Api {
-    /// All of them.
+    /// All APIs.
     pub const ALL: [Self; 5] = [Self::Measurements, Self::ManagedObjects, Self::Events, Self::Alarms, Self::Operations];
 
     /// The name on the wire.
@@ -33,8 +33,7 @@ impl Api {
         }
     }
 
-    /// The name under which a subscription takes this API's messages of its source and of all that is below it, where the API
-    /// has one.
+    /// The name that subscribes to this API for a source and all its descendants, if the API supports that.
     #[must_use]
     pub const fn with_children(self) -> Option<&'static str> {
         match self {
@@ -44,7 +43,7 @@ impl Api {
         }
     }
 
-    /// The API of a message; `None` if it belongs to another family.
+    /// Returns the API with this name, or `None` if the name belongs to another protocol family.
     #[must_use]
     pub fn of(name: &ApiName) -> Option<Self> {
         Self::ALL.into_iter().find(|api| api.as_str() == name.as_str())

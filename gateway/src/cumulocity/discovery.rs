@@ -1,5 +1,5 @@
-//! `/platform` and what clients ask before anything else (Cumulocity OpenAPI, "Platform API"): where things are, whose they
-//! are, and how to log in. Links lead only to what there is: `audit` is not among them.
+//! `/platform` and the other resources that clients request first (Cumulocity OpenAPI, "Platform API"): API links, the
+//! current tenant and login options. Only implemented APIs are linked, so `audit` is missing.
 
 use axum::extract::State;
 use axum::response::Response;
@@ -11,16 +11,15 @@ use super::reply::found;
 use crate::cumulocity::AppState;
 use crate::http::caller::{Caller, Origin};
 
-/// The resource of one API: its path, its collection and the queries that have names.
+/// The root resource of one API: its path, its collection and its named queries.
 struct Resource {
-    /// Its member in `/platform`.
+    /// The field name in `/platform`.
     name: &'static str,
-    /// Its media type.
     media: &'static str,
     path: &'static str,
-    /// Its collection under `path`, with the member that holds its elements.
+    /// The collection under `path`, and the field that holds its elements.
     collection: Option<(&'static str, &'static str)>,
-    /// Links by name, with the rest of their path.
+    /// The name of each link and its path relative to `path`.
     links: &'static [(&'static str, &'static str)],
 }
 
@@ -131,7 +130,7 @@ impl Resource {
         let links = self.links.iter().map(|(name, rest)| ((*name).to_owned(), format!("{own}{rest}").into()));
         let mut resource: Map<_, _> = links.collect();
         if let Some((collection, elements)) = self.collection {
-            // The platform's own answers hold no elements here; one of the clients wants a list for `references`.
+            // Cumulocity returns no elements here. One client requires an array for `references`.
             let none = if elements == "references" { json!([]) } else { Value::Null };
             resource.insert(collection.to_owned(), json!({"self": format!("{own}/{collection}"), elements: none}));
         }
@@ -140,7 +139,7 @@ impl Resource {
     }
 }
 
-/// GET of `/platform`.
+/// GET `/platform`.
 pub(crate) async fn platform(caller: Caller, headers: HeaderMap) -> Response {
     let base = &caller.base_url;
     let mut platform: Map<_, _> =
@@ -149,19 +148,19 @@ pub(crate) async fn platform(caller: Caller, headers: HeaderMap) -> Response {
     found(&headers, "platformapi", Value::from(platform).to_string().into_bytes())
 }
 
-/// GET of one API's resource, as `/alarm`.
+/// GET the root resource of one API, such as `/alarm`.
 pub(crate) async fn resource(caller: Caller, uri: Uri, headers: HeaderMap) -> Result<Response, ApiError> {
     let resource = RESOURCES.iter().find(|resource| resource.path == uri.path());
     let resource = resource.ok_or_else(|| ApiError::not_found("general", "There is nothing at this path."))?;
     Ok(found(&headers, resource.media, resource.render(&caller.base_url).to_string().into_bytes()))
 }
 
-/// The paths of [`resource`].
+/// The paths that [`resource`] serves.
 pub(crate) fn resources() -> impl Iterator<Item = &'static str> {
     RESOURCES.iter().map(|resource| resource.path)
 }
 
-/// GET of `/tenant/currentTenant`.
+/// GET `/tenant/currentTenant`.
 pub(crate) async fn tenant(caller: Caller, headers: HeaderMap) -> Response {
     let base = &caller.base_url;
     let domain = base.split_once("://").map_or("", |(_, rest)| rest).split(['/', ':']).next();
@@ -176,7 +175,7 @@ pub(crate) async fn tenant(caller: Caller, headers: HeaderMap) -> Response {
     found(&headers, "currenttenant", body.to_string().into_bytes())
 }
 
-/// GET of `/tenant/loginOptions`, for anybody: Basic is the only way to begin. Devices get tokens over MQTT.
+/// GET `/tenant/loginOptions`, without authentication. Basic is the only login method. Devices get tokens over MQTT.
 pub(crate) async fn login_options(State(_): AppState, Origin(base): Origin, headers: HeaderMap) -> Response {
     let own = format!("{base}/tenant/loginOptions");
     let option = json!({

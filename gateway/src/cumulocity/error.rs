@@ -1,4 +1,4 @@
-//! Errors in the platform's form, `{error, message, info}`.
+//! Errors in Cumulocity's format, `{error, message, info}`.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -21,12 +21,12 @@ pub struct ApiError {
     pub(super) error: Cow<'static, str>,
     pub(super) message: Cow<'static, str>,
     header: Option<(&'static str, &'static str)>,
-    /// The place of the object at fault in a request with several.
+    /// The index of the object that failed in a bulk request.
     failed_item: Option<usize>,
 }
 
 impl ApiError {
-    /// An error with the platform's identifier and a text.
+    /// Creates an error from a Cumulocity error identifier and a message.
     pub fn new(status: StatusCode, error: impl Into<Cow<'static, str>>, message: impl Into<Cow<'static, str>>) -> Self {
         Self { status, error: error.into(), message: message.into(), header: None, failed_item: None }
     }
@@ -36,29 +36,29 @@ impl ApiError {
         self.status.is_server_error()
     }
 
-    /// The same error, of the object at this place in a request with several.
+    /// Attributes the error to the object at `index` in a bulk request.
     pub(crate) fn of_item(self, place: usize) -> Self {
         Self { failed_item: Some(place), ..self }
     }
 
-    /// The same error where there is only one object.
+    /// Removes the index, for a request with a single object.
     pub(crate) fn alone(self) -> Self {
         Self { failed_item: None, ..self }
     }
 
-    /// 404 of the API `api`.
+    /// A 404 error with the identifier prefix `api`.
     pub fn not_found(api: &str, message: impl Into<Cow<'static, str>>) -> Self {
         Self::new(StatusCode::NOT_FOUND, format!("{api}/Not Found"), message)
     }
 
-    /// 422 with a text of its own.
+    /// A 422 error with a custom message.
     pub fn unprocessable(message: impl Into<Cow<'static, str>>) -> Self {
         Problem::new(Kind::Invalid, message).into()
     }
 
-    /// 422 for a parameter that is no date, in the platform's words.
+    /// A 422 error for an invalid date parameter, in Cumulocity's wording.
     pub fn no_date(parameter: &str, value: &str, reason: impl fmt::Display) -> Self {
-        // What a client wrote comes back, but not all of a long one.
+        // The value is echoed to the client, so truncate it.
         let value: String = value.chars().take(MAX_ECHO_CHARS).collect();
         let error = format!("{value} is not a valid date./Invalid Data");
         Self::new(StatusCode::UNPROCESSABLE_ENTITY, error, format!("{parameter}: {reason}"))

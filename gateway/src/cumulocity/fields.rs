@@ -1,4 +1,4 @@
-//! Fields that all objects have: ids, names, links to themselves.
+//! Fields that all objects have: ids, names and `self` links.
 
 use std::borrow::Cow;
 
@@ -6,10 +6,10 @@ use bytes::Bytes;
 
 use crate::base::json::{self, Invalid, MAX_NAME_CHARS, is_too_long};
 
-/// Where managed objects are, with the slash at its end.
+/// Includes the trailing slash.
 pub(crate) const PATH: &str = "/inventory/managedObjects/";
 
-/// Reads an id from a path or a parameter: decimal digits, at most 2^63 - 1.
+/// Parses an id in a path or parameter: decimal digits, at most 2^63 - 1.
 #[must_use]
 pub fn parse_id(text: &str) -> Option<u64> {
     let digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
@@ -17,10 +17,10 @@ pub fn parse_id(text: &str) -> Option<u64> {
     Some(id.cast_unsigned())
 }
 
-/// Reads an id from a raw JSON value; clients send it as a string or as a number.
+/// Parses an id from a raw JSON value. Clients send it as a string or as a number.
 ///
 /// # Errors
-/// When it is neither; the error names `field`.
+/// If the value is not a valid id. The error names `field`.
 pub fn id_value(raw: &str, field: &str) -> Result<u64, Invalid> {
     let text = match raw.strip_prefix('"') {
         Some(rest) => rest.strip_suffix('"').unwrap_or(rest),
@@ -29,10 +29,10 @@ pub fn id_value(raw: &str, field: &str) -> Result<u64, Invalid> {
     parse_id(text).ok_or_else(|| Invalid::new(field, "must be an id of decimal digits"))
 }
 
-/// Reads a raw JSON value as a text, as the platform does: numbers and booleans are what they look like.
+/// Reads a raw JSON scalar as a string. Like Cumulocity, converts numbers and booleans to their literal text.
 ///
 /// # Errors
-/// For an object or an array; the error names `field`.
+/// If the value is an object or an array. The error names `field`.
 pub(crate) fn scalar_text<'a>(raw: &'a str, field: &str) -> Result<Cow<'a, str>, Invalid> {
     match raw.as_bytes().first() {
         Some(b'"') => json::string(raw, field),
@@ -41,7 +41,7 @@ pub(crate) fn scalar_text<'a>(raw: &'a str, field: &str) -> Result<Cow<'a, str>,
     }
 }
 
-/// Appends the member `name` whose raw value [`scalar_text`] reads as `text`.
+/// Appends the string field `name`. `text` is the result of [`scalar_text`] for `raw`.
 pub(crate) fn push_text(name: &str, raw: &str, text: &str, out: &mut Vec<u8>) {
     if raw.starts_with('"') {
         json::push_member(name, raw, out);
@@ -50,7 +50,7 @@ pub(crate) fn push_text(name: &str, raw: &str, text: &str, out: &mut Vec<u8>) {
     }
 }
 
-/// A fragment's or series' name that is empty or too long is refused.
+/// Rejects a fragment or series name that is empty or too long.
 pub(crate) fn check_name(name: &str) -> Result<(), Invalid> {
     match name {
         "" => Err(Invalid::new("", "the name of a fragment or series is empty")),
@@ -61,19 +61,20 @@ pub(crate) fn check_name(name: &str) -> Result<(), Invalid> {
     }
 }
 
-/// The platform's wording for mandatory members, given with whether they are present: one error for all that are missing.
+/// Builds one error for all missing mandatory fields, in Cumulocity's wording. `fields` pairs each name with whether it
+/// is present.
 pub(crate) fn missing(fields: &[(&str, bool)]) -> Invalid {
     let names: Vec<_> = fields.iter().filter(|(_, present)| !present).map(|(name, _)| *name).collect();
     Invalid::new("", format!("Following mandatory fields should be included: {}", names.join(",")))
 }
 
-/// The body of the notification that an object is gone: `{"id":"…"}`.
+/// The body of a DELETE notification: `{"id":"…"}`.
 #[must_use]
 pub fn deletion(id: u64) -> Bytes {
     format!("{{\"id\":\"{id}\"}}").into()
 }
 
-/// Appends `"self":"BASE/PATH/ID"`, with `/CHILD` behind it unless `child` is empty.
+/// Appends `"self":"BASE/PATH/ID"`, followed by `/CHILD` unless `child` is empty.
 pub(crate) fn push_self(base_url: &str, path: &str, id: u64, child: &str, out: &mut Vec<u8>) {
     out.extend_from_slice(b"\"self\":\"");
     json::write_escaped(base_url, out);

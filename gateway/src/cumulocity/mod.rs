@@ -39,37 +39,37 @@ use crate::base::message::Tenant;
 use crate::http::shared_state::{Core, HandlerState};
 use crate::line::routes_in_force::Route;
 
-/// What these APIs have beside the core, whose fields are reached through it.
+/// The state of the Cumulocity APIs. It dereferences to the shared core.
 pub struct App {
-    /// What all families share.
+    /// The state that all protocol families share.
     pub core: Arc<Core>,
-    /// Managed objects that exist.
+    /// The in-memory index of managed objects.
     pub sources: Arc<Sources>,
-    /// Devices that are watched for silence.
+    /// The availability of monitored devices.
     pub availability: Availability,
-    /// Locks on objects that are being changed; that of a device is also the lock of its alarms.
+    /// Locks on objects that are being changed. A device's lock also protects its alarms.
     pub objects: KeyedLocks<u64>,
-    /// Locks on external ids that are being bound or unbound; taken after those on objects.
+    /// Locks on external ids that are being bound or unbound. Take them after the object locks.
     pub external_ids: KeyedLocks<(Tenant, ExternalId)>,
-    /// Contents of files.
+    /// The contents of files.
     pub binaries: Arc<Contents>,
-    /// Which subscriptions a message concerns.
+    /// Finds the subscriptions that match a message.
     pub index: Arc<Index>,
     /// Announces devices that have a new operation.
     pub new_operations: broadcast::Sender<u64>,
-    /// Makes and verifies consumer tokens.
+    /// Issues and verifies consumer tokens.
     pub tokens: ConsumerTokens,
 }
 
 impl App {
-    /// Puts a subscription in force. The line knows it before a message can find it.
+    /// Activates a subscription. The engine gets its route before any message can match it.
     pub(crate) fn put_in_force(&self, subscription: Subscription, route: Route) {
         let tenant = route.topic.tenant.clone();
         self.routes.insert(route);
         self.index.insert(&tenant, subscription);
     }
 
-    /// Puts a subscription out of force, if it is there.
+    /// Deactivates a subscription, if it is active.
     pub(crate) fn put_out_of_force(&self, tenant: &Tenant, id: u64) {
         self.index.remove(tenant, id);
         self.routes.remove(tenant, id);

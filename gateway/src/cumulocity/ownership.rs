@@ -1,5 +1,5 @@
-//! The owner of a managed object needs no role for it: not to read, change and delete it, not to send and read its data, not to
-//! read and add its external ids, and not to link it to or unlink it from other objects of the same owner.
+//! Authorization by ownership. The owner of a managed object needs no role to read, update or delete it, to send and
+//! read its data, to read and add its external ids, or to link and unlink it with other objects of the same owner.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,8 @@ use super::error::ApiError;
 use crate::access::{Principal, Role};
 use crate::http::caller::Caller;
 
-/// Who asks, if they have the role or own all `objects`, which then are some. Owners are looked up only for those without the role.
+/// Returns the caller's principal if it has `role`, or if `objects` is not empty and it owns them all. Owners are only
+/// looked up for callers without the role.
 pub(crate) async fn require<'a>(
     app: &App,
     caller: &'a Caller,
@@ -30,7 +31,7 @@ pub(crate) async fn require<'a>(
     .bind(principal.tenant.as_str())
     .bind(&*principal.user)
     .fetch_one(&app.store);
-    // Boxed, or every request would carry room for it.
+    // Boxed to keep this large future out of every request's state.
     let owned: i64 = Box::pin(owned).await?;
     if objects.is_empty() || owned.cast_unsigned() < objects.len() as u64 {
         return Err(denied.into());

@@ -1,4 +1,4 @@
-//! Paging: the parameters of a list request and the envelope of its answer, the same for every collection.
+//! Paging for all collections: the parameters of a list request and the envelope of its response.
 
 use std::borrow::Cow;
 
@@ -9,34 +9,34 @@ use super::fields::push_decimal;
 use crate::base::json;
 use crate::http::request::path_segment;
 
-/// Bytes of one page of a list.
+/// Maximum size of one page in bytes.
 pub const MAX_BYTES: usize = 16 << 20;
-/// Largest `pageSize`; a larger one is taken for it.
+/// Larger values of `pageSize` are clamped to this.
 pub const MAX_SIZE: u32 = 2000;
 const DEFAULT_SIZE: u32 = 5;
 
-/// The decoded parameters of a request, in its order.
+/// The decoded query parameters of a request, in their original order.
 pub type Query<'a> = [(Cow<'a, str>, Cow<'a, str>)];
 
-/// Which page of a collection is wanted.
+/// The requested page of a collection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PageRequest {
     /// `currentPage`, from 1. A page past the end is empty: clients page until they get an empty array.
     pub current: u32,
-    /// `pageSize`, 1 to [`MAX_SIZE`], 5 where not given.
+    /// `pageSize`, from 1 to [`MAX_PAGE_SIZE`]. Defaults to 5.
     pub size: u32,
-    /// `withTotalPages`: the answer tells how many pages there are.
+    /// `withTotalPages`: include the number of pages in the response.
     pub with_total_pages: bool,
-    /// `withTotalElements`: the answer tells how many elements there are.
+    /// `withTotalElements`: include the number of elements in the response.
     pub with_total_elements: bool,
 }
 
 impl PageRequest {
-    /// Reads the paging parameters; the first of several with one name counts, others are left alone. Numbers that are too small or too
-    /// large stand for the nearest one that is not.
+    /// Parses the paging parameters. The first of a repeated parameter wins, and other parameters are ignored. Numbers
+    /// out of range are clamped.
     ///
     /// # Errors
-    /// Names the parameter that is no number.
+    /// Names the parameter that is not an integer.
     pub fn parse(query: &Query<'_>) -> Result<Self, ApiError> {
         Ok(Self {
             current: number(query, "currentPage")?.unwrap_or(1).max(1),
@@ -65,17 +65,17 @@ impl PageRequest {
     }
 }
 
-/// The value of the first parameter of that name.
+/// Returns the value of the first parameter with this name.
 pub(crate) fn parameter<'q>(query: &'q Query<'_>, name: &str) -> Option<&'q str> {
     query.iter().find(|(other, _)| other == name).map(|(_, value)| &**value)
 }
 
-/// A parameter that is `true` or not, in any case since Python clients write `True`.
+/// Whether a parameter is `true`. Case-insensitive, because Python clients send `True`.
 pub(crate) fn flag(query: &Query<'_>, name: &str) -> bool {
     flag_or(query, name, false)
 }
 
-/// A parameter that is `true` or `false`, in any case; `default` for anything else.
+/// Parses `true` or `false`, case-insensitively. Returns `default` for anything else.
 pub(crate) fn flag_or(query: &Query<'_>, name: &str, default: bool) -> bool {
     match parameter(query, name) {
         Some(value) if value.eq_ignore_ascii_case("true") => true,
@@ -84,7 +84,7 @@ pub(crate) fn flag_or(query: &Query<'_>, name: &str, default: bool) -> bool {
     }
 }
 
-/// A number of 32 bits, with a sign; below zero is zero.
+/// Parses a signed 32-bit integer. Negative values become zero.
 fn number(query: &Query<'_>, name: &str) -> Result<Option<u32>, ApiError> {
     let refusal = || {
         let message = format!("{name}: must be a whole number");
@@ -94,25 +94,25 @@ fn number(query: &Query<'_>, name: &str) -> Result<Option<u32>, ApiError> {
     parameter(query, name).map(parse).transpose()
 }
 
-/// The answer to a list request around its elements.
+/// The fields of a list response that surround its elements.
 #[derive(Clone, Copy, Debug)]
 pub struct Envelope<'a> {
-    /// URL of the collection without a query.
+    /// The collection's URL without a query.
     pub url: &'a str,
-    /// The parameters of the request; the links repeat them.
+    /// The request's parameters, which the links repeat.
     pub query: &'a Query<'a>,
-    /// Name of the array, as `measurements`.
+    /// The name of the array, such as `measurements`.
     pub name: &'a str,
-    /// The page. Where an API always tells the total of pages, set the flag here.
+    /// The requested page. An API that always reports the number of pages sets the flag here.
     pub page: PageRequest,
-    /// Whether elements follow the page; only then there is a `next`.
+    /// Whether more elements follow, in which case there is a `next` link.
     pub more: bool,
-    /// The number of all elements, where the page wants it.
+    /// The total number of elements, if requested.
     pub total: Option<u64>,
 }
 
 impl Envelope<'_> {
-    /// Appends the collection on one line; `push` appends one element.
+    /// Appends the collection as one line of JSON. `push` appends one element.
     pub fn render<T>(
         &self,
         elements: impl IntoIterator<Item = T>,

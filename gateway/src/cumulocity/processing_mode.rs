@@ -4,16 +4,17 @@ use crate::base::json::Invalid;
 use crate::line::backlog::MissedTopics;
 use crate::line::pipeline::Request;
 
-/// How a request is carried out: its mode, and what a full topic does to it.
+/// How a request is processed: its mode, and how it handles full topics.
 #[derive(Clone, Debug)]
 pub struct Processing {
     pub(crate) mode: ProcessingMode,
-    /// Set for MQTT publications. They are acknowledged although a topic is full, so the other topics must get their messages.
+    /// Set for MQTT publications. They are acknowledged even if a topic is full, so the other topics must still get
+    /// their messages.
     pub(crate) missed: Option<MissedTopics>,
 }
 
 impl Processing {
-    /// That of an HTTP request without the header.
+    /// The options of an HTTP request without the header.
     pub(crate) fn persistent() -> Self {
         Self { mode: ProcessingMode::Persistent, missed: None }
     }
@@ -23,27 +24,27 @@ impl Processing {
         self.mode.stores()
     }
 
-    /// The same for the object at `index` in a group whose objects succeed or fail one by one.
+    /// Returns the options for the object at `index` in a batch whose objects succeed or fail independently.
     pub(crate) fn for_object(&self, index: usize) -> Self {
         Self { mode: self.mode, missed: self.missed.as_ref().map(|missed| missed.for_request(index)) }
     }
 
-    /// An empty request to the pipeline.
+    /// Creates an empty pipeline request.
     pub(crate) fn into_request(self) -> Request {
         Request { missed: self.missed, ..Request::default() }
     }
 }
 
-/// What becomes of an object, from the header `X-Cumulocity-Processing-Mode`. Subscriptions hear of it in every mode.
+/// The value of the header `X-Cumulocity-Processing-Mode`. Subscriptions are notified in every mode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ProcessingMode {
-    /// It is stored.
+    /// The object is stored.
     Persistent,
-    /// It is not stored.
+    /// The object is not stored.
     Transient,
-    /// It is stored; on the platform, real-time notifications and streaming analytics do not hear of it.
+    /// The object is stored. In Cumulocity, it bypasses real-time notifications and streaming analytics.
     Quiescent,
-    /// It is not stored; on the platform, it is for streaming analytics only.
+    /// The object is not stored. In Cumulocity, it only goes to streaming analytics.
     Cep,
 }
 
@@ -51,10 +52,10 @@ impl ProcessingMode {
     /// Name of the header.
     pub const HEADER: &str = "X-Cumulocity-Processing-Mode";
 
-    /// Reads the header; without one the mode is PERSISTENT.
+    /// Parses the header. The default is PERSISTENT.
     ///
     /// # Errors
-    /// For a mode that does not exist.
+    /// If the mode is unknown.
     pub fn of(header: Option<&[u8]>) -> Result<Self, Invalid> {
         const MODES: [(&str, ProcessingMode); 4] = [
             ("PERSISTENT", ProcessingMode::Persistent),

@@ -1,15 +1,15 @@
-//! How objects are answered: the status, the media type and whether there is a body.
+//! Builds responses for objects: the status, the media type and whether there is a body.
 
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use hyper::header::{ACCEPT, CONTENT_TYPE, HeaderValue, LOCATION};
 use hyper::{HeaderMap, StatusCode};
 
-/// How a changed or made object is answered: without an `Accept` header there is no body, as on the platform.
+/// The response to a create or update. As in Cumulocity, it has no body unless the request has an `Accept` header.
 pub(crate) struct Reply {
     pub(crate) status: StatusCode,
     pub(crate) location: Option<String>,
-    /// The vendor media type, without the prefix, as `measurement`.
+    /// The vendor media type without its prefix, such as `measurement`.
     pub(crate) media: &'static str,
 }
 
@@ -31,17 +31,17 @@ impl Reply {
     }
 }
 
-/// The vendor type for clients that ask for one, else plain JSON. Nobody gets a 406.
+/// Returns the vendor type if the client asks for one, otherwise plain JSON. There is never a 406.
 fn media_type(accept: &[u8], media: &str) -> HeaderValue {
     if memchr::memmem::find(accept, b"vnd.com.nsn.cumulocity").is_some() {
         let vendor = ["application/vnd.com.nsn.cumulocity.", media, "+json;charset=UTF-8;ver=0.9"].concat();
-        vendor.try_into().expect("invariant: the names of media types are plain")
+        vendor.try_into().expect("invariant: media type names are valid in a header")
     } else {
         HeaderValue::from_static("application/json")
     }
 }
 
-/// A read object or collection.
+/// Builds the response to a GET of an object or a collection.
 pub(crate) fn found(headers: &HeaderMap, media: &'static str, body: Vec<u8>) -> Response {
     let accept = headers.get(ACCEPT).map_or(&b""[..], |accept| accept.as_bytes());
     ([(CONTENT_TYPE, media_type(accept, media))], body).into_response()

@@ -1,4 +1,4 @@
-//! What the platform's requests have in common.
+//! Request parsing shared by the Cumulocity APIs.
 
 use std::convert::Infallible;
 
@@ -18,7 +18,7 @@ use crate::base::json::{Invalid, Limits, Members};
 use crate::cumulocity::App;
 use crate::http::problem::Problem;
 
-/// The id behind the two names of a collection, as in `/inventory/managedObjects/1`; `None` for what cannot be one.
+/// The id in the third path segment, as in `/inventory/managedObjects/1`. `None` if it is not a valid id.
 pub(crate) struct Id(pub(crate) Option<u64>);
 
 impl<S: Sync> FromRequestParts<S> for Id {
@@ -29,7 +29,7 @@ impl<S: Sync> FromRequestParts<S> for Id {
     }
 }
 
-/// Where a request may hold many objects but holds one, that one is limited, too.
+/// Applies the size limit for single objects to a request that could have been a bulk request.
 pub(crate) fn check_one(app: &App, body: &[u8]) -> Result<(), ApiError> {
     let limit = app.config.limits.body_bytes;
     if body.len() > limit {
@@ -40,7 +40,7 @@ pub(crate) fn check_one(app: &App, body: &[u8]) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// A page of rendered elements, of `total` there are.
+/// Renders a page of JSON elements from a collection of `total` elements.
 pub(crate) fn listed(
     url: &str,
     query: &Query<'_>,
@@ -56,7 +56,7 @@ pub(crate) fn listed(
     body
 }
 
-/// Reads the objects of a collection, at most `most`; an error tells the place of the one at fault.
+/// Parses up to `max_elements` objects of a collection. An error includes the index of the invalid object.
 pub(crate) fn elements<'a, T>(
     members: &Members<'a>,
     many: &str,
@@ -81,7 +81,7 @@ pub(crate) fn elements<'a, T>(
     elements.into_iter().enumerate().map(read).collect()
 }
 
-/// What becomes of the objects of a request. Only requests made for MQTT publications have the extension `MissedTopics`.
+/// Returns a request's processing options. Only requests for MQTT publications have the extension `MissedTopics`.
 pub(crate) fn processing_mode(headers: &HeaderMap, extensions: &Extensions) -> Result<Processing, ApiError> {
     static HEADER: HeaderName = HeaderName::from_static("x-cumulocity-processing-mode");
     let mode = ProcessingMode::of(headers.get(&HEADER).map(HeaderValue::as_bytes))?;

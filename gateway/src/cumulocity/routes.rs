@@ -1,4 +1,4 @@
-//! The paths of Cumulocity's APIs.
+//! The HTTP routes of the Cumulocity APIs.
 
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ use super::{App, discovery};
 use crate::http::routes::{Route, route};
 use crate::http::shortcuts::Shortcut;
 
-/// Where locks are taken or memory is changed.
+/// The routes whose handlers take locks or change in-memory state.
 pub(crate) fn changing() -> impl Iterator<Item = Route<Arc<App>>> {
     inventory_routes().chain(object_routes()).chain(subscription_routes())
 }
@@ -66,12 +66,12 @@ fn inventory_routes() -> impl Iterator<Item = Route<Arc<App>>> {
         route("/inventory/managedObjects/{id}/availability", "GET", get(inventory::availability)),
         route("/identity/search", "POST", post(identity::search)),
         route("/identity/globalIds/{id}/externalIds", "GET, POST", get(identity::list).post(identity::create)),
-        // A value may hold slashes that the client did not encode.
+        // A value may contain slashes that the client did not encode.
         route("/identity/externalIds/{type}/{*externalId}", "GET, DELETE", get(identity::get).delete(identity::delete)),
     ])
 }
 
-/// Objects that belong to a managed object, where they are changed in place.
+/// The routes that modify objects belonging to a managed object.
 fn object_routes() -> impl Iterator<Item = Route<Arc<App>>> {
     [
         route(
@@ -123,7 +123,7 @@ fn subscription_routes() -> impl Iterator<Item = Route<Arc<App>>> {
     .into_iter()
 }
 
-/// Those of [`others`] that come most often.
+/// Fast paths for the most frequent of the [`stateless_routes`].
 pub(crate) fn shortcuts(app: &Arc<App>) -> [Shortcut; 2] {
     [
         Shortcut::post("/measurement/measurements", making::create::<Measurement>, app.clone()),
@@ -131,7 +131,7 @@ pub(crate) fn shortcuts(app: &Arc<App>) -> [Shortcut; 2] {
     ]
 }
 
-/// What takes no locks and changes no memory, and so needs no task of its own.
+/// The routes whose handlers take no locks and change no in-memory state, and so need no task of their own.
 pub(crate) fn others() -> impl Iterator<Item = Route<Arc<App>>> {
     let resources = discovery::resources().map(|path| route(path, "GET", get(discovery::resource)));
     resources.chain([

@@ -1,7 +1,7 @@
 //! Alarms: `{"source":{"id"},"type","text","time","severity","status",FRAGMENT:…}`.
 //!
-//! An alarm that is ACTIVE or ACKNOWLEDGED is open. As long as one is, further alarms of its device and type are occurrences of
-//! it: they count, and tell when it was first and last there.
+//! An alarm is open while it is ACTIVE or ACKNOWLEDGED. Further alarms with the same device and type are then
+//! de-duplicated: they increment its count and update the times of its first and last occurrence.
 
 use std::borrow::Cow;
 
@@ -20,9 +20,9 @@ use crate::cumulocity::error::ApiError;
 use crate::cumulocity::fields::{check_name, missing, push_decimal};
 use crate::cumulocity::paging::{Query, flag_or, parameter};
 
-/// How the API calls its objects.
+/// The names that the API uses for alarms.
 pub const NAMES: Names = Names { one: "alarm", collection: "alarmcollection", many: "alarms" };
-/// The parameters that select alarms.
+/// The query parameters that filter alarms.
 pub const PARAMETERS: &[&str] = &[
     "source",
     "withSourceAssets",
@@ -42,15 +42,15 @@ pub const PARAMETERS: &[&str] = &[
     "lastUpdatedTo",
     "revert",
 ];
-/// The states of an alarm.
+/// All alarm statuses.
 pub const STATUSES: [&str; 3] = ["ACTIVE", "ACKNOWLEDGED", CLEARED];
-/// The severities of an alarm, with the names under which a device tells how many open ones it has.
+/// All severities, each with its key in the device's `c8y_ActiveAlarmsStatus` fragment.
 pub(super) const SEVERITIES: [(&str, &str); 4] =
     [("CRITICAL", "critical"), ("MAJOR", "major"), ("MINOR", "minor"), ("WARNING", "warning")];
-/// The state of an alarm that is over.
+/// The status of a resolved alarm.
 pub const CLEARED: &str = "CLEARED";
 const PATH: &str = "/alarm/alarms/";
-/// Members that only the gateway sets.
+/// Fields that only the gateway sets.
 const SET_HERE: [&str; 3] = ["count", "firstOccurrenceTime", "history"];
 /// Cumulocity OpenAPI: "A request will be rejected when non-modifiable properties are provided".
 const RULES: Rules = Rules {
@@ -63,43 +63,43 @@ const RULES: Rules = Rules {
 /// An alarm as a client sent it.
 #[derive(Clone, Debug)]
 pub struct NewAlarm {
-    /// What it has in common with other objects; its members hold `status` and `severity`, too.
+    /// The fields common to all object types. `rest` also contains `status` and `severity`.
     pub object: NewObject,
     status: &'static str,
     severity: &'static str,
 }
 
-/// An alarm as it is stored.
+/// A stored alarm.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Alarm {
-    /// Its id.
+    /// The alarm id.
     pub id: u64,
-    /// The device.
+    /// The id of the source device.
     pub source: u64,
-    /// `type`; it also stands in the body, as do `time`, `status` and `severity`.
+    /// `type`. It is also in the body, as are `time`, `status` and `severity`.
     pub kind: Box<str>,
     /// `time` of the last occurrence, in milliseconds since 1970.
     pub time_ms: i64,
-    /// `time` of the first one.
+    /// `time` of the first occurrence.
     pub first_ms: i64,
-    /// Occurrences.
+    /// The number of occurrences.
     pub count: i64,
-    /// When it was created, in milliseconds since 1970.
+    /// Creation time, in milliseconds since 1970.
     pub created_ms: i64,
-    /// When it was last changed.
+    /// Time of the last change.
     pub updated_ms: i64,
     /// One of [`STATUSES`].
     pub status: Box<str>,
     /// CRITICAL, MAJOR, MINOR or WARNING.
     pub severity: Box<str>,
-    /// As `rest` of [`NewObject`].
+    /// The JSON fields, in the format of [`NewObject::rest`].
     pub body: Bytes,
 }
 
-/// Reads one alarm; without a status it is ACTIVE.
+/// Parses one alarm. The status defaults to ACTIVE.
 ///
 /// # Errors
-/// Names the first member that is wrong, or all mandatory ones that are missing.
+/// Names the first invalid field, or all missing mandatory fields.
 pub fn parse(members: &Members<'_>) -> Result<NewAlarm, Invalid> {
     let of_client = members.without(&SET_HERE);
     let required = ["source", "type", "severity", "text", "time"];
@@ -117,10 +117,10 @@ pub fn parse(members: &Members<'_>) -> Result<NewAlarm, Invalid> {
     Ok(NewAlarm { object, status, severity })
 }
 
-/// Reads the alarm that `POST /alarm/alarms/upsert` raises if none is open: only its source and type have to be given.
+/// Parses the alarm that `POST /alarm/alarms/upsert` raises if none is open. Only source and type are mandatory.
 ///
 /// # Errors
-/// As [`parse`].
+/// See [`parse`].
 pub fn parse_upsert(members: &Members<'_>, now_ms: i64) -> Result<NewAlarm, Invalid> {
     let mut full = Vec::new();
     for Member { name, raw } in members.iter().filter(|member| !json::is_null(member.raw)) {
@@ -151,21 +151,21 @@ fn severity(raw: &str) -> Result<&'static str, Invalid> {
     word(raw, "severity", &SEVERITIES.map(|(name, _)| name))
 }
 
-/// Reads a raw value as one of a few words.
+/// Parses a raw JSON value that must be one of the `allowed` strings.
 pub(crate) fn word(raw: &str, field: &str, words: &[&'static str]) -> Result<&'static str, Invalid> {
     let text = json::string(raw, field)?;
     let refusal = || Invalid::new(field, format!("must be one of {}", words.join(", ")));
     words.iter().copied().find(|word| *word == text).ok_or_else(refusal)
 }
 
-/// Reads the filter's parameters; the first of several with one name counts, unknown ones are left alone. States and severities may
-/// be in any case, and unknown ones find nothing.
+/// Parses the filter parameters. The first of a repeated parameter wins, and unknown parameters are ignored. Statuses
+/// and severities are case-insensitive, and unknown values match nothing.
 ///
 /// # Errors
-/// Names the parameter whose value cannot be used.
+/// Names the parameter with an invalid value.
 pub fn filter(query: &Query<'_>) -> Result<Filter, ApiError> {
     let words = |name| texts_parameter(query, name).iter().map(|word| word.to_ascii_uppercase().into()).collect();
-    // `type` is a comma-separated list, so it cannot name a type that has a comma, or blanks at its ends.
+    // `type` is a comma-separated list, so it cannot express a type with a comma or with leading or trailing spaces.
     let kinds = match (text_parameter(query, "exactType")?, texts_parameter(query, "type")) {
         (None, kinds) => kinds,
         (Some(kind), kinds) if kinds.is_empty() => vec![kind],
@@ -180,11 +180,11 @@ pub fn filter(query: &Query<'_>) -> Result<Filter, ApiError> {
     })
 }
 
-/// Reads the body of a PUT on the collection. Clients send whole alarms, of which only the status counts (Cumulocity OpenAPI:
-/// "Currently, only the status of alarms can be modified").
+/// Parses the body of a PUT on the collection. Clients send whole alarms, but only the status is used (Cumulocity
+/// OpenAPI: "Currently, only the status of alarms can be modified").
 ///
 /// # Errors
-/// When there is no status, or no known one, or a time filter.
+/// If the status is missing or unknown, or the body contains a time filter.
 pub fn parse_status(body: &[u8], limits: &Limits) -> Result<&'static str, Invalid> {
     // go-c8y-cli sends `createdFrom` and `createdTo` in the body. Ignoring them would change more alarms than intended.
     const TIME_FILTERS: [&str; 6] =
@@ -197,7 +197,7 @@ pub fn parse_status(body: &[u8], limits: &Limits) -> Result<&'static str, Invali
 }
 
 impl Alarm {
-    /// The alarm that `new` becomes.
+    /// Creates the stored form of a new alarm.
     #[must_use]
     pub fn created(id: u64, new: NewAlarm, now_ms: i64) -> Self {
         let NewAlarm { object: NewObject { source, kind, time_ms, rest, .. }, status, severity } = new;
@@ -216,11 +216,11 @@ impl Alarm {
         }
     }
 
-    /// The alarm after `new`, another occurrence of it, which may be older than those before: devices send late what they could
-    /// not send in time. Everything but the time is ignored.
+    /// Returns the alarm after another occurrence. Only the time of `new` is used. It may be older than earlier
+    /// occurrences, because devices buffer what they cannot send at once.
     ///
     /// # Errors
-    /// Only if the stored alarm is damaged.
+    /// Only if the stored alarm is corrupt.
     pub fn again(&self, new: &NewObject, now_ms: i64) -> Result<Self, Invalid> {
         let (first_ms, count) = (self.first_ms.min(new.time_ms), self.count.saturating_add(1));
         let after = Self { first_ms, count, updated_ms: now_ms, ..self.clone() };
@@ -233,10 +233,10 @@ impl Alarm {
         Ok(Self { time_ms: new.time_ms, body, ..after })
     }
 
-    /// The alarm with this status; `None` if it has it already.
+    /// Returns the alarm with this status, or `None` if the status is unchanged.
     ///
     /// # Errors
-    /// Only if the stored alarm is damaged.
+    /// Only if the stored alarm is corrupt.
     pub fn with_status(&self, status: &'static str, now_ms: i64) -> Result<Option<Self>, Invalid> {
         if &*self.status == status {
             return Ok(None);
@@ -250,19 +250,19 @@ impl Alarm {
         merge(&self.body, &[(name, raw)], &unlimited, usize::MAX, |_, _| Ok(()))
     }
 
-    /// The alarm after a PUT with `patch`; `None` for one that changes nothing.
+    /// Applies the `patch` of a PUT. Returns `None` if nothing changes.
     ///
     /// # Errors
-    /// Names the member that is wrong or cannot be changed; an alarm that would pass `limits.members` or a body of `max_bytes`
-    /// is refused.
+    /// Names the invalid or immutable field. Also fails if the alarm would exceed `limits.members` or `max_bytes`.
     pub fn merge(&self, patch: &[u8], now_ms: i64, limits: &Limits, max_bytes: usize) -> Result<Option<Self>, Invalid> {
         self.merge_members(&Members::parse(patch, limits)?, now_ms, limits, max_bytes)
     }
 
-    /// The alarm after `POST /alarm/alarms/upsert` with these members; `None` if that changes nothing. When it was, stays.
+    /// Applies the fields of `POST /alarm/alarms/upsert`, but keeps the alarm's time. Returns `None` if nothing
+    /// changes.
     ///
     /// # Errors
-    /// As [`Alarm::merge`].
+    /// See [`Alarm::merge`].
     pub fn upserted(
         &self,
         members: &Members<'_>,
@@ -302,7 +302,7 @@ impl Alarm {
         Ok(Some(Self { status, severity, updated_ms: now_ms, body, ..self.clone() }))
     }
 
-    /// Whether it counts as one that the device has.
+    /// Whether the alarm is ACTIVE or ACKNOWLEDGED.
     #[must_use]
     pub fn is_open(&self) -> bool {
         &*self.status != CLEARED
@@ -314,9 +314,9 @@ impl Alarm {
         object::stored_time(&self.body)
     }
 
-    /// Appends the alarm as clients get it, one line; the body of its notifications is the same text.
+    /// Appends the alarm as one line of JSON, as used in both responses and notifications.
     ///
-    /// `name` is that of the device. `base_url` has no slash at its end.
+    /// `name` is the device's name. `base_url` has no trailing slash.
     pub fn render(&self, name: Option<&str>, base_url: &str, out: &mut Vec<u8>) {
         object::open(self.id, base_url, PATH, out);
         object::push_source(self.source, name, base_url, out);
@@ -327,7 +327,7 @@ impl Alarm {
         if self.count > 1 {
             object::push_time("firstOccurrenceTime", self.first_ms, out);
         }
-        // No record is kept of changes.
+        // The gateway keeps no audit records.
         out.extend_from_slice(b",\"history\":{\"auditRecords\":[],\"self\":\"");
         json::write_escaped(base_url, out);
         out.extend_from_slice(b"/audit/auditRecords\"}");
@@ -354,7 +354,7 @@ impl Alarm {
     }
 }
 
-/// Stores alarms, new ones and changed ones; its one value is an array of [`Alarm::row`].
+/// Inserts or updates alarms. Its only parameter is a JSON array of [`Alarm::to_row`] values.
 pub const REPLACE: &str = "INSERT OR REPLACE INTO alarm(id, tenant, source, type, time, first, count, created, updated, status, \
      severity, body)
      SELECT value->>0, value->>1, value->>2, value->>3, value->>4, value->>5, value->>6, value->>7, value->>8, value->>9,
@@ -363,7 +363,7 @@ pub const REPLACE: &str = "INSERT OR REPLACE INTO alarm(id, tenant, source, type
 impl Stored for Alarm {
     const TABLE: &'static str = "alarm";
     const COLUMNS: &'static str = "id, source, type, time, first, count, created, updated, status, severity, body";
-    /// Cumulocity OpenAPI.
+    /// As specified by the Cumulocity OpenAPI.
     const NEWEST_FIRST: bool = true;
 
     fn from_row(row: &SqliteRow) -> sqlx::Result<Self> {
@@ -391,11 +391,11 @@ impl Stored for Alarm {
     }
 }
 
-/// The open alarm of a device and type that another one of them is an occurrence of: an ACTIVE one before an ACKNOWLEDGED one,
-/// then the newest.
+/// Finds the open alarm that a new alarm with this device and type is de-duplicated into. Prefers ACTIVE over
+/// ACKNOWLEDGED, then the newest.
 ///
 /// # Errors
-/// When the store fails.
+/// If the store fails.
 pub async fn open(store: impl SqliteExecutor<'_>, source: u64, kind: &str) -> sqlx::Result<Option<Alarm>> {
     let row = sqlx::query(
         "SELECT id, source, type, time, first, count, created, updated, status, severity, body FROM alarm

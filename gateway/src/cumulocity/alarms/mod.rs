@@ -1,4 +1,4 @@
-//! `/alarm`: what an alarm is, and the requests for them.
+//! `/alarm`: the alarm model and its REST API.
 
 pub mod alarm;
 pub mod open_alarms;

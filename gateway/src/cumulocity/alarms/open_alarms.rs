@@ -1,21 +1,21 @@
-//! How many open alarms a device has; it tells in a fragment.
+//! Counts of a device's open alarms, which its managed object shows in a fragment.
 
 use sqlx::{Row as _, SqliteExecutor};
 
 use super::alarm::{Alarm, SEVERITIES};
 
-/// The fragment of a managed object with the number of its open alarms (Cumulocity OpenAPI).
+/// The managed object fragment that holds the counts (Cumulocity OpenAPI).
 const STATUS_FRAGMENT: &str = "c8y_ActiveAlarmsStatus";
 
-/// How many open alarms a device has, by severity.
+/// The number of open alarms of a device, by severity.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OpenAlarms([i64; SEVERITIES.len()]);
 
 impl OpenAlarms {
-    /// Counts those of a device.
+    /// Counts the stored open alarms of a device.
     ///
     /// # Errors
-    /// When the store fails.
+    /// If the store fails.
     pub async fn of(store: impl SqliteExecutor<'_>, source: u64) -> sqlx::Result<Self> {
         let rows = sqlx::query(
             "SELECT severity, count(*) FROM alarm WHERE source = ? AND status <> 'CLEARED' GROUP BY severity",
@@ -30,7 +30,7 @@ impl OpenAlarms {
         Ok(open)
     }
 
-    /// Takes a change of an alarm into account; `None` where there was or will be none.
+    /// Adjusts the counts for a changed alarm. `before` is `None` for a new alarm, `after` for a deleted one.
     pub fn change(&mut self, before: Option<&Alarm>, after: Option<&Alarm>) {
         for (alarm, by) in [(before, -1), (after, 1)] {
             if let Some(alarm) = alarm.filter(|alarm| alarm.is_open()) {
@@ -39,7 +39,7 @@ impl OpenAlarms {
         }
     }
 
-    /// The sum of both.
+    /// Adds two sets of counts.
     #[must_use]
     pub fn and(mut self, other: Self) -> Self {
         self.0.iter_mut().zip(other.0).for_each(|(count, more)| *count += more);
@@ -52,7 +52,7 @@ impl OpenAlarms {
         }
     }
 
-    /// The patch of the device: `{"c8y_ActiveAlarmsStatus":{"critical":0,"major":1,"minor":0,"warning":0}}`.
+    /// Returns the patch for the device: `{"c8y_ActiveAlarmsStatus":{"critical":0,"major":1,"minor":0,"warning":0}}`.
     #[must_use]
     pub fn patch(&self) -> String {
         let counts: serde_json::Map<_, _> =

@@ -1,7 +1,7 @@
 //! `/alarm/alarms` (Cumulocity OpenAPI).
 //!
-//! Whoever changes alarms holds the lock of their devices: one device has at most one open alarm of a type that occurs again, and
-//! tells how many open ones it has. What changes of the device stands before the alarms in the same commit.
+//! Alarms change only under the lock of their device. The lock protects de-duplication by type and the device's counts
+//! of open alarms. Within a commit, the device's update comes before the alarms.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -42,7 +42,7 @@ use crate::line::pipeline::Request as LineRequest;
 use crate::line::writer::Refused;
 use crate::store::{Effect, Statement, Value};
 
-/// Alarms that one commit of a request for many changes, and bytes of their bodies: each may also change a device.
+/// Maximum number of alarms, and of body bytes, in one commit of a bulk change. Each alarm may also update a device.
 const CHUNK: u32 = 50;
 const CHUNK_BYTES: usize = 8 << 20;
 
@@ -66,15 +66,15 @@ impl ApiObject for Alarm {
     }
 }
 
-/// POST: one alarm, or many at once; those that an open one of their device and type stands for are occurrences of it.
+/// POST: creates one alarm or many. An alarm with the device and type of an open one is de-duplicated into it.
 pub(crate) async fn create(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
     let (Received { headers, mode, body: new }, _room) = API.receive(&app, request, alarm::parse).await?;
     let made = make(&app, &caller, mode, new.as_slice()).await.map_err(|error| new.blamed(error))?;
     Ok(API.created(&caller, &headers, &new, &made))
 }
 
-/// Raises alarms, all or none, whichever way they came; returns the ids and bodies of what they are then. Those of devices in
-/// maintenance are only answered.
+/// Raises alarms atomically, for any protocol, and returns their resulting ids and bodies. Alarms of devices in
+/// maintenance are returned, but neither stored nor published.
 pub(crate) async fn make(
     app: &Arc<App>,
     caller: &Caller,
@@ -94,13 +94,13 @@ pub(crate) async fn make(
             changes.raise(id, one).await?
         });
     }
-    // A device whose alarms find no room is not silent.
+    // The device counts as active even if its alarms are rejected for lack of space.
     app.availability.heard(new.iter().map(|one| one.object.source), &app.clock);
     changes.submit().await?;
     Ok(made)
 }
 
-/// GET of the number of those that a filter selects.
+/// GET: counts the alarms that match a filter.
 pub(crate) async fn count(State(app): AppState, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
     let filter = API.selects(&app, &caller.principal.tenant, &query(&uri))?;
     let principal = ownership::require(&app, &caller, API.read, filter.sources()).await?;
@@ -109,7 +109,7 @@ pub(crate) async fn count(State(app): AppState, caller: Caller, uri: Uri) -> Res
     Ok(([(CONTENT_TYPE, "text/plain")], count.to_string()).into_response())
 }
 
-/// POST to `/alarm/alarms/upsert`: changes the open alarm of this source and type or, if there is none, raises one.
+/// POST to `/alarm/alarms/upsert`: updates the open alarm with this source and type, or raises one if there is none.
 pub(crate) async fn upsert(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
     let is_counted = flag(&query(request.uri()), "incrementCount");
     let Received { headers, mode, body } = API.receive_one(&app, request).await?;
@@ -125,7 +125,7 @@ pub(crate) async fn upsert(State(app): AppState, caller: Caller, request: Reques
     let mut changes = Changes::new(&app, &caller, &caller.principal.tenant, mode);
     let after = match &before {
         Some(before) => before.upserted(&members, is_counted, changes.now_ms, &limits, max_bytes)?,
-        // Without a time of its own, it has that of its creation.
+        // The alarm's time defaults to its creation time.
         None => Some(Alarm::created(app.ids.take(1, &app.writer).await?, new, now_ms)),
     };
     let (status, location) = match (&before, &after) {
@@ -134,7 +134,7 @@ pub(crate) async fn upsert(State(app): AppState, caller: Caller, request: Reques
     };
     let previous = before.as_ref().map_or_else(|| "null".into(), |before| before.text(&app, &caller));
     let alarm = match after {
-        // As in `raise`.
+        // As in `raise_all`, alarms of a device in maintenance are only returned.
         Some(after) if before.is_none() && app.availability.is_in_maintenance(source) => after.text(&app, &caller),
         Some(after) => changes.change(before.as_ref(), after)?,
         None => previous.clone(),
@@ -147,7 +147,8 @@ pub(crate) async fn upsert(State(app): AppState, caller: Caller, request: Reques
     }))
 }
 
-/// PUT: text, status, severity and fragments; null removes a fragment. What changes nothing is not told to anybody.
+/// PUT: updates text, status, severity and fragments. Null removes a fragment. If nothing changes, no notification is
+/// sent.
 pub(crate) async fn update(
     State(app): AppState,
     caller: Caller,
@@ -156,7 +157,7 @@ pub(crate) async fn update(
 ) -> Result<Response, ApiError> {
     let Received { headers, mode, body: patch } = API.receive_one(&app, request).await?;
     let (tenant, limit) = (&caller.principal.tenant, app.config.limits.body_bytes);
-    // The device never changes, the rest may until its lock is held.
+    // The source is immutable. Everything else may change until the lock is held, so the alarm is loaded again.
     let Alarm { source, .. } = API.load_allowed(&app, &caller, API.admin, id).await?;
     let _held = app.objects.lock(source).await;
     let before: Alarm = API.load(&app, tenant, id).await?;
@@ -171,7 +172,8 @@ pub(crate) async fn update(
     Ok(reply.respond(&headers, || body.to_vec()))
 }
 
-/// PUT of the status of all that the parameters select; there has to be one, lest all alarms change by accident.
+/// PUT: sets the status of all matching alarms. At least one filter is required, to prevent changing all alarms by
+/// accident.
 pub(crate) async fn update_all(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
     let tenant = &caller.require(API.admin)?.tenant;
     let (Parts { headers, extensions, uri, .. }, body) = request.into_parts();
@@ -195,7 +197,7 @@ pub(crate) async fn update_all(State(app): AppState, caller: Caller, request: Re
     Ok(StatusCode::OK.into_response())
 }
 
-/// DELETE of all that the parameters select. Their devices change, and nothing is told of the alarms.
+/// DELETE: deletes all matching alarms. Their devices are updated, but no alarm notifications are sent.
 pub(crate) async fn delete_all(
     State(app): AppState,
     caller: Caller,
@@ -217,7 +219,7 @@ pub(crate) async fn delete_all(
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-/// Raises an alarm of the gateway's own. Topics without room do not hear of it.
+/// Raises an alarm that originates in the gateway. Full topics are skipped.
 pub(crate) async fn raise_own(
     app: &Arc<App>,
     caller: &Caller,
@@ -231,7 +233,7 @@ pub(crate) async fn raise_own(
     changes.submit().await
 }
 
-/// Clears an alarm of the gateway's own, if it is open.
+/// Clears an alarm that originated in the gateway, if it is open.
 pub(crate) async fn clear_own(app: &Arc<App>, caller: &Caller, source: u64, kind: &str) -> Result<(), ApiError> {
     let _held = app.objects.lock(source).await;
     let mut changes = Changes::own(app, caller);
@@ -239,14 +241,14 @@ pub(crate) async fn clear_own(app: &Arc<App>, caller: &Caller, source: u64, kind
     changes.submit().await
 }
 
-/// All alarms that a filter selects, some at a time. Those that are raised meanwhile are not among them.
+/// Iterates over the alarms that match a filter, in chunks. Alarms raised during the iteration are excluded.
 struct Chunks<'a> {
     app: &'a App,
     tenant: &'a Tenant,
     filter: Filter,
-    /// Ids between these are left.
+    /// Exclusive bounds of the ids that remain to be read.
     left: (u64, u64),
-    /// The locks of the devices of the chunk at hand.
+    /// The locks of the devices in the current chunk.
     held: Vec<OwnedMutexGuard<()>>,
 }
 
@@ -256,7 +258,7 @@ impl<'a> Chunks<'a> {
         Ok(Self { app, tenant, filter, left: (0, below), held: Vec::new() })
     }
 
-    /// The next ones; the locks of their devices are held until those after them are asked for.
+    /// Returns the next chunk. Its devices stay locked until the next call.
     async fn next(&mut self) -> Result<Option<Vec<Alarm>>, ApiError> {
         self.held.clear();
         let (store, tenant) = (&self.app.store, self.tenant.as_str());
@@ -272,22 +274,22 @@ impl<'a> Chunks<'a> {
     }
 }
 
-/// What one commit changes of alarms and of their devices, whose locks are held.
+/// The changes to alarms and their devices that go into one commit. The caller holds the device locks.
 pub(super) struct Changes<'a> {
     app: &'a Arc<App>,
     caller: &'a Caller,
     tenant: &'a Tenant,
     mode: Processing,
     now_ms: i64,
-    /// Open alarms by device and type, as they are after the changes; `None`: it is known that there is none.
+    /// Open alarms by device and type, including the pending changes. `None` means that no such alarm is open.
     open: HashMap<(u64, Box<str>), Option<Alarm>>,
-    /// How the numbers of open alarms change.
+    /// The change in the counts of open alarms, by device.
     devices: BTreeMap<u64, OpenAlarms>,
-    /// What the device tells from now on, if it is the one whose availability changes.
+    /// The new availability of the device, if this commit changes it.
     availability: Option<availability::State>,
     rows: BTreeMap<u64, Alarm>,
     deleted: Vec<u64>,
-    /// Of the bodies that are to be told.
+    /// Total size of the message bodies to publish.
     bytes: usize,
     line: LineRequest,
 }
@@ -310,14 +312,14 @@ impl<'a> Changes<'a> {
         }
     }
 
-    /// Changes of the gateway's own, which have to come to pass whatever topic is full.
+    /// Starts a transaction for the gateway's own changes, which must succeed even if a topic is full.
     pub(super) fn own(app: &'a Arc<App>, caller: &'a Caller) -> Self {
         let mut changes = Self::new(app, caller, &caller.principal.tenant, Processing::persistent());
         changes.line.change.skip_full = true;
         changes
     }
 
-    /// A new alarm, or another occurrence of an open one; returns the id and the body of what it is then.
+    /// Adds a new alarm, or another occurrence of an open one. Returns the resulting id and body.
     async fn raise(&mut self, id: u64, new: &NewAlarm) -> Result<(u64, Bytes), ApiError> {
         let key = (new.object.source, new.object.kind.clone());
         let open = match self.open.remove(&key) {
@@ -337,7 +339,7 @@ impl<'a> Changes<'a> {
         Ok((id, self.change(open.as_ref(), after)?))
     }
 
-    /// Raises an alarm of the gateway's own.
+    /// Raises an alarm that originates in the gateway.
     pub(super) async fn raise_own(&mut self, source: u64, kind: &str, text: &str) -> Result<(), ApiError> {
         let body = json!({"source": {"id": source.to_string()}, "type": kind, "text": text}).to_string();
         let new = alarm::parse_upsert(&Members::parse(body.as_bytes(), &json_limits(&self.app.config))?, self.now_ms)?;
@@ -356,13 +358,13 @@ impl<'a> Changes<'a> {
         Ok(())
     }
 
-    /// The device is the only one that changes.
+    /// Sets the device's availability. The transaction must not touch any other device.
     pub(super) fn set_availability(&mut self, device: u64, state: availability::State) {
         self.devices.entry(device).or_default();
         self.availability = Some(state);
     }
 
-    /// A new or a changed alarm; returns its body.
+    /// Adds a new or changed alarm and returns its body.
     fn change(&mut self, before: Option<&Alarm>, after: Alarm) -> Result<Bytes, ApiError> {
         let body = after.text(self.app, self.caller);
         self.take(body.len())?;
@@ -374,7 +376,8 @@ impl<'a> Changes<'a> {
         Ok(body)
     }
 
-    /// A few bytes of a request can make many of these, by occurrences of a large alarm or by alarms of large devices.
+    /// Counts `bytes` against the fan-out limit. A small request can produce large messages, through occurrences of a
+    /// large alarm or alarms of large devices.
     fn take(&mut self, bytes: usize) -> Result<(), ApiError> {
         self.bytes += bytes;
         let limits = &self.app.config.limits;
@@ -396,7 +399,7 @@ impl<'a> Changes<'a> {
         }
     }
 
-    /// Commits it all.
+    /// Commits all changes.
     pub(super) async fn submit(mut self) -> Result<(), ApiError> {
         if self.mode.stores() {
             let mut messages = Vec::new();
@@ -407,10 +410,10 @@ impl<'a> Changes<'a> {
                 let open = OpenAlarms::of(&self.app.store, device).await?.and(change);
                 let before = inventory::load(self.app, self.tenant, Some(device)).await?;
                 self.take(before.body.len())?;
-                // A device that is as large as it may be still tells of its alarms.
+                // The counts are updated even if the device is already at its size limit.
                 let unlimited = Limits { depth: usize::MAX, members: usize::MAX, elements: usize::MAX };
                 let patch = open.patch();
-                // Alarms are no change of the device: its `lastUpdated` stays.
+                // Alarms do not count as a change of the device, so its `lastUpdated` stays.
                 let after = before.merge(patch.as_bytes(), before.updated_ms, &unlimited, usize::MAX)?;
                 let mut after = after.unwrap_or_else(|| before.clone());
                 if self.availability.is_some() {

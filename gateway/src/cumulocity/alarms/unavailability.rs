@@ -1,5 +1,5 @@
-//! The alarm of a device that has been silent for longer than its `c8y_RequiredAvailability` allows. The commit that raises or
-//! clears it also changes the status of the device, so that no crash parts them.
+//! The alarm for a device that has been silent for longer than its `c8y_RequiredAvailability` allows. The alarm and the
+//! device's status change in one commit, so a crash cannot leave them inconsistent.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,16 +11,15 @@ use crate::cumulocity::App;
 use crate::cumulocity::error::ApiError;
 use crate::http::caller::Caller;
 
-/// Pause between two looks at the devices.
 const PERIOD: Duration = Duration::from_secs(1);
-/// The same after a failure, since a store that is full stays so for a while.
+/// The interval after a failure is longer, because a full store stays full for a while.
 const AFTER_FAILURE: Duration = Duration::from_secs(30);
-/// Devices that are written at a time. They share commits, and leave room for producers.
+/// Concurrent updates share commits. The limit leaves capacity for producers.
 const AT_ONCE: usize = 32;
 const KIND: &str = "c8y_UnavailabilityAlarm";
 const TEXT: &str = "The device has been silent for longer than its c8y_RequiredAvailability allows.";
 
-/// Runs until the gateway stops. Links in what it makes begin with `base_url`.
+/// Monitors device availability until the gateway stops. Links in the resulting objects start with `base_url`.
 pub(crate) async fn watch(app: Arc<App>, base_url: String) {
     let stopping = app.stopping.clone();
     let rounds = async {
@@ -39,7 +38,7 @@ pub(crate) async fn watch(app: Arc<App>, base_url: String) {
     stopping.run_until_cancelled(rounds).await;
 }
 
-/// Brings the object and the alarm of a device up to date.
+/// Updates the managed object and the alarm of a device to match its availability.
 async fn update(app: Arc<App>, caller: Caller, id: u64) -> Result<(), ApiError> {
     let _held = app.objects.lock(id).await;
     if !app.sources.exists(&caller.principal.tenant, id) {

@@ -1,7 +1,8 @@
-//! The contents of files, in the database a piece at a time: neither memory nor a commit ever has all of one.
+//! Stores file contents (blobs) in the database in chunks, so that neither memory nor a commit ever holds a whole file.
 //!
-//! A content begins as nobody's, and gets its owner in the commit that also changes the owner. What is nobody's and not in use is
-//! deleted in the background: uploads that broke off, by a crash too, and contents that were deleted or replaced.
+//! A blob starts without an owner and is attached in the commit that also updates the owning object. A background task
+//! deletes blobs that have no owner and are not in use: aborted uploads (including those interrupted by a crash), and
+//! deleted or replaced files.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,81 +18,78 @@ use crate::http::request::{BodyLimit, too_large};
 use crate::line::writer::{Refused, Writer};
 use crate::store::{Statement, Value};
 
-/// Bytes of a piece. Each is a commit of its own, among those of the producers, and writing so much takes less than the flush that every
-/// commit needs.
+/// Each chunk is a separate commit, interleaved with those of producers. Writing this much takes less time than the
+/// flush that every commit needs.
 pub(super) const PIECE_BYTES: usize = 64 << 10;
-/// Uploads and downloads at a time; each has a piece or two in memory.
+/// Maximum number of concurrent uploads and downloads. Each holds one or two chunks in memory.
 const TRANSFERS: usize = 256;
-/// How long the next ones wait.
+/// How long a further transfer waits for a permit.
 const PLACE_WAIT: Duration = Duration::from_secs(10);
-/// Pause between two looks for contents that are nobody's.
+/// Interval between two scans for blobs without an owner.
 const PERIOD: Duration = Duration::from_secs(5);
-/// Pause between two commits that delete pieces.
+/// Delay between two commits that delete chunks.
 const PAUSE: Duration = Duration::from_millis(50);
-/// Contents that are looked at in one round.
 const ROUND: u32 = 100;
-/// Pieces that one commit deletes.
 const CHUNK: i64 = 16;
 
-/// All contents.
+/// The contents of all files.
 pub struct Contents {
     store: SqlitePool,
     writer: Writer,
-    /// How many write or read each of them.
+    /// The number of readers and writers of each blob.
     in_use: Mutex<HashMap<u64, usize>>,
     places: Arc<Semaphore>,
-    /// So that a commit has one piece, however many uploads there are.
+    /// Ensures that a commit contains at most one chunk, however many uploads are running.
     writing: tokio::sync::Mutex<()>,
 }
 
-/// Keeps a content from being deleted.
+/// Keeps a blob from being deleted.
 struct Use {
     contents: Arc<Contents>,
     id: u64,
     _place: OwnedSemaphorePermit,
 }
 
-/// A content that is being written.
+/// A blob that is being written.
 pub(super) struct NewContent {
     held: Use,
-    /// What is not stored yet.
+    /// Buffered bytes that are not stored yet.
     piece: Vec<u8>,
-    /// Pieces that are stored.
     pieces: i64,
     length: u64,
     limit: usize,
 }
 
-/// A content that is there.
+/// A complete blob, open for reading.
 pub(super) struct Content {
     held: Use,
-    /// Its bytes.
+    /// Size in bytes.
     pub(super) length: u64,
 }
 
 impl Contents {
-    /// Nothing is deleted before [`Contents::tidy`].
+    /// Creates the store. Nothing is deleted until [`BlobStore::run_cleanup`] runs.
     #[must_use]
     pub fn new(store: SqlitePool, writer: Writer) -> Self {
         let places = Arc::new(Semaphore::new(TRANSFERS));
         Self { store, writer, in_use: Mutex::default(), places, writing: tokio::sync::Mutex::default() }
     }
 
-    /// Begins a content of at most `limit` bytes; `id` is one that no object has.
+    /// Starts a blob of at most `limit` bytes. `id` must not be the id of any object.
     pub(super) async fn create(self: &Arc<Self>, id: u64, limit: usize) -> Result<NewContent, Problem> {
         Ok(NewContent { held: self.hold(id).await?, piece: Vec::new(), pieces: 0, length: 0, limit })
     }
 
-    /// Whether the object has a content.
+    /// Whether the object has a blob.
     pub(super) async fn exists(&self, owner: u64) -> sqlx::Result<bool> {
         Ok(self.find(owner).await?.is_some())
     }
 
-    /// The content of an object, if it has one.
+    /// Opens the blob of an object, if it has one.
     pub(super) async fn open(self: &Arc<Self>, owner: u64) -> Result<Option<Content>, Problem> {
         while let Some(found @ (id, length)) = self.find(owner).await? {
             let held = self.hold(id.cast_unsigned()).await?;
-            // It may have been replaced, and deleted, before it was held.
+            // The blob may have been replaced and deleted before we got the lease.
             if self.find(owner).await? == Some(found) {
                 return Ok(Some(Content { held, length: length.cast_unsigned() }));
             }
@@ -106,7 +104,7 @@ impl Contents {
 
     async fn hold(self: &Arc<Self>, id: u64) -> Result<Use, Problem> {
         let place = tokio::time::timeout(PLACE_WAIT, self.places.clone().acquire_owned()).await;
-        let Ok(Ok(place)) = place else { return Err(Problem::unavailable("Too many files are on their way.")) };
+        let Ok(Ok(place)) = place else { return Err(Problem::unavailable("Too many file transfers are in progress.")) };
         *self.in_use().entry(id).or_default() += 1;
         Ok(Use { contents: self.clone(), id, _place: place })
     }
@@ -115,11 +113,11 @@ impl Contents {
         self.in_use.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Deletes what is nobody's, until `stop` ends.
+    /// Periodically deletes blobs without an owner, until `stop` is cancelled.
     pub async fn tidy(self: Arc<Self>, stop: CancellationToken) {
         loop {
             if let Some(Err(error)) = stop.run_until_cancelled(self.round()).await {
-                tracing::warn!(%error, cause = ?error, "files that are gone could not be deleted, trying again later");
+                tracing::warn!(%error, cause = ?error, "failed to delete unused file contents, trying again later");
             }
             if stop.run_until_cancelled(tokio::time::sleep(PERIOD)).await.is_none() {
                 return;
@@ -146,7 +144,7 @@ impl Contents {
         }
     }
 
-    /// Deletes a content that nobody uses, the last pieces first, unless it has got an owner before its use ended.
+    /// Deletes an unused blob, last chunks first, unless it was attached to an owner before its lease ended.
     async fn delete(&self, id: i64) -> anyhow::Result<()> {
         let left = "SELECT (SELECT max(number) FROM binary_piece WHERE binary = id) FROM binary WHERE id = ? AND owner IS NULL";
         while let Some(last) = sqlx::query_scalar::<_, Option<i64>>(left).bind(id).fetch_optional(&self.store).await? {
@@ -179,12 +177,12 @@ impl Drop for Use {
 }
 
 impl NewContent {
-    /// Its bytes so far.
+    /// The number of bytes written so far.
     pub(super) fn length(&self) -> u64 {
         self.length
     }
 
-    /// Adds bytes to its end; returns when all but the last piece of them are on disk.
+    /// Appends bytes. Returns once all complete chunks are on disk.
     pub(super) async fn write(&mut self, mut data: &[u8]) -> Result<(), Problem> {
         self.length += data.len() as u64;
         if self.length > self.limit as u64 {
@@ -220,7 +218,8 @@ impl NewContent {
         Statement { sql: "INSERT INTO binary_piece(binary, number, bytes) VALUES (?, ?, ?)", values }
     }
 
-    /// The end of it, and what gives it to `owner`, in place of what that has had. It must not be dropped before these are committed.
+    /// Returns the statements that store the last chunk and attach the blob to `owner`, replacing any previous blob.
+    /// The writer must not be dropped before they are committed.
     pub(super) fn give_to(&mut self, owner: u64) -> Vec<Statement> {
         let [id, owner, length] = [self.held.id, owner, self.length].map(|number| Value::Int(number.cast_signed()));
         let mut statements = vec![
@@ -238,24 +237,25 @@ impl NewContent {
     }
 }
 
-/// Takes the content away from an object.
+/// Returns the statement that removes an object's blob.
 pub(super) fn removal(owner: u64) -> Statement {
     Statement { sql: "DELETE FROM binary WHERE owner = ?", values: vec![Value::Int(owner.cast_signed())] }
 }
 
-/// Takes the content away from an event if that is gone: retention and bulk deletions do not wait for an upload.
+/// Returns the statement that detaches an event's blob if the event no longer exists. Retention and bulk deletes do not
+/// wait for uploads.
 pub(super) fn removal_if_gone(event: u64) -> Statement {
     let sql = "UPDATE binary SET owner = NULL WHERE owner = ?1 AND NOT EXISTS (SELECT 1 FROM event WHERE id = ?1)";
     Statement { sql, values: vec![Value::Int(event.cast_signed())] }
 }
 
 impl Content {
-    /// Differs between all contents that there ever are.
+    /// A unique id that is never reused.
     pub(super) fn id(&self) -> u64 {
         self.held.id
     }
 
-    /// The bytes from `at` to the end of their piece.
+    /// Reads from `offset` to the end of its chunk.
     pub(super) async fn read(&self, at: u64) -> sqlx::Result<Bytes> {
         let piece: Vec<u8> = sqlx::query_scalar("SELECT bytes FROM binary_piece WHERE binary = ? AND number = ?")
             .bind(self.held.id.cast_signed())

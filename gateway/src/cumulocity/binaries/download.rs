@@ -1,4 +1,4 @@
-//! Answers with a file, or with a part of it (RFC 9110, 14), read from the disk as the client takes it.
+//! Streams a file, or a byte range of it (RFC 9110, 14), from disk as fast as the client reads.
 
 use std::ops::Range;
 
@@ -17,11 +17,11 @@ use super::upload::UNKNOWN_TYPE;
 use crate::cumulocity::error::ApiError;
 use crate::http::unread_answers::PIECE_BYTES;
 
-/// The answer to a GET with these headers. Names and types may be any text.
+/// Builds the response to a GET with these headers. `name` and `media_type` may be arbitrary text.
 pub(super) fn download(content: Content, name: &str, media_type: &str, headers: &HeaderMap) -> Response {
     let length = content.length;
     let tag = format!("\"{}\"", content.id());
-    // A part of what the client has must not be followed by one of something else.
+    // If the file has changed, the client must not append a range of it to the part that it already has.
     let is_same = headers.get(IF_RANGE).is_none_or(|known| known.as_bytes() == tag.as_bytes());
     let wanted = headers.get(RANGE).filter(|_| is_same).and_then(|range| part(range.to_str().ok()?, length));
     let (status, part) = match wanted {
@@ -40,7 +40,7 @@ pub(super) fn download(content: Content, name: &str, media_type: &str, headers: 
         [(CONTENT_LENGTH, (part.end - part.start).to_string()), (ACCEPT_RANGES, "bytes".to_owned()), (ETAG, tag)];
     let range = (status == StatusCode::PARTIAL_CONTENT)
         .then(|| [(CONTENT_RANGE, format!("bytes {}-{}/{length}", part.start, part.end - 1))]);
-    // Its length is only in the header: it takes no room of the answers that wait in memory.
+    // The body does not report its length, so it does not count against the memory budget for unread responses.
     let body = Body::from_stream(stream::try_unfold((content, part, Bytes::new()), next));
     match range {
         Some(range) => (status, told, sent, range, body).into_response(),
@@ -50,7 +50,7 @@ pub(super) fn download(content: Content, name: &str, media_type: &str, headers: 
 
 type State = (Content, Range<u64>, Bytes);
 
-/// The next bytes of the part, and what is left of it.
+/// Returns the next bytes of the range and the remaining state.
 async fn next((content, mut part, mut read): State) -> sqlx::Result<Option<(Bytes, State)>> {
     if part.is_empty() {
         return Ok(None);
@@ -67,8 +67,8 @@ async fn next((content, mut part, mut read): State) -> sqlx::Result<Option<(Byte
     Ok(Some((now, (content, part, read))))
 }
 
-/// What a `Range` header asks for of a file; empty if the file has nothing of it. `None`: all of the file, as for several ranges and for
-/// what cannot be read.
+/// Parses a `Range` header. The range is empty if it lies outside the file. `None` means the whole file, which is the
+/// result for multiple ranges and for a malformed header.
 fn part(range: &str, length: u64) -> Option<Range<u64>> {
     let (first, last) = range.strip_prefix("bytes=")?.trim().split_once('-')?;
     let number = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse::<u64>().ok())?;

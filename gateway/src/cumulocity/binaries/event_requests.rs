@@ -1,6 +1,6 @@
 //! `/event/events/{id}/binaries`: the attachment of an event (Cumulocity OpenAPI, "Attachments").
 //!
-//! Its name and type stand in the fragment `c8y_IsBinary` of the event.
+//! The attachment's name and type are in the event's `c8y_IsBinary` fragment.
 
 use std::sync::Arc;
 
@@ -41,7 +41,7 @@ pub(crate) async fn create(
     store(&app, &caller, id, request, false).await
 }
 
-/// PUT: adds or replaces it.
+/// PUT: adds or replaces the attachment.
 pub(crate) async fn replace(
     State(app): AppState,
     caller: Caller,
@@ -96,7 +96,7 @@ async fn store(
     Ok(reply.respond(&headers, || shown.into_bytes()))
 }
 
-/// An event has one attachment; only a PUT replaces it.
+/// An event has at most one attachment, and only a PUT may replace it.
 async fn refuse_second(app: &App, event: u64, replaces: bool) -> Result<(), ApiError> {
     if !replaces && app.binaries.exists(event).await? {
         let message = "The event has an attachment already; PUT replaces it.";
@@ -105,7 +105,7 @@ async fn refuse_second(app: &App, event: u64, replaces: bool) -> Result<(), ApiE
     Ok(())
 }
 
-/// GET of its bytes.
+/// GET: downloads the attachment.
 pub(crate) async fn get(
     State(app): AppState,
     caller: Caller,
@@ -118,13 +118,13 @@ pub(crate) async fn get(
     };
     let object = braced(&event.body);
     let told = std::str::from_utf8(&object).ok().and_then(|object| member(object, FRAGMENT));
-    // The event's users may change the fragment into anything.
+    // Clients can overwrite the fragment with any value.
     let told: Value = told.and_then(|raw| serde_json::from_str(raw).ok()).unwrap_or_default();
     let name = told["name"].as_str().map_or_else(|| event.id.to_string(), str::to_owned);
     Ok(download(content, &name, told["type"].as_str().unwrap_or(UNKNOWN_TYPE), &headers))
 }
 
-/// DELETE, also of none.
+/// DELETE: removes the attachment. Also succeeds if there is none.
 pub(crate) async fn delete(State(app): AppState, caller: Caller, Id(id): Id) -> Result<Response, ApiError> {
     let _held = app.objects.lock(Event::API.id(id)?).await;
     let event: Event = Event::API.load_allowed(&app, &caller, Role::EventAdmin, id).await?;

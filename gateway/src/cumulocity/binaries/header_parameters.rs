@@ -1,10 +1,10 @@
-//! Parameters in the values of headers, as `filename` in `Content-Disposition` (RFC 6266, RFC 8187).
+//! Parameters in header values, such as `filename` in `Content-Disposition` (RFC 6266, RFC 8187).
 
 use hyper::header::HeaderValue;
 
 use crate::http::request::path_segment;
 
-/// The value of the parameter `wanted`, as `boundary` in `multipart/form-data; boundary=x`.
+/// Returns the value of the parameter `key`, such as `boundary` in `multipart/form-data; boundary=x`.
 pub(super) fn parameter(header: &str, wanted: &str) -> Option<String> {
     let mut rest = header.split_once(';')?.1;
     loop {
@@ -17,7 +17,7 @@ pub(super) fn parameter(header: &str, wanted: &str) -> Option<String> {
                 (value.trim_end().to_owned(), after)
             }
         };
-        // Before it may stand some that have no value.
+        // Parameters without a value may precede this one.
         if name.rsplit(';').next().is_some_and(|name| name.trim().eq_ignore_ascii_case(wanted)) {
             return Some(value);
         }
@@ -25,7 +25,8 @@ pub(super) fn parameter(header: &str, wanted: &str) -> Option<String> {
     }
 }
 
-/// A text up to the quote that ends it, and what follows. Only quotes and backslashes are escaped: some clients write paths of Windows.
+/// Splits at the closing quote, and returns the unescaped value and the rest. Only quotes and backslashes are
+/// unescaped, because some clients send Windows paths.
 fn unquoted(text: &str) -> (String, &str) {
     let (mut value, mut chars) = (String::new(), text.char_indices().peekable());
     while let Some((at, char)) = chars.next() {
@@ -41,7 +42,7 @@ fn unquoted(text: &str) -> (String, &str) {
     (value, "")
 }
 
-/// The name of a file in a `Content-Disposition`, without control characters.
+/// Returns the file name in a `Content-Disposition`, with control characters removed.
 pub(super) fn file_name(header: &str) -> Option<String> {
     let extended = parameter(header, "filename*").and_then(|value| {
         let (charset, rest) = value.split_once('\'')?;
@@ -57,7 +58,7 @@ pub(super) fn file_name(header: &str) -> Option<String> {
     (!name.is_empty()).then(|| name.to_owned())
 }
 
-/// The bytes that a text with percent signs stands for; what is no escape stays.
+/// Decodes percent escapes. Invalid escapes are kept as they are.
 fn decoded(text: &str) -> Vec<u8> {
     let digit = |at: usize| Some(char::from(*text.as_bytes().get(at)?).to_digit(16)? as u8);
     let (mut bytes, mut at) = (Vec::with_capacity(text.len()), 0);
@@ -76,7 +77,7 @@ fn decoded(text: &str) -> Vec<u8> {
     bytes
 }
 
-/// The `Content-Disposition` of a download. The name may be any text; it cannot end the header.
+/// Builds the `Content-Disposition` of a download. The name is escaped, so it cannot inject headers.
 pub(super) fn attachment(name: &str) -> HeaderValue {
     let plain = |char: char| if matches!(char, ' '..='~') && !matches!(char, '"' | '\\') { char } else { '_' };
     let ascii: String = name.chars().map(plain).collect();
@@ -130,7 +131,7 @@ mod tests {
             let clean: String = name.chars().filter(|char| !char.is_control()).collect();
             let expected = Some(clean.trim()).filter(|name| !name.is_empty()).map(str::to_owned);
             let found = file_name(header.to_str().unwrap());
-            // Without a name there is only what stands in for it.
+            // An empty name has nothing to round-trip, so ignore the fallback.
             prop_assert_eq!(found.filter(|_| expected.is_some()), expected);
         }
 

@@ -1,4 +1,5 @@
-//! `/inventory/binaries`: files of their own (Cumulocity OpenAPI, "Binaries"). Each is a managed object with the fragment `c8y_IsBinary`.
+//! `/inventory/binaries`: standalone files (Cumulocity OpenAPI, "Binaries"). Each is a managed object with the fragment
+//! `c8y_IsBinary`.
 
 use std::collections::BTreeSet;
 
@@ -37,10 +38,10 @@ use crate::http::request::{json_limits, list_turn, query};
 use crate::line::writer::Change;
 
 const PATH: &str = "/inventory/binaries";
-/// Members that the gateway sets.
+/// Fields that the gateway sets.
 const SET_HERE: [&str; 3] = ["c8y_IsBinary", "contentType", "length"];
 
-/// POST of a form with the parts `file` and `object`.
+/// POST: uploads a multipart form with the parts `file` and `object`.
 pub(crate) async fn create(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
     caller.require(Role::InventoryAdmin).or_else(|_| caller.require(Role::InventoryCreate))?;
     let (Parts { headers, .. }, body) = request.into_parts();
@@ -56,7 +57,7 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
     let object = upload.object.take().ok_or_else(|| bad("The part 'object' is missing."))?;
     let members = Members::parse(&object, &json_limits(&app.config)).map_err(|error| error.within("object"))?;
     if members.get("name").is_none() || members.get("type").is_none() {
-        return Err(bad("object: needs the members 'name' and 'type'."));
+        return Err(bad("object: needs the fields 'name' and 'type'."));
     }
     let mut body = Vec::new();
     for member in &members.without(&SET_HERE) {
@@ -73,7 +74,6 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
     Ok(answer(&caller, &object, &headers))
 }
 
-/// The answer to an upload.
 fn answer(caller: &Caller, object: &ManagedObject, headers: &HeaderMap) -> Response {
     let location = Some(format!("{}{PATH}/{}", caller.base_url, object.id));
     let reply = Reply { status: StatusCode::CREATED, location, media: "managedobject" };
@@ -84,14 +84,14 @@ fn answer(caller: &Caller, object: &ManagedObject, headers: &HeaderMap) -> Respo
     })
 }
 
-/// Appends the object as this API shows it: without relations.
+/// Appends the object's JSON. This API omits the relations.
 fn push(caller: &Caller, object: &ManagedObject, out: &mut Vec<u8>) {
     open(object.id, &caller.base_url, "/inventory/binaries/", out);
     push_time("lastUpdated", object.updated_ms, out);
     close(&object.body, out);
 }
 
-/// PUT: the body is the new content, or a form with it.
+/// PUT: replaces the content. The body is the file itself, or a multipart form that contains it.
 pub(crate) async fn replace(
     State(app): AppState,
     caller: Caller,
@@ -125,7 +125,7 @@ pub(crate) async fn replace(
     Ok(answer(&caller, &after, &headers))
 }
 
-/// GET of the bytes.
+/// GET: downloads the file.
 pub(crate) async fn get(
     State(app): AppState,
     caller: Caller,
@@ -136,12 +136,12 @@ pub(crate) async fn get(
     let object = load(&app, tenant, id).await?;
     let content = app.binaries.open(object.id).await?.ok_or_else(missing)?;
     let name = object.name().map_or_else(|| object.id.to_string(), Into::into);
-    // Some clients write a type of their own, which is no media type.
+    // Some clients set a custom `type` that is not a media type.
     let media_type = object.kind.as_deref().filter(|kind| kind.contains('/')).unwrap_or(UNKNOWN_TYPE);
     Ok(download(content, &name, media_type, &headers))
 }
 
-/// DELETE; a managed object that is no file is not found here.
+/// DELETE: responds with 404 for a managed object that is not a file.
 pub(crate) async fn delete(
     State(app): AppState,
     caller: Caller,
@@ -157,7 +157,7 @@ pub(crate) async fn delete(
     requests::delete(State(app), caller, Id(id), uri, headers, Extensions::new()).await
 }
 
-/// GET of a page, filtered by `ids`, `type` and `owner`. It always tells how many pages there are.
+/// GET: lists a page, filtered by `ids`, `type` and `owner`. The response always includes the number of pages.
 pub(crate) async fn list(
     State(app): AppState,
     caller: Caller,
@@ -187,7 +187,7 @@ pub(crate) async fn list(
     Ok(found(&headers, "managedobjectcollection", body))
 }
 
-/// Looks at what has a content, and only then at the object: most managed objects have none.
+/// Joins from the blobs to the objects, because most managed objects have no blob.
 fn push_where(tenant: &str, query: &Query<'_>, sql: &mut QueryBuilder<Sqlite>) -> Result<(), ApiError> {
     sql.push(" FROM binary CROSS JOIN managed_object AS o ON o.id = binary.owner WHERE o.tenant = ");
     sql.push_bind(tenant.to_owned());

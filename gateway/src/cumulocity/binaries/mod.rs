@@ -1,7 +1,7 @@
-//! Files: those of the inventory (`/inventory/binaries`), and attachments of events (`/event/events/{id}/binaries`).
+//! Files in the inventory (`/inventory/binaries`) and attachments of events (`/event/events/{id}/binaries`).
 //!
 //! ```text
-//! request ─▶ upload.rs (multipart.rs) ─▶ contents.rs, a piece at a time ─▶ the commit that gives the content its owner
+//! request ─▶ upload.rs (multipart.rs) ─▶ blob_store.rs, chunk by chunk ─▶ commit that attaches the blob to its owner
 //! ```
 
 pub mod contents;

@@ -1,43 +1,41 @@
-//! Bodies of the type `multipart/form-data` (RFC 7578, RFC 2046), read as they arrive: bytes in, parts out.
+//! A streaming parser for `multipart/form-data` bodies (RFC 7578, RFC 2046). It does no I/O.
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use memchr::memmem::{Finder, find};
 
-/// Bytes of the headers of a part.
+/// Maximum size of the headers of one part.
 const HEADER_BYTES: usize = 16 << 10;
-/// Longest boundary; the standard has 70.
+/// The standard allows only 70.
 const BOUNDARY_BYTES: usize = 200;
 
-/// What comes next in a body.
+/// An event that the parser emits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Item {
-    /// A part begins.
+    /// The start of a part.
     Part(Headers),
-    /// Some bytes of it.
+    /// Some bytes of the current part.
     Data(Bytes),
-    /// The body is complete; what may follow means nothing.
+    /// The end of the body. Anything after it is ignored.
     End,
 }
 
-/// What is said of a part.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Headers {
-    /// `Content-Disposition`, which has its name.
+    /// `Content-Disposition`, which contains the part's name.
     pub(super) disposition: String,
     /// `Content-Type`.
     pub(super) media_type: Option<String>,
 }
 
-/// A body that is not what its type says.
+/// The body is not valid multipart data.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("The body is not multipart/form-data: {0}.")]
 pub(super) struct Malformed(pub(super) &'static str);
 
-/// Takes a body apart.
 pub(super) struct Parser {
-    /// What ends a part.
+    /// The byte sequence that ends a part.
     delimiter: Finder<'static>,
-    /// What has come and is not taken yet.
+    /// Input that has not been parsed yet.
     buffer: BytesMut,
     place: Place,
 }
@@ -46,29 +44,28 @@ pub(super) struct Parser {
 enum Place {
     /// Before the first part.
     Preamble,
-    /// Behind a delimiter.
+    /// After a delimiter.
     Headers,
     Data,
     End,
 }
 
 impl Parser {
-    /// For a body with this boundary.
     pub(super) fn new(boundary: &str) -> Result<Self, Malformed> {
         if boundary.is_empty() || boundary.len() > BOUNDARY_BYTES {
             return Err(Malformed("its boundary is empty or too long"));
         }
         let delimiter = Finder::new(&format!("\r\n--{boundary}")).into_owned();
-        // The first delimiter may stand at the very beginning.
+        // The first delimiter may be at the very start, without a line break before it.
         Ok(Self { delimiter, buffer: BytesMut::from("\r\n"), place: Place::Preamble })
     }
 
-    /// Bytes have come.
+    /// Appends input.
     pub(super) fn push(&mut self, data: &[u8]) {
         self.buffer.extend_from_slice(data);
     }
 
-    /// The next item, or `None` until more bytes have come. What is kept for then is no longer than a part's headers.
+    /// Returns the next event, or `None` if more input is needed. At most the headers of one part stay buffered.
     pub(super) fn next(&mut self) -> Result<Option<Item>, Malformed> {
         loop {
             match self.place {
@@ -77,7 +74,7 @@ impl Parser {
                 Place::Preamble | Place::Data => {
                     let found = self.delimiter.find(&self.buffer);
                     let length = self.delimiter.needle().len();
-                    // Its last bytes may be the beginning of a delimiter.
+                    // Keep the last bytes, which may be the start of a delimiter.
                     let data = self.buffer.split_to(found.unwrap_or((self.buffer.len() + 1).saturating_sub(length)));
                     let is_data = self.place == Place::Data && !data.is_empty();
                     if found.is_some() {
@@ -95,7 +92,7 @@ impl Parser {
         }
     }
 
-    /// The rest of the delimiter's line and the headers; the two dashes of the last delimiter end the body.
+    /// Parses the rest of the delimiter line and the headers. Two dashes after a delimiter end the body.
     fn headers(&mut self) -> Result<Option<Item>, Malformed> {
         if self.buffer.starts_with(b"--") {
             self.place = Place::End;
@@ -136,7 +133,7 @@ mod tests {
 
     type Parts = Vec<(Headers, Vec<u8>)>;
 
-    /// The parts of a body that comes in pieces of these lengths, over and over, and whether it ended.
+    /// Feeds the body in chunks, cycling through `lengths`. Returns the parts and whether the body was complete.
     fn parsed(body: &[u8], lengths: &[usize]) -> Result<(Parts, bool), Malformed> {
         let mut parser = Parser::new("x-y")?;
         let (mut parts, mut rest) = (Parts::new(), body);
@@ -190,7 +187,7 @@ mod tests {
     proptest! {
         #[test]
         fn any_contents_come_back_however_they_arrive(
-            // Many bytes of delimiters, few others.
+            // Biased towards the bytes of a delimiter.
             contents in vec(vec(prop_oneof![Just(b'\r'), Just(b'\n'), Just(b'-'), Just(b'x'), any::<u8>()], 0..200), 0..4),
             lengths in vec(1usize..90, 1..5),
         ) {

@@ -1,4 +1,5 @@
-//! Reads files out of requests: the body itself, or the part `file` of a form. Their bytes go to the disk as they arrive.
+//! Reads an uploaded file from a request: either the whole body or the `file` part of a multipart form. The bytes are
+//! streamed to disk.
 
 use std::time::Duration;
 
@@ -16,27 +17,27 @@ use crate::cumulocity::error::ApiError;
 use crate::http::problem::Problem;
 use crate::http::request::{BodyLimit, announced_length, next_data, too_large, too_late};
 
-/// What the headers of a form's parts may add to its length.
+/// Allowance for the part headers of a form.
 const FORM_BYTES: usize = 4 << 10;
 
-/// A file that has arrived. Dropped before its content has an owner, it is gone.
+/// An uploaded file. If it is dropped before its blob has an owner, the blob is deleted.
 pub(super) struct Upload {
     pub(super) content: NewContent,
-    /// The part `object` of a form: what the client says of the file.
+    /// The `object` part of a form, which holds the client's metadata for the file.
     pub(super) object: Option<Vec<u8>>,
     pub(super) name: Option<String>,
     pub(super) media_type: String,
 }
 
-/// Where files come from that name no type.
+/// The media type of files that specify none.
 pub(super) const UNKNOWN_TYPE: &str = "application/octet-stream";
 
-/// Bytes of a form with the longest file.
+/// The size of a form that contains the largest allowed file.
 fn longest(app: &App) -> usize {
     app.config.limits.binary_bytes + app.config.limits.body_bytes + FORM_BYTES
 }
 
-/// The text of a header; bytes that are no UTF-8 are replaced.
+/// Returns a header as text, replacing invalid UTF-8.
 fn text(headers: &HeaderMap, name: HeaderName) -> Option<String> {
     headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned())
 }
@@ -45,25 +46,26 @@ pub(super) fn media_type(headers: &HeaderMap) -> Option<String> {
     text(headers, CONTENT_TYPE).filter(|text| !text.trim().is_empty())
 }
 
-/// The boundary of a form's parts; `None` for any other body.
+/// Returns the multipart boundary, or `None` if the body is not a form.
 pub(super) fn boundary(headers: &HeaderMap) -> Option<String> {
     let media_type = media_type(headers)?;
     let is_form = media_type.get(..10).is_some_and(|start| start.eq_ignore_ascii_case("multipart/"));
     is_form.then(|| parameter(&media_type, "boundary").unwrap_or_default())
 }
 
-/// A body as it arrives. Each piece of it has as much time as the whole body of another request.
+/// A streamed request body. Each chunk gets the timeout that other requests get for their whole body.
 ///
-/// If it is dropped before its end, the rest is read and forgotten: a client that is still sending would not see why it was refused.
+/// If it is dropped early, the rest is read and discarded. Otherwise a client that is still sending would not see the
+/// error response.
 pub(super) struct Arriving {
     body: Option<Body>,
     patience: Duration,
-    /// What is left of it for the piece at hand.
+    /// The time left for the current chunk.
     left: Duration,
     bytes: usize,
-    /// Of the whole body.
+    /// The limit for the whole body.
     limit: BodyLimit,
-    /// The client sends nothing before it is asked to.
+    /// The client sent `Expect`, so it sends nothing until we start reading.
     waits: bool,
 }
 
@@ -75,7 +77,7 @@ impl Arriving {
         Self { body: Some(body), patience, left: patience, bytes: 0, limit, waits }
     }
 
-    /// Refuses a body that is compressed, or that says that it is too long, before anything else is looked at.
+    /// Rejects a compressed body, or one whose declared length is too large. Call this before any other check.
     pub(super) fn check(&self, headers: &HeaderMap) -> Result<(), Problem> {
         announced_length(headers, self.limit).map(drop)
     }
@@ -113,7 +115,7 @@ async fn begin(app: &App) -> Result<NewContent, ApiError> {
     Ok(app.binaries.create(id, app.config.limits.binary_bytes).await?)
 }
 
-/// Reads a body that is the file, or a form with it; `api` is that of its errors.
+/// Reads a body that is either the file or a form that contains it. `api` is the prefix of error identifiers.
 pub(super) async fn read(app: &App, headers: &HeaderMap, arriving: Arriving, api: &str) -> Result<Upload, ApiError> {
     match boundary(headers) {
         Some(boundary) => read_form(app, &boundary, arriving, api).await,
@@ -131,14 +133,14 @@ async fn read_raw(app: &App, headers: &HeaderMap, mut arriving: Arriving) -> Res
     Ok(Upload { content, object: None, name, media_type })
 }
 
-/// Reads a form with the parts `file` and `object`, in any order; other parts are ignored. `api` is that of its errors.
+/// Reads a form with the parts `file` and `object`, in any order. Other parts are ignored. `api` is the prefix of error
+/// identifiers.
 pub(super) async fn read_form(
     app: &App,
     boundary: &str,
     mut arriving: Arriving,
     api: &str,
 ) -> Result<Upload, ApiError> {
-    /// What the part at hand is for.
     enum Part {
         File,
         Object,
@@ -168,7 +170,7 @@ pub(super) async fn read_form(
                 }
                 part = match name.as_str() {
                     "file" => {
-                        // Browsers write a quote in a name so.
+                        // Browsers encode a quote in a file name this way.
                         let name = file_name(&headers.disposition).map(|name| name.replace("%22", "\""));
                         file = Some((name, headers.media_type));
                         Part::File

@@ -1,4 +1,4 @@
-//! The SQL of a [`Filter`].
+//! Translates a [`Filter`] to SQL.
 
 use sqlx::{QueryBuilder, Sqlite};
 
@@ -29,7 +29,7 @@ impl Filter {
         }
     }
 
-    /// FROM and WHERE.
+    /// Appends the FROM and WHERE clauses.
     pub(crate) fn push_where<T: Stored>(&self, tenant: &str, sql: &mut QueryBuilder<Sqlite>) {
         sql.push(" FROM ");
         if let Some(views) = T::INDEX_VIEWS {
@@ -41,7 +41,8 @@ impl Filter {
                 sql.push(views.by_tenant).push(" WHERE tenant = ").push_bind(tenant.to_owned());
             }
             self.time.push("time", sql);
-            // Without a limit, SQLite would leave the order to the outer statement, which would sort all that the device has.
+            // Without a LIMIT, SQLite would leave the ordering to the outer statement, which would sort all rows of the
+            // device.
             sql.push(self.order::<T>()).push(" LIMIT -1) CROSS JOIN ").push(T::TABLE).push(" ON id = placed");
         } else {
             sql.push(T::TABLE);
@@ -49,10 +50,10 @@ impl Filter {
         self.push_conditions::<T>(tenant, sql);
     }
 
-    /// WHERE alone. For a table with index views, it leaves out the source.
+    /// Appends only the WHERE clause. For a table with index views, it omits the condition on the source.
     pub(crate) fn push_conditions<T: Stored>(&self, tenant: &str, sql: &mut QueryBuilder<Sqlite>) {
-        // The plus keeps SQLite from taking the index on tenant and time where it does not help: a device's rows and the order
-        // of ids have better ones.
+        // The unary plus stops SQLite from using the index on tenant and time where it does not help. There are better
+        // indexes for the rows of one device and for ordering by id.
         let by_time = T::in_order_of_time(self) || self.time.is_given();
         let tenant_column = if by_time && self.source.is_none() { "tenant" } else { "+tenant" };
         sql.push(" WHERE ").push(tenant_column).push(" = ").push_bind(tenant.to_owned());
@@ -64,7 +65,7 @@ impl Filter {
             push_any_of(column, texts, sql);
         }
         if let Some(resolved) = self.resolved {
-            // The plus keeps SQLite from taking an index of open alarms, which would not give the order.
+            // The unary plus stops SQLite from using an index of open alarms, which would not provide the order.
             sql.push(if resolved { " AND +status = 'CLEARED'" } else { " AND +status <> 'CLEARED'" });
         }
         for (column, range) in [("time", self.time), ("created", self.created), ("updated", self.updated)] {
@@ -92,7 +93,7 @@ impl Filter {
         }
         sql.push(" AND EXISTS (SELECT 1 FROM json_each('{' || body || '}') AS fragment");
         if T::FRAGMENTS_HOLD_SERIES {
-            // CASE, since nothing else promises that values which are no objects stay out of the functions.
+            // Only CASE guarantees that values other than objects never reach the JSON functions.
             sql.push(
                 ", json_each(CASE fragment.type WHEN 'object' THEN fragment.value ELSE '{}' END) AS series
                  WHERE json_type(CASE series.type WHEN 'object' THEN series.value ELSE '{}' END, '$.value') IN ('integer', 'real')",
@@ -113,10 +114,10 @@ impl Filter {
     }
 }
 
-/// One bound value however many there are.
+/// Appends an IN condition, using one bound parameter for any number of values.
 pub(crate) fn push_any_of(column: &str, texts: &[Box<str>], sql: &mut QueryBuilder<Sqlite>) {
     if !texts.is_empty() {
-        let list = serde_json::to_string(texts).expect("invariant: texts always serialize");
+        let list = serde_json::to_string(texts).expect("invariant: strings always serialize");
         sql.push(" AND ").push(column).push(" IN (SELECT value FROM json_each(").push_bind(list).push("))");
     }
 }

@@ -1,4 +1,4 @@
-//! The parameters by which a request lists or deletes objects.
+//! The query parameters that select objects to list or delete.
 
 use crate::base::json::Invalid;
 use crate::base::time;
@@ -8,9 +8,9 @@ use crate::cumulocity::inventory::hierarchy::{Sources, TooMany};
 use crate::cumulocity::inventory::relation::Kind;
 use crate::cumulocity::paging::{Query, flag, parameter};
 
-/// The id of no object. What is no id stands for it, and finds nothing.
+/// An id that no object has. Malformed ids map to it, so they match nothing.
 const NO_OBJECT: u64 = 0;
-/// The parameters that take in what is below `source`, each with the links that it follows.
+/// The parameters that include descendants of `source`, each with the kinds of links that it follows.
 const FOLLOWING: [(&str, &[Kind]); 4] = [
     ("withSourceAssets", &[Kind::Assets]),
     ("withSourceDevices", &[Kind::Devices]),
@@ -18,22 +18,22 @@ const FOLLOWING: [(&str, &[Kind]); 4] = [
     ("withSourceChildren", &Kind::ALL),
 ];
 
-/// Which objects of a tenant a request wants. An API reads those parts that it documents.
+/// Selects objects of a tenant. Each API parses only the parameters that it documents.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Filter {
-    /// Of this device.
+    /// The source device.
     pub source: Option<u64>,
-    /// And of what is below it over links of these kinds.
+    /// Also include the descendants of `source` over these kinds of links.
     pub following: Vec<Kind>,
-    /// What is below it, see [`Filter::follow`].
+    /// The descendants of `source`, set by [`ObjectFilter::resolve_descendants`].
     pub below: Vec<u64>,
-    /// Of one of these types; none: of any.
+    /// The accepted types. Empty means any.
     pub kinds: Vec<Box<str>>,
-    /// Alarms and operations: in one of these states; none: in any.
+    /// The accepted statuses of alarms and operations. Empty means any.
     pub statuses: Vec<Box<str>>,
-    /// Alarms: with one of these severities; none: with any.
+    /// The accepted severities of alarms. Empty means any.
     pub severities: Vec<Box<str>>,
-    /// Alarms: that are over, or that are not.
+    /// Selects only cleared alarms (`true`) or only open ones (`false`).
     pub resolved: Option<bool>,
     /// `dateFrom` and `dateTo`: the object's own time.
     pub time: Range,
@@ -41,28 +41,28 @@ pub struct Filter {
     pub created: Range,
     /// `lastUpdatedFrom` and `lastUpdatedTo`.
     pub updated: Range,
-    /// With this fragment.
+    /// A fragment that the object must have.
     pub fragment: Option<Box<str>>,
-    /// Whose value is this text.
+    /// The string value that `fragment` must have.
     pub fragment_value: Option<Box<str>>,
-    /// Measurements: with this series, in that fragment or, without one, in any.
+    /// A series that a measurement must have, in `fragment` if that is set, otherwise in any fragment.
     pub series: Option<Box<str>>,
-    /// `revert`: in the other order.
+    /// `revert`: reverses the order.
     pub revert: bool,
 }
 
-/// A range of time in milliseconds. Its end does not belong to it, so that ranges can follow each other without an overlap; but one
-/// that ends where it begins is that instant.
+/// A time range in milliseconds. The end is exclusive, so adjacent ranges do not overlap. As an exception, a range
+/// whose end equals its start matches that instant.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Range {
-    /// Not before.
+    /// The inclusive start.
     pub from_ms: Option<i64>,
-    /// Before, see there.
+    /// The exclusive end.
     pub to_ms: Option<i64>,
 }
 
 impl Range {
-    /// Reads the parameters of these names: dates, or dates and times.
+    /// Parses the parameters named `from` and `to`. Each is a date with an optional time.
     pub(crate) fn parse(query: &Query<'_>, from: &str, to: &str) -> Result<Self, ApiError> {
         let time = |name: &str| {
             let parse = |text| time::parse_parameter(text).map_err(|error| ApiError::no_date(name, text, error));
@@ -77,7 +77,8 @@ impl Range {
 }
 
 impl Filter {
-    /// Reads what all APIs document: the device under the name `source`, the range of its time, and the order.
+    /// Parses the parameters common to all APIs: device, time range and order. `source` is the name of the device
+    /// parameter.
     pub(crate) fn parse(query: &Query<'_>, source: &str) -> Result<Self, ApiError> {
         Ok(Self {
             source: id_parameter(query, source),
@@ -87,14 +88,15 @@ impl Filter {
         })
     }
 
-    /// Reads what events and alarms document beyond that: ranges of other times, and what is below the device.
+    /// Also parses the parameters specific to events and alarms: creation and update ranges, and descendants of the
+    /// device.
     pub(crate) fn parse_with_children(query: &Query<'_>) -> Result<Self, ApiError> {
         let mut filter = Self {
             created: Range::parse(query, "createdFrom", "createdTo")?,
             updated: Range::parse(query, "lastUpdatedFrom", "lastUpdatedTo")?,
             ..Self::parse(query, "source")?
         };
-        // The newest come first, unless a range is to be read from its beginning.
+        // `revert` only applies to queries with a time range. Otherwise the newest come first.
         filter.revert &= filter.has_range();
         for (name, kinds) in FOLLOWING.iter().filter(|(name, _)| flag(query, name)) {
             if filter.source.is_none() {
@@ -105,20 +107,19 @@ impl Filter {
         Ok(filter)
     }
 
-    /// Selects nothing.
     pub(crate) fn nothing() -> Self {
         Self { source: Some(NO_OBJECT), ..Self::default() }
     }
 
-    /// The devices, if it names any.
+    /// The devices that the filter names, if any.
     pub(crate) fn sources(&self) -> impl Iterator<Item = u64> {
         self.source.into_iter().chain(self.below.iter().copied())
     }
 
-    /// Finds what is below the device, as `following` says.
+    /// Looks up the descendants of the source over the links in `child_kinds`.
     ///
     /// # Errors
-    /// When that is more than `most` objects.
+    /// If there are more than `max_descendants`.
     pub fn follow(mut self, sources: &Sources, most: usize) -> Result<Self, Invalid> {
         if let Some(source) = self.source
             && !self.following.is_empty()
@@ -129,23 +130,24 @@ impl Filter {
         Ok(self)
     }
 
-    /// Whether there is a range of any of the times.
+    /// Whether any of the time ranges is set.
     pub(crate) fn has_range(&self) -> bool {
         self.time.is_given() || self.created.is_given() || self.updated.is_given()
     }
 }
 
-/// The value of a parameter. An empty one selects nothing, as on the platform: clients send it where a user left a field empty.
+/// Returns the value of a parameter. Like Cumulocity, treats an empty value as absent, because clients send one when a
+/// user leaves a field blank.
 pub(crate) fn given<'q>(query: &'q Query<'_>, name: &str) -> Option<&'q str> {
     parameter(query, name).filter(|value| !value.is_empty())
 }
 
-/// A parameter that is an id.
+/// Parses an id parameter.
 pub(crate) fn id_parameter(query: &Query<'_>, name: &str) -> Option<u64> {
     given(query, name).map(|text| parse_id(text).unwrap_or(NO_OBJECT))
 }
 
-/// A parameter that is any text but an empty one.
+/// Parses a string parameter, which must not be empty.
 pub(crate) fn text_parameter(query: &Query<'_>, name: &str) -> Result<Option<Box<str>>, Invalid> {
     match parameter(query, name) {
         Some("") => Err(Invalid::new(name, "must not be empty")),
@@ -153,13 +155,13 @@ pub(crate) fn text_parameter(query: &Query<'_>, name: &str) -> Result<Option<Box
     }
 }
 
-/// A parameter that is one or several texts, separated by commas.
+/// Parses a comma-separated list parameter.
 pub(crate) fn texts_parameter(query: &Query<'_>, name: &str) -> Vec<Box<str>> {
     let texts = given(query, name).unwrap_or_default().split(',').map(str::trim);
     texts.filter(|text| !text.is_empty()).map(Box::from).collect()
 }
 
-/// Refuses empty values: what changes many objects must not take a filter for none because a script's variable is empty.
+/// Rejects empty values, so that an unset variable in a script cannot turn a bulk change into an unfiltered one.
 pub(crate) fn none_empty(query: &Query<'_>) -> Result<(), Invalid> {
     match query.iter().find(|(_, value)| value.trim_matches([',', ' ']).is_empty()) {
         Some((name, _)) => Err(Invalid::new(name, "must not be empty")),
@@ -167,7 +169,8 @@ pub(crate) fn none_empty(query: &Query<'_>) -> Result<(), Invalid> {
     }
 }
 
-/// Refuses parameters that are not `known`: what changes many objects must not take a misspelt filter for none.
+/// Rejects parameters that are not in `known`, so that a misspelt filter cannot turn a bulk change into an unfiltered
+/// one.
 ///
 /// # Errors
 /// Names the first unknown parameter.

@@ -28,31 +28,30 @@ use crate::http::caller::Caller;
 use crate::http::request::{list_turn, query};
 use crate::store::Effect;
 
-/// Objects that one commit deletes.
 const CHUNK: u32 = 1000;
 
-/// An object of an API, as answers show it.
+/// An object type that a REST API serves.
 pub(crate) trait ApiObject: Stored + 'static {
-    /// Its API.
+    /// The description of its API.
     const API: &'static ObjectApi;
 
-    /// Appends its JSON text.
+    /// Appends the object's JSON.
     fn write(&self, app: &App, caller: &Caller, out: &mut Vec<u8>);
 
-    /// Its JSON text.
+    /// Returns the object's JSON.
     fn text(&self, app: &App, caller: &Caller) -> Bytes {
         let mut text = Vec::new();
         self.write(app, caller, &mut text);
         text.into()
     }
 
-    /// A page in another format than JSON, if there is one that the client prefers.
+    /// Renders a page in a format other than JSON, if the client prefers one that the API supports.
     fn formatted(_objects: &[Self], _app: &App, _headers: &HeaderMap) -> Result<Option<Response>, ApiError> {
         Ok(None)
     }
 }
 
-/// GET of one.
+/// GET: returns one object.
 pub(crate) async fn get<T: ApiObject>(
     State(app): AppState,
     caller: Caller,
@@ -63,7 +62,7 @@ pub(crate) async fn get<T: ApiObject>(
     Ok(found(&headers, T::API.names.one, object.text(&app, &caller).into()))
 }
 
-/// GET of a page.
+/// GET: returns a page of objects.
 pub(crate) async fn list<T: ApiObject>(
     State(app): AppState,
     caller: Caller,
@@ -80,7 +79,7 @@ pub(crate) async fn list<T: ApiObject>(
     Ok(page.respond(&headers, |one, out| one.write(&app, &caller, out)))
 }
 
-/// A page that a request asks for.
+/// One page of a list request.
 pub(crate) struct Page<'a, T> {
     caller: &'a Caller,
     query: &'a Query<'a>,
@@ -89,7 +88,6 @@ pub(crate) struct Page<'a, T> {
 }
 
 impl<'a, T: ApiObject> Page<'a, T> {
-    /// Reads it.
     pub(crate) async fn read(
         app: &App,
         caller: &'a Caller,
@@ -102,12 +100,11 @@ impl<'a, T: ApiObject> Page<'a, T> {
         Ok(Self { caller, query, page, listed })
     }
 
-    /// Its objects.
     pub(crate) fn objects(&self) -> &[T] {
         &self.listed.objects
     }
 
-    /// The answer; `push` appends an object.
+    /// Builds the response. `push` appends the JSON of one object.
     pub(crate) fn respond(&self, headers: &HeaderMap, push: impl FnMut(&T, &mut Vec<u8>)) -> Response {
         let url = format!("{}{}", self.caller.base_url, T::API.path);
         let (more, total) = (self.listed.more, self.listed.total);
@@ -122,8 +119,8 @@ impl<'a, T: ApiObject> Page<'a, T> {
     }
 }
 
-/// The newest objects that `filter` selects, newest first, as subscriptions heard of them when they were new. All of them together have
-/// at most `max_bytes`.
+/// Returns the CREATE messages of the newest objects that match `filter`, newest first. Their total size is at most
+/// `max_bytes`.
 pub(crate) async fn newest<T: ApiObject>(
     app: &App,
     caller: &Caller,
@@ -140,7 +137,7 @@ pub(crate) async fn newest<T: ApiObject>(
     listed.objects.iter().map(message).collect()
 }
 
-/// There is no page to ask for less of.
+/// Converts a list error for a request that has `last` instead of `pageSize`.
 pub(crate) fn too_large(error: ListError) -> ApiError {
     match error {
         ListError::TooLarge { .. } => {
@@ -150,7 +147,7 @@ pub(crate) fn too_large(error: ListError) -> ApiError {
     }
 }
 
-/// DELETE of one.
+/// DELETE: deletes one object.
 pub(crate) async fn delete<T: ApiObject>(
     State(app): AppState,
     caller: Caller,
@@ -174,7 +171,7 @@ pub(crate) async fn delete<T: ApiObject>(
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-/// DELETE of all that the parameters select.
+/// DELETE: deletes all objects that match the query parameters.
 pub(crate) async fn delete_all<T: ApiObject>(
     State(app): AppState,
     caller: Caller,
@@ -188,7 +185,7 @@ pub(crate) async fn delete_all<T: ApiObject>(
     delete_selected::<T>(&app, &principal.tenant, mode, filter).await
 }
 
-/// Deletes all that a filter selects, without notifications; those that are made meanwhile stay.
+/// Deletes all objects that match `filter`, without notifications. Objects created in the meantime are kept.
 pub(crate) async fn delete_selected<T: ApiObject>(
     app: &App,
     tenant: &Tenant,
@@ -204,7 +201,7 @@ pub(crate) async fn delete_selected<T: ApiObject>(
             break;
         }
         let _held;
-        // An operation that was PENDING may have begun meanwhile.
+        // Check again under the lock, because a PENDING operation may have started in the meantime.
         if !filter.statuses.is_empty() {
             _held = app.objects.lock_all(ids.iter().copied().collect()).await;
             ids = list::still_selected::<T>(&app.store, tenant.as_str(), &filter, &ids).await?;

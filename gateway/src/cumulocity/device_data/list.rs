@@ -1,4 +1,4 @@
-//! Reading objects: one by its id, a page of a collection, or the ids of all that a filter selects. The same for every API.
+//! Reads objects for all APIs: one by id, a page of a collection, or the ids that match a filter.
 
 use futures_util::TryStreamExt as _;
 use sqlx::{QueryBuilder, Row as _, SqliteConnection, SqliteExecutor};
@@ -12,27 +12,27 @@ use crate::store::StoreError;
 /// One page of a collection.
 #[derive(Clone, Debug)]
 pub struct Listed<T> {
-    /// The objects of the page; none past the end.
+    /// The objects on the page. Empty for a page past the end.
     pub objects: Vec<T>,
-    /// Whether others follow.
+    /// Whether there is a next page.
     pub more: bool,
-    /// The number of all that match, where the page wants a total.
+    /// The total number of matches, if the request asked for it.
     pub total: Option<u64>,
 }
 
-/// Why there is no page.
+/// An error while reading a page.
 #[derive(Debug, thiserror::Error)]
 pub enum ListError {
     /// The store failed.
     #[error("the store could not be read")]
     Store(#[from] sqlx::Error),
-    /// The page would not fit into memory; a smaller one may.
+    /// The page exceeds the memory limit. A smaller page may fit.
     #[error("pageSize: the page is larger than {max_bytes} bytes, ask for a smaller one")]
     TooLarge {
         /// The limit.
         max_bytes: usize,
     },
-    /// It took longer than `store.read_seconds`.
+    /// The query took longer than `store.read_seconds`.
     #[error("the list took too long to read")]
     TooLong,
 }
@@ -50,7 +50,7 @@ impl From<ListError> for ApiError {
 /// Reads one object of the tenant.
 ///
 /// # Errors
-/// When the store fails.
+/// If the store fails.
 pub async fn get<T: Stored>(store: impl SqliteExecutor<'_>, tenant: &str, id: u64) -> sqlx::Result<Option<T>> {
     let mut sql = QueryBuilder::new(format!("SELECT {} FROM {}", T::COLUMNS, T::TABLE));
     Filter::default().push_conditions::<T>(tenant, &mut sql);
@@ -59,7 +59,7 @@ pub async fn get<T: Stored>(store: impl SqliteExecutor<'_>, tenant: &str, id: u6
     row.as_ref().map(T::from_row).transpose()
 }
 
-/// Reads a page whose stored bodies have at most `max_bytes` together.
+/// Reads a page whose stored bodies total at most `max_bytes`.
 ///
 /// # Errors
 /// See [`ListError`].
@@ -74,7 +74,7 @@ pub async fn list<T: Stored>(
     let mut sql = QueryBuilder::new(format!("SELECT {}", T::COLUMNS));
     filter.push_where::<T>(tenant, &mut sql);
     sql.push(filter.order::<T>());
-    // One row past the page tells whether there is a next one.
+    // One extra row shows whether there is a next page.
     sql.push(" LIMIT ").push_bind(i64::from(page.size) + 1);
     sql.push(" OFFSET ").push_bind(page.offset().cast_signed());
     let mut rows = sql.build().fetch(store);
@@ -95,10 +95,10 @@ pub async fn list<T: Stored>(
     Ok(listed)
 }
 
-/// Counts the objects that `filter` selects.
+/// Counts the objects that match `filter`.
 ///
 /// # Errors
-/// When the store fails.
+/// If the store fails.
 pub async fn count<T: Stored>(store: impl SqliteExecutor<'_>, tenant: &str, filter: &Filter) -> sqlx::Result<u64> {
     let mut sql = QueryBuilder::new("SELECT count(*)");
     filter.push_where::<T>(tenant, &mut sql);
@@ -106,8 +106,8 @@ pub async fn count<T: Stored>(store: impl SqliteExecutor<'_>, tenant: &str, filt
     Ok(count.cast_unsigned())
 }
 
-/// A walk through all objects that a filter selects, the oldest first, for those who delete them. It goes on where it was: what the filter
-/// does not select is looked at once, however many steps there are.
+/// A cursor over the objects that match a filter, oldest first, for bulk deletes. Each step resumes where the last one
+/// ended, so rows that do not match are scanned only once.
 pub struct Walk {
     filter: Filter,
     after: u64,
@@ -115,16 +115,16 @@ pub struct Walk {
 }
 
 impl Walk {
-    /// Through those with ids below `below`.
+    /// Creates a cursor over the objects with ids below `before_id`.
     #[must_use]
     pub fn new<T: Stored>(filter: Filter, below: u64) -> Self {
         Self { filter: Filter { revert: T::NEWEST_FIRST, ..filter }, after: 0, below }
     }
 
-    /// Ids of the next ones, at most `most`. Those before have to be deleted, or some of them may come again.
+    /// Returns the next ids, at most `limit`. Delete the previous ones first, or some may be returned again.
     ///
     /// # Errors
-    /// When the store fails.
+    /// If the store fails.
     pub async fn next<T: Stored>(
         &mut self,
         store: impl SqliteExecutor<'_>,
@@ -132,7 +132,7 @@ impl Walk {
         most: u32,
     ) -> sqlx::Result<Vec<u64>> {
         let in_order = T::in_order_of_time(&self.filter);
-        // As the index goes by which SQLite finds them.
+        // Follow the order of the index that SQLite uses.
         let by_time = in_order || (self.filter.source.is_none() && self.filter.time.is_given());
         let mut sql = QueryBuilder::new("SELECT id, time");
         self.filter.push_where::<T>(tenant, &mut sql);
@@ -154,10 +154,10 @@ impl Walk {
     }
 }
 
-/// Ids and devices of at most `most` of the objects between `after` and `below` that `filter` selects, by ascending id.
+/// Returns the id and device of up to `limit` matching objects between `after_id` and `before_id`, by ascending id.
 ///
 /// # Errors
-/// When the store fails.
+/// If the store fails.
 pub async fn ids_after<T: Stored>(
     store: impl SqliteExecutor<'_>,
     tenant: &str,
@@ -173,10 +173,10 @@ pub async fn ids_after<T: Stored>(
     rows.iter().map(|row| Ok((id_column(row, "id")?, id_column(row, "source")?))).collect()
 }
 
-/// Those of `ids` that `filter` selects.
+/// Returns those of `ids` that match `filter`.
 ///
 /// # Errors
-/// When the store fails.
+/// If the store fails.
 pub async fn still_selected<T: Stored>(
     store: impl SqliteExecutor<'_>,
     tenant: &str,
@@ -189,11 +189,11 @@ pub async fn still_selected<T: Stored>(
     sql.build().fetch_all(store).await?.iter().map(|row| id_column(row, "id")).collect()
 }
 
-/// The objects of `ids` that `filter` selects, by ascending id, up to and including the one whose stored body passes `max_bytes`
-/// together with those before it.
+/// Loads the objects in `ids` that match `filter`, by ascending id. Stops after the object that takes the total body
+/// size over `max_bytes`.
 ///
 /// # Errors
-/// When the store fails.
+/// If the store fails.
 pub async fn those_of<T: Stored>(
     store: &mut SqliteConnection,
     tenant: &str,
@@ -231,7 +231,7 @@ mod tests {
 
     const MAX_BYTES: usize = 1 << 20;
 
-    /// Ids from 1, times in the order given; the last one is another tenant's.
+    /// Ids start at 1 in this order. The last row belongs to another tenant.
     const ROWS: &[(&str, i64, &str, i64, &str)] = &[
         ("a", 7, "t", 3000, r#""c8y_T":{"T":{"value":1}},"note":"c8y_S""#),
         ("a", 7, "u", 1000, r#""c8y_S":{"S":{"value":1},"T":2}"#),
@@ -396,7 +396,7 @@ mod tests {
         assert_eq!(walked::<Operation>(&mut store, of_7()).await, [[1]]);
     }
 
-    /// No list sorts more than its page, and none looks at another device's rows.
+    /// No list sorts more than its page or scans the rows of another device.
     #[tokio::test]
     async fn lists_take_the_index_that_helps() {
         async fn plan<T: Stored>(store: &mut SqliteConnection, filter: &Filter) -> String {
@@ -420,7 +420,7 @@ mod tests {
             (&range, "by_tenant", "(tenant=? AND time>? AND time<?)"),
         ] {
             let plan = plan::<Measurement>(&mut store, filter).await;
-            // Only the bounded stages of the index are sorted, each by itself, and then merged.
+            // Only the bounded stages of the index are sorted. Each is sorted separately, and the results are merged.
             let (merged, found) = plan.rsplit_once("USE TEMP B-TREE FOR ORDER BY; ").expect(&plan);
             let sorts = if index == "by_source" { 2 } else { 1 };
             assert!(merged.contains("MERGE (UNION ALL)") && plan.matches("TEMP").count() == sorts, "{plan}");

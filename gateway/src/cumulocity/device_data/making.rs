@@ -1,4 +1,4 @@
-//! How measurements and events are made, whichever way they come.
+//! Ingests measurements and events, for all protocols.
 
 use std::{mem, slice};
 
@@ -19,19 +19,19 @@ use crate::line::pipeline::Request as LineRequest;
 use crate::line::writer::Change;
 use crate::store::ObjectRow;
 
-/// What is stored as it comes, and changes nothing else.
+/// An object type that is stored as it arrives and changes no other object.
 pub(crate) trait Made: ApiObject {
-    /// Reads one.
+    /// Parses one object.
     fn read(object: &Members<'_>) -> Result<NewObject, Invalid>;
 
-    /// What it becomes.
+    /// Creates the stored form of a new object.
     fn made(id: u64, new: NewObject, now_ms: i64) -> Self;
 
-    /// Where its row goes.
+    /// Returns the list in `change` that takes rows of this type.
     fn rows(change: &mut Change) -> &mut Vec<ObjectRow>;
 }
 
-/// POST: one object, or many at once.
+/// POST: creates one object or many.
 pub(crate) async fn create<T: Made>(
     State(app): AppState,
     caller: Caller,
@@ -40,14 +40,14 @@ pub(crate) async fn create<T: Made>(
     let (Received { headers, mode, body: mut new }, _room) = T::API.receive(&app, request, T::read).await?;
     let prepared = prepare::<T>(&app, &caller, mode, new.as_mut_slice()).await;
     let (line, made) = prepared.map_err(|error| new.blamed(error))?;
-    // Now, while all of it is in the cache: after the commit, the request may go on on another processor.
+    // Build the response now, while the data is in the CPU cache. After the commit, the task may resume on another CPU.
     let created = T::API.created(&caller, &headers, &new, &made);
     drop((headers, new, made));
     app.pipeline.submit(&caller.principal.tenant, line).await?;
     Ok(created)
 }
 
-/// Stores and forwards new objects as the mode says, all or none; returns their ids and bodies.
+/// Atomically stores and forwards new objects, according to the processing mode. Returns their ids and bodies.
 pub(crate) async fn make<T: Made>(
     app: &App,
     caller: &Caller,
@@ -59,15 +59,16 @@ pub(crate) async fn make<T: Made>(
     Ok(made)
 }
 
-/// As [`make`], but each by itself: what is wrong with one, or the topics that it is for, leaves the others alone. They have their places
-/// in the order when this returns; what it returns ends once they are stored.
+/// Like [`ingest`], but objects succeed or fail independently: an invalid object or a problem with its topics does not
+/// affect the others. Their order is fixed when this function returns. The returned future resolves once they are
+/// stored.
 pub(crate) async fn queue_each<T: Made>(
     app: &App,
     caller: &Caller,
     mode: Processing,
     new: Vec<NewObject>,
 ) -> impl Future<Output = Vec<Result<(), ApiError>>> + Send + use<T> {
-    // Mostly all pass, and for a device without a role each check asks the database.
+    // Check all at once first. They usually all pass, and for a device without a role each check queries the database.
     let all_pass = check::<T>(app, caller, &new).await.is_ok();
     let first = app.ids.take(new.len() as u64, &app.writer).await;
     let now_ms = app.clock.now_ms();
@@ -91,7 +92,7 @@ pub(crate) async fn queue_each<T: Made>(
     }
 }
 
-/// The request to the line for new objects, their ids and their bodies. It leaves empty ones in their places.
+/// Builds the engine request for new objects, and returns it with their ids and bodies. Leaves default values in `new`.
 async fn prepare<T: Made>(
     app: &App,
     caller: &Caller,
@@ -110,7 +111,8 @@ async fn prepare<T: Made>(
     Ok((line, made))
 }
 
-/// Whether the caller may make these, and their devices exist. If so, the devices were heard of, even if their messages find no room.
+/// Checks that the caller may create these objects and that their devices exist. If so, records activity for the
+/// devices, even if the messages are later rejected for lack of space.
 async fn check<T: Made>(app: &App, caller: &Caller, new: &[NewObject]) -> Result<(), ApiError> {
     let sources = || new.iter().map(|one| one.source);
     let principal = ownership::require(app, caller, T::API.admin, sources()).await?;
@@ -119,7 +121,7 @@ async fn check<T: Made>(app: &App, caller: &Caller, new: &[NewObject]) -> Result
     Ok(())
 }
 
-/// Adds the message of a new object to a request, and its row if the mode stores it.
+/// Adds a new object's message to a request, and its row if the processing mode stores it.
 fn add<'a, T: Made>(
     app: &App,
     caller: &Caller,
@@ -128,7 +130,7 @@ fn add<'a, T: Made>(
     mut new: NewObject,
     line: &'a mut LineRequest,
 ) -> &'a Message {
-    // The object has type and time in its body.
+    // These can be moved out, because the body also contains the type and the time.
     let (kind, time) = (mem::take(&mut new.kind), mem::take(&mut new.time));
     let (tenant, source) = (&caller.principal.tenant, new.source);
     if mode.stores() {

@@ -1,4 +1,5 @@
-//! What a PUT does to a stored object: members replace those of the same name in place, null removes, new ones follow.
+//! Applies a PUT to a stored object: fields replace those of the same name in place, null removes a field, and new
+//! fields are appended.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -10,14 +11,14 @@ use crate::base::json::{Invalid, Limits, Member, Members};
 use crate::cumulocity::device_data::object::braced;
 use crate::cumulocity::fields::{check_name, scalar_text};
 
-/// A member that a PUT sets, and its raw value.
+/// A field that a PUT sets: its name and raw value.
 pub(crate) type Change<'m> = (&'m str, Cow<'m, str>);
 
-/// Merges `patch` into `stored`, members on one line without the braces. Values are replaced as a whole. `check` looks at every
-/// member that stays.
+/// Merges `patch` into `stored`, which is one line of JSON fields without the braces. Values are replaced as a whole.
+/// `check` validates every field of the result.
 ///
 /// # Errors
-/// What `check` says; an object that would pass `limits.members` or `max_bytes` is refused.
+/// If `check` fails, or the object would exceed `limits.members` or `max_bytes`.
 pub(crate) fn merge(
     stored: &[u8],
     patch: &[Change<'_>],
@@ -37,7 +38,7 @@ pub(crate) fn merge(
         Ok(())
     };
     let stored = braced(stored);
-    // What is stored was within the limits of its day.
+    // The stored object met the limits that applied when it was written.
     let unlimited = Limits { depth: usize::MAX, members: usize::MAX, elements: usize::MAX };
     for Member { name, raw } in &Members::parse(&stored, &unlimited)? {
         push(name, changes.remove(&**name).unwrap_or(raw))?;
@@ -48,7 +49,7 @@ pub(crate) fn merge(
         }
     }
     if members > limits.members {
-        return Err(Invalid::new("", format!("the object would have more than {} members", limits.members)));
+        return Err(Invalid::new("", format!("the object would have more than {} fields", limits.members)));
     }
     if merged.len() > max_bytes {
         return Err(Invalid::new("", format!("the object would be larger than {max_bytes} bytes")));
@@ -56,23 +57,23 @@ pub(crate) fn merge(
     Ok(merged.into())
 }
 
-/// What a PUT may do to the members of an object that are no fragments.
+/// How a PUT treats an object's standard fields (those that are not fragments).
 pub(crate) struct Rules {
-    /// They are ignored: clients send back what they have read.
+    /// Fields that are ignored, because clients send back what they have read.
     pub(crate) ignored: &'static [&'static str],
-    /// They are refused, but for null.
+    /// Fields that are rejected unless they are null.
     pub(crate) fixed: &'static [&'static str],
-    /// They are always there: null leaves them.
+    /// Fields that cannot be removed. Null leaves them unchanged.
     pub(crate) kept: &'static [&'static str],
-    /// They are texts: numbers and booleans are what they look like.
+    /// String fields. Numbers and booleans are converted to strings.
     pub(crate) texts: &'static [&'static str],
 }
 
 impl Rules {
-    /// The changes that a PUT asks for.
+    /// Returns the updates that a PUT requests.
     ///
     /// # Errors
-    /// Names the first member that cannot be changed, or whose name or value cannot be one.
+    /// Names the first field that is immutable or has an invalid name or value.
     pub(crate) fn changes<'m>(&self, members: &'m Members<'_>) -> Result<Vec<Change<'m>>, Invalid> {
         let mut changes = Vec::new();
         for Member { name, raw } in members {
@@ -92,7 +93,7 @@ impl Rules {
     }
 }
 
-/// The literal of a raw value that is read as a text.
+/// Converts a raw scalar to a JSON string literal.
 fn text<'a>(raw: &'a str, field: &str) -> Result<Cow<'a, str>, Invalid> {
     let text = scalar_text(raw, field)?;
     Ok(if raw.starts_with('"') { raw.into() } else { format!("\"{text}\"").into() })
@@ -128,7 +129,7 @@ mod tests {
         let stored = r#""a":1,"b":2"#;
         assert!(merged(stored, r#"{"a":3}"#, 2, 11).is_ok());
         assert!(merged(stored, r#"{"a":10}"#, 2, 11).unwrap_err().to_string().ends_with("larger than 11 bytes"));
-        assert!(merged(stored, r#"{"c":3}"#, 2, 99).unwrap_err().to_string().ends_with("more than 2 members"));
+        assert!(merged(stored, r#"{"c":3}"#, 2, 99).unwrap_err().to_string().ends_with("more than 2 fields"));
         assert!(merged(stored, r#"{"a":null}"#, 1, 99).is_ok());
     }
 

@@ -1,4 +1,4 @@
-//! The message that tells of an object, made from its body.
+//! Builds the notification message for an object from its JSON body.
 
 use std::borrow::Cow;
 
@@ -7,14 +7,14 @@ use crate::base::json::{self, Invalid, Limits, Members};
 use crate::base::message::{Action, Message, Tenant};
 use crate::cumulocity::api::Api;
 
-/// The message that tells of an object with this body, as `api` renders it.
+/// Builds the message for an object, given its body as `api` renders it.
 ///
 /// # Errors
-/// When it is no JSON object.
+/// If the body is not a JSON object.
 pub(crate) fn message_of(tenant: &Tenant, api: Api, action: Action, body: &[u8]) -> Result<Message, Invalid> {
     let unlimited = Limits { depth: usize::MAX, members: usize::MAX, elements: usize::MAX };
     let members = Members::parse(body, &unlimited)?;
-    let text = std::str::from_utf8(body).expect("invariant: it was parsed");
+    let text = std::str::from_utf8(body).expect("invariant: parsed JSON is valid UTF-8");
     Ok(message_of_members(tenant, api, action, text, &members))
 }
 
@@ -46,7 +46,7 @@ pub(crate) fn message_of_members(
     }
 }
 
-/// An id, which clients write as a text or as a number.
+/// Reads an id, which clients send as a string or as a number.
 pub(crate) fn id(raw: &str) -> Option<Cow<'_, str>> {
     let is_number = raw.bytes().all(|byte| byte.is_ascii_digit());
     if is_number { Some(Cow::Borrowed(raw)) } else { json::string(raw, "").ok() }

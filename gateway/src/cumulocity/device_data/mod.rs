@@ -1,4 +1,4 @@
-//! What measurements, events, alarms and operations have in common.
+//! Code shared by measurements, events, alarms and operations.
 
 pub(crate) mod conditions;
 pub mod filter;

@@ -1,4 +1,5 @@
-//! What measurements, events and alarms have in common: a source, a type, a time, and all that a client set, kept as text.
+//! The fields common to measurements, events and alarms: source, type, time, and all other client fields, which are
+//! kept as text.
 
 use std::borrow::Cow;
 
@@ -11,38 +12,39 @@ use crate::cumulocity::error::ApiError;
 use crate::cumulocity::fields::{id_value, missing, push_decimal, push_self, push_text, scalar_text};
 use crate::cumulocity::request::elements;
 
-/// Members that the gateway sets; a client's are ignored.
+/// Fields that the gateway sets. Values from clients are ignored.
 pub(crate) const SET_HERE: [&str; 4] = ["id", "self", "creationTime", "lastUpdated"];
 
-/// How an API calls its objects.
+/// The names that an API uses for its objects.
 #[derive(Clone, Copy, Debug)]
 pub struct Names {
-    /// One, as in its media type and its errors.
+    /// The singular name, used in the media type and in errors.
     pub one: &'static str,
-    /// The collection, as in its media type.
+    /// The name of the collection in its media type.
     pub collection: &'static str,
-    /// The array in a collection.
+    /// The name of the array in a collection.
     pub many: &'static str,
 }
 
 /// An object as a client sent it.
 #[derive(Clone, Debug, Default)]
 pub struct NewObject {
-    /// The device; whether it exists is for the caller to check.
+    /// The device id. The caller must check that the device exists.
     pub source: u64,
     /// `type`.
     pub kind: Box<str>,
-    /// `time` with milliseconds, in the client's offset.
+    /// `time` with milliseconds, in the client's UTC offset.
     pub time: Box<str>,
-    /// The same in milliseconds since 1970, for queries.
+    /// `time` in milliseconds since 1970, for queries.
     pub time_ms: i64,
-    /// All members but `source` and those that the gateway sets, on one line, in the client's order, without the braces.
+    /// All fields except `source` and those that the gateway sets: one line of JSON in the client's order, without the
+    /// braces.
     pub rest: Bytes,
-    /// Of a measurement with series: a number for their names; else 0.
+    /// A number that identifies the series names of a measurement. 0 if the object has no series.
     pub series: u64,
 }
 
-/// What a POST may hold.
+/// The body of a POST: one object or a collection.
 #[derive(Clone, Debug)]
 pub enum Posted<T> {
     /// `…measurement+json`
@@ -52,7 +54,7 @@ pub enum Posted<T> {
 }
 
 impl<T> Posted<T> {
-    /// All of them.
+    /// Returns all objects.
     #[must_use]
     pub fn as_slice(&self) -> &[T] {
         match self {
@@ -61,7 +63,6 @@ impl<T> Posted<T> {
         }
     }
 
-    /// The same, to be taken apart.
     pub(crate) fn as_mut_slice(&mut self) -> &mut [T] {
         match self {
             Self::One(one) => std::slice::from_mut(one),
@@ -69,17 +70,17 @@ impl<T> Posted<T> {
         }
     }
 
-    /// An error of one of them, as a client sees it: the only one has no place.
+    /// Adjusts an error for the client: with a single object, the error does not mention an array index.
     pub(crate) fn blamed(&self, error: ApiError) -> ApiError {
         if matches!(self, Self::One(_)) { error.alone() } else { error }
     }
 }
 
-/// Parses the body of a POST, single or bulk as [`is_bulk`] decides; `one` parses a single object. A bulk request has at most
-/// `limits.elements`, none at all is fine.
+/// Parses the body of a POST, which is single or bulk as [`is_bulk`] decides. A bulk request has from zero to
+/// `limits.elements` objects.
 ///
 /// # Errors
-/// Names the first member that is wrong, as `measurements[3].time` in a bulk request, or all mandatory ones that are missing.
+/// Names the first invalid field, such as `measurements[3].time` in a bulk request, or all missing mandatory fields.
 pub fn parse_posted<T>(
     content_type: Option<&str>,
     body: &[u8],
@@ -94,7 +95,8 @@ pub fn parse_posted<T>(
     elements(&members, names.many, limits.elements, limits, |members| one(&members)).map(Posted::Many)
 }
 
-/// Whether a body is a collection: its media type says so or, since clients send plain `application/json` too, its shape does.
+/// Whether a body is a collection, by its media type or by its structure. The structure matters because clients also
+/// send plain `application/json`.
 fn is_bulk(content_type: Option<&str>, members: &Members<'_>, names: &Names) -> bool {
     let name = names.collection.as_bytes();
     let is_name = |part: &[u8]| part[0].eq_ignore_ascii_case(&name[0]) && part.eq_ignore_ascii_case(name);
@@ -102,8 +104,8 @@ fn is_bulk(content_type: Option<&str>, members: &Members<'_>, names: &Names) -> 
         || (members.get(names.many).is_some() && members.get("source").is_none())
 }
 
-/// Reads an object with the mandatory members `required`; `check` looks at every member but those, source, type, time and what
-/// the gateway sets. JSON null is absent.
+/// Parses an object with the mandatory fields `required`. `check` validates the remaining fields, except source, type,
+/// time and those that the gateway sets. JSON null counts as absent.
 pub(crate) fn parse<'a>(
     members: &Members<'a>,
     required: &[&'static str],
@@ -141,7 +143,7 @@ pub(crate) fn parse<'a>(
     let present = || required.iter().map(|name| (*name, members.get(name).is_some()));
     match (source, kind, time) {
         (Some(source), Some(kind), Some((time, time_ms))) if present().all(|(_, present)| present) => {
-            // With room to spare, `Bytes` would allocate once more.
+            // With spare capacity, `Bytes` would allocate again.
             let rest = rest.into_boxed_slice().into();
             Ok(NewObject { source, kind: kind.into(), time, time_ms, rest, series: 0 })
         }
@@ -169,7 +171,7 @@ fn short_text<'a>(raw: &'a str, field: &str) -> Result<Cow<'a, str>, Invalid> {
     Ok(text)
 }
 
-/// A number is a year.
+/// Parses a time, and returns it as text and in milliseconds. A JSON number is read as a year.
 pub(crate) fn parse_time(raw: &str, field: &str) -> Result<(Box<str>, i64), Invalid> {
     let text = scalar_text(raw, field)?;
     let (ms, told) = time::parse_partial(&text).map_err(|error| match error {
@@ -180,19 +182,19 @@ pub(crate) fn parse_time(raw: &str, field: &str) -> Result<(Box<str>, i64), Inva
     Ok((told.into(), ms))
 }
 
-/// `time` of a stored object as the client wrote it; empty if it has none.
+/// Returns `time` of a stored object as the client wrote it, or an empty string if it has none.
 pub(crate) fn stored_time(body: &[u8]) -> Box<str> {
     stored_text(body, "time").unwrap_or_default()
 }
 
-/// A member of a stored object that is a text.
+/// Returns a string field of a stored object.
 pub(crate) fn stored_text(body: &[u8], wanted: &str) -> Option<Box<str>> {
     let object = braced(body);
     let raw = member(std::str::from_utf8(&object).ok()?, wanted)?;
     json::string(raw, wanted).ok().map(Box::from)
 }
 
-/// The raw value of a member of an object that was parsed when it came.
+/// Returns the raw value of a field in JSON that was already validated.
 pub(crate) fn member<'a>(object: &'a str, wanted: &str) -> Option<&'a str> {
     let mut found = None;
     let walked = json::each_member(object, |name, raw| {
@@ -204,7 +206,7 @@ pub(crate) fn member<'a>(object: &'a str, wanted: &str) -> Option<&'a str> {
     walked.ok().and(found)
 }
 
-/// Appends `{"id":"…","self":"…"`, where every object begins.
+/// Appends `{"id":"…","self":"…"`, the start of every object.
 pub(crate) fn open(id: u64, base_url: &str, path: &str, out: &mut Vec<u8>) {
     out.extend_from_slice(b"{\"id\":\"");
     push_decimal(id, out);
@@ -212,7 +214,7 @@ pub(crate) fn open(id: u64, base_url: &str, path: &str, out: &mut Vec<u8>) {
     push_self(base_url, path, id, "", out);
 }
 
-/// Appends `,"source":{"id":"…","name":"…","self":"…"}`, without a name where there is none to tell.
+/// Appends `,"source":{"id":"…","name":"…","self":"…"}`. The name is optional.
 pub(crate) fn push_source(source: u64, name: Option<&str>, base_url: &str, out: &mut Vec<u8>) {
     out.extend_from_slice(b",\"source\":{\"id\":\"");
     push_decimal(source, out);
@@ -235,7 +237,7 @@ pub(crate) fn push_time(name: &str, ms: i64, out: &mut Vec<u8>) {
     out.push(b'"');
 }
 
-/// Appends the members of `rest` and the brace that ends the object.
+/// Appends the fields in `rest` and the closing brace.
 pub(crate) fn close(rest: &[u8], out: &mut Vec<u8>) {
     if !rest.is_empty() {
         out.push(b',');
@@ -244,7 +246,7 @@ pub(crate) fn close(rest: &[u8], out: &mut Vec<u8>) {
     out.push(b'}');
 }
 
-/// Members without braces as an object.
+/// Wraps JSON fields in braces.
 pub(crate) fn braced(members: &[u8]) -> Vec<u8> {
     [b"{", members, b"}"].concat()
 }

@@ -1,4 +1,4 @@
-//! What requests to the APIs of measurements, events, alarms and operations have in common.
+//! Request handling shared by the APIs for measurements, events, alarms and operations.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -31,25 +31,25 @@ use crate::http::caller::Caller;
 use crate::http::request::{json_limits, read_and_hold, read_body};
 use crate::store::{Statement, Value};
 
-/// One API.
+/// The description of one API.
 pub(crate) struct ObjectApi {
     pub(crate) api: Api,
-    /// Of its collection.
+    /// The path of the collection.
     pub(crate) path: &'static str,
     pub(crate) names: Names,
     pub(crate) read: Role,
     pub(crate) admin: Role,
-    /// First part of the identifier of its errors.
+    /// The first part of this API's error identifiers.
     pub(crate) error: &'static str,
-    /// Reads the parameters of a list request or of one to delete.
+    /// Parses the parameters of a list or delete request.
     pub(crate) filter: fn(&Query<'_>) -> Result<Filter, ApiError>,
-    /// The parameters of a request to delete.
+    /// The parameters that a delete request accepts.
     pub(crate) parameters: &'static [&'static str],
-    /// Deletes rows; its one value is an array of ids.
+    /// Deletes rows. Its only parameter is a JSON array of ids.
     pub(crate) delete: &'static str,
 }
 
-/// A request that changes something, with its body as `T`.
+/// A request that changes data, with its body parsed as `T`.
 pub(crate) struct Received<T> {
     pub(crate) headers: HeaderMap,
     pub(crate) mode: Processing,
@@ -68,17 +68,17 @@ impl ObjectApi {
         ApiError::not_found(self.error, message)
     }
 
-    /// The id of a path, or 404.
+    /// Returns the id from the path, or 404 if it is malformed.
     pub(crate) fn id(&self, id: Option<u64>) -> Result<u64, ApiError> {
         id.ok_or_else(|| self.missing(None))
     }
 
-    /// What becomes of the objects of a request.
+    /// Returns the request's processing mode.
     pub(crate) fn mode(&self, headers: &HeaderMap, extensions: &Extensions) -> Result<Processing, ApiError> {
         processing_mode(headers, extensions)
     }
 
-    /// Reads a POST: one object, or many at once. The room of the body is to be held until the request is answered.
+    /// Reads a POST of one object or many. Hold the returned memory reservation until the response is ready.
     pub(crate) async fn receive<T>(
         &self,
         app: &App,
@@ -96,7 +96,7 @@ impl ObjectApi {
         Ok((Received { headers, mode, body: posted }, room))
     }
 
-    /// Reads a request that makes or changes one object. Whether the caller may do that is to be seen when its source is known.
+    /// Reads a request that creates or updates one object. The caller must authorize it once the source is known.
     pub(crate) async fn receive_one(&self, app: &App, request: Request) -> Result<Received<Bytes>, ApiError> {
         let (Parts { headers, extensions, .. }, body) = request.into_parts();
         let mode = self.mode(&headers, &extensions)?;
@@ -104,7 +104,7 @@ impl ObjectApi {
         Ok(Received { headers, mode, body })
     }
 
-    /// Refuses objects of devices that the tenant does not have, by the name of the field.
+    /// Rejects objects whose device does not exist in the tenant. The error names the field.
     pub(crate) fn check_sources(
         &self,
         app: &App,
@@ -121,7 +121,7 @@ impl ObjectApi {
         Ok(())
     }
 
-    /// The answer to a POST of which `made` came, ids and bodies.
+    /// Builds the response to a POST from the ids and bodies of the created objects.
     pub(crate) fn created<T>(
         &self,
         caller: &Caller,
@@ -142,7 +142,7 @@ impl ObjectApi {
         }
     }
 
-    /// What subscriptions hear of an object.
+    /// Builds the notification message for an object.
     pub(crate) fn message(
         &self,
         tenant: &Tenant,
@@ -156,13 +156,14 @@ impl ObjectApi {
         Arc::new(Message { tenant: tenant.clone(), api: self.api.into(), action, source, kind, time, body })
     }
 
-    /// One object of the tenant, or 404.
+    /// Loads one object of the tenant, or fails with 404.
     pub(crate) async fn load<T: Stored>(&self, app: &App, tenant: &Tenant, id: Option<u64>) -> Result<T, ApiError> {
         let id = self.id(id)?;
         list::get(&app.store, tenant.as_str(), id).await?.ok_or_else(|| self.missing(Some(id)))
     }
 
-    /// [`ObjectApi::load`] for a user who has the role or owns the device. Nobody else hears what there is.
+    /// Like [`ObjectApi::load`], but the user must have `role` or own the device. Other users cannot tell whether the
+    /// object exists.
     pub(crate) async fn load_allowed<T: Stored>(
         &self,
         app: &App,
@@ -179,20 +180,20 @@ impl ObjectApi {
         found
     }
 
-    /// Deletes the rows of these ids.
+    /// Returns the statement that deletes these ids.
     pub(crate) fn deletion_of(&self, ids: &[u64]) -> Statement {
         Statement { sql: self.delete, values: vec![Value::Text(id_list(ids))] }
     }
 
-    /// The filter of a request that changes or deletes what it selects.
+    /// Parses the filter of a bulk update or delete.
     pub(crate) fn selection(&self, app: &App, query: &Query<'_>) -> Result<Filter, ApiError> {
         only_known(query, self.parameters)?;
         none_empty(query)?;
         self.followed(app, (self.filter)(query)?)
     }
 
-    /// The filter of a request that deletes what it selects. It has to name a device or a range of time, lest a forgotten filter
-    /// empties the tenant; operations may go all at once, as on the platform.
+    /// Parses the filter of a bulk delete. It must name a device or a time range, so that a forgotten filter cannot
+    /// empty the tenant. As in Cumulocity, operations may be deleted without a filter.
     pub(crate) fn deletion(&self, app: &App, query: &Query<'_>) -> Result<Filter, ApiError> {
         let filter = self.selection(app, query)?;
         if self.api != Api::Operations && filter.source.is_none() && !filter.has_range() {
@@ -208,7 +209,8 @@ impl ObjectApi {
         ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, format!("{}/Unprocessable Entity", self.error), message)
     }
 
-    /// The filter of a request that reads. An unknown device has nothing, but it is an error to ask for what is below it.
+    /// Parses the filter of a read request. An unknown device matches nothing, but asking for its descendants is an
+    /// error.
     pub(crate) fn selects(&self, app: &App, tenant: &Tenant, query: &Query<'_>) -> Result<Filter, ApiError> {
         let filter = (self.filter)(query)?;
         if !filter.following.is_empty() && filter.source.is_some_and(|source| !app.sources.exists(tenant, source)) {
@@ -221,7 +223,7 @@ impl ObjectApi {
         Ok(filter.follow(&app.sources, app.config.limits.bulk_count)?)
     }
 
-    /// The device is not there. The platform's status for alarms is not that for the others.
+    /// The error for an unknown device. Cumulocity uses a different status for alarms than for other objects.
     pub(crate) fn unknown_source(&self, field: &str, source: u64) -> ApiError {
         let message = format!("{field}: there is no managed object '{source}'");
         if self.api == Api::Alarms { ApiError::not_found("inventory", message) } else { self.unprocessable(message) }

@@ -14,9 +14,9 @@ use crate::cumulocity::error::ApiError;
 use crate::cumulocity::fields::check_name;
 use crate::cumulocity::paging::Query;
 
-/// How the API calls its objects.
+/// The names that the API uses for events.
 pub const NAMES: Names = Names { one: "event", collection: "eventcollection", many: "events" };
-/// The parameters that select events.
+/// The query parameters that filter events.
 pub const PARAMETERS: &[&str] = &[
     "source",
     "withSourceAssets",
@@ -43,37 +43,37 @@ const RULES: Rules = Rules {
     texts: &["text"],
 };
 
-/// An event as it is stored.
+/// A stored event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// Its id.
+    /// The event id.
     pub id: u64,
-    /// The device.
+    /// The id of the source device.
     pub source: u64,
-    /// `type`; it also stands in the body.
+    /// `type`. It is also in the body.
     pub kind: Box<str>,
     /// `time` in milliseconds since 1970.
     pub time_ms: i64,
-    /// When it was created, in milliseconds since 1970.
+    /// Creation time, in milliseconds since 1970.
     pub created_ms: i64,
-    /// When it was last changed.
+    /// Time of the last change.
     pub updated_ms: i64,
-    /// As `rest` of [`NewObject`].
+    /// The JSON fields, in the format of [`NewObject::rest`].
     pub body: Bytes,
 }
 
-/// Reads one event.
+/// Parses one event.
 ///
 /// # Errors
-/// Names the first member that is wrong, or all mandatory ones that are missing.
+/// Names the first invalid field, or all missing mandatory fields.
 pub fn parse(members: &Members<'_>) -> Result<NewObject, Invalid> {
     object::parse(members, &["source", "type", "text", "time"], |name, _| check_name(name))
 }
 
-/// Reads the filter's parameters; the first of several with one name counts, unknown ones are left alone.
+/// Parses the filter parameters. The first of a repeated parameter wins, and unknown parameters are ignored.
 ///
 /// # Errors
-/// Names the parameter whose value cannot be used.
+/// Names the parameter with an invalid value.
 pub fn filter(query: &Query<'_>) -> Result<Filter, ApiError> {
     let text = |name| given(query, name).map(Box::<str>::from);
     let filter = Filter {
@@ -89,19 +89,18 @@ pub fn filter(query: &Query<'_>) -> Result<Filter, ApiError> {
 }
 
 impl Event {
-    /// The event that `new` becomes.
+    /// Creates the stored form of a new event.
     #[must_use]
     pub fn created(id: u64, new: NewObject, now_ms: i64) -> Self {
         let NewObject { source, kind, time_ms, rest, .. } = new;
         Self { id, source, kind, time_ms, created_ms: now_ms, updated_ms: now_ms, body: rest }
     }
 
-    /// The event after a PUT with `patch`, which may be empty: then only `lastUpdated` is new. The source that the event has may
-    /// stand in it.
+    /// Applies the `patch` of a PUT. An empty patch only updates `lastUpdated`. The patch may repeat the event's
+    /// current source.
     ///
     /// # Errors
-    /// Names the member that is wrong or cannot be changed; an event that would pass `limits.members` or a body of `max_bytes`
-    /// is refused.
+    /// Names the invalid or immutable field. Also fails if the event would exceed `limits.members` or `max_bytes`.
     pub fn merge(&self, patch: &[u8], now_ms: i64, limits: &Limits, max_bytes: usize) -> Result<Self, Invalid> {
         let mut patch = Members::parse(patch, limits)?;
         if patch.get("source").is_some_and(|raw| source_id(raw) == Ok(self.source)) {
@@ -117,9 +116,9 @@ impl Event {
         object::stored_time(&self.body)
     }
 
-    /// Appends the event as clients get it, one line; the body of its notifications is the same text.
+    /// Appends the event as one line of JSON, as used in both responses and notifications.
     ///
-    /// `name` is that of the device. `base_url` has no slash at its end.
+    /// `name` is the device's name. `base_url` has no trailing slash.
     pub fn render(&self, name: Option<&str>, base_url: &str, out: &mut Vec<u8>) {
         object::open(self.id, base_url, PATH, out);
         object::push_source(self.source, name, base_url, out);
@@ -132,7 +131,7 @@ impl Event {
 impl Stored for Event {
     const TABLE: &'static str = "event";
     const COLUMNS: &'static str = "id, source, type, time, created, updated, body";
-    /// Cumulocity OpenAPI, of ranges; here of every list.
+    /// The Cumulocity OpenAPI specifies this for range queries. We apply it to all lists.
     const NEWEST_FIRST: bool = true;
 
     fn from_row(row: &SqliteRow) -> sqlx::Result<Self> {

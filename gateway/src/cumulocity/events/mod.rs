@@ -1,4 +1,4 @@
-//! `/event`: what an event is, and the requests for them.
+//! `/event`: the event model and its REST API.
 
 pub mod event;
 pub(crate) mod requests;

@@ -59,7 +59,7 @@ impl Made for Event {
     }
 }
 
-/// PUT: text and fragments; null removes a fragment.
+/// PUT: updates the text and fragments. Null removes a fragment.
 pub(crate) async fn update(
     State(app): AppState,
     caller: Caller,
@@ -76,7 +76,8 @@ pub(crate) async fn update(
     Ok(reply.respond(&headers, || body.to_vec()))
 }
 
-/// Stores an event that has changed, with `more` in the same commit, and tells of it, as `mode` says. Returns its text.
+/// Stores and publishes an updated event according to `mode`, with `extra` in the same commit. Returns the event's
+/// JSON.
 pub(crate) async fn change(
     app: &App,
     caller: &Caller,

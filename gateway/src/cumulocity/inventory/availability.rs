@@ -1,7 +1,8 @@
-//! Whether devices still send data, for those that ask for it by `c8y_RequiredAvailability` (Cumulocity, "Device availability").
+//! Monitors whether devices still send data, if they opt in with `c8y_RequiredAvailability` (Cumulocity, "Device
+//! availability").
 //!
-//! When a device sent its last message is in memory, so that a message writes nothing. The stored object follows when the status
-//! changes, and at least every hour while messages come.
+//! The time of a device's last message is kept in memory, so a message causes no write. The stored object is updated
+//! when the status changes, and at least once an hour while messages arrive.
 
 pub(crate) mod silence;
 
@@ -21,55 +22,57 @@ use crate::base::{json, time};
 use crate::cumulocity::device_data::merge::merge;
 use crate::cumulocity::device_data::object::{braced, member};
 
-/// What a device asks for: `{"responseInterval": MINUTES}`.
+/// The fragment that enables monitoring: `{"responseInterval": MINUTES}`.
 pub(crate) const REQUIRED: &str = "c8y_RequiredAvailability";
 const INTERVAL: &str = "responseInterval";
 const AVAILABILITY: &str = "c8y_Availability";
 const CONNECTION: &str = "c8y_Connection";
 const MINUTE_MS: f64 = 60_000.0;
-/// Longer intervals are as long as this, as on the platform.
+/// Longer intervals are clamped to this, as in Cumulocity.
 const MOST_MINUTES: f64 = 32_767.0;
-/// A device that sends once in each interval is late now and then: by so much at most, or a quarter of a short interval.
+/// A device that sends once per interval is sometimes late. The grace period is a quarter of the interval, up to this
+/// limit.
 const LATE_MS: i64 = 60_000;
-/// The stored time of the last message is older than the true one by no more than this.
+/// How far the stored time of the last message may lag behind the real one.
 const LAG_MS: u64 = 3_600_000;
-/// Before any interval.
+/// A time that lies further back than any interval.
 const LONG_AGO_MS: i64 = i64::MIN / 2;
 
 /// Whether a device sends data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
-    /// It did within its interval.
+    /// The device sent a message within its interval.
     Available,
-    /// It did not.
+    /// The device has been silent for longer than its interval.
     Unavailable,
-    /// Nobody minds.
+    /// Silence raises no alarm.
     Maintenance,
 }
 
-/// What is told of a device.
+/// The availability that is reported for a device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct State {
-    /// Whether it sends data.
+    /// Whether the device sends data.
     pub status: Status,
-    /// When its last message came, by the time of day.
+    /// The wall-clock time of the last message.
     pub last_ms: i64,
 }
 
 #[derive(Debug)]
 struct Device {
     tenant: Tenant,
-    /// How long it may be silent, not positive in maintenance; `None`: it is watched no more, but its alarm is still open.
+    /// How long the device may be silent. Zero or negative in maintenance. `None` if it is no longer monitored but its
+    /// alarm is still open.
     interval_ms: Option<i64>,
-    /// What the stored object tells.
+    /// The state in the stored object.
     stored: Option<State>,
     last_ms: AtomicI64,
-    /// When the last message came, by the clock that does not jump. For a device that was available, the start of the gateway
-    /// counts as a message, since nobody heard those before it.
+    /// The time of the last message on the monotonic clock. For a device that was available, startup counts as a
+    /// message, because the gateway could not receive any while it was off.
     heard_ms: AtomicI64,
 }
 
-/// All devices that are watched.
+/// The availability of all monitored devices.
 #[derive(Debug, Default)]
 pub struct Availability(RwLock<QuickMap<u64, Device>>);
 
@@ -84,20 +87,20 @@ impl Status {
         }
     }
 
-    /// Nobody is connected: messages come by single requests.
+    /// Messages arrive as individual requests, so a device is never reported as connected.
     fn connection(self) -> &'static str {
         if self == Self::Maintenance { self.name() } else { "DISCONNECTED" }
     }
 }
 
 impl State {
-    /// Whether there is an alarm of its silence.
+    /// Whether the device has an unavailability alarm.
     #[must_use]
     pub fn is_silent(&self) -> bool {
         self.status == Status::Unavailable
     }
 
-    /// Reads [`AVAILABILITY`].
+    /// Parses the value of [`AVAILABILITY`].
     fn parse(availability: &str) -> Option<Self> {
         let text = |name| json::string(member(availability, name)?, name).ok();
         let name = text("status")?;
@@ -133,13 +136,13 @@ impl Device {
 }
 
 impl Availability {
-    /// Finds the stored devices that are watched.
+    /// Loads the monitored devices from the store.
     ///
     /// # Errors
-    /// When the store fails.
+    /// If the store fails.
     pub async fn load(store: &SqlitePool, clock: &Clock) -> sqlx::Result<Self> {
         let watched = Self::default();
-        // The sets of names tell which objects have the fragment.
+        // The field names in `managed_object_shape` show which objects have the fragment.
         let mut rows = sqlx::query(
             "SELECT key.tenant, key.id, body FROM managed_object_shape AS shape
              JOIN managed_object_key AS key ON key.tenant = shape.tenant AND key.shape = shape.id
@@ -155,7 +158,7 @@ impl Availability {
         Ok(watched)
     }
 
-    /// Devices have sent a message.
+    /// Records that these devices have sent a message.
     pub fn heard(&self, devices: impl IntoIterator<Item = u64>, clock: &Clock) {
         let all = self.read();
         if all.is_empty() {
@@ -167,13 +170,13 @@ impl Availability {
         }
     }
 
-    /// Whether a device is in maintenance, and its alarms are not wanted.
+    /// Whether a device is in maintenance, which suppresses its alarms.
     #[must_use]
     pub fn is_in_maintenance(&self, id: u64) -> bool {
         self.read().get(&id).and_then(|device| device.interval_ms).is_some_and(|interval_ms| interval_ms <= 0)
     }
 
-    /// The members of an object as they are to be stored, with the fragments that the gateway sets.
+    /// Returns the body to store for an object, with the fragments that the gateway maintains brought up to date.
     #[must_use]
     pub fn complete(&self, id: u64, body: &Bytes, clock: &Clock) -> Bytes {
         let all = self.read();
@@ -183,7 +186,7 @@ impl Availability {
             return if was_watched { with_fragments(body, None) } else { body.clone() };
         };
         let status = if device.is_some_and(Device::has_alarm) {
-            // This changes together with the alarm.
+            // The status only changes together with the alarm.
             Status::Unavailable
         } else if interval_ms > 0 {
             Status::Available
@@ -194,7 +197,7 @@ impl Availability {
         with_fragments(body, Some(State { status, last_ms }))
     }
 
-    /// The members of a stored object as they are now, if the last message came later.
+    /// Returns the stored body with the current time of the last message, or `None` if it is up to date.
     #[must_use]
     pub fn present(&self, id: u64, body: &Bytes) -> Option<Bytes> {
         let (last_ms, stored) = {
@@ -205,7 +208,7 @@ impl Availability {
         (last_ms != stored.last_ms).then(|| with_fragments(body, Some(State { last_ms, ..stored })))
     }
 
-    /// What is told of a device that is watched, as `GET …/availability` answers it.
+    /// Returns the response to `GET …/availability`, or `None` if the device is not monitored.
     #[must_use]
     pub fn told(&self, id: u64, external_id: Option<&str>, clock: &Clock) -> Option<serde_json::Value> {
         let all = self.read();
@@ -222,7 +225,7 @@ impl Availability {
         }))
     }
 
-    /// An object was stored with these members, or read at the start.
+    /// Updates the monitor after an object was stored with this body, or was loaded at startup.
     pub fn stored(&self, tenant: &Tenant, id: u64, body: &[u8], clock: &Clock) {
         let asked = parse(body);
         let mut all = self.write();
@@ -241,14 +244,14 @@ impl Availability {
             last_ms: stored.map_or_else(|| clock.now_ms(), |stored| stored.last_ms).into(),
             heard_ms: if is_silent { LONG_AGO_MS } else { clock.running_ms() }.into(),
         });
-        // After maintenance it has the whole interval.
+        // A device that leaves maintenance gets a full interval.
         if device.interval_ms.is_some_and(|interval_ms| interval_ms <= 0) {
             device.heard_ms.store(clock.running_ms(), Ordering::Relaxed);
         }
         (device.interval_ms, device.stored) = (Some(interval_ms), stored);
     }
 
-    /// Devices whose stored objects do not tell what they are now.
+    /// Returns the devices whose stored availability is out of date.
     #[must_use]
     pub fn outdated(&self, clock: &Clock) -> Vec<(Tenant, u64)> {
         let all = self.read();
@@ -256,14 +259,14 @@ impl Availability {
         outdated.map(|(id, device)| (device.tenant.clone(), *id)).collect()
     }
 
-    /// What the stored object of a device tells, and what it should tell.
+    /// Returns the stored and the current state of a device, if the stored one is out of date.
     #[must_use]
     pub fn change(&self, id: u64, clock: &Clock) -> Option<(Option<State>, Option<State>)> {
         let all = self.read();
         all.get(&id).filter(|device| device.is_outdated(clock)).map(|device| (device.stored, device.state(clock)))
     }
 
-    /// The stored object of a device tells this now.
+    /// Records the state that was just stored for a device.
     pub fn changed(&self, id: u64, now: Option<State>) {
         let mut all = self.write();
         match all.get_mut(&id) {
@@ -272,7 +275,7 @@ impl Availability {
         }
     }
 
-    /// A device is gone.
+    /// Stops monitoring a deleted device.
     pub fn forget(&self, id: u64) {
         self.changed(id, None);
     }
@@ -286,9 +289,9 @@ impl Availability {
     }
 }
 
-/// How long an object may be silent, if it says so, and what it tells.
+/// Returns the interval and the stored state of an object, if it asks to be monitored.
 fn parse(body: &[u8]) -> Option<(i64, Option<State>)> {
-    // Most objects have no such fragment, and need not be parsed.
+    // Most objects lack the fragment, so avoid parsing them.
     memchr::memmem::find(body, REQUIRED.as_bytes())?;
     let object = braced(body);
     let object = std::str::from_utf8(&object).ok()?;
@@ -296,10 +299,10 @@ fn parse(body: &[u8]) -> Option<(i64, Option<State>)> {
     Some((interval_ms, member(object, AVAILABILITY).and_then(State::parse)))
 }
 
-/// Reads the value of [`REQUIRED`]; one without an interval asks for nothing.
+/// Parses the value of [`REQUIRED_AVAILABILITY`]. Returns `None` if it has no interval.
 ///
 /// # Errors
-/// For an interval that is no number.
+/// If the interval is not a number.
 pub(crate) fn interval_ms(required: &str) -> Result<Option<i64>, Invalid> {
     let Some(raw) = member(required, INTERVAL).filter(|raw| !json::is_null(raw)) else { return Ok(None) };
     let minutes: f64 =
@@ -307,7 +310,7 @@ pub(crate) fn interval_ms(required: &str) -> Result<Option<i64>, Invalid> {
     Ok(Some((minutes.clamp(-MOST_MINUTES, MOST_MINUTES) * MINUTE_MS).ceil() as i64))
 }
 
-/// The members with the fragments that tell this, or without any.
+/// Returns the body with the availability fragments set to `state`, or removed if it is `None`.
 pub(crate) fn with_fragments(body: &Bytes, state: Option<State>) -> Bytes {
     let (availability, connection) = match state {
         None => ("null".to_owned(), "null".to_owned()),
@@ -316,7 +319,7 @@ pub(crate) fn with_fragments(body: &Bytes, state: Option<State>) -> Bytes {
             (availability.to_string(), serde_json::json!({"status": status.connection()}).to_string())
         }
     };
-    // An object that is as large as it may be is watched, too.
+    // An object at its size limit is still monitored.
     let unlimited = Limits { depth: usize::MAX, members: usize::MAX, elements: usize::MAX };
     let patch = [(AVAILABILITY, Cow::Owned(availability)), (CONNECTION, Cow::Owned(connection))];
     merge(body, &patch, &unlimited, usize::MAX, |_, _| Ok(())).unwrap_or_else(|_| body.clone())
@@ -331,14 +334,14 @@ mod tests {
     const WATCHED: &str = r#""a":1,"c8y_RequiredAvailability":{"responseInterval":5}"#;
     const MINUTE: i64 = 60_000;
 
-    /// Stores an object as requests do, and returns it.
+    /// Stores an object as the request handlers do, and returns its body.
     fn put(devices: &Availability, body: &str, clock: &Clock) -> String {
         let body = devices.complete(7, &Bytes::copy_from_slice(body.as_bytes()), clock);
         devices.stored(&"t".into(), 7, &body, clock);
         String::from_utf8(body.to_vec()).unwrap()
     }
 
-    /// How the status of the device has to change.
+    /// The device's pending status change.
     fn change(devices: &Availability, clock: &Clock) -> Option<(Option<Status>, Option<Status>)> {
         let change = devices.change(7, clock);
         assert_eq!(devices.outdated(clock), Vec::from_iter(change.map(|_| ("t".into(), 7))));
@@ -352,17 +355,17 @@ mod tests {
         let fragments = r#""c8y_Availability":{"lastMessage":"1970-01-01T00:00:00.000Z","status":"AVAILABLE"},"c8y_Connection":{"status":"DISCONNECTED"}"#;
         assert_eq!(body, format!("{WATCHED},{fragments}"));
         clock.advance(6 * MINUTE);
-        // The time of day does not matter.
+        // The wall clock does not matter.
         clock.jump(1 << 40);
         assert_eq!(change(&devices, &clock), None);
         clock.advance(1);
         assert_eq!(change(&devices, &clock), Some((Some(Status::Available), Some(Status::Unavailable))));
         devices.changed(7, devices.change(7, &clock).unwrap().1);
         assert_eq!(change(&devices, &clock), None);
-        // A change of the object does not make it available, nor does what the client says.
+        // Updating the object does not make it available, even if the client sets the status.
         let changed = put(&devices, &format!(r#"{WATCHED},"c8y_Availability":{{"status":"AVAILABLE"}}"#), &clock);
         assert!(changed.contains(r#""status":"UNAVAILABLE""#), "{changed}");
-        // Nor does a start.
+        // Neither does a restart.
         let restarted = Availability::default();
         restarted.stored(&"t".into(), 7, changed.as_bytes(), &clock);
         assert_eq!(change(&restarted, &clock), None);
@@ -418,7 +421,7 @@ mod tests {
         assert_eq!(devices.told(7, None, &clock).unwrap()["interval"], "5 minutes");
         assert_eq!(put(&devices, &format!(r#"{own},"b":2"#), &clock), r#""b":2"#);
         assert_eq!((devices.told(7, None, &clock), change(&devices, &clock)), (None, None));
-        // Where there is an alarm, somebody has to clear it.
+        // A device with an open alarm is kept until the alarm is cleared.
         put(&devices, WATCHED, &clock);
         clock.advance(7 * MINUTE);
         devices.changed(7, devices.change(7, &clock).unwrap().1);
@@ -457,6 +460,6 @@ mod tests {
         assert_eq!(change(&devices, &clock), None);
         put(&devices, WATCHED, &clock);
         assert!(!devices.is_in_maintenance(7));
-        assert_eq!(change(&devices, &clock), None, "it has the whole interval");
+        assert_eq!(change(&devices, &clock), None, "the device gets a full interval");
     }
 }

@@ -1,4 +1,4 @@
-//! Links between managed objects: what clients send to make and to break them, and how they are shown.
+//! Links between managed objects: parses requests that add or remove them, and renders them.
 
 use super::hierarchy::{Ancestor, Related, Sources};
 use super::relation::{Relation, Side};
@@ -7,19 +7,20 @@ use crate::base::json::{Invalid, Limits, Members};
 use crate::cumulocity::fields::{PATH, id_value, missing, parse_id, push_decimal, push_self};
 use crate::cumulocity::paging::{Query, flag, flag_or};
 
-/// References of one kind that an object is shown with; the rest stands in the collection that `self` names.
+/// Maximum number of references of one kind that are inlined in an object. The rest are in the collection that `self`
+/// links to.
 pub const MAX_SHOWN: usize = 1000;
 
-/// Which references a request wants to see.
+/// Which references a request asks to include.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shown {
-    /// `withChildren`, unless it says `false`.
+    /// `withChildren`, which defaults to true.
     pub children: bool,
-    /// `withParents`: all that is above the object.
+    /// `withParents`: all ancestors of the object.
     pub parents: bool,
     /// `withGroups`: direct parents that are groups.
     pub groups: bool,
-    /// Not `skipChildrenNames`.
+    /// The negation of `skipChildrenNames`.
     pub names: bool,
     /// `withChildrenCount`
     pub count: bool,
@@ -32,7 +33,7 @@ impl Default for Shown {
 }
 
 impl Shown {
-    /// Reads the parameters.
+    /// Parses the query parameters.
     #[must_use]
     pub fn parse(query: &Query<'_>) -> Self {
         Self {
@@ -44,7 +45,7 @@ impl Shown {
         }
     }
 
-    /// The references of the object `id`.
+    /// Looks up the references of the object `id`.
     #[must_use]
     pub fn of<'a>(self, sources: &'a Sources, base_url: &'a str, id: u64) -> References<'a> {
         let above = if self.parents {
@@ -58,7 +59,7 @@ impl Shown {
     }
 }
 
-/// What an object is shown with.
+/// The references to render with one object.
 pub struct References<'a> {
     shown: Shown,
     sources: &'a Sources,
@@ -68,7 +69,7 @@ pub struct References<'a> {
 }
 
 impl References<'_> {
-    /// Appends the members of a relation behind `self`.
+    /// Appends the fields of a relation that follow `self`.
     pub fn push(&self, relation: Relation, out: &mut Vec<u8>) {
         out.extend_from_slice(b",\"references\":[");
         if relation.side == Side::Parents {
@@ -115,7 +116,7 @@ impl References<'_> {
     }
 }
 
-/// Appends `{"managedObject":…,"self":…}`; `push` appends the object.
+/// Appends `{"managedObject":…,"self":…}`. `push` appends the object.
 pub fn push_reference(
     base_url: &str,
     id: u64,
@@ -131,21 +132,22 @@ pub fn push_reference(
     out.push(b'}');
 }
 
-/// What a POST to a collection of children may hold.
+/// The body of a POST to a collection of children.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Posted {
-    /// `…managedobjectreference+json`: an object that exists.
+    /// `…managedobjectreference+json`: an existing object.
     Reference(u64),
-    /// `…managedobjectreferencecollection+json`: several of them.
+    /// `…managedobjectreferencecollection+json`: several existing objects.
     References(Vec<u64>),
-    /// `…managedobject+json`: a new object, whose members are in the body.
+    /// `…managedobject+json`: a new object, whose fields are the body.
     Object,
 }
 
-/// Reads a POST; the media type says what it is or, since clients send plain `application/json` too, its shape does.
+/// Parses a POST. The variant depends on the media type, or on the body's structure if the client sends plain
+/// `application/json`.
 ///
 /// # Errors
-/// Names the first member that is wrong or missing.
+/// Names the first invalid or missing field.
 pub fn parse_posted(content_type: Option<&str>, body: &[u8], limits: &Limits) -> Result<Posted, Invalid> {
     let members = Members::parse(body, limits)?;
     let media_type = content_type.unwrap_or_default().to_ascii_lowercase();
@@ -164,10 +166,11 @@ pub fn parse_posted(content_type: Option<&str>, body: &[u8], limits: &Limits) ->
     }
 }
 
-/// Reads `{"references":[{"managedObject":{"id":…}},…]}`, at most `limits.elements`, each object once, ascending.
+/// Parses `{"references":[{"managedObject":{"id":…}},…]}`, with at most `limits.elements` entries. Returns the ids
+/// sorted and de-duplicated.
 ///
 /// # Errors
-/// Names the first member that is wrong or missing.
+/// Names the first invalid or missing field.
 pub fn parse_references(body: &[u8], limits: &Limits) -> Result<Vec<u64>, Invalid> {
     references(&Members::parse(body, limits)?, limits)
 }
@@ -191,7 +194,7 @@ fn references(members: &Members<'_>, limits: &Limits) -> Result<Vec<u64>, Invali
     Ok(ids)
 }
 
-/// The object that a reference names by its id or, without one, by its link.
+/// Returns the id in a reference, taken from `id` or else from the `self` link.
 fn reference(members: &Members<'_>) -> Result<u64, Invalid> {
     let object = members.get("managedObject").ok_or_else(|| Invalid::new("managedObject.id", "is missing"))?;
     let (mut id, mut link) = (None, None);
@@ -306,7 +309,7 @@ mod tests {
         assert_eq!(shown(Shown { children: false, count: true, ..both }, 1, devices), "],\"count\":2");
         assert_eq!((&*shown(both, 1, assets), &*shown(Shown::default(), 2, parents)), ("]", "]"));
         assert!(shown(both, 2, parents).ends_with("/inventory/managedObjects/2/deviceParents/1\"}]"));
-        assert_eq!(shown(Shown { count: true, ..both }, 1, assets), "]", "there is no count of none");
+        assert_eq!(shown(Shown { count: true, ..both }, 1, assets), "]", "a count of zero is omitted");
         for id in 2..=1003 {
             sources.link(Kind::Assets, 1, id);
         }

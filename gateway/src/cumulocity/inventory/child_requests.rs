@@ -1,6 +1,7 @@
-//! `/inventory/managedObjects/{id}/childDevices`, `childAssets` and `childAdditions` (Cumulocity OpenAPI, "Child operations").
+//! `/inventory/managedObjects/{id}/childDevices`, `childAssets` and `childAdditions` (Cumulocity OpenAPI, "Child
+//! operations").
 //!
-//! No notifications are sent for links. Links may form circles; every walk over them ends all the same.
+//! Links produce no notifications. They may form cycles, but every traversal still terminates.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -34,7 +35,7 @@ use crate::http::caller::Caller;
 use crate::http::request::{json_limits, query, read_body};
 use crate::store::{Statement, Value};
 
-/// The path of a collection of children, or of one in it.
+/// The request path of a collection of children, or of one child.
 pub(crate) struct Link {
     parent: Option<u64>,
     kind: Kind,
@@ -49,7 +50,7 @@ impl<S: Sync> FromRequestParts<S> for Link {
         let parent = segments.next().and_then(parse_id);
         let name = segments.next();
         let kind = Kind::ALL.into_iter().find(|kind| Some(kind.children()) == name);
-        let kind = kind.expect("invariant: the router knows the names of the collections");
+        let kind = kind.expect("invariant: the router only matches known collection names");
         Ok(Self { parent, kind, child: segments.next().and_then(parse_id) })
     }
 }
@@ -59,12 +60,12 @@ impl Link {
         Relation { side: Side::Children, kind: self.kind }
     }
 
-    /// The parent, if the tenant has it.
+    /// Returns the parent's id, or 404 if the tenant has no such object.
     fn parent(&self, app: &App, tenant: &Tenant) -> Result<u64, ApiError> {
         self.parent.filter(|parent| app.sources.exists(tenant, *parent)).ok_or_else(missing)
     }
 
-    /// 422 in the platform's words, unless the link is there.
+    /// Fails with 422, in Cumulocity's wording, if the link does not exist.
     fn check(&self, app: &App, parent: u64, child: u64) -> Result<(), ApiError> {
         if app.sources.is_child(self.kind, parent, child) {
             return Ok(());
@@ -79,8 +80,8 @@ impl Link {
     }
 }
 
-/// POST: links objects that exist, or makes one and links it, in one commit. What is linked already stays. The owner of both ends
-/// needs no role.
+/// POST: links existing objects, or creates an object and links it in one commit. Existing links are left unchanged. A
+/// user who owns both ends needs no role.
 pub(crate) async fn create(
     State(app): AppState,
     caller: Caller,
@@ -145,15 +146,16 @@ pub(crate) async fn create(
     }
 }
 
-/// Nobody is told of a link, so nothing would be left of one that is not stored.
+/// Links produce no notifications, so a processing mode that does not store would have no effect.
 fn check_mode(mode: &Processing) -> Result<(), ApiError> {
     if mode.stores() {
         return Ok(());
     }
-    Err(Invalid::new(ProcessingMode::HEADER, "must be one that stores, since nobody is told of links").into())
+    Err(Invalid::new(ProcessingMode::HEADER, "must be a mode that stores, because links produce no notifications")
+        .into())
 }
 
-/// Links children that exist.
+/// Links existing objects to a parent.
 async fn add(app: &App, tenant: &Tenant, kind: Kind, parent: u64, children: BTreeSet<u64>) -> Result<(), ApiError> {
     let mut ends = children.clone();
     if !ends.insert(parent) {
@@ -179,7 +181,7 @@ async fn add(app: &App, tenant: &Tenant, kind: Kind, parent: u64, children: BTre
     Ok(())
 }
 
-/// Whether the parent may have so many children more. Under its lock.
+/// Checks that the parent can take `additional` children. The caller holds the parent's lock.
 fn check_room(app: &App, tenant: &Tenant, parent: u64, more: usize) -> Result<(), ApiError> {
     let limits = &app.config.limits;
     if app.sources.children(parent) + more > limits.children_per_object {
@@ -192,10 +194,10 @@ fn check_room(app: &App, tenant: &Tenant, parent: u64, more: usize) -> Result<()
             "A tenant may have at most {limit} links between managed objects."
         )));
     }
-    // The child will have these and the parent itself above it.
+    // The child's ancestors will be the parent's ancestors plus the parent itself.
     if app.sources.above(parent, limits.ancestors - 1).is_err() {
         let limit = limits.ancestors;
-        return Err(ApiError::unprocessable(format!("A managed object may have at most {limit} others above it.")));
+        return Err(ApiError::unprocessable(format!("A managed object may have at most {limit} ancestors.")));
     }
     Ok(())
 }
@@ -207,7 +209,7 @@ fn insert(kind: Kind, parent: u64, children: &BTreeSet<u64>) -> Statement {
     }
 }
 
-/// `lastUpdated` of both ends tells that a link was made or broken.
+/// Adding or removing a link updates `lastUpdated` at both ends.
 fn touch<'a>(objects: impl IntoIterator<Item = &'a u64>, now_ms: i64) -> Statement {
     Statement {
         sql: "UPDATE managed_object SET updated = ? WHERE id IN (SELECT value FROM json_each(?))",
@@ -219,7 +221,7 @@ fn ends(kind: Kind, parent: u64, children: &BTreeSet<u64>) -> Vec<Value> {
     vec![Value::Int(parent.cast_signed()), Value::Int(kind as i64), Value::Text(id_list(children))]
 }
 
-/// GET of a page of children, each a whole object.
+/// GET: returns a page of children as full objects.
 pub(crate) async fn list(
     State(app): AppState,
     caller: Caller,
@@ -243,7 +245,7 @@ pub(crate) async fn list(
     Ok(found(&headers, "managedobjectreferencecollection", rendered_page(&envelope, &listed, push)?))
 }
 
-/// GET of one.
+/// GET: returns one child.
 pub(crate) async fn get(
     State(app): AppState,
     caller: Caller,
@@ -259,7 +261,7 @@ pub(crate) async fn get(
     Ok(found(&headers, "managedobjectreference", body))
 }
 
-/// DELETE of one link; the child stays. The owner of both ends needs no role.
+/// DELETE: removes one link but keeps the child. A user who owns both ends needs no role.
 pub(crate) async fn delete(
     State(app): AppState,
     caller: Caller,
@@ -273,7 +275,7 @@ pub(crate) async fn delete(
     remove(&app, &caller.principal.tenant, &link, BTreeSet::from([child])).await
 }
 
-/// DELETE of the links that the body names, all or none.
+/// DELETE: atomically removes the links listed in the body.
 pub(crate) async fn delete_many(
     State(app): AppState,
     caller: Caller,
@@ -290,7 +292,7 @@ pub(crate) async fn delete_many(
     remove(&app, &caller.principal.tenant, &link, children.into_iter().collect()).await
 }
 
-/// Breaks links that are there.
+/// Removes links, which must all exist.
 async fn remove(app: &App, tenant: &Tenant, link: &Link, children: BTreeSet<u64>) -> Result<Response, ApiError> {
     let parent = link.parent(app, tenant)?;
     let _held = app.objects.lock_all(children.iter().copied().chain([parent]).collect()).await;

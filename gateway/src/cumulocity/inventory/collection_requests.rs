@@ -29,14 +29,14 @@ use crate::http::request::{json_limits, read_body};
 use crate::line::writer::Change;
 use crate::line::writer::Refused;
 
-/// The array of a collection.
+/// The field that holds a collection's objects.
 const MANY: &str = "managedObjects";
-/// What stands beside it in a collection that was read.
+/// The other fields of a collection, which clients may send back after reading it.
 const BESIDE: [&str; 4] = ["self", "next", "prev", "statistics"];
-/// Objects that one request can make, as on the platform.
+/// Maximum number of objects that one request can create, as in Cumulocity.
 const MOST_NEW: usize = 50;
 
-/// POST.
+/// POST: creates one object or many.
 pub(crate) async fn create(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
     caller.require(Role::InventoryAdmin).or_else(|_| caller.require(Role::InventoryCreate))?;
     let (Parts { headers, extensions, .. }, body) = request.into_parts();
@@ -59,7 +59,7 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
     Ok(created(&caller, &object, &headers))
 }
 
-/// PUT: changes the objects that the body names by their ids, all or none.
+/// PUT: atomically updates the objects that the body identifies by id.
 pub(crate) async fn update(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::InventoryAdmin)?.tenant;
     let (Parts { headers, extensions, .. }, body) = request.into_parts();
@@ -91,7 +91,7 @@ pub(crate) async fn update(State(app): AppState, caller: Caller, request: Reques
             statements.push(replacement(after));
         }
         let object = after.unwrap_or(before);
-        // A few bytes of a request can name many large objects.
+        // A small request can name many large objects.
         bytes += object.body.len();
         if bytes > config.fan_out_bytes {
             return Err(Refused::FanOut { messages: config.fan_out_messages, bytes: config.fan_out_bytes }.into());
@@ -106,14 +106,15 @@ pub(crate) async fn update(State(app): AppState, caller: Caller, request: Reques
     Ok(answer(&app, &caller, &headers, objects))
 }
 
-/// Whether a body is a collection. Its media type says so or, lest several objects become a fragment of one, its shape does.
+/// Whether a body is a collection, by its media type or by its structure. Without the second check, several objects
+/// could be stored as a fragment of one.
 fn is_collection(content_type: Option<&str>, members: &Members<'_>) -> bool {
     content_type.is_some_and(|media_type| media_type.to_ascii_lowercase().contains("managedobjectcollection"))
         || (members.get(MANY).is_some()
             && members.iter().all(|member| member.name == MANY || BESIDE.contains(&&*member.name)))
 }
 
-/// Reads the objects of a collection, at least one.
+/// Parses the objects of a collection, which must not be empty.
 fn items<'a, T>(
     members: &Members<'a>,
     most: usize,
@@ -131,7 +132,7 @@ fn place(at: usize) -> String {
     format!("{MANY}[{at}]")
 }
 
-/// The objects as they are now, in one page; nothing but the status where they are too large for one.
+/// Responds with the resulting objects in one page, or with an empty body if they are too large for a page.
 fn answer(app: &App, caller: &Caller, headers: &HeaderMap, objects: Vec<ManagedObject>) -> Response {
     let (url, count) = (format!("{}{PATH}", caller.base_url), objects.len());
     let size = u32::try_from(count).unwrap_or(u32::MAX);

@@ -1,4 +1,5 @@
-//! External ids: names that other systems have for a managed object, each a type and a value, unique in the tenant.
+//! External ids: the names that other systems use for a managed object. Each is a type and a value, and is unique
+//! within the tenant.
 
 use hyper::StatusCode;
 use sqlx::{Row as _, SqliteExecutor};
@@ -12,27 +13,27 @@ use crate::store::{Statement, Value};
 
 const EXTERNAL: &str = "/identity/externalIds/";
 
-/// A name of a managed object.
+/// An external name of a managed object.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ExternalId {
-    /// `type`, as `c8y_Serial`.
+    /// `type`, such as `c8y_Serial`.
     pub kind: Box<str>,
     /// `externalId`
     pub value: Box<str>,
 }
 
-/// Reads the body of a POST. Other members are ignored: they are the gateway's, or the platform ignores them.
+/// Parses the body of a POST. Other fields are ignored: either the gateway sets them, or Cumulocity ignores them too.
 ///
 /// # Errors
-/// Names the first member that is wrong, or all mandatory ones that are missing.
+/// Names the first invalid field, or all missing mandatory fields.
 pub fn parse(body: &[u8], limits: &Limits) -> Result<ExternalId, Invalid> {
     parse_members(&Members::parse(body, limits)?)
 }
 
-/// Reads the body of a search, `{"externalIds":[…]}`.
+/// Parses the body of a search, `{"externalIds":[…]}`.
 ///
 /// # Errors
-/// Names the first member that is wrong or missing; there has to be an external id.
+/// Names the first invalid or missing field. The list must not be empty.
 pub fn parse_search(body: &[u8], limits: &Limits) -> Result<Vec<ExternalId>, Invalid> {
     const FIELD: &str = "externalIds";
     let members = Members::parse(body, limits)?;
@@ -40,10 +41,10 @@ pub fn parse_search(body: &[u8], limits: &Limits) -> Result<Vec<ExternalId>, Inv
     if ids.is_empty() { Err(Invalid::new(FIELD, "must not be empty")) } else { Ok(ids) }
 }
 
-/// Reads an array of external ids, the member `field` of a body.
+/// Parses an array of external ids. `field` is the array's name, for errors.
 ///
 /// # Errors
-/// Names the first member that is wrong, with its place.
+/// Names the first invalid field and its index.
 pub fn parse_list(array: &str, field: &str, limits: &Limits) -> Result<Vec<ExternalId>, Invalid> {
     let mut ids = Vec::new();
     json::each_element(array, |raw| {
@@ -72,7 +73,7 @@ fn text(raw: &str, field: &str) -> Result<Box<str>, Invalid> {
     if text.is_empty() {
         Err(Invalid::new(field, "must not be empty"))
     } else if text.contains('\0') {
-        // SQLite's JSON functions end a text there.
+        // SQLite's JSON functions treat NUL as the end of a string.
         Err(Invalid::new(field, "must not contain the character U+0000"))
     } else if is_too_long(&text) {
         Err(Invalid::new(field, format!("is longer than {MAX_NAME_CHARS} characters")))
@@ -81,32 +82,32 @@ fn text(raw: &str, field: &str) -> Result<Box<str>, Invalid> {
     }
 }
 
-/// 422: an object cannot have more.
+/// The 422 error for an object that has reached its limit of external ids.
 pub(crate) fn too_many(limit: usize) -> ApiError {
     ApiError::unprocessable(format!("A managed object may have at most {limit} external ids."))
 }
 
 impl ExternalId {
-    /// 409: it stands for another object.
+    /// The 409 error for an external id that is bound to another object.
     pub(crate) fn taken(&self) -> ApiError {
         let message =
             format!("The external id '{}' of type '{}' is already bound to another object.", self.value, self.kind);
         ApiError::new(StatusCode::CONFLICT, "identity/Duplicate", message)
     }
 
-    /// The columns that it is found by.
+    /// The values of the columns that identify the row.
     pub(crate) fn key(&self, tenant: &Tenant) -> Vec<Value> {
         [tenant.as_str(), &self.kind, &self.value].map(|text| Value::Text(text.to_owned())).into()
     }
 
-    /// Binds it to an object.
+    /// Returns the statement that binds this id to an object.
     pub(crate) fn binding(&self, tenant: &Tenant, object: u64) -> Statement {
         let mut values = self.key(tenant);
         values.push(Value::Int(object.cast_signed()));
         Statement { sql: "INSERT INTO external_id(tenant, type, value, object) VALUES (?, ?, ?, ?)", values }
     }
 
-    /// Appends the path under which it is found, percent-encoded.
+    /// Appends the percent-encoded URL path of this id.
     pub fn push_path(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(EXTERNAL.as_bytes());
         push_segment(&self.kind, out);
@@ -114,7 +115,7 @@ impl ExternalId {
         push_segment(&self.value, out);
     }
 
-    /// Appends the external id of `object` as clients get it. `base_url` has no slash at its end.
+    /// Appends the JSON of this external id of `object`. `base_url` has no trailing slash.
     pub fn render(&self, object: u64, base_url: &str, out: &mut Vec<u8>) {
         out.extend_from_slice(b"{\"externalId\":");
         json::write_string(&self.value, out);
@@ -131,7 +132,7 @@ impl ExternalId {
     }
 }
 
-/// Appends all external ids of `object` as clients get them.
+/// Appends the JSON collection of the external ids of `object`.
 pub fn render_all(ids: &[ExternalId], object: u64, base_url: &str, out: &mut Vec<u8>) {
     out.push(b'{');
     push_array(ids.iter().map(|id| (id, object)), base_url, out);
@@ -140,7 +141,7 @@ pub fn render_all(ids: &[ExternalId], object: u64, base_url: &str, out: &mut Vec
     out.push(b'}');
 }
 
-/// Appends the member that holds external ids, each with its object.
+/// Appends the `externalIds` field from pairs of external id and object.
 pub(crate) fn push_array<'i>(ids: impl Iterator<Item = (&'i ExternalId, u64)>, base_url: &str, out: &mut Vec<u8>) {
     out.extend_from_slice(b"\"externalIds\":[");
     for (at, (id, object)) in ids.enumerate() {
@@ -152,7 +153,7 @@ pub(crate) fn push_array<'i>(ids: impl Iterator<Item = (&'i ExternalId, u64)>, b
     out.push(b']');
 }
 
-/// Appends a segment of a path: all but unreserved characters (RFC 3986, section 2.3) encoded.
+/// Appends a path segment, percent-encoding everything but unreserved characters (RFC 3986, section 2.3).
 fn push_segment(text: &str, out: &mut Vec<u8>) {
     const DIGITS: &[u8; 16] = b"0123456789ABCDEF";
     for byte in text.bytes() {
@@ -164,10 +165,10 @@ fn push_segment(text: &str, out: &mut Vec<u8>) {
     }
 }
 
-/// The object that an external id stands for.
+/// Finds the object that an external id is bound to.
 ///
 /// # Errors
-/// When the store fails.
+/// If the store fails.
 pub async fn find(store: impl SqliteExecutor<'_>, tenant: &str, id: &ExternalId) -> sqlx::Result<Option<u64>> {
     let object = sqlx::query_scalar("SELECT object FROM external_id WHERE tenant = ? AND type = ? AND value = ?")
         .bind(tenant)
@@ -178,10 +179,10 @@ pub async fn find(store: impl SqliteExecutor<'_>, tenant: &str, id: &ExternalId)
     Ok(object.map(i64::cast_unsigned))
 }
 
-/// The places in `ids` of those that stand for an object, in order, each with its object.
+/// Returns the index in `ids` and the object of each id that is bound, in order.
 ///
 /// # Errors
-/// When the store fails.
+/// If the store fails.
 pub async fn find_all(
     store: impl SqliteExecutor<'_>,
     tenant: &str,
@@ -201,10 +202,10 @@ pub async fn find_all(
     Ok(found.map(|(at, object)| (usize::try_from(at).unwrap_or_default(), object.cast_unsigned())).collect())
 }
 
-/// All external ids of an object, ordered by type and value; their number is limited when they are bound.
+/// Returns all external ids of an object, ordered by type and value. Their number is limited when they are bound.
 ///
 /// # Errors
-/// When the store fails.
+/// If the store fails.
 pub async fn of_object(store: impl SqliteExecutor<'_>, object: u64) -> sqlx::Result<Vec<ExternalId>> {
     let rows = sqlx::query("SELECT type, value FROM external_id WHERE object = ? ORDER BY type, value")
         .bind(object.cast_signed())

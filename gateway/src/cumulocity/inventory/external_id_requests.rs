@@ -44,7 +44,7 @@ pub(crate) async fn create(
     }))
 }
 
-/// Binds it, unless that has been done before.
+/// Binds an external id to an object. Idempotent.
 async fn bind(app: &App, tenant: &Tenant, object: u64, id: &ExternalId) -> Result<(), ApiError> {
     let _object = app.objects.lock(object).await;
     let _id = app.external_ids.lock((tenant.clone(), id.clone())).await;
@@ -66,7 +66,7 @@ async fn bind(app: &App, tenant: &Tenant, object: u64, id: &ExternalId) -> Resul
     Ok(())
 }
 
-/// The id of a path.
+/// Returns the id from the path, or 422 if it is not a number.
 fn global_id(id: Option<u64>) -> Result<u64, ApiError> {
     let refused = || {
         let message = "The id of a managed object has to be a number.";
@@ -75,7 +75,7 @@ fn global_id(id: Option<u64>) -> Result<u64, ApiError> {
     id.ok_or_else(refused)
 }
 
-/// GET of all external ids of an object; of one that is not there, none.
+/// GET: returns all external ids of an object. The list is empty if the object does not exist.
 pub(crate) async fn list(
     State(app): AppState,
     caller: Caller,
@@ -91,7 +91,7 @@ pub(crate) async fn list(
     Ok(found(&headers, "externalidcollection", body))
 }
 
-/// POST of external ids, answered by those that stand for an object, in order.
+/// POST: looks up external ids, and returns those that are bound, in order.
 pub(crate) async fn search(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::IdentityRead)?.tenant;
     let (Parts { headers, .. }, body) = request.into_parts();
@@ -105,10 +105,10 @@ pub(crate) async fn search(State(app): AppState, caller: Caller, request: Reques
     Ok(found(&headers, "externalidcollection", body))
 }
 
-/// The external id that a path names.
+/// The type and value in a request path.
 type Named = Result<Path<(Box<str>, Box<str>)>, PathRejection>;
 
-/// GET of one.
+/// GET: returns one external id.
 pub(crate) async fn get(
     State(app): AppState,
     caller: Caller,
@@ -116,7 +116,7 @@ pub(crate) async fn get(
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let id = external_id(named)?;
-    // A device that begins asks whether it is known.
+    // A new device asks whether it is registered, so the 404 comes before the permission check.
     let tenant = &caller.principal.tenant;
     let object = identity::find(&app.store, tenant.as_str(), &id).await?.ok_or_else(missing)?;
     until_usable(&app, tenant, [(&id, object)]).await;
@@ -126,8 +126,8 @@ pub(crate) async fn get(
     Ok(found(&headers, "externalid", body))
 }
 
-/// Waits until these objects can be used. A new one is in the store a moment before it is in memory, where others look; whoever makes
-/// it holds its external ids until then.
+/// Waits until these objects are in the in-memory index, which other requests consult. A new object reaches the store
+/// slightly earlier, and its creator holds the locks of its external ids until it is indexed.
 async fn until_usable(app: &App, tenant: &Tenant, found: impl IntoIterator<Item = (&ExternalId, u64)>) {
     let new = found.into_iter().filter(|(_, object)| !app.sources.exists(tenant, *object));
     let held: BTreeSet<_> = new.map(|(id, _)| (tenant.clone(), id.clone())).collect();
@@ -136,7 +136,7 @@ async fn until_usable(app: &App, tenant: &Tenant, found: impl IntoIterator<Item 
     }
 }
 
-/// DELETE: the object stays.
+/// DELETE: unbinds an external id but keeps the object.
 pub(crate) async fn delete(State(app): AppState, caller: Caller, named: Named) -> Result<Response, ApiError> {
     caller.require(Role::IdentityAdmin)?;
     let id = external_id(named)?;
@@ -151,7 +151,7 @@ pub(crate) async fn delete(State(app): AppState, caller: Caller, named: Named) -
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-/// A path that is no text names nothing.
+/// A path that is not valid UTF-8 results in 404.
 fn external_id(named: Named) -> Result<ExternalId, ApiError> {
     let Path((kind, value)) = named.map_err(|_| missing())?;
     Ok(ExternalId { kind, value })

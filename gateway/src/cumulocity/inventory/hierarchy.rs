@@ -1,8 +1,8 @@
-//! Which managed objects exist, what they are called and how they hang together, kept in memory: every measurement and event
-//! asks, and must not wait for the disk.
+//! An in-memory index of managed objects, their names and their links. Every measurement and event consults it, so it
+//! must not wait for the disk.
 //!
-//! A link joins a parent and a child under one of three kinds. Nothing keeps links from forming a cycle, so every walk
-//! remembers where it has been, and every walk is bounded.
+//! A link joins a parent and a child, and has one of three kinds. Links may form cycles, so every traversal tracks
+//! visited objects and has a limit.
 
 use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -11,7 +11,7 @@ use super::relation::{Kind, Relation, Side};
 use crate::base::message::Tenant;
 use crate::base::quick_hash::QuickMap;
 
-/// All managed objects. 100 bytes or so for each, its name, and twice 20 for each link.
+/// The index of all managed objects. It takes about 100 bytes per object plus its name, and 40 bytes per link.
 #[derive(Debug, Default)]
 pub struct Sources(RwLock<Objects>);
 
@@ -25,9 +25,9 @@ struct Objects {
 struct Object {
     tenant: Tenant,
     name: Option<Arc<str>>,
-    /// Whether its type is one of groups.
+    /// Whether the object has a group type.
     is_group: bool,
-    /// Most objects have none.
+    /// Boxed because most objects have no links.
     links: Option<Box<Links>>,
 }
 
@@ -37,36 +37,36 @@ struct Links {
     parents: BTreeSet<(Kind, u64)>,
 }
 
-/// What a tenant has.
+/// The size of a tenant's inventory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Managed objects.
+    /// The number of managed objects.
     pub objects: usize,
-    /// Links between them.
+    /// The number of links between them.
     pub links: usize,
 }
 
-/// A walk met more objects than it may.
+/// A traversal reached more objects than its limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TooMany;
 
-/// A part of the objects that an object is linked with.
+/// One page of the objects that are linked to an object.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Related {
-    /// Ids, ascending, with names.
+    /// Ids in ascending order, with names.
     pub objects: Vec<(u64, Option<Arc<str>>)>,
-    /// How many there are in all.
+    /// The total number of linked objects.
     pub total: usize,
 }
 
-/// An object above another.
+/// An ancestor of an object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ancestor {
-    /// The kind of the link that leads down from it.
+    /// The kind of the link from the ancestor to its child.
     pub kind: Kind,
-    /// Its id.
+    /// The ancestor's id.
     pub id: u64,
-    /// Its name, if it has one.
+    /// The ancestor's name, if any.
     pub name: Option<Arc<str>>,
 }
 
@@ -83,13 +83,13 @@ impl Sources {
         self.read().by_id.get(&id)?.name.clone()
     }
 
-    /// How much the tenant has.
+    /// Returns the number of objects and links of a tenant.
     #[must_use]
     pub fn counts(&self, tenant: &Tenant) -> Counts {
         self.read().counts.get(tenant).copied().unwrap_or_default()
     }
 
-    /// An object was stored, or its name may have changed.
+    /// Adds an object, or updates its name.
     pub fn insert(&self, tenant: &Tenant, id: u64, name: Option<&str>) {
         let name = name.map(Arc::from);
         let objects = &mut *self.write();
@@ -101,14 +101,14 @@ impl Sources {
         }
     }
 
-    /// Whether the type of an object is one of groups.
+    /// Sets whether an object has a group type.
     pub fn set_group(&self, id: u64, is_group: bool) {
         if let Some(object) = self.write().by_id.get_mut(&id) {
             object.is_group = is_group;
         }
     }
 
-    /// An object was deleted, and all its links with it.
+    /// Removes an object and all its links.
     pub fn remove(&self, id: u64) {
         let objects = &mut *self.write();
         let links = objects.links(id);
@@ -130,7 +130,7 @@ impl Sources {
         }
     }
 
-    /// A link was stored. Both objects exist and are of one tenant; a link that is there already stays.
+    /// Adds a link, unless it already exists. Both objects must exist and belong to the same tenant.
     pub fn link(&self, kind: Kind, parent: u64, child: u64) {
         let objects = &mut *self.write();
         if let Some(links) = objects.links_mut(parent)
@@ -143,7 +143,7 @@ impl Sources {
         }
     }
 
-    /// A link was deleted.
+    /// Removes a link.
     pub fn unlink(&self, kind: Kind, parent: u64, child: u64) {
         self.write().unlink(kind, parent, child);
     }
@@ -154,13 +154,13 @@ impl Sources {
         self.read().links(parent).is_some_and(|links| links.children.contains(&(kind, child)))
     }
 
-    /// How many children of all kinds an object has.
+    /// Returns the number of an object's children of all kinds.
     #[must_use]
     pub fn children(&self, parent: u64) -> usize {
         self.read().links(parent).map_or(0, |links| links.children.len())
     }
 
-    /// The objects in that relation with `id`, `take` of them behind the first `skip`.
+    /// Returns up to `take` objects that have this relation to `id`, after skipping `skip`.
     #[must_use]
     pub fn related(&self, id: u64, relation: Relation, skip: usize, take: usize) -> Related {
         let objects = self.read();
@@ -174,7 +174,7 @@ impl Sources {
         Related { objects: ids().skip(skip).take(take).map(|id| (id, name(id))).collect(), total: ids().count() }
     }
 
-    /// Direct parents of `id` that are groups and have it as an asset, with their names; at most `most`.
+    /// Returns up to `limit` groups that have `id` as a direct child asset.
     #[must_use]
     pub fn groups(&self, id: u64, most: usize) -> Vec<Ancestor> {
         let objects = self.read();
@@ -186,8 +186,8 @@ impl Sources {
         groups.take(most).collect()
     }
 
-    /// What is above `id`, the nearest first, at most `most`. An object that has several links to what is below it comes once
-    /// for each kind.
+    /// Returns up to `limit` ancestors of `id`, nearest first. An ancestor that is reached over several kinds of links
+    /// appears once per kind.
     #[must_use]
     pub fn ancestors(&self, id: u64, most: usize) -> Vec<Ancestor> {
         let objects = self.read();
@@ -210,26 +210,27 @@ impl Sources {
         found
     }
 
-    /// All that is above `id`, over links of all kinds, each object once and `id` itself never.
+    /// Returns the ids of all ancestors over all kinds of links, without duplicates and without `id` itself.
     ///
     /// # Errors
-    /// When there are more than `most`.
+    /// If there are more than `limit`.
     pub fn above(&self, id: u64, most: usize) -> Result<Vec<u64>, TooMany> {
         self.read().walk(id, &Kind::ALL, most, &[], |links| &links.parents)
     }
 
-    /// All that is below `id` over links of these kinds; otherwise as [`Sources::above`].
+    /// Returns the ids of all descendants over these kinds of links, without duplicates and without `id` itself.
     ///
     /// # Errors
-    /// When there are more than `most`.
+    /// If there are more than `limit`.
     pub fn below(&self, id: u64, kinds: &[Kind], most: usize) -> Result<Vec<u64>, TooMany> {
         self.read().walk(id, kinds, most, &[], |links| &links.children)
     }
 
-    /// All that is below `id`, but for `left_out` and what is only below those; otherwise as [`Sources::above`].
+    /// Like [`InventoryIndex::descendant_ids`] for all kinds of links, but skips `excluded` and objects that are only
+    /// reachable through them.
     ///
     /// # Errors
-    /// When there are more than `most`.
+    /// If there are more than `limit`.
     pub fn below_without(&self, id: u64, left_out: &[u64], most: usize) -> Result<Vec<u64>, TooMany> {
         self.read().walk(id, &Kind::ALL, most, left_out, |links| &links.children)
     }
@@ -363,7 +364,7 @@ mod tests {
     #[test]
     fn ancestors_stand_under_the_kind_of_the_link_below_them() {
         let sources = sources(5);
-        // 5 > 4 (asset) > 3 (device) > 1 (device); 4 has 1 as an asset, too; 2 is an addition of 1.
+        // 5 > 4 (asset) > 3 (device) > 1 (device). 1 is also an asset of 4, and 2 is an addition of 1.
         for (kind, parent, child) in [
             (Kind::Assets, 5, 4),
             (Kind::Devices, 4, 3),
@@ -384,7 +385,7 @@ mod tests {
         for id in [3, 4] {
             sources.set_group(id, true);
         }
-        assert_eq!(ids(sources.groups(1, 9)), [(Kind::Assets, 4)], "a group of devices is a parent of assets");
+        assert_eq!(ids(sources.groups(1, 9)), [(Kind::Assets, 4)], "only asset links count for groups");
     }
 
     #[test]
@@ -407,7 +408,7 @@ mod tests {
         );
     }
 
-    /// What is reached from `from`, found by going over all links until nothing new turns up.
+    /// Computes the objects reachable from `from` by iterating over all links until a fixed point.
     fn closure(links: &BTreeSet<(Kind, u64, u64)>, from: u64, up: bool) -> Vec<u64> {
         let mut reached = BTreeSet::from([from]);
         loop {

@@ -1,4 +1,4 @@
-//! Managed objects: what a client sets (name, type, owner, fragments) and what the gateway adds around it.
+//! Managed objects: the fields that a client sets (name, type, owner, fragments) and those that the gateway adds.
 
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -22,9 +22,9 @@ use crate::cumulocity::device_data::stored::id_list;
 use crate::cumulocity::fields::{PATH, check_name, push_self, scalar_text};
 use crate::store::{Statement, Value};
 
-/// Members that are texts, and that an object keeps when a client sends null.
+/// Standard string fields. Null does not remove them.
 const TEXTS: [&str; 3] = ["name", "type", "owner"];
-/// Longest of them, in characters.
+/// Maximum length of those fields.
 const MAX_TEXT_CHARS: usize = 1000;
 
 /// A managed object as a client sent it.
@@ -34,41 +34,43 @@ pub struct NewManagedObject {
     pub kind: Option<Box<str>>,
     /// `creationTime`, in milliseconds since 1970.
     pub created_ms: Option<i64>,
-    /// `externalIds`: they are bound to the object, not stored in it.
+    /// `externalIds`. They are bound to the object, not stored in its body.
     pub external_ids: Vec<ExternalId>,
-    /// As in [`ManagedObject`].
+    /// See [`ManagedObject::body`].
     pub body: Bytes,
 }
 
-/// A managed object as it is stored.
+/// A stored managed object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ManagedObject {
-    /// Its id.
+    /// The object id.
     pub id: u64,
-    /// `type`; it also stands in the body.
+    /// `type`. It is also in the body.
     pub kind: Option<Box<str>>,
-    /// When it was created, in milliseconds since 1970.
+    /// Creation time, in milliseconds since 1970.
     pub created_ms: i64,
-    /// When it was last changed.
+    /// Time of the last change.
     pub updated_ms: i64,
-    /// All members that the client set, `name`, `type` and `owner` among them, on one line, in order, without the braces.
+    /// All client fields, including `name`, `type` and `owner`: one line of JSON in the client's order, without the
+    /// braces.
     pub body: Bytes,
 }
 
-/// Parses the body of a POST; no member is required, and `owner` is the one given here unless the client names another.
+/// Parses the body of a POST. No field is required, and `owner` is the default for the field of that name.
 ///
-/// `id`, `self`, `lastUpdated` and the references are the gateway's and are ignored; JSON null is absent.
+/// `id`, `self`, `lastUpdated` and the references are ignored, because the gateway sets them. JSON null counts as
+/// absent.
 ///
 /// # Errors
-/// Names the first member that is wrong.
+/// Names the first invalid field.
 pub fn parse(body: &[u8], owner: &str, limits: &Limits) -> Result<NewManagedObject, Invalid> {
     parse_members(&Members::parse(body, limits)?, owner, limits)
 }
 
-/// As [`parse`], of an object that stands among others.
+/// Like [`parse`], for fields that are already split, such as those of a collection element.
 ///
 /// # Errors
-/// Names the first member that is wrong.
+/// Names the first invalid field.
 pub fn parse_members(members: &Members<'_>, owner: &str, limits: &Limits) -> Result<NewManagedObject, Invalid> {
     const EXTERNAL_IDS: &str = "externalIds";
     let (mut text, mut kind, mut has_owner) = (Vec::new(), None, false);
@@ -95,7 +97,8 @@ pub fn parse_members(members: &Members<'_>, owner: &str, limits: &Limits) -> Res
     Ok(NewManagedObject { kind, created_ms: created_ms.map(|(_, ms)| ms), external_ids, body: text.into() })
 }
 
-/// The members that are the client's to set, with their raw values; a number or a boolean that has to be a text is one.
+/// Returns the fields that a client may set, with their raw values. Numbers and booleans in string fields are converted
+/// to strings.
 fn client_members<'m>(members: &'m Members<'_>) -> Result<Vec<Change<'m>>, Invalid> {
     let is_clients = |member: &&Member<'_>| match &*member.name {
         "id" | "self" | "creationTime" | "lastUpdated" => false,
@@ -113,7 +116,7 @@ fn client_members<'m>(members: &'m Members<'_>) -> Result<Vec<Change<'m>>, Inval
         .collect()
 }
 
-/// The raw value of a member that is a text.
+/// Validates a string field and returns its JSON literal.
 fn text<'a>(name: &str, raw: &'a str) -> Result<Cow<'a, str>, Invalid> {
     let text = scalar_text(raw, name)?;
     if text.len() > MAX_TEXT_CHARS && text.chars().nth(MAX_TEXT_CHARS).is_some() {
@@ -123,7 +126,7 @@ fn text<'a>(name: &str, raw: &'a str) -> Result<Cow<'a, str>, Invalid> {
 }
 
 impl NewManagedObject {
-    /// The object once it has an id.
+    /// Creates the stored form of the object.
     #[must_use]
     pub fn created(self, id: u64, now_ms: i64) -> ManagedObject {
         let created_ms = self.created_ms.unwrap_or(now_ms);
@@ -132,21 +135,22 @@ impl NewManagedObject {
 }
 
 impl ManagedObject {
-    /// The object after a PUT with `patch`: its members replace those of the same name in place, null removes, new ones follow.
+    /// Applies the `patch` of a PUT: fields replace those of the same name in place, null removes a field, and new
+    /// fields are appended.
     ///
-    /// `None` is a heartbeat: a patch without any member of the client's, as `{"id":"1"}`, changes nothing. Values are replaced
-    /// as a whole, and a patch that repeats the present ones is a change.
+    /// Returns `None` for a heartbeat, which is a patch without client fields, such as `{"id":"1"}`. Values are
+    /// replaced as a whole. A patch that repeats the current values counts as a change.
     ///
     /// # Errors
-    /// Names the member that is wrong; an object that would pass `limits.members` or a body of `max_bytes` is refused.
+    /// Names the invalid field. Also fails if the object would exceed `limits.members` or `max_bytes`.
     pub fn merge(&self, patch: &[u8], now_ms: i64, limits: &Limits, max_bytes: usize) -> Result<Option<Self>, Invalid> {
         self.merge_members(&Members::parse(patch, limits)?, now_ms, limits, max_bytes)
     }
 
-    /// As [`ManagedObject::merge`], with a patch that stands among others.
+    /// Like [`ManagedObject::merge`], for fields that are already split, such as those of a collection element.
     ///
     /// # Errors
-    /// As [`ManagedObject::merge`].
+    /// See [`ManagedObject::merge`].
     pub fn merge_members(
         &self,
         patch: &Members<'_>,
@@ -166,20 +170,20 @@ impl ManagedObject {
         Ok(Some(Self { kind, updated_ms: now_ms, body, ..*self }))
     }
 
-    /// `name`, if it has one.
+    /// The object's `name`, if any.
     #[must_use]
     pub fn name(&self) -> Option<Box<str>> {
         stored_text(&self.body, "name")
     }
 
-    /// Appends the object as its notifications tell of it, one line: its references are empty, as on the platform.
+    /// Appends the object as one line of JSON for notifications. As in Cumulocity, the references are empty.
     ///
-    /// `base_url` has no slash at its end.
+    /// `base_url` has no trailing slash.
     pub fn render(&self, base_url: &str, out: &mut Vec<u8>) {
         self.render_with(base_url, no_references, out);
     }
 
-    /// Appends the object as clients get it; `references` appends the members of a relation behind `self`.
+    /// Appends the object for a response. `references` appends the fields of a relation that follow `self`.
     pub fn render_with(&self, base_url: &str, references: impl Fn(Relation, &mut Vec<u8>), out: &mut Vec<u8>) {
         const FIXED: usize = 800;
         out.reserve(self.body.len() + 7 * base_url.len() + FIXED);
@@ -190,7 +194,7 @@ impl ManagedObject {
         object::close(&self.body, out);
     }
 
-    /// Appends the answer to a PUT that changes nothing: no more than the id and links.
+    /// Appends the response to a PUT that changes nothing, which contains only the id and links.
     pub fn render_unchanged(&self, base_url: &str, out: &mut Vec<u8>) {
         object::open(self.id, base_url, PATH, out);
         self.push_relations(base_url, no_references, out);
@@ -208,19 +212,19 @@ impl ManagedObject {
         }
     }
 
-    /// Whether it is a group, whose subgroups are deleted with it.
+    /// Whether the object is a group. Deleting a group also deletes its subgroups.
     #[must_use]
     pub fn is_group(&self) -> bool {
         self.is_group_by_type() || self.has("c8y_IsDeviceGroup")
     }
 
-    /// Whether its type is one of groups.
+    /// Whether the object has a group type.
     #[must_use]
     pub fn is_group_by_type(&self) -> bool {
         self.kind.as_deref().is_some_and(is_group_type)
     }
 
-    /// Whether it is a device.
+    /// Whether the object has the fragment `c8y_IsDevice`.
     #[must_use]
     pub fn is_device(&self) -> bool {
         self.has("c8y_IsDevice")
@@ -235,7 +239,7 @@ impl ManagedObject {
         format!("{{{}}}", String::from_utf8_lossy(&self.body))
     }
 
-    /// Reads a row of all columns but the tenant.
+    /// Reads a row with all columns except the tenant.
     pub(crate) fn from_row(row: &SqliteRow) -> sqlx::Result<Self> {
         Ok(Self {
             id: row.try_get::<i64, _>("id")?.cast_unsigned(),
@@ -251,7 +255,7 @@ fn no_references(_: Relation, out: &mut Vec<u8>) {
     out.extend_from_slice(b",\"references\":[]");
 }
 
-/// The last one is written in two ways.
+/// The subgroup type has two spellings that differ in case.
 fn is_group_type(kind: &str) -> bool {
     kind == "c8y_DeviceGroup" || kind.eq_ignore_ascii_case("c8y_DeviceSubgroup")
 }
@@ -259,7 +263,7 @@ fn is_group_type(kind: &str) -> bool {
 /// Reads one managed object.
 ///
 /// # Errors
-/// When the store fails.
+/// If the store fails.
 pub async fn get(store: impl SqliteExecutor<'_>, tenant: &str, id: u64) -> sqlx::Result<Option<ManagedObject>> {
     let row = sqlx::query("SELECT id, type, created, updated, body FROM managed_object WHERE id = ? AND tenant = ?")
         .bind(id.cast_signed())
@@ -269,7 +273,7 @@ pub async fn get(store: impl SqliteExecutor<'_>, tenant: &str, id: u64) -> sqlx:
     row.as_ref().map(ManagedObject::from_row).transpose()
 }
 
-/// Deletes managed objects and what hangs on them: subscriptions, links, external ids.
+/// Returns the statements that delete managed objects along with their subscriptions, links and external ids.
 #[must_use]
 pub fn deletions<'a>(ids: impl IntoIterator<Item = &'a u64>) -> Vec<Statement> {
     let ids = id_list(ids);
@@ -284,10 +288,10 @@ pub fn deletions<'a>(ids: impl IntoIterator<Item = &'a u64>) -> Vec<Statement> {
     .into()
 }
 
-/// Reads all managed objects into memory, with their names and links.
+/// Builds the in-memory index of all managed objects, with their names and links.
 ///
 /// # Errors
-/// When the store fails.
+/// If the store fails.
 pub async fn load(store: &SqlitePool) -> sqlx::Result<Sources> {
     let sources = Sources::default();
     let mut rows = sqlx::query("SELECT tenant, id, name, type FROM managed_object_key ORDER BY tenant").fetch(store);
@@ -295,7 +299,7 @@ pub async fn load(store: &SqlitePool) -> sqlx::Result<Sources> {
     while let Some(row) = rows.try_next().await? {
         let name: &str = row.try_get(0)?;
         if tenant.as_str() != name {
-            // One text for all objects of a tenant.
+            // All objects of a tenant share one allocation of its name.
             tenant = Tenant::from(name);
         }
         let id = row.try_get::<i64, _>(1)?.cast_unsigned();
@@ -440,7 +444,7 @@ mod tests {
         let patched = |patch: &str| stored.merge(patch.as_bytes(), 0, &limits, MAX_BYTES);
         assert!(patched(r#"{"b":1}"#).is_ok());
         assert!(patched(r#"{"a":null,"b":1}"#).is_ok());
-        assert_eq!(patched(r#"{"b":1,"c":1}"#).unwrap_err().to_string(), "the object would have more than 2 members");
+        assert_eq!(patched(r#"{"b":1,"c":1}"#).unwrap_err().to_string(), "the object would have more than 2 fields");
     }
 
     #[test]
@@ -508,7 +512,7 @@ mod tests {
         assert!(sources.is_child(Kind::Assets, 7, 9) && !sources.is_child(Kind::Devices, 7, 9));
     }
 
-    /// Objects over few names, so that patches hit; no nulls inside the stored one.
+    /// Generates objects from few field names, so that patches overlap with them. Stored objects contain no nulls.
     fn members(with_null: bool) -> impl Strategy<Value = Map<String, Value>> {
         let value = prop_oneof![
             any::<i32>().prop_map(Value::from),

@@ -1,4 +1,4 @@
-//! `/inventory` and `/identity`: managed objects, how they hang together, and their external ids.
+//! `/inventory` and `/identity`: managed objects, their hierarchy and their external ids.
 
 pub mod availability;
 pub mod child_references;

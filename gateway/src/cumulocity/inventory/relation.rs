@@ -1,6 +1,6 @@
-//! How managed objects are linked: the three kinds, and the two ends of each.
+//! The three kinds of links between managed objects, and the two ends of a link.
 
-/// What a child is to its parent. The numbers are stored.
+/// The role of a child for its parent. The discriminants are stored in the database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Kind {
     /// `childDevices`
@@ -11,16 +11,16 @@ pub enum Kind {
     Additions = 2,
 }
 
-/// Which end of a link is meant.
+/// One end of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
     /// The children of an object.
     Children,
-    /// Its parents.
+    /// The parents of an object.
     Parents,
 }
 
-/// One of the six members of a managed object that refer to others.
+/// One of the six fields of a managed object that refer to other objects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Relation {
     /// The end that is listed.
@@ -33,13 +33,13 @@ impl Kind {
     /// Every kind.
     pub const ALL: [Self; 3] = [Self::Devices, Self::Assets, Self::Additions];
 
-    /// The name of the member, and of the collection, as `childDevices`.
+    /// The name of the field and of the collection, such as `childDevices`.
     #[must_use]
     pub fn children(self) -> &'static str {
         Relation { side: Side::Children, kind: self }.name()
     }
 
-    /// The parameter that asks for the parents of a child, as `childDeviceId`.
+    /// The query parameter that selects the parents of a child, such as `childDeviceId`.
     #[must_use]
     pub fn parameter(self) -> &'static str {
         match self {
@@ -49,7 +49,7 @@ impl Kind {
         }
     }
 
-    /// The kind of this number, as stored.
+    /// Converts a stored discriminant.
     #[must_use]
     pub fn stored(number: i64) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| *kind as i64 == number)
@@ -57,7 +57,7 @@ impl Kind {
 }
 
 impl Relation {
-    /// In the order in which they are shown.
+    /// All relations, in rendering order.
     pub const ALL: [Self; 6] = [
         Self { side: Side::Children, kind: Kind::Devices },
         Self { side: Side::Children, kind: Kind::Assets },
@@ -67,7 +67,7 @@ impl Relation {
         Self { side: Side::Parents, kind: Kind::Additions },
     ];
 
-    /// The name of the member.
+    /// The name of the JSON field.
     #[must_use]
     pub fn name(self) -> &'static str {
         match (self.side, self.kind) {

@@ -43,17 +43,17 @@ use crate::line::writer::{Change, Refused};
 use crate::store::{Statement, Value};
 
 pub(crate) const PATH: &str = "/inventory/managedObjects";
-/// How often a deletion looks again at a hierarchy that changes meanwhile.
+/// How often a delete retries if the hierarchy changes concurrently.
 const LOOKS: usize = 8;
 
-/// The answer to the POST of an object, which has no references yet.
+/// Builds the response to the POST of an object, which has no references yet.
 pub(crate) fn created(caller: &Caller, object: &ManagedObject, headers: &HeaderMap) -> Response {
     let location = Some(format!("{}{PATH}/{}", caller.base_url, object.id));
     Reply { status: StatusCode::CREATED, location, media: "managedobject" }
         .respond(headers, || render(object, caller).to_vec())
 }
 
-/// Stores a new object, with what `more` adds to its commit, and tells of it, as `mode` says.
+/// Stores and publishes a new object according to `mode`. `extra` adds statements to the commit.
 pub(crate) async fn create_object(
     app: &App,
     caller: &Caller,
@@ -65,8 +65,8 @@ pub(crate) async fn create_object(
     Ok((objects.swap_remove(0), done))
 }
 
-/// Stores new objects with their external ids, all or none, and tells of each, as `mode` says; `more` adds to the commit, given
-/// the id of the first.
+/// Atomically stores and publishes new objects and binds their external ids, according to `mode`. `extra` gets the
+/// first id and adds statements to the commit.
 pub(crate) async fn create_objects(
     app: &App,
     caller: &Caller,
@@ -77,7 +77,7 @@ pub(crate) async fn create_objects(
     let tenant = &caller.principal.tenant;
     check_object_limit(app, tenant, new.len())?;
     let is_own = |new: &NewManagedObject| stored_text(&new.body, "owner").as_deref() == Some(&*caller.principal.user);
-    // External ids of one's own objects need no role.
+    // Users need no role to bind external ids to objects that they own.
     if !new.iter().all(|new| new.external_ids.is_empty() || is_own(new)) {
         caller.require(Role::IdentityAdmin)?;
     }
@@ -104,7 +104,7 @@ pub(crate) async fn create_objects(
     Ok((objects, done))
 }
 
-/// The checks of [`create_object`] that do not depend on the caller's roles. Creates nothing.
+/// Runs the checks of [`create_object`] that do not depend on the caller's roles. Creates nothing.
 pub(crate) async fn check_new_object(app: &App, tenant: &Tenant, new: NewManagedObject) -> Result<(), ApiError> {
     check_object_limit(app, tenant, 1)?;
     reserve_external_ids(app, tenant, &[new]).await.map(drop)
@@ -118,7 +118,7 @@ fn check_object_limit(app: &App, tenant: &Tenant, more: usize) -> Result<(), Api
     Ok(())
 }
 
-/// Locks the external ids of new objects, if all are free; each may stand for one of them only.
+/// Locks the external ids of new objects. Fails if one is already bound or occurs twice.
 async fn reserve_external_ids(
     app: &App,
     tenant: &Tenant,
@@ -143,14 +143,14 @@ async fn reserve_external_ids(
     }
 }
 
-/// An object was stored: memory follows.
+/// Updates the in-memory index and the availability monitor after an object was stored.
 pub(crate) fn remember(app: &App, tenant: &Tenant, object: &ManagedObject) {
     app.sources.insert(tenant, object.id, object.name().as_deref());
     app.sources.set_group(object.id, object.is_group_by_type());
     app.availability.stored(tenant, object.id, &object.body, &app.clock);
 }
 
-/// GET of a page, filtered by the parameters of [`Filter`].
+/// GET: returns a page of objects, selected by the parameters of [`Filter`].
 pub(crate) async fn list(
     State(app): AppState,
     caller: Caller,
@@ -170,7 +170,7 @@ pub(crate) async fn list(
     Ok(found(&headers, "managedobjectcollection", rendered_page(&envelope, &listed, push)?))
 }
 
-/// GET of the number of those that the parameters of [`Filter`] select.
+/// GET: counts the objects that match the parameters of [`Filter`].
 pub(crate) async fn count(State(app): AppState, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::InventoryRead)?.tenant;
     let filter = Filter::parse(&query(&uri), &app.sources).map_err(|error| invalid_data(&error))?;
@@ -178,7 +178,7 @@ pub(crate) async fn count(State(app): AppState, caller: Caller, uri: Uri) -> Res
     Ok(([(CONTENT_TYPE, "text/plain")], count.to_string()).into_response())
 }
 
-/// The answer to a list request; with references, which no stored size tells of, it may be too large.
+/// Renders a list response. The size is checked again, because the stored sizes do not include references.
 pub(crate) fn rendered_page(
     envelope: &Envelope<'_>,
     listed: &Listed<ManagedObject>,
@@ -192,7 +192,7 @@ pub(crate) fn rendered_page(
         bytes += element.len();
         if bytes > 2 * MAX_BYTES {
             return Err(ApiError::unprocessable(
-                "pageSize: the page is too large, ask for a smaller one or less of it",
+                "pageSize: the page is too large, ask for fewer objects or fewer references",
             ));
         }
         elements.push(element);
@@ -202,7 +202,7 @@ pub(crate) fn rendered_page(
     Ok(body)
 }
 
-/// GET of one.
+/// GET: returns one object.
 pub(crate) async fn get(
     State(app): AppState,
     caller: Caller,
@@ -218,7 +218,7 @@ pub(crate) async fn get(
     Ok(found(&headers, "managedobject", body))
 }
 
-/// GET of the user who owns an object.
+/// GET: returns the user who owns an object.
 pub(crate) async fn owner(
     State(app): AppState,
     caller: Caller,
@@ -239,7 +239,7 @@ pub(crate) async fn owner(
     Ok(found(&headers, "managedobjectuser", user.to_string().into_bytes()))
 }
 
-/// GET of whether a device still sends data, for those that ask for it.
+/// GET: returns the availability of a monitored device.
 pub(crate) async fn availability(
     State(app): AppState,
     caller: Caller,
@@ -255,7 +255,7 @@ pub(crate) async fn availability(
     Ok(found(&headers, "managedobjectavailability", told.to_string().into_bytes()))
 }
 
-/// PUT: merges; null removes a member.
+/// PUT: merges the body into the object. Null removes a field.
 pub(crate) async fn update(
     State(app): AppState,
     caller: Caller,
@@ -293,7 +293,7 @@ pub(crate) async fn update(
     }))
 }
 
-/// DELETE; what hangs on the object (subscriptions, links, external ids) goes with it, in one commit.
+/// DELETE: deletes an object with its subscriptions, links and external ids, in one commit.
 pub(crate) async fn delete(
     State(app): AppState,
     caller: Caller,
@@ -312,7 +312,7 @@ pub(crate) async fn delete(
     for _ in 0..LOOKS {
         let _held = app.objects.lock_all(seen.clone()).await;
         let doomed = doomed(&app, tenant, id, wish).await?;
-        // Links change only under the locks of both ends, so a hierarchy whose objects are all held stays as it is.
+        // Links only change under the locks of both ends, so the hierarchy is stable once all its objects are locked.
         if doomed.is_subset(&seen) {
             ownership::require(&app, &caller, Role::InventoryAdmin, doomed.iter().copied()).await?;
             delete_objects(&app, tenant, mode, id, &doomed).await?;
@@ -323,17 +323,17 @@ pub(crate) async fn delete(
     Err(Problem::unavailable("The hierarchy is being changed. Try again in a second.").into())
 }
 
-/// What of a hierarchy a DELETE asks for.
+/// How much of the hierarchy a DELETE covers.
 #[derive(Clone, Copy)]
 struct Wish {
-    /// `cascade`: all of it, if it is that of a device or a group.
+    /// `cascade`: all descendants, if the object is a device or a group.
     cascade: bool,
-    /// `forceCascade`: all of it.
+    /// `forceCascade`: all descendants.
     force: bool,
 }
 
-/// The objects that go: the object itself and, as on the platform, all of its hierarchy, the subgroups of a group (whose other
-/// members stay), or nothing else.
+/// Returns the objects to delete, as Cumulocity selects them: the object itself, plus all descendants if the delete
+/// cascades. Otherwise a group takes its subgroups with it, but not its other children.
 async fn doomed(app: &App, tenant: &Tenant, id: u64, wish: Wish) -> Result<BTreeSet<u64>, ApiError> {
     let object = load(app, tenant, Some(id)).await?;
     let most = app.config.limits.bulk_count;
@@ -347,7 +347,7 @@ async fn doomed(app: &App, tenant: &Tenant, id: u64, wish: Wish) -> Result<BTree
         while let Some(group) = groups.pop() {
             let assets = Relation { side: Side::Children, kind: Kind::Assets };
             for (child, _) in app.sources.related(group, assets, 0, usize::MAX).objects {
-                // One that is gone meanwhile is none.
+                // Skip a child that was deleted in the meantime.
                 let child_object = inventory::get(&app.store, tenant.as_str(), child).await?;
                 if child_object.is_some_and(|object| object.is_group()) && doomed.insert(child) {
                     groups.push(child);
@@ -361,7 +361,7 @@ async fn doomed(app: &App, tenant: &Tenant, id: u64, wish: Wish) -> Result<BTree
     Ok(doomed)
 }
 
-/// Deletes the objects, `root` last, and tells of each.
+/// Deletes the objects and publishes a notification for each, `root` last.
 async fn delete_objects(
     app: &App,
     tenant: &Tenant,
@@ -390,7 +390,7 @@ pub(crate) fn missing() -> ApiError {
     ApiError::not_found("inventory", "Finding device data from database failed")
 }
 
-/// 422 in the platform's words for what a list cannot be filtered by.
+/// The 422 error for an invalid list filter, in Cumulocity's wording.
 pub(crate) fn invalid_data(error: &Invalid) -> ApiError {
     let message = format!("Find by filter query failed : {error}");
     ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, "inventory/Invalid Data", message)
@@ -401,7 +401,7 @@ pub(crate) async fn load(app: &App, tenant: &Tenant, id: Option<u64>) -> Result<
     inventory::get(&app.store, tenant.as_str(), id).await?.ok_or_else(missing)
 }
 
-/// Appends the object with the references that are to be shown.
+/// Appends the object with the requested references.
 pub(crate) fn push_object(app: &App, caller: &Caller, shown: Shown, object: &ManagedObject, out: &mut Vec<u8>) {
     let present = app.availability.present(object.id, &object.body);
     let present = present.map(|body| ManagedObject { body, ..object.clone() });
@@ -410,7 +410,7 @@ pub(crate) fn push_object(app: &App, caller: &Caller, shown: Shown, object: &Man
     object.render_with(&caller.base_url, |relation, out| references.push(relation, out), out);
 }
 
-/// The object as its notifications tell of it.
+/// Renders the object for notifications.
 pub(crate) fn render(object: &ManagedObject, caller: &Caller) -> Bytes {
     let mut body = Vec::new();
     object.render(&caller.base_url, &mut body);
@@ -421,7 +421,7 @@ fn kind(object: &ManagedObject) -> Value {
     object.kind.as_deref().map_or(Value::Null, |kind| Value::Text(kind.to_owned()))
 }
 
-/// What subscriptions hear of an object.
+/// Builds the notification message for an object.
 pub(crate) fn message(tenant: &Tenant, object: &ManagedObject, action: Action, body: Bytes) -> Arc<Message> {
     Arc::new(Message {
         tenant: tenant.clone(),
@@ -434,7 +434,6 @@ pub(crate) fn message(tenant: &Tenant, object: &ManagedObject, action: Action, b
     })
 }
 
-/// Stores a new object.
 pub(crate) fn insertion(tenant: &Tenant, object: &ManagedObject) -> Statement {
     Statement {
         sql: "INSERT INTO managed_object(id, tenant, type, created, updated, body) VALUES (?, ?, ?, ?, ?, ?)",
@@ -449,7 +448,6 @@ pub(crate) fn insertion(tenant: &Tenant, object: &ManagedObject) -> Statement {
     }
 }
 
-/// Stores an object that has changed.
 pub(crate) fn replacement(object: &ManagedObject) -> Statement {
     Statement {
         sql: "UPDATE managed_object SET type = ?, updated = ?, body = ? WHERE id = ?",
@@ -462,15 +460,16 @@ pub(crate) fn replacement(object: &ManagedObject) -> Statement {
     }
 }
 
-/// What became of a request that was not refused as a whole.
+/// The outcome of a request that was not rejected entirely.
 pub(crate) struct Done {
-    /// The store holds it: memory has to follow, whatever the answer is.
+    /// The change is stored, so the in-memory state must be updated whatever the response is.
     pub(crate) stored: bool,
-    /// A full backlog keeps messages back, but not what is stored, as on the platform.
+    /// Whether the messages were published. As in Cumulocity, a full backlog rejects the messages but not the stored
+    /// change.
     pub(crate) told: Result<(), ApiError>,
 }
 
-/// Stores and tells of changed objects, as `mode` says.
+/// Stores and publishes changed objects according to `mode`.
 pub(crate) async fn submit(
     app: &App,
     tenant: &Tenant,

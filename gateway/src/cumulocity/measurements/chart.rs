@@ -1,6 +1,6 @@
-//! What charts show of measurements: pieces of time down, series across, and what is known of the values in between.
+//! Aggregates measurements into a chart: one row per time bucket, one column per series, and statistics in each cell.
 //!
-//! Measurements come in, the newest first. The chart keeps a few numbers for each piece and series, however many values it is made of.
+//! Measurements are added newest first. Each cell keeps a few running statistics, however many values it covers.
 
 use std::collections::HashMap;
 
@@ -10,49 +10,49 @@ use super::statistics::{Function, Statistics};
 use crate::base::json::Invalid;
 use crate::base::{json, time};
 
-/// Pieces of time, the newest ones.
+/// Maximum number of time buckets. The newest are kept.
 pub(super) const MAX_TIMES: usize = 5000;
-/// Series of one chart, and places in it that are filled.
+/// Maximum number of series, and of non-empty cells, in one chart.
 const MAX_SERIES: usize = 2000;
 const MAX_CELLS: usize = 500_000;
 
-/// What is asked for.
+/// The parameters of a chart request.
 #[derive(Clone, Debug)]
 pub(super) struct Wanted {
     pub(super) interval: Interval,
     pub(super) functions: Vec<Function>,
-    /// As `fragment.series`; none: all that there are.
+    /// The requested series, as `fragment.series`. Empty means all.
     pub(super) series: Vec<Box<str>>,
-    /// Units are those of the oldest values, else of the newest.
+    /// Whether units are taken from the oldest values rather than the newest.
     pub(super) oldest_units: bool,
 }
 
-/// A chart in the making.
+/// A chart under construction.
 pub(super) struct Chart<'w> {
     wanted: &'w Wanted,
-    /// The places of `wanted.series`.
+    /// The position of each name in `spec.series`.
     places: HashMap<&'w str, usize>,
-    /// When the pieces begin, the newest first.
+    /// The start times of the buckets, newest first.
     starts: Vec<i64>,
     columns: Vec<Column>,
-    /// Columns by `fragment.series`; since names may hold dots, there may be several.
+    /// Columns by `fragment.series`. Names may contain dots, so a key can have several columns.
     by_name: HashMap<Box<str>, Vec<usize>>,
     cells: usize,
     truncated: bool,
-    /// Where names are put together.
+    /// Scratch space for building names.
     name: String,
 }
 
 /// One series.
 struct Column {
-    /// In which order it was asked for.
+    /// The position of the series in the request.
     place: usize,
     fragment: Box<str>,
     series: Box<str>,
     unit: Box<str>,
-    /// The piece that the unit is of.
+    /// The bucket that `unit` was taken from.
     unit_of: usize,
-    /// Its pieces in order, without those where it has no value.
+    /// Bucket index and statistics, in order. Empty buckets are omitted.
     cells: Vec<(usize, Statistics)>,
 }
 
@@ -63,10 +63,10 @@ impl<'w> Chart<'w> {
         Self { wanted, places, starts, columns, by_name, cells: 0, truncated: false, name }
     }
 
-    /// Adds a measurement that is not newer than those before. Returns whether older ones can add anything.
+    /// Adds a measurement, which must not be newer than the previous one. Returns `false` once the chart is full.
     ///
     /// # Errors
-    /// When the chart would become too large.
+    /// If the chart would become too large.
     pub(super) fn add(&mut self, time_ms: i64, measurement: &str) -> Result<bool, Invalid> {
         each_point(measurement, |point| {
             let Some(column) = self.column(&point)? else { return Ok(()) };
@@ -84,7 +84,7 @@ impl<'w> Chart<'w> {
         Ok(!self.truncated)
     }
 
-    /// The column of a series, if that is wanted.
+    /// Returns the column of a series, or `None` if the series was not requested.
     fn column(&mut self, Point { fragment, series, .. }: &Point<'_>) -> Result<Option<usize>, Invalid> {
         self.name.clear();
         self.name.extend([fragment, ".", &**series]);
@@ -112,14 +112,14 @@ impl<'w> Chart<'w> {
         Ok(Some(column))
     }
 
-    /// Adds a value to the piece that came last.
+    /// Adds a value to the current bucket.
     fn put(&mut self, column: usize, point: &Point<'_>) -> Result<(), Invalid> {
         let piece = self.starts.len() - 1;
         let column = &mut self.columns[column];
         if column.unit_of == usize::MAX || (self.wanted.oldest_units && column.unit_of != piece) {
             (column.unit_of, column.unit) = (piece, Box::default());
         }
-        // Of several units in one piece, the first one by its characters.
+        // If a bucket has several units, the lexicographically smallest wins.
         let is_first = column.unit.is_empty() || *point.unit < *column.unit;
         if column.unit_of == piece && !point.unit.is_empty() && is_first {
             column.unit = Box::from(&*point.unit);
@@ -128,7 +128,7 @@ impl<'w> Chart<'w> {
             Some((last, statistics)) if *last == piece => statistics.add(point.value),
             _ if self.cells == MAX_CELLS => {
                 let reason = format!(
-                    "the answer would have more than {MAX_CELLS} values; ask for fewer series, less time or a longer interval"
+                    "the response would have more than {MAX_CELLS} values; ask for fewer series, less time or a longer interval"
                 );
                 return Err(Invalid::new("", reason));
             }
@@ -140,10 +140,10 @@ impl<'w> Chart<'w> {
         Ok(())
     }
 
-    /// The answer, the oldest piece first.
+    /// Renders the response, oldest bucket first.
     ///
     /// # Errors
-    /// When it would have more than `max_bytes`.
+    /// If it would exceed `max_bytes`.
     pub(super) fn render(&mut self, max_bytes: usize) -> Result<Vec<u8>, Invalid> {
         self.columns.sort_by(|a, b| (a.place, &a.fragment, &a.series).cmp(&(b.place, &b.fragment, &b.series)));
         let mut out = b"{\"values\":{".to_vec();
@@ -160,7 +160,7 @@ impl<'w> Chart<'w> {
             out.push(b',');
             if out.len() > max_bytes {
                 let reason = format!(
-                    "the answer would have more than {max_bytes} bytes; ask for fewer series, less time or a longer interval"
+                    "the response would have more than {max_bytes} bytes; ask for fewer series, less time or a longer interval"
                 );
                 return Err(Invalid::new("", reason));
             }
@@ -180,7 +180,7 @@ impl<'w> Chart<'w> {
     }
 }
 
-/// Appends what the functions say of a cell, those that say nothing left out; null if none says anything.
+/// Appends the results of `functions` for a cell. Undefined results are omitted, and a cell without any result is null.
 fn push_cell(functions: &[Function], cell: Option<Statistics>, out: &mut Vec<u8>) {
     let start = out.len();
     out.push(b'{');
@@ -200,13 +200,13 @@ fn push_cell(functions: &[Function], cell: Option<Statistics>, out: &mut Vec<u8>
     }
 }
 
-/// Ends a list, with its last comma replaced.
+/// Closes an array or object, replacing its trailing comma.
 fn end(bracket: u8, out: &mut Vec<u8>) {
     out.pop_if(|last| *last == b',');
     out.push(bracket);
 }
 
-/// A whole number without a fraction, as clients write them.
+/// Writes integers without a fraction, as clients do.
 fn push_number(value: f64, out: &mut Vec<u8>) {
     const EXACT: f64 = 9_007_199_254_740_992.0;
     let text = if value.fract() == 0.0 && value.abs() < EXACT { format!("{value:.0}") } else { json_number(value) };
@@ -236,7 +236,7 @@ mod tests {
         Wanted { interval, functions: functions.to_vec(), series, oldest_units: false }
     }
 
-    /// The chart of measurements in any order.
+    /// Builds a chart from measurements in any order.
     fn chart(wanted: &Wanted, mut measurements: Vec<(i64, Value)>) -> Value {
         measurements.sort_by_key(|(time, _)| -time);
         let mut chart = Chart::new(wanted);
@@ -309,7 +309,7 @@ mod tests {
         for time in (1..=last).rev() {
             assert!(chart.add(time, body).unwrap());
         }
-        assert!(chart.add(0, r#"{"f":{"U":{"value":2}}}"#).unwrap(), "nothing that is wanted");
+        assert!(chart.add(0, r#"{"f":{"U":{"value":2}}}"#).unwrap(), "the series was not requested");
         assert!(!chart.add(0, body).unwrap());
         let shown: Value = serde_json::from_slice(&chart.render(MAX_BYTES).unwrap()).unwrap();
         assert_eq!(shown["truncated"], true);
@@ -334,14 +334,14 @@ mod tests {
         assert!(chart.render(1 << 20).unwrap_err().to_string().contains("1048576 bytes"));
     }
 
-    /// What a value of the model may be: times near each other, few names, some of them with dots.
+    /// Generates points with nearby times and a few names, some of which contain dots.
     fn points() -> impl Strategy<Value = Vec<(i64, usize, usize, f64)>> {
         proptest::collection::vec((0..200_i64, 0..3_usize, 0..2_usize, -50..50_i32), 0..60)
             .prop_map(|all| all.into_iter().map(|(time, f, s, v)| (time * 700, f, s, f64::from(v) / 4.0)).collect())
     }
 
     proptest! {
-        /// The model keeps all values and looks at them one by one.
+        /// The reference model keeps all values and aggregates them directly.
         #[test]
         fn it_shows_what_a_simple_model_says(
             points in points(), interval in 0..4_usize, named in proptest::collection::btree_set(0..6_usize, 0..3),

@@ -1,29 +1,30 @@
-//! The pieces into which a chart divides time. They lie on the calendar in UTC, whatever range is asked for.
+//! The time buckets of a chart. They are aligned to the calendar in UTC, regardless of the requested range.
 
 use jiff::civil::Date;
 use jiff::{Timestamp, tz::Offset};
 
 const SECOND_MS: i64 = 1000;
 const DAY_MS: i64 = 86_400 * SECOND_MS;
-/// 2000-01-01, a Saturday, from which pieces are counted; weeks from the Sunday after it.
+/// Buckets are counted from 2000-01-01, a Saturday. Weeks are counted from the following Sunday.
 const ORIGIN_MS: i64 = 946_684_800_000;
 const ORIGIN_YEAR: i64 = 2000;
 const FIRST_SUNDAY_MS: i64 = ORIGIN_MS + DAY_MS;
 const MOST_DIGITS: usize = 3;
 
-/// How long one piece is.
+/// The length of a bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Interval {
-    /// Each instant by itself.
+    /// One bucket per timestamp.
     Instant,
-    /// So many milliseconds, counted from a time.
+    /// A fixed number of milliseconds, counted from an origin.
     Fixed { ms: i64, origin_ms: i64 },
-    /// So many months.
+    /// A number of calendar months.
     Months(i64),
 }
 
 impl Interval {
-    /// Reads `15m`: a number of 1 to 999, then `s`, `m`, `h`, `d`, `w`, or `M`, `q`, `y` for months, quarters and years.
+    /// Parses an interval such as `15m`: a number from 1 to 999, followed by `s`, `m`, `h`, `d`, `w`, or by `M`, `q`,
+    /// `y` for months, quarters and years.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let unit = text.chars().next_back()?;
         let digits = &text[..text.len() - unit.len_utf8()];
@@ -45,7 +46,7 @@ impl Interval {
         }
     }
 
-    /// Reads `HOURLY`, in any case.
+    /// Parses an `aggregationType` such as `HOURLY`, case-insensitively.
     pub(super) fn of_type(name: &str) -> Option<Self> {
         match &*name.to_ascii_uppercase() {
             "MINUTELY" => Self::parse("1m"),
@@ -55,7 +56,7 @@ impl Interval {
         }
     }
 
-    /// When the piece begins that holds a time.
+    /// Returns the start of the bucket that contains `time_ms`.
     pub(super) fn start(self, time_ms: i64) -> i64 {
         match self {
             Self::Instant => time_ms,
@@ -129,7 +130,7 @@ mod tests {
             prop_assert!(start <= time_ms);
             prop_assert_eq!(interval.start(start), start);
             if start < time_ms {
-                prop_assert_eq!(interval.start(start + 1), start, "nothing begins in between");
+                prop_assert_eq!(interval.start(start + 1), start, "no bucket starts in between");
             }
         }
     }

@@ -1,7 +1,8 @@
 //! Measurements: `{"source":{"id"},"type","time",FRAGMENT:{SERIES:{"value","unit"}}}`.
 //!
-//! An object inside a fragment is a series if its `value` is a number. All else stays as it is, whatever it is called; only a text
-//! as `value` is refused, since a device that sends numbers as texts would never see them in a chart. JSON null is absent.
+//! An object inside a fragment is a series if its `value` is a number. Everything else is stored unchanged. The
+//! exception is a string `value`, which is rejected, because numbers sent as strings would never appear in a chart.
+//! JSON null counts as absent.
 
 use std::hash::{BuildHasher as _, Hash as _, Hasher as _};
 
@@ -18,17 +19,17 @@ use crate::cumulocity::error::ApiError;
 use crate::cumulocity::fields::{check_name, parse_id};
 use crate::cumulocity::paging::{Query, flag_or, parameter};
 
-/// How the API calls its objects.
+/// The names that the API uses for measurements.
 pub const NAMES: Names = Names { one: "measurement", collection: "measurementcollection", many: "measurements" };
-/// The parameters that select measurements to delete.
+/// The query parameters that a bulk delete accepts.
 pub const PARAMETERS: &[&str] =
     &["source", "type", "dateFrom", "dateTo", "fragmentType", "valueFragmentType", "valueFragmentSeries", "revert"];
 const PATH: &str = "/measurement/measurements/";
 
-/// Reads one measurement.
+/// Parses one measurement.
 ///
 /// # Errors
-/// Names the first member that is wrong, or all mandatory ones that are missing.
+/// Names the first invalid field, or all missing mandatory fields.
 pub fn parse(members: &Members<'_>) -> Result<NewObject, Invalid> {
     let mut names = foldhash::quality::FixedState::default().build_hasher();
     let mut has_series = false;
@@ -42,7 +43,7 @@ pub fn parse(members: &Members<'_>) -> Result<NewObject, Invalid> {
     Ok(NewObject { series: if has_series { names.finish().max(1) } else { 0 }, ..new })
 }
 
-/// Calls `found` with the name of each series.
+/// Validates a fragment, and calls `on_series` with the name of each series.
 fn check_fragment(name: &str, raw: &str, mut found: impl FnMut(&str)) -> Result<(), Invalid> {
     check_name(name)?;
     if !is_object(raw) {
@@ -64,11 +65,11 @@ fn check_fragment(name: &str, raw: &str, mut found: impl FnMut(&str)) -> Result<
     .map_err(|error| error.within(name))
 }
 
-/// Whether a value is a number; it must not be a text.
+/// Whether a value is a number. Fails for a string.
 fn is_number(raw: &str) -> Result<bool, Invalid> {
     match raw.as_bytes() {
-        [b'"', ..] => Err(Invalid::new("value", "must be a number, not a text")),
-        // Only an exponent or hundreds of digits can make it too large.
+        [b'"', ..] => Err(Invalid::new("value", "must be a number, not a string")),
+        // Fast path: only an exponent or hundreds of digits can make a number overflow.
         [b'-' | b'0'..=b'9', rest @ ..] if rest.len() < 32 && rest.iter().all(|byte| *byte <= b'9') => Ok(true),
         [b'-' | b'0'..=b'9', ..] => json::number(raw, "value").map(|_| true),
         _ => Ok(false),
@@ -79,11 +80,11 @@ fn is_object(raw: &str) -> bool {
     raw.starts_with('{')
 }
 
-/// Reads the filter's parameters; the first of several with one name counts, unknown ones are left alone. Requests to delete
-/// call the fragment `fragmentType`, lists `valueFragmentType`; both are understood.
+/// Parses the filter parameters. The first of a repeated parameter wins, and unknown parameters are ignored. Deletes
+/// name the fragment `fragmentType` and lists `valueFragmentType`, and both names are accepted.
 ///
 /// # Errors
-/// Names the parameter whose value cannot be used.
+/// Names the parameter with an invalid value.
 pub fn filter(query: &Query<'_>) -> Result<Filter, ApiError> {
     let time = Range::parse(query, "dateFrom", "dateTo")?;
     Ok(Filter {
@@ -91,42 +92,42 @@ pub fn filter(query: &Query<'_>) -> Result<Filter, ApiError> {
         kinds: parameter(query, "type").map(Box::from).into_iter().collect(),
         fragment: given(query, "valueFragmentType").or_else(|| given(query, "fragmentType")).map(Box::from),
         series: given(query, "valueFragmentSeries").map(Box::from),
-        // The newest come first, unless a range is to be read from its beginning.
+        // The newest come first, unless a query with a time range sets `revert=false`.
         revert: time.is_given() && !flag_or(query, "revert", true),
         time,
         ..Filter::default()
     })
 }
 
-/// The device that is asked for; a text that is no id is that of none.
+/// Parses the parameter `source`. A malformed id matches no device.
 pub(super) fn source(query: &Query<'_>) -> Option<u64> {
     const NONE: u64 = 0;
     parameter(query, "source").map(|text| parse_id(text).unwrap_or(NONE))
 }
 
-/// A measurement as it is stored.
+/// A stored measurement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Measurement {
-    /// Its id.
+    /// The measurement id.
     pub id: u64,
-    /// The device.
+    /// The id of the source device.
     pub source: u64,
-    /// `type`; it also stands in the body.
+    /// `type`. It is also in the body.
     pub kind: Box<str>,
-    /// As `rest` of [`NewObject`].
+    /// The JSON fields, in the format of [`NewObject::rest`].
     pub body: Bytes,
 }
 
 impl Measurement {
-    /// The measurement that `new` becomes.
+    /// Creates the stored form of a new measurement.
     #[must_use]
     pub fn created(id: u64, new: NewObject) -> Self {
         Self { id, source: new.source, kind: new.kind, body: new.rest }
     }
 
-    /// Appends the measurement as clients get it, one line; the body of its notification is the same text.
+    /// Appends the measurement as one line of JSON, as used in both responses and notifications.
     ///
-    /// `base_url` has no slash at its end.
+    /// `base_url` has no trailing slash.
     pub fn render(&self, base_url: &str, out: &mut Vec<u8>) {
         const FIXED: usize = 160;
         out.reserve(self.body.len() + 2 * base_url.len() + FIXED);
@@ -249,7 +250,7 @@ mod tests {
     #[test]
     fn a_value_is_no_text_and_no_number_that_is_too_large() {
         for (member, text) in [
-            (r#""c8y_Temp":{"T":{"value":"1"}}"#, "c8y_Temp.T.value: must be a number, not a text"),
+            (r#""c8y_Temp":{"T":{"value":"1"}}"#, "c8y_Temp.T.value: must be a number, not a string"),
             (r#""c8y_Temp":{"T":{"value":1e999}}"#, "c8y_Temp.T.value: is out of range"),
             (r#""c8y_Temp":{"":{"value":1}}"#, "c8y_Temp: the name of a fragment or series is empty"),
         ] {

@@ -1,4 +1,4 @@
-//! `/measurement`: what a measurement is, and the requests for them.
+//! `/measurement`: the measurement model, its REST API and aggregation for charts.
 
 mod chart;
 mod interval;

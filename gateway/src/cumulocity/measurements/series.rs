@@ -10,16 +10,16 @@ pub(super) struct Point<'a> {
     pub(super) fragment: &'a str,
     pub(super) series: Cow<'a, str>,
     pub(super) value: f64,
-    /// The value as it was written.
+    /// The value's original text.
     pub(super) text: &'a str,
-    /// Empty without one.
+    /// Empty if the series has no unit.
     pub(super) unit: Cow<'a, str>,
 }
 
-/// Calls `each` with every series of a stored measurement: an object as it was checked when it came.
+/// Calls `visit` with every series of a stored measurement, which is JSON that was validated on arrival.
 ///
 /// # Errors
-/// The first error of `each`.
+/// The first error from `visit`.
 pub(super) fn each_point(
     measurement: &str,
     mut each: impl FnMut(Point<'_>) -> Result<(), Invalid>,

@@ -23,7 +23,7 @@ use crate::http::caller::Caller;
 use crate::http::problem::Problem;
 use crate::http::request::{list_turn, query};
 
-/// GET
+/// GET: aggregates a device's series.
 pub(crate) async fn series(State(app): AppState, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
     let query = query(&uri);
     let filter = filter(&query)?;
@@ -37,7 +37,7 @@ pub(crate) async fn series(State(app): AppState, caller: Caller, uri: Uri) -> Re
     Ok(([(CONTENT_TYPE, "application/json")], body).into_response())
 }
 
-/// Reads the device's measurements, the newest first, for as long as the chart wants more.
+/// Adds the device's measurements to the chart, newest first, until the chart is full.
 async fn read(
     store: &mut SqliteConnection,
     tenant: &str,
@@ -100,7 +100,7 @@ fn wanted(query: &Query<'_>) -> Result<Wanted, ApiError> {
         return Err(refusal(invalid, INVALID, "aggregationFunction", reason));
     }
     let series: Vec<Box<str>> = all("series").map(Box::from).collect();
-    // Names may hold dots, so where the fragment ends is for the measurements to say.
+    // Names may contain dots, so only the measurements themselves show where the fragment name ends.
     if series.iter().any(|name| !name.trim_matches('.').contains('.')) {
         let reason = "must be the names of a fragment and of a series in it, as c8y_Temperature.T";
         return Err(refusal(invalid, "measurement/Unprocessable Entity", "series", reason));

@@ -1,16 +1,16 @@
-//! What is known of many values without keeping them.
+//! Streaming statistics, computed without storing the values.
 
-/// A few numbers that tell of all values so far.
+/// A summary of all values added so far.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Statistics {
     count: u64,
     min: f64,
     max: f64,
     sum: f64,
-    /// What rounding has taken from the sum.
+    /// The accumulated rounding error of `sum`.
     lost: f64,
     mean: f64,
-    /// Squares of the distances from the mean, added up.
+    /// The sum of squared deviations from the mean.
     squares: f64,
 }
 
@@ -23,12 +23,12 @@ impl Statistics {
         self.count += 1;
         self.min = self.min.min(value);
         self.max = self.max.max(value);
-        // Neumaier's sum, so that ten times 0.1 is 1.
+        // Neumaier's compensated summation, so that ten times 0.1 is 1.
         let sum = self.sum + value;
         let (large, small) = if self.sum.abs() >= value.abs() { (self.sum, value) } else { (value, self.sum) };
         self.lost += (large - sum) + small;
         self.sum = sum;
-        // Welford's way, since the difference of two large sums of squares would say nothing.
+        // Welford's algorithm, because subtracting two large sums of squares would lose all precision.
         let distance = value - self.mean;
         self.mean += distance / self.count as f64;
         self.squares += distance * (value - self.mean);
@@ -67,12 +67,12 @@ impl Function {
         }
     }
 
-    /// In any case.
+    /// Parses a name, case-insensitively.
     pub(super) fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|function| function.name().eq_ignore_ascii_case(name))
     }
 
-    /// What it says of the values; without any, only their number and their sum are known.
+    /// Computes the function. Without any values, only the count and the sum are defined.
     pub(super) fn of(self, values: Option<&Statistics>) -> Option<f64> {
         let Some(values) = values else { return matches!(self, Self::Sum | Self::Count).then_some(0.0) };
         let count = values.count as f64;
@@ -83,7 +83,7 @@ impl Function {
             Self::Sum => values.sum(),
             Self::Count => count,
             Self::StdDevPop => (values.squares / count).sqrt(),
-            // Of one value it is not defined.
+            // Undefined for a single value.
             Self::StdDevSamp => (values.squares / (count - 1.0)).sqrt(),
         };
         Some(said).filter(|said| said.is_finite())

@@ -1,7 +1,9 @@
-//! `/inventory/managedObjects/{id}/supportedSeries` and `…/supportedMeasurements`: which series a device has measurements of.
+//! `/inventory/managedObjects/{id}/supportedSeries` and `…/supportedMeasurements`: the series that a device has
+//! measurements for.
 //!
-//! The table `measurement_series` names a measurement for each. When that one is gone, whoever asks looks for another, the newest first. A
-//! request looks at a limited number of them and the next one goes on from there; until all were looked at, the series counts as there.
+//! The table `measurement_series` points to one measurement for each series. If that measurement was deleted, the next
+//! request scans for another, newest first. Each request scans a limited number and saves a cursor for the next. The
+//! series is listed until the scan is complete.
 
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
@@ -22,16 +24,15 @@ use crate::http::request::list_turn;
 use crate::line::writer::Change;
 use crate::store::{Effect, Statement, Value};
 
-/// Measurements that one request looks at.
 const STEP: i64 = 50_000;
 
-/// A series, as the table has it.
+/// A row of `measurement_series`.
 struct Known {
     fragment: String,
     name: String,
-    /// One that has it; below zero if that is gone.
+    /// The id of a measurement that contains the series. Negative if that measurement was deleted.
     measurement: i64,
-    /// Those at this time and id or after them do not have it.
+    /// The scan cursor: no measurement at or after this time and id contains the series.
     before: (i64, i64),
 }
 
@@ -51,7 +52,7 @@ impl Known {
         self.measurement < 0
     }
 
-    /// Writes what was found out, unless somebody else was faster.
+    /// Builds a statement that only takes effect if no other request has changed the row.
     fn statement(&self, sql: &'static str, source: i64, mut values: Vec<Value>) -> Statement {
         let names = [&self.fragment, &self.name].map(|name| Value::Text(name.clone()));
         values.extend([Value::Int(source)].into_iter().chain(names).chain([Value::Int(self.measurement)]));
@@ -70,14 +71,14 @@ impl Known {
     }
 }
 
-/// GET of the series.
+/// GET: lists the device's series.
 pub(crate) async fn series(State(app): AppState, caller: Caller, Id(id): Id) -> Result<Response, ApiError> {
     let known = supported(&app, &caller, id).await?;
     let names: Vec<_> = known.iter().map(|Known { fragment, name, .. }| format!("{fragment}.{name}")).collect();
     Ok(answer("c8y_SupportedSeries", &names))
 }
 
-/// GET of the fragments that have any.
+/// GET: lists the fragments that contain a series.
 pub(crate) async fn fragments(State(app): AppState, caller: Caller, Id(id): Id) -> Result<Response, ApiError> {
     let mut names: Vec<_> = supported(&app, &caller, id).await?.into_iter().map(|known| known.fragment).collect();
     names.dedup();
@@ -89,7 +90,7 @@ fn answer(name: &str, names: &[String]) -> Response {
     ([(CONTENT_TYPE, "application/json")], body).into_response()
 }
 
-/// The series of a device, ordered by their names.
+/// Returns the series of a device, ordered by name.
 async fn supported(app: &App, caller: &Caller, id: Option<u64>) -> Result<Vec<Known>, ApiError> {
     let tenant = &ownership::require(app, caller, Role::InventoryRead, id).await?.tenant;
     let source = id.filter(|id| app.sources.exists(tenant, *id)).ok_or_else(missing)?.cast_signed();
@@ -103,9 +104,10 @@ async fn supported(app: &App, caller: &Caller, id: Option<u64>) -> Result<Vec<Kn
     Ok(all)
 }
 
-/// Looks for other measurements with the series whose own are gone, and takes those series away that have none.
+/// Scans for other measurements that contain the stale series, and removes the series that have none.
 async fn look(app: &App, source: i64, all: &mut Vec<Known>) -> Result<(), ApiError> {
-    // From now on the writer notes these series when they come, so that none comes unseen behind the search.
+    // Once an entry is marked, the writer records new measurements of its series, so none can arrive unnoticed during
+    // the scan.
     let doubt =
         "UPDATE measurement_series SET measurement = -measurement, time = 9223372036854775807, id = 9223372036854775807
                  WHERE source = ? AND measurement > 0
@@ -113,7 +115,7 @@ async fn look(app: &App, source: i64, all: &mut Vec<Known>) -> Result<(), ApiErr
     let statements = vec![Statement { sql: doubt, values: vec![Value::Int(source)] }];
     let change = Change { effect: Effect::Bookkeeping, invalidates_series: true, statements, ..Change::default() };
     if let Err(refused) = app.writer.commit(change).await {
-        tracing::debug!(%refused, "series that may be gone are shown, since the store takes no changes");
+        tracing::debug!(%refused, "listing possibly deleted series, because the store rejects writes");
         return Ok(());
     }
     let gone = || all.iter().filter(|known| known.is_gone());
@@ -156,7 +158,7 @@ async fn look(app: &App, source: i64, all: &mut Vec<Known>) -> Result<(), ApiErr
         all.retain(|known| !known.is_gone());
     }
     if let Err(refused) = app.writer.commit_bookkeeping(changes).await {
-        tracing::debug!(%refused, "the next one who asks for the series looks again");
+        tracing::debug!(%refused, "failed to save the series scan, the next request will repeat it");
     }
     Ok(())
 }

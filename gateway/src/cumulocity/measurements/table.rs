@@ -1,4 +1,4 @@
-//! Measurements as comma-separated values: a row for each series of each measurement.
+//! Renders measurements as CSV, with one row for each series of each measurement.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -10,10 +10,10 @@ use crate::base::json::Invalid;
 
 const HEAD: &str = "time,source,device_name,fragment.series,value,unit\n";
 
-/// The table. `name` is that of a device.
+/// Renders the CSV table. `name` looks up the name of a device.
 ///
 /// # Errors
-/// When it would be longer than `max_bytes`.
+/// If the table would exceed `max_bytes`.
 pub(super) fn render(
     measurements: &[Measurement],
     name: impl Fn(u64) -> Option<Arc<str>>,

@@ -1,4 +1,4 @@
-//! A device: it publishes its data, and hears of operations and errors.
+//! The MQTT session of a device, which publishes data and receives operations and errors.
 
 use std::sync::{Arc, LazyLock};
 
@@ -15,14 +15,14 @@ use crate::base::telemetry::Throttle;
 use crate::cumulocity::App;
 use crate::mqtt::session::{Delivered, Event, Publication};
 
-/// Topics on which devices hear what they have asked for.
+/// The topics on which devices receive replies.
 const REPLIES: [&str; 6] = [ERRORS, CREDENTIALS, ROWS, ROW_ERRORS, TOKENS, TEMPLATES];
-/// Begins topics for rows of a device's own templates. There is never anything on them, but devices subscribe to them.
+/// The prefix of topics for custom SmartREST templates. Devices subscribe to them, but nothing is ever published there.
 const OWN_TEMPLATES: &str = "s/dc/";
-/// Stands for all messages that nobody waits for to be acknowledged.
+/// The placeholder receipt for messages whose acknowledgement is not tracked.
 const NO_RECEIPT: (u32, u64) = (0, 0);
 
-/// Lines in a second on errors that devices do not listen to.
+/// Rate-limits the log lines for errors that the device has not subscribed to.
 static UNHEARD: LazyLock<Throttle> = LazyLock::new(|| Throttle::new(5));
 
 pub(super) struct DeviceSession {
@@ -30,7 +30,7 @@ pub(super) struct DeviceSession {
     device: Arc<Identity>,
     publications: Publications,
     operations: Vec<OperationTopic>,
-    /// The topics of [`REPLIES`] that the client has subscribed to, and whether it acknowledges messages.
+    /// The subscribed topics of [`REPLY_TOPICS`], each with whether the client acknowledges messages.
     replies: Vec<(&'static str, bool)>,
 }
 
@@ -45,7 +45,7 @@ impl DeviceSession {
         self.publications.push(publication);
     }
 
-    /// Whether there is such a topic for devices; if so, the client has subscribed to it.
+    /// Subscribes the device to a topic. Returns `false` if devices have no such topic.
     pub(super) async fn subscribe(&mut self, filter: &str, acknowledged: bool) -> bool {
         self.unsubscribe(filter);
         let reply = REPLIES.into_iter().find(|topic| *topic == filter);
@@ -68,7 +68,7 @@ impl DeviceSession {
         self.operations.retain(|operations| &*operations.topic != filter);
     }
 
-    /// Waits until there may be something to take. Can be dropped and called again at any point.
+    /// Waits until there may be events to take. Cancel-safe.
     pub(super) async fn ready(&mut self) {
         if self.operations.is_empty() {
             return self.publications.ready().await;
@@ -81,7 +81,7 @@ impl DeviceSession {
 
     pub(super) async fn take(&mut self) -> Vec<Event> {
         if self.publications.has_failed {
-            return vec![Event::End("a publication was not carried out".into())];
+            return vec![Event::End("failed to process a publication".into())];
         }
         let Done { publications, replies, resend } = self.publications.take();
         let mut events = Vec::with_capacity(publications + replies.len());
@@ -97,11 +97,11 @@ impl DeviceSession {
                     device,
                     ?error,
                     suppressed,
-                    "what a device has published was refused, and it does not listen to {topic}"
+                    "a device's publication was refused, and the device is not subscribed to {topic}"
                 );
             }
         }
-        // Behind the errors: a device may disconnect as soon as everything is acknowledged.
+        // Acknowledge after the errors, because a device may disconnect as soon as everything is acknowledged.
         events.extend(std::iter::repeat_with(|| Event::Published).take(publications));
         for operations in &mut self.operations {
             if let Some(device) = resend {
@@ -124,5 +124,5 @@ impl DeviceSession {
 }
 
 fn warn(device: &Identity, failure: &Failure) {
-    tracing::warn!(device = device.serial, reason = failure.message, "operations cannot be read");
+    tracing::warn!(device = device.serial, reason = failure.message, "failed to read operations");
 }

@@ -1,4 +1,4 @@
-//! Which managed object a device is: the one with the external id that its client id names.
+//! Maps an MQTT client to its managed object: the one whose external id is in the client id.
 
 use std::sync::Arc;
 
@@ -13,23 +13,23 @@ use crate::base::message::Tenant;
 use crate::cumulocity::App;
 use crate::cumulocity::inventory::external_id::ExternalId;
 
-/// The type of the external id of devices.
+/// The external id type of devices.
 pub(super) const SERIAL: &str = "c8y_Serial";
-/// The type of devices that do not name one.
+/// The type of a device that specifies none.
 pub(super) const DEVICE_TYPE: &str = "c8y_MQTTDevice";
 
-/// A device, whether it is known or not.
+/// A connected device, which may not have a managed object yet.
 pub(super) struct Identity {
     pub(super) app: Arc<App>,
     tenant: Tenant,
     pub(super) requests: Requests,
     pub(super) serial: String,
-    /// Of its managed object, once that was looked up.
+    /// The cached id of its managed object.
     id: Mutex<Option<u64>>,
 }
 
-/// The device identifier within a client id: `[connectionType:]deviceIdentifier[:defaultTemplate]`. What has more colons is no such
-/// id but a device identifier as a whole, as a MAC address.
+/// Extracts the device identifier from a client id: `[connectionType:]deviceIdentifier[:defaultTemplate]`. A client id
+/// with more colons, such as a MAC address, is used whole.
 pub(super) fn serial(client_id: &str) -> &str {
     match client_id.split(':').collect::<Vec<_>>()[..] {
         [_, serial] | [_, serial, _] => serial,
@@ -37,7 +37,7 @@ pub(super) fn serial(client_id: &str) -> &str {
     }
 }
 
-/// The name of a device that does not give itself one.
+/// The name of a device that specifies none.
 pub(super) fn default_name(serial: &str) -> String {
     format!("MQTT Device {serial}")
 }
@@ -50,7 +50,7 @@ impl Identity {
     /// The id of the managed object, if there is one.
     pub(super) async fn find(&self) -> Result<Option<u64>, Failure> {
         let mut id = self.id.lock().await;
-        // It may have been deleted meanwhile.
+        // The cached object may have been deleted.
         if id.is_none_or(|id| !self.exists(id)) {
             *id = self.look_up(SERIAL, &self.serial).await.map_err(|failure| self.explain(failure))?;
         }
@@ -62,13 +62,13 @@ impl Identity {
         self.app.sources.exists(&self.tenant, id)
     }
 
-    /// Without a role, a user can use its own devices alone.
+    /// Adds advice to a 403. A user without a role can only use its own devices.
     fn explain(&self, mut failure: Failure) -> Failure {
         if failure.status == StatusCode::FORBIDDEN {
             let user = self.requests.login.principal().map_or_else(String::new, |principal| principal.user.to_string());
             let serial = &self.serial;
             let way_out = if user == device_user(serial) {
-                format!("An administrator hands it over with: tidegate device register {serial} --owner-only")
+                format!("An administrator can transfer it with: tidegate device register {serial} --owner-only")
             } else {
                 format!("Make '{user}' the owner of its managed object, or give that user roles.")
             };
@@ -77,7 +77,7 @@ impl Identity {
         failure
     }
 
-    /// The id of the managed object, which is made if there is none, and whether it was.
+    /// Returns the id of the managed object, creating it if necessary, and whether it was created.
     pub(super) async fn find_or_create(&self, name_and_type: Option<(String, String)>) -> Result<(u64, bool), Failure> {
         if let Some(id) = self.find().await? {
             return Ok((id, false));
@@ -95,7 +95,7 @@ impl Identity {
                 *self.id.lock().await = id;
                 id.map(|id| (id, true)).ok_or_else(Failure::unexpected)
             }
-            // Another connection was quicker.
+            // Another connection created it first.
             Err(Failure { status: StatusCode::CONFLICT, .. }) => {
                 self.find().await?.map(|id| (id, false)).ok_or_else(Failure::unexpected)
             }
@@ -103,7 +103,7 @@ impl Identity {
         }
     }
 
-    /// The managed object with an external id.
+    /// Finds the managed object with this external id.
     pub(super) async fn look_up(&self, kind: &str, value: &str) -> Result<Option<u64>, Failure> {
         let mut path = Vec::new();
         ExternalId { kind: kind.into(), value: value.into() }.push_path(&mut path);

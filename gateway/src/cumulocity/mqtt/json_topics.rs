@@ -1,4 +1,4 @@
-//! JSON via MQTT: the topic names what is to be done, the payload is that of the REST API.
+//! JSON via MQTT: the topic selects the action, and the payload has the format of the REST API.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -14,28 +14,28 @@ use crate::base::json::{self, Invalid, Limits, Members, each_element};
 use crate::cumulocity::App;
 use crate::http::request::{json_limits, path_segment};
 
-/// The member that names the source by its external id.
+/// The field that identifies the source by its external id.
 const EXTERNAL_SOURCE: &str = "externalSource";
-/// What the source of the client stands in place of.
+/// The fields that the resolved source replaces.
 const REPLACED: [&str; 2] = ["source", EXTERNAL_SOURCE];
 
 impl Wanted {
-    /// Whether several of these can be carried out together: each creates one measurement, event, alarm or operation.
+    /// Whether such publications can be batched: each creates one measurement, event, alarm or operation.
     pub(super) fn can_be_joined(&self) -> bool {
         self.action == Action::Create && self.endpoint != INVENTORY
     }
 
-    /// Whether this creates one object without a request.
+    /// Whether this creates one object directly, without a REST request.
     pub(super) fn is_new_object(&self) -> bool {
         self.can_be_joined() && self.new_objects().is_some()
     }
 
-    /// None yet of the objects that this creates; `None` if it creates none of those that are made without a request.
+    /// Returns an empty batch for the objects that this topic creates, or `None` if it needs a REST request.
     pub(super) fn new_objects(&self) -> Option<NewObjects> {
         if matches!(self.action, Action::Create | Action::CreateBulk) { NewObjects::of(self.collection) } else { None }
     }
 
-    /// Carries out a publication.
+    /// Executes one publication.
     pub(super) async fn carry_out(&self, app: &Arc<App>, device: &Identity, payload: &[u8]) -> Result<(), Failure> {
         if let Some(mut new) = self.new_objects() {
             self.read(app, device, &mut OwnSource::default(), payload, &mut new).await?;
@@ -53,7 +53,7 @@ impl Wanted {
         device.requests.change(self.mode, method, &path, body).await
     }
 
-    /// Reads the objects of a publication. `own` is kept from one publication to the next.
+    /// Parses the objects of a publication into `new`. `cached` is reused across publications.
     pub(super) async fn read(
         &self,
         app: &Arc<App>,
@@ -83,8 +83,8 @@ impl Wanted {
         Ok(())
     }
 
-    /// The id in the topic, as a segment of a path. A managed object goes by its external id, too, and is the client's own device
-    /// without any.
+    /// Returns the id in the topic as a path segment. For a managed object, it may also be an external id, and it
+    /// defaults to the client's own device.
     async fn object(&self, device: &Identity) -> Result<String, Failure> {
         match &self.id {
             Some(id) if self.endpoint == INVENTORY => {
@@ -97,18 +97,18 @@ impl Wanted {
     }
 }
 
-/// The id of the client's own device and the raw source that names it, once that was looked up.
+/// The id of the client's own device and its raw `source` value, once looked up.
 #[derive(Default)]
 pub(super) struct OwnSource(Option<(u64, String)>);
 
 impl OwnSource {
-    /// Whether the device was deleted after that.
+    /// Whether the device has been deleted since the lookup.
     pub(super) fn is_gone(&self, device: &Identity) -> bool {
         self.0.as_ref().is_some_and(|(id, _)| !device.exists(*id))
     }
 }
 
-/// The raw source of an object: the device of the client, unless `externalSource` names another one.
+/// Returns the raw `source` of an object: the client's device, unless `externalSource` names another.
 async fn source<'a>(
     device: &Identity,
     own: &'a mut OwnSource,
@@ -143,7 +143,7 @@ fn raw_source(id: u64) -> String {
     format!("{{\"id\":\"{id}\"}}")
 }
 
-/// What a client hears on the topic `error`. `packet_id` tells which publication has failed.
+/// Builds the payload for the topic `error`. `packet_id` identifies the failed publication.
 pub(super) fn error(failure: &Failure, packet_id: Option<u16>) -> Value {
     let mut error = json!({"error": failure.error, "message": failure.message});
     if let Some(id) = packet_id {

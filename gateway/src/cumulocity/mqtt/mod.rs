@@ -37,23 +37,22 @@ use crate::mqtt::session::{Door, Login, Opened, Session};
 pub(crate) use self::operation_topic::announcements;
 pub use self::temporary_consumer::remove_temporary_consumers;
 
-/// Makes users for devices that have shown a certificate.
+/// Creates users for devices that log in with a certificate.
 pub trait Registration: Send + Sync {
-    /// Makes the user of a device that has none yet.
+    /// Creates the user for a device that has none yet.
     fn admit<'a>(&'a self, tenant: &'a Tenant, id: &'a str) -> BoxFuture<'a, Result<(), ApiError>>;
 }
 
-/// Lets in who has a consumer token as the password, users, and devices with a certificate.
+/// Opens sessions for clients with a consumer token as the password, for users, and for devices with a certificate.
 pub struct Clients {
     app: Arc<App>,
     registration: Arc<dyn Registration>,
-    /// The REST API, which carries out what devices publish.
+    /// The REST API, which executes what devices publish.
     api: Router,
-    /// Begins the links in what they make.
+    /// The prefix of links in the objects that devices create.
     base_url: String,
 }
 
-/// Who a client is.
 enum Identity {
     Consumer(ConsumerClaims),
     User(Principal),
@@ -63,12 +62,12 @@ impl Door for Clients {
     fn open<'a>(&'a self, login: &'a Login, clients: &'a ClientIds) -> BoxFuture<'a, Result<Option<Opened>, Refusal>> {
         async move {
             let Some(identity) = self.identify(login).await? else { return Ok(None) };
-            // No name has a slash, but for the last one.
+            // Only the last component can contain a slash, so the key is unambiguous.
             let id = match &identity {
                 Identity::Consumer(ConsumerClaims { tenant, subscription, subscriber, .. }) => {
                     format!("token/{tenant}/{subscription}/{subscriber}/{}", login.client_id)
                 }
-                // A device is the same whatever else its client id says.
+                // Only the serial identifies a device. The rest of the client id is ignored.
                 Identity::User(Principal { tenant, user, .. }) => {
                     // A token names its consumer, but a user's session is found by the client id.
                     if !login.is_named && !login.clean_session {
@@ -103,7 +102,7 @@ impl Door for Clients {
 }
 
 impl Clients {
-    /// For the clients of `app`, whose REST API is served by `api`.
+    /// Creates the factory. `api` is the router of the REST API of `app`.
     #[must_use]
     pub fn new(app: Arc<App>, registration: Arc<dyn Registration>, api: Router, base_url: String) -> Self {
         Self { app, registration, api, base_url }
@@ -121,7 +120,7 @@ impl Clients {
                     count_refused(&self.app, &login.peer, &error).await;
                     return Err(Refusal::new(RefusalCode::Credentials, error.to_string()));
                 }
-                // Passwords may look like this.
+                // It may be a password that only looks like a token.
                 Err(_) => {}
             }
         }
@@ -145,7 +144,7 @@ impl Clients {
         }
     }
 
-    /// The user of the device that a certificate names.
+    /// Returns the user of the device that a certificate names, registering the device if necessary.
     async fn certified(&self, login: &Login, name: &str) -> Result<Principal, Refusal> {
         let refused = |reason: String| {
             self.app.refused_logins.count(&login.peer, "certificate");

@@ -1,5 +1,5 @@
-//! Measurements, events and alarms that devices send: most of what comes, so they are made without a request to the REST API in
-//! between. What becomes of them is the same.
+//! Measurements, events and alarms from devices. They are most of the traffic, so they bypass the REST router. The
+//! result is the same.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::cumulocity::measurements::measurement::Measurement;
 use crate::cumulocity::processing_mode::Processing;
 use crate::http::caller::Caller;
 
-/// Objects of one API that are read and not made yet.
+/// Parsed objects of one API that have not been ingested yet.
 pub(super) enum NewObjects {
     Measurements(Vec<NewObject>),
     Events(Vec<NewObject>),
@@ -27,7 +27,7 @@ pub(super) enum NewObjects {
 }
 
 impl NewObjects {
-    /// None yet, of the API whose collections have this member.
+    /// Returns an empty batch for the API with this collection name.
     pub(super) fn of(collection: &str) -> Option<Self> {
         match collection {
             "measurements" => Some(Self::Measurements(Vec::new())),
@@ -37,7 +37,7 @@ impl NewObjects {
         }
     }
 
-    /// Reads one more, as the REST API does.
+    /// Parses an object as the REST API does, and adds it.
     pub(super) fn read(&mut self, object: &Members<'_>) -> Result<(), Invalid> {
         match self {
             Self::Measurements(new) => new.push(Measurement::read(object)?),
@@ -47,8 +47,9 @@ impl NewObjects {
         Ok(())
     }
 
-    /// Makes each by itself: what is wrong with one leaves the others alone. They have their places in the order when this returns; what it
-    /// returns ends once they are stored. Alarms can change each other, so they are stored one after another before it returns.
+    /// Ingests the objects independently, so one failure does not affect the others. Their order is fixed when this
+    /// function returns, and the returned future resolves once they are stored. Alarms can affect each other, so they
+    /// are stored one by one before it returns.
     pub(super) async fn queue_each(
         self,
         app: &Arc<App>,
@@ -68,7 +69,7 @@ impl NewObjects {
         }
     }
 
-    /// Makes them, all or none.
+    /// Ingests all objects atomically.
     pub(super) async fn make(&self, app: &Arc<App>, caller: &Caller, mode: Processing) -> Result<(), ApiError> {
         let made = match self {
             Self::Measurements(new) => making::make::<Measurement>(app, caller, mode, new).await,

@@ -1,4 +1,5 @@
-//! Operations for a device that is connected: read from their table, and again whenever there are new ones.
+//! Delivers operations to a connected device. They are read from the database on subscription, and again whenever there
+//! are new ones.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,36 +21,36 @@ use crate::cumulocity::App;
 
 /// The topics on which devices get operations as JSON.
 pub(super) const JSON_TOPICS: [&str; 2] = ["devicecontrol/notifications", "notification/operations"];
-/// Pause after operations could not be read, or not on one page.
+/// How long to wait before reading again after a read that failed or needed more than one page.
 const AGAIN: Duration = Duration::from_secs(30);
-/// Devices with new operations that a busy session may be behind; then it reads the table.
+/// How many announcements a busy session may lag behind. Beyond that, it reads the database.
 const BEHIND: usize = 256;
 
-/// Tells sessions for which device there is a new operation.
+/// Creates the channel that announces the device of each new operation to sessions.
 pub(crate) fn announcements() -> Sender<u64> {
     Sender::new(BEHIND)
 }
 
-/// A topic that a device has subscribed to.
+/// A device's subscription to operations.
 pub(super) struct OperationTopic {
     app: Arc<App>,
     device: Arc<Identity>,
-    /// As the client names it.
+    /// The topic name that the client subscribed to.
     pub(super) topic: Arc<str>,
     pub(super) acknowledged: bool,
     announced: Receiver<u64>,
-    /// The pending operations that were sent, each with its device.
+    /// The pending operations that were already sent, mapped to their devices.
     sent: HashMap<u64, u64>,
-    /// A device that has a new one, and may be this one.
+    /// An announced device that has not yet been checked against this session.
     heard: Option<u64>,
-    /// Whether there may be new ones.
+    /// Whether there may be new operations.
     more: bool,
-    /// When to look again unasked.
+    /// When to read again without an announcement.
     again: Option<Instant>,
 }
 
 impl OperationTopic {
-    /// Begins with all operations that no device has begun with.
+    /// Starts with all pending operations.
     pub(super) fn new(app: Arc<App>, device: Arc<Identity>, topic: &str, acknowledged: bool) -> Self {
         let announced = app.new_operations.subscribe();
         Self {
@@ -65,7 +66,7 @@ impl OperationTopic {
         }
     }
 
-    /// Waits until there may be new operations. Can be dropped and called again at any point.
+    /// Waits until there may be new operations. Cancel-safe.
     pub(super) async fn ready(&mut self) {
         while !self.more {
             if let Some(device) = self.heard {
@@ -84,13 +85,14 @@ impl OperationTopic {
         }
     }
 
-    /// Whether the device is this one, or below it.
+    /// Whether `device` is the client's device or one of its descendants.
     async fn concerns(&self, device: u64) -> bool {
         let Ok(Some(own)) = self.device.find().await else { return false };
         is_within(&self.app, device, own)
     }
 
-    /// Sends the pending operations of a device and its children again. On `s/ds`, they are the replies to the row that asked.
+    /// Resends the pending operations of a device and its children. Does nothing on `s/ds`, where they are sent as
+    /// replies to the requesting row.
     pub(super) fn resend(&mut self, device: u64) {
         if &*self.topic != ROWS {
             self.sent.retain(|_, target| !is_within(&self.app, *target, device));
@@ -98,17 +100,17 @@ impl OperationTopic {
         }
     }
 
-    /// Begins with new operations: a device that gets rows asks for those that wait.
+    /// Marks the currently pending operations as sent, because a SmartREST device requests them explicitly.
     pub(super) async fn skip(&mut self) -> Result<(), Failure> {
         self.read(false).await.map(drop)
     }
 
-    /// The next operations, in the order of their creation.
+    /// Returns the next operations, in creation order.
     pub(super) async fn take(&mut self) -> Result<Vec<Operation>, Failure> {
         self.read(true).await
     }
 
-    /// An operation as the topic has it. Not every one can be a row.
+    /// Formats an operation for this topic. Not every operation has a SmartREST row.
     pub(super) fn payload(&self, operation: &Operation) -> Option<Vec<u8>> {
         if &*self.topic != ROWS {
             return operation.to_json();
@@ -134,7 +136,7 @@ impl OperationTopic {
             let mut operations: Vec<_> = operations.into_iter().map(Operation::new).collect();
             let read = operations.len();
             let listed: HashMap<_, _> = operations.iter().map(|one| (one.id("id"), one.id("deviceId"))).collect();
-            // Not by their ids: a lower one may be stored later.
+            // The highest id cannot serve as a watermark, because a lower id may be stored later.
             new.extend(
                 operations.drain(..).filter(|operation| is_taken && !self.sent.contains_key(&operation.id("id"))),
             );
@@ -142,12 +144,12 @@ impl OperationTopic {
             if is_all && page == 1 {
                 self.sent = listed;
             } else {
-                // The pages move while operations are begun.
+                // Keep the old entries, because pages shift as devices start operations.
                 self.sent.extend(listed);
             }
             if is_all || !new.is_empty() {
                 self.more = !is_all;
-                // One may have moved to a page that was read already.
+                // An operation may have shifted to a page that was already read.
                 self.again = (page > 1).then(|| Instant::now() + AGAIN);
                 break;
             }
@@ -156,7 +158,7 @@ impl OperationTopic {
     }
 }
 
-/// Whether `device` is `ancestor`, or below it.
+/// Whether `device` is `ancestor` or one of its descendants.
 fn is_within(app: &App, device: u64, ancestor: u64) -> bool {
     let max = app.config.limits.ancestors;
     device == ancestor || app.sources.above(device, max).is_ok_and(|above| above.contains(&ancestor))
@@ -188,7 +190,7 @@ impl Operation {
         ids.iter().find(|id| id["type"] == SERIAL)?["externalId"].as_str()
     }
 
-    /// Adds `externalSource`, from which devices know whether an operation is for them or for one of their children.
+    /// Adds `externalSource`, which shows a device whether an operation is for itself or for one of its children.
     fn to_json(&self) -> Option<Vec<u8>> {
         const SOURCE: &str = "externalSource";
         let (serial, mut fields) = (self.serial(), Vec::new());

@@ -1,4 +1,5 @@
-//! What a device has published, carried out in order. What waits meanwhile is joined where it can be one request, and so one commit.
+//! Processes a device's publications in order. Queued publications are batched where they can share one request, and
+//! therefore one commit.
 
 use std::collections::VecDeque;
 use std::future::{pending, ready};
@@ -23,16 +24,17 @@ use crate::base::text::decode;
 use crate::cumulocity::App;
 use crate::mqtt::session::Publication;
 
-/// Publications that are carried out together.
 const JOINED: usize = 256;
-/// The same of new objects: few, since groups of them are read while others are stored, and are acknowledged as a whole.
+/// Batches of new objects are small, because one is parsed while others are being stored, and each is acknowledged as a
+/// whole.
 const JOINED_OBJECTS: usize = 32;
-/// Groups that are on their way to the disk at a time.
+/// Maximum number of batches that are waiting for their commit.
 const UNDER_WAY: usize = 16;
 
-/// Begins the topics on which devices ask for templates of their own.
+/// The prefix of topics on which devices ask for custom SmartREST templates.
 const OWN_TEMPLATES: &str = "s/ut/";
-/// Where devices hear of errors in JSON, get their credentials, a token for the REST API, and what is said of their own templates.
+/// The topics on which devices receive JSON errors, credentials, a token for the REST API, and replies about custom
+/// templates.
 pub(super) const ERRORS: &str = "error";
 pub(super) const CREDENTIALS: &str = "s/dcr";
 pub(super) const TOKENS: &str = "s/dat";
@@ -44,32 +46,32 @@ pub(super) struct Reply {
     pub(super) payload: Vec<u8>,
 }
 
-/// What became of the oldest publications.
+/// The result of the oldest publications.
 #[derive(Default)]
 pub(super) struct Done {
-    /// How many.
+    /// The number of completed publications.
     pub(super) publications: usize,
     pub(super) replies: Vec<Reply>,
     /// The device whose pending operations must be sent again as JSON, with those of its children.
     pub(super) resend: Option<u64>,
 }
 
-/// The rest of what publications ask for: it waits until they are stored.
+/// The second phase of a batch, which waits until the batch is stored.
 struct Rest(BoxFuture<'static, Done>);
 
-/// What has begun has tasks of its own: what the session does meanwhile may need a lock that they hold.
+/// Batches run in their own tasks, because the session may meanwhile need a lock that one of them holds.
 pub(super) struct Publications {
     app: Arc<App>,
     device: Arc<Identity>,
     waiting: VecDeque<Publication>,
-    /// Is being read, and gets its place in the order.
+    /// The batch that is being parsed and queued in the engine, which fixes its order.
     beginning: Option<AbortOnDropHandle<Rest>>,
-    /// The oldest first.
+    /// The batches that are waiting for their commit, oldest first.
     under_way: VecDeque<AbortOnDropHandle<Done>>,
     done: Done,
-    /// For each publication that is not reported as done yet, whether it has QoS 0.
+    /// For each publication that has not been reported as complete, whether it has QoS 0.
     unfinished: VecDeque<bool>,
-    /// Whether the connection has to end.
+    /// Whether the connection must be closed.
     pub(super) has_failed: bool,
 }
 
@@ -81,14 +83,15 @@ impl Publications {
     }
 
     pub(super) fn push(&mut self, mut publication: Publication) {
-        // Files that people publish may be UTF-16, or begin with a byte order mark. What is no text is refused later.
+        // Files that users publish may be UTF-16 or start with a byte order mark. Payloads that are not text are
+        // rejected later.
         let text = |payload| decode(payload).map_or_else(FromUtf8Error::into_bytes, String::into_bytes);
         publication.payload = publication.payload.map(text);
         self.unfinished.push_back(publication.qos == 0);
         self.waiting.push_back(publication);
     }
 
-    /// Carries publications out until one is done. Can be dropped and called again at any point.
+    /// Processes publications until at least one is complete. Cancel-safe.
     pub(super) async fn ready(&mut self) {
         while self.done.publications == 0 && !self.has_failed {
             if self.beginning.is_none()
@@ -99,31 +102,31 @@ impl Publications {
             let outcome = select! {
                 begun = OptionFuture::from(self.beginning.as_mut()), if self.beginning.is_some() => {
                     self.beginning = None;
-                    begun.expect("invariant: it is there").map(|rest| {
+                    begun.expect("invariant: the branch is only enabled if there is a task").map(|rest| {
                         self.under_way.push_back(AbortOnDropHandle::new(tokio::spawn(rest.0)));
                     })
                 }
                 done = OptionFuture::from(self.under_way.front_mut()), if !self.under_way.is_empty() => {
                     self.under_way.pop_front();
-                    done.expect("invariant: it is there").map(|done| self.done = done)
+                    done.expect("invariant: the branch is only enabled if there is a task").map(|done| self.done = done)
                 }
                 else => return pending().await,
             };
-            // It has failed in a way that it never should; the client sends again what was not acknowledged.
+            // The task panicked. The client will resend what was not acknowledged.
             if let Err(error) = outcome {
-                tracing::error!(%error, "a publication was not carried out");
+                tracing::error!(%error, "failed to process a publication");
                 self.has_failed = true;
             }
         }
     }
 
-    /// What is done since.
+    /// Returns the results since the last call.
     pub(super) fn take(&mut self) -> Done {
         self.unfinished.drain(..self.done.publications);
         std::mem::take(&mut self.done)
     }
 
-    /// Begins with the oldest publication and those that go with it.
+    /// Starts a batch with the oldest publication and those that can be batched with it.
     fn begin(&mut self, first: Publication) -> BoxFuture<'static, Rest> {
         let (app, device) = (self.app.clone(), self.device.clone());
         let (wanted, rows) = (Wanted::parse(&first.topic), RowTopic::parse(&first.topic));
@@ -158,7 +161,7 @@ impl Publications {
 }
 
 impl Drop for Publications {
-    /// Clients send again what was not acknowledged, but not with QoS 0.
+    /// Counts unfinished QoS 0 publications as lost. Clients resend the others.
     fn drop(&mut self) {
         let lost = self.unfinished.iter().skip(self.done.publications).filter(|is_qos0| **is_qos0).count();
         if lost > 0 {
@@ -175,12 +178,13 @@ fn payload_of(publication: &Publication) -> &[u8] {
     publication.payload.as_deref().unwrap_or_default()
 }
 
-/// Whether a publication can begin while so many groups before it are under way: new objects can, since they go through the line in order.
+/// Whether a publication can start while earlier batches are in flight. Only new objects can, because the engine
+/// preserves their order.
 fn may_begin(next: &Publication, under_way: usize) -> bool {
     under_way == 0 || under_way < UNDER_WAY && Wanted::parse(&next.topic).is_some_and(|wanted| wanted.is_new_object())
 }
 
-/// Carries out publications that want the same. What is wrong with one leaves the others alone.
+/// Processes publications to one JSON topic. One failure does not affect the others.
 async fn json(app: Arc<App>, device: Arc<Identity>, wanted: Wanted, all: Vec<Publication>) -> Rest {
     if wanted.can_be_joined()
         && let Some(new) = wanted.new_objects()
@@ -194,7 +198,7 @@ async fn json(app: Arc<App>, device: Arc<Identity>, wanted: Wanted, all: Vec<Pub
     Rest(ready(Done { publications: all.len(), replies, resend: None }).boxed())
 }
 
-/// Carries out one publication, and returns what the device should hear of it.
+/// Processes one publication, and returns the error reply, if any.
 async fn alone(app: &Arc<App>, device: &Identity, wanted: &Wanted, publication: &Publication) -> Option<Reply> {
     let outcome = match &publication.payload {
         Some(payload) => wanted.carry_out(app, device, payload).await,
@@ -204,7 +208,7 @@ async fn alone(app: &Arc<App>, device: &Identity, wanted: &Wanted, publication: 
     Some(refuse(device, &outcome.err().or(missed)?, publication).await)
 }
 
-/// Makes the objects of publications that create one each, together.
+/// Ingests a batch of publications that each create one object.
 async fn create(
     app: Arc<App>,
     device: Arc<Identity>,
@@ -226,7 +230,7 @@ async fn create(
             Err(failure) => replies.push(refuse(&device, &failure, &publication).await),
         }
     }
-    // Reading may have created the device.
+    // Parsing may have created the device.
     if let Some(first) = valid.first()
         && let Some(missed) = device.requests.take_missed()
     {
@@ -234,7 +238,8 @@ async fn create(
     }
     let stored = device.requests.queue_each(wanted.mode, new).await;
     if own.is_gone(&device) {
-        // The device was deleted while it sent. What came too late makes a new one, and nothing may overtake that.
+        // The device was deleted while it was sending. Retrying the late publications creates it again, and nothing may
+        // overtake them.
         for (publication, outcome) in valid.iter().zip(stored.await) {
             replies.extend(match outcome {
                 Ok(()) => None,
@@ -246,7 +251,7 @@ async fn create(
         }
         return Rest(ready(Done { publications, replies, resend: None }).boxed());
     }
-    // The next payloads get the memory of these while it is in the processor's cache, so only their starts are kept.
+    // Keep only prefixes, so that the next payloads can reuse this memory while it is in the CPU cache.
     let topic = valid.first_mut().map(|first| std::mem::take(&mut first.topic)).unwrap_or_default();
     let starts: Vec<_> = valid.iter().map(|one| (one.packet_id, PayloadStart::of(payload_of(one)))).collect();
     let rest = async move {
@@ -260,7 +265,7 @@ async fn create(
     Rest(rest.boxed())
 }
 
-/// As much of a payload as the example of a refusal needs, without an allocation.
+/// The start of a payload, long enough for the example in a refusal. Needs no allocation.
 struct PayloadStart([u8; EXAMPLE_BYTES], usize);
 
 impl PayloadStart {
@@ -292,20 +297,20 @@ async fn refuse_payload(
     Reply { topic: ERRORS, payload: json_topics::error(failure, packet_id).to_string().into() }
 }
 
-/// Carries out a publication that is no JSON for the REST API.
+/// Processes a publication on any other topic.
 async fn other(device: Arc<Identity>, publication: Publication) -> Done {
     let is_empty = publication.payload.as_ref().is_some_and(Vec::is_empty);
     let outcome = match &*publication.topic {
         "s/ucr" => credentials(&device).await,
-        // Without one, the user is gone, and the connection ends.
+        // Without a token, the user has been deleted and the connection is about to close.
         "s/uat" => Ok(device.requests.token().into_iter().map(|token| row(TOKENS, "71", [token])).collect()),
-        // Whether there are templates with this name. There never are.
+        // The device asks whether a custom template collection exists. None ever does.
         topic if topic.starts_with(OWN_TEMPLATES) && is_empty => {
             Ok(vec![row(TEMPLATES, "41", [&topic[OWN_TEMPLATES.len()..]])])
         }
         topic => {
             let message = format!(
-                "Devices cannot publish to '{topic}', but to s/us, or to topics such as measurement/measurements/create.{}",
+                "Devices cannot publish to '{topic}'. Use s/us, or a topic such as measurement/measurements/create.{}",
                 advice(topic)
             );
             Err(Failure { status: StatusCode::NOT_FOUND, error: UNKNOWN_TOPIC.to_owned(), message })
@@ -318,7 +323,7 @@ async fn other(device: Arc<Identity>, publication: Publication) -> Done {
     Done { publications: 1, replies, resend: None }
 }
 
-/// The credentials of a new device, once it is accepted; until then it has to ask again.
+/// Returns the credentials of a new device once it has been accepted. Until then, the device has to poll.
 async fn credentials(device: &Identity) -> Result<Vec<Reply>, Failure> {
     let wanted = json!({"id": device.serial}).to_string().into();
     match device.requests.send(PERSISTENT, Method::POST, "/devicecontrol/deviceCredentials", wanted).await {

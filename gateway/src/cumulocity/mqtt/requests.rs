@@ -1,4 +1,5 @@
-//! Requests to the REST API without a socket: what a device sends over MQTT becomes what the same request over HTTP would have made.
+//! An in-process client for the REST API, so that an MQTT publication has the same effect as the equivalent HTTP
+//! request.
 
 use std::borrow::Cow;
 use std::future::pending;
@@ -27,43 +28,42 @@ use crate::http::request::json_limits;
 use crate::line::backlog::{MissedTopics, Rejected};
 use crate::line::writer::Refused;
 
-/// Longest payload that a device can publish. Cumulocity's limit is 16,184 bytes, but MQTT 3.1.1 cannot refuse a publication, so a
-/// file with a few hundred rows would be lost unnoticed. Each connection may buffer this much.
+/// The largest payload that a device can publish. Cumulocity's limit is 16,184 bytes, but MQTT 3.1.1 cannot refuse a
+/// publication, so a file with a few hundred rows would be lost unnoticed. Each connection may buffer this much.
 pub(super) const PAYLOAD_BYTES: usize = 128 << 10;
-/// The longest page of a list.
 pub(super) const PAGE: usize = 2_000;
-/// Longest answer that is read: a page of operations.
+/// The largest response is a page of operations.
 const ANSWER_BYTES: usize = 64 << 20;
 
-/// Why nothing is done for a user any more.
-pub(super) const REVOKED: &str = "the user was removed, or has another password";
+/// The reason for closing the connection of a user whose login is no longer valid.
+pub(super) const REVOKED: &str = "the user was removed, or its password was changed";
 
-/// The identifier of the error for a topic that devices cannot publish to.
+/// The error identifier for a topic that devices cannot publish to.
 pub(super) const UNKNOWN_TOPIC: &str = "mqtt/Not Found";
 
-/// The REST API, as a user sees it.
+/// Calls the REST API on behalf of one user.
 #[derive(Clone)]
 pub(super) struct Requests {
     app: Arc<App>,
     api: Router,
-    /// Who asks.
     pub(super) login: LastingLogin,
-    /// Of the user. Still known after the user was removed.
+    /// The user's tenant, which stays known after the user is removed.
     pub(super) tenant: Option<Tenant>,
     base_url: String,
     given_up: Arc<GivenUp>,
-    /// The full topics that missed messages since [`Requests::take_missed`] was last called.
+    /// The full topics that missed messages since the last call of [`RestClient::take_missed`].
     missed: MissedTopics,
 }
 
-/// Why the connection has to end: what was published cannot be carried out now, and the client has to send it again.
+/// Signals that the connection must close, because a publication cannot be processed now and the client has to resend
+/// it.
 #[derive(Default)]
 struct GivenUp {
     reason: OnceLock<Cow<'static, str>>,
     told: CancellationToken,
 }
 
-/// What the status shows of a refused publication.
+/// The sample of a refused publication that the status report shows.
 #[derive(Clone, Copy)]
 pub(super) struct Example<'a> {
     pub(super) client: &'a str,
@@ -71,23 +71,23 @@ pub(super) struct Example<'a> {
     pub(super) payload: &'a [u8],
 }
 
-/// What the API answers instead of doing what it was asked for.
+/// An error response from the API.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Failure {
     pub(super) status: StatusCode,
-    /// As in `inventory/Not Found`.
+    /// The error identifier, such as `inventory/Not Found`.
     pub(super) error: String,
     pub(super) message: String,
 }
 
 impl Failure {
-    /// The API has answered what it never should.
+    /// The API returned a response that it never should.
     pub(super) fn unexpected() -> Self {
         let message = "The request failed.".to_owned();
         Self { status: StatusCode::INTERNAL_SERVER_ERROR, error: "general/internalError".to_owned(), message }
     }
 
-    /// The client has sent something wrong.
+    /// The client's input is invalid.
     pub(super) fn invalid(message: impl Into<String>) -> Self {
         Self::of_kind(Kind::Invalid, message)
     }
@@ -96,9 +96,11 @@ impl Failure {
         Self { status: kind.status(), error: kind.identifier().to_owned(), message: message.into() }
     }
 
-    /// Why the publication can be acknowledged despite this failure; `invalid` is the reason for bad input.
+    /// Returns the reason to record if the publication can be acknowledged despite this failure. `invalid` is the
+    /// reason for bad input.
     ///
-    /// This is an allowlist. Anything else may be the gateway's fault, so it gives `None` and must not be acknowledged.
+    /// This is an allowlist. Anything else may be the gateway's fault, so it returns `None` and must not be
+    /// acknowledged.
     fn refusal_reason(&self, invalid: RefusalReason) -> Option<RefusalReason> {
         match self.status.as_u16() {
             403 => Some(RefusalReason::Forbidden),
@@ -125,13 +127,13 @@ impl From<ApiError> for Failure {
     }
 }
 
-/// `mode` is the one that the topic of a publication names.
+/// `mode` is the processing mode from the publication's topic.
 fn processing(mode: &str, missed: &MissedTopics) -> Processing {
-    let mode = ProcessingMode::of(Some(mode.as_bytes())).expect("invariant: topics name modes that there are");
+    let mode = ProcessingMode::of(Some(mode.as_bytes())).expect("invariant: topics only name valid processing modes");
     Processing { mode, missed: Some(missed.clone()) }
 }
 
-/// Counts a request whose messages full topics have missed, and has the alarms of those topics raised.
+/// Counts a request whose messages were missed by full topics, and triggers the alarms for those topics.
 fn report_missed(app: &App, topics: &[(usize, Rejected)]) -> Option<Failure> {
     let refused = Refused::Rejected(topics.first()?.1.clone());
     requests_refused(refused.reason()).increment(1);
@@ -140,47 +142,48 @@ fn report_missed(app: &App, topics: &[(usize, Rejected)]) -> Option<Failure> {
 }
 
 impl Requests {
-    /// `base_url` begins the links in what is made.
+    /// `base_url` is the prefix of links in created objects.
     pub(super) fn new(app: Arc<App>, api: Router, login: LastingLogin, base_url: String) -> Self {
         let tenant = login.principal().map(|principal| principal.tenant);
         Self { app, api, login, tenant, base_url, given_up: Arc::default(), missed: MissedTopics::default() }
     }
 
-    /// Carries out a request. `mode` is the value of `X-Cumulocity-Processing-Mode`. An empty answer is `null`.
+    /// Sends a request. `mode` is the value of `X-Cumulocity-Processing-Mode`. An empty response is returned as `null`.
     ///
-    /// There is never an answer for a user who was removed: the connection ends then, see [`Requests::given_up`]. A full topic
-    /// does not fail the request, see [`Requests::take_missed`].
+    /// Never returns if the user was removed. The connection is then closed, see [`RestClient::abort_reason`]. A full
+    /// topic does not fail the request, see [`RestClient::take_missed`].
     pub(super) async fn send(&self, mode: &str, method: Method, path: &str, body: Vec<u8>) -> Result<Value, Failure> {
         let request = Request::builder().method(method).uri(path).header(ACCEPT, "application/json");
         Ok(serde_json::from_slice(&self.exchange(mode, request, body).await?).unwrap_or_default())
     }
 
-    /// As [`Requests::send`] for a GET, but returns the JSON text, in which numbers have all their digits.
+    /// Like [`RestClient::send`] for a GET, but returns the JSON text, in which numbers keep all their digits.
     pub(super) async fn read(&self, mode: &str, path: &str) -> Result<String, Failure> {
         let answer = self.exchange(mode, Request::get(path).header(ACCEPT, "application/json"), Vec::new()).await?;
         String::from_utf8(answer.into()).map_err(|_| Failure::unexpected())
     }
 
-    /// As [`Requests::send`], for changes whose answer nobody reads.
+    /// Like [`RestClient::send`], but does not ask for a response body.
     pub(super) async fn change(&self, mode: &str, method: Method, path: &str, body: Vec<u8>) -> Result<(), Failure> {
         self.exchange(mode, Request::builder().method(method).uri(path), body).await.map(drop)
     }
 
-    /// Makes objects, all or none, as a request would.
+    /// Ingests objects atomically, as one request would.
     pub(super) async fn make(&self, mode: &str, new: &NewObjects) -> Result<(), Failure> {
         let caller = self.caller().await;
         Ok(new.make(&self.app, &caller, processing(mode, &self.missed)).await?)
     }
 
-    /// Makes objects, each by itself, as so many requests would. They have their places in the order when this returns; what it returns
-    /// ends once they are stored. An object whose message a full topic has missed is stored, too, but has that as its failure.
+    /// Ingests objects independently, as separate requests would. Their order is fixed when this function returns, and
+    /// the returned future resolves once they are stored. If a full topic missed an object's message, the object is
+    /// still stored, but its result is that failure.
     pub(super) async fn queue_each(
         &self,
         mode: &str,
         new: NewObjects,
     ) -> impl Future<Output = Vec<Result<(), Failure>>> + Send + use<> {
         let caller = self.caller().await;
-        // Several groups are in flight at a time, so each has its own list.
+        // Several batches are in flight at a time, so each has its own list.
         let (app, missed) = (self.app.clone(), MissedTopics::default());
         let stored = new.queue_each(&self.app, &caller, processing(mode, &missed)).await;
         async move {
@@ -192,12 +195,12 @@ impl Requests {
         }
     }
 
-    /// What to tell the client if full topics have missed messages of its requests since the last call.
+    /// Returns the failure to report if full topics have missed messages since the last call.
     pub(super) fn take_missed(&self) -> Option<Failure> {
         report_missed(&self.app, &self.missed.take())
     }
 
-    /// The limits of what is read.
+    /// The limits for parsing JSON.
     pub(super) fn limits(&self) -> Limits {
         json_limits(&self.app.config)
     }
@@ -217,7 +220,7 @@ impl Requests {
         }
         let request =
             request.header("X-Cumulocity-Processing-Mode", mode).extension(caller).extension(self.missed.clone());
-        // Only the path can be wrong, and the client has chosen the ids in it.
+        // Only the path can be invalid, and the client chose the ids in it.
         let request = request.body(Body::from(body)).map_err(|error| Failure::invalid(error.to_string()))?;
         let Ok(answer) = self.api.clone().call(request).await;
         let status = answer.status();
@@ -230,11 +233,11 @@ impl Requests {
         Err(Failure { status, error: text("error"), message: text("message") })
     }
 
-    /// Counts a failure as the refusal of `count` publications or rows, which can then be acknowledged. `invalid` is the reason
-    /// for bad input.
+    /// Records a failure as the refusal of `count` publications or rows, which can then be acknowledged. `invalid` is
+    /// the reason for bad input.
     ///
-    /// Every failure of a publication passes here before the client is answered. Unless it is known to be the client's fault, or a
-    /// full topic, this ends the connection and never returns.
+    /// Every failed publication passes through here before the client gets a reply. Unless the failure is known to be
+    /// the client's fault or a full topic, this closes the connection and never returns.
     pub(super) async fn refuse(&self, failure: &Failure, invalid: RefusalReason, example: Example<'_>, count: usize) {
         match failure.refusal_reason(invalid) {
             Some(reason) => self.count(reason, &failure.message, example, count),
@@ -242,13 +245,13 @@ impl Requests {
         }
     }
 
-    /// Counts publications or rows for the metrics and the status.
+    /// Records refused publications or rows in the metrics and the status report.
     pub(super) fn count(&self, reason: RefusalReason, why: &str, example: Example<'_>, count: usize) {
         let Example { client, topic, payload } = example;
         RefusedPublication { reason, tenant: self.tenant.as_ref(), client, topic, payload, why }.record(count as u64);
     }
 
-    /// A token with which the user can send requests over HTTP; `None` if it was removed.
+    /// Issues a token with which the user can send HTTP requests. Returns `None` if the user was removed.
     pub(super) fn token(&self) -> Option<String> {
         let app = &self.app;
         let host = self.base_url.split_once("://").and_then(|(_, rest)| rest.split('/').next());
@@ -262,12 +265,12 @@ impl Requests {
         pending().await
     }
 
-    /// Waits until a request was given up.
+    /// Waits until a request aborts the connection.
     pub(super) async fn until_given_up(&self) {
         self.given_up.told.cancelled().await;
     }
 
-    /// Why the connection has to end, if it has to.
+    /// Returns the reason if the connection must be closed.
     pub(super) fn given_up(&self) -> Option<Cow<'static, str>> {
         let reason = self.given_up.reason.get().cloned();
         reason.or_else(|| self.login.principal().is_none().then_some(REVOKED.into()))

@@ -1,4 +1,5 @@
-//! SmartREST via MQTT: the topic names the device that rows are about, `s/us` the client's own and `s/us/SERIAL` a child.
+//! SmartREST via MQTT. The topic selects the device that the rows apply to: `s/us` is the client's own device, and
+//! `s/us/SERIAL` is a child.
 
 use super::identity::SERIAL;
 use super::requests::Failure;
@@ -6,7 +7,7 @@ use super::smartrest::{Device, Publisher, Reply, Response, carry_out, child_row,
 use super::topic_names::{PERSISTENT, RowTopic};
 
 impl RowTopic {
-    /// Carries out the rows of publications, of which those are none that were too long.
+    /// Executes the rows of a batch of publications. A payload that was too large is `None`.
     pub(super) async fn carry_out(&self, publisher: Publisher<'_>, payloads: &[Option<Vec<u8>>]) -> Response {
         let first = payloads.first().and_then(Option::as_deref).unwrap_or_default();
         match self.device(publisher, first).await {
@@ -18,7 +19,8 @@ impl RowTopic {
         }
     }
 
-    /// Whom the rows are about. Who is unknown is made, as the first payload says.
+    /// Finds the device that the rows apply to. Unknown devices are created, using the name and type in the first
+    /// payload.
     async fn device(&self, publisher: Publisher<'_>, payload: &[u8]) -> Result<Device, NoDevice> {
         let client = publisher.client;
         let Some(serial) = self.children.last() else {
@@ -51,7 +53,7 @@ impl RowTopic {
     }
 }
 
-/// Why the device of a topic was neither found nor created, and the row that tells the client.
+/// Why a topic's device could be neither found nor created, with the error row for the client.
 struct NoDevice {
     failure: Failure,
     reply: Reply,

@@ -1,4 +1,5 @@
-//! What an MQTT client may do: a consumer reads the topic of its token, a user those that its role opens.
+//! Sessions of MQTT clients. A client with a consumer token reads that token's topic, and a user reads the topics that
+//! its role allows.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -23,9 +24,7 @@ use crate::line::consumer::Kind;
 use crate::mqtt::refusal::{Refusal, RefusalCode};
 use crate::mqtt::session::{Denied, Event, Login, Publication, Receipt, Session};
 
-/// Topics that a client can have at a time.
 const TOPICS: usize = 100;
-/// Longest name of a consumer.
 const NAME_CHARS: usize = 255;
 
 pub(super) struct ClientSession {
@@ -34,22 +33,22 @@ pub(super) struct ClientSession {
     clean_session: bool,
     who: Who,
     consumers: Vec<TopicConsumer>,
-    /// Of the next consumer.
+    /// The number of the most recently attached consumer.
     number: u32,
-    /// Why the connection has to end.
+    /// Set when the connection must be closed.
     end: Option<Cow<'static, str>>,
 }
 
 enum Who {
-    /// Has a token, which names the topic and the consumer.
+    /// A client with a token, which names the topic and the consumer.
     Consumer(ConsumerClaims),
-    /// Can be a device, if it has named itself.
+    /// A user, which is also a device if it has set a client id.
     User(Requests, Option<Box<DeviceSession>>),
 }
 
 impl ClientSession {
-    /// The session of an exclusive consumer has it from now on, so that a second client is refused at once. A shared one has its share
-    /// when it subscribes, since messages would wait for a client that never does.
+    /// An exclusive consumer is attached at once, so that a second client is refused at CONNECT. A shared consumer is
+    /// attached at SUBSCRIBE, because its share of messages would be stuck if the client never subscribed.
     pub(super) async fn of_token(app: Arc<App>, login: &Login, claims: ConsumerClaims) -> Result<Self, Refusal> {
         let who = connecting(&app, &claims, login.client_id.as_str().into())
             .map_err(|reason| Refusal::new(RefusalCode::Credentials, reason))?;
@@ -72,9 +71,9 @@ impl ClientSession {
         Self { app, client_id, clean_session, who, consumers: Vec::new(), number: 0, end: None }
     }
 
-    /// The name of a user's consumer. An id of letters and digits, as tokens name consumers too, is durable whatever the
-    /// clean-session flag says. Other ids follow the flag: libraries make up a new one for each run, and durable consumers
-    /// that nobody returns to would fill the topic.
+    /// Returns the name of a user's consumer. A client id of letters and digits, like the consumer names in tokens, is
+    /// durable regardless of the clean-session flag. Other ids follow the flag, because libraries generate a new one
+    /// for each run, and abandoned durable consumers would fill the topic.
     fn consumer_name(&self) -> Result<Box<str>, Cow<'static, str>> {
         let id = &self.client_id;
         if self.clean_session && check_name("subscriber", id).is_err() {
@@ -106,20 +105,21 @@ impl ClientSession {
         Ok(self.consumers.last_mut().expect("invariant: just pushed"))
     }
 
-    /// The consumer of a topic, if the client may have it.
+    /// Returns the request to attach to a topic, if the client is allowed to consume it.
     fn wanted(&self, name: &str) -> Result<Connecting, Cow<'static, str>> {
         match &self.who {
             Who::Consumer(claims) if claims.subscription == name => {
                 connecting(&self.app, claims, self.client_id.clone()).map_err(Into::into)
             }
-            Who::Consumer(claims) => Err(format!("the token is for {PREFIX}{} alone", claims.subscription).into()),
+            Who::Consumer(claims) => Err(format!("the token is only valid for {PREFIX}{}", claims.subscription).into()),
             Who::User(requests, _) => {
                 let principal = consuming(requests)?;
                 check_name("subscription", name).map_err(|error| error.to_string())?;
                 let topic = |non_persistent| {
                     Arc::new(TopicKey { tenant: principal.tenant.clone(), name: name.into(), non_persistent })
                 };
-                // Two topics can have this name, and only a token can say which is meant.
+                // A persistent and a non-persistent topic can share this name, and only a token can choose between
+                // them.
                 let routes = &self.app.routes;
                 let non_persistent = routes.feed(&topic(true)) && !routes.feed(&topic(false));
                 let (consumer, member) = (self.consumer_name()?, self.client_id.clone());
@@ -129,7 +129,7 @@ impl ClientSession {
     }
 }
 
-/// The user, if that may have consumers at this moment.
+/// Returns the user, if it currently has the role to consume.
 fn consuming(requests: &Requests) -> Result<Principal, Cow<'static, str>> {
     let principal = requests.login.principal().ok_or(REVOKED)?;
     principal.require(Role::Notification2Admin).map_err(|error| error.to_string())?;
@@ -139,7 +139,7 @@ fn consuming(requests: &Requests) -> Result<Principal, Cow<'static, str>> {
 impl Session for ClientSession {
     fn payload_bytes(&self) -> usize {
         match &self.who {
-            // Nothing that a consumer publishes is of use.
+            // Consumers cannot publish, so their payloads are discarded.
             Who::Consumer(_) => 0,
             Who::User(..) => PAYLOAD_BYTES,
         }
@@ -231,7 +231,7 @@ impl Session for ClientSession {
             return async {}.boxed();
         }
         let consumers = self.consumers.iter_mut().map(|consumer| consumer.ready().boxed());
-        // What was published first: a busy consumer must not hold it up.
+        // Poll the device first, so that a busy consumer cannot starve its publications.
         let mut all: Vec<_> = match &mut self.who {
             Who::User(requests, device) => {
                 let device = device.iter_mut().map(|device| device.ready().boxed());
@@ -256,7 +256,7 @@ impl Session for ClientSession {
             }
             let mut events = Vec::new();
             if let Some(gone) = self.consumers.extract_if(.., |consumer| consumer.is_gone()).last() {
-                // The client connects anew, and begins with what comes from then on.
+                // The client reconnects and starts with new messages.
                 self.end = Some(format!("{} was unsubscribed", gone.topic).into());
             }
             for consumer in &mut self.consumers {

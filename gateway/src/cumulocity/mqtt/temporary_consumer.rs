@@ -1,7 +1,8 @@
-//! Consumers that end with the connection of their MQTT client, because it has asked for a clean session.
+//! Consumers that are removed when their MQTT client disconnects, because it asked for a clean session.
 //!
-//! They are ordinary consumers of a persistent topic, so a slow client misses nothing while it is connected. Their names
-//! contain [`MARK`], which no other consumer's can; by that, a start finds those that a crash has left behind.
+//! They are ordinary consumers of a persistent topic, so a slow client misses nothing while it is connected. Their
+//! names contain [`MARK`], which other consumer names cannot. At startup, this identifies those that a crash left
+//! behind.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,9 +15,9 @@ use crate::line::backlog::TopicKey;
 use crate::line::writer::{Refused, Writer};
 
 const MARK: char = '~';
-/// Characters of the client id in a name.
+/// How much of the client id goes into a consumer name.
 const ID_CHARS: usize = 64;
-/// Between attempts to remove a consumer while the store fails.
+/// The interval between attempts to remove a consumer while the store is failing.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Removes the consumer when it is dropped.
@@ -40,7 +41,7 @@ impl Drop for TemporaryConsumer {
     }
 }
 
-/// Whether a client id may have this character in the name of a consumer. These are safe in URLs and terminals.
+/// Whether a character of a client id is allowed in a consumer name. These are safe in URLs and terminals.
 pub(super) fn is_name_char(char: char) -> bool {
     char.is_ascii_alphanumeric() || matches!(char, '-' | '_' | '.' | ':' | '@')
 }
@@ -51,7 +52,7 @@ pub(super) fn temporary_name(client_id: &str) -> Box<str> {
     format!("{id}{MARK}{:08x}", u32::from_be_bytes(random())).into()
 }
 
-/// Whether this name is one of [`temporary_name`].
+/// Whether this name came from [`temporary_name`].
 pub(super) fn is_temporary(name: &str) -> bool {
     name.contains(MARK)
 }
@@ -60,7 +61,7 @@ pub(super) fn is_temporary(name: &str) -> bool {
 pub async fn remove_temporary_consumers(app: &App) {
     for topic in app.topics.figures(None) {
         for consumer in topic.consumers.into_iter().filter(|consumer| is_temporary(&consumer.name)) {
-            // A store that takes no writes must not prevent the start.
+            // A store that rejects writes must not prevent startup.
             if app.writer.unsubscribe(topic.key.clone(), &consumer.name).await.is_err() {
                 tokio::spawn(remove(app.writer.clone(), topic.key.clone(), consumer.name));
             }

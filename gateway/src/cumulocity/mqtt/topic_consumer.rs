@@ -1,4 +1,4 @@
-//! A consumer of Notifications 2.0 that receives over MQTT: an ordinary consumer of its topic.
+//! A Notifications 2.0 consumer that receives over MQTT. It is an ordinary consumer of its topic.
 
 use std::sync::Arc;
 
@@ -10,21 +10,21 @@ use crate::line::writer::AttachError;
 use crate::mqtt::session::Delivered;
 use crate::store::StoreError;
 
-/// What stands before the name of a subscription in the topic of its messages.
+/// The MQTT topic of a subscription is this prefix followed by the subscription's name.
 pub(super) const PREFIX: &str = "notification2/";
 
 /// A topic that a client has subscribed to.
 pub(super) struct TopicConsumer {
-    /// Tells the consumers of a session apart.
+    /// Identifies the consumer within its session.
     pub(super) number: u32,
-    /// As the client names it.
+    /// The MQTT topic name.
     pub(super) topic: Arc<str>,
     /// Whether the client acknowledges messages.
     pub(super) acknowledged: bool,
-    /// Whether the client has subscribed: a token holds its consumer from the connection on.
+    /// Whether the client has sent SUBSCRIBE. A token's exclusive consumer is already attached at CONNECT.
     pub(super) subscribed: bool,
     delivery: Delivery,
-    /// Whether the topic may hold something that was not looked at yet.
+    /// Whether the topic may have unread messages.
     more: bool,
     _temporary: Option<TemporaryConsumer>,
 }
@@ -41,12 +41,12 @@ impl TopicConsumer {
         Ok(Self { number, topic, acknowledged: true, subscribed: false, delivery, more: true, _temporary: temporary })
     }
 
-    /// Whether the consumer was unsubscribed, which ends it.
+    /// Whether the consumer was unsubscribed, which deletes it.
     pub(super) fn is_gone(&self) -> bool {
         self.delivery.attached.kicked().is_cancelled()
     }
 
-    /// Waits until there may be something to take. Can be dropped at any point.
+    /// Waits until there may be messages to take. Cancel-safe.
     pub(super) async fn ready(&mut self) {
         if self.more && self.subscribed {
             return;
@@ -61,14 +61,14 @@ impl TopicConsumer {
                         return;
                     }
                     true => self.more = true,
-                    // The topic ends with its consumers.
+                    // The topic is gone, so its consumers are disconnected too.
                     false => return kicked.cancelled().await,
                 },
             }
         }
     }
 
-    /// The next messages, if the client wants them.
+    /// Returns the next messages, if the client has subscribed.
     pub(super) async fn take(&mut self) -> Result<Vec<Delivered>, StoreError> {
         if !self.more || !self.subscribed {
             return Ok(Vec::new());
@@ -84,7 +84,7 @@ impl TopicConsumer {
         Ok(messages.into_iter().map(message).collect())
     }
 
-    /// The client has these messages.
+    /// Records the client's acknowledgements.
     pub(super) async fn acknowledge(&mut self, app: &App, ids: Vec<u64>) {
         let settled = self.delivery.acknowledge(ids);
         if !settled.is_empty() {

@@ -1,8 +1,8 @@
-//! What the topics ask for to which devices publish. It uses nothing else, so that `gateway/fuzz` can include it.
+//! Parses the topics that devices publish to. This file has no dependencies, so that `gateway/fuzz` can include it.
 
-/// The usual processing mode.
+/// The default processing mode.
 pub(super) const PERSISTENT: &str = "PERSISTENT";
-/// The endpoints: what can be done, and the name of many objects.
+/// Each endpoint, its actions, and the name of its collection.
 const ENDPOINTS: [(&str, &[Action], &str); 4] = [
     ("event/events", &[Action::Create, Action::CreateBulk, Action::Update, Action::Delete], "events"),
     ("alarm/alarms", &[Action::Create, Action::CreateBulk, Action::Update], "alarms"),
@@ -10,20 +10,20 @@ const ENDPOINTS: [(&str, &[Action], &str); 4] = [
     (INVENTORY, &[Action::Create, Action::Update, Action::CreateChild], "managedObjects"),
 ];
 pub(super) const INVENTORY: &str = "inventory/managedObjects";
-/// Children below children that a topic can name.
+/// How many levels of children a topic can name.
 const MOST_LEVELS: usize = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Action {
     Create,
     CreateBulk,
-    /// Of the managed object in the topic.
+    /// Creates a child of the managed object named in the topic.
     CreateChild,
     Update,
     Delete,
 }
 
-/// What a topic asks for.
+/// A parsed topic of JSON via MQTT.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Wanted {
     /// The processing mode.
@@ -31,7 +31,7 @@ pub(super) struct Wanted {
     pub(super) endpoint: &'static str,
     pub(super) collection: &'static str,
     pub(super) action: Action,
-    /// What stands behind the action.
+    /// The object id in the topic.
     pub(super) id: Option<String>,
 }
 
@@ -43,7 +43,7 @@ fn mode(topic: &str) -> (&'static str, &str) {
 }
 
 impl Wanted {
-    /// What a topic asks for, if it is one of these.
+    /// Returns `None` if the topic is not one of JSON via MQTT.
     pub(super) fn parse(topic: &str) -> Option<Self> {
         let (mode, topic) = mode(topic.strip_prefix('/').unwrap_or(topic));
         let (endpoint, actions, collection) = ENDPOINTS
@@ -63,11 +63,11 @@ impl Wanted {
     }
 }
 
-/// A topic for rows.
+/// A parsed SmartREST topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct RowTopic {
     pub(super) mode: &'static str,
-    /// From the client's own device down to the one that is meant.
+    /// The serials of the children on the path from the client's own device to the target.
     pub(super) children: Vec<String>,
 }
 
@@ -81,7 +81,7 @@ impl RowTopic {
     }
 }
 
-/// Where to turn with a topic that is none for users, if it shows what they want. Goes behind a sentence.
+/// Returns a hint for an unsupported topic whose purpose is recognisable. It is appended to a sentence.
 pub(super) fn advice(topic: &str) -> &'static str {
     if topic.starts_with("/tt/") {
         " Topics of streams need an MQTT token of the Messaging API as the password."
@@ -145,7 +145,7 @@ mod tests {
         }
     }
 
-    /// What stands before the topics of JSON and of rows, and the processing mode that it asks for.
+    /// The prefixes of JSON and SmartREST topics, and the processing mode that they select.
     const MODES: [(&str, &str, &str); 4] =
         [("", "s/", "PERSISTENT"), ("t/", "t/", "TRANSIENT"), ("q/", "q/", "QUIESCENT"), ("c/", "c/", "CEP")];
 

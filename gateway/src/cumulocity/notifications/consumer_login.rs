@@ -1,4 +1,4 @@
-//! What a token makes of a client, whichever way it connects.
+//! Maps a consumer token to its consumer, for all protocols.
 
 use std::sync::Arc;
 
@@ -7,7 +7,8 @@ use crate::cumulocity::App;
 use crate::line::backlog::{Connecting, TopicKey};
 use crate::line::consumer::Kind;
 
-/// The consumer that the client connects to under the name `member`, or why it cannot.
+/// Builds the request to attach a client to the token's consumer under the name `member`, or returns why it may not
+/// connect.
 pub(crate) fn connecting(app: &App, claims: &ConsumerClaims, member: Box<str>) -> Result<Connecting, &'static str> {
     let who = Connecting {
         topic: topic(claims),
@@ -16,7 +17,7 @@ pub(crate) fn connecting(app: &App, claims: &ConsumerClaims, member: Box<str>) -
         member,
     };
     if !app.auth.knows(&claims.tenant) && !is_known(app, &who) {
-        return Err("The token's tenant was removed; only consumers for which messages wait may connect.");
+        return Err("The token's tenant was removed; only existing consumers may connect.");
     }
     Ok(who)
 }
@@ -27,7 +28,7 @@ pub(crate) fn topic(claims: &ConsumerClaims) -> Arc<TopicKey> {
     Arc::new(TopicKey { tenant: tenant.clone(), name: subscription.as_str().into(), non_persistent: *non_persistent })
 }
 
-/// Whether the consumer has connected before and was not unsubscribed.
+/// Whether the consumer has connected before and has not been unsubscribed.
 fn is_known(app: &App, who: &Connecting) -> bool {
     let figures = app.topics.topic_figures(&who.topic);
     figures.is_some_and(|topic| topic.consumers.iter().any(|consumer| consumer.name == who.consumer))

@@ -1,4 +1,4 @@
-//! `/notification2`: subscriptions, tokens, and the WebSocket of consumers.
+//! `/notification2`: subscriptions, tokens and the consumer WebSocket.
 
 pub(crate) mod consumer_login;
 mod selection_reasons;

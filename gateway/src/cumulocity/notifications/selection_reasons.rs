@@ -1,16 +1,17 @@
-//! Why a subscription does not take a message, for `explain`.
+//! Explains why a subscription does not match a message, for `explain`.
 
 use super::subscription::{Context, Subscription};
 use crate::base::message::{Action, Message};
 use crate::cumulocity::api::Api;
 
 impl Subscription {
-    /// Why it forwards nothing of `message`, its plugins aside; `None` if it does. `above`: ids of what is above the message's source.
+    /// Returns why the subscription does not forward `message`, ignoring plugins, or `None` if it does. `ancestors` are
+    /// the ids of the ancestors of the message's source.
     #[must_use]
     pub fn why_not(&self, message: &Message, above: &[u64]) -> Option<String> {
         let Message { action, source, .. } = message;
         let Some(api) = Api::of(&message.api) else {
-            return Some(format!("nothing of '{}' is forwarded", message.api.as_str()));
+            return Some(format!("messages of the API '{}' are never forwarded", message.api.as_str()));
         };
         let own = self.source.is_none_or(|id| id.to_string() == source.as_str());
         let below = self.source.is_some_and(|id| above.contains(&id));
@@ -22,17 +23,19 @@ impl Subscription {
         Some(match (self.context, api, action, api.with_children()) {
             _ if !own && !below => {
                 let id = self.source.unwrap_or_default();
-                format!("its source, '{source}', is neither that of the subscription, '{id}', nor below it")
+                format!("its source '{source}' is neither the subscription's source '{id}' nor a descendant of it")
             }
             (_, _, _, Some(children)) if !own => {
-                format!("its source is below that of the subscription, whose filter does not name '{children}'")
+                format!(
+                    "its source is a descendant of the subscription's source, and the filter does not name '{children}'"
+                )
             }
-            _ if !own => format!("{name} of what is below the source of a subscription are never forwarded"),
+            _ if !own => format!("{name} of descendants of a subscription's source are never forwarded"),
             (Context::Mo, Api::ManagedObjects, Action::Create, _) => {
                 "in the context 'mo' the creation of a managed object is never forwarded".to_owned()
             }
             (Context::Tenant, Api::ManagedObjects, Action::Update | Action::Delete, _) => {
-                "in the context 'tenant' nothing of managed objects is forwarded but their creation".to_owned()
+                "in the context 'tenant' only the creation of a managed object is forwarded".to_owned()
             }
             (Context::Tenant, Api::Measurements, ..) => {
                 "in the context 'tenant' measurements are forwarded only where the filter names them".to_owned()
@@ -69,11 +72,18 @@ mod tests {
             (Some("7"), &["*"][..], Api::Events, create, &[][..], ""),
             (Some("9"), &["*"], Api::Events, create, &[5, 9], ""),
             (None, &["events"], Api::Events, create, &[], ""),
-            (Some("9"), &["*"], Api::Events, create, &[5], "neither that of the subscription, '9', nor below it"),
+            (
+                Some("9"),
+                &["*"],
+                Api::Events,
+                create,
+                &[5],
+                "neither the subscription's source '9' nor a descendant of it",
+            ),
             (Some("9"), &["events"], Api::Events, create, &[9], "does not name 'eventsWithChildren'"),
-            (Some("9"), &["*"], Api::Measurements, create, &[9], "measurements of what is below"),
+            (Some("9"), &["*"], Api::Measurements, create, &[9], "measurements of descendants"),
             (Some("7"), &["*"], Api::ManagedObjects, create, &[], "in the context 'mo' the creation"),
-            (None, &["*"], Api::ManagedObjects, update, &[], "in the context 'tenant' nothing of managed objects"),
+            (None, &["*"], Api::ManagedObjects, update, &[], "in the context 'tenant' only the creation"),
             (None, &["*"], Api::Measurements, create, &[], "in the context 'tenant' measurements"),
             (None, &["events"], Api::Alarms, create, &[], "does not name 'alarms'"),
             (Some("7"), &["events"], Api::ManagedObjects, update, &[], "does not name 'managedobjects'"),

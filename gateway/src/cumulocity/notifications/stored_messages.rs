@@ -1,4 +1,5 @@
-//! What a subscription would have forwarded of the stored objects, for those who try plugins on them.
+//! Rebuilds the messages that a subscription would have forwarded from stored objects, as samples for trying out
+//! plugins.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use crate::cumulocity::operations::operation::Operation;
 use crate::cumulocity::paging::{MAX_BYTES, PageRequest};
 use crate::http::caller::Caller;
 
-/// The newest objects of the operational store that the subscription selects, but for what its plugins say, in the order of time.
+/// Returns messages for the newest stored objects that the subscription matches, ignoring its plugins, in time order.
 pub(crate) async fn newest(
     app: &App,
     caller: &Caller,
@@ -48,11 +49,11 @@ pub(crate) async fn newest(
     Ok(newest.split_off(older).into())
 }
 
-/// How a subscription takes the stored objects of an API.
+/// How a subscription selects the stored objects of one API.
 struct Selected {
-    /// As new ones or, where it takes none, as changed ones.
+    /// CREATE, or UPDATE if the subscription does not match creations.
     action: Action,
-    /// Whether it takes those of what is below its source, too.
+    /// Whether it also matches objects of its source's descendants.
     below: bool,
 }
 
@@ -64,14 +65,14 @@ impl Selected {
     }
 
     fn filter(&self, subscription: &Subscription) -> Filter {
-        // A range of time, even of all times, is read in the order of time.
+        // A time range, even an unbounded one, makes the list ordered by time.
         let time = Range { from_ms: Some(0), to_ms: None };
         let following = if self.below { Kind::ALL.to_vec() } else { Vec::new() };
         Filter { source: subscription.source, following, time, ..Filter::default() }
     }
 }
 
-/// The managed object that the subscription is about, or the newest ones, newest first.
+/// Returns messages for the subscription's source object, or else for the newest managed objects, newest first.
 async fn objects(
     app: &App,
     caller: &Caller,

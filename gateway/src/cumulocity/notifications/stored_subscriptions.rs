@@ -1,4 +1,4 @@
-//! Puts the stored subscriptions in force at a start, first without their plugins, which may take long to load.
+//! Activates the stored subscriptions at startup. Their plugins follow later, because they can be slow to load.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,10 +16,11 @@ use crate::line::plugin_loading::{LoadError, Loading, Stage};
 use crate::line::routes_in_force::Routes;
 use crate::line::uploaded_plugins::Registry;
 
-/// Subscriptions of a tenant whose plugins are loaded at a time: what is compiled already does not wait for what has to be.
+/// Plugins of this many subscriptions per tenant load concurrently, so precompiled ones do not wait for those that need
+/// compiling.
 const LOADS: usize = 64;
 
-/// Puts all stored subscriptions in force. Returns those whose plugins are still to be loaded.
+/// Activates all stored subscriptions. Returns those whose plugins still have to be loaded.
 pub(crate) async fn load(
     store: &sqlx::SqlitePool,
     registry: &Registry,
@@ -41,8 +42,8 @@ pub(crate) async fn load(
     Ok(waiting)
 }
 
-/// Loads the plugins that these subscriptions name, which takes long where they have to be compiled. What has come for them meanwhile is
-/// judged then. A plugin that cannot be had any more faults each of its messages.
+/// Loads the plugins of these subscriptions, which is slow if they have to be compiled, and then processes the messages
+/// that were held in the meantime. A plugin that is no longer available faults on every message.
 pub(crate) async fn load_plugins(app: Arc<App>, waiting: Vec<(Tenant, u64)>) {
     let mut tenants: HashMap<Tenant, Vec<u64>> = HashMap::new();
     for (tenant, id) in waiting {
@@ -60,18 +61,18 @@ async fn load_plugins_of(app: &App, tenant: Tenant, subscriptions: Vec<u64>) {
             let (pipeline, tenant) = (app.pipeline.clone(), tenant.clone());
             tokio::spawn(async move { pipeline.release(&tenant, [id]).await });
         }
-        Err(error) => tracing::error!(%tenant, subscription = id, %error, "its plugins cannot be loaded"),
+        Err(error) => tracing::error!(%tenant, subscription = id, %error, "failed to load the subscription's plugins"),
     };
     stream::iter(subscriptions).for_each_concurrent(LOADS, load).await;
 }
 
-/// Gives a subscription its plugins, between two messages.
+/// Replaces a subscription's route with one that has its plugins, between two messages.
 async fn equip(app: &App, tenant: &Tenant, id: u64) -> Result<(), LoadError> {
     while let (Some(subscription), Some(waiting)) = (app.index.get(tenant, id), app.routes.get(tenant, id)) {
         let loading = Loading { registry: &app.registry, tenant, stage: Stage::InForce };
         let equipped = route(loading, &subscription, waiting.extension.clone()).await?;
         let _subscribing = app.subscribing.lock().await;
-        // What was changed meanwhile is made once more.
+        // If the route has changed in the meantime, build it again.
         if app.routes.get(tenant, id).is_some_and(|now| Arc::ptr_eq(&now, &waiting)) {
             app.routes.replace(Arc::new(equipped));
             return Ok(());

@@ -1,4 +1,4 @@
-//! The subscription as clients write it (Notifications 2.0 API, "Subscriptions").
+//! Subscriptions as clients define them (Notifications 2.0 API, "Subscriptions").
 
 use std::collections::HashSet;
 
@@ -11,7 +11,7 @@ use crate::cumulocity::api::Api;
 use crate::cumulocity::fields::parse_id;
 use crate::line::subscription_extension::Extension;
 
-/// Longest `subscription` name, in characters.
+/// Maximum length of a topic or consumer name.
 const NAME_CHARS: usize = 255;
 
 /// `context`: what kind of messages a subscription may forward.
@@ -24,12 +24,13 @@ pub enum Context {
     Tenant,
 }
 
-/// A subscription: it forwards the messages that it matches to the topic `subscription`. What it says of plugins is its [`Extension`].
+/// A subscription, which forwards matching messages to the topic `subscription`. Its plugin settings are in its
+/// [`Extension`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Subscription {
-    /// Object id.
+    /// The subscription id.
     pub id: u64,
-    /// See [`Context`].
+    /// Whether it covers one managed object or the whole tenant.
     pub context: Context,
     /// Id of the managed object; set if and only if the context is `mo`.
     pub source: Option<u64>,
@@ -38,20 +39,21 @@ pub struct Subscription {
     /// Whether the topic is the non-persistent one of that name.
     #[serde(default)]
     pub non_persistent: bool,
-    /// Which APIs' messages; `None`, `[]` or `["*"]` for all.
+    /// The APIs whose messages it forwards. `None`, `[]` and `["*"]` mean all.
     pub apis: Option<Vec<String>>,
-    /// The expression over `type`, as written; the plugin `type-filter` understands it.
+    /// The filter expression on `type`, as the client wrote it. The plugin `type-filter` evaluates it.
     pub type_filter: Option<String>,
-    /// What is left of a body besides the standard properties; the plugin `fragments-to-copy` cuts it.
+    /// The fragments to keep in a body besides the standard properties. The plugin `fragments-to-copy` removes the
+    /// others.
     pub fragments_to_copy: Option<Vec<String>>,
 }
 
 impl Subscription {
-    /// Reads a create request. The id is left 0.
+    /// Parses a create request. The id is set to 0.
     ///
-    /// JSON null counts as absent; both spellings of the filter are accepted (`subscriptionFilter` with `typeFilter`,
-    /// and `filter` with `type` as in the platform's older examples); members that the server sets are ignored, unknown ones
-    /// are refused by name.
+    /// JSON null counts as absent. Both spellings of the filter are accepted: `subscriptionFilter` with `typeFilter`,
+    /// and `filter` with `type` as in Cumulocity's older examples. Fields that the server sets are ignored, and unknown
+    /// fields are rejected by name.
     pub fn parse(body: &[u8]) -> Result<(Self, Extension), Invalid> {
         let value: Value = serde_json::from_slice(body).map_err(|error| Invalid::new("", error.to_string()))?;
         let mut members = object("", value)?;
@@ -80,32 +82,33 @@ impl Subscription {
             return Err(Invalid::new("tidegate.gapMessages", "is only for persistent subscriptions"));
         }
         if let Some(unknown) = members.keys().next() {
-            return Err(Invalid::new(unknown, "is not a known member of a subscription"));
+            return Err(Invalid::new(unknown, "is not a known field of a subscription"));
         }
         let subscription =
             Self { id: 0, context, source, subscription, non_persistent, apis, type_filter, fragments_to_copy };
         Ok((subscription, extension))
     }
 
-    /// The text in its row, which holds what it says of plugins as well.
+    /// Serializes the subscription and its plugin settings for the database.
     #[must_use]
     pub fn to_row(&self, extension: &Extension) -> String {
         serde_json::to_string(&Row { subscription: self, extension }).expect("invariant: a subscription serializes")
     }
 
-    /// Reads what [`Subscription::to_row`] or an earlier release has written.
+    /// Parses a row written by [`Subscription::to_row`] or by an earlier release.
     ///
     /// # Errors
-    /// When the row is damaged.
+    /// If the row is corrupt.
     pub fn of_row(text: &str) -> serde_json::Result<(Self, Extension)> {
         Ok((serde_json::from_str(text)?, serde_json::from_str(text)?))
     }
 
-    /// The types (line 2 of a frame) under which this subscription forwards a message: none, one or, where `*` takes both
-    /// `events` and `eventsWithChildren`, two. `own`: the message is of the subscription's source, not of a child below it.
+    /// Returns the types (line 2 of a frame) under which this subscription forwards a message. There are up to two,
+    /// because `*` includes both `events` and `eventsWithChildren`. `is_own_source` is false for a message from a
+    /// descendant of the subscription's source.
     ///
-    /// In `mo` context an object's own creation can never be forwarded, in `tenant` context nothing but creations of
-    /// managed objects; tenant-wide measurements have to be named, `*` does not include them.
+    /// The `mo` context never forwards the creation of a managed object, and the `tenant` context forwards only the
+    /// creation. Tenant-wide measurements must be named explicitly, because `*` does not include them.
     pub fn types(&self, api: Api, action: Action, own: bool) -> impl Iterator<Item = &'static str> {
         let wildcard = self.takes_all();
         let possible = match (self.context, api, action) {
@@ -120,7 +123,7 @@ impl Subscription {
         [plain.filter(wanted), with_children.filter(wanted)].into_iter().flatten()
     }
 
-    /// Whether it may forward messages of this type (line 2 of a frame).
+    /// Whether the filter includes this type (line 2 of a frame).
     #[must_use]
     pub fn takes(&self, kind: &str) -> bool {
         self.takes_all() || self.apis.iter().flatten().any(|name| name == kind)
@@ -130,22 +133,22 @@ impl Subscription {
         self.apis.as_ref().is_none_or(|apis| apis.is_empty() || apis.iter().any(|name| name == "*"))
     }
 
-    /// Whether messages of what is below the source may concern this, too.
+    /// Whether the subscription can also match messages from descendants of its source.
     #[must_use]
     pub fn follows_children(&self) -> bool {
         let names_one = || self.apis.iter().flatten().any(|name| name.ends_with("WithChildren"));
         self.context == Context::Mo && (self.takes_all() || names_one())
     }
 
-    /// Whether a second one like this would be a duplicate. Filters do not count.
+    /// Whether both have the same context, source and topic. Filters are not compared.
     #[must_use]
     pub fn duplicates(&self, other: &Self) -> bool {
         let key = |one: &Self| (one.context, one.source, one.non_persistent);
         key(self) == key(other) && self.subscription == other.subscription
     }
 
-    /// The subscription as clients see it, as JSON text; `source_name` is that of its source. That of a tenant's subscription is the
-    /// tenant: c8y_api cannot read one without a source.
+    /// Returns the subscription's JSON for clients. A tenant-wide subscription reports the tenant as its source,
+    /// because c8y_api cannot read one without a source.
     #[must_use]
     pub fn render(&self, tenant: &str, extension: &Extension, base_url: &str, source_name: Option<&str>) -> String {
         let mut out = Map::new();
@@ -176,11 +179,11 @@ impl Subscription {
         }
         set("nonPersistent", self.non_persistent.into());
         let rendered = Rendered { members: out, tidegate: extension.rendered() };
-        serde_json::to_string(&rendered).expect("invariant: texts and JSON serialize")
+        serde_json::to_string(&rendered).expect("invariant: strings and JSON values serialize")
     }
 }
 
-/// Both parts of a subscription, as they stand in its row.
+/// The stored form of a subscription and its extension.
 #[derive(Serialize)]
 struct Row<'a> {
     #[serde(flatten)]
@@ -189,7 +192,7 @@ struct Row<'a> {
     extension: &'a Extension,
 }
 
-/// A subscription as it is shown.
+/// The form of a subscription in responses.
 #[derive(Serialize)]
 struct Rendered<T> {
     #[serde(flatten)]
@@ -198,7 +201,8 @@ struct Rendered<T> {
     tidegate: Option<T>,
 }
 
-/// Names of topics and consumers are ASCII letters and digits, so that tokens survive every base64 decoder.
+/// Checks a topic or consumer name. Only ASCII letters and digits are allowed, so that tokens work with every base64
+/// decoder.
 pub fn check_name(field: &str, name: &str) -> Result<(), Invalid> {
     if name.is_empty() {
         Err(Invalid::new(field, "must not be empty"))
@@ -228,7 +232,7 @@ fn parse_source(members: &mut Map<String, Value>, context: Context) -> Result<Op
         Some(_) => None,
     };
     if let Some(unknown) = source.keys().next() {
-        return Err(Invalid::new(&format!("source.{unknown}"), "is not a known member of a source"));
+        return Err(Invalid::new(&format!("source.{unknown}"), "is not a known field of a source"));
     }
     id.map(Some).ok_or_else(|| Invalid::new("source.id", "must be the id of a managed object"))
 }
@@ -240,12 +244,12 @@ fn parse_filter(members: &mut Map<String, Value>, context: Context) -> Result<Fi
         (None, None) => return Ok((None, None)),
         (Some(filter), None) => ("subscriptionFilter", filter),
         (None, Some(filter)) => ("filter", filter),
-        (Some(_), Some(_)) => return Err(Invalid::new("filter", "must not stand beside 'subscriptionFilter'")),
+        (Some(_), Some(_)) => return Err(Invalid::new("filter", "cannot be combined with 'subscriptionFilter'")),
     };
     let mut filter = object(name, filter)?;
     let mut apis = texts(&mut filter, "apis", &format!("{name}.apis"))?;
     if let Some(apis) = &mut apis {
-        // Each name counts once, so that the list is short.
+        // Remove duplicates to keep the list short.
         let mut seen = HashSet::new();
         apis.retain(|api| seen.insert(api.clone()));
         check_apis(apis, context).map_err(|reason| Invalid::new(&format!("{name}.apis"), reason))?;
@@ -253,10 +257,10 @@ fn parse_filter(members: &mut Map<String, Value>, context: Context) -> Result<Fi
     let long = text(&mut filter, "typeFilter", &format!("{name}.typeFilter"))?;
     let short = text(&mut filter, "type", &format!("{name}.type"))?;
     if long.is_some() && short.is_some() {
-        return Err(Invalid::new(&format!("{name}.type"), "must not stand beside 'typeFilter'"));
+        return Err(Invalid::new(&format!("{name}.type"), "cannot be combined with 'typeFilter'"));
     }
     if let Some(unknown) = filter.keys().next() {
-        return Err(Invalid::new(&format!("{name}.{unknown}"), "is not a known member of a filter"));
+        return Err(Invalid::new(&format!("{name}.{unknown}"), "is not a known field of a filter"));
     }
     let (member, type_filter) = if long.is_some() { ("typeFilter", long) } else { ("type", short) };
     if let Some(text) = &type_filter {
@@ -265,8 +269,8 @@ fn parse_filter(members: &mut Map<String, Value>, context: Context) -> Result<Fi
     Ok((apis, type_filter))
 }
 
-/// A text that begins with other quotes than `'` would be one type with the quotes in its name, which no message has. In a list of types
-/// they can only stand within `'`.
+/// Rejects quotes other than `'`. They would become part of the type name, which then matches no message. In a list of
+/// types, they are only allowed inside `'`.
 fn check_quotes(type_filter: &str) -> Result<(), String> {
     const TYPOGRAPHIC: &str = "‘’‚‛“”„‟«»‹›´`′″＇＂";
     let text = type_filter.trim_start();
@@ -277,13 +281,13 @@ fn check_quotes(type_filter: &str) -> Result<(), String> {
         Some(quote) => format!("typographic quotes ({quote})"),
         None => return Ok(()),
     };
-    Err(format!("has {kind}: types stand in straight single quotes, as in 'temperature' or 'pressure'"))
+    Err(format!("has {kind}: put types in straight single quotes, as in 'temperature' or 'pressure'"))
 }
 
 fn check_apis(apis: &[String], context: Context) -> Result<(), String> {
     for api in apis {
         match api.as_str() {
-            "*" if apis.len() > 1 => return Err("'*' must stand alone".to_owned()),
+            "*" if apis.len() > 1 => return Err("'*' cannot be combined with other APIs".to_owned()),
             "*" | "measurements" | "managedobjects" | "alarms" | "events" | "operations" => {}
             "alarmsWithChildren" | "eventsWithChildren" if context == Context::Mo => {}
             "alarmsWithChildren" | "eventsWithChildren" => return Err(format!("'{api}' is only for the context 'mo'")),
@@ -300,7 +304,7 @@ fn missing(field: &str) -> Invalid {
     Invalid::new("", format!("Following mandatory fields should be included: {field}"))
 }
 
-/// JSON null is absent.
+/// Removes and returns a field. JSON null counts as absent.
 fn take(members: &mut Map<String, Value>, name: &str) -> Option<Value> {
     members.remove(name).filter(|value| !value.is_null())
 }
@@ -376,7 +380,7 @@ mod tests {
                 r#"{"transforms":[{"plugin":"a","version":0}]}"#,
                 "tidegate.transforms[0].version: must be a number from 1 on",
             ),
-            (r#"{"filters":[{"plugin":"a"},{"plugin":"b","x":1}]}"#, "tidegate.filters[1].x: is not a known member"),
+            (r#"{"filters":[{"plugin":"a"},{"plugin":"b","x":1}]}"#, "tidegate.filters[1].x: is not a known field"),
             (r#"{"filters":[1]}"#, "tidegate.filters[0]: must be a JSON object"),
             (r#"{"filters":[{"plugin":1}]}"#, "tidegate.filters[0].plugin: must be a string"),
             (r#"{"filters":[{"plugin":"a","plugin":"b"}]}"#, "tidegate.filters[0].plugin: occurs twice"),
@@ -406,7 +410,7 @@ mod tests {
         extension.promote();
         assert_eq!((extension.filters.len(), extension.at(place)), (2, Some(&named)));
         assert!(extension.canary.is_none() && extension.at(PluginSlot { at: 2, ..place }).is_none());
-        // As earlier releases have written it.
+        // The row format of earlier releases.
         let without = before.replace(r#","canary":null,"rolled_back":null"#, "");
         assert_ne!(without, before);
         assert_eq!(Subscription::of_row(&without).unwrap().1.canary, None);
@@ -425,18 +429,18 @@ mod tests {
             (r#"{"context":"mo","subscription":"s","source":{"id":"+1"}}"#, "source.id: must be the id"),
             (r#"{"context":"mo","subscription":"s","source":{"id":9223372036854775808}}"#, "source.id: must be the id"),
             (r#"{"context":"tenant","subscription":"s","source":{"id":"1"}}"#, "source: is only for"),
-            (r#"{"context":"tenant","subscription":"s","colour":1}"#, "colour: is not a known member"),
+            (r#"{"context":"tenant","subscription":"s","colour":1}"#, "colour: is not a known field"),
             (
                 r#"{"context":"tenant","subscription":"s","filter":{},"subscriptionFilter":{}}"#,
-                "filter: must not stand",
+                "filter: cannot be combined",
             ),
             (
                 r#"{"context":"tenant","subscription":"s","filter":{"type":"a","typeFilter":"a"}}"#,
-                "filter.type: must not",
+                "filter.type: cannot be combined",
             ),
             (
                 r#"{"context":"tenant","subscription":"s","filter":{"apis":["*","measurements"]}}"#,
-                "'*' must stand alone",
+                "'*' cannot be combined",
             ),
             (
                 r#"{"context":"tenant","subscription":"s","filter":{"apis":["eventsWithChildren"]}}"#,
@@ -446,16 +450,16 @@ mod tests {
             (r#"{"context":"tenant","subscription":"s","filter":{"apis":"*"}}"#, "filter.apis: must be an array"),
             (
                 r#"{"context":"tenant","subscription":"s","subscriptionFilter":{"typeFilter":"‘a’ or ‘b’"}}"#,
-                "subscriptionFilter.typeFilter: has typographic quotes (‘): types stand in straight single quotes",
+                "subscriptionFilter.typeFilter: has typographic quotes (‘): put types in straight single quotes",
             ),
             (
                 r#"{"context":"tenant","subscription":"s","filter":{"type":" \"a\""}}"#,
-                "filter.type: has double quotes (\"): types stand",
+                "filter.type: has double quotes (\"): put types",
             ),
             (r#"{"context":"tenant","subscription":"s","fragmentsToCopy":[1]}"#, "fragmentsToCopy: must be an array"),
             (r#"{"context":"tenant","subscription":"s","nonPersistent":1}"#, "nonPersistent: must be true or false"),
             (r#"{"context":"tenant","subscription":"s","tidegate":1}"#, "tidegate: must be a JSON object"),
-            (r#"{"context":"tenant","subscription":"s","tidegate":{"x":1}}"#, "tidegate.x: is not a known member"),
+            (r#"{"context":"tenant","subscription":"s","tidegate":{"x":1}}"#, "tidegate.x: is not a known field"),
             (
                 r#"{"context":"tenant","subscription":"s","tidegate":{"gapMessages":1}}"#,
                 "tidegate.gapMessages: must be true or false",

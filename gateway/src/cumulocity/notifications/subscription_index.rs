@@ -1,7 +1,8 @@
-//! From a message to the subscriptions that it concerns, without looking at the others.
+//! Finds the subscriptions that match a message, without scanning the others.
 //!
-//! Only tenant, API, action and source are matched here. What looks at a message's content is a plugin. But where many subscriptions
-//! have the same `typeFilter`, and it is known to drop the message, they are passed over as one.
+//! Only tenant, API, action and source are matched here. Plugins handle everything that depends on a message's content.
+//! As an optimization, subscriptions with the same `typeFilter` are skipped as a group when that filter is known to
+//! drop the message.
 
 use std::collections::BTreeMap;
 use std::hash::Hash;
@@ -25,31 +26,32 @@ pub struct Index(RwLock<QuickMap<Tenant, OfTenant>>);
 struct OfTenant {
     by_id: BTreeMap<u64, Arc<Subscription>>,
     by_source: QuickMap<SourceId, Vec<Arc<Subscription>>>,
-    /// Those of `by_source` that take messages of what is below their source, too, by the source.
+    /// The subscriptions in `by_source` that also match descendants of their source, by source id.
     following: QuickMap<u64, Vec<Arc<Subscription>>>,
-    /// Those of the whole tenant, by the APIs that they take and their type filters.
+    /// Tenant-wide subscriptions, by API and type filter.
     tenant_wide: QuickMap<Api, BTreeMap<Option<String>, Alike>>,
 }
 
-/// Subscriptions that take the same, but for what other plugins say.
+/// Tenant-wide subscriptions with the same API and type filter.
 #[derive(Default)]
 struct Alike {
-    /// Each with what `dropped` was when it came.
+    /// Each subscription, with the value of `dropped` when it was added.
     all: Vec<(Arc<Subscription>, u64)>,
-    /// Messages that were dropped for all of them at once.
+    /// The number of messages that were dropped for the whole group.
     dropped: AtomicU64,
 }
 
 impl Index {
-    /// The ids of the subscriptions that take `message`, but for what their filters say, each with the type under which it takes it.
+    /// Returns the id and frame type of each subscription that matches `message`, before filters run.
     ///
-    /// `drops` tells whether the type filter of a subscription, and of so many in all, is known to drop the message; these are left out.
+    /// `drops` gets one subscription of a group and the group's size, and returns whether its type filter is known to
+    /// drop the message. Such groups are skipped.
     ///
-    /// `above` tells the ids of all that is above the message's source, each once and never the source itself. It is asked
-    /// only where a subscription follows children, and for the APIs that can be followed.
+    /// `ancestors` returns the ids of all ancestors of the message's source, without duplicates and without the source
+    /// itself. It is only called if a subscription follows children and the API supports that.
     ///
     /// # Errors
-    /// That of `above`.
+    /// If `ancestors` fails.
     pub fn matching<E>(
         &self,
         message: &Message,
@@ -80,18 +82,19 @@ impl Index {
         self.write().entry(tenant.clone()).or_default().insert(Arc::new(subscription));
     }
 
-    /// Takes a subscription out; false if there is none with this id.
+    /// Removes a subscription. Returns `false` if there is none with this id.
     pub fn remove(&self, tenant: &Tenant, id: u64) -> bool {
         self.write().get_mut(tenant).is_some_and(|subscriptions| subscriptions.remove(id))
     }
 
-    /// One subscription of the tenant.
+    /// Returns one subscription of the tenant.
     #[must_use]
     pub fn get(&self, tenant: &Tenant, id: u64) -> Option<Arc<Subscription>> {
         self.read().get(tenant)?.by_id.get(&id).cloned()
     }
 
-    /// How many messages were dropped for this subscription and others at once. Its plugins have not counted them.
+    /// Returns how many messages were dropped for this subscription as part of a group. Its plugins have not counted
+    /// them.
     #[must_use]
     pub fn dropped(&self, tenant: &Tenant, id: u64) -> u64 {
         let tenants = self.read();
@@ -111,7 +114,7 @@ impl Index {
         self.read().get(tenant).map_or(0, |subscriptions| subscriptions.by_id.len())
     }
 
-    /// The tenant's subscriptions that `keep` keeps, by ascending id.
+    /// Returns the tenant's subscriptions for which `keep` is true, by ascending id.
     pub fn list(&self, tenant: &Tenant, keep: impl Fn(&Subscription) -> bool) -> Vec<Arc<Subscription>> {
         let tenants = self.read();
         let subscriptions = tenants.get(tenant).into_iter().flat_map(|subscriptions| subscriptions.by_id.values());
@@ -138,7 +141,7 @@ impl OfTenant {
                 self.by_source.entry(source_id(id)).or_default().push(subscription);
             }
             None => {
-                // Whatever a tenant-wide subscription takes, it takes when it is created.
+                // If a tenant-wide subscription matches any action of an API, it matches CREATE.
                 let takes = |api: &Api| subscription.types(*api, Action::Create, true).next().is_some();
                 for api in Api::ALL.into_iter().filter(takes) {
                     let by_filter = self.tenant_wide.entry(api).or_default();
@@ -173,7 +176,7 @@ impl OfTenant {
 }
 
 impl Alike {
-    /// Whether none of them needs the message, which is counted then.
+    /// Returns whether the whole group drops the message, and counts it if so.
     fn drop_all(&self, api: Api, action: Action, drops: impl Fn(&Subscription, usize) -> bool) -> bool {
         let Some((one, _)) = self.all.first() else { return true };
         let dropped =
@@ -183,23 +186,23 @@ impl Alike {
     }
 }
 
-/// What the pipeline asks: `ancestors` is how far above a message's source it is looked for subscriptions that follow children.
+/// Builds the pipeline's subscription lookup. `max_ancestors` limits the search for subscriptions that follow children.
 pub(crate) fn select(index: Arc<Index>, sources: Arc<Sources>, ancestors: usize) -> Select {
     Box::new(move |message, drops| {
-        // The first filter stands for `typeFilter`.
+        // The `typeFilter` is the subscription's first filter.
         let drops = |one: &Subscription, count| drops(one.id, count);
         index.matching(message, drops, || above(&sources, message, ancestors))
     })
 }
 
-/// The ids of all that is above the source of `message` at this moment, at most `limit`.
+/// Returns the ids of the current ancestors of the message's source.
 ///
 /// # Errors
-/// When there are more: nobody can say then which subscriptions follow them.
+/// If there are more than `limit`, because the matching subscriptions are then unknown.
 pub fn above(sources: &Sources, message: &Message, limit: usize) -> Result<Vec<u64>, Refused> {
     let Some(object) = parse_id(message.source.as_str()) else { return Ok(Vec::new()) };
     sources.above(object, limit).map_err(|TooMany| {
-        let text = format!("the managed object '{object}' has more than {limit} others above it").into();
+        let text = format!("the managed object '{object}' has more than {limit} ancestors").into();
         Refused::Unselectable { reason: "ancestors", text }
     })
 }
@@ -249,7 +252,7 @@ mod tests {
         Subscription { id, ..Subscription::parse(body.to_string().as_bytes()).unwrap().0 }
     }
 
-    /// Ids of subscriptions with the types of their frames, in order.
+    /// Returns the matching subscription ids and their frame types, sorted.
     fn found(index: &Index, message: &Message, above: &[u64]) -> Vec<(u64, &'static str)> {
         let mut found = index.matching(message, |_, _| false, || Ok::<_, Infallible>(above.to_vec())).unwrap();
         found.sort_unstable();
@@ -322,11 +325,11 @@ mod tests {
             insert(id, &["events", "managedobjects"], filter);
         }
         assert_eq!(found(Api::Events, Action::Create), (vec![2, 3], vec![of("a", 2), of("b", 1)]));
-        assert_eq!(found(Api::ManagedObjects, Action::Update), (vec![], vec![]), "nobody takes it");
+        assert_eq!(found(Api::ManagedObjects, Action::Update), (vec![], vec![]), "no subscription matches");
         insert(5, &["*"], Some("a"));
         assert_eq!(found(Api::Events, Action::Delete), (vec![2, 3], vec![of("a", 3), of("b", 1)]));
         assert_eq!(found(Api::ManagedObjects, Action::Create), (vec![2, 3], vec![of("a", 3), of("b", 1)]));
-        assert_eq!(found(Api::Measurements, Action::Create), (vec![], vec![]), "they have to be named");
+        assert_eq!(found(Api::Measurements, Action::Create), (vec![], vec![]), "measurements must be named explicitly");
         assert_eq!([1, 2, 3, 4, 5, 6].map(|id| index.dropped(&tenant, id)), [3, 0, 0, 3, 2, 0]);
         for id in [1, 4, 5] {
             index.remove(&tenant, id);
@@ -335,7 +338,8 @@ mod tests {
     }
 
     proptest! {
-        /// Whoever asks each subscription by itself whether its source is the message's or above it finds the same.
+        /// The result equals that of checking each subscription's source against the message's source and its
+        /// ancestors.
         #[test]
         fn the_index_finds_what_a_look_at_every_subscription_finds(
             subscriptions in prop::collection::vec((prop::option::of(0..6_u64), 0..5_usize), 0..12),
@@ -351,7 +355,7 @@ mod tests {
             let mut expected = Vec::new();
             let message = message("t", api, source);
             for (id, (of, apis)) in (0..).zip(subscriptions) {
-                // What follows children is not for the tenant's context.
+                // The tenant context does not allow `…WithChildren`.
                 let apis = if of.is_none() && matches!(apis, 2 | 3) { APIS[1] } else { APIS[apis] };
                 let subscription = subscription(id, of, apis);
                 let own = of.is_none_or(|of| of == source);

@@ -1,4 +1,5 @@
-//! The plugins of a subscription: those that stand for its own properties, around those that it names.
+//! Loads the plugins of a subscription: the built-in ones that implement `typeFilter` and `fragmentsToCopy`, and those
+//! that it names.
 
 use std::sync::Arc;
 
@@ -10,7 +11,7 @@ use crate::line::routes_in_force::Route;
 use crate::line::subscription_extension::{Extension, PluginSettings};
 use crate::plugin::{BuiltIn, Instance, World};
 
-/// What the line needs of a subscription, with all its plugins configured. Versions that it leaves open are filled in.
+/// Builds the engine's route for a subscription, with all plugins configured. Unspecified plugin versions are resolved.
 pub(crate) async fn route(
     loading: Loading<'_>,
     subscription: &Subscription,
@@ -19,7 +20,7 @@ pub(crate) async fn route(
     let mut filters = Vec::new();
     if let Some(text) = &subscription.type_filter {
         let plugin = loading.registry.plugins().built_in(BuiltIn::TypeFilter);
-        // The guest knows which field its settings come from.
+        // The plugin itself names the field in its errors.
         filters.push(loading.configure(plugin, text, subscription.id, "").await?);
     }
     let own_filters = filters.len();
@@ -38,7 +39,7 @@ pub(crate) async fn route(
     Ok(route.with(canary, instance))
 }
 
-/// The fragments are copied last, unless the subscription says where.
+/// `fragments-to-copy` runs last, unless the subscription lists it at another position.
 async fn transforms(
     loading: Loading<'_>,
     subscription: &Subscription,
@@ -46,7 +47,7 @@ async fn transforms(
 ) -> Result<Vec<Instance>, LoadError> {
     let mut fragments = match &subscription.fragments_to_copy {
         Some(names) => {
-            let settings = serde_json::to_string(names).expect("invariant: texts serialize");
+            let settings = serde_json::to_string(names).expect("invariant: strings serialize");
             let plugin = loading.registry.plugins().built_in(BuiltIn::FragmentsToCopy);
             Some(loading.configure(plugin, &settings, subscription.id, "").await?)
         }

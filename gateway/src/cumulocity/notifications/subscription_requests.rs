@@ -29,7 +29,7 @@ use crate::store::{Statement, Value};
 const PATH: &str = "/notification2/subscriptions";
 pub(crate) const ROLE: Role = Role::Notification2Admin;
 
-/// GET of `/notification2`: where things are.
+/// GET `/notification2`: returns the API's links.
 pub(crate) async fn resource(caller: Caller, headers: HeaderMap) -> Result<Response, ApiError> {
     caller.require(ROLE)?;
     let base = &caller.base_url;
@@ -43,7 +43,7 @@ pub(crate) async fn resource(caller: Caller, headers: HeaderMap) -> Result<Respo
     Ok(found(&headers, "notificationapi", body.to_string().into_bytes()))
 }
 
-/// POST.
+/// POST: creates a subscription.
 pub(crate) async fn create(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
     caller.require(ROLE)?;
     let (Parts { headers, .. }, body) = request.into_parts();
@@ -53,7 +53,7 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
     make(&app, &caller, &headers, subscription, extension).await
 }
 
-/// A member that comes twice could take the place of a filter.
+/// Rejects duplicate fields, which could silently replace a filter.
 fn each_name_once(body: &[u8], limits: &Limits) -> Result<(), Invalid> {
     let members = Members::parse(body, limits)?;
     for member in members.iter().filter(|member| member.raw.starts_with('{')) {
@@ -72,7 +72,7 @@ async fn make(
     let tenant = &caller.principal.tenant;
     check(app, tenant, &subscription)?;
     subscription.id = app.ids.take(1, &app.writer).await?;
-    // Others need not wait until plugins are loaded.
+    // Load the plugins before taking the lock, so that other requests do not wait for them.
     let loading = Loading { registry: &app.registry, tenant, stage: Stage::Asked };
     let route = route(loading, &subscription, extension).await?;
     let _subscribing = app.subscribing.lock().await;
@@ -95,7 +95,7 @@ async fn make(
     Ok(reply.respond(headers, || rendered.into_bytes()))
 }
 
-/// GET of a page, filtered by `context`, `source`, `subscription` and `typeFilter`.
+/// GET: returns a page, filtered by `context`, `source`, `subscription` and `typeFilter`.
 pub(crate) async fn list(
     State(app): AppState,
     caller: Caller,
@@ -111,7 +111,7 @@ pub(crate) async fn list(
             && name.is_none_or(|name| name == subscription.subscription)
             && type_filter.is_none_or(|filter| subscription.type_filter.as_deref() == Some(filter))
     });
-    // Totals are always told: some clients count by them without asking.
+    // Always include totals, because some clients rely on them without asking.
     let page = PageRequest { with_total_pages: true, ..PageRequest::parse(&query)? };
     let total = subscriptions.len() as u64;
     let offset = usize::try_from(page.offset()).unwrap_or(usize::MAX);
@@ -127,7 +127,7 @@ pub(crate) async fn list(
     Ok(found(&headers, "subscriptioncollection", body))
 }
 
-/// GET of one.
+/// GET: returns one subscription.
 pub(crate) async fn get(
     State(app): AppState,
     caller: Caller,
@@ -140,7 +140,7 @@ pub(crate) async fn get(
     Ok(found(&headers, "subscription", body))
 }
 
-/// DELETE of one. Topics and consumers stay.
+/// DELETE: deletes one subscription. Its topic and consumers remain.
 pub(crate) async fn delete(State(app): AppState, caller: Caller, Id(id): Id) -> Result<Response, ApiError> {
     caller.require(ROLE)?;
     let tenant = &caller.principal.tenant;
@@ -149,11 +149,11 @@ pub(crate) async fn delete(State(app): AppState, caller: Caller, Id(id): Id) -> 
     remove(&app, tenant, &[subscription]).await
 }
 
-/// DELETE of all subscriptions of a source, or of the tenant context.
+/// DELETE: deletes all subscriptions of a source, or all in the tenant context.
 pub(crate) async fn delete_by_query(State(app): AppState, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
     caller.require(ROLE)?;
     let mut selection = Selection::parse(&query(&uri))?;
-    // Without a context the source's own are meant.
+    // The context defaults to `mo`.
     let context = *selection.context.get_or_insert(Context::Mo);
     match (context, selection.source) {
         (Context::Mo, None) => Err(ApiError::unprocessable("source: is needed unless 'context' is 'tenant'")),
@@ -167,7 +167,7 @@ pub(crate) async fn delete_by_query(State(app): AppState, caller: Caller, uri: U
     }
 }
 
-/// The deleted objects' subscriptions are out of force; their rows went with the objects'.
+/// Deactivates the subscriptions of deleted objects. Their rows were deleted along with the objects.
 pub(crate) fn forget_sources(app: &App, tenant: &Tenant, sources: &BTreeSet<u64>) {
     let of_deleted = |subscription: &Subscription| subscription.source.is_some_and(|id| sources.contains(&id));
     for subscription in app.index.list(tenant, of_deleted) {
@@ -186,7 +186,7 @@ fn render_in_force(app: &App, caller: &Caller, subscription: &Subscription) -> S
     render(app, caller, subscription, &extension)
 }
 
-/// Refuses what has no place. The tenant may have been removed since the caller was let in.
+/// Checks that the subscription can be created. The tenant may have been removed since the caller authenticated.
 fn check(app: &App, tenant: &Tenant, new: &Subscription) -> Result<(), ApiError> {
     if !app.auth.knows(tenant) {
         return Err(AuthError::BadCredentials.into());

@@ -17,29 +17,29 @@ use crate::cumulocity::{App, AppState};
 use crate::http::caller::{Caller, peer};
 use crate::http::request::{json_limits, parameter, query, read_body};
 
-/// What a token lives for when the request does not say.
+/// The lifetime of a token if the request specifies none.
 const DEFAULT_MINUTES: u64 = 1440;
 
-/// POST of `/notification2/token`.
+/// POST `/notification2/token`: issues a token.
 pub(crate) async fn create(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::Notification2Admin)?.tenant;
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let (claims, minutes) = read(&Members::parse(&body, &json_limits(&app.config))?, tenant)?;
     let token = app.tokens.mint(&claims, minutes, app.clock.now_ms()).map_err(|error| {
-        tracing::error!(%error, "a token could not be made");
+        tracing::error!(%error, "failed to issue a token");
         ApiError::from(error)
     })?;
     let body = serde_json::json!({"token": token}).to_string();
     Ok(([(CONTENT_TYPE, "application/json")], body).into_response())
 }
 
-/// Reads a token request. JSON null counts as absent; `signed` is accepted and ignored, since every token is signed.
+/// Parses a token request. JSON null counts as absent. `signed` is accepted but ignored, because every token is signed.
 fn read(wanted: &Members<'_>, tenant: &Tenant) -> Result<(ConsumerClaims, u64), Invalid> {
     const KNOWN: [&str; 7] =
         ["subscriber", "subscription", "expiresInMinutes", "shared", "nonPersistent", "signed", "type"];
     if let Some(unknown) = wanted.iter().find(|member| !KNOWN.contains(&&*member.name)) {
-        return Err(Invalid::new(&unknown.name, "is not a known member of a token request"));
+        return Err(Invalid::new(&unknown.name, "is not a known field of a token request"));
     }
     let name = |field: &str| {
         let missing = || Invalid::new("", format!("Following mandatory fields should be included: {field}"));
@@ -64,7 +64,7 @@ fn read(wanted: &Members<'_>, tenant: &Tenant) -> Result<(ConsumerClaims, u64), 
     Ok((claims, minutes))
 }
 
-/// GET of `/notification2/token?token=…`: the claims of a token that is valid, as the Java client asks for them.
+/// GET `/notification2/token?token=…`: returns the claims of a valid token. The Java client uses this.
 pub(crate) async fn get(State(app): AppState, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
     caller.require(Role::Notification2Admin)?;
     let query = query(&uri);
@@ -73,7 +73,7 @@ pub(crate) async fn get(State(app): AppState, caller: Caller, uri: Uri) -> Resul
     Ok(([(CONTENT_TYPE, "application/json")], claims).into_response())
 }
 
-/// POST of `/notification2/unsubscribe?token=…`. The token is the credential, even an expired one.
+/// POST `/notification2/unsubscribe?token=…`. The token is the credential, even if it has expired.
 pub(crate) async fn unsubscribe(State(app): AppState, request: Parts) -> Result<Response, ApiError> {
     let claims = match verify(&app, &request.uri) {
         Ok(claims) => claims,
@@ -85,13 +85,13 @@ pub(crate) async fn unsubscribe(State(app): AppState, request: Parts) -> Result<
     if app.writer.unsubscribe(topic, &claims.subscriber).await? {
         Ok(([(CONTENT_TYPE, "application/json")], r#"{"result":"DONE"}"#).into_response())
     } else {
-        // Clients take a 5xx, and nothing else, for "was unsubscribed before".
+        // Clients only recognise a 5xx status as "already unsubscribed".
         let message = format!("There is no subscriber '{}' on topic '{}'.", claims.subscriber, claims.subscription);
         Err(ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "reliable-notification/Not Found", message))
     }
 }
 
-/// Why a request is not a consumer's.
+/// Why a request has no valid consumer token.
 pub(crate) enum Unverified {
     /// There is no `token` parameter.
     Missing,
@@ -100,7 +100,7 @@ pub(crate) enum Unverified {
 }
 
 impl Unverified {
-    /// The refusal, which is counted.
+    /// Counts the failed login and returns the error response.
     pub(crate) async fn refuse(self, app: &App, peer: &ClientConnection) -> ApiError {
         match self {
             Self::Missing => {
@@ -123,7 +123,7 @@ pub(crate) async fn count_refused(app: &App, peer: &ClientConnection, error: &To
     }
 }
 
-/// The claims of the `token` parameter.
+/// Verifies the `token` parameter and returns its claims.
 pub(crate) fn verify(app: &App, uri: &Uri) -> Result<ConsumerClaims, Unverified> {
     let query = query(uri);
     let token = parameter(&query, "token").ok_or(Unverified::Missing)?;

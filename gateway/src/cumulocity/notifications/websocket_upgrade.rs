@@ -1,4 +1,4 @@
-//! `/notification2/consumer`: the upgrade to the WebSocket of a consumer.
+//! `/notification2/consumer`: upgrades a request to a consumer WebSocket.
 
 use std::time::Duration;
 
@@ -24,10 +24,10 @@ use crate::line::delivery::Delivery;
 use crate::line::websocket;
 use crate::line::websocket::Conditions;
 
-/// Longest `consumer` name, in characters.
+/// Maximum length of the `consumer` parameter.
 const NAME_CHARS: usize = 255;
 
-/// GET with an upgrade. Who may not connect is refused here, with a status, before there is a WebSocket.
+/// GET with an upgrade. Clients that may not connect get an HTTP error before the upgrade.
 pub(crate) async fn connect(State(app): AppState, mut request: Request) -> Result<Response, ApiError> {
     upgrade::check_request(&request)?;
     let peer = peer(request.extensions())?.clone();
@@ -41,13 +41,13 @@ pub(crate) async fn connect(State(app): AppState, mut request: Request) -> Resul
     let attached = app.writer.attach(who).await?;
     let idle = Duration::from_secs(app.config.consumer.idle_seconds);
     let conditions = Conditions { idle, stopping: app.stopping.clone() };
-    // What waits may be longer than the limit that holds now.
+    // Queued messages may exceed the current limit.
     let frame_bytes = app.config.limits.frame_bytes.max(attached.topic().longest() + HEADER_BYTES);
     let writer = app.writer.clone();
     let delivery = Delivery::new(attached, app.bodies.clone(), &app.epochs);
     let upgrade = hyper::upgrade::on(&mut request);
     app.consumers.spawn(async move {
-        // A peer that is gone by now gives its place back.
+        // If the peer has already gone, dropping `delivery` detaches it from the consumer.
         let Ok(upgraded) = upgrade.await else { return };
         let config = Some(websocket::config(frame_bytes));
         let _connected = Connected::new("websocket");
@@ -57,7 +57,8 @@ pub(crate) async fn connect(State(app): AppState, mut request: Request) -> Resul
     Ok(answer)
 }
 
-/// The `consumer` parameter: a name that makes sources stick to this client of a shared consumer. Without it, a name that nobody else has.
+/// Returns the `consumer` parameter, which keeps sources assigned to the same client of a shared consumer. Defaults to
+/// a unique random name.
 fn member_name(uri: &Uri) -> Result<Box<str>, ApiError> {
     let query = query(uri);
     let Some((_, name)) = query.iter().find(|(key, _)| key == "consumer") else {
@@ -68,7 +69,7 @@ fn member_name(uri: &Uri) -> Result<Box<str>, ApiError> {
     } else if name.chars().count() > NAME_CHARS {
         Err(Problem::bad_request("consumer: must have at most 255 characters").into())
     } else if name.chars().any(char::is_control) {
-        Err(Problem::bad_request("consumer: must not hold control characters").into())
+        Err(Problem::bad_request("consumer: must not contain control characters").into())
     } else {
         Ok((&**name).into())
     }

@@ -1,4 +1,4 @@
-//! Agents: devices that carry out the operations of what is below them.
+//! Agents: devices that execute operations for their descendants.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -18,8 +18,8 @@ use crate::http::request::list_turn;
 /// The parameter that names an agent.
 pub(crate) const PARAMETER: &str = "agentId";
 
-/// Narrows `filter` to the operations of an agent, if the parameters name one: its own, and those of all that is below it and has no
-/// nearer agent.
+/// Restricts `filter` to the operations of the agent in the query, if any: its own, and those of descendants that have
+/// no nearer agent.
 pub(crate) async fn narrowed(app: &App, query: &Query<'_>, filter: Filter) -> Result<Filter, ApiError> {
     let Some(agent) = id_parameter(query, PARAMETER) else { return Ok(filter) };
     let of_agent = Filter { source: Some(agent), following: Kind::ALL.to_vec(), ..filter.clone() };
@@ -27,7 +27,7 @@ pub(crate) async fn narrowed(app: &App, query: &Query<'_>, filter: Filter) -> Re
     let mut of_agent = of_agent.follow(&app.sources, most)?;
     let others = agents_among(app, &of_agent.below).await?;
     if !others.is_empty() {
-        // With the others it was not too much.
+        // Cannot exceed the limit, because the larger set did not.
         of_agent.below = app.sources.below_without(agent, &others, most).unwrap_or_default();
     }
     Ok(match filter.source {
@@ -37,13 +37,13 @@ pub(crate) async fn narrowed(app: &App, query: &Query<'_>, filter: Filter) -> Re
     })
 }
 
-/// Those of `ids` that are agents.
+/// Returns those of `ids` that are agents.
 async fn agents_among(app: &App, ids: &[u64]) -> Result<Vec<u64>, ApiError> {
     if ids.is_empty() {
         return Ok(Vec::new());
     }
     let mut store = list_turn(app).await?;
-    // Most objects do not hold the name at all, and need not be parsed.
+    // Most objects do not contain the name at all, so avoid parsing them.
     let agents: Vec<i64> = sqlx::query_scalar(
         "SELECT id FROM managed_object WHERE id IN (SELECT value FROM json_each(?))
          AND CASE WHEN instr(body, 'com_cumulocity_model_Agent') > 0
@@ -55,7 +55,7 @@ async fn agents_among(app: &App, ids: &[u64]) -> Result<Vec<u64>, ApiError> {
     Ok(agents.into_iter().map(i64::cast_unsigned).collect())
 }
 
-/// The external ids of the devices of these operations, as `/identity` answers them, by device.
+/// Returns the external ids of the operations' devices in the format of `/identity`, by device.
 pub(crate) async fn external_ids(
     app: &App,
     caller: &Caller,

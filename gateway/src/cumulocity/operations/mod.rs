@@ -1,4 +1,4 @@
-//! `/devicecontrol`: what an operation is, and the requests for them.
+//! `/devicecontrol`: the operation model and its REST API.
 
 pub(crate) mod agents;
 pub mod operation;

@@ -1,4 +1,5 @@
-//! Operations: `{"deviceId",FRAGMENT:…,"description"}`, what a device is asked to do and what became of it.
+//! Operations: `{"deviceId",FRAGMENT:…,"description"}`. An operation is a command for a device, together with its
+//! status.
 
 use bytes::Bytes;
 use sqlx::Row as _;
@@ -16,15 +17,15 @@ use crate::cumulocity::error::ApiError;
 use crate::cumulocity::fields::{check_name, id_value, missing, push_decimal, push_text, scalar_text};
 use crate::cumulocity::paging::Query;
 
-/// How the API calls its objects.
+/// The names that the API uses for operations.
 pub const NAMES: Names = Names { one: "operation", collection: "operationcollection", many: "operations" };
-/// The parameters that select operations.
+/// The query parameters that filter operations.
 pub const PARAMETERS: &[&str] = &["deviceId", "agentId", "status", "fragmentType", "dateFrom", "dateTo", "revert"];
-/// The states of an operation, the first one is that of a new one.
+/// All statuses. New operations have the first.
 const STATUSES: [&str; 4] = ["PENDING", "EXECUTING", "SUCCESSFUL", FAILED];
 const FAILED: &str = "FAILED";
 const PATH: &str = "/devicecontrol/operations/";
-/// Members that the gateway sets when an operation is created; a client's are ignored.
+/// Fields that the gateway sets on creation. Values from clients are ignored.
 const SET_HERE: [&str; 7] = ["id", "self", "deviceId", "deviceName", "creationTime", "status", "failureReason"];
 const RULES: Rules = Rules {
     ignored: &["id", "self", "deviceName"],
@@ -33,27 +34,27 @@ const RULES: Rules = Rules {
     texts: &["description", "failureReason"],
 };
 
-/// An operation as it is stored.
+/// A stored operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// Its id.
+    /// The operation id.
     pub id: u64,
-    /// The device; whether it exists is for the caller to check.
+    /// The device id. The caller must check that the device exists.
     pub device: u64,
-    /// `type`, if it has one; it also stands in the body.
+    /// `type`, if any. It is also in the body.
     pub kind: Option<Box<str>>,
-    /// When it was created, in milliseconds since 1970.
+    /// Creation time, in milliseconds since 1970.
     pub created_ms: i64,
-    /// PENDING, EXECUTING, SUCCESSFUL or FAILED; it also stands in the body.
+    /// PENDING, EXECUTING, SUCCESSFUL or FAILED. It is also in the body.
     pub status: Box<str>,
-    /// All members that the client set, and `status`, on one line, in order, without the braces.
+    /// All client fields and `status`: one line of JSON in the client's order, without the braces.
     pub body: Bytes,
 }
 
-/// Reads the body of a POST as the operation `id`.
+/// Parses the body of a POST into an operation with this `id`.
 ///
 /// # Errors
-/// Names the first member that is wrong, or the mandatory one that is missing.
+/// Names the first invalid field, or the missing `deviceId`.
 pub fn parse(body: &[u8], id: u64, now_ms: i64, limits: &Limits) -> Result<Operation, Invalid> {
     let members = Members::parse(body, limits)?;
     let device = members.get("deviceId").ok_or_else(|| missing(&[("deviceId", false)]))?;
@@ -71,15 +72,17 @@ pub fn parse(body: &[u8], id: u64, now_ms: i64, limits: &Limits) -> Result<Opera
     Ok(Operation { id, device, kind, created_ms: now_ms, status: STATUSES[0].into(), body: rest.into() })
 }
 
-/// Filters match against this; operations need none, so that a `type` that is no string is a fragment.
+/// Returns the type that filters match. It is optional for operations, so a `type` that is not a string counts as a
+/// fragment.
 fn kind(raw: Option<&str>) -> Option<Box<str>> {
     json::string(raw?, "type").ok().map(Box::from)
 }
 
-/// Reads the filter's parameters but for `agentId`; the first of several with one name counts, unknown ones are left alone.
+/// Parses the filter parameters, except `agentId`. The first of a repeated parameter wins, and unknown parameters are
+/// ignored.
 ///
 /// # Errors
-/// Names the parameter whose value cannot be used.
+/// Names the parameter with an invalid value.
 pub fn filter(query: &Query<'_>) -> Result<Filter, ApiError> {
     if given(query, "bulkOperationId").is_some() {
         return Err(Invalid::new("bulkOperationId", "this gateway has no bulk operations").into());
@@ -93,12 +96,12 @@ pub fn filter(query: &Query<'_>) -> Result<Filter, ApiError> {
 }
 
 impl Operation {
-    /// The operation after a PUT with `patch`, which has to hold a status; a device adds what came of it to the fragments. Why it
-    /// failed is forgotten once it has another status.
+    /// Applies the `patch` of a PUT, which must contain a status. Devices add their results to the fragments. The
+    /// stored `failureReason` is removed when the status is not FAILED.
     ///
     /// # Errors
-    /// Names the member that is missing, wrong or cannot be changed; an operation that would pass `limits.members` or a body of
-    /// `max_bytes` is refused.
+    /// Names the missing, invalid or immutable field. Also fails if the operation would exceed `limits.members` or
+    /// `max_bytes`.
     pub fn merge(&self, patch: &[u8], limits: &Limits, max_bytes: usize) -> Result<Self, Invalid> {
         const REASON: &str = "failureReason";
         let patch = Members::parse(patch, limits)?;
@@ -114,9 +117,9 @@ impl Operation {
         Ok(Self { kind, status: status.into(), body, ..*self })
     }
 
-    /// Appends the operation as clients get it, one line; the body of its notifications is the same text.
+    /// Appends the operation as one line of JSON, as used in both responses and notifications.
     ///
-    /// `name` is that of the device. `base_url` has no slash at its end.
+    /// `name` is the device's name. `base_url` has no trailing slash.
     pub fn render(&self, name: Option<&str>, base_url: &str, out: &mut Vec<u8>) {
         object::open(self.id, base_url, PATH, out);
         out.extend_from_slice(b",\"deviceId\":\"");

@@ -47,7 +47,7 @@ impl ApiObject for Operation {
     }
 }
 
-/// GET of a page. Whoever asks for the operations of an agent gets the external ids of their devices, too.
+/// GET: returns a page. With `agentId`, each operation also includes the external ids of its device.
 pub(crate) async fn list(
     State(app): AppState,
     caller: Caller,
@@ -74,7 +74,7 @@ pub(crate) async fn list(
     }))
 }
 
-/// DELETE of all that the parameters select.
+/// DELETE: deletes all operations that match the query parameters.
 pub(crate) async fn delete_all(
     State(app): AppState,
     caller: Caller,
@@ -89,7 +89,7 @@ pub(crate) async fn delete_all(
     delete_selected::<Operation>(&app, tenant, mode, filter).await
 }
 
-/// POST.
+/// POST: creates an operation.
 pub(crate) async fn create(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
     let Received { headers, mode, body } = API.receive_one(&app, request).await?;
     let (id, body) = store(&app, &caller, mode, &body).await?;
@@ -98,7 +98,7 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
     Ok(reply.respond(&headers, || body.to_vec()))
 }
 
-/// Stores and forwards a new operation, whichever way it came; returns its id and body.
+/// Stores and forwards a new operation, for any protocol. Returns its id and body.
 pub(crate) async fn store(app: &App, caller: &Caller, mode: Processing, body: &[u8]) -> Result<(u64, Bytes), ApiError> {
     let tenant = &caller.principal.tenant;
     let id = app.ids.take(1, &app.writer).await?;
@@ -122,12 +122,12 @@ pub(crate) async fn store(app: &App, caller: &Caller, mode: Processing, body: &[
     Ok((id, body))
 }
 
-/// Refuses an operation for a device that the tenant does not have.
+/// Rejects an operation whose device does not exist in the tenant.
 pub(crate) fn check_device(app: &App, tenant: &Tenant, device: u64) -> Result<(), ApiError> {
     if app.sources.exists(tenant, device) { Ok(()) } else { Err(API.unknown_source("deviceId", device)) }
 }
 
-/// PUT of the status, and of what the device has to say to it.
+/// PUT: updates the status and any results that the device reports.
 pub(crate) async fn update(
     State(app): AppState,
     caller: Caller,
@@ -171,7 +171,7 @@ async fn submit(
     line.messages.push(API.message(tenant, action, operation.device, operation.kind.clone(), time, body));
     app.pipeline.submit(tenant, line).await?;
     if action == Action::Create {
-        // Nobody may be connected.
+        // Sending fails if no device is connected, which is fine.
         let _ = app.new_operations.send(operation.device);
     }
     Ok(())

@@ -41,7 +41,9 @@ pub(crate) fn track_across_restarts(app: Arc<App>) -> impl Future<Output = ()> {
     async move {
         let mut state = match SilenceState::restore(&app, started_ms).await {
             Ok(state) => state,
-            Err(error) => return tracing::warn!(%error, "the silence of devices in earlier runs could not be read"),
+            Err(error) => {
+                return tracing::warn!(%error, "failed to read how long devices were silent before the restart");
+            }
         };
         let mut is_stopping = false;
         while !is_stopping {
@@ -50,7 +52,7 @@ pub(crate) fn track_across_restarts(app: Arc<App>) -> impl Future<Output = ()> {
             match state.save(&app, &silent, is_stopping).await {
                 Ok(()) if silent.is_empty() => return,
                 Ok(()) => {}
-                Err(error) => tracing::debug!(%error, "the silence of devices could not be recorded"),
+                Err(error) => tracing::debug!(%error, "failed to record how long devices have been silent"),
             }
         }
     }
@@ -68,7 +70,7 @@ impl SilenceState {
         Ok(Self { started_ms, base_ms, devices: rows.into_iter().map(|(id, _)| id).collect(), saved_ms: 0 })
     }
 
-    /// `silent` has the interval of each device that is still silent.
+    /// `silent` maps each device that is still silent to its interval.
     async fn save(&mut self, app: &App, silent: &HashMap<u64, i64>, is_stopping: bool) -> Result<(), Refused> {
         let uptime_ms = app.clock.running_ms() - self.started_ms;
         let is_due = |interval_ms: i64| is_stopping || uptime_ms >= (interval_ms / 8).min(MAX_RECORD_DELAY_MS);

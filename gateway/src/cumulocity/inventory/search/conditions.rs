@@ -1,5 +1,6 @@
-//! What of a query the store can check by itself: it knows ids, times, names, types and owners, and which members an object has (tables
-//! `managed_object_key` and `managed_object_shape`). The rest is checked on the objects that it finds.
+//! Pushes parts of a query down to SQL. The tables `managed_object_key` and `managed_object_shape` hold ids, times,
+//! names, types, owners and the field names of each object. The rest of the query is evaluated on the objects that SQL
+//! returns.
 
 use sqlx::{QueryBuilder, Sqlite};
 
@@ -7,16 +8,16 @@ use super::property::{Property, Value};
 use super::query_language::{Comparison, Expression, Order};
 use crate::cumulocity::device_data::stored::id_list;
 
-/// An expression in two parts, which together mean the same.
+/// An expression split into two parts whose conjunction is equivalent to it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Split {
-    /// What the store can check.
+    /// The part that SQL evaluates.
     pub stored: Option<Expression>,
-    /// What has to be checked on each object that the store finds; it may repeat the first part.
+    /// The part to evaluate on each object that SQL returns. It may overlap with `pushdown`.
     pub rest: Option<Expression>,
 }
 
-/// Splits an expression.
+/// Splits an expression into the part for SQL and the rest.
 #[must_use]
 pub fn split(expression: &Expression) -> Split {
     let whole = || Some(expression.clone());
@@ -50,7 +51,7 @@ pub fn split(expression: &Expression) -> Split {
     }
 }
 
-/// The property as SQL over `managed_object_key AS key`, if the store knows it.
+/// Returns the property as SQL over `managed_object_key AS key`, if it is available in SQL.
 #[must_use]
 pub fn column(property: &Property) -> Option<&'static str> {
     match property {
@@ -66,7 +67,7 @@ pub fn column(property: &Property) -> Option<&'static str> {
     }
 }
 
-/// Appends a condition on objects of the tenant that [`split`] has found to be the store's.
+/// Appends a condition on the tenant's objects. `expression` must be the `pushdown` part from [`split`].
 pub fn push_condition(expression: &Expression, tenant: &str, sql: &mut QueryBuilder<Sqlite>) {
     match expression {
         Expression::And(all) => push_chain(all, (" AND ", "1"), tenant, sql),
@@ -74,7 +75,7 @@ pub fn push_condition(expression: &Expression, tenant: &str, sql: &mut QueryBuil
         Expression::Not(one) => {
             sql.push("(");
             push_condition(one, tenant, sql);
-            // A property that is not there makes a comparison neither true nor false.
+            // A comparison with a missing property is NULL, which a plain NOT would leave NULL.
             sql.push(") IS NOT TRUE");
         }
         Expression::Is(property, comparison, value) => push_comparison(property, *comparison, value, sql),
@@ -129,12 +130,12 @@ fn push_comparison(property: &Property, comparison: Comparison, value: &Value<'_
         (Property::At(_), Value::Text(text)) => {
             sql.push(column).push(operator).push_bind(text.to_string());
         }
-        // Of another kind.
+        // The types differ.
         _ => _ = sql.push("0"),
     }
 }
 
-/// Appends an order by properties that the store knows.
+/// Appends ORDER BY. All properties must be available in SQL.
 pub fn push_order(order: &[Order], sql: &mut QueryBuilder<Sqlite>) {
     sql.push(" ORDER BY ");
     for Order { by, descending } in order {

@@ -1,4 +1,4 @@
-//! The parameters by which a request selects and sorts managed objects.
+//! The query parameters that filter and sort managed objects.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,32 +14,32 @@ use crate::cumulocity::inventory::relation::{Kind, Relation, Side};
 use crate::cumulocity::paging as page;
 use crate::cumulocity::paging::{flag, parameter};
 
-/// Ids that `ids` may name.
+/// Maximum number of ids in the `ids` parameter.
 const MAX_IDS: usize = 2000;
 
-/// Which objects of a tenant a request wants, and in which order.
+/// Selects and orders managed objects of a tenant.
 #[derive(Clone, Debug, Default)]
 pub struct Filter {
-    /// What they fulfil, all of it.
+    /// The conditions that must all hold.
     pub all: Vec<Expression>,
-    /// `onlyRoots`: those that are nobody's children.
+    /// `onlyRoots`: only objects without a parent.
     pub only_roots: bool,
-    /// What they are sorted by before their ids.
+    /// The sort keys. Ties are broken by id.
     pub order: Vec<Order>,
 }
 
 impl Filter {
-    /// All objects, the newest first.
+    /// Selects all objects, newest first.
     #[must_use]
     pub fn newest_first() -> Self {
         Self { order: vec![Order { by: Property::Id, descending: true }], ..Self::default() }
     }
 
-    /// Reads the parameters; the first of several with one name counts, unknown ones are left alone. With a query only `text` and
-    /// `onlyRoots` count beside it, as on the platform.
+    /// Parses the parameters. The first of a repeated parameter wins, and unknown parameters are ignored. As in
+    /// Cumulocity, a query combines only with `text` and `onlyRoots`.
     ///
     /// # Errors
-    /// Names the parameter whose value cannot be used.
+    /// Names the parameter with an invalid value.
     pub fn parse(query: &page::Query<'_>, sources: &Sources) -> Result<Self, Invalid> {
         let mut filter = Self::parse_query(query, sources)?;
         let words = text_parameter(query, "text")?.map(|text| Words::parse(&text)).transpose()?;
@@ -69,10 +69,10 @@ impl Filter {
         Ok(filter)
     }
 
-    /// Reads the parameters that lists of children have, too: `query` or, without it, `q`, which is a query for devices.
+    /// Parses the parameters that lists of children also accept: `query`, or else `q`, which matches only devices.
     ///
     /// # Errors
-    /// Says what is not understood and where.
+    /// Describes the syntax error and its position.
     pub fn parse_query(query: &page::Query<'_>, sources: &Sources) -> Result<Self, Invalid> {
         let (text, devices) = match (parameter(query, "query"), parameter(query, "q")) {
             (Some(text), _) => (text, false),
@@ -84,13 +84,13 @@ impl Filter {
         Ok(Self { all: devices.into_iter().chain(filter).collect(), order, ..Self::default() })
     }
 
-    /// Wants no others than these.
+    /// Restricts the result to these ids.
     pub fn narrow(&mut self, ids: BTreeSet<u64>) {
         self.all.push(Expression::Among(Arc::new(ids)));
     }
 }
 
-/// Reads ids that are separated by commas.
+/// Parses comma-separated ids.
 pub(crate) fn parse_ids(text: &str) -> Result<BTreeSet<u64>, Invalid> {
     let mut ids = BTreeSet::new();
     for id in text.split(',') {

@@ -1,7 +1,8 @@
-//! Reading a page of managed objects, with bounded work and memory.
+//! Reads a page of managed objects with bounded work and memory.
 //!
-//! The store finds ids, and sorts them where it can. What it cannot check or sort by is read from the objects, some hundred at a time.
-//! For each of these steps a list waits for its turn, so that a long one holds up no others.
+//! SQL finds the ids and sorts them where it can. Conditions and sort keys that SQL cannot handle are evaluated on the
+//! objects, a few hundred at a time. Each of these steps queues for a connection again, so a long list does not block
+//! others.
 
 use std::cmp::Ordering;
 use std::collections::HashMap;
@@ -21,10 +22,10 @@ use crate::cumulocity::inventory::managed_object::ManagedObject;
 use crate::cumulocity::paging::PageRequest;
 use crate::store::LongReads;
 
-/// Objects that are read at a time: a few milliseconds' work.
+/// Objects per step, which is a few milliseconds of work.
 const CHUNK: usize = 200;
 
-/// Reads a page whose stored bodies have at most `max_bytes` together.
+/// Reads a page whose stored bodies total at most `max_bytes`.
 ///
 /// # Errors
 /// See [`ListError`].
@@ -40,7 +41,7 @@ pub async fn list(
     Ok(Listed { objects, more: found.more, total: found.total })
 }
 
-/// Counts the objects that `filter` selects.
+/// Counts the objects that match `filter`.
 ///
 /// # Errors
 /// See [`ListError`].
@@ -49,7 +50,6 @@ pub async fn count(store: &LongReads, tenant: &str, filter: &Filter) -> Result<u
     Ok(find(store, tenant, filter, &page).await?.total.unwrap_or_default())
 }
 
-/// Finds the ids of a page.
 async fn find(store: &LongReads, tenant: &str, filter: &Filter, page: &PageRequest) -> Result<Listed<u64>, ListError> {
     let deadline = Instant::now() + store.limit();
     let mut split = split(&Expression::And(filter.all.clone()));
@@ -59,7 +59,7 @@ async fn find(store: &LongReads, tenant: &str, filter: &Filter, page: &PageReque
     let is_sorted = filter.order.iter().all(|order| column(&order.by).is_some());
     push_order(if is_sorted { &filter.order } else { &[] }, &mut sql);
     if is_sorted && split.rest.is_none() {
-        // One row past the page tells whether there is a next one.
+        // One extra row shows whether there is a next page.
         sql.push(" LIMIT ").push_bind(i64::from(page.size) + 1);
         sql.push(" OFFSET ").push_bind(page.offset().cast_signed());
         let mut objects = ids(&mut connection, &mut sql).await?;
@@ -96,13 +96,13 @@ async fn find(store: &LongReads, tenant: &str, filter: &Filter, page: &PageReque
         if selection.is_enough() {
             break;
         }
-        // Many chunks in a row may come without a pause.
+        // Many chunks in a row may complete without ever yielding.
         tokio::task::yield_now().await;
     }
     Ok(selection.page())
 }
 
-/// Everything from `FROM` to the conditions that the store checks.
+/// Appends the FROM and WHERE clauses.
 fn push_where(tenant: &str, filter: &Filter, stored: Option<&Expression>, sql: &mut QueryBuilder<Sqlite>) {
     sql.push(" FROM managed_object_key AS key WHERE key.tenant = ").push_bind(tenant.to_owned());
     if let Some(stored) = stored {
@@ -115,13 +115,13 @@ fn push_where(tenant: &str, filter: &Filter, stored: Option<&Expression>, sql: &
     }
 }
 
-/// The ids that a statement selects.
+/// Runs a statement that selects ids.
 pub(crate) async fn ids(store: &mut SqliteConnection, sql: &mut QueryBuilder<Sqlite>) -> sqlx::Result<Vec<u64>> {
     let ids: Vec<i64> = sql.build_query_scalar().fetch_all(store).await?;
     Ok(ids.into_iter().map(i64::cast_unsigned).collect())
 }
 
-/// Reads those of the objects that fulfil `rest`: the values by which they are sorted.
+/// Returns the sort keys of the objects in `ids` that match `residual`.
 async fn look(
     store: &mut SqliteConnection,
     ids: &[u64],
@@ -143,7 +143,7 @@ async fn look(
     Ok(looks)
 }
 
-/// Reads the objects in the order of `ids`; those that are gone meanwhile are left out.
+/// Loads the objects in the order of `ids`, skipping any that were deleted in the meantime.
 pub(crate) async fn load(
     store: &mut SqliteConnection,
     ids: &[u64],
@@ -164,12 +164,12 @@ pub(crate) async fn load(
     Ok(ids.iter().filter_map(|id| objects.remove(id)).collect())
 }
 
-/// What is kept of the objects that were looked at: no more than the pages up to the one that is wanted, and that only by ids and the
-/// values to sort by.
+/// Collects one page from the matching objects. It keeps only ids and sort keys, and only up to the end of the
+/// requested page.
 struct Selection<'a> {
     order: &'a [Order],
     page: &'a PageRequest,
-    /// The first ones. Without an order they come sorted, and those before the page are only counted.
+    /// The leading matches. Without sort keys, matches arrive in order, and those before the page are only counted.
     kept: Vec<(Vec<Value<'static>>, u64)>,
     found: u64,
 }
@@ -197,7 +197,7 @@ impl<'a> Selection<'a> {
 
     fn sort(&mut self) {
         let order = self.order;
-        // Stable: what is equal stays in the order of ids.
+        // The sort is stable, so ties stay in id order.
         self.kept.sort_by(|(left, _), (right, _)| {
             let compare = |((order, left), right): ((&Order, &Value<'static>), &Value<'static>)| {
                 if order.descending { right.cmp(left) } else { left.cmp(right) }
@@ -206,7 +206,7 @@ impl<'a> Selection<'a> {
         });
     }
 
-    /// Whether the page and what follows it are known, and nothing else is asked for.
+    /// Whether the scan can stop: the page is full, a next page is known to exist, and no total is requested.
     fn is_enough(&self) -> bool {
         self.order.is_empty() && !self.page.wants_total() && self.found > self.page.offset() + u64::from(self.page.size)
     }
@@ -240,7 +240,7 @@ mod tests {
 
     const MAX_BYTES: usize = 1 << 20;
 
-    /// Objects with ids from 1, created one second after each other.
+    /// Creates a store with these objects, with ids from 1 and creation times one second apart.
     async fn filled(bodies: &[String]) -> (tempfile::TempDir, Store) {
         let place = tempfile::tempdir().unwrap();
         let mut store = Store::open(place.path(), &config::Store::default()).await.unwrap();
@@ -356,7 +356,7 @@ mod tests {
             ("pageSize=300&currentPage=3&query=name+eq+n1+and+a.b+ge+0", 1201, 2, false, None),
             ("pageSize=5&currentPage=2000000000", 0, 0, false, None),
             ("pageSize=5&currentPage=2000000000&query=$orderby=a.b", 0, 0, false, None),
-            // 7 * 172 = 1203 + 1, so that the largest value is that of 1203 - 172.
+            // 7 * 172 = 1203 + 1, so object 1203 - 172 has the largest value.
             (last, 1031, 100, true, None),
             (&format!("{last}&currentPage=13"), 344, 3, false, None),
         ] {
@@ -384,7 +384,7 @@ mod tests {
         assert!(matches!(refused, ListError::TooLong), "{refused}");
     }
 
-    /// What a list request may ask.
+    /// Generates queries.
     fn queries() -> impl Strategy<Value = String> {
         let path = || {
             let paths = ["id", "name", "type", "owner", "creationTime.date", "lastUpdated.date", "size", "tags", "a.b"];
@@ -427,7 +427,7 @@ mod tests {
         })
     }
 
-    /// Whatever part of a query the store checks and sorts by, the result is as if each object had been looked at.
+    /// Whichever part of a query is pushed down to SQL, the result equals that of evaluating it on every object.
     #[tokio::test]
     async fn the_store_finds_what_a_look_at_every_object_finds() {
         let mut runner = TestRunner::deterministic();
@@ -479,7 +479,7 @@ mod tests {
         }
     }
 
-    /// What is asked for most reads no more than it shows, or at least no bodies.
+    /// The most common queries read only the rows that they return, or at least no bodies.
     #[tokio::test]
     async fn lists_take_the_index_that_helps() {
         let (_place, store) = filled(&["{}".to_owned()]).await;

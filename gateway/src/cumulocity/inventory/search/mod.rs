@@ -1,4 +1,4 @@
-//! Finding managed objects: what a request may ask for, and reading a page of it.
+//! Inventory search: filters, the query language, and paging through the results.
 
 pub mod conditions;
 pub mod filter;

@@ -1,4 +1,4 @@
-//! The properties by which managed objects are selected and sorted, and the values that these have.
+//! The properties that managed objects are filtered and sorted by, and their values.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -6,21 +6,21 @@ use std::cmp::Ordering;
 use crate::base::json::Invalid;
 use crate::base::{json, time};
 
-/// Longer texts are sorted by their beginnings, in bytes.
+/// Longer strings are sorted by this many leading bytes.
 const SORTED_BYTES: usize = 256;
-/// What ends a path that asks for a time.
+/// The path suffix that reads a property as a time.
 const DATE: &str = ".date";
 
-/// An object that is looked at.
+/// A borrowed view of the object that a query is evaluated on.
 #[derive(Clone, Copy, Debug)]
 pub struct Seen<'a> {
-    /// Its id.
+    /// The object id.
     pub id: u64,
-    /// When it was created, in milliseconds since 1970.
+    /// Creation time, in milliseconds since 1970.
     pub created_ms: i64,
-    /// When it was last changed.
+    /// Time of the last change.
     pub updated_ms: i64,
-    /// What its client set, as a JSON object.
+    /// The client's fields, as a JSON object.
     pub text: &'a str,
 }
 
@@ -33,38 +33,38 @@ pub enum Property {
     Created,
     /// `lastUpdated.date`
     Updated,
-    /// What the object has at this path, as `c8y_Hardware.model`.
+    /// The value at a path, such as `c8y_Hardware.model`.
     At(Box<str>),
 }
 
-/// A value. They are in the order in which the platform sorts them; those of another kind are never equal.
+/// The value of a property. The variants are in Cumulocity's sort order. Values of different types are never equal.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Value<'a> {
-    /// null, or for sorting that there is no value.
+    /// JSON null. When sorting, also a missing value.
     Null,
     /// A number.
     Number(Number<'a>),
-    /// A string, by its characters' codes.
+    /// A string, ordered by code points.
     Text(Cow<'a, str>),
-    /// false or true.
+    /// A boolean.
     Boolean(bool),
-    /// In milliseconds since 1970.
+    /// A time in milliseconds since 1970.
     Time(i64),
 }
 
-/// A number as it was written. All its digits count.
+/// A number in its original text form, compared without loss of precision.
 #[derive(Clone, Debug)]
 pub struct Number<'a>(Cow<'a, str>);
 
 impl<'a> Number<'a> {
-    /// Reads a JSON number.
+    /// Parses a JSON number.
     #[must_use]
     pub fn parse(text: &'a str) -> Option<Self> {
         text.trim_start_matches('-').starts_with(|first: char| first.is_ascii_digit()).then_some(())?;
         text.parse::<f64>().ok().map(|_| Self(text.into()))
     }
 
-    /// The number as an id in the database. One that is too large counts as the largest.
+    /// Converts the number to a database id, saturating if it is too large.
     #[must_use]
     pub fn id(&self) -> i64 {
         self.0.parse().unwrap_or(i64::MAX)
@@ -74,7 +74,7 @@ impl<'a> Number<'a> {
         Number(self.0.into_owned().into())
     }
 
-    /// Sorting keeps a value of each object in memory, so a very long number is rounded for it.
+    /// Sorting keeps one key per object in memory, so very long numbers are rounded.
     fn sorted(self) -> Number<'static> {
         if self.0.len() <= SORTED_BYTES {
             return self.into_owned();
@@ -111,7 +111,7 @@ impl PartialEq for Number<'_> {
 impl Eq for Number<'_> {}
 
 impl<'a> Value<'a> {
-    /// Reads a JSON value; objects and arrays are none.
+    /// Parses a JSON scalar. Returns `None` for objects and arrays.
     fn read(raw: &'a str) -> Option<Self> {
         match raw.as_bytes().first()? {
             b'"' => json::string(raw, "").ok().map(Self::Text),
@@ -123,19 +123,19 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// A string that is a time, as that.
+    /// Parses a JSON string as a time.
     fn read_time(raw: &'a str) -> Option<Self> {
         let text = json::string(raw, "").ok()?;
         time::parse_partial(&text).ok().map(|(ms, _)| Self::Time(ms))
     }
 
-    /// Whether both are of the same kind.
+    /// Whether both values have the same type.
     #[must_use]
     pub fn is_like(&self, other: &Self) -> bool {
         std::mem::discriminant(self) == std::mem::discriminant(other)
     }
 
-    /// The value without the object, and no longer than sorting needs it.
+    /// Returns an owned value, truncated to the length that sorting uses.
     fn sorted(self) -> Value<'static> {
         match self {
             Self::Null => Value::Null,
@@ -148,11 +148,11 @@ impl<'a> Value<'a> {
 }
 
 impl Property {
-    /// The property that a query names.
+    /// Returns the property that a path in a query refers to.
     #[must_use]
     pub fn named(path: &str) -> Self {
         match path {
-            // go-c8y-cli pages by `_id`, which is its name in Cumulocity's database.
+            // go-c8y-cli pages by `_id`, the name of the id in Cumulocity's database.
             "id" | "_id" => Self::Id,
             "creationTime.date" => Self::Created,
             "lastUpdated.date" => Self::Updated,
@@ -160,7 +160,7 @@ impl Property {
         }
     }
 
-    /// Whether the property always is a text.
+    /// Whether the property is always a string.
     fn is_text(&self) -> bool {
         matches!(self, Self::At(path) if matches!(&**path, "name" | "type" | "owner"))
     }
@@ -174,16 +174,16 @@ impl Property {
         }
     }
 
-    /// What a query compares the property with: a text in quotes, or a word.
+    /// Parses the literal that a query compares this property with: a quoted string or a bare word.
     ///
     /// # Errors
-    /// For a time that does not exist.
+    /// If the literal is an invalid date or time.
     pub fn literal(&self, text: String, is_quoted: bool) -> Result<Value<'static>, Invalid> {
         if *self == Self::Id {
             return Ok(text.parse::<u64>().map_or(Value::Text(text.into()), |id| Value::Number(id.into())));
         }
         if self.is_time() && is_date_and_time(&text) {
-            // A `+` that was not encoded has become a blank.
+            // An unencoded `+` in the URL has become a space.
             let told = time::parse_partial(&text.replace(' ', "+")).map(|(ms, _)| ms);
             return told.map(Value::Time).map_err(|error| Invalid::new("query", format!("{text}: {error}")));
         }
@@ -192,14 +192,14 @@ impl Property {
             "null" => Some(Value::Null),
             "true" => Some(Value::Boolean(true)),
             "false" => Some(Value::Boolean(false)),
-            // As in `2.5d` and `5f`.
+            // Numbers may have a type suffix, as in `2.5d` and `5f`.
             text => Number::parse(text.trim_end_matches(['d', 'f', 'l', 'D', 'F', 'L']))
                 .map(|number| Value::Number(number.into_owned())),
         };
         Ok(word.unwrap_or_else(|| Value::Text(text.into())))
     }
 
-    /// Calls `each` with all values that the property has: those of an array one by one.
+    /// Calls `visit` with each value of the property. Arrays are flattened.
     pub fn each_value(&self, object: &Seen<'_>, each: &mut dyn FnMut(Value<'_>)) {
         match self {
             Self::Id => each(Value::Number(object.id.into())),
@@ -217,7 +217,7 @@ impl Property {
         }
     }
 
-    /// The value by which the object is sorted: of several the first in that order.
+    /// Returns the object's sort key. If the property has several values, this is the one that sorts first.
     #[must_use]
     pub fn sorted(&self, object: &Seen<'_>, descending: bool) -> Value<'static> {
         let mut first = None;
@@ -231,7 +231,7 @@ impl Property {
     }
 }
 
-/// Whether the object has something at this path.
+/// Whether the object has a value at this path.
 #[must_use]
 pub fn has(object: &Seen<'_>, path: &str) -> bool {
     let mut found = false;
@@ -239,19 +239,20 @@ pub fn has(object: &Seen<'_>, path: &str) -> bool {
     found
 }
 
-/// Whether the text begins as `2026-01-01T00:00` does.
+/// Whether the text starts with the pattern of `2026-01-01T00:00`.
 fn is_date_and_time(text: &str) -> bool {
     let form = "0000-00-00T00:00".bytes();
     text.len() >= form.len()
         && form.zip(text.bytes()).all(|(form, byte)| if form == b'0' { byte.is_ascii_digit() } else { byte == form })
 }
 
-/// Calls `each` with every JSON value to which the path leads. It leads through the elements of arrays, and a name may have dots, too.
+/// Calls `visit` with every JSON value at `path`. The path descends into array elements, and field names may contain
+/// dots.
 fn reach<'a>(raw: &'a str, path: &str, each: &mut dyn FnMut(&'a str)) {
     if path.is_empty() {
         each(raw);
     }
-    // What is stored was checked when it came: the walks do not fail.
+    // Stored JSON was validated on arrival, so the iteration cannot fail.
     let _ = match raw.as_bytes().first() {
         Some(b'[') => json::each_element(raw, |raw| {
             reach(raw, path, each);

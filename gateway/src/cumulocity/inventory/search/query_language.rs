@@ -1,4 +1,4 @@
-//! The query language of the inventory (Cumulocity OpenAPI, "Query language"):
+//! The inventory query language (Cumulocity OpenAPI, "Query language"):
 //!
 //! ```text
 //! query   = { ["$filter="] [or] | "$orderby=" path ["asc" | "desc"] {"," path ["asc" | "desc"]} }
@@ -8,8 +8,8 @@
 //! function = "has" "(" path ")" | "hasany" "(" path {"," path} ")" | ("bygroupid" | "isinhierarchyof") "(" id ")"
 //! path, id, value = "'" text "'" | word
 //! ```
-//! Each part comes at most once. A quote within a text is doubled; with `eq`, `*` stands for any characters. `text eq` is the text
-//! search. Everything else is refused, with its place.
+//! The filter and the order may each appear once. A quote inside a string is doubled. With `eq`, `*` matches any
+//! characters, and `text eq` is the full-text search. Anything else is rejected with its position.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -23,55 +23,54 @@ use crate::cumulocity::fields::parse_id;
 use crate::cumulocity::inventory::hierarchy::Sources;
 use crate::cumulocity::inventory::relation::{Kind, Relation, Side};
 
-/// Longest query, in bytes.
 const MAX_BYTES: usize = 8192;
-/// Most comparisons in a query, and most properties to sort by.
+/// Maximum number of comparisons and sort keys in a query.
 const MAX_TERMS: usize = 100;
-/// Deepest nesting of parentheses and negations.
+/// Maximum nesting of parentheses and negations.
 const MAX_DEPTH: usize = 32;
-/// The parameter, for errors.
+/// The parameter name in errors.
 const PARAMETER: &str = "query";
 
-/// A query as a whole.
+/// A parsed query.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Query {
-    /// What objects must fulfil; `None` for all of them.
+    /// The condition that objects must meet. `None` matches all objects.
     pub filter: Option<Expression>,
-    /// What they are sorted by; where that is equal or nothing, by id.
+    /// The sort keys. Ties are broken by id.
     pub order: Vec<Order>,
 }
 
-/// A property by which objects are sorted.
+/// One sort key and its direction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Order {
-    /// The property.
+    /// The property to sort by.
     pub by: Property,
-    /// The largest first.
+    /// Whether the largest value comes first.
     pub descending: bool,
 }
 
-/// What an object fulfils or not.
+/// A condition on a managed object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Expression {
-    /// All of these.
+    /// All conditions hold.
     And(Vec<Expression>),
-    /// One of these.
+    /// At least one condition holds.
     Or(Vec<Expression>),
-    /// Not this.
+    /// The condition does not hold.
     Not(Box<Expression>),
-    /// One of the property's values is in that relation to this one, and of its kind.
+    /// A value of the property has the literal's type and satisfies the comparison.
     Is(Property, Comparison, Value<'static>),
-    /// One of the property's values is such a text.
+    /// A string value of the property matches the pattern.
     Matches(Property, Wildcard),
-    /// The object has something at this path.
+    /// The object has a value at this path.
     Has(Box<str>),
-    /// The text search finds the object. Only the store can tell: see [`Self::searches`].
+    /// The full-text search finds the object. Only SQL can evaluate this, see [`Self::text_searches`].
     Contains(Words),
-    /// The object is one of these.
+    /// The object's id is in this set.
     Among(Arc<BTreeSet<u64>>),
 }
 
-/// The relation of a property's value to that of the query.
+/// A comparison operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Comparison {
     /// `eq`
@@ -87,7 +86,7 @@ pub enum Comparison {
 }
 
 impl Comparison {
-    /// All of them, with their words.
+    /// All operators, with their keywords.
     pub const ALL: [(&'static str, Self); 5] = [
         ("eq", Self::Equal),
         ("gt", Self::Greater),
@@ -108,7 +107,7 @@ impl Comparison {
 }
 
 impl Expression {
-    /// Whether `object` fulfils this.
+    /// Evaluates the condition on `object`.
     #[must_use]
     pub fn holds(&self, object: &Seen<'_>) -> bool {
         let any = |property: &Property, matches: &dyn Fn(&Value<'_>) -> bool| {
@@ -133,7 +132,8 @@ impl Expression {
         }
     }
 
-    /// The text searches in it. Whoever asks [`Self::holds`] first replaces them by what they have found.
+    /// Returns the full-text searches in the expression. Replace them with their results before calling
+    /// [`Self::matches`].
     pub(super) fn searches(&mut self) -> Vec<&mut Self> {
         match self {
             Self::And(parts) | Self::Or(parts) => parts.iter_mut().flat_map(Self::searches).collect(),
@@ -145,10 +145,10 @@ impl Expression {
 }
 
 impl Query {
-    /// Reads a query; `sources` knows which objects are in a group or a hierarchy.
+    /// Parses a query. `sources` resolves the members of groups and hierarchies.
     ///
     /// # Errors
-    /// What was expected and where, as `query: a value is expected at character 8`.
+    /// Says what was expected and where, such as `query: a value is expected at character 8`.
     pub fn parse(text: &str, sources: &Sources) -> Result<Self, Invalid> {
         if text.len() > MAX_BYTES {
             return Err(Invalid::new(PARAMETER, format!("is longer than {MAX_BYTES} bytes")));
@@ -183,7 +183,7 @@ impl<'a> Parser<'a> {
         loop {
             self.count_term()?;
             let by = match &*self.path()? {
-                // Only comparisons have to ask for the time of it.
+                // Only comparisons need the `.date` suffix.
                 "creationTime" => Property::Created,
                 "lastUpdated" => Property::Updated,
                 path => Property::named(path),
@@ -230,7 +230,7 @@ impl<'a> Parser<'a> {
             return Err(Invalid::new(PARAMETER, format!("is nested deeper than {MAX_DEPTH} levels")));
         }
         if self.skip("(") {
-            // Clients write `()` when they have nothing to filter by.
+            // Clients send `()` when they have no filter.
             let inner = if self.peek() == Some(')') { Expression::And(Vec::new()) } else { self.or(depth + 1)? };
             self.expect(")")?;
             return Ok(inner);
@@ -296,7 +296,7 @@ impl<'a> Parser<'a> {
         Ok(())
     }
 
-    /// The path of a property or the name of a fragment, in quotes or not.
+    /// Parses a property path or a fragment name, with or without quotes.
     fn path(&mut self) -> Result<String, Invalid> {
         if self.peek() == Some('\'') {
             return self.quoted();
@@ -311,13 +311,13 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// A value, and whether it stood in quotes.
+    /// Parses a value, and returns whether it was quoted.
     fn value(&mut self) -> Result<(String, bool), Invalid> {
         if self.peek() != Some('\'') {
             return self.word("").map(|word| (word.to_owned(), false)).ok_or_else(|| self.expected("a value"));
         }
         let quoted = self.quoted()?;
-        // Clients write `\` before brackets and before itself.
+        // Clients escape brackets and backslashes with `\`.
         let mut text = String::with_capacity(quoted.len());
         let mut rest = &*quoted;
         while let Some((before, behind)) = rest.split_once('\\') {
@@ -356,7 +356,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// The characters up to the next blank, quote or parenthesis, or one of `others`.
+    /// Consumes the characters up to the next space, quote, parenthesis or one of `delimiters`.
     fn word(&mut self, others: &str) -> Option<&'a str> {
         self.peek();
         let rest = &self.text[self.at..];
@@ -372,7 +372,8 @@ impl<'a> Parser<'a> {
         self.text[self.at..].chars().next()
     }
 
-    /// The beginning of the next part. Some clients encode the `+` that was to be a blank before it.
+    /// Returns the first character of the next part. Skips `+`, because some clients percent-encode the `+` that stands
+    /// for a space.
     fn peek_part(&mut self) -> Option<char> {
         while self.peek() == Some('+') {
             self.at += 1;
@@ -387,7 +388,7 @@ impl<'a> Parser<'a> {
         found
     }
 
-    /// Skips a word of its own, as `or` but not `order`.
+    /// Skips a whole word: `or` matches, but the start of `order` does not.
     fn skip_word(&mut self, word: &str) -> bool {
         let before = self.at;
         let found = self.word(",") == Some(word);
@@ -576,7 +577,7 @@ mod tests {
         assert_eq!(parse(&long).unwrap_err().to_string(), "query: is longer than 8192 bytes");
     }
 
-    /// An expression as text, and whether it holds for [`PUMP`].
+    /// Generates an expression as text, with its expected result for [`PUMP`].
     fn expressions() -> impl Strategy<Value = (String, bool)> {
         let leaf = prop_oneof![
             Just(("has(c8y_IsDevice)".to_owned(), true)),

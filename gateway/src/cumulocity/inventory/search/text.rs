@@ -1,14 +1,13 @@
-//! The text search: which words of ids, names, types, owners and external ids a request asks for (table `managed_object_text`).
+//! Full-text search over ids, names, types, owners and external ids (table `managed_object_text`).
 
 use std::collections::BTreeSet;
 
 use crate::base::json::Invalid;
 
-/// Most words in a text.
 const MAX_WORDS: usize = 100;
-/// The columns of the table. Several phrases have to be in the same one.
+/// The table's columns. Multiple phrases must all match in the same column.
 const FIELDS: [&str; 5] = ["id", "type", "name", "owner", "external_ids"];
-/// English words that say nothing.
+/// English stop words, which the search ignores.
 const STOP_WORDS: &str = "\
     a about above after again against all am an and any are as at be because been before being below between both \
     but by can could did do does doing don down during each few for from further had has have having he her here \
@@ -17,22 +16,22 @@ const STOP_WORDS: &str = "\
     theirs them themselves then there these they this those through to too under until up very was we were what \
     when where which while who whom why will with you your yours yourself yourselves";
 
-/// What an object's texts have to contain.
+/// The terms of a full-text search.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Words {
-    /// One of these, unless there are phrases.
+    /// At least one of these words must occur. Ignored if there are phrases.
     any: BTreeSet<String>,
-    /// All of these: words that follow each other.
+    /// All of these phrases must occur.
     phrases: BTreeSet<String>,
-    /// None of these words and phrases.
+    /// None of these words and phrases may occur.
     none: BTreeSet<String>,
 }
 
 impl Words {
-    /// Reads the parameter `text`, as `pump "hall 2" -broken`.
+    /// Parses the parameter `text`, such as `pump "hall 2" -broken`.
     ///
     /// # Errors
-    /// When it has too many words.
+    /// If it has too many words.
     pub fn parse(text: &str) -> Result<Self, Invalid> {
         let mut words = Self::default();
         let mut rest = text;
@@ -43,7 +42,7 @@ impl Words {
                 Some((phrase, behind)) => (phrase, behind, true),
                 None => {
                     let end = term.find(|char: char| char.is_whitespace() || char == '"').unwrap_or(term.len());
-                    // At least one character, so that a quote without its other one is passed.
+                    // Consume at least one character, to get past an unmatched quote.
                     let end = end.max(term.chars().next().map_or(0, char::len_utf8));
                     (&term[..end], &term[end..], false)
                 }
@@ -73,10 +72,10 @@ impl Words {
         taken.extend(words.filter(|word| !is_stop_word(word)).map(str::to_owned));
     }
 
-    /// The same for SQLite's full-text search; `None` if nothing can be found.
+    /// Returns the query for SQLite's full-text search, or `None` if nothing can match.
     #[must_use]
     pub fn query(&self) -> Option<String> {
-        // There are only letters, digits, `_` and blanks between the quotes.
+        // Terms contain only letters, digits, `_` and spaces, so they need no escaping.
         let join = |terms: &BTreeSet<String>, word: &str| {
             terms.iter().map(|term| format!("\"{term}\"")).collect::<Vec<_>>().join(word)
         };

@@ -1,16 +1,17 @@
-//! Texts in which `*` stands for any characters, also for none.
+//! Patterns in which `*` matches zero or more characters.
 
-/// Such a text. As on the platform the letters' case does not matter, and a text with stars only inside may stand anywhere.
+/// A wildcard pattern. As in Cumulocity, matching is case-insensitive, and a pattern with stars only in the middle may
+/// match anywhere in the text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wildcard {
-    /// What stands between the stars, as [`fold`] writes it.
+    /// The literal parts between the stars, after [`fold_case`].
     parts: Vec<Box<str>>,
     at_start: bool,
     at_end: bool,
 }
 
 impl Wildcard {
-    /// `None` for a text without a star.
+    /// Parses a pattern. Returns `None` if the text has no star.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         text.contains('*').then(|| {
@@ -41,7 +42,7 @@ impl Wildcard {
         {
             (last, parts) = (Some(end), others);
         }
-        // The first place of each part leaves most to the parts behind it.
+        // Matching each part as early as possible leaves the most text for the remaining parts.
         for part in parts {
             let Some(at) = rest.find(&**part) else { return false };
             rest = &rest[at + part.len()..];
@@ -49,8 +50,8 @@ impl Wildcard {
         last.is_none_or(|last| rest.ends_with(&**last))
     }
 
-    /// The pattern for SQLite's LIKE with `\` as its escape. LIKE knows the case of ASCII letters only, so that any other character
-    /// is left open.
+    /// Returns the pattern for SQLite's LIKE, with `\` as the escape character. LIKE only folds the case of ASCII
+    /// letters, so every other character becomes `_`.
     #[must_use]
     pub fn like(&self) -> String {
         let mut pattern = String::from(if self.at_start { "" } else { "%" });
@@ -68,14 +69,15 @@ impl Wildcard {
         pattern
     }
 
-    /// Whether LIKE finds just what matches.
+    /// Whether the LIKE pattern matches exactly the same texts, rather than a superset.
     #[must_use]
     pub fn is_like(&self) -> bool {
         self.parts.iter().all(|part| part.is_ascii())
     }
 }
 
-/// Lower case, character by character. No other letter becomes one of ASCII, as the sign for Kelvin would.
+/// Converts to lower case, character by character. Non-ASCII characters, such as the Kelvin sign, are never mapped to
+/// ASCII.
 fn fold(text: &str) -> String {
     let fold = |char: char| {
         let mut lower = char.to_lowercase();
@@ -117,7 +119,7 @@ mod tests {
         assert_eq!((odd.like(), odd.is_like()), (r"50\%\_\\_%".to_owned(), false));
     }
 
-    /// The meaning of `*`, spelled out.
+    /// A reference implementation of `*`.
     fn naive(pattern: &[char], text: &[char]) -> bool {
         match pattern.split_first() {
             None => text.is_empty(),

@@ -1,9 +1,10 @@
-//! Refuses control characters in names, types and ids. They are invisible, so nobody would find what is stored under such a name.
+//! Rejects control characters in names, types and ids. They are invisible, so data stored under such a name would be
+//! hard to find.
 
 use super::csv::Field;
 use super::excerpt::quoted_excerpt;
 
-/// Checks the fields of a row, of which the first is the number of the template.
+/// Checks the fields of a row. The first field is the template number.
 pub(super) fn check(fields: &[Field<'_>]) -> Result<(), String> {
     let template = fields.first().and_then(|template| template.parse().ok());
     for (at, field) in fields.iter().enumerate().filter(|(at, _)| !is_free_text(template, *at)) {

@@ -1,4 +1,4 @@
-//! Rows of fields between commas, as devices write them and as they expect them.
+//! Parses and writes the CSV dialects of SmartREST.
 
 use std::borrow::Cow;
 
@@ -7,30 +7,30 @@ use memchr::memchr3;
 /// A field of a row. It is borrowed from the payload unless it was quoted.
 pub(super) type Field<'a> = Cow<'a, str>;
 
-#[allow(clippy::ptr_arg, reason = "the variant is the answer")]
+#[allow(clippy::ptr_arg, reason = "the result depends on the Cow variant")]
 pub(super) fn is_quoted(field: &Field<'_>) -> bool {
     matches!(field, Cow::Owned(_))
 }
 
-/// Programs in C often publish the terminator of a string along with it.
+/// C programs often publish a string together with its terminator.
 const TRAILING_NUL: &str =
     "the row ends with the control character U+0000 (NUL); publish the text without its terminator";
 
-/// A row that is not empty.
+/// A non-empty row.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Row<'a> {
-    /// Without empty ones at the end.
+    /// Trailing empty fields are removed.
     pub(super) fields: Vec<Field<'a>>,
-    /// Why the row cannot be used. The fields then only tell which row it is.
+    /// Why the row is invalid. If set, the fields only serve to identify the row.
     pub(super) fault: Option<&'static str>,
 }
 
-/// Reads the rows of a payload. After a quote that is not closed there are none, since what follows may belong to the text.
+/// Parses the rows of a payload. Stops after an unclosed quote, because the rest may belong to the quoted text.
 pub(super) fn rows(payload: &[u8]) -> impl Iterator<Item = Row<'_>> {
     rows_with_text(payload).map(|(row, _)| row)
 }
 
-/// As [`rows`], each with the bytes that it was read from.
+/// Like [`rows`], but also returns the source bytes of each row.
 pub(super) fn rows_with_text(mut payload: &[u8]) -> impl Iterator<Item = (Row<'_>, &[u8])> {
     std::iter::from_fn(move || {
         while !payload.is_empty() {
@@ -77,7 +77,8 @@ fn take_row<'a>(rest: &mut &'a [u8]) -> Row<'a> {
     row
 }
 
-/// Takes a field up to the comma or the end of the row after it; none if its quote is not closed. Blanks around it do not belong to it.
+/// Consumes a field up to the next comma or the end of the row, trimming whitespace. Returns `None` if its quote is not
+/// closed.
 fn take_field<'a>(rest: &mut &'a [u8]) -> Option<Cow<'a, [u8]>> {
     *rest = without_blanks(rest);
     let (field, after) = if let Some(quoted) = rest.strip_prefix(b"\"") {
@@ -93,7 +94,7 @@ fn take_field<'a>(rest: &mut &'a [u8]) -> Option<Cow<'a, [u8]>> {
     Some(field)
 }
 
-/// How a quoted field writes the quotes in its text. The first of these that fits the whole field is used.
+/// How quotes are escaped inside a quoted field. The first dialect that can parse the whole field is used.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Quoting {
     /// As Cumulocity documents it: `\"` is a quote, and before a quote `\\` is a backslash.
@@ -153,7 +154,7 @@ fn write_field(text: &str, row: &mut String) {
     }
     let mut backslashes = 0;
     let mut escape = |char: Option<char>, row: &mut String| {
-        // As it reads them again, see above.
+        // Escape as `Quoting::Backslash` expects.
         if matches!(char, None | Some('"')) {
             row.extend(std::iter::repeat_n('\\', backslashes + usize::from(char.is_some())));
         }
@@ -172,7 +173,7 @@ mod tests {
 
     use super::*;
 
-    /// The fields of each row; of a row that cannot be used, the reason behind them.
+    /// Returns the fields of each row, followed by the error if the row is invalid.
     fn read(payload: &[u8]) -> Vec<Vec<String>> {
         let texts = |row: Row<'_>| {
             let fields = row.fields.into_iter().map(Cow::into_owned);
@@ -188,7 +189,7 @@ mod tests {
             (b"\n\r\n,,\n", &[]),
             (b"100", &[&["100"]]),
             (b"100,,\r\n211,5", &[&["100"], &["211", "5"]]),
-            // Rows that end as on old terminals.
+            // Rows that end with a bare carriage return.
             (b"100\r211,5\r", &[&["100"], &["211", "5"]]),
             (b"400,t,\"a\"\r211,5", &[&["400", "t", "a"], &["211", "5"]]),
             (b"100,,type,\n", &[&["100", "", "type"]]),

@@ -21,7 +21,8 @@ impl<'r> SplitNumber<'r> {
         (is_split && !is_quoted(whole) && !is_quoted(fraction)).then_some(Self { whole, fraction })
     }
 
-    /// Finds a decimal comma in the fields `lat,lng,alt,accuracy`. All of them are numbers, so only an implausible position shows it.
+    /// Finds a decimal comma in the fields `lat,lng,alt,accuracy`. They are all numbers, so only an implausible
+    /// position reveals one.
     pub(super) fn in_position(fields: &'r [Field<'r>]) -> Option<Self> {
         let pair = |at: usize| Self::of(fields.get(at)?, fields.get(at + 1)?).filter(|pair| is_integer(pair.whole));
         let first = pair(0).filter(|pair| unsigned(pair.whole).parse().is_ok_and(|degrees: u8| degrees <= 90))?;
@@ -31,7 +32,8 @@ impl<'r> SplitNumber<'r> {
         (is_no_longitude || is_known(first) && pair(2).is_some_and(is_known)).then_some(first)
     }
 
-    /// Whether the second field is rather a time: Unix time in seconds down to nanoseconds, `20260101` or `20260101120000`.
+    /// Whether the second field is more likely a time: Unix time in seconds to nanoseconds, `20260101` or
+    /// `20260101120000`.
     pub(super) fn ends_with_timestamp(self) -> bool {
         match self.fraction.len() {
             8 => time::parse_partial(self.fraction).is_ok(),
@@ -54,7 +56,7 @@ const ADVICE: &str = "looks like a number with a decimal comma; write a decimal 
 /// The error for a field that should be a number.
 pub(super) fn not_a_number(name: &str, text: &str) -> String {
     let has_comma = text.contains(',') && text.replace([',', '.'], "").parse::<f64>().is_ok();
-    format!("{name}: {} {}", quoted_excerpt(text), if has_comma { ADVICE } else { "is no number" })
+    format!("{name}: {} {}", quoted_excerpt(text), if has_comma { ADVICE } else { "is not a number" })
 }
 
 fn is_digits(text: &str) -> bool {
@@ -74,7 +76,7 @@ fn is_fraction(text: &str) -> bool {
     is_digits(digits) && is_integer(exponent)
 }
 
-/// Whether it can stand before the first thousands separator.
+/// Whether the text can precede the first thousands separator.
 fn is_first_group(text: &str) -> bool {
     is_integer(text) && unsigned(text).len() <= 3 && !unsigned(text).starts_with('0')
 }

@@ -1,4 +1,4 @@
-//! Template 408: an event with settings of the device, which are also stored in the device.
+//! Template 408: an event that reports device settings, which are also stored in the managed object.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -23,7 +23,7 @@ struct Setting {
     value: String,
 }
 
-/// With change detection, only settings that differ from those of the device count.
+/// With change detection enabled, settings that equal the stored ones are ignored.
 pub(super) fn update(row: &mut Parameters<'_>) -> Result<Task, String> {
     let text = row.text().map(str::to_owned);
     let time = row.time();
@@ -81,7 +81,7 @@ fn setting(row: &mut Parameters<'_>) -> Result<Setting, String> {
     Ok(Setting { path: names, value })
 }
 
-/// The names between the dots of a path.
+/// Splits a path at its dots.
 fn names(path: &str) -> Result<Vec<String>, String> {
     const MAX: usize = 10;
     let names: Vec<String> = path.split('.').map(str::to_owned).collect();
@@ -93,7 +93,7 @@ fn names(path: &str) -> Result<Vec<String>, String> {
 
 /// JSON that is only parsed along the paths that are used, so that all numbers keep their digits.
 enum LazyJson {
-    /// Empty for a value that is missing.
+    /// Empty for a missing value.
     Text(String),
     Object(BTreeMap<String, LazyJson>),
 }
@@ -115,7 +115,7 @@ impl LazyJson {
             });
             *self = Self::Object(fields);
         }
-        let Self::Object(fields) = self else { unreachable!("it has just become an object") };
+        let Self::Object(fields) = self else { unreachable!("it was just converted to an object") };
         fields
     }
 
@@ -124,7 +124,7 @@ impl LazyJson {
         path.iter().fold(self, |tree, name| tree.fields().entry(name.clone()).or_default())
     }
 
-    /// Whether it is the scalar with this JSON text, however that is spelt.
+    /// Whether this is the same scalar as the JSON text `other`, regardless of notation.
     fn equals(&self, other: &str) -> bool {
         let Self::Text(own) = self else { return false };
         let is_number = |text: &str| text.starts_with(|first: char| first == '-' || first.is_ascii_digit());

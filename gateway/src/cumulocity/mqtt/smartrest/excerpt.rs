@@ -1,4 +1,4 @@
-//! Fields as error messages show them.
+//! Formats fields for error messages.
 
 const SHOWN_CHARS: usize = 40;
 

@@ -1,4 +1,4 @@
-//! Templates 1xx: what a device tells of itself, its children and its services.
+//! Templates 1xx: inventory data of a device, its children and its services.
 
 use std::collections::HashSet;
 
@@ -34,8 +34,8 @@ pub(super) fn service(row: &mut Parameters<'_>) -> Result<Task, String> {
     Ok(link(row.device, "childAdditions", serial, service, true))
 }
 
-/// Makes a child. If its external id is known, links that object instead, and changes it if `is_changed`: devices send these rows at
-/// each start.
+/// Creates a child. If its external id is already bound, links that object instead, and updates it if `update_existing`
+/// is set. Devices send these rows at every start.
 fn link(device: &Device, collection: &str, serial: &str, child: Object, is_changed: bool) -> Task {
     let (parent, path) = (device.id.clone(), format!("{}/{collection}", device.path()));
     let external_id = Object::default().text("type", SERIAL).text("externalId", serial);
@@ -57,7 +57,7 @@ fn link(device: &Device, collection: &str, serial: &str, child: Object, is_chang
         if let Some(link) = link_known(&known) {
             return Ok(link);
         }
-        // The child may be making itself at this moment.
+        // The child may be registering itself concurrently.
         let again = make.clone();
         let if_taken =
             Task::ask_one(look_up, move |known| Ok(link_known(&known).unwrap_or_else(|| Task::Send(vec![again]))));
@@ -65,7 +65,7 @@ fn link(device: &Device, collection: &str, serial: &str, child: Object, is_chang
     })
 }
 
-/// Sends the device the serials of its children, of which those of the pages before `page` are found.
+/// Replies with the serials of the device's children. `found` holds those from the pages before `page`.
 pub(super) fn children(device: String, page: usize, mut found: Vec<String>) -> Task {
     let (size, number) = (PAGE.to_string(), page.to_string());
     let parameters = [("pageSize", &*size), ("currentPage", &*number)];
@@ -82,25 +82,25 @@ pub(super) fn children(device: String, page: usize, mut found: Vec<String>) -> T
     })
 }
 
-/// The serial in an answer with external ids.
+/// Returns the serial in a response that lists external ids.
 pub(super) fn serial(answer: &Value) -> Option<String> {
     let ids = answer["externalIds"].as_array()?;
     ids.iter().find(|id| id["type"] == SERIAL)?["externalId"].as_str().map(str::to_owned)
 }
 
-/// Replaces a fragment by the members that the row has.
+/// Replaces a fragment with the fields in the row.
 pub(super) fn fragment(row: &mut Parameters<'_>, name: &str, members: &[&str]) -> Result<Task, String> {
     let fragment = row.texts(members);
     Ok(row.update(&Object::default().value(name, fragment)))
 }
 
-/// Replaces a list of texts.
+/// Replaces a list of strings.
 pub(super) fn list(row: &mut Parameters<'_>, name: &str) -> Result<Task, String> {
     let list = Object::default().texts(name, row.rest());
     Ok(row.update(&list))
 }
 
-/// As [`list`], but an empty one is removed.
+/// Like [`set_list`], but removes the fragment if the list is empty.
 pub(super) fn list_or_nothing(
     row: &mut Parameters<'_>,
     name: &str,
@@ -139,7 +139,7 @@ pub(super) fn remove_software(row: &mut Parameters<'_>) -> Result<Task, String> 
     Ok(change_software(row.device, removed, Vec::new()))
 }
 
-/// Takes packages off the list of software and adds others. Name and version tell them apart.
+/// Removes packages from the software list and adds others. Packages are identified by name and version.
 fn change_software(device: &Device, removed: HashSet<[String; 2]>, added: Vec<Value>) -> Task {
     let path = device.path();
     Task::ask_one(Call::get(&path, &[]), move |device| {
@@ -153,13 +153,13 @@ fn key(package: &Value) -> [String; 2] {
     ["name", "version"].map(|member| package[member].as_str().unwrap_or_default().to_owned())
 }
 
-/// Sets how often the device will send something, unless that is set: users may have changed it.
+/// Sets the device's required interval, unless it is already set, because a user may have changed it.
 pub(super) fn required_interval(row: &mut Parameters<'_>) -> Result<Task, String> {
     const FRAGMENT: &str = "c8y_RequiredAvailability";
     let minutes = row.required("interval")?;
     row.refuse_decimal_comma("interval")?;
     let minutes: i64 =
-        minutes.parse().map_err(|_| format!("interval: {} is no whole number", quoted_excerpt(minutes)))?;
+        minutes.parse().map_err(|_| format!("interval: {} is not an integer", quoted_excerpt(minutes)))?;
     let path = row.device.path();
     Ok(Task::ask_one(Call::get(&path, &[]), move |device| {
         if !device[FRAGMENT].is_null() {

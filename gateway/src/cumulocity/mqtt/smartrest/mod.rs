@@ -1,6 +1,7 @@
-//! SmartREST 2.0: what devices publish as rows with the number of a static template, and the rows that tell them of operations.
+//! SmartREST 2.0 with static templates: the CSV rows that devices publish, and the rows that deliver operations to
+//! them.
 //!
-//! A row becomes the requests to the REST API that do the same, so that nothing depends on how a device speaks.
+//! Each row is translated into the equivalent REST requests, so behaviour does not depend on the device's protocol.
 
 mod control_characters;
 mod csv;
@@ -40,16 +41,16 @@ use crate::base::time;
 use crate::cumulocity::fields::PATH;
 use crate::http::problem::Kind;
 
-/// Where devices get operations and replies as rows.
+/// The topic on which devices receive operations and replies as rows.
 pub(in crate::cumulocity::mqtt) const ROWS: &str = "s/ds";
 pub(in crate::cumulocity::mqtt) const ERRORS: &str = "s/e";
-/// Errors that a device is told of after one publication; after several, at least one for each.
+/// Maximum number of error rows for one batch. A batch with more publications than this gets one per publication.
 const MOST_ERRORS: usize = 100;
-/// Rows for the device, and their bytes, after which it gets no more answers to publications that are carried out together.
+/// Maximum number and total size of reply rows for one batch of publications.
 const MOST_REPLIES: usize = 4_096;
 const MOST_REPLY_BYTES: usize = 1 << 20;
 
-/// The client that has published rows, and the topic.
+/// The client that published rows, and the topic that it used.
 #[derive(Clone, Copy)]
 pub(in crate::cumulocity::mqtt) struct Publisher<'a> {
     pub(in crate::cumulocity::mqtt) client: &'a Identity,
@@ -67,14 +68,15 @@ impl<'a> Publisher<'a> {
     }
 }
 
-/// The device, child or service that a publication is about.
+/// The device, child or service that a publication applies to.
 #[derive(Clone)]
 pub(in crate::cumulocity::mqtt) struct Device {
-    /// Of the managed object.
+    /// The managed object's id.
     pub(in crate::cumulocity::mqtt) id: String,
-    /// Its external id of the type `c8y_Serial`.
+    /// The external id of type `c8y_Serial`.
     pub(in crate::cumulocity::mqtt) serial: String,
-    /// Whether it was made for this publication, as [`new_device`] says. Template 100 then has nothing left to do.
+    /// Whether it was created for this publication, using [`declared_name_and_type`]. Template 100 then has nothing
+    /// left to do.
     pub(in crate::cumulocity::mqtt) is_new: bool,
 }
 
@@ -88,14 +90,14 @@ fn object_path(id: &str) -> String {
     format!("{PATH}{id}")
 }
 
-/// A row for the device.
+/// A row to send to the device.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::cumulocity::mqtt) struct Reply {
     pub(in crate::cumulocity::mqtt) topic: &'static str,
     pub(in crate::cumulocity::mqtt) text: String,
 }
 
-/// What the device gets for its rows.
+/// The result of executing a batch of rows.
 #[derive(Debug, Default)]
 pub(in crate::cumulocity::mqtt) struct Response {
     pub(in crate::cumulocity::mqtt) replies: Vec<Reply>,
@@ -103,7 +105,7 @@ pub(in crate::cumulocity::mqtt) struct Response {
     pub(in crate::cumulocity::mqtt) resend: Option<u64>,
 }
 
-/// The name and the type that a device gives itself, if its first publication begins with template 100.
+/// Returns the name and type that a device declares, if its first publication starts with template 100.
 pub(in crate::cumulocity::mqtt) fn new_device(serial: &str, payload: &[u8]) -> Option<(String, String)> {
     let first = csv::rows(payload).next().filter(|row| row.fault.is_none())?;
     control_characters::check(&first.fields).ok()?;
@@ -113,19 +115,19 @@ pub(in crate::cumulocity::mqtt) fn new_device(serial: &str, payload: &[u8]) -> O
     is_creation.then(|| (name(), field(2).unwrap_or_else(|| DEVICE_TYPE.to_owned())))
 }
 
-/// The row that makes a child with this name and type.
+/// Builds the row that creates a child with this name and type.
 pub(in crate::cumulocity::mqtt) fn child_row(serial: &str, name_and_type: Option<(String, String)>) -> String {
     let described = name_and_type.into_iter().flat_map(|(name, kind)| [name, kind]);
     write_row("101", std::iter::once(serial.to_owned()).chain(described))
 }
 
-/// Tells a device of an error that is not about one template.
+/// Builds an error row that does not refer to a template.
 pub(in crate::cumulocity::mqtt) fn error(text: &str) -> Reply {
     Reply { topic: ERRORS, text: write_row("41", ["", text]) }
 }
 
-/// Carries out the rows of payloads in their order and returns what the device should get. A payload that was too long is none. `mode`
-/// is the value of `X-Cumulocity-Processing-Mode`. A row that is refused does not stop the others.
+/// Executes the rows of `payloads` in order, and returns the replies for the device. A payload that was too large is
+/// `None`. `mode` is the value of `X-Cumulocity-Processing-Mode`. A refused row does not stop the others.
 pub(in crate::cumulocity::mqtt) async fn carry_out(
     publisher: Publisher<'_>,
     device: &Device,
@@ -136,9 +138,9 @@ pub(in crate::cumulocity::mqtt) async fn carry_out(
     Publication::new(&publisher, mode).carry_out(device, &now, payloads).await
 }
 
-/// What answers requests: the REST API, or a test.
+/// Executes the requests of rows: the REST API, or a mock in tests.
 trait Api: Sync {
-    /// Makes objects, each by itself.
+    /// Ingests objects independently of each other.
     fn make(
         &self,
         mode: &str,
@@ -148,23 +150,24 @@ trait Api: Sync {
 
     fn send(&self, mode: &str, call: Call) -> impl Future<Output = Result<Value, Failure>> + Send;
 
-    /// The answer to a GET, as JSON text.
+    /// Sends a GET and returns the response as JSON text.
     fn read(&self, mode: &str, call: Call) -> impl Future<Output = Result<String, Failure>> + Send;
 
-    /// What to tell the device if full topics have missed messages of the requests since the last call.
+    /// Returns the failure to report if full topics have missed messages since the last call.
     fn take_missed(&self) -> Option<Failure>;
 
     /// Counts a refused row. Never returns if the failure may be the gateway's fault.
     fn refuse_row(&self, failure: &Failure, row: &[u8]) -> impl Future<Output = ()> + Send;
 
-    /// Counts a row that was carried out, but probably not as the device meant it.
+    /// Counts a row that was executed, but probably not as the device intended.
     fn warn(&self, warning: &str, row: &[u8]);
 }
 
 impl Api for Publisher<'_> {
     async fn make(&self, mode: &str, collection: Collection, new: &[Object]) -> Vec<Result<(), Failure>> {
         let requests = &self.client.requests;
-        let mut read = NewObjects::of(collection.name()).expect("invariant: both are made without requests");
+        let mut read =
+            NewObjects::of(collection.name()).expect("invariant: measurements and events can be ingested directly");
         let parse = |object: &Object| {
             let text = object.to_string();
             Ok(read.read(&Members::parse(text.as_bytes(), &requests.limits())?)?)
@@ -205,7 +208,7 @@ impl Api for Publisher<'_> {
 struct Publication<'a, A> {
     api: &'a A,
     mode: &'a str,
-    /// New objects that were not sent yet, with their rows.
+    /// New objects that have not been ingested yet, with their rows.
     new: Vec<(Place<'a>, Object)>,
     new_in: Collection,
     replies: Vec<Reply>,
@@ -215,10 +218,10 @@ struct Publication<'a, A> {
     resend: bool,
 }
 
-/// A row, for messages.
+/// Identifies a row in error messages.
 #[derive(Clone, Debug, Default)]
 struct Place<'a> {
-    /// From 1; none for the only row of a payload.
+    /// Starts at 1. `None` if the payload has only one row.
     number: Option<usize>,
     template: String,
     text: &'a [u8],
@@ -237,7 +240,7 @@ impl<'a, A: Api> Publication<'a, A> {
             let text = payloads.first().and_then(Option::as_deref).unwrap_or_default();
             self.fail(&Place { text, ..Place::default() }, &missed).await;
         }
-        // The first row can have made the device, and no other.
+        // Only the first row can have created the device.
         let known = Device { is_new: false, ..device.clone() };
         let mut device = device;
         for payload in payloads {
@@ -324,7 +327,7 @@ impl<'a, A: Api> Publication<'a, A> {
                 }
                 Task::Reply(_) if self.replies.len() >= MOST_REPLIES || self.reply_bytes >= MOST_REPLY_BYTES => {
                     return Err(Failure::invalid(
-                        "too much was asked at once; ask again when the other answers have come",
+                        "too many replies were requested at once; retry after the earlier replies have arrived",
                     ));
                 }
                 Task::Reply(rows) => {
@@ -345,7 +348,7 @@ impl<'a, A: Api> Publication<'a, A> {
         }
     }
 
-    /// Makes the new objects of the rows before.
+    /// Ingests the pending objects of earlier rows.
     async fn create(&mut self) {
         let (places, new): (Vec<_>, Vec<_>) = std::mem::take(&mut self.new).into_iter().unzip();
         if new.is_empty() {
@@ -359,13 +362,13 @@ impl<'a, A: Api> Publication<'a, A> {
         }
     }
 
-    /// Counts a refused row and tells the device. Never returns if the failure may be the gateway's fault.
+    /// Counts a refused row and reports it to the device. Never returns if the failure may be the gateway's fault.
     async fn fail(&mut self, place: &Place<'_>, failure: &Failure) {
         self.api.refuse_row(failure, place.text).await;
         self.reply(place, &reason(failure));
     }
 
-    /// Tells the device what is wrong with a row.
+    /// Queues an error row for the device.
     fn reply(&mut self, place: &Place<'_>, error: &str) {
         self.errors += 1;
         if self.errors > self.most_errors {

@@ -1,10 +1,10 @@
-//! JSON objects made of fields. Numbers stay as the device wrote them.
+//! Builds JSON objects from the fields of a row. Numbers keep the digits that the device sent.
 
 use std::fmt;
 
 use crate::base::json;
 
-/// An object; it can still get members.
+/// A JSON object under construction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Object(Vec<u8>);
 
@@ -14,7 +14,7 @@ impl Object {
         self
     }
 
-    /// Adds a value that is JSON.
+    /// Adds a field whose value is already JSON.
     pub(super) fn value(mut self, name: &str, value: impl fmt::Display) -> Self {
         json::push_member(name, &value.to_string(), &mut self.0);
         self
@@ -26,12 +26,12 @@ impl Object {
         self.value(name, format_args!("[{}]", values.join(",")))
     }
 
-    /// Adds an array of texts.
+    /// Adds an array of strings.
     pub(super) fn texts<'t>(self, name: &str, texts: impl IntoIterator<Item = &'t str>) -> Self {
         self.list(name, texts.into_iter().map(serde_json::Value::from))
     }
 
-    /// Adds the members of another object.
+    /// Appends the fields of another object.
     pub(super) fn with(mut self, other: &Self) -> Self {
         if !self.is_empty() && !other.is_empty() {
             self.0.push(b',');
@@ -51,7 +51,8 @@ impl fmt::Display for Object {
     }
 }
 
-/// A number as JSON writes it, if the text is one: devices also write `+5`, `05` and `.5`.
+/// Converts a number to JSON syntax, or returns `None` if the text is not a number. Devices also send `+5`, `05` and
+/// `.5`.
 pub(super) fn number(text: &str) -> Option<String> {
     let is_number = text.bytes().all(|byte| byte.is_ascii_digit() || b"+-.eE".contains(&byte))
         && text.parse::<f64>().is_ok_and(f64::is_finite);

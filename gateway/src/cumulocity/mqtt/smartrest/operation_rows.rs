@@ -1,13 +1,13 @@
-//! Operations as rows for devices.
+//! Formats operations as SmartREST rows for devices.
 
 use serde_json::Value;
 
 use super::csv::write_row;
 
-/// The fields of a row behind the serial, if the template fits the fragment.
+/// Returns the fields that follow the serial, or `None` if the template does not match the fragment.
 type Fields = fn(&Value) -> Option<Vec<String>>;
 
-/// The numbers of the templates, the fragments that they are for, and their fields. The first one that fits counts.
+/// Each template's number, fragment and fields. The first match wins.
 const TEMPLATES: &[(u16, &str, Fields)] = &[
     (510, "c8y_Restart", |_| Some(Vec::new())),
     (511, "c8y_Command", |command| Some(texts(command, &["text"]))),
@@ -34,21 +34,20 @@ const TEMPLATES: &[(u16, &str, Fields)] = &[
     (528, "c8y_SoftwareUpdate", |software| Some(all_texts(software, &["name", "version", "url", "action"]))),
     (530, "c8y_RemoteAccessConnect", |remote| Some(texts(remote, &["hostname", "port", "connectionKey"]))),
 ];
-/// The template that a device profile is also sent with if its software has types.
+/// The additional template for a device profile whose software has types.
 const PROFILE_WITH_TYPES: u16 = 531;
-/// The template for new parameters of a device, and how many it can have.
+/// The template for parameter updates, and the maximum number of parameters in it.
 const PARAMETERS: u16 = 532;
 const MOST_PARAMETERS: usize = 100;
-/// Software with its type.
+/// The fields of a software package that has a type.
 const TYPED: [&str; 5] = ["name", "version", "softwareType", "url", "action"];
 
-/// The numbers of all templates.
 pub(super) fn numbers() -> impl Iterator<Item = u16> {
     TEMPLATES.iter().map(|(number, ..)| *number).chain([PROFILE_WITH_TYPES, PARAMETERS])
 }
 
-/// The row that tells the device `serial` of an operation; none if there is no template for it. It can be two rows with a line feed
-/// between them.
+/// Formats an operation for the device `serial`, or returns `None` if no template matches. The result may be two rows
+/// separated by a line feed.
 pub(in crate::cumulocity::mqtt) fn operation_row(operation: &Value, serial: &str) -> Option<String> {
     let fitting = TEMPLATES.iter().find_map(|(number, fragment, fields)| {
         let fragment = operation.get(fragment)?;
@@ -65,7 +64,8 @@ pub(in crate::cumulocity::mqtt) fn operation_row(operation: &Value, serial: &str
     Some(row)
 }
 
-/// The path, type and value of each parameter that `c8y_ParameterUpdate` changes. A member beside it names each fragment with some.
+/// Returns the path, type and value of each parameter that `c8y_ParameterUpdate` changes. Sibling fields named
+/// `c8y_ParameterUpdate_FRAGMENT` list the affected fragments.
 fn changed_parameters(operation: &Value) -> Option<Vec<String>> {
     operation.get("c8y_ParameterUpdate")?;
     let mut fields = Vec::new();
@@ -88,7 +88,7 @@ fn push_parameters(path: &str, value: &Value, fields: &mut Vec<String>) {
     fields.extend([path.to_owned(), kind.to_owned(), text(value)]);
 }
 
-/// The firmware, software and configurations of a device profile, each behind its marker.
+/// Returns the firmware, software and configurations of a device profile, each preceded by its marker.
 fn profile_fields(profile: &Value, software: &[&str]) -> Vec<String> {
     let mut fields = Vec::new();
     if let Some(firmware) = profile.get("firmware").filter(|firmware| firmware.is_object()) {
@@ -123,7 +123,7 @@ fn texts(object: &Value, members: &[&str]) -> Vec<String> {
     members.iter().map(|member| text(&object[member])).collect()
 }
 
-/// A value as a field; an absent one is empty.
+/// Converts a value to a CSV field. Null becomes an empty field.
 fn text(value: &Value) -> String {
     match value {
         Value::Null => String::new(),

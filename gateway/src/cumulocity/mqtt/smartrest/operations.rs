@@ -1,4 +1,4 @@
-//! Templates 5xx: a device fetches its operations and tells what became of them.
+//! Templates 5xx: a device fetches its operations and reports their status.
 
 use serde_json::Value;
 
@@ -14,7 +14,7 @@ use crate::cumulocity::mqtt::requests::PAGE;
 
 const PATH: &str = "/devicecontrol/operations";
 
-/// What became of an operation.
+/// The status that a device reports for an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
     Executing,
@@ -22,7 +22,7 @@ pub(super) enum Outcome {
     Successful,
 }
 
-/// Sends the device what waits for it and for what is below it, the oldest first.
+/// Sends the pending operations of the device and its descendants, oldest first.
 pub(super) fn pending(device: &Device) -> Task {
     let (own_id, own_serial, size) = (device.id.clone(), device.serial.clone(), PAGE.to_string());
     let list = Call::get(PATH, &[("agentId", &device.id), ("status", "PENDING"), ("pageSize", &size)]);
@@ -40,12 +40,12 @@ fn listed(answer: &Value) -> &[Value] {
     answer["operations"].as_array().map_or(&[], |operations| operations)
 }
 
-/// Asks for the oldest operation in a state, with a fragment.
+/// Builds the request for the oldest operation with this status and fragment.
 fn oldest_with(device: &str, status: &str, fragment: &str) -> Call {
     Call::get(PATH, &[("deviceId", device), ("status", status), ("fragmentType", fragment), ("pageSize", "1")])
 }
 
-/// Tells what became of the oldest operation in a state.
+/// Updates the oldest operation that has this status and the fragment named in the row.
 pub(super) fn oldest(row: &mut Parameters<'_>, status: &'static str, outcome: Outcome) -> Result<Task, String> {
     let fragment = row.required("fragment")?;
     let missing = format!("the device has no {status} operation with the fragment {}", quoted_excerpt(fragment));
@@ -55,7 +55,7 @@ pub(super) fn oldest(row: &mut Parameters<'_>, status: &'static str, outcome: Ou
     }))
 }
 
-/// Tells what became of the operation that the row names.
+/// Updates the operation whose id is in the row.
 pub(super) fn with_id(row: &mut Parameters<'_>, outcome: Outcome) -> Result<Task, String> {
     let id = row.required("operationId")?;
     let missing = format!("the device has no operation {}", quoted_excerpt(id));
@@ -66,7 +66,7 @@ pub(super) fn with_id(row: &mut Parameters<'_>, outcome: Outcome) -> Result<Task
     }))
 }
 
-/// Gives up what is being carried out, all or what has a fragment: the device has started anew.
+/// Marks executing operations as failed after a device restart: all of them, or those with a given fragment.
 pub(super) fn fail_executing(row: &mut Parameters<'_>) -> Result<Task, String> {
     let (fragment, size) = (row.text().unwrap_or_default(), PAGE.to_string());
     let parameters =
@@ -78,7 +78,7 @@ pub(super) fn fail_executing(row: &mut Parameters<'_>) -> Result<Task, String> {
     }))
 }
 
-/// Tells which device profile is applied: that of the operation that is being carried out, unless the row names one.
+/// Records which device profile is applied. Unless the row names one, it is the profile of the executing operation.
 pub(super) fn profile(row: &mut Parameters<'_>) -> Result<Task, String> {
     let is_executed = match row.required("profileExecuted")? {
         "true" => true,
@@ -94,7 +94,7 @@ pub(super) fn profile(row: &mut Parameters<'_>) -> Result<Task, String> {
         if id.is_none() && operation.is_null() {
             return Err("no device profile is being applied, so the row has to name one".to_owned());
         }
-        // Not every operation names the profile that it was made from.
+        // Not every operation names the profile that it was created from.
         let name = operation["profileName"].as_str().filter(|_| current == id);
         let known =
             [("profileId", id), ("profileName", name)].into_iter().filter_map(|(member, text)| Some((member, text?)));
@@ -104,12 +104,11 @@ pub(super) fn profile(row: &mut Parameters<'_>) -> Result<Task, String> {
     }))
 }
 
-/// What a device tells of an operation.
+/// A device's report on an operation.
 struct Report {
     outcome: Outcome,
-    /// The reason of a failure, or results.
+    /// The failure reason, or the results.
     fields: Vec<String>,
-    /// The path of the device.
     device: String,
     now: String,
 }
@@ -123,7 +122,7 @@ impl Report {
         Self { outcome, fields, device: row.device.path(), now: row.now.to_owned() }
     }
 
-    /// The fields as one text: commas without quotes belong to it.
+    /// Joins the fields into one text, so that unquoted commas are kept.
     fn text(&self) -> Option<String> {
         Some(self.fields.join(",")).filter(|text| !text.is_empty())
     }
@@ -143,7 +142,7 @@ impl Report {
         Task::Send(calls)
     }
 
-    /// What the device is like now that the operation is done.
+    /// Returns the update to the managed object that follows from a successful operation.
     fn state(&self, operation: &Value) -> Option<Object> {
         let state = Object::default();
         if operation.get("c8y_RelayArray").is_some() && !self.fields.is_empty() {
@@ -157,7 +156,7 @@ impl Report {
         }
     }
 
-    /// Changes the status of an operation, and what `change` has.
+    /// Builds the request that sets the operation's status along with the fields in `change`.
     fn status(&self, operation: &Value, change: Object) -> Call {
         let status = match self.outcome {
             Outcome::Executing => "EXECUTING",
@@ -173,7 +172,7 @@ impl Report {
     }
 }
 
-/// A fragment with one member more.
+/// Returns a copy of the fragment with one field added.
 fn with(fragment: &Value, member: &str, text: String) -> Value {
     let mut members = fragment.as_object().cloned().unwrap_or_default();
     members.insert(member.to_owned(), text.into());

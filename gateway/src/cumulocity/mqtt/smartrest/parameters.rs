@@ -10,16 +10,16 @@ use super::object::{Object, number};
 use super::task::{Call, Task};
 use crate::base::time;
 
-/// What a row has behind the number of its template, read from left to right.
+/// The fields that follow a row's template number, read from left to right.
 pub(super) struct Parameters<'r> {
     fields: Iter<'r, Field<'r>>,
     /// The field that was read last.
     last: Option<&'r Field<'r>>,
-    /// Whom the row is about.
+    /// The device that the row applies to.
     pub(super) device: &'r Device,
-    /// When it arrived.
+    /// The time at which the row arrived.
     pub(super) now: &'r str,
-    /// What stands where a time should.
+    /// The text in the position of the time, if it was not a valid time.
     no_time: Option<&'r str>,
     /// A value with the unit `1`, which may also be a number with a decimal comma.
     ambiguous_unit: Option<SplitNumber<'r>>,
@@ -30,7 +30,7 @@ impl<'r> Parameters<'r> {
         Self { fields: fields.iter(), last: None, device, now, no_time: None, ambiguous_unit: None }
     }
 
-    /// The next one; none if it is empty.
+    /// Returns the next field, or `None` if it is empty.
     pub(super) fn text(&mut self) -> Option<&'r str> {
         self.last = self.fields.next();
         self.last.map(|field| &**field).filter(|text| !text.is_empty())
@@ -58,7 +58,7 @@ impl<'r> Parameters<'r> {
         self.number(name)?.ok_or_else(|| format!("the parameter '{name}' is missing"))
     }
 
-    /// A time; without a usable one, that of arrival, so that nothing is lost.
+    /// Reads a time. Falls back to the arrival time if it is missing or invalid, so that no data is lost.
     pub(super) fn time(&mut self) -> &'r str {
         let Some(text) = self.text() else { return self.now };
         if time::parse_partial(text).is_ok() {
@@ -68,7 +68,7 @@ impl<'r> Parameters<'r> {
         self.now
     }
 
-    /// As [`Parameters::time`], directly after the number `name`.
+    /// Like [`RowParameters::time`], directly after the number `name`.
     pub(super) fn time_after(&mut self, name: &str) -> Result<&'r str, String> {
         match self.split_number() {
             Some(split) if !split.ends_with_timestamp() => Err(split.error(name)),
@@ -76,7 +76,7 @@ impl<'r> Parameters<'r> {
         }
     }
 
-    /// The unit directly after the number `name`.
+    /// Reads the unit directly after the number `name`.
     pub(super) fn unit_after(&mut self, name: &str) -> Result<Option<&'r str>, String> {
         match self.split_number() {
             // `1` is the standard unit of counts and ratios.
@@ -102,19 +102,19 @@ impl<'r> Parameters<'r> {
         SplitNumber::of(self.last?, self.unread().first()?)
     }
 
-    /// All further ones but empty ones.
+    /// Consumes the remaining fields, skipping empty ones.
     pub(super) fn rest(&mut self) -> impl Iterator<Item = &'r str> + use<'r> {
         std::mem::take(&mut self.fields).map(|field| &**field).filter(|text| !text.is_empty())
     }
 
-    /// All further ones in groups of `N`; what the last one lacks is empty.
+    /// Consumes the remaining fields in groups of `N`. The last group is padded with empty strings.
     pub(super) fn groups<const N: usize>(&mut self) -> Vec<[&'r str; N]> {
         let fields = std::mem::take(&mut self.fields);
         let group = |group: &'r [Field<'r>]| std::array::from_fn(|at| group.get(at).map_or("", |field| &**field));
         fields.as_slice().chunks(N).map(group).collect()
     }
 
-    /// The next ones as members of these names; empty ones are left out.
+    /// Reads the next fields into an object with these field names, omitting empty ones.
     pub(super) fn texts(&mut self, names: &[&str]) -> Object {
         names.iter().fold(Object::default(), |object, name| match self.text() {
             Some(text) => object.text(name, text),
@@ -122,17 +122,17 @@ impl<'r> Parameters<'r> {
         })
     }
 
-    /// Members with null for all further ones, which removes these fragments.
+    /// Builds a patch that removes the fragments named by the remaining fields.
     pub(super) fn removed(&mut self) -> Result<Object, String> {
         let removed = self.rest().fold(Object::default(), |object, name| object.value(name, "null"));
         if removed.is_empty() { Err("the parameter 'fragment' is missing".to_owned()) } else { Ok(removed) }
     }
 
-    /// What the device should know although the row is carried out.
+    /// Returns the warnings for a row that is executed nevertheless.
     pub(super) fn notes(mut self) -> Vec<String> {
         let no_time = self
             .no_time
-            .map(|text| format!("{} is no time in ISO 8601, so the time of arrival was stored", quoted_excerpt(text)));
+            .map(|text| format!("{} is not an ISO 8601 time, so the time of arrival was stored", quoted_excerpt(text)));
         let unread = self.rest().next().map(|more| {
             format!("the template has no parameter for {}; a text with a comma needs quotes", quoted_excerpt(more))
         });
@@ -143,15 +143,15 @@ impl<'r> Parameters<'r> {
         unit.into_iter().chain(no_time).chain(unread).collect()
     }
 
-    /// Completes the reason why the row is not carried out: who leaves out the time moves all that comes after it.
+    /// Adds a hint to an error if the time was invalid, because omitting the time shifts all later fields.
     pub(super) fn explain(&self, error: String) -> String {
         match self.no_time {
-            Some(text) => format!("{error}; {} stands where the time should, which can be empty", quoted_excerpt(text)),
+            Some(text) => format!("{error}; expected a time or an empty field instead of {}", quoted_excerpt(text)),
             None => error,
         }
     }
 
-    /// A change of the device.
+    /// Returns the task that applies `change` to the device.
     pub(super) fn update(&self, change: &Object) -> Task {
         Task::Send(vec![Call::put(self.device.path(), change)])
     }

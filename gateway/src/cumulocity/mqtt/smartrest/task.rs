@@ -1,4 +1,4 @@
-//! What a row asks for: requests to the REST API, and rows for the device.
+//! The work that a row translates to: REST requests and reply rows.
 
 use form_urlencoded::Serializer;
 use hyper::Method;
@@ -6,19 +6,19 @@ use serde_json::Value;
 
 use super::object::Object;
 
-/// A request.
+/// A request to the REST API.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Call {
     pub(super) method: Method,
     pub(super) path: String,
-    /// Empty for none.
+    /// Empty if the request has no body.
     pub(super) body: String,
-    /// Whether the row goes on without the answer if the user may not read it.
+    /// Whether the row continues without the response if the user lacks permission to read it.
     pub(super) is_optional: bool,
 }
 
 impl Call {
-    /// `parameters` are the names and values of the query.
+    /// `parameters` are the query parameters.
     pub(super) fn get(path: &str, parameters: &[(&str, &str)]) -> Self {
         let mut path = path.to_owned();
         if !parameters.is_empty() {
@@ -42,7 +42,7 @@ impl Call {
     }
 }
 
-/// Objects that are made together, without requests.
+/// The object types that are ingested in batches, without REST requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Collection {
     Measurements,
@@ -57,7 +57,7 @@ impl Collection {
         }
     }
 
-    /// The array of a request that makes several.
+    /// The name of the array in a bulk request.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Measurements => "measurements",
@@ -66,22 +66,22 @@ impl Collection {
     }
 }
 
-/// What comes after the answers; what does not exist was answered by null.
+/// Computes the next task from the responses. A GET that found nothing yields null.
 pub(super) type Then = Box<dyn FnOnce(Vec<Value>) -> Result<Task, String> + Send>;
 
-/// What there is to do for a row.
+/// The work to do for a row.
 pub(super) enum Task {
-    /// Nothing.
+    /// Nothing is left to do.
     Done,
-    /// Makes an object; those of neighbouring rows go to disk together.
+    /// Creates an object. Objects from adjacent rows share a commit.
     Create(Collection, Object),
-    /// Makes an object, or does something else if its external id is taken.
+    /// Creates an object, or runs the other task if its external id is already bound.
     Make(Call, Box<Task>),
     /// Sends requests, one after another.
     Send(Vec<Call>),
-    /// Sends requests whose answers tell what to do next.
+    /// Sends requests whose responses determine the next task.
     Ask(Vec<Call>, Then),
-    /// Sends a GET whose answer, as JSON text, tells what to do next. A [`Value`] would round long numbers.
+    /// Sends a GET whose response, as JSON text, determines the next task. A [`Value`] would round long numbers.
     Read(Call, Box<dyn FnOnce(String) -> Task + Send>),
     /// Sends rows to the device.
     Reply(Vec<String>),
@@ -97,7 +97,7 @@ impl Task {
         Self::Ask(calls, Box::new(then))
     }
 
-    /// As [`Task::ask`], for one request.
+    /// Like [`RowTask::query`], for one request.
     pub(super) fn ask_one(call: Call, then: impl FnOnce(Value) -> Result<Self, String> + Send + 'static) -> Self {
         Self::ask(vec![call], |answers| then(answers.into_iter().next().unwrap_or_default()))
     }

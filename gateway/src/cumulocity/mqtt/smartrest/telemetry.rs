@@ -16,13 +16,12 @@ use crate::cumulocity::device_data::object::SET_HERE;
 /// A time further in the future comes from a wrong clock, and must not keep later reports from being stored.
 const MAX_CLOCK_LEAD_MS: i64 = 3_600_000;
 
-/// A measurement, event or alarm of the device.
+/// Starts a measurement, event or alarm with its source, type and time.
 pub(super) fn data(row: &Parameters<'_>, kind: &str, time: &str) -> Object {
     let source = Object::default().text("id", &row.device.id);
     Object::default().value("source", source).text("type", kind).text("time", time)
 }
 
-/// A value of a series.
 fn value(value: String, unit: Option<&str>) -> Object {
     let object = Object::default().value("value", value);
     match unit {
@@ -31,7 +30,7 @@ fn value(value: String, unit: Option<&str>) -> Object {
     }
 }
 
-/// The name of a fragment, unless the REST API would drop it, and the value with it.
+/// Rejects a fragment name that the REST API would silently drop along with its value.
 fn own_name(fragment: &str) -> Result<&str, String> {
     if SET_HERE.contains(&fragment) {
         return Err(format!("fragment: {} is set by the gateway; choose another name", quoted_excerpt(fragment)));
@@ -48,7 +47,6 @@ pub(super) fn measurement(row: &mut Parameters<'_>) -> Result<Task, String> {
     Ok(Task::Create(Collection::Measurements, data(row, fragment, time).value(fragment, fragment_value)))
 }
 
-/// A measurement with several series.
 pub(super) fn measurements(row: &mut Parameters<'_>) -> Result<Task, String> {
     let (kind, time) = (row.required("type")?, row.time());
     let mut fragments: Vec<(&str, Object)> = Vec::new();
@@ -93,7 +91,7 @@ pub(super) fn signal_strength(row: &mut Parameters<'_>) -> Result<Task, String> 
     Ok(Task::Create(Collection::Measurements, data(row, NAME, time).value(NAME, series)))
 }
 
-/// A measurement with one series, both of a known name.
+/// A measurement with one series, whose fragment and series names are fixed by the template.
 pub(super) fn sensor(
     row: &mut Parameters<'_>,
     parameter: &str,
@@ -114,7 +112,7 @@ pub(super) fn alarm(row: &mut Parameters<'_>, severity: &str) -> Result<Task, St
     Ok(Task::Send(vec![Call::post("/alarm/alarms", &alarm)]))
 }
 
-/// Changes the open alarm of a type, an active one first.
+/// Updates the open alarm of a type, preferring an active one.
 pub(super) fn change_alarm(row: &Parameters<'_>, kind: &str, change: Object) -> Task {
     let missing = format!("the device has no open alarm of type {}", quoted_excerpt(kind));
     let list = |status| {
@@ -127,7 +125,7 @@ pub(super) fn change_alarm(row: &Parameters<'_>, kind: &str, change: Object) -> 
     })
 }
 
-/// An event, with the time that comes next in the row.
+/// Builds an event whose time is the next field of the row.
 pub(super) fn event(row: &mut Parameters<'_>, kind: &str, text: &str) -> Object {
     let time = row.time();
     data(row, kind, time).text("text", text)
@@ -147,7 +145,8 @@ pub(super) fn position(row: &mut Parameters<'_>) -> Result<Object, String> {
     Ok(position)
 }
 
-/// An event that tells where the device is; the device itself can show it, too, unless it has reported a later position.
+/// A location event. With `update_device`, the position is also stored in the device, unless it has reported a later
+/// one.
 pub(super) fn location(row: &mut Parameters<'_>, is_shown: bool) -> Result<Task, String> {
     const KIND: &str = "c8y_LocationUpdate";
     let position = Object::default().value("c8y_Position", position(row)?);
@@ -162,7 +161,8 @@ pub(super) fn location(row: &mut Parameters<'_>, is_shown: bool) -> Result<Task,
     }))
 }
 
-/// The times, in milliseconds, of reports that supersede one with the time `time`. `None` if the row has no time of its own.
+/// Returns the time range, in milliseconds, of reports that supersede one at `time`. `None` if the row has no time of
+/// its own.
 pub(super) fn later_than(row: &Parameters<'_>, time: &str) -> Option<Range<i64>> {
     if time == row.now {
         return None;
@@ -171,8 +171,8 @@ pub(super) fn later_than(row: &Parameters<'_>, time: &str) -> Option<Range<i64>>
     Some(ms(time)? + 1..ms(row.now)? + MAX_CLOCK_LEAD_MS).filter(|range| !range.is_empty())
 }
 
-/// Calls `then` with up to `count` events of a type that supersede a row with the time `time`: devices send late what they could not
-/// send in time. A user who may not read events gets none.
+/// Calls `then` with up to `count` events of this type that supersede a row at `time`. Devices buffer what they cannot
+/// send at once, so rows can arrive late. The list is empty for a user who may not read events.
 pub(super) fn with_later_events(
     row: &Parameters<'_>,
     kind: &str,
@@ -189,7 +189,7 @@ pub(super) fn with_later_events(
     })
 }
 
-/// Removes fragments of the newest event of a type.
+/// Removes fragments from the newest event of a type.
 pub(super) fn change_event(row: &mut Parameters<'_>) -> Result<Task, String> {
     let (kind, removed) = (row.required("type")?, row.removed()?);
     let missing = format!("the device has no event of type {}", quoted_excerpt(kind));

@@ -9,10 +9,10 @@ use super::{device_parameters, inventory, operation_rows, operations, telemetry}
 
 type Make = fn(&mut Parameters<'_>) -> Result<Task, String>;
 
-/// Their numbers, and what each makes of its parameters.
+/// Each template's number and its handler.
 const TEMPLATES: &[(u16, Make)] = &[
     (100, |row| {
-        // A device that was unknown has been made with them.
+        // The name and type were already used if the device had to be created.
         let _name_and_type = (row.text(), row.text());
         if row.device.is_new { Ok(Task::Done) } else { Err(DEVICE_EXISTS.to_owned()) }
     }),
@@ -44,7 +44,7 @@ const TEMPLATES: &[(u16, Make)] = &[
     (121, operations::profile),
     (122, inventory::agent),
     (123, |row| Ok(Task::Reply(vec![format!("124,{}", row.device.id)]))),
-    // A change that changes nothing is a sign of life.
+    // An empty update is a heartbeat.
     (125, |row| Ok(row.update(&Object::default()))),
     (140, |row| inventory::software(row, ["name", "version", "softwareType", "url"])),
     (141, inventory::add_software),
@@ -92,15 +92,16 @@ const TEMPLATES: &[(u16, Make)] = &[
     (602, |_| Ok(Task::Reply(vec![known()]))),
 ];
 
-/// The answer to template 100 for a known device. Many devices send that row at every start, so it is not counted as refused.
+/// The reply to template 100 for an existing device. Many devices send that row at every start, so it is not counted as
+/// refused.
 pub(super) const DEVICE_EXISTS: &str = "Device already existing";
 
-/// What a template makes of its parameters.
+/// Translates a row into its task.
 pub(super) fn task(template: &str, row: &mut Parameters<'_>) -> Result<Task, String> {
     let number = template.parse().ok();
     match TEMPLATES.iter().find(|(known, _)| Some(*known) == number) {
         Some((_, make)) => make(row),
-        // As spreadsheets write tables in some countries.
+        // Spreadsheets in some locales export CSV with these separators.
         None if template.trim_start_matches(|char: char| char.is_ascii_digit()).starts_with([';', '\t']) => {
             Err("the fields need commas between them".to_owned())
         }
@@ -108,7 +109,7 @@ pub(super) fn task(template: &str, row: &mut Parameters<'_>) -> Result<Task, Str
     }
 }
 
-/// The row that names all templates, also those that devices receive.
+/// Builds the row that lists all templates, including those that devices receive.
 fn known() -> String {
     let mut numbers: Vec<u16> = TEMPLATES.iter().map(|(number, _)| *number).collect();
     numbers.extend(operation_rows::numbers().chain([106, 124, 601, 603]));

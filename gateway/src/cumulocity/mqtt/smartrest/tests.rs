@@ -1,4 +1,4 @@
-//! Every template, down to the requests that it makes.
+//! Tests each template, down to the requests that it sends.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::sync::Mutex;
@@ -9,7 +9,7 @@ use super::*;
 
 const NOW: &str = "2026-05-01T10:00:00.000Z";
 
-/// Notes requests, and answers those that begin with a text.
+/// Records requests, and responds to those that start with a given prefix.
 #[derive(Default)]
 struct Script {
     answers: Vec<(&'static str, Result<Value, StatusCode>)>,
@@ -51,7 +51,7 @@ impl Api for Script {
 }
 
 impl Script {
-    /// The requests of a payload, and then the replies.
+    /// Returns the requests that a payload causes, followed by the replies.
     async fn publish(&self, payload: &str) -> Vec<String> {
         let device = Device { id: "7".to_owned(), serial: "dev1".to_owned(), is_new: false };
         let replies =
@@ -62,7 +62,8 @@ impl Script {
     }
 }
 
-/// Publishes each row and compares what comes of it. `@` stands for the path of the device, `$` for what all its data begins with.
+/// Publishes each row and compares the result. `@` stands for the device's path, and `$` for the common start of its
+/// objects.
 async fn check(script: &Script, cases: &[(&str, &[&str])]) {
     for (row, expected) in cases {
         let expected: Vec<String> = expected
@@ -155,7 +156,7 @@ async fn a_device_changes_what_it_has() {
         &Script::default(),
         &[
             ("117,60", &["GET @ ", r#"PUT @ {"c8y_RequiredAvailability":{"responseInterval":60}}"#]),
-            ("117,1.5", &["s/e: 41,117,interval: '1.5' is no whole number"]),
+            ("117,1.5", &["s/e: 41,117,interval: '1.5' is not an integer"]),
         ],
     )
     .await;
@@ -217,7 +218,7 @@ async fn a_device_has_children_and_services() {
     .await;
 }
 
-/// Answers from the first script until that has refused a change, and then from the second.
+/// Uses the first mock until it has received a write, and then the second.
 struct Changing(Script, Script);
 
 impl Api for Changing {
@@ -258,7 +259,7 @@ async fn a_child_that_is_made_at_the_same_time_is_linked() {
     assert_eq!(replies, []);
     assert_eq!(*api.1.seen.lock().unwrap(), [look_up, link]);
 
-    // What is refused for good is told.
+    // A persistent conflict is reported.
     let refused = before().publish("101,c1").await;
     assert_eq!((refused.len(), &*refused[4]), (5, "s/e: 41,101,no"));
 }
@@ -292,11 +293,11 @@ async fn a_device_measures() {
                 r#""c8y_Battery":{"level":{"value":95,"unit":"%"}}}"#
             )]),
             ("200,f,s", &["s/e: 41,200,the parameter 'value' is missing"]),
-            ("200,f,s,warm", &["s/e: 41,200,value: 'warm' is no number"]),
+            ("200,f,s,warm", &["s/e: 41,200,value: 'warm' is not a number"]),
             ("201,t", &["s/e: 41,201,the parameter 'fragment' is missing"]),
-            ("201,t,,f,a,x", &["s/e: 41,201,a: 'x' is no number"]),
+            ("201,t,,f,a,x", &["s/e: 41,201,a: 'x' is not a number"]),
             ("201,t,f,a,1", &[
-                "s/e: 41,201,\"1: '' is no number; 'f' stands where the time should, which can be empty\"",
+                "s/e: 41,201,1: '' is not a number; expected a time or an empty field instead of 'f'",
             ]),
             ("200;f;s;1", &["s/e: 41,200;f;s;1,the fields need commas between them"]),
             ("210", &["s/e: 41,210,one of the parameters 'rssi' and 'ber' is needed"]),
@@ -487,7 +488,7 @@ async fn rows_fail_alone_and_say_which_they_are() {
             ]),
             ("400,t,x,2022-03-04 13:41:41.0 +05:30:00", &[
                 r#"POST /event/events {$:"t","time":"NOW","text":"x"}"#,
-                "s/e: 41,400,\"'2022-03-04 13:41:41.0 +05:30:00' is no time in ISO 8601, so the time of arrival was stored\"",
+                "s/e: 41,400,\"'2022-03-04 13:41:41.0 +05:30:00' is not an ISO 8601 time, so the time of arrival was stored\"",
             ]),
             ("104,up,and away", &[
                 r#"PUT @ {"status":"up"}"#,
@@ -556,6 +557,6 @@ fn new_parameters_become_a_row() {
     }
     let many = |count: usize| Value::Object((0..count).map(|name| (name.to_string(), json!(1))).collect());
     assert!(update(many(100)).is_some());
-    assert_eq!(update(many(101)), None, "the platform's template has no more");
+    assert_eq!(update(many(101)), None, "Cumulocity's template allows at most 100 parameters");
     assert_eq!(operation_row(&json!({"id": "1", "c8y_ParameterUpdate": {}}), "dev1"), None);
 }
