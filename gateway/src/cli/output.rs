@@ -69,6 +69,6 @@ fn shown(row: Vec<String>) -> Vec<String> {
 
 pub(crate) fn eprint(line: &str) {
     use std::io::Write as _;
-    // If standard error is closed, the line cannot be reported.
+    // If standard error is closed, there is nowhere to report it.
     let _ = writeln!(io::stderr(), "{line}");
 }

@@ -304,12 +304,12 @@ fn summary(account: &Account, lasted: Duration) -> anyhow::Result<()> {
         |topic, _: &Counted| if topic == Topic::Temperatures { account.accepted_of(Kind::Humidity) } else { 0 };
     line("topic", Topic::ALL.map(|topic| topic.name().to_owned()), "")?;
     line("consumers", ["WebSocket", "2 WebSockets", "MQTT"].map(str::to_owned), "")?;
-    count("filtered", &filtered, "dropped by the filter, not stored")?;
+    count("filtered", &filtered, "dropped, not stored")?;
     count("stored", &|_, counted| counted.stored(), "")?;
     count("delivered", &|_, counted| counted.delivered, "")?;
-    count("redelivered", &|_, counted| counted.redelivered, "delivered again after the kill")?;
+    count("redelivered", &|_, counted| counted.redelivered, "sent again after the kill")?;
     count("acknowledged", &|_, counted| counted.acknowledged, "")?;
-    count("repeated", &|_, counted| counted.repeated, "retried by a device, stored twice")?;
+    count("repeated", &|_, counted| counted.repeated, "retried, so stored twice")?;
     count("lost", &|topic, _| account.owed(topic), "")?;
     count("disordered", &|_, counted| counted.disordered, "")?;
     latency("p50", 50, "from sending to arrival")?;

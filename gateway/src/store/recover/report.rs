@@ -60,7 +60,7 @@ impl TableOutcome {
 }
 
 impl RecoverySummary {
-    /// `kept` is the new name of the damaged database.
+    /// `damaged_name` is the new name of the damaged database.
     pub(super) fn render(&self, kept: &str) -> String {
         let shown: Vec<_> = self.tables.iter().filter(|table| table.tally.rows > 0 || table.has_losses()).collect();
         let width = shown.iter().map(|table| table.label.len()).max().unwrap_or_default();
