@@ -19,7 +19,7 @@ const TEXT_BYTES: usize = 64 << 20;
 /// A message to run through a plugin.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Sample {
-    /// The line on which the message, or the list that contains it, starts.
+    /// Number of the first input line of the message, or of the list that contains it.
     pub(super) line: usize,
     /// The 1-based position in that list.
     pub(super) element: Option<usize>,
