@@ -54,7 +54,7 @@ impl Loading<'_> {
     /// Loads each plugin in `list`. `field` is the list's name in errors.
     ///
     /// # Errors
-    /// See [`PluginLoader::load`].
+    /// See [`SubscriptionPluginLoader::load`].
     pub async fn list(
         &self,
         world: World,
@@ -86,7 +86,8 @@ impl Loading<'_> {
             Stage::Asked => self.find(named, field).await?,
         };
         if plugin.world() != world {
-            let text = format!("'{}' is a {}, and this takes a {}", named.plugin, plugin.world().name(), world.name());
+            let text =
+                format!("'{}' is a {}, but a {} is required here", named.plugin, plugin.world().name(), world.name());
             return Err(Invalid::new(&format!("{field}.plugin"), text).into());
         }
         named.version = plugin.id().tenant.as_ref().map(|_| plugin.id().version);

@@ -41,7 +41,7 @@ pub(super) struct Note {
 
 #[derive(Debug)]
 pub(super) struct Steady {
-    /// Backlog time minus `ClockReading::running_ms`.
+    /// Backlog time minus `TimeSample::running_ms`.
     began_ms: i64,
     offset_ms: i64,
     stored: Note,

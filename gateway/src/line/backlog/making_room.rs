@@ -20,7 +20,7 @@ pub enum NoRoom {
 pub(super) enum Short {
     /// The topic's policy cannot free enough space.
     Full { used: u64, quota: u64 },
-    /// See [`AppendError::NeedsNewBatch`].
+    /// See [`StageError::NeedsNewBatch`].
     Later,
 }
 
