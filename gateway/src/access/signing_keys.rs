@@ -53,8 +53,8 @@ pub enum KeyError {
     },
     /// The file does not hold a key.
     #[error(
-        "the key file {} is damaged: it does not hold exactly {KEY_BYTES} bytes; restore it, or delete it, which invalidates \
-         every token that it signed",
+        "the key file {} is damaged: it does not hold exactly {KEY_BYTES} bytes; restore it, or delete it, which \
+         invalidates every token that it signed",
         path.display()
     )]
     Damaged {

@@ -21,7 +21,8 @@ pub(crate) fn lock(data: &Path) -> anyhow::Result<Option<File>> {
     if let Ok(Some(who)) = open_to(data) {
         let data = directory(data);
         tracing::warn!(
-            "{data} {who}, who can read and change messages, users and keys: make the gateway's user its owner, with mode 700"
+            "{data} {who}, who can read and change messages, users and keys: make the gateway's user its owner, \
+             with mode 700"
         );
     }
     let file = File::create(data.join("lock")).with_context(|| format!("{} cannot be written", directory(data)))?;

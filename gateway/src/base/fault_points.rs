@@ -22,7 +22,7 @@ mod asked {
 
     use nix::sys::signal::{Signal, raise};
 
-    /// Longer than a few requests take.
+    /// The injected delay, which is longer than a few requests take.
     const SLOW: Duration = Duration::from_millis(100);
 
     pub(super) fn fail_at(name: &str) {

@@ -234,7 +234,8 @@ fn certified_key(cert: &Path, key: &Path) -> anyhow::Result<CertifiedKey> {
         Err(Error::InconsistentKeys(_)) => {
             if let Some(own) = chain.iter().skip(1).find(|one| with(vec![one.der.clone()]).is_ok()) {
                 bail!(
-                    "{}: the certificates are in the wrong order: the gateway's certificate, in line {}, must come first, followed by its CAs",
+                    "{}: the certificates are in the wrong order: the gateway's certificate, in line {}, must come \
+                     first, followed by its CAs",
                     in_cert(),
                     own.line
                 );

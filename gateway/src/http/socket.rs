@@ -175,8 +175,8 @@ fn heard(stream: &TcpStream) -> io::Result<Heard> {
 /// On other systems only TCP keep-alive detects dead peers, and data in flight delays it.
 #[cfg(not(target_os = "linux"))]
 #[allow(clippy::unnecessary_wraps, reason = "same signature as on Linux")]
-fn heard(_: &TcpStream) -> io::Result<Heard> {
-    Ok(Heard { owing: false, silent_for: Duration::ZERO })
+fn peer_activity(_: &TcpStream) -> io::Result<PeerActivity> {
+    Ok(PeerActivity { ack_pending: false, silent_for: Duration::ZERO })
 }
 
 impl AsyncRead for Socket {

@@ -179,7 +179,7 @@ impl Tenants<'_> {
 /// `roles` would collide with the paths of a tenant's users, and `dsh` with the origin of stream records.
 const TAKEN: [&str; 2] = ["roles", "dsh"];
 
-/// Validates a tenant name. As in Cumulocity, it is a lower-case letter followed by lower-case letters and digits.
+/// Validates a tenant name. As in Cumulocity, it is a lowercase letter followed by lowercase letters and digits.
 ///
 /// # Errors
 /// Describes the format of a valid name.
@@ -195,7 +195,7 @@ pub fn check_name(name: &str) -> Result<(), Invalid> {
     Err(Invalid::new(
         "id",
         format!(
-            "must have {min} to {max} lower-case letters and digits, start with a letter, and not be 'roles' or 'dsh'"
+            "must have {min} to {max} lowercase letters and digits, start with a letter, and not be 'roles' or 'dsh'"
         ),
     ))
 }

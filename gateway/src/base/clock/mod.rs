@@ -92,7 +92,8 @@ impl Clock {
         setting.resume(last_ms, reading, || is_confirmed(reading.shown_ms));
         if setting.is_unset {
             tracing::warn!(
-                "the clock is not set yet: it shows {}, so the gateway continues from {} until it is set; if the clock is correct, stop the gateway and delete {}",
+                "the clock is not set yet: it shows {}, so the gateway continues from {} until it is set; if the \
+                 clock is correct, stop the gateway and delete {}",
                 time::text(reading.shown_ms),
                 time::text(setting.now_ms(reading)),
                 file.display()
