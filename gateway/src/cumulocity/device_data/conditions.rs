@@ -1,4 +1,4 @@
-//! Translates a [`Filter`] to SQL.
+//! Translates a [`ObjectFilter`] to SQL.
 
 use sqlx::{QueryBuilder, Sqlite};
 

@@ -19,7 +19,7 @@ pub struct IndexViews {
 pub trait Stored: Sized + Send + Unpin {
     /// Name of the table.
     const TABLE: &'static str;
-    /// The columns that [`Stored::from_row`] reads.
+    /// The columns that [`StoredObject::from_row`] reads.
     const COLUMNS: &'static str;
     /// Whether lists start with the newest object.
     const NEWEST_FIRST: bool;

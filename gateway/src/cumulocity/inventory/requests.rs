@@ -150,7 +150,7 @@ pub(crate) fn remember(app: &App, tenant: &Tenant, object: &ManagedObject) {
     app.availability.stored(tenant, object.id, &object.body, &app.clock);
 }
 
-/// GET: returns a page of objects, selected by the parameters of [`Filter`].
+/// GET: returns a page of objects, selected by the parameters of [`InventoryFilter`].
 pub(crate) async fn list(
     State(app): AppState,
     caller: Caller,
@@ -170,7 +170,7 @@ pub(crate) async fn list(
     Ok(found(&headers, "managedobjectcollection", rendered_page(&envelope, &listed, push)?))
 }
 
-/// GET: counts the objects that match the parameters of [`Filter`].
+/// GET: counts the objects that match the parameters of [`InventoryFilter`].
 pub(crate) async fn count(State(app): AppState, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::InventoryRead)?.tenant;
     let filter = Filter::parse(&query(&uri), &app.sources).map_err(|error| invalid_data(&error))?;
