@@ -20,7 +20,7 @@ pub(crate) struct Page {
 #[derive(Debug, Default)]
 pub(crate) struct Found {
     pub(crate) entities: Vec<Stored>,
-    /// The length of the whole list. Unless [`PageRequest::with_count`] is set, it only shows whether there is a next
+    /// The length of the whole list. Unless [`EntityPageRequest::with_count`] is set, it only shows whether there is a next
     /// page.
     pub(crate) total: usize,
     bytes: usize,

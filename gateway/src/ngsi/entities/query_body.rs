@@ -45,7 +45,7 @@ impl QueryBody {
     }
 
     pub(super) fn text(&self, name: &str) -> Result<Option<&str>, Invalid> {
-        let refused = || Invalid::new(name, "must be a non-empty string");
+        let refused = || Invalid::new(name, "must be a string that is not empty");
         self.get(name).map(|value| value.as_str().filter(|text| !text.is_empty()).ok_or_else(refused)).transpose()
     }
 
