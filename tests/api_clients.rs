@@ -65,14 +65,14 @@ async fn what_an_api_client_cannot_be_is_refused_by_name() {
         ),
         (json!({"acl": [{"action": "publish", "stream": "s/t", "topic": "#"}]}), "acl[0].stream: "),
         (json!({"acl": [{"action": "publish", "stream": "s", "topic": "#/a"}]}), "acl[0].topic: "),
-        (json!({"acl": [{"action": "publish", "stream": "s", "topic": "/tt/s/a"}]}), "begins below the stream"),
-        (json!({"acl": [], "rate": 1}), "rate: is not a known member"),
+        (json!({"acl": [{"action": "publish", "stream": "s", "topic": "/tt/s/a"}]}), "must be relative to the stream"),
+        (json!({"acl": [], "rate": 1}), "rate: is not a known field"),
     ] {
         gateway.put(&path, &body).await.error(422, said);
     }
     let long: Vec<_> =
         (0..400).map(|n| json!({"action": "publish", "stream": "s", "topic": format!("{n}/#")})).collect();
-    gateway.put(&path, &json!({"acl": long})).await.error(422, "use wider patterns");
+    gateway.put(&path, &json!({"acl": long})).await.error(422, "use fewer, wider patterns");
     gateway.put(&format!("{CLIENTS}/A%20b"), &json!({"acl": []})).await.error(422, "id: must have");
     gateway.get(&path).await.error(404, "");
 
@@ -174,7 +174,7 @@ async fn wrong_requests_for_tokens_are_refused_by_name() {
         (json!({"tenant": "plant", "exp": 1}), 400, "exp: has passed"),
         (json!({"tenant": "plant", "relexp": 60}), 400, "relexp: "),
         (json!({"tenant": "plant", "claims": {"x/v0": {}}}), 400, MQTT_TOKENS),
-        (json!({"tenant": "plant", "claims": {MQTT_TOKENS: {"relExp": 60}}}), 400, "relExp: is not a known member"),
+        (json!({"tenant": "plant", "claims": {MQTT_TOKENS: {"relExp": 60}}}), 400, "relExp: is not a known field"),
         (json!({"tenant": "plant", "claims": {MQTT_TOKENS: {"tenant": "other"}}}), 400, "tenant: must be"),
         (
             json!({"tenant": "plant", "claims": {MQTT_TOKENS: {"claims": [claim("subscribe", "s", "#")]}}}),
@@ -269,7 +269,7 @@ async fn the_command_line_does_the_same() {
 
     for (arguments, said) in [
         (&["add", "plant"][..], "--publish"),
-        (&["add", "plant", "--publish", "weather"], "name of a stream and a topic"),
+        (&["add", "plant", "--publish", "weather"], "a stream name and a topic"),
         (&["add", "Plant", "--nothing"], "id: must have"),
         (&["allow", "plant", "--nothing"], "no API client plant"),
         (&["key", "plant"], "no such API client"),

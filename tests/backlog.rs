@@ -267,7 +267,7 @@ async fn one_of_those_who_share_is_told() {
 async fn what_is_not_known_of_the_extension_is_refused() {
     let (gateway, device) = line("").await;
     for (extension, said) in [
-        (json!({"gapMessage": true}), "tidegate.gapMessage: is not a known member"),
+        (json!({"gapMessage": true}), "tidegate.gapMessage: is not a known field"),
         (json!({"gapMessages": "yes"}), "tidegate.gapMessages: must be true or false"),
         (json!(true), "tidegate: must be a JSON object"),
     ] {

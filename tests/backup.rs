@@ -23,7 +23,7 @@ async fn backup_as(gateway: &Gateway, user: &str, file: &Path) -> (bool, String)
     let env = [("TIDEGATE_URL", url.as_str()), ("TIDEGATE_USER", user), ("TIDEGATE_PASSWORD", PASSWORD)];
     let (done, told, said) = gateway.command(&["backup", file.to_str().unwrap()], &env, "backup").await;
     let bytes = || fs::metadata(file).unwrap().len();
-    assert!(!done || told.ends_with(&format!("backup.db has everything up to now, in {} bytes\n", bytes())), "{told}");
+    assert!(!done || told.ends_with(&format!("backup.db ({} bytes)\n", bytes())), "{told}");
     (done, said)
 }
 
@@ -141,7 +141,7 @@ async fn a_backup_that_cannot_be_made_says_why_and_leaves_nothing() {
     let file = gateway.path("backup.db");
     fs::write(&file, "precious").unwrap();
     let (done, said) = backup_as(&gateway, USER, &file).await;
-    assert!(!done && said.contains("backup.db exists already, and is left as it is"), "{said}");
+    assert!(!done && said.contains("backup.db exists already; choose another file name"), "{said}");
     assert_eq!(fs::read(&file).unwrap(), b"precious");
     fs::remove_file(&file).unwrap();
 
@@ -158,13 +158,13 @@ async fn a_backup_that_cannot_be_made_says_why_and_leaves_nothing() {
     fs::write(gateway.data().join("backup.tmp/copy"), "half").unwrap();
     let answer = gateway.call("POST", BACKUP).await;
     assert_eq!(answer.header("retry-after"), Some("1"));
-    answer.error(503, "another backup is being made");
+    answer.error(503, "another backup is in progress");
     gateway.stop().await;
     fs::write(gateway.path("config.toml"), "[store]\nreserve_bytes = 1099511627776").unwrap();
     gateway.restart_process().await;
     assert!(!gateway.data().join("backup.tmp").exists());
 
-    gateway.call("POST", BACKUP).await.error(507, " bytes of room beside the database, ");
+    gateway.call("POST", BACKUP).await.error(507, " bytes of free space next to the database, ");
     let (done, said) = backup_as(&gateway, USER, &file).await;
     assert!(!done && said.contains("507 Insufficient Storage: a backup needs 10995"), "{said}");
     let left = fs::read_dir(gateway.path(".")).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
@@ -194,7 +194,7 @@ async fn a_backup_gives_way_to_the_write_ahead_log() {
             eventually("a backup is aborted", async || {
                 let answer = gateway.call("POST", BACKUP).await;
                 let overtaken = answer.status != 200;
-                overtaken.then(|| answer.error(503, "too much was written while the backup was made (store.wal_bytes)"))
+                overtaken.then(|| answer.error(503, "the write-ahead log exceeded store.wal_bytes during the backup"))
             })
             .await;
             done.store(true, Ordering::Relaxed);

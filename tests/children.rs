@@ -186,7 +186,7 @@ async fn the_tree_is_bounded() {
     for n in 0..3 {
         post(n, "childAssets", n + 1).await.expect(201);
     }
-    post(3, "childDevices", 4).await.error(422, "at most 3 others above it");
+    post(3, "childDevices", 4).await.error(422, "at most 3 ancestors");
     post(0, "childDevices", 4).await.expect(201);
     post(0, "childAdditions", 5).await.expect(201);
     post(0, "childDevices", 6).await.error(422, "at most 3 children");
@@ -535,7 +535,7 @@ async fn a_tree_that_is_too_high_refuses_rather_than_loses() {
         .await;
     post_event(&gateway, &devices[2], "two above").await;
     let refused = gateway.post("/event/events", &event(&devices[3], "c8y_Door", "three above")).await;
-    refused.error(422, "has more than 2 others above it");
+    refused.error(422, "has more than 2 ancestors");
 }
 
 // Event and alarm lists can include the descendants of their source. An agent's operations include those of all its

@@ -449,7 +449,7 @@ async fn a_message_that_is_too_long_for_its_client_is_told() {
     assert!(bytes > 300_000, "{bytes}");
     let (_, out, _) = gateway.run(&["consumers", "--topic", "Sub1"], "");
     assert!(out.contains(&format!("refuses {bytes} bytes")), "{out}");
-    let warned = async || gateway.stderr().contains("takes no message as long as this").then_some(());
+    let warned = async || gateway.stderr().contains("rejects a message of this size").then_some(());
     eventually("the warning is logged", warned).await;
     let mut consumer = gateway.reconnect("Sub1", "subA").await;
     assert_eq!(consumer.receive().await.message_id(), frame.message_id());

@@ -38,10 +38,10 @@ async fn rows_are_sent_and_answered() {
     let (done, answers, said) = device(&gateway, &["send", "pump1", "999", "211,23", "211,warm"], "");
     assert_eq!((done, &*answers), (false, ""), "{said}");
     assert!(said.starts_with("row 1: 41,999,") && said.contains("\nrow 3: 41,211,"), "{said}");
-    assert!(said.ends_with("\ntidegate: the gateway has answered with 2 errors\n"), "{said}");
+    assert!(said.ends_with("\ntidegate: the gateway responded with 2 errors\n"), "{said}");
     assert_eq!(temperatures(&gateway, "pump1").await.len(), 3, "an invalid row does not affect the others");
     for serial in ["", "a:b:c"] {
-        assert!(device(&gateway, &["send", serial, "125"], "").2.contains("serial of a device has"));
+        assert!(device(&gateway, &["send", serial, "125"], "").2.contains("expected a non-empty serial"));
     }
 }
 
@@ -146,7 +146,7 @@ async fn a_device_is_accepted_once_it_asks() {
         let arguments = [&["device", "register", serial], flags].concat();
         let mut program = Program::spawn(&arguments, &env, &gateway.path("."), serial);
         eventually("the command waits for the device", async || {
-            program.stderr().contains("waiting until it asks").then_some(())
+            program.stderr().contains("waiting until the device asks").then_some(())
         })
         .await;
         let mut question = json!({"id": serial});
@@ -160,7 +160,7 @@ async fn a_device_is_accepted_once_it_asks() {
             assert_eq!(program.stdout(), format!("{serial} is accepted and gets the user device_{serial}\n"));
             ask().await.expect(201);
         } else {
-            assert!(program.stderr().contains("--security-token has to be what the device has sent"));
+            assert!(program.stderr().contains("--security-token must match the token that the device sent"));
         }
     }
 }
@@ -168,7 +168,7 @@ async fn a_device_is_accepted_once_it_asks() {
 #[tokio::test]
 async fn devices_are_listed_with_a_bound_and_a_filter() {
     let gateway = Gateway::start().await;
-    assert_eq!(device(&gateway, &["list"], ""), (true, String::new(), "there are no such devices\n".to_owned()));
+    assert_eq!(device(&gateway, &["list"], ""), (true, String::new(), "no devices found\n".to_owned()));
     for serial in ["pump1", "pump2", "valve1"] {
         assert!(
             device(&gateway, &["send", serial, &format!("100,{serial} of hall 2,c8y_Test"), "117,60", "125"], "").0

@@ -46,7 +46,7 @@ async fn a_device_is_the_same_user_over_http() {
     // A password change invalidates the token.
     let as_admin = |method: &str, path: &str| gateway.call(method, path).user("plant1/keeper", PASSWORD);
     as_admin("PUT", "/user/plant1/users/pump").json(&json!({"password": "another-one"})).await.expect(200);
-    get(&gateway, path, &token).await.error(401, "was removed, or has another password");
+    get(&gateway, path, &token).await.error(401, "was removed or has a new password");
 }
 
 #[tokio::test]
@@ -66,10 +66,10 @@ async fn what_is_no_token_for_the_rest_api_is_refused_with_the_reason() {
     let (unsigned, _) = good.rsplit_once('.').unwrap();
     for (token, reason) in [
         (&*expired, "The token has expired."),
-        (&consumers, "This is no token for the REST API."),
-        (&format!("{unsigned}.AAAA"), "This is no token for the REST API."),
-        (&"x".repeat(5_000), "This is no token for the REST API."),
-        ("", "This is no token for the REST API."),
+        (&consumers, "This token is not valid for the REST API."),
+        (&format!("{unsigned}.AAAA"), "This token is not valid for the REST API."),
+        (&"x".repeat(5_000), "This token is not valid for the REST API."),
+        ("", "This token is not valid for the REST API."),
     ] {
         let refused = get(&gateway, path, token).await;
         let challenge = refused.header("www-authenticate").unwrap().to_owned();

@@ -65,8 +65,8 @@ async fn what_the_index_does_not_find_is_told_with_its_reason() {
     for (message, types, reason) in [
         (of("events", &pump), json!(["events", "eventsWithChildren"]), ""),
         (of("events", &valve), json!(["eventsWithChildren"]), ""),
-        (of("events", "99"), json!([]), "its source, '99', is neither that of the subscription"),
-        (of("alarms", &valve), json!([]), "whose filter does not name 'alarmsWithChildren'"),
+        (of("events", "99"), json!([]), "its source '99' is neither the subscription's source"),
+        (of("alarms", &valve), json!([]), "and the filter does not name 'alarmsWithChildren'"),
         (of("measurements", &pump), json!([]), "does not name 'measurements'"),
     ] {
         let explained = explain(&gateway, &subscription, &message).await.expect(200).json();
@@ -104,7 +104,7 @@ async fn a_fault_is_explained_with_what_becomes_of_the_message() {
             let explained = explained.expect(200).json();
             assert_eq!(explained["waits"], true);
             let fault = json!({
-                "kind": "quarantined", "reason": "the plugin is in quarantine: the plugin took longer than it may"});
+                "kind": "quarantined", "reason": "the plugin is in quarantine: the plugin exceeded its time limit"});
             assert_eq!(explained["steps"][0]["fault"], fault, "the engine does not call a quarantined plugin");
         }
     }
@@ -176,7 +176,7 @@ async fn the_way_of_a_message_is_told_in_the_terminal() {
     assert!(done && out.starts_with(&format!("subscription {id} to the topic Sub1:\nmessage: ")), "{out}");
     assert!(out.contains("filter type-filter: drop (") && out.contains(", since it wants the type 't'\n"), "{out}");
     let (done, _, error) = gateway.run(&["explain", "--topic", "Sub2"], "{}");
-    assert!(!done && error.contains("no subscription is there to forward it"), "{error}");
+    assert!(!done && error.contains("no subscription could forward the message"), "{error}");
     let (done, _, error) = gateway.run(&["explain", id], "{\"body\":5}");
     assert!(!done && error.contains("422 Unprocessable Entity: body: must be a JSON object"), "{error}");
     let saved =

@@ -293,7 +293,7 @@ async fn a_topic_that_is_full_of_held_messages_says_so() {
     let held = scene.held().await;
     assert_eq!(held, value);
     let text = refused.error(500, "");
-    let expected = format!("{held} messages are held, as a plugin of subscription '{}' failed", scene.subscription);
+    let expected = format!("{held} messages are held because a plugin of subscription '{}' failed", scene.subscription);
     assert!(text.contains(&expected), "{text}");
     // Other sources of the topic are also refused until space is freed.
     scene.gateway.post_measurement(&measurement(&scene.good, "t", 1)).await.error(500, "are held");

@@ -43,7 +43,7 @@ async fn a_consumer_that_would_be_one_too_many_is_503() {
          Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n"
     );
     let answer = raw(gateway.addr, handshake.as_bytes()).await;
-    let told = "the tenant has 2 topics with consumers, as many as it may (limits.topics_per_tenant)";
+    let told = "the tenant has 2 topics with consumers, which is the maximum (limits.topics_per_tenant)";
     assert!(answer.starts_with("HTTP/1.1 503 ") && answer.contains(told), "{answer}");
     assert!(!answer.to_ascii_lowercase().contains("retry-after"), "retrying would not help: {answer}");
 
@@ -284,7 +284,7 @@ async fn requests_past_the_limit_wait_before_the_queue() {
 #[tokio::test]
 async fn plugins_have_the_memory_and_the_stack_that_are_set() {
     const DEEP: &str = "const sum = (n) => n === 0 ? 0 : 1 + sum(n - 1);\nsum(20);\nexport default () => true";
-    const MEMORY: &str = "more memory than it may use";
+    const MEMORY: &str = "exceeded its memory limit";
     for (setting, of_component, of_script) in [
         ("", None, None),
         ("memory_bytes = 65536", Some(MEMORY), None),
@@ -308,9 +308,10 @@ async fn plugins_have_the_memory_and_the_stack_that_are_set() {
 // `plugins.output_bytes` and `plugins.copy_bytes`.
 #[tokio::test]
 async fn plugins_return_so_many_bytes() {
-    for (setting, text) in
-        [("output_bytes", "of at most 1000 (plugins.output_bytes)"), ("copy_bytes", "more than the gateway copies")]
-    {
+    for (setting, text) in [
+        ("output_bytes", "above the limit of 1000 (plugins.output_bytes)"),
+        ("copy_bytes", "more than the gateway copies"),
+    ] {
         let gateway = Gateway::with(&format!("[plugins]\n{setting} = 1000\n")).await;
         let script = gateway.call("POST", &format!("{PATH}?name=long&world=transform"));
         script.body("text/javascript", "({ type }) => 'x'.repeat(Number(type))").await.expect(201);

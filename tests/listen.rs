@@ -113,7 +113,9 @@ async fn a_list_of_types_without_quotes_is_told_to_be_one_type() {
         let flags = ["--subscribe", "--source", &device, "--type-filter", filter];
         let program = listening(&gateway, &device, &flags).await;
         assert_eq!(
-            program.stderr().contains("t or u is one type, since it has no quotes; several would be 't' or 'u'\n"),
+            program
+                .stderr()
+                .contains("t or u is one type, since it has no quotes; for several types, write 't' or 'u'\n"),
             told,
             "{filter}: {}",
             program.stderr()
@@ -131,11 +133,7 @@ async fn a_subscription_of_the_whole_tenant_is_told_to_have_no_measurements() {
     ] {
         let gateway = Gateway::start().await;
         let said = listening(&gateway, "tenant", flags).await.stderr();
-        assert_eq!(
-            said.contains("of a whole tenant it gets no measurements, unless --apis names them"),
-            told,
-            "{said}"
-        );
+        assert_eq!(said.contains("a tenant subscription gets no measurements unless you list them"), told, "{said}");
     }
 }
 
@@ -203,7 +201,7 @@ async fn it_survives_restarts_and_kills_of_the_gateway_and_ends_with_sigterm() {
 async fn over_mqtt_it_survives_them_too() {
     let said = survives(&["--mqtt"]).await;
     assert!(
-        said.contains("the gateway closed the connection (its log says why); trying again"),
+        said.contains("the gateway closed the connection (see its log for the reason); trying again"),
         "the reason is printed: {said}"
     );
 }

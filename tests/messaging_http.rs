@@ -152,13 +152,13 @@ async fn filters_select_latest_values_of_all_partitions() {
 async fn wrong_requests_have_their_code() {
     let scene = Scene::new().await;
     for (path, status, said) in [
-        ("single/weather/a", 404, "is no topic"),
-        ("single/tt/weather", 404, "is no topic"),
-        ("single/tt/weather/", 404, "is no topic"),
-        ("single/tt//a", 404, "is no topic"),
+        ("single/weather/a", 404, "is not a valid topic"),
+        ("single/tt/weather", 404, "is not a valid topic"),
+        ("single/tt/weather/", 404, "is not a valid topic"),
+        ("single/tt//a", 404, "is not a valid topic"),
         ("single/tt/nothing/a", 404, "no stream 'nothing'"),
-        ("single/tt/weather/a/+", 400, "no + and #"),
-        ("single/tt/weather/%23", 400, "no + and #"),
+        ("single/tt/weather/a/+", 400, "cannot contain + or #"),
+        ("single/tt/weather/%23", 400, "cannot contain + or #"),
     ] {
         for method in ["GET", "POST", "DELETE"] {
             scene.call(method, path).await.error(status, said);

@@ -212,7 +212,7 @@ async fn commands_that_do_not_get_in_say_what_to_do() {
     gateway.stop().await;
     for command in ["status", "topics"] {
         let (done, _, said) = gateway.run(&[command], "");
-        assert!(!done && said.contains("\nStart the gateway, or say where it is"), "{said}");
+        assert!(!done && said.contains("\nStart the gateway, or set its address"), "{said}");
     }
 }
 
@@ -249,7 +249,7 @@ async fn status_names_endpoints_brokers_topics_and_plugins_that_need_a_look() {
         (!is_well && wanted.iter().all(|line| said.contains(line))).then_some(said)
     })
     .await;
-    assert!(said.ends_with("things need a look\n") && !said.contains("secret"), "{said}");
+    assert!(said.ends_with("items need attention\n") && !said.contains("secret"), "{said}");
     assert_eq!(gateway.metric("tidegate_endpoints_failing").await, 2.0);
     assert_eq!(gateway.metric("tidegate_consumer_endpoint_failing").await, 2.0);
 }
@@ -275,7 +275,7 @@ async fn status_is_quick_where_ten_thousand_consumers_lag_and_names_some() {
     let started = Instant::now();
     let (is_well, said) = status(&gateway);
     let took = started.elapsed();
-    assert!(!is_well && said.contains("logger of Topic") && said.contains("the oldest for 1 d 11 h"), "{said}");
+    assert!(!is_well && said.contains("logger of Topic") && said.contains("the oldest is 1 d 11 h"), "{said}");
     assert!(said.contains(&format!("and {} more", CONSUMERS - 5)) && said.lines().count() < 20, "{said}");
     assert!(took < Duration::from_secs(5), "{took:?}");
 }

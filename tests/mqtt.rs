@@ -279,7 +279,10 @@ async fn mqtt_is_served_only_where_it_is_wanted() {
         }
     };
     let said = serve(&["--mqtt", "0.0.0.0:0"]).await;
-    assert!(said.contains("plain MQTT shows passwords to the network") && said.contains("mqtt.allow_plain"), "{said}");
+    assert!(
+        said.contains("plain MQTT exposes passwords to the network") && said.contains("mqtt.allow_plain"),
+        "{said}"
+    );
     let said = serve(&["--mqtts", "127.0.0.1:0"]).await;
     assert!(said.contains("http.tls_cert must name a PEM file, since mqtt.mqtts_addr is 127.0.0.1:0"), "{said}");
     let taken: &'static str = format!("--mqtt={}", gateway.listener("mqtt")).leak();

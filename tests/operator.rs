@@ -347,7 +347,7 @@ async fn status_tells_what_needs_a_look_and_exits_by_it() {
     gateway.measure(&device, "t", 1).await;
     eventually("the push consumer is shown as failing", async || {
         let (is_well, said, error) = gateway.run(&["status"], "");
-        (!is_well && said.contains("hook of Sub1") && error.contains("one thing needs a look")).then_some(())
+        (!is_well && said.contains("hook of Sub1") && error.contains("1 item needs attention")).then_some(())
     })
     .await;
 }

@@ -195,6 +195,9 @@ async fn a_folder_that_others_may_write_to_is_told_and_no_code_is_loaded_from_it
     gateway.restart_process().await;
     let log = gateway.stderr();
     assert!(log.contains("has mode 777, and so is open to others, who can read and change messages"), "{log}");
-    assert!(log.contains("it has mode 777") && log.contains("made anew") && log.contains("plugin compiled"), "{log}");
+    assert!(
+        log.contains("it has mode 777") && log.contains("recreating it") && log.contains("plugin compiled"),
+        "{log}"
+    );
     assert_eq!(fs::metadata(&cache).unwrap().permissions().mode() & 0o777, 0o700);
 }

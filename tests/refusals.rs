@@ -295,7 +295,7 @@ async fn refusals_are_counted_by_reason_and_status_shows_the_latest() {
     assert!(!is_well && !printed.contains("hunter2"), "{printed}");
     for (reason, count, example) in [
         ("unknown_topic", 2, "client 'pump1', topic 'hall/temp', payload '21.5': Devices cannot publish to"),
-        ("invalid_row", 201, "topic 's/us', payload '211,warm': temperature: 'warm' is no number"),
+        ("invalid_row", 201, "topic 's/us', payload '211,warm': temperature: 'warm' is not a number"),
         ("too_large", 1, "topic 's/us': the payload is longer than 131072 bytes"),
         ("invalid_json", 1, r#"payload '{"a":\u001b[2J,"pass…'"#),
         ("forbidden", 1, "payload '211,3': Access is denied"),
@@ -379,7 +379,8 @@ async fn a_client_cannot_forge_log_lines_or_control_the_terminal() {
         let mut client = connect(&gateway, "bidi\u{202e}", USER).await;
         assert_eq!(client.subscribe("notification2/#", 1).await, 0x80);
         let log = eventually("both are logged", async || {
-            Some(gateway.stderr()).filter(|log| log.contains("ERROR forged") && log.contains("does not get a topic"))
+            Some(gateway.stderr())
+                .filter(|log| log.contains("ERROR forged") && log.contains("subscription was refused"))
         })
         .await;
         assert!(!log.contains("\nERROR forged") && !log.contains(['\x1b', '\u{9b}', '\u{202e}']), "{log:?}");

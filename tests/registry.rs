@@ -172,14 +172,14 @@ async fn what_cannot_be_used_is_refused_and_says_what_to_change() {
     for (query, body, text) in [
         ("mine", for_browsers(), "it imports __wbindgen_placeholder__, which only browsers have"),
         ("mine", core, "core module"),
-        ("mine", b"hello".to_vec(), "no WebAssembly component"),
+        ("mine", b"hello".to_vec(), "not a WebAssembly component"),
         ("mine", wasm[..wasm.len() / 2].to_vec(), "The plugin cannot be used: "),
-        ("mine", Vec::new(), "no WebAssembly component"),
-        ("Mine", wasm.clone(), "name: must have 1 to 64 small letters"),
+        ("mine", Vec::new(), "not a WebAssembly component"),
+        ("Mine", wasm.clone(), "name: must have 1 to 64 lowercase letters"),
         ("1st", wasm.clone(), "name: "),
         ("", wasm.clone(), "name: must name the plugin"),
         ("type-filter", wasm.clone(), "is built in"),
-        ("mine&world=transform", wasm.clone(), "world: is 'transform', and the component is for the world 'filter'"),
+        ("mine&world=transform", wasm.clone(), "world: is 'transform', but the component is for the world 'filter'"),
         ("mine&world=x", wasm.clone(), "world: must be 'filter', 'transform' or 'metadata'"),
         (
             "mine&settings={",
@@ -202,7 +202,7 @@ async fn what_cannot_be_used_is_refused_and_says_what_to_change() {
     // Rejected uploads did not consume a version number.
     assert_eq!(upload(&gateway, "mine&settings=true", &wasm).await.expect(201).json()["version"], 1);
     let other = upload(&gateway, "mine", &component("fragments-to-copy")).await;
-    other.error(422, "name: is that of a filter, in version 1; this is a transform");
+    other.error(422, "name: belongs to a filter (version 1); this upload is a transform");
 }
 
 #[tokio::test]
@@ -219,7 +219,7 @@ async fn a_subscription_that_cannot_run_is_refused_where_it_is_wrong() {
         ),
         (
             json!({"filters": [{"plugin": "by-type"}, {"plugin": "cut", "settings": ["a"]}]}),
-            "tidegate.filters[1].plugin: 'cut' is a transform, and this takes a filter",
+            "tidegate.filters[1].plugin: 'cut' is a transform, but a filter is required here",
         ),
         (
             json!({"transforms": [{"plugin": "cut", "settings": {}}]}),
@@ -346,7 +346,7 @@ async fn a_tenant_uses_so_many_names() {
     sqlx::query(names).execute(&mut database).await.unwrap();
     drop(database);
     gateway.restart_process().await;
-    upload(&gateway, "two", &wasm).await.error(422, "name: must be one that was used before");
+    upload(&gateway, "two", &wasm).await.error(422, "name: must be a name that was used before");
     assert_eq!(upload(&gateway, "one", &wasm).await.expect(201).json()["version"], 2);
     assert_eq!(upload(&gateway, "n1", &wasm).await.expect(201).json()["version"], 2);
 }
@@ -541,14 +541,14 @@ async fn settings_that_never_end_hold_up_no_other_tenant() {
         let call = gateway.post("/notification2/subscriptions", &looping).user(&keeper, PASSWORD);
         looping_ones.spawn(call.into_future());
     }
-    looping_ones.join_next().await.unwrap().unwrap().error(500, "longer than it may");
+    looping_ones.join_next().await.unwrap().unwrap().error(500, "exceeded its time limit");
     gateway.subscribe(&forwarded("Sub1", &device)).await;
     let mut shaped = forwarded("Sub2", &device);
     shaped["fragmentsToCopy"] = json!(["c8y_Reading"]);
     gateway.subscribe(&shaped).await;
     let mut ended = 1;
     while let Some(answer) = looping_ones.try_join_next() {
-        answer.unwrap().error(500, "longer than it may");
+        answer.unwrap().error(500, "exceeded its time limit");
         ended += 1;
     }
     assert!(ended < LOOPS / 2, "{ended} of {LOOPS} looping requests finished first");
@@ -586,7 +586,7 @@ async fn plugins_are_managed_from_the_terminal() {
     assert!(run("download hot-pumps --version latest --out newest.wasm").await.0);
     assert!(fs::read(file("newest.wasm")).unwrap() == wasm);
     for (arguments, text) in [
-        ("show hot-pumps --version new", "a version is a number from 1 on, or 'latest'"),
+        ("show hot-pumps --version new", "expected a version number starting at 1, or 'latest'"),
         ("download threshold", "'threshold' is built in, and has no versions."),
         ("show none --version latest", "There is no plugin 'none'."),
     ] {

@@ -258,7 +258,7 @@ async fn where_a_canary_fails_the_old_answer_counts_and_soon_it_is_gone() {
     assert!(reason.starts_with("it failed on ") && reason.contains(" of "), "{reason}");
     assert!(shown.get("plugin").is_none() && shown.get("comparison").is_none(), "{shown}");
     assert_eq!(scene.gateway.metric("tidegate_canaries_rolled_back_total").await, 1.0);
-    assert!(scene.gateway.stderr().contains("canary taken back"), "{}", scene.gateway.stderr());
+    assert!(scene.gateway.stderr().contains("canary rolled back"), "{}", scene.gateway.stderr());
     scene.gateway.delete(&format!("{PATH}/hot/versions/2")).await.expect(204);
 
     // The rollback is still reported after a restart, until the next canary starts.
@@ -389,20 +389,20 @@ async fn what_is_wrong_is_refused_and_changes_nothing() {
     let good = json!({"plugin": "hot", "version": 2, "share": 0.5});
     for (changes, expected) in [
         (json!({"version": 7}), "canary.plugin: There is no plugin 'hot' in version 7."),
-        (json!({"version": 1}), "version: is what the subscription has at filters[0]"),
-        (json!({"plugin": "none"}), "plugin: 'none' is not among those that the subscription names"),
+        (json!({"version": 1}), "version: is already the subscription's version at filters[0]"),
+        (json!({"plugin": "none"}), "plugin: the subscription does not use 'none'"),
         (json!({"plugin": "none", "place": "filters[0]"}), "canary.plugin: There is no plugin 'none'"),
         (
             json!({"plugin": "cut", "version": 1, "place": "filters[0]"}),
-            "'cut' is a transform, and this takes a filter",
+            "'cut' is a transform, but a filter is required here",
         ),
         (json!({"place": "filters[1]"}), "place: the subscription has no plugin at filters[1]"),
         (json!({"place": "filters"}), "place: must be like 'filters[0]'"),
         (json!({"settings": {"above": true}}), "canary.settings: "),
         (json!({"share": 0}), "share: must be more than 0 and at most 1"),
         (json!({"share": 2}), "share: must be more than 0 and at most 1"),
-        (json!({"share": null}), "share: must say"),
-        (json!({"colour": 1}), "colour: is not a known member"),
+        (json!({"share": null}), "share: is required"),
+        (json!({"colour": 1}), "colour: is not a known field"),
     ] {
         let mut canary = good.clone();
         canary.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
@@ -440,7 +440,7 @@ async fn what_is_wrong_is_refused_and_changes_nothing() {
     let id = gateway.subscribe(&twice).await["id"].as_str().unwrap().to_owned();
     let path = format!("/tidegate/v1/subscriptions/{id}/canary");
     let mut canary = json!({"plugin": "hot", "version": 1, "share": 1});
-    gateway.put(&path, &canary).await.error(422, "place: must say which");
+    gateway.put(&path, &canary).await.error(422, "place: is required");
     canary["place"] = json!("filters[1]");
     assert_eq!(gateway.put(&path, &canary).await.expect(200).json()["settings"], above(2));
     // The canary is deleted with its subscription.

@@ -57,7 +57,7 @@ async fn a_project_has_all_its_files_and_no_blanks_in_them() {
         let (succeeded, printed, error) =
             plugin_new(directory.path(), &["--lang", language, "--world", world, &name]).await;
         assert!(succeeded, "{name}: {error}");
-        assert_eq!(printed, format!("{name}/README.md says how to go on\n"));
+        assert_eq!(printed, format!("see {name}/README.md for the next steps\n"));
         let project = directory.path().join(&name);
         let files = files(&project);
         for file in expected.iter().chain(&["README.md", "messages.jsonl"]) {
@@ -88,7 +88,7 @@ async fn a_folder_that_exists_and_an_odd_name_are_refused_and_nothing_is_written
     let long = "a".repeat(65);
     for name in ["", "Mine", "1st", "a_b", "a/b", "../a", "a.b", "ä", &long] {
         let (succeeded, _, error) = plugin_new(directory.path(), &["--lang", "c", "--", name]).await;
-        assert!(!succeeded && error.contains("a name is a lower-case letter"), "{name}: {error}");
+        assert!(!succeeded && error.contains("a name is up to 64 lower-case letters"), "{name}: {error}");
     }
     let (succeeded, _, error) = plugin_new(directory.path(), &["--lang", "c", "threshold"]).await;
     assert!(!succeeded && error.contains("threshold is the name of a built-in plugin"), "{error}");

@@ -74,7 +74,7 @@ async fn what_is_wrong_with_a_script_is_told_with_its_place() {
         ("(message) => {\n  return message.body +;\n}", "(line 2, column "),
         ("export default function (message) {\n\n  let let = 1;\n}", "(line 3, column "),
         ("(message) => {", "the script ends too early"),
-        ("while (true) {}\nexport default () => true", "longer than it may while the script was compiled"),
+        ("while (true) {}\nexport default () => true", "exceeded its time limit while the script was compiled"),
         ("42", "the script is no function"),
         ("", "the script is empty"),
     ] {
@@ -186,7 +186,7 @@ async fn what_a_transform_makes_too_large_is_a_fault_of_that_message_alone() {
         let explained = gateway.post(&format!("{subscription}/explain"), &message).await.expect(200).json();
         let reason = explained["steps"][0]["fault"]["reason"].as_str().unwrap_or_default();
         let too_large = reason.starts_with("the plugin returned a body that makes a notification of 10667")
-            && reason.ends_with(" bytes, of at most 1048576 (limits.frame_bytes)");
+            && reason.ends_with(" bytes, above the limit of 1048576 (limits.frame_bytes)");
         assert!(too_large && explained["outcome"] == outcome, "{explained}");
     }
     assert!(gateway.stderr().contains("(limits.frame_bytes)"), "{}", gateway.stderr());
@@ -219,7 +219,9 @@ async fn a_script_that_is_slow_to_compile_is_there_after_a_restart_as_before() {
     gateway.restart().await;
     gateway.measure(&other, "t", 3).await;
     assert_eq!(gateway.metric("tidegate_messages_held").await, 1.0, "{}", gateway.stderr());
-    upload(&gateway, "mine&world=filter", text).await.error(422, "longer than it may while the script was compiled");
+    upload(&gateway, "mine&world=filter", text)
+        .await
+        .error(422, "exceeded its time limit while the script was compiled");
     std::fs::write(gateway.path("config.toml"), ROOMY).unwrap();
     gateway.restart().await;
     assert_eq!(value_of(&gateway.reconnect("Hold", "subA").await.receive().await.json()), 3);

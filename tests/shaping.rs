@@ -90,7 +90,7 @@ async fn hundreds_of_subscriptions_each_keep_what_their_filter_remembers() {
 
     let refused = gateway.post("/notification2/subscriptions", &deadband(one_more)).await;
     let told = refused.error(422, "tidegate.filters[0]: ");
-    assert!(told.contains("there is room for 300 such plugins (plugins.instances)"), "{told}");
+    assert!(told.contains("at most 300 such plugins are allowed (plugins.instances)"), "{told}");
     let gone = format!("/notification2/subscriptions?source={}", devices[0]);
     gateway.delete(&gone).await.expect(204);
     gateway.subscribe(&deadband(one_more)).await;

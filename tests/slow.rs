@@ -261,7 +261,7 @@ async fn answers_that_are_not_read_have_bounded_room() {
     assert!(grown < 80_000, "{grown} KiB");
     let unsent = gateway.metric("tidegate_unsent_bytes").await;
     assert!((4e6..=10_485_760.0).contains(&unsent), "{unsent} B");
-    gateway.get(LARGE).await.error(503, "Too many large answers");
+    gateway.get(LARGE).await.error(503, "Too many large responses");
     gateway.get("/measurement/measurements?pageSize=1&type=none").await.expect(200);
     let device = gateway.device("pump").await;
     let many: Vec<_> = (1..=40).map(|value| padded(&device, value, 100_000)).collect();

@@ -135,7 +135,7 @@ async fn answers_to_one_publication_have_a_limit() {
             told.push(format!("{}: {}", row.topic_name, String::from_utf8(row.payload).unwrap()));
         }
         let count = |beginning: &str| told.iter().filter(|row| row.starts_with(beginning)).count();
-        let counts = (count("s/ds: 513,"), count("s/e: 41,500,too much was asked"));
+        let counts = (count("s/ds: 513,"), count("s/e: 41,500,too many replies were requested"));
         assert_eq!(counts, (answered * operations, asked - answered));
     }
 }

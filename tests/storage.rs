@@ -94,7 +94,7 @@ async fn a_full_store_refuses_producers_and_lets_everybody_make_room() {
     assert_eq!(stored(&gateway).await, accepted);
     let log = gateway.stderr();
     assert_eq!(
-        log.matches("refused until this is over").count(),
+        log.matches("rejects writes until this error is resolved").count(),
         3,
         "logged once each time the store fills up:\n{log}"
     );
@@ -418,13 +418,13 @@ async fn a_file_that_is_no_database_of_ours_is_refused() {
     let mut other = options.connect().await.unwrap();
     sqlx::raw_sql("CREATE TABLE browsing_history(url TEXT)").execute(&mut other).await.unwrap();
     other.close().await.unwrap();
-    refused.expect("tidegate.db is not a database of Tidegate; move it away").await;
+    refused.expect("tidegate.db is not a Tidegate database; move it away").await;
 }
 
 // Otherwise this would look like a first start, and the data loss would go unnoticed.
 #[tokio::test]
 async fn a_database_that_is_lost_is_refused() {
-    const LOST: &str = "tidegate.db is empty or gone, but the keys beside it are there; restore a backup, or move";
+    const LOST: &str = "tidegate.db is empty or gone, but its key files exist; restore a backup, or move";
     let mut refused = Refused::new().await;
     let sound = fs::read(refused.file()).unwrap();
     fs::write(refused.file(), "").unwrap();
@@ -442,7 +442,7 @@ async fn a_damaged_database_is_refused() {
     let mut refused = Refused::new().await;
     let sound = fs::read(refused.file()).unwrap();
     fs::write(refused.file(), &sound[..sound.len() / 2 / PAGE * PAGE]).unwrap();
-    refused.expect("the database is damaged (database disk image is malformed); `tidegate check` says more").await;
+    refused.expect("the database is damaged (database disk image is malformed); `tidegate check` shows details").await;
     // One page of each kind, identified by its first byte: interior and leaf pages of tables and indexes.
     let mut pages: BTreeMap<u8, usize> = (2..sound.len() / PAGE).map(|page| (sound[page * PAGE], page)).collect();
     // A free page, which a migration can leave, holds no data.
@@ -452,7 +452,7 @@ async fn a_damaged_database_is_refused() {
         let mut damaged = sound.clone();
         damaged[page * PAGE..(page + 1) * PAGE].fill(0xa5);
         fs::write(refused.file(), &damaged).unwrap();
-        refused.expect("`tidegate check` says more; restore a backup").await;
+        refused.expect("`tidegate check` shows details; restore a backup").await;
     }
     fs::write(refused.file(), &sound).unwrap();
     refused.expect_none().await;
@@ -523,7 +523,7 @@ async fn check_tells_a_sound_database_from_a_damaged_one() {
     );
     assert!(fs::read(&copy).unwrap() == content, "the check modified the file");
     let (sound, _, said) = check(&gateway, &[&data]).await;
-    assert!(!sound && said.contains(&format!("is a directory: --data {data} checks")), "{said}");
+    assert!(!sound && said.contains(&format!("is a directory: use --data {data} to check")), "{said}");
     fs::write(&copy, "").unwrap();
     let (sound, _, said) = check(&gateway, &[name]).await;
     assert!(!sound && said.contains("copy.db is empty: it holds no database"), "{said}");
@@ -574,17 +574,17 @@ async fn check_finds_what_does_not_fit_together() {
         "a cursor without its consumer: and 11 more\n",
         "a cursor whose unacknowledged messages are not ascending ids below its end: row ",
         "a counter that is missing: message_id",
-        "an object whose id would be given again: managed object ",
+        "an object whose id would be assigned again: managed object ",
         "a subscription that cannot be read: subscription ",
         "an external id of an object that does not exist: serial p1",
-        "a place of a measurement that does not exist: measurement 7",
+        "an index entry for a measurement that does not exist: measurement 7",
         "a measurement that does not match the index by tenant: measurement ",
-        "a managed object that lists look for elsewhere: managed object ",
-        "a file or attachment that is not whole: of object 7",
+        "a managed object that does not match the search index: managed object ",
+        "a file or attachment that is incomplete: of object 7",
         "a file or attachment of an object that does not exist: object 7",
     ] {
         assert!(printed.contains(found), "{found:?} is not in:\n{printed}");
     }
-    let misplaced = "a measurement that has no place, or two, among those of its source: measurement ";
+    let misplaced = "a measurement that is missing or duplicated in the index by source: measurement ";
     assert_eq!(printed.matches(misplaced).count(), 2, "{printed}");
 }

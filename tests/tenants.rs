@@ -45,14 +45,14 @@ async fn what_a_tenant_cannot_be_is_refused_by_name() {
     let gateway = Gateway::with("[limits]\ntenants = 3\n").await;
     for (body, said) in [
         (json!({}), "Following mandatory fields should be included: id"),
-        (json!({"id": "Plant"}), "id: must have 2 to 32 small letters and digits"),
+        (json!({"id": "Plant"}), "id: must have 2 to 32 lowercase letters and digits"),
         (json!({"id": "a"}), "id"),
         (json!({"id": "a".repeat(33)}), "id"),
         (json!({"id": "a/b"}), "id"),
         (json!({"id": 5}), "id: must be a string"),
         (json!({"id": "plant1", "adminPassword": "short"}), "at least 8 characters"),
         (json!({"id": "plant1", "adminName": "a:b"}), "userName"),
-        (json!({"id": "plant1", "domain": "x"}), "domain: is not a known member"),
+        (json!({"id": "plant1", "domain": "x"}), "domain: is not a known field"),
     ] {
         gateway.post(TENANTS, &body).await.error(422, said);
     }
@@ -66,7 +66,7 @@ async fn what_a_tenant_cannot_be_is_refused_by_name() {
     // A removed tenant still counts towards the limit, and its name cannot be reused.
     gateway.delete(&format!("{TENANTS}/plant1")).await.expect(204);
     gateway.post(TENANTS, &json!({"id": "plant3"})).await.error(422, "limits.tenants");
-    gateway.post(TENANTS, &json!({"id": "plant1"})).await.error(409, "not given again");
+    gateway.post(TENANTS, &json!({"id": "plant1"})).await.error(409, "cannot be reused");
 }
 
 #[tokio::test]
@@ -241,7 +241,7 @@ async fn the_command_works_on_the_directory_and_over_rest() {
         run(&gateway, &["--data", &data, "add", "plant2", "--admin", "boss"], &given, "plant2").await;
     assert!(done && out.is_empty(), "{out}{said}");
     let (done, _, said) = run(&gateway, &["--data", &data, "add", "Plant"], &given, "bad").await;
-    assert!(!done && said.contains("small letters"), "{said}");
+    assert!(!done && said.contains("lowercase letters"), "{said}");
     let (done, _, said) = run(&gateway, &["--data", &data, "remove", "plant1"], &[], "remove").await;
     assert!(done, "{said}");
     let (done, _, said) = run(&gateway, &["--data", &data, "remove", "edge"], &[], "edge").await;

@@ -105,7 +105,7 @@ async fn a_name_where_an_id_belongs_is_told_where_ids_come_from() {
         (&["plugin", "usage", "jumps"], "`tidegate subscriptions` lists them"),
         (&["plugin", "explain", "jumps"], "`tidegate subscriptions` lists them"),
         (&["explain", "jumps"], "`tidegate subscriptions` lists them"),
-        (&["plugin", "roll", "7", "jump", "new"], "a version is a number from 1 on, or 'latest'"),
+        (&["plugin", "roll", "7", "jump", "new"], "expected a version number starting at 1, or 'latest'"),
         (&listen, "GET /inventory/managedObjects lists them"),
     ] {
         let (done, _, error) = gateway.run(arguments, "");

@@ -133,7 +133,7 @@ async fn a_renewed_certificate_is_taken_on_sighup_and_a_broken_one_is_not() {
     fs::write(authority.file("cert.pem"), "no certificate").unwrap();
     gateway.signal("HUP");
     eventually("the failed reload is logged", async || {
-        gateway.stderr().contains("the certificate stays as it is").then_some(())
+        gateway.stderr().contains("the certificate was not reloaded").then_some(())
     })
     .await;
     assert_eq!(shown().await, second);
@@ -162,8 +162,8 @@ async fn the_client_commands_speak_tls_and_trust_only_what_they_are_told() {
     }
     let plain = gateway.listener("https").to_string();
     for (url, said) in [
-        (format!("https://{}", gateway.addr), "does not speak TLS: the URL has to begin with http://"),
-        (format!("http://{plain}"), "does not speak plain HTTP: the URL has to begin with https://"),
+        (format!("https://{}", gateway.addr), "does not speak TLS: use an http:// URL"),
+        (format!("http://{plain}"), "does not speak plain HTTP: use an https:// URL"),
     ] {
         let mut program = client(&gateway, &url, Some(&authority), &url[..5], &connect);
         assert!(!program.wait().await.success());
@@ -224,7 +224,7 @@ async fn an_allowed_plain_listener_off_loopback_is_warned_of() {
     let mut program = Program::spawn(&arguments, &[], &gateway.path("."), "open");
     assert!(!program.wait().await.success());
     let said = program.stderr();
-    assert!(said.contains("shows passwords and tokens to the network"), "{said}");
+    assert!(said.contains("exposes passwords and tokens to the network"), "{said}");
     assert!(said.contains("cannot listen on 192.0.2.1:8080") && said.contains("an address of this machine"), "{said}");
 }
 

@@ -410,7 +410,7 @@ async fn the_commands_show_and_change_the_same() {
     let (done, out, said) = run(&["consumers", "--topic", "nosuch"]).await;
     assert!(!done && out.is_empty() && said.contains("there is no topic 'nosuch'"), "{out}{said}");
     let (done, _, said) = run(&["consumers", "remove", "subA"]).await;
-    assert!(!done && said.contains("--topic must say"), "{said}");
+    assert!(!done && said.contains("--topic is required"), "{said}");
     let (done, _, said) = run(&["consumers", "remove", "--topic", "pumps", "subA"]).await;
     assert!(!done && said.contains("no subscriber 'subA'"), "{said}");
 

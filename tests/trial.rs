@@ -104,10 +104,10 @@ async fn plugins_of_the_gateway_are_tried_from_the_terminal() {
     for (arguments, input, text) in [
         (&["threshold"][..], "{}\n", "settings: missing field `value`"),
         (&["threshold", "--settings", "{"], "", "EOF while parsing an object at line 1 column 1"),
-        (&["threshold", "--world", "filter"], "", "--world and --config are for a plugin in a file"),
+        (&["threshold", "--world", "filter"], "", "--world and --config only apply to a plugin in a file"),
         (&["threshold", "--subscription", "Sub1"], "", "the id of a subscription is a number"),
         (&["threshold", "--subscription", "99"], "", "Finding subscription"),
-        (&["none"], "{}\n", "there is no file 'none' to be tried, and no plugin of a gateway: "),
+        (&["none"], "{}\n", "there is no file 'none', and no plugin of that name could be found on the gateway: "),
         (&["none", "--world", "filter"], "", "There is no plugin 'none'."),
         (&["broken", "--version", "9"], "{}\n", "tidegate: POST "),
         (&["threshold"], "{}\n5\n", "line 2: must be a JSON object"),
@@ -165,9 +165,9 @@ async fn what_is_wrong_with_a_request_is_named() {
         ("by-type", json!({"messages": [{}]}), "messages[0].body: is missing"),
         ("by-type", json!({"messages": [of_type("t"), {"body": []}]}), "messages[1].body: must be a JSON object"),
         ("by-type", json!({"messages": [{"body": {}, "api": "x"}]}), "messages[0].api: must be one of measurements"),
-        ("by-type", json!({"messages": [], "subscription": "1"}), "messages: must not stand beside 'subscription'"),
+        ("by-type", json!({"messages": [], "subscription": "1"}), "messages: cannot be combined with 'subscription'"),
         ("by-type", json!({"messages": [], "last": 1}), "last: is only for 'subscription'"),
-        ("by-type", json!({"messages": [], "world": "filter"}), "world: is not a known member"),
+        ("by-type", json!({"messages": [], "world": "filter"}), "world: is not a known field"),
         ("by-type", json!({"subscription": "x"}), "subscription: must be an id"),
         ("cut", json!({"messages": [of_type("t")]}), "settings: fragmentsToCopy: an array of names is expected"),
     ] {
@@ -196,12 +196,12 @@ async fn a_pointer_that_is_none_is_named() {
     let gateway = Gateway::start().await;
     upload(&gateway, "look", &component("faulty/pointers")).await.expect(201);
     let body = json!({"settings": "c8y_T/value", "messages": [of_type("t")]});
-    let text = "settings: `c8y_T/value` is no JSON pointer: it does not start with a slash";
+    let text = "settings: `c8y_T/value` is not a JSON pointer: it does not start with a slash";
     try_out(&gateway, "look", &body).await.error(422, text);
     let mut subscription = forwarded("Sub1", &gateway.device("pump").await);
     subscription["tidegate"] = json!({"filters": [{"plugin": "look", "settings": "c8y_T/value"}]});
     let made = gateway.post("/notification2/subscriptions", &subscription).await;
-    made.error(422, "tidegate.filters[0].settings: `c8y_T/value` is no JSON pointer");
+    made.error(422, "tidegate.filters[0].settings: `c8y_T/value` is not a JSON pointer");
 }
 
 // A plugin's verdicts must not depend on the batch size.
@@ -390,7 +390,7 @@ async fn so_many_are_tried_at_a_time() {
     assert_eq!(codes, [200, 200, 503]);
     for (status, answer) in [answers.0, answers.1, answers.2] {
         if status == 503 {
-            answer.error(503, "Too many plugins are being tried.");
+            answer.error(503, "Too many plugin trials are running.");
         }
     }
     try_out(&gateway, "loop", &json!({"messages": []})).await.expect(200);

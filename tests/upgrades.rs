@@ -250,7 +250,7 @@ async fn the_database_is_copied_before_an_upgrade_and_the_copy_can_be_restored()
     assert_eq!(copies(&gateway), [copy.as_path()], "the older backup is deleted");
     assert_eq!(fs::metadata(&copy).unwrap().permissions().mode() & 0o777, 0o600);
     let said = gateway.stderr();
-    assert!(said.contains(&format!("{} is a copy of it as it was", copy.display())), "{said}");
+    assert!(said.contains(&format!("{} is a copy from before the upgrade", copy.display())), "{said}");
     let (sound, found, said) = check(&gateway, &[copy.to_str().unwrap()]).await;
     assert!(sound, "{found}{said}");
     has_everything(&gateway, &mut endpoint, RELEASED).await;
@@ -281,15 +281,15 @@ async fn without_room_for_the_copy_there_is_no_upgrade() {
         let said = program.stderr();
         assert_eq!(status.code(), Some(1), "{said}");
         assert_eq!(said.trim_end().lines().count(), 1, "expected a single line, got:\n{said}");
-        for part in ["stays as it is", reason, "set store.backup_before_upgrade = false"] {
+        for part in ["was not upgraded", reason, "set store.backup_before_upgrade = false"] {
             assert!(said.contains(part), "{part:?} is not in {said:?}");
         }
         assert_eq!((format_of(&gateway.data().join("tidegate.db")).await, copies(&gateway).len()), (RELEASED, 0));
         assert!(!gateway.data().join("backup.tmp").exists());
     };
-    refused("", 1 << 40, "bytes of room beside the database, ").await;
+    refused("", 1 << 40, "bytes of free space next to the database, ").await;
     // Simulate a disk that fills up during the copy: no file may exceed 50 KiB (100 KiB with some shells).
-    refused("ulimit -f 100;", 0, "disk takes no writes").await;
+    refused("ulimit -f 100;", 0, "disk is not writable").await;
     gateway.restart_process().await;
     assert_eq!(copies(&gateway).len(), 1);
 }

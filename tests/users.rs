@@ -117,7 +117,7 @@ async fn what_a_user_cannot_be_is_refused_by_name() {
         ("roles", json!("ROLE_ALARM_READ"), "roles"),
         ("enabled", json!(false), "enabled"),
         ("sendPasswordResetEmail", json!(true), "sendPasswordResetEmail"),
-        ("pasword", json!("x"), "pasword: is not a known member"),
+        ("pasword", json!("x"), "pasword: is not a known field"),
         ("email", json!(5), "email"),
     ] {
         let mut body = good.clone();
@@ -237,12 +237,15 @@ async fn the_command_works_on_the_directory_and_over_rest() {
         (&["--remove", "all"], ""),
     ] {
         let (done, _, said) = run(&gateway, &[&["roles", "ann"], change].concat(), &rest, "roles").await;
-        assert!(done && said.contains("has no role: nearly every request is refused") == roles.is_empty(), "{said}");
+        assert!(
+            done && said.contains("has no roles, so nearly every request will be refused") == roles.is_empty(),
+            "{said}"
+        );
         let ann = gateway.get("/user/edge/users/ann").await.expect(200).json();
         assert_eq!(role_ids(&ann).join(","), roles, "{change:?}");
     }
     let (done, _, said) = run(&gateway, &["roles", "ann", "--remove", "ROLE_ALARM_READ"], &rest, "not_held").await;
-    assert!(!done && said.contains("does not have the role \"ROLE_ALARM_READ\", but none"), "{said}");
+    assert!(!done && said.contains("does not have the role \"ROLE_ALARM_READ\"; current roles: none"), "{said}");
     let (done, _, said) = run(&gateway, &["add", "ann"], &rest, "twice").await;
     assert!(!done && said.contains("exists already"), "{said}");
 

@@ -71,7 +71,7 @@ fn the_terminal_is_told_what_is_wrong() {
         (
             &["check", "mine.wasm"][..],
             "faulty/loop-start",
-            "settings: configure failed on them: the plugin took longer",
+            "settings: configure failed with these settings: the plugin exceeded its time limit",
         ),
         (&["try", "mine.wasm"], "fragments-to-copy", "settings: fragmentsToCopy: an array of names is expected"),
         (
@@ -87,15 +87,15 @@ fn the_terminal_is_told_what_is_wrong() {
             "EOF while parsing an object at line 1 column 1",
         ),
         (&["try", "mine.wasm", "--world", "transform"], "type-filter", "the component is for the world 'filter'"),
-        (&["try", "input"], "type-filter", "The plugin cannot be used: it is no WebAssembly component"),
+        (&["try", "input"], "type-filter", "The plugin cannot be used: it is not a WebAssembly component"),
         (&["try", "none.wasm"], "type-filter", "none.wasm cannot be read"),
-        (
-            &["try", "none", "--world", "filter"],
-            "type-filter",
-            "there is no file 'none' to be tried, and no plugin of a",
-        ),
+        (&["try", "none", "--world", "filter"], "type-filter", "there is no file 'none', and no plugin of that name"),
         (&["check", "script.js"], "type-filter", "script.js cannot be read"),
-        (&["try", "mine.wasm", "--subscription", "7"], "type-filter", "are for plugins of the gateway, by their names"),
+        (
+            &["try", "mine.wasm", "--subscription", "7"],
+            "type-filter",
+            "are for plugins of the gateway: upload the file",
+        ),
         (&["try", "mine", "--last", "7"], "type-filter", "--subscription <ID>"),
         (&["check", "mine.wasm", "--settings", "{}"], "fragments-to-copy", "settings: fragmentsToCopy: "),
     ] {

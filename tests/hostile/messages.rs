@@ -257,7 +257,7 @@ async fn settings_that_configure_never_survives_are_refused() {
     let device = attacker.device("Sound", with("")).await;
     let mut consumer = attacker.consumer("Sound").await;
     let mut subscription = forwarded("Hostile", &device);
-    for (settings, reason) in [("loop", "took longer than it may"), ("deep", "too deep recursion")] {
+    for (settings, reason) in [("loop", "exceeded its time limit"), ("deep", "too deep recursion")] {
         subscription["tidegate"] = with(settings);
         let subscribe = || attacker.as_them(gateway.post("/notification2/subscriptions", &subscription)).into_future();
         let refused = others.beside(settings, join_all((0..5).map(|_| subscribe()))).await;
@@ -311,7 +311,7 @@ async fn many_instances_of_one_tenant_take_no_state_of_another() {
     let mut one_more = forwarded("OneMore", &devices[0]);
     one_more["tidegate"] = first(ROOM);
     let refused = attacker.as_them(gateway.post("/notification2/subscriptions", &one_more)).await;
-    refused.error(422, "tidegate.filters[0]: it keeps state for the subscription, and there is room for 6");
+    refused.error(422, "tidegate.filters[0]: it keeps state for the subscription, but at most 6");
     for device in &devices {
         attacker.measure(device, 0).await;
     }

@@ -44,7 +44,7 @@ async fn hostile_components_are_refused_and_leave_nothing_behind() {
     let sound = component("type-filter");
     let truncated = |share: usize| sound[..sound.len() * share / 8].to_vec();
     for (name, query, body, text) in [
-        ("an endless start function", "a", component("faulty/loop-start"), "took longer than it may"),
+        ("an endless start function", "a", component("faulty/loop-start"), "exceeded its time limit"),
         ("a module that is slow to compile", "a", dear(4_000, 4_000), "the compiler gave up on it"),
         ("a component for another world", "a&world=transform", sound.clone(), "is for the world 'filter'"),
         ("a core module", "a", b"\0asm\x01\0\0\0".to_vec(), "core module"),
@@ -74,7 +74,7 @@ async fn names_are_what_they_may_be() {
     let attacker = Tenant::attacker(&gateway).await;
     let huge = "a".repeat(4_000);
     for name in ["..", "a%2Fb", "a%00b", "%F0%9F%8C%8A", "a%0Ab", "A", "-", "%22", "a'--", &huge] {
-        attacker.wasm(name, component("type-filter")).await.error(422, "name: must have 1 to 64 small letters");
+        attacker.wasm(name, component("type-filter")).await.error(422, "name: must have 1 to 64 lowercase letters");
         let path = format!("{PATH}/{name}/versions/1");
         let found = attacker.as_them(gateway.get(&path)).await;
         assert!(matches!(found.status, 404 | 414 | 422), "{name}: {}", found.text());
@@ -201,7 +201,7 @@ async fn scripts_that_never_come_to_be_are_refused() {
     // Upload a valid script first, which compiles the JavaScript engine.
     attacker.script("sound&world=filter", "() => true").await.expect(201);
     for (name, text, refusal) in [
-        ("a script that never ends", "export default (() => { for (;;); })()", "took longer than it may"),
+        ("a script that never ends", "export default (() => { for (;;); })()", "exceeded its time limit"),
         (
             "a script of deep recursion",
             "export default (function deep() { return deep() + 1 })()",

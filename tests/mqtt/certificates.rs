@@ -130,7 +130,7 @@ async fn a_certificate_that_does_not_fit_is_refused_and_the_log_says_why() {
     }
 
     for (certificate, reason) in [
-        (foreign.client("pump-17", VALID), "no authority in mqtt.client_ca has issued it"),
+        (foreign.client("pump-17", VALID), "it was not issued by a CA in mqtt.client_ca"),
         (authority.client("pump-17", EXPIRED), "certificate expired"),
     ] {
         // The client only sees the refusal when it reads.
@@ -184,9 +184,9 @@ async fn the_authorities_are_read_again_at_sighup() {
         gateway.signal("HUP");
         eventually(said, async || gateway.stderr().contains(said).then_some(())).await;
     };
-    hang_up("key.pem", "mqtt.client_ca stays as it is: mqtt.client_ca ").await;
+    hang_up("key.pem", "mqtt.client_ca was not reloaded: mqtt.client_ca ").await;
     connect(&gateway, &first, &old, "pump-17").await.unwrap();
-    hang_up("ca.pem", "mqtt.client_ca was read again").await;
+    hang_up("ca.pem", "mqtt.client_ca was reloaded").await;
     connect(&gateway, &first, &new, "pump-17").await.unwrap();
     let mut stream = first.connect_as(gateway.listener("mqtts"), &[], Some(&old)).await.unwrap();
     assert!(stream.read(&mut [0]).await.is_err());
@@ -230,7 +230,7 @@ async fn a_tls_session_is_not_resumed_after_its_ca_was_removed() {
 
         fs::copy(second.file("ca.pem"), first.file("ca.pem")).unwrap();
         gateway.signal("HUP");
-        eventually("the reload", async || gateway.stderr().contains("client_ca was read again").then_some(())).await;
+        eventually("the reload", async || gateway.stderr().contains("client_ca was reloaded").then_some(())).await;
         // With TLS 1.3, the client learns of the refusal only when it reads.
         if let Ok(mut stream) = handshake().await {
             assert_ne!(stream.get_ref().1.handshake_kind(), Some(rustls::HandshakeKind::Resumed), "{version:?}");

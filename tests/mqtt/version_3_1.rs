@@ -27,7 +27,7 @@ async fn a_refused_subscription_gets_no_failure_code() {
     let (gateway, device) = pumps().await;
     let mut client = connect(&gateway, "me").await;
     assert_eq!(client.subscribe("notification2/#", 1).await, 0);
-    logged(&gateway, "an MQTT client does not get a topic").await;
+    logged(&gateway, "an MQTT subscription was refused").await;
     assert_eq!(client.subscribe("notification2/pumps", 1).await, 1);
     gateway.measure(&device, "t", 1).await;
     assert_eq!(client.receive().await.json()["type"], "t");

@@ -124,7 +124,7 @@ fn nested(depth: usize) -> Value {
 async fn what_is_accepted_can_be_read_again() {
     let mut gateway = Gateway::start().await;
     let body = |depth| json!({"id": format!("urn:a:{depth}"), "type": "A", "a": nested(depth)});
-    problem(gateway.post(ENTITIES, &body(17)).await, 400, "BadRequestData", "attributes around it");
+    problem(gateway.post(ENTITIES, &body(17)).await, 400, "BadRequestData", "is nested in more than");
     gateway.post(ENTITIES, &body(16)).await.expect(201);
     gateway.restart().await;
     assert_eq!(gateway.get(&format!("{ENTITIES}/urn:a:16")).await.expect(200).json(), body(16));

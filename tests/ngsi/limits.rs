@@ -20,7 +20,7 @@ async fn the_members_of_a_subscription_are_bounded() {
     let (gateway, endpoint) = scene("[limits]\nsubscriptions_per_tenant = 1", &json!({})).await;
     let limits: [Limit; 8] = [
         (200, "more than 200 terms", |count| json!({"q": vec!["a"; count].join(";")})),
-        (16, "too many brackets", |depth| json!({"q": bracketed(depth)})),
+        (16, "nested too deeply", |depth| json!({"q": bracketed(depth)})),
         (8, "entities[0].type", |depth| json!({"entities": [{"type": bracketed(depth)}]})),
         (
             1_000,

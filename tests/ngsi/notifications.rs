@@ -28,7 +28,7 @@ async fn a_subscription_is_read_and_changed_in_the_terms_of_whoever_asks() {
         (json!({"notification": {"format": "keyValues"}}), "notification.endpoint: is missing"),
         (json!({"expiresAt": "2020-01-01T00:00:00Z"}), "in the future"),
         (json!({"id": "urn:a:1"}), "cannot be changed"),
-        (json!({"q": "a=="}), "q: lacks a value"),
+        (json!({"q": "a=="}), "q: is missing a value"),
     ] {
         problem(patch(&gateway, &path, &body).await, 400, "BadRequestData", cause);
     }
@@ -47,7 +47,7 @@ async fn notifications_are_posted_with_their_headers_and_counted_over_a_restart(
     for (path, body) in [(SUBSCRIPTIONS, wanted), (ENTITIES, room())] {
         gateway.post(path, &body).header("NGSILD-Tenant", "t1").await.expect(201);
     }
-    logged(&gateway, &["pushing fails", "503"]).await;
+    logged(&gateway, &["push delivery is failing", "503"]).await;
     gateway.restart().await;
     for pushed in endpoint.take(2).await {
         let headers = ["fiware-service", "ngsild-tenant", "content-type", "link"].map(|name| pushed.header(name));

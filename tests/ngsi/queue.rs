@@ -92,7 +92,7 @@ async fn only_what_an_endpoint_refuses_three_times_is_given_up() {
     assert!(pushed.windows(2).all(|pair| (pair[1].at - pair[0].at).as_millis() >= 200), "retries respect the cooldown");
     queued(&gateway, 0).await;
     assert_eq!(counts(&gateway, SUBSCRIPTION).await, (9, 8));
-    logged(&gateway, &["given up", "410 Gone"]).await;
+    logged(&gateway, &["dropped a message", "410 Gone"]).await;
 }
 
 // MQTT 5, section 2.4: 0x95 is "packet too large", 0x99 "payload format invalid", 0x97 "quota exceeded", and 0x10 "no matching
@@ -118,7 +118,7 @@ async fn an_answer_may_take_as_long_as_the_subscription_says() {
     let (gateway, endpoint) = scene("", &json!({"notification": {"endpoint": {"timeout": 250}}})).await;
     endpoint.otherwise(Reply::Silence);
     upsert(&gateway, [1], 1).await;
-    logged(&gateway, &["no answer within 0.25 s"]).await;
+    logged(&gateway, &["no response within 0.25 s"]).await;
     has_failed(&gateway, SUBSCRIPTION, 2).await;
 }
 

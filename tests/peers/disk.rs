@@ -325,12 +325,12 @@ async fn a_disk_that_takes_no_writes_refuses_producers_until_it_does() {
     let read_only = Trace::failing(&gateway, "write,pwrite64", "EROFS").await;
     let answer = gateway.post_measurement(&measurement(&device, "t", 100)).await;
     assert_eq!(answer.header("retry-after"), Some("1"));
-    answer.error(503, "the disk takes no writes; it may be mounted read-only");
+    answer.error(503, "the disk rejects writes; it may be mounted read-only");
     let mut reader = gateway.reconnect("Sub1", "reader").await;
     receive_all(&mut reader, &(0..20).collect::<Vec<_>>()).await;
     // After the ping, the gateway has read the acknowledgements. After the next request, it has tried to write them.
     reader.ping().await;
-    gateway.post_measurement(&measurement(&device, "t", 100)).await.error(503, "takes no writes");
+    gateway.post_measurement(&measurement(&device, "t", 100)).await.error(503, "rejects writes");
     read_only.end().await;
     accepted_again(&gateway, &device, 200).await;
     receive_all(&mut reader, &[200]).await;
@@ -355,7 +355,7 @@ async fn a_database_file_that_takes_no_writes_fails_readiness_and_bounds_the_log
         eventually("the gateway is not ready", async || Some(ready(&gateway).await).filter(|it| it.status == 503));
     assert!(reason.await.text().contains("the write-ahead log cannot be copied into the database file"));
     assert!(!gateway.run(&["status"], "").0);
-    stored += send_until(&gateway, &device, stored, 503, "the disk takes no writes").await.len() as u64;
+    stored += send_until(&gateway, &device, stored, 503, "the disk rejects writes").await.len() as u64;
     assert!(fs::metadata(gateway.data().join("tidegate.db-wal")).unwrap().len() < 17 << 20);
 
     failing.end().await;

@@ -117,7 +117,7 @@ async fn a_broker_that_is_gone_or_silent_delays_no_other_and_gets_all_when_it_is
     measure(&gateway, &device, 6..=10).await;
     assert_eq!(live.take(10).await.iter().map(value).collect::<Vec<_>>(), (1..=10).collect::<Vec<_>>());
     eventually("the timeout is reported", async || {
-        (trouble(&gateway, &path).await == "no answer within 1 s").then_some(())
+        (trouble(&gateway, &path).await == "no response within 1 s").then_some(())
     })
     .await;
     let addr = mortal.addr;
@@ -174,9 +174,9 @@ async fn what_a_broker_does_not_take_is_not_sent_and_harms_no_other() {
     publish(&gateway, "subC", &uri, "mqtt5.0", 1).await;
     measure(&gateway, &device, 1..=3).await;
     assert_eq!(broker.take(3).await.iter().map(value).collect::<Vec<_>>(), [1, 2, 3]);
-    assert_eq!(trouble(&gateway, &second).await, "the broker takes a qos of at most 1");
+    assert_eq!(trouble(&gateway, &second).await, "the broker supports a qos of at most 1");
     let long = trouble(&gateway, &format!("{PATH}/{}", made["id"].as_str().unwrap())).await;
-    assert_eq!(long, "the message is too long for the broker, which takes 2000 bytes");
+    assert_eq!(long, "the message is too long for the broker, whose limit is 2000 bytes");
     assert_eq!(broker.connections(), 1);
 }
 

@@ -68,7 +68,7 @@ async fn what_cannot_be_a_push_consumer_is_refused_with_its_member() {
             "push.mqttVersion: must be mqtt3.1.1 or",
         ),
         (json!({"push": {"uri": "https://a.example", "qos": 1}}), "push.qos: is for endpoints with mqtt://"),
-        (json!({"push": {"uri": "https://u:p@a.example"}}), "push.uri: must not hold a user"),
+        (json!({"push": {"uri": "https://u:p@a.example"}}), "push.uri: must not contain a user"),
         (
             json!({"push": {"uri": "https://a.example", "headers": {"Host": "b"}}}),
             "push.headers.Host: is a header that",
@@ -78,7 +78,7 @@ async fn what_cannot_be_a_push_consumer_is_refused_with_its_member() {
             "push.headers.a: must be visible",
         ),
         (json!({"nonPersistent": "yes"}), "nonPersistent"),
-        (json!({"shared": true}), "shared: is not a known member"),
+        (json!({"shared": true}), "shared: is not a known field"),
     ] {
         let mut request = wanted("subA", "https://a.example");
         request.as_object_mut().unwrap().extend(change.as_object().unwrap().clone());

@@ -100,7 +100,7 @@ async fn pages_have_the_same_values_as_the_whole_list() {
         ("max=1001", "max: must be from 1 to 1000"),
         ("max=ten", "max: must be a whole number"),
         ("after=a/b", "after: is not a cursor"),
-        ("max=5&offset=5", "offset: is not a parameter; there are key, after, max"),
+        ("max=5&offset=5", "offset: is not a parameter; the supported ones are key, after, max"),
     ] {
         gateway.get(&format!("{LATEST}?{query}")).await.error(422, error);
     }

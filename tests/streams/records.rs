@@ -108,8 +108,8 @@ async fn foreign_and_malformed_records_stay_in_the_log_and_say_nothing() {
     let gateway = with_stream(&json!({})).await;
     let hi = envelope("data envelope, payload 'hi'");
     for (key, data, fault) in [
-        (envelope("key a/b/c, tenant foo"), hi.clone(), "names another tenant"),
-        ("/w==".into(), hi, "no KeyEnvelope"),
+        (envelope("key a/b/c, tenant foo"), hi.clone(), "names a tenant other than"),
+        ("/w==".into(), hi, "not a KeyEnvelope"),
         ("EgFh".into(), String::new(), "does not name a tenant"),
     ] {
         let answer = gateway.post(&records(), &json!({"keyEnvelope": key, "dataEnvelope": data})).await.expect(201);
@@ -154,8 +154,8 @@ async fn a_list_goes_on_where_it_ended_and_finds_what_fits_a_filter() {
         ("max=0", "max: must be from 1 to 1000"),
         ("offset=1", "offset: needs a partition"),
         ("partition=x", "partition: must be a whole number"),
-        ("partition=4294967296", "partition: is none of the stream's"),
-        ("partition=1&after=1", "after: is for all partitions"),
+        ("partition=4294967296", "partition: is out of range"),
+        ("partition=1&after=1", "after: applies to all partitions"),
         ("key=a%23", "key: cannot be a filter"),
         ("key=/tt/s/a/%23", "leave out /tt/s/"),
         ("limit=5", "limit: is not a parameter"),

@@ -301,7 +301,7 @@ mod tests {
             (r#"{"plugin":"a","share":"1"}"#, "share: "),
             (r#"{"plugin":"a","share":1,"place":"filters"}"#, "place: must be like 'filters[0]'"),
             (r#"{"plugin":"a","share":1,"version":0}"#, "version: must be a positive integer"),
-            (r#"{"plugin":"a","share":1,"x":1}"#, "x: is not a known member"),
+            (r#"{"plugin":"a","share":1,"x":1}"#, "x: is not a known field"),
         ] {
             let error = parse(text).unwrap_err().to_string();
             assert!(error.starts_with(expected), "{text}: {error}");

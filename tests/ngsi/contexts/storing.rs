@@ -199,7 +199,7 @@ async fn a_fetched_document_that_is_no_context_gets_400_and_is_not_kept() {
     let url = server.url("/c.jsonld");
     for (reply, cause) in [
         (Reply::Json(json!({})), "has no @context"),
-        (Reply::Status(200), "is no JSON"),
+        (Reply::Status(200), "is not JSON"),
         (Reply::Json(json!({"@context": {"a": 1}})), "the term 'a'"),
     ] {
         server.otherwise(reply);

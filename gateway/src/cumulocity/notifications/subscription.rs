@@ -378,7 +378,7 @@ mod tests {
             (r#"{"filters":[{}]}"#, "tidegate.filters[0].plugin: must name a plugin"),
             (
                 r#"{"transforms":[{"plugin":"a","version":0}]}"#,
-                "tidegate.transforms[0].version: must be a number from 1 on",
+                "tidegate.transforms[0].version: must be a positive integer",
             ),
             (r#"{"filters":[{"plugin":"a"},{"plugin":"b","x":1}]}"#, "tidegate.filters[1].x: is not a known field"),
             (r#"{"filters":[1]}"#, "tidegate.filters[0]: must be a JSON object"),
@@ -391,7 +391,7 @@ mod tests {
             assert!(text.starts_with(expected), "{text}");
         }
         let many = format!(r#"{{"filters":[{}]}}"#, [r#"{"plugin":"a"}"#; PLUGINS + 1].join(","));
-        assert_eq!(extension(&many), "tidegate.filters: must have at most 8 members");
+        assert_eq!(extension(&many), "tidegate.filters: must have at most 8 elements");
     }
 
     #[test]
