@@ -108,7 +108,7 @@ async fn tenants_are_apart_and_bounded_even_if_they_come_at_once() {
 
 #[tokio::test]
 async fn contexts_are_bounded_however_they_come() {
-    let gateway = Gateway::with(&format!("{PUSHES}[ngsi]\nauth = 'none'\nfetch_contexts = true")).await;
+    let gateway = Gateway::with(&format!("{PUSH_OUTCOMES}[ngsi]\nauth = 'none'\nfetch_contexts = true")).await;
     let server = Endpoint::start().await;
     server.otherwise(Reply::Json(json!({"@context": {}})));
     let host = |context: Value| gateway.post(CONTEXTS, &json!({"@context": context})).into_future();

@@ -66,7 +66,7 @@ impl Scene {
         write("b.jsonld", &json!({"@context": {"Zimmer": room, "temp": temperature}}));
         let (ca, folder) = (authority.file("ca.pem"), contexts.path());
         let gateway =
-            Gateway::with(&format!("{PUSHES}ca = {ca:?}\n[ngsi]\nauth = 'none'\ncontexts = {folder:?}")).await;
+            Gateway::with(&format!("{PUSH_OUTCOMES}ca = {ca:?}\n[ngsi]\nauth = 'none'\ncontexts = {folder:?}")).await;
         let mut wire = Wire::start(&gateway, broker).await;
         wire.listen_everywhere(&authority).await;
         Self { gateway, wire }

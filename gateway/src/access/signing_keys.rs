@@ -5,7 +5,7 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use crate::base::data_dir::{KEYS, create_private_dir};
+use crate::base::data_dir::{KEYS_DIR, create_private_dir};
 use crate::base::random::random;
 
 /// The key length equals the hash length of HS256 (RFC 7518, section 3.2).
@@ -114,7 +114,7 @@ impl SigningKey {
 }
 
 fn path(data: &Path, kind: KeyKind) -> PathBuf {
-    data.join(KEYS).join(kind.as_str()).with_extension("key")
+    data.join(KEYS_DIR).join(kind.as_str()).with_extension("key")
 }
 
 fn read(path: &Path) -> Result<SigningKey, KeyError> {

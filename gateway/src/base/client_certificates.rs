@@ -10,24 +10,24 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
-use super::tls::{AUTHORITY_AS_SERVER, authorities, provider};
+use super::tls::{CA_USED_AS_END_ENTITY, provider, read_ca_file};
 
 /// Verifies client certificates against the CAs in `mqtt.client_ca`, which can be reloaded at run time. A client
 /// certificate is optional.
 #[derive(Debug)]
-pub struct ClientAuthorities {
+pub struct ClientCaVerifier {
     file: PathBuf,
-    current: RwLock<Arc<Trusted>>,
+    current: RwLock<Arc<TrustedCas>>,
 }
 
 #[derive(Debug)]
-struct Trusted {
-    chains: Arc<dyn ClientCertVerifier>,
+struct TrustedCas {
+    chain_verifier: Arc<dyn ClientCertVerifier>,
     /// The certificates in the file. A client may also present one of them as its own certificate.
     listed: Vec<CertificateDer<'static>>,
 }
 
-impl ClientAuthorities {
+impl ClientCaVerifier {
     /// Loads the CAs from a PEM file.
     ///
     /// # Errors
@@ -46,18 +46,18 @@ impl ClientAuthorities {
         Ok(())
     }
 
-    fn current(&self) -> Arc<Trusted> {
+    fn current(&self) -> Arc<TrustedCas> {
         self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
-fn read(file: &Path) -> anyhow::Result<Arc<Trusted>> {
-    let (roots, listed) = authorities("mqtt.client_ca", file)?;
-    let chains = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider()).build()?;
-    Ok(Arc::new(Trusted { chains, listed }))
+fn read(file: &Path) -> anyhow::Result<Arc<TrustedCas>> {
+    let (roots, listed) = read_ca_file("mqtt.client_ca", file)?;
+    let chain_verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider()).build()?;
+    Ok(Arc::new(TrustedCas { chain_verifier, listed }))
 }
 
-impl ClientCertVerifier for ClientAuthorities {
+impl ClientCertVerifier for ClientCaVerifier {
     fn client_auth_mandatory(&self) -> bool {
         false
     }
@@ -74,10 +74,10 @@ impl ClientCertVerifier for ClientAuthorities {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let trusted = self.current();
-        match trusted.chains.verify_client_cert(certificate, intermediates, now) {
+        match trusted.chain_verifier.verify_client_cert(certificate, intermediates, now) {
             // `tedge cert create` marks its self-signed certificate as a CA, which webpki refuses for a client. webpki has
             // checked the validity period before that, and the handshake proves that the client has the key.
-            Err(error) if error.to_string().contains(AUTHORITY_AS_SERVER) && trusted.listed.contains(certificate) => {
+            Err(error) if error.to_string().contains(CA_USED_AS_END_ENTITY) && trusted.listed.contains(certificate) => {
                 Ok(ClientCertVerified::assertion())
             }
             verified => verified,
@@ -90,7 +90,7 @@ impl ClientCertVerifier for ClientAuthorities {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.current().chains.verify_tls12_signature(message, certificate, signature)
+        self.current().chain_verifier.verify_tls12_signature(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
@@ -99,17 +99,17 @@ impl ClientCertVerifier for ClientAuthorities {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.current().chains.verify_tls13_signature(message, certificate, signature)
+        self.current().chain_verifier.verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.current().chains.supported_verify_schemes()
+        self.current().chain_verifier.supported_verify_schemes()
     }
 }
 
 /// Explains what is wrong with the client's certificate, if that is why the handshake failed.
 #[must_use]
-pub fn why_refused(error: &io::Error) -> Option<String> {
+pub fn rejection_reason(error: &io::Error) -> Option<String> {
     let Some(Error::InvalidCertificate(reason)) = error.get_ref()?.downcast_ref::<Error>() else { return None };
     let text = reason.to_string();
     Some(match reason {
@@ -119,7 +119,7 @@ pub fn why_refused(error: &io::Error) -> Option<String> {
         _ if text.contains("UnsupportedCertVersion") => {
             "it is an X.509 version 1 certificate; add an extension to it, as shown in docs/mqtt.md".to_owned()
         }
-        _ if text.contains(AUTHORITY_AS_SERVER) => {
+        _ if text.contains(CA_USED_AS_END_ENTITY) => {
             "it is marked as a CA, as self-signed certificates often are, and is not listed in mqtt.client_ca"
                 .to_owned()
         }

@@ -9,27 +9,30 @@ use anyhow::Context as _;
 use nix::unistd::geteuid;
 
 /// The default data directory.
-pub(crate) const DEFAULT: &str = "tidegate-data";
+pub(crate) const DEFAULT_DATA_DIR: &str = "tidegate-data";
 /// The subdirectory with the keys that sign tokens.
-pub(crate) const KEYS: &str = "keys";
+pub(crate) const KEYS_DIR: &str = "keys";
 
 /// Locks the data directory for this process, creating it if necessary. Returns `None` if another process holds the
 /// lock.
 pub(crate) fn lock(data: &Path) -> anyhow::Result<Option<File>> {
-    create_private_dir(data).with_context(|| format!("{} could not be created", directory(data)))?;
+    create_private_dir(data).with_context(|| format!("{} could not be created", describe_data_dir(data)))?;
     // Only warn: an error would break containers, whose volumes often belong to another user.
-    if let Ok(Some(who)) = open_to(data) {
-        let data = directory(data);
+    if let Ok(Some(problem)) = permission_problem(data) {
+        let data = describe_data_dir(data);
         tracing::warn!(
-            "{data} {who}, who can read and change messages, users and keys: make the gateway's user its owner, \
+            "{data} {problem}, who can read and change messages, users and keys: make the gateway's user its owner, \
              with mode 700"
         );
     }
-    let file = File::create(data.join("lock")).with_context(|| format!("{} cannot be written", directory(data)))?;
+    let file =
+        File::create(data.join("lock")).with_context(|| format!("{} cannot be written", describe_data_dir(data)))?;
     match file.try_lock() {
         Ok(()) => Ok(Some(file)),
         Err(TryLockError::WouldBlock) => Ok(None),
-        Err(TryLockError::Error(error)) => Err(error).with_context(|| format!("{} cannot be locked", directory(data))),
+        Err(TryLockError::Error(error)) => {
+            Err(error).with_context(|| format!("{} cannot be locked", describe_data_dir(data)))
+        }
     }
 }
 
@@ -51,7 +54,7 @@ pub(crate) fn create_private_dir(path: &Path) -> io::Result<()> {
 
 /// Describes why someone other than this user and root can write to `path`, such as "belongs to the user 1000". Returns
 /// `None` if nobody else can.
-pub(crate) fn open_to(path: &Path) -> io::Result<Option<String>> {
+pub(crate) fn permission_problem(path: &Path) -> io::Result<Option<String>> {
     let metadata = fs::metadata(path)?;
     let (owner, mode) = (metadata.uid(), metadata.mode() & 0o7777);
     Ok(if owner != geteuid().as_raw() && owner != 0 {
@@ -63,7 +66,7 @@ pub(crate) fn open_to(path: &Path) -> io::Result<Option<String>> {
     })
 }
 
-pub(crate) fn directory(data: &Path) -> String {
+pub(crate) fn describe_data_dir(data: &Path) -> String {
     format!("the data directory {}", data.display())
 }
 
@@ -76,16 +79,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_is_open_to_others_by_its_mode_and_its_owner() {
+    fn detects_unsafe_mode_and_owner() {
         let dir = tempfile::tempdir().unwrap();
         for (mode, is_open) in [(0o700, false), (0o755, false), (0o775, true), (0o777, true), (0o1777, true)] {
             fs::set_permissions(dir.path(), fs::Permissions::from_mode(mode)).unwrap();
-            assert_eq!(open_to(dir.path()).unwrap().is_some(), is_open, "{mode:o}");
+            assert_eq!(permission_problem(dir.path()).unwrap().is_some(), is_open, "{mode:o}");
         }
         fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o700)).unwrap();
         // Only root can change the owner.
         if chown(dir.path(), Some(12_345), None).is_ok() {
-            assert_eq!(open_to(dir.path()).unwrap().as_deref(), Some("belongs to the user 12345"));
+            assert_eq!(permission_problem(dir.path()).unwrap().as_deref(), Some("belongs to the user 12345"));
         }
     }
 }

@@ -12,7 +12,7 @@ pub(crate) fn point(name: &str) {
 }
 
 #[cfg(debug_assertions)]
-pub(crate) use asked::{answer_before_commit, clock_ms};
+pub(crate) use asked::{answer_before_commit, clock_offset_ms};
 
 #[cfg(debug_assertions)]
 mod asked {
@@ -23,31 +23,31 @@ mod asked {
     use nix::sys::signal::{Signal, raise};
 
     /// The injected delay, which is longer than a few requests take.
-    const SLOW: Duration = Duration::from_millis(100);
+    const SLOW_DELAY: Duration = Duration::from_millis(100);
 
     pub(super) fn fail_at(name: &str) {
-        struct Wanted {
+        struct FaultSpec {
             point: String,
-            left: AtomicU64,
-            how: String,
+            remaining: AtomicU64,
+            action: String,
         }
-        static WANTED: LazyLock<Option<Wanted>> = LazyLock::new(|| {
+        static FAULT: LazyLock<Option<FaultSpec>> = LazyLock::new(|| {
             let fault = std::env::var("TIDEGATE_FAULT").ok()?;
-            let (how, at) =
-                fault.split_once("-at:").filter(|(how, _)| matches!(*how, "kill" | "panic" | "stop" | "slow"))?;
+            let (action, at) =
+                fault.split_once("-at:").filter(|(action, _)| matches!(*action, "kill" | "panic" | "stop" | "slow"))?;
             let (point, times) = at.split_once(':').unwrap_or((at, "1"));
             let times = times.parse().expect("TIDEGATE_FAULT=kill-at:<name>:<n>");
-            Some(Wanted { point: point.to_owned(), left: AtomicU64::new(times), how: how.to_owned() })
+            Some(FaultSpec { point: point.to_owned(), remaining: AtomicU64::new(times), action: action.to_owned() })
         });
-        if let Some(Wanted { point, left, how }) = &*WANTED
+        if let Some(FaultSpec { point, remaining, action }) = &*FAULT
             && point == name
-            && (how == "slow" || left.fetch_sub(1, Ordering::Relaxed) == 1)
+            && (action == "slow" || remaining.fetch_sub(1, Ordering::Relaxed) == 1)
         {
-            if how == "slow" {
-                return std::thread::sleep(SLOW);
+            if action == "slow" {
+                return std::thread::sleep(SLOW_DELAY);
             }
-            assert!(how != "panic", "panic injected by TIDEGATE_FAULT");
-            let _ = raise(if how == "stop" { Signal::SIGTERM } else { Signal::SIGKILL });
+            assert!(action != "panic", "panic injected by TIDEGATE_FAULT");
+            let _ = raise(if action == "stop" { Signal::SIGTERM } else { Signal::SIGKILL });
         }
     }
 
@@ -64,7 +64,7 @@ mod asked {
             && batch.iter().any(has_messages)
         {
             let batch = batch.into_iter().map(answer).collect();
-            tokio::time::sleep(SLOW).await;
+            tokio::time::sleep(SLOW_DELAY).await;
             batch
         } else {
             batch
@@ -73,19 +73,19 @@ mod asked {
 
     /// With `TIDEGATE_FAULT_CLOCK=FILE`, the wall clock is offset by the milliseconds in that file, which is reread
     /// periodically.
-    pub(crate) fn clock_ms() -> i64 {
-        const READ_EVERY: Duration = Duration::from_millis(50);
-        static KNOWN: Mutex<Option<(Instant, i64)>> = Mutex::new(None);
+    pub(crate) fn clock_offset_ms() -> i64 {
+        const REREAD_INTERVAL: Duration = Duration::from_millis(50);
+        static CACHED: Mutex<Option<(Instant, i64)>> = Mutex::new(None);
         let Some(file) = std::env::var_os("TIDEGATE_FAULT_CLOCK") else { return 0 };
-        let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((read, ms)) = *known
-            && read.elapsed() < READ_EVERY
+        let mut cached = CACHED.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((read_at, ms)) = *cached
+            && read_at.elapsed() < REREAD_INTERVAL
         {
             return ms;
         }
         let text = std::fs::read_to_string(file).unwrap_or_default();
         let ms = text.trim().parse().unwrap_or_default();
-        *known = Some((Instant::now(), ms));
+        *cached = Some((Instant::now(), ms));
         ms
     }
 }

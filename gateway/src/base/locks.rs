@@ -8,29 +8,29 @@ use tokio::sync::OwnedMutexGuard;
 
 /// One async mutex per key. A mutex exists only while it is held or awaited.
 #[derive(Debug)]
-pub struct KeyedLocks<K>(Mutex<Locks<K>>);
+pub struct KeyedLocks<K>(Mutex<LockTable<K>>);
 
 #[derive(Debug)]
-struct Locks<K> {
+struct LockTable<K> {
     by_key: HashMap<K, Weak<tokio::sync::Mutex<()>>>,
     /// The table size at which unused entries are removed. It is twice the size after the last sweep, so the cost of
     /// sweeping is amortized.
-    sweep_at: usize,
+    sweep_threshold: usize,
 }
 
 /// Smaller tables are never swept.
-const SWEEP_AT: usize = 1024;
+const MIN_SWEEP_THRESHOLD: usize = 1024;
 
 impl<K: Eq + Hash> KeyedLocks<K> {
     /// Creates an empty set of locks.
     #[must_use]
     pub fn new() -> Self {
-        Self(Mutex::new(Locks { by_key: HashMap::new(), sweep_at: SWEEP_AT }))
+        Self(Mutex::new(LockTable { by_key: HashMap::new(), sweep_threshold: MIN_SWEEP_THRESHOLD }))
     }
 
     /// Acquires the lock for `key`.
     pub async fn lock(&self, key: K) -> OwnedMutexGuard<()> {
-        self.of(key).lock_owned().await
+        self.mutex_for(key).lock_owned().await
     }
 
     /// Acquires the locks for all keys. They are taken in sorted order, to avoid deadlocks.
@@ -45,11 +45,11 @@ impl<K: Eq + Hash> KeyedLocks<K> {
         held
     }
 
-    fn of(&self, key: K) -> Arc<tokio::sync::Mutex<()>> {
+    fn mutex_for(&self, key: K) -> Arc<tokio::sync::Mutex<()>> {
         let mut locks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if locks.by_key.len() >= locks.sweep_at {
+        if locks.by_key.len() >= locks.sweep_threshold {
             locks.by_key.retain(|_, lock| lock.strong_count() > 0);
-            locks.sweep_at = SWEEP_AT.max(2 * locks.by_key.len());
+            locks.sweep_threshold = MIN_SWEEP_THRESHOLD.max(2 * locks.by_key.len());
         }
         let slot = locks.by_key.entry(key).or_default();
         slot.upgrade().unwrap_or_else(|| {
@@ -68,47 +68,47 @@ impl<K: Eq + Hash> Default for KeyedLocks<K> {
 
 /// Limits expensive operations, both in total and per key. Callers that get no permit are refused instead of queued.
 #[derive(Debug)]
-pub struct Permits<K> {
-    all: usize,
-    each: usize,
+pub struct KeyedSemaphore<K> {
+    max_total: usize,
+    max_per_key: usize,
     taken: Mutex<HashMap<K, usize>>,
 }
 
 /// A permit of a [`KeyedSemaphore`], released on drop.
 #[derive(Debug)]
-pub struct Permit<'a, K: Eq + Hash + Clone> {
-    places: &'a Permits<K>,
+pub struct KeyedPermit<'a, K: Eq + Hash + Clone> {
+    semaphore: &'a KeyedSemaphore<K>,
     key: K,
 }
 
-impl<K: Eq + Hash + Clone> Permits<K> {
+impl<K: Eq + Hash + Clone> KeyedSemaphore<K> {
     /// Allows `max_total` permits in all, and at most `max_per_key` for one key.
     #[must_use]
-    pub fn new(all: usize, each: usize) -> Self {
-        Self { all, each, taken: Mutex::default() }
+    pub fn new(max_total: usize, max_per_key: usize) -> Self {
+        Self { max_total, max_per_key, taken: Mutex::default() }
     }
 
     /// Takes a permit for `key`, or returns `None` if either limit is reached.
     #[must_use]
-    pub fn take(&self, key: &K) -> Option<Permit<'_, K>> {
+    pub fn try_acquire(&self, key: &K) -> Option<KeyedPermit<'_, K>> {
         let mut taken = self.taken.lock().unwrap_or_else(PoisonError::into_inner);
-        let of_all: usize = taken.values().sum();
-        let of_key = taken.get(key).copied().unwrap_or_default();
-        if of_all >= self.all || of_key >= self.each {
+        let total: usize = taken.values().sum();
+        let key_count = taken.get(key).copied().unwrap_or_default();
+        if total >= self.max_total || key_count >= self.max_per_key {
             return None;
         }
-        taken.insert(key.clone(), of_key + 1);
-        Some(Permit { places: self, key: key.clone() })
+        taken.insert(key.clone(), key_count + 1);
+        Some(KeyedPermit { semaphore: self, key: key.clone() })
     }
 }
 
-impl<K: Eq + Hash + Clone> Drop for Permit<'_, K> {
+impl<K: Eq + Hash + Clone> Drop for KeyedPermit<'_, K> {
     fn drop(&mut self) {
-        let mut taken = self.places.taken.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(of_key) = taken.get_mut(&self.key) {
-            *of_key -= 1;
+        let mut taken = self.semaphore.taken.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(key_count) = taken.get_mut(&self.key) {
+            *key_count -= 1;
         }
-        taken.retain(|_, of_key| *of_key > 0);
+        taken.retain(|_, key_count| *key_count > 0);
     }
 }
 
@@ -118,25 +118,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_key_cannot_take_all_places() {
-        let places = Permits::new(8, 4);
-        let mut held: Vec<_> = (0..4).map(|_| places.take(&1).unwrap()).collect();
-        assert!(places.take(&1).is_none());
-        held.extend((0..4).map(|_| places.take(&2).unwrap()));
-        assert!(places.take(&3).is_none());
+    fn one_key_cannot_take_all_permits() {
+        let semaphore = KeyedSemaphore::new(8, 4);
+        let mut held: Vec<_> = (0..4).map(|_| semaphore.try_acquire(&1).unwrap()).collect();
+        assert!(semaphore.try_acquire(&1).is_none());
+        held.extend((0..4).map(|_| semaphore.try_acquire(&2).unwrap()));
+        assert!(semaphore.try_acquire(&3).is_none());
         held.remove(0);
-        assert!(places.take(&3).is_some() && places.take(&1).is_some(), "each permit was released at once");
+        assert!(
+            semaphore.try_acquire(&3).is_some() && semaphore.try_acquire(&1).is_some(),
+            "each permit was released at once"
+        );
         drop(held);
-        assert!(places.taken.lock().unwrap().is_empty());
+        assert!(semaphore.taken.lock().unwrap().is_empty());
     }
 
     #[tokio::test]
-    async fn held_locks_survive_a_sweep_and_others_do_not() {
+    async fn sweep_removes_only_unused_locks() {
         let locks = KeyedLocks::new();
         let held = locks.lock_all((0..3000).collect()).await;
-        assert!(locks.of(7).try_lock().is_err());
+        assert!(locks.mutex_for(7).try_lock().is_err());
         drop(held);
-        assert!(locks.of(7).try_lock().is_ok());
+        assert!(locks.mutex_for(7).try_lock().is_ok());
         for key in 10_000..20_000 {
             drop(locks.lock(key).await);
         }
@@ -145,7 +148,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn overlapping_sets_of_keys_end() {
+    async fn overlapping_key_sets_do_not_deadlock() {
         let locks = Arc::new(KeyedLocks::new());
         let tasks = [[1, 2, 3], [3, 2, 1], [2, 3, 1]].map(|keys| {
             let locks = locks.clone();

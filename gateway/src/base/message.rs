@@ -75,8 +75,8 @@ impl ApiName {
     /// Creates the name of an API. Its frames carry a type name of at most `max_type_bytes`, which may be longer than
     /// `name`.
     #[must_use]
-    pub const fn new(name: &'static str, longest_type: usize) -> Self {
-        Self { name: Cow::Borrowed(name), longest_type }
+    pub const fn new(name: &'static str, max_type_bytes: usize) -> Self {
+        Self { name: Cow::Borrowed(name), longest_type: max_type_bytes }
     }
 
     /// The name as a string.
@@ -93,7 +93,7 @@ impl ApiName {
     }
 
     /// The length of the longest type name in a frame of this API.
-    pub(super) fn longest_type(&self) -> usize {
+    pub(super) fn max_type_bytes(&self) -> usize {
         self.longest_type
     }
 }

@@ -15,18 +15,18 @@ use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio_rustls::TlsConnector;
 
-use super::tls::AUTHORITY_AS_SERVER;
+use super::tls::CA_USED_AS_END_ENTITY;
 
 /// Limits concurrent DNS lookups. Each may occupy a blocking thread for a long time, and other work needs those threads
 /// too.
-static LOOKUPS: Semaphore = Semaphore::const_new(64);
+static DNS_LOOKUP_PERMITS: Semaphore = Semaphore::const_new(64);
 
 /// An outgoing connection, plain or over TLS.
-pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send + Sync {}
+pub trait OutgoingStream: AsyncRead + AsyncWrite + Unpin + Send + Sync {}
 
-impl<S: AsyncRead + AsyncWrite + Unpin + Send + Sync> Stream for S {}
+impl<S: AsyncRead + AsyncWrite + Unpin + Send + Sync> OutgoingStream for S {}
 
-impl Connection for Box<dyn Stream> {
+impl Connection for Box<dyn OutgoingStream> {
     fn connected(&self) -> Connected {
         Connected::new()
     }
@@ -45,14 +45,14 @@ impl Networks {
         list.split(',').map(|text| network(text.trim())).collect::<Option<_>>().map(Self)
     }
 
-    fn holds(&self, address: IpAddr) -> bool {
+    fn contains(&self, address: IpAddr) -> bool {
         self.0.iter().any(|network| network.contains(&address))
     }
 }
 
 /// The addresses that the gateway may connect to.
 #[derive(Clone, Debug)]
-pub enum Reach {
+pub enum AddressPolicy {
     /// Any address.
     Anywhere,
     /// The public internet and these networks.
@@ -64,22 +64,22 @@ pub enum Reach {
 /// The error for an address that the policy forbids.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the address {0} may not be reached")]
-pub struct Unreachable(pub IpAddr);
+pub struct ForbiddenAddress(pub IpAddr);
 
-impl Reach {
+impl AddressPolicy {
     /// Checks that the policy allows `address`.
     ///
     /// # Errors
     /// [`ForbiddenAddress`] if it does not.
-    pub fn check(&self, address: IpAddr) -> Result<(), Unreachable> {
+    pub fn check(&self, address: IpAddr) -> Result<(), ForbiddenAddress> {
         // An IPv4 address written as an IPv6 address counts as IPv4.
         let address = address.to_canonical();
         let allowed = match self {
             Self::Anywhere => true,
-            Self::Public(networks) => is_public(address) || networks.holds(address),
-            Self::Within(networks) => networks.holds(address),
+            Self::Public(networks) => is_public(address) || networks.contains(address),
+            Self::Within(networks) => networks.contains(address),
         };
-        if allowed { Ok(()) } else { Err(Unreachable(address)) }
+        if allowed { Ok(()) } else { Err(ForbiddenAddress(address)) }
     }
 
     /// Whether the policy allows no address at all.
@@ -120,7 +120,7 @@ fn is_public(address: IpAddr) -> bool {
 
 /// The host, port and TLS settings of an outgoing connection.
 #[derive(Clone)]
-pub struct Peer {
+pub struct RemoteHost {
     /// A host name or an IP address, without brackets.
     pub host: String,
     /// The port.
@@ -129,15 +129,15 @@ pub struct Peer {
     pub tls: Option<(TlsConnector, ServerName<'static>)>,
 }
 
-impl Peer {
+impl RemoteHost {
     /// Connects to the first of the host's addresses that `policy` allows and that responds.
     ///
     /// # Errors
     /// The error wraps [`ForbiddenAddress`] if no address is allowed, and [`rustls::Error`] if TLS fails.
-    pub async fn connect(&self, reach: &Reach) -> io::Result<Box<dyn Stream>> {
+    pub async fn connect(&self, policy: &AddressPolicy) -> io::Result<Box<dyn OutgoingStream>> {
         let mut addresses = lookup(&self.host, self.port).await?;
         let mut refused = None;
-        addresses.retain(|address| reach.check(address.ip()).map_err(|error| refused = Some(error)).is_ok());
+        addresses.retain(|address| policy.check(address.ip()).map_err(|error| refused = Some(error)).is_ok());
         if let (true, Some(refused)) = (addresses.is_empty(), refused) {
             return Err(io::Error::other(refused));
         }
@@ -155,10 +155,10 @@ async fn lookup(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
         return Ok(vec![SocketAddr::new(address, port)]);
     }
     // The thread holds the permit, because the lookup continues even if this future is dropped.
-    let place = LOOKUPS.acquire().await.map_err(io::Error::other)?;
+    let permit = DNS_LOOKUP_PERMITS.acquire().await.map_err(io::Error::other)?;
     let host = host.to_owned();
     tokio::task::spawn_blocking(move || {
-        let _place = place;
+        let _permit = permit;
         (host, port).to_socket_addrs().map(Iterator::collect)
     })
     .await?
@@ -186,40 +186,40 @@ pub fn root_cause(error: &(dyn Error + 'static)) -> String {
         cause = inner;
     }
     let text = cause.to_string();
-    let plain = [
-        ("InvalidContentType", NO_TLS),
-        ("invalid HTTP version", NO_PLAIN_HTTP),
-        (AUTHORITY_AS_SERVER, "the server's certificate is self-signed, and is not among the trusted certificates"),
+    let explanations = [
+        ("InvalidContentType", NO_TLS_MESSAGE),
+        ("invalid HTTP version", NO_PLAIN_HTTP_MESSAGE),
+        (CA_USED_AS_END_ENTITY, "the server's certificate is self-signed, and is not among the trusted certificates"),
         ("UnknownIssuer", "the CA of the server's certificate is not trusted (UnknownIssuer)"),
         ("not valid for any names", "the server's certificate names no host: it needs a subjectAltName"),
     ];
-    plain.into_iter().find(|(known, _)| text.contains(known)).map_or(text.clone(), |(_, plain)| plain.to_owned())
+    explanations.into_iter().find(|(known, _)| text.contains(known)).map_or(text.clone(), |(_, plain)| plain.to_owned())
 }
 
 /// The text of [`root_cause`] when an `https://` URL points to a plain HTTP port.
-pub const NO_TLS: &str = "the port does not speak TLS; is it a plain HTTP port?";
+pub const NO_TLS_MESSAGE: &str = "the port does not speak TLS; is it a plain HTTP port?";
 /// The text of [`root_cause`] when an `http://` URL points to an HTTPS port.
-pub const NO_PLAIN_HTTP: &str = "the port does not speak plain HTTP; is it an HTTPS port?";
+pub const NO_PLAIN_HTTP_MESSAGE: &str = "the port does not speak plain HTTP; is it an HTTPS port?";
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
 
-    fn reaches(reach: &Reach, address: &str) -> bool {
-        reach.check(address.parse().unwrap()).is_ok()
+    fn is_allowed(policy: &AddressPolicy, address: &str) -> bool {
+        policy.check(address.parse().unwrap()).is_ok()
     }
 
     #[test]
-    fn only_public_addresses_are_public() {
-        let public = Reach::Public(Networks::default());
+    fn public_policy_rejects_special_addresses() {
+        let public = AddressPolicy::Public(Networks::default());
         for address in
             ["1.1.1.1", "100.63.255.255", "100.128.0.1", "172.15.0.1", "172.32.0.1", "192.0.1.1", "198.20.0.1"]
         {
-            assert!(reaches(&public, address), "{address}");
+            assert!(is_allowed(&public, address), "{address}");
         }
         for address in ["2606:4700::1111", "2001:4860:4860::8888", "2001:200::1", "::ffff:1.1.1.1"] {
-            assert!(reaches(&public, address), "{address}");
+            assert!(is_allowed(&public, address), "{address}");
         }
         for address in [
             "0.0.0.0",
@@ -261,12 +261,12 @@ mod tests {
             "fec0::1",
             "ff02::1",
         ] {
-            assert!(!reaches(&public, address), "{address}");
+            assert!(!is_allowed(&public, address), "{address}");
         }
     }
 
     #[test]
-    fn networks_can_be_added_to_what_may_be_reached() {
+    fn listed_networks_are_allowed() {
         let networks = Networks::parse("10.1.0.0/16, fd00::/8,127.0.0.1").unwrap();
         for (address, listed, public) in [
             ("10.1.2.3", true, false),
@@ -278,24 +278,24 @@ mod tests {
             ("127.0.0.2", false, false),
             ("fc00::1", false, false),
         ] {
-            assert_eq!(reaches(&Reach::Within(networks.clone()), address), listed, "{address}");
-            assert_eq!(reaches(&Reach::Public(networks.clone()), address), listed || public, "{address}");
-            assert!(reaches(&Reach::Anywhere, address));
+            assert_eq!(is_allowed(&AddressPolicy::Within(networks.clone()), address), listed, "{address}");
+            assert_eq!(is_allowed(&AddressPolicy::Public(networks.clone()), address), listed || public, "{address}");
+            assert!(is_allowed(&AddressPolicy::Anywhere, address));
         }
         for list in ["", "10.0.0.0/33", "localhost", "10.0.0.0/8,", "10.0.0.0/8 fd00::/8"] {
             assert!(Networks::parse(list).is_none(), "{list}");
         }
-        assert!(Reach::Within(Networks::default()).is_empty());
-        assert!(!Reach::Within(networks).is_empty() && !Reach::Public(Networks::default()).is_empty());
+        assert!(AddressPolicy::Within(Networks::default()).is_empty());
+        assert!(!AddressPolicy::Within(networks).is_empty() && !AddressPolicy::Public(Networks::default()).is_empty());
     }
 
     // The resolved address counts, however the host is written.
     #[tokio::test]
-    async fn names_are_judged_by_the_addresses_that_they_lead_to() {
+    async fn policy_applies_to_resolved_addresses() {
         for host in ["localhost", "127.0.0.1", "::1", "2130706433", "0x7f.1"] {
-            let peer = Peer { host: host.to_owned(), port: 1, tls: None };
-            let error = peer.connect(&Reach::Public(Networks::default())).await.err().unwrap();
-            assert!(is_caused_by::<Unreachable>(&error), "{host}: {error}");
+            let peer = RemoteHost { host: host.to_owned(), port: 1, tls: None };
+            let error = peer.connect(&AddressPolicy::Public(Networks::default())).await.err().unwrap();
+            assert!(is_caused_by::<ForbiddenAddress>(&error), "{host}: {error}");
         }
     }
 }

@@ -10,21 +10,21 @@ use anyhow::{Context as _, bail, ensure};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-use super::text::{MARK, decode};
+use super::text_encoding::{BYTE_ORDER_MARK, decode};
 
-const FILE_BYTES: u64 = 1024 * 1024;
+const MAX_FILE_BYTES: u64 = 1024 * 1024;
 /// Maximum length of the label in `-----BEGIN LABEL-----`. All known labels are shorter.
-const LABEL_BYTES: usize = 40;
+const MAX_LABEL_BYTES: usize = 40;
 const BEGIN: &str = "-----BEGIN ";
 
 /// A certificate and the line on which it begins.
-pub(super) struct Certificate {
+pub(super) struct PemCertificate {
     pub(super) line: usize,
     pub(super) der: CertificateDer<'static>,
 }
 
 /// The text between `-----BEGIN LABEL-----` and `-----END LABEL-----`.
-struct Section<'a> {
+struct PemSection<'a> {
     line: usize,
     label: &'a str,
     body: &'a str,
@@ -34,16 +34,16 @@ struct Section<'a> {
 ///
 /// # Errors
 /// If the file has no certificate, or has content that cannot be parsed.
-pub(super) fn certificates(file: &Path) -> anyhow::Result<Vec<Certificate>> {
+pub(super) fn read_certificates(file: &Path) -> anyhow::Result<Vec<PemCertificate>> {
     let text = read(file)?;
     let mut certificates = Vec::new();
-    for Section { line, label, body } in sections(&text)? {
+    for PemSection { line, label, body } in parse_sections(&text)? {
         match label {
             "CERTIFICATE" | "X509 CERTIFICATE" => {
-                let der = CertificateDer::from_pem_slice(pem("CERTIFICATE", body).as_bytes());
-                let der = der.ok().filter(|der| der.starts_with(&[SEQUENCE]));
+                let der = CertificateDer::from_pem_slice(normalize_section("CERTIFICATE", body).as_bytes());
+                let der = der.ok().filter(|der| der.starts_with(&[DER_SEQUENCE_TAG]));
                 let der = der.with_context(|| format!("line {line}: the certificate that begins here is damaged"))?;
-                certificates.push(Certificate { line, der });
+                certificates.push(PemCertificate { line, der });
             }
             "TRUSTED CERTIFICATE" => {
                 bail!(
@@ -54,12 +54,12 @@ pub(super) fn certificates(file: &Path) -> anyhow::Result<Vec<Certificate>> {
         }
     }
     if certificates.is_empty() {
-        let way_out = if text.as_bytes().first() == Some(&SEQUENCE) && text.contains('\0') {
+        let hint = if text.as_bytes().first() == Some(&DER_SEQUENCE_TAG) && text.contains('\0') {
             "; 'openssl x509 -inform DER -in FILE -out NEW' converts a binary certificate"
         } else {
             ""
         };
-        bail!("the file holds no certificate in PEM form{way_out}");
+        bail!("the file holds no certificate in PEM form{hint}");
     }
     Ok(certificates)
 }
@@ -68,68 +68,70 @@ pub(super) fn certificates(file: &Path) -> anyhow::Result<Vec<Certificate>> {
 ///
 /// # Errors
 /// If the file has no key, or the key is encrypted or cannot be parsed.
-pub(super) fn private_key(file: &Path) -> anyhow::Result<PrivateKeyDer<'static>> {
+pub(super) fn read_private_key(file: &Path) -> anyhow::Result<PrivateKeyDer<'static>> {
     let text = read(file)?;
     if text.contains("ENCRYPTED") {
         bail!("the key is encrypted; 'openssl pkey -in FILE -out NEW' writes it without a password");
     }
-    let key = sections(&text)?.into_iter().find(|section| section.label.ends_with("PRIVATE KEY"));
-    let Section { line, label, body } = key.context("the file holds no private key in PEM form")?;
+    let key = parse_sections(&text)?.into_iter().find(|section| section.label.ends_with("PRIVATE KEY"));
+    let PemSection { line, label, body } = key.context("the file holds no private key in PEM form")?;
     // Discard the library's error, because it may quote parts of the key.
-    let key = PrivateKeyDer::from_pem_slice(pem(label, body).as_bytes()).ok();
+    let key = PrivateKeyDer::from_pem_slice(normalize_section(label, body).as_bytes()).ok();
     key.with_context(|| format!("line {line}: the '{label}' that begins here is damaged or of an unknown type"))
 }
 
 /// The first byte of every certificate: the tag of an ASN.1 sequence.
-const SEQUENCE: u8 = 0x30;
+const DER_SEQUENCE_TAG: u8 = 0x30;
 
 fn read(file: &Path) -> anyhow::Result<String> {
     let mut bytes = Vec::new();
-    File::open(file)?.take(FILE_BYTES + 1).read_to_end(&mut bytes)?;
-    ensure!(bytes.len() as u64 <= FILE_BYTES, "the file is longer than 1 MiB");
+    File::open(file)?.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)?;
+    ensure!(bytes.len() as u64 <= MAX_FILE_BYTES, "the file is longer than 1 MiB");
     // Comments between the certificates may be in any encoding.
     let text = decode(bytes).unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned());
     // Concatenated files can have a byte order mark in the middle.
-    Ok(if text.contains(MARK) { text.replace(MARK, "") } else { text })
+    Ok(if text.contains(BYTE_ORDER_MARK) { text.replace(BYTE_ORDER_MARK, "") } else { text })
 }
 
 /// Splits a text into its sections, which may begin anywhere in a line.
-fn sections(text: &str) -> anyhow::Result<Vec<Section<'_>>> {
+fn parse_sections(text: &str) -> anyhow::Result<Vec<PemSection<'_>>> {
     let (mut sections, mut rest, mut line) = (Vec::new(), text, 1);
     while let Some(at) = rest.find(BEGIN) {
-        refuse_torn(&rest[..at], line)?;
-        line += line_feeds(&rest[..at]);
+        reject_stray_markers(&rest[..at], line)?;
+        line += count_line_feeds(&rest[..at]);
         let begun = &rest[at + BEGIN.len()..];
-        let known = |label: &str| {
-            label.len() <= LABEL_BYTES && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b' ')
+        let is_valid_label = |label: &str| {
+            label.len() <= MAX_LABEL_BYTES && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b' ')
         };
-        let head = begun.split_once("-----").filter(|(label, _)| known(label));
+        let head = begun.split_once("-----").filter(|(label, _)| is_valid_label(label));
         let (label, after) = head.with_context(|| format!("line {line}: '-----BEGIN …-----' is damaged"))?;
         let body = after.split_once(&format!("-----END {label}-----")).filter(|(body, _)| !body.contains(BEGIN));
         let (body, after) = body.with_context(|| format!("line {line}: the '{label}' that begins here has no end"))?;
-        sections.push(Section { line, label, body });
-        line += line_feeds(&rest[at..rest.len() - after.len()]);
+        sections.push(PemSection { line, label, body });
+        line += count_line_feeds(&rest[at..rest.len() - after.len()]);
         rest = after;
     }
-    refuse_torn(rest, line)?;
+    reject_stray_markers(rest, line)?;
     Ok(sections)
 }
 
 /// Rejects text between sections that contains the remains of a certificate with a damaged first or last line.
-fn refuse_torn(between: &str, line: usize) -> anyhow::Result<()> {
-    let torn = ["BEGIN CERTIFICATE", "END CERTIFICATE"].into_iter().find_map(|mark| between.find(mark));
-    match torn {
-        Some(at) => bail!("line {}: a certificate whose first line is damaged", line + line_feeds(&between[..at])),
+fn reject_stray_markers(between: &str, line: usize) -> anyhow::Result<()> {
+    let stray = ["BEGIN CERTIFICATE", "END CERTIFICATE"].into_iter().find_map(|mark| between.find(mark));
+    match stray {
+        Some(at) => {
+            bail!("line {}: a certificate whose first line is damaged", line + count_line_feeds(&between[..at]))
+        }
         None => Ok(()),
     }
 }
 
-fn line_feeds(text: &str) -> usize {
+fn count_line_feeds(text: &str) -> usize {
     text.bytes().filter(|byte| *byte == b'\n').count()
 }
 
 /// Rebuilds a section in the form that the library accepts, without indentation.
-fn pem(label: &str, body: &str) -> String {
+fn normalize_section(label: &str, body: &str) -> String {
     let lines: Vec<_> = body.lines().map(str::trim).collect();
     format!("{BEGIN}{label}-----\n{}\n-----END {label}-----\n", lines.join("\n"))
 }
@@ -150,11 +152,11 @@ mod tests {
     fn read_all(bytes: &[u8]) -> anyhow::Result<Vec<usize>> {
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(file.path(), bytes).unwrap();
-        Ok(certificates(file.path())?.iter().map(|certificate| certificate.line).collect())
+        Ok(read_certificates(file.path())?.iter().map(|certificate| certificate.line).collect())
     }
 
     #[test]
-    fn joined_files_are_read_as_a_whole() {
+    fn concatenated_files_are_read_completely() {
         let (first, second) = (certificate(), certificate());
         let lines = first.trim_end().lines().count();
         let indented = |text: &str| text.lines().map(|line| format!("    {line}\n")).collect::<String>();
@@ -178,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_refused_with_its_line() {
+    fn damaged_content_is_rejected_with_its_line() {
         let (first, second) = (certificate(), certificate());
         let next = first.lines().count() + 1;
         let cut = |text: &str| text[..text.len() / 2].to_owned();

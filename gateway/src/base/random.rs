@@ -9,6 +9,6 @@ pub(crate) fn random<const N: usize>() -> [u8; N] {
 }
 
 /// Returns a random number from 0 to 1, inclusive.
-pub(crate) fn chance() -> f64 {
+pub(crate) fn random_fraction() -> f64 {
     f64::from(u32::from_be_bytes(random())) / f64::from(u32::MAX)
 }

@@ -26,13 +26,13 @@ use super::pem;
 
 /// The gateway's certificate and private key, which can be reloaded at run time.
 #[derive(Debug)]
-pub struct Certificate {
+pub struct ServerCertificate {
     cert: PathBuf,
     key: PathBuf,
     current: RwLock<Arc<CertifiedKey>>,
 }
 
-impl Certificate {
+impl ServerCertificate {
     /// Reads `http.tls_cert` and `http.tls_key`.
     ///
     /// # Errors
@@ -54,7 +54,7 @@ impl Certificate {
     }
 }
 
-impl ResolvesServerCert for Certificate {
+impl ResolvesServerCert for ServerCertificate {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(self.current.read().unwrap_or_else(PoisonError::into_inner).clone())
     }
@@ -62,8 +62,8 @@ impl ResolvesServerCert for Certificate {
 
 /// Creates an acceptor for HTTP/1.1 over TLS 1.2 and 1.3.
 #[must_use]
-pub fn acceptor(certificate: Arc<Certificate>) -> TlsAcceptor {
-    let mut config = server(certificate, WebPkiClientVerifier::no_client_auth());
+pub fn acceptor(certificate: Arc<ServerCertificate>) -> TlsAcceptor {
+    let mut config = server_config(certificate, WebPkiClientVerifier::no_client_auth());
     config.alpn_protocols = alpn();
     TlsAcceptor::from(Arc::new(config))
 }
@@ -71,18 +71,18 @@ pub fn acceptor(certificate: Arc<Certificate>) -> TlsAcceptor {
 /// Creates an acceptor for MQTT over TLS. It does not use ALPN, because clients send all kinds of protocol names. If
 /// `clients` is given, it verifies optional client certificates.
 #[must_use]
-pub fn mqtt_acceptor(certificate: Arc<Certificate>, clients: Option<Arc<dyn ClientCertVerifier>>) -> TlsAcceptor {
+pub fn mqtt_acceptor(certificate: Arc<ServerCertificate>, clients: Option<Arc<dyn ClientCertVerifier>>) -> TlsAcceptor {
     let Some(clients) = clients else {
-        return TlsAcceptor::from(Arc::new(server(certificate, WebPkiClientVerifier::no_client_auth())));
+        return TlsAcceptor::from(Arc::new(server_config(certificate, WebPkiClientVerifier::no_client_auth())));
     };
-    let mut config = server(certificate, clients);
+    let mut config = server_config(certificate, clients);
     // A resumed session skips the verifier, so it would outlive both the client's certificate and its CA.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     TlsAcceptor::from(Arc::new(config))
 }
 
-fn server(certificate: Arc<Certificate>, clients: Arc<dyn ClientCertVerifier>) -> ServerConfig {
+fn server_config(certificate: Arc<ServerCertificate>, clients: Arc<dyn ClientCertVerifier>) -> ServerConfig {
     ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .expect("invariant: the provider knows the default versions")
@@ -101,15 +101,15 @@ pub fn connector(option: &str, ca: Option<&Path>) -> anyhow::Result<TlsConnector
         .with_safe_default_protocol_versions()
         .expect("invariant: the provider knows the default versions")
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(trust(option, ca)?))
+        .with_custom_certificate_verifier(Arc::new(server_verifier(option, ca)?))
         .with_no_client_auth();
     config.alpn_protocols = alpn();
     Ok(TlsConnector::from(Arc::new(config)))
 }
 
-fn trust(option: &str, ca: Option<&Path>) -> anyhow::Result<Trust> {
-    let (roots, named) = match ca {
-        Some(file) => authorities(option, file)?,
+fn server_verifier(option: &str, ca: Option<&Path>) -> anyhow::Result<ServerCaVerifier> {
+    let (roots, listed) = match ca {
+        Some(file) => read_ca_file(option, file)?,
         None => {
             let mut roots = RootCertStore::empty();
             let (read, _) = roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
@@ -119,32 +119,32 @@ fn trust(option: &str, ca: Option<&Path>) -> anyhow::Result<Trust> {
             (roots, Vec::new())
         }
     };
-    let chains = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider()).build()?;
-    Ok(Trust { chains, named })
+    let chain_verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider()).build()?;
+    Ok(ServerCaVerifier { chain_verifier, listed })
 }
 
 /// Reads the certificates in a PEM file, both as a root store and as a list.
-pub(super) fn authorities(option: &str, file: &Path) -> anyhow::Result<(RootCertStore, Vec<CertificateDer<'static>>)> {
-    let (mut roots, mut named) = (RootCertStore::empty(), Vec::new());
+pub(super) fn read_ca_file(option: &str, file: &Path) -> anyhow::Result<(RootCertStore, Vec<CertificateDer<'static>>)> {
+    let (mut roots, mut listed) = (RootCertStore::empty(), Vec::new());
     let failed = || format!("{option} {}", file.display());
-    for pem::Certificate { line, der } in pem::certificates(file).with_context(failed)? {
+    for pem::PemCertificate { line, der } in pem::read_certificates(file).with_context(failed)? {
         let added = roots.add(der.clone()).with_context(|| format!("line {line}: the certificate that begins here"));
         added.with_context(failed)?;
-        named.push(der);
+        listed.push(der);
     }
-    Ok((roots, named))
+    Ok((roots, listed))
 }
 
 /// Verifies server certificates. `openssl req -x509` marks its certificate as a CA, and webpki rejects a CA as a server
 /// certificate. Like curl, this verifier accepts such a certificate if it is itself listed as trusted.
 #[derive(Debug)]
-struct Trust {
-    chains: Arc<WebPkiServerVerifier>,
+struct ServerCaVerifier {
+    chain_verifier: Arc<WebPkiServerVerifier>,
     /// The certificates in the `ca` file.
-    named: Vec<CertificateDer<'static>>,
+    listed: Vec<CertificateDer<'static>>,
 }
 
-impl ServerCertVerifier for Trust {
+impl ServerCertVerifier for ServerCaVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
@@ -153,9 +153,9 @@ impl ServerCertVerifier for Trust {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        match self.chains.verify_server_cert(certificate, intermediates, server, ocsp, now) {
+        match self.chain_verifier.verify_server_cert(certificate, intermediates, server, ocsp, now) {
             // The certificate has not expired, because webpki checks that first.
-            Err(error) if error.to_string().contains(AUTHORITY_AS_SERVER) && self.named.contains(certificate) => {
+            Err(error) if error.to_string().contains(CA_USED_AS_END_ENTITY) && self.listed.contains(certificate) => {
                 verify_server_name(&ParsedCertificate::try_from(certificate)?, server)?;
                 Ok(ServerCertVerified::assertion())
             }
@@ -169,7 +169,7 @@ impl ServerCertVerifier for Trust {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.chains.verify_tls12_signature(message, certificate, signature)
+        self.chain_verifier.verify_tls12_signature(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
@@ -178,16 +178,16 @@ impl ServerCertVerifier for Trust {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.chains.verify_tls13_signature(message, certificate, signature)
+        self.chain_verifier.verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.chains.supported_verify_schemes()
+        self.chain_verifier.supported_verify_schemes()
     }
 }
 
 /// webpki's name for the error; rustls has no variant for it.
-pub(super) const AUTHORITY_AS_SERVER: &str = "CaUsedAsEndEntity";
+pub(super) const CA_USED_AS_END_ENTITY: &str = "CaUsedAsEndEntity";
 
 pub(super) fn provider() -> Arc<CryptoProvider> {
     Arc::new(default_provider())
@@ -204,46 +204,46 @@ fn is_ca(certificate: &CertificateDer<'_>) -> bool {
     let verified = ParsedCertificate::try_from(certificate).and_then(|parsed| {
         verify_server_cert_signed_by_trust_anchor(&parsed, &RootCertStore::empty(), &[], UnixTime::now(), algorithms)
     });
-    verified.is_err_and(|error| error.to_string().contains(AUTHORITY_AS_SERVER))
+    verified.is_err_and(|error| error.to_string().contains(CA_USED_AS_END_ENTITY))
 }
 
 fn certified_key(cert: &Path, key: &Path) -> anyhow::Result<CertifiedKey> {
-    let in_cert = || format!("http.tls_cert {}", cert.display());
-    let chain = pem::certificates(cert).with_context(in_cert)?;
-    let private = pem::private_key(key).with_context(|| format!("http.tls_key {}", key.display()))?;
-    let with =
+    let cert_context = || format!("http.tls_cert {}", cert.display());
+    let chain = pem::read_certificates(cert).with_context(cert_context)?;
+    let private = pem::read_private_key(key).with_context(|| format!("http.tls_key {}", key.display()))?;
+    let certify =
         |chain: Vec<CertificateDer<'static>>| CertifiedKey::from_der(chain, private.clone_key(), &default_provider());
     // Detect damaged certificates now, instead of letting every client fail on them.
-    let damaged = |one: &&pem::Certificate| {
-        matches!(ParsedCertificate::try_from(&one.der), Err(Error::InvalidCertificate(CertificateError::BadEncoding)))
+    let is_damaged = |entry: &&pem::PemCertificate| {
+        matches!(ParsedCertificate::try_from(&entry.der), Err(Error::InvalidCertificate(CertificateError::BadEncoding)))
     };
-    if let Some(pem::Certificate { line, .. }) = chain.iter().find(damaged) {
-        bail!("{}: line {line}: the certificate that begins here is damaged", in_cert());
+    if let Some(pem::PemCertificate { line, .. }) = chain.iter().find(is_damaged) {
+        bail!("{}: line {line}: the certificate that begins here is damaged", cert_context());
     }
-    match with(chain.iter().map(|one| one.der.clone()).collect()) {
+    match certify(chain.iter().map(|entry| entry.der.clone()).collect()) {
         Ok(certified) => {
             if certified.cert.first().is_some_and(is_ca) {
                 tracing::warn!(
-                    "{} is marked as a CA, so clients that use rustls refuse it ({AUTHORITY_AS_SERVER}); create it with \
+                    "{} is marked as a CA, so clients that use rustls refuse it ({CA_USED_AS_END_ENTITY}); create it with \
                      -addext basicConstraints=critical,CA:FALSE",
-                    in_cert()
+                    cert_context()
                 );
             }
             Ok(certified)
         }
         Err(Error::InconsistentKeys(_)) => {
-            if let Some(own) = chain.iter().skip(1).find(|one| with(vec![one.der.clone()]).is_ok()) {
+            if let Some(own) = chain.iter().skip(1).find(|entry| certify(vec![entry.der.clone()]).is_ok()) {
                 bail!(
                     "{}: the certificates are in the wrong order: the gateway's certificate, in line {}, must come \
                      first, followed by its CAs",
-                    in_cert(),
+                    cert_context(),
                     own.line
                 );
             }
-            bail!("http.tls_key {} is not the key of the certificate in {}", key.display(), in_cert())
+            bail!("http.tls_key {} is not the key of the certificate in {}", key.display(), cert_context())
         }
         Err(error) => {
-            Err(error).with_context(|| format!("{} and http.tls_key {} cannot be used", in_cert(), key.display()))
+            Err(error).with_context(|| format!("{} and http.tls_key {} cannot be used", cert_context(), key.display()))
         }
     }
 }
@@ -261,113 +261,117 @@ mod tests {
     use super::*;
 
     /// Creates a directory with `cert.pem` and `key.pem`.
-    fn pair() -> tempfile::TempDir {
-        let place = tempfile::tempdir().unwrap();
+    fn cert_dir() -> tempfile::TempDir {
+        let dir = tempfile::tempdir().unwrap();
         let Generated { cert, signing_key } = generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-        fs::write(place.path().join("cert.pem"), cert.pem()).unwrap();
-        fs::write(place.path().join("key.pem"), signing_key.serialize_pem()).unwrap();
-        place
+        fs::write(dir.path().join("cert.pem"), cert.pem()).unwrap();
+        fs::write(dir.path().join("key.pem"), signing_key.serialize_pem()).unwrap();
+        dir
     }
 
-    fn load(place: &Path) -> anyhow::Result<Certificate> {
-        Certificate::load(&place.join("cert.pem"), &place.join("key.pem"))
+    fn load(dir: &Path) -> anyhow::Result<ServerCertificate> {
+        ServerCertificate::load(&dir.join("cert.pem"), &dir.join("key.pem"))
     }
 
-    fn refusal(place: &Path) -> String {
-        format!("{:#}", load(place).unwrap_err())
+    fn load_error(dir: &Path) -> String {
+        format!("{:#}", load(dir).unwrap_err())
     }
 
     #[test]
-    fn a_wrong_file_is_named_with_what_is_wrong() {
-        let (one, other) = (pair(), pair());
+    fn errors_name_the_file_and_the_cause() {
+        let (one, other) = (cert_dir(), cert_dir());
         assert!(load(one.path()).is_ok());
         fs::copy(other.path().join("key.pem"), one.path().join("key.pem")).unwrap();
-        let said = refusal(one.path());
-        assert!(said.starts_with("http.tls_key ") && said.contains("is not the key of the certificate"), "{said}");
+        let message = load_error(one.path());
+        assert!(
+            message.starts_with("http.tls_key ") && message.contains("is not the key of the certificate"),
+            "{message}"
+        );
 
         for encrypted in ["-----BEGIN ENCRYPTED PRIVATE KEY-----", "Proc-Type: 4,ENCRYPTED"] {
             fs::write(one.path().join("key.pem"), encrypted).unwrap();
-            assert!(refusal(one.path()).contains("key.pem: the key is encrypted; "));
+            assert!(load_error(one.path()).contains("key.pem: the key is encrypted; "));
         }
 
         fs::copy(other.path().join("cert.pem"), one.path().join("key.pem")).unwrap();
-        assert!(refusal(one.path()).ends_with("key.pem: the file holds no private key in PEM form"));
+        assert!(load_error(one.path()).ends_with("key.pem: the file holds no private key in PEM form"));
         fs::write(one.path().join("key.pem"), vec![b'x'; 1024 * 1024 + 1]).unwrap();
-        assert!(refusal(one.path()).ends_with("key.pem: the file is longer than 1 MiB"));
+        assert!(load_error(one.path()).ends_with("key.pem: the file is longer than 1 MiB"));
         fs::write(one.path().join("cert.pem"), "hello").unwrap();
-        assert!(refusal(one.path()).ends_with("cert.pem: the file holds no certificate in PEM form"));
+        assert!(load_error(one.path()).ends_with("cert.pem: the file holds no certificate in PEM form"));
         fs::write(one.path().join("cert.pem"), "-----BEGIN CERTIFICATE-----\n!\n-----END CERTIFICATE-----\n").unwrap();
-        assert!(refusal(one.path()).starts_with("http.tls_cert "));
+        assert!(load_error(one.path()).starts_with("http.tls_cert "));
         fs::remove_file(one.path().join("cert.pem")).unwrap();
-        let said = refusal(one.path());
-        assert!(said.starts_with("http.tls_cert ") && said.contains("No such file"), "{said}");
+        let message = load_error(one.path());
+        assert!(message.starts_with("http.tls_cert ") && message.contains("No such file"), "{message}");
     }
 
     #[test]
-    fn the_certificate_of_the_key_comes_first() {
-        let (one, other) = (pair(), pair());
-        let read = |place: &tempfile::TempDir| fs::read_to_string(place.path().join("cert.pem")).unwrap();
-        let (own, authority) = (read(&one), read(&other));
-        fs::write(one.path().join("cert.pem"), format!("{}{authority}", own.trim_end())).unwrap();
+    fn own_certificate_must_come_first() {
+        let (one, other) = (cert_dir(), cert_dir());
+        let read = |dir: &tempfile::TempDir| fs::read_to_string(dir.path().join("cert.pem")).unwrap();
+        let (own, ca) = (read(&one), read(&other));
+        fs::write(one.path().join("cert.pem"), format!("{}{ca}", own.trim_end())).unwrap();
         assert_eq!(load(one.path()).unwrap().current.read().unwrap().cert.len(), 2, "joined without a line feed");
-        fs::write(one.path().join("cert.pem"), format!("{authority}{own}")).unwrap();
-        let line = authority.lines().count() + 1;
-        let said = refusal(one.path());
+        fs::write(one.path().join("cert.pem"), format!("{ca}{own}")).unwrap();
+        let line = ca.lines().count() + 1;
+        let message = load_error(one.path());
         assert!(
-            said.contains(&format!("in the wrong order: the gateway's certificate, in line {line}, must come")),
-            "{said}"
+            message.contains(&format!("in the wrong order: the gateway's certificate, in line {line}, must come")),
+            "{message}"
         );
         let damaged = "-----BEGIN CERTIFICATE-----\nMIIB\n-----END CERTIFICATE-----\n";
         fs::write(one.path().join("cert.pem"), format!("{own}{damaged}")).unwrap();
-        let said = refusal(one.path());
+        let message = load_error(one.path());
         assert!(
-            said.ends_with(&format!("line {}: the certificate that begins here is damaged", own.lines().count() + 1))
+            message
+                .ends_with(&format!("line {}: the certificate that begins here is damaged", own.lines().count() + 1))
         );
     }
 
     // The server presents a certificate like the one that `openssl req -x509` creates.
     #[test]
-    fn a_certificate_that_is_its_own_authority_is_trusted_by_name() {
-        let place = tempfile::tempdir().unwrap();
-        let made = |name: &str, last_year: i32| {
+    fn listed_self_signed_ca_is_accepted_as_server() {
+        let dir = tempfile::tempdir().unwrap();
+        let create = |name: &str, last_year: i32| {
             let mut params = CertificateParams::new(["localhost".to_owned()]).unwrap();
             params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
             params.not_after = date_time_ymd(last_year, 1, 1);
             let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
-            fs::write(place.path().join(name), certificate.pem()).unwrap();
+            fs::write(dir.path().join(name), certificate.pem()).unwrap();
             certificate.der().clone()
         };
-        let (valid, expired, foreign) = (made("valid", 4000), made("expired", 2000), made("foreign", 4000));
-        let verified = |ca: &str, shown: &CertificateDer<'_>, server: &'static str| {
-            let trust = trust("--ca", Some(&place.path().join(ca))).unwrap();
-            let verified = trust.verify_server_cert(shown, &[], &server.try_into().unwrap(), &[], UnixTime::now());
+        let (valid, expired, foreign) = (create("valid", 4000), create("expired", 2000), create("foreign", 4000));
+        let verified = |ca: &str, presented: &CertificateDer<'_>, server: &'static str| {
+            let trust = server_verifier("--ca", Some(&dir.path().join(ca))).unwrap();
+            let verified = trust.verify_server_cert(presented, &[], &server.try_into().unwrap(), &[], UnixTime::now());
             verified.map(drop).map_err(|error| error.to_string())
         };
         assert_eq!(verified("valid", &valid, "localhost"), Ok(()));
         assert!(verified("valid", &valid, "elsewhere").unwrap_err().contains("not valid for name"));
         assert!(verified("expired", &expired, "localhost").unwrap_err().contains("expired"));
-        assert!(verified("valid", &foreign, "localhost").unwrap_err().contains(AUTHORITY_AS_SERVER));
+        assert!(verified("valid", &foreign, "localhost").unwrap_err().contains(CA_USED_AS_END_ENTITY));
     }
 
     #[test]
-    fn a_reload_takes_new_files_and_keeps_the_old_ones_when_they_are_wrong() {
-        let (place, other) = (pair(), pair());
-        let certificate = load(place.path()).unwrap();
-        let shown = || certificate.current.read().unwrap().cert[0].clone();
-        let first = shown();
-        fs::copy(other.path().join("cert.pem"), place.path().join("cert.pem")).unwrap();
+    fn failed_reload_keeps_the_old_certificate() {
+        let (dir, other) = (cert_dir(), cert_dir());
+        let certificate = load(dir.path()).unwrap();
+        let presented = || certificate.current.read().unwrap().cert[0].clone();
+        let first = presented();
+        fs::copy(other.path().join("cert.pem"), dir.path().join("cert.pem")).unwrap();
         assert!(certificate.reload().is_err());
-        assert_eq!(shown(), first);
-        fs::copy(other.path().join("key.pem"), place.path().join("key.pem")).unwrap();
+        assert_eq!(presented(), first);
+        fs::copy(other.path().join("key.pem"), dir.path().join("key.pem")).unwrap();
         certificate.reload().unwrap();
-        assert_ne!(shown(), first);
+        assert_ne!(presented(), first);
     }
 
     #[test]
-    fn the_private_ca_must_be_one() {
-        let place = pair();
-        assert!(connector("--ca", Some(&place.path().join("cert.pem"))).is_ok());
-        let error = format!("{:#}", connector("--ca", Some(&place.path().join("key.pem"))).err().unwrap());
+    fn ca_file_must_contain_a_certificate() {
+        let dir = cert_dir();
+        assert!(connector("--ca", Some(&dir.path().join("cert.pem"))).is_ok());
+        let error = format!("{:#}", connector("--ca", Some(&dir.path().join("key.pem"))).err().unwrap());
         assert!(error.starts_with("--ca ") && error.ends_with("the file holds no certificate in PEM form"), "{error}");
     }
 }

@@ -14,11 +14,11 @@ use super::client::{Client, ClientArgs, GATEWAY};
 use crate::access::accounts::{Account, Tenants, UserFields, Users, check_tenant_name};
 use crate::access::{DEFAULT_TENANT, Roles, generate_password, hash_password};
 use crate::base::clock::Clock;
-use crate::base::config::{Config, Limits};
+use crate::base::config::{Config, LimitsConfig};
+use crate::base::current_process::environment;
 use crate::base::data_dir::{self, lock};
 use crate::base::json;
 use crate::base::message::Tenant;
-use crate::base::own_program::environment;
 use crate::cli::output::{eprint, print};
 use crate::http::request::path_segment;
 use crate::operate::tenants::ADMIN;
@@ -311,7 +311,7 @@ fn names(roles: Roles) -> Vec<String> {
 
 fn with_roles(roles: &[String], tenant: &Tenant) -> anyhow::Result<UserFields> {
     let body = json!({"roles": roles}).to_string();
-    Ok(UserFields::parse(body.as_bytes(), tenant, &json::Limits::default())?)
+    Ok(UserFields::parse(body.as_bytes(), tenant, &json::JsonLimits::default())?)
 }
 
 async fn tenants_on_disk(directory: &Directory, command: &TenantCommand) -> anyhow::Result<Done> {
@@ -355,7 +355,7 @@ enum Opened {
 impl Target {
     pub(crate) fn reach(&self) -> anyhow::Result<Reached> {
         let Some(url) = self.url.as_ref().filter(|_| self.data.is_none()) else {
-            return Ok(Reached::Directory(self.data.clone().unwrap_or(data_dir::DEFAULT.into())));
+            return Ok(Reached::Directory(self.data.clone().unwrap_or(data_dir::DEFAULT_DATA_DIR.into())));
         };
         let gateway = ClientArgs { url: url.clone(), user: self.user.clone(), ca: self.ca.clone() };
         Ok(Reached::Gateway(gateway.client()?, gateway.tenant().to_owned()))
@@ -374,7 +374,7 @@ impl Target {
 /// The database of a stopped gateway, locked until the command ends.
 struct Directory {
     store: Store,
-    limits: Limits,
+    limits: LimitsConfig,
     _lock: File,
 }
 

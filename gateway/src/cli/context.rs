@@ -98,7 +98,7 @@ fn read(file: &Path) -> anyhow::Result<String> {
     } else {
         bytes = std::fs::read(file)?;
     }
-    Ok(crate::base::text::decode(bytes)?)
+    Ok(crate::base::text_encoding::decode(bytes)?)
 }
 
 async fn list(client: &Client, json: bool) -> anyhow::Result<()> {

@@ -41,7 +41,7 @@ pub(crate) struct CheckArgs {
 #[derive(Args, Debug)]
 pub(crate) struct RecoverArgs {
     /// Data directory of a stopped gateway
-    #[arg(long, value_name = "DIR", default_value = data_dir::DEFAULT)]
+    #[arg(long, value_name = "DIR", default_value = data_dir::DEFAULT_DATA_DIR)]
     data: PathBuf,
 }
 

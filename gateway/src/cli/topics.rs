@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 
 use super::client::{Client, ClientArgs};
 use super::plugin::rollout;
-use crate::base::time::span;
+use crate::base::timestamps::format_duration;
 use crate::cli::output::{cell, plugin_name, print, subscription_id, table, text};
 use crate::http::request::path_segment;
 
@@ -347,7 +347,7 @@ fn state(consumer: &Value) -> String {
 }
 
 fn age(seconds: &Value) -> String {
-    seconds.as_u64().map_or_else(|| "-".to_owned(), span)
+    seconds.as_u64().map_or_else(|| "-".to_owned(), format_duration)
 }
 
 #[cfg(test)]

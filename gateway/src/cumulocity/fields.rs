@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
-use crate::base::json::{self, Invalid, MAX_NAME_CHARS, is_too_long};
+use crate::base::json::{self, InvalidInput, MAX_NAME_CHARS, is_too_long};
 
 /// Includes the trailing slash.
 pub(crate) const PATH: &str = "/inventory/managedObjects/";
@@ -21,22 +21,22 @@ pub fn parse_id(text: &str) -> Option<u64> {
 ///
 /// # Errors
 /// If the value is not a valid id. The error names `field`.
-pub fn id_value(raw: &str, field: &str) -> Result<u64, Invalid> {
+pub fn id_value(raw: &str, field: &str) -> Result<u64, InvalidInput> {
     let text = match raw.strip_prefix('"') {
         Some(rest) => rest.strip_suffix('"').unwrap_or(rest),
         None => raw,
     };
-    parse_id(text).ok_or_else(|| Invalid::new(field, "must be an id of decimal digits"))
+    parse_id(text).ok_or_else(|| InvalidInput::new(field, "must be an id of decimal digits"))
 }
 
 /// Reads a raw JSON scalar as a string. Like Cumulocity, converts numbers and booleans to their literal text.
 ///
 /// # Errors
 /// If the value is an object or an array. The error names `field`.
-pub(crate) fn scalar_text<'a>(raw: &'a str, field: &str) -> Result<Cow<'a, str>, Invalid> {
+pub(crate) fn scalar_text<'a>(raw: &'a str, field: &str) -> Result<Cow<'a, str>, InvalidInput> {
     match raw.as_bytes().first() {
         Some(b'"') => json::string(raw, field),
-        Some(b'{' | b'[') => Err(Invalid::unreadable(field, "must be a string")),
+        Some(b'{' | b'[') => Err(InvalidInput::unreadable(field, "must be a string")),
         _ => Ok(Cow::Borrowed(raw)),
     }
 }
@@ -44,18 +44,18 @@ pub(crate) fn scalar_text<'a>(raw: &'a str, field: &str) -> Result<Cow<'a, str>,
 /// Appends the string field `name`. `text` is the result of [`scalar_text`] for `raw`.
 pub(crate) fn push_text(name: &str, raw: &str, text: &str, out: &mut Vec<u8>) {
     if raw.starts_with('"') {
-        json::push_member(name, raw, out);
+        json::push_field(name, raw, out);
     } else {
-        json::push_string_member(name, text, out);
+        json::push_string_field(name, text, out);
     }
 }
 
 /// Rejects a fragment or series name that is empty or too long.
-pub(crate) fn check_name(name: &str) -> Result<(), Invalid> {
+pub(crate) fn check_name(name: &str) -> Result<(), InvalidInput> {
     match name {
-        "" => Err(Invalid::new("", "the name of a fragment or series is empty")),
+        "" => Err(InvalidInput::new("", "the name of a fragment or series is empty")),
         _ if is_too_long(name) => {
-            Err(Invalid::new(name, format!("the name is longer than {MAX_NAME_CHARS} characters")))
+            Err(InvalidInput::new(name, format!("the name is longer than {MAX_NAME_CHARS} characters")))
         }
         _ => Ok(()),
     }
@@ -63,9 +63,9 @@ pub(crate) fn check_name(name: &str) -> Result<(), Invalid> {
 
 /// Builds one error for all missing mandatory fields, in Cumulocity's wording. `fields` pairs each name with whether it
 /// is present.
-pub(crate) fn missing(fields: &[(&str, bool)]) -> Invalid {
+pub(crate) fn missing(fields: &[(&str, bool)]) -> InvalidInput {
     let names: Vec<_> = fields.iter().filter(|(_, present)| !present).map(|(name, _)| *name).collect();
-    Invalid::new("", format!("Following mandatory fields should be included: {}", names.join(",")))
+    InvalidInput::new("", format!("Following mandatory fields should be included: {}", names.join(",")))
 }
 
 /// The body of a DELETE notification: `{"id":"…"}`.

@@ -1,6 +1,6 @@
 //! The processing mode of a request.
 
-use crate::base::json::Invalid;
+use crate::base::json::InvalidInput;
 use crate::line::backlog::MissedTopics;
 use crate::line::pipeline::Request;
 
@@ -56,7 +56,7 @@ impl ProcessingMode {
     ///
     /// # Errors
     /// If the mode is unknown.
-    pub fn of(header: Option<&[u8]>) -> Result<Self, Invalid> {
+    pub fn of(header: Option<&[u8]>) -> Result<Self, InvalidInput> {
         const MODES: [(&str, ProcessingMode); 4] = [
             ("PERSISTENT", ProcessingMode::Persistent),
             ("TRANSIENT", ProcessingMode::Transient),
@@ -66,7 +66,7 @@ impl ProcessingMode {
         let Some(header) = header else { return Ok(Self::Persistent) };
         let mode = MODES.iter().find(|(name, _)| header.eq_ignore_ascii_case(name.as_bytes()));
         mode.map(|(_, mode)| *mode).ok_or_else(|| {
-            Invalid::new(Self::HEADER, format!("must be one of {}", MODES.map(|(name, _)| name).join(", ")))
+            InvalidInput::new(Self::HEADER, format!("must be one of {}", MODES.map(|(name, _)| name).join(", ")))
         })
     }
 

@@ -14,7 +14,7 @@ use super::fields::{missing, parse_id};
 use super::paging::{Envelope, PageRequest, Query};
 use super::processing_mode::{Processing, ProcessingMode};
 use crate::base::json;
-use crate::base::json::{Invalid, Limits, Members};
+use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
 use crate::cumulocity::App;
 use crate::http::problem::Problem;
 
@@ -58,24 +58,24 @@ pub(crate) fn listed(
 
 /// Parses up to `max_elements` objects of a collection. An error includes the index of the invalid object.
 pub(crate) fn elements<'a, T>(
-    members: &Members<'a>,
+    members: &JsonFields<'a>,
     many: &str,
     most: usize,
-    limits: &Limits,
-    read: impl Fn(Members<'a>) -> Result<T, Invalid>,
+    limits: &JsonLimits,
+    read: impl Fn(JsonFields<'a>) -> Result<T, InvalidInput>,
 ) -> Result<Vec<T>, ApiError> {
     let array = members.get(many).ok_or_else(|| missing(&[(many, false)]))?;
     let mut elements = Vec::new();
-    json::each_element(array, |raw| {
+    json::for_each_element(array, |raw| {
         if elements.len() == most {
-            return Err(Invalid::new(many, format!("has more than {most} elements")));
+            return Err(InvalidInput::new(many, format!("has more than {most} elements")));
         }
         elements.push(raw);
         Ok(())
     })
     .map_err(|error| if error.field.is_empty() { error.within(many) } else { error })?;
     let read = |(at, raw)| {
-        let element = Members::of(raw, limits).and_then(&read);
+        let element = JsonFields::from_validated(raw, limits).and_then(&read);
         element.map_err(|error| ApiError::from(error.within(&format!("{many}[{at}]"))).of_item(at))
     };
     elements.into_iter().enumerate().map(read).collect()

@@ -13,14 +13,14 @@ use hyper::header::{
 };
 use hyper::{HeaderMap, Method, StatusCode};
 
-use crate::base::config::Http;
+use crate::base::config::HttpConfig;
 
 /// The response headers that the APIs use, and that browsers hide from scripts unless they are listed.
 const EXPOSED: &str = "Location, Link, NGSILD-Results-Count, NGSILD-Tenant, Preference-Applied, Retry-After, Allow, \
                        WWW-Authenticate, Accept-Encoding, Accept-Ranges, Content-Disposition, Content-Range, ETag";
 
 /// Answers the question before a request, and marks the answers to requests.
-pub(crate) async fn answer(State(config): State<Arc<Http>>, request: Request, next: Next) -> Response {
+pub(crate) async fn answer(State(config): State<Arc<HttpConfig>>, request: Request, next: Next) -> Response {
     let headers = request.headers();
     let origin = headers.get(ORIGIN).filter(|origin| origin.to_str().is_ok_and(|origin| config.allows_origin(origin)));
     let Some(origin) = origin.cloned() else { return next.run(request).await };

@@ -28,7 +28,7 @@ use super::paths::drop_empty_segments;
 use super::shortcuts::Handlers;
 use super::unread_answers::Unsent;
 use crate::access::ClientConnection;
-use crate::base::telemetry::{Connected, count};
+use crate::base::telemetry::{ConnectionGuard, counters};
 
 /// Size of a connection's read buffer. A request head that does not fit gets 431.
 const HEAD_BYTES: usize = 64 << 10;
@@ -74,7 +74,7 @@ impl Http {
                     tokio::task::yield_now().await;
                 }
                 let response = unsent.hold(response, may_be_repeated);
-                count().response(response.status());
+                counters().count_response(response.status());
                 Ok(response)
             }
         });
@@ -88,7 +88,7 @@ impl Http {
             let (service, tls, places) = (service.clone(), self.tls.clone(), accept.places.clone());
             let patience =
                 Patience { head: limits.head, places, upgraded: socket.upgraded(), stop: stop.child_token() };
-            let connected = Connected::new(if is_secure { "https" } else { "http" });
+            let connected = ConnectionGuard::new(if is_secure { "https" } else { "http" });
             connections.spawn(async move {
                 let _connected = connected;
                 match tls {

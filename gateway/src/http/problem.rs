@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use hyper::StatusCode;
 
 use crate::access::{AuthError, TokenError};
-use crate::base::json::Invalid;
+use crate::base::json::InvalidInput;
 use crate::line::consumer::Busy;
 use crate::line::plugin_loading::LoadError;
 use crate::line::push::CreateError;
@@ -174,8 +174,8 @@ impl Problem {
     }
 }
 
-impl From<Invalid> for Problem {
-    fn from(invalid: Invalid) -> Self {
+impl From<InvalidInput> for Problem {
+    fn from(invalid: InvalidInput) -> Self {
         let kind = if invalid.is_unreadable { Kind::Unreadable } else { Kind::Invalid };
         Self::new(kind, invalid.to_string())
     }

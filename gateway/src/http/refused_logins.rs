@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use crate::access::{ClientConnection, LoginThrottle};
-use crate::base::telemetry::{Throttle, logins_refused};
+use crate::base::telemetry::{LogThrottle, logins_refused};
 
 /// Maximum log lines per second about throttled addresses.
 const LINES: u32 = 5;
@@ -14,15 +14,19 @@ const MAX_WAIT: Duration = Duration::from_secs(10);
 /// Records refused logins. It logs no part of the credentials, since people sometimes type their password as the user
 /// name.
 pub struct RefusedLogins {
-    refusal_lines: Throttle,
+    refusal_lines: LogThrottle,
     /// A separate throttle, so that a flood of refusals cannot suppress these lines.
-    backoff_lines: Throttle,
+    backoff_lines: LogThrottle,
     backoff: LoginThrottle<IpAddr>,
 }
 
 impl Default for RefusedLogins {
     fn default() -> Self {
-        Self { refusal_lines: Throttle::new(1), backoff_lines: Throttle::new(LINES), backoff: LoginThrottle::new() }
+        Self {
+            refusal_lines: LogThrottle::new(1),
+            backoff_lines: LogThrottle::new(LINES),
+            backoff: LoginThrottle::new(),
+        }
     }
 }
 
@@ -30,7 +34,7 @@ impl RefusedLogins {
     /// Counts a refusal that is part of normal operation, such as a request before the challenge or an expired token.
     pub(crate) fn count(&self, peer: &ClientConnection, reason: &'static str) {
         logins_refused(reason).increment(1);
-        if let Some(suppressed) = self.refusal_lines.pass(Instant::now()) {
+        if let Some(suppressed) = self.refusal_lines.try_pass(Instant::now()) {
             tracing::warn!(address = %peer, reason, suppressed, "a login was refused");
         }
     }
@@ -45,7 +49,7 @@ impl RefusedLogins {
         // Boxed, to keep the timers out of the future of every successful request.
         let _ = Box::pin(tokio::time::timeout(MAX_WAIT, attempt.wait(peer))).await;
         if let Some(failures) = attempt.excess_failures()
-            && let Some(suppressed) = self.backoff_lines.pass(Instant::now())
+            && let Some(suppressed) = self.backoff_lines.try_pass(Instant::now())
         {
             tracing::warn!(address = %peer, failures, suppressed, "repeated failed logins are being slowed down");
         }

@@ -21,7 +21,7 @@ use super::problem::{Kind, Problem};
 use super::shared_state::{Core, HandlerState};
 use crate::base::config::Config;
 use crate::base::json;
-use crate::base::text::MARK;
+use crate::base::text_encoding::BYTE_ORDER_MARK;
 
 /// The maximum size of a request body.
 #[derive(Clone, Copy)]
@@ -99,7 +99,7 @@ pub(crate) async fn read_bytes(
 
 /// Some clients unknowingly send a byte order mark. RFC 8259, 8.1 lets parsers ignore it.
 fn without_mark(text: Bytes) -> Bytes {
-    if text.starts_with(MARK.as_bytes()) { text.slice(MARK.len()..) } else { text }
+    if text.starts_with(BYTE_ORDER_MARK.as_bytes()) { text.slice(BYTE_ORDER_MARK.len()..) } else { text }
 }
 
 /// A body together with its share of the body budget.
@@ -191,6 +191,10 @@ pub(crate) fn parameter<'a>(query: &'a [(Cow<'_, str>, Cow<'_, str>)], name: &st
 }
 
 /// The configured limits for JSON from clients.
-pub(crate) fn json_limits(config: &Config) -> json::Limits {
-    json::Limits { depth: config.limits.json_depth, elements: config.limits.bulk_count, ..json::Limits::default() }
+pub(crate) fn json_limits(config: &Config) -> json::JsonLimits {
+    json::JsonLimits {
+        depth: config.limits.json_depth,
+        elements: config.limits.bulk_count,
+        ..json::JsonLimits::default()
+    }
 }

@@ -16,7 +16,7 @@ use tokio::net::TcpStream;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, Sleep, sleep};
 
-use crate::base::telemetry::answers_lost;
+use crate::base::telemetry::responses_lost;
 
 /// Limits the unsent bytes that the kernel queues per connection, so that an urgent frame (the reply to a consumer's
 /// ping) is not stuck behind megabytes.
@@ -96,7 +96,7 @@ impl Socket {
                 return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the peer has stopped responding")));
             }
             if self.pace.is_slow() && !self.upgraded.load(Ordering::Relaxed) {
-                answers_lost("slow").increment(1);
+                responses_lost("slow").increment(1);
                 return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the peer reads too slowly")));
             }
         }

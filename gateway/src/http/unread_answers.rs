@@ -17,7 +17,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::body_room::SMALL_BODY;
 use super::problem::Problem;
-use crate::base::telemetry::{UnsentBytes, answers_lost};
+use crate::base::telemetry::{UnsentBytesGuard, responses_lost};
 
 /// How much is handed to the connection at a time. The connection copies each chunk, and keeps the buffer afterwards.
 pub(crate) const PIECE_BYTES: usize = 16 << 10;
@@ -53,10 +53,10 @@ impl Unsent {
         let Some(length) = length.filter(|length| *length > SMALL_BODY) else { return response };
         let units = u32::try_from(length.div_ceil(UNIT_BYTES).min(self.units)).unwrap_or(u32::MAX);
         if let Ok(room) = self.room.clone().try_acquire_many_owned(units) {
-            let counted = UnsentBytes::new(length);
+            let counted = UnsentBytesGuard::new(length);
             return response.map(|body| Body::new(Held { body, piece: Bytes::new(), _room: room, _counted: counted }));
         }
-        answers_lost("no_room").increment(1);
+        responses_lost("no_room").increment(1);
         if may_be_repeated || response.extensions().get::<MayBeRepeated>().is_some() {
             return (self.refuse)(Problem::unavailable("Too many large responses are waiting to be read."));
         }
@@ -73,7 +73,7 @@ struct Held {
     /// Data from `body` that has not been passed on yet.
     piece: Bytes,
     _room: OwnedSemaphorePermit,
-    _counted: UnsentBytes,
+    _counted: UnsentBytesGuard,
 }
 
 impl hyper::body::Body for Held {

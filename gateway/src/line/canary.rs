@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use super::consumer::Slot;
 use super::subscription_extension::{Canary, Extension, PluginSettings, PluginSlot, PluginUse};
-use crate::base::json::{self, Invalid, Limits, Members};
+use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits};
 use crate::plugin::{BuiltIn, Fault, Instance, Verdict, World};
 
 const SLOTS: f64 = 65_536.0;
@@ -34,20 +34,20 @@ impl CanaryRequest {
     ///
     /// # Errors
     /// The error names the invalid field.
-    pub fn parse(body: &[u8], limits: &Limits) -> Result<Self, Invalid> {
-        let members = Members::parse(body, limits)?;
-        members.only(&["plugin", "version", "settings", "share", "place"])?;
+    pub fn parse(body: &[u8], limits: &JsonLimits) -> Result<Self, InvalidInput> {
+        let members = JsonFields::parse(body, limits)?;
+        members.reject_unknown(&["plugin", "version", "settings", "share", "place"])?;
         let (plugin, version, settings) = PluginUse::parts(&members)?;
-        let share = members
-            .get("share")
-            .ok_or_else(|| Invalid::new("share", "is required: the fraction of the sources that the canary handles"))?;
+        let share = members.get("share").ok_or_else(|| {
+            InvalidInput::new("share", "is required: the fraction of the sources that the canary handles")
+        })?;
         let share = json::number(share, "share")?;
         if !(share > 0.0 && share <= 1.0) {
-            return Err(Invalid::new("share", "must be more than 0 and at most 1"));
+            return Err(InvalidInput::new("share", "must be more than 0 and at most 1"));
         }
         let place = members
             .get("place")
-            .map(|raw| json::string(raw, "place")?.parse().map_err(|reason: &str| Invalid::new("place", reason)));
+            .map(|raw| json::string(raw, "place")?.parse().map_err(|reason: &str| InvalidInput::new("place", reason)));
         Ok(Self { plugin, version, settings, share, place: place.transpose()? })
     }
 
@@ -55,18 +55,18 @@ impl CanaryRequest {
     ///
     /// # Errors
     /// Fails if the subscription has no plugin that the canary can replace.
-    pub fn of(self, subscription: &Extension, since_ms: i64) -> Result<Canary, Invalid> {
+    pub fn of(self, subscription: &Extension, since_ms: i64) -> Result<Canary, InvalidInput> {
         let place = match self.place {
             Some(place) => place,
             None => subscription.place_of(&self.plugin)?,
         };
         let current = subscription
             .at(place)
-            .ok_or_else(|| Invalid::new("place", format!("the subscription has no plugin at {place}")))?;
+            .ok_or_else(|| InvalidInput::new("place", format!("the subscription has no plugin at {place}")))?;
         let fragments = BuiltIn::FragmentsToCopy.name();
         if [current.plugin.as_str(), &self.plugin].contains(&fragments) {
             let text = format!("'{fragments}' implements 'fragmentsToCopy' and has no versions");
-            return Err(Invalid::new("plugin", text));
+            return Err(InvalidInput::new("plugin", text));
         }
         let settings = self.settings.unwrap_or_else(|| current.settings.clone());
         let named = PluginUse { plugin: self.plugin, version: self.version, settings };
@@ -291,7 +291,7 @@ mod tests {
 
     #[test]
     fn a_request_says_what_is_wrong_with_it() {
-        let parse = |text: &str| CanaryRequest::parse(text.as_bytes(), &Limits::default());
+        let parse = |text: &str| CanaryRequest::parse(text.as_bytes(), &JsonLimits::default());
         for (text, expected) in [
             ("[]", ""),
             (r#"{"share":1}"#, "plugin: must name a plugin"),

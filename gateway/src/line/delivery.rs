@@ -14,8 +14,8 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 
 use super::backlog::{self, Attached, Bodies, Held};
-use crate::base::frame::{HEADER_BYTES, Notification, blank_line};
 use crate::base::message::{Action, Message, Tenant};
+use crate::base::notification_frame::{MAX_DELIVERY_HEADER_BYTES, ParsedNotification, find_blank_line};
 use crate::base::random::random;
 use crate::store::StoreError;
 
@@ -29,7 +29,7 @@ const PAGE_BYTES: usize = 128 << 10;
 /// corrupt.
 #[must_use]
 pub fn original(tenant: &Tenant, stored: &Bytes, held: &Held) -> Option<(Message, String)> {
-    let Notification { description, action, body, .. } = Notification::of(stored);
+    let ParsedNotification { description, action, body, .. } = ParsedNotification::parse(stored);
     let of_tenant = str::from_utf8(&description).ok()?.strip_prefix('/')?.strip_prefix(tenant.as_str())?;
     let (kind, source) = of_tenant.strip_prefix('/')?.split_once('/')?;
     let action = Action::ALL.into_iter().find(|known| known.as_str().as_bytes() == action)?;
@@ -51,7 +51,7 @@ pub fn original(tenant: &Tenant, stored: &Bytes, held: &Held) -> Option<(Message
 
 /// Renders the frame that a consumer receives: acknowledgement id, description, action, `message-id`, blank line, body.
 fn frame(epoch: u64, id: u64, stored: &str) -> String {
-    let mut frame = String::with_capacity(HEADER_BYTES + stored.len());
+    let mut frame = String::with_capacity(MAX_DELIVERY_HEADER_BYTES + stored.len());
     STANDARD.encode_string(ack_bytes(epoch, id), &mut frame);
     frame.push('\n');
     with_id(frame, id, stored)
@@ -59,7 +59,7 @@ fn frame(epoch: u64, id: u64, stored: &str) -> String {
 
 /// Appends the stored form to `frame`, inserting the `message-id` line.
 fn with_id(mut frame: String, id: u64, stored: &str) -> String {
-    let blank = blank_line(stored.as_bytes());
+    let blank = find_blank_line(stored.as_bytes());
     frame.push_str(&stored[..blank.start]);
     frame.push_str("\nmessage-id:");
     frame.push_str(itoa::Buffer::new().format(backlog::message_id(id)));
@@ -138,7 +138,8 @@ impl Delivery {
 
     /// Returns the next messages with their ids, for a transport that has its own acknowledgements.
     pub async fn next_messages(&mut self) -> Result<Vec<(u64, String)>, StoreError> {
-        self.claim(|id, stored| with_id(String::with_capacity(HEADER_BYTES + stored.len()), id, stored)).await
+        self.claim(|id, stored| with_id(String::with_capacity(MAX_DELIVERY_HEADER_BYTES + stored.len()), id, stored))
+            .await
     }
 
     async fn claim(&mut self, render: impl Fn(u64, &str) -> String) -> Result<Vec<(u64, String)>, StoreError> {
@@ -174,24 +175,24 @@ impl Delivery {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
-    use crate::base::frame::{frame_bytes, stored_form};
+    use crate::base::notification_frame::{encode_message, frame_bytes};
 
     #[test]
     fn a_frame_has_the_documented_lines() {
         let message = Message::example(Bytes::from_static(b"{}"));
-        let stored = stored_form(&message, "measurements", &message.body);
+        let stored = encode_message(&message, "measurements", &message.body);
         assert_eq!(&stored[..], b"/edge/measurements/1001\nCREATE\n\n{}");
         let held = Held { subscription: 1, step: 0, api: message.api.clone(), kind: None, time: "".into() };
         let (original, kind) = original(&message.tenant, &stored, &held).unwrap();
-        assert_eq!((&*kind, stored_form(&original, &kind, &original.body)), ("measurements", stored.clone()));
-        let longer = stored_form(&message, "measurementsWithChildren", &message.body);
+        assert_eq!((&*kind, encode_message(&original, &kind, &original.body)), ("measurements", stored.clone()));
+        let longer = encode_message(&message, "measurementsWithChildren", &message.body);
         let original = self::original(&message.tenant, &longer, &held).unwrap().0;
-        assert_eq!(frame_bytes(&original, &original.body), HEADER_BYTES + longer.len(), "the type counts");
+        assert_eq!(frame_bytes(&original, &original.body), MAX_DELIVERY_HEADER_BYTES + longer.len(), "the type counts");
         let frame = frame(1, u64::MAX >> 1, std::str::from_utf8(&stored).unwrap());
         assert_eq!(
             frame,
             "AAAAAAAAAAF//////////w==\n/edge/measurements/1001\nCREATE\nmessage-id:9223372036854775807\n\n{}"
         );
-        assert_eq!(frame.len(), stored.len() + HEADER_BYTES);
+        assert_eq!(frame.len(), stored.len() + MAX_DELIVERY_HEADER_BYTES);
     }
 }

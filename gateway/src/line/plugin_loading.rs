@@ -2,7 +2,7 @@
 
 use super::subscription_extension::{Canary, PluginUse};
 use super::uploaded_plugins::{Registry, RegistryError};
-use crate::base::json::Invalid;
+use crate::base::json::InvalidInput;
 use crate::base::message::Tenant;
 use crate::plugin::{BuiltIn, Fault, Instance, Plugin, PluginError, PluginId, World};
 
@@ -22,7 +22,7 @@ pub enum Stage {
 pub enum LoadError {
     /// The request is invalid.
     #[error(transparent)]
-    Invalid(#[from] Invalid),
+    Invalid(#[from] InvalidInput),
     /// The plugin failed.
     #[error(transparent)]
     Plugin(#[from] PluginError),
@@ -88,7 +88,7 @@ impl Loading<'_> {
         if plugin.world() != world {
             let text =
                 format!("'{}' is a {}, but a {} is required here", named.plugin, plugin.world().name(), world.name());
-            return Err(Invalid::new(&format!("{field}.plugin"), text).into());
+            return Err(InvalidInput::new(&format!("{field}.plugin"), text).into());
         }
         named.version = plugin.id().tenant.as_ref().map(|_| plugin.id().version);
         self.configure(&plugin, named.settings.as_str(), subscription, field).await
@@ -123,12 +123,12 @@ impl Loading<'_> {
             Ok(instance) => return Ok(instance),
         };
         Err(match error {
-            PluginError::Settings(text) if field.is_empty() => Invalid::new("", text).into(),
-            PluginError::Settings(text) => Invalid::new(&format!("{field}.settings"), text).into(),
+            PluginError::Settings(text) if field.is_empty() => InvalidInput::new("", text).into(),
+            PluginError::Settings(text) => InvalidInput::new(&format!("{field}.settings"), text).into(),
             PluginError::Fault { fault, .. } if fault != Fault::Stopped && !field.is_empty() => {
-                Invalid::new(&format!("{field}.settings"), format!("{fault} while it was configured")).into()
+                InvalidInput::new(&format!("{field}.settings"), format!("{fault} while it was configured")).into()
             }
-            error @ PluginError::Places(_) => Invalid::new(field, error.to_string()).into(),
+            error @ PluginError::Places(_) => InvalidInput::new(field, error.to_string()).into(),
             error => error.into(),
         })
     }
@@ -141,7 +141,7 @@ impl Loading<'_> {
         for named in plugins.into_iter().filter(|named| named.version.is_some()) {
             match self.registry.version(self.tenant, &named.plugin, named.version).await {
                 Err(missing @ RegistryError::Missing { .. }) => {
-                    return Err(Invalid::new("", missing.to_string()).into());
+                    return Err(InvalidInput::new("", missing.to_string()).into());
                 }
                 found => drop(found?),
             }
@@ -154,7 +154,7 @@ impl Loading<'_> {
     async fn find(&self, PluginUse { plugin, version, .. }: &PluginUse, field: &str) -> Result<Plugin, LoadError> {
         if plugin == BuiltIn::TypeFilter.name() {
             let text = "use subscriptionFilter.typeFilter instead";
-            return Err(Invalid::new(&format!("{field}.plugin"), text).into());
+            return Err(InvalidInput::new(&format!("{field}.plugin"), text).into());
         }
         // In a stored subscription, a plugin without a version is built in.
         if self.stage == Stage::Asked || version.is_some() {
@@ -166,12 +166,12 @@ impl Loading<'_> {
         match self.registry.plugins().built_in_named(plugin).await {
             Some(_) if version.is_some() => {
                 let text = format!("must be absent: '{plugin}' is built in, and has no versions");
-                Err(Invalid::new(&format!("{field}.version"), text).into())
+                Err(InvalidInput::new(&format!("{field}.version"), text).into())
             }
             Some(built_in) => Ok(built_in?),
             None => {
                 let missing = RegistryError::Missing { name: plugin.clone(), version: *version };
-                Err(Invalid::new(&format!("{field}.plugin"), missing.to_string()).into())
+                Err(InvalidInput::new(&format!("{field}.plugin"), missing.to_string()).into())
             }
         }
     }

@@ -14,7 +14,7 @@ use super::pipeline::Pipeline;
 use super::routes_in_force::Routes;
 use super::writer::Writer;
 use crate::base::message::Tenant;
-use crate::base::random::chance;
+use crate::base::random::random_fraction;
 use crate::base::supervisor::supervised;
 use crate::base::telemetry::messages_dropped;
 
@@ -91,7 +91,7 @@ async fn retry(pipeline: Pipeline, tenant: Tenant, subscription: u64, longest: D
     let mut pause = FIRST_PAUSE.min(longest);
     loop {
         // Add jitter, so that the subscriptions of one plugin do not all retry at once.
-        tokio::time::sleep(pause.mul_f64(0.5 + chance() / 2.0)).await;
+        tokio::time::sleep(pause.mul_f64(0.5 + random_fraction() / 2.0)).await;
         let released = pipeline.release(&tenant, [subscription]).await;
         tracing::debug!(%tenant, subscription, ?released, "retried held messages");
         let idle = released.passed + released.dropped == 0;

@@ -7,8 +7,8 @@ use super::backlog::TopicKey;
 use super::canary::ActiveCanary;
 use super::consumer::slot;
 use super::subscription_extension::{Canary, Extension, OnFault, PluginSlot, RolledBack};
+use crate::base::fast_hash::FastHashMap;
 use crate::base::message::{SourceId, Tenant};
-use crate::base::quick_hash::QuickMap;
 use crate::plugin::{Fault, Instance, PluginId, World};
 
 /// An active subscription: the topic that gets its messages, and the plugins that process them.
@@ -125,7 +125,7 @@ impl Route {
 /// The routes of all tenants.
 #[derive(Default)]
 pub struct Routes {
-    tenants: RwLock<QuickMap<Tenant, OfTenant>>,
+    tenants: RwLock<FastHashMap<Tenant, OfTenant>>,
     /// A route that gets every message of every tenant.
     of_all: OnceLock<Arc<Route>>,
 }
@@ -134,7 +134,7 @@ pub struct Routes {
 struct OfTenant {
     by_id: BTreeMap<u64, Arc<Route>>,
     /// Number of subscriptions that request gap messages, by topic.
-    gaps: QuickMap<Arc<TopicKey>, usize>,
+    gaps: FastHashMap<Arc<TopicKey>, usize>,
 }
 
 impl Routes {
@@ -230,11 +230,11 @@ impl Routes {
         self.read().get(&topic.tenant).is_some_and(|routes| routes.by_id.values().any(|route| *route.topic == *topic))
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, QuickMap<Tenant, OfTenant>> {
+    fn read(&self) -> RwLockReadGuard<'_, FastHashMap<Tenant, OfTenant>> {
         self.tenants.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, QuickMap<Tenant, OfTenant>> {
+    fn write(&self) -> RwLockWriteGuard<'_, FastHashMap<Tenant, OfTenant>> {
         self.tenants.write().unwrap_or_else(PoisonError::into_inner)
     }
 }

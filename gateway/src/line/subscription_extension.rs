@@ -7,7 +7,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use crate::base::json::{self, Invalid, Limits, Members, each_element};
+use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits, for_each_element};
 use crate::plugin::World;
 
 /// Limit on a subscription's filters, and separately on its transforms.
@@ -72,9 +72,9 @@ impl Default for PluginSettings {
 }
 
 impl PluginSettings {
-    pub(crate) fn new(text: &str) -> Result<Self, Invalid> {
+    pub(crate) fn new(text: &str) -> Result<Self, InvalidInput> {
         let raw = RawValue::from_string(text.to_owned());
-        raw.map(Self).map_err(|error| Invalid::new("settings", error.to_string()))
+        raw.map(Self).map_err(|error| InvalidInput::new("settings", error.to_string()))
     }
 
     /// The JSON text.
@@ -167,20 +167,21 @@ impl Extension {
     ///
     /// # Errors
     /// The error names the invalid field.
-    pub fn of(body: &[u8]) -> Result<Self, Invalid> {
+    pub fn of(body: &[u8]) -> Result<Self, InvalidInput> {
         #[derive(Deserialize)]
         struct Body<'a> {
             #[serde(borrow)]
             tidegate: Option<&'a RawValue>,
         }
-        let Body { tidegate } = serde_json::from_slice(body).map_err(|error| Invalid::new("", error.to_string()))?;
+        let Body { tidegate } =
+            serde_json::from_slice(body).map_err(|error| InvalidInput::new("", error.to_string()))?;
         tidegate
             .map_or_else(|| Ok(Self::default()), |raw| Self::parse(raw.get()).map_err(|error| error.within("tidegate")))
     }
 
-    fn parse(raw: &str) -> Result<Self, Invalid> {
-        let members = Members::of(raw, &Limits::default())?;
-        members.only(&["filters", "transforms", "metadata", "onFault", "gapMessages"])?;
+    fn parse(raw: &str) -> Result<Self, InvalidInput> {
+        let members = JsonFields::from_validated(raw, &JsonLimits::default())?;
+        members.reject_unknown(&["filters", "transforms", "metadata", "onFault", "gapMessages"])?;
         Ok(Self {
             gap_messages: members.get("gapMessages").map(|raw| json::boolean(raw, "gapMessages")).transpose()?,
             filters: plugins(&members, "filters")?,
@@ -194,7 +195,7 @@ impl Extension {
                 Some("hold") => Some(OnFault::Hold),
                 Some("drop") => Some(OnFault::Drop),
                 Some("pass") => Some(OnFault::Pass),
-                Some(_) => return Err(Invalid::new("onFault", "must be 'hold', 'drop' or 'pass'")),
+                Some(_) => return Err(InvalidInput::new("onFault", "must be 'hold', 'drop' or 'pass'")),
             },
             ..Self::default()
         })
@@ -218,7 +219,7 @@ impl Extension {
     }
 
     /// Finds the position of a plugin, which must occur exactly once.
-    pub(super) fn place_of(&self, plugin: &str) -> Result<PluginSlot, Invalid> {
+    pub(super) fn place_of(&self, plugin: &str) -> Result<PluginSlot, InvalidInput> {
         let places = |world, list: &[PluginUse]| {
             let named = list.iter().enumerate().filter(|(_, named)| named.plugin == plugin);
             named.map(|(at, _)| PluginSlot { world, at }).collect::<Vec<_>>()
@@ -229,11 +230,11 @@ impl Extension {
                 let text = format!(
                     "the subscription does not use '{plugin}'; set 'place' to the plugin that the canary replaces"
                 );
-                Err(Invalid::new("plugin", text))
+                Err(InvalidInput::new("plugin", text))
             }
             [..] => {
                 let text = format!("is required, because the subscription uses '{plugin}' more than once");
-                Err(Invalid::new("place", text))
+                Err(InvalidInput::new("place", text))
             }
         }
     }
@@ -288,21 +289,23 @@ impl Rendered<'_> {
 }
 
 impl PluginUse {
-    fn parse(raw: &str) -> Result<Self, Invalid> {
-        let members = Members::of(raw, &Limits::default())?;
-        members.only(&["plugin", "version", "settings"])?;
+    fn parse(raw: &str) -> Result<Self, InvalidInput> {
+        let members = JsonFields::from_validated(raw, &JsonLimits::default())?;
+        members.reject_unknown(&["plugin", "version", "settings"])?;
         let (plugin, version, settings) = Self::parts(&members)?;
         Ok(Self { plugin, version, settings: settings.unwrap_or_default() })
     }
 
     /// Parses `plugin`, `version` and `settings` from an object that may have other fields.
-    pub(super) fn parts(members: &Members<'_>) -> Result<(String, Option<u32>, Option<PluginSettings>), Invalid> {
-        let plugin = members.get("plugin").ok_or_else(|| Invalid::new("plugin", "must name a plugin"))?;
+    pub(super) fn parts(
+        members: &JsonFields<'_>,
+    ) -> Result<(String, Option<u32>, Option<PluginSettings>), InvalidInput> {
+        let plugin = members.get("plugin").ok_or_else(|| InvalidInput::new("plugin", "must name a plugin"))?;
         let version = match members.get("version") {
             None | Some("\"latest\"") => None,
             Some(number) => match number.parse() {
                 Ok(version) if version > 0 => Some(version),
-                _ => return Err(Invalid::new("version", "must be a positive integer or \"latest\"")),
+                _ => return Err(InvalidInput::new("version", "must be a positive integer or \"latest\"")),
             },
         };
         let settings = members.get("settings").map(PluginSettings::new).transpose()?;
@@ -310,12 +313,12 @@ impl PluginUse {
     }
 }
 
-fn plugins(extension: &Members<'_>, name: &str) -> Result<Vec<PluginUse>, Invalid> {
+fn plugins(extension: &JsonFields<'_>, name: &str) -> Result<Vec<PluginUse>, InvalidInput> {
     let Some(list) = extension.get(name) else { return Ok(Vec::new()) };
     let mut plugins = Vec::new();
-    each_element(list, |raw| {
+    for_each_element(list, |raw| {
         if plugins.len() == PLUGINS {
-            return Err(Invalid::new(name, format!("must have at most {PLUGINS} elements")));
+            return Err(InvalidInput::new(name, format!("must have at most {PLUGINS} elements")));
         }
         let parsed = PluginUse::parse(raw).map_err(|error| error.within(&format!("{name}[{}]", plugins.len())))?;
         plugins.push(parsed);

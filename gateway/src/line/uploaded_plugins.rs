@@ -12,8 +12,8 @@ use serde::de::IgnoredAny;
 use sqlx::SqlitePool;
 
 use super::writer::{Refused, Writer};
-use crate::base::json::Invalid;
-use crate::base::locks::{KeyedLocks, Permits};
+use crate::base::json::InvalidInput;
+use crate::base::locks::{KeyedLocks, KeyedSemaphore};
 use crate::base::message::Tenant;
 use crate::plugin;
 use crate::plugin::{Fault, Plugin, PluginError, PluginId, Plugins, Source, WeakPlugin, World};
@@ -143,7 +143,7 @@ pub enum RegistryError {
     },
     /// The upload is invalid or exceeds a limit.
     #[error(transparent)]
-    Invalid(#[from] Invalid),
+    Invalid(#[from] InvalidInput),
     /// The plugin cannot be loaded.
     #[error(transparent)]
     Plugin(#[from] PluginError),
@@ -171,7 +171,7 @@ pub struct Registry {
     plugins: Plugins,
     limits: RegistryLimits,
     /// Limits concurrent uploads.
-    uploads: Permits<Tenant>,
+    uploads: KeyedSemaphore<Tenant>,
     /// Serializes a tenant's uploads, because each checks the limits on versions and bytes.
     uploading: KeyedLocks<Tenant>,
     loading: KeyedLocks<PluginId>,
@@ -187,7 +187,7 @@ impl Registry {
             writer,
             plugins,
             limits,
-            uploads: Permits::new(UPLOADS, UPLOADS_OF_TENANT),
+            uploads: KeyedSemaphore::new(UPLOADS, UPLOADS_OF_TENANT),
             uploading: KeyedLocks::new(),
             loading: KeyedLocks::new(),
             loaded: Mutex::default(),
@@ -207,10 +207,10 @@ impl Registry {
     pub async fn upload(&self, tenant: &Tenant, upload: Upload, now_ms: i64) -> Result<Uploaded, RegistryError> {
         check_name(&upload.name)?;
         if let Some(Err(error)) = upload.settings.as_deref().map(serde_json::from_str::<IgnoredAny>) {
-            return Err(Invalid::new("settings", format!("must be JSON text: {error}")).into());
+            return Err(InvalidInput::new("settings", format!("must be JSON text: {error}")).into());
         }
         let source = source(upload.language, upload.world, &upload.body)?;
-        let _place = self.uploads.take(tenant).ok_or(RegistryError::Busy)?;
+        let _place = self.uploads.try_acquire(tenant).ok_or(RegistryError::Busy)?;
         let _uploading = self.uploading.lock(tenant.clone()).await;
         let version = self.next_version(tenant, &upload).await?;
         let id = PluginId { tenant: Some(tenant.clone()), name: upload.name.as_str().into(), version };
@@ -258,12 +258,12 @@ impl Registry {
             let text = format!(
                 "A tenant may have at most {versions} versions of plugins (plugins.versions_per_tenant); {way_out}."
             );
-            return Err(Invalid::new("", text).into());
+            return Err(InvalidInput::new("", text).into());
         }
         if sum.cast_unsigned() + upload.body.len() as u64 > bytes {
             let text =
                 format!("The plugins of a tenant may have at most {bytes} bytes (plugins.tenant_bytes); {way_out}.");
-            return Err(Invalid::new("", text).into());
+            return Err(InvalidInput::new("", text).into());
         }
         let last: Option<u32> = sqlx::query_scalar("SELECT version FROM plugin_name WHERE tenant = ? AND name = ?")
             .bind(tenant.as_str())
@@ -277,7 +277,7 @@ impl Registry {
                 .await?;
             if names >= NAMES {
                 let text = format!("must be a name that was used before: a tenant may use at most {NAMES} names");
-                return Err(Invalid::new("name", text).into());
+                return Err(InvalidInput::new("name", text).into());
             }
         }
         Ok(last.unwrap_or_default() + 1)
@@ -294,7 +294,7 @@ impl Registry {
         let world = plugin.world();
         if let Some(wanted) = upload.world.filter(|wanted| *wanted != world) {
             let text = format!("is '{}', but the component is for the world '{}'", wanted.name(), world.name());
-            return Err(Invalid::new("world", text).into());
+            return Err(InvalidInput::new("world", text).into());
         }
         let other = self.of_name(tenant, &upload.name).await?.into_iter().find(|other| other.world != world);
         if let Some(Version { version, world: other, .. }) = other {
@@ -303,13 +303,13 @@ impl Registry {
                 other.name(),
                 world.name()
             );
-            return Err(Invalid::new("name", text).into());
+            return Err(InvalidInput::new("name", text).into());
         }
         let settings = upload.settings.as_deref();
         match (self.plugins.trial(tenant, plugin, settings.unwrap_or(NO_SETTINGS), Vec::new()).await, settings) {
             (Ok(_), _) => Ok(None),
             (Err(PluginError::Settings(text)), None) => Ok(Some(text)),
-            (Err(PluginError::Settings(text)), Some(_)) => Err(Invalid::new("settings", text).into()),
+            (Err(PluginError::Settings(text)), Some(_)) => Err(InvalidInput::new("settings", text).into()),
             (Err(PluginError::Fault { fault, .. }), _) if fault != Fault::Stopped => {
                 let text = match settings {
                     None => format!(
@@ -318,7 +318,7 @@ impl Registry {
                     ),
                     Some(_) => format!("configure failed on these settings: {fault}"),
                 };
-                Err(Invalid::new("", text).into())
+                Err(InvalidInput::new("", text).into())
             }
             (Err(error), _) => Err(error.into()),
         }
@@ -527,26 +527,26 @@ impl Version {
 }
 
 fn unusable(reason: impl std::fmt::Display) -> RegistryError {
-    Invalid::new("", format!("The plugin cannot be used: {reason}")).into()
+    InvalidInput::new("", format!("The plugin cannot be used: {reason}")).into()
 }
 
 /// Interprets an uploaded body as a component or a script.
-pub(crate) fn source(language: Language, world: Option<World>, body: &[u8]) -> Result<Source<'_>, Invalid> {
+pub(crate) fn source(language: Language, world: Option<World>, body: &[u8]) -> Result<Source<'_>, InvalidInput> {
     match (language, world.or_else(|| named_world(body))) {
         (Language::Wasm, _) => Ok(Source::Component(body)),
         (Language::JavaScript, Some(World::Metadata)) => {
-            Err(Invalid::new("world", "must be 'filter' or 'transform': scripts cannot be metadata plugins"))
+            Err(InvalidInput::new("world", "must be 'filter' or 'transform': scripts cannot be metadata plugins"))
         }
         (Language::JavaScript, Some(world)) => match std::str::from_utf8(body) {
             Ok(text) => Ok(Source::Script { world, text }),
             Err(error) => {
-                Err(Invalid::new("", format!("the script is not valid UTF-8 after byte {}", error.valid_up_to())))
+                Err(InvalidInput::new("", format!("the script is not valid UTF-8 after byte {}", error.valid_up_to())))
             }
         },
         (Language::JavaScript, None) => {
             let text = "must say whether the script is a 'filter' or a 'transform', unless the name of its \
                         function does, as in 'export default function filter(message, settings)'";
-            Err(Invalid::new("world", text))
+            Err(InvalidInput::new("world", text))
         }
     }
 }
@@ -561,17 +561,17 @@ fn named_world(script: &[u8]) -> Option<World> {
 
 /// A name is a lowercase letter followed by lowercase letters, digits and hyphens. Names of built-in plugins are
 /// reserved.
-fn check_name(name: &str) -> Result<(), Invalid> {
+fn check_name(name: &str) -> Result<(), InvalidInput> {
     let sound = name.len() <= NAME_CHARS
         && name.starts_with(|first: char| first.is_ascii_lowercase())
         && name.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-');
     if !sound {
         let text =
             format!("must have 1 to {NAME_CHARS} lowercase letters, digits and hyphens, and start with a letter");
-        return Err(Invalid::new("name", text));
+        return Err(InvalidInput::new("name", text));
     }
     if plugin::built_ins().any(|(built_in, _)| built_in == name) {
-        return Err(Invalid::new("name", format!("is reserved: '{name}' is built in")));
+        return Err(InvalidInput::new("name", format!("is reserved: '{name}' is built in")));
     }
     Ok(())
 }

@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 use super::backlog::TopicKey;
 use super::delivery::{Acknowledgement, Delivery};
 use super::writer::Writer;
-use crate::base::telemetry::{Throttle, acknowledgements_ignored};
+use crate::base::telemetry::{LogThrottle, acknowledgements_ignored};
 
 /// The in-band command that unsubscribes the consumer. The server then closes the connection without a reply.
 const UNSUBSCRIBE: &str = "unsubscribe_subscriber";
@@ -57,9 +57,9 @@ pub fn config(frame_bytes: usize) -> WebSocketConfig {
 /// Rate limit for log lines about connections, so that a client in a reconnect loop cannot flood the log.
 const LINES: u32 = 20;
 
-static COMING_AND_GOING: LazyLock<Throttle> = LazyLock::new(|| Throttle::new(LINES));
+static COMING_AND_GOING: LazyLock<LogThrottle> = LazyLock::new(|| LogThrottle::new(LINES));
 /// A separate limit, so that frequent reconnects cannot hide the warning about oversized messages.
-static REFUSING: LazyLock<Throttle> = LazyLock::new(|| Throttle::new(LINES));
+static REFUSING: LazyLock<LogThrottle> = LazyLock::new(|| LogThrottle::new(LINES));
 
 /// Why the loop ended.
 enum End {
@@ -236,8 +236,8 @@ where
 }
 
 /// Calls `log` with the topic, consumer and number of suppressed lines, unless the rate limit is reached.
-fn tell(throttle: &Throttle, delivery: &Delivery, line: impl FnOnce(&TopicKey, &str, u64)) {
-    if let Some(suppressed) = throttle.pass(std::time::Instant::now()) {
+fn tell(throttle: &LogThrottle, delivery: &Delivery, line: impl FnOnce(&TopicKey, &str, u64)) {
+    if let Some(suppressed) = throttle.try_pass(std::time::Instant::now()) {
         line(delivery.attached.topic().key(), delivery.attached.consumer(), suppressed);
     }
 }

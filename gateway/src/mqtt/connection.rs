@@ -25,7 +25,7 @@ use super::session::{Denied, Drain, Event, Login, Publication, Receipt, Session}
 use super::wire::{Incoming, Outgoing, split};
 use crate::access::ClientConnection;
 use crate::base::random::random;
-use crate::base::telemetry::Throttle;
+use crate::base::telemetry::LogThrottle;
 
 /// We stop reading from the client when this many publications, or bytes of their topics and payloads, are pending in
 /// the session.
@@ -51,7 +51,7 @@ const NOT_GRANTED: u8 = 0x80;
 const BROKER_TOPICS: &str = "$SYS/";
 const LINES: u32 = 20;
 
-static COMING_AND_GOING: LazyLock<Throttle> = LazyLock::new(|| Throttle::new(LINES));
+static COMING_AND_GOING: LazyLock<LogThrottle> = LazyLock::new(|| LogThrottle::new(LINES));
 
 /// The reason why a connection ended.
 enum End {
@@ -178,7 +178,7 @@ where
     // MQTT allows one and a half times the keep-alive interval.
     let silence = (connect.keep_alive > 0).then(|| Duration::from_secs(connect.keep_alive.into()) * 3 / 2);
     let end = connection.exchange(server, &place, silence).await;
-    if let Some(suppressed) = COMING_AND_GOING.pass(std::time::Instant::now()) {
+    if let Some(suppressed) = COMING_AND_GOING.try_pass(std::time::Instant::now()) {
         let seconds = began.elapsed().as_secs();
         tracing::info!(client = connection.client, reason = %end, seconds, suppressed, "an MQTT client disconnected");
     }
@@ -400,7 +400,7 @@ impl<S: AsyncRead + AsyncWrite> Connection<S> {
                         Ok(acknowledged) => u8::from(acknowledged),
                         Err(Denied::Connection(reason)) => return Some(End::Session(reason)),
                         Err(Denied::Topic(reason)) => {
-                            if let Some(suppressed) = REFUSING.pass(std::time::Instant::now()) {
+                            if let Some(suppressed) = REFUSING.try_pass(std::time::Instant::now()) {
                                 let (client, topic) = (&self.client, &wanted.topic_filter);
                                 tracing::warn!(client, topic, %reason, suppressed, "an MQTT subscription was refused");
                             }

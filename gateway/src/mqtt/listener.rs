@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Server;
 use super::refusal::log_refusal;
-use crate::base::client_certificates::why_refused;
+use crate::base::client_certificates::rejection_reason;
 use crate::base::common_name::common_name;
 use crate::http::accept::{self, Accept, ConnectionLimits};
 
@@ -65,7 +65,7 @@ impl Mqtt {
 
 /// Describes a failed TLS handshake. Returns `None` if the peer just disconnected or sent nothing, as health checks do.
 fn handshake_failure(error: &io::Error) -> Option<String> {
-    if let Some(reason) = why_refused(error) {
+    if let Some(reason) = rejection_reason(error) {
         return Some(format!("its certificate is not accepted: {reason}"));
     }
     Some(match error.get_ref()?.downcast_ref::<rustls::Error>()? {

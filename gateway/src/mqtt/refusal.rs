@@ -5,10 +5,10 @@ use std::sync::LazyLock;
 use std::time::Instant;
 
 use crate::access::ClientConnection;
-use crate::base::telemetry::Throttle;
+use crate::base::telemetry::LogThrottle;
 
 /// Limits the log lines about refused clients and subscriptions.
-pub(super) static REFUSING: LazyLock<Throttle> = LazyLock::new(|| Throttle::new(20));
+pub(super) static REFUSING: LazyLock<LogThrottle> = LazyLock::new(|| LogThrottle::new(20));
 
 /// The reason why a connection is refused.
 #[derive(Debug)]
@@ -43,7 +43,7 @@ impl Refusal {
 
 /// Logs why a client could not connect. `client` is empty if its id is not known.
 pub(super) fn log_refusal(client: &str, peer: &ClientConnection, reason: &str) {
-    if let Some(suppressed) = REFUSING.pass(Instant::now()) {
+    if let Some(suppressed) = REFUSING.try_pass(Instant::now()) {
         tracing::warn!(client, address = %peer, %reason, suppressed, "an MQTT client was refused");
     }
 }

@@ -12,7 +12,7 @@ use super::connection;
 use super::refusal::{Refusal, RefusalCode};
 use super::session::{Door, Login, Opened};
 use crate::access::ClientConnection;
-use crate::base::telemetry::Connected;
+use crate::base::telemetry::ConnectionGuard;
 
 /// How long connections may take to end when the gateway stops.
 const STOP: Duration = Duration::from_secs(3);
@@ -44,7 +44,7 @@ impl Server {
     {
         let server = self.clone();
         self.0.connections.spawn(async move {
-            let _connected = Connected::new("mqtt");
+            let _connected = ConnectionGuard::new("mqtt");
             connection::serve(stream, peer, certificate, &server).await;
         });
     }

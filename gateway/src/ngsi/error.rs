@@ -7,7 +7,7 @@ use hyper::StatusCode;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use serde_json::{Value, json};
 
-use crate::base::json::Invalid;
+use crate::base::json::InvalidInput;
 use crate::http::problem::{Kind as Common, Problem};
 
 const TYPES: &str = "https://uri.etsi.org/ngsi-ld/errors/";
@@ -109,8 +109,8 @@ impl Error {
     }
 }
 
-impl From<Invalid> for Error {
-    fn from(invalid: Invalid) -> Self {
+impl From<InvalidInput> for Error {
+    fn from(invalid: InvalidInput) -> Self {
         let kind = if invalid.is_unreadable { Kind::InvalidRequest } else { Kind::BadRequestData };
         Self::new(kind, invalid.to_string())
     }

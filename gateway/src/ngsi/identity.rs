@@ -11,7 +11,7 @@ use super::entities::parameters::Parameters;
 use super::error::Error;
 use super::request::{ReadAccess, accepted, context, found};
 use super::subscriptions::endpoint::Accept;
-use crate::base::time;
+use crate::base::timestamps;
 
 /// GET (GS CIM 009, 5.15.1).
 pub(super) async fn get(
@@ -30,7 +30,7 @@ pub(super) async fn get(
         "type": "ContextSourceIdentity",
         "contextSourceAlias": alias,
         "contextSourceUptime": format!("PT{}S", app.clock.running_ms() / 1_000),
-        "contextSourceTimeAt": time::text(app.clock.now_ms()),
+        "contextSourceTimeAt": timestamps::format_ms(app.clock.now_ms()),
     });
     if accept == Accept::JsonLd {
         identity["@context"] = context.reference().into();

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use super::context::Context;
-use crate::base::json::Invalid;
+use crate::base::json::InvalidInput;
 
 /// Hangul fillers, which count as letters but are invisible.
 const INVISIBLE: [char; 4] = ['\u{115f}', '\u{1160}', '\u{3164}', '\u{ffa0}'];
@@ -39,11 +39,11 @@ pub(crate) fn is_system_name(name: &str) -> bool {
 ///
 /// # Errors
 /// If the name is invalid. The error refers to `field`.
-pub(crate) fn expanded<'a>(context: &'a Context, name: &'a str, field: &str) -> Result<Cow<'a, str>, Invalid> {
+pub(crate) fn expanded<'a>(context: &'a Context, name: &'a str, field: &str) -> Result<Cow<'a, str>, InvalidInput> {
     if is_name(name) {
         Ok(context.expand(name))
     } else {
-        Err(Invalid::new(field, format!("'{name}' is not a valid name")))
+        Err(InvalidInput::new(field, format!("'{name}' is not a valid name")))
     }
 }
 

@@ -20,7 +20,7 @@ use super::tenants::{self, HEADER, named};
 use super::visibility::Visibility;
 use crate::access::{DEFAULT_TENANT, Principal, Role};
 use crate::base::config::NgsiAuth;
-use crate::base::json::{Limits, Members};
+use crate::base::json::{JsonFields, JsonLimits};
 use crate::base::message::Tenant;
 use crate::http::caller::{Caller, Origin};
 use crate::http::problem::{Kind as Common, Problem};
@@ -115,7 +115,7 @@ pub(crate) struct Document {
     pub(crate) context: Arc<Context>,
     /// The context as given in the body or the `Link` header. Null if there is none.
     pub(crate) written: Value,
-    pub(crate) limits: Limits,
+    pub(crate) limits: JsonLimits,
 }
 
 impl Document {
@@ -123,14 +123,14 @@ impl Document {
     pub(crate) async fn read(app: &App, asker: &Asker, headers: &HeaderMap, body: Body) -> Result<Self, Error> {
         let (text, is_linked_data) = read(app, headers, body).await?;
         let limits = json_limits(&app.config);
-        let inside = Members::parse(&text, &limits)?.get("@context").map(str::to_owned);
+        let inside = JsonFields::parse(&text, &limits)?.get("@context").map(str::to_owned);
         let written = written(headers, inside.as_deref(), is_linked_data)?;
         let context = app.contexts.context(&asker.tenant, &written).await?;
         Ok(Self { text, context, written, limits })
     }
 
-    pub(crate) fn members(&self) -> Result<Members<'_>, Error> {
-        Ok(Members::parse(&self.text, &self.limits)?)
+    pub(crate) fn members(&self) -> Result<JsonFields<'_>, Error> {
+        Ok(JsonFields::parse(&self.text, &self.limits)?)
     }
 }
 

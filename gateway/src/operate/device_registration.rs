@@ -23,9 +23,9 @@ use super::users::{store, users};
 use super::{App, AppState};
 use crate::access::accounts::{Account, AccountError, LOCKED_OUT, device_user};
 use crate::access::{Role, Roles, check_user_name, generate_password, no_password};
-use crate::base::json::{Invalid, Members};
+use crate::base::json::{InvalidInput, JsonFields};
 use crate::base::message::Tenant;
-use crate::base::{json, time};
+use crate::base::{json, timestamps};
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::fields::scalar_text;
 use crate::cumulocity::mqtt::Registration;
@@ -63,16 +63,16 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
     let tenant = &principal.tenant;
     let (headers, body) = read(&app, request).await?;
     let limits = json_limits(&app.config);
-    let members = Members::parse(&body, &limits)?;
+    let members = JsonFields::parse(&body, &limits)?;
     let id = required(&members, "id")?;
     check_id(&id)?;
     let mut told = Vec::new();
     for name in ["type", "groupId"] {
         if let Some(raw) = members.get(name) {
-            json::push_string_member(name, &scalar_text(raw, name)?, &mut told);
+            json::push_string_field(name, &scalar_text(raw, name)?, &mut told);
         }
     }
-    json::push_member("customProperties", members.get("customProperties").unwrap_or("{}"), &mut told);
+    json::push_field("customProperties", members.get("customProperties").unwrap_or("{}"), &mut told);
     let told = format!("{{{}}}", String::from_utf8_lossy(&told));
 
     let _held = app.accounts.lock(tenant.clone()).await;
@@ -160,7 +160,7 @@ pub(crate) async fn accept(
     let tenant = &caller.require(Role::DeviceControlAdmin)?.tenant;
     let (headers, body) = read(&app, request).await?;
     let limits = json_limits(&app.config);
-    let members = Members::parse(&body, &limits)?;
+    let members = JsonFields::parse(&body, &limits)?;
     if required(&members, "status")? != ACCEPTED {
         let message = format!("status: can only become {ACCEPTED}");
         return Err(ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, "devicecontrol/Invalid Data", message));
@@ -173,7 +173,7 @@ pub(crate) async fn accept(
         return Err(ApiError::not_found("devicecontrol", message));
     }
     if device.token.is_some() && device.token != token {
-        return Err(Invalid::new("securityToken", "is not the one that the device has sent").into());
+        return Err(InvalidInput::new("securityToken", "is not the one that the device has sent").into());
     }
     ACCEPTED.clone_into(&mut device.status);
     set_status(&app, tenant, &device).await?;
@@ -227,7 +227,7 @@ pub(crate) async fn credentials(State(app): AppState, caller: Caller, request: R
     let tenant = &caller.require(Role::DeviceBootstrap)?.tenant;
     let (_, body) = read(&app, request).await?;
     let limits = json_limits(&app.config);
-    let members = Members::parse(&body, &limits)?;
+    let members = JsonFields::parse(&body, &limits)?;
     let (id, token) = (required(&members, "id")?, optional(&members, "securityToken")?);
     let not_yet = || ApiError::not_found("devicecontrol", "There are no credentials for this device yet.");
     let device = find(&app, tenant, &id).await?.ok_or_else(not_yet)?;
@@ -274,10 +274,10 @@ pub(crate) async fn credentials(State(app): AppState, caller: Caller, request: R
 
 const FORGET: &str = "DELETE FROM new_device WHERE tenant = ? AND id = ?";
 
-fn check_id(id: &str) -> Result<(), Invalid> {
+fn check_id(id: &str) -> Result<(), InvalidInput> {
     let is_odd = |char: char| char.is_whitespace() || r"/\+$:".contains(char);
     if id.is_empty() || id.contains(is_odd) || check_user_name(&device_user(id)).is_err() {
-        return Err(Invalid::new("id", r"must be short, without whitespace and any of / \ + $ :"));
+        return Err(InvalidInput::new("id", r"must be short, without whitespace and any of / \ + $ :"));
     }
     Ok(())
 }
@@ -311,12 +311,12 @@ async fn read(app: &App, request: Request) -> Result<(HeaderMap, bytes::Bytes), 
     Ok((headers, body))
 }
 
-fn optional(members: &Members<'_>, name: &str) -> Result<Option<String>, Invalid> {
+fn optional(members: &JsonFields<'_>, name: &str) -> Result<Option<String>, InvalidInput> {
     members.get(name).map(|raw| Ok(scalar_text(raw, name)?.into_owned())).transpose()
 }
 
-fn required(members: &Members<'_>, name: &str) -> Result<String, Invalid> {
-    optional(members, name)?.ok_or_else(|| Invalid::new(name, "is required"))
+fn required(members: &JsonFields<'_>, name: &str) -> Result<String, InvalidInput> {
+    optional(members, name)?.ok_or_else(|| InvalidInput::new(name, "is required"))
 }
 
 fn missing() -> ApiError {
@@ -366,7 +366,7 @@ fn render(caller: &Caller, device: &NewDevice) -> Value {
     shown["status"] = device.status.as_str().into();
     shown["tenantId"] = caller.principal.tenant.as_str().into();
     shown["owner"] = device.owner.as_str().into();
-    shown["creationTime"] = time::text(device.created_ms).into();
+    shown["creationTime"] = timestamps::format_ms(device.created_ms).into();
     shown
 }
 

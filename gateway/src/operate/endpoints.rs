@@ -7,7 +7,7 @@ use serde_json::Map;
 
 use super::App;
 use crate::base::message::Tenant;
-use crate::base::time;
+use crate::base::timestamps;
 use crate::line::backlog::{TopicFigures, TopicKey};
 use crate::line::push::Push;
 use crate::ngsi::subscriptions::{CONSUMER, Subscription};
@@ -53,7 +53,11 @@ impl Endpoints {
 fn failing_push(push: &Push) -> Option<Failing> {
     let trouble = push.status.trouble();
     let place = place(push.target.shown()["uri"].as_str().unwrap_or_default());
-    let about = format!("{place} since {}: {}", time::text(trouble.since_ms?), trouble.last_error.unwrap_or_default());
+    let about = format!(
+        "{place} since {}: {}",
+        timestamps::format_ms(trouble.since_ms?),
+        trouble.last_error.unwrap_or_default()
+    );
     Some(Failing { topic: push.topic.clone(), consumer: push.consumer.clone(), about })
 }
 

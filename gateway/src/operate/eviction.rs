@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::base::config;
-use crate::base::telemetry::count;
+use crate::base::telemetry::counters;
 use crate::line::writer::{Unfinished, Writer};
 use crate::store::{Size, Statement, StoreError, Value};
 
@@ -34,7 +34,7 @@ pub struct Eviction {
     /// Commits the deletions.
     pub writer: Writer,
     /// The settings that determine the store's capacity.
-    pub limits: config::Store,
+    pub limits: config::StoreConfig,
 }
 
 impl Eviction {
@@ -76,7 +76,7 @@ impl Eviction {
         let delete = |sql| Statement { sql, values: vec![Value::Int(*last_id)] };
         let statements = ["DELETE FROM measurement WHERE id <= ?", "DELETE FROM event WHERE id <= ?"].map(delete);
         self.writer.delete_rows(statements.into()).await?;
-        count().objects_evicted.increment(ids.len() as u64);
+        counters().objects_evicted.increment(ids.len() as u64);
         Ok(true)
     }
 

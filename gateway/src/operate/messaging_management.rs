@@ -13,7 +13,7 @@ use super::reply::part;
 use super::topics::{default_of, existing, key, of_tenant, readable, rounded, subscriptions};
 use crate::access::{AuthError, Role};
 use crate::base::message::Tenant;
-use crate::base::time;
+use crate::base::timestamps;
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::paging::PageRequest;
 use crate::http::caller::Caller;
@@ -187,7 +187,7 @@ fn subscriber(consumer: &ConsumerFigures, quota_bytes: u64) -> Value {
         "backlogUsagePercentage": percentage(consumer.backlog_bytes, quota_bytes),
     });
     if let Some(ms) = consumer.last_ack_ms {
-        shown["lastAcknowledgeTimestamp"] = time::text(ms).into();
+        shown["lastAcknowledgeTimestamp"] = timestamps::format_ms(ms).into();
     }
     shown
 }

@@ -14,8 +14,8 @@ use super::endpoints::Endpoints;
 use super::store_usage::StoreUsage;
 use super::{App, AppState, health};
 use crate::access::Role;
-use crate::base::config::WhenFull;
-use crate::base::telemetry::label;
+use crate::base::config::FullStorePolicy;
+use crate::base::telemetry::escape_label;
 use crate::cumulocity::error::ApiError;
 use crate::http::caller::Caller;
 use crate::http::problem::Problem;
@@ -51,17 +51,17 @@ fn observe(app: &App, usage: Option<StoreUsage>) {
     gauge!("tidegate_writer_queue_commands").set(app.writer.waiting() as f64);
     observe_plugins(&app.plugins);
     for (tenant, requests) in app.pipeline.waiting() {
-        gauge!("tidegate_admission_queue_requests", "tenant" => label(tenant.as_str())).set(requests as f64);
+        gauge!("tidegate_admission_queue_requests", "tenant" => escape_label(tenant.as_str())).set(requests as f64);
     }
     gauge!("tidegate_database_limit_bytes").set(app.config.store.max_bytes as f64);
-    let deletes_oldest = app.config.retention.when_full == WhenFull::DeleteOldest;
+    let deletes_oldest = app.config.retention.when_full == FullStorePolicy::DeleteOldest;
     gauge!("tidegate_store_data_lost").set(f64::from(u8::from(app.data_loss.is_some())));
     gauge!("tidegate_store_deletes_oldest").set(f64::from(u8::from(deletes_oldest)));
     gauge!("tidegate_stream_latest_limit_bytes").set(app.config.dsh.latest_bytes as f64);
     for stream in app.dsh.streams.list() {
         let usage = stream.live.latest_usage();
-        gauge!("tidegate_stream_latest_bytes", "stream" => label(&stream.name)).set(usage.bytes as f64);
-        gauge!("tidegate_stream_latest_values", "stream" => label(&stream.name)).set(usage.values as f64);
+        gauge!("tidegate_stream_latest_bytes", "stream" => escape_label(&stream.name)).set(usage.bytes as f64);
+        gauge!("tidegate_stream_latest_values", "stream" => escape_label(&stream.name)).set(usage.values as f64);
     }
     if let Some(StoreUsage { size, used, capacity, full_in }) = usage {
         gauge!("tidegate_store_used_bytes").set(used as f64);
@@ -109,9 +109,9 @@ fn observe_plugins(plugins: &Plugins) {
     gauge!("tidegate_plugin_instances").set(plugins.live_instances() as f64);
     gauge!("tidegate_plugin_quarantined").set(plugins.quarantine().list(None).len() as f64);
     for (plugin, usage) in plugins.usages() {
-        let mut labels = vec![("plugin", label(&plugin.name))];
+        let mut labels = vec![("plugin", escape_label(&plugin.name))];
         if let Some(tenant) = &plugin.tenant {
-            labels.extend([("tenant", label(tenant.as_str())), ("version", plugin.version.to_string())]);
+            labels.extend([("tenant", escape_label(tenant.as_str())), ("version", plugin.version.to_string())]);
         }
         counter!("tidegate_plugin_calls_total", &labels).absolute(usage.calls);
         counter!("tidegate_plugin_instances_made_total", &labels).absolute(usage.instances);
@@ -171,7 +171,7 @@ fn observe_topic(topic: &TopicFigures) {
 
 fn observe_consumer(key: &TopicKey, consumer: &ConsumerFigures, is_failing: bool) {
     let mut labels = labels(key);
-    labels.push(("consumer", label(&consumer.name)));
+    labels.push(("consumer", escape_label(&consumer.name)));
     gauge!("tidegate_consumer_clients", &labels).set(consumer.clients as f64);
     gauge!("tidegate_consumer_lag_messages", &labels).set(consumer.backlog_messages as f64);
     gauge!("tidegate_consumer_lag_bytes", &labels).set(consumer.backlog_bytes as f64);
@@ -191,7 +191,7 @@ fn observe_consumer(key: &TopicKey, consumer: &ConsumerFigures, is_failing: bool
 
 fn labels(TopicKey { tenant, name, non_persistent }: &TopicKey) -> Labels {
     let persistent = (!non_persistent).to_string();
-    vec![("tenant", label(tenant.as_str())), ("topic", label(name)), ("persistent", persistent)]
+    vec![("tenant", escape_label(tenant.as_str())), ("topic", escape_label(name)), ("persistent", persistent)]
 }
 
 fn seconds(ms: u64) -> f64 {
@@ -203,7 +203,7 @@ mod tests {
     use super::*;
     use std::collections::BTreeMap;
 
-    use crate::base::telemetry::observed;
+    use crate::base::telemetry::render_snapshot;
     use crate::line::backlog::{HeldFigures, Policy};
 
     fn topic(name: &str, bytes: u64, consumers: &[(&str, u64)]) -> TopicFigures {
@@ -247,7 +247,7 @@ mod tests {
             topic("D", 0, &[("a", 0)]),
         ];
         let failing = [(&*topics[1].key, "b")].into();
-        let text = observed(|| observe_backlogs(&topics, &failing, 3, 2));
+        let text = render_snapshot(|| observe_backlogs(&topics, &failing, 3, 2));
         let has = |line: &str| assert!(text.lines().any(|known| known == line), "{line} is not in\n{text}");
         let names = |family: &str| text.lines().filter(|line| line.starts_with(family)).count();
         has("tidegate_backlog_bytes 50");

@@ -27,9 +27,9 @@ use std::sync::Arc;
 
 use axum::extract::State;
 
-use crate::base::locks::{KeyedLocks, Permits};
+use crate::base::locks::{KeyedLocks, KeyedSemaphore};
 use crate::base::message::Tenant;
-use crate::base::telemetry::Metrics;
+use crate::base::telemetry::MetricsExporter;
 use crate::cumulocity;
 use crate::cumulocity::error::ApiError;
 use crate::http::shared_state::{Core, HandlerState};
@@ -47,9 +47,9 @@ pub struct App {
     /// Per-tenant locks for changes to users and settings. The default tenant's lock also guards the set of tenants.
     pub accounts: KeyedLocks<Tenant>,
     /// Limits concurrent plugin trials.
-    pub trials: Permits<Tenant>,
+    pub trials: KeyedSemaphore<Tenant>,
     /// Renders `/metrics`.
-    pub metrics: Metrics,
+    pub metrics: MetricsExporter,
     /// A description of the listeners, for the status report.
     pub listeners: String,
     /// Data loss detected at startup, for the status report.

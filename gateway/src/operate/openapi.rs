@@ -38,7 +38,7 @@ mod tests {
 
     use super::*;
     use crate::base::json;
-    use crate::base::json::{Limits, Members};
+    use crate::base::json::{JsonFields, JsonLimits};
     use crate::cumulocity::alarms::alarm;
     use crate::cumulocity::events::event;
     use crate::cumulocity::measurements::measurement;
@@ -123,11 +123,11 @@ mod tests {
 
     /// Checks for duplicate field names, which an ordinary parser would silently drop.
     fn check_names(raw: &str) {
-        let limits = Limits { members: usize::MAX, ..Limits::default() };
+        let limits = JsonLimits { fields: usize::MAX, ..JsonLimits::default() };
         if raw.starts_with('{') {
-            Members::of(raw, &limits).unwrap().iter().for_each(|member| check_names(member.raw));
+            JsonFields::from_validated(raw, &limits).unwrap().iter().for_each(|member| check_names(member.raw));
         } else if raw.starts_with('[') {
-            json::each_element(raw, |element| {
+            json::for_each_element(raw, |element| {
                 check_names(element);
                 Ok(())
             })

@@ -10,9 +10,9 @@ use serde_json::{Value, json};
 
 use super::reply::part;
 use crate::access::{AuthError, Role};
-use crate::base::json::{Invalid, Limits, Members};
+use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
 use crate::base::message::Tenant;
-use crate::base::{json, time};
+use crate::base::{json, timestamps};
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::fields::parse_id;
 use crate::cumulocity::notifications::subscription::check_name;
@@ -115,17 +115,17 @@ struct Wanted {
 }
 
 impl Wanted {
-    fn parse(body: &[u8], tenant: &Tenant, limits: &Limits) -> Result<Self, Invalid> {
-        let members = Members::parse(body, limits)?;
+    fn parse(body: &[u8], tenant: &Tenant, limits: &JsonLimits) -> Result<Self, InvalidInput> {
+        let members = JsonFields::parse(body, limits)?;
         const KNOWN: [&str; 4] = ["subscription", "subscriber", "nonPersistent", "push"];
         if let Some(unknown) = members.iter().find(|member| !KNOWN.contains(&&*member.name)) {
-            return Err(Invalid::new(&unknown.name, "is not a known field of a push consumer"));
+            return Err(InvalidInput::new(&unknown.name, "is not a known field of a push consumer"));
         }
         let mandatory = |field: &str| {
-            let missing = || Invalid::new("", format!("Following mandatory fields should be included: {field}"));
+            let missing = || InvalidInput::new("", format!("Following mandatory fields should be included: {field}"));
             members.get(field).ok_or_else(missing)
         };
-        let name = |field: &str| -> Result<Box<str>, Invalid> {
+        let name = |field: &str| -> Result<Box<str>, InvalidInput> {
             let name = json::string(mandatory(field)?, field)?;
             check_name(field, &name).map(|()| name.into())
         };
@@ -147,12 +147,12 @@ fn render(caller: &Caller, push: &Push) -> Value {
         "subscription": push.topic.name,
         "subscriber": push.consumer,
         "nonPersistent": push.topic.non_persistent,
-        "creationTime": time::text(push.created_ms),
+        "creationTime": timestamps::format_ms(push.created_ms),
         "push": push.target.shown(),
         "attempts": trouble.attempts,
     });
     if let Some(since_ms) = trouble.since_ms {
-        body["failingSince"] = time::text(since_ms).into();
+        body["failingSince"] = timestamps::format_ms(since_ms).into();
         body["lastError"] = trouble.last_error.into();
     }
     body

@@ -76,7 +76,7 @@ impl Removal {
         let now_ms = self.clock.now_ms();
         // If the clock has gone back past the removal, count from the gateway's start instead.
         let removed_ms = if tenant.removed_ms > now_ms { now_ms - self.clock.running_ms() } else { tenant.removed_ms };
-        let is_past = |ms| removed_ms < self.clock.ago_ms(ms);
+        let is_past = |ms| removed_ms < self.clock.expiry_cutoff_ms(ms);
         let topics = self.topics.figures(Some(&tenant.name));
         for topic in &topics {
             // The queue of an NGSI-LD subscription is deleted with the subscription.
@@ -141,7 +141,8 @@ mod tests {
 
     /// Sets up a newly removed tenant with objects and settings, and a second tenant.
     async fn removal(dir: &std::path::Path, rest: &'static str) -> Removal {
-        let Store { mut writer, readers, .. } = Store::open(dir, &crate::base::config::Store::default()).await.unwrap();
+        let Store { mut writer, readers, .. } =
+            Store::open(dir, &crate::base::config::StoreConfig::default()).await.unwrap();
         let clock = Clock::manual(REMOVED_MS);
         let limits = BacklogLimits { quota_bytes: 1, ttl_seconds: 1, tail_bytes: 0, volatile_bytes: 0 };
         let ledger = Ledger::load(&mut writer, readers.clone(), limits, clock.clone()).await.unwrap();

@@ -120,7 +120,7 @@ pub struct Retention {
 impl Retention {
     /// Creates the task. Nothing is deleted until [`RetentionTask::run`] is called.
     #[must_use]
-    pub fn new(config: &config::Retention, store: SqlitePool, writer: Writer, clock: Clock) -> Self {
+    pub fn new(config: &config::RetentionConfig, store: SqlitePool, writer: Writer, clock: Clock) -> Self {
         let days = [config.measurements_days, config.events_days, config.alarms_days, config.operations_days];
         let keep_ms = days.map(|days| i64::try_from(days).unwrap_or(i64::MAX).saturating_mul(DAY_MS));
         Self { store, writer, clock, keep_ms }
@@ -183,7 +183,7 @@ impl Retention {
     /// Deletes one chunk of expired objects and returns whether there may be more. Reads the clock each time, since it
     /// may be set between chunks.
     async fn expire_some(&self, table: &Table, tenant: &str, keep_ms: i64) -> Result<bool, Unfinished> {
-        for older in self.clock.older(keep_ms) {
+        for older in self.clock.expired_ranges(keep_ms) {
             let values = vec![Value::Text(tenant.to_owned()), Value::Int(older.start), Value::Int(older.end)];
             if self.delete_chunk(&table.expired, values).await? {
                 return Ok(true);
@@ -241,13 +241,13 @@ mod tests {
         async fn at(now_ms: i64) -> Self {
             let dir = tempfile::tempdir().unwrap();
             let Store { mut writer, readers, .. } =
-                Store::open(dir.path(), &crate::base::config::Store::default()).await.unwrap();
+                Store::open(dir.path(), &crate::base::config::StoreConfig::default()).await.unwrap();
             let backlog = BacklogLimits { quota_bytes: 1 << 20, ttl_seconds: 1, tail_bytes: 0, volatile_bytes: 0 };
             let clock = Clock::manual(now_ms);
             let ledger = Ledger::load(&mut writer, readers.clone(), backlog, clock.clone()).await.unwrap();
             let limits = ConsumerLimits { topics: 1, consumers: 1, group: GroupLimits { window: 1, members: 1 } };
             let (writer, _) = Writer::spawn(writer, ledger, clock.clone(), limits);
-            let days = config::Retention {
+            let days = config::RetentionConfig {
                 measurements_days: 1,
                 events_days: 2,
                 alarms_days: 1,

@@ -17,10 +17,10 @@ use super::metrics::machine_time;
 use super::store_usage::StoreUsage;
 use super::{App, AppState, health};
 use crate::access::{Principal, Role};
-use crate::base::config::{Config, WhenFull};
+use crate::base::config::{Config, FullStorePolicy};
 use crate::base::message::Tenant;
 use crate::base::telemetry::{RefusalReason, RefusalSummary, objects_evicted, refusal_summaries};
-use crate::base::time::{self, span};
+use crate::base::timestamps::{self, format_duration};
 use crate::cumulocity::error::ApiError;
 use crate::dsh::live::LatestUsage;
 use crate::http::caller::Caller;
@@ -155,13 +155,13 @@ fn gateway(app: &App, sees_all: bool) -> (String, Troubles) {
     if !sees_all {
         return (summary, troubles);
     }
-    let runs = span(app.clock.running_ms().unsigned_abs() / 1000);
+    let runs = format_duration(app.clock.running_ms().unsigned_abs() / 1000);
     let version = env!("CARGO_PKG_VERSION");
     (format!("{summary}: {}; version {version}, started {runs} ago", app.listeners), troubles)
 }
 
 fn clock(now: Duration) -> Option<(&'static str, String)> {
-    let shown = time::text(i64::try_from(now.as_millis()).unwrap_or(i64::MAX));
+    let shown = timestamps::format_ms(i64::try_from(now.as_millis()).unwrap_or(i64::MAX));
     (now < CLOCK).then(|| ("clock", format!("the system clock says {shown}: set the correct time")))
 }
 
@@ -180,7 +180,7 @@ fn publications(
     let latest = |summary: &RefusalSummary| {
         // The example contains message data, which the metrics and statistics roles may not read.
         let reads_messages = summary.tenant.as_ref() == Some(names.own) && principal.allows(Role::Notification2Admin);
-        let ago = format!("the latest {} ago", span(age(summary).as_secs()));
+        let ago = format!("the latest {} ago", format_duration(age(summary).as_secs()));
         if reads_messages || principal.allows(Role::TidegateOperator) {
             format!("{ago}: {}", summary.example)
         } else {
@@ -294,7 +294,7 @@ impl Lag {
 
     fn about(self, consumer: &ConsumerFigures) -> String {
         let ConsumerFigures { clients, backlog_messages, refused_bytes, .. } = consumer;
-        let in_words = |ms: Option<u64>| span(ms.unwrap_or_default() / 1000);
+        let in_words = |ms: Option<u64>| format_duration(ms.unwrap_or_default() / 1000);
         match self {
             Self::Expiring | Self::Behind => format!(
                 "{}; the oldest is {} old and expires in {}; {}",
@@ -340,7 +340,10 @@ fn outside(endpoints: &Endpoints, names: &Names<'_>) -> (String, Troubles) {
 fn plugins(quarantined: &[(Tenant, PluginId, Quarantined)], names: &Names<'_>) -> (String, Troubles) {
     // Omit the reason, which may contain message data.
     let trouble = |(tenant, plugin, why): &(Tenant, PluginId, Quarantined)| {
-        ("quarantined", format!("{} since {}", names.within(tenant, &plugin.to_string()), time::text(why.since_ms)))
+        (
+            "quarantined",
+            format!("{} since {}", names.within(tenant, &plugin.to_string()), timestamps::format_ms(why.since_ms)),
+        )
     };
     ("none is in quarantine".to_owned(), quarantined.iter().map(trouble).collect())
 }
@@ -368,14 +371,14 @@ fn disk(usage: Option<StoreUsage>, config: &Config, evicted: u64) -> (String, Tr
     }
     about += &format!("; {percent} % full");
     if let Some(time) = full_in {
-        about += &format!(", and full in about {} at the current growth", span(time.as_secs()));
+        about += &format!(", and full in about {} at the current growth", format_duration(time.as_secs()));
     }
     if evicted > 0 {
         about += &format!("; {evicted} of the oldest measurements and events were deleted to make room");
     }
     let add_capacity = if capacity < limit { "free space on the disk" } else { "raise store.max_bytes" };
     let mut troubles = Vec::new();
-    if config.retention.when_full == WhenFull::DeleteOldest {
+    if config.retention.when_full == FullStorePolicy::DeleteOldest {
         if percent >= EVICTION_FAILS {
             troubles.push((
                 "filling",
@@ -546,7 +549,7 @@ mod tests {
         assert_eq!(states(None, &config), ["silent"]);
         let expected = "the database uses 100 MiB of 1.0 GiB, the disk has 5.0 TiB free; 9 % full";
         assert_eq!(disk(Some(roomy), &config, 0).0, expected);
-        config.retention.when_full = WhenFull::DeleteOldest;
+        config.retention.when_full = FullStorePolicy::DeleteOldest;
         assert_eq!(states(Some(nearly_full), &config), [""; 0]);
         assert_eq!(states(Some(StoreUsage { used: 1 << 30, ..nearly_full }), &config), ["filling"]);
         assert!(disk(Some(nearly_full), &config, 7).0.contains("; 7 of the oldest measurements and events"));

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use sqlx::SqlitePool;
 
-use crate::base::config::{Config, WhenFull};
+use crate::base::config::{Config, FullStorePolicy};
 use crate::cumulocity::App;
 use crate::line::writer::Unfinished;
 use crate::store::{Size, Statement, Value};
@@ -48,7 +48,7 @@ impl StoreUsage {
     pub(crate) async fn read(app: &App) -> Option<Self> {
         let size = tokio::time::timeout(READ_TIMEOUT, Size::of(&app.store)).await.ok()?.ok()?;
         let mut usage = Self::new(size, &app.config);
-        if app.config.retention.when_full == WhenFull::Refuse {
+        if app.config.retention.when_full == FullStorePolicy::Refuse {
             let forecast = tokio::time::timeout(READ_TIMEOUT, usage.forecast(app)).await;
             usage.full_in = forecast.ok().and_then(Result::ok).flatten();
         }

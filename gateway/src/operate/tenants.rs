@@ -11,9 +11,9 @@ use serde_json::{Value, json};
 
 use crate::access::accounts::{Account, TenantRow, Tenants, check_tenant_name};
 use crate::access::{AuthError, DEFAULT_TENANT, Role, Roles, generate_password};
-use crate::base::json::{Invalid, Members};
+use crate::base::json::{InvalidInput, JsonFields};
 use crate::base::message::Tenant;
-use crate::base::{json, time};
+use crate::base::{json, timestamps};
 use crate::cumulocity::device_data::filter::only_known;
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::paging::{PageRequest, parameter};
@@ -101,7 +101,7 @@ pub(crate) async fn delete(
         None | Some("false") => false,
         Some("true") => true,
         // Be strict, since this parameter deletes data.
-        Some(_) => return Err(Invalid::new("purge", "must be true or false").into()),
+        Some(_) => return Err(InvalidInput::new("purge", "must be true or false").into()),
     };
     let tenant = Tenant::from(name.as_str());
     let _held = app.accounts.lock(tenant.clone()).await;
@@ -130,14 +130,14 @@ struct Wanted {
 }
 
 impl Wanted {
-    fn parse(body: &[u8], limits: &json::Limits) -> Result<Self, Invalid> {
-        let members = Members::parse(body, limits)?;
+    fn parse(body: &[u8], limits: &json::JsonLimits) -> Result<Self, InvalidInput> {
+        let members = JsonFields::parse(body, limits)?;
         const KNOWN: [&str; 3] = ["id", "adminName", "adminPassword"];
         if let Some(unknown) = members.iter().find(|member| !KNOWN.contains(&&*member.name)) {
-            return Err(Invalid::new(&unknown.name, "is not a known field of a tenant"));
+            return Err(InvalidInput::new(&unknown.name, "is not a known field of a tenant"));
         }
         let text = |name: &str| members.get(name).map(|raw| json::string(raw, name)).transpose();
-        let missing = || Invalid::new("", "Following mandatory fields should be included: id");
+        let missing = || InvalidInput::new("", "Following mandatory fields should be included: id");
         let tenant = text("id")?.ok_or_else(missing)?;
         check_tenant_name(&tenant)?;
         Ok(Self {
@@ -162,6 +162,6 @@ fn render(caller: &Caller, row: &TenantRow) -> Value {
     json!({
         "id": row.name.as_str(),
         "self": format!("{}{PATH}/{}", caller.base_url, row.name),
-        "creationTime": time::text(row.created_ms),
+        "creationTime": timestamps::format_ms(row.created_ms),
     })
 }

@@ -14,9 +14,9 @@ use serde_json::{Value, json};
 use super::reply::part;
 use super::tenants::tenants;
 use crate::access::{AuthError, Role};
-use crate::base::json::{Invalid, Member, Members};
+use crate::base::json::{InvalidInput, JsonField, JsonFields};
 use crate::base::message::Tenant;
-use crate::base::{config, json, time};
+use crate::base::{config, json, timestamps};
 use crate::cumulocity::device_data::filter::only_known;
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::notifications::subscription::check_name;
@@ -80,11 +80,11 @@ pub(crate) async fn update(
     if !key.is_of_subscription() || app.topics.get(&key).is_none() {
         check_name("name", &key.name)?;
     }
-    let members = Members::parse(&body, &json_limits(&app.config))?;
+    let members = JsonFields::parse(&body, &json_limits(&app.config))?;
     if key.non_persistent
         && let Some(set) = members.iter().find(|member| !json::is_null(member.raw))
     {
-        return Err(Invalid::new(&set.name, "is only for persistent topics").into());
+        return Err(InvalidInput::new(&set.name, "is only for persistent topics").into());
     }
     let _held = app.accounts.lock(tenant.clone()).await;
     let settings = changed(app.topics.topic_settings(&key), &members)?;
@@ -134,7 +134,7 @@ pub(crate) async fn update_defaults(
     let (Parts { headers, .. }, body) = request.into_parts();
     let tenant = changeable(&app, &caller, Some(&tenant)).await?;
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
-    let members = Members::parse(&body, &json_limits(&app.config))?;
+    let members = JsonFields::parse(&body, &json_limits(&app.config))?;
     let _held = app.accounts.lock(tenant.clone()).await;
     let settings = changed(app.topics.tenant_settings(&tenant), &members)?;
     app.writer.set_tenant(tenant.clone(), settings).await?;
@@ -209,14 +209,14 @@ pub(crate) fn key(tenant: &Tenant, persistence: &str, name: &str) -> Result<Arc<
 }
 
 /// Applies the body of a PUT to `settings`.
-fn changed(mut settings: Settings, members: &Members<'_>) -> Result<Settings, Invalid> {
-    for Member { name, raw } in members.iter() {
+fn changed(mut settings: Settings, members: &JsonFields<'_>) -> Result<Settings, InvalidInput> {
+    for JsonField { name, raw } in members.iter() {
         match &**name {
             "quotaBytes" => settings.quota_bytes = whole(name, raw, "backlog.quota_bytes")?,
             "ttlSeconds" => settings.ttl_seconds = whole(name, raw, "backlog.ttl_seconds")?,
             "onFull" => settings.on_full = given(raw).map(|raw| on_full(name, raw)).transpose()?,
             "gapMessages" => settings.gap_messages = given(raw).map(|raw| json::boolean(raw, name)).transpose()?,
-            _ => return Err(Invalid::new(name, "is not a setting of a topic")),
+            _ => return Err(InvalidInput::new(name, "is not a setting of a topic")),
         }
     }
     Ok(settings)
@@ -227,14 +227,15 @@ fn given(raw: &str) -> Option<&str> {
 }
 
 /// Parses an integer within the range of the configuration setting `key`. JSON null yields `None`.
-fn whole(name: &str, raw: &str, key: &str) -> Result<Option<u64>, Invalid> {
-    let range = config::range(key);
-    let refusal = || Invalid::new(name, format!("must be a whole number from {} to {}", range.start(), range.end()));
+fn whole(name: &str, raw: &str, key: &str) -> Result<Option<u64>, InvalidInput> {
+    let range = config::allowed_range(key);
+    let refusal =
+        || InvalidInput::new(name, format!("must be a whole number from {} to {}", range.start(), range.end()));
     given(raw).map(|raw| raw.parse().ok().filter(|number| range.contains(number)).ok_or_else(refusal)).transpose()
 }
 
-fn on_full(name: &str, raw: &str) -> Result<OnFull, Invalid> {
-    json::string(raw, name)?.parse().map_err(|_| Invalid::new(name, "must be reject, evict-oldest or park"))
+fn on_full(name: &str, raw: &str) -> Result<OnFull, InvalidInput> {
+    json::string(raw, name)?.parse().map_err(|_| InvalidInput::new(name, "must be reject, evict-oldest or park"))
 }
 
 fn rendered_defaults(app: &App, caller: &Caller, tenant: &Tenant) -> Value {
@@ -350,7 +351,7 @@ fn render_consumer(consumer: &ConsumerFigures, push: bool) -> Value {
         "push": push,
     });
     if let Some(ms) = consumer.last_ack_ms {
-        shown["lastAcknowledged"] = time::text(ms).into();
+        shown["lastAcknowledged"] = timestamps::format_ms(ms).into();
     }
     if let Some(bytes) = consumer.refused_bytes {
         shown["refusedBytes"] = bytes.into();

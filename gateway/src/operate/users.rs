@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::access::accounts::{Account, AccountError, UserFields, Users};
 use crate::access::{AuthError, Principal, Role, Roles};
-use crate::base::json::{self, Invalid, Members};
+use crate::base::json::{self, InvalidInput, JsonFields};
 use crate::base::message::Tenant;
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::paging::PageRequest;
@@ -39,7 +39,7 @@ pub(crate) async fn create(
         .collect();
     let (Some(name), Some(password)) = (fields.name.take(), fields.password.take()) else {
         let message = format!("Following mandatory fields should be included: {}", missing.join(","));
-        return Err(Invalid::new("", message).into());
+        return Err(InvalidInput::new("", message).into());
     };
     let account = Account::new(tenant, name, app.auth.hash(password).await?, Roles::NONE)?.with(fields);
     let _held = app.accounts.lock(tenant.clone()).await;
@@ -128,7 +128,7 @@ pub(crate) async fn update_current(
     let principal = &caller.principal;
     let (headers, fields) = read(&app, &principal.tenant, request).await?;
     if fields.roles.is_some() {
-        return Err(Invalid::new("roles", "cannot be changed here").into());
+        return Err(InvalidInput::new("roles", "cannot be changed here").into());
     }
     let account = change(&app, principal, &principal.user, fields).await?;
     let (media, body) = render_current(&caller, &headers, &account);
@@ -162,13 +162,13 @@ async fn change_password(app: &App, caller: &Principal, name: &str, request: Req
     let peer = peer(&extensions)?;
     let body = read_body(app, &headers, body, app.body_limit()).await?;
     let limits = json_limits(&app.config);
-    let members = Members::parse(&body, &limits)?;
-    let password = |name| json::string(members.get(name).ok_or_else(|| Invalid::new(name, "is required"))?, name);
+    let members = JsonFields::parse(&body, &limits)?;
+    let password = |name| json::string(members.get(name).ok_or_else(|| InvalidInput::new(name, "is required"))?, name);
     let (present, new) = (password("currentUserPassword")?, password("newPassword")?);
     match app.auth.login(&format!("{tenant}/{user}"), present.as_bytes(), peer).await {
         Err(error @ AuthError::BadCredentials) => {
             app.refused_logins.count_and_delay(peer, error.reason()).await;
-            return Err(Invalid::new("currentUserPassword", "is not your password").into());
+            return Err(InvalidInput::new("currentUserPassword", "is not your password").into());
         }
         known => known?,
     };
@@ -226,7 +226,7 @@ fn check_login(app: &App, caller: &Principal) -> Result<(), AuthError> {
 async fn change(app: &App, caller: &Principal, name: &str, mut fields: UserFields) -> Result<Account, ApiError> {
     let tenant = &caller.tenant;
     if fields.name.as_deref().is_some_and(|new| new != name) {
-        return Err(Invalid::new("userName", "cannot be changed").into());
+        return Err(InvalidInput::new("userName", "cannot be changed").into());
     }
     let hash = match fields.password.take() {
         Some(password) => Some(app.auth.hash(password).await?),

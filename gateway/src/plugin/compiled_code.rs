@@ -22,7 +22,7 @@ use wasmtime::Engine;
 use wasmtime::component::Component;
 
 use super::processor::name_of;
-use crate::base::data_dir::open_to;
+use crate::base::data_dir::permission_problem;
 
 /// Follows the digest in the name of a precompiled file. Locally compiled files have a hyphen there.
 const ELSEWHERE: char = '.';
@@ -50,7 +50,7 @@ impl Cache {
             let dir = dir.display();
             tracing::warn!(%error, "compiled plugins cannot be cached in {dir} and are compiled at every start; delete it to fix that");
         }
-        let elsewhere = elsewhere.filter(|dir| match open_to(dir) {
+        let elsewhere = elsewhere.filter(|dir| match permission_problem(dir) {
             Ok(None) => true,
             Ok(Some(who)) => {
                 tracing::warn!("plugins.compiled_dir is not used: {} {who}", dir.display());
@@ -115,7 +115,7 @@ impl Cache {
 fn load(engine: &Engine, dir: &Path, name: &str) -> Option<Component> {
     let path = dir.join(name);
     let metadata = fs::symlink_metadata(&path).ok()?;
-    if let Some(who) = open_to(&path).ok()? {
+    if let Some(who) = permission_problem(&path).ok()? {
         tracing::warn!("compiled plugin code is not used: {} {who}", path.display());
         return None;
     }
@@ -145,7 +145,7 @@ fn is_from_elsewhere(name: &str) -> bool {
 
 fn make_private(dir: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-    open_to(dir)?.map_or(Ok(()), |who| Err(io::Error::other(format!("it {who}"))))
+    permission_problem(dir)?.map_or(Ok(()), |who| Err(io::Error::other(format!("it {who}"))))
 }
 
 /// Writes the code and its checksum to a temporary file and renames it, so that readers never see a partial file.
@@ -297,7 +297,7 @@ mod tests {
         assert!(cache.find(&engine, wasm).is_none(), "the directory was world-writable");
         cache.keep(&engine, wasm, &code).unwrap();
         assert!(
-            cache.find(&engine, wasm).is_some() && matches!(open_to(&dir), Ok(None)),
+            cache.find(&engine, wasm).is_some() && matches!(permission_problem(&dir), Ok(None)),
             "the recreated directory is used"
         );
 

@@ -11,7 +11,7 @@ use super::Fault;
 use super::bindings::filter::tidegate::plugin::types::{Body, BodyForm};
 use super::bindings::metadata::exports::tidegate::plugin::describing::{EntryParam, EntryResult, Notification};
 use super::guest::{Guest, Live, Work, fault, one_each, refused};
-use crate::base::json::{Invalid, Limits, Members, push_string_member, string};
+use crate::base::json::{InvalidInput, JsonFields, JsonLimits, push_string_field, string};
 use crate::base::message::Message;
 
 pub(super) struct Describe;
@@ -23,14 +23,14 @@ struct Sent<'a> {
 }
 
 impl<'a> Sent<'a> {
-    fn of(message: &'a Message) -> Result<Self, Invalid> {
-        let limits = Limits::default();
-        let members = Members::parse(&message.body, &limits)?;
-        let metadata = members.get("metadata").ok_or_else(|| Invalid::new("metadata", "is missing"))?;
+    fn of(message: &'a Message) -> Result<Self, InvalidInput> {
+        let limits = JsonLimits::default();
+        let members = JsonFields::parse(&message.body, &limits)?;
+        let metadata = members.get("metadata").ok_or_else(|| InvalidInput::new("metadata", "is missing"))?;
         let text = |raw, name: &str| Ok(string(raw, name)?.into_owned());
-        let proposed = Members::of(metadata, &limits)?;
+        let proposed = JsonFields::from_validated(metadata, &limits)?;
         let proposed = proposed.iter().map(|entry| Ok((entry.name.to_string(), text(entry.raw, &entry.name)?)));
-        let proposed = proposed.collect::<Result<_, Invalid>>().map_err(|error| error.within("metadata"))?;
+        let proposed = proposed.collect::<Result<_, InvalidInput>>().map_err(|error| error.within("metadata"))?;
         Ok(Self { proposed, body: members.get("body").unwrap_or("null") })
     }
 }
@@ -70,7 +70,7 @@ impl Work for Describe {
         let object = |entries: Result<Vec<EntryResult>, String>| {
             let mut members = Vec::new();
             for entry in entries.map_err(|text| refused(&text))? {
-                push_string_member(&entry.name, &entry.value, &mut members);
+                push_string_field(&entry.name, &entry.value, &mut members);
             }
             if members.len() > limit {
                 let reason =

@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 
-use crate::base::json::{Number, compare_numbers, numbers};
+use crate::base::json::{NumberToken, compare_numbers, find_numbers};
 
 /// The number of digits that JavaScript always preserves.
 const DIGITS: usize = 15;
@@ -16,9 +16,9 @@ pub(super) fn restored(before: &str, after: String) -> Result<String, String> {
     if !may_be_rounded(before) {
         return Ok(after);
     }
-    let all = numbers(before);
+    let all = find_numbers(before);
     // Group the input numbers by `f64` value, for each value that at least one number was rounded to.
-    let mut rounded: HashMap<u64, Vec<&Number<'_>>> =
+    let mut rounded: HashMap<u64, Vec<&NumberToken<'_>>> =
         all.iter().filter(|number| is_rounded(number.text)).map(|number| (bits(number.text), Vec::new())).collect();
     if rounded.is_empty() {
         return Ok(after);
@@ -29,7 +29,7 @@ pub(super) fn restored(before: &str, after: String) -> Result<String, String> {
         }
     }
     let (mut restored, mut copied) = (String::with_capacity(after.len()), 0);
-    for number in numbers(&after) {
+    for number in find_numbers(&after) {
         if let Some(same) = rounded.get(&bits(number.text)) {
             restored.push_str(&after[copied..number.range.start]);
             restored.push_str(original(same, number.path)?);
@@ -38,13 +38,13 @@ pub(super) fn restored(before: &str, after: String) -> Result<String, String> {
     }
     restored.push_str(&after[copied..]);
     match rounded.into_values().flatten().find(|number| is_within(number.text, &restored, before)) {
-        Some(Number { text, .. }) => Err(lost(text)),
+        Some(NumberToken { text, .. }) => Err(lost(text)),
         None => Ok(restored),
     }
 }
 
 /// Picks the original among numbers that JavaScript cannot tell apart, by its path if they differ.
-fn original<'a>(same: &[&Number<'a>], path: u64) -> Result<&'a str, String> {
+fn original<'a>(same: &[&NumberToken<'a>], path: u64) -> Result<&'a str, String> {
     let first = same[0];
     if same.iter().all(|number| compare_numbers(number.text, first.text).is_eq()) {
         return Ok(first.text);

@@ -25,7 +25,7 @@ use super::json_pointer::{Found, Pointers};
 use super::stopwatch::{Budget, Stopwatch};
 use super::{Fault, Instance, Interest, PluginLimits, Verdict, World, exact_numbers, json_pointer as pointer};
 use crate::base::message::Message;
-use crate::base::{frame, json};
+use crate::base::{json, notification_frame};
 
 const COMPONENT_HANDLES: usize = 1000;
 /// The limit on JSON pointers that a filter may have extracted from each message.
@@ -416,7 +416,7 @@ fn time(message: &Message) -> Option<&str> {
 
 /// Milliseconds since the epoch, which a JavaScript number represents exactly.
 fn instant(message: &Message) -> Option<f64> {
-    time(message).and_then(|time| crate::base::time::parse(time).ok()).map(|ms| ms as f64)
+    time(message).and_then(|time| crate::base::timestamps::parse(time).ok()).map(|ms| ms as f64)
 }
 
 /// Bodies are created as JSON text. Returns `None` for one that is not UTF-8.
@@ -452,7 +452,7 @@ fn checked(body: Vec<u8>, message: &Message, sizes: Sizes) -> Result<Bytes, Faul
     check("a body", body.len(), sizes.body_bytes, "plugins.output_bytes")?;
     let body = on_one_line(body);
     // An oversized frame is the transform's fault, not the sender's.
-    let frame_bytes = frame::frame_bytes(message, &body);
+    let frame_bytes = notification_frame::frame_bytes(message, &body);
     check("a body that makes a notification", frame_bytes, sizes.frame_bytes, "limits.frame_bytes")?;
     Ok(body)
 }
@@ -463,7 +463,7 @@ fn on_one_line(body: Vec<u8>) -> Bytes {
     let plain = body.iter().fold(true, |plain, byte| plain & (b' '..=b'~').contains(byte));
     if !plain && let Ok(json) = serde_json::from_slice::<&RawValue>(&body) {
         let mut line = Vec::with_capacity(body.len());
-        json::one_line(json.get(), &mut line);
+        json::write_one_line(json.get(), &mut line);
         return line.into();
     }
     body.into()
@@ -579,7 +579,7 @@ mod tests {
     #[test]
     fn a_body_is_as_long_as_it_may_be_by_itself_and_in_its_frame() {
         let message = message();
-        let sizes = Sizes { body_bytes: 20, frame_bytes: frame::frame_bytes(&message, &[0xff; 18]) };
+        let sizes = Sizes { body_bytes: 20, frame_bytes: notification_frame::frame_bytes(&message, &[0xff; 18]) };
         let check = |body: &[u8]| checked(body.to_vec(), &message, sizes).map_err(|fault| fault.to_string());
         assert!(check(&[b'x'; 20]).is_ok());
         let too_long = "the plugin returned a body of 21 bytes, above the limit of 20 (plugins.output_bytes)";

@@ -12,7 +12,7 @@ use super::json_pointer::Found;
 use super::stopwatch::{Budget, Stopwatch};
 use super::{Instance, PluginId, PluginLimits, json_pointer as pointer};
 use crate::base::message::{Message, Tenant};
-use crate::base::telemetry::Throttle;
+use crate::base::telemetry::LogThrottle;
 
 /// The limit on guest text that is shown to a user or logged.
 const TEXT_BYTES: usize = 512;
@@ -77,14 +77,14 @@ pub(super) struct Host {
     pub(super) batch: Option<Batch>,
     /// The lines logged since the last call began, or during configuration.
     pub(super) written: Vec<LogLine>,
-    lines: Arc<Throttle>,
+    lines: Arc<LogThrottle>,
     // Holding the instance itself would keep its reference count up, so it would never look unused.
     plugin: PluginId,
     tenant: Tenant,
 }
 
 impl Host {
-    pub(super) fn new(lines: &Arc<Throttle>, instance: &Instance, limits: &PluginLimits) -> Self {
+    pub(super) fn new(lines: &Arc<LogThrottle>, instance: &Instance, limits: &PluginLimits) -> Self {
         Self {
             limiter: Limiter::new(limits, instance.plugin().0.is_script()),
             budget: Budget::new(Stopwatch::start_cheaply(), Duration::ZERO),
@@ -179,7 +179,7 @@ impl log::Host for Host {
             };
             self.written.push(LogLine { level, text: text.into() });
         }
-        let Some(suppressed) = self.lines.pass(Instant::now()) else {
+        let Some(suppressed) = self.lines.try_pass(Instant::now()) else {
             return Ok(());
         };
         let (plugin, tenant) = (&self.plugin, &self.tenant);

@@ -19,7 +19,7 @@ use super::guest::Guest;
 use super::host::Host;
 use super::usage::{TenantUsage, Usage};
 use crate::base::message::Tenant;
-use crate::base::telemetry::Throttle;
+use crate::base::telemetry::LogThrottle;
 
 /// The kind of a plugin, which is its world in `wit/plugin.wit`.
 #[derive(clap::ValueEnum, Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -70,9 +70,9 @@ pub(super) struct Loaded {
     /// The duration of a batch, including retries.
     pub(super) seconds: Histogram,
     /// Keeps faults from flooding the log.
-    pub(super) faults: Throttle,
+    pub(super) faults: LogThrottle,
     /// Keeps the guest's own lines from flooding the log.
-    pub(super) lines: Arc<Throttle>,
+    pub(super) lines: Arc<LogThrottle>,
 }
 
 enum Code {
@@ -183,8 +183,8 @@ impl Plugin {
             id,
             code,
             imports,
-            faults: Throttle::new(1),
-            lines: Arc::new(Throttle::new(lines)),
+            faults: LogThrottle::new(1),
+            lines: Arc::new(LogThrottle::new(lines)),
         }))
     }
 

@@ -2,7 +2,7 @@
 
 use serde::de::IgnoredAny;
 
-use crate::base::json::each_member;
+use crate::base::json::for_each_field;
 
 /// Prefixes an error with the path of the field that it refers to. Plugins that parse their settings with serde only
 /// report a position, as in `invalid type: string "80", expected f64 at line 1 column 29`.
@@ -29,7 +29,7 @@ fn member(settings: &str, line: usize, column: usize) -> Option<String> {
 /// The path of the field whose value contains the byte at `offset` in `object`.
 fn holder(object: &str, offset: usize) -> Option<String> {
     let mut found = None;
-    let all = each_member(object, |name, value| {
+    let all = for_each_field(object, |name, value| {
         let start = value.as_ptr().addr() - object.as_ptr().addr();
         if (start..start + value.len()).contains(&offset) {
             let inner = holder(value, offset - start).map(|inner| format!(".{inner}"));

@@ -22,7 +22,7 @@ use super::tenant_turns::Turns;
 use super::{Answered, Fault, Instance, PluginError, PluginLimits, Verdict};
 use crate::base::message::Message;
 use crate::base::supervisor::supervised_thread;
-use crate::base::telemetry::at_zero;
+use crate::base::telemetry::register_at_zero;
 
 /// Stack for host code, in addition to the guest's. An overflow in host code would abort the process.
 const HOST_STACK: usize = 2 << 20;
@@ -130,7 +130,7 @@ impl Pool {
             quarantine: Quarantine::new(),
             places: Places::new(limits.instances),
         });
-        at_zero(state_lost, &["trap", "eviction"]);
+        register_at_zero(state_lost, &["trap", "eviction"]);
         let mut threads = Vec::new();
         let workers = thread::available_parallelism().map_or(1, |cores| (cores.get() - 1).max(1));
         let mut lane = |name, work: fn(Worker, &Receiver<Order>)| {
@@ -541,7 +541,7 @@ impl Shared {
 
     fn report(&self, instance: &Instance, fault: &Fault) {
         instance.0.usage.faulted(fault, 1);
-        if let Some(suppressed) = instance.plugin().0.faults.pass(Instant::now()) {
+        if let Some(suppressed) = instance.plugin().0.faults.try_pass(Instant::now()) {
             let (plugin, tenant, kind) = (instance.plugin().id(), instance.tenant(), fault.kind());
             // Log with `Debug` formatting, so that a guest cannot forge log lines.
             let fault = fault.to_string();

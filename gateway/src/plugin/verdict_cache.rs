@@ -10,15 +10,15 @@ use std::sync::{Arc, Mutex, PoisonError};
 use lru::LruCache;
 
 use super::{Fault, Instance};
+use crate::base::fast_hash::FastHashMap;
 use crate::base::message::Message;
-use crate::base::quick_hash::QuickMap;
 
 /// The capacity of the cache, at about 30 bytes per verdict: enough for 10,000 filters and 50 kinds, or for 100 and
 /// 5,000. The least recently seen kind is evicted first.
 const VERDICTS: usize = 500_000;
 
 /// Keyed by the hash of the filter instance.
-type Verdicts = QuickMap<u64, bool>;
+type Verdicts = FastHashMap<u64, bool>;
 
 pub(super) struct Memory {
     kinds: Mutex<Kinds>,

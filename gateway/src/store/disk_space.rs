@@ -54,7 +54,7 @@ impl Size {
 
     /// The value of [`DatabaseSize::used`] at which `store.max_bytes` or `store.reserve_bytes` is reached.
     #[must_use]
-    pub fn capacity(&self, config: &config::Store) -> u64 {
+    pub fn capacity(&self, config: &config::StoreConfig) -> u64 {
         let growth = self.available.map_or(u64::MAX, |available| available.saturating_sub(config.reserve_bytes));
         config.max_bytes.min(self.database.saturating_add(growth))
     }
@@ -106,7 +106,7 @@ mod tests {
     #[tokio::test]
     async fn what_is_deleted_is_free_and_what_is_written_is_in_the_log() {
         let dir = tempfile::tempdir().unwrap();
-        let store = Store::open(dir.path(), &crate::base::config::Store::default()).await.unwrap();
+        let store = Store::open(dir.path(), &crate::base::config::StoreConfig::default()).await.unwrap();
         let Store { writer: mut writing, readers, .. } = store;
         let before = Size::of(&readers).await.unwrap();
         let mut run = async |sql, values| {

@@ -11,7 +11,7 @@ use sqlx::{ConnectOptions as _, Connection as _, Row as _};
 
 use super::migrations::MIGRATIONS;
 use super::{StoreError, beside, options, wal_of};
-use crate::base::data_dir::KEYS;
+use crate::base::data_dir::KEYS_DIR;
 
 /// Time limit for the check at startup. It is enough to check a small database completely.
 const CHECK_TIME: Duration = Duration::from_millis(250);
@@ -156,7 +156,7 @@ pub(super) async fn refuse_unusable(file: &Path) -> Result<(), StoreError> {
     if is_empty(file) {
         // Keys are created after the database, so keys without a database mean data loss. A WAL alone does not: a
         // crashed first start can leave one.
-        let lost = file.with_file_name(KEYS).exists();
+        let lost = file.with_file_name(KEYS_DIR).exists();
         return if lost { Err(StoreError::Lost) } else { Ok(()) };
     }
     if access(file, AccessFlags::R_OK | AccessFlags::W_OK) == Err(Errno::EACCES) {

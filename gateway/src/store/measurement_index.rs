@@ -132,7 +132,8 @@ mod tests {
     /// Repeatedly fills a store of `max_pages` pages. Returns how often a move to stage 3 failed for lack of space.
     async fn fill(most_pages: i64) -> u32 {
         let place = tempfile::tempdir().unwrap();
-        let config = config::Store { max_bytes: most_pages.cast_unsigned() * 4096, ..config::Store::default() };
+        let config =
+            config::StoreConfig { max_bytes: most_pages.cast_unsigned() * 4096, ..config::StoreConfig::default() };
         let mut store = Store::open(place.path(), &config).await.unwrap();
         let writing = &mut store.writer;
         let (mut next, mut refused) = (0, 0);
@@ -164,7 +165,7 @@ mod tests {
     #[tokio::test]
     async fn every_measurement_is_in_each_view_once_in_whatever_order_ids_arrive() {
         let dir = tempfile::tempdir().unwrap();
-        let mut store = Store::open(dir.path(), &config::Store::default()).await.unwrap();
+        let mut store = Store::open(dir.path(), &config::StoreConfig::default()).await.unwrap();
         let writing = &mut store.writer;
         for commit in 0..120 {
             // The second id is below the watermark whenever the watermark has just been raised.

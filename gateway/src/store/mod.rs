@@ -181,7 +181,7 @@ pub struct Store {
 
 impl Store {
     /// Opens the database in `dir`, creating or migrating it as needed. An unusable database is left unchanged.
-    pub async fn open(dir: &Path, config: &config::Store) -> Result<Self, StoreError> {
+    pub async fn open(dir: &Path, config: &config::StoreConfig) -> Result<Self, StoreError> {
         disk_space::release_start_reserve(dir);
         // SQLite reports a full disk in many ways, most of them as an I/O error.
         Self::open_files(dir, config).await.map_err(|error| match error {
@@ -194,7 +194,7 @@ impl Store {
         })
     }
 
-    async fn open_files(dir: &Path, config: &config::Store) -> Result<Self, StoreError> {
+    async fn open_files(dir: &Path, config: &config::StoreConfig) -> Result<Self, StoreError> {
         let file = dir.join(FILE_NAME);
         let wal = WalInspection::of(&file);
         integrity::refuse_unusable(&file).await?;
@@ -255,7 +255,11 @@ fn padded_uri(file: &Path) -> String {
     format!("file:{}?psow=0", percent_encode(file.as_os_str().as_bytes(), NON_ALPHANUMERIC))
 }
 
-async fn migrate(connection: &mut SqliteConnection, dir: &Path, config: &config::Store) -> Result<(), StoreError> {
+async fn migrate(
+    connection: &mut SqliteConnection,
+    dir: &Path,
+    config: &config::StoreConfig,
+) -> Result<(), StoreError> {
     use sqlx::migrate::MigrateError;
     let newest = integrity::refuse_other_versions(&mut *connection).await?;
     if newest > 0 && MIGRATIONS.iter().any(|migration| migration.version > newest) {

@@ -147,7 +147,7 @@ mod tests {
     #[tokio::test]
     async fn the_log_is_moved_and_begun_anew_while_commits_go_on() {
         let place = tempfile::tempdir().unwrap();
-        let mut store = Store::open(place.path(), &config::Store::default()).await.unwrap();
+        let mut store = Store::open(place.path(), &config::StoreConfig::default()).await.unwrap();
         let file = place.path().join(FILE_NAME);
         let look = Connection::open(&file).unwrap();
         let (mut anew, mut last) = (0, Log::of(&look).unwrap());
@@ -168,7 +168,7 @@ mod tests {
     #[tokio::test]
     async fn a_checkpoint_beside_moves_all_there_is() {
         let place = tempfile::tempdir().unwrap();
-        let mut store = Store::open(place.path(), &config::Store::default()).await.unwrap();
+        let mut store = Store::open(place.path(), &config::StoreConfig::default()).await.unwrap();
         write(&mut store.writer, 0..50).await;
         let file = place.path().join(FILE_NAME);
         let mut mover = Mover::start(&file).unwrap();

@@ -101,7 +101,7 @@ impl Writing {
     pub(super) async fn new(
         mut connection: SqliteConnection,
         directory: PathBuf,
-        config: &config::Store,
+        config: &config::StoreConfig,
         long_reads: LongReads,
     ) -> Result<Self, StoreError> {
         let file = directory.join(FILE_NAME);

@@ -179,7 +179,7 @@ async fn preloaded_contexts_and_the_core_context_are_listed_and_served() {
 
 #[tokio::test]
 async fn details_count_every_request_that_uses_a_context() {
-    let gateway = with_entity(&format!("{PUSHES}[ngsi]\nfetch_contexts = true")).await;
+    let gateway = with_entity(&format!("{PUSH_OUTCOMES}[ngsi]\nfetch_contexts = true")).await;
     let server = Endpoint::start().await;
     server.otherwise(Reply::Json(document("Zimmer")));
     let url = server.url("/c.jsonld");
@@ -194,7 +194,7 @@ async fn details_count_every_request_that_uses_a_context() {
 
 #[tokio::test]
 async fn a_fetched_document_that_is_no_context_gets_400_and_is_not_kept() {
-    let gateway = with_entity(&format!("{PUSHES}[ngsi]\nfetch_contexts = true")).await;
+    let gateway = with_entity(&format!("{PUSH_OUTCOMES}[ngsi]\nfetch_contexts = true")).await;
     let server = Endpoint::start().await;
     let url = server.url("/c.jsonld");
     for (reply, cause) in [

@@ -7,7 +7,7 @@ mod users;
 pub use tenants::{Removed, TenantRow, Tenants, check_name as check_tenant_name, removed};
 pub use users::{Account, LOCKED_OUT, UserFields, Users, device_user, load as load_users};
 
-use crate::base::json::Invalid;
+use crate::base::json::InvalidInput;
 use crate::store::StoreError;
 
 /// Why a change to tenants or users failed. The text is safe to show to the client, except for store errors.
@@ -15,7 +15,7 @@ use crate::store::StoreError;
 pub enum AccountError {
     /// The request is invalid.
     #[error(transparent)]
-    Invalid(#[from] Invalid),
+    Invalid(#[from] InvalidInput),
     /// The name is already in use. Holds the message.
     #[error("{0}")]
     Taken(String),

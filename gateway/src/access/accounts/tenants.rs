@@ -4,7 +4,7 @@ use sqlx::{Row as _, SqlitePool};
 
 use super::{Account, AccountError};
 use crate::access::DEFAULT_TENANT;
-use crate::base::json::Invalid;
+use crate::base::json::InvalidInput;
 use crate::base::message::Tenant;
 use crate::store::{Statement, StoreError, Value};
 
@@ -105,7 +105,7 @@ impl Tenants<'_> {
     /// If the tenant does not exist, or is the default tenant.
     pub async fn remove(&self, name: &Tenant, purge: bool, now_ms: i64) -> Result<Vec<Statement>, AccountError> {
         if name.as_str() == DEFAULT_TENANT {
-            return Err(Invalid::new(
+            return Err(InvalidInput::new(
                 "",
                 format!("Tenant '{DEFAULT_TENANT}' is the gateway's own and cannot be removed."),
             )
@@ -183,7 +183,7 @@ const TAKEN: [&str; 2] = ["roles", "dsh"];
 ///
 /// # Errors
 /// Describes the format of a valid name.
-pub fn check_name(name: &str) -> Result<(), Invalid> {
+pub fn check_name(name: &str) -> Result<(), InvalidInput> {
     let sound = NAME_CHARS.contains(&name.len())
         && name.starts_with(|first: char| first.is_ascii_lowercase())
         && name.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit())
@@ -192,7 +192,7 @@ pub fn check_name(name: &str) -> Result<(), Invalid> {
         return Ok(());
     }
     let (min, max) = (NAME_CHARS.start(), NAME_CHARS.end());
-    Err(Invalid::new(
+    Err(InvalidInput::new(
         "id",
         format!(
             "must have {min} to {max} lowercase letters and digits, start with a letter, and not be 'roles' or 'dsh'"

@@ -9,7 +9,7 @@ use sqlx::{Row as _, SqlitePool};
 use super::{AccountError, Tenants};
 use crate::access::{DEFAULT_TENANT, Role, Roles, UserRow, check_user_name};
 use crate::base::json;
-use crate::base::json::{Invalid, Limits, Members, short_string};
+use crate::base::json::{InvalidInput, JsonFields, JsonLimits, short_string};
 use crate::base::message::Tenant;
 use crate::store::{Statement, StoreError, Value};
 
@@ -65,9 +65,9 @@ impl UserFields {
     ///
     /// # Errors
     /// Names the field that is unknown or invalid.
-    pub fn parse(body: &[u8], tenant: &Tenant, limits: &Limits) -> Result<Self, Invalid> {
+    pub fn parse(body: &[u8], tenant: &Tenant, limits: &JsonLimits) -> Result<Self, InvalidInput> {
         let mut fields = Self::default();
-        for member in &Members::parse(body, limits)? {
+        for member in &JsonFields::parse(body, limits)? {
             let (name, raw) = (&*member.name, member.raw);
             let text = || short_string(raw, name).map(Cow::into_owned);
             match name {
@@ -77,18 +77,18 @@ impl UserFields {
                 "password" => fields.password = Some(json::string(raw, name)?.into_owned()),
                 "roles" => fields.roles = Some(roles(raw, tenant, limits)?),
                 "enabled" if !json::boolean(raw, name)? => {
-                    return Err(Invalid::new(name, "must be true: users are removed, not disabled"));
+                    return Err(InvalidInput::new(name, "must be true: users are removed, not disabled"));
                 }
                 "shouldResetPassword" if json::boolean(raw, name)? => {
-                    return Err(Invalid::new(name, "must be false: passwords are not reset by mail"));
+                    return Err(InvalidInput::new(name, "must be false: passwords are not reset by mail"));
                 }
                 // c8y_api sends `sendPasswordResetEmail: false` for every new user.
                 "sendPasswordResetEmail" | "twoFactorAuthenticationEnabled" if json::boolean(raw, name)? => {
-                    return Err(Invalid::new(name, "must be false: users log in with a password alone"));
+                    return Err(InvalidInput::new(name, "must be false: users log in with a password alone"));
                 }
                 "enabled" | "shouldResetPassword" | "sendPasswordResetEmail" | "twoFactorAuthenticationEnabled" => {}
                 _ if PROFILE.contains(&name) => fields.profile.push((name.to_owned(), text()?)),
-                _ => return Err(Invalid::new(name, "is not a known field of a user")),
+                _ => return Err(InvalidInput::new(name, "is not a known field of a user")),
             }
         }
         Ok(fields)
@@ -219,10 +219,10 @@ impl Account {
     ///
     /// # Errors
     /// If the name is invalid.
-    pub fn new(tenant: &Tenant, name: String, hash: String, roles: Roles) -> Result<Self, Invalid> {
-        check_user_name(&name).map_err(|error| Invalid::new("", error.to_string()))?;
+    pub fn new(tenant: &Tenant, name: String, hash: String, roles: Roles) -> Result<Self, InvalidInput> {
+        check_user_name(&name).map_err(|error| InvalidInput::new("", error.to_string()))?;
         if matches!(name.as_str(), "." | "..") {
-            return Err(Invalid::new("userName", "must not be '.' or '..'"));
+            return Err(InvalidInput::new("userName", "must not be '.' or '..'"));
         }
         let row = UserRow { tenant: tenant.clone(), name, hash, roles };
         Ok(Self { row, profile: BTreeMap::new() })
@@ -276,26 +276,26 @@ fn read(row: &SqliteRow) -> Result<Account, AccountError> {
 }
 
 /// Parses the `roles` field. Gateway-wide roles are allowed only in the default tenant.
-fn roles(raw: &str, tenant: &Tenant, limits: &Limits) -> Result<Roles, Invalid> {
+fn roles(raw: &str, tenant: &Tenant, limits: &JsonLimits) -> Result<Roles, InvalidInput> {
     let mut roles = Roles::NONE;
     let mut take = |raw: &str| {
         let role: Role =
-            json::string(raw, "roles")?.parse().map_err(|error| Invalid::new("roles", format!("{error}")))?;
+            json::string(raw, "roles")?.parse().map_err(|error| InvalidInput::new("roles", format!("{error}")))?;
         if !role.exists_in(tenant) {
-            return Err(Invalid::new("roles", format!("{role} exists only in tenant '{DEFAULT_TENANT}'")));
+            return Err(InvalidInput::new("roles", format!("{role} exists only in tenant '{DEFAULT_TENANT}'")));
         }
         roles = roles.with(role);
         Ok(())
     };
     if raw.starts_with('[') {
-        json::each_element(raw, take)?;
+        json::for_each_element(raw, take)?;
         return Ok(roles);
     }
-    let wrong = || Invalid::new("roles", "must be an array of names, or an object with 'references'");
-    let members = Members::of(raw, limits).map_err(|_| wrong())?;
-    json::each_element(members.get("references").ok_or_else(wrong)?, |reference| {
-        let reference = Members::of(reference, limits).map_err(|_| wrong())?;
-        let role = Members::of(reference.get("role").ok_or_else(wrong)?, limits).map_err(|_| wrong())?;
+    let wrong = || InvalidInput::new("roles", "must be an array of names, or an object with 'references'");
+    let members = JsonFields::from_validated(raw, limits).map_err(|_| wrong())?;
+    json::for_each_element(members.get("references").ok_or_else(wrong)?, |reference| {
+        let reference = JsonFields::from_validated(reference, limits).map_err(|_| wrong())?;
+        let role = JsonFields::from_validated(reference.get("role").ok_or_else(wrong)?, limits).map_err(|_| wrong())?;
         take(role.get("id").ok_or_else(wrong)?)
     })?;
     Ok(roles)
@@ -324,8 +324,8 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
 
-    fn parse(body: &str) -> Result<UserFields, Invalid> {
-        UserFields::parse(body.as_bytes(), &"plant1".into(), &Limits::default())
+    fn parse(body: &str) -> Result<UserFields, InvalidInput> {
+        UserFields::parse(body.as_bytes(), &"plant1".into(), &JsonLimits::default())
     }
 
     #[test]
@@ -350,7 +350,7 @@ mod tests {
         let body = r#"{"roles":["ROLE_TENANT_MANAGEMENT_ADMIN"]}"#;
         let error = parse(body).unwrap_err().to_string();
         assert_eq!(error, "roles: ROLE_TENANT_MANAGEMENT_ADMIN exists only in tenant 'edge'");
-        assert!(UserFields::parse(body.as_bytes(), &DEFAULT_TENANT.into(), &Limits::default()).is_ok());
+        assert!(UserFields::parse(body.as_bytes(), &DEFAULT_TENANT.into(), &JsonLimits::default()).is_ok());
     }
 
     #[test]

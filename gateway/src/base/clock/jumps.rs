@@ -4,11 +4,11 @@
 use serde::{Deserialize, Serialize};
 
 /// Above this number, the oldest jumps are merged.
-const MOST: usize = 500;
+const MAX_JUMPS: usize = 500;
 
 /// A forward jump of the wall clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Jump {
+struct ClockJump {
     /// When the jump happened, in ms since the epoch according to the clock's current setting.
     at_ms: i64,
     by_ms: i64,
@@ -17,29 +17,29 @@ struct Jump {
 /// The recorded jumps, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub(super) struct Jumps(Vec<Jump>);
+pub(super) struct ClockJumps(Vec<ClockJump>);
 
-impl Jumps {
+impl ClockJumps {
     /// Records that the clock jumped by `by_ms` (backward if negative) to `now_ms`.
     pub(super) fn add(&mut self, by_ms: i64, now_ms: i64) {
         for jump in &mut self.0 {
             jump.at_ms = jump.at_ms.saturating_add(by_ms);
         }
         if by_ms > 0 {
-            self.0.push(Jump { at_ms: now_ms, by_ms });
+            self.0.push(ClockJump { at_ms: now_ms, by_ms });
         }
         // A backward jump cancels the most recent forward jumps.
-        let mut back_ms = by_ms.min(0).saturating_neg();
-        while back_ms > 0
+        let mut backward_ms = by_ms.min(0).saturating_neg();
+        while backward_ms > 0
             && let Some(last) = self.0.last_mut()
         {
-            let undone_ms = last.by_ms.min(back_ms);
-            (last.by_ms, back_ms) = (last.by_ms - undone_ms, back_ms - undone_ms);
+            let cancelled_ms = last.by_ms.min(backward_ms);
+            (last.by_ms, backward_ms) = (last.by_ms - cancelled_ms, backward_ms - cancelled_ms);
             if last.by_ms == 0 {
                 self.0.pop();
             }
         }
-        if self.0.len() > MOST {
+        if self.0.len() > MAX_JUMPS {
             let first = self.0.remove(0);
             self.0[0].by_ms = self.0[0].by_ms.saturating_add(first.by_ms);
         }
@@ -74,16 +74,16 @@ mod tests {
     const YEAR: i64 = 365 * DAY;
 
     #[test]
-    fn a_jump_counts_as_long_as_asked_for() {
-        let mut jumps = Jumps::default();
+    fn jump_counts_only_within_the_window() {
+        let mut jumps = ClockJumps::default();
         jumps.add(YEAR, 50 * YEAR);
         assert_eq!(jumps.forward_ms(50 * YEAR + DAY, DAY + 1), YEAR);
         assert_eq!(jumps.forward_ms(50 * YEAR + DAY, DAY), 0);
     }
 
     #[test]
-    fn only_jumps_after_a_time_count_for_it() {
-        let mut jumps = Jumps::default();
+    fn only_later_jumps_count() {
+        let mut jumps = ClockJumps::default();
         jumps.add(YEAR, 51 * YEAR);
         jumps.add(DAY, 51 * YEAR + 3 * DAY);
         assert_eq!(jumps.forward_since_ms(50 * YEAR - 1), YEAR + DAY);
@@ -92,8 +92,8 @@ mod tests {
     }
 
     #[test]
-    fn the_way_back_undoes_the_last_jumps() {
-        let mut jumps = Jumps::default();
+    fn backward_jump_cancels_the_latest_jumps() {
+        let mut jumps = ClockJumps::default();
         jumps.add(YEAR, 50 * YEAR);
         jumps.add(2 * YEAR, 52 * YEAR + DAY);
         assert_eq!(jumps.forward_ms(52 * YEAR + 2 * DAY, 3 * DAY), 3 * YEAR, "the first jump was two days ago");
@@ -101,17 +101,17 @@ mod tests {
         assert_eq!(jumps.forward_ms(50 * YEAR + 3 * DAY, 4 * DAY), YEAR);
         assert_eq!(jumps.forward_ms(50 * YEAR + 3 * DAY, 3 * DAY), 0);
         jumps.add(-9 * YEAR, 41 * YEAR);
-        assert_eq!(jumps, Jumps::default());
+        assert_eq!(jumps, ClockJumps::default());
     }
 
     #[test]
-    fn many_jumps_are_added_up_and_none_is_forgotten() {
-        let mut jumps = Jumps::default();
-        let count = MOST as i64 + 100;
+    fn excess_jumps_are_merged() {
+        let mut jumps = ClockJumps::default();
+        let count = MAX_JUMPS as i64 + 100;
         for nth in 1..=count {
             jumps.add(DAY, nth * 2 * DAY);
         }
-        assert_eq!(jumps.0.len(), MOST);
+        assert_eq!(jumps.0.len(), MAX_JUMPS);
         assert_eq!(jumps.forward_ms(count * 2 * DAY, i64::MAX), count * DAY);
         assert_eq!(jumps.forward_ms(count * 2 * DAY, 10 * DAY), 10 * DAY, "jumps are one day apart");
     }

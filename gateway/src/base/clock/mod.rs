@@ -5,7 +5,7 @@
 //! does not expire anything.
 
 mod jumps;
-mod setting;
+mod wall_clock;
 mod wrong_dates;
 
 use std::fs::{self, File};
@@ -19,48 +19,48 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
-use self::jumps::Jumps;
-pub use self::setting::LONGEST_OFF_MS;
-use self::setting::{JUMP_MS, NOTE_MS, Reading, Setting};
+use self::jumps::ClockJumps;
+pub use self::wall_clock::MAX_DOWNTIME_MS;
+use self::wall_clock::{CHECKPOINT_INTERVAL_MS, JUMP_THRESHOLD_MS, SystemClockReading, WallClock};
 use self::wrong_dates::WrongDates;
-use super::time;
+use super::timestamps;
 
 /// The file in the data directory that records when the gateway last ran.
 const FILE_NAME: &str = "clock.json";
 /// The release date of this version, 2026-12-01T00:00:00Z.
 const RELEASE_MS: i64 = 1_796_083_200_000;
 /// How often to check whether a checkpoint is due.
-const LOOK: Duration = Duration::from_secs(1);
+const CHECKPOINT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A source of wall-clock and monotonic time. Clones share their state.
 #[derive(Clone, Debug)]
-pub struct Clock(Arc<Shared>);
+pub struct Clock(Arc<ClockInner>);
 
 #[derive(Debug)]
-struct Shared {
-    source: Source,
-    setting: Mutex<Setting>,
+struct ClockInner {
+    source: TimeSource,
+    state: Mutex<WallClock>,
 }
 
 #[derive(Debug)]
-enum Source {
+enum TimeSource {
     System { started: Instant },
     Manual { wall_ms: AtomicI64, running_ms: AtomicI64 },
 }
 
 /// The contents of `clock.json`.
 #[derive(Serialize, Deserialize)]
-struct Note {
+struct ClockFile {
     time_ms: i64,
-    jumps: Jumps,
+    jumps: ClockJumps,
     wrong_dates: WrongDates,
 }
 
-impl Note {
+impl ClockFile {
     fn read(file: &Path) -> io::Result<Self> {
-        let note: Self = serde_json::from_slice(&fs::read(file)?)?;
-        jiff::Timestamp::from_millisecond(note.time_ms).map_err(io::Error::other)?;
-        Ok(note)
+        let checkpoint: Self = serde_json::from_slice(&fs::read(file)?)?;
+        jiff::Timestamp::from_millisecond(checkpoint.time_ms).map_err(io::Error::other)?;
+        Ok(checkpoint)
     }
 }
 
@@ -68,38 +68,38 @@ impl Clock {
     /// Creates a clock that follows the system clock.
     #[must_use]
     pub fn system() -> Self {
-        Self::new(Source::System { started: Instant::now() }, RELEASE_MS)
+        Self::new(TimeSource::System { started: Instant::now() }, RELEASE_MS)
     }
 
     /// Like [`Clock::system`], but restores the checkpoint in the data directory. If the system clock is not set yet,
     /// time continues from when the gateway last ran.
     #[must_use]
-    pub fn of(data: &Path) -> Self {
+    pub fn for_data_dir(data: &Path) -> Self {
         let clock = Self::system();
         let file = data.join(FILE_NAME);
-        let note = Note::read(&file).inspect_err(|error| {
+        let checkpoint = ClockFile::read(&file).inspect_err(|error| {
             if error.kind() != io::ErrorKind::NotFound {
                 tracing::warn!(%error, "{} cannot be used; assuming that the clock has been correct", file.display());
             }
         });
-        let note = note.ok();
-        let mut setting = clock.setting();
+        let checkpoint = checkpoint.ok();
+        let mut state = clock.state();
         let reading = clock.0.source.read();
-        let last_ms = note.as_ref().map(|note| note.time_ms);
-        if let Some(Note { jumps, wrong_dates, .. }) = note {
-            (setting.jumps, setting.wrong_dates) = (jumps, wrong_dates);
+        let last_ms = checkpoint.as_ref().map(|checkpoint| checkpoint.time_ms);
+        if let Some(ClockFile { jumps, wrong_dates, .. }) = checkpoint {
+            (state.jumps, state.wrong_dates) = (jumps, wrong_dates);
         }
-        setting.resume(last_ms, reading, || is_confirmed(reading.shown_ms));
-        if setting.is_unset {
+        state.resume(last_ms, reading, || is_confirmed(reading.shown_ms));
+        if state.is_unset {
             tracing::warn!(
                 "the clock is not set yet: it shows {}, so the gateway continues from {} until it is set; if the \
                  clock is correct, stop the gateway and delete {}",
-                time::text(reading.shown_ms),
-                time::text(setting.now_ms(reading)),
+                timestamps::format_ms(reading.shown_ms),
+                timestamps::format_ms(state.now_ms(reading)),
                 file.display()
             );
         }
-        drop(setting);
+        drop(state);
         clock
     }
 
@@ -107,24 +107,24 @@ impl Clock {
     /// it.
     #[must_use]
     pub fn manual(ms: i64) -> Self {
-        Self::new(Source::Manual { wall_ms: ms.into(), running_ms: 0.into() }, i64::MIN)
+        Self::new(TimeSource::Manual { wall_ms: ms.into(), running_ms: 0.into() }, i64::MIN)
     }
 
-    fn new(source: Source, earliest_ms: i64) -> Self {
-        let setting = Setting::new(source.read(), earliest_ms).into();
-        Self(Arc::new(Shared { source, setting }))
+    fn new(source: TimeSource, earliest_ms: i64) -> Self {
+        let state = WallClock::new(source.read(), earliest_ms).into();
+        Self(Arc::new(ClockInner { source, state }))
     }
 
-    fn setting(&self) -> MutexGuard<'_, Setting> {
-        self.0.setting.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> MutexGuard<'_, WallClock> {
+        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Reads the time while holding the lock. A reading taken before waiting for the lock would be stale and look like
     /// a jump.
-    fn read(&self) -> (i64, MutexGuard<'_, Setting>) {
-        let mut setting = self.setting();
-        let now_ms = setting.now_ms(self.0.source.read());
-        (now_ms, setting)
+    fn read(&self) -> (i64, MutexGuard<'_, WallClock>) {
+        let mut state = self.state();
+        let now_ms = state.now_ms(self.0.source.read());
+        (now_ms, state)
     }
 
     /// Milliseconds since 1970-01-01T00:00:00Z; negative before it.
@@ -142,8 +142,8 @@ impl Clock {
     /// The total of the wall clock's forward jumps in the last `within_ms`.
     #[must_use]
     pub fn forward_ms(&self, within_ms: i64) -> i64 {
-        let (now_ms, setting) = self.read();
-        setting.jumps.forward_ms(now_ms, within_ms)
+        let (now_ms, state) = self.read();
+        state.jumps.forward_ms(now_ms, within_ms)
     }
 
     /// The total of the wall clock's forward jumps since it showed `then_ms`.
@@ -154,24 +154,24 @@ impl Clock {
 
     /// The timestamp before which data is older than `age_ms`, corrected for forward jumps.
     #[must_use]
-    pub fn ago_ms(&self, age_ms: i64) -> i64 {
-        let (now_ms, setting) = self.read();
-        now_ms.saturating_sub(age_ms).saturating_sub(setting.jumps.forward_ms(now_ms, age_ms))
+    pub fn expiry_cutoff_ms(&self, age_ms: i64) -> i64 {
+        let (now_ms, state) = self.read();
+        now_ms.saturating_sub(age_ms).saturating_sub(state.jumps.forward_ms(now_ms, age_ms))
     }
 
     /// The ranges of timestamps that are older than `age_ms`. Use this instead of [`Clock::expiry_cutoff_ms`] for
     /// timestamps from other programs, which may have read the system clock while it was not set.
     #[must_use]
-    pub fn older(&self, age_ms: i64) -> Vec<Range<i64>> {
-        let end_ms = self.ago_ms(age_ms);
-        let (now_ms, setting) = self.read();
-        setting.wrong_dates.older(end_ms, now_ms, age_ms)
+    pub fn expired_ranges(&self, age_ms: i64) -> Vec<Range<i64>> {
+        let end_ms = self.expiry_cutoff_ms(age_ms);
+        let (now_ms, state) = self.read();
+        state.wrong_dates.expired_ranges(end_ms, now_ms, age_ms)
     }
 
     /// Advances a manual clock by `ms`. Has no effect on the system clock.
     pub fn advance(&self, ms: i64) {
-        if let Source::Manual { wall_ms, running_ms } = &self.0.source {
-            let _setting = self.setting();
+        if let TimeSource::Manual { wall_ms, running_ms } = &self.0.source {
+            let _state = self.state();
             wall_ms.fetch_add(ms, Ordering::Relaxed);
             running_ms.fetch_add(ms, Ordering::Relaxed);
         }
@@ -179,7 +179,7 @@ impl Clock {
 
     /// Makes a manual clock's wall time jump by `ms` (backward if negative), without advancing its monotonic time.
     pub fn jump(&self, ms: i64) {
-        if let Source::Manual { wall_ms, .. } = &self.0.source {
+        if let TimeSource::Manual { wall_ms, .. } = &self.0.source {
             wall_ms.fetch_add(ms, Ordering::Relaxed);
         }
         // Record the jump now, or an immediate jump back would hide it.
@@ -188,16 +188,17 @@ impl Clock {
 
     /// Saves a checkpoint in the data directory whenever the clock has jumped or `activity_file` has changed, until
     /// `stop` is cancelled.
-    pub async fn keep(self, data: PathBuf, busy: PathBuf, stop: CancellationToken) {
-        let changed = || fs::metadata(&busy).and_then(|file| file.modified()).ok();
-        let (mut seen, mut noted_ms) = (None, i64::MIN);
+    pub async fn run_checkpoints(self, data: PathBuf, activity_file: PathBuf, stop: CancellationToken) {
+        let modified_time = || fs::metadata(&activity_file).and_then(|file| file.modified()).ok();
+        let (mut last_modified, mut saved_ms) = (None, i64::MIN);
         loop {
-            let is_last = stop.run_until_cancelled(tokio::time::sleep(LOOK)).await.is_none();
-            let is_due = self.running_ms().saturating_sub(noted_ms) >= NOTE_MS && changed() != seen;
-            if is_last || is_due || !self.read().1.is_noted {
-                (seen, noted_ms) = (changed(), self.running_ms());
+            let is_last = stop.run_until_cancelled(tokio::time::sleep(CHECKPOINT_POLL_INTERVAL)).await.is_none();
+            let is_due = self.running_ms().saturating_sub(saved_ms) >= CHECKPOINT_INTERVAL_MS
+                && modified_time() != last_modified;
+            if is_last || is_due || !self.read().1.is_saved {
+                (last_modified, saved_ms) = (modified_time(), self.running_ms());
                 let (clock, data) = (self.clone(), data.clone());
-                if let Ok(Err(error)) = tokio::task::spawn_blocking(move || clock.note(&data)).await {
+                if let Ok(Err(error)) = tokio::task::spawn_blocking(move || clock.save_checkpoint(&data)).await {
                     tracing::warn!(%error, "{FILE_NAME} could not be written, trying again later");
                 }
             }
@@ -207,21 +208,21 @@ impl Clock {
         }
     }
 
-    fn note(&self, data: &Path) -> io::Result<()> {
-        let (time_ms, mut setting) = self.read();
-        setting.is_noted = true;
-        let note = Note { time_ms, jumps: setting.jumps.clone(), wrong_dates: setting.wrong_dates.clone() };
-        drop(setting);
-        let unfinished = data.join(FILE_NAME).with_extension("tmp");
-        let mut file = File::create(&unfinished)?;
-        file.write_all(&serde_json::to_vec(&note)?)?;
+    fn save_checkpoint(&self, data: &Path) -> io::Result<()> {
+        let (time_ms, mut state) = self.read();
+        state.is_saved = true;
+        let checkpoint = ClockFile { time_ms, jumps: state.jumps.clone(), wrong_dates: state.wrong_dates.clone() };
+        drop(state);
+        let temp_path = data.join(FILE_NAME).with_extension("tmp");
+        let mut file = File::create(&temp_path)?;
+        file.write_all(&serde_json::to_vec(&checkpoint)?)?;
         file.sync_data()?;
-        fs::rename(&unfinished, data.join(FILE_NAME))
+        fs::rename(&temp_path, data.join(FILE_NAME))
     }
 }
 
-impl Source {
-    fn read(&self) -> Reading {
+impl TimeSource {
+    fn read(&self) -> SystemClockReading {
         loop {
             let running_ms = self.running_ms();
             let shown_ms = match self {
@@ -229,8 +230,8 @@ impl Source {
                 Self::Manual { wall_ms, .. } => wall_ms.load(Ordering::Relaxed),
             };
             // Retry if the thread was preempted between the two reads, since that would look like a jump.
-            if self.running_ms() - running_ms < JUMP_MS / 10 {
-                return Reading { shown_ms, running_ms };
+            if self.running_ms() - running_ms < JUMP_THRESHOLD_MS / 10 {
+                return SystemClockReading { shown_ms, running_ms };
             }
         }
     }
@@ -250,7 +251,7 @@ fn system_ms() -> i64 {
     };
     let ms = i64::try_from(distance.as_millis()).map_or(i64::MAX, |ms| sign * ms);
     #[cfg(debug_assertions)]
-    let ms = ms.saturating_add(crate::base::fault_points::clock_ms());
+    let ms = ms.saturating_add(crate::base::fault_points::clock_offset_ms());
     ms
 }
 
@@ -260,7 +261,8 @@ fn is_confirmed(ms: i64) -> bool {
     let seconds = fs::read_to_string("/sys/class/rtc/rtc0/since_epoch");
     let seconds: Option<i64> = seconds.ok().and_then(|text| text.trim().parse().ok());
     Path::new("/run/systemd/timesync/synchronized").exists()
-        || seconds.is_some_and(|seconds| seconds.saturating_mul(1_000).abs_diff(ms) < NOTE_MS.unsigned_abs())
+        || seconds
+            .is_some_and(|seconds| seconds.saturating_mul(1_000).abs_diff(ms) < CHECKPOINT_INTERVAL_MS.unsigned_abs())
 }
 
 #[cfg(test)]
@@ -272,7 +274,7 @@ mod tests {
     const YEAR: i64 = 365 * DAY;
 
     #[test]
-    fn clones_of_a_manual_clock_share_its_times() {
+    fn manual_clock_clones_share_time() {
         let clock = Clock::manual(1_000);
         let clone = clock.clone();
         clock.advance(500);
@@ -282,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn the_system_clock_runs_and_cannot_be_moved() {
+    fn system_clock_cannot_be_advanced() {
         let clock = Clock::system();
         let before = clock.now_ms();
         assert!(before >= RELEASE_MS);
@@ -292,30 +294,30 @@ mod tests {
     }
 
     #[test]
-    fn a_jump_makes_nothing_older() {
+    fn jump_does_not_expire_data() {
         let clock = Clock::manual(50 * YEAR);
-        assert_eq!(clock.ago_ms(DAY), 50 * YEAR - DAY);
+        assert_eq!(clock.expiry_cutoff_ms(DAY), 50 * YEAR - DAY);
         clock.jump(3 * YEAR);
         clock.advance(DAY - 1);
         assert_eq!(clock.forward_ms(DAY), 3 * YEAR);
-        assert_eq!(clock.ago_ms(DAY), 50 * YEAR - 1);
+        assert_eq!(clock.expiry_cutoff_ms(DAY), 50 * YEAR - 1);
         clock.advance(1);
-        assert_eq!(clock.ago_ms(DAY), 53 * YEAR, "everything from before the jump has expired");
+        assert_eq!(clock.expiry_cutoff_ms(DAY), 53 * YEAR, "everything from before the jump has expired");
         clock.jump(-2 * YEAR);
-        assert_eq!(clock.ago_ms(DAY), 51 * YEAR, "new data has not expired");
+        assert_eq!(clock.expiry_cutoff_ms(DAY), 51 * YEAR, "new data has not expired");
     }
 
     #[test]
-    fn what_was_written_down_is_read_again_and_what_is_broken_is_not() {
+    fn checkpoint_is_restored_unless_corrupt() {
         let data = tempfile::tempdir().unwrap();
         let clock = Clock::manual(60 * YEAR);
         clock.jump(YEAR);
-        assert!(!clock.setting().is_noted);
-        clock.note(data.path()).unwrap();
-        assert!(clock.setting().is_noted);
-        let next = Clock::of(data.path());
-        assert_eq!(next.setting().jumps, clock.setting().jumps);
+        assert!(!clock.state().is_saved);
+        clock.save_checkpoint(data.path()).unwrap();
+        assert!(clock.state().is_saved);
+        let next = Clock::for_data_dir(data.path());
+        assert_eq!(next.state().jumps, clock.state().jumps);
         fs::write(data.path().join(FILE_NAME), "{").unwrap();
-        assert_eq!(Clock::of(data.path()).setting().jumps, Jumps::default());
+        assert_eq!(Clock::for_data_dir(data.path()).state().jumps, ClockJumps::default());
     }
 }

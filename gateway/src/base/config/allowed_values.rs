@@ -12,7 +12,7 @@ use crate::base::outgoing_connections::Networks;
 
 /// The values that a key accepts.
 #[derive(Debug)]
-pub(super) enum Kind {
+pub(super) enum ValueRule {
     /// A whole number.
     Number(RangeInclusive<u64>),
     /// An IP address and a port, or `off`.
@@ -37,7 +37,7 @@ pub(super) enum Kind {
 
 /// Where a value comes from. Values from the environment are always strings.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Medium {
+pub(super) enum ConfigSource {
     File,
     Environment,
 }
@@ -48,133 +48,133 @@ const GIB: u64 = 1_024 * MIB;
 
 /// All keys. Byte ranges end where a larger value would no longer limit anything on a gateway with a few gigabytes of
 /// memory.
-pub(super) const KEYS: &[(&str, Kind)] = &[
-    ("http.addr", Kind::Address),
-    ("http.https_addr", Kind::Address),
-    ("http.tls_cert", Kind::Path),
-    ("http.tls_key", Kind::Path),
-    ("http.allow_plain", Kind::Flag),
-    ("http.public_url", Kind::Url),
-    ("http.cors_origins", Kind::Origins),
-    ("mqtt.addr", Kind::Address),
-    ("mqtt.mqtts_addr", Kind::Address),
-    ("mqtt.allow_plain", Kind::Flag),
-    ("mqtt.client_ca", Kind::Path),
-    ("mqtt.client_tenant", Kind::Tenant),
-    ("limits.profile", Kind::Choice(&["standard", "small"])),
-    ("limits.body_bytes", Kind::Number(1..=256 * MIB)),
-    ("limits.bulk_bytes", Kind::Number(1..=256 * MIB)),
-    ("limits.binary_bytes", Kind::Number(1..=GIB)),
-    ("limits.frame_bytes", Kind::Number(256..=64 * MIB)),
+pub(super) const KEYS: &[(&str, ValueRule)] = &[
+    ("http.addr", ValueRule::Address),
+    ("http.https_addr", ValueRule::Address),
+    ("http.tls_cert", ValueRule::Path),
+    ("http.tls_key", ValueRule::Path),
+    ("http.allow_plain", ValueRule::Flag),
+    ("http.public_url", ValueRule::Url),
+    ("http.cors_origins", ValueRule::Origins),
+    ("mqtt.addr", ValueRule::Address),
+    ("mqtt.mqtts_addr", ValueRule::Address),
+    ("mqtt.allow_plain", ValueRule::Flag),
+    ("mqtt.client_ca", ValueRule::Path),
+    ("mqtt.client_tenant", ValueRule::Tenant),
+    ("limits.profile", ValueRule::Choice(&["standard", "small"])),
+    ("limits.body_bytes", ValueRule::Number(1..=256 * MIB)),
+    ("limits.bulk_bytes", ValueRule::Number(1..=256 * MIB)),
+    ("limits.binary_bytes", ValueRule::Number(1..=GIB)),
+    ("limits.frame_bytes", ValueRule::Number(256..=64 * MIB)),
     // serde_json stops at 128 levels.
-    ("limits.fan_out_messages", Kind::Number(1..=10_000_000)),
-    ("limits.fan_out_bytes", Kind::Number(1_024..=268_435_456)),
-    ("limits.json_depth", Kind::Number(1..=127)),
-    ("limits.bulk_count", Kind::Number(1..=1_000_000)),
-    ("limits.connections", Kind::Number(1..=1_000_000)),
-    ("limits.objects_per_tenant", Kind::Number(1..=10_000_000)),
-    ("limits.links_per_tenant", Kind::Number(1..=100_000_000)),
-    ("limits.children_per_object", Kind::Number(1..=1_000_000)),
-    ("limits.ancestors", Kind::Number(1..=100_000)),
-    ("limits.external_ids_per_object", Kind::Number(1..=10_000)),
-    ("limits.tenants", Kind::Number(1..=10_000)),
-    ("limits.users_per_tenant", Kind::Number(1..=10_000)),
-    ("limits.subscriptions_per_tenant", Kind::Number(1..=1_000_000)),
-    ("limits.topics_per_tenant", Kind::Number(1..=1_000_000)),
-    ("limits.consumers_per_topic", Kind::Number(1..=10_000)),
-    ("limits.clients_per_consumer", Kind::Number(1..=1_000)),
-    ("limits.push_consumers", Kind::Number(1..=10_000)),
-    ("limits.admission", Kind::Number(1..=1_000_000)),
-    ("limits.request_seconds", Kind::Number(1..=3_600)),
-    ("limits.unsent_bytes", Kind::Number(MIB..=GIB)),
-    ("limits.answer_bytes_per_second", Kind::Number(1..=MIB)),
-    ("backlog.quota_bytes", Kind::Number(1..=1_024 * GIB)),
-    ("backlog.ttl_seconds", Kind::Number(1..=1_000_000_000)),
-    ("backlog.tail_bytes", Kind::Number(0..=GIB)),
-    ("backlog.volatile_bytes", Kind::Number(1..=GIB)),
-    ("consumer.window", Kind::Number(1..=10_000)),
-    ("consumer.idle_seconds", Kind::Number(1..=86_400)),
-    ("consumer.dead_seconds", Kind::Number(1..=3_600)),
-    ("push.allowed_networks", Kind::Networks),
-    ("push.allow_plain", Kind::Flag),
-    ("push.ca", Kind::Path),
-    ("push.connections_per_endpoint", Kind::Number(1..=1_000)),
-    ("push.timeout_seconds", Kind::Number(1..=600)),
-    ("push.retry_seconds", Kind::Number(1..=86_400)),
-    ("plugins.builtin_dir", Kind::Path),
-    ("plugins.compiled_dir", Kind::Path),
-    ("plugins.engine", Kind::Choice(&["auto", "cranelift", "pulley"])),
-    ("plugins.memory_bytes", Kind::Number(64 * KIB..=GIB)),
-    ("plugins.script_memory_bytes", Kind::Number(64 * KIB..=GIB)),
-    ("plugins.stack_bytes", Kind::Number(16 * KIB..=8 * MIB)),
-    ("plugins.call_ms", Kind::Number(1..=60_000)),
-    ("plugins.configure_ms", Kind::Number(1..=60_000)),
-    ("plugins.output_bytes", Kind::Number(1..=256 * MIB)),
-    ("plugins.copy_bytes", Kind::Number(1..=256 * MIB)),
-    ("plugins.instances", Kind::Number(1..=10_000)),
-    ("plugins.idle_seconds", Kind::Number(1..=86_400)),
-    ("plugins.max_bytes", Kind::Number(64 * KIB..=256 * MIB)),
-    ("plugins.max_instances", Kind::Number(1..=1_000)),
-    ("plugins.compile_seconds", Kind::Number(1..=3_600)),
-    ("plugins.compile_bytes", Kind::Number(64 * MIB..=64 * GIB)),
-    ("plugins.canary_messages", Kind::Number(1..=1_000_000)),
-    ("plugins.canary_fault_percent", Kind::Number(0..=100)),
-    ("plugins.versions_per_tenant", Kind::Number(1..=10_000)),
-    ("plugins.tenant_bytes", Kind::Number(1..=1_024 * GIB)),
-    ("plugins.retry_seconds", Kind::Number(1..=86_400)),
-    ("plugins.quarantine_faults", Kind::Number(1..=1_000_000)),
-    ("plugins.quarantine_seconds", Kind::Number(1..=86_400)),
-    ("dsh.streams", Kind::Number(1..=10_000)),
-    ("dsh.api_clients", Kind::Number(1..=10_000)),
-    ("dsh.messages_per_second", Kind::Number(1..=1_000_000)),
-    ("dsh.mqtts_port", Kind::Number(0..=65_535)),
-    ("dsh.stalled_seconds", Kind::Number(1..=3_600)),
-    ("dsh.record_bytes", Kind::Number(1_024..=16 * MIB)),
-    ("dsh.latest_bytes", Kind::Number(1_024..=16 * GIB)),
-    ("ngsi.auth", Kind::Choice(&["basic", "none"])),
-    ("ngsi.allow_open", Kind::Flag),
-    ("ngsi.tenants", Kind::Number(1..=100_000)),
-    ("ngsi.contexts", Kind::Path),
-    ("ngsi.fetch_contexts", Kind::Flag),
-    ("ngsi.mirror", Kind::Flag),
-    ("retention.measurements_days", Kind::Number(1..=36_500)),
-    ("retention.events_days", Kind::Number(1..=36_500)),
-    ("retention.alarms_days", Kind::Number(1..=36_500)),
-    ("retention.operations_days", Kind::Number(1..=36_500)),
-    ("retention.when_full", Kind::Choice(&["refuse", "delete-oldest"])),
-    ("store.max_bytes", Kind::Number(MIB..=1_024 * GIB)),
-    ("store.reserve_bytes", Kind::Number(0..=1_024 * GIB)),
+    ("limits.fan_out_messages", ValueRule::Number(1..=10_000_000)),
+    ("limits.fan_out_bytes", ValueRule::Number(1_024..=268_435_456)),
+    ("limits.json_depth", ValueRule::Number(1..=127)),
+    ("limits.bulk_count", ValueRule::Number(1..=1_000_000)),
+    ("limits.connections", ValueRule::Number(1..=1_000_000)),
+    ("limits.objects_per_tenant", ValueRule::Number(1..=10_000_000)),
+    ("limits.links_per_tenant", ValueRule::Number(1..=100_000_000)),
+    ("limits.children_per_object", ValueRule::Number(1..=1_000_000)),
+    ("limits.ancestors", ValueRule::Number(1..=100_000)),
+    ("limits.external_ids_per_object", ValueRule::Number(1..=10_000)),
+    ("limits.tenants", ValueRule::Number(1..=10_000)),
+    ("limits.users_per_tenant", ValueRule::Number(1..=10_000)),
+    ("limits.subscriptions_per_tenant", ValueRule::Number(1..=1_000_000)),
+    ("limits.topics_per_tenant", ValueRule::Number(1..=1_000_000)),
+    ("limits.consumers_per_topic", ValueRule::Number(1..=10_000)),
+    ("limits.clients_per_consumer", ValueRule::Number(1..=1_000)),
+    ("limits.push_consumers", ValueRule::Number(1..=10_000)),
+    ("limits.admission", ValueRule::Number(1..=1_000_000)),
+    ("limits.request_seconds", ValueRule::Number(1..=3_600)),
+    ("limits.unsent_bytes", ValueRule::Number(MIB..=GIB)),
+    ("limits.answer_bytes_per_second", ValueRule::Number(1..=MIB)),
+    ("backlog.quota_bytes", ValueRule::Number(1..=1_024 * GIB)),
+    ("backlog.ttl_seconds", ValueRule::Number(1..=1_000_000_000)),
+    ("backlog.tail_bytes", ValueRule::Number(0..=GIB)),
+    ("backlog.volatile_bytes", ValueRule::Number(1..=GIB)),
+    ("consumer.window", ValueRule::Number(1..=10_000)),
+    ("consumer.idle_seconds", ValueRule::Number(1..=86_400)),
+    ("consumer.dead_seconds", ValueRule::Number(1..=3_600)),
+    ("push.allowed_networks", ValueRule::Networks),
+    ("push.allow_plain", ValueRule::Flag),
+    ("push.ca", ValueRule::Path),
+    ("push.connections_per_endpoint", ValueRule::Number(1..=1_000)),
+    ("push.timeout_seconds", ValueRule::Number(1..=600)),
+    ("push.retry_seconds", ValueRule::Number(1..=86_400)),
+    ("plugins.builtin_dir", ValueRule::Path),
+    ("plugins.compiled_dir", ValueRule::Path),
+    ("plugins.engine", ValueRule::Choice(&["auto", "cranelift", "pulley"])),
+    ("plugins.memory_bytes", ValueRule::Number(64 * KIB..=GIB)),
+    ("plugins.script_memory_bytes", ValueRule::Number(64 * KIB..=GIB)),
+    ("plugins.stack_bytes", ValueRule::Number(16 * KIB..=8 * MIB)),
+    ("plugins.call_ms", ValueRule::Number(1..=60_000)),
+    ("plugins.configure_ms", ValueRule::Number(1..=60_000)),
+    ("plugins.output_bytes", ValueRule::Number(1..=256 * MIB)),
+    ("plugins.copy_bytes", ValueRule::Number(1..=256 * MIB)),
+    ("plugins.instances", ValueRule::Number(1..=10_000)),
+    ("plugins.idle_seconds", ValueRule::Number(1..=86_400)),
+    ("plugins.max_bytes", ValueRule::Number(64 * KIB..=256 * MIB)),
+    ("plugins.max_instances", ValueRule::Number(1..=1_000)),
+    ("plugins.compile_seconds", ValueRule::Number(1..=3_600)),
+    ("plugins.compile_bytes", ValueRule::Number(64 * MIB..=64 * GIB)),
+    ("plugins.canary_messages", ValueRule::Number(1..=1_000_000)),
+    ("plugins.canary_fault_percent", ValueRule::Number(0..=100)),
+    ("plugins.versions_per_tenant", ValueRule::Number(1..=10_000)),
+    ("plugins.tenant_bytes", ValueRule::Number(1..=1_024 * GIB)),
+    ("plugins.retry_seconds", ValueRule::Number(1..=86_400)),
+    ("plugins.quarantine_faults", ValueRule::Number(1..=1_000_000)),
+    ("plugins.quarantine_seconds", ValueRule::Number(1..=86_400)),
+    ("dsh.streams", ValueRule::Number(1..=10_000)),
+    ("dsh.api_clients", ValueRule::Number(1..=10_000)),
+    ("dsh.messages_per_second", ValueRule::Number(1..=1_000_000)),
+    ("dsh.mqtts_port", ValueRule::Number(0..=65_535)),
+    ("dsh.stalled_seconds", ValueRule::Number(1..=3_600)),
+    ("dsh.record_bytes", ValueRule::Number(1_024..=16 * MIB)),
+    ("dsh.latest_bytes", ValueRule::Number(1_024..=16 * GIB)),
+    ("ngsi.auth", ValueRule::Choice(&["basic", "none"])),
+    ("ngsi.allow_open", ValueRule::Flag),
+    ("ngsi.tenants", ValueRule::Number(1..=100_000)),
+    ("ngsi.contexts", ValueRule::Path),
+    ("ngsi.fetch_contexts", ValueRule::Flag),
+    ("ngsi.mirror", ValueRule::Flag),
+    ("retention.measurements_days", ValueRule::Number(1..=36_500)),
+    ("retention.events_days", ValueRule::Number(1..=36_500)),
+    ("retention.alarms_days", ValueRule::Number(1..=36_500)),
+    ("retention.operations_days", ValueRule::Number(1..=36_500)),
+    ("retention.when_full", ValueRule::Choice(&["refuse", "delete-oldest"])),
+    ("store.max_bytes", ValueRule::Number(MIB..=1_024 * GIB)),
+    ("store.reserve_bytes", ValueRule::Number(0..=1_024 * GIB)),
     // The write-ahead log always takes at least 4 MiB.
-    ("store.wal_bytes", Kind::Number(8 * MIB..=1_024 * GIB)),
-    ("store.read_seconds", Kind::Number(1..=3_600)),
-    ("store.cache_bytes", Kind::Number(64 * KIB..=GIB)),
+    ("store.wal_bytes", ValueRule::Number(8 * MIB..=1_024 * GIB)),
+    ("store.read_seconds", ValueRule::Number(1..=3_600)),
+    ("store.cache_bytes", ValueRule::Number(64 * KIB..=GIB)),
     // The writer counts as stuck after 10 s.
-    ("store.max_commit_delay_ms", Kind::Number(0..=5_000)),
-    ("store.durability", Kind::Choice(&["commit", "second"])),
-    ("store.backup_before_upgrade", Kind::Flag),
-    ("store.recover_at_start", Kind::Flag),
-    ("metrics.public", Kind::Flag),
-    ("metrics.topics", Kind::Number(0..=1_000_000)),
-    ("metrics.consumers", Kind::Number(0..=1_000_000)),
-    ("log.filter", Kind::Filter),
-    ("log.format", Kind::Choice(&["text", "json"])),
+    ("store.max_commit_delay_ms", ValueRule::Number(0..=5_000)),
+    ("store.durability", ValueRule::Choice(&["commit", "second"])),
+    ("store.backup_before_upgrade", ValueRule::Flag),
+    ("store.recover_at_start", ValueRule::Flag),
+    ("metrics.public", ValueRule::Flag),
+    ("metrics.topics", ValueRule::Number(0..=1_000_000)),
+    ("metrics.consumers", ValueRule::Number(0..=1_000_000)),
+    ("log.filter", ValueRule::Filter),
+    ("log.format", ValueRule::Choice(&["text", "json"])),
 ];
 
 /// The rule for a key, or `None` if the key is unknown.
-pub(super) fn kind(key: &str) -> Option<&'static Kind> {
+pub(super) fn rule_for(key: &str) -> Option<&'static ValueRule> {
     KEYS.iter().find(|(known, _)| *known == key).map(|(_, kind)| kind)
 }
 
 /// The range of a numeric key, for code that accepts the same setting from another source.
-pub(crate) fn range(key: &str) -> RangeInclusive<u64> {
-    match kind(key) {
-        Some(Kind::Number(range)) => range.clone(),
+pub(crate) fn allowed_range(key: &str) -> RangeInclusive<u64> {
+    match rule_for(key) {
+        Some(ValueRule::Number(range)) => range.clone(),
         _ => unreachable!("{key} is not a number"),
     }
 }
 
 /// The known key that is most similar to `key`, compared with and without its section.
-pub(super) fn nearest(key: &str) -> &'static str {
+pub(super) fn nearest_key(key: &str) -> &'static str {
     let distance = |known: &str| {
         let name = known.split_once('.').map_or(known, |(_, name)| name);
         strsim::damerau_levenshtein(key, known).min(strsim::damerau_levenshtein(key, name))
@@ -182,30 +182,30 @@ pub(super) fn nearest(key: &str) -> &'static str {
     KEYS.iter().map(|(known, _)| *known).min_by_key(|known| distance(known)).expect("invariant: there are keys")
 }
 
-impl Kind {
+impl ValueRule {
     /// Whether the value is a list: a comma-separated string or, in a file, an array.
     pub(super) fn is_list(&self) -> bool {
         matches!(self, Self::Origins | Self::Networks | Self::Filter)
     }
 
     /// Whether `value` has the right type and is in range.
-    pub(super) fn accepts(&self, value: &Value, medium: Medium) -> bool {
+    pub(super) fn accepts(&self, value: &Value, source: ConfigSource) -> bool {
         match (self, &value.kind) {
             (Self::Number(range), ValueKind::I64(number)) => {
                 u64::try_from(*number).is_ok_and(|number| range.contains(&number))
             }
-            (Self::Number(range), ValueKind::String(text)) if medium == Medium::Environment => {
+            (Self::Number(range), ValueKind::String(text)) if source == ConfigSource::Environment => {
                 text.parse().is_ok_and(|number| range.contains(&number))
             }
             (Self::Address, ValueKind::String(text)) => text.parse::<ListenAddr>().is_ok(),
             (Self::Flag, ValueKind::Boolean(_)) => true,
-            (Self::Flag, ValueKind::String(text)) if medium == Medium::Environment => {
+            (Self::Flag, ValueKind::String(text)) if source == ConfigSource::Environment => {
                 matches!(text.as_str(), "true" | "false")
             }
             // Without a filter, nothing at all would be logged.
             (Self::Filter, ValueKind::Array(items)) if items.is_empty() => false,
             (_, ValueKind::Array(items)) if self.is_list() => {
-                items.iter().all(|item| matches!(item.kind, ValueKind::String(_)) && self.accepts(item, medium))
+                items.iter().all(|item| matches!(item.kind, ValueKind::String(_)) && self.accepts(item, source))
             }
             (Self::Url, ValueKind::String(text)) => is_url(text),
             (Self::Origins, ValueKind::String(text)) => text.split(',').all(|origin| is_origin(origin.trim())),
@@ -221,7 +221,7 @@ impl Kind {
     }
 }
 
-impl fmt::Display for Kind {
+impl fmt::Display for ValueRule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Number(range) => write!(f, "a whole number from {} to {}", range.start(), range.end()),

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use ::config::{Config as Merged, Environment, File as FileSource, FileFormat, Map, Source, Value, ValueKind};
 
 use super::Config;
-use super::allowed_values::{KEYS, Kind, Medium, kind, nearest};
-use crate::base::text::decode;
+use super::allowed_values::{ConfigSource, KEYS, ValueRule, nearest_key, rule_for};
+use crate::base::text_encoding::decode;
 
 /// Maximum size of the configuration file.
 const MAX_FILE_BYTES: u64 = 1_024 * 1_024;
@@ -47,7 +47,7 @@ pub enum ConfigError {
     },
     /// The key does not exist, but what it describes can be set another way.
     #[error("{origin}: there is no key {key:?}; {elsewhere}")]
-    Elsewhere {
+    MisplacedKey {
         /// The file or the variable.
         origin: String,
         /// The key as it was written.
@@ -90,30 +90,34 @@ impl Config {
             };
             let mut values = Vec::new();
             flatten("", source.collect().map_err(syntax)?, &mut values);
-            let beside = paths_beside(path, &values).into_iter().map(|(key, path)| (key, Some(path)));
-            let replaced: Vec<_> = beside.chain(values.iter().filter_map(joined_list)).collect();
-            check(values, Medium::File, |_| origin.clone())?;
+            let resolved = resolve_relative_paths(path, &values).into_iter().map(|(key, path)| (key, Some(path)));
+            let replaced: Vec<_> = resolved.chain(values.iter().filter_map(join_list)).collect();
+            validate(values, ConfigSource::File, |_| origin.clone())?;
             builder = builder.add_source(source);
             for (key, found) in replaced {
-                let found = Merged::builder().set_override(key, found).map_err(merge)?;
-                builder = builder.add_source(found.build().map_err(merge)?);
+                let found = Merged::builder().set_override(key, found).map_err(merge_error)?;
+                builder = builder.add_source(found.build().map_err(merge_error)?);
             }
         }
         let source = Environment::with_prefix("TIDEGATE")
             .prefix_separator("_")
             .separator(SEPARATOR)
-            .source(Some(variables(env)?));
-        check(source.collect().map_err(merge)?.into_iter().collect(), Medium::Environment, variable)?;
-        let set = builder.add_source(source).build().map_err(merge)?;
-        let defaults = Self::of(set.get("limits.profile").unwrap_or_default());
-        let defaults = Merged::try_from(&defaults).map_err(merge)?;
-        let merged = Merged::builder().add_source(defaults).add_source(set).build().map_err(merge)?;
-        merged.try_deserialize().map_err(merge)
+            .source(Some(config_variables(env)?));
+        validate(
+            source.collect().map_err(merge_error)?.into_iter().collect(),
+            ConfigSource::Environment,
+            variable_origin,
+        )?;
+        let explicit = builder.add_source(source).build().map_err(merge_error)?;
+        let defaults = Self::for_profile(explicit.get("limits.profile").unwrap_or_default());
+        let defaults = Merged::try_from(&defaults).map_err(merge_error)?;
+        let merged = Merged::builder().add_source(defaults).add_source(explicit).build().map_err(merge_error)?;
+        merged.try_deserialize().map_err(merge_error)
     }
 }
 
 /// Converts a list to the comma-separated string that the environment uses. An empty list leaves the key unset.
-fn joined_list((key, value): &(String, Value)) -> Option<(String, Option<String>)> {
+fn join_list((key, value): &(String, Value)) -> Option<(String, Option<String>)> {
     let ValueKind::Array(items) = &value.kind else { return None };
     let items: Vec<_> = items.iter().map(Value::to_string).collect();
     Some((key.clone(), (!items.is_empty()).then(|| items.join(","))))
@@ -121,20 +125,21 @@ fn joined_list((key, value): &(String, Value)) -> Option<(String, Option<String>
 
 /// Resolves relative paths against the directory of the configuration file, if they exist there but not in the working
 /// directory.
-fn paths_beside(file: &Path, values: &[(String, Value)]) -> Vec<(String, String)> {
-    let folder = file.parent().unwrap_or(Path::new(""));
-    let beside = |(key, value): &(String, Value)| {
+fn resolve_relative_paths(file: &Path, values: &[(String, Value)]) -> Vec<(String, String)> {
+    let directory = file.parent().unwrap_or(Path::new(""));
+    let resolve = |(key, value): &(String, Value)| {
         let ValueKind::String(text) = &value.kind else { return None };
         let path = Path::new(text);
-        let found: PathBuf = folder.join(path);
-        let counts = matches!(kind(key), Some(Kind::Path)) && path.is_relative() && !path.exists() && found.exists();
-        counts.then(|| Some((key.clone(), found.into_os_string().into_string().ok()?))).flatten()
+        let found: PathBuf = directory.join(path);
+        let applies =
+            matches!(rule_for(key), Some(ValueRule::Path)) && path.is_relative() && !path.exists() && found.exists();
+        applies.then(|| Some((key.clone(), found.into_os_string().into_string().ok()?))).flatten()
     };
-    values.iter().filter_map(beside).collect()
+    values.iter().filter_map(resolve).collect()
 }
 
 #[allow(clippy::needless_pass_by_value, reason = "the signature that map_err needs")]
-fn merge(error: ::config::ConfigError) -> ConfigError {
+fn merge_error(error: ::config::ConfigError) -> ConfigError {
     ConfigError::Merge(error.to_string())
 }
 
@@ -149,7 +154,7 @@ fn read(path: &Path, origin: &str) -> Result<String, ConfigError> {
 }
 
 /// Selects the environment variables that are configuration keys.
-fn variables(env: impl Iterator<Item = (String, String)>) -> Result<Map<String, String>, ConfigError> {
+fn config_variables(env: impl Iterator<Item = (String, String)>) -> Result<Map<String, String>, ConfigError> {
     let mut variables = Map::new();
     for (name, value) in env {
         let Some(rest) = name.strip_prefix(PREFIX) else {
@@ -172,7 +177,7 @@ fn variable_name(key: &str) -> String {
     format!("{PREFIX}{}", key.replace('.', SEPARATOR).to_uppercase())
 }
 
-fn variable(key: &str) -> String {
+fn variable_origin(key: &str) -> String {
     format!("the environment variable {}", variable_name(key))
 }
 
@@ -194,29 +199,33 @@ fn is_section(name: &str) -> bool {
 }
 
 /// Fails on the first invalid value. `origin` describes where a key was set.
-fn check(mut values: Vec<(String, Value)>, medium: Medium, origin: impl Fn(&str) -> String) -> Result<(), ConfigError> {
+fn validate(
+    mut values: Vec<(String, Value)>,
+    source: ConfigSource,
+    origin: impl Fn(&str) -> String,
+) -> Result<(), ConfigError> {
     values.sort_by(|(a, _), (b, _)| a.cmp(b));
     for (key, value) in values {
-        let expected = match kind(&key) {
-            Some(kind) if kind.accepts(&value, medium) => continue,
+        let expected = match rule_for(&key) {
+            Some(kind) if kind.accepts(&value, source) => continue,
             Some(kind) => kind.to_string(),
             None if is_section(&key) => "a section".to_owned(),
             None => {
                 let origin = origin(&key);
-                if let Some(elsewhere) = elsewhere(&key) {
-                    return Err(ConfigError::Elsewhere { origin, key, elsewhere });
+                if let Some(elsewhere) = misplaced_key_hint(&key) {
+                    return Err(ConfigError::MisplacedKey { origin, key, elsewhere });
                 }
-                let nearest = nearest(&key).to_owned();
+                let nearest = nearest_key(&key).to_owned();
                 return Err(ConfigError::UnknownKey { origin, key, nearest });
             }
         };
-        let found = match (kind(&key), &value.kind) {
+        let found = match (rule_for(&key), &value.kind) {
             (Some(kind), ValueKind::Array(items)) if kind.is_list() => {
-                let is_wrong = |item: &&Value| matches!(item.kind, ValueKind::Array(_)) || !kind.accepts(item, medium);
+                let is_wrong = |item: &&Value| matches!(item.kind, ValueKind::Array(_)) || !kind.accepts(item, source);
                 let wrong = items.iter().find(is_wrong);
-                wrong.map_or_else(|| "an empty list".to_owned(), |item| format!("a list with {}", found(item)))
+                wrong.map_or_else(|| "an empty list".to_owned(), |item| format!("a list with {}", describe_value(item)))
             }
-            _ => found(&value),
+            _ => describe_value(&value),
         };
         return Err(ConfigError::Value { origin: origin(&key), key, expected, found });
     }
@@ -224,8 +233,8 @@ fn check(mut values: Vec<(String, Value)>, medium: Medium, origin: impl Fn(&str)
 }
 
 /// A hint for an unknown key that users are likely to try, saying where the setting really is.
-fn elsewhere(key: &str) -> Option<&'static str> {
-    if key.split_once('.').is_some_and(|(section, rest)| is_section(section) && kind(rest).is_some()) {
+fn misplaced_key_hint(key: &str) -> Option<&'static str> {
+    if key.split_once('.').is_some_and(|(section, rest)| is_section(section) && rule_for(rest).is_some()) {
         return Some("a line belongs to the [section] above it, so write SECTION.KEY as KEY below [SECTION]");
     }
     let name = key.rsplit('.').next().unwrap_or(key).to_lowercase().replace(['-', '_'], "");
@@ -239,7 +248,7 @@ fn elsewhere(key: &str) -> Option<&'static str> {
     }
 }
 
-fn found(value: &Value) -> String {
+fn describe_value(value: &Value) -> String {
     match &value.kind {
         ValueKind::String(text) => format!("{:?}", text.chars().take(64).collect::<String>()),
         ValueKind::Table(_) => "a section".to_owned(),
@@ -286,14 +295,14 @@ mod tests {
     }
 
     #[test]
-    fn nothing_given_is_the_defaults() {
+    fn empty_sources_give_the_defaults() {
         assert_eq!(from_env(&[]).unwrap(), Config::default());
         assert_eq!(from_file("").unwrap(), Config::default());
         assert_eq!(from_file("[limits]").unwrap(), Config::default());
     }
 
     #[test]
-    fn the_environment_wins_over_the_file_and_the_file_over_the_defaults() {
+    fn environment_overrides_file_and_file_overrides_defaults() {
         let text = r#"
             [http]
             public_url = "https://gateway.example"
@@ -312,15 +321,15 @@ mod tests {
         assert_eq!(config.limits.body_bytes, 2_000);
         assert_eq!(config.limits.bulk_count, 20);
         assert_eq!(config.limits.frame_bytes, Config::default().limits.frame_bytes);
-        assert_eq!(config.http.addr.at(), Some("[::1]:0".parse().unwrap()));
+        assert_eq!(config.http.addr.socket_addr(), Some("[::1]:0".parse().unwrap()));
         assert_eq!(config.http.public_url.as_deref(), Some("https://gateway.example"));
         assert_eq!(config.log.format, LogFormat::Json);
         assert_eq!(config.plugins.builtin_dir.as_deref(), Some(Path::new("42")));
     }
 
     #[test]
-    fn the_profile_changes_defaults_and_nothing_that_is_set() {
-        let small = Config::of(Profile::Small);
+    fn profile_changes_only_defaults() {
+        let small = Config::for_profile(Profile::Small);
         assert_eq!(from_env(&[("TIDEGATE_LIMITS__PROFILE", "small")]).unwrap(), small);
         let text = "[limits]\nprofile = \"small\"\nbulk_bytes = 5";
         let config = from_both(text, &[("TIDEGATE_STORE__CACHE_BYTES", "8192000")]).unwrap();
@@ -333,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn variables_of_others_are_left_alone() {
+    fn unrelated_variables_are_ignored() {
         let others = [
             ("TIDEGATE_ADMIN_PASSWORD", "secret"),
             ("TIDEGATE_URL", "http://localhost:8080"),
@@ -348,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_key_is_named_with_its_place_and_the_nearest_known_one() {
+    fn unknown_key_error_names_origin_and_nearest_key() {
         for (text, key, nearest) in [
             ("[limits]\nbody_byte = 5", "limits.body_byte", "limits.body_bytes"),
             ("[limit]\nbody_bytes = 5", "limit.body_bytes", "limits.body_bytes"),
@@ -376,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn a_variable_with_one_underscore_too_few_is_not_ignored() {
+    fn variable_with_a_missing_underscore_is_rejected() {
         assert_eq!(
             env_error("TIDEGATE_LIMITS_BODY_BYTES", "5"),
             "the environment: there is no key \"TIDEGATE_LIMITS_BODY_BYTES\"; did you mean \"TIDEGATE_LIMITS__BODY_BYTES\"?"
@@ -384,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_of_the_wrong_type_is_named_with_what_is_accepted() {
+    fn wrong_type_error_names_accepted_values() {
         for (text, end) in [
             ("[consumer]\nwindow = \"5\"", "consumer.window must be a whole number from 1 to 10000, not \"5\""),
             ("[consumer]\nwindow = 5.0", "consumer.window must be a whole number from 1 to 10000, not 5.0"),
@@ -423,7 +432,7 @@ mod tests {
     }
 
     #[test]
-    fn urls_are_a_scheme_and_a_host_and_perhaps_a_path() {
+    fn urls_are_validated() {
         for good in ["http://a", "https://gateway.example:8443", "http://[::1]:8080", "http://a/", "https://a/edge1"] {
             assert_eq!(
                 from_env(&[("TIDEGATE_HTTP__PUBLIC_URL", good)]).unwrap().http.public_url.as_deref(),
@@ -439,26 +448,26 @@ mod tests {
     }
 
     #[test]
-    fn listeners_can_be_off_and_flags_set_by_both_media() {
+    fn listeners_and_flags_work_in_file_and_environment() {
         let config = from_file("[http]\naddr = \"off\"\nhttps_addr = \"0.0.0.0:8443\"\nallow_plain = true").unwrap();
-        assert_eq!((config.http.addr.at(), config.http.allow_plain), (None, true));
-        assert_eq!(config.http.https_addr.at(), Some("0.0.0.0:8443".parse().unwrap()));
+        assert_eq!((config.http.addr.socket_addr(), config.http.allow_plain), (None, true));
+        assert_eq!(config.http.https_addr.socket_addr(), Some("0.0.0.0:8443".parse().unwrap()));
         let config = from_env(&[("TIDEGATE_HTTP__ADDR", "off"), ("TIDEGATE_HTTP__ALLOW_PLAIN", "true")]).unwrap();
-        assert_eq!((config.http.addr.at(), config.http.allow_plain), (None, true));
+        assert_eq!((config.http.addr.socket_addr(), config.http.allow_plain), (None, true));
         assert!(env_error("TIDEGATE_HTTP__ALLOW_PLAIN", "1").contains("must be true or false"));
     }
 
     #[test]
-    fn paths_in_the_file_may_begin_at_its_folder() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("tidegate.toml");
-        std::fs::write(folder.path().join("cert.pem"), "").unwrap();
+    fn paths_can_be_relative_to_the_file() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("tidegate.toml");
+        std::fs::write(directory.path().join("cert.pem"), "").unwrap();
         // The working directory of the tests also contains a `Cargo.toml`.
-        std::fs::write(folder.path().join("Cargo.toml"), "").unwrap();
+        std::fs::write(directory.path().join("Cargo.toml"), "").unwrap();
         let text = "\u{feff}[http]\ntls_cert = \"cert.pem\"\ntls_key = \"none.pem\"\n[push]\nca = \"Cargo.toml\"";
         std::fs::write(&file, text).unwrap();
         let config = Config::load(Some(&file), pairs(&[])).unwrap();
-        assert_eq!(config.http.tls_cert, Some(folder.path().join("cert.pem")));
+        assert_eq!(config.http.tls_cert, Some(directory.path().join("cert.pem")));
         assert_eq!(config.http.tls_key.as_deref(), Some(Path::new("none.pem")));
         assert_eq!(config.push.ca.as_deref(), Some(Path::new("Cargo.toml")), "the working directory comes first");
         let env = [("TIDEGATE_HTTP__TLS_CERT", "other.pem")];
@@ -469,7 +478,7 @@ mod tests {
     }
 
     #[test]
-    fn origins_are_a_list_without_paths_and_wildcards() {
+    fn origins_reject_paths_and_wildcards() {
         let http = from_env(&[("TIDEGATE_HTTP__CORS_ORIGINS", "https://a.example, http://b:1")]).unwrap().http;
         assert!(http.allows_origin("https://a.example") && http.allows_origin("http://b:1"));
         for foreign in
@@ -485,7 +494,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_are_the_same_as_comma_separated_strings() {
+    fn lists_equal_comma_separated_strings() {
         let text = |[origins, networks, filter]: [&str; 3]| {
             format!("[http]\ncors_origins = {origins}\n[push]\nallowed_networks = {networks}\n[log]\nfilter = {filter}")
         };
@@ -507,9 +516,9 @@ mod tests {
     }
 
     #[test]
-    fn every_number_has_a_range_that_holds_its_default_and_bites_at_both_ends() {
+    fn numeric_ranges_are_enforced_at_both_ends() {
         for (key, kind) in KEYS {
-            let Kind::Number(range) = kind else { continue };
+            let ValueRule::Number(range) = kind else { continue };
             let set = |number: i128| from_env(&[(&variable_name(key), &number.to_string())]);
             let (low, high) = (i128::from(*range.start()), i128::from(*range.end()));
             assert!(set(low).is_ok() && set(high).is_ok(), "{key}");
@@ -523,19 +532,19 @@ mod tests {
     }
 
     #[test]
-    fn a_long_wrong_value_is_cut_in_the_error() {
+    fn error_truncates_a_long_value() {
         assert!(env_error("TIDEGATE_LOG__FORMAT", &"x".repeat(10_000)).len() < 300);
     }
 
     #[test]
-    fn broken_toml_says_where() {
+    fn syntax_error_names_the_line() {
         let error = file_error("[limits]\nbody_bytes = = 5");
         assert!(error.contains("is not valid TOML") && error.contains("line 2"), "{error}");
         assert!(file_error("[limits]\nbody_bytes = 1\nbody_bytes = 2").contains("duplicate key"));
     }
 
     #[test]
-    fn a_file_that_is_absent_or_too_long_or_not_text_is_refused() {
+    fn missing_oversized_or_binary_file_is_rejected() {
         let error = Config::load(Some(Path::new("no/such/tidegate.toml")), pairs(&[])).unwrap_err().to_string();
         assert!(error.starts_with("no/such/tidegate.toml cannot be read"), "{error}");
         let long = "#".repeat(usize::try_from(MAX_FILE_BYTES).unwrap());

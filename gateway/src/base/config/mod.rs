@@ -3,14 +3,14 @@
 //! reference for operators; tests compare it with this module.
 
 mod allowed_values;
-mod defaults;
 mod load;
 mod profile;
+mod settings;
 
-pub(crate) use allowed_values::range;
-pub use defaults::*;
+pub(crate) use allowed_values::allowed_range;
 pub use load::ConfigError;
 pub use profile::Profile;
+pub use settings::*;
 
 #[cfg(test)]
 mod tests {
@@ -18,13 +18,13 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
-    use crate::base::config::allowed_values::{KEYS, Kind};
+    use crate::base::config::allowed_values::{KEYS, ValueRule};
 
     const REFERENCE: &str = include_str!("../../../../docs/configuration.md");
 
     /// Each key with its default, formatted as in the reference and sorted by key.
     fn defaults(profile: Profile) -> Vec<(String, String)> {
-        let config = serde_json::to_string(&Config::of(profile)).unwrap();
+        let config = serde_json::to_string(&Config::for_profile(profile)).unwrap();
         let config: Value = serde_json::from_str(&config).unwrap();
         let text = |value: &Value| match value {
             Value::Null => "none".to_owned(),
@@ -47,20 +47,20 @@ mod tests {
         cells("| `")
     }
 
-    fn cells(begin: &str) -> Vec<Vec<&'static str>> {
-        let rows = REFERENCE.lines().filter(|line| line.starts_with(begin));
+    fn cells(prefix: &str) -> Vec<Vec<&'static str>> {
+        let rows = REFERENCE.lines().filter(|line| line.starts_with(prefix));
         rows.map(|row| row.trim_matches('|').split('|').map(str::trim).collect()).collect()
     }
 
     #[test]
-    fn the_table_of_keys_is_the_configuration() {
+    fn key_table_matches_the_config_struct() {
         let mut known: Vec<_> = KEYS.iter().map(|(key, _)| (*key).to_owned()).collect();
         known.sort();
         assert_eq!(known, defaults(Profile::Standard).into_iter().map(|(key, _)| key).collect::<Vec<_>>());
     }
 
     #[test]
-    fn the_reference_lists_exactly_the_keys_and_defaults() {
+    fn docs_list_all_keys_and_defaults() {
         let mut documented: Vec<_> = rows()
             .iter()
             .map(|row| {
@@ -75,7 +75,7 @@ mod tests {
 
     /// The rows of the profile's table begin with links to the keys.
     #[test]
-    fn the_reference_lists_what_the_small_profile_changes() {
+    fn docs_list_the_small_profile() {
         let standard = defaults(Profile::Standard);
         let mut changes: Vec<_> = defaults(Profile::Small).into_iter().filter(|key| !standard.contains(key)).collect();
         changes.retain(|(key, _)| key != "limits.profile");
@@ -86,12 +86,12 @@ mod tests {
     }
 
     #[test]
-    fn the_reference_lists_the_ranges_and_choices() {
+    fn docs_list_ranges_and_choices() {
         for row in rows() {
             let key = row[0].trim_matches('`');
-            let allowed = match super::allowed_values::kind(key).unwrap() {
-                Kind::Number(range) => format!("{} to {}", range.start(), range.end()),
-                Kind::Choice(words) => words.join(", "),
+            let allowed = match super::allowed_values::rule_for(key).unwrap() {
+                ValueRule::Number(range) => format!("{} to {}", range.start(), range.end()),
+                ValueRule::Choice(words) => words.join(", "),
                 _ => continue,
             };
             assert_eq!(row[3], allowed, "{key}");

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::Config;
-use super::defaults::{KIB, MIB};
+use super::settings::{KIB, MIB};
 
 /// The class of device that the defaults are chosen for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,7 +19,7 @@ pub enum Profile {
 impl Config {
     /// The defaults of a profile.
     #[must_use]
-    pub fn of(profile: Profile) -> Self {
+    pub fn for_profile(profile: Profile) -> Self {
         match profile {
             Profile::Standard => Self::default(),
             Profile::Small => Self::small(),

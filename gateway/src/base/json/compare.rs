@@ -116,7 +116,7 @@ mod tests {
     }
 
     /// Writes `value * 10^power` with `decimals` digits after the point and `zeros` more zeros at the end.
-    fn spell(value: i128, power: i32, (decimals, zeros): (u8, u8)) -> String {
+    fn format_decimal(value: i128, power: i32, (decimals, zeros): (u8, u8)) -> String {
         let digits = format!("{:01$}", value.abs(), usize::from(decimals) + 1);
         let (whole, fraction) = digits.split_at(digits.len() - usize::from(decimals));
         let fraction = format!("{fraction}{}", "0".repeat(zeros.into()));
@@ -129,13 +129,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_spelling_compares_like_the_integers(
+        fn any_notation_compares_like_the_integers(
             a in prop_oneof![any::<i128>().prop_map(|value| value / 4), -200_i128..200],
             step in prop_oneof![-2_i128..=2, any::<i128>().prop_map(|value| value / 4)],
             power in prop_oneof![-40..5, -1000..1000],
-            spellings in [(0_u8..45, 0_u8..3), (0_u8..45, 0_u8..3)],
+            formats in [(0_u8..45, 0_u8..3), (0_u8..45, 0_u8..3)],
         ) {
-            let (text_a, text_b) = (spell(a, power, spellings[0]), spell(a + step, power, spellings[1]));
+            let (text_a, text_b) = (format_decimal(a, power, formats[0]), format_decimal(a + step, power, formats[1]));
             prop_assert_eq!(compare_numbers(&text_a, &text_b), 0.cmp(&step), "{} and {}", text_a, text_b);
         }
 

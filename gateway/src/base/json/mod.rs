@@ -3,15 +3,15 @@
 //! A body is parsed once, and its values stay raw text. Use [`string`], [`number`] and [`boolean`] to read a value, and
 //! [`write_one_line`] to copy it to the output.
 
+mod byte_search;
 mod compare;
-mod members;
+mod fast_path;
+mod fields;
 mod numbers;
-mod plain;
 mod scan;
 mod syntax_errors;
 #[cfg(test)]
 mod tests;
-mod words;
 mod write;
 
 use std::borrow::Cow;
@@ -19,15 +19,15 @@ use std::borrow::Cow;
 use memchr::memchr;
 
 pub(crate) use self::compare::compare_numbers;
-pub use self::members::{Member, Members, each_element, each_member, each_object};
-pub use self::numbers::{Number, numbers};
-pub(crate) use self::syntax_errors::explain;
-pub use self::write::{one_line, push_member, push_string_member, write_escaped, write_string};
+pub use self::fields::{JsonField, JsonFields, for_each_element, for_each_field, for_each_object};
+pub use self::numbers::{NumberToken, find_numbers};
+pub(crate) use self::syntax_errors::explain_syntax_error;
+pub use self::write::{push_field, push_string_field, write_escaped, write_one_line, write_string};
 
 /// What is wrong with a client's input, and where. Safe to show to the client.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{field}{}{reason}", if field.is_empty() { "" } else { ": " })]
-pub struct Invalid {
+pub struct InvalidInput {
     /// The path of the field or the name of the parameter, such as `measurements[3].source.id`. Empty if the error
     /// concerns the whole text.
     pub field: String,
@@ -38,14 +38,14 @@ pub struct Invalid {
     pub is_unreadable: bool,
 }
 
-impl Invalid {
+impl InvalidInput {
     /// Maximum length of a client-supplied name that is echoed in an error.
-    const MAX_ECHO: usize = 128;
+    const MAX_ECHO_BYTES: usize = 128;
 
     /// Creates an error for `field`, truncating a long field name.
     #[must_use]
     pub fn new(field: &str, reason: impl Into<String>) -> Self {
-        Self { field: shortened(field).into_owned(), reason: reason.into(), is_unreadable: false }
+        Self { field: truncate_name(field).into_owned(), reason: reason.into(), is_unreadable: false }
     }
 
     /// Like [`InvalidInput::new`], for text that cannot be parsed.
@@ -58,32 +58,32 @@ impl Invalid {
     #[must_use]
     pub fn within(mut self, parent: &str) -> Self {
         let dot = if self.field.is_empty() { "" } else { "." };
-        self.field = format!("{}{dot}{}", shortened(parent), self.field);
+        self.field = format!("{}{dot}{}", truncate_name(parent), self.field);
         self
     }
 }
 
-pub(super) fn shortened(name: &str) -> Cow<'_, str> {
-    if name.len() <= Invalid::MAX_ECHO {
+pub(super) fn truncate_name(name: &str) -> Cow<'_, str> {
+    if name.len() <= InvalidInput::MAX_ECHO_BYTES {
         return Cow::Borrowed(name);
     }
-    Cow::Owned(format!("{}…", &name[..name.floor_char_boundary(Invalid::MAX_ECHO)]))
+    Cow::Owned(format!("{}…", &name[..name.floor_char_boundary(InvalidInput::MAX_ECHO_BYTES)]))
 }
 
 /// Limits on the structure of a body. The code that receives the body limits its size in bytes.
 #[derive(Clone, Copy, Debug)]
-pub struct Limits {
+pub struct JsonLimits {
     /// Maximum nesting depth of objects and arrays, including the outermost.
     pub depth: usize,
     /// Maximum fields in a top-level object, or in one element of a bulk request.
-    pub members: usize,
+    pub fields: usize,
     /// Maximum elements in the array of a bulk request.
     pub elements: usize,
 }
 
-impl Default for Limits {
+impl Default for JsonLimits {
     fn default() -> Self {
-        Self { depth: 64, members: 1000, elements: 10_000 }
+        Self { depth: 64, fields: 1000, elements: 10_000 }
     }
 }
 
@@ -97,12 +97,14 @@ pub fn is_null(raw: &str) -> bool {
 ///
 /// # Errors
 /// If the value is not a string. The error names `field`.
-pub fn string<'a>(raw: &'a str, field: &str) -> Result<Cow<'a, str>, Invalid> {
+pub fn string<'a>(raw: &'a str, field: &str) -> Result<Cow<'a, str>, InvalidInput> {
     let inner = raw.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
     match inner {
         Some(inner) if memchr(b'\\', inner.as_bytes()).is_none() => Ok(Cow::Borrowed(inner)),
-        Some(_) => serde_json::from_str(raw).map(Cow::Owned).map_err(|_| Invalid::new(field, "must be a valid string")),
-        None => Err(Invalid::new(field, "must be a string")),
+        Some(_) => {
+            serde_json::from_str(raw).map(Cow::Owned).map_err(|_| InvalidInput::new(field, "must be a valid string"))
+        }
+        None => Err(InvalidInput::new(field, "must be a string")),
     }
 }
 
@@ -110,10 +112,10 @@ pub fn string<'a>(raw: &'a str, field: &str) -> Result<Cow<'a, str>, Invalid> {
 pub const MAX_NAME_CHARS: usize = 256;
 
 /// Reads a raw JSON value as a string of at most [`MAX_NAME_CHARS`].
-pub(crate) fn short_string<'a>(raw: &'a str, field: &str) -> Result<Cow<'a, str>, Invalid> {
+pub(crate) fn short_string<'a>(raw: &'a str, field: &str) -> Result<Cow<'a, str>, InvalidInput> {
     let text = string(raw, field)?;
     if is_too_long(&text) {
-        return Err(Invalid::new(field, format!("is longer than {MAX_NAME_CHARS} characters")));
+        return Err(InvalidInput::new(field, format!("is longer than {MAX_NAME_CHARS} characters")));
     }
     Ok(text)
 }
@@ -126,13 +128,13 @@ pub(crate) fn is_too_long(text: &str) -> bool {
 ///
 /// # Errors
 /// If the value is not a number or is out of range. The error names `field`.
-pub fn number(raw: &str, field: &str) -> Result<f64, Invalid> {
+pub fn number(raw: &str, field: &str) -> Result<f64, InvalidInput> {
     if !raw.starts_with(|first: char| first == '-' || first.is_ascii_digit()) {
-        return Err(Invalid::new(field, "must be a number"));
+        return Err(InvalidInput::new(field, "must be a number"));
     }
     match raw.parse::<f64>() {
         Ok(number) if number.is_finite() => Ok(number),
-        _ => Err(Invalid::new(field, "is out of range")),
+        _ => Err(InvalidInput::new(field, "is out of range")),
     }
 }
 
@@ -140,10 +142,10 @@ pub fn number(raw: &str, field: &str) -> Result<f64, Invalid> {
 ///
 /// # Errors
 /// If the value is not a boolean. The error names `field`.
-pub fn boolean(raw: &str, field: &str) -> Result<bool, Invalid> {
+pub fn boolean(raw: &str, field: &str) -> Result<bool, InvalidInput> {
     match raw {
         "true" => Ok(true),
         "false" => Ok(false),
-        _ => Err(Invalid::new(field, "must be true or false")),
+        _ => Err(InvalidInput::new(field, "must be true or false")),
     }
 }

@@ -7,7 +7,7 @@ use super::scan::{literal_len, scalar_len};
 
 /// A number as it appears in the text.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Number<'a> {
+pub struct NumberToken<'a> {
     /// The number's digits, sign, decimal point and exponent.
     pub text: &'a str,
     /// The number's byte range in the text.
@@ -19,7 +19,7 @@ pub struct Number<'a> {
 
 /// Returns all numbers outside strings, in order. In invalid JSON, it returns whatever looks like a number.
 #[must_use]
-pub fn numbers(text: &str) -> Vec<Number<'_>> {
+pub fn find_numbers(text: &str) -> Vec<NumberToken<'_>> {
     let hasher = BuildHasherDefault::<DefaultHasher>::default();
     let (bytes, mut at) = (text.as_bytes(), 0);
     let mut numbers = Vec::new();
@@ -42,7 +42,7 @@ pub fn numbers(text: &str) -> Vec<Number<'_>> {
             b'"' => set_next(&mut open, hasher.hash_one(&text[range])),
             b',' => set_next(&mut open, path.1.wrapping_add(1)),
             b'-' | b'0'..=b'9' => {
-                numbers.push(Number { text: &text[range.clone()], range, path: hasher.hash_one(path) });
+                numbers.push(NumberToken { text: &text[range.clone()], range, path: hasher.hash_one(path) });
             }
             _ => {}
         }
@@ -61,16 +61,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_have_the_same_path_wherever_they_stand_in_the_text() {
+    fn path_is_independent_of_position() {
         let one = r#"{"a":-1.5e3,"b":["12",2,{"c":3}],"d":{"c":4}}"#;
         let other = r#"{ "d": { "c" : 4 }, "x":[5], "b":["12", 2,{"c":3 }] ,"a": -1.5e3 }"#;
-        let [one, other] = [one, other].map(numbers);
+        let [one, other] = [one, other].map(find_numbers);
         assert_eq!(one.iter().map(|number| number.text).collect::<Vec<_>>(), ["-1.5e3", "2", "3", "4"]);
         for number in &one {
             let same: Vec<_> = other.iter().filter(|other| other.path == number.path).map(|other| other.text).collect();
             assert_eq!(same, [number.text]);
         }
-        assert_eq!(numbers("a,12\n\"\\é 3").len(), 1);
-        assert!(numbers("]}],\"").is_empty());
+        assert_eq!(find_numbers("a,12\n\"\\é 3").len(), 1);
+        assert!(find_numbers("]}],\"").is_empty());
     }
 }

@@ -4,30 +4,30 @@ use std::borrow::Cow;
 
 use memchr::{memchr, memchr2};
 
-use super::words::{Word, find};
-use super::{Invalid, string};
+use super::byte_search::{Word, find_byte};
+use super::{InvalidInput, string};
 
 /// A cursor over valid JSON that only finds the ends of values. On invalid JSON it still terminates, at an unspecified
 /// position.
-pub(super) struct Cursor<'a> {
+pub(super) struct JsonCursor<'a> {
     pub(super) text: &'a str,
     pub(super) at: usize,
 }
 
-impl<'a> Cursor<'a> {
+impl<'a> JsonCursor<'a> {
     /// Creates a cursor just inside the object or array that `text` starts with.
-    pub(super) fn open(text: &'a str, bracket: u8) -> Result<Self, Invalid> {
+    pub(super) fn open(text: &'a str, bracket: u8) -> Result<Self, InvalidInput> {
         let mut cursor = Self { text, at: 0 };
         if cursor.skip(bracket) {
             return Ok(cursor);
         }
-        let wanted = if bracket == b'[' { "array" } else { "object" };
-        Err(Invalid::new("", format!("must be a JSON {wanted}")))
+        let expected = if bracket == b'[' { "array" } else { "object" };
+        Err(InvalidInput::new("", format!("must be a JSON {expected}")))
     }
 
     /// Skips whitespace and returns the first byte of the next token.
     pub(super) fn peek(&mut self) -> Option<u8> {
-        self.at = skip_blanks(self.text.as_bytes(), self.at);
+        self.at = skip_whitespace(self.text.as_bytes(), self.at);
         self.text.as_bytes().get(self.at).copied()
     }
 
@@ -39,19 +39,19 @@ impl<'a> Cursor<'a> {
 
     /// Reads a field name. The cursor must be at its opening quote.
     #[inline]
-    pub(super) fn name(&mut self) -> Result<Cow<'a, str>, Invalid> {
+    pub(super) fn read_name(&mut self) -> Result<Cow<'a, str>, InvalidInput> {
         let rest = &self.text[self.at + 1..];
         match first_quote_or_backslash(rest.as_bytes()) {
             Some(len) if rest.as_bytes()[len] == b'"' => {
                 self.at += len + 2;
                 Ok(Cow::Borrowed(&rest[..len]))
             }
-            _ => string(self.value(), ""),
+            _ => string(self.read_value(), ""),
         }
     }
 
     /// Reads the next value as raw text.
-    pub(super) fn value(&mut self) -> &'a str {
+    pub(super) fn read_value(&mut self) -> &'a str {
         let first = self.peek();
         let rest = &self.text[self.at..];
         let len = match first {
@@ -66,40 +66,40 @@ impl<'a> Cursor<'a> {
 }
 
 /// The class of each byte, as bit flags. A table lookup is faster than comparisons.
-static MEANINGS: [u8; 256] = {
-    let mut meanings = [0; 256];
-    meanings[b'"' as usize] = QUOTE;
-    meanings[b',' as usize] = COMMA;
-    meanings[b' ' as usize] = BLANK;
-    meanings[b'\t' as usize] = BLANK;
-    meanings[b'\n' as usize] = BLANK;
-    meanings[b'\r' as usize] = BLANK;
-    meanings[b'{' as usize] = OPENING;
-    meanings[b'[' as usize] = OPENING;
-    meanings[b'}' as usize] = CLOSING;
-    meanings[b']' as usize] = CLOSING;
-    meanings
+static BYTE_CLASSES: [u8; 256] = {
+    let mut classes = [0; 256];
+    classes[b'"' as usize] = QUOTE;
+    classes[b',' as usize] = COMMA;
+    classes[b' ' as usize] = WHITESPACE;
+    classes[b'\t' as usize] = WHITESPACE;
+    classes[b'\n' as usize] = WHITESPACE;
+    classes[b'\r' as usize] = WHITESPACE;
+    classes[b'{' as usize] = OPENING;
+    classes[b'[' as usize] = OPENING;
+    classes[b'}' as usize] = CLOSING;
+    classes[b']' as usize] = CLOSING;
+    classes
 };
 pub(super) const QUOTE: u8 = 1;
-pub(super) const BLANK: u8 = 2;
+pub(super) const WHITESPACE: u8 = 2;
 const COMMA: u8 = 4;
 const OPENING: u8 = 8;
 const CLOSING: u8 = 16;
 
 /// Whether `byte` is in one of the classes in `mask`.
 #[inline]
-pub(super) fn means(byte: u8, any: u8) -> bool {
-    MEANINGS[usize::from(byte)] & any != 0
+pub(super) fn has_class(byte: u8, mask: u8) -> bool {
+    BYTE_CLASSES[usize::from(byte)] & mask != 0
 }
 
-pub(super) fn is_blank(byte: u8) -> bool {
-    means(byte, BLANK)
+pub(super) fn is_whitespace(byte: u8) -> bool {
+    has_class(byte, WHITESPACE)
 }
 
 /// The index of the first non-whitespace byte at or after `at`.
 #[inline]
-pub(super) fn skip_blanks(bytes: &[u8], mut at: usize) -> usize {
-    while bytes.get(at).is_some_and(|byte| is_blank(*byte)) {
+pub(super) fn skip_whitespace(bytes: &[u8], mut at: usize) -> usize {
+    while bytes.get(at).is_some_and(|byte| is_whitespace(*byte)) {
         at += 1;
     }
     at
@@ -121,23 +121,23 @@ pub(super) fn literal_len(bytes: &[u8]) -> usize {
 
 #[inline]
 fn first_quote_or_backslash(bytes: &[u8]) -> Option<usize> {
-    const SHORT: usize = 32;
-    let (first, rest) = bytes.split_at(bytes.len().min(SHORT));
-    let found = find(first, Word::is_quote_or_backslash);
+    const SWAR_PREFIX_BYTES: usize = 32;
+    let (first, rest) = bytes.split_at(bytes.len().min(SWAR_PREFIX_BYTES));
+    let found = find_byte(first, Word::is_quote_or_backslash);
     found.or_else(|| memchr2(b'"', b'\\', rest).map(|found| first.len() + found))
 }
 
 /// Length of the object or array at the start of the text.
 pub(super) fn container_len(bytes: &[u8]) -> usize {
     let (mut depth, mut at) = (0, 0);
-    while let Some(found) = bytes[at..].iter().position(|byte| means(*byte, QUOTE | OPENING | CLOSING)) {
+    while let Some(found) = bytes[at..].iter().position(|byte| has_class(*byte, QUOTE | OPENING | CLOSING)) {
         at += found;
         if bytes[at] == b'"' {
             at += literal_len(&bytes[at..]);
             continue;
         }
         at += 1;
-        if means(bytes[at - 1], OPENING) {
+        if has_class(bytes[at - 1], OPENING) {
             depth += 1;
         } else if depth == 1 {
             return at;
@@ -150,14 +150,14 @@ pub(super) fn container_len(bytes: &[u8]) -> usize {
 
 /// Length of the number, boolean or null at the start of the text. At least 1, so that a scan always makes progress.
 pub(super) fn scalar_len(bytes: &[u8]) -> usize {
-    bytes.iter().position(|byte| means(*byte, COMMA | CLOSING | BLANK)).unwrap_or(bytes.len()).max(1)
+    bytes.iter().position(|byte| has_class(*byte, COMMA | CLOSING | WHITESPACE)).unwrap_or(bytes.len()).max(1)
 }
 
 /// Iterates over the brackets of the text and the opening quotes of its strings, each with its index.
-pub(super) fn structure(bytes: &[u8]) -> impl Iterator<Item = (usize, u8)> {
+pub(super) fn structural_tokens(bytes: &[u8]) -> impl Iterator<Item = (usize, u8)> {
     let mut next = 0;
     std::iter::from_fn(move || {
-        let at = next + bytes[next..].iter().position(|byte| means(*byte, QUOTE | OPENING | CLOSING))?;
+        let at = next + bytes[next..].iter().position(|byte| has_class(*byte, QUOTE | OPENING | CLOSING))?;
         next = match bytes[at] {
             b'"' => at + literal_len(&bytes[at..]),
             _ => at + 1,
@@ -168,17 +168,17 @@ pub(super) fn structure(bytes: &[u8]) -> impl Iterator<Item = (usize, u8)> {
 
 /// Checks nesting depth and surrogate pairs. `serde_json` checks neither in values that it skips, and consumers and
 /// plugins would fail on them.
-pub(super) fn check_nesting_and_strings(text: &str, max_depth: usize) -> Result<(), Invalid> {
+pub(super) fn check_nesting_and_strings(text: &str, max_depth: usize) -> Result<(), InvalidInput> {
     let bytes = text.as_bytes();
     let openings = bytes.iter().filter(|byte| matches!(byte, b'{' | b'[')).count();
     if openings <= max_depth && memchr(b'\\', bytes).is_none() {
         return Ok(());
     }
     let mut depth = 0;
-    for (at, token) in structure(bytes) {
+    for (at, token) in structural_tokens(bytes) {
         match token {
             b'{' | b'[' if depth == max_depth => {
-                return Err(Invalid::new("", format!("nested deeper than {max_depth} levels")));
+                return Err(InvalidInput::new("", format!("nested deeper than {max_depth} levels")));
             }
             b'{' | b'[' => depth += 1,
             b'}' | b']' => depth -= 1,
@@ -188,10 +188,10 @@ pub(super) fn check_nesting_and_strings(text: &str, max_depth: usize) -> Result<
     Ok(())
 }
 
-pub(super) fn check_escapes(literal: &str) -> Result<(), Invalid> {
+pub(super) fn check_escapes(literal: &str) -> Result<(), InvalidInput> {
     // Once the syntax is valid, only an unpaired surrogate can make decoding fail.
     if memchr(b'\\', literal.as_bytes()).is_some() && serde_json::from_str::<String>(literal).is_err() {
-        return Err(Invalid::new("", "a string holds half of a surrogate pair"));
+        return Err(InvalidInput::new("", "a string holds half of a surrogate pair"));
     }
     Ok(())
 }

@@ -1,27 +1,27 @@
 //! Adds the likely cause to syntax errors that people and small devices often make.
 
-use super::Invalid;
+use super::InvalidInput;
 
 /// The error for text that does not start with `{`.
-pub(super) fn not_an_object(text: &str, error: &Invalid) -> Invalid {
+pub(super) fn not_an_object(text: &str, error: &InvalidInput) -> InvalidInput {
     let start = text.len() - text.trim_start_matches([' ', '\t', '\n', '\r']).len();
-    let Some(cause) = cause(text.as_bytes(), start) else { return Invalid::unreadable("", &*error.reason) };
+    let Some(cause) = likely_cause(text.as_bytes(), start) else { return InvalidInput::unreadable("", &*error.reason) };
     let line = text[..start].matches('\n').count() + 1;
-    Invalid::unreadable("", format!("{}, but line {line} starts with something else: {cause}", error.reason))
+    InvalidInput::unreadable("", format!("{}, but line {line} starts with something else: {cause}", error.reason))
 }
 
 /// Converts the parser's error, which has the line and column, and appends the likely cause.
-pub(crate) fn explain(text: &str, error: &serde_json::Error) -> Invalid {
+pub(crate) fn explain_syntax_error(text: &str, error: &serde_json::Error) -> InvalidInput {
     let line_start: usize = text.split_inclusive('\n').take(error.line().saturating_sub(1)).map(str::len).sum();
     let at = (line_start + error.column()).saturating_sub(1);
-    match cause(text.as_bytes(), at).filter(|_| error.is_syntax()) {
-        Some(cause) => Invalid::unreadable("", format!("{error}: {cause}")),
-        None => Invalid::unreadable("", error.to_string()),
+    match likely_cause(text.as_bytes(), at).filter(|_| error.is_syntax()) {
+        Some(cause) => InvalidInput::unreadable("", format!("{error}: {cause}")),
+        None => InvalidInput::unreadable("", error.to_string()),
     }
 }
 
 /// The likely cause of a syntax error at `at`.
-fn cause(text: &[u8], at: usize) -> Option<String> {
+fn likely_cause(text: &[u8], at: usize) -> Option<String> {
     match text.split_at_checked(at)? {
         (_, [b'#', ..] | [b'/', b'/' | b'*', ..]) => Some("JSON does not allow comments".to_owned()),
         (before, [b'}' | b']', ..]) if before.trim_ascii_end().ends_with(b",") => {

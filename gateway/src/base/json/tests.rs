@@ -5,17 +5,17 @@ use serde_json::Value;
 
 use super::*;
 
-fn parse(body: &str) -> Result<Members<'_>, Invalid> {
-    Members::parse(body.as_bytes(), &Limits::default())
+fn parse(body: &str) -> Result<JsonFields<'_>, InvalidInput> {
+    JsonFields::parse(body.as_bytes(), &JsonLimits::default())
 }
 
-fn refusal(body: &str) -> String {
+fn parse_error(body: &str) -> String {
     parse(body).unwrap_err().to_string()
 }
 
-fn lined(raw: &str) -> String {
+fn to_one_line(raw: &str) -> String {
     let mut out = Vec::new();
-    one_line(raw, &mut out);
+    write_one_line(raw, &mut out);
     String::from_utf8(out).unwrap()
 }
 
@@ -33,17 +33,17 @@ fn splits_lines(text: &str) -> bool {
 }
 
 #[test]
-fn members_come_in_order_with_raw_values() {
-    let members = parse(" {\"b\" : 1.50 , \"a\\u0062\":{ \"x\": [1, 2] },\"n\":null}\n").unwrap();
-    let seen: Vec<_> = members.iter().map(|m| (&*m.name, m.raw)).collect();
+fn fields_keep_order_and_raw_values() {
+    let fields = parse(" {\"b\" : 1.50 , \"a\\u0062\":{ \"x\": [1, 2] },\"n\":null}\n").unwrap();
+    let seen: Vec<_> = fields.iter().map(|m| (&*m.name, m.raw)).collect();
     assert_eq!(seen, [("b", "1.50"), ("ab", "{ \"x\": [1, 2] }"), ("n", "null")]);
-    assert_eq!(members.get("b"), Some("1.50"));
-    assert_eq!((members.get("n"), members.get("z")), (None, None));
-    assert!(matches!(members.0[0].name, Cow::Borrowed(_)));
+    assert_eq!(fields.get("b"), Some("1.50"));
+    assert_eq!((fields.get("n"), fields.get("z")), (None, None));
+    assert!(matches!(fields.0[0].name, Cow::Borrowed(_)));
 }
 
 #[test]
-fn broken_bodies_are_refused_with_a_place() {
+fn invalid_bodies_are_rejected_with_a_position() {
     for (body, reason) in [
         ("", "must be a JSON object"),
         ("[1]", "must be a JSON object"),
@@ -57,10 +57,10 @@ fn broken_bodies_are_refused_with_a_place() {
         ("{\"a\":{\"\\udc00\":1}}", "half of a surrogate pair"),
         ("{\"a\":1,\"\\u0061\":2}", "a: occurs twice"),
     ] {
-        let refused = refusal(body);
-        assert!(refused.contains(reason), "{body:?} gave {refused:?}");
+        let error = parse_error(body);
+        assert!(error.contains(reason), "{body:?} gave {error:?}");
     }
-    let not_utf8 = Members::parse(b"{\"a\":\"\xff\"}", &Limits::default()).unwrap_err();
+    let not_utf8 = JsonFields::parse(b"{\"a\":\"\xff\"}", &JsonLimits::default()).unwrap_err();
     assert_eq!(not_utf8.to_string(), "invalid UTF-8 after byte 6");
 }
 
@@ -73,50 +73,50 @@ fn surrogate_pairs_and_escaped_quotes_pass() {
 fn depth_is_limited() {
     let nested = |depth: usize| format!("{{\"a\":{}{}}}", "[".repeat(depth - 1), "]".repeat(depth - 1));
     assert!(parse(&nested(64)).is_ok());
-    assert_eq!(refusal(&nested(65)), "nested deeper than 64 levels");
-    assert_eq!(refusal(&nested(100_000)), "nested deeper than 64 levels");
+    assert_eq!(parse_error(&nested(65)), "nested deeper than 64 levels");
+    assert_eq!(parse_error(&nested(100_000)), "nested deeper than 64 levels");
     let flat = format!("{{\"a\":[{}[]],\"b\":\"{}\"}}", "[],".repeat(99), "[".repeat(99));
     assert!(parse(&flat).is_ok(), "sibling brackets do not add depth");
 }
 
 #[test]
-fn the_number_of_members_is_limited() {
+fn field_count_is_limited() {
     let wide = |count: usize| {
-        let members: Vec<_> = (0..count).map(|n| format!("\"m{n}\":{n}")).collect();
-        format!("{{{}}}", members.join(","))
+        let fields: Vec<_> = (0..count).map(|n| format!("\"m{n}\":{n}")).collect();
+        format!("{{{}}}", fields.join(","))
     };
     assert!(parse(&wide(1000)).is_ok());
-    assert_eq!(refusal(&wide(1001)), "has more than 1000 fields");
+    assert_eq!(parse_error(&wide(1001)), "has more than 1000 fields");
     let twice = wide(100).replace("\"m99\"", "\"m7\"");
-    assert_eq!(refusal(&twice), "m7: occurs twice");
+    assert_eq!(parse_error(&twice), "m7: occurs twice");
 }
 
 #[test]
-fn long_names_are_cut_in_errors() {
+fn errors_truncate_long_names() {
     let name = "ä".repeat(5000);
-    let refused = refusal(&format!("{{\"{name}\":1,\"{name}\":2}}"));
-    assert!(refused.len() < 200 && refused.ends_with("…: occurs twice"), "{refused}");
+    let error = parse_error(&format!("{{\"{name}\":1,\"{name}\":2}}"));
+    assert!(error.len() < 200 && error.ends_with("…: occurs twice"), "{error}");
 }
 
 #[test]
-fn the_path_grows_from_the_inside() {
-    let inner = Invalid::new("value", "is missing").within("T").within("c8y_Temp");
+fn within_prefixes_the_path() {
+    let inner = InvalidInput::new("value", "is missing").within("T").within("c8y_Temp");
     assert_eq!(inner.to_string(), "c8y_Temp.T.value: is missing");
-    assert_eq!(Invalid::new("", "is wrong").within("a[3]").to_string(), "a[3]: is wrong");
+    assert_eq!(InvalidInput::new("", "is wrong").within("a[3]").to_string(), "a[3]: is wrong");
 }
 
 #[test]
 fn elements_come_in_order_and_stop_at_an_error() {
     let mut seen = Vec::new();
-    each_element(" [1, {\"a\":2},[ ]]", |raw| {
+    for_each_element(" [1, {\"a\":2},[ ]]", |raw| {
         seen.push(raw);
         Ok(())
     })
     .unwrap();
     assert_eq!(seen, ["1", "{\"a\":2}", "[ ]"]);
-    let stopped = each_element("[1,2]", |raw| Err(Invalid::new("at", raw))).unwrap_err();
+    let stopped = for_each_element("[1,2]", |raw| Err(InvalidInput::new("at", raw))).unwrap_err();
     assert_eq!(stopped.to_string(), "at: 1");
-    assert_eq!(each_element("{}", |_| Ok(())).unwrap_err().to_string(), "must be a JSON array");
+    assert_eq!(for_each_element("{}", |_| Ok(())).unwrap_err().to_string(), "must be a JSON array");
 }
 
 #[test]
@@ -126,7 +126,7 @@ fn values_are_read_by_kind() {
     assert_eq!(string("\"\"", "f").unwrap(), "");
     assert_eq!(number("-1.5e3", "f").unwrap(), -1500.0);
     assert!(boolean("true", "f").unwrap() && !boolean("false", "f").unwrap());
-    for (refused, text) in [
+    for (error, text) in [
         (string("1", "source.id").unwrap_err(), "source.id: must be a string"),
         (string(r#""\ud800""#, "f").unwrap_err(), "f: must be a valid string"),
         (number("\"1\"", "f").unwrap_err(), "f: must be a number"),
@@ -134,7 +134,7 @@ fn values_are_read_by_kind() {
         (number("1e999", "f").unwrap_err(), "f: is out of range"),
         (boolean("1", "f").unwrap_err(), "f: must be true or false"),
     ] {
-        assert_eq!(refused.to_string(), text);
+        assert_eq!(error.to_string(), text);
     }
 }
 
@@ -147,16 +147,16 @@ fn one_line_keeps_text_and_drops_layout() {
         ("\"a\u{2028}b\u{2029}\u{85}\u{7f}é😀\"", "\"a\\u2028b\\u2029\\u0085\\u007fé😀\""),
         ("null", "null"),
     ] {
-        assert_eq!(lined(raw), line);
+        assert_eq!(to_one_line(raw), line);
     }
 }
 
 #[test]
 fn members_are_joined_with_commas() {
     let mut out = Vec::new();
-    push_member("a", "{ }", &mut out);
-    push_member("b\"", "[1, 2]", &mut out);
-    push_string_member("c", "1\\", &mut out);
+    push_field("a", "{ }", &mut out);
+    push_field("b\"", "[1, 2]", &mut out);
+    push_string_field("c", "1\\", &mut out);
     assert_eq!(out, br#""a":{},"b\"":[1,2],"c":"1\\"#.iter().chain(b"\"").copied().collect::<Vec<_>>());
 }
 
@@ -177,30 +177,30 @@ fn json_text() -> impl Strategy<Value = String> {
     ];
     leaf.prop_recursive(4, 32, 5, move |inner| {
         let item = (blank, inner.clone(), blank).prop_map(|(a, v, b)| a + &v + &b);
-        let member = (blank, text.clone(), blank, item.clone()).prop_map(|(a, k, b, v)| a + &k + &b + ":" + &v);
+        let field = (blank, text.clone(), blank, item.clone()).prop_map(|(a, k, b, v)| a + &k + &b + ":" + &v);
         prop_oneof![
             prop::collection::vec(item, 1..5).prop_map(|items| format!("[{}]", items.join(","))),
-            prop::collection::vec(member, 1..5).prop_map(|members| format!("{{{}}}", members.join(","))),
+            prop::collection::vec(field, 1..5).prop_map(|fields| format!("{{{}}}", fields.join(","))),
         ]
     })
 }
 
 /// Builds the tree of a text with the scanner alone.
-fn walked(raw: &str) -> Value {
+fn scan_to_tree(raw: &str) -> Value {
     match raw.trim_start().as_bytes()[0] {
         b'{' => {
-            let mut members = serde_json::Map::new();
-            each_member(raw, |name, raw| {
-                members.insert(name.into_owned(), walked(raw));
+            let mut fields = serde_json::Map::new();
+            for_each_field(raw, |name, raw| {
+                fields.insert(name.into_owned(), scan_to_tree(raw));
                 Ok(())
             })
             .unwrap();
-            Value::Object(members)
+            Value::Object(fields)
         }
         b'[' => {
             let mut elements = Vec::new();
-            each_element(raw, |raw| {
-                elements.push(walked(raw));
+            for_each_element(raw, |raw| {
+                elements.push(scan_to_tree(raw));
                 Ok(())
             })
             .unwrap();
@@ -212,24 +212,24 @@ fn walked(raw: &str) -> Value {
 
 proptest! {
     #[test]
-    fn one_line_changes_nothing_but_the_text(raw in json_text()) {
-        let line = lined(&raw);
+    fn one_line_preserves_the_value(raw in json_text()) {
+        let line = to_one_line(&raw);
         prop_assert_eq!(serde_json::from_str::<Value>(&line).unwrap(), serde_json::from_str::<Value>(&raw).unwrap());
         prop_assert!(!splits_lines(&line), "{}", line);
-        prop_assert_eq!(lined(&line), line);
+        prop_assert_eq!(to_one_line(&line), line);
     }
 
     #[test]
-    fn written_strings_are_read_back_on_one_line(text in any::<String>()) {
+    fn written_strings_round_trip_on_one_line(text in any::<String>()) {
         let written = literal(&text);
         prop_assert_eq!(serde_json::from_str::<String>(&written).unwrap(), text);
         prop_assert!(!splits_lines(&written));
-        prop_assert_eq!(lined(&written), written);
+        prop_assert_eq!(to_one_line(&written), written);
     }
 
     /// Replacing one character makes most texts invalid, so this covers both outcomes.
     #[test]
-    fn plain_text_is_read_as_any_other(
+    fn fast_path_agrees_with_slow_path(
         raw in json_text(), at in any::<prop::sample::Index>(), other in prop::option::of("[\\[\\]{}:,\" .eE+0-9x\\n\\x01-]"),
     ) {
         let mut text: Vec<char> = format!("{{\"plain\":{raw}}}").chars().collect();
@@ -238,36 +238,36 @@ proptest! {
             text.splice(at..=at, other.chars());
         }
         let text = String::from_iter(text);
-        let read = Members::parse_text(&text, &Limits::default());
-        match plain::members(&text, &Limits::default()) {
-            Some(members) => prop_assert!(read.is_ok_and(|read| read.0 == members), "{}", text),
+        let read = JsonFields::parse_slow(&text, &JsonLimits::default());
+        match fast_path::parse_fields(&text, &JsonLimits::default()) {
+            Some(fields) => prop_assert!(read.is_ok_and(|read| read.0 == fields), "{}", text),
             None => prop_assert!(read.is_err() || text.contains('\\'), "{}", text),
         }
     }
 
     #[test]
-    fn any_bytes_are_parsed_or_refused(body in prop::collection::vec(any::<u8>(), 0..64)) {
-        let _ = Members::parse(&body, &Limits::default());
+    fn arbitrary_bytes_do_not_panic(body in prop::collection::vec(any::<u8>(), 0..64)) {
+        let _ = JsonFields::parse(&body, &JsonLimits::default());
     }
 
     #[test]
-    fn the_walk_sees_what_the_parser_sees(raw in json_text()) {
-        prop_assert_eq!(walked(&raw), serde_json::from_str::<Value>(&raw).unwrap());
+    fn scanner_agrees_with_serde_json(raw in json_text()) {
+        prop_assert_eq!(scan_to_tree(&raw), serde_json::from_str::<Value>(&raw).unwrap());
     }
 
     #[test]
-    fn a_walk_through_anything_ends(text in "[\\[\\]{}:,\" \\\\1aé]{0,24}") {
-        let _ = each_member(&text, |_, _| Ok(()));
-        let _ = each_element(&text, |_| Ok(()));
+    fn scanner_terminates_on_any_input(text in "[\\[\\]{}:,\" \\\\1aé]{0,24}") {
+        let _ = for_each_field(&text, |_, _| Ok(()));
+        let _ = for_each_element(&text, |_| Ok(()));
     }
 
     #[test]
-    fn members_agree_with_a_tree(raw in json_text()) {
+    fn fields_agree_with_serde_json(raw in json_text()) {
         let tree = serde_json::from_str::<Value>(&raw).unwrap();
-        if let (Ok(members), Value::Object(tree)) = (parse(&raw), tree) {
-            prop_assert_eq!(members.iter().count(), tree.len());
-            for member in &members {
-                prop_assert_eq!(&serde_json::from_str::<Value>(member.raw).unwrap(), &tree[&*member.name]);
+        if let (Ok(fields), Value::Object(tree)) = (parse(&raw), tree) {
+            prop_assert_eq!(fields.iter().count(), tree.len());
+            for field in &fields {
+                prop_assert_eq!(&serde_json::from_str::<Value>(field.raw).unwrap(), &tree[&*field.name]);
             }
         }
     }
@@ -280,16 +280,16 @@ fn every_line_break_is_escaped_in_written_strings() {
 }
 
 #[test]
-fn objects_within_an_object_are_walked_as_far_as_somebody_wants() {
+fn nested_objects_can_be_read_partially() {
     let text = r#"{ "n" : 1 , "a" : { "x" : "}" , "y" : { "z" : [ { } ] } } , "l":[{"x":0}], "e":{},"b\u0062":{"x":2,"y":3},"t":"{" }"#;
-    for (most, expected) in
+    for (max_fields, expected) in
         [(0, "a e bb"), (1, r#"a x="}" e bb x=2"#), (9, r#"a x="}" y={ "z" : [ { } ] } e bb x=2 y=3"#)]
     {
         let mut found = Vec::new();
-        let walked = each_object(text, |name, members| {
+        let walked = for_each_object(text, |name, fields| {
             found.push(name.into_owned());
-            for _ in 0..most {
-                found.extend(members.member()?.map(|Member { name, raw }| format!("{name}={raw}")));
+            for _ in 0..max_fields {
+                found.extend(fields.next_field()?.map(|JsonField { name, raw }| format!("{name}={raw}")));
             }
             Ok(())
         });

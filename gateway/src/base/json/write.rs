@@ -1,27 +1,27 @@
 //! Writes JSON strings, fields and whole values on one line.
 
-use super::scan::{BLANK, QUOTE, is_blank, literal_len, means};
-use super::words::{Word, find};
+use super::byte_search::{Word, find_byte};
+use super::scan::{QUOTE, WHITESPACE, has_class, is_whitespace, literal_len};
 
 /// Appends valid JSON text to `out` on one line.
 ///
 /// Whitespace between tokens is removed. Characters that some clients treat as line breaks when they split a frame
 /// (U+007F to U+009F, U+2028, U+2029) become `\u` escapes. Numbers, field order and existing escapes are preserved.
-pub fn one_line(raw: &str, out: &mut Vec<u8>) {
+pub fn write_one_line(raw: &str, out: &mut Vec<u8>) {
     let bytes = raw.as_bytes();
-    if find(bytes, |word| word.is_below(0x21) | word.is_above_printable()).is_none() {
+    if find_byte(bytes, |word| word.is_below(0x21) | word.is_above_printable()).is_none() {
         out.extend_from_slice(bytes);
         return;
     }
-    let may_break = find(bytes, Word::is_above_printable).is_some();
+    let may_break = find_byte(bytes, Word::is_above_printable).is_some();
     let (mut copied, mut at) = (0, 0);
-    while let Some(found) = bytes[at..].iter().position(|byte| means(*byte, QUOTE | BLANK)) {
+    while let Some(found) = bytes[at..].iter().position(|byte| has_class(*byte, QUOTE | WHITESPACE)) {
         at += found;
         let end = match bytes[at] {
             b'"' => at + literal_len(&bytes[at..]),
             _ => at + 1,
         };
-        if is_blank(bytes[at]) {
+        if is_whitespace(bytes[at]) {
             out.extend_from_slice(&bytes[copied..at]);
             copied = end;
         } else if may_break {
@@ -54,7 +54,7 @@ pub fn write_string(text: &str, out: &mut Vec<u8>) {
 /// Appends `text` escaped but without quotes, for literals that are built from several parts.
 pub fn write_escaped(text: &str, out: &mut Vec<u8>) {
     let needs_escape = |word: Word| word.is_below(0x20) | word.is_above_printable() | word.is_quote_or_backslash();
-    if find(text.as_bytes(), needs_escape).is_none() {
+    if find_byte(text.as_bytes(), needs_escape).is_none() {
         out.extend_from_slice(text.as_bytes());
         return;
     }
@@ -72,13 +72,13 @@ pub fn write_escaped(text: &str, out: &mut Vec<u8>) {
 }
 
 /// Appends `"name":value` for a raw value on one line, preceded by a comma unless `out` is empty.
-pub fn push_member(name: &str, raw: &str, out: &mut Vec<u8>) {
+pub fn push_field(name: &str, raw: &str, out: &mut Vec<u8>) {
     push_name(name, out);
-    one_line(raw, out);
+    write_one_line(raw, out);
 }
 
 /// Like [`push_field`], for a string value.
-pub fn push_string_member(name: &str, text: &str, out: &mut Vec<u8>) {
+pub fn push_string_field(name: &str, text: &str, out: &mut Vec<u8>) {
     push_name(name, out);
     write_string(text, out);
 }

@@ -8,10 +8,10 @@ use hyper::StatusCode;
 use metrics::atomics::AtomicU64;
 use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
 
-use super::refusals::RefusalReason;
+use super::refused_publications::RefusalReason;
 
-const IGNORED: [&str; 3] = ["unknown", "garbage", "binary"];
-const DROPPED: [&str; 9] = [
+const IGNORED_ACK_REASONS: [&str; 3] = ["unknown", "garbage", "binary"];
+const DROP_REASONS: [&str; 9] = [
     "expired",
     "evicted",
     "parked",
@@ -22,19 +22,19 @@ const DROPPED: [&str; 9] = [
     "slow_client",
     "stalled_client",
 ];
-const LOGINS: [&str; 6] = ["credentials", "missing", "busy", "token", "token_expired", "certificate"];
-const REFUSED: [&str; 9] =
+const LOGIN_REFUSAL_REASONS: [&str; 6] = ["credentials", "missing", "busy", "token", "token_expired", "certificate"];
+const REQUEST_REFUSAL_REASONS: [&str; 9] =
     ["quota", "frame", "fan_out", "ancestors", "full", "unwritable", "locked", "failed", "stopping"];
-const FAILED: [&str; 4] = ["full", "unwritable", "locked", "failed"];
-const PUSHES: [&str; 6] = ["delivered", "refused", "unavailable", "timeout", "unreachable", "forbidden"];
-const LOST: [&str; 2] = ["no_room", "slow"];
-const INVALID_RECORDS: [&str; 5] = ["key", "data", "anonymous", "foreign", "topic"];
-const CONNECTIONS: [&str; 4] = ["http", "https", "mqtt", "websocket"];
+const COMMIT_FAILURE_REASONS: [&str; 4] = ["full", "unwritable", "locked", "failed"];
+const PUSH_OUTCOMES: [&str; 6] = ["delivered", "refused", "unavailable", "timeout", "unreachable", "forbidden"];
+const LOST_RESPONSE_REASONS: [&str; 2] = ["no_room", "slow"];
+const INVALID_RECORD_REASONS: [&str; 5] = ["key", "data", "anonymous", "foreign", "topic"];
+const CONNECTION_KINDS: [&str; 4] = ["http", "https", "mqtt", "websocket"];
 
 /// Kept outside the recorder, whose counters cannot be read back, because the status shows this value.
 static EVICTED: LazyLock<Arc<AtomicU64>> = LazyLock::new(Arc::default);
 
-static OFTEN: LazyLock<Often> = LazyLock::new(|| Often {
+static HOT_PATH_METRICS: LazyLock<HotPathMetrics> = LazyLock::new(|| HotPathMetrics {
     messages_appended: counter!("tidegate_messages_appended_total"),
     messages_delivered: counter!("tidegate_messages_delivered_total"),
     messages_redelivered: counter!("tidegate_messages_redelivered_total"),
@@ -49,7 +49,7 @@ static OFTEN: LazyLock<Often> = LazyLock::new(|| Often {
 });
 
 /// Cached handles for the metrics of frequent events.
-pub(crate) struct Often {
+pub(crate) struct HotPathMetrics {
     pub(crate) messages_appended: Counter,
     pub(crate) messages_delivered: Counter,
     pub(crate) messages_redelivered: Counter,
@@ -67,8 +67,8 @@ pub(crate) struct Often {
 }
 
 /// The cached handles for frequent events.
-pub(crate) fn count() -> &'static Often {
-    &OFTEN
+pub(crate) fn counters() -> &'static HotPathMetrics {
+    &HOT_PATH_METRICS
 }
 
 /// The value of [`HotPathMetrics::objects_evicted`].
@@ -76,9 +76,9 @@ pub(crate) fn objects_evicted() -> u64 {
     EVICTED.load(Ordering::Relaxed)
 }
 
-impl Often {
+impl HotPathMetrics {
     /// Counts an HTTP response by its status class.
-    pub(crate) fn response(&self, status: StatusCode) {
+    pub(crate) fn count_response(&self, status: StatusCode) {
         if let Some(counter) = self.responses.get(usize::from(status.as_u16() / 100).wrapping_sub(1)) {
             counter.increment(1);
         }
@@ -86,28 +86,28 @@ impl Often {
 }
 
 pub(super) fn register() {
-    LazyLock::force(&OFTEN);
-    at_zero(acknowledgements_ignored, &IGNORED);
-    at_zero(messages_dropped, &DROPPED);
-    at_zero(logins_refused, &LOGINS);
-    at_zero(requests_refused, &REFUSED);
-    at_zero(commits_failed, &FAILED);
-    at_zero(push_requests, &PUSHES);
-    at_zero(answers_lost, &LOST);
-    at_zero(invalid_records, &INVALID_RECORDS);
+    LazyLock::force(&HOT_PATH_METRICS);
+    register_at_zero(acknowledgements_ignored, &IGNORED_ACK_REASONS);
+    register_at_zero(messages_dropped, &DROP_REASONS);
+    register_at_zero(logins_refused, &LOGIN_REFUSAL_REASONS);
+    register_at_zero(requests_refused, &REQUEST_REFUSAL_REASONS);
+    register_at_zero(commits_failed, &COMMIT_FAILURE_REASONS);
+    register_at_zero(push_requests, &PUSH_OUTCOMES);
+    register_at_zero(responses_lost, &LOST_RESPONSE_REASONS);
+    register_at_zero(invalid_records, &INVALID_RECORD_REASONS);
     for reason in RefusalReason::ALL {
         reason.counter().increment(0);
     }
     unsent_bytes().set(0.0);
     tls_handshakes_failed().increment(0);
     canaries_rolled_back().increment(0);
-    for kind in CONNECTIONS {
+    for kind in CONNECTION_KINDS {
         connections(kind).set(0.0);
     }
 }
 
 /// Creates the counter's series for each label value, so that it is exported as 0.
-pub(crate) fn at_zero(counter: impl Fn(&'static str) -> Counter, values: &[&'static str]) {
+pub(crate) fn register_at_zero(counter: impl Fn(&'static str) -> Counter, values: &[&'static str]) {
     for value in values {
         counter(value).increment(0);
     }
@@ -151,7 +151,7 @@ pub(crate) fn tls_handshakes_failed() -> Counter {
 }
 
 /// Responses that were dropped or cut short because this client or others read too slowly.
-pub(crate) fn answers_lost(reason: &'static str) -> Counter {
+pub(crate) fn responses_lost(reason: &'static str) -> Counter {
     counter!("tidegate_answers_lost_total", "reason" => reason)
 }
 
@@ -165,9 +165,9 @@ fn unsent_bytes() -> Gauge {
 }
 
 /// Adds the size of a large response to the gauge until it is dropped.
-pub(crate) struct UnsentBytes(f64);
+pub(crate) struct UnsentBytesGuard(f64);
 
-impl UnsentBytes {
+impl UnsentBytesGuard {
     pub(crate) fn new(bytes: usize) -> Self {
         let bytes = bytes as f64;
         unsent_bytes().increment(bytes);
@@ -175,7 +175,7 @@ impl UnsentBytes {
     }
 }
 
-impl Drop for UnsentBytes {
+impl Drop for UnsentBytesGuard {
     fn drop(&mut self) {
         unsent_bytes().decrement(self.0);
     }
@@ -186,9 +186,9 @@ fn connections(kind: &'static str) -> Gauge {
 }
 
 /// Counts a connection in the gauge until it is dropped.
-pub(crate) struct Connected(Gauge);
+pub(crate) struct ConnectionGuard(Gauge);
 
-impl Connected {
+impl ConnectionGuard {
     pub(crate) fn new(kind: &'static str) -> Self {
         let gauge = connections(kind);
         gauge.increment(1.0);
@@ -196,7 +196,7 @@ impl Connected {
     }
 }
 
-impl Drop for Connected {
+impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         self.0.decrement(1.0);
     }

@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_breaks_a_line_or_controls_a_terminal_is_escaped() {
+    fn escapes_only_line_breaks_and_terminal_controls() {
         assert_eq!(escape("21,5 °C \"ä\" \\"), "21,5 °C \"ä\" \\");
         assert_eq!(escape("a\r\n\t\x1b[2J\x7f\u{9b}\u{2028}\u{202e}"), r"a\r\n\t\u001b[2J\u007f\u009b\u2028\u202e");
     }

@@ -7,9 +7,9 @@
 
 mod counters;
 mod log_escaping;
+mod log_throttle;
 mod process;
-mod refusals;
-mod throttle;
+mod refused_publications;
 
 use std::time::Duration;
 
@@ -20,68 +20,70 @@ use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
 pub(crate) use counters::{
-    Connected, UnsentBytes, acknowledgements_ignored, answers_lost, at_zero, canaries_rolled_back, commits_failed,
-    count, invalid_records, logins_refused, messages_dropped, objects_evicted, push_requests, requests_refused,
-    tls_handshakes_failed,
+    ConnectionGuard, UnsentBytesGuard, acknowledgements_ignored, canaries_rolled_back, commits_failed, counters,
+    invalid_records, logins_refused, messages_dropped, objects_evicted, push_requests, register_at_zero,
+    requests_refused, responses_lost, tls_handshakes_failed,
 };
-pub(crate) use refusals::{EXAMPLE_BYTES, RefusalReason, RefusalSummary, RefusedPublication, refusal_summaries};
-pub(crate) use throttle::Throttle;
+pub(crate) use log_throttle::LogThrottle;
+pub(crate) use refused_publications::{
+    EXAMPLE_BYTES, RefusalReason, RefusalSummary, RefusedPublication, refusal_summaries,
+};
 
 use self::log_escaping::{EscapedFields, EscapedJson};
-use super::config::{Log, LogFormat};
+use super::config::{LogConfig, LogFormat};
 
 const REFERENCE: &str = include_str!("../../../../docs/metrics.md");
 
 /// Bucket bounds in seconds, from a commit that does not wait for the disk to one with a noticeable delay.
-const COMMIT_SECONDS: &[f64] = &[0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0];
-const COMMIT_COMMANDS: &[f64] = &[1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0];
-const PLUGIN_SECONDS: &[f64] = &[0.0001, 0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.5];
+const COMMIT_SECONDS_BUCKETS: &[f64] = &[0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0];
+const COMMIT_COMMANDS_BUCKETS: &[f64] = &[1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0];
+const PLUGIN_SECONDS_BUCKETS: &[f64] = &[0.0001, 0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.5];
 
 /// How often histogram samples are aggregated. They accumulate in memory until then.
-const UPKEEP: Duration = Duration::from_secs(5);
+const HISTOGRAM_DRAIN_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Starts logging to stderr and collecting metrics. Call it once per process, from within the runtime.
-pub fn start(log: &Log) -> anyhow::Result<Metrics> {
+pub fn start(log: &LogConfig) -> anyhow::Result<MetricsExporter> {
     let filter: Targets = log.filter.parse().with_context(|| format!("log.filter '{}' is not a filter", log.filter))?;
     log_escaping::escape_panics();
-    let lines = tracing_subscriber::fmt::layer();
+    let layer = tracing_subscriber::fmt::layer();
     let started = match log.format {
         LogFormat::Text => {
-            let lines = lines.with_writer(std::io::stderr).fmt_fields(EscapedFields);
-            let lines = lines.with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr()));
-            tracing_subscriber::registry().with(filter).with(lines).try_init()
+            let layer = layer.with_writer(std::io::stderr).fmt_fields(EscapedFields);
+            let layer = layer.with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr()));
+            tracing_subscriber::registry().with(filter).with(layer).try_init()
         }
         LogFormat::Json => {
-            tracing_subscriber::registry().with(filter).with(lines.json().with_writer(|| EscapedJson)).try_init()
+            tracing_subscriber::registry().with(filter).with(layer.json().with_writer(|| EscapedJson)).try_init()
         }
     };
     started.map_err(|error| anyhow::anyhow!("the log could not be started: {error}"))?;
-    Metrics::start().context("metrics could not be started")
+    MetricsExporter::start().context("metrics could not be started")
 }
 
 /// Renders the metrics of the process.
 #[derive(Clone)]
-pub struct Metrics(PrometheusHandle);
+pub struct MetricsExporter(PrometheusHandle);
 
-impl Metrics {
+impl MetricsExporter {
     fn start() -> anyhow::Result<Self> {
         let buckets = [
-            ("tidegate_commit_seconds", COMMIT_SECONDS),
-            ("tidegate_commit_commands", COMMIT_COMMANDS),
-            ("tidegate_plugin_call_seconds", PLUGIN_SECONDS),
+            ("tidegate_commit_seconds", COMMIT_SECONDS_BUCKETS),
+            ("tidegate_commit_commands", COMMIT_COMMANDS_BUCKETS),
+            ("tidegate_plugin_call_seconds", PLUGIN_SECONDS_BUCKETS),
         ];
         let mut builder = PrometheusBuilder::new();
         for (name, bounds) in buckets {
             builder = builder.set_buckets_for_metric(Matcher::Full(name.to_owned()), bounds)?;
         }
         let handle = builder.install_recorder()?;
-        describe();
+        describe_metrics();
         counters::register();
         process::register();
         let upkeep = handle.clone();
         tokio::spawn(super::supervisor::supervised("metrics", async move {
             loop {
-                tokio::time::sleep(UPKEEP).await;
+                tokio::time::sleep(HISTOGRAM_DRAIN_INTERVAL).await;
                 upkeep.run_upkeep();
             }
         }));
@@ -91,15 +93,15 @@ impl Metrics {
     /// Renders all metrics in the Prometheus text format. `observe` reports the current state by setting gauges and
     /// counters as usual. Its values appear only in this output, so deleted objects leave no stale series.
     pub fn render(&self, observe: impl FnOnce()) -> String {
-        self.0.render() + &observed(observe)
+        self.0.render() + &render_snapshot(observe)
     }
 }
 
 /// Renders the process metrics and the metrics that `observe` sets, using a temporary recorder.
-pub(crate) fn observed(observe: impl FnOnce()) -> String {
+pub(crate) fn render_snapshot(observe: impl FnOnce()) -> String {
     let recorder = PrometheusBuilder::new().build_recorder();
     metrics::with_local_recorder(&recorder, || {
-        describe();
+        describe_metrics();
         process::observe();
         metrics::counter!("tidegate_objects_evicted_total").absolute(objects_evicted());
         observe();
@@ -109,13 +111,13 @@ pub(crate) fn observed(observe: impl FnOnce()) -> String {
 
 /// Prepares a user-supplied name for use as a label value. Backslashes are doubled, because the exporter would
 /// otherwise treat a backslash before a quote or another backslash as an existing escape.
-pub(crate) fn label(name: &str) -> String {
+pub(crate) fn escape_label(name: &str) -> String {
     name.replace('\\', r"\\")
 }
 
 /// Registers each metric's help text from the reference.
-fn describe() {
-    for [name, kind, _, _, text, _] in rows() {
+fn describe_metrics() {
+    for [name, kind, _, _, text, _] in documented_metrics() {
         match kind {
             "counter" => metrics::describe_counter!(name, text),
             "histogram" => metrics::describe_histogram!(name, text),
@@ -125,7 +127,7 @@ fn describe() {
 }
 
 /// The rows of the reference: name, type, labels, unit, meaning and alert of each metric.
-fn rows() -> impl Iterator<Item = [&'static str; 6]> {
+fn documented_metrics() -> impl Iterator<Item = [&'static str; 6]> {
     REFERENCE.lines().filter_map(|line| {
         let cells: Vec<_> = line.strip_prefix("| `")?.strip_suffix(" |")?.split(" | ").collect();
         let [name, kind, labels, unit, text, alarm] = cells[..] else { return None };
@@ -142,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_asked_is_in_one_answer_alone_and_names_are_escaped() {
+    fn snapshots_are_independent_and_labels_are_escaped() {
         for (name, escaped) in [
             ("plain", "plain"),
             (r"a\b", r"a\\b"),
@@ -153,18 +155,18 @@ mod tests {
             ("a\\nb", "a\\\\nb"),
             ("{a=\u{e4}, b}", "{a=\u{e4}, b}"),
         ] {
-            let text = observed(|| metrics::gauge!("tidegate_ready", "topic" => label(name)).set(1.0));
+            let text = render_snapshot(|| metrics::gauge!("tidegate_ready", "topic" => escape_label(name)).set(1.0));
             assert!(text.contains(&format!("tidegate_ready{{topic=\"{escaped}\"}} 1\n")), "{name}: {text}");
         }
-        assert!(!observed(|| ()).contains("tidegate_ready"));
+        assert!(!render_snapshot(|| ()).contains("tidegate_ready"));
     }
 
     /// Collects the string literals under `directory` that are metric names.
-    fn named(directory: &Path, names: &mut BTreeSet<String>) {
+    fn collect_metric_names(directory: &Path, names: &mut BTreeSet<String>) {
         for entry in std::fs::read_dir(directory).unwrap() {
             let path = entry.unwrap().path();
             if path.is_dir() {
-                named(&path, names);
+                collect_metric_names(&path, names);
                 continue;
             }
             let code = std::fs::read_to_string(&path).unwrap();
@@ -178,10 +180,10 @@ mod tests {
 
     // An end-to-end test checks the metrics that usually appear. This test also covers the rare ones.
     #[test]
-    fn the_reference_lists_every_name_in_the_code() {
+    fn docs_list_every_metric_in_the_code() {
         let mut names = BTreeSet::new();
-        named(&Path::new(env!("CARGO_MANIFEST_DIR")).join("gateway/src"), &mut names);
-        let documented: BTreeSet<_> = rows().map(|[name, ..]| name.to_owned()).collect();
+        collect_metric_names(&Path::new(env!("CARGO_MANIFEST_DIR")).join("gateway/src"), &mut names);
+        let documented: BTreeSet<_> = documented_metrics().map(|[name, ..]| name.to_owned()).collect();
         assert_eq!(names, documented);
     }
 }

@@ -30,8 +30,8 @@ pub(super) fn observe() {
         // One of the descriptors is the open directory itself.
         gauge!("process_open_fds").set(open.count().saturating_sub(1) as f64);
     }
-    if let Ok((most, _)) = getrlimit(Resource::RLIMIT_NOFILE) {
-        gauge!("process_max_fds").set(most as f64);
+    if let Ok((max_fds, _)) = getrlimit(Resource::RLIMIT_NOFILE) {
+        gauge!("process_max_fds").set(max_fds as f64);
     }
 }
 

@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 use super::mqtt::{Mqtt, Received};
 use super::setback::Setback;
 use super::{Client, Socket, TIMEOUT};
-use crate::base::frame::BASE64;
+use crate::base::notification_frame::BASE64_HEADER;
 
 /// Time allowed for the closing handshake before the socket is dropped.
 const CLOSE_WAIT: Duration = Duration::from_secs(5);
@@ -213,7 +213,7 @@ impl<'a> Frame<'a> {
         let (ack, description, action) = (line(), line(), line());
         let (mut base64, mut message_id) = (false, None);
         for line in lines {
-            base64 |= line == BASE64;
+            base64 |= line == BASE64_HEADER;
             message_id = message_id.or_else(|| line.strip_prefix("message-id:")?.trim().parse().ok());
         }
         Self { ack, description, action, body, base64, message_id }

@@ -32,7 +32,9 @@ use tokio_tungstenite::{WebSocketStream, client_async_with_config};
 
 use self::setback::Setback;
 use crate::access::DEFAULT_TENANT;
-use crate::base::outgoing_connections::{NO_PLAIN_HTTP, NO_TLS, Peer, Reach, Stream, is_caused_by, root_cause};
+use crate::base::outgoing_connections::{
+    AddressPolicy, NO_PLAIN_HTTP_MESSAGE, NO_TLS_MESSAGE, OutgoingStream, RemoteHost, is_caused_by, root_cause,
+};
 use crate::base::tls;
 
 pub(crate) mod consumer;
@@ -56,7 +58,7 @@ const JSON: &str = "application/json";
 const PAGE: usize = 100;
 
 /// A WebSocket to the gateway.
-type Socket = WebSocketStream<Box<dyn Stream>>;
+type Socket = WebSocketStream<Box<dyn OutgoingStream>>;
 
 /// Why a request failed.
 #[derive(Debug, Error)]
@@ -172,7 +174,7 @@ impl ClientArgs {
 pub(crate) struct Client {
     /// `host[:port]`, as written in the URL.
     authority: String,
-    peer: Peer,
+    peer: RemoteHost,
     /// The path of the base URL, without a trailing slash.
     prefix: String,
     authorization: HeaderValue,
@@ -210,7 +212,7 @@ impl Client {
         };
         Ok(Self {
             authority,
-            peer: Peer { host, port: uri.port_u16().unwrap_or(port), tls },
+            peer: RemoteHost { host, port: uri.port_u16().unwrap_or(port), tls },
             prefix: uri.path().trim_end_matches('/').to_owned(),
             authorization,
             extra_header: None,
@@ -245,14 +247,14 @@ impl Client {
         format!("{scheme}://{}{}{path}", self.authority, self.prefix)
     }
 
-    async fn connect(&self) -> Result<Box<dyn Stream>, Error> {
-        self.peer.connect(&Reach::Anywhere).await.map_err(|error| {
+    async fn connect(&self) -> Result<Box<dyn OutgoingStream>, Error> {
+        self.peer.connect(&AddressPolicy::Anywhere).await.map_err(|error| {
             let cause = root_cause(&error);
             if !is_caused_by::<rustls::Error>(&error) {
                 return Error::Unreachable(format!("{cause}, at {} port {}", self.peer.host, self.peer.port));
             }
             match &self.ca {
-                _ if cause == NO_TLS => {
+                _ if cause == NO_TLS_MESSAGE => {
                     Error::Url("the port does not speak TLS: use an http:// URL, or the HTTPS port")
                 }
                 _ if !cause.contains("trusted") => Error::Untrusted(cause),
@@ -361,7 +363,7 @@ impl Client {
 
 /// Ignores write errors after the peer has closed, so that the response can still be read. The gateway responds and
 /// closes early when it rejects a large body.
-struct Listening(Box<dyn Stream>);
+struct Listening(Box<dyn OutgoingStream>);
 
 impl Listening {
     fn over<T>(written: Poll<io::Result<T>>, instead: T) -> Poll<io::Result<T>> {
@@ -452,7 +454,7 @@ impl Connection {
 #[allow(clippy::needless_pass_by_value, reason = "passed to map_err")]
 fn unreachable(error: hyper::Error) -> Error {
     match root_cause(&error) {
-        cause if cause == NO_PLAIN_HTTP => {
+        cause if cause == NO_PLAIN_HTTP_MESSAGE => {
             Error::Url("the port does not speak plain HTTP: use an https:// URL, or the HTTP port")
         }
         cause => Error::Unreachable(cause),

@@ -7,7 +7,7 @@ use tokio_tungstenite::tungstenite;
 use tokio_tungstenite::tungstenite::error::ProtocolError;
 
 use crate::base::outgoing_connections::root_cause;
-use crate::base::random::chance;
+use crate::base::random::random_fraction;
 
 /// The delay after the first failure. Each further failure multiplies it by 1.5.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(100);
@@ -63,7 +63,7 @@ impl Pauses {
 
     /// Records a failure and returns the delay before the next attempt.
     pub(crate) fn next(&mut self) -> Duration {
-        let pause = pause(self.failures, chance());
+        let pause = pause(self.failures, random_fraction());
         self.failures = self.failures.saturating_add(1);
         pause
     }

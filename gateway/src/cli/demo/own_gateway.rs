@@ -14,7 +14,7 @@ use serde_json::Value;
 use tokio::time::sleep;
 
 use crate::access::generate_password;
-use crate::base::own_program::{environment, own_program};
+use crate::base::current_process::{environment, executable_path};
 use crate::cli::client::{Client, ClientArgs};
 
 /// Generous, because the first start compiles the plugins.
@@ -45,7 +45,7 @@ impl OwnGateway {
         let path = |name| self.directory.0.join(name);
         let (ready, log) = (path("ready.json"), path("log"));
         let _ = fs::remove_file(&ready);
-        let mut command = Command::new(own_program().context("cannot find the tidegate binary")?);
+        let mut command = Command::new(executable_path().context("cannot find the tidegate binary")?);
         // Do not inherit the settings of the user's own gateway.
         for (name, _) in environment().filter(|(name, _)| name.starts_with("TIDEGATE_")) {
             command.env_remove(name);

@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::tally::{Account, Key, Kind, Session, Topic};
 use crate::base::clock::Clock;
-use crate::base::time;
+use crate::base::timestamps;
 use crate::cli::client::consumer::{Consumer, Frame, Subscriber, unless_stopped};
 use crate::cli::client::mqtt::Mqtt;
 use crate::cli::client::setback::Setback;
@@ -250,7 +250,7 @@ fn body((device, time_ms): Key, kind: Kind) -> Value {
     let mut body = json!({
         "source": {"id": device.to_string()},
         "type": kind_name(kind),
-        "time": time::text(time_ms),
+        "time": timestamps::format_ms(time_ms),
     });
     // An arbitrary but plausible value.
     let reading = time_ms.rem_euclid(100);
@@ -274,7 +274,7 @@ fn body((device, time_ms): Key, kind: Kind) -> Value {
 fn read(topic: Topic, frame: &Frame<'_>) -> (Option<Key>, bool) {
     let Ok(body) = serde_json::from_str::<Value>(frame.body) else { return (None, false) };
     let device = body["source"]["id"].as_str().and_then(|id| id.parse().ok());
-    let time = body["time"].as_str().and_then(|text| time::parse(text).ok());
+    let time = body["time"].as_str().and_then(|text| timestamps::parse(text).ok());
     let shaped = topic != Topic::Temperatures || (body.get(TEMPERATURE).is_some() && body.get(DEBUG).is_none());
     (device.zip(time), shaped)
 }

@@ -8,7 +8,7 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 use tokio::time::timeout;
 
-use crate::base::text::MARK;
+use crate::base::text_encoding::BYTE_ORDER_MARK;
 use crate::cli::output::{cell, eprint};
 use crate::http::request::path_segment;
 use crate::line::uploaded_plugins::Language;
@@ -33,7 +33,7 @@ pub(crate) fn version(text: &str) -> Result<String, &'static str> {
 /// Validates JSON but keeps its text, so that numbers keep their digits. Errors include line and column. Skips a byte
 /// order mark, which `$(cat file)` may bring along.
 pub(crate) fn json_text(text: &str) -> serde_json::Result<Box<RawValue>> {
-    RawValue::from_string(text.strip_prefix(MARK).unwrap_or(text).to_owned())
+    RawValue::from_string(text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text).to_owned())
 }
 
 /// The REST path of a plugin, or of one of its versions.

@@ -11,7 +11,7 @@ use serde_json::value::RawValue;
 use super::offline::{BenchArgs, TryArgs, sum_up};
 use super::written_samples;
 use super::written_samples::Sample;
-use crate::base::json::Limits;
+use crate::base::json::JsonLimits;
 use crate::cli::client::{Client, ClientArgs};
 use crate::cli::output::{cell, eprint, plugin_name, print, subscription_id, table, text};
 use crate::cli::plugin::arguments::{LATEST, path};
@@ -81,7 +81,7 @@ async fn find(gateway: &ClientArgs, name: &str) -> anyhow::Result<Client> {
 /// Reads all samples from standard input.
 fn written() -> anyhow::Result<Vec<Box<RawValue>>> {
     let read = |sample: Sample| {
-        samples::sample(&sample.text, &Limits::default()).map_err(|error| anyhow!("{}: {error}", sample.place()))
+        samples::sample(&sample.text, &JsonLimits::default()).map_err(|error| anyhow!("{}: {error}", sample.place()))
     };
     written_samples::samples().map(|sample| sample.and_then(read)).collect()
 }

@@ -18,8 +18,8 @@ use super::new_project::is_name;
 use super::written_samples;
 use crate::access::DEFAULT_TENANT;
 use crate::base::config::Config;
+use crate::base::current_process::executable_path;
 use crate::base::message::Tenant;
-use crate::base::own_program::own_program;
 use crate::cli::output::{eprint, print, subscription_id};
 use crate::cli::plugin::arguments::{json_text, language, loaded, version};
 use crate::http::request::json_limits;
@@ -174,7 +174,7 @@ impl Bench {
             None => TempDir::new().map(|dir| (dir.path().to_owned(), Some(dir)))?,
         };
         let limits = PluginLimits { log_lines: u32::MAX, ..PluginLimits::from(&config) };
-        let compiler = Compiler::Child(own_program().context("cannot find the tidegate binary")?);
+        let compiler = Compiler::Child(executable_path().context("cannot find the tidegate binary")?);
         let builtin_dir = config.plugins.builtin_dir.clone();
         let start = move || Plugins::start(&limits, &compiler, &cache, builtin_dir.as_deref());
         let plugins = tokio::task::spawn_blocking(start).await??;

@@ -9,8 +9,8 @@ use std::io::{self, BufRead, Read as _};
 use anyhow::{Context as _, bail, ensure};
 
 use crate::base::json;
-use crate::base::json::{Limits, Members};
-use crate::base::text::decode;
+use crate::base::json::{JsonFields, JsonLimits};
+use crate::base::text_encoding::decode;
 use crate::cumulocity::api::Api;
 
 /// Size limit for one JSON text.
@@ -78,7 +78,7 @@ fn elements(text: &str) -> Option<Vec<String>> {
         serde_json::from_str::<serde::de::IgnoredAny>(text).ok()?;
         (Api::Measurements, text)
     } else {
-        let members = Members::parse(text.as_bytes(), &Limits::default()).ok()?;
+        let members = JsonFields::parse(text.as_bytes(), &JsonLimits::default()).ok()?;
         let list = |api: Api| {
             members.iter().find(|member| member.name.eq_ignore_ascii_case(api.as_str())).map(|one| (api, one.raw))
         };
@@ -88,7 +88,7 @@ fn elements(text: &str) -> Option<Vec<String>> {
         is_list.then_some((api, array))?
     };
     let mut found = Vec::new();
-    let all = json::each_element(array, |element| {
+    let all = json::for_each_element(array, |element| {
         found.push(match api {
             Api::Measurements => element.to_owned(),
             _ => format!(r#"{{"api":"{}","body":{element}}}"#, api.as_str()),

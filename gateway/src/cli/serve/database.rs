@@ -15,7 +15,7 @@ const DAMAGE_MARKER: &str = "damage-found";
 const WILL_RECOVER: &str = "the database is damaged; the next start will recover it (store.recover_at_start)";
 
 /// Opens the store and logs any data loss.
-pub(super) async fn open(data: &Path, config: &config::Store) -> anyhow::Result<Store> {
+pub(super) async fn open(data: &Path, config: &config::StoreConfig) -> anyhow::Result<Store> {
     let marker = data.join(DAMAGE_MARKER);
     // Recovery also saves the commits that follow a damaged WAL frame. With durability `second`, such frames are normal
     // after a power cut.

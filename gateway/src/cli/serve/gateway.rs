@@ -13,11 +13,11 @@ use super::first_start::{FirstAdmin, first_admin};
 use crate::access::accounts::load_users;
 use crate::access::{Authenticator, ConsumerTokens, KeyKind, LoginTokens, SigningKey};
 use crate::base::clock::Clock;
-use crate::base::config::{self, Config, Durability, WhenFull};
+use crate::base::config::{self, Config, Durability, FullStorePolicy};
+use crate::base::current_process::executable_path;
 use crate::base::locks::KeyedLocks;
 use crate::base::memory;
 use crate::base::message::Tenant;
-use crate::base::own_program::own_program;
 use crate::base::supervisor::supervised;
 use crate::base::telemetry;
 use crate::cumulocity::binaries::contents::Contents;
@@ -70,11 +70,11 @@ pub(super) struct Gateway {
 pub(super) async fn build(
     config: Config,
     data: &Path,
-    metrics: telemetry::Metrics,
+    metrics: telemetry::MetricsExporter,
     ports: TlsPorts,
     listeners: String,
 ) -> anyhow::Result<Gateway> {
-    let clock = Clock::of(data);
+    let clock = Clock::for_data_dir(data);
     // Validate existing keys before writing anything, since a bad key aborts the start. Missing keys are created only
     // after the database, so that a key without a database reliably means that the database was lost.
     KeyKind::ALL.into_iter().try_for_each(|kind| SigningKey::check(data, kind))?;
@@ -89,7 +89,7 @@ pub(super) async fn build(
     let messaging_keys =
         [SigningKey::open(data, KeyKind::MessagingRest)?, SigningKey::open(data, KeyKind::MessagingMqtt)?];
     let plugins = start_plugins(&config, data);
-    let config::Backlog { quota_bytes, ttl_seconds, tail_bytes, volatile_bytes } = config.backlog;
+    let config::BacklogConfig { quota_bytes, ttl_seconds, tail_bytes, volatile_bytes } = config.backlog;
     let backlog_limits = BacklogLimits { quota_bytes, ttl_seconds, tail_bytes, volatile_bytes };
     let ledger =
         Ledger::load(&mut writing, readers.clone(), backlog_limits, clock.clone()).await.with_context(unusable)?;
@@ -124,11 +124,11 @@ pub(super) async fn build(
     let stopping = CancellationToken::new();
     tokio::spawn(supervised(
         "clock",
-        clock.clone().keep(data.to_owned(), store::write_ahead_log(data), stopping.clone()),
+        clock.clone().run_checkpoints(data.to_owned(), store::write_ahead_log(data), stopping.clone()),
     ));
     let retention = Retention::new(&config.retention, readers.clone(), writer.clone(), clock.clone());
     tokio::spawn(supervised("retention", retention.run(stopping.clone())));
-    if config.retention.when_full == WhenFull::DeleteOldest {
+    if config.retention.when_full == FullStorePolicy::DeleteOldest {
         let eviction = Eviction { store: readers.clone(), writer: writer.clone(), limits: config.store.clone() };
         tokio::spawn(supervised("eviction", eviction.run(stopping.clone())));
     }
@@ -254,7 +254,7 @@ fn start_plugins(config: &Config, data: &Path) -> tokio::task::JoinHandle<anyhow
         if let Some(dir) = builtin_dir.as_deref().filter(|dir| !dir.is_dir()) {
             bail!("plugins.builtin_dir: {} is not a directory", dir.display());
         }
-        let compiler = Compiler::Child(own_program().context("cannot find the tidegate binary")?);
+        let compiler = Compiler::Child(executable_path().context("cannot find the tidegate binary")?);
         Ok(Plugins::start(&limits, &compiler, &cache, builtin_dir.as_deref())?)
     })
 }

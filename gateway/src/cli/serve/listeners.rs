@@ -10,10 +10,10 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
 use super::service_manager;
-use crate::base::client_certificates::ClientAuthorities;
+use crate::base::client_certificates::ClientCaVerifier;
 use crate::base::config::{self, ListenAddr};
 use crate::base::supervisor::supervised;
-use crate::base::tls::{self, Certificate};
+use crate::base::tls::{self, ServerCertificate};
 use crate::dsh::access::endpoint::TlsPorts;
 use crate::http::accept::ConnectionLimits;
 use crate::http::listener::Http;
@@ -31,16 +31,17 @@ pub(super) struct Listeners {
     https: Option<Http>,
     mqtt: Option<Mqtt>,
     mqtts: Option<Mqtt>,
-    certificate: Option<Arc<Certificate>>,
-    client_authorities: Option<Arc<ClientAuthorities>>,
+    certificate: Option<Arc<ServerCertificate>>,
+    client_authorities: Option<Arc<ClientCaVerifier>>,
     /// Registered at startup, because an unhandled SIGHUP would terminate the process.
     hangup: Signal,
 }
 
 impl Listeners {
-    pub(super) async fn bind(http: &config::Http, mqtt: &config::Mqtt) -> anyhow::Result<Self> {
+    pub(super) async fn bind(http: &config::HttpConfig, mqtt: &config::MqttConfig) -> anyhow::Result<Self> {
         let hangup = signal(SignalKind::hangup())?;
-        let (https_addr, mqtts_addr) = (http.https_addr.at(), mqtt.mqtts_addr.and_then(ListenAddr::at));
+        let (https_addr, mqtts_addr) =
+            (http.https_addr.socket_addr(), mqtt.mqtts_addr.and_then(ListenAddr::socket_addr));
         let certificate = match (https_addr, mqtts_addr) {
             (Some(addr), _) => Some(certificate(http, &format!("http.https_addr is {addr}"))?),
             (None, Some(addr)) => Some(certificate(http, &format!("mqtt.mqtts_addr is {addr}"))?),
@@ -48,10 +49,10 @@ impl Listeners {
         };
         // Only the MQTT TLS listener uses client certificates.
         let client_ca = mqtt.client_ca.as_deref().filter(|_| mqtts_addr.is_some());
-        let client_authorities = client_ca.map(ClientAuthorities::load).transpose()?.map(Arc::new);
+        let client_authorities = client_ca.map(ClientCaVerifier::load).transpose()?.map(Arc::new);
         let mut listeners =
             Self { http: None, https: None, mqtt: None, mqtts: None, certificate, client_authorities, hangup };
-        if let Some(addr) = http.addr.at() {
+        if let Some(addr) = http.addr.socket_addr() {
             let instead = "serve HTTPS (http.https_addr, http.tls_cert and http.tls_key)";
             check_plain("http", addr, http.allow_plain, instead)?;
             let bound = Http::bind(addr, None).await;
@@ -182,16 +183,16 @@ fn from_here(addr: SocketAddr) -> SocketAddr {
 }
 
 /// Loads the TLS certificate. `reason` says why it is needed, for the error message.
-fn certificate(settings: &config::Http, reason: &str) -> anyhow::Result<Arc<Certificate>> {
+fn certificate(settings: &config::HttpConfig, reason: &str) -> anyhow::Result<Arc<ServerCertificate>> {
     let (Some(cert), Some(key)) = (&settings.tls_cert, &settings.tls_key) else {
         let key = if settings.tls_cert.is_none() { "http.tls_cert" } else { "http.tls_key" };
         bail!("{key} must name a PEM file, since {reason}");
     };
-    Ok(Arc::new(Certificate::load(cert, key)?))
+    Ok(Arc::new(ServerCertificate::load(cert, key)?))
 }
 
 /// If no address is configured, failing to bind the default port is only a warning.
-async fn plain_mqtt(settings: &config::Mqtt) -> anyhow::Result<Option<Mqtt>> {
+async fn plain_mqtt(settings: &config::MqttConfig) -> anyhow::Result<Option<Mqtt>> {
     let Some(asked) = settings.addr else {
         return Ok(match Mqtt::bind(MQTT, None).await {
             Ok(listener) => Some(listener),
@@ -201,7 +202,7 @@ async fn plain_mqtt(settings: &config::Mqtt) -> anyhow::Result<Option<Mqtt>> {
             }
         });
     };
-    let Some(addr) = asked.at() else { return Ok(None) };
+    let Some(addr) = asked.socket_addr() else { return Ok(None) };
     let instead = "serve MQTT over TLS (mqtt.mqtts_addr, http.tls_cert and http.tls_key)";
     check_plain("mqtt", addr, settings.allow_plain, instead)?;
     let bound = Mqtt::bind(addr, None).await;
@@ -226,8 +227,8 @@ fn check_plain(section: &str, addr: SocketAddr, allowed: bool, instead: &str) ->
 /// Reloads the certificates on SIGHUP. Without TLS there is nothing to reload, but the signal must still be handled.
 async fn reload_on_hangup(
     mut hangup: Signal,
-    certificate: Option<Arc<Certificate>>,
-    client_authorities: Option<Arc<ClientAuthorities>>,
+    certificate: Option<Arc<ServerCertificate>>,
+    client_authorities: Option<Arc<ClientCaVerifier>>,
     stop: CancellationToken,
 ) {
     while let Some(Some(())) = stop.run_until_cancelled(hangup.recv()).await {
@@ -240,7 +241,7 @@ async fn reload_on_hangup(
     }
 }
 
-async fn read_again(certificate: Arc<Certificate>, client_authorities: Option<Arc<ClientAuthorities>>) {
+async fn read_again(certificate: Arc<ServerCertificate>, client_authorities: Option<Arc<ClientCaVerifier>>) {
     let read = tokio::task::spawn_blocking(move || {
         tell("the certificate", certificate.reload());
         if let Some(clients) = client_authorities {

@@ -19,8 +19,8 @@ use self::gateway::{Gateway, build};
 use self::listeners::Listeners;
 use self::service_manager::Starting;
 use crate::base::config::{Config, ListenAddr, NgsiAuth};
-use crate::base::data_dir::{self, directory, lock};
-use crate::base::own_program::environment;
+use crate::base::current_process::environment;
+use crate::base::data_dir::{self, describe_data_dir, lock};
 use crate::base::supervisor::supervised;
 use crate::base::telemetry;
 use crate::cumulocity::alarms::unavailability;
@@ -50,7 +50,7 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
     /// Directory for the database, keys and compiled plugins; created if missing
-    #[arg(long, value_name = "DIR", default_value = data_dir::DEFAULT)]
+    #[arg(long, value_name = "DIR", default_value = data_dir::DEFAULT_DATA_DIR)]
     pub(crate) data: PathBuf,
     /// Address of the HTTP listener, or off (default: 127.0.0.1:8080); port 0 picks a free port
     #[arg(long, value_name = "ADDR")]
@@ -77,7 +77,7 @@ impl Default for ServeArgs {
     fn default() -> Self {
         Self {
             config: None,
-            data: data_dir::DEFAULT.into(),
+            data: data_dir::DEFAULT_DATA_DIR.into(),
             http: None,
             https: None,
             mqtt: None,
@@ -98,7 +98,8 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     check_open(&config)?;
     let metrics = telemetry::start(&config.log)?;
     let starting = Starting::begin();
-    let _lock = lock(&args.data)?.with_context(|| format!("{} is in use by another gateway", directory(&args.data)))?;
+    let _lock =
+        lock(&args.data)?.with_context(|| format!("{} is in use by another gateway", describe_data_dir(&args.data)))?;
     raise_descriptors();
     let mut signals = Signals::new()?;
     let listeners = Listeners::bind(&config.http, &config.mqtt).await?;
@@ -180,7 +181,7 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
 
 /// Outside loopback, NGSI-LD without authentication needs an explicit opt-in.
 fn check_open(config: &Config) -> anyhow::Result<()> {
-    let addresses = [config.http.addr.at(), config.http.https_addr.at()].into_iter().flatten();
+    let addresses = [config.http.addr.socket_addr(), config.http.https_addr.socket_addr()].into_iter().flatten();
     let is_local = addresses.into_iter().all(|addr| addr.ip().to_canonical().is_loopback());
     if config.ngsi.auth == NgsiAuth::None && !is_local && !config.ngsi.allow_open {
         bail!(

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use sqlx::sqlite::SqliteRow;
 use sqlx::{Row as _, SqliteExecutor};
 
-use crate::base::json::{Invalid, Limits, Member, Members};
-use crate::base::{json, time};
+use crate::base::json::{InvalidInput, JsonField, JsonFields, JsonLimits};
+use crate::base::{json, timestamps};
 use crate::cumulocity::device_data::filter::{Filter, text_parameter, texts_parameter};
 use crate::cumulocity::device_data::merge::{Rules, merge};
 use crate::cumulocity::device_data::object;
@@ -100,7 +100,7 @@ pub struct Alarm {
 ///
 /// # Errors
 /// Names the first invalid field, or all missing mandatory fields.
-pub fn parse(members: &Members<'_>) -> Result<NewAlarm, Invalid> {
+pub fn parse(members: &JsonFields<'_>) -> Result<NewAlarm, InvalidInput> {
     let of_client = members.without(&SET_HERE);
     let required = ["source", "type", "severity", "text", "time"];
     let mut object = object::parse(&of_client, &required, check_member)?;
@@ -109,7 +109,7 @@ pub fn parse(members: &Members<'_>) -> Result<NewAlarm, Invalid> {
         Some(raw) => status(raw)?,
         None => {
             let mut rest = object.rest.to_vec();
-            json::push_string_member("status", STATUSES[0], &mut rest);
+            json::push_string_field("status", STATUSES[0], &mut rest);
             object.rest = rest.into();
             STATUSES[0]
         }
@@ -121,21 +121,21 @@ pub fn parse(members: &Members<'_>) -> Result<NewAlarm, Invalid> {
 ///
 /// # Errors
 /// See [`parse`].
-pub fn parse_upsert(members: &Members<'_>, now_ms: i64) -> Result<NewAlarm, Invalid> {
+pub fn parse_upsert(members: &JsonFields<'_>, now_ms: i64) -> Result<NewAlarm, InvalidInput> {
     let mut full = Vec::new();
-    for Member { name, raw } in members.iter().filter(|member| !json::is_null(member.raw)) {
-        json::push_member(name, raw, &mut full);
+    for JsonField { name, raw } in members.iter().filter(|member| !json::is_null(member.raw)) {
+        json::push_field(name, raw, &mut full);
     }
-    for (name, default) in [("severity", "MAJOR"), ("text", ""), ("time", &*time::text(now_ms))] {
+    for (name, default) in [("severity", "MAJOR"), ("text", ""), ("time", &*timestamps::format_ms(now_ms))] {
         if members.get(name).is_none() {
-            json::push_string_member(name, default, &mut full);
+            json::push_string_field(name, default, &mut full);
         }
     }
-    let unlimited = Limits { depth: usize::MAX, members: usize::MAX, elements: usize::MAX };
-    parse(&Members::parse(&object::braced(&full), &unlimited)?)
+    let unlimited = JsonLimits { depth: usize::MAX, fields: usize::MAX, elements: usize::MAX };
+    parse(&JsonFields::parse(&object::braced(&full), &unlimited)?)
 }
 
-fn check_member(name: &str, raw: &str) -> Result<(), Invalid> {
+fn check_member(name: &str, raw: &str) -> Result<(), InvalidInput> {
     match name {
         "status" => status(raw).map(drop),
         "severity" => severity(raw).map(drop),
@@ -143,18 +143,18 @@ fn check_member(name: &str, raw: &str) -> Result<(), Invalid> {
     }
 }
 
-fn status(raw: &str) -> Result<&'static str, Invalid> {
+fn status(raw: &str) -> Result<&'static str, InvalidInput> {
     word(raw, "status", &STATUSES)
 }
 
-fn severity(raw: &str) -> Result<&'static str, Invalid> {
+fn severity(raw: &str) -> Result<&'static str, InvalidInput> {
     word(raw, "severity", &SEVERITIES.map(|(name, _)| name))
 }
 
 /// Parses a raw JSON value that must be one of the `allowed` strings.
-pub(crate) fn word(raw: &str, field: &str, words: &[&'static str]) -> Result<&'static str, Invalid> {
+pub(crate) fn word(raw: &str, field: &str, words: &[&'static str]) -> Result<&'static str, InvalidInput> {
     let text = json::string(raw, field)?;
-    let refusal = || Invalid::new(field, format!("must be one of {}", words.join(", ")));
+    let refusal = || InvalidInput::new(field, format!("must be one of {}", words.join(", ")));
     words.iter().copied().find(|word| *word == text).ok_or_else(refusal)
 }
 
@@ -169,7 +169,7 @@ pub fn filter(query: &Query<'_>) -> Result<Filter, ApiError> {
     let kinds = match (text_parameter(query, "exactType")?, texts_parameter(query, "type")) {
         (None, kinds) => kinds,
         (Some(kind), kinds) if kinds.is_empty() => vec![kind],
-        (Some(_), _) => return Err(Invalid::new("exactType", "cannot be combined with type").into()),
+        (Some(_), _) => return Err(InvalidInput::new("exactType", "cannot be combined with type").into()),
     };
     Ok(Filter {
         kinds,
@@ -185,13 +185,13 @@ pub fn filter(query: &Query<'_>) -> Result<Filter, ApiError> {
 ///
 /// # Errors
 /// If the status is missing or unknown, or the body contains a time filter.
-pub fn parse_status(body: &[u8], limits: &Limits) -> Result<&'static str, Invalid> {
+pub fn parse_status(body: &[u8], limits: &JsonLimits) -> Result<&'static str, InvalidInput> {
     // go-c8y-cli sends `createdFrom` and `createdTo` in the body. Ignoring them would change more alarms than intended.
     const TIME_FILTERS: [&str; 6] =
         ["dateFrom", "dateTo", "createdFrom", "createdTo", "lastUpdatedFrom", "lastUpdatedTo"];
-    let members = Members::parse(body, limits)?;
+    let members = JsonFields::parse(body, limits)?;
     if let Some(name) = TIME_FILTERS.into_iter().find(|name| members.get(name).is_some()) {
-        return Err(Invalid::new(name, "selects alarms only as a parameter of the URL, not in the body"));
+        return Err(InvalidInput::new(name, "selects alarms only as a parameter of the URL, not in the body"));
     }
     members.get("status").map_or_else(|| Err(missing(&[("status", false)])), status)
 }
@@ -221,7 +221,7 @@ impl Alarm {
     ///
     /// # Errors
     /// Only if the stored alarm is corrupt.
-    pub fn again(&self, new: &NewObject, now_ms: i64) -> Result<Self, Invalid> {
+    pub fn again(&self, new: &NewObject, now_ms: i64) -> Result<Self, InvalidInput> {
         let (first_ms, count) = (self.first_ms.min(new.time_ms), self.count.saturating_add(1));
         let after = Self { first_ms, count, updated_ms: now_ms, ..self.clone() };
         if new.time_ms <= self.time_ms {
@@ -237,7 +237,7 @@ impl Alarm {
     ///
     /// # Errors
     /// Only if the stored alarm is corrupt.
-    pub fn with_status(&self, status: &'static str, now_ms: i64) -> Result<Option<Self>, Invalid> {
+    pub fn with_status(&self, status: &'static str, now_ms: i64) -> Result<Option<Self>, InvalidInput> {
         if &*self.status == status {
             return Ok(None);
         }
@@ -245,8 +245,8 @@ impl Alarm {
         Ok(Some(Self { status: status.into(), updated_ms: now_ms, body, ..self.clone() }))
     }
 
-    fn with_member(&self, name: &str, raw: Cow<'_, str>) -> Result<Bytes, Invalid> {
-        let unlimited = Limits { depth: usize::MAX, members: usize::MAX, elements: usize::MAX };
+    fn with_member(&self, name: &str, raw: Cow<'_, str>) -> Result<Bytes, InvalidInput> {
+        let unlimited = JsonLimits { depth: usize::MAX, fields: usize::MAX, elements: usize::MAX };
         merge(&self.body, &[(name, raw)], &unlimited, usize::MAX, |_, _| Ok(()))
     }
 
@@ -254,8 +254,14 @@ impl Alarm {
     ///
     /// # Errors
     /// Names the invalid or immutable field. Also fails if the alarm would exceed `limits.members` or `max_bytes`.
-    pub fn merge(&self, patch: &[u8], now_ms: i64, limits: &Limits, max_bytes: usize) -> Result<Option<Self>, Invalid> {
-        self.merge_members(&Members::parse(patch, limits)?, now_ms, limits, max_bytes)
+    pub fn merge(
+        &self,
+        patch: &[u8],
+        now_ms: i64,
+        limits: &JsonLimits,
+        max_bytes: usize,
+    ) -> Result<Option<Self>, InvalidInput> {
+        self.merge_members(&JsonFields::parse(patch, limits)?, now_ms, limits, max_bytes)
     }
 
     /// Applies the fields of `POST /alarm/alarms/upsert`, but keeps the alarm's time. Returns `None` if nothing
@@ -265,12 +271,12 @@ impl Alarm {
     /// See [`Alarm::merge`].
     pub fn upserted(
         &self,
-        members: &Members<'_>,
+        members: &JsonFields<'_>,
         is_counted: bool,
         now_ms: i64,
-        limits: &Limits,
+        limits: &JsonLimits,
         max_bytes: usize,
-    ) -> Result<Option<Self>, Invalid> {
+    ) -> Result<Option<Self>, InvalidInput> {
         let after = self.merge_members(&members.without(RULES.fixed), now_ms, limits, max_bytes)?;
         if !is_counted {
             return Ok(after);
@@ -281,11 +287,11 @@ impl Alarm {
 
     fn merge_members(
         &self,
-        patch: &Members<'_>,
+        patch: &JsonFields<'_>,
         now_ms: i64,
-        limits: &Limits,
+        limits: &JsonLimits,
         max_bytes: usize,
-    ) -> Result<Option<Self>, Invalid> {
+    ) -> Result<Option<Self>, InvalidInput> {
         let changes = RULES.changes(patch)?;
         let (mut status, mut severity) = (self.status.clone(), self.severity.clone());
         for (name, raw) in &changes {
@@ -419,8 +425,8 @@ mod tests {
     const BODY: &str = r#"{"severity":"MAJOR","count":7,"history":{},"source":{"id":"7"},"type":"t","text":"x",
         "time":"2021-09-03T12:29:01.664Z","n":1}"#;
 
-    fn new(body: &str) -> Result<NewAlarm, Invalid> {
-        parse(&Members::parse(body.as_bytes(), &Limits::default())?)
+    fn new(body: &str) -> Result<NewAlarm, InvalidInput> {
+        parse(&JsonFields::parse(body.as_bytes(), &JsonLimits::default())?)
     }
 
     fn alarm() -> Alarm {
@@ -473,7 +479,7 @@ mod tests {
 
     #[test]
     fn a_put_that_changes_nothing_is_none() {
-        let put = |patch: &str| alarm().merge(patch.as_bytes(), 2000, &Limits::default(), 1000);
+        let put = |patch: &str| alarm().merge(patch.as_bytes(), 2000, &JsonLimits::default(), 1000);
         for patch in [
             "{}",
             r#"{"id":"12","self":"x","source":{"id":"8"},"history":{},"type":null,"text":null,"status":null,"severity":null}"#,
@@ -490,7 +496,7 @@ mod tests {
     #[test]
     fn an_upsert_needs_only_a_source_and_a_type() {
         let upsert = |body: &str| {
-            let members = Members::parse(body.as_bytes(), &Limits::default()).unwrap();
+            let members = JsonFields::parse(body.as_bytes(), &JsonLimits::default()).unwrap();
             parse_upsert(&members, 1000).map(|new| rendered(&Alarm::created(1, new, 1000)))
         };
         let raised = upsert(r#"{"source":{"id":7},"type":"t","text":null}"#).unwrap();
@@ -505,8 +511,9 @@ mod tests {
     #[test]
     fn an_upsert_changes_what_is_said_and_counts_if_told_to() {
         let members = br#"{"source":{"id":7},"type":"t","time":"2020-01-01","count":9,"severity":"MINOR","n":null}"#;
-        let members = Members::parse(members, &Limits::default()).unwrap();
-        let upsert = |alarm: &Alarm, is_counted| alarm.upserted(&members, is_counted, 2000, &Limits::default(), 1000);
+        let members = JsonFields::parse(members, &JsonLimits::default()).unwrap();
+        let upsert =
+            |alarm: &Alarm, is_counted| alarm.upserted(&members, is_counted, 2000, &JsonLimits::default(), 1000);
         let once = upsert(&alarm(), false).unwrap().unwrap();
         assert_eq!((&*once.severity, once.count, once.time_ms), ("MINOR", 1, alarm().time_ms));
         assert_eq!(upsert(&once, false).unwrap(), None);
@@ -515,7 +522,7 @@ mod tests {
 
     #[test]
     fn a_put_of_many_reads_only_the_status() {
-        let status = |body: &str| parse_status(body.as_bytes(), &Limits::default());
+        let status = |body: &str| parse_status(body.as_bytes(), &JsonLimits::default());
         assert_eq!(status(r#"{"status":"CLEARED","text":"x","source":{"id":"7"}}"#), Ok("CLEARED"));
         for body in ["{}", r#"{"status":null,"text":"x"}"#, r#"{"status":"OVER"}"#] {
             assert!(status(body).unwrap_err().to_string().contains("status"), "{body}");

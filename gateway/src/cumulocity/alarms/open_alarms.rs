@@ -66,18 +66,18 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
     use super::*;
-    use crate::base::json::{Limits, Members};
+    use crate::base::json::{JsonFields, JsonLimits};
     use crate::cumulocity::alarms::alarm::parse;
 
     fn alarm() -> Alarm {
         let body = br#"{"source":{"id":"7"},"type":"t","text":"x","time":"2021-09-03","severity":"MAJOR"}"#;
-        Alarm::created(12, parse(&Members::parse(body, &Limits::default()).unwrap()).unwrap(), 1000)
+        Alarm::created(12, parse(&JsonFields::parse(body, &JsonLimits::default()).unwrap()).unwrap(), 1000)
     }
 
     #[test]
     fn open_alarms_are_counted_by_severity() {
         let (open, cleared) = (alarm(), alarm().with_status("CLEARED", 0).unwrap().unwrap());
-        let minor = alarm().merge(br#"{"severity":"MINOR"}"#, 0, &Limits::default(), 1000).unwrap().unwrap();
+        let minor = alarm().merge(br#"{"severity":"MINOR"}"#, 0, &JsonLimits::default(), 1000).unwrap().unwrap();
         let mut counts = OpenAlarms::default();
         counts.change(None, Some(&cleared));
         let status = |critical: i64, major: i64, minor: i64| {

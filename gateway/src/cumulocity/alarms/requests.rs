@@ -20,7 +20,7 @@ use super::alarm;
 use super::alarm::{Alarm, NewAlarm};
 use super::open_alarms::OpenAlarms;
 use crate::access::Role;
-use crate::base::json::{Limits, Members};
+use crate::base::json::{JsonFields, JsonLimits};
 use crate::base::message::{Action, Tenant};
 use crate::cumulocity::api::Api;
 use crate::cumulocity::device_data::filter::Filter;
@@ -114,7 +114,7 @@ pub(crate) async fn upsert(State(app): AppState, caller: Caller, request: Reques
     let is_counted = flag(&query(request.uri()), "incrementCount");
     let Received { headers, mode, body } = API.receive_one(&app, request).await?;
     let (limits, max_bytes) = (json_limits(&app.config), app.config.limits.body_bytes);
-    let members = Members::parse(&body, &limits)?;
+    let members = JsonFields::parse(&body, &limits)?;
     let now_ms = app.clock.now_ms();
     let new = alarm::parse_upsert(&members, now_ms)?;
     let source = new.object.source;
@@ -342,7 +342,8 @@ impl<'a> Changes<'a> {
     /// Raises an alarm that originates in the gateway.
     pub(super) async fn raise_own(&mut self, source: u64, kind: &str, text: &str) -> Result<(), ApiError> {
         let body = json!({"source": {"id": source.to_string()}, "type": kind, "text": text}).to_string();
-        let new = alarm::parse_upsert(&Members::parse(body.as_bytes(), &json_limits(&self.app.config))?, self.now_ms)?;
+        let new =
+            alarm::parse_upsert(&JsonFields::parse(body.as_bytes(), &json_limits(&self.app.config))?, self.now_ms)?;
         let id = self.app.ids.take(1, &self.app.writer).await?;
         self.raise(id, &new).await?;
         Ok(())
@@ -411,7 +412,7 @@ impl<'a> Changes<'a> {
                 let before = inventory::load(self.app, self.tenant, Some(device)).await?;
                 self.take(before.body.len())?;
                 // The counts are updated even if the device is already at its size limit.
-                let unlimited = Limits { depth: usize::MAX, members: usize::MAX, elements: usize::MAX };
+                let unlimited = JsonLimits { depth: usize::MAX, fields: usize::MAX, elements: usize::MAX };
                 let patch = open.patch();
                 // Alarms do not count as a change of the device, so its `lastUpdated` stays.
                 let after = before.merge(patch.as_bytes(), before.updated_ms, &unlimited, usize::MAX)?;

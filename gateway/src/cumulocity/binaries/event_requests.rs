@@ -14,7 +14,7 @@ use super::contents::{removal, removal_if_gone};
 use super::download::download;
 use super::upload::{Arriving, UNKNOWN_TYPE, read};
 use crate::access::Role;
-use crate::base::json::{Invalid, MAX_NAME_CHARS, Members, is_too_long};
+use crate::base::json::{InvalidInput, JsonFields, MAX_NAME_CHARS, is_too_long};
 use crate::cumulocity::device_data::handlers::ApiObject as _;
 use crate::cumulocity::device_data::object::{braced, member};
 use crate::cumulocity::error::ApiError;
@@ -68,7 +68,7 @@ async fn store(
     let (mut name, mut media_type) = (upload.name.take(), upload.media_type.clone());
     let limits = json_limits(&app.config);
     if let Some(object) = &upload.object {
-        let members = Members::parse(object, &limits)?;
+        let members = JsonFields::parse(object, &limits)?;
         let text = |name: &str| members.get(name).map(|raw| scalar_text(raw, name)).transpose();
         name = text("name")?.map(Into::into).or(name);
         media_type = text("type")?.map_or(media_type, Into::into);
@@ -76,7 +76,7 @@ async fn store(
     let name = name.unwrap_or_else(|| id.to_string());
     for (field, text) in [("name", &name), ("type", &media_type)] {
         if is_too_long(text) {
-            return Err(Invalid::new(field, format!("is longer than {MAX_NAME_CHARS} characters")).into());
+            return Err(InvalidInput::new(field, format!("is longer than {MAX_NAME_CHARS} characters")).into());
         }
     }
     let length = upload.content.length();

@@ -15,7 +15,7 @@ use super::download::download;
 use super::upload::{Arriving, UNKNOWN_TYPE, boundary, media_type, read, read_form};
 use crate::access::Role;
 use crate::base::json;
-use crate::base::json::Members;
+use crate::base::json::JsonFields;
 use crate::base::message::Action;
 use crate::cumulocity::AppState;
 use crate::cumulocity::device_data::list::Listed;
@@ -55,17 +55,17 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
     };
     let mut upload = read_form(&app, &boundary, arriving, "inventory").await?;
     let object = upload.object.take().ok_or_else(|| bad("The part 'object' is missing."))?;
-    let members = Members::parse(&object, &json_limits(&app.config)).map_err(|error| error.within("object"))?;
+    let members = JsonFields::parse(&object, &json_limits(&app.config)).map_err(|error| error.within("object"))?;
     if members.get("name").is_none() || members.get("type").is_none() {
         return Err(bad("object: needs the fields 'name' and 'type'."));
     }
     let mut body = Vec::new();
     for member in &members.without(&SET_HERE) {
-        json::push_member(&member.name, member.raw, &mut body);
+        json::push_field(&member.name, member.raw, &mut body);
     }
-    json::push_string_member("c8y_IsBinary", "", &mut body);
-    json::push_string_member("contentType", &upload.media_type, &mut body);
-    json::push_member("length", &upload.content.length().to_string(), &mut body);
+    json::push_string_field("c8y_IsBinary", "", &mut body);
+    json::push_string_field("contentType", &upload.media_type, &mut body);
+    json::push_field("length", &upload.content.length().to_string(), &mut body);
     let body = [b"{", &body[..], b"}"].concat();
     let give = |id| upload.content.give_to(id);
     let new = parse(&body, &caller.principal.user, &json_limits(&app.config))?;

@@ -1,7 +1,7 @@
 //! The query parameters that select objects to list or delete.
 
-use crate::base::json::Invalid;
-use crate::base::time;
+use crate::base::json::InvalidInput;
+use crate::base::timestamps;
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::fields::parse_id;
 use crate::cumulocity::inventory::hierarchy::{Sources, TooMany};
@@ -65,7 +65,7 @@ impl Range {
     /// Parses the parameters named `from` and `to`. Each is a date with an optional time.
     pub(crate) fn parse(query: &Query<'_>, from: &str, to: &str) -> Result<Self, ApiError> {
         let time = |name: &str| {
-            let parse = |text| time::parse_parameter(text).map_err(|error| ApiError::no_date(name, text, error));
+            let parse = |text| timestamps::parse_parameter(text).map_err(|error| ApiError::no_date(name, text, error));
             parameter(query, name).map(parse).transpose()
         };
         Ok(Self { from_ms: time(from)?, to_ms: time(to)? })
@@ -100,7 +100,7 @@ impl Filter {
         filter.revert &= filter.has_range();
         for (name, kinds) in FOLLOWING.iter().filter(|(name, _)| flag(query, name)) {
             if filter.source.is_none() {
-                return Err(Invalid::new(name, "is only for requests with source").into());
+                return Err(InvalidInput::new(name, "is only for requests with source").into());
             }
             filter.following.extend_from_slice(kinds);
         }
@@ -120,11 +120,12 @@ impl Filter {
     ///
     /// # Errors
     /// If there are more than `max_descendants`.
-    pub fn follow(mut self, sources: &Sources, most: usize) -> Result<Self, Invalid> {
+    pub fn follow(mut self, sources: &Sources, most: usize) -> Result<Self, InvalidInput> {
         if let Some(source) = self.source
             && !self.following.is_empty()
         {
-            let too_many = |TooMany| Invalid::new("", format!("more than {most} objects are below object '{source}'"));
+            let too_many =
+                |TooMany| InvalidInput::new("", format!("more than {most} objects are below object '{source}'"));
             self.below = sources.below(source, &self.following, most).map_err(too_many)?;
         }
         Ok(self)
@@ -148,9 +149,9 @@ pub(crate) fn id_parameter(query: &Query<'_>, name: &str) -> Option<u64> {
 }
 
 /// Parses a string parameter, which must not be empty.
-pub(crate) fn text_parameter(query: &Query<'_>, name: &str) -> Result<Option<Box<str>>, Invalid> {
+pub(crate) fn text_parameter(query: &Query<'_>, name: &str) -> Result<Option<Box<str>>, InvalidInput> {
     match parameter(query, name) {
-        Some("") => Err(Invalid::new(name, "must not be empty")),
+        Some("") => Err(InvalidInput::new(name, "must not be empty")),
         value => Ok(value.map(Box::from)),
     }
 }
@@ -162,9 +163,9 @@ pub(crate) fn texts_parameter(query: &Query<'_>, name: &str) -> Vec<Box<str>> {
 }
 
 /// Rejects empty values, so that an unset variable in a script cannot turn a bulk change into an unfiltered one.
-pub(crate) fn none_empty(query: &Query<'_>) -> Result<(), Invalid> {
+pub(crate) fn none_empty(query: &Query<'_>) -> Result<(), InvalidInput> {
     match query.iter().find(|(_, value)| value.trim_matches([',', ' ']).is_empty()) {
-        Some((name, _)) => Err(Invalid::new(name, "must not be empty")),
+        Some((name, _)) => Err(InvalidInput::new(name, "must not be empty")),
         None => Ok(()),
     }
 }
@@ -174,10 +175,10 @@ pub(crate) fn none_empty(query: &Query<'_>) -> Result<(), Invalid> {
 ///
 /// # Errors
 /// Names the first unknown parameter.
-pub fn only_known(query: &Query<'_>, known: &[&str]) -> Result<(), Invalid> {
+pub fn only_known(query: &Query<'_>, known: &[&str]) -> Result<(), InvalidInput> {
     match query.iter().find(|(name, _)| !known.contains(&&**name)) {
         Some((name, _)) => {
-            Err(Invalid::new(name, format!("is not a parameter of this request; known: {}", known.join(", "))))
+            Err(InvalidInput::new(name, format!("is not a parameter of this request; known: {}", known.join(", "))))
         }
         None => Ok(()),
     }

@@ -14,7 +14,7 @@ use super::list::{ListError, Listed, Walk};
 use super::message::message_of;
 use super::object_api::ObjectApi;
 use super::stored::Stored;
-use crate::base::json::Invalid;
+use crate::base::json::InvalidInput;
 use crate::base::message::{Action, Message, Tenant};
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::fields::deletion;
@@ -141,7 +141,7 @@ pub(crate) async fn newest<T: ApiObject>(
 pub(crate) fn too_large(error: ListError) -> ApiError {
     match error {
         ListError::TooLarge { .. } => {
-            Invalid::new("last", format!("the objects have more than {MAX_BYTES} bytes, ask for fewer")).into()
+            InvalidInput::new("last", format!("the objects have more than {MAX_BYTES} bytes, ask for fewer")).into()
         }
         error => error.into(),
     }

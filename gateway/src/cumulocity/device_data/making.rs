@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::handlers::ApiObject;
 use super::object::NewObject;
 use super::object_api::Received;
-use crate::base::json::{Invalid, Members};
+use crate::base::json::{InvalidInput, JsonFields};
 use crate::base::message::{Action, Message};
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::processing_mode::Processing;
@@ -22,7 +22,7 @@ use crate::store::ObjectRow;
 /// An object type that is stored as it arrives and changes no other object.
 pub(crate) trait Made: ApiObject {
     /// Parses one object.
-    fn read(object: &Members<'_>) -> Result<NewObject, Invalid>;
+    fn read(object: &JsonFields<'_>) -> Result<NewObject, InvalidInput>;
 
     /// Creates the stored form of a new object.
     fn made(id: u64, new: NewObject, now_ms: i64) -> Self;

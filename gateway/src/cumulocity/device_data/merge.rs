@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use bytes::Bytes;
 
 use crate::base::json;
-use crate::base::json::{Invalid, Limits, Member, Members};
+use crate::base::json::{InvalidInput, JsonField, JsonFields, JsonLimits};
 use crate::cumulocity::device_data::object::braced;
 use crate::cumulocity::fields::{check_name, scalar_text};
 
@@ -22,10 +22,10 @@ pub(crate) type Change<'m> = (&'m str, Cow<'m, str>);
 pub(crate) fn merge(
     stored: &[u8],
     patch: &[Change<'_>],
-    limits: &Limits,
+    limits: &JsonLimits,
     max_bytes: usize,
-    check: impl Fn(&str, &str) -> Result<(), Invalid>,
-) -> Result<Bytes, Invalid> {
+    check: impl Fn(&str, &str) -> Result<(), InvalidInput>,
+) -> Result<Bytes, InvalidInput> {
     let mut changes: HashMap<&str, &str> = patch.iter().map(|(name, raw)| (*name, &**raw)).collect();
     let (mut merged, mut members) = (Vec::with_capacity(stored.len()), 0);
     let mut push = |name: &str, raw: &str| {
@@ -34,13 +34,13 @@ pub(crate) fn merge(
         }
         check(name, raw)?;
         members += 1;
-        json::push_member(name, raw, &mut merged);
+        json::push_field(name, raw, &mut merged);
         Ok(())
     };
     let stored = braced(stored);
     // The stored object met the limits that applied when it was written.
-    let unlimited = Limits { depth: usize::MAX, members: usize::MAX, elements: usize::MAX };
-    for Member { name, raw } in &Members::parse(&stored, &unlimited)? {
+    let unlimited = JsonLimits { depth: usize::MAX, fields: usize::MAX, elements: usize::MAX };
+    for JsonField { name, raw } in &JsonFields::parse(&stored, &unlimited)? {
         push(name, changes.remove(&**name).unwrap_or(raw))?;
     }
     for (name, _) in patch {
@@ -48,11 +48,11 @@ pub(crate) fn merge(
             push(name, raw)?;
         }
     }
-    if members > limits.members {
-        return Err(Invalid::new("", format!("the object would have more than {} fields", limits.members)));
+    if members > limits.fields {
+        return Err(InvalidInput::new("", format!("the object would have more than {} fields", limits.fields)));
     }
     if merged.len() > max_bytes {
-        return Err(Invalid::new("", format!("the object would be larger than {max_bytes} bytes")));
+        return Err(InvalidInput::new("", format!("the object would be larger than {max_bytes} bytes")));
     }
     Ok(merged.into())
 }
@@ -74,9 +74,9 @@ impl Rules {
     ///
     /// # Errors
     /// Names the first field that is immutable or has an invalid name or value.
-    pub(crate) fn changes<'m>(&self, members: &'m Members<'_>) -> Result<Vec<Change<'m>>, Invalid> {
+    pub(crate) fn changes<'m>(&self, members: &'m JsonFields<'_>) -> Result<Vec<Change<'m>>, InvalidInput> {
         let mut changes = Vec::new();
-        for Member { name, raw } in members {
+        for JsonField { name, raw } in members {
             let is_one_of = |names: &[&str]| names.contains(&&**name);
             let is_null = json::is_null(raw);
             if is_one_of(self.ignored) || is_null && (is_one_of(self.fixed) || is_one_of(self.kept)) {
@@ -84,7 +84,7 @@ impl Rules {
             }
             check_name(name)?;
             if is_one_of(self.fixed) {
-                return Err(Invalid::new(name, "cannot be changed"));
+                return Err(InvalidInput::new(name, "cannot be changed"));
             }
             let raw = if is_null || !is_one_of(self.texts) { Cow::Borrowed(*raw) } else { text(raw, name)? };
             changes.push((&**name, raw));
@@ -94,7 +94,7 @@ impl Rules {
 }
 
 /// Converts a raw scalar to a JSON string literal.
-fn text<'a>(raw: &'a str, field: &str) -> Result<Cow<'a, str>, Invalid> {
+fn text<'a>(raw: &'a str, field: &str) -> Result<Cow<'a, str>, InvalidInput> {
     let text = scalar_text(raw, field)?;
     Ok(if raw.starts_with('"') { raw.into() } else { format!("\"{text}\"").into() })
 }
@@ -105,9 +105,9 @@ mod tests {
 
     use super::*;
 
-    fn merged(stored: &str, patch: &str, members: usize, max_bytes: usize) -> Result<String, Invalid> {
-        let limits = Limits { members, ..Limits::default() };
-        let patch = Members::parse(patch.as_bytes(), &limits)?;
+    fn merged(stored: &str, patch: &str, fields: usize, max_bytes: usize) -> Result<String, InvalidInput> {
+        let limits = JsonLimits { fields, ..JsonLimits::default() };
+        let patch = JsonFields::parse(patch.as_bytes(), &limits)?;
         let patch: Vec<_> = patch.iter().map(|member| (&*member.name, member.raw.into())).collect();
         let merged = merge(stored.as_bytes(), &patch, &limits, max_bytes, |name, _| check_name(name))?;
         Ok(String::from_utf8(merged.to_vec()).unwrap())
@@ -137,7 +137,7 @@ mod tests {
     fn rules_say_what_becomes_of_a_member() {
         const RULES: Rules = Rules { ignored: &["id"], fixed: &["time"], kept: &["text"], texts: &["text", "note"] };
         let changes = |patch: &str| {
-            let members = Members::parse(patch.as_bytes(), &Limits::default()).unwrap();
+            let members = JsonFields::parse(patch.as_bytes(), &JsonLimits::default()).unwrap();
             let changes = RULES.changes(&members).map_err(|error| error.to_string())?;
             Ok::<_, String>(changes.iter().map(|(name, raw)| format!("{name}={raw}")).collect::<Vec<_>>().join(" "))
         };

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use super::object::member;
-use crate::base::json::{self, Invalid, Limits, Members};
+use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits};
 use crate::base::message::{Action, Message, Tenant};
 use crate::cumulocity::api::Api;
 
@@ -11,9 +11,9 @@ use crate::cumulocity::api::Api;
 ///
 /// # Errors
 /// If the body is not a JSON object.
-pub(crate) fn message_of(tenant: &Tenant, api: Api, action: Action, body: &[u8]) -> Result<Message, Invalid> {
-    let unlimited = Limits { depth: usize::MAX, members: usize::MAX, elements: usize::MAX };
-    let members = Members::parse(body, &unlimited)?;
+pub(crate) fn message_of(tenant: &Tenant, api: Api, action: Action, body: &[u8]) -> Result<Message, InvalidInput> {
+    let unlimited = JsonLimits { depth: usize::MAX, fields: usize::MAX, elements: usize::MAX };
+    let members = JsonFields::parse(body, &unlimited)?;
     let text = std::str::from_utf8(body).expect("invariant: parsed JSON is valid UTF-8");
     Ok(message_of_members(tenant, api, action, text, &members))
 }
@@ -23,7 +23,7 @@ pub(crate) fn message_of_members(
     api: Api,
     action: Action,
     body: &str,
-    members: &Members<'_>,
+    members: &JsonFields<'_>,
 ) -> Message {
     let text = |name: &str| members.get(name).and_then(|raw| json::string(raw, name).ok());
     let (source, time) = match api {
@@ -34,7 +34,7 @@ pub(crate) fn message_of_members(
         Api::Operations => (members.get("deviceId"), "creationTime"),
     };
     let mut line = Vec::with_capacity(body.len());
-    json::one_line(body, &mut line);
+    json::write_one_line(body, &mut line);
     Message {
         tenant: tenant.clone(),
         api: api.into(),

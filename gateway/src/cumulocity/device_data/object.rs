@@ -5,9 +5,9 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
-use crate::base::json::{Invalid, Limits, MAX_NAME_CHARS, Member, Members};
-use crate::base::time::TimeError;
-use crate::base::{json, time};
+use crate::base::json::{InvalidInput, JsonField, JsonFields, JsonLimits, MAX_NAME_CHARS};
+use crate::base::timestamps::TimeError;
+use crate::base::{json, timestamps};
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::fields::{id_value, missing, push_decimal, push_self, push_text, scalar_text};
 use crate::cumulocity::request::elements;
@@ -84,11 +84,11 @@ impl<T> Posted<T> {
 pub fn parse_posted<T>(
     content_type: Option<&str>,
     body: &[u8],
-    limits: &Limits,
+    limits: &JsonLimits,
     names: &Names,
-    one: impl Fn(&Members<'_>) -> Result<T, Invalid>,
+    one: impl Fn(&JsonFields<'_>) -> Result<T, InvalidInput>,
 ) -> Result<Posted<T>, ApiError> {
-    let members = Members::parse(body, limits)?;
+    let members = JsonFields::parse(body, limits)?;
     if !is_bulk(content_type, &members, names) {
         return Ok(Posted::One(one(&members)?));
     }
@@ -97,7 +97,7 @@ pub fn parse_posted<T>(
 
 /// Whether a body is a collection, by its media type or by its structure. The structure matters because clients also
 /// send plain `application/json`.
-fn is_bulk(content_type: Option<&str>, members: &Members<'_>, names: &Names) -> bool {
+fn is_bulk(content_type: Option<&str>, members: &JsonFields<'_>, names: &Names) -> bool {
     let name = names.collection.as_bytes();
     let is_name = |part: &[u8]| part[0].eq_ignore_ascii_case(&name[0]) && part.eq_ignore_ascii_case(name);
     content_type.is_some_and(|media_type| media_type.as_bytes().windows(name.len()).any(is_name))
@@ -107,13 +107,13 @@ fn is_bulk(content_type: Option<&str>, members: &Members<'_>, names: &Names) -> 
 /// Parses an object with the mandatory fields `required`. `check` validates the remaining fields, except source, type,
 /// time and those that the gateway sets. JSON null counts as absent.
 pub(crate) fn parse<'a>(
-    members: &Members<'a>,
+    members: &JsonFields<'a>,
     required: &[&'static str],
-    mut check: impl FnMut(&str, &'a str) -> Result<(), Invalid>,
-) -> Result<NewObject, Invalid> {
+    mut check: impl FnMut(&str, &'a str) -> Result<(), InvalidInput>,
+) -> Result<NewObject, InvalidInput> {
     let (mut source, mut kind, mut time) = (None, None, None);
     let mut rest = Vec::with_capacity(members.iter().map(|member| member.name.len() + member.raw.len() + 4).sum());
-    for Member { name, raw } in members.iter().filter(|member| !json::is_null(member.raw)) {
+    for JsonField { name, raw } in members.iter().filter(|member| !json::is_null(member.raw)) {
         match &**name {
             name if SET_HERE.contains(&name) => continue,
             "source" => {
@@ -132,13 +132,13 @@ pub(crate) fn parse<'a>(
             }
             "time" => {
                 let read = parse_time(raw, "time")?;
-                json::push_string_member("time", &read.0, &mut rest);
+                json::push_string_field("time", &read.0, &mut rest);
                 time = Some(read);
                 continue;
             }
             name => check(name, raw)?,
         }
-        json::push_member(name, raw, &mut rest);
+        json::push_field(name, raw, &mut rest);
     }
     let present = || required.iter().map(|name| (*name, members.get(name).is_some()));
     match (source, kind, time) {
@@ -151,33 +151,33 @@ pub(crate) fn parse<'a>(
     }
 }
 
-pub(crate) fn source_id(raw: &str) -> Result<u64, Invalid> {
+pub(crate) fn source_id(raw: &str) -> Result<u64, InvalidInput> {
     let mut id = None;
-    json::each_member(raw, |name, raw| {
+    json::for_each_field(raw, |name, raw| {
         if name == "id" && !json::is_null(raw) {
             id = Some(id_value(raw, "id")?);
         }
         Ok(())
     })
-    .map_err(|error| Invalid { is_unreadable: error.field.is_empty(), ..error })?;
-    id.ok_or_else(|| Invalid::new("id", "is missing"))
+    .map_err(|error| InvalidInput { is_unreadable: error.field.is_empty(), ..error })?;
+    id.ok_or_else(|| InvalidInput::new("id", "is missing"))
 }
 
-fn short_text<'a>(raw: &'a str, field: &str) -> Result<Cow<'a, str>, Invalid> {
+fn short_text<'a>(raw: &'a str, field: &str) -> Result<Cow<'a, str>, InvalidInput> {
     let text = scalar_text(raw, field)?;
     if json::is_too_long(&text) {
-        return Err(Invalid::new(field, format!("is longer than {MAX_NAME_CHARS} characters")));
+        return Err(InvalidInput::new(field, format!("is longer than {MAX_NAME_CHARS} characters")));
     }
     Ok(text)
 }
 
 /// Parses a time, and returns it as text and in milliseconds. A JSON number is read as a year.
-pub(crate) fn parse_time(raw: &str, field: &str) -> Result<(Box<str>, i64), Invalid> {
+pub(crate) fn parse_time(raw: &str, field: &str) -> Result<(Box<str>, i64), InvalidInput> {
     let text = scalar_text(raw, field)?;
-    let (ms, told) = time::parse_partial(&text).map_err(|error| match error {
-        TimeError::Syntax if text.is_empty() => Invalid::new(field, "must not be empty"),
-        TimeError::Syntax => Invalid::unreadable(field, error.to_string()),
-        TimeError::Range => Invalid::new(field, error.to_string()),
+    let (ms, told) = timestamps::parse_partial(&text).map_err(|error| match error {
+        TimeError::Syntax if text.is_empty() => InvalidInput::new(field, "must not be empty"),
+        TimeError::Syntax => InvalidInput::unreadable(field, error.to_string()),
+        TimeError::Range => InvalidInput::new(field, error.to_string()),
     })?;
     Ok((told.into(), ms))
 }
@@ -197,7 +197,7 @@ pub(crate) fn stored_text(body: &[u8], wanted: &str) -> Option<Box<str>> {
 /// Returns the raw value of a field in JSON that was already validated.
 pub(crate) fn member<'a>(object: &'a str, wanted: &str) -> Option<&'a str> {
     let mut found = None;
-    let walked = json::each_member(object, |name, raw| {
+    let walked = json::for_each_field(object, |name, raw| {
         if name == wanted {
             found = Some(raw);
         }
@@ -233,7 +233,7 @@ pub(crate) fn push_time(name: &str, ms: i64, out: &mut Vec<u8>) {
     out.extend_from_slice(b",\"");
     out.extend_from_slice(name.as_bytes());
     out.extend_from_slice(b"\":\"");
-    time::write(ms, out);
+    timestamps::write(ms, out);
     out.push(b'"');
 }
 

@@ -15,7 +15,7 @@ use super::filter::{Filter, none_empty, only_known};
 use super::list;
 use super::object::{Names, Posted, parse_posted};
 use crate::access::{Principal, Role};
-use crate::base::json::{Invalid, Members};
+use crate::base::json::{InvalidInput, JsonFields};
 use crate::base::message::{Action, Message, Tenant};
 use crate::cumulocity::App;
 use crate::cumulocity::api::Api;
@@ -83,7 +83,7 @@ impl ObjectApi {
         &self,
         app: &App,
         request: Request,
-        one: impl Fn(&Members<'_>) -> Result<T, Invalid>,
+        one: impl Fn(&JsonFields<'_>) -> Result<T, InvalidInput>,
     ) -> Result<(Received<Posted<T>>, Taken), ApiError> {
         let (Parts { headers, extensions, .. }, body) = request.into_parts();
         let mode = self.mode(&headers, &extensions)?;

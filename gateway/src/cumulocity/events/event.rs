@@ -4,7 +4,7 @@ use bytes::Bytes;
 use sqlx::Row as _;
 use sqlx::sqlite::SqliteRow;
 
-use crate::base::json::{Invalid, Limits, Members};
+use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
 use crate::cumulocity::device_data::filter::{Filter, given};
 use crate::cumulocity::device_data::merge::{Rules, merge};
 use crate::cumulocity::device_data::object;
@@ -66,7 +66,7 @@ pub struct Event {
 ///
 /// # Errors
 /// Names the first invalid field, or all missing mandatory fields.
-pub fn parse(members: &Members<'_>) -> Result<NewObject, Invalid> {
+pub fn parse(members: &JsonFields<'_>) -> Result<NewObject, InvalidInput> {
     object::parse(members, &["source", "type", "text", "time"], |name, _| check_name(name))
 }
 
@@ -83,7 +83,7 @@ pub fn filter(query: &Query<'_>) -> Result<Filter, ApiError> {
         ..Filter::parse_with_children(query)?
     };
     if filter.fragment_value.is_some() && filter.fragment.is_none() {
-        return Err(Invalid::new("fragmentValue", "is only for requests with fragmentType").into());
+        return Err(InvalidInput::new("fragmentValue", "is only for requests with fragmentType").into());
     }
     Ok(filter)
 }
@@ -101,8 +101,14 @@ impl Event {
     ///
     /// # Errors
     /// Names the invalid or immutable field. Also fails if the event would exceed `limits.members` or `max_bytes`.
-    pub fn merge(&self, patch: &[u8], now_ms: i64, limits: &Limits, max_bytes: usize) -> Result<Self, Invalid> {
-        let mut patch = Members::parse(patch, limits)?;
+    pub fn merge(
+        &self,
+        patch: &[u8],
+        now_ms: i64,
+        limits: &JsonLimits,
+        max_bytes: usize,
+    ) -> Result<Self, InvalidInput> {
+        let mut patch = JsonFields::parse(patch, limits)?;
         if patch.get("source").is_some_and(|raw| source_id(raw) == Ok(self.source)) {
             patch = patch.without(&["source"]);
         }
@@ -164,7 +170,7 @@ mod tests {
     fn event() -> Event {
         let body = r#"{"text":"a b","id":"9","creationTime":"x","source":{"id":7,"name":"n"},"type":"t",
             "time":"2021-09-03T14:29:01.664+02:00", "c8y_P":{"lat":1.50}, "gone":null}"#;
-        let new = parse(&Members::parse(body.as_bytes(), &Limits::default()).unwrap()).unwrap();
+        let new = parse(&JsonFields::parse(body.as_bytes(), &JsonLimits::default()).unwrap()).unwrap();
         assert_eq!((new.source, &*new.kind, new.time_ms), (7, "t", 1_630_672_141_664));
         Event::created(12, new, 1000)
     }
@@ -186,7 +192,7 @@ mod tests {
     #[test]
     fn a_put_changes_text_and_fragments() {
         let event = event();
-        let put = |patch: &str| event.merge(patch.as_bytes(), 2000, &Limits::default(), 1000);
+        let put = |patch: &str| event.merge(patch.as_bytes(), 2000, &JsonLimits::default(), 1000);
         let changed = put(r#"{"c8y_P":null,"text":"c","n":1}"#).unwrap();
         assert_eq!(
             String::from_utf8_lossy(&changed.body),

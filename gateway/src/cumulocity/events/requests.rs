@@ -8,7 +8,7 @@ use hyper::StatusCode;
 use super::event;
 use super::event::Event;
 use crate::access::Role;
-use crate::base::json::{Invalid, Members};
+use crate::base::json::{InvalidInput, JsonFields};
 use crate::base::message::Action;
 use crate::cumulocity::api::Api;
 use crate::cumulocity::device_data::handlers::ApiObject;
@@ -46,7 +46,7 @@ impl ApiObject for Event {
 }
 
 impl Made for Event {
-    fn read(object: &Members<'_>) -> Result<NewObject, Invalid> {
+    fn read(object: &JsonFields<'_>) -> Result<NewObject, InvalidInput> {
         event::parse(object)
     }
 

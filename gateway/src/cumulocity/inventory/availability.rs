@@ -15,10 +15,10 @@ use futures_util::TryStreamExt as _;
 use sqlx::{Row as _, SqlitePool};
 
 use crate::base::clock::Clock;
-use crate::base::json::{Invalid, Limits};
+use crate::base::fast_hash::FastHashMap;
+use crate::base::json::{InvalidInput, JsonLimits};
 use crate::base::message::Tenant;
-use crate::base::quick_hash::QuickMap;
-use crate::base::{json, time};
+use crate::base::{json, timestamps};
 use crate::cumulocity::device_data::merge::merge;
 use crate::cumulocity::device_data::object::{braced, member};
 
@@ -74,7 +74,7 @@ struct Device {
 
 /// The availability of all monitored devices.
 #[derive(Debug, Default)]
-pub struct Availability(RwLock<QuickMap<u64, Device>>);
+pub struct Availability(RwLock<FastHashMap<u64, Device>>);
 
 impl Status {
     const ALL: [Self; 3] = [Self::Available, Self::Unavailable, Self::Maintenance];
@@ -105,7 +105,7 @@ impl State {
         let text = |name| json::string(member(availability, name)?, name).ok();
         let name = text("status")?;
         let status = Status::ALL.into_iter().find(|status| status.name() == name)?;
-        Some(Self { status, last_ms: time::parse(&text("lastMessage")?).ok()? })
+        Some(Self { status, last_ms: timestamps::parse(&text("lastMessage")?).ok()? })
     }
 }
 
@@ -218,7 +218,7 @@ impl Availability {
         Some(serde_json::json!({
             "deviceId": id.to_string(),
             "externalId": external_id,
-            "lastMessage": time::text(last_ms),
+            "lastMessage": timestamps::format_ms(last_ms),
             "interval": format!("{minutes} minutes"),
             "dataStatus": status.name(),
             "connectionStatus": status.connection(),
@@ -280,11 +280,11 @@ impl Availability {
         self.changed(id, None);
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, QuickMap<u64, Device>> {
+    fn read(&self) -> RwLockReadGuard<'_, FastHashMap<u64, Device>> {
         self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, QuickMap<u64, Device>> {
+    fn write(&self) -> RwLockWriteGuard<'_, FastHashMap<u64, Device>> {
         self.0.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -303,10 +303,10 @@ fn parse(body: &[u8]) -> Option<(i64, Option<State>)> {
 ///
 /// # Errors
 /// If the interval is not a number.
-pub(crate) fn interval_ms(required: &str) -> Result<Option<i64>, Invalid> {
+pub(crate) fn interval_ms(required: &str) -> Result<Option<i64>, InvalidInput> {
     let Some(raw) = member(required, INTERVAL).filter(|raw| !json::is_null(raw)) else { return Ok(None) };
     let minutes: f64 =
-        raw.parse().map_err(|_| Invalid::unreadable(INTERVAL, "must be a number of minutes").within(REQUIRED))?;
+        raw.parse().map_err(|_| InvalidInput::unreadable(INTERVAL, "must be a number of minutes").within(REQUIRED))?;
     Ok(Some((minutes.clamp(-MOST_MINUTES, MOST_MINUTES) * MINUTE_MS).ceil() as i64))
 }
 
@@ -315,12 +315,13 @@ pub(crate) fn with_fragments(body: &Bytes, state: Option<State>) -> Bytes {
     let (availability, connection) = match state {
         None => ("null".to_owned(), "null".to_owned()),
         Some(State { status, last_ms }) => {
-            let availability = serde_json::json!({"lastMessage": time::text(last_ms), "status": status.name()});
+            let availability =
+                serde_json::json!({"lastMessage": timestamps::format_ms(last_ms), "status": status.name()});
             (availability.to_string(), serde_json::json!({"status": status.connection()}).to_string())
         }
     };
     // An object at its size limit is still monitored.
-    let unlimited = Limits { depth: usize::MAX, members: usize::MAX, elements: usize::MAX };
+    let unlimited = JsonLimits { depth: usize::MAX, fields: usize::MAX, elements: usize::MAX };
     let patch = [(AVAILABILITY, Cow::Owned(availability)), (CONNECTION, Cow::Owned(connection))];
     merge(body, &patch, &unlimited, usize::MAX, |_, _| Ok(())).unwrap_or_else(|_| body.clone())
 }
@@ -372,7 +373,7 @@ mod tests {
         restarted.heard([7, 8], &clock);
         assert_eq!(change(&restarted, &clock), Some((Some(Status::Unavailable), Some(Status::Available))));
         let present = restarted.present(7, &changed.into()).unwrap();
-        let last = format!(r#"{{"lastMessage":"{}","status":"UNAVAILABLE"}}"#, time::text(clock.now_ms()));
+        let last = format!(r#"{{"lastMessage":"{}","status":"UNAVAILABLE"}}"#, timestamps::format_ms(clock.now_ms()));
         assert!(String::from_utf8_lossy(&present).contains(&last), "{present:?}");
     }
 

@@ -3,7 +3,7 @@
 use super::hierarchy::{Ancestor, Related, Sources};
 use super::relation::{Relation, Side};
 use crate::base::json;
-use crate::base::json::{Invalid, Limits, Members};
+use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
 use crate::cumulocity::fields::{PATH, id_value, missing, parse_id, push_decimal, push_self};
 use crate::cumulocity::paging::{Query, flag, flag_or};
 
@@ -148,8 +148,8 @@ pub enum Posted {
 ///
 /// # Errors
 /// Names the first invalid or missing field.
-pub fn parse_posted(content_type: Option<&str>, body: &[u8], limits: &Limits) -> Result<Posted, Invalid> {
-    let members = Members::parse(body, limits)?;
+pub fn parse_posted(content_type: Option<&str>, body: &[u8], limits: &JsonLimits) -> Result<Posted, InvalidInput> {
+    let members = JsonFields::parse(body, limits)?;
     let media_type = content_type.unwrap_or_default().to_ascii_lowercase();
     if media_type.contains("managedobjectreferencecollection") {
         references(&members, limits).map(Posted::References)
@@ -171,20 +171,20 @@ pub fn parse_posted(content_type: Option<&str>, body: &[u8], limits: &Limits) ->
 ///
 /// # Errors
 /// Names the first invalid or missing field.
-pub fn parse_references(body: &[u8], limits: &Limits) -> Result<Vec<u64>, Invalid> {
-    references(&Members::parse(body, limits)?, limits)
+pub fn parse_references(body: &[u8], limits: &JsonLimits) -> Result<Vec<u64>, InvalidInput> {
+    references(&JsonFields::parse(body, limits)?, limits)
 }
 
-fn references(members: &Members<'_>, limits: &Limits) -> Result<Vec<u64>, Invalid> {
+fn references(members: &JsonFields<'_>, limits: &JsonLimits) -> Result<Vec<u64>, InvalidInput> {
     const ARRAY: &str = "references";
     let array = members.get(ARRAY).ok_or_else(|| missing(&[(ARRAY, false)]))?;
     let mut ids = Vec::new();
-    json::each_element(array, |raw| {
+    json::for_each_element(array, |raw| {
         let at = ids.len();
         if at == limits.elements {
-            return Err(Invalid::new(ARRAY, format!("has more than {at} elements")));
+            return Err(InvalidInput::new(ARRAY, format!("has more than {at} elements")));
         }
-        let element = Members::of(raw, limits).and_then(|members| reference(&members));
+        let element = JsonFields::from_validated(raw, limits).and_then(|members| reference(&members));
         ids.push(element.map_err(|error| error.within(&format!("{ARRAY}[{at}]")))?);
         Ok(())
     })
@@ -195,10 +195,10 @@ fn references(members: &Members<'_>, limits: &Limits) -> Result<Vec<u64>, Invali
 }
 
 /// Returns the id in a reference, taken from `id` or else from the `self` link.
-fn reference(members: &Members<'_>) -> Result<u64, Invalid> {
-    let object = members.get("managedObject").ok_or_else(|| Invalid::new("managedObject.id", "is missing"))?;
+fn reference(members: &JsonFields<'_>) -> Result<u64, InvalidInput> {
+    let object = members.get("managedObject").ok_or_else(|| InvalidInput::new("managedObject.id", "is missing"))?;
     let (mut id, mut link) = (None, None);
-    json::each_member(object, |name, raw| {
+    json::for_each_field(object, |name, raw| {
         match &*name {
             _ if json::is_null(raw) => {}
             "id" => id = Some(id_value(raw, "id")?),
@@ -210,15 +210,15 @@ fn reference(members: &Members<'_>) -> Result<u64, Invalid> {
     .and_then(|()| match (id, link) {
         (Some(id), _) => Ok(id),
         (None, Some(link)) => linked_id(link),
-        (None, None) => Err(Invalid::new("id", "is missing")),
+        (None, None) => Err(InvalidInput::new("id", "is missing")),
     })
     .map_err(|error| error.within("managedObject"))
 }
 
-fn linked_id(link: &str) -> Result<u64, Invalid> {
+fn linked_id(link: &str) -> Result<u64, InvalidInput> {
     let link = json::string(link, "self")?;
     let id = link.rsplit_once(PATH).and_then(|(_, id)| parse_id(id));
-    id.ok_or_else(|| Invalid::new("self", format!("must end in {PATH} and an id")))
+    id.ok_or_else(|| InvalidInput::new("self", format!("must end in {PATH} and an id")))
 }
 
 #[cfg(test)]
@@ -228,8 +228,8 @@ mod tests {
     use super::*;
     use crate::cumulocity::inventory::relation::Kind;
 
-    fn posted(content_type: Option<&str>, body: &str) -> Result<Posted, Invalid> {
-        parse_posted(content_type, body.as_bytes(), &Limits::default())
+    fn posted(content_type: Option<&str>, body: &str) -> Result<Posted, InvalidInput> {
+        parse_posted(content_type, body.as_bytes(), &JsonLimits::default())
     }
 
     #[test]
@@ -279,7 +279,7 @@ mod tests {
         ] {
             assert_eq!(posted(content_type, body).unwrap_err().to_string(), reason, "{body}");
         }
-        let limits = Limits { elements: 1, ..Limits::default() };
+        let limits = JsonLimits { elements: 1, ..JsonLimits::default() };
         let body = br#"{"references":[{"managedObject":{"id":"1"}},{"managedObject":{"id":"2"}}]}"#;
         assert_eq!(parse_references(body, &limits).unwrap_err().to_string(), "references: has more than 1 elements");
     }

@@ -20,7 +20,7 @@ use super::requests::{PATH, create_object, created, invalid_data, load, missing,
 use super::search::Filter;
 use super::{child_references as children, search};
 use crate::access::Role;
-use crate::base::json::Invalid;
+use crate::base::json::InvalidInput;
 use crate::base::message::Tenant;
 use crate::cumulocity::device_data::stored::id_list;
 use crate::cumulocity::error::ApiError;
@@ -151,7 +151,7 @@ fn check_mode(mode: &Processing) -> Result<(), ApiError> {
     if mode.stores() {
         return Ok(());
     }
-    Err(Invalid::new(ProcessingMode::HEADER, "must be a mode that stores, because links produce no notifications")
+    Err(InvalidInput::new(ProcessingMode::HEADER, "must be a mode that stores, because links produce no notifications")
         .into())
 }
 

@@ -15,7 +15,7 @@ use super::requests::{
     replacement, submit,
 };
 use crate::access::Role;
-use crate::base::json::{Invalid, Limits, Members};
+use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
 use crate::base::message::Action;
 use crate::cumulocity::device_data::list::Listed;
 use crate::cumulocity::error::ApiError;
@@ -43,7 +43,7 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
     let mode = processing_mode(&headers, &extensions)?;
     let body = read_body(&app, &headers, body, app.bulk_limit()).await?;
     let limits = json_limits(&app.config);
-    let members = Members::parse(&body, &limits)?;
+    let members = JsonFields::parse(&body, &limits)?;
     let owner = &caller.principal.user;
     let content_type = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
     if is_collection(content_type, &members) {
@@ -66,14 +66,14 @@ pub(crate) async fn update(State(app): AppState, caller: Caller, request: Reques
     let mode = processing_mode(&headers, &extensions)?;
     let (limits, config) = (json_limits(&app.config), &app.config.limits);
     let body = read_body(&app, &headers, body, app.bulk_limit()).await?;
-    let members = Members::parse(&body, &limits)?;
+    let members = JsonFields::parse(&body, &limits)?;
     let patches = items(&members, limits.elements, &limits, |item| {
-        let id = item.get("id").ok_or_else(|| Invalid::new("id", "is missing"))?;
+        let id = item.get("id").ok_or_else(|| InvalidInput::new("id", "is missing"))?;
         Ok((id_value(id, "id")?, item))
     })?;
     let mut ids = BTreeSet::new();
     if let Some((at, (id, _))) = patches.iter().enumerate().find(|(_, (id, _))| !ids.insert(*id)) {
-        return Err(ApiError::from(Invalid::new(MANY, format!("the id '{id}' occurs twice"))).of_item(at));
+        return Err(ApiError::from(InvalidInput::new(MANY, format!("the id '{id}' occurs twice"))).of_item(at));
     }
     let _held = app.objects.lock_all(ids).await;
     if let Some(at) = patches.iter().position(|(id, _)| !app.sources.exists(tenant, *id)) {
@@ -108,7 +108,7 @@ pub(crate) async fn update(State(app): AppState, caller: Caller, request: Reques
 
 /// Whether a body is a collection, by its media type or by its structure. Without the second check, several objects
 /// could be stored as a fragment of one.
-fn is_collection(content_type: Option<&str>, members: &Members<'_>) -> bool {
+fn is_collection(content_type: Option<&str>, members: &JsonFields<'_>) -> bool {
     content_type.is_some_and(|media_type| media_type.to_ascii_lowercase().contains("managedobjectcollection"))
         || (members.get(MANY).is_some()
             && members.iter().all(|member| member.name == MANY || BESIDE.contains(&&*member.name)))
@@ -116,14 +116,14 @@ fn is_collection(content_type: Option<&str>, members: &Members<'_>) -> bool {
 
 /// Parses the objects of a collection, which must not be empty.
 fn items<'a, T>(
-    members: &Members<'a>,
+    members: &JsonFields<'a>,
     most: usize,
-    limits: &Limits,
-    read: impl Fn(Members<'a>) -> Result<T, Invalid>,
+    limits: &JsonLimits,
+    read: impl Fn(JsonFields<'a>) -> Result<T, InvalidInput>,
 ) -> Result<Vec<T>, ApiError> {
     let items = elements(members, MANY, most, limits, read)?;
     if items.is_empty() {
-        return Err(Invalid::new(MANY, "must have at least one element").into());
+        return Err(InvalidInput::new(MANY, "must have at least one element").into());
     }
     Ok(items)
 }
@@ -162,7 +162,7 @@ mod tests {
             (None, r#"{"managedObjects":null}"#, false),
             (None, r#"{"name":"a fragment of that name","managedObjects":[]}"#, false),
         ] {
-            let members = Members::parse(body.as_bytes(), &Limits::default()).unwrap();
+            let members = JsonFields::parse(body.as_bytes(), &JsonLimits::default()).unwrap();
             assert_eq!(is_collection(content_type, &members), expected, "{body}");
         }
     }

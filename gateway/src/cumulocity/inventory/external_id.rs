@@ -5,7 +5,7 @@ use hyper::StatusCode;
 use sqlx::{Row as _, SqliteExecutor};
 
 use crate::base::json;
-use crate::base::json::{Invalid, Limits, MAX_NAME_CHARS, Members, is_too_long};
+use crate::base::json::{InvalidInput, JsonFields, JsonLimits, MAX_NAME_CHARS, is_too_long};
 use crate::base::message::Tenant;
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::fields::{PATH, missing, push_decimal, push_self, scalar_text};
@@ -26,41 +26,41 @@ pub struct ExternalId {
 ///
 /// # Errors
 /// Names the first invalid field, or all missing mandatory fields.
-pub fn parse(body: &[u8], limits: &Limits) -> Result<ExternalId, Invalid> {
-    parse_members(&Members::parse(body, limits)?)
+pub fn parse(body: &[u8], limits: &JsonLimits) -> Result<ExternalId, InvalidInput> {
+    parse_members(&JsonFields::parse(body, limits)?)
 }
 
 /// Parses the body of a search, `{"externalIds":[…]}`.
 ///
 /// # Errors
 /// Names the first invalid or missing field. The list must not be empty.
-pub fn parse_search(body: &[u8], limits: &Limits) -> Result<Vec<ExternalId>, Invalid> {
+pub fn parse_search(body: &[u8], limits: &JsonLimits) -> Result<Vec<ExternalId>, InvalidInput> {
     const FIELD: &str = "externalIds";
-    let members = Members::parse(body, limits)?;
+    let members = JsonFields::parse(body, limits)?;
     let ids = parse_list(members.get(FIELD).ok_or_else(|| missing(&[(FIELD, false)]))?, FIELD, limits)?;
-    if ids.is_empty() { Err(Invalid::new(FIELD, "must not be empty")) } else { Ok(ids) }
+    if ids.is_empty() { Err(InvalidInput::new(FIELD, "must not be empty")) } else { Ok(ids) }
 }
 
 /// Parses an array of external ids. `field` is the array's name, for errors.
 ///
 /// # Errors
 /// Names the first invalid field and its index.
-pub fn parse_list(array: &str, field: &str, limits: &Limits) -> Result<Vec<ExternalId>, Invalid> {
+pub fn parse_list(array: &str, field: &str, limits: &JsonLimits) -> Result<Vec<ExternalId>, InvalidInput> {
     let mut ids = Vec::new();
-    json::each_element(array, |raw| {
+    json::for_each_element(array, |raw| {
         let at = ids.len();
         if at == limits.elements {
-            return Err(Invalid::new(field, format!("has more than {at} elements")));
+            return Err(InvalidInput::new(field, format!("has more than {at} elements")));
         }
-        let id = Members::of(raw, limits).and_then(|members| parse_members(&members));
+        let id = JsonFields::from_validated(raw, limits).and_then(|members| parse_members(&members));
         ids.push(id.map_err(|error| error.within(&format!("{field}[{at}]")))?);
         Ok(())
     })
-    .map_err(|error| if error.field.is_empty() { Invalid::unreadable(field, error.reason) } else { error })?;
+    .map_err(|error| if error.field.is_empty() { InvalidInput::unreadable(field, error.reason) } else { error })?;
     Ok(ids)
 }
 
-fn parse_members(members: &Members<'_>) -> Result<ExternalId, Invalid> {
+fn parse_members(members: &JsonFields<'_>) -> Result<ExternalId, InvalidInput> {
     let [kind, value] = ["type", "externalId"].map(|name| members.get(name).map(|raw| text(raw, name)).transpose());
     let (kind, value) = (kind?, value?);
     let fields = [("externalId", value.is_some()), ("type", kind.is_some())];
@@ -68,15 +68,15 @@ fn parse_members(members: &Members<'_>) -> Result<ExternalId, Invalid> {
     Ok(ExternalId { kind, value })
 }
 
-fn text(raw: &str, field: &str) -> Result<Box<str>, Invalid> {
+fn text(raw: &str, field: &str) -> Result<Box<str>, InvalidInput> {
     let text = scalar_text(raw, field)?;
     if text.is_empty() {
-        Err(Invalid::new(field, "must not be empty"))
+        Err(InvalidInput::new(field, "must not be empty"))
     } else if text.contains('\0') {
         // SQLite's JSON functions treat NUL as the end of a string.
-        Err(Invalid::new(field, "must not contain the character U+0000"))
+        Err(InvalidInput::new(field, "must not contain the character U+0000"))
     } else if is_too_long(&text) {
-        Err(Invalid::new(field, format!("is longer than {MAX_NAME_CHARS} characters")))
+        Err(InvalidInput::new(field, format!("is longer than {MAX_NAME_CHARS} characters")))
     } else {
         Ok(text.into())
     }
@@ -235,14 +235,14 @@ mod tests {
             (&long, "externalId: is longer than 256 characters"),
             ("[]", "must be a JSON object"),
         ] {
-            assert_eq!(parse(body.as_bytes(), &Limits::default()).unwrap_err().to_string(), reason, "{body}");
+            assert_eq!(parse(body.as_bytes(), &JsonLimits::default()).unwrap_err().to_string(), reason, "{body}");
         }
     }
 
     #[test]
     fn lists_name_the_place_of_what_is_wrong() {
         let id = |value: &str| ExternalId { kind: "7".into(), value: value.into() };
-        let parse = |array| parse_list(array, "ids", &Limits { elements: 2, ..Limits::default() });
+        let parse = |array| parse_list(array, "ids", &JsonLimits { elements: 2, ..JsonLimits::default() });
         assert_eq!(
             parse(r#"[{"type":7,"externalId":"x","colour":1},{"type":"7","externalId":true}]"#),
             Ok(vec![id("x"), id("true")])
@@ -265,7 +265,7 @@ mod tests {
     #[test]
     fn links_are_percent_encoded() {
         let body = r#"{"type":"c8y_Serial","externalId":"a/b:c d+é%\"","managedObject":{"id":"9"},"self":"x"}"#;
-        let id = parse(body.as_bytes(), &Limits::default()).unwrap();
+        let id = parse(body.as_bytes(), &JsonLimits::default()).unwrap();
         let mut out = Vec::new();
         id.render(7, "http://g", &mut out);
         let rendered: serde_json::Value = serde_json::from_slice(&out).unwrap();

@@ -8,8 +8,8 @@ use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::relation::{Kind, Relation, Side};
+use crate::base::fast_hash::FastHashMap;
 use crate::base::message::Tenant;
-use crate::base::quick_hash::QuickMap;
 
 /// The index of all managed objects. It takes about 100 bytes per object plus its name, and 40 bytes per link.
 #[derive(Debug, Default)]
@@ -17,8 +17,8 @@ pub struct Sources(RwLock<Objects>);
 
 #[derive(Debug, Default)]
 struct Objects {
-    by_id: QuickMap<u64, Object>,
-    counts: QuickMap<Tenant, Counts>,
+    by_id: FastHashMap<u64, Object>,
+    counts: FastHashMap<Tenant, Counts>,
 }
 
 #[derive(Debug)]

@@ -13,7 +13,7 @@ use super::hierarchy::Sources;
 use super::relation::{Kind, Relation};
 use super::{availability, external_id};
 use crate::base::json;
-use crate::base::json::{Invalid, Limits, Member, Members};
+use crate::base::json::{InvalidInput, JsonField, JsonFields, JsonLimits};
 use crate::base::message::Tenant;
 use crate::cumulocity::device_data::merge::{Change, merge};
 use crate::cumulocity::device_data::object;
@@ -63,15 +63,19 @@ pub struct ManagedObject {
 ///
 /// # Errors
 /// Names the first invalid field.
-pub fn parse(body: &[u8], owner: &str, limits: &Limits) -> Result<NewManagedObject, Invalid> {
-    parse_members(&Members::parse(body, limits)?, owner, limits)
+pub fn parse(body: &[u8], owner: &str, limits: &JsonLimits) -> Result<NewManagedObject, InvalidInput> {
+    parse_members(&JsonFields::parse(body, limits)?, owner, limits)
 }
 
 /// Like [`parse`], for fields that are already split, such as those of a collection element.
 ///
 /// # Errors
 /// Names the first invalid field.
-pub fn parse_members(members: &Members<'_>, owner: &str, limits: &Limits) -> Result<NewManagedObject, Invalid> {
+pub fn parse_members(
+    members: &JsonFields<'_>,
+    owner: &str,
+    limits: &JsonLimits,
+) -> Result<NewManagedObject, InvalidInput> {
     const EXTERNAL_IDS: &str = "externalIds";
     let (mut text, mut kind, mut has_owner) = (Vec::new(), None, false);
     for (name, raw) in client_members(members)? {
@@ -84,10 +88,10 @@ pub fn parse_members(members: &Members<'_>, owner: &str, limits: &Limits) -> Res
             "owner" => has_owner = true,
             _ => {}
         }
-        json::push_member(name, &raw, &mut text);
+        json::push_field(name, &raw, &mut text);
     }
     if !has_owner {
-        json::push_string_member("owner", owner, &mut text);
+        json::push_string_field("owner", owner, &mut text);
     }
     let created_ms = members.get("creationTime").map(|raw| parse_time(raw, "creationTime")).transpose()?;
     let external_ids = members.get(EXTERNAL_IDS).map(|raw| external_id::parse_list(raw, EXTERNAL_IDS, limits));
@@ -99,15 +103,15 @@ pub fn parse_members(members: &Members<'_>, owner: &str, limits: &Limits) -> Res
 
 /// Returns the fields that a client may set, with their raw values. Numbers and booleans in string fields are converted
 /// to strings.
-fn client_members<'m>(members: &'m Members<'_>) -> Result<Vec<Change<'m>>, Invalid> {
-    let is_clients = |member: &&Member<'_>| match &*member.name {
+fn client_members<'m>(members: &'m JsonFields<'_>) -> Result<Vec<Change<'m>>, InvalidInput> {
+    let is_clients = |member: &&JsonField<'_>| match &*member.name {
         "id" | "self" | "creationTime" | "lastUpdated" => false,
         name if TEXTS.contains(&name) => !json::is_null(member.raw),
         name => !Relation::ALL.iter().any(|relation| relation.name() == name),
     };
     let members = members.iter().filter(is_clients);
     members
-        .map(|Member { name, raw }| {
+        .map(|JsonField { name, raw }| {
             if &**name == availability::REQUIRED {
                 availability::interval_ms(raw)?;
             }
@@ -117,10 +121,10 @@ fn client_members<'m>(members: &'m Members<'_>) -> Result<Vec<Change<'m>>, Inval
 }
 
 /// Validates a string field and returns its JSON literal.
-fn text<'a>(name: &str, raw: &'a str) -> Result<Cow<'a, str>, Invalid> {
+fn text<'a>(name: &str, raw: &'a str) -> Result<Cow<'a, str>, InvalidInput> {
     let text = scalar_text(raw, name)?;
     if text.len() > MAX_TEXT_CHARS && text.chars().nth(MAX_TEXT_CHARS).is_some() {
-        return Err(Invalid::new(name, format!("is longer than {MAX_TEXT_CHARS} characters")));
+        return Err(InvalidInput::new(name, format!("is longer than {MAX_TEXT_CHARS} characters")));
     }
     Ok(if raw.starts_with('"') { raw.into() } else { format!("\"{raw}\"").into() })
 }
@@ -143,8 +147,14 @@ impl ManagedObject {
     ///
     /// # Errors
     /// Names the invalid field. Also fails if the object would exceed `limits.members` or `max_bytes`.
-    pub fn merge(&self, patch: &[u8], now_ms: i64, limits: &Limits, max_bytes: usize) -> Result<Option<Self>, Invalid> {
-        self.merge_members(&Members::parse(patch, limits)?, now_ms, limits, max_bytes)
+    pub fn merge(
+        &self,
+        patch: &[u8],
+        now_ms: i64,
+        limits: &JsonLimits,
+        max_bytes: usize,
+    ) -> Result<Option<Self>, InvalidInput> {
+        self.merge_members(&JsonFields::parse(patch, limits)?, now_ms, limits, max_bytes)
     }
 
     /// Like [`ManagedObject::merge`], for fields that are already split, such as those of a collection element.
@@ -153,11 +163,11 @@ impl ManagedObject {
     /// See [`ManagedObject::merge`].
     pub fn merge_members(
         &self,
-        patch: &Members<'_>,
+        patch: &JsonFields<'_>,
         now_ms: i64,
-        limits: &Limits,
+        limits: &JsonLimits,
         max_bytes: usize,
-    ) -> Result<Option<Self>, Invalid> {
+    ) -> Result<Option<Self>, InvalidInput> {
         let patch = client_members(patch)?;
         if patch.is_empty() {
             return Ok(None);
@@ -330,8 +340,8 @@ mod tests {
 
     const MAX_BYTES: usize = 1 << 20;
 
-    fn new(body: &str) -> Result<NewManagedObject, Invalid> {
-        parse(body.as_bytes(), "admin", &Limits::default())
+    fn new(body: &str) -> Result<NewManagedObject, InvalidInput> {
+        parse(body.as_bytes(), "admin", &JsonLimits::default())
     }
 
     fn body(object: &[u8]) -> &str {
@@ -339,14 +349,14 @@ mod tests {
     }
 
     fn object(text: &str) -> ManagedObject {
-        let members = Members::parse(text.as_bytes(), &Limits::default()).unwrap();
+        let members = JsonFields::parse(text.as_bytes(), &JsonLimits::default()).unwrap();
         let kind = members.get("type").map(|raw| json::string(raw, "type").unwrap().into());
         let body = Bytes::copy_from_slice(&text.as_bytes()[1..text.len() - 1]);
         ManagedObject { id: 7, kind, created_ms: 1000, updated_ms: 1000, body }
     }
 
-    fn merged(stored: &str, patch: &str) -> Result<Option<ManagedObject>, Invalid> {
-        object(stored).merge(patch.as_bytes(), 2000, &Limits::default(), MAX_BYTES)
+    fn merged(stored: &str, patch: &str) -> Result<Option<ManagedObject>, InvalidInput> {
+        object(stored).merge(patch.as_bytes(), 2000, &JsonLimits::default(), MAX_BYTES)
     }
 
     #[test]
@@ -435,12 +445,12 @@ mod tests {
     #[test]
     fn a_merged_object_is_limited() {
         let stored = object(r#"{"a":"12345"}"#);
-        let patched = |max_bytes| stored.merge(br#"{"b":1}"#, 0, &Limits::default(), max_bytes);
+        let patched = |max_bytes| stored.merge(br#"{"b":1}"#, 0, &JsonLimits::default(), max_bytes);
         assert!(patched(r#""a":"12345","b":1"#.len()).is_ok());
         let refused = patched(r#""a":"12345","b":1"#.len() - 1).unwrap_err();
         assert_eq!(refused.to_string(), "the object would be larger than 16 bytes");
 
-        let limits = Limits { members: 2, ..Limits::default() };
+        let limits = JsonLimits { fields: 2, ..JsonLimits::default() };
         let patched = |patch: &str| stored.merge(patch.as_bytes(), 0, &limits, MAX_BYTES);
         assert!(patched(r#"{"b":1}"#).is_ok());
         assert!(patched(r#"{"a":null,"b":1}"#).is_ok());
@@ -476,7 +486,7 @@ mod tests {
     #[tokio::test]
     async fn what_is_stored_is_read_and_loaded() {
         let place = tempfile::tempdir().unwrap();
-        let mut store = Store::open(place.path(), &crate::base::config::Store::default()).await.unwrap();
+        let mut store = Store::open(place.path(), &crate::base::config::StoreConfig::default()).await.unwrap();
         let first = object(r#"{"type":"t","a":{"name":1},"name":"pump \"1\""}"#);
         assert_eq!(first.name().as_deref(), Some("pump \"1\""));
         let second = object(r#"{"c8y_IsDevice":{}}"#);

@@ -20,9 +20,9 @@ use super::search::Filter;
 use super::{external_id, managed_object as inventory, search};
 use crate::access::Role;
 use crate::access::accounts::{AccountError, Users};
-use crate::base::json::Invalid;
+use crate::base::json::InvalidInput;
 use crate::base::message::{Action, Message, Tenant};
-use crate::base::{fault_points, time};
+use crate::base::{fault_points, timestamps};
 use crate::cumulocity::api::Api;
 use crate::cumulocity::device_data::list::Listed;
 use crate::cumulocity::device_data::object::stored_text;
@@ -391,7 +391,7 @@ pub(crate) fn missing() -> ApiError {
 }
 
 /// The 422 error for an invalid list filter, in Cumulocity's wording.
-pub(crate) fn invalid_data(error: &Invalid) -> ApiError {
+pub(crate) fn invalid_data(error: &InvalidInput) -> ApiError {
     let message = format!("Find by filter query failed : {error}");
     ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, "inventory/Invalid Data", message)
 }
@@ -429,7 +429,7 @@ pub(crate) fn message(tenant: &Tenant, object: &ManagedObject, action: Action, b
         action,
         source: object.id.to_string().as_str().into(),
         kind: object.kind.clone(),
-        time: time::text(object.updated_ms).into(),
+        time: timestamps::format_ms(object.updated_ms).into(),
         body,
     })
 }
@@ -494,11 +494,11 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
     use super::*;
-    use crate::base::json::Limits;
+    use crate::base::json::JsonLimits;
 
     #[test]
     fn a_page_is_bounded_with_its_references() {
-        let object = inventory::parse(b"{}", "admin", &Limits::default()).unwrap().created(1, 0);
+        let object = inventory::parse(b"{}", "admin", &JsonLimits::default()).unwrap().created(1, 0);
         let page = PageRequest::parse(&[]).unwrap();
         let envelope = Envelope { url: "", query: &[], name: "managedObjects", page, more: false, total: None };
         let mebibyte = |_: &ManagedObject, out: &mut Vec<u8>| out.resize(1 << 20, b'0');

@@ -7,8 +7,8 @@ use std::collections::HashMap;
 use super::interval::Interval;
 use super::series::{Point, each_point};
 use super::statistics::{Function, Statistics};
-use crate::base::json::Invalid;
-use crate::base::{json, time};
+use crate::base::json::InvalidInput;
+use crate::base::{json, timestamps};
 
 /// Maximum number of time buckets. The newest are kept.
 pub(super) const MAX_TIMES: usize = 5000;
@@ -67,7 +67,7 @@ impl<'w> Chart<'w> {
     ///
     /// # Errors
     /// If the chart would become too large.
-    pub(super) fn add(&mut self, time_ms: i64, measurement: &str) -> Result<bool, Invalid> {
+    pub(super) fn add(&mut self, time_ms: i64, measurement: &str) -> Result<bool, InvalidInput> {
         each_point(measurement, |point| {
             let Some(column) = self.column(&point)? else { return Ok(()) };
             if self.starts.last().is_none_or(|start| time_ms < *start) {
@@ -85,7 +85,7 @@ impl<'w> Chart<'w> {
     }
 
     /// Returns the column of a series, or `None` if the series was not requested.
-    fn column(&mut self, Point { fragment, series, .. }: &Point<'_>) -> Result<Option<usize>, Invalid> {
+    fn column(&mut self, Point { fragment, series, .. }: &Point<'_>) -> Result<Option<usize>, InvalidInput> {
         self.name.clear();
         self.name.extend([fragment, ".", &**series]);
         let known = self.by_name.get(&*self.name).into_iter().flatten();
@@ -97,7 +97,10 @@ impl<'w> Chart<'w> {
             return Ok(None);
         }
         if self.columns.len() == MAX_SERIES {
-            return Err(Invalid::new("series", format!("there are more than {MAX_SERIES}; name those that you want")));
+            return Err(InvalidInput::new(
+                "series",
+                format!("there are more than {MAX_SERIES}; name those that you want"),
+            ));
         }
         let column = self.columns.len();
         self.columns.push(Column {
@@ -113,7 +116,7 @@ impl<'w> Chart<'w> {
     }
 
     /// Adds a value to the current bucket.
-    fn put(&mut self, column: usize, point: &Point<'_>) -> Result<(), Invalid> {
+    fn put(&mut self, column: usize, point: &Point<'_>) -> Result<(), InvalidInput> {
         let piece = self.starts.len() - 1;
         let column = &mut self.columns[column];
         if column.unit_of == usize::MAX || (self.wanted.oldest_units && column.unit_of != piece) {
@@ -130,7 +133,7 @@ impl<'w> Chart<'w> {
                 let reason = format!(
                     "the response would have more than {MAX_CELLS} values; ask for fewer series, less time or a longer interval"
                 );
-                return Err(Invalid::new("", reason));
+                return Err(InvalidInput::new("", reason));
             }
             _ => {
                 self.cells += 1;
@@ -144,12 +147,12 @@ impl<'w> Chart<'w> {
     ///
     /// # Errors
     /// If it would exceed `max_bytes`.
-    pub(super) fn render(&mut self, max_bytes: usize) -> Result<Vec<u8>, Invalid> {
+    pub(super) fn render(&mut self, max_bytes: usize) -> Result<Vec<u8>, InvalidInput> {
         self.columns.sort_by(|a, b| (a.place, &a.fragment, &a.series).cmp(&(b.place, &b.fragment, &b.series)));
         let mut out = b"{\"values\":{".to_vec();
         for (piece, start) in self.starts.iter().enumerate().rev() {
             out.push(b'"');
-            time::write(*start, &mut out);
+            timestamps::write(*start, &mut out);
             out.extend_from_slice(b"\":[");
             for column in &mut self.columns {
                 let cell = column.cells.pop_if(|(of, _)| *of == piece);
@@ -162,7 +165,7 @@ impl<'w> Chart<'w> {
                 let reason = format!(
                     "the response would have more than {max_bytes} bytes; ask for fewer series, less time or a longer interval"
                 );
-                return Err(Invalid::new("", reason));
+                return Err(InvalidInput::new("", reason));
             }
         }
         end(b'}', &mut out);
@@ -324,7 +327,7 @@ mod tests {
             let all: serde_json::Map<_, _> = series.map(|number| (number.to_string(), json!({"value": 1}))).collect();
             json!({"f": all}).to_string()
         };
-        let refusal = |refused: Result<bool, Invalid>| refused.unwrap_err().to_string();
+        let refusal = |refused: Result<bool, InvalidInput>| refused.unwrap_err().to_string();
         assert!(refusal(Chart::new(&wanted).add(0, &body(0..MAX_SERIES + 1))).contains("name those that you want"));
         let (mut chart, most) = (Chart::new(&wanted), body(0..MAX_SERIES));
         for time in 0..MAX_CELLS / MAX_SERIES {
@@ -359,7 +362,7 @@ mod tests {
             for (time, f, s, value) in points.iter().filter(|(_, f, s, _)| names.is_empty() || names.contains(&name(*f, *s))) {
                 cells.entry((interval.start(*time), *f, *s)).or_default().push(*value);
             }
-            let times: BTreeSet<_> = cells.keys().map(|(time, ..)| time::text(*time)).collect();
+            let times: BTreeSet<_> = cells.keys().map(|(time, ..)| timestamps::format_ms(*time)).collect();
             let shown_times: BTreeSet<_> = shown["values"].as_object().unwrap().keys().cloned().collect();
             prop_assert_eq!(&times, &shown_times);
             let columns = shown["series"].as_array().unwrap();
@@ -367,7 +370,7 @@ mod tests {
             prop_assert_eq!(columns.len(), found.len());
             for (time, f, s) in cells.keys().flat_map(|(time, ..)| found.iter().map(move |(f, s)| (*time, *f, *s))) {
                 let column = columns.iter().position(|one| one["type"] == FRAGMENTS[f] && one["name"] == SERIES[s]).unwrap();
-                let cell = &shown["values"][time::text(time)][column];
+                let cell = &shown["values"][timestamps::format_ms(time)][column];
                 let values = cells.get(&(time, f, s)).map_or(&[][..], Vec::as_slice);
                 let (count, sum) = (values.len() as f64, values.iter().sum::<f64>());
                 let mean = sum / count;

@@ -82,7 +82,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::base::time;
+    use crate::base::timestamps;
 
     const UNITS: [&str; 8] = ["s", "m", "h", "d", "w", "M", "q", "y"];
 
@@ -103,8 +103,8 @@ mod tests {
             ("1q", "2026-06-30T12:00:00.000Z", "2026-04-01T00:00:00.000Z"),
             ("1y", "1999-12-31T12:00:00.000Z", "1999-01-01T00:00:00.000Z"),
         ] {
-            let found = Interval::parse(interval).unwrap().start(time::parse(at).unwrap());
-            assert_eq!(time::text(found), start, "{interval} {at}");
+            let found = Interval::parse(interval).unwrap().start(timestamps::parse(at).unwrap());
+            assert_eq!(timestamps::format_ms(found), start, "{interval} {at}");
         }
         assert_eq!(Interval::of_type("hourly"), Interval::parse("1h"));
         assert_eq!(Interval::of_type("WEEKLY"), None);

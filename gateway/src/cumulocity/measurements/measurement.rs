@@ -10,7 +10,7 @@ use bytes::Bytes;
 use sqlx::sqlite::SqliteRow;
 
 use crate::base::json;
-use crate::base::json::{Invalid, Member, Members};
+use crate::base::json::{InvalidInput, JsonField, JsonFields};
 use crate::cumulocity::device_data::filter::{Filter, Range, given};
 use crate::cumulocity::device_data::object;
 use crate::cumulocity::device_data::object::{Names, NewObject};
@@ -30,7 +30,7 @@ const PATH: &str = "/measurement/measurements/";
 ///
 /// # Errors
 /// Names the first invalid field, or all missing mandatory fields.
-pub fn parse(members: &Members<'_>) -> Result<NewObject, Invalid> {
+pub fn parse(members: &JsonFields<'_>) -> Result<NewObject, InvalidInput> {
     let mut names = foldhash::quality::FixedState::default().build_hasher();
     let mut has_series = false;
     let check = |fragment: &str, raw: &_| {
@@ -44,15 +44,15 @@ pub fn parse(members: &Members<'_>) -> Result<NewObject, Invalid> {
 }
 
 /// Validates a fragment, and calls `on_series` with the name of each series.
-fn check_fragment(name: &str, raw: &str, mut found: impl FnMut(&str)) -> Result<(), Invalid> {
+fn check_fragment(name: &str, raw: &str, mut found: impl FnMut(&str)) -> Result<(), InvalidInput> {
     check_name(name)?;
     if !is_object(raw) {
         return Ok(());
     }
-    json::each_object(raw, |series, members| {
+    json::for_each_object(raw, |series, members| {
         check_name(&series)?;
         let mut is_series = false;
-        while let Some(Member { name, raw }) = members.member()? {
+        while let Some(JsonField { name, raw }) = members.next_field()? {
             if name == "value" {
                 is_series = is_number(raw).map_err(|error| error.within(&series))?;
             }
@@ -66,9 +66,9 @@ fn check_fragment(name: &str, raw: &str, mut found: impl FnMut(&str)) -> Result<
 }
 
 /// Whether a value is a number. Fails for a string.
-fn is_number(raw: &str) -> Result<bool, Invalid> {
+fn is_number(raw: &str) -> Result<bool, InvalidInput> {
     match raw.as_bytes() {
-        [b'"', ..] => Err(Invalid::new("value", "must be a number, not a string")),
+        [b'"', ..] => Err(InvalidInput::new("value", "must be a number, not a string")),
         // Fast path: only an exponent or hundreds of digits can make a number overflow.
         [b'-' | b'0'..=b'9', rest @ ..] if rest.len() < 32 && rest.iter().all(|byte| *byte <= b'9') => Ok(true),
         [b'-' | b'0'..=b'9', ..] => json::number(raw, "value").map(|_| true),
@@ -172,7 +172,7 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
-    use crate::base::json::Limits;
+    use crate::base::json::JsonLimits;
     use crate::cumulocity::device_data::object::{Posted, parse_posted};
 
     const TIME_MS: i64 = 1_630_672_141_664;
@@ -181,15 +181,15 @@ mod tests {
         format!(r#"{{"source":{{"id":"7"}},"type":"t","time":"2021-09-03T12:29:01.664Z",{member}}}"#)
     }
 
-    fn posted(content_type: Option<&str>, body: &str, limits: &Limits) -> Result<Posted<NewObject>, ApiError> {
+    fn posted(content_type: Option<&str>, body: &str, limits: &JsonLimits) -> Result<Posted<NewObject>, ApiError> {
         parse_posted(content_type, body.as_bytes(), limits, &NAMES, parse)
     }
 
-    fn single(body: &str) -> Result<NewObject, Invalid> {
-        parse(&Members::parse(body.as_bytes(), &Limits::default())?)
+    fn single(body: &str) -> Result<NewObject, InvalidInput> {
+        parse(&JsonFields::parse(body.as_bytes(), &JsonLimits::default())?)
     }
 
-    fn bulk(body: &str, limits: &Limits) -> Result<Vec<NewObject>, ApiError> {
+    fn bulk(body: &str, limits: &JsonLimits) -> Result<Vec<NewObject>, ApiError> {
         posted(Some("application/vnd.com.nsn.cumulocity.measurementCollection+json;ver=0.9"), body, limits)
             .map(|posted| posted.as_slice().to_vec())
     }
@@ -296,7 +296,7 @@ mod tests {
     #[test]
     fn bulk_errors_tell_the_element() {
         let good = with("\"c\":{}");
-        let bulk = |body: &str| bulk(body, &Limits::default());
+        let bulk = |body: &str| bulk(body, &JsonLimits::default());
         assert_eq!(bulk(&format!(r#"{{"measurements":[{good}, {good}]}}"#)).unwrap().len(), 2);
         assert!(bulk(r#"{"measurements":[]}"#).unwrap().is_empty());
         for (body, text) in [
@@ -315,7 +315,7 @@ mod tests {
 
     #[test]
     fn the_number_of_elements_is_limited() {
-        let limits = Limits { elements: 2, ..Limits::default() };
+        let limits = JsonLimits { elements: 2, ..JsonLimits::default() };
         let of = |count| format!("{{\"measurements\":[{}]}}", vec![with("\"c\":{}"); count].join(","));
         assert_eq!(bulk(&of(2), &limits).unwrap().len(), 2);
         let refused = bulk(&of(3), &limits).unwrap_err();
@@ -335,10 +335,10 @@ mod tests {
             (None, &one, false),
             (Some(single), &one, false),
         ] {
-            let is_bulk = matches!(posted(content_type, body, &Limits::default()).unwrap(), Posted::Many(_));
+            let is_bulk = matches!(posted(content_type, body, &JsonLimits::default()).unwrap(), Posted::Many(_));
             assert_eq!(is_bulk, bulk, "{content_type:?} {body}");
         }
-        let refused = posted(Some(collection), &one, &Limits::default()).unwrap_err();
+        let refused = posted(Some(collection), &one, &JsonLimits::default()).unwrap_err();
         assert_eq!(refused.to_string(), "measurements: must be a JSON array");
     }
 

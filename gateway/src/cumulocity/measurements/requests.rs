@@ -8,7 +8,7 @@ use super::measurement;
 use super::measurement::Measurement;
 use super::table;
 use crate::access::Role;
-use crate::base::json::{Invalid, Members};
+use crate::base::json::{InvalidInput, JsonFields};
 use crate::cumulocity::App;
 use crate::cumulocity::api::Api;
 use crate::cumulocity::device_data::handlers::ApiObject;
@@ -51,7 +51,7 @@ impl ApiObject for Measurement {
 }
 
 impl Made for Measurement {
-    fn read(object: &Members<'_>) -> Result<NewObject, Invalid> {
+    fn read(object: &JsonFields<'_>) -> Result<NewObject, InvalidInput> {
         measurement::parse(object)
     }
 

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use crate::base::json;
-use crate::base::json::Invalid;
+use crate::base::json::InvalidInput;
 
 /// One value of a series.
 pub(super) struct Point<'a> {
@@ -22,13 +22,13 @@ pub(super) struct Point<'a> {
 /// The first error from `visit`.
 pub(super) fn each_point(
     measurement: &str,
-    mut each: impl FnMut(Point<'_>) -> Result<(), Invalid>,
-) -> Result<(), Invalid> {
-    json::each_member(measurement, |fragment, raw| {
+    mut each: impl FnMut(Point<'_>) -> Result<(), InvalidInput>,
+) -> Result<(), InvalidInput> {
+    json::for_each_field(measurement, |fragment, raw| {
         if !raw.starts_with('{') {
             return Ok(());
         }
-        json::each_member(raw, |series, raw| match value_and_unit(raw) {
+        json::for_each_field(raw, |series, raw| match value_and_unit(raw) {
             Some(((value, text), unit)) => each(Point { fragment: &fragment, series, value, text, unit }),
             None => Ok(()),
         })
@@ -40,7 +40,7 @@ fn value_and_unit(raw: &str) -> Option<((f64, &str), Cow<'_, str>)> {
         return None;
     }
     let (mut value, mut unit) = (None, Cow::default());
-    let walked = json::each_member(raw, |name, raw| {
+    let walked = json::for_each_field(raw, |name, raw| {
         match &*name {
             "value" => value = json::number(raw, "").ok().map(|value| (value, raw)),
             "unit" => unit = json::string(raw, "").unwrap_or_default(),

@@ -13,7 +13,7 @@ use super::measurement;
 use super::measurement::Measurement;
 use super::statistics::Function;
 use crate::access::Role;
-use crate::base::json::Invalid;
+use crate::base::json::InvalidInput;
 use crate::cumulocity::AppState;
 use crate::cumulocity::device_data::filter::{Filter, Range};
 use crate::cumulocity::error::ApiError;
@@ -109,5 +109,5 @@ fn wanted(query: &Query<'_>) -> Result<Wanted, ApiError> {
 }
 
 fn refusal(status: StatusCode, error: &'static str, parameter: &str, reason: &str) -> ApiError {
-    ApiError::new(status, error, Invalid::new(parameter, reason).to_string())
+    ApiError::new(status, error, InvalidInput::new(parameter, reason).to_string())
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::measurement::Measurement;
 use super::series::each_point;
 use crate::base::json;
-use crate::base::json::Invalid;
+use crate::base::json::InvalidInput;
 
 const HEAD: &str = "time,source,device_name,fragment.series,value,unit\n";
 
@@ -18,12 +18,12 @@ pub(super) fn render(
     measurements: &[Measurement],
     name: impl Fn(u64) -> Option<Arc<str>>,
     max_bytes: usize,
-) -> Result<String, Invalid> {
+) -> Result<String, InvalidInput> {
     let mut table = HEAD.to_owned();
     for measurement in measurements {
         let members = format!("{{{}}}", String::from_utf8_lossy(&measurement.body));
         let mut time = String::new();
-        json::each_member(&members, |name, raw| {
+        json::for_each_field(&members, |name, raw| {
             if name == "time" {
                 time = json::string(raw, "time")?.into_owned();
             }
@@ -41,7 +41,7 @@ pub(super) fn render(
             push_field(&point.unit, &mut table);
             table.push('\n');
             if table.len() > max_bytes {
-                return Err(Invalid::new(
+                return Err(InvalidInput::new(
                     "pageSize",
                     format!("the table is larger than {max_bytes} bytes, ask for a smaller page"),
                 ));

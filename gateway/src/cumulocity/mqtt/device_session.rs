@@ -11,7 +11,7 @@ use super::operation_topic::{JSON_TOPICS, OperationTopic};
 use super::publications::{CREDENTIALS, Done, ERRORS, Publications, Reply, TEMPLATES, TOKENS};
 use super::requests::Failure;
 use super::smartrest::{ERRORS as ROW_ERRORS, ROWS};
-use crate::base::telemetry::Throttle;
+use crate::base::telemetry::LogThrottle;
 use crate::cumulocity::App;
 use crate::mqtt::session::{Delivered, Event, Publication};
 
@@ -23,7 +23,7 @@ const OWN_TEMPLATES: &str = "s/dc/";
 const NO_RECEIPT: (u32, u64) = (0, 0);
 
 /// Rate-limits the log lines for errors that the device has not subscribed to.
-static UNHEARD: LazyLock<Throttle> = LazyLock::new(|| Throttle::new(5));
+static UNHEARD: LazyLock<LogThrottle> = LazyLock::new(|| LogThrottle::new(5));
 
 pub(super) struct DeviceSession {
     app: Arc<App>,
@@ -90,7 +90,7 @@ impl DeviceSession {
                 let (topic, acknowledged) = ((*topic).into(), *acknowledged);
                 events.push(Event::Message(Delivered { topic, payload, receipt: NO_RECEIPT, acknowledged }));
             } else if [ERRORS, ROW_ERRORS].contains(&topic)
-                && let Some(suppressed) = UNHEARD.pass(std::time::Instant::now())
+                && let Some(suppressed) = UNHEARD.try_pass(std::time::Instant::now())
             {
                 let (device, error) = (&self.device.serial, String::from_utf8_lossy(&payload));
                 tracing::warn!(

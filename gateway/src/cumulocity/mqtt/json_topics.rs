@@ -10,7 +10,7 @@ use super::identity::{Identity, SERIAL};
 use super::new_objects::NewObjects;
 use super::requests::Failure;
 use super::topic_names::{Action, INVENTORY, Wanted};
-use crate::base::json::{self, Invalid, Limits, Members, each_element};
+use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits, for_each_element};
 use crate::cumulocity::App;
 use crate::http::request::{json_limits, path_segment};
 
@@ -63,20 +63,20 @@ impl Wanted {
         new: &mut NewObjects,
     ) -> Result<(), Failure> {
         let limits = json_limits(&app.config);
-        let members = Members::parse(payload, &limits)?;
+        let members = JsonFields::parse(payload, &limits)?;
         if self.action == Action::Create {
             let source = source(device, own, &members, &limits).await?;
             return Ok(new.read(&members.with("source", &source, &REPLACED))?);
         }
-        let many = members.get(self.collection).ok_or_else(|| Invalid::new(self.collection, "is missing"))?;
+        let many = members.get(self.collection).ok_or_else(|| InvalidInput::new(self.collection, "is missing"))?;
         let mut elements = Vec::new();
-        each_element(many, |element| {
+        for_each_element(many, |element| {
             elements.push(element);
             Ok(())
         })?;
         for (at, element) in elements.into_iter().enumerate() {
-            let place = |invalid: Invalid| invalid.within(&format!("{}[{at}]", self.collection));
-            let members = Members::of(element, &limits).map_err(place)?;
+            let place = |invalid: InvalidInput| invalid.within(&format!("{}[{at}]", self.collection));
+            let members = JsonFields::from_validated(element, &limits).map_err(place)?;
             let source = source(device, own, &members, &limits).await?;
             new.read(&members.with("source", &source, &REPLACED)).map_err(place)?;
         }
@@ -92,7 +92,7 @@ impl Wanted {
             }
             Some(id) => Ok(path_segment(id)),
             None if self.endpoint == INVENTORY => Ok(device.find_or_create(None).await?.0.to_string()),
-            None => Err(Invalid::new("", "the topic must end with the id of the object").into()),
+            None => Err(InvalidInput::new("", "the topic must end with the id of the object").into()),
         }
     }
 }
@@ -112,8 +112,8 @@ impl OwnSource {
 async fn source<'a>(
     device: &Identity,
     own: &'a mut OwnSource,
-    object: &Members<'_>,
-    limits: &Limits,
+    object: &JsonFields<'_>,
+    limits: &JsonLimits,
 ) -> Result<Cow<'a, str>, Failure> {
     let id = match object.get(EXTERNAL_SOURCE) {
         None => {
@@ -127,12 +127,12 @@ async fn source<'a>(
             return Ok(raw.as_str().into());
         }
         Some(raw) => {
-            let named = Members::of(raw, limits).map_err(|invalid| invalid.within(EXTERNAL_SOURCE))?;
+            let named = JsonFields::from_validated(raw, limits).map_err(|invalid| invalid.within(EXTERNAL_SOURCE))?;
             let text = |name: &str| named.get(name).map(|raw| json::string(raw, name)).transpose();
-            let value = text("externalId")?.ok_or_else(|| Invalid::new(EXTERNAL_SOURCE, "needs an externalId"))?;
+            let value = text("externalId")?.ok_or_else(|| InvalidInput::new(EXTERNAL_SOURCE, "needs an externalId"))?;
             let kind = text("type")?.unwrap_or(SERIAL.into());
             let unknown =
-                || Invalid::new(EXTERNAL_SOURCE, format!("there is no managed object '{value}' of type '{kind}'"));
+                || InvalidInput::new(EXTERNAL_SOURCE, format!("there is no managed object '{value}' of type '{kind}'"));
             device.look_up(&kind, &value).await?.ok_or_else(unknown)?
         }
     };

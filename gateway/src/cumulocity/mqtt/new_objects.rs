@@ -7,7 +7,7 @@ use std::sync::Arc;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 
-use crate::base::json::{Invalid, Members};
+use crate::base::json::{InvalidInput, JsonFields};
 use crate::cumulocity::App;
 use crate::cumulocity::alarms::alarm::{self, NewAlarm};
 use crate::cumulocity::alarms::requests as alarms;
@@ -38,7 +38,7 @@ impl NewObjects {
     }
 
     /// Parses an object as the REST API does, and adds it.
-    pub(super) fn read(&mut self, object: &Members<'_>) -> Result<(), Invalid> {
+    pub(super) fn read(&mut self, object: &JsonFields<'_>) -> Result<(), InvalidInput> {
         match self {
             Self::Measurements(new) => new.push(Measurement::read(object)?),
             Self::Events(new) => new.push(Event::read(object)?),

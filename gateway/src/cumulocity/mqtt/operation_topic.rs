@@ -194,14 +194,14 @@ impl Operation {
     fn to_json(&self) -> Option<Vec<u8>> {
         const SOURCE: &str = "externalSource";
         let (serial, mut fields) = (self.serial(), Vec::new());
-        let copied = json::each_member(self.text.get(), |name, raw| {
+        let copied = json::for_each_field(self.text.get(), |name, raw| {
             if name != "deviceExternalIDs" && (name != SOURCE || serial.is_none()) {
-                json::push_member(&name, raw, &mut fields);
+                json::push_field(&name, raw, &mut fields);
             }
             Ok(())
         });
         if let Some(serial) = serial {
-            json::push_member(SOURCE, &json!({"externalId": serial, "type": SERIAL}).to_string(), &mut fields);
+            json::push_field(SOURCE, &json!({"externalId": serial, "type": SERIAL}).to_string(), &mut fields);
         }
         copied.ok().map(|()| [b"{", &*fields, b"}"].concat())
     }

@@ -20,7 +20,7 @@ use super::requests::{Example, Failure, PAYLOAD_BYTES, UNKNOWN_TOPIC};
 use super::smartrest::{Publisher, Response, write_row};
 use super::topic_names::{PERSISTENT, RowTopic, Wanted, advice};
 use crate::base::telemetry::{EXAMPLE_BYTES, RefusalReason};
-use crate::base::text::decode;
+use crate::base::text_encoding::decode;
 use crate::cumulocity::App;
 use crate::mqtt::session::Publication;
 

@@ -16,7 +16,7 @@ use tower_service::Service as _;
 
 use super::new_objects::NewObjects;
 use crate::access::LastingLogin;
-use crate::base::json::{Invalid, Limits};
+use crate::base::json::{InvalidInput, JsonLimits};
 use crate::base::message::Tenant;
 use crate::base::telemetry::{RefusalReason, RefusedPublication, requests_refused};
 use crate::cumulocity::App;
@@ -114,8 +114,8 @@ impl Failure {
     }
 }
 
-impl From<Invalid> for Failure {
-    fn from(invalid: Invalid) -> Self {
+impl From<InvalidInput> for Failure {
+    fn from(invalid: InvalidInput) -> Self {
         Self::invalid(invalid.to_string())
     }
 }
@@ -201,7 +201,7 @@ impl Requests {
     }
 
     /// The limits for parsing JSON.
-    pub(super) fn limits(&self) -> Limits {
+    pub(super) fn limits(&self) -> JsonLimits {
         json_limits(&self.app.config)
     }
 
@@ -246,9 +246,10 @@ impl Requests {
     }
 
     /// Records refused publications or rows in the metrics and the status report.
-    pub(super) fn count(&self, reason: RefusalReason, why: &str, example: Example<'_>, count: usize) {
+    pub(super) fn count(&self, reason: RefusalReason, explanation: &str, example: Example<'_>, count: usize) {
         let Example { client, topic, payload } = example;
-        RefusedPublication { reason, tenant: self.tenant.as_ref(), client, topic, payload, why }.record(count as u64);
+        RefusedPublication { reason, tenant: self.tenant.as_ref(), client, topic, payload, explanation }
+            .record(count as u64);
     }
 
     /// Issues a token with which the user can send HTTP requests. Returns `None` if the user was removed.

@@ -146,7 +146,7 @@ impl Session for ClientSession {
     }
 
     fn publish(&mut self, publication: Publication) -> Result<(), Cow<'static, str>> {
-        let (tenant, why) = match &mut self.who {
+        let (tenant, explanation) = match &mut self.who {
             Who::User(_, Some(device)) => {
                 device.publish(publication);
                 return Ok(());
@@ -162,8 +162,8 @@ impl Session for ClientSession {
         // The connection ends, but a client that publishes with QoS 0 does not notice that.
         let (client, topic) = (&*self.client_id, &*publication.topic);
         let payload = publication.payload.as_deref().unwrap_or_default();
-        RefusedPublication { reason: RefusalReason::Forbidden, tenant, client, topic, payload, why }.record(1);
-        Err(why.into())
+        RefusedPublication { reason: RefusalReason::Forbidden, tenant, client, topic, payload, explanation }.record(1);
+        Err(explanation.into())
     }
 
     fn keeps_will(&self) -> bool {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::subscription::Subscription;
 use crate::base::message::{Action, Message};
-use crate::base::time;
+use crate::base::timestamps;
 use crate::cumulocity::App;
 use crate::cumulocity::alarms::alarm::Alarm;
 use crate::cumulocity::api::Api;
@@ -44,7 +44,7 @@ pub(crate) async fn newest(
         left = left.saturating_sub(found.iter().map(|message| message.body.len()).sum());
         newest.extend(found.into_iter().rev());
     }
-    newest.sort_by_cached_key(|message| time::parse(&message.time).unwrap_or_default());
+    newest.sort_by_cached_key(|message| timestamps::parse(&message.time).unwrap_or_default());
     let older = newest.len().saturating_sub(last as usize);
     Ok(newest.split_off(older).into())
 }

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::base::json::Invalid;
+use crate::base::json::InvalidInput;
 use crate::base::message::Action;
 use crate::cumulocity::api::Api;
 use crate::cumulocity::fields::parse_id;
@@ -54,8 +54,8 @@ impl Subscription {
     /// JSON null counts as absent. Both spellings of the filter are accepted: `subscriptionFilter` with `typeFilter`,
     /// and `filter` with `type` as in Cumulocity's older examples. Fields that the server sets are ignored, and unknown
     /// fields are rejected by name.
-    pub fn parse(body: &[u8]) -> Result<(Self, Extension), Invalid> {
-        let value: Value = serde_json::from_slice(body).map_err(|error| Invalid::new("", error.to_string()))?;
+    pub fn parse(body: &[u8]) -> Result<(Self, Extension), InvalidInput> {
+        let value: Value = serde_json::from_slice(body).map_err(|error| InvalidInput::new("", error.to_string()))?;
         let mut members = object("", value)?;
         for set_by_server in ["id", "self"] {
             members.remove(set_by_server);
@@ -63,7 +63,7 @@ impl Subscription {
         let context = match text(&mut members, "context", "context")?.as_deref() {
             Some("mo") => Context::Mo,
             Some("tenant") => Context::Tenant,
-            Some(_) => return Err(Invalid::new("context", "must be 'mo' or 'tenant'")),
+            Some(_) => return Err(InvalidInput::new("context", "must be 'mo' or 'tenant'")),
             None => return Err(missing("context")),
         };
         let subscription =
@@ -76,13 +76,13 @@ impl Subscription {
         members.remove("tidegate");
         let extension = Extension::of(body)?;
         if extension.metadata.is_some() {
-            return Err(Invalid::new("tidegate.metadata", "is for NGSI-LD subscriptions"));
+            return Err(InvalidInput::new("tidegate.metadata", "is for NGSI-LD subscriptions"));
         }
         if non_persistent && extension.gap_messages == Some(true) {
-            return Err(Invalid::new("tidegate.gapMessages", "is only for persistent subscriptions"));
+            return Err(InvalidInput::new("tidegate.gapMessages", "is only for persistent subscriptions"));
         }
         if let Some(unknown) = members.keys().next() {
-            return Err(Invalid::new(unknown, "is not a known field of a subscription"));
+            return Err(InvalidInput::new(unknown, "is not a known field of a subscription"));
         }
         let subscription =
             Self { id: 0, context, source, subscription, non_persistent, apis, type_filter, fragments_to_copy };
@@ -203,23 +203,23 @@ struct Rendered<T> {
 
 /// Checks a topic or consumer name. Only ASCII letters and digits are allowed, so that tokens work with every base64
 /// decoder.
-pub fn check_name(field: &str, name: &str) -> Result<(), Invalid> {
+pub fn check_name(field: &str, name: &str) -> Result<(), InvalidInput> {
     if name.is_empty() {
-        Err(Invalid::new(field, "must not be empty"))
+        Err(InvalidInput::new(field, "must not be empty"))
     } else if name.len() > NAME_CHARS {
-        Err(Invalid::new(field, format!("must have at most {NAME_CHARS} characters")))
+        Err(InvalidInput::new(field, format!("must have at most {NAME_CHARS} characters")))
     } else if !name.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
-        Err(Invalid::new(field, "must consist of the letters a-z and A-Z and digits"))
+        Err(InvalidInput::new(field, "must consist of the letters a-z and A-Z and digits"))
     } else {
         Ok(())
     }
 }
 
-fn parse_source(members: &mut Map<String, Value>, context: Context) -> Result<Option<u64>, Invalid> {
+fn parse_source(members: &mut Map<String, Value>, context: Context) -> Result<Option<u64>, InvalidInput> {
     let source = match (take(members, "source"), context) {
         (None, Context::Tenant) => return Ok(None),
         (None, Context::Mo) => return Err(missing("source.id")),
-        (Some(_), Context::Tenant) => return Err(Invalid::new("source", "is only for the context 'mo'")),
+        (Some(_), Context::Tenant) => return Err(InvalidInput::new("source", "is only for the context 'mo'")),
         (Some(source), Context::Mo) => source,
     };
     let mut source = object("source", source)?;
@@ -232,19 +232,19 @@ fn parse_source(members: &mut Map<String, Value>, context: Context) -> Result<Op
         Some(_) => None,
     };
     if let Some(unknown) = source.keys().next() {
-        return Err(Invalid::new(&format!("source.{unknown}"), "is not a known field of a source"));
+        return Err(InvalidInput::new(&format!("source.{unknown}"), "is not a known field of a source"));
     }
-    id.map(Some).ok_or_else(|| Invalid::new("source.id", "must be the id of a managed object"))
+    id.map(Some).ok_or_else(|| InvalidInput::new("source.id", "must be the id of a managed object"))
 }
 
 type Filter = (Option<Vec<String>>, Option<String>);
 
-fn parse_filter(members: &mut Map<String, Value>, context: Context) -> Result<Filter, Invalid> {
+fn parse_filter(members: &mut Map<String, Value>, context: Context) -> Result<Filter, InvalidInput> {
     let (name, filter) = match (take(members, "subscriptionFilter"), take(members, "filter")) {
         (None, None) => return Ok((None, None)),
         (Some(filter), None) => ("subscriptionFilter", filter),
         (None, Some(filter)) => ("filter", filter),
-        (Some(_), Some(_)) => return Err(Invalid::new("filter", "cannot be combined with 'subscriptionFilter'")),
+        (Some(_), Some(_)) => return Err(InvalidInput::new("filter", "cannot be combined with 'subscriptionFilter'")),
     };
     let mut filter = object(name, filter)?;
     let mut apis = texts(&mut filter, "apis", &format!("{name}.apis"))?;
@@ -252,19 +252,19 @@ fn parse_filter(members: &mut Map<String, Value>, context: Context) -> Result<Fi
         // Remove duplicates to keep the list short.
         let mut seen = HashSet::new();
         apis.retain(|api| seen.insert(api.clone()));
-        check_apis(apis, context).map_err(|reason| Invalid::new(&format!("{name}.apis"), reason))?;
+        check_apis(apis, context).map_err(|reason| InvalidInput::new(&format!("{name}.apis"), reason))?;
     }
     let long = text(&mut filter, "typeFilter", &format!("{name}.typeFilter"))?;
     let short = text(&mut filter, "type", &format!("{name}.type"))?;
     if long.is_some() && short.is_some() {
-        return Err(Invalid::new(&format!("{name}.type"), "cannot be combined with 'typeFilter'"));
+        return Err(InvalidInput::new(&format!("{name}.type"), "cannot be combined with 'typeFilter'"));
     }
     if let Some(unknown) = filter.keys().next() {
-        return Err(Invalid::new(&format!("{name}.{unknown}"), "is not a known field of a filter"));
+        return Err(InvalidInput::new(&format!("{name}.{unknown}"), "is not a known field of a filter"));
     }
     let (member, type_filter) = if long.is_some() { ("typeFilter", long) } else { ("type", short) };
     if let Some(text) = &type_filter {
-        check_quotes(text).map_err(|reason| Invalid::new(&format!("{name}.{member}"), reason))?;
+        check_quotes(text).map_err(|reason| InvalidInput::new(&format!("{name}.{member}"), reason))?;
     }
     Ok((apis, type_filter))
 }
@@ -300,8 +300,8 @@ fn check_apis(apis: &[String], context: Context) -> Result<(), String> {
     Ok(())
 }
 
-fn missing(field: &str) -> Invalid {
-    Invalid::new("", format!("Following mandatory fields should be included: {field}"))
+fn missing(field: &str) -> InvalidInput {
+    InvalidInput::new("", format!("Following mandatory fields should be included: {field}"))
 }
 
 /// Removes and returns a field. JSON null counts as absent.
@@ -309,31 +309,31 @@ fn take(members: &mut Map<String, Value>, name: &str) -> Option<Value> {
     members.remove(name).filter(|value| !value.is_null())
 }
 
-fn object(field: &str, value: Value) -> Result<Map<String, Value>, Invalid> {
+fn object(field: &str, value: Value) -> Result<Map<String, Value>, InvalidInput> {
     match value {
         Value::Object(members) => Ok(members),
-        _ => Err(Invalid::new(field, "must be an object")),
+        _ => Err(InvalidInput::new(field, "must be an object")),
     }
 }
 
-fn text(members: &mut Map<String, Value>, name: &str, field: &str) -> Result<Option<String>, Invalid> {
+fn text(members: &mut Map<String, Value>, name: &str, field: &str) -> Result<Option<String>, InvalidInput> {
     match take(members, name) {
         None => Ok(None),
         Some(Value::String(text)) => Ok(Some(text)),
-        Some(_) => Err(Invalid::new(field, "must be a string")),
+        Some(_) => Err(InvalidInput::new(field, "must be a string")),
     }
 }
 
-fn texts(members: &mut Map<String, Value>, name: &str, field: &str) -> Result<Option<Vec<String>>, Invalid> {
+fn texts(members: &mut Map<String, Value>, name: &str, field: &str) -> Result<Option<Vec<String>>, InvalidInput> {
     let Some(value) = take(members, name) else { return Ok(None) };
-    serde_json::from_value(value).map(Some).map_err(|_| Invalid::new(field, "must be an array of strings"))
+    serde_json::from_value(value).map(Some).map_err(|_| InvalidInput::new(field, "must be an array of strings"))
 }
 
-fn boolean(members: &mut Map<String, Value>, name: &str, field: &str) -> Result<Option<bool>, Invalid> {
+fn boolean(members: &mut Map<String, Value>, name: &str, field: &str) -> Result<Option<bool>, InvalidInput> {
     match take(members, name) {
         None => Ok(None),
         Some(Value::Bool(value)) => Ok(Some(value)),
-        Some(_) => Err(Invalid::new(field, "must be true or false")),
+        Some(_) => Err(InvalidInput::new(field, "must be true or false")),
     }
 }
 

@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::subscription::Subscription;
+use crate::base::fast_hash::FastHashMap;
 use crate::base::message::{Action, Message, SourceId, Tenant};
-use crate::base::quick_hash::QuickMap;
 use crate::cumulocity::api::Api;
 use crate::cumulocity::fields::parse_id;
 use crate::cumulocity::inventory::hierarchy::{Sources, TooMany};
@@ -20,16 +20,16 @@ use crate::line::writer::Refused;
 
 /// All subscriptions of all tenants.
 #[derive(Default)]
-pub struct Index(RwLock<QuickMap<Tenant, OfTenant>>);
+pub struct Index(RwLock<FastHashMap<Tenant, OfTenant>>);
 
 #[derive(Default)]
 struct OfTenant {
     by_id: BTreeMap<u64, Arc<Subscription>>,
-    by_source: QuickMap<SourceId, Vec<Arc<Subscription>>>,
+    by_source: FastHashMap<SourceId, Vec<Arc<Subscription>>>,
     /// The subscriptions in `by_source` that also match descendants of their source, by source id.
-    following: QuickMap<u64, Vec<Arc<Subscription>>>,
+    following: FastHashMap<u64, Vec<Arc<Subscription>>>,
     /// Tenant-wide subscriptions, by API and type filter.
-    tenant_wide: QuickMap<Api, BTreeMap<Option<String>, Alike>>,
+    tenant_wide: FastHashMap<Api, BTreeMap<Option<String>, Alike>>,
 }
 
 /// Tenant-wide subscriptions with the same API and type filter.
@@ -121,11 +121,11 @@ impl Index {
         subscriptions.filter(|one| keep(one)).cloned().collect()
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, QuickMap<Tenant, OfTenant>> {
+    fn read(&self) -> RwLockReadGuard<'_, FastHashMap<Tenant, OfTenant>> {
         self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, QuickMap<Tenant, OfTenant>> {
+    fn write(&self) -> RwLockWriteGuard<'_, FastHashMap<Tenant, OfTenant>> {
         self.0.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -208,7 +208,7 @@ pub fn above(sources: &Sources, message: &Message, limit: usize) -> Result<Vec<u
 }
 
 fn retain<K: Eq + Hash>(
-    lists: &mut QuickMap<K, Vec<Arc<Subscription>>>,
+    lists: &mut FastHashMap<K, Vec<Arc<Subscription>>>,
     key: &K,
     keep: impl Fn(&Arc<Subscription>) -> bool,
 ) {

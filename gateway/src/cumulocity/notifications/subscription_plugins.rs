@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use super::subscription::Subscription;
-use crate::base::json::Invalid;
+use crate::base::json::InvalidInput;
 use crate::line::backlog::TopicKey;
 use crate::line::plugin_loading::{LoadError, Loading, Stage};
 use crate::line::routes_in_force::Route;
@@ -60,9 +60,11 @@ async fn transforms(
             if loading.stage == Stage::Asked && (named.version.is_some() || named.settings != PluginSettings::default())
             {
                 let text = "stands for 'fragmentsToCopy', and has neither version nor settings of its own";
-                return Err(Invalid::new(&field, text).into());
+                return Err(InvalidInput::new(&field, text).into());
             }
-            fragments.take().ok_or_else(|| Invalid::new(&field, "needs fragmentsToCopy, and can be named only once"))?
+            fragments
+                .take()
+                .ok_or_else(|| InvalidInput::new(&field, "needs fragmentsToCopy, and can be named only once"))?
         } else {
             loading.named(World::Transform, named, subscription.id, &field).await?
         });

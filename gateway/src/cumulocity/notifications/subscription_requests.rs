@@ -12,7 +12,7 @@ use hyper::{HeaderMap, StatusCode, Uri};
 use super::subscription::{Context, Subscription};
 use super::subscription_plugins::route;
 use crate::access::{AuthError, Role};
-use crate::base::json::{Invalid, Limits, Members};
+use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
 use crate::base::message::Tenant;
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::fields::parse_id;
@@ -54,10 +54,10 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
 }
 
 /// Rejects duplicate fields, which could silently replace a filter.
-fn each_name_once(body: &[u8], limits: &Limits) -> Result<(), Invalid> {
-    let members = Members::parse(body, limits)?;
+fn each_name_once(body: &[u8], limits: &JsonLimits) -> Result<(), InvalidInput> {
+    let members = JsonFields::parse(body, limits)?;
     for member in members.iter().filter(|member| member.raw.starts_with('{')) {
-        Members::of(member.raw, limits).map_err(|error| error.within(&member.name))?;
+        JsonFields::from_validated(member.raw, limits).map_err(|error| error.within(&member.name))?;
     }
     Ok(())
 }

@@ -10,7 +10,7 @@ use super::consumer_login::topic;
 use super::subscription::check_name;
 use crate::access::{AuthError, ClientConnection, ConsumerClaims, Role, TokenError};
 use crate::base::json;
-use crate::base::json::{Invalid, Members};
+use crate::base::json::{InvalidInput, JsonFields};
 use crate::base::message::Tenant;
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::{App, AppState};
@@ -25,7 +25,7 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
     let tenant = &caller.require(Role::Notification2Admin)?.tenant;
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
-    let (claims, minutes) = read(&Members::parse(&body, &json_limits(&app.config))?, tenant)?;
+    let (claims, minutes) = read(&JsonFields::parse(&body, &json_limits(&app.config))?, tenant)?;
     let token = app.tokens.mint(&claims, minutes, app.clock.now_ms()).map_err(|error| {
         tracing::error!(%error, "failed to issue a token");
         ApiError::from(error)
@@ -35,14 +35,14 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
 }
 
 /// Parses a token request. JSON null counts as absent. `signed` is accepted but ignored, because every token is signed.
-fn read(wanted: &Members<'_>, tenant: &Tenant) -> Result<(ConsumerClaims, u64), Invalid> {
+fn read(wanted: &JsonFields<'_>, tenant: &Tenant) -> Result<(ConsumerClaims, u64), InvalidInput> {
     const KNOWN: [&str; 7] =
         ["subscriber", "subscription", "expiresInMinutes", "shared", "nonPersistent", "signed", "type"];
     if let Some(unknown) = wanted.iter().find(|member| !KNOWN.contains(&&*member.name)) {
-        return Err(Invalid::new(&unknown.name, "is not a known field of a token request"));
+        return Err(InvalidInput::new(&unknown.name, "is not a known field of a token request"));
     }
     let name = |field: &str| {
-        let missing = || Invalid::new("", format!("Following mandatory fields should be included: {field}"));
+        let missing = || InvalidInput::new("", format!("Following mandatory fields should be included: {field}"));
         let name = json::string(wanted.get(field).ok_or_else(missing)?, field)?;
         check_name(field, &name).map(|()| name.into_owned())
     };
@@ -56,10 +56,12 @@ fn read(wanted: &Members<'_>, tenant: &Tenant) -> Result<(ConsumerClaims, u64), 
     };
     let minutes = match wanted.get("expiresInMinutes") {
         None | Some("0") => DEFAULT_MINUTES,
-        Some(raw) => raw.parse().map_err(|_| Invalid::new("expiresInMinutes", "must be a whole number of minutes"))?,
+        Some(raw) => {
+            raw.parse().map_err(|_| InvalidInput::new("expiresInMinutes", "must be a whole number of minutes"))?
+        }
     };
     if wanted.get("type").is_some_and(|kind| kind != "\"notification\"") {
-        return Err(Invalid::new("type", "must be 'notification'"));
+        return Err(InvalidInput::new("type", "must be 'notification'"));
     }
     Ok((claims, minutes))
 }

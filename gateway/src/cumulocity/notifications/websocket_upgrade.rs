@@ -11,9 +11,9 @@ use tokio_tungstenite::tungstenite::protocol::Role;
 
 use super::consumer_login::connecting;
 use super::token_requests as tokens;
-use crate::base::frame::HEADER_BYTES;
+use crate::base::notification_frame::MAX_DELIVERY_HEADER_BYTES;
 use crate::base::random::random;
-use crate::base::telemetry::Connected;
+use crate::base::telemetry::ConnectionGuard;
 use crate::cumulocity::AppState;
 use crate::cumulocity::error::ApiError;
 use crate::http::caller::peer;
@@ -42,7 +42,7 @@ pub(crate) async fn connect(State(app): AppState, mut request: Request) -> Resul
     let idle = Duration::from_secs(app.config.consumer.idle_seconds);
     let conditions = Conditions { idle, stopping: app.stopping.clone() };
     // Queued messages may exceed the current limit.
-    let frame_bytes = app.config.limits.frame_bytes.max(attached.topic().longest() + HEADER_BYTES);
+    let frame_bytes = app.config.limits.frame_bytes.max(attached.topic().longest() + MAX_DELIVERY_HEADER_BYTES);
     let writer = app.writer.clone();
     let delivery = Delivery::new(attached, app.bodies.clone(), &app.epochs);
     let upgrade = hyper::upgrade::on(&mut request);
@@ -50,7 +50,7 @@ pub(crate) async fn connect(State(app): AppState, mut request: Request) -> Resul
         // If the peer has already gone, dropping `delivery` detaches it from the consumer.
         let Ok(upgraded) = upgrade.await else { return };
         let config = Some(websocket::config(frame_bytes));
-        let _connected = Connected::new("websocket");
+        let _connected = ConnectionGuard::new("websocket");
         let socket = WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, config).await;
         websocket::serve(socket, delivery, writer, conditions).await;
     });

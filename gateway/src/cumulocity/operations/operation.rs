@@ -6,7 +6,7 @@ use sqlx::Row as _;
 use sqlx::sqlite::SqliteRow;
 
 use crate::base::json;
-use crate::base::json::{Invalid, Limits, Member, Members};
+use crate::base::json::{InvalidInput, JsonField, JsonFields, JsonLimits};
 use crate::cumulocity::alarms::alarm::word;
 use crate::cumulocity::device_data::filter::{Filter, given, texts_parameter};
 use crate::cumulocity::device_data::merge::{Rules, merge};
@@ -55,19 +55,19 @@ pub struct Operation {
 ///
 /// # Errors
 /// Names the first invalid field, or the missing `deviceId`.
-pub fn parse(body: &[u8], id: u64, now_ms: i64, limits: &Limits) -> Result<Operation, Invalid> {
-    let members = Members::parse(body, limits)?;
+pub fn parse(body: &[u8], id: u64, now_ms: i64, limits: &JsonLimits) -> Result<Operation, InvalidInput> {
+    let members = JsonFields::parse(body, limits)?;
     let device = members.get("deviceId").ok_or_else(|| missing(&[("deviceId", false)]))?;
     let device = id_value(device, "deviceId")?;
     let mut rest = Vec::with_capacity(body.len());
-    for Member { name, raw } in members.without(&SET_HERE).iter().filter(|member| !json::is_null(member.raw)) {
+    for JsonField { name, raw } in members.without(&SET_HERE).iter().filter(|member| !json::is_null(member.raw)) {
         check_name(name)?;
         match &**name {
             "description" => push_text(name, raw, &scalar_text(raw, name)?, &mut rest),
-            _ => json::push_member(name, raw, &mut rest),
+            _ => json::push_field(name, raw, &mut rest),
         }
     }
-    json::push_string_member("status", STATUSES[0], &mut rest);
+    json::push_string_field("status", STATUSES[0], &mut rest);
     let kind = kind(members.get("type"));
     Ok(Operation { id, device, kind, created_ms: now_ms, status: STATUSES[0].into(), body: rest.into() })
 }
@@ -85,11 +85,11 @@ fn kind(raw: Option<&str>) -> Option<Box<str>> {
 /// Names the parameter with an invalid value.
 pub fn filter(query: &Query<'_>) -> Result<Filter, ApiError> {
     if given(query, "bulkOperationId").is_some() {
-        return Err(Invalid::new("bulkOperationId", "this gateway has no bulk operations").into());
+        return Err(InvalidInput::new("bulkOperationId", "this gateway has no bulk operations").into());
     }
     let statuses = texts_parameter(query, "status");
     if statuses.iter().any(|status| !STATUSES.contains(&&**status)) {
-        return Err(Invalid::new("status", format!("must be one of {}", STATUSES.join(", "))).into());
+        return Err(InvalidInput::new("status", format!("must be one of {}", STATUSES.join(", "))).into());
     }
     let fragment = given(query, "fragmentType").map(Box::from);
     Ok(Filter { statuses, fragment, ..Filter::parse(query, "deviceId")? })
@@ -102,9 +102,9 @@ impl Operation {
     /// # Errors
     /// Names the missing, invalid or immutable field. Also fails if the operation would exceed `limits.members` or
     /// `max_bytes`.
-    pub fn merge(&self, patch: &[u8], limits: &Limits, max_bytes: usize) -> Result<Self, Invalid> {
+    pub fn merge(&self, patch: &[u8], limits: &JsonLimits, max_bytes: usize) -> Result<Self, InvalidInput> {
         const REASON: &str = "failureReason";
-        let patch = Members::parse(patch, limits)?;
+        let patch = JsonFields::parse(patch, limits)?;
         let raw = patch.get("status").ok_or_else(|| missing(&[("status", false)]))?;
         let status = word(raw, "status", &STATUSES)?;
         let mut changes = RULES.changes(&patch)?;
@@ -170,8 +170,8 @@ mod tests {
 
     use super::*;
 
-    fn new(body: &str) -> Result<Operation, Invalid> {
-        parse(body.as_bytes(), 12, 1000, &Limits::default())
+    fn new(body: &str) -> Result<Operation, InvalidInput> {
+        parse(body.as_bytes(), 12, 1000, &JsonLimits::default())
     }
 
     #[test]
@@ -195,7 +195,7 @@ mod tests {
     fn a_put_needs_a_status_and_may_tell_more() {
         let operation = new(r#"{"deviceId":7,"type":"t","c8y_Command":{"text":"ls"}}"#).unwrap();
         assert_eq!(operation.kind.as_deref(), Some("t"));
-        let put = |patch: &str| operation.merge(patch.as_bytes(), &Limits::default(), 1000);
+        let put = |patch: &str| operation.merge(patch.as_bytes(), &JsonLimits::default(), 1000);
         let done = put(r#"{"status":"SUCCESSFUL","type":null,"c8y_Command":{"result":"a"}}"#).unwrap();
         assert_eq!((&*done.status, done.kind.as_deref()), ("SUCCESSFUL", None));
         assert_eq!(String::from_utf8_lossy(&done.body), r#""c8y_Command":{"result":"a"},"status":"SUCCESSFUL""#);
@@ -214,7 +214,7 @@ mod tests {
     fn only_what_failed_has_a_reason() {
         let operation = new(r#"{"deviceId":7,"description":5}"#).unwrap();
         let put = |operation: &Operation, patch: &str| {
-            let changed = operation.merge(patch.as_bytes(), &Limits::default(), 1000).unwrap();
+            let changed = operation.merge(patch.as_bytes(), &JsonLimits::default(), 1000).unwrap();
             let body = String::from_utf8(changed.body.to_vec()).unwrap();
             (changed, body)
         };

@@ -12,7 +12,7 @@ use super::operation::Operation;
 use super::{agents, operation};
 use crate::access::Role;
 use crate::base::message::{Action, Tenant};
-use crate::base::time;
+use crate::base::timestamps;
 use crate::cumulocity::api::Api;
 use crate::cumulocity::device_data::filter::given;
 use crate::cumulocity::device_data::handlers::{ApiObject, Page, delete_selected};
@@ -167,7 +167,7 @@ async fn submit(
     if mode.stores() {
         line.change.statements.push(statement);
     }
-    let time = time::text(operation.created_ms).into();
+    let time = timestamps::format_ms(operation.created_ms).into();
     line.messages.push(API.message(tenant, action, operation.device, operation.kind.clone(), time, body));
     app.pipeline.submit(tenant, line).await?;
     if action == Action::Create {

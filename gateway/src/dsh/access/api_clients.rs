@@ -10,7 +10,7 @@ use tokio::sync::Mutex;
 
 use super::permissions::Permissions;
 use crate::access::generate_password;
-use crate::base::json::Invalid;
+use crate::base::json::InvalidInput;
 use crate::base::random::random;
 use crate::line::writer::{Refused, Writer};
 use crate::store::{Statement, Value};
@@ -48,7 +48,7 @@ pub struct ApiClients {
 pub enum ApiClientError {
     /// The id or the ACL is invalid.
     #[error(transparent)]
-    Invalid(#[from] Invalid),
+    Invalid(#[from] InvalidInput),
     /// No API client has this id.
     #[error("There is no such API client.")]
     Missing,
@@ -128,7 +128,7 @@ impl ApiClients {
         check_id(id)?;
         if serde_json::to_string(&acl).map_or(usize::MAX, |claims| claims.len()) > ACL_BYTES {
             let reason = "is too long for a token to fit into a request; use fewer, wider patterns";
-            return Err(Invalid::new("acl", reason).into());
+            return Err(InvalidInput::new("acl", reason).into());
         }
         let _held = self.changing.lock().await;
         let known = self.get(id);
@@ -205,13 +205,16 @@ fn hash_key(key: &[u8]) -> Box<[u8]> {
     digest::digest(&digest::SHA256, key).as_ref().into()
 }
 
-fn check_id(id: &str) -> Result<(), Invalid> {
+fn check_id(id: &str) -> Result<(), InvalidInput> {
     let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-_.".contains(&byte);
     let begins_well = id.starts_with(|first: char| first.is_ascii_lowercase() || first.is_ascii_digit());
     if begins_well && id.len() <= ID_CHARS && id.bytes().all(is_allowed) {
         return Ok(());
     }
-    Err(Invalid::new("id", "must have 1 to 64 lowercase letters, digits and - _ . and begin with a letter or a digit"))
+    Err(InvalidInput::new(
+        "id",
+        "must have 1 to 64 lowercase letters, digits and - _ . and begin with a letter or a digit",
+    ))
 }
 
 #[cfg(test)]

@@ -43,7 +43,7 @@ impl Access {
     /// # Errors
     /// Fails if the API clients cannot be loaded.
     pub async fn load(
-        settings: &config::Dsh,
+        settings: &config::DshConfig,
         store: &SqlitePool,
         [rest_key, mqtt_key]: [SigningKey; 2],
         ports: TlsPorts,

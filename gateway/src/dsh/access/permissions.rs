@@ -4,7 +4,7 @@ use serde::ser::{Serialize, Serializer};
 use serde_json::{Value, json};
 
 use super::pattern::Pattern;
-use crate::base::json::{self, Invalid, Limits, Members, each_element};
+use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits, for_each_element};
 
 /// The prefix of every topic: `/tt/<stream>/...`.
 pub const PREFIX: &str = "/tt";
@@ -49,54 +49,54 @@ impl Action {
     }
 
     /// Also accepts the capitalized form, which some clients send.
-    fn parse(raw: &str) -> Result<Self, Invalid> {
+    fn parse(raw: &str) -> Result<Self, InvalidInput> {
         match &*json::string(raw, "action")? {
             "publish" | "Publish" => Ok(Self::Publish),
             "subscribe" | "Subscribe" => Ok(Self::Subscribe),
-            _ => Err(Invalid::new("action", "must be publish or subscribe")),
+            _ => Err(InvalidInput::new("action", "must be publish or subscribe")),
         }
     }
 }
 
 impl Permission {
-    fn new(action: &str, stream: &str, topic: &str) -> Result<Self, Invalid> {
+    fn new(action: &str, stream: &str, topic: &str) -> Result<Self, InvalidInput> {
         let action = Action::parse(action)?;
         let stream = json::string(stream, "stream")?;
         let is_odd = |char: char| char.is_control() || ['/', '+', '#'].contains(&char);
         if stream.is_empty() || stream.len() > STREAM_BYTES || stream.contains(is_odd) {
-            return Err(Invalid::new("stream", "must be the name of one stream, without / + and #"));
+            return Err(InvalidInput::new("stream", "must be the name of one stream, without / + and #"));
         }
         let topic = json::string(topic, "topic")?;
         if topic.starts_with("/tt/") {
-            return Err(Invalid::new("topic", "must be relative to the stream: start as in z/+/#, not with /tt"));
+            return Err(InvalidInput::new("topic", "must be relative to the stream: start as in z/+/#, not with /tt"));
         }
-        let pattern = Pattern::parse(&topic).map_err(|reason| Invalid::new("topic", reason))?;
+        let pattern = Pattern::parse(&topic).map_err(|reason| InvalidInput::new("topic", reason))?;
         Ok(Self { action, stream: (*stream).into(), pattern })
     }
 
     /// Parses an ACL entry: `{"action","stream","topic"}`.
-    fn parse_entry(raw: &str, limits: &Limits) -> Result<Self, Invalid> {
-        let members = Members::of(raw, limits)?;
-        members.only(&["action", "stream", "topic"])?;
+    fn parse_entry(raw: &str, limits: &JsonLimits) -> Result<Self, InvalidInput> {
+        let members = JsonFields::from_validated(raw, limits)?;
+        members.reject_unknown(&["action", "stream", "topic"])?;
         Self::new(required(&members, "action")?, required(&members, "stream")?, required(&members, "topic")?)
     }
 
     /// Parses a token claim: `{"action","resource":{"type","stream","prefix","topic"}}`.
-    fn parse_claim(raw: &str, limits: &Limits) -> Result<Self, Invalid> {
-        let members = Members::of(raw, limits)?;
-        members.only(&["action", "resource"])?;
-        let resource =
-            Members::of(required(&members, "resource")?, limits).map_err(|error| error.within("resource"))?;
+    fn parse_claim(raw: &str, limits: &JsonLimits) -> Result<Self, InvalidInput> {
+        let members = JsonFields::from_validated(raw, limits)?;
+        members.reject_unknown(&["action", "resource"])?;
+        let resource = JsonFields::from_validated(required(&members, "resource")?, limits)
+            .map_err(|error| error.within("resource"))?;
         let read = || {
-            resource.only(&["type", "stream", "prefix", "topic"])?;
+            resource.reject_unknown(&["type", "stream", "prefix", "topic"])?;
             for (name, only) in [("type", "topic"), ("prefix", PREFIX)] {
                 if resource.get(name).is_some_and(|raw| !json::string(raw, name).is_ok_and(|text| text == only)) {
-                    return Err(Invalid::new(name, format!("must be {only}")));
+                    return Err(InvalidInput::new(name, format!("must be {only}")));
                 }
             }
             Ok((required(&resource, "stream")?, required(&resource, "topic")?))
         };
-        let (stream, topic) = read().map_err(|error: Invalid| error.within("resource"))?;
+        let (stream, topic) = read().map_err(|error: InvalidInput| error.within("resource"))?;
         Self::new(required(&members, "action")?, stream, topic)
             .map_err(|error| if error.field == "action" { error } else { error.within("resource") })
     }
@@ -111,7 +111,7 @@ impl Permissions {
     ///
     /// # Errors
     /// The error names the invalid entry.
-    pub fn parse_entries(raw: &str, field: &str) -> Result<Self, Invalid> {
+    pub fn parse_entries(raw: &str, field: &str) -> Result<Self, InvalidInput> {
         Self::parse(raw, field, Permission::parse_entry)
     }
 
@@ -119,21 +119,21 @@ impl Permissions {
     ///
     /// # Errors
     /// The error names the invalid claim.
-    pub fn parse_claims(raw: &str, field: &str) -> Result<Self, Invalid> {
+    pub fn parse_claims(raw: &str, field: &str) -> Result<Self, InvalidInput> {
         Self::parse(raw, field, Permission::parse_claim)
     }
 
     fn parse(
         raw: &str,
         field: &str,
-        parse: impl Fn(&str, &Limits) -> Result<Permission, Invalid>,
-    ) -> Result<Self, Invalid> {
-        let (limits, mut all) = (Limits::default(), Vec::new());
-        each_element(raw, |element| {
+        parse: impl Fn(&str, &JsonLimits) -> Result<Permission, InvalidInput>,
+    ) -> Result<Self, InvalidInput> {
+        let (limits, mut all) = (JsonLimits::default(), Vec::new());
+        for_each_element(raw, |element| {
             all.push(parse(element, &limits).map_err(|error| error.within(&format!("{field}[{}]", all.len())))?);
             Ok(())
         })
-        .map_err(|error| if error.field.is_empty() { Invalid::new(field, "must be an array") } else { error })?;
+        .map_err(|error| if error.field.is_empty() { InvalidInput::new(field, "must be an array") } else { error })?;
         Ok(Self(all.into()))
     }
 
@@ -190,8 +190,8 @@ impl Serialize for Permissions {
     }
 }
 
-fn required<'a>(members: &Members<'a>, name: &str) -> Result<&'a str, Invalid> {
-    members.get(name).ok_or_else(|| Invalid::new(name, "is required"))
+fn required<'a>(members: &JsonFields<'a>, name: &str) -> Result<&'a str, InvalidInput> {
+    members.get(name).ok_or_else(|| InvalidInput::new(name, "is required"))
 }
 
 #[cfg(test)]
@@ -199,7 +199,7 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
 
-    fn permissions(claims: &Value) -> Result<Permissions, Invalid> {
+    fn permissions(claims: &Value) -> Result<Permissions, InvalidInput> {
         Permissions::parse_claims(&claims.to_string(), "claims")
     }
 

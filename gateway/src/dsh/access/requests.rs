@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 use super::api_clients::{ApiClient, ApiClientError};
 use super::permissions::Permissions;
 use crate::access::Role;
-use crate::base::json::{Invalid, Members};
-use crate::base::time;
+use crate::base::json::{InvalidInput, JsonFields};
+use crate::base::timestamps;
 use crate::dsh::AppState;
 use crate::dsh::error::Error;
 use crate::http::caller::Caller;
@@ -48,9 +48,9 @@ pub(crate) async fn put(
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let limits = json_limits(&app.config);
     // Ignore read-only fields, so that a GET response can be sent back.
-    let members = Members::parse(&body, &limits)?.without(&["id", "self", "creationTime", "hasKey"]);
-    members.only(&["acl"])?;
-    let missing = || Invalid::new("acl", "is required; [] allows nothing");
+    let members = JsonFields::parse(&body, &limits)?.without(&["id", "self", "creationTime", "hasKey"]);
+    members.reject_unknown(&["acl"])?;
+    let missing = || InvalidInput::new("acl", "is required; [] allows nothing");
     let acl = Permissions::parse_entries(members.get("acl").ok_or_else(missing)?, "acl")?;
     let (limit, now_ms) = (app.config.dsh.api_clients, app.clock.now_ms());
     let (client, is_new) = app.access.clients.put(&app.writer, &id, acl, limit, now_ms).await?;
@@ -79,7 +79,7 @@ fn render(caller: &Caller, client: &ApiClient) -> Value {
     json!({
         "id": &*client.id,
         "self": format!("{}{PATH}/{}", caller.base_url, client.id),
-        "creationTime": time::text(client.created_ms),
+        "creationTime": timestamps::format_ms(client.created_ms),
         "hasKey": client.key_hash.is_some(),
         "acl": client.acl.entries(),
     })

@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 
 use super::permissions::Permissions;
-use crate::base::json::{self, Invalid, Limits, Members, each_member};
+use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits, for_each_field};
 
 /// Maximum lifetime of a REST token.
 pub const REST_SECONDS: i64 = 30 * 86_400;
@@ -78,12 +78,12 @@ impl Restriction {
     /// # Errors
     /// The error names the invalid field. Unknown fields are rejected, because a misspelt restriction would have no
     /// effect.
-    pub fn parse(raw: &str) -> Result<Self, Invalid> {
-        let members = Members::of(raw, &Limits::default())?;
-        members.only(&["tenant", "id", "exp", "relexp", "claims", "dshclc"])?;
+    pub fn parse(raw: &str) -> Result<Self, InvalidInput> {
+        let members = JsonFields::from_validated(raw, &JsonLimits::default())?;
+        members.reject_unknown(&["tenant", "id", "exp", "relexp", "claims", "dshclc"])?;
         let relexp = seconds(&members, "relexp")?;
         if relexp.is_some_and(|seconds| seconds < 1) {
-            return Err(Invalid::new("relexp", "must be at least 1 second"));
+            return Err(InvalidInput::new("relexp", "must be at least 1 second"));
         }
         Ok(Self {
             tenant: text(&members, "tenant")?,
@@ -139,10 +139,11 @@ impl Wanted {
     ///
     /// # Errors
     /// The error names the invalid field.
-    pub fn parse(body: &[u8]) -> Result<Self, Invalid> {
-        let members = Members::parse(body, &Limits::default())?;
+    pub fn parse(body: &[u8]) -> Result<Self, InvalidInput> {
+        let members = JsonFields::parse(body, &JsonLimits::default())?;
         no_relexp(&members)?;
-        let id = text(&members, "id")?.ok_or_else(|| Invalid::new("id", "is required: the id of the MQTT client"))?;
+        let id =
+            text(&members, "id")?.ok_or_else(|| InvalidInput::new("id", "is required: the id of the MQTT client"))?;
         Ok(Self {
             tenant: text(&members, "tenant")?,
             id: client_id(id)?,
@@ -162,32 +163,32 @@ fn expiry(now: i64, rest_exp: i64, restriction: &Restriction, wanted: Option<i64
 
 /// Rejects `relexp` outside a restriction. Ignoring it would give a long-lived token to a caller that wants a
 /// short-lived one.
-pub(super) fn no_relexp(members: &Members<'_>) -> Result<(), Invalid> {
+pub(super) fn no_relexp(members: &JsonFields<'_>) -> Result<(), InvalidInput> {
     match members.get("relexp") {
-        Some(_) => Err(Invalid::new("relexp", "belongs in the restriction of a REST token; use exp here")),
+        Some(_) => Err(InvalidInput::new("relexp", "belongs in the restriction of a REST token; use exp here")),
         None => Ok(()),
     }
 }
 
-pub(super) fn text(members: &Members<'_>, name: &str) -> Result<Option<String>, Invalid> {
+pub(super) fn text(members: &JsonFields<'_>, name: &str) -> Result<Option<String>, InvalidInput> {
     members.get(name).map(|raw| json::string(raw, name).map(Cow::into_owned)).transpose()
 }
 
 /// Reads a number of seconds, rounded down. Some languages produce fractional timestamps.
 #[allow(clippy::cast_possible_truncation, reason = "out-of-range values saturate")]
-pub(super) fn seconds(members: &Members<'_>, name: &str) -> Result<Option<i64>, Invalid> {
+pub(super) fn seconds(members: &JsonFields<'_>, name: &str) -> Result<Option<i64>, InvalidInput> {
     members.get(name).map(|raw| json::number(raw, name).map(|seconds| seconds.floor() as i64)).transpose()
 }
 
-fn claims(members: &Members<'_>) -> Result<Option<Permissions>, Invalid> {
+fn claims(members: &JsonFields<'_>) -> Result<Option<Permissions>, InvalidInput> {
     members.get("claims").map(|raw| Permissions::parse_claims(raw, "claims")).transpose()
 }
 
-fn own_claims(members: &Members<'_>) -> Result<Option<OwnClaims>, Invalid> {
+fn own_claims(members: &JsonFields<'_>) -> Result<Option<OwnClaims>, InvalidInput> {
     let Some(raw) = members.get("dshclc") else { return Ok(None) };
     let mut all = OwnClaims::new();
-    each_member(raw, |name, raw| {
-        let raw = RawValue::from_string(raw.to_owned()).map_err(|_| Invalid::new(&name, "cannot be read"))?;
+    for_each_field(raw, |name, raw| {
+        let raw = RawValue::from_string(raw.to_owned()).map_err(|_| InvalidInput::new(&name, "cannot be read"))?;
         all.insert(name.into_owned(), raw);
         Ok(())
     })
@@ -196,10 +197,10 @@ fn own_claims(members: &Members<'_>) -> Result<Option<OwnClaims>, Invalid> {
 }
 
 /// Checks a client id against the rules of the Messaging API.
-fn client_id(id: String) -> Result<String, Invalid> {
+fn client_id(id: String) -> Result<String, InvalidInput> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"@-_.:".contains(&byte);
     if id.is_empty() || id.len() > CLIENT_ID_CHARS || !id.bytes().all(is_allowed) {
-        return Err(Invalid::new("id", "must have 1 to 64 letters, digits and @ - _ . :"));
+        return Err(InvalidInput::new("id", "must have 1 to 64 letters, digits and @ - _ . :"));
     }
     Ok(id)
 }

@@ -16,7 +16,7 @@ use super::api_clients::ApiClient;
 use super::restriction::{REST_SECONDS, Restriction, Wanted, no_relexp, seconds, text};
 use super::tokens::{Refused, RestClaims, TOKEN_BYTES};
 use crate::access::{ClientConnection, LoginTokens};
-use crate::base::json::{Invalid, Limits, Members, each_member};
+use crate::base::json::{InvalidInput, JsonFields, JsonLimits, for_each_field};
 use crate::dsh::error::Error;
 use crate::dsh::{App, AppState};
 use crate::http::caller::{Origin, peer};
@@ -36,9 +36,9 @@ pub(crate) async fn rest(State(app): AppState, Origin(base_url): Origin, request
         return Err(refuse_missing(&app, peer, "The header apikey is missing. Set it to the tenant's API key."));
     };
     let body = read(&app, &headers, body).await?;
-    let members = Members::parse(&body, &Limits::default()).map_err(wrong)?;
+    let members = JsonFields::parse(&body, &JsonLimits::default()).map_err(wrong)?;
     let tenant = text(&members, "tenant").map_err(wrong)?;
-    let tenant = tenant.ok_or_else(|| wrong(Invalid::new("tenant", "is required: the id of the API client")))?;
+    let tenant = tenant.ok_or_else(|| wrong(InvalidInput::new("tenant", "is required: the id of the API client")))?;
     let Some(client) = app.access.clients.with_key(&tenant, key.as_bytes()) else {
         app.refused_logins.count_and_delay(peer, "api_key").await;
         let message = "The API client in 'tenant' does not exist, or the API key is wrong.";
@@ -54,17 +54,17 @@ pub(crate) async fn rest(State(app): AppState, Origin(base_url): Origin, request
 }
 
 /// Builds the claims of a REST token requested at `now`.
-fn wanted_rest(members: &Members<'_>, client: Arc<ApiClient>, now: i64) -> Result<RestClaims, Invalid> {
+fn wanted_rest(members: &JsonFields<'_>, client: Arc<ApiClient>, now: i64) -> Result<RestClaims, InvalidInput> {
     no_relexp(members)?;
     let exp = seconds(members, "exp")?.map_or(now + REST_SECONDS, |exp| exp.min(now + REST_SECONDS));
     if exp <= now {
-        return Err(Invalid::new("exp", "has passed; it is a time in seconds since 1970"));
+        return Err(InvalidInput::new("exp", "has passed; it is a time in seconds since 1970"));
     }
     let mut restriction = Restriction::default();
     if let Some(endpoints) = members.get("claims") {
-        each_member(endpoints, |name, raw| {
+        for_each_field(endpoints, |name, raw| {
             if name != MQTT_TOKENS {
-                return Err(Invalid::new(&name, format!("is not known; the only endpoint is {MQTT_TOKENS}")));
+                return Err(InvalidInput::new(&name, format!("is not known; the only endpoint is {MQTT_TOKENS}")));
             }
             restriction = Restriction::parse(raw).map_err(|error| error.within(&name))?;
             Ok(())
@@ -72,7 +72,7 @@ fn wanted_rest(members: &Members<'_>, client: Arc<ApiClient>, now: i64) -> Resul
         .map_err(|error| error.within("claims"))?;
     }
     if restriction.tenant.as_ref().is_some_and(|tenant| **tenant != *client.id) {
-        return Err(Invalid::new("tenant", "must match the tenant of the request")
+        return Err(InvalidInput::new("tenant", "must match the tenant of the request")
             .within(MQTT_TOKENS)
             .within("claims"));
     }
@@ -130,7 +130,7 @@ pub(crate) async fn count_refused_token(app: &App, peer: &ClientConnection, erro
 
 /// The Messaging API responds with 400 to every kind of invalid request.
 #[allow(clippy::needless_pass_by_value, reason = "passed to map_err")]
-pub(crate) fn wrong(invalid: Invalid) -> Error {
+pub(crate) fn wrong(invalid: InvalidInput) -> Error {
     Problem::new(Kind::BadRequest, invalid.to_string()).into()
 }
 

@@ -11,7 +11,7 @@ use hyper::http::request::Parts;
 
 use super::encoding::Encoding;
 use super::{Client, find, forbidden, text};
-use crate::base::json::{self, Invalid, Limits, Members, each_element, write_string};
+use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits, for_each_element, write_string};
 use crate::dsh::access::permissions::split_topic;
 use crate::dsh::access::token_requests::wrong;
 use crate::dsh::error::Error;
@@ -47,22 +47,28 @@ pub(crate) async fn get(
     select(&app, &client, encoding, &[format!("/{path}")])
 }
 
-fn read(body: &[u8]) -> Result<(Encoding, Vec<String>), Invalid> {
-    let members = Members::parse(body, &Limits::default())?;
-    members.only(&["content-type", "topic-filters"])?;
+fn read(body: &[u8]) -> Result<(Encoding, Vec<String>), InvalidInput> {
+    let members = JsonFields::parse(body, &JsonLimits::default())?;
+    members.reject_unknown(&["content-type", "topic-filters"])?;
     let encoding =
         match members.get("content-type").map(|raw| json::string(raw, "content-type")).transpose()?.as_deref() {
             None | Some("text/plain") => Encoding::Text,
             Some("base64") => Encoding::Base64,
-            Some(_) => return Err(Invalid::new("content-type", "must be text/plain or base64")),
+            Some(_) => return Err(InvalidInput::new("content-type", "must be text/plain or base64")),
         };
-    let raw = members.get("topic-filters").ok_or_else(|| Invalid::new("topic-filters", "is required"))?;
+    let raw = members.get("topic-filters").ok_or_else(|| InvalidInput::new("topic-filters", "is required"))?;
     let mut filters = Vec::new();
-    each_element(raw, |raw| {
+    for_each_element(raw, |raw| {
         filters.push(json::string(raw, "topic-filters")?.into_owned());
-        if filters.len() > FILTERS { Err(Invalid::new("topic-filters", "has more than 100 filters")) } else { Ok(()) }
+        if filters.len() > FILTERS {
+            Err(InvalidInput::new("topic-filters", "has more than 100 filters"))
+        } else {
+            Ok(())
+        }
     })
-    .map_err(|error| if error.field.is_empty() { Invalid::new("topic-filters", "must be an array") } else { error })?;
+    .map_err(|error| {
+        if error.field.is_empty() { InvalidInput::new("topic-filters", "must be an array") } else { error }
+    })?;
     Ok((encoding, filters))
 }
 
@@ -72,7 +78,7 @@ fn select(app: &App, client: &Client, encoding: Encoding, filters: &[String]) ->
     let mut found = BTreeMap::new();
     for filter in filters {
         let check = split_topic(filter).map_or(Ok(()), |(_, rest)| check_filter(rest));
-        check.map_err(|reason| wrong(Invalid::new(filter, reason)))?;
+        check.map_err(|reason| wrong(InvalidInput::new(filter, reason)))?;
         if !client.0.permissions.may_subscribe(filter) {
             return Err(forbidden("subscribe to", filter));
         }

@@ -124,7 +124,7 @@ impl Publications {
 
     /// Drops the remaining throttled publications and counts them as lost, since the client will not resend them.
     pub(super) fn discard_waiting(&mut self) {
-        let why = self.failure.as_deref().unwrap_or("its API client was deleted");
+        let explanation = self.failure.as_deref().unwrap_or("its API client was deleted");
         let mut lost = self.waiting.drain(..);
         let Some((stream, new)) = lost.next() else { return };
         let (topic, payload) =
@@ -135,17 +135,18 @@ impl Publications {
             client: &self.client,
             topic,
             payload,
-            why,
+            explanation,
         }
         .record(1 + lost.count() as u64);
     }
 
     /// Reports that the connection ended with an unknown number of publications unread.
     pub(super) fn count_unread(&self) {
-        let why =
+        let explanation =
             "it connected again while its queue for the rate limit was full; publications beyond the queue are lost";
         let reason = RefusalReason::Interrupted;
-        RefusedPublication { reason, tenant: None, client: &self.client, topic: "", payload: &[], why }.record(1);
+        RefusedPublication { reason, tenant: None, client: &self.client, topic: "", payload: &[], explanation }
+            .record(1);
     }
 
     /// Returns the number of completions since the last call, and the failure that stopped the queue, if any.
@@ -216,8 +217,8 @@ impl Publications {
             // Not a loss: the client will resend it.
             Refused::Store(_) => return,
         };
-        let (topic, why) = (&format!("{PREFIX}/{}/{}", sent.stream.name, sent.key), &error.to_string());
+        let (topic, explanation) = (&format!("{PREFIX}/{}/{}", sent.stream.name, sent.key), &error.to_string());
         let payload = sent.payload.as_deref().unwrap_or_default();
-        RefusedPublication { reason, tenant: None, client: &self.client, topic, payload, why }.record(1);
+        RefusedPublication { reason, tenant: None, client: &self.client, topic, payload, explanation }.record(1);
     }
 }

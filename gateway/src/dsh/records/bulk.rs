@@ -9,7 +9,7 @@ use serde_json::Deserializer;
 use serde_json::value::RawValue;
 
 use super::new_record;
-use crate::base::json::{Invalid, Limits, each_element, explain};
+use crate::base::json::{InvalidInput, JsonLimits, explain_syntax_error, for_each_element};
 use crate::dsh::streams::NewRecord;
 
 const LINES_MEDIA_TYPES: [&str; 4] =
@@ -57,10 +57,10 @@ impl fmt::Display for Location {
 }
 
 impl Location {
-    fn annotate(self, error: Invalid) -> Invalid {
+    fn annotate(self, error: InvalidInput) -> InvalidInput {
         match self {
             Self::Index(_) => error.within(&self.to_string()),
-            Self::Line(..) => Invalid { field: self.to_string(), reason: error.to_string(), ..error },
+            Self::Line(..) => InvalidInput { field: self.to_string(), reason: error.to_string(), ..error },
         }
     }
 }
@@ -73,23 +73,23 @@ pub(super) struct Bulk {
 }
 
 impl Bulk {
-    pub(super) fn parse(format: Format, body: &[u8], limits: &Limits) -> Result<Self, Invalid> {
+    pub(super) fn parse(format: Format, body: &[u8], limits: &JsonLimits) -> Result<Self, InvalidInput> {
         let text = str::from_utf8(body).map_err(|error| {
             let line = 1 + line_breaks(&body[..error.valid_up_to()]);
-            Invalid::unreadable(&format!("line {line}"), "is not UTF-8; convert the text to that encoding")
+            InvalidInput::unreadable(&format!("line {line}"), "is not UTF-8; convert the text to that encoding")
         })?;
         let mut bulk = Self { format, records: Vec::new(), locations: Vec::new() };
         match format {
             Format::Array => {
-                serde_json::from_str::<IgnoredAny>(text).map_err(|error| explain(text, &error))?;
-                each_element(text, |raw| bulk.push(raw, Location::Index(bulk.records.len()), limits))?;
+                serde_json::from_str::<IgnoredAny>(text).map_err(|error| explain_syntax_error(text, &error))?;
+                for_each_element(text, |raw| bulk.push(raw, Location::Index(bulk.records.len()), limits))?;
             }
             Format::Lines => bulk.push_lines(text, limits)?,
         }
         Ok(bulk)
     }
 
-    fn push_lines(&mut self, text: &str, limits: &Limits) -> Result<(), Invalid> {
+    fn push_lines(&mut self, text: &str, limits: &JsonLimits) -> Result<(), InvalidInput> {
         let mut values = Deserializer::from_str(text).into_iter::<&RawValue>();
         let (mut line, mut counted) = (1, 0);
         loop {
@@ -98,16 +98,16 @@ impl Bulk {
             counted = start;
             let location = Location::Line(line, self.records.len() + 1);
             let Some(value) = values.next() else { return Ok(()) };
-            let raw = value.map_err(|error| location.annotate(explain(text, &error)))?;
+            let raw = value.map_err(|error| location.annotate(explain_syntax_error(text, &error)))?;
             self.push(raw.get(), location, limits)?;
         }
     }
 
-    fn push(&mut self, raw: &str, location: Location, limits: &Limits) -> Result<(), Invalid> {
+    fn push(&mut self, raw: &str, location: Location, limits: &JsonLimits) -> Result<(), InvalidInput> {
         if self.records.len() == limits.elements {
             let limit = limits.elements;
             let reason = format!("a request can have at most {limit} records (limits.bulk_count); split it up");
-            return Err(Invalid::new("", reason));
+            return Err(InvalidInput::new("", reason));
         }
         self.records.push(new_record::parse(raw.as_bytes(), limits).map_err(|error| location.annotate(error))?);
         self.locations.push(location);

@@ -1,29 +1,29 @@
 //! Validates the keys and filters in record requests. Both are relative to a stream.
 
-use crate::base::json::Invalid;
+use crate::base::json::InvalidInput;
 use crate::dsh::access::permissions::split_topic;
 use crate::dsh::live::{check_filter, check_key};
 
 /// Checks the key of a new record.
-pub(super) fn topic(key: &str) -> Result<(), Invalid> {
+pub(super) fn topic(key: &str) -> Result<(), InvalidInput> {
     below_stream(key)?;
-    check_key(key).map_err(|reason| Invalid::new("key", format!("cannot be a topic: {reason}")))
+    check_key(key).map_err(|reason| InvalidInput::new("key", format!("cannot be a topic: {reason}")))
 }
 
 /// Checks a filter that selects records or latest values.
-pub(super) fn filter(key: &str) -> Result<(), Invalid> {
+pub(super) fn filter(key: &str) -> Result<(), InvalidInput> {
     below_stream(key)?;
     if key.split('/').any(|level| level == " ") {
-        return Err(Invalid::new("key", "has a space as a level, which is what + means in a URL; write + as %2B"));
+        return Err(InvalidInput::new("key", "has a space as a level, which is what + means in a URL; write + as %2B"));
     }
-    check_filter(key).map_err(|reason| Invalid::new("key", format!("cannot be a filter: {reason}")))
+    check_filter(key).map_err(|reason| InvalidInput::new("key", format!("cannot be a filter: {reason}")))
 }
 
 /// Rejects a full MQTT topic such as `/tt/s/a`. It would be a valid key, but no subscriber would expect it.
-fn below_stream(key: &str) -> Result<(), Invalid> {
+fn below_stream(key: &str) -> Result<(), InvalidInput> {
     match split_topic(key) {
         Some((stream, _)) => {
-            Err(Invalid::new("key", format!("must be relative to the stream: leave out /tt/{stream}/")))
+            Err(InvalidInput::new("key", format!("must be relative to the stream: leave out /tt/{stream}/")))
         }
         None => Ok(()),
     }

@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
 use super::selection::{check_names, page_size};
-use crate::base::json::Invalid;
+use crate::base::json::InvalidInput;
 use crate::dsh::live::{Cursor, check_key};
 use crate::http::request::parameter;
 
@@ -17,13 +17,14 @@ pub(super) struct LatestPageRequest {
 
 impl LatestPageRequest {
     /// `None` if the request asks for all values at once.
-    pub(super) fn parse(query: &[(Cow<'_, str>, Cow<'_, str>)]) -> Result<Option<Self>, Invalid> {
+    pub(super) fn parse(query: &[(Cow<'_, str>, Cow<'_, str>)]) -> Result<Option<Self>, InvalidInput> {
         let after = parameter(query, "after");
         if after.is_none() && parameter(query, "max").is_none() {
             return Ok(None);
         }
         check_names(query, &["key", "after", "max"])?;
-        let invalid = || Invalid::new("after", "is not a cursor; follow the address in `next` of the previous page");
+        let invalid =
+            || InvalidInput::new("after", "is not a cursor; follow the address in `next` of the previous page");
         let after = after.map(|text| decode(text).ok_or_else(invalid)).transpose()?;
         Ok(Some(Self { after, max: page_size(query)? }))
     }

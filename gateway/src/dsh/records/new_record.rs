@@ -9,7 +9,7 @@ use base64::engine::{DecodePaddingMode, GeneralPurposeConfig};
 use bytes::Bytes;
 
 use super::keys;
-use crate::base::json::{self, Invalid, Limits, Members};
+use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits};
 use crate::dsh::log::{Envelopes, Qos};
 use crate::dsh::streams::{NewPublication, NewRecord};
 
@@ -21,45 +21,46 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 const PUBLISHER_BYTES: usize = 1024;
 
 /// Parses one JSON object.
-pub(super) fn parse(body: &[u8], limits: &Limits) -> Result<NewRecord, Invalid> {
-    let members = Members::parse(body, limits)?;
+pub(super) fn parse(body: &[u8], limits: &JsonLimits) -> Result<NewRecord, InvalidInput> {
+    let members = JsonFields::parse(body, limits)?;
     if members.get("keyEnvelope").is_none() && members.get("dataEnvelope").is_none() {
         return plain(&members, limits);
     }
-    members.only(&["keyEnvelope", "dataEnvelope"])?;
+    members.reject_unknown(&["keyEnvelope", "dataEnvelope"])?;
     let envelope = |name| {
-        let raw = members.get(name).ok_or_else(|| Invalid::new(name, "is missing; a record needs both envelopes"))?;
+        let raw =
+            members.get(name).ok_or_else(|| InvalidInput::new(name, "is missing; a record needs both envelopes"))?;
         decode(&json::string(raw, name)?, name)
     };
     Ok(NewRecord::Enveloped(Envelopes { key: envelope("keyEnvelope")?, data: envelope("dataEnvelope")? }))
 }
 
-fn plain(members: &Members<'_>, limits: &Limits) -> Result<NewRecord, Invalid> {
-    members.only(&["key", "payload", "encoding", "retained", "qos", "publisher", "tracing"])?;
+fn plain(members: &JsonFields<'_>, limits: &JsonLimits) -> Result<NewRecord, InvalidInput> {
+    members.reject_unknown(&["key", "payload", "encoding", "retained", "qos", "publisher", "tracing"])?;
     let text = |name: &str| members.get(name).map(|raw| json::string(raw, name)).transpose();
-    let key =
-        text("key")?.ok_or_else(|| Invalid::new("key", "is missing; set it to the topic, relative to the stream"))?;
+    let key = text("key")?
+        .ok_or_else(|| InvalidInput::new("key", "is missing; set it to the topic, relative to the stream"))?;
     keys::topic(&key)?;
     let payload = text("payload")?;
     let payload = match text("encoding")?.as_deref() {
         None | Some("text") => payload.map(|payload| Bytes::from(payload.into_owned())),
         Some("base64") => payload.map(|payload| decode(&payload, "payload")).transpose()?,
-        Some(_) => return Err(Invalid::new("encoding", "must be text or base64")),
+        Some(_) => return Err(InvalidInput::new("encoding", "must be text or base64")),
     };
     let retained = members.get("retained").map(|raw| json::boolean(raw, "retained")).transpose()?;
     let qos = match members.get("qos") {
         // Data frame libraries write integers with a decimal point if a column has missing values.
         None | Some("0" | "0.0") => Qos::BestEffort,
         Some("1" | "1.0") => Qos::Reliable,
-        Some(_) => return Err(Invalid::new("qos", "must be 0 or 1")),
+        Some(_) => return Err(InvalidInput::new("qos", "must be 0 or 1")),
     };
     let publisher = text("publisher")?;
     if publisher.as_ref().is_some_and(|name| name.len() > PUBLISHER_BYTES) {
-        return Err(Invalid::new("publisher", format!("is longer than {PUBLISHER_BYTES} bytes")));
+        return Err(InvalidInput::new("publisher", format!("is longer than {PUBLISHER_BYTES} bytes")));
     }
     let mut tracing = BTreeMap::new();
     if let Some(raw) = members.get("tracing") {
-        for member in &Members::of(raw, limits).map_err(|error| error.within("tracing"))? {
+        for member in &JsonFields::from_validated(raw, limits).map_err(|error| error.within("tracing"))? {
             let value = json::string(member.raw, &member.name).map_err(|error| error.within("tracing"))?;
             tracing.insert(member.name.to_string(), value.into_owned());
         }
@@ -69,8 +70,8 @@ fn plain(members: &Members<'_>, limits: &Limits) -> Result<NewRecord, Invalid> {
     Ok(NewRecord::Plain(publisher.map(std::borrow::Cow::into_owned), publication))
 }
 
-fn decode(text: &str, name: &str) -> Result<Bytes, Invalid> {
-    BASE64.decode(text).map(Into::into).map_err(|_| Invalid::new(name, "must be base64"))
+fn decode(text: &str, name: &str) -> Result<Bytes, InvalidInput> {
+    BASE64.decode(text).map(Into::into).map_err(|_| InvalidInput::new(name, "must be base64"))
 }
 
 #[cfg(test)]
@@ -79,8 +80,8 @@ mod tests {
 
     use super::*;
 
-    fn parse(body: &str) -> Result<NewRecord, Invalid> {
-        super::parse(body.as_bytes(), &Limits::default())
+    fn parse(body: &str) -> Result<NewRecord, InvalidInput> {
+        super::parse(body.as_bytes(), &JsonLimits::default())
     }
 
     #[test]

@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use prost::Message as _;
 use serde_json::{Value, json};
 
-use crate::base::time;
+use crate::base::timestamps;
 use crate::dsh::live::TopicValue;
 use crate::dsh::log::envelope::{DataEnvelope, KeyEnvelope};
 use crate::dsh::log::{Fault, Place, Qos, Record};
@@ -17,7 +17,7 @@ pub(super) fn record(record: &Record) -> Value {
         "partition": record.place.partition,
         "offset": record.place.offset,
         "mark": record.mark.0,
-        "time": time::text(record.time_ms),
+        "time": timestamps::format_ms(record.time_ms),
         "keyEnvelope": STANDARD.encode(&record.key_envelope),
         "dataEnvelope": STANDARD.encode(&record.data_envelope),
     });
@@ -59,7 +59,7 @@ pub(super) fn latest((topic, value): &TopicValue) -> Value {
         "origin": &*value.origin,
         "partition": value.partition,
         "offset": value.offset,
-        "time": time::text(value.time_ms),
+        "time": timestamps::format_ms(value.time_ms),
     });
     put_payload(&mut body, Some(&value.payload));
     body

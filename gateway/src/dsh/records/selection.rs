@@ -6,7 +6,7 @@ use std::sync::Arc;
 use prost::Message as _;
 
 use super::keys;
-use crate::base::json::Invalid;
+use crate::base::json::InvalidInput;
 use crate::dsh::live::{Key, Tree, reached};
 use crate::dsh::log::envelope::KeyEnvelope;
 use crate::dsh::log::{EXTERNAL, Mark, Place, Position, Query, Record, SearchResult};
@@ -43,41 +43,41 @@ pub(super) struct Page {
 }
 
 /// Rejects any query parameter that is not in `names`.
-pub(super) fn check_names(query: &[(Cow<'_, str>, Cow<'_, str>)], names: &[&str]) -> Result<(), Invalid> {
+pub(super) fn check_names(query: &[(Cow<'_, str>, Cow<'_, str>)], names: &[&str]) -> Result<(), InvalidInput> {
     match query.iter().find(|(name, _)| !names.contains(&&**name)) {
         Some((name, _)) => {
-            Err(Invalid::new(name, format!("is not a parameter; the supported ones are {}", names.join(", "))))
+            Err(InvalidInput::new(name, format!("is not a parameter; the supported ones are {}", names.join(", "))))
         }
         None => Ok(()),
     }
 }
 
 /// Parses the `max` parameter.
-pub(super) fn page_size(query: &[(Cow<'_, str>, Cow<'_, str>)]) -> Result<usize, Invalid> {
+pub(super) fn page_size(query: &[(Cow<'_, str>, Cow<'_, str>)]) -> Result<usize, InvalidInput> {
     match parameter(query, "max").map(str::parse::<u64>) {
         None => Ok(DEFAULT),
         Some(Ok(max @ 1..=1000)) => Ok(max as usize),
-        Some(Ok(_)) => Err(Invalid::new("max", format!("must be from 1 to {MOST}"))),
-        Some(Err(_)) => Err(Invalid::new("max", "must be a whole number")),
+        Some(Ok(_)) => Err(InvalidInput::new("max", format!("must be from 1 to {MOST}"))),
+        Some(Err(_)) => Err(InvalidInput::new("max", "must be a whole number")),
     }
 }
 
 impl Selection {
-    pub(super) fn parse(query: &[(Cow<'_, str>, Cow<'_, str>)]) -> Result<Self, Invalid> {
+    pub(super) fn parse(query: &[(Cow<'_, str>, Cow<'_, str>)]) -> Result<Self, InvalidInput> {
         check_names(query, &PARAMETERS)?;
         let text = |name: &str| parameter(query, name);
         let number = |name: &str| text(name).map(str::parse::<u64>).transpose();
-        let whole = |name| number(name).map_err(|_| Invalid::new(name, "must be a whole number"));
+        let whole = |name| number(name).map_err(|_| InvalidInput::new(name, "must be a whole number"));
         let origin = text("origin").map(Arc::from);
         let (partition, offset, after) = (whole("partition")?, whole("offset")?, whole("after")?);
         let from = match (partition, offset, after) {
             (Some(_), _, Some(_)) => {
-                return Err(Invalid::new("after", "applies to all partitions; use offset with partition"));
+                return Err(InvalidInput::new("after", "applies to all partitions; use offset with partition"));
             }
-            (None, Some(_), _) => return Err(Invalid::new("offset", "needs a partition")),
+            (None, Some(_), _) => return Err(InvalidInput::new("offset", "needs a partition")),
             (Some(partition), offset, None) => Position::Place(Place {
                 origin: origin.clone().unwrap_or_else(|| EXTERNAL.into()),
-                partition: u32::try_from(partition).map_err(|_| Invalid::new("partition", "is out of range"))?,
+                partition: u32::try_from(partition).map_err(|_| InvalidInput::new("partition", "is out of range"))?,
                 offset: offset.unwrap_or_default(),
             }),
             (None, None, after) => Position::Mark(Mark(after.unwrap_or_default())),
@@ -92,7 +92,7 @@ impl Selection {
         let follows = match text("follow") {
             None | Some("false") => false,
             Some("true") => true,
-            Some(_) => return Err(Invalid::new("follow", "must be true or false")),
+            Some(_) => return Err(InvalidInput::new("follow", "must be true or false")),
         };
         let has_start = partition.is_some() || after.is_some();
         Ok(Self { from, origin, filter: filter.transpose()?, most, follows, has_start })

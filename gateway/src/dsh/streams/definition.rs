@@ -7,7 +7,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use crate::access::accounts::check_tenant_name;
-use crate::base::json::{self, Invalid, Limits, Members};
+use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits};
 use crate::dsh::log::partitioner::Partitioner;
 
 const PARTITIONS: RangeInclusive<u64> = 1..=128;
@@ -59,9 +59,9 @@ impl Definition {
     ///
     /// # Errors
     /// The error names the invalid field.
-    pub fn with(mut self, body: &[u8], limits: &Limits) -> Result<Self, Invalid> {
-        let members = Members::parse(body, limits)?.without(&SHOWN);
-        members.only(&["canRetain", "partitions", "partitioner", "retention", "tenants"])?;
+    pub fn with(mut self, body: &[u8], limits: &JsonLimits) -> Result<Self, InvalidInput> {
+        let members = JsonFields::parse(body, limits)?.without(&SHOWN);
+        members.reject_unknown(&["canRetain", "partitions", "partitioner", "retention", "tenants"])?;
         if let Some(raw) = members.get("canRetain") {
             self.can_retain = json::boolean(raw, "canRetain")?;
         }
@@ -85,14 +85,14 @@ impl Definition {
     ///
     /// # Errors
     /// The error names the immutable field.
-    pub fn may_become(&self, new: &Self) -> Result<(), Invalid> {
+    pub fn may_become(&self, new: &Self) -> Result<(), InvalidInput> {
         let changed = [
             ("canRetain", self.can_retain != new.can_retain),
             ("partitions", self.partitions != new.partitions),
             ("partitioner", self.partitioner != new.partitioner),
         ];
         match changed.iter().find(|(_, changed)| *changed) {
-            Some((name, _)) => Err(Invalid::new(
+            Some((name, _)) => Err(InvalidInput::new(
                 name,
                 "cannot change while the stream exists; delete the stream first, or create another",
             )),
@@ -121,9 +121,9 @@ impl Definition {
 }
 
 impl Retention {
-    fn with(mut self, raw: &str, limits: &Limits) -> Result<Self, Invalid> {
-        let members = Members::of(raw, limits)?;
-        members.only(&["seconds", "bytes"])?;
+    fn with(mut self, raw: &str, limits: &JsonLimits) -> Result<Self, InvalidInput> {
+        let members = JsonFields::from_validated(raw, limits)?;
+        members.reject_unknown(&["seconds", "bytes"])?;
         if let Some(raw) = members.get("seconds") {
             self.seconds = whole(raw, "seconds", SECONDS)?;
         }
@@ -135,38 +135,41 @@ impl Retention {
 }
 
 /// The tenants need not exist yet, so that streams and tenants can be set up in any order.
-fn tenants(raw: &str) -> Result<BTreeSet<String>, Invalid> {
+fn tenants(raw: &str) -> Result<BTreeSet<String>, InvalidInput> {
     let names = serde_json::from_str::<Vec<String>>(raw).ok().filter(|names| names.len() <= MAX_TENANTS);
     let names = names.ok_or_else(|| {
-        Invalid::new("tenants", format!("must be an array of at most {MAX_TENANTS} tenant names, or null for all"))
+        InvalidInput::new("tenants", format!("must be an array of at most {MAX_TENANTS} tenant names, or null for all"))
     })?;
     match names.iter().position(|name| check_tenant_name(name).is_err()) {
-        Some(index) => Err(Invalid::new(&format!("tenants[{index}]"), "must be the name of a tenant, such as 'edge'")),
+        Some(index) => {
+            Err(InvalidInput::new(&format!("tenants[{index}]"), "must be the name of a tenant, such as 'edge'"))
+        }
         None => Ok(names.into_iter().collect()),
     }
 }
 
-fn partitioner(raw: &str, limits: &Limits) -> Result<Partitioner, Invalid> {
-    let members = Members::of(raw, limits)?;
+fn partitioner(raw: &str, limits: &JsonLimits) -> Result<Partitioner, InvalidInput> {
+    let members = JsonFields::from_validated(raw, limits)?;
     let kind = members.get("kind").map(|raw| json::string(raw, "kind")).transpose()?;
     match kind.as_deref() {
         Some("kafkaDefault") => {
-            members.only(&["kind"])?;
+            members.reject_unknown(&["kind"])?;
             Ok(Partitioner::WholeKey)
         }
         Some("topicLevel") => {
-            members.only(&["kind", "topicLevel"])?;
+            members.reject_unknown(&["kind", "topicLevel"])?;
             let levels = members.get("topicLevel").map(|raw| whole(raw, "topicLevel", TOPIC_LEVELS)).transpose()?;
             Ok(Partitioner::TopicLevel(levels.unwrap_or(1) as u32))
         }
-        _ => Err(Invalid::new("kind", "must be topicLevel or kafkaDefault")),
+        _ => Err(InvalidInput::new("kind", "must be topicLevel or kafkaDefault")),
     }
 }
 
-fn whole(raw: &str, name: &str, range: RangeInclusive<u64>) -> Result<u64, Invalid> {
+fn whole(raw: &str, name: &str, range: RangeInclusive<u64>) -> Result<u64, InvalidInput> {
     let number = raw.parse().ok().filter(|number| range.contains(number));
-    number
-        .ok_or_else(|| Invalid::new(name, format!("must be a whole number from {} to {}", range.start(), range.end())))
+    number.ok_or_else(|| {
+        InvalidInput::new(name, format!("must be a whole number from {} to {}", range.start(), range.end()))
+    })
 }
 
 #[cfg(test)]
@@ -175,8 +178,8 @@ mod tests {
 
     use super::*;
 
-    fn with(body: &str) -> Result<Definition, Invalid> {
-        Definition::default().with(body.as_bytes(), &Limits::default())
+    fn with(body: &str) -> Result<Definition, InvalidInput> {
+        Definition::default().with(body.as_bytes(), &JsonLimits::default())
     }
 
     #[test]

@@ -17,7 +17,7 @@ use super::live::Live;
 use super::log::sqlite::Logs;
 use super::log::{self, Follower, Log, Mark, Place, Publication, Query, Record, SearchResult};
 use crate::access::DEFAULT_TENANT;
-use crate::base::json::Limits;
+use crate::base::json::JsonLimits;
 use crate::base::message::Tenant;
 use crate::http::problem::{Kind, Problem};
 use crate::line::writer::{Refused, Unfinished, Writer};
@@ -130,7 +130,7 @@ impl Streams {
         let streams = Self { by_name: RwLock::default(), next: next.into(), logs, writer, latest_bytes };
         for row in rows.fetch_all(store).await? {
             let (name, body): (&str, &str) = (row.try_get(1)?, row.try_get(3)?);
-            let definition = Definition::default().with(body.as_bytes(), &Limits::default());
+            let definition = Definition::default().with(body.as_bytes(), &JsonLimits::default());
             let definition = definition.map_err(|error| StoreError::Damaged(format!("stream {name}: {error}")))?;
             streams.open(row.try_get(0)?, name, row.try_get(2)?, definition).await?;
         }

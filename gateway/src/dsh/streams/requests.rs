@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 
 use super::{Definition, Stream};
 use crate::access::Role;
-use crate::base::json::Invalid;
-use crate::base::time;
+use crate::base::json::InvalidInput;
+use crate::base::timestamps;
 use crate::dsh::AppState;
 use crate::dsh::error::Error;
 use crate::dsh::live::LatestUsage;
@@ -83,7 +83,7 @@ pub(crate) async fn delete(
 }
 
 /// The name must be valid both as an MQTT topic level and as part of a Kafka topic name.
-fn check_name(name: &str) -> Result<(), Invalid> {
+fn check_name(name: &str) -> Result<(), InvalidInput> {
     let belongs = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || matches!(byte, b'-' | b'_');
     let begins = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     if name.len() <= NAME_BYTES && name.bytes().next().is_some_and(begins) && name.bytes().all(belongs) {
@@ -91,7 +91,7 @@ fn check_name(name: &str) -> Result<(), Invalid> {
     }
     let rule =
         format!("must have 1 to {NAME_BYTES} lowercase letters, digits, '-' and '_', and begin with a letter or digit");
-    Err(Invalid::new("name", rule))
+    Err(InvalidInput::new("name", rule))
 }
 
 fn render(caller: &Caller, stream: &Stream) -> Value {
@@ -99,7 +99,7 @@ fn render(caller: &Caller, stream: &Stream) -> Value {
     let mut body = json!({
         "name": &*stream.name,
         "self": format!("{}{PATH}/{}", caller.base_url, stream.name),
-        "creationTime": time::text(stream.created_ms),
+        "creationTime": timestamps::format_ms(stream.created_ms),
         "latest": {"values": values, "bytes": bytes, "limitBytes": limit_bytes},
     });
     if let (Value::Object(body), Value::Object(definition)) = (&mut body, stream.definition().to_json()) {

@@ -5,7 +5,7 @@
 //! steadily while the process runs, and jumps of the wall clock go into a stored offset. The wall clock (minus the
 //! offset) is only used to measure the downtime across a restart, and never moves backlog time backwards.
 
-use crate::base::clock::{Clock, LONGEST_OFF_MS};
+use crate::base::clock::{Clock, MAX_DOWNTIME_MS};
 use crate::store::{Statement, StoreError, Value, Writing};
 
 /// Smaller changes of the offset are not treated as jumps, because clocks are also adjusted gradually.
@@ -70,7 +70,7 @@ impl Steady {
     /// must have been set during the downtime, and is ignored.
     pub(super) fn start(reading: Reading, stored: Note) -> Self {
         let later_ms = stored.reached_ms.max(reading.wall_ms.saturating_sub(stored.offset_ms));
-        let was_set = stored.reached_ms > 0 && later_ms - stored.reached_ms > LONGEST_OFF_MS;
+        let was_set = stored.reached_ms > 0 && later_ms - stored.reached_ms > MAX_DOWNTIME_MS;
         let now_ms = if was_set { stored.reached_ms } else { later_ms };
         Self { began_ms: now_ms - reading.running_ms, offset_ms: stored.offset_ms, stored }
     }

@@ -7,12 +7,12 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::gap_messages::{self, Gaps};
-use crate::base::quick_hash::QuickMap;
+use crate::base::fast_hash::FastHashMap;
 use crate::line::backlog::rate_meter::Meter;
 use crate::line::consumer::{Cursor, Group, Listed, MemberId};
 
 /// Consumers by name.
-pub(super) type Consumers = QuickMap<Box<str>, Consumer>;
+pub(super) type Consumers = FastHashMap<Box<str>, Consumer>;
 
 pub(super) struct Consumer {
     /// Row id, or 0 on a non-persistent topic.

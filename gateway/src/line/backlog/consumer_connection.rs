@@ -14,7 +14,7 @@ use super::gap_messages::{Gaps, is_gap, message_id};
 use super::topic::Topic;
 use super::topic_log::{Entry, Log, count_lost, position};
 use super::topics::Topics;
-use crate::base::telemetry::count;
+use crate::base::telemetry::counters;
 use crate::line::backlog::topic_key::TopicKey;
 use crate::line::consumer::{Acknowledged, Busy, Group, GroupLimits, Kind, MemberId};
 use crate::store::StoreError;
@@ -110,8 +110,8 @@ impl Attached {
         counts.delivered += claimed.len() as u64;
         counts.redelivered += again;
         delivered.add(claimed.len() as u64, Instant::now());
-        count().messages_delivered.increment(claimed.len() as u64);
-        count().messages_redelivered.increment(again);
+        counters().messages_delivered.increment(claimed.len() as u64);
+        counters().messages_redelivered.increment(again);
         gaps.mark(&mut claimed);
         claimed
     }
@@ -168,7 +168,7 @@ impl Attached {
     pub fn acknowledge_all(&self, ids: Vec<u64>) -> Vec<u64> {
         self.release(ids, |counts, settled| {
             counts.acknowledged.add(settled, Instant::now());
-            count().messages_acknowledged.increment(settled);
+            counters().messages_acknowledged.increment(settled);
             counts.acknowledged_ms = Some(self.topics.wall_ms());
             counts.refused_bytes = None;
         })

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use super::{ConsumerFigures, TopicFigures, TopicKey, Topics};
-use crate::base::time::span;
+use crate::base::timestamps::format_duration;
 
 /// A request's messages were rejected because a topic's backlog has reached its quota.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -84,7 +84,7 @@ impl Holder {
             Self::Consumer { name, age_ms } => format!(
                 "its oldest message has waited {} for consumer '{name}'; let it consume and acknowledge, unsubscribe it \
                  (tidegate consumers remove --topic {topic} {name}), or ",
-                span(age_ms / 1000)
+                format_duration(age_ms / 1000)
             ),
             Self::Subscription { id, messages } => format!(
                 "{messages} messages are held because a plugin of subscription '{id}' failed on them or on \

@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use super::missed_messages::Reason;
 use crate::base::message::{Action, Tenant};
-use crate::base::{frame, time};
+use crate::base::{notification_frame, timestamps};
 use crate::line::consumer::{Listed, Slot};
 use crate::store::{Statement, StoreError, Value, Writing};
 
@@ -63,11 +63,11 @@ impl Gap {
     fn form(&self, tenant: &Tenant, consumer: &str) -> Bytes {
         let Self { reason, missed, first_ms, last_ms } = *self;
         let mut body = format!(r#"{{"missed":{missed},"from":""#).into_bytes();
-        time::write(first_ms, &mut body);
+        timestamps::write(first_ms, &mut body);
         body.extend_from_slice(br#"","to":""#);
-        time::write(last_ms, &mut body);
+        timestamps::write(last_ms, &mut body);
         body.extend_from_slice(format!(r#"","reason":"{}"}}"#, reason.as_str()).as_bytes());
-        frame::form(tenant, "gap", consumer, Action::Create, "", &body)
+        notification_frame::encode_frame(tenant, "gap", consumer, Action::Create, "", &body)
     }
 }
 

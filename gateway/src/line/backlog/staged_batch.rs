@@ -14,7 +14,7 @@ use super::topic::Topic;
 use super::topic_log::Log;
 use super::topics::Topics;
 use super::{Record, gap_messages};
-use crate::base::quick_hash::QuickMap;
+use crate::base::fast_hash::FastHashMap;
 use crate::line::backlog::topic_log::Parked;
 use crate::line::consumer::{Cursor, Slot};
 use crate::store::{CursorRow, Statement, Transaction, Value};
@@ -27,9 +27,9 @@ pub struct Staged {
     pub(super) appended: Vec<Appended>,
     pub(super) non_persistent: Vec<(Arc<Topic>, Record)>,
     /// By topic row id.
-    pub(super) touched: QuickMap<i64, Touched>,
+    pub(super) touched: FastHashMap<i64, Touched>,
     /// By consumer row id.
-    pub(super) moved: QuickMap<i64, Moved>,
+    pub(super) moved: FastHashMap<i64, Moved>,
     /// Messages that were already unreferenced, and that this batch deletes.
     pub(super) garbage: Vec<u64>,
     /// Held messages that this batch releases.
@@ -37,7 +37,7 @@ pub struct Staged {
     pub(super) note: Option<Note>,
     /// How many messages each full topic misses, by its row id. Separate from `topic_updates` until the batch is
     /// sealed, because a request that needs space in an updated topic may have to start a new batch.
-    pub(super) skipped: QuickMap<i64, (Arc<Topic>, u64)>,
+    pub(super) skipped: FastHashMap<i64, (Arc<Topic>, u64)>,
     /// What to report to producers once the batch is committed.
     pub(super) reports: Vec<(MissedTopics, Rejected)>,
     /// The message id that the batch uses up for gaps of skipped messages, which never had an id.
@@ -144,7 +144,7 @@ impl Staged {
         touched.values().filter(|touched| touched.cut() > 0).for_each(|touched| self.cut(touched));
         touched.values().for_each(|touched| self.tell(touched, topics, next_id));
         let mut gaps = gap_messages::Rows::default();
-        let mut released: QuickMap<u64, u16> = QuickMap::default();
+        let mut released: FastHashMap<u64, u16> = FastHashMap::default();
         for (consumer, moved) in &self.moved {
             let Cursor { hi, holes } = moved.cursor.clone();
             let acknowledged_ms = moved.acknowledges.then(|| topics.wall_ms());

@@ -12,7 +12,7 @@ use super::missed_messages;
 use super::missed_messages::Reason;
 use super::settings::Policy;
 use super::topic_log::{Entry, Log, count_lost, length};
-use crate::base::quick_hash::QuickMap;
+use crate::base::fast_hash::FastHashMap;
 use crate::line::backlog::rate_meter::Meter;
 use crate::line::backlog::topic_key::TopicKey;
 use crate::line::consumer::Slot;
@@ -39,7 +39,7 @@ impl Topic {
             appended_bytes: 0,
             appended: Meter::new(now),
             delivered: Meter::new(now),
-            consumers: QuickMap::default(),
+            consumers: FastHashMap::default(),
             parked: 0,
             left: BTreeMap::new(),
         };

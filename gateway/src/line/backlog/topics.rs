@@ -11,8 +11,8 @@ use super::resting_topics::Resting;
 use super::settings::{Book, Policy, Scope, Settings};
 use super::topic::Topic;
 use crate::base::clock::Clock;
+use crate::base::fast_hash::FastHashMap;
 use crate::base::message::Tenant;
-use crate::base::quick_hash::QuickMap;
 use crate::line::backlog::topic_key::TopicKey;
 use crate::line::consumer::Cursor;
 
@@ -23,7 +23,7 @@ pub struct Topics(pub(super) Arc<Shared>);
 
 /// Lock order: the order of these fields, with a topic's `TopicLog` after `list`.
 pub(super) struct Shared {
-    pub(super) list: RwLock<QuickMap<Arc<TopicKey>, Arc<Topic>>>,
+    pub(super) list: RwLock<FastHashMap<Arc<TopicKey>, Arc<Topic>>>,
     pub(super) resting: Mutex<Resting>,
     pub(super) settings: RwLock<Book>,
     /// Callback: does any subscription request gap messages?

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use super::{Outcome, Routed, TURN_MESSAGES};
+use crate::base::fast_hash::FastHashMap;
 use crate::base::message::Message;
-use crate::base::quick_hash::QuickMap;
 use crate::line::canary::Judged;
 use crate::plugin::{Answered, Fault, Instance, Verdict, World};
 
@@ -45,7 +45,7 @@ impl<'a> Batches<'a> {
     }
 
     fn add(&mut self, routed: &'a [Routed], to_canary: bool, instance: impl Fn(&'a Routed) -> Option<&'a Instance>) {
-        let mut open: QuickMap<&Instance, usize> = QuickMap::default();
+        let mut open: FastHashMap<&Instance, usize> = FastHashMap::default();
         let Self { calls, questions: Questions(questions) } = self;
         for (at, routed) in routed.iter().enumerate() {
             let (Outcome::Passed, Some(instance)) = (routed.outcome, instance(routed)) else { continue };
@@ -77,7 +77,7 @@ impl Questions<'_> {
         routed: &[Routed],
         answered: Vec<Answered<T>>,
     ) -> Vec<(usize, Result<T, Fault>)> {
-        let (mut in_force, mut of_canaries) = (Vec::new(), QuickMap::default());
+        let (mut in_force, mut of_canaries) = (Vec::new(), FastHashMap::default());
         for (Question { about, to_canary }, Answered { answers, processor_time }) in self.0.into_iter().zip(answered) {
             // Divide a call's CPU time evenly among its messages.
             let time = processor_time / u32::try_from(about.len().max(1)).unwrap_or(u32::MAX);

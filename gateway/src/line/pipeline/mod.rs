@@ -31,10 +31,10 @@ use super::consumer::{self, Slot};
 use super::routes_in_force::{Route, Routes};
 use super::subscription_extension::OnFault;
 use super::writer::{Answer, Change, Refused, Writer};
+use crate::base::fast_hash::FastHashMap;
 use crate::base::fault_points;
-use crate::base::frame::{HEADER_BYTES, stored_form};
 use crate::base::message::{Message, Tenant};
-use crate::base::quick_hash::QuickMap;
+use crate::base::notification_frame::{MAX_DELIVERY_HEADER_BYTES, encode_message};
 use crate::base::supervisor::supervised;
 use crate::base::telemetry::{messages_dropped, requests_refused};
 use crate::plugin::{Fault, KnownVerdicts, Plugins, World};
@@ -98,7 +98,7 @@ struct Inner {
     plugins: Plugins,
     writer: Writer,
     limits: PipelineLimits,
-    queues: Mutex<QuickMap<Tenant, Arc<Queue>>>,
+    queues: Mutex<FastHashMap<Tenant, Arc<Queue>>>,
     turns: TaskTracker,
     releases_end: CancellationToken,
 }
@@ -525,7 +525,7 @@ impl Inner {
         };
         let body = match last {
             Some((same, of, form)) if Arc::ptr_eq(same, message) && of == kind => form.clone(),
-            _ => last.insert((message.clone(), kind.clone(), stored_form(message, kind, &message.body))).2.clone(),
+            _ => last.insert((message.clone(), kind.clone(), encode_message(message, kind, &message.body))).2.clone(),
         };
         let topic = routed.route.topic.clone();
         self.check_frame(&topic, &body)?;
@@ -533,7 +533,7 @@ impl Inner {
     }
 
     fn check_frame(&self, topic: &TopicKey, body: &Bytes) -> Result<(), Refused> {
-        let bytes = body.len() + HEADER_BYTES;
+        let bytes = body.len() + MAX_DELIVERY_HEADER_BYTES;
         let limit = self.limits.frame_bytes;
         if bytes > limit {
             return Err(Refused::FrameTooLarge { topic: topic.name.to_string(), bytes, limit });

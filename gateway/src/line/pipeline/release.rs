@@ -15,8 +15,8 @@ use tokio::sync::mpsc;
 
 use super::{Inner, Outcome, Pipeline, Routed, TURN_BYTES, TURN_MESSAGES};
 use crate::base::fault_points;
-use crate::base::frame::stored_form;
 use crate::base::message::Tenant;
+use crate::base::notification_frame::encode_message;
 use crate::base::telemetry::messages_dropped;
 use crate::line::backlog::{Release, Topic, TopicKey};
 use crate::line::consumer::{self, Slot};
@@ -164,7 +164,7 @@ impl Inner {
         for Routed { request, original, message, kind, outcome, .. } in routed {
             let slot = consumer::slot(&original.source);
             // The frame size is not checked: a message accepted before the limit was lowered is still delivered.
-            let body = (outcome == Outcome::Passed).then(|| stored_form(&message, &kind, &message.body));
+            let body = (outcome == Outcome::Passed).then(|| encode_message(&message, &kind, &message.body));
             if outcome == Outcome::Held {
                 // Later messages in this queue stay held, and are evaluated again after this one.
                 stuck.insert(slot);

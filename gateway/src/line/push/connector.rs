@@ -10,8 +10,10 @@ use tokio_rustls::TlsConnector;
 
 use super::endpoint::Endpoint;
 use super::lane::{Failure, FailureKind};
-use crate::base::json::Invalid;
-use crate::base::outgoing_connections::{Networks, Peer, Reach, Stream, Unreachable, is_caused_by, root_cause};
+use crate::base::json::InvalidInput;
+use crate::base::outgoing_connections::{
+    AddressPolicy, ForbiddenAddress, Networks, OutgoingStream, RemoteHost, is_caused_by, root_cause,
+};
 use crate::base::{config, tls};
 
 /// Opens connections according to the `push` settings. Cheap to clone.
@@ -19,8 +21,8 @@ use crate::base::{config, tls};
 pub(super) struct Connector(Arc<Ways>);
 
 struct Ways {
-    plain: Reach,
-    secure: Reach,
+    plain: AddressPolicy,
+    secure: AddressPolicy,
     /// Created on first use, because loading the system's CA certificates takes time and memory.
     trust: OnceLock<Result<TlsConnector, String>>,
 }
@@ -28,11 +30,15 @@ struct Ways {
 impl Connector {
     /// # Errors
     /// Fails if `push.ca` cannot be loaded.
-    pub(super) fn new(settings: &config::Push) -> anyhow::Result<Self> {
+    pub(super) fn new(settings: &config::PushConfig) -> anyhow::Result<Self> {
         let networks = settings.allowed_networks.as_deref().and_then(Networks::parse).unwrap_or_default();
         let ways = Ways {
-            plain: if settings.allow_plain { Reach::Public(networks.clone()) } else { Reach::Within(networks.clone()) },
-            secure: Reach::Public(networks),
+            plain: if settings.allow_plain {
+                AddressPolicy::Public(networks.clone())
+            } else {
+                AddressPolicy::Within(networks.clone())
+            },
+            secure: AddressPolicy::Public(networks),
             trust: OnceLock::new(),
         };
         if let Some(ca) = &settings.ca {
@@ -45,7 +51,7 @@ impl Connector {
     ///
     /// # Errors
     /// The error names the setting that would allow the endpoint.
-    pub(super) fn check(&self, endpoint: &Endpoint) -> Result<(), Invalid> {
+    pub(super) fn check(&self, endpoint: &Endpoint) -> Result<(), InvalidInput> {
         let reach = self.reach(endpoint);
         let reason = match endpoint.host.parse() {
             Ok(address) => reach.check(address).err().map(|error| self.forbidden(&error, endpoint)),
@@ -57,11 +63,11 @@ impl Connector {
                 )
             }),
         };
-        reason.map_or(Ok(()), |reason| Err(Invalid::new("uri", reason)))
+        reason.map_or(Ok(()), |reason| Err(InvalidInput::new("uri", reason)))
     }
 
     /// Connects to an endpoint, if its current address is allowed.
-    pub(super) async fn connect(&self, endpoint: &Endpoint) -> io::Result<Box<dyn Stream>> {
+    pub(super) async fn connect(&self, endpoint: &Endpoint) -> io::Result<Box<dyn OutgoingStream>> {
         let tls = if endpoint.is_secure() {
             let make = || tls::connector("push.ca", None).map_err(|error| format!("{error:#}"));
             let connector = self.0.trust.get_or_init(make).clone().map_err(io::Error::other)?;
@@ -70,28 +76,28 @@ impl Connector {
         } else {
             None
         };
-        let peer = Peer { host: endpoint.host.clone(), port: endpoint.port, tls };
+        let peer = RemoteHost { host: endpoint.host.clone(), port: endpoint.port, tls };
         peer.connect(self.reach(endpoint)).await
     }
 
     /// Classifies a failed or broken connection.
     pub(super) fn broken(&self, error: &(dyn Error + 'static), endpoint: &Endpoint) -> Failure {
         let cause = root_cause(error);
-        if is_caused_by::<Unreachable>(error) {
+        if is_caused_by::<ForbiddenAddress>(error) {
             Failure::new(FailureKind::Forbidden, self.forbidden(&cause, endpoint))
         } else {
             Failure::new(FailureKind::Unreachable, cause)
         }
     }
 
-    fn reach(&self, endpoint: &Endpoint) -> &Reach {
+    fn reach(&self, endpoint: &Endpoint) -> &AddressPolicy {
         if endpoint.is_secure() { &self.0.secure } else { &self.0.plain }
     }
 
     /// Adds the setting that would allow the address to the error text.
     fn forbidden(&self, error: &impl fmt::Display, endpoint: &Endpoint) -> String {
         let plain = match self.reach(endpoint) {
-            Reach::Within(_) => format!(" over plain {}", endpoint.scheme),
+            AddressPolicy::Within(_) => format!(" over plain {}", endpoint.scheme),
             _ => String::new(),
         };
         format!("{error}{plain}; it is not in push.allowed_networks")
@@ -109,43 +115,46 @@ fn without_alpn(connector: &TlsConnector) -> TlsConnector {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
-    use crate::base::json::Limits;
+    use crate::base::json::JsonLimits;
     use crate::line::push::target::Target;
 
     #[test]
     fn what_is_out_of_reach_is_refused_with_the_key() {
-        let check = |settings: config::Push, uri: &str| {
-            let target = Target::parse(&format!(r#"{{"uri":"{uri}"}}"#), &Limits::default()).unwrap();
+        let check = |settings: config::PushConfig, uri: &str| {
+            let target = Target::parse(&format!(r#"{{"uri":"{uri}"}}"#), &JsonLimits::default()).unwrap();
             Connector::new(&settings).unwrap().check(&target.endpoint()).err().map(|error| error.to_string())
         };
-        let networks = |list: &str| config::Push { allowed_networks: Some(list.to_owned()), ..config::Push::default() };
-        let plain = config::Push { allow_plain: true, ..config::Push::default() };
+        let networks = |list: &str| config::PushConfig {
+            allowed_networks: Some(list.to_owned()),
+            ..config::PushConfig::default()
+        };
+        let plain = config::PushConfig { allow_plain: true, ..config::PushConfig::default() };
         for (settings, uri) in [
-            (config::Push::default(), "https://a.example"),
-            (config::Push::default(), "https://1.1.1.1"),
-            (config::Push::default(), "https://localhost"),
+            (config::PushConfig::default(), "https://a.example"),
+            (config::PushConfig::default(), "https://1.1.1.1"),
+            (config::PushConfig::default(), "https://localhost"),
             (plain.clone(), "http://1.1.1.1"),
             (networks("127.0.0.0/8"), "http://127.0.0.1:1"),
             (networks("127.0.0.0/8"), "http://a.example"),
             (networks("fd00::/8"), "https://[fd00::1]"),
             (networks("127.0.0.1"), "mqtt://127.0.0.1/t"),
             (plain.clone(), "mqtt://a.example/t"),
-            (config::Push::default(), "mqtts://a.example/t"),
+            (config::PushConfig::default(), "mqtts://a.example/t"),
         ] {
             assert_eq!(check(settings, uri), None, "{uri}");
         }
         for (settings, uri, key) in [
-            (config::Push::default(), "https://127.0.0.1", "push.allowed_networks"),
-            (config::Push::default(), "https://[::ffff:10.0.0.1]", "10.0.0.1 may not be reached"),
-            (config::Push::default(), "http://a.example", "push.allow_plain"),
+            (config::PushConfig::default(), "https://127.0.0.1", "push.allowed_networks"),
+            (config::PushConfig::default(), "https://[::ffff:10.0.0.1]", "10.0.0.1 may not be reached"),
+            (config::PushConfig::default(), "http://a.example", "push.allow_plain"),
             (
-                config::Push::default(),
+                config::PushConfig::default(),
                 "mqtt://127.0.0.1/t",
                 "127.0.0.1 may not be reached over plain mqtt; it is not in",
             ),
             (plain, "http://10.0.0.1", "push.allowed_networks"),
-            (config::Push::default(), "mqtt://a.example/t", "plain mqtt is for push.allowed_networks only"),
-            (config::Push::default(), "mqtts://u:p@[::1]:1/t", "push.allowed_networks"),
+            (config::PushConfig::default(), "mqtt://a.example/t", "plain mqtt is for push.allowed_networks only"),
+            (config::PushConfig::default(), "mqtts://u:p@[::1]:1/t", "push.allowed_networks"),
             (networks("10.0.0.0/8"), "http://1.1.1.1", "push.allowed_networks"),
             (networks("10.0.0.0/8"), "https://192.168.0.1", "push.allowed_networks"),
         ] {

@@ -27,7 +27,7 @@ use super::endpoint::Endpoint;
 use super::lane::{Failure, FailureKind, Lane, Parcel};
 use crate::base::clock::Clock;
 use crate::base::config;
-use crate::base::outgoing_connections::Stream;
+use crate::base::outgoing_connections::OutgoingStream;
 
 const HEAD_BYTES: usize = 64 << 10;
 /// A response body is drained, within these limits, so that its connection can be reused.
@@ -67,7 +67,7 @@ struct Posts {
 
 impl Client {
     /// Creates a client from the `push` settings.
-    pub(super) fn new(settings: &config::Push, connector: Connector, clock: Clock) -> Self {
+    pub(super) fn new(settings: &config::PushConfig, connector: Connector, clock: Clock) -> Self {
         let client = legacy::Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(POOL_IDLE)
@@ -222,7 +222,7 @@ fn retry_after(value: &str, now_ms: i64) -> Option<Duration> {
 struct Connections(Connector);
 
 impl Service<Uri> for Connections {
-    type Response = TokioIo<Box<dyn Stream>>;
+    type Response = TokioIo<Box<dyn OutgoingStream>>;
     type Error = io::Error;
     type Future = Pin<Box<dyn Future<Output = io::Result<Self::Response>> + Send>>;
 

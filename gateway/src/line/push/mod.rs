@@ -36,7 +36,7 @@ use super::consumer::Kind;
 use super::writer::{AttachError, Refused, Writer};
 use crate::base::clock::Clock;
 use crate::base::config::Config;
-use crate::base::json::{Invalid, Limits};
+use crate::base::json::{InvalidInput, JsonLimits};
 use crate::base::message::Tenant;
 use crate::base::supervisor::supervised;
 use crate::store::{Statement, Value};
@@ -64,7 +64,7 @@ pub struct Push {
 pub enum CreateError {
     /// The target is invalid or not allowed.
     #[error(transparent)]
-    Target(#[from] Invalid),
+    Target(#[from] InvalidInput),
     /// `limits.push_consumers` is reached.
     #[error("there are {0} push consumers, and no more are allowed (limits.push_consumers)")]
     TooMany(usize),
@@ -138,7 +138,7 @@ impl Pushes {
             let cannot = |error: String| {
                 tracing::error!(error, consumer, topic = topic.name, "cannot resume a push consumer");
             };
-            let target = match Target::parse(row.try_get(6)?, &Limits::default()) {
+            let target = match Target::parse(row.try_get(6)?, &JsonLimits::default()) {
                 Ok(target) => target,
                 Err(error) => {
                     cannot(error.to_string());
@@ -174,7 +174,7 @@ impl Pushes {
         }
         match &target.address {
             Address::Stream(address) if !self.0.streams.has(&address.stream) => {
-                return Err(Invalid::new("push.uri", format!("there is no stream '{}'", address.stream)).into());
+                return Err(InvalidInput::new("push.uri", format!("there is no stream '{}'", address.stream)).into());
             }
             Address::Stream(_) => {}
             _ => self.0.connector.check(&target.endpoint()).map_err(|error| error.within("push"))?,
@@ -265,7 +265,7 @@ impl Pushes {
     ///
     /// # Errors
     /// The error names the setting that would allow the endpoint.
-    pub(crate) fn check(&self, endpoint: &Endpoint) -> Result<(), Invalid> {
+    pub(crate) fn check(&self, endpoint: &Endpoint) -> Result<(), InvalidInput> {
         self.0.connector.check(endpoint)
     }
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
 use super::lane::{Failure, Notifier, Parcel, Terms};
-use crate::base::frame::Notification;
+use crate::base::notification_frame::ParsedNotification;
 use crate::line::backlog::{TopicKey, message_id};
 
 /// Adds headers with the message id, description, action, subscription and subscriber.
@@ -24,7 +24,7 @@ impl Notifier for TopicNotifier {
     }
 
     fn parcel<'a>(&'a self, id: u64, stored: &'a Bytes) -> BoxFuture<'a, Result<Option<Parcel>, Failure>> {
-        let Notification { description, action, body, media_type } = Notification::of(stored);
+        let ParsedNotification { description, action, body, media_type } = ParsedNotification::parse(stored);
         let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
         let headers = vec![
             ("Tidegate-Message-Id".into(), message_id(id).to_string()),

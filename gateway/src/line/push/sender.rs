@@ -17,8 +17,8 @@ use tokio_util::sync::CancellationToken;
 use super::endpoint::Endpoint;
 use super::lane::{Failure, Notifier, Terms};
 use crate::base::clock::Clock;
-use crate::base::random::chance;
-use crate::base::telemetry::{Throttle, push_requests};
+use crate::base::random::random_fraction;
+use crate::base::telemetry::{LogThrottle, push_requests};
 use crate::line::backlog::{Attached, Bodies, TopicKey};
 use crate::line::writer::Writer;
 
@@ -31,7 +31,7 @@ const WAY_BYTES: usize = 128 << 10;
 /// Rate limit for log lines about endpoints that start failing or recover.
 const LINES: u32 = 20;
 
-static FAILING: LazyLock<Throttle> = LazyLock::new(|| Throttle::new(LINES));
+static FAILING: LazyLock<LogThrottle> = LazyLock::new(|| LogThrottle::new(LINES));
 
 /// The delivery status of a push consumer, shared with the API.
 #[derive(Debug, Default)]
@@ -261,12 +261,12 @@ impl Pushing<'_> {
                 tracing::warn!(%tenant, topic = name, non_persistent, consumer, %endpoint, reason, suppressed, "push delivery is failing");
             });
         }
-        failure.pause(trouble.attempts, self.longest_pause, chance())
+        failure.pause(trouble.attempts, self.longest_pause, random_fraction())
     }
 
     /// Calls `log` with the topic, consumer, endpoint and number of suppressed lines, unless the rate limit is reached.
     fn tell(&self, terms: &Terms, line: impl FnOnce(&TopicKey, &str, &Endpoint, u64)) {
-        if let Some(suppressed) = FAILING.pass(Instant::now()) {
+        if let Some(suppressed) = FAILING.try_pass(Instant::now()) {
             line(self.attached.topic().key(), self.attached.consumer(), &terms.endpoint, suppressed);
         }
     }

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 
 use super::lane::{Failure, FailureKind, Lane, Parcel};
 use super::mqtt::message::message;
-use crate::base::json::Invalid;
+use crate::base::json::InvalidInput;
 use crate::base::message::Tenant;
 
 const SCHEME: &str = "stream:";
@@ -81,25 +81,25 @@ impl Address {
 
     /// # Errors
     /// The error says what is wrong with the URI.
-    pub(super) fn parse(uri: &str, qos: u8, retained: bool) -> Result<Self, Invalid> {
+    pub(super) fn parse(uri: &str, qos: u8, retained: bool) -> Result<Self, InvalidInput> {
         let rest = uri.strip_prefix(SCHEME).unwrap_or(uri);
         let Some((stream, topic)) =
             rest.split_once('/').filter(|(stream, topic)| !stream.is_empty() && !topic.is_empty())
         else {
-            return Err(Invalid::new(
+            return Err(InvalidInput::new(
                 "uri",
                 "must name a stream and a topic in it, as in stream:weather/{source}/{api}",
             ));
         };
         let fixed = PLACEHOLDERS.iter().fold(topic.to_owned(), |topic, placeholder| topic.replace(placeholder, ""));
         if fixed.contains(['{', '}']) {
-            return Err(Invalid::new("uri", "can have the placeholders {source} and {api} only"));
+            return Err(InvalidInput::new("uri", "can have the placeholders {source} and {api} only"));
         }
         if fixed.contains(['+', '#', '\0']) {
-            return Err(Invalid::new("uri", "must have a topic without the wildcards + and #"));
+            return Err(InvalidInput::new("uri", "must have a topic without the wildcards + and #"));
         }
         if qos > 1 {
-            return Err(Invalid::new("qos", "must be 0 or 1 for a stream"));
+            return Err(InvalidInput::new("qos", "must be 0 or 1 for a stream"));
         }
         Ok(Self { stream: stream.into(), topic: topic.into(), qos, retained })
     }

@@ -9,7 +9,7 @@ use super::endpoint::Endpoint;
 use super::mqtt::address::{self, Version};
 use super::stream;
 use crate::base::json;
-use crate::base::json::{Invalid, Limits, Members};
+use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
 
 const URI_BYTES: usize = 2048;
 /// Limits on a consumer's own headers: their number, and the total size of names and values.
@@ -55,13 +55,13 @@ impl Target {
     ///
     /// # Errors
     /// The error names the invalid field.
-    pub fn parse(object: &str, limits: &Limits) -> Result<Self, Invalid> {
-        let members = Members::of(object, limits)?;
+    pub fn parse(object: &str, limits: &JsonLimits) -> Result<Self, InvalidInput> {
+        let members = JsonFields::from_validated(object, limits)?;
         let is_known = |name: &str| ["uri", "headers", OF_STREAMS].contains(&name) || OF_MQTT.contains(&name);
         if let Some(unknown) = members.iter().find(|member| !is_known(&member.name)) {
-            return Err(Invalid::new(&unknown.name, "is not a known field of a push target"));
+            return Err(InvalidInput::new(&unknown.name, "is not a known field of a push target"));
         }
-        let uri = members.get("uri").ok_or_else(|| Invalid::new("uri", "is missing"))?;
+        let uri = members.get("uri").ok_or_else(|| InvalidInput::new("uri", "is missing"))?;
         let uri = json::string(uri, "uri")?;
         if uri.len() > URI_BYTES {
             return Err(too_long());
@@ -71,11 +71,11 @@ impl Target {
             .map_or(Ok(Vec::new()), |raw| parse_headers(raw, limits).map_err(|error| error.within("headers")))?;
         let is_stream = stream::Address::is_meant(&uri);
         if !is_stream && members.get(OF_STREAMS).is_some() {
-            return Err(Invalid::new(OF_STREAMS, "is for streams of this gateway only, with stream:"));
+            return Err(InvalidInput::new(OF_STREAMS, "is for streams of this gateway only, with stream:"));
         }
         let address = if is_stream {
             if members.get("mqttVersion").is_some() {
-                return Err(Invalid::new("mqttVersion", "is for endpoints with mqtt:// or mqtts:// only"));
+                return Err(InvalidInput::new("mqttVersion", "is for endpoints with mqtt:// or mqtts:// only"));
             }
             let qos = members.get("qos").map_or(Ok(1), parse_qos)?;
             let retained = members.get(OF_STREAMS).map_or(Ok(false), |raw| json::boolean(raw, OF_STREAMS))?;
@@ -88,7 +88,7 @@ impl Target {
             let address = Address::Http(parse_uri(&uri)?);
             headers.iter_mut().for_each(|(name, _)| name.make_ascii_lowercase());
             if let Some(name) = OF_MQTT.into_iter().find(|name| members.get(name).is_some()) {
-                return Err(Invalid::new(name, "is for endpoints with mqtt:// or mqtts:// only"));
+                return Err(InvalidInput::new(name, "is for endpoints with mqtt:// or mqtts:// only"));
             }
             address
         };
@@ -142,22 +142,22 @@ impl Target {
     }
 }
 
-fn parse_version(raw: &str) -> Result<Version, Invalid> {
+fn parse_version(raw: &str) -> Result<Version, InvalidInput> {
     let name = json::string(raw, "mqttVersion")?;
     let known = Version::ALL.into_iter().find(|(known, _)| *known == name);
-    known.map(|(_, version)| version).ok_or_else(|| Invalid::new("mqttVersion", "must be mqtt3.1.1 or mqtt5.0"))
+    known.map(|(_, version)| version).ok_or_else(|| InvalidInput::new("mqttVersion", "must be mqtt3.1.1 or mqtt5.0"))
 }
 
-fn parse_qos(raw: &str) -> Result<u8, Invalid> {
-    raw.parse().ok().filter(|qos| *qos <= 2).ok_or_else(|| Invalid::new("qos", "must be 0, 1 or 2"))
+fn parse_qos(raw: &str) -> Result<u8, InvalidInput> {
+    raw.parse().ok().filter(|qos| *qos <= 2).ok_or_else(|| InvalidInput::new("qos", "must be 0, 1 or 2"))
 }
 
-fn too_long() -> Invalid {
-    Invalid::new("uri", format!("must have at most {URI_BYTES} bytes"))
+fn too_long() -> InvalidInput {
+    InvalidInput::new("uri", format!("must have at most {URI_BYTES} bytes"))
 }
 
-pub(crate) fn parse_uri(text: &str) -> Result<Uri, Invalid> {
-    let refused = |reason: &str| Err(Invalid::new("uri", reason));
+pub(crate) fn parse_uri(text: &str) -> Result<Uri, InvalidInput> {
+    let refused = |reason: &str| Err(InvalidInput::new("uri", reason));
     let Ok(uri) = text.parse::<Uri>() else { return refused("is not a URI") };
     // Check the stored form, which gains a `/` if the path is empty.
     if uri.to_string().len() > URI_BYTES {
@@ -183,11 +183,11 @@ pub(crate) fn parse_uri(text: &str) -> Result<Uri, Invalid> {
 }
 
 /// Header names keep their case, because over MQTT they become JSON field names.
-fn parse_headers(object: &str, limits: &Limits) -> Result<Vec<(Box<str>, HeaderValue)>, Invalid> {
+fn parse_headers(object: &str, limits: &JsonLimits) -> Result<Vec<(Box<str>, HeaderValue)>, InvalidInput> {
     let mut headers: Vec<(Box<str>, HeaderValue)> = Vec::new();
     let mut bytes = 0;
-    for member in &Members::of(object, limits)? {
-        let refused = |reason: &str| Err(Invalid::new(&member.name, reason));
+    for member in &JsonFields::from_validated(object, limits)? {
+        let refused = |reason: &str| Err(InvalidInput::new(&member.name, reason));
         let Ok(name) = HeaderName::from_bytes(member.name.as_bytes()) else {
             return refused("is not a valid header name");
         };
@@ -206,7 +206,7 @@ fn parse_headers(object: &str, limits: &Limits) -> Result<Vec<(Box<str>, HeaderV
         }
         headers.push(((*member.name).into(), value));
         if headers.len() > HEADERS || bytes > HEADER_BYTES {
-            return Err(Invalid::new("", format!("must be at most {HEADERS} headers of {HEADER_BYTES} bytes")));
+            return Err(InvalidInput::new("", format!("must be at most {HEADERS} headers of {HEADER_BYTES} bytes")));
         }
     }
     Ok(headers)
@@ -218,7 +218,7 @@ mod tests {
     use super::*;
 
     fn parse(object: &str) -> Result<Target, String> {
-        Target::parse(object, &Limits::default()).map_err(|error| error.to_string())
+        Target::parse(object, &JsonLimits::default()).map_err(|error| error.to_string())
     }
 
     #[test]

@@ -31,7 +31,7 @@ impl Gateway {
 
     pub(super) async fn open_at(dir: &Path, clock: Clock) -> Self {
         let Store { writer: mut writing, readers, .. } =
-            Store::open(dir, &crate::base::config::Store::default()).await.unwrap();
+            Store::open(dir, &crate::base::config::StoreConfig::default()).await.unwrap();
         let limits = BacklogLimits { quota_bytes: QUOTA, ttl_seconds: TTL, tail_bytes: 1 << 20, volatile_bytes: 100 };
         let ledger = Ledger::load(&mut writing, readers.clone(), limits, clock.clone()).await.unwrap();
         let (topics, bodies) = (ledger.topics(), ledger.bodies());
@@ -480,7 +480,7 @@ async fn take(gateway: &Gateway, consumer: &Attached) -> (Vec<u64>, Vec<String>)
             let (head, body) = gap.split_once("\n\n").unwrap();
             let body: serde_json::Value = serde_json::from_str(body).unwrap();
             let (from, to) = (body["from"].as_str().unwrap(), body["to"].as_str().unwrap());
-            let seconds = |text| (crate::base::time::parse(text).unwrap() - NOW) / 1_000;
+            let seconds = |text| (crate::base::timestamps::parse(text).unwrap() - NOW) / 1_000;
             let [missed, reason] = ["missed", "reason"].map(|name| body[name].to_string());
             format!("{} {missed} {reason} {}-{}", head.replace('\n', " "), seconds(from), seconds(to))
         }

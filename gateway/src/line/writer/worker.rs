@@ -12,7 +12,7 @@ use super::delayed_acks::DelayedAcks;
 use super::health::Health;
 use super::{Acknowledgement, Answer, Command, ConsumerLimits};
 use crate::base::clock::Clock;
-use crate::base::telemetry::{commits_failed, count};
+use crate::base::telemetry::{commits_failed, counters};
 use crate::base::{fault_points, memory};
 use crate::line::backlog::{Attached, Connecting, FullTopics, Ledger, NoRoom, Rejected, Staged, Topic};
 use crate::store::{Effect, Statement, StoreError, Transaction, Writing};
@@ -554,7 +554,7 @@ impl Item {
 
 /// Records the metrics of a commit.
 pub(super) fn count_commit(transaction: &Transaction, commands: usize, time: Duration) {
-    let count = count();
+    let count = counters();
     count.commit_seconds.record(time);
     count.commit_commands.record(commands as f64);
     // A held message counts as appended when it is released.

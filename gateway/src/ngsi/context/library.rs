@@ -453,7 +453,7 @@ fn of<'a>(documents: &'a Documents, tenant: &Tenant) -> impl Iterator<Item = &'a
 
 /// Parses JSON in the text encodings that editors write.
 fn parse<T: serde::de::DeserializeOwned>(text: &[u8]) -> anyhow::Result<T> {
-    Ok(serde_json::from_str(&crate::base::text::decode(text.to_vec())?)?)
+    Ok(serde_json::from_str(&crate::base::text_encoding::decode(text.to_vec())?)?)
 }
 
 /// Returns the value of `@context` in a document.

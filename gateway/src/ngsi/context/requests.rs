@@ -8,10 +8,10 @@ use hyper::{StatusCode, Uri};
 use serde_json::{Value, json};
 
 use super::library::{Document, Kind, PATH, Source, check_terms, check_url};
-use crate::base::json::Members;
+use crate::base::json::JsonFields;
 use crate::base::message::Tenant;
 use crate::base::random::random;
-use crate::base::time;
+use crate::base::timestamps;
 use crate::http::reply::plain;
 use crate::http::request::{Names, json_limits};
 use crate::ngsi::entities::parameters::Parameters;
@@ -32,7 +32,7 @@ pub(crate) async fn create(
     let (parts, body) = request.into_parts();
     let urls = original_urls(&parts.uri)?;
     let (text, _) = read(&app, &parts.headers, body).await?;
-    let members = Members::parse(&text, &json_limits(&app.config))?;
+    let members = JsonFields::parse(&text, &json_limits(&app.config))?;
     let context =
         members.get("@context").ok_or_else(|| Error::new(ErrorKind::InvalidRequest, "@context: is missing"))?;
     let context: Value = serde_json::from_str(context).map_err(|error| Error::bad(error.to_string()))?;
@@ -170,9 +170,9 @@ fn describe(asker: &Asker, document: &Document) -> Value {
         "URL": url(asker, document),
         "localId": document.id,
         "kind": document.kind.name(),
-        "createdAt": time::text(document.created_ms),
+        "createdAt": timestamps::format_ms(document.created_ms),
         // The name of `createdAt` in earlier versions of the standard.
-        "timestamp": time::text(document.created_ms),
+        "timestamp": timestamps::format_ms(document.created_ms),
     });
     if document.source != Source::Stored {
         described["extraInfo"] = json!({"source": document.source.name()});
@@ -180,7 +180,7 @@ fn describe(asker: &Asker, document: &Document) -> Value {
     if let Some((last_ms, hits)) = document.usage() {
         described["numberOfHits"] = hits.into();
         if let Some(last_ms) = last_ms {
-            described["lastUsage"] = time::text(last_ms).into();
+            described["lastUsage"] = timestamps::format_ms(last_ms).into();
         }
     }
     described

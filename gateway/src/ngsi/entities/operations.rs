@@ -13,7 +13,7 @@ use super::representation::Representation;
 use super::requests::{existing_attributes, respond};
 use super::selection::Selection;
 use super::{Changed, Stored, store};
-use crate::base::json::{Invalid, Limits, Members, each_element, string};
+use crate::base::json::{InvalidInput, JsonFields, JsonLimits, for_each_element, string};
 use crate::base::message::Tenant;
 use crate::http::reply::plain;
 use crate::http::request::{Names, json_limits};
@@ -131,9 +131,9 @@ async fn items(
 ) -> Result<Vec<Item>, Error> {
     let limits = json_limits(&app.config);
     let whole = [b"{\"\":", text, b"}"].concat();
-    let whole = Members::parse(&whole, &Limits { depth: limits.depth + 2, ..limits })?;
+    let whole = JsonFields::parse(&whole, &JsonLimits { depth: limits.depth + 2, ..limits })?;
     let mut elements = Vec::new();
-    each_element(whole.get("").unwrap_or_default(), |raw| {
+    for_each_element(whole.get("").unwrap_or_default(), |raw| {
         elements.push(raw);
         Ok(())
     })?;
@@ -142,7 +142,7 @@ async fn items(
     }
     let mut items = Vec::with_capacity(elements.len());
     for (at, raw) in elements.into_iter().enumerate() {
-        let place = |invalid: Invalid| Error::from(invalid.within(&format!("[{at}]")));
+        let place = |invalid: InvalidInput| Error::from(invalid.within(&format!("[{at}]")));
         if operation == Operation::Delete {
             match id(raw) {
                 Ok(id) => items.push(Item { id, new: None }),
@@ -150,7 +150,7 @@ async fn items(
             }
             continue;
         }
-        let members = Members::of(raw, &limits).map_err(place)?;
+        let members = JsonFields::from_validated(raw, &limits).map_err(place)?;
         let named = members.get("id").or_else(|| members.get("@id")).and_then(|raw| string(raw, "id").ok());
         let named = named.as_deref().unwrap_or_default();
         let context = match written(headers, members.get("@context"), is_linked_data) {

@@ -3,7 +3,7 @@
 use serde_json::{Map, Value};
 
 use super::parameters::UNSUPPORTED;
-use crate::base::json::Invalid;
+use crate::base::json::InvalidInput;
 
 const FIELDS: [&str; 14] = [
     "type",
@@ -27,14 +27,17 @@ pub(super) struct QueryBody(Map<String, Value>);
 impl QueryBody {
     /// # Errors
     /// If the body is not a JSON object or has an unknown field.
-    pub(super) fn parse(text: &[u8]) -> Result<Self, Invalid> {
-        let body = Self(serde_json::from_slice(text).map_err(|error| Invalid::unreadable("", error.to_string()))?);
+    pub(super) fn parse(text: &[u8]) -> Result<Self, InvalidInput> {
+        let body = Self(serde_json::from_slice(text).map_err(|error| InvalidInput::unreadable("", error.to_string()))?);
         if let Some(name) = body.0.keys().find(|name| !FIELDS.contains(&name.as_str())) {
             let is_standard = UNSUPPORTED.contains(&name.as_str());
-            return Err(Invalid::new(name, if is_standard { "is not supported" } else { "is not a field of a query" }));
+            return Err(InvalidInput::new(
+                name,
+                if is_standard { "is not supported" } else { "is not a field of a query" },
+            ));
         }
         if body.text("type")?.is_some_and(|name| name != "Query") {
-            return Err(Invalid::new("type", "must be Query; entity types belong in entities"));
+            return Err(InvalidInput::new("type", "must be Query; entity types belong in entities"));
         }
         Ok(body)
     }
@@ -44,15 +47,15 @@ impl QueryBody {
         self.0.get(name).filter(|value| !value.is_null())
     }
 
-    pub(super) fn text(&self, name: &str) -> Result<Option<&str>, Invalid> {
-        let refused = || Invalid::new(name, "must be a string that is not empty");
+    pub(super) fn text(&self, name: &str) -> Result<Option<&str>, InvalidInput> {
+        let refused = || InvalidInput::new(name, "must be a string that is not empty");
         self.get(name).map(|value| value.as_str().filter(|text| !text.is_empty()).ok_or_else(refused)).transpose()
     }
 
-    pub(super) fn list(&self, name: &str) -> Result<Option<Vec<&str>>, Invalid> {
+    pub(super) fn list(&self, name: &str) -> Result<Option<Vec<&str>>, InvalidInput> {
         let Some(value) = self.get(name) else { return Ok(None) };
         let list = value.as_array().filter(|list| !list.is_empty());
         let list = list.and_then(|list| list.iter().map(Value::as_str).collect());
-        list.map(Some).ok_or_else(|| Invalid::new(name, "must be an array of at least one string"))
+        list.map(Some).ok_or_else(|| InvalidInput::new(name, "must be an array of at least one string"))
     }
 }

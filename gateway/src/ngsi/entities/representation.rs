@@ -10,7 +10,7 @@ use super::Stored;
 use super::parameters::Parameters;
 use super::query_body::QueryBody;
 use super::selection::attributes;
-use crate::base::json::Invalid;
+use crate::base::json::InvalidInput;
 use crate::ngsi::context::Context;
 use crate::ngsi::entity::Entity;
 use crate::ngsi::entity::geojson::feature;
@@ -143,11 +143,11 @@ pub(super) fn format(parameters: &Parameters<'_>) -> Result<Format, Error> {
 fn from_url_or_body<T: PartialEq>(
     name: &str,
     in_url: Option<T>,
-    in_body: Option<Result<Option<T>, Invalid>>,
-) -> Result<Option<T>, Invalid> {
+    in_body: Option<Result<Option<T>, InvalidInput>>,
+) -> Result<Option<T>, InvalidInput> {
     match (in_url, in_body.transpose()?.flatten()) {
         (Some(in_url), Some(in_body)) if in_url != in_body => {
-            Err(Invalid::new(name, "differs between the URL and the body; leave one out"))
+            Err(InvalidInput::new(name, "differs between the URL and the body; leave one out"))
         }
         (in_url, in_body) => Ok(in_url.or(in_body)),
     }

@@ -11,8 +11,8 @@ use super::parameters::Parameters;
 use super::representation::{Representation, format};
 use super::selection::Selection;
 use super::{Changed, Stored, listing, store};
-use crate::base::json::{Invalid, push_member};
-use crate::base::time;
+use crate::base::json::{InvalidInput, push_field};
+use crate::base::timestamps;
 use crate::http::problem::{Kind as Common, Problem};
 use crate::http::request::Names;
 use crate::ngsi::context::Context;
@@ -282,7 +282,7 @@ async fn attribute(
     let attribute = attribute_name(&document.context, &name)?;
     let mut raw = Vec::new();
     for member in document.members()?.iter().filter(|member| member.name != "@context") {
-        push_member(&member.name, member.raw, &mut raw);
+        push_field(&member.name, member.raw, &mut raw);
     }
     let raw = format!("{{{}}}", String::from_utf8_lossy(&raw));
     let nulls = if is_partial { Nulls::Attributes } else { Nulls::Refused };
@@ -383,7 +383,7 @@ fn fragment(document: &Document, nulls: Nulls) -> Result<Fragment, Error> {
 
 fn attribute_name(context: &Context, name: &str) -> Result<String, Error> {
     if name == SCOPE {
-        return Err(Invalid::new(SCOPE, "is not an attribute; change it through the entity").into());
+        return Err(InvalidInput::new(SCOPE, "is not an attribute; change it through the entity").into());
     }
     Ok(expanded(context, name, "attribute")?.into_owned())
 }
@@ -394,7 +394,7 @@ fn no_attribute(id: &str, name: &str) -> Error {
 
 /// Applies the parameters `observedAt` and `lang` of a merge to the attributes of the fragment.
 fn complete(entity: &Entity, new: &mut Fragment, parameters: &Parameters<'_>) -> Result<(), Error> {
-    if parameters.get("observedAt").is_some_and(|text| !text.ends_with('Z') || time::parse(text).is_err()) {
+    if parameters.get("observedAt").is_some_and(|text| !text.ends_with('Z') || timestamps::parse(text).is_err()) {
         return Err(Error::bad("observedAt: must be a time in UTC, such as 2026-01-31T12:00:00Z"));
     }
     for attribute in &mut new.attributes {

@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::parameters::Parameters;
 use super::query_body::QueryBody;
 use super::scan::{Candidates, Filter, Search};
-use crate::base::json::Invalid;
+use crate::base::json::InvalidInput;
 use crate::ngsi::context::Context;
 use crate::ngsi::entity::Entity;
 use crate::ngsi::entity::rendering::Members;
@@ -113,7 +113,7 @@ impl Selection {
     /// Validates and applies the options that have the same form in URL parameters and in a body.
     fn finish<'t>(
         mut self,
-        text: impl Fn(&str) -> Result<Option<&'t str>, Invalid>,
+        text: impl Fn(&str) -> Result<Option<&'t str>, InvalidInput>,
         context: &Context,
     ) -> Result<Self, Error> {
         if self.selectors.iter().map(|selector| selector.ids.len()).sum::<usize>() > MAX_IDS {
@@ -124,7 +124,7 @@ impl Selection {
         }
         // `csf` filters context sources. The gateway has none, so the filter is only validated.
         if let Some(filter) = text("csf")? {
-            ValueQuery::parse_encoded(filter, context).map_err(|error| Invalid::new("csf", error.reason))?;
+            ValueQuery::parse_encoded(filter, context).map_err(|error| InvalidInput::new("csf", error.reason))?;
         }
         let (expand_values, json_keys) = (text("expandValues")?, text("jsonKeys")?);
         if let Some(values) = &mut self.values {
@@ -181,20 +181,23 @@ pub(crate) fn candidates(selectors: &[Selector]) -> Candidates {
     Candidates::of_types(types.map(|types| types.concat()).as_deref())
 }
 
-pub(super) fn attributes(names: Option<Vec<&str>>, context: &Context) -> Result<Option<Vec<Box<str>>>, Invalid> {
+pub(super) fn attributes(names: Option<Vec<&str>>, context: &Context) -> Result<Option<Vec<Box<str>>>, InvalidInput> {
     let Some(names) = names else { return Ok(None) };
     if names.iter().all(|name| is_system_name(name)) {
-        return Err(Invalid::new("attrs", "must name an attribute; use pick for id and type, and sysAttrs for times"));
+        return Err(InvalidInput::new(
+            "attrs",
+            "must name an attribute; use pick for id and type, and sysAttrs for times",
+        ));
     }
     Members::names(names, context, "attrs").map(Some)
 }
 
-fn geo_query(parameters: &Parameters<'_>, context: &Context) -> Result<Option<GeoQuery>, Invalid> {
+fn geo_query(parameters: &Parameters<'_>, context: &Context) -> Result<Option<GeoQuery>, InvalidInput> {
     let Some(georel) = parameters.get("georel") else {
         let stray = ["geometry", "coordinates", "geoproperty"].into_iter().find(|name| parameters.get(name).is_some());
-        return stray.map_or(Ok(None), |name| Err(Invalid::new(name, "needs georel")));
+        return stray.map_or(Ok(None), |name| Err(InvalidInput::new(name, "needs georel")));
     };
-    let required = |name| parameters.get(name).ok_or_else(|| Invalid::new(name, "is required with georel"));
+    let required = |name| parameters.get(name).ok_or_else(|| InvalidInput::new(name, "is required with georel"));
     let coordinates = Value::String(required("coordinates")?.to_owned());
     let property = expanded(context, parameters.get("geoproperty").unwrap_or("location"), "geoproperty")?;
     GeoQuery::parse(georel, required("geometry")?, &coordinates, &property)?.strict().map(Some)

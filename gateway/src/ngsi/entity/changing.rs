@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::json::fields;
 use super::reading::{Fragment, NewAttribute, NewInstance};
 use super::{Attribute, Entity, Instance, Json, Kind, NULL};
-use crate::base::json::{Invalid, push_member, string};
+use crate::base::json::{InvalidInput, push_field, string};
 use crate::ngsi::names::is_uri;
 use crate::ngsi::query::geometry;
 
@@ -44,10 +44,10 @@ pub(crate) enum Change {
 ///
 /// # Errors
 /// If the id, the type or an attribute's value is missing.
-pub(crate) fn create(fragment: &Fragment, now_ms: i64) -> Result<Entity, Invalid> {
-    let id = fragment.id.clone().ok_or_else(|| Invalid::new("id", "is missing"))?;
+pub(crate) fn create(fragment: &Fragment, now_ms: i64) -> Result<Entity, InvalidInput> {
+    let id = fragment.id.clone().ok_or_else(|| InvalidInput::new("id", "is missing"))?;
     if fragment.types.is_empty() {
-        return Err(Invalid::new("type", "is missing"));
+        return Err(InvalidInput::new("type", "is missing"));
     }
     let attributes = fragment.attributes.iter().filter_map(|attribute| attribute.create(now_ms).transpose());
     Ok(Entity {
@@ -65,7 +65,7 @@ impl Entity {
     ///
     /// # Errors
     /// If a new attribute has no value.
-    pub(crate) fn add(&mut self, new: &Fragment, existing: Existing, now_ms: i64) -> Result<Outcome, Invalid> {
+    pub(crate) fn add(&mut self, new: &Fragment, existing: Existing, now_ms: i64) -> Result<Outcome, InvalidInput> {
         let mut outcome = Outcome::default();
         for attribute in &new.attributes {
             if put(&mut self.attributes, attribute, existing, now_ms)? {
@@ -94,7 +94,7 @@ impl Entity {
 
     /// Updates the given fields of one attribute instance and keeps the others. Returns false if there is no such
     /// instance.
-    pub(crate) fn change(&mut self, name: &str, new: &NewInstance, now_ms: i64) -> Result<bool, Invalid> {
+    pub(crate) fn change(&mut self, name: &str, new: &NewInstance, now_ms: i64) -> Result<bool, InvalidInput> {
         let Some(attribute) = self.attributes.iter_mut().find(|attribute| &*attribute.name == name) else {
             return Ok(false);
         };
@@ -109,7 +109,10 @@ impl Entity {
             if let Some(kind) =
                 new.kind.filter(|kind| *kind != old.kind && (new.is_typed || !fits_members(old.kind, *kind)))
             {
-                return Err(Invalid::new("type", format!("is {} and cannot become {}", old.kind.name(), kind.name())));
+                return Err(InvalidInput::new(
+                    "type",
+                    format!("is {} and cannot become {}", old.kind.name(), kind.name()),
+                ));
             }
             overlay(old, new, false, now_ms)?;
         }
@@ -130,7 +133,12 @@ impl Entity {
 }
 
 /// Inserts or updates an attribute. Returns false if an existing instance was kept instead of overwritten.
-fn put(attributes: &mut Vec<Attribute>, new: &NewAttribute, existing: Existing, now_ms: i64) -> Result<bool, Invalid> {
+fn put(
+    attributes: &mut Vec<Attribute>,
+    new: &NewAttribute,
+    existing: Existing,
+    now_ms: i64,
+) -> Result<bool, InvalidInput> {
     let Some(at) = attributes.iter().position(|attribute| attribute.name == new.name) else {
         attributes.extend(new.create(now_ms)?);
         return Ok(true);
@@ -156,7 +164,7 @@ fn put(attributes: &mut Vec<Attribute>, new: &NewAttribute, existing: Existing, 
 }
 
 /// Applies the fields of `new` to `old`. With `deep`, values and sub-attributes are merged recursively.
-fn overlay(old: &mut Instance, new: &NewInstance, deep: bool, now_ms: i64) -> Result<(), Invalid> {
+fn overlay(old: &mut Instance, new: &NewInstance, deep: bool, now_ms: i64) -> Result<(), InvalidInput> {
     let before = old.clone();
     if let Some(value) = &new.value {
         let kind = new.kind.filter(|kind| *kind != Kind::Property || !fits(old.kind, value)).unwrap_or(old.kind);
@@ -216,7 +224,7 @@ fn merge<'a>(old: &str, new: &'a str) -> Cow<'a, str> {
         }
     }
     let mut object = Vec::new();
-    merged.iter().for_each(|(name, value)| push_member(name, value, &mut object));
+    merged.iter().for_each(|(name, value)| push_field(name, value, &mut object));
     format!("{{{}}}", String::from_utf8_lossy(&object)).into()
 }
 
@@ -251,15 +259,15 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
-    use crate::base::json::{Limits, Members};
+    use crate::base::json::{JsonFields, JsonLimits};
     use crate::ngsi::context::Context;
     use crate::ngsi::entity::reading::{Nulls, Reader};
     use crate::ngsi::entity::rendering::{Format, View};
 
     fn fragment(attributes: &str, nulls: Nulls) -> Fragment {
-        let (context, limits) = (Context::default(), Limits::default());
+        let (context, limits) = (Context::default(), JsonLimits::default());
         let body = format!(r#"{{"id":"urn:a:1","type":"A"{attributes}}}"#);
-        let members = Members::parse(body.as_bytes(), &limits).unwrap();
+        let members = JsonFields::parse(body.as_bytes(), &limits).unwrap();
         Reader::new(&context, &limits, nulls).fragment(&members).unwrap()
     }
 

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use crate::base::json::{compare_numbers, each_element, each_member, one_line, string, write_string};
+use crate::base::json::{compare_numbers, for_each_element, for_each_field, string, write_one_line, write_string};
 
 /// The NGSI-LD null marker. It requests a deletion, or reports one in a notification.
 pub(crate) const NULL: &str = "urn:ngsi-ld:null";
@@ -21,7 +21,7 @@ impl Json {
     /// `raw` must be valid JSON, such as part of a body that was already parsed.
     pub(crate) fn new(raw: &str) -> Self {
         let mut line = Vec::with_capacity(raw.len());
-        one_line(raw, &mut line);
+        write_one_line(raw, &mut line);
         let line = String::from_utf8(line).expect("invariant: the input was UTF-8");
         Self(RawValue::from_string(line).expect("invariant: the input was valid JSON"))
     }
@@ -98,7 +98,7 @@ pub(crate) fn is_number(text: &str) -> bool {
 pub(crate) fn fields(text: &str) -> Vec<(Cow<'_, str>, &str)> {
     let mut all = Vec::new();
     if text.starts_with('{') {
-        let _ = each_member(text, |name, value| {
+        let _ = for_each_field(text, |name, value| {
             all.push((name, value));
             Ok(())
         });
@@ -115,7 +115,7 @@ pub(crate) fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
 pub(crate) fn elements(text: &str) -> Vec<&str> {
     let mut all = Vec::new();
     if text.starts_with('[') {
-        let _ = each_element(text, |element| {
+        let _ = for_each_element(text, |element| {
             all.push(element);
             Ok(())
         });

@@ -3,8 +3,8 @@
 use serde_json::Value;
 
 use super::{Attribute, Instance, Json, Kind, NULL};
-use crate::base::json::{Invalid, Limits, Members, each_element, is_null, string};
-use crate::base::time;
+use crate::base::json::{InvalidInput, JsonFields, JsonLimits, for_each_element, is_null, string};
+use crate::base::timestamps;
 use crate::ngsi::context::Context;
 use crate::ngsi::names::{is_name, is_uri};
 use crate::ngsi::query::geometry;
@@ -42,7 +42,7 @@ pub(crate) enum Nulls {
 pub(crate) struct Reader<'a> {
     /// Expands the names in the request.
     pub(crate) context: &'a Context,
-    pub(crate) limits: &'a Limits,
+    pub(crate) limits: &'a JsonLimits,
     pub(crate) nulls: Nulls,
     /// How many attributes enclose the one being parsed.
     depth: usize,
@@ -87,8 +87,8 @@ pub(crate) struct NewInstance {
 
 impl NewInstance {
     /// Builds a new stored instance.
-    pub(crate) fn create(&self, name: &str, now_ms: i64) -> Result<Instance, Invalid> {
-        let value = self.value.clone().ok_or_else(|| Invalid::new(name, "has no value"))?;
+    pub(crate) fn create(&self, name: &str, now_ms: i64) -> Result<Instance, InvalidInput> {
+        let value = self.value.clone().ok_or_else(|| InvalidInput::new(name, "has no value"))?;
         let attributes = self.attributes.iter().filter_map(|attribute| attribute.create(now_ms).transpose());
         Ok(Instance {
             kind: self.kind.unwrap_or_else(|| Self::kind_of(&value)),
@@ -113,7 +113,7 @@ impl NewInstance {
 
 impl NewAttribute {
     /// Builds a new stored attribute. Returns `None` if all its instances are deletions.
-    pub(crate) fn create(&self, now_ms: i64) -> Result<Option<Attribute>, Invalid> {
+    pub(crate) fn create(&self, now_ms: i64) -> Result<Option<Attribute>, InvalidInput> {
         let instances = self.instances.iter().filter(|instance| !instance.is_deleted);
         let instances: Vec<_> = instances.map(|one| one.create(&self.name, now_ms)).collect::<Result<_, _>>()?;
         Ok((!instances.is_empty()).then(|| Attribute { name: self.name.clone(), instances }))
@@ -121,7 +121,7 @@ impl NewAttribute {
 }
 
 impl<'a> Reader<'a> {
-    pub(crate) fn new(context: &'a Context, limits: &'a Limits, nulls: Nulls) -> Self {
+    pub(crate) fn new(context: &'a Context, limits: &'a JsonLimits, nulls: Nulls) -> Self {
         Self { context, limits, nulls, depth: 0 }
     }
 
@@ -129,7 +129,7 @@ impl<'a> Reader<'a> {
     ///
     /// # Errors
     /// Reports the first invalid field.
-    pub(crate) fn fragment(&self, members: &Members<'_>) -> Result<Fragment, Invalid> {
+    pub(crate) fn fragment(&self, members: &JsonFields<'_>) -> Result<Fragment, InvalidInput> {
         let mut fragment = Fragment::default();
         for member in members {
             match &*member.name {
@@ -137,15 +137,17 @@ impl<'a> Reader<'a> {
                 "id" | "@id" => fragment.id = Some(id(member.raw)?),
                 "type" | "@type" => fragment.types = self.types(member.raw)?,
                 "scope" => fragment.scopes = Some(self.scopes(member.raw)?),
-                "expiresAt" => return Err(Invalid::new("expiresAt", "is not supported: delete the entity instead")),
+                "expiresAt" => {
+                    return Err(InvalidInput::new("expiresAt", "is not supported: delete the entity instead"));
+                }
                 name if SET_HERE[..3].contains(&name) => {}
                 name if NO_ATTRIBUTES.contains(&name) => {
-                    return Err(Invalid::new(name, "cannot be the name of an attribute"));
+                    return Err(InvalidInput::new(name, "cannot be the name of an attribute"));
                 }
                 name => {
                     let attribute = self.attribute(name, member.raw)?;
                     if fragment.attributes.iter().any(|known| known.name == attribute.name) {
-                        return Err(Invalid::new(name, "occurs twice"));
+                        return Err(InvalidInput::new(name, "occurs twice"));
                     }
                     fragment.attributes.push(attribute);
                 }
@@ -155,23 +157,23 @@ impl<'a> Reader<'a> {
     }
 
     /// Parses an attribute. `name` is not yet expanded.
-    pub(crate) fn attribute(&self, name: &str, raw: &str) -> Result<NewAttribute, Invalid> {
+    pub(crate) fn attribute(&self, name: &str, raw: &str) -> Result<NewAttribute, InvalidInput> {
         if !is_name(name) {
-            return Err(Invalid::new(name, "must begin with a letter, and have letters, digits and _ only"));
+            return Err(InvalidInput::new(name, "must begin with a letter, and have letters, digits and _ only"));
         }
         if self.depth > WITHIN {
-            return Err(Invalid::new(name, format!("is nested in more than {WITHIN} attributes")));
+            return Err(InvalidInput::new(name, format!("is nested in more than {WITHIN} attributes")));
         }
-        let within = |invalid: Invalid| invalid.within(name);
+        let within = |invalid: InvalidInput| invalid.within(name);
         let mut instances = Vec::new();
         if self.is_list_of_instances(raw) {
-            each_element(raw, |raw| {
+            for_each_element(raw, |raw| {
                 instances.push(self.instance(name, raw, false)?);
                 Ok(())
             })
             .map_err(within)?;
         } else if let Some(values) = datasets(raw, self.limits) {
-            for member in &Members::of(values, self.limits).map_err(within)? {
+            for member in &JsonFields::from_validated(values, self.limits).map_err(within)? {
                 let dataset = (member.name != NONE).then(|| Box::from(&*member.name));
                 instances.push(NewInstance { dataset, ..self.instance(name, member.raw, false).map_err(within)? });
             }
@@ -189,24 +191,24 @@ impl<'a> Reader<'a> {
                          write {\"type\":\"Property\",\"value\":[...]}"
                     .to_owned(),
             };
-            return Err(Invalid::new(name, reason));
+            return Err(InvalidInput::new(name, reason));
         }
         Ok(NewAttribute { name: self.context.expand(name).into(), instances })
     }
 
     /// Parses one instance. If `is_partial` is set, the value may be missing.
-    pub(crate) fn instance(&self, name: &str, raw: &str, is_partial: bool) -> Result<NewInstance, Invalid> {
+    pub(crate) fn instance(&self, name: &str, raw: &str, is_partial: bool) -> Result<NewInstance, InvalidInput> {
         if !raw.starts_with('{') {
             return self.plain(name, raw);
         }
-        let members = Members::of(raw, self.limits)?;
+        let members = JsonFields::from_validated(raw, self.limits)?;
         let named = members.get("type").or_else(|| members.get("@type")).and_then(|raw| string(raw, "type").ok());
         let kind = named.as_deref().and_then(Kind::named);
         let has_value = |kind: &Kind| members.get(kind.members().0).is_some();
         let inferred = Kind::ALL.into_iter().filter(|kind| *kind != Kind::GeoProperty).find(has_value);
         match (kind, &named) {
             (None, Some(named)) if inferred.is_some() => {
-                Err(Invalid::new("type", format!("'{named}' is not an attribute type")))
+                Err(InvalidInput::new("type", format!("'{named}' is not an attribute type")))
             }
             // The object is itself the value.
             (None, Some(_)) => self.plain(name, raw),
@@ -216,13 +218,13 @@ impl<'a> Reader<'a> {
     }
 
     /// Parses a bare value, as in the simplified and concise representations.
-    fn plain(&self, name: &str, raw: &str) -> Result<NewInstance, Invalid> {
+    fn plain(&self, name: &str, raw: &str) -> Result<NewInstance, InvalidInput> {
         let value = Json::new(raw);
         if value.is_null() && self.nulls != Nulls::Refused {
             return Ok(NewInstance { is_deleted: true, ..NewInstance::default() });
         }
         if is_null(raw) {
-            return Err(Invalid::new("", format!("must not be null; to delete it, use \"{NULL}\"")));
+            return Err(InvalidInput::new("", format!("must not be null; to delete it, use \"{NULL}\"")));
         }
         let kind = NewInstance::kind_of(&value);
         if kind != Kind::GeoProperty && PLACES.contains(&name) {
@@ -236,17 +238,17 @@ impl<'a> Reader<'a> {
     fn reified(
         &self,
         name: &str,
-        members: &Members<'_>,
+        members: &JsonFields<'_>,
         written: Option<Kind>,
         kind: Option<Kind>,
         is_partial: bool,
-    ) -> Result<NewInstance, Invalid> {
+    ) -> Result<NewInstance, InvalidInput> {
         let mut instance = NewInstance { kind, is_typed: written.is_some(), ..NewInstance::default() };
         for member in members {
             match &*member.name {
                 "type" | "@type" => {}
                 name if SET_HERE.contains(&name) => {}
-                "@context" => return Err(Invalid::new("@context", "must not be within an attribute")),
+                "@context" => return Err(InvalidInput::new("@context", "must not be within an attribute")),
                 "datasetId" => instance.dataset = dataset(member.raw)?,
                 known if kind.is_some_and(|kind| known == kind.members().0) => {
                     let kind = kind.unwrap_or(Kind::Property);
@@ -262,7 +264,7 @@ impl<'a> Reader<'a> {
                 }
                 known if Kind::ALL.iter().any(|kind| [kind.members().0, kind.members().1].contains(&known)) => {
                     let kind = kind.map_or("an attribute", Kind::name);
-                    return Err(Invalid::new(known, format!("cannot be a field of {kind}")));
+                    return Err(InvalidInput::new(known, format!("cannot be a field of {kind}")));
                 }
                 known if DETAILS.contains(&known) => {
                     instance.details.push((known.into(), self.detail(name, kind, known, member.raw)?));
@@ -275,7 +277,7 @@ impl<'a> Reader<'a> {
         }
         if instance.value.is_none() && !instance.is_deleted && !is_partial {
             let member = kind.map_or("value", |kind| kind.members().0);
-            return Err(Invalid::new(member, "is missing"));
+            return Err(InvalidInput::new(member, "is missing"));
         }
         if let Some(value) = instance.value.as_ref().filter(|_| PLACES.contains(&name))
             && instance.kind != Some(Kind::GeoProperty)
@@ -283,30 +285,31 @@ impl<'a> Reader<'a> {
             if !instance.is_typed {
                 geometry::parse(&value.value()).map_err(|invalid| invalid.within("value"))?;
             }
-            return Err(Invalid::new("type", "must be GeoProperty"));
+            return Err(InvalidInput::new("type", "must be GeoProperty"));
         }
         if name == PROOF && instance.value.as_ref().is_some_and(|value| !value.as_str().starts_with('{')) {
-            return Err(Invalid::new("value", "must be an object with a proof"));
+            return Err(InvalidInput::new("value", "must be an object with a proof"));
         }
         Ok(instance)
     }
 
     /// Validates a value for its kind and converts it to the stored form.
-    fn value(&self, kind: Kind, raw: &str) -> Result<Json, Invalid> {
+    fn value(&self, kind: Kind, raw: &str) -> Result<Json, InvalidInput> {
         let value = Json::new(raw);
         if is_null(raw) {
-            return Err(Invalid::new("", format!("must not be null; to delete it, use \"{NULL}\"")));
+            return Err(InvalidInput::new("", format!("must not be null; to delete it, use \"{NULL}\"")));
         }
         // The caller has already handled deletions. Inside a value, the null marker is only allowed in a merge.
         if self.nulls != Nulls::Anywhere && raw.contains(NULL) && has_null(&value.value()) {
-            return Err(Invalid::new("", format!("\"{NULL}\" cannot be stored")));
+            return Err(InvalidInput::new("", format!("\"{NULL}\" cannot be stored")));
         }
         match kind {
             Kind::Property => Ok(value),
             Kind::GeoProperty => {
                 let mut tree = value.value();
                 if let Value::String(text) = &tree {
-                    tree = serde_json::from_str(text).map_err(|_| Invalid::new("", "must be a GeoJSON geometry"))?;
+                    tree =
+                        serde_json::from_str(text).map_err(|_| InvalidInput::new("", "must be a GeoJSON geometry"))?;
                 }
                 geometry::parse(&tree)?;
                 Ok(if value.as_str().starts_with('{') { value } else { Json::from(&tree) })
@@ -315,7 +318,7 @@ impl<'a> Reader<'a> {
                 let objects = value.texts();
                 let is_whole = value.value().as_array().is_none_or(|all| all.len() == objects.len());
                 if objects.is_empty() || !is_whole || !objects.iter().all(|object| is_uri(object)) {
-                    return Err(Invalid::new("", "must be a URI, or an array of URIs"));
+                    return Err(InvalidInput::new("", "must be a URI, or an array of URIs"));
                 }
                 Ok(value)
             }
@@ -326,7 +329,7 @@ impl<'a> Reader<'a> {
                 let is_map = value.value().as_object().is_some_and(|map| {
                     !map.is_empty() && map.iter().all(|(language, text)| !language.is_empty() && is_text(text))
                 });
-                if is_map { Ok(value) } else { Err(Invalid::new("", "must be an object of languages and texts")) }
+                if is_map { Ok(value) } else { Err(InvalidInput::new("", "must be an object of languages and texts")) }
             }
             Kind::VocabProperty => {
                 let expand = |name: &Value| Some(Value::String(self.context.expand(name.as_str()?).into_owned()));
@@ -337,18 +340,18 @@ impl<'a> Reader<'a> {
                 expanded
                     .as_ref()
                     .map(Json::from)
-                    .ok_or_else(|| Invalid::new("", "must be a string, or an array of strings"))
+                    .ok_or_else(|| InvalidInput::new("", "must be a string, or an array of strings"))
             }
             Kind::JsonProperty => match value.value() {
                 Value::Object(_) => Ok(value),
                 Value::Array(all) if all.iter().all(Value::is_object) => Ok(value),
-                _ => Err(Invalid::new("", "must be an object, or an array of objects")),
+                _ => Err(InvalidInput::new("", "must be an object, or an array of objects")),
             },
             Kind::ListProperty => {
                 if raw.starts_with('[') {
                     Ok(value)
                 } else {
-                    Err(Invalid::new("", "must be an array"))
+                    Err(InvalidInput::new("", "must be an array"))
                 }
             }
             Kind::ListRelationship => {
@@ -357,18 +360,18 @@ impl<'a> Reader<'a> {
                 let objects = tree.as_array().and_then(|all| all.iter().map(object).collect::<Option<Vec<_>>>());
                 match objects.filter(|objects| objects.iter().all(|object| is_uri(object))) {
                     Some(objects) => Ok(Json::from(&Value::from(objects))),
-                    None => Err(Invalid::new("", "must be an array of URIs")),
+                    None => Err(InvalidInput::new("", "must be an array of URIs")),
                 }
             }
         }
     }
 
     /// Parses a field that is not a sub-attribute. Returns `None` if the field is to be deleted.
-    fn detail(&self, of: &str, kind: Option<Kind>, name: &str, raw: &str) -> Result<Option<Json>, Invalid> {
+    fn detail(&self, of: &str, kind: Option<Kind>, name: &str, raw: &str) -> Result<Option<Json>, InvalidInput> {
         let text = string(raw, name)?;
         if text == NULL {
             return match self.nulls {
-                Nulls::Refused => Err(Invalid::new(name, format!("\"{NULL}\" cannot be stored"))),
+                Nulls::Refused => Err(InvalidInput::new(name, format!("\"{NULL}\" cannot be stored"))),
                 _ => Ok(None),
             };
         }
@@ -382,11 +385,11 @@ impl<'a> Reader<'a> {
             _ => true,
         };
         if !belongs {
-            return Err(Invalid::new(name, format!("cannot be a field of this {}", kind.name())));
+            return Err(InvalidInput::new(name, format!("cannot be a field of this {}", kind.name())));
         }
         match name {
-            "observedAt" if !text.ends_with('Z') || time::parse(&text).is_err() => {
-                Err(Invalid::new(name, "must be a time in UTC, such as 2026-01-31T12:00:00Z"))
+            "observedAt" if !text.ends_with('Z') || timestamps::parse(&text).is_err() => {
+                Err(InvalidInput::new(name, "must be a time in UTC, such as 2026-01-31T12:00:00Z"))
             }
             "observedAt" if text.contains(' ') => Ok(Some(Json::text(&text.replace(' ', "T")))),
             "objectType" | "entityTypeSealed" => Ok(Some(Json::text(&self.context.expand(&text)))),
@@ -398,30 +401,31 @@ impl<'a> Reader<'a> {
     fn is_list_of_instances(&self, raw: &str) -> bool {
         let mut count = 0;
         let is_instance = |raw: &str| {
-            let Some(members) = Members::of(raw, self.limits).ok().filter(|_| raw.starts_with('{')) else {
+            let Some(members) = JsonFields::from_validated(raw, self.limits).ok().filter(|_| raw.starts_with('{'))
+            else {
                 return false;
             };
             let kind = members.get("type").and_then(|raw| string(raw, "").ok()).and_then(|name| Kind::named(&name));
             kind.is_some() || Kind::ALL.iter().any(|kind| members.get(kind.members().0).is_some())
         };
-        let all = each_element(raw, |raw| {
+        let all = for_each_element(raw, |raw| {
             count += 1;
-            if is_instance(raw) { Ok(()) } else { Err(Invalid::new("", "")) }
+            if is_instance(raw) { Ok(()) } else { Err(InvalidInput::new("", "")) }
         });
         raw.starts_with('[') && count > 0 && all.is_ok()
     }
 
-    fn types(&self, raw: &str) -> Result<Vec<Box<str>>, Invalid> {
+    fn types(&self, raw: &str) -> Result<Vec<Box<str>>, InvalidInput> {
         let names = Json::new(raw).texts();
         if names.is_empty() {
-            return Err(Invalid::new("type", "must be a name, or an array of names"));
+            return Err(InvalidInput::new("type", "must be a name, or an array of names"));
         }
         let mut types: Vec<Box<str>> = Vec::new();
         for name in &names {
             if !is_name(name) || ["id", "type", NULL].contains(&name.as_str()) {
                 let rule =
                     format!("'{name}' must begin with a letter, have letters, digits and _ only, and not be a keyword");
-                return Err(Invalid::new("type", rule));
+                return Err(InvalidInput::new("type", rule));
             }
             let name = Box::from(&*self.context.expand(name));
             if !types.contains(&name) {
@@ -431,42 +435,42 @@ impl<'a> Reader<'a> {
         Ok(types)
     }
 
-    fn scopes(&self, raw: &str) -> Result<Vec<Box<str>>, Invalid> {
+    fn scopes(&self, raw: &str) -> Result<Vec<Box<str>>, InvalidInput> {
         let scopes = Json::new(raw).texts();
         if scopes == [NULL] && self.nulls != Nulls::Refused {
             return Ok(Vec::new());
         }
         if scopes.is_empty() || !scopes.iter().all(|scope| is_scope(scope)) {
-            return Err(Invalid::new("scope", "must be a path such as /Madrid/Gardens, or an array of paths"));
+            return Err(InvalidInput::new("scope", "must be a path such as /Madrid/Gardens, or an array of paths"));
         }
         Ok(scopes.into_iter().map(Box::from).collect())
     }
 }
 
-pub(crate) fn id(raw: &str) -> Result<Box<str>, Invalid> {
+pub(crate) fn id(raw: &str) -> Result<Box<str>, InvalidInput> {
     let id = string(raw, "id")?;
     if id.len() > ID_BYTES {
-        Err(Invalid::new("id", format!("must have at most {ID_BYTES} bytes")))
+        Err(InvalidInput::new("id", format!("must have at most {ID_BYTES} bytes")))
     } else if is_uri(&id) && id != NULL {
         Ok(id.into())
     } else {
-        Err(Invalid::new("id", "must be a URI, such as urn:ngsi-ld:Room:1"))
+        Err(InvalidInput::new("id", "must be a URI, such as urn:ngsi-ld:Room:1"))
     }
 }
 
 /// Returns `None` for the default instance.
-fn dataset(raw: &str) -> Result<Option<Box<str>>, Invalid> {
+fn dataset(raw: &str) -> Result<Option<Box<str>>, InvalidInput> {
     let text = string(raw, "datasetId")?;
     match &*text {
         NONE => Ok(None),
         text if is_uri(text) && text != NULL => Ok(Some(text.into())),
-        _ => Err(Invalid::new("datasetId", "must be a URI, or @none")),
+        _ => Err(InvalidInput::new("datasetId", "must be a URI, or @none")),
     }
 }
 
 /// Returns the `dataset` object of a multi-instance attribute in the simplified representation.
-fn datasets<'a>(raw: &'a str, limits: &Limits) -> Option<&'a str> {
-    let members = Members::of(raw, limits).ok().filter(|members| members.iter().count() == 1)?;
+fn datasets<'a>(raw: &'a str, limits: &JsonLimits) -> Option<&'a str> {
+    let members = JsonFields::from_validated(raw, limits).ok().filter(|members| members.iter().count() == 1)?;
     members.get("dataset").filter(|values| values.starts_with('{'))
 }
 

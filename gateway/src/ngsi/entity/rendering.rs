@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use super::reading::NONE;
 use super::{Entity, Instance, Json, Kind, NULL, language};
-use crate::base::json::{Invalid, push_member, push_string_member};
-use crate::base::time;
+use crate::base::json::{InvalidInput, push_field, push_string_field};
+use crate::base::timestamps;
 use crate::ngsi::context::Context;
 use crate::ngsi::names::expanded;
 
@@ -76,7 +76,7 @@ impl Members {
         names: impl IntoIterator<Item = &'n str>,
         context: &Context,
         field: &str,
-    ) -> Result<Vec<Box<str>>, Invalid> {
+    ) -> Result<Vec<Box<str>>, InvalidInput> {
         let name = |name: &str| {
             if OWN.contains(&name) {
                 return Ok(name.into());
@@ -84,7 +84,7 @@ impl Members {
             expanded(context, name, field).map(Box::from)
         };
         let names: Vec<_> = names.into_iter().map(name).collect::<Result<_, _>>()?;
-        if names.is_empty() { Err(Invalid::new(field, "must not be empty")) } else { Ok(names) }
+        if names.is_empty() { Err(InvalidInput::new(field, "must not be empty")) } else { Ok(names) }
     }
 
     /// Whether to show a field: `id`, `type`, `scope` or an expanded attribute.
@@ -140,13 +140,13 @@ pub(crate) struct Object {
 impl Object {
     /// Adds a field whose value is JSON text.
     pub(crate) fn push(&mut self, name: &str, raw: &str) {
-        push_member(name, raw, &mut self.text);
+        push_field(name, raw, &mut self.text);
         self.members += 1;
     }
 
     /// Adds a string field.
     pub(crate) fn push_text(&mut self, name: &str, text: &str) {
-        push_string_member(name, text, &mut self.text);
+        push_string_field(name, text, &mut self.text);
         self.members += 1;
     }
 
@@ -199,7 +199,7 @@ impl<'a> View<'a> {
         }
         self.times(entity.created_ms, entity.modified_ms, &mut object);
         if let Some(deleted_ms) = deleted_ms {
-            object.push_text("deletedAt", &time::text(deleted_ms));
+            object.push_text("deletedAt", &timestamps::format_ms(deleted_ms));
         }
         object
     }
@@ -280,7 +280,7 @@ impl<'a> View<'a> {
         }
         self.times(instance.created_ms, instance.modified_ms, &mut object);
         if let Some(deleted_ms) = deleted_ms.filter(|_| self.system) {
-            object.push_text("deletedAt", &time::text(deleted_ms));
+            object.push_text("deletedAt", &timestamps::format_ms(deleted_ms));
         }
         // A bare object value could be mistaken for an attribute, so it keeps its wrapper.
         let goes_without_saying = self.format == Format::Concise && object.members == 1 && member == "value";
@@ -335,8 +335,8 @@ impl<'a> View<'a> {
 
     fn times(&self, created_ms: i64, modified_ms: i64, object: &mut Object) {
         if self.system {
-            object.push_text("createdAt", &time::text(created_ms));
-            object.push_text("modifiedAt", &time::text(modified_ms));
+            object.push_text("createdAt", &timestamps::format_ms(created_ms));
+            object.push_text("modifiedAt", &timestamps::format_ms(modified_ms));
         }
     }
 }
@@ -345,7 +345,7 @@ impl<'a> View<'a> {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
-    use crate::base::json::{self, Limits};
+    use crate::base::json::{self, JsonLimits};
     use crate::ngsi::context::tests::context;
     use crate::ngsi::entity::changing::create;
     use crate::ngsi::entity::reading::{Nulls, Reader};
@@ -358,8 +358,8 @@ mod tests {
         "name":[{"value":"a"},{"value":"b","datasetId":"urn:d:1"}]}"#;
 
     fn shown(view: &View<'_>) -> String {
-        let (limits, context) = (Limits::default(), view.context);
-        let members = json::Members::parse(BODY.as_bytes(), &limits).unwrap();
+        let (limits, context) = (JsonLimits::default(), view.context);
+        let members = json::JsonFields::parse(BODY.as_bytes(), &limits).unwrap();
         let fragment = Reader::new(context, &limits, Nulls::Refused).fragment(&members).unwrap();
         view.entity(&create(&fragment, 0).unwrap()).finish()
     }

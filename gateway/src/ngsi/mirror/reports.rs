@@ -5,10 +5,10 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 
 use super::history::History;
-use crate::base::frame::Notification;
-use crate::base::json::{self, Invalid, Limits, Members, string};
+use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits, string};
 use crate::base::message::{Action, Tenant};
-use crate::base::time;
+use crate::base::notification_frame::ParsedNotification;
+use crate::base::timestamps;
 use crate::ngsi::context::Context;
 use crate::ngsi::entity::changing::{Existing, create};
 use crate::ngsi::entity::reading::{Fragment, NewAttribute, NewInstance};
@@ -131,7 +131,7 @@ impl Report {
         before: Option<&Entity>,
         history: &mut History,
         now_ms: i64,
-    ) -> Result<Option<Entity>, Invalid> {
+    ) -> Result<Option<Entity>, InvalidInput> {
         let Some(all) = &self.says else { return Ok(None) };
         let mut says = all.clone();
         if self.is_whole {
@@ -181,16 +181,16 @@ fn observed_ms(instance: &Instance) -> Option<i64> {
 }
 
 fn time_ms(value: &Json) -> Option<i64> {
-    time::parse(value.texts().first()?).ok()
+    timestamps::parse(value.texts().first()?).ok()
 }
 
-fn time_field(members: &Members<'_>, name: &str) -> Option<i64> {
-    time::parse(&string(members.get(name)?, name).ok()?).ok()
+fn time_field(members: &JsonFields<'_>, name: &str) -> Option<i64> {
+    timestamps::parse(&string(members.get(name)?, name).ok()?).ok()
 }
 
 /// Converts a stored notification to a report. Returns `None` if it does not affect an entity.
 pub(super) fn read(stored: &Bytes) -> Option<Report> {
-    let Notification { description, action, body, .. } = Notification::of(stored);
+    let ParsedNotification { description, action, body, .. } = ParsedNotification::parse(stored);
     let mut parts = str::from_utf8(&description).ok()?.split('/').skip(1);
     let (tenant, api, source) = (parts.next()?, parts.next()?, parts.next()?);
     let is_deletion = &*action == Action::Delete.as_str().as_bytes();
@@ -202,7 +202,7 @@ pub(super) fn read(stored: &Bytes) -> Option<Report> {
         "managedobjects" => of_object(tenant, source, body, None),
         "measurements" | "events" | "alarms" if !is_deletion => {
             let members = members(body)?;
-            let observed = Json::text(&time::text(time_field(&members, "time")?));
+            let observed = Json::text(&timestamps::format_ms(time_field(&members, "time")?));
             let attributes = if api == "measurements" { series(&members) } else { happening(&members, api) };
             let observed_at = |attribute: NewAttribute| observed_at(attribute, &observed);
             let attributes: Vec<_> = attributes.into_iter().map(observed_at).collect();
@@ -236,12 +236,12 @@ fn report(tenant: &str, source: &str, kind: Option<&str>, attributes: Vec<NewAtt
     Report { tenant: tenant.into(), entity: id, is_whole: false, updated_ms: None, says: Some(says) }
 }
 
-fn members(body: &str) -> Option<Members<'_>> {
-    Members::of(body, &Limits { members: usize::MAX, ..Limits::default() }).ok()
+fn members(body: &str) -> Option<JsonFields<'_>> {
+    JsonFields::from_validated(body, &JsonLimits { fields: usize::MAX, ..JsonLimits::default() }).ok()
 }
 
 /// Maps each series of a measurement to an attribute named `FRAGMENT_SERIES`.
-fn series(measurement: &Members<'_>) -> Vec<NewAttribute> {
+fn series(measurement: &JsonFields<'_>) -> Vec<NewAttribute> {
     let mut attributes = Vec::new();
     for fragment in measurement.iter().filter(|member| member.name != "source" && member.raw.starts_with('{')) {
         for series in members(fragment.raw).iter().flatten().filter(|series| series.raw.starts_with('{')) {
@@ -261,7 +261,7 @@ fn series(measurement: &Members<'_>) -> Vec<NewAttribute> {
 }
 
 /// Maps an event or alarm to an attribute that is named after its type and has its text as the value.
-fn happening(members: &Members<'_>, api: &str) -> Vec<NewAttribute> {
+fn happening(members: &JsonFields<'_>, api: &str) -> Vec<NewAttribute> {
     let text = |name: &str| members.get(name).and_then(|raw| string(raw, name).ok());
     let (Some(kind), Some(said)) = (text("type"), text("text")) else { return Vec::new() };
     let mut happened = attribute(&kind, Kind::Property, Json::text(&said));
@@ -274,7 +274,7 @@ fn happening(members: &Members<'_>, api: &str) -> Vec<NewAttribute> {
 }
 
 /// Maps `c8y_Position` to the GeoProperty `location`.
-fn position(members: &Members<'_>) -> Option<NewAttribute> {
+fn position(members: &JsonFields<'_>) -> Option<NewAttribute> {
     let position = self::members(members.get(POSITION)?)?;
     let number = |name: &str| position.get(name).filter(|raw| json::number(raw, name).is_ok());
     let (lng, lat) = (number("lng")?, number("lat")?);
@@ -316,11 +316,11 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::base::frame::form;
+    use crate::base::notification_frame::encode_frame;
     use crate::ngsi::entity::rendering::View;
 
     fn report(api: &str, action: Action, body: &Value) -> Option<Report> {
-        read(&form(&"t1".into(), api, "17", action, "", body.to_string().as_bytes()))
+        read(&encode_frame(&"t1".into(), api, "17", action, "", body.to_string().as_bytes()))
     }
 
     fn shown(entity: &Entity) -> Value {
@@ -379,7 +379,7 @@ mod tests {
             report("measurements", Action::Create, &body).unwrap()
         };
         let newer = measured("2026-12-01T10:00:00Z", 2).applied(None, &mut History::default(), 1).unwrap();
-        let later_ms = time::parse("2026-12-01T12:00:00Z").unwrap();
+        let later_ms = timestamps::parse("2026-12-01T12:00:00Z").unwrap();
         let older =
             measured("2026-12-01T09:59:59Z", 1).applied(newer.as_ref(), &mut History::default(), later_ms).unwrap();
         assert_eq!(older, newer);
@@ -387,7 +387,7 @@ mod tests {
             measured("2026-12-01T10:00:01Z", 2).applied(newer.as_ref(), &mut History::default(), 2).unwrap(),
             newer
         );
-        let now_ms = time::parse("2026-12-01T10:00:00Z").unwrap();
+        let now_ms = timestamps::parse("2026-12-01T10:00:00Z").unwrap();
         let wrong = measured("2030-01-01T00:00:00Z", 3).applied(None, &mut History::default(), now_ms).unwrap();
         assert_ne!(
             measured("2026-12-01T10:00:00Z", 2).applied(wrong.as_ref(), &mut History::default(), now_ms).unwrap(),

@@ -8,7 +8,7 @@ use geo::{
 };
 use serde_json::{Value, json};
 
-use crate::base::json::Invalid;
+use crate::base::json::InvalidInput;
 use crate::ngsi::entity::{Entity, Kind};
 
 /// At the mean radius of the earth.
@@ -43,26 +43,26 @@ enum Relation {
 
 impl GeoQuery {
     /// Parses `georel`, `geometry` and `coordinates`. `property` must be expanded.
-    pub(crate) fn parse(georel: &str, kind: &str, coordinates: &Value, property: &str) -> Result<Self, Invalid> {
+    pub(crate) fn parse(georel: &str, kind: &str, coordinates: &Value, property: &str) -> Result<Self, InvalidInput> {
         let relation = Relation::parse(georel)?;
         let text = coordinates.as_str().map(serde_json::from_str::<Value>);
         let coordinates = match &text {
-            Some(parsed) => parsed.as_ref().map_err(|_| Invalid::new("coordinates", "must be an array"))?,
+            Some(parsed) => parsed.as_ref().map_err(|_| InvalidInput::new("coordinates", "must be an array"))?,
             None => coordinates,
         };
         let reference = parse(&json!({"type": kind, "coordinates": coordinates}));
-        let reference = reference.map_err(|error| Invalid::new("coordinates", error.reason))?;
+        let reference = reference.map_err(|error| InvalidInput::new("coordinates", error.reason))?;
         Ok(Self { property: property.into(), relation, reference })
     }
 
     /// Rejects distances that the standard's grammar does not allow. Stored subscriptions may still use them.
-    pub(crate) fn strict(self) -> Result<Self, Invalid> {
+    pub(crate) fn strict(self) -> Result<Self, InvalidInput> {
         match self.relation {
             Relation::Near { most: Some(_), least: Some(_) } => {
-                Err(Invalid::new("georel", "near takes either maxDistance or minDistance, not both"))
+                Err(InvalidInput::new("georel", "near takes either maxDistance or minDistance, not both"))
             }
             Relation::Near { most, least } if most.or(least).is_some_and(f64::is_infinite) => {
-                Err(Invalid::new("georel", "the distance must be a finite number of metres"))
+                Err(InvalidInput::new("georel", "the distance must be a finite number of metres"))
             }
             _ => Ok(self),
         }
@@ -79,17 +79,17 @@ impl GeoQuery {
 }
 
 /// Refuses a `geoQ` object with an unknown field.
-pub(crate) fn check_fields(query: &Value) -> Result<(), Invalid> {
+pub(crate) fn check_fields(query: &Value) -> Result<(), InvalidInput> {
     const FIELDS: [&str; 4] = ["geometry", "coordinates", "georel", "geoproperty"];
     match query.as_object().into_iter().flatten().find(|(name, _)| !FIELDS.contains(&name.as_str())) {
-        Some((name, _)) => Err(Invalid::new(name, format!("is unknown; geoQ has {}", FIELDS.join(", ")))),
+        Some((name, _)) => Err(InvalidInput::new(name, format!("is unknown; geoQ has {}", FIELDS.join(", ")))),
         None => Ok(()),
     }
 }
 
 impl Relation {
-    fn parse(georel: &str) -> Result<Self, Invalid> {
-        let refused = |reason: &str| Err(Invalid::new("georel", reason));
+    fn parse(georel: &str) -> Result<Self, InvalidInput> {
+        let refused = |reason: &str| Err(InvalidInput::new("georel", reason));
         let mut parts = georel.split(';');
         let name = parts.next().unwrap_or_default();
         let mut near = (None, None);
@@ -151,7 +151,7 @@ fn metres(one: &Geometry<f64>, other: &Geometry<f64>) -> f64 {
 }
 
 /// Parses a GeoJSON geometry.
-pub(crate) fn parse(value: &Value) -> Result<Geometry<f64>, Invalid> {
+pub(crate) fn parse(value: &Value) -> Result<Geometry<f64>, InvalidInput> {
     let coordinates = &value["coordinates"];
     let mut left = POINTS;
     let geometry = match value["type"].as_str() {
@@ -169,7 +169,7 @@ pub(crate) fn parse(value: &Value) -> Result<Geometry<f64>, Invalid> {
         }
         _ => Err("the type must be Point, LineString, Polygon, MultiPoint, MultiLineString or MultiPolygon".into()),
     };
-    geometry.map_err(|cause| Invalid::new("", format!("must be a GeoJSON geometry: {cause}")))
+    geometry.map_err(|cause| InvalidInput::new("", format!("must be a GeoJSON geometry: {cause}")))
 }
 
 /// Why coordinates are invalid.

@@ -1,6 +1,6 @@
 //! Scopes and scope queries (`scopeQ`). Scopes place entities in a hierarchy, such as `/Madrid/Gardens`.
 
-use crate::base::json::Invalid;
+use crate::base::json::InvalidInput;
 
 pub(crate) fn is_scope(text: &str) -> bool {
     levels(text).all(is_level)
@@ -12,7 +12,7 @@ pub(crate) struct ScopeQuery(Vec<Vec<Box<str>>>);
 
 impl ScopeQuery {
     /// Parses a query. `+` matches one level and `#` all remaining levels; `;` means AND, and `,` and `|` mean OR.
-    pub(crate) fn parse(text: &str) -> Result<Self, Invalid> {
+    pub(crate) fn parse(text: &str) -> Result<Self, InvalidInput> {
         let is_pattern = |pattern: &str| {
             let levels: Vec<_> = levels(pattern).collect();
             let last = levels.len() - 1;
@@ -23,7 +23,9 @@ impl ScopeQuery {
             patterns.iter().all(|pattern| is_pattern(pattern)).then_some(patterns)
         };
         let parts: Option<_> = text.split([',', '|']).map(all).collect();
-        parts.map(Self).ok_or_else(|| Invalid::new("scopeQ", "must be like /Madrid/Gardens, /Madrid/+ or /Madrid/#"))
+        parts
+            .map(Self)
+            .ok_or_else(|| InvalidInput::new("scopeQ", "must be like /Madrid/Gardens, /Madrid/+ or /Madrid/#"))
     }
 
     /// Whether an entity with these scopes matches.

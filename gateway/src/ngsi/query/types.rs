@@ -1,6 +1,6 @@
 //! Entity type selections, such as `A|B`, `(A;B)|C` and `*`.
 
-use crate::base::json::Invalid;
+use crate::base::json::InvalidInput;
 use crate::ngsi::context::Context;
 use crate::ngsi::names::expanded;
 
@@ -15,7 +15,7 @@ pub(crate) struct TypeSelection(Vec<Vec<Box<str>>>);
 
 impl TypeSelection {
     /// Parses a selection. `;` means AND, and `,` and `|` mean OR.
-    pub(crate) fn parse(text: &str, context: &Context) -> Result<Self, Invalid> {
+    pub(crate) fn parse(text: &str, context: &Context) -> Result<Self, InvalidInput> {
         if text == "*" {
             return Ok(Self(vec![Vec::new()]));
         }
@@ -48,7 +48,7 @@ struct Parser<'a> {
 }
 
 impl Parser<'_> {
-    fn any(&mut self, depth: usize) -> Result<Vec<Vec<Box<str>>>, Invalid> {
+    fn any(&mut self, depth: usize) -> Result<Vec<Vec<Box<str>>>, InvalidInput> {
         let mut any = self.all(depth)?;
         while self.skip('|') || self.skip(',') {
             any.extend(self.all(depth)?);
@@ -56,13 +56,13 @@ impl Parser<'_> {
         Ok(any)
     }
 
-    fn all(&mut self, depth: usize) -> Result<Vec<Vec<Box<str>>>, Invalid> {
+    fn all(&mut self, depth: usize) -> Result<Vec<Vec<Box<str>>>, InvalidInput> {
         let mut all = self.one(depth)?;
         while self.skip(';') {
             let next = self.one(depth)?;
             // Check before multiplying out: a short expression can expand to more than fits in memory.
             if all.len().saturating_mul(next.len()) > ALTERNATIVES {
-                return Err(Invalid::new("type", format!("expands to more than {ALTERNATIVES} alternatives")));
+                return Err(InvalidInput::new("type", format!("expands to more than {ALTERNATIVES} alternatives")));
             }
             let both =
                 |one: &Vec<Box<str>>| next.iter().map(|other| [&one[..], &other[..]].concat()).collect::<Vec<_>>();
@@ -71,7 +71,7 @@ impl Parser<'_> {
         Ok(all)
     }
 
-    fn one(&mut self, depth: usize) -> Result<Vec<Vec<Box<str>>>, Invalid> {
+    fn one(&mut self, depth: usize) -> Result<Vec<Vec<Box<str>>>, InvalidInput> {
         if self.skip('(') {
             let inner = if depth < DEPTH { self.any(depth + 1)? } else { Vec::new() };
             return if self.skip(')') { Ok(inner) } else { Err(self.refused()) };
@@ -88,8 +88,8 @@ impl Parser<'_> {
         rest.is_some()
     }
 
-    fn refused(&self) -> Invalid {
-        Invalid::new("type", format!("has a syntax error at '{}'", self.rest))
+    fn refused(&self) -> InvalidInput {
+        InvalidInput::new("type", format!("has a syntax error at '{}'", self.rest))
     }
 }
 

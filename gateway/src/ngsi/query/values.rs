@@ -6,8 +6,8 @@ use std::cmp::Ordering;
 use percent_encoding::percent_decode_str;
 use regex_lite::Regex;
 
-use crate::base::json::{Invalid, boolean, compare_numbers, string};
-use crate::base::time;
+use crate::base::json::{InvalidInput, boolean, compare_numbers, string};
+use crate::base::timestamps;
 use crate::ngsi::context::Context;
 use crate::ngsi::entity::json::{elements, field, fields, is_number};
 use crate::ngsi::entity::{Attribute, Entity, Instance, Json, Kind, find};
@@ -89,7 +89,7 @@ impl ValueQuery {
     ///
     /// # Errors
     /// Reports the position of a syntax error.
-    pub(crate) fn parse(text: &str, context: &Context) -> Result<Self, Invalid> {
+    pub(crate) fn parse(text: &str, context: &Context) -> Result<Self, InvalidInput> {
         let mut parser = Parser { text, at: 0, context, paths: Vec::new() };
         let node = parser.any(DEPTH)?;
         if parser.at < text.len() {
@@ -99,7 +99,7 @@ impl ValueQuery {
     }
 
     /// Like [`ValueQuery::parse`], for a query in a request body, which some clients percent-encode.
-    pub(crate) fn parse_encoded(text: &str, context: &Context) -> Result<Self, Invalid> {
+    pub(crate) fn parse_encoded(text: &str, context: &Context) -> Result<Self, InvalidInput> {
         Self::parse(&decoded(text), context)
     }
 
@@ -135,8 +135,8 @@ impl ValueQuery {
         expand_values: Option<&str>,
         json_keys: Option<&str>,
         context: &Context,
-    ) -> Result<(), Invalid> {
-        let names = |list: Option<&str>, parameter: &str| -> Result<Vec<String>, Invalid> {
+    ) -> Result<(), InvalidInput> {
+        let names = |list: Option<&str>, parameter: &str| -> Result<Vec<String>, InvalidInput> {
             let names = list.into_iter().flat_map(|list| list.split(','));
             names.map(|name| Ok(expanded(context, name.trim(), parameter)?.into_owned())).collect()
         };
@@ -215,7 +215,7 @@ impl Term {
             _ => None,
         };
         if let Some(time) = times.filter(|_| rest.is_empty()) {
-            return self.test.holds(&[Json::text(&time::text(time)).as_str()]);
+            return self.test.holds(&[Json::text(&timestamps::format_ms(time)).as_str()]);
         }
         find(&entity.attributes, &first.expanded).is_some_and(|attribute| self.holds_for(attribute, rest))
     }
@@ -239,8 +239,8 @@ impl Term {
             return self.holds_for(attribute, rest);
         }
         let detail = match &*next.written {
-            "createdAt" => Some(Json::text(&time::text(instance.created_ms))),
-            "modifiedAt" => Some(Json::text(&time::text(instance.modified_ms))),
+            "createdAt" => Some(Json::text(&timestamps::format_ms(instance.created_ms))),
+            "modifiedAt" => Some(Json::text(&timestamps::format_ms(instance.modified_ms))),
             "datasetId" => instance.dataset.as_deref().map(Json::text),
             name => instance.detail(name).cloned(),
         };
@@ -294,7 +294,7 @@ impl Wanted {
 
 impl Operand {
     fn text(text: &str) -> Self {
-        Self::Text { time_ms: time::parse(text).ok(), text: text.into() }
+        Self::Text { time_ms: timestamps::parse(text).ok(), text: text.into() }
     }
 
     /// Compares a JSON text with this operand. Returns `None` if their types differ.
@@ -306,7 +306,7 @@ impl Operand {
             Self::Number(number) => is_number(value).then(|| compare_numbers(value, number)),
             Self::Text { text, time_ms } => {
                 let value = string(value, "").ok()?;
-                let by_time = time_ms.and_then(|wanted| Some(time::parse(&value).ok()?.cmp(&wanted)));
+                let by_time = time_ms.and_then(|wanted| Some(timestamps::parse(&value).ok()?.cmp(&wanted)));
                 Some(by_time.unwrap_or_else(|| (*value).cmp(text)))
             }
         }
@@ -323,7 +323,7 @@ struct Parser<'a> {
 
 impl<'a> Parser<'a> {
     /// Parses alternatives separated by `|`. `;` binds more tightly than `|`.
-    fn any(&mut self, depth: usize) -> Result<Node, Invalid> {
+    fn any(&mut self, depth: usize) -> Result<Node, InvalidInput> {
         let mut any = vec![self.all(depth)?];
         while self.skip("|") {
             any.push(self.all(depth)?);
@@ -331,7 +331,7 @@ impl<'a> Parser<'a> {
         Ok(if any.len() == 1 { any.remove(0) } else { Node::Any(any) })
     }
 
-    fn all(&mut self, depth: usize) -> Result<Node, Invalid> {
+    fn all(&mut self, depth: usize) -> Result<Node, InvalidInput> {
         let mut all = vec![self.item(depth)?];
         while self.skip(";") {
             all.push(self.item(depth)?);
@@ -339,7 +339,7 @@ impl<'a> Parser<'a> {
         Ok(if all.len() == 1 { all.remove(0) } else { Node::All(all) })
     }
 
-    fn item(&mut self, depth: usize) -> Result<Node, Invalid> {
+    fn item(&mut self, depth: usize) -> Result<Node, InvalidInput> {
         if !self.skip("(") {
             return self.term().map(Node::Term);
         }
@@ -348,7 +348,7 @@ impl<'a> Parser<'a> {
         if self.skip(")") { Ok(node) } else { Err(self.wrong("is missing a closing )")) }
     }
 
-    fn term(&mut self) -> Result<Term, Invalid> {
+    fn term(&mut self) -> Result<Term, InvalidInput> {
         if self.paths.len() == TERMS {
             return Err(self.wrong(&format!("has more than {TERMS} terms")));
         }
@@ -371,7 +371,7 @@ impl<'a> Parser<'a> {
         Ok(Term { path, inner, test: self.test()? })
     }
 
-    fn path(&self, path: &str) -> Result<Vec<Step>, Invalid> {
+    fn path(&self, path: &str) -> Result<Vec<Step>, InvalidInput> {
         let step = |name: &str| {
             let expanded = expanded(self.context, name, "q")?;
             Ok(Step { written: name.into(), expanded: expanded.into() })
@@ -379,7 +379,7 @@ impl<'a> Parser<'a> {
         steps(path).into_iter().map(step).collect()
     }
 
-    fn test(&mut self) -> Result<Test, Invalid> {
+    fn test(&mut self) -> Result<Test, InvalidInput> {
         const AFTER: &[Ordering] = &[Ordering::Greater];
         const FROM: &[Ordering] = &[Ordering::Greater, Ordering::Equal];
         const BEFORE: &[Ordering] = &[Ordering::Less];
@@ -402,7 +402,7 @@ impl<'a> Parser<'a> {
         Ok(Test::Exists)
     }
 
-    fn wanted(&mut self) -> Result<Vec<Wanted>, Invalid> {
+    fn wanted(&mut self) -> Result<Vec<Wanted>, InvalidInput> {
         let mut all = Vec::new();
         loop {
             let one = self.operand()?;
@@ -413,7 +413,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    fn operand(&mut self) -> Result<Operand, Invalid> {
+    fn operand(&mut self) -> Result<Operand, InvalidInput> {
         let text = if self.rest().starts_with('"') {
             self.literal()?
         } else {
@@ -437,7 +437,7 @@ impl<'a> Parser<'a> {
     }
 
     /// Parses a JSON string.
-    fn literal(&mut self) -> Result<String, Invalid> {
+    fn literal(&mut self) -> Result<String, InvalidInput> {
         let rest = self.rest();
         let mut strings = serde_json::Deserializer::from_str(rest).into_iter::<String>();
         match strings.next() {
@@ -451,7 +451,7 @@ impl<'a> Parser<'a> {
 
     /// Parses a regular expression. An unquoted one extends to the end of the term, but may contain any character
     /// inside its own brackets.
-    fn pattern(&mut self) -> Result<Regex, Invalid> {
+    fn pattern(&mut self) -> Result<Regex, InvalidInput> {
         let pattern = if self.rest().starts_with('"') {
             self.literal()?
         } else {
@@ -487,28 +487,28 @@ impl<'a> Parser<'a> {
         &self.text[self.at..]
     }
 
-    fn wrong(&self, reason: &str) -> Invalid {
-        Invalid::new("q", format!("{reason} (at character {})", self.text[..self.at].chars().count() + 1))
+    fn wrong(&self, reason: &str) -> InvalidInput {
+        InvalidInput::new("q", format!("{reason} (at character {})", self.text[..self.at].chars().count() + 1))
     }
 }
 
 /// Compiles a client's regular expression with a size limit.
-pub(crate) fn regex(pattern: &str) -> Result<Regex, Invalid> {
+pub(crate) fn regex(pattern: &str) -> Result<Regex, InvalidInput> {
     const BYTES: usize = 1 << 20;
     let regex = regex_lite::RegexBuilder::new(pattern).size_limit(BYTES).build();
-    regex.map_err(|error| Invalid::new("", format!("'{pattern}' is not a valid regular expression: {error}")))
+    regex.map_err(|error| InvalidInput::new("", format!("'{pattern}' is not a valid regular expression: {error}")))
 }
 
 /// Rejects a `*` directly after another repetition. POSIX does not allow that, but [`compile_regex`] has to accept it
 /// for stored subscriptions.
-pub(crate) fn refuse_double_repetition(pattern: &str) -> Result<(), Invalid> {
+pub(crate) fn refuse_double_repetition(pattern: &str) -> Result<(), InvalidInput> {
     let (mut chars, mut in_class, mut after_repetition) = (pattern.chars(), false, false);
     while let Some(char) = chars.next() {
         match char {
             '\\' => drop(chars.next()),
             '[' | ']' => in_class = char == '[',
             '*' if after_repetition => {
-                return Err(Invalid::new("", format!("'{pattern}' repeats a repetition; write .* for any text")));
+                return Err(InvalidInput::new("", format!("'{pattern}' repeats a repetition; write .* for any text")));
             }
             _ => {}
         }
@@ -523,15 +523,15 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::base::json::{Limits, Members};
+    use crate::base::json::{JsonFields, JsonLimits};
     use crate::ngsi::entity::changing::create;
     use crate::ngsi::entity::reading::{Nulls, Reader};
 
     fn entity(attributes: &str) -> Entity {
-        let (context, limits) = (Context::default(), Limits::default());
+        let (context, limits) = (Context::default(), JsonLimits::default());
         let body = format!(r#"{{"id":"urn:a:1","type":"A",{attributes}}}"#);
         let reader = Reader::new(&context, &limits, Nulls::Refused);
-        create(&reader.fragment(&Members::parse(body.as_bytes(), &limits).unwrap()).unwrap(), 0).unwrap()
+        create(&reader.fragment(&JsonFields::parse(body.as_bytes(), &limits).unwrap()).unwrap(), 0).unwrap()
     }
 
     fn holds(query: &str, entity: &Entity) -> bool {

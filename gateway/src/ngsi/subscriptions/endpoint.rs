@@ -6,7 +6,7 @@ use hyper::Uri;
 use hyper::header::{HeaderName, HeaderValue};
 use serde_json::{Map, Value};
 
-use crate::base::json::Invalid;
+use crate::base::json::InvalidInput;
 use crate::line::push::endpoint;
 use crate::line::push::mqtt::address::{Address as Broker, Version};
 use crate::line::push::target::parse_uri;
@@ -69,14 +69,16 @@ impl Endpoint {
     ///
     /// # Errors
     /// Reports the first invalid field.
-    pub(crate) fn parse(endpoint: &Value) -> Result<Self, Invalid> {
-        let Value::Object(members) = endpoint else { return Err(Invalid::new("", "must be an object with a uri")) };
+    pub(crate) fn parse(endpoint: &Value) -> Result<Self, InvalidInput> {
+        let Value::Object(members) = endpoint else {
+            return Err(InvalidInput::new("", "must be an object with a uri"));
+        };
         let known = ["uri", "accept", "receiverInfo", "notifierInfo", "timeout", "cooldown"];
         if let Some(name) = members.keys().find(|name| !known.contains(&&***name)) {
-            return Err(Invalid::new(name, "is not a field of an endpoint"));
+            return Err(InvalidInput::new(name, "is not a field of an endpoint"));
         }
         let Some(uri) = members.get("uri").and_then(Value::as_str) else {
-            return Err(Invalid::new("uri", "must be a string"));
+            return Err(InvalidInput::new("uri", "must be a string"));
         };
         let accept = match members.get("accept") {
             None => Accept::default(),
@@ -85,25 +87,25 @@ impl Endpoint {
                 .find(|(known, _)| name.as_str() == Some(known))
                 .map(|(_, accept)| accept)
                 .ok_or_else(|| {
-                    Invalid::new("accept", "must be application/json, application/ld+json or application/geo+json")
+                    InvalidInput::new("accept", "must be application/json, application/ld+json or application/geo+json")
                 })?,
         };
         let receiver_info = pairs(members, "receiverInfo")?;
         let address = if Broker::is_meant(uri) {
             if accept == Accept::GeoJson {
-                return Err(Invalid::new("accept", "cannot be application/geo+json over MQTT"));
+                return Err(InvalidInput::new("accept", "cannot be application/geo+json over MQTT"));
             }
             let (version, qos) = notifier_info(&pairs(members, "notifierInfo")?)?;
             Address::Mqtt(Broker::parse(uri, version, qos)?)
         } else {
             pairs(members, "notifierInfo")?;
             let sound = receiver_info.iter().try_for_each(|(name, value)| check_header(name, value));
-            sound.map_err(|reason| Invalid::new("receiverInfo", reason))?;
+            sound.map_err(|reason| InvalidInput::new("receiverInfo", reason))?;
             Address::Http(parse_uri(uri)?)
         };
         let media_type = receiver_info.iter().find(|(name, _)| name.eq_ignore_ascii_case("content-type"));
         if media_type.is_some_and(|(_, value)| &**value != accept.media_type()) {
-            return Err(Invalid::new("receiverInfo", "has a Content-Type that contradicts accept"));
+            return Err(InvalidInput::new("receiverInfo", "has a Content-Type that contradicts accept"));
         }
         Ok(Self {
             address,
@@ -123,15 +125,15 @@ impl Endpoint {
     }
 }
 
-fn milliseconds(members: &Map<String, Value>, name: &str) -> Result<Option<Duration>, Invalid> {
+fn milliseconds(members: &Map<String, Value>, name: &str) -> Result<Option<Duration>, InvalidInput> {
     let Some(value) = members.get(name) else { return Ok(None) };
     let number = value.as_f64().filter(|number| (1.0..=86_400_000.0).contains(number));
     let duration = number.map(|number| Duration::from_secs_f64(number / 1_000.0));
-    duration.map(Some).ok_or_else(|| Invalid::new(name, "must be a number of milliseconds from 1 to 86400000"))
+    duration.map(Some).ok_or_else(|| InvalidInput::new(name, "must be a number of milliseconds from 1 to 86400000"))
 }
 
 /// Parses `[{"key": "...", "value": "..."}]`.
-fn pairs(members: &Map<String, Value>, name: &str) -> Result<Vec<Pair>, Invalid> {
+fn pairs(members: &Map<String, Value>, name: &str) -> Result<Vec<Pair>, InvalidInput> {
     let Some(list) = members.get(name) else { return Ok(Vec::new()) };
     let text = |pair: &Value, member: &str| pair.get(member).and_then(Value::as_str).map(str::to_owned);
     let pair = |pair: &Value| {
@@ -140,30 +142,33 @@ fn pairs(members: &Map<String, Value>, name: &str) -> Result<Vec<Pair>, Invalid>
     };
     let pairs: Option<Vec<Pair>> = list.as_array().and_then(|all| all.iter().map(pair).collect());
     let pairs = pairs.filter(|pairs| pairs.len() <= PAIRS).ok_or_else(|| {
-        Invalid::new(name, format!("must be an array of at most {PAIRS} objects with the string fields key and value"))
+        InvalidInput::new(
+            name,
+            format!("must be an array of at most {PAIRS} objects with the string fields key and value"),
+        )
     })?;
     let twice = pairs.iter().enumerate().find(|(at, (key, _))| pairs[..*at].iter().any(|(known, _)| known == key));
     match twice {
-        Some((_, (key, _))) => Err(Invalid::new(name, format!("has '{key}' twice"))),
+        Some((_, (key, _))) => Err(InvalidInput::new(name, format!("has '{key}' twice"))),
         None => Ok(pairs),
     }
 }
 
 /// Returns the MQTT version and QoS.
-fn notifier_info(pairs: &[Pair]) -> Result<(Version, u8), Invalid> {
+fn notifier_info(pairs: &[Pair]) -> Result<(Version, u8), InvalidInput> {
     let (mut version, mut qos) = (Version::V5, 0);
     for (key, value) in pairs {
         if key.eq_ignore_ascii_case("MQTT-Version") {
             let known = Version::ALL.into_iter().find(|(name, _)| value.eq_ignore_ascii_case(name));
             version = known
                 .map(|(_, version)| version)
-                .ok_or_else(|| Invalid::new("notifierInfo", "must have mqtt3.1.1 or mqtt5.0 as MQTT-Version"))?;
+                .ok_or_else(|| InvalidInput::new("notifierInfo", "must have mqtt3.1.1 or mqtt5.0 as MQTT-Version"))?;
         } else if key.eq_ignore_ascii_case("MQTT-QoS") {
             qos = match &**value {
                 "0" => 0,
                 "1" => 1,
                 "2" => 2,
-                _ => return Err(Invalid::new("notifierInfo", "must have 0, 1 or 2 as MQTT-QoS")),
+                _ => return Err(InvalidInput::new("notifierInfo", "must have 0, 1 or 2 as MQTT-QoS")),
             };
         }
     }

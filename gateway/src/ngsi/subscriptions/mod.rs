@@ -24,7 +24,7 @@ use super::context::Context;
 use super::entity::Entity;
 use super::entity::changing::{Change, changes};
 use crate::base::message::Tenant;
-use crate::base::telemetry::Throttle;
+use crate::base::telemetry::LogThrottle;
 use crate::line::backlog::TopicKey;
 use crate::store::Statement;
 
@@ -40,7 +40,7 @@ pub(crate) fn is_notification_queue(topic: &TopicKey) -> bool {
 }
 
 /// Limits log lines about lost notifications per second.
-static LOSSES: LazyLock<Throttle> = LazyLock::new(|| Throttle::new(20));
+static LOSSES: LazyLock<LogThrottle> = LazyLock::new(|| LogThrottle::new(20));
 
 /// The part of a subscription that a client can change.
 #[derive(Debug)]
@@ -133,7 +133,7 @@ impl Subscription {
 
     /// Counts notifications that will never be sent, and logs why.
     pub(crate) fn lose(&self, count: u64, reason: &str, now_ms: i64) {
-        if let Some(suppressed) = LOSSES.pass(Instant::now()) {
+        if let Some(suppressed) = LOSSES.try_pass(Instant::now()) {
             let (tenant, subscription) = (&self.topic.tenant, &self.id);
             tracing::warn!(%tenant, %subscription, count, reason, suppressed, "notifications are lost");
         }

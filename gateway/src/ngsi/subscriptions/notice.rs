@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use super::subscription::{Join, Meaning};
 use super::{Happened, Subscription, Terms};
-use crate::base::frame::frame_bytes;
 use crate::base::message::{Action, ApiName, Message, Tenant};
+use crate::base::notification_frame::frame_bytes;
 use crate::ngsi::App;
 use crate::ngsi::entity::changing::Change;
 use crate::ngsi::entity::rendering::{Members, Object, Related, Shown, View};

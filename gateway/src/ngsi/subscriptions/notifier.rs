@@ -13,10 +13,10 @@ use super::endpoint::{Accept, Address, Endpoint, check_header};
 use super::notice::{API, CONTEXT};
 use super::{Subscription, Terms};
 use crate::base::clock::Clock;
-use crate::base::frame;
-use crate::base::json::{Invalid, Limits, Member, Members, each_element, push_string_member, string};
+use crate::base::json::{InvalidInput, JsonField, JsonFields, JsonLimits, for_each_element, push_string_field, string};
 use crate::base::message::{Action, Message};
-use crate::base::time;
+use crate::base::notification_frame;
+use crate::base::timestamps;
 use crate::line::backlog::message_id;
 use crate::line::push::Pushes;
 use crate::line::push::lane::{self, Failure, FailureKind, Notifier, Parcel};
@@ -93,9 +93,9 @@ impl SubscriptionNotifier {
             Failure::new(kind, format!("tidegate.metadata: {fault}")).of_message(is_lasting)
         };
         let entries = self.plugins.describe(metadata, sent).await.map_err(|fault| failed(&fault))?;
-        let entries = Members::parse(&entries, &Limits::default()).and_then(|entries| {
+        let entries = JsonFields::parse(&entries, &JsonLimits::default()).and_then(|entries| {
             let entries = entries.iter().filter(|entry| !entry.name.eq_ignore_ascii_case("content-type"));
-            let entry = |entry: &Member<'_>| {
+            let entry = |entry: &JsonField<'_>| {
                 let value = string(entry.raw, &entry.name)?.into_owned();
                 let is_own = entry.name.eq_ignore_ascii_case(tenants::HEADER);
                 // Drop the invalid header rather than fail the notification.
@@ -107,17 +107,19 @@ impl SubscriptionNotifier {
                 }
                 Ok(Some((entry.name.to_string().into(), value)))
             };
-            entries.filter_map(|one| entry(one).transpose()).collect::<Result<_, Invalid>>()
+            entries.filter_map(|one| entry(one).transpose()).collect::<Result<_, InvalidInput>>()
         });
-        let wrong =
-            |error: Invalid| Failure::new(FailureKind::Refused, format!("tidegate.metadata: {error}")).of_message(true);
+        let wrong = |error: InvalidInput| {
+            Failure::new(FailureKind::Refused, format!("tidegate.metadata: {error}")).of_message(true)
+        };
         Ok(Parcel { headers: entries.map_err(wrong)?, ..parcel })
     }
 
     fn notification(&self, id: u64, stored: &Bytes) -> Result<Option<Parcel>, Failure> {
         let now_ms = self.clock.now_ms();
         let terms = self.subscription.terms();
-        let frame::Notification { description, body, .. } = frame::Notification::of(stored);
+        let notification_frame::ParsedNotification { description, body, .. } =
+            notification_frame::ParsedNotification::parse(stored);
         if is_gap(&description) {
             let gap: Value = serde_json::from_slice(&body).unwrap_or_default();
             let reason = gap["reason"].as_str().unwrap_or_default();
@@ -140,7 +142,7 @@ impl SubscriptionNotifier {
         notification.push_text("id", &name);
         notification.push_text("type", "Notification");
         notification.push_text("subscriptionId", &self.subscription.id);
-        notification.push_text("notifiedAt", &time::text(now_ms));
+        notification.push_text("notifiedAt", &timestamps::format_ms(now_ms));
         notification.push("data", &data.written(accept));
         let mut headers = Vec::new();
         let said =
@@ -218,10 +220,10 @@ impl Data {
     fn read(array: &str, context: &str) -> Option<Self> {
         let mut data = Self { entities: Vec::new(), context: context.to_owned() };
         serde_json::from_str::<serde::de::IgnoredAny>(array).ok()?;
-        let limits = Limits { members: usize::MAX, ..Limits::default() };
-        let read = each_element(array, |raw| {
+        let limits = JsonLimits { fields: usize::MAX, ..JsonLimits::default() };
+        let read = for_each_element(array, |raw| {
             let mut entity = Object::default();
-            for member in &Members::of(raw, &limits)? {
+            for member in &JsonFields::from_validated(raw, &limits)? {
                 if member.name == CONTEXT {
                     data.context = string(member.raw, CONTEXT)?.into_owned();
                 } else {
@@ -252,7 +254,7 @@ impl Data {
 /// Appends `@context` to the text of a JSON object.
 pub(crate) fn with_context(object: &str, url: &str) -> String {
     let mut context = Vec::new();
-    push_string_member(CONTEXT, url, &mut context);
+    push_string_field(CONTEXT, url, &mut context);
     let context = String::from_utf8(context).expect("invariant: the input was UTF-8");
     let comma = if object.len() > 2 { "," } else { "" };
     format!("{}{comma}{context}}}", &object[..object.len() - 1])

@@ -17,11 +17,11 @@ use super::status::Status;
 use super::subscription::{Meaning, cleaned, translated};
 use super::{CONSUMER, Subscription, Terms, timing, unsupported};
 use crate::access::AuthError;
-use crate::base::json::Invalid;
+use crate::base::json::InvalidInput;
 use crate::base::message::Tenant;
 use crate::base::random::random;
 use crate::base::supervisor::supervised;
-use crate::base::time;
+use crate::base::timestamps;
 use crate::http::problem::{Kind as Common, Problem};
 use crate::http::request::Names;
 use crate::line::plugin_loading::{LoadError, Loading, Stage};
@@ -464,7 +464,7 @@ fn existing(app: &App, asker: &Asker, id: &str) -> Result<Arc<Subscription>, Err
 }
 
 fn object(document: &Document) -> Result<Map<String, Value>, Error> {
-    serde_json::from_slice(&document.text).map_err(|error| Invalid::unreadable("", error.to_string()).into())
+    serde_json::from_slice(&document.text).map_err(|error| InvalidInput::unreadable("", error.to_string()).into())
 }
 
 fn insert(subscription: &Subscription, terms: &Terms, context: Column, extension: &Extension) -> Statement {
@@ -539,7 +539,7 @@ fn render(
         secrets::hide(&mut shown);
     }
     if system {
-        shown.insert("createdAt".to_owned(), time::text(subscription.created_ms).into());
+        shown.insert("createdAt".to_owned(), timestamps::format_ms(subscription.created_ms).into());
     }
     if accept == Accept::JsonLd {
         shown.insert("@context".to_owned(), context.reference().into());

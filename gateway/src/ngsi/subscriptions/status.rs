@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use crate::base::time;
+use crate::base::timestamps;
 use crate::store::{Statement, Value as Column};
 
 /// Counts and times of delivery attempts. Times are in milliseconds since the epoch.
@@ -59,13 +59,13 @@ impl Status {
         let Some(last) = self.last else { return };
         notification.insert("status".to_owned(), if self.fails { "failed" } else { "ok" }.into());
         notification.insert("timesSent".to_owned(), json!(self.sent));
-        notification.insert("lastNotification".to_owned(), time::text(last).into());
+        notification.insert("lastNotification".to_owned(), timestamps::format_ms(last).into());
         if self.failed > 0 {
             notification.insert("timesFailed".to_owned(), json!(self.failed));
         }
         for (name, at) in [("lastSuccess", self.succeeded), ("lastFailure", self.failed_at)] {
             if let Some(at) = at {
-                notification.insert(name.to_owned(), time::text(at).into());
+                notification.insert(name.to_owned(), timestamps::format_ms(at).into());
             }
         }
     }

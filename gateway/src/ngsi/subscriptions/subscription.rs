@@ -7,8 +7,8 @@ use regex_lite::Regex;
 use serde_json::{Map, Value};
 
 use super::endpoint::Endpoint;
-use crate::base::json::Invalid;
-use crate::base::time;
+use crate::base::json::InvalidInput;
+use crate::base::timestamps;
 use crate::ngsi::context::Context;
 use crate::ngsi::entity::Entity;
 use crate::ngsi::entity::changing::Change;
@@ -161,15 +161,15 @@ impl Meaning {
     ///
     /// # Errors
     /// Reports the first invalid field.
-    pub(crate) fn read(members: &Map<String, Value>, context: &Context) -> Result<Self, Invalid> {
+    pub(crate) fn read(members: &Map<String, Value>, context: &Context) -> Result<Self, InvalidInput> {
         if let Some(name) = members.keys().find(|name| !MEMBERS.contains(&&***name)) {
-            return Err(Invalid::new(name, "is not a field of a subscription"));
+            return Err(InvalidInput::new(name, "is not a field of a subscription"));
         }
         if members.get("type").and_then(Value::as_str) != Some("Subscription") {
-            return Err(Invalid::new("type", "must be \"Subscription\""));
+            return Err(InvalidInput::new("type", "must be \"Subscription\""));
         }
         if let Some(name) = ["csf", "temporalQ"].into_iter().find(|name| members.contains_key(*name)) {
-            return Err(Invalid::new(name, "is for subscriptions to context sources, which are not supported"));
+            return Err(InvalidInput::new(name, "is for subscriptions to context sources, which are not supported"));
         }
         let text = |name: &str| text(members, name);
         for name in ["subscriptionName", "description", "expandValues", "jsonKeys"] {
@@ -181,32 +181,32 @@ impl Meaning {
         if interval.is_some()
             && let Some(name) = ["throttling", "watchedAttributes"].into_iter().find(|name| members.contains_key(*name))
         {
-            return Err(Invalid::new(name, "cannot be combined with timeInterval"));
+            return Err(InvalidInput::new(name, "cannot be combined with timeInterval"));
         }
         let is_local = flag(members, "localOnly")? == Some(true);
         flag(members, "splitEntities")?;
         if selectors.is_none() && (watched.is_none() || interval.is_some()) && !is_local {
-            return Err(Invalid::new("entities", "is missing; without it, watchedAttributes is needed"));
+            return Err(InvalidInput::new("entities", "is missing; without it, watchedAttributes is needed"));
         }
         if text("ngsildConformance")?.is_some_and(|version| !is_version(version)) {
-            return Err(Invalid::new("ngsildConformance", "must be a version, such as 1.8"));
+            return Err(InvalidInput::new("ngsildConformance", "must be a version, such as 1.8"));
         }
         let notification = match members.get("notification") {
             Some(Value::Object(notification)) => notification,
-            _ => return Err(Invalid::new("notification", "must be an object with an endpoint")),
+            _ => return Err(InvalidInput::new("notification", "must be an object with an endpoint")),
         };
         let notification = Notification::read(notification, context).map_err(|error| error.within("notification"))?;
         let datasets = match members.get("datasetId") {
             None => Vec::new(),
             Some(value) => texts(value)
                 .filter(|all| !all.is_empty() && all.iter().all(|id| *id == NONE || is_uri(id)))
-                .ok_or_else(|| Invalid::new("datasetId", "must be an array of URIs and @none"))?
+                .ok_or_else(|| InvalidInput::new("datasetId", "must be an array of URIs and @none"))?
                 .into_iter()
                 .map(Box::from)
                 .collect(),
         };
         let expires = text("expiresAt")?
-            .map(|text| time::parse(text).map_err(|error| Invalid::new("expiresAt", error.to_string())));
+            .map(|text| timestamps::parse(text).map_err(|error| InvalidInput::new("expiresAt", error.to_string())));
         let mut values = text("q")?.map(|query| ValueQuery::parse_encoded(query, context)).transpose()?;
         if let Some(query) = &mut values {
             // Requests with an invalid list are refused in `unsupported`. A stored subscription must still load.
@@ -249,45 +249,45 @@ struct Notification {
 }
 
 impl Notification {
-    fn read(members: &Map<String, Value>, context: &Context) -> Result<Self, Invalid> {
+    fn read(members: &Map<String, Value>, context: &Context) -> Result<Self, InvalidInput> {
         if let Some(name) = members.keys().find(|name| !OF_NOTIFICATIONS.contains(&&***name)) {
-            return Err(Invalid::new(name, "is not a field of notification"));
+            return Err(InvalidInput::new(name, "is not a field of notification"));
         }
-        let endpoint = members.get("endpoint").ok_or_else(|| Invalid::new("endpoint", "is missing"))?;
+        let endpoint = members.get("endpoint").ok_or_else(|| InvalidInput::new("endpoint", "is missing"))?;
         let format = match text(members, "format")? {
             None => Format::default(),
             Some(name) => Format::named(name)
-                .ok_or_else(|| Invalid::new("format", "must be normalized, concise, simplified or keyValues"))?,
+                .ok_or_else(|| InvalidInput::new("format", "must be normalized, concise, simplified or keyValues"))?,
         };
         let level = match members.get("joinLevel") {
             None => 1,
             Some(level) => level
                 .as_u64()
                 .filter(|level| (1..=JOINED_LEVELS).contains(level))
-                .ok_or_else(|| Invalid::new("joinLevel", format!("must be 1 to {JOINED_LEVELS}")))?,
+                .ok_or_else(|| InvalidInput::new("joinLevel", format!("must be 1 to {JOINED_LEVELS}")))?,
         };
         let join = match text(members, "join")? {
             None | Some(NONE) => None,
             Some("flat") => Some((Join::Flat, level as usize)),
             Some("inline") => Some((Join::Inline, level as usize)),
-            Some(_) => return Err(Invalid::new("join", "must be flat, inline or @none")),
+            Some(_) => return Err(InvalidInput::new("join", "must be flat, inline or @none")),
         };
         let shows_changes = flag(members, "showChanges")? == Some(true);
         if shows_changes && format == Format::Simplified {
-            return Err(Invalid::new("showChanges", "cannot be combined with the simplified format"));
+            return Err(InvalidInput::new("showChanges", "cannot be combined with the simplified format"));
         }
         let own = ["id", "type", "scope"];
         let attributes = names(members, "attributes", context)?;
         if attributes.as_ref().is_some_and(|names| names.iter().any(|name| own.contains(&&**name))) {
-            return Err(Invalid::new("attributes", "must name attributes; pick takes id, type and scope, too"));
+            return Err(InvalidInput::new("attributes", "must name attributes; pick takes id, type and scope, too"));
         }
         let (pick, omit) = (names(members, "pick", context)?, names(members, "omit", context)?);
         let members_shown = match (attributes, pick, omit) {
             (Some(attributes), None, None) => Members::Attributes(attributes),
-            (Some(_), ..) => return Err(Invalid::new("attributes", "cannot be combined with pick or omit")),
+            (Some(_), ..) => return Err(InvalidInput::new("attributes", "cannot be combined with pick or omit")),
             (None, Some(pick), Some(omit)) => {
                 if pick.iter().any(|name| omit.contains(name)) {
-                    return Err(Invalid::new("omit", "lists a field that is also in pick"));
+                    return Err(InvalidInput::new("omit", "lists a field that is also in pick"));
                 }
                 Members::Pick(pick)
             }
@@ -375,24 +375,26 @@ pub(crate) fn translated(members: &Map<String, Value>, from: &Context, to: &Arc<
     members
 }
 
-pub(crate) fn selectors(entities: &Value, context: &Context) -> Result<Vec<Selector>, Invalid> {
+pub(crate) fn selectors(entities: &Value, context: &Context) -> Result<Vec<Selector>, InvalidInput> {
     let Some(all) = entities.as_array().filter(|all| !all.is_empty()) else {
-        return Err(Invalid::new("entities", "must be an array with at least one object"));
+        return Err(InvalidInput::new("entities", "must be an array with at least one object"));
     };
     let selector = |(at, entity): (usize, &Value)| {
         let read = || {
-            let Value::Object(members) = entity else { return Err(Invalid::new("", "must be an object with a type")) };
+            let Value::Object(members) = entity else {
+                return Err(InvalidInput::new("", "must be an object with a type"));
+            };
             if let Some(name) = members.keys().find(|name| !["id", "idPattern", "type"].contains(&&***name)) {
-                return Err(Invalid::new(name, "is not a field of an entity selector"));
+                return Err(InvalidInput::new(name, "is not a field of an entity selector"));
             }
-            let types = text(members, "type")?.ok_or_else(|| Invalid::new("type", "is missing"))?;
+            let types = text(members, "type")?.ok_or_else(|| InvalidInput::new("type", "is missing"))?;
             let ids = match members.get("id") {
                 None => Vec::new(),
                 Some(Value::String(id)) => vec![id.as_str()],
                 Some(list) => texts(list).unwrap_or_default(),
             };
             if members.contains_key("id") && (ids.is_empty() || !ids.iter().all(|id| is_uri(id))) {
-                return Err(Invalid::new("id", "must be a URI, or an array of URIs"));
+                return Err(InvalidInput::new("id", "must be a URI, or an array of URIs"));
             }
             let pattern =
                 text(members, "idPattern")?.map(regex).transpose().map_err(|error| error.within("idPattern"))?;
@@ -407,10 +409,10 @@ pub(crate) fn selectors(entities: &Value, context: &Context) -> Result<Vec<Selec
     all.iter().enumerate().map(selector).collect()
 }
 
-fn triggers(members: &Map<String, Value>) -> Result<Triggers, Invalid> {
+fn triggers(members: &Map<String, Value>) -> Result<Triggers, InvalidInput> {
     const RULE: &str = "must be an array of entityCreated, entityUpdated, entityDeleted, attributeCreated, attributeUpdated and attributeDeleted";
     let Some(list) = members.get("notificationTrigger") else { return Ok(Triggers::default()) };
-    let refused = || Invalid::new("notificationTrigger", RULE);
+    let refused = || InvalidInput::new("notificationTrigger", RULE);
     let names = texts(list).filter(|names| !names.is_empty()).ok_or_else(refused)?;
     let mut triggers =
         Triggers { entity_created: false, entity_deleted: false, created: false, updated: false, deleted: false };
@@ -429,43 +431,43 @@ fn triggers(members: &Map<String, Value>) -> Result<Triggers, Invalid> {
 }
 
 /// Parses the field `geoQ`.
-pub(crate) fn place(query: &Value, context: &Context) -> Result<GeoQuery, Invalid> {
+pub(crate) fn place(query: &Value, context: &Context) -> Result<GeoQuery, InvalidInput> {
     let Value::Object(members) = query else {
-        return Err(Invalid::new("", "must be an object with geometry, coordinates and georel"));
+        return Err(InvalidInput::new("", "must be an object with geometry, coordinates and georel"));
     };
-    let needed = |name: &str| text(members, name)?.ok_or_else(|| Invalid::new(name, "is missing"));
-    let coordinates = members.get("coordinates").ok_or_else(|| Invalid::new("coordinates", "is missing"))?;
+    let needed = |name: &str| text(members, name)?.ok_or_else(|| InvalidInput::new(name, "is missing"));
+    let coordinates = members.get("coordinates").ok_or_else(|| InvalidInput::new("coordinates", "is missing"))?;
     let property = expanded(context, text(members, "geoproperty")?.unwrap_or("location"), "geoproperty")?;
     GeoQuery::parse(needed("georel")?, needed("geometry")?, coordinates, &property)
 }
 
-fn text<'a>(members: &'a Map<String, Value>, name: &str) -> Result<Option<&'a str>, Invalid> {
+fn text<'a>(members: &'a Map<String, Value>, name: &str) -> Result<Option<&'a str>, InvalidInput> {
     match members.get(name) {
         None => Ok(None),
         Some(Value::String(text)) if !text.is_empty() => Ok(Some(text)),
-        Some(_) => Err(Invalid::new(name, "must be a non-empty string")),
+        Some(_) => Err(InvalidInput::new(name, "must be a non-empty string")),
     }
 }
 
-fn flag(members: &Map<String, Value>, name: &str) -> Result<Option<bool>, Invalid> {
-    let refused = || Invalid::new(name, "must be true or false");
+fn flag(members: &Map<String, Value>, name: &str) -> Result<Option<bool>, InvalidInput> {
+    let refused = || InvalidInput::new(name, "must be true or false");
     members.get(name).map(|value| value.as_bool().ok_or_else(refused)).transpose()
 }
 
-fn seconds(members: &Map<String, Value>, name: &str) -> Result<Option<Duration>, Invalid> {
+fn seconds(members: &Map<String, Value>, name: &str) -> Result<Option<Duration>, InvalidInput> {
     let Some(value) = members.get(name) else { return Ok(None) };
     let number = value.as_f64().filter(|number| (SHORTEST..=1e9).contains(number));
     let duration = number.map(Duration::from_secs_f64);
-    duration.map(Some).ok_or_else(|| Invalid::new(name, "must be a number of seconds from 0.001 to 1000000000"))
+    duration.map(Some).ok_or_else(|| InvalidInput::new(name, "must be a number of seconds from 0.001 to 1000000000"))
 }
 
 fn texts(value: &Value) -> Option<Vec<&str>> {
     value.as_array()?.iter().map(Value::as_str).collect()
 }
 
-fn names(members: &Map<String, Value>, name: &str, context: &Context) -> Result<Option<Vec<Box<str>>>, Invalid> {
+fn names(members: &Map<String, Value>, name: &str, context: &Context) -> Result<Option<Vec<Box<str>>>, InvalidInput> {
     let Some(value) = members.get(name) else { return Ok(None) };
-    let names = texts(value).ok_or_else(|| Invalid::new(name, "must be an array of names"))?;
+    let names = texts(value).ok_or_else(|| InvalidInput::new(name, "must be an array of names"))?;
     Members::names(names, context, name).map(Some)
 }
 

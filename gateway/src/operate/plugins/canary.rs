@@ -14,10 +14,10 @@ use hyper::http::request::Parts;
 use serde::Serialize;
 use tokio::time::sleep;
 
-use crate::base::json::Invalid;
+use crate::base::json::InvalidInput;
 use crate::base::message::Tenant;
 use crate::base::telemetry::canaries_rolled_back;
-use crate::base::{fault_points, time};
+use crate::base::{fault_points, timestamps};
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::fields::parse_id;
 use crate::cumulocity::notifications::subscription_requests::{ROLE, missing};
@@ -59,7 +59,7 @@ pub(crate) async fn update(
     let instance = loading.canary(before.id, &mut canary).await?;
     if before.extension.at(canary.place) == Some(&canary.named) {
         let text = format!("is already the subscription's version at {}", canary.place);
-        return Err(Invalid::new("version", text).into());
+        return Err(InvalidInput::new("version", text).into());
     }
     let _subscribing = app.subscribing.lock().await;
     if !Arc::ptr_eq(&find(&app, &caller, &id)?, &before) {
@@ -171,17 +171,17 @@ fn rendered(app: &App, caller: &Caller, route: &Route, replaced: Option<&Canary>
     let replaced = replaced.map(|canary| &canary.named);
     let canary = extension.canary.as_ref().map(|canary| {
         let Canary { place, named: PluginUse { plugin, version, settings }, share, since_ms } = canary;
-        let (version, share, place, since) = (*version, *share, *place, time::text(*since_ms));
+        let (version, share, place, since) = (*version, *share, *place, timestamps::format_ms(*since_ms));
         let current = extension.at(place);
         RenderedCanary { plugin, version, settings, share, place, since, current, replaced }
     });
     let comparison = active.as_ref().map(|active| {
         let ago = i64::try_from(active.since().elapsed().as_millis()).unwrap_or(i64::MAX);
-        Comparison::new(active.figures(), time::text(app.clock.now_ms() - ago))
+        Comparison::new(active.figures(), timestamps::format_ms(app.clock.now_ms() - ago))
     });
     let rolled_back = extension.rolled_back.as_ref().map(|rolled_back| {
         let RolledBack { plugin, version, at_ms, reason } = rolled_back;
-        RenderedRolledBack { plugin, version: *version, at: time::text(*at_ms), reason }
+        RenderedRolledBack { plugin, version: *version, at: timestamps::format_ms(*at_ms), reason }
     });
     let link = format!("{}/tidegate/v1/subscriptions/{}/canary", caller.base_url, route.id);
     let body = Rendered { link, canary, comparison, rolled_back };

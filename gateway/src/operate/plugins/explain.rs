@@ -17,9 +17,9 @@ use super::samples::{Content, Meta, Outcome};
 use super::trial::take_permit;
 use super::validation::{self, ValidationFailure};
 use crate::access::Role;
-use crate::base::frame::{HEADER_BYTES, stored_form};
-use crate::base::json::Members;
+use crate::base::json::JsonFields;
 use crate::base::message::Message;
+use crate::base::notification_frame::{MAX_DELIVERY_HEADER_BYTES, encode_message};
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::fields::parse_id;
 use crate::cumulocity::notifications::subscription_index::above;
@@ -110,7 +110,7 @@ pub(crate) async fn explain(
     let route = parse_id(&id).and_then(|id| app.routes.get(tenant, id)).ok_or_else(missing)?;
     let _permit = take_permit(&app, tenant)?;
     let limits = json_limits(&app.config);
-    let sample = Members::parse(&body, &limits)?;
+    let sample = JsonFields::parse(&body, &limits)?;
     let message = Arc::new(samples::message(tenant, &sample, &limits)?);
     let request_body = validation::request_body(&sample, &message);
     let refusal = match request_body {
@@ -127,7 +127,7 @@ pub(crate) async fn explain(
     let forwarded = walk.outcome == FORWARDED;
     let shaped = &walk.message;
     let stored: Vec<_> =
-        index.types.iter().filter(|_| forwarded).map(|kind| stored_form(shaped, kind, &shaped.body)).collect();
+        index.types.iter().filter(|_| forwarded).map(|kind| encode_message(shaped, kind, &shaped.body)).collect();
     let frames: Vec<_> = stored.iter().map(|form| Frame::of(form)).collect();
     if frames.iter().any(|frame| frame.bytes > app.config.limits.frame_bytes) {
         walk.outcome = "too-large";
@@ -250,6 +250,6 @@ impl Frame {
     fn of(stored: &[u8]) -> Self {
         let text = String::from_utf8_lossy(stored);
         let head = text.split("\n\n").next().unwrap_or_default();
-        Self { headers: head.lines().map(str::to_owned).collect(), bytes: stored.len() + HEADER_BYTES }
+        Self { headers: head.lines().map(str::to_owned).collect(), bytes: stored.len() + MAX_DELIVERY_HEADER_BYTES }
     }
 }

@@ -12,9 +12,9 @@ use hyper::{HeaderMap, StatusCode, Uri};
 use serde_json::{Value, json};
 
 use crate::access::Role;
-use crate::base::json::Invalid;
+use crate::base::json::InvalidInput;
 use crate::base::message::Tenant;
-use crate::base::time;
+use crate::base::timestamps;
 use crate::cumulocity::device_data::filter::only_known;
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::fields::parse_id;
@@ -45,11 +45,12 @@ pub(crate) async fn upload(State(app): AppState, caller: Caller, request: Reques
     let query = query(&uri);
     only_known(&query, &["name", "settings", "world"])?;
     let text = |name: &str| parameter(&query, name).map(str::to_owned);
-    let name = text("name").ok_or_else(|| Invalid::new("name", "must name the plugin"))?;
+    let name = text("name").ok_or_else(|| InvalidInput::new("name", "must name the plugin"))?;
     let world = match parameter(&query, "world") {
         None => None,
         Some(name) => Some(
-            World::named(name).ok_or_else(|| Invalid::new("world", "must be 'filter', 'transform' or 'metadata'"))?,
+            World::named(name)
+                .ok_or_else(|| InvalidInput::new("world", "must be 'filter', 'transform' or 'metadata'"))?,
         ),
     };
     let bytes = usize::try_from(app.config.plugins.max_bytes).unwrap_or(usize::MAX);
@@ -345,7 +346,7 @@ fn render_version(app: &App, caller: &Caller, version: &Version) -> Value {
         "digest": digest,
         "size": size,
         "author": author,
-        "creationTime": time::text(*created_ms),
+        "creationTime": timestamps::format_ms(*created_ms),
     });
     with_state(app, caller, &version.id(&caller.principal.tenant), body)
 }
@@ -377,11 +378,11 @@ fn named(PluginId { tenant, name, version }: &PluginId, mut body: Value) -> Valu
 }
 
 fn render_quarantine(Quarantined { since_ms, reason }: &Quarantined) -> Value {
-    json!({"since": time::text(*since_ms), "reason": reason})
+    json!({"since": timestamps::format_ms(*since_ms), "reason": reason})
 }
 
 fn render_fault(LastFault { time_ms, kind, reason }: &LastFault) -> Value {
-    json!({"time": time::text(*time_ms), "kind": kind, "reason": reason})
+    json!({"time": timestamps::format_ms(*time_ms), "kind": kind, "reason": reason})
 }
 
 /// Renders message counts, faults and CPU time.

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use crate::base::json;
-use crate::base::json::{Invalid, Limits, Members};
+use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
 use crate::base::message::{Action, Message, Tenant};
 use crate::cumulocity::api::Api;
 use crate::cumulocity::device_data::message::{id, message_of_members};
@@ -28,19 +28,19 @@ use crate::plugin::{Fault, LogLine, PluginError, Trial, Verdict, World};
 ///
 /// # Errors
 /// The error names the first invalid field.
-pub fn message(tenant: &Tenant, sample: &Members<'_>, limits: &Limits) -> Result<Message, Invalid> {
+pub fn message(tenant: &Tenant, sample: &JsonFields<'_>, limits: &JsonLimits) -> Result<Message, InvalidInput> {
     const MEMBERS: [&str; 6] = ["api", "action", "source", "type", "time", "body"];
     if let Some(unknown) = sample.iter().find(|member| !MEMBERS.contains(&&*member.name)) {
-        return Err(Invalid::new(&unknown.name, "is not a known field of a message"));
+        return Err(InvalidInput::new(&unknown.name, "is not a known field of a message"));
     }
     let api = word(sample, "api", &Api::ALL, Api::as_str)?.unwrap_or(Api::Measurements);
     let action = word(sample, "action", &Action::ALL, Action::as_str)?.unwrap_or(Action::Create);
-    let body = sample.get("body").ok_or_else(|| Invalid::new("body", "is missing"))?;
-    let members = Members::of(body, limits).map_err(|error| error.within("body"))?;
+    let body = sample.get("body").ok_or_else(|| InvalidInput::new("body", "is missing"))?;
+    let members = JsonFields::from_validated(body, limits).map_err(|error| error.within("body"))?;
     let mut message = message_of_members(tenant, api, action, body, &members);
     if let Some(raw) = sample.get("source") {
         let id = id(raw).filter(|id| parse_id(id).is_some());
-        message.source = (&*id.ok_or_else(|| Invalid::new("source", "must be an id"))?).into();
+        message.source = (&*id.ok_or_else(|| InvalidInput::new("source", "must be an id"))?).into();
     }
     if let Some(raw) = sample.get("type") {
         message.kind = Some(json::string(raw, "type")?.into());
@@ -55,8 +55,8 @@ pub fn message(tenant: &Tenant, sample: &Members<'_>, limits: &Limits) -> Result
 ///
 /// # Errors
 /// Fails on invalid JSON, and like [`parse_message`].
-pub fn message_or_body(tenant: &Tenant, text: &[u8], limits: &Limits) -> Result<Message, Invalid> {
-    let members = Members::parse(text, limits)?;
+pub fn message_or_body(tenant: &Tenant, text: &[u8], limits: &JsonLimits) -> Result<Message, InvalidInput> {
+    let members = JsonFields::parse(text, limits)?;
     if !is_bare(&members) {
         return message(tenant, &members, limits);
     }
@@ -68,31 +68,31 @@ pub fn message_or_body(tenant: &Tenant, text: &[u8], limits: &Limits) -> Result<
 ///
 /// # Errors
 /// Fails on invalid JSON.
-pub fn sample(text: &str, limits: &Limits) -> Result<Box<RawValue>, Invalid> {
-    let bare = is_bare(&Members::parse(text.as_bytes(), limits)?);
+pub fn sample(text: &str, limits: &JsonLimits) -> Result<Box<RawValue>, InvalidInput> {
+    let bare = is_bare(&JsonFields::parse(text.as_bytes(), limits)?);
     let sample = if bare { format!("{{\"body\":{text}}}") } else { text.to_owned() };
-    RawValue::from_string(sample).map_err(|error| Invalid::new("", error.to_string()))
+    RawValue::from_string(sample).map_err(|error| InvalidInput::new("", error.to_string()))
 }
 
 /// Whether the object is a bare body instead of a sample. A bare body may have its own `body` fragment, so an
 /// object-valued `source` is checked too.
-fn is_bare(members: &Members<'_>) -> bool {
+fn is_bare(members: &JsonFields<'_>) -> bool {
     let is_object = |name: &str| members.get(name).is_some_and(|raw| raw.starts_with('{'));
     members.get("body").is_none() || (is_object("source") && !is_object("body"))
 }
 
 fn word<T: Copy>(
-    sample: &Members<'_>,
+    sample: &JsonFields<'_>,
     name: &str,
     all: &[T],
     text: impl Fn(T) -> &'static str,
-) -> Result<Option<T>, Invalid> {
+) -> Result<Option<T>, InvalidInput> {
     let Some(raw) = sample.get(name) else { return Ok(None) };
     let word = json::string(raw, name)?;
     let found = all.iter().copied().find(|one| text(*one) == word);
     let refusal = || {
         let known: Vec<_> = all.iter().map(|one| text(*one)).collect();
-        Invalid::new(name, format!("must be one of {}", known.join(", ")))
+        InvalidInput::new(name, format!("must be one of {}", known.join(", ")))
     };
     found.map(Some).ok_or_else(refusal)
 }
@@ -244,12 +244,14 @@ impl fmt::Display for Tally {
 ///
 /// # Errors
 /// Returns any other error unchanged.
-pub fn refusal(error: PluginError) -> Result<Invalid, PluginError> {
+pub fn refusal(error: PluginError) -> Result<InvalidInput, PluginError> {
     match error {
-        PluginError::Settings(text) => Ok(Invalid::new("settings", text)),
-        PluginError::Component { reason, .. } => Ok(Invalid::new("", format!("The plugin cannot be used: {reason}"))),
+        PluginError::Settings(text) => Ok(InvalidInput::new("settings", text)),
+        PluginError::Component { reason, .. } => {
+            Ok(InvalidInput::new("", format!("The plugin cannot be used: {reason}")))
+        }
         PluginError::Fault { fault, .. } if fault != Fault::Stopped => {
-            Ok(Invalid::new("settings", format!("configure failed with these settings: {fault}")))
+            Ok(InvalidInput::new("settings", format!("configure failed with these settings: {fault}")))
         }
         error => Err(error),
     }
@@ -265,8 +267,8 @@ mod tests {
     use super::*;
     use crate::cumulocity::device_data::message::message_of;
 
-    fn read(text: &str) -> Result<Message, Invalid> {
-        message_or_body(&"t".into(), text.as_bytes(), &Limits::default())
+    fn read(text: &str) -> Result<Message, InvalidInput> {
+        message_or_body(&"t".into(), text.as_bytes(), &JsonLimits::default())
     }
 
     fn parts(message: &Message) -> (&str, &str, &str, Option<&str>, &str) {
@@ -322,8 +324,8 @@ mod tests {
         ] {
             assert_eq!(read(text).unwrap_err().to_string(), expected, "{text}");
         }
-        let sample = Members::parse(br#"{"api":"events"}"#, &Limits::default()).unwrap();
-        let refused = message(&"t".into(), &sample, &Limits::default()).unwrap_err();
+        let sample = JsonFields::parse(br#"{"api":"events"}"#, &JsonLimits::default()).unwrap();
+        let refused = message(&"t".into(), &sample, &JsonLimits::default()).unwrap_err();
         assert_eq!(refused.to_string(), "body: is missing");
     }
 

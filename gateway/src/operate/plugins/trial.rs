@@ -17,8 +17,8 @@ use super::samples;
 use super::samples::{Batched, Meta, Outcome, Tally};
 use crate::access::Role;
 use crate::base::json;
-use crate::base::json::{Invalid, Limits, Members};
-use crate::base::locks::{Permit, Permits};
+use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
+use crate::base::locks::{KeyedPermit, KeyedSemaphore};
 use crate::base::message::{Message, Tenant};
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::fields::id_value;
@@ -44,8 +44,8 @@ const REQUESTS: usize = 4;
 const REQUESTS_OF_TENANT: usize = 2;
 
 /// Creates the permits that limit concurrent trials.
-pub(crate) fn permits() -> Permits<Tenant> {
-    Permits::new(REQUESTS, REQUESTS_OF_TENANT)
+pub(crate) fn permits() -> KeyedSemaphore<Tenant> {
+    KeyedSemaphore::new(REQUESTS, REQUESTS_OF_TENANT)
 }
 
 /// The response body.
@@ -93,7 +93,7 @@ pub(crate) async fn try_out(
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.bulk_limit()).await?;
     let _permit = take_permit(&app, tenant)?;
-    let members = Members::parse(&body, &json_limits(&app.config))?;
+    let members = JsonFields::parse(&body, &json_limits(&app.config))?;
     let messages = messages(&app, &caller, &members).await?;
     let plugin = plugin(&app, tenant, name, &version).await?;
     let report = run(&app, tenant, &plugin, members.get("settings").unwrap_or(NO_SETTINGS), messages).await?;
@@ -102,9 +102,9 @@ pub(crate) async fn try_out(
 }
 
 /// Acquires a permit for one request that runs plugins.
-pub(crate) fn take_permit<'a>(app: &'a App, tenant: &Tenant) -> Result<Permit<'a, Tenant>, ApiError> {
+pub(crate) fn take_permit<'a>(app: &'a App, tenant: &Tenant) -> Result<KeyedPermit<'a, Tenant>, ApiError> {
     app.trials
-        .take(tenant)
+        .try_acquire(tenant)
         .ok_or_else(|| Problem::unavailable("Too many plugin trials are running. Try again later.").into())
 }
 
@@ -119,19 +119,19 @@ async fn plugin(app: &App, tenant: &Tenant, name: String, version: &str) -> Resu
 }
 
 /// Returns the messages to try: the request's samples, or the newest stored objects that match a subscription.
-async fn messages(app: &App, caller: &Caller, members: &Members<'_>) -> Result<VecDeque<Arc<Message>>, ApiError> {
+async fn messages(app: &App, caller: &Caller, members: &JsonFields<'_>) -> Result<VecDeque<Arc<Message>>, ApiError> {
     for member in members {
         if !["settings", "messages", "subscription", "last"].contains(&&*member.name) {
-            return Err(Invalid::new(&member.name, "is not a known field of a trial").into());
+            return Err(InvalidInput::new(&member.name, "is not a known field of a trial").into());
         }
     }
     match (members.get("messages"), members.get("subscription")) {
-        (Some(_), Some(_)) => Err(Invalid::new("messages", "cannot be combined with 'subscription'").into()),
-        (None, None) => Err(Invalid::new("messages", "is missing, and so is 'subscription'").into()),
+        (Some(_), Some(_)) => Err(InvalidInput::new("messages", "cannot be combined with 'subscription'").into()),
+        (None, None) => Err(InvalidInput::new("messages", "is missing, and so is 'subscription'").into()),
         (Some(array), None) if members.get("last").is_none() => {
             Ok(written(&caller.principal.tenant, array, &json_limits(&app.config))?)
         }
-        (Some(_), None) => Err(Invalid::new("last", "is only for 'subscription'").into()),
+        (Some(_), None) => Err(InvalidInput::new("last", "is only for 'subscription'").into()),
         (None, Some(id)) => {
             // A user who may create subscriptions may also see what they forward.
             let tenant = &caller.require(Role::Notification2Admin)?.tenant;
@@ -143,20 +143,21 @@ async fn messages(app: &App, caller: &Caller, members: &Members<'_>) -> Result<V
     }
 }
 
-fn last(raw: &str) -> Result<u32, Invalid> {
+fn last(raw: &str) -> Result<u32, InvalidInput> {
     let number = raw.parse().ok().filter(|number| (1..=MESSAGES).contains(number));
-    number.ok_or_else(|| Invalid::new("last", format!("must be a number from 1 to {MESSAGES}")))
+    number.ok_or_else(|| InvalidInput::new("last", format!("must be a number from 1 to {MESSAGES}")))
 }
 
 /// Parses the request's array of samples.
-fn written(tenant: &Tenant, array: &str, limits: &Limits) -> Result<VecDeque<Arc<Message>>, Invalid> {
+fn written(tenant: &Tenant, array: &str, limits: &JsonLimits) -> Result<VecDeque<Arc<Message>>, InvalidInput> {
     let mut messages = VecDeque::new();
-    json::each_element(array, |raw| {
+    json::for_each_element(array, |raw| {
         let at = messages.len();
         if at == MESSAGES as usize {
-            return Err(Invalid::new("messages", format!("has more than {MESSAGES} elements")));
+            return Err(InvalidInput::new("messages", format!("has more than {MESSAGES} elements")));
         }
-        let message = Members::of(raw, limits).and_then(|sample| samples::message(tenant, &sample, limits));
+        let message =
+            JsonFields::from_validated(raw, limits).and_then(|sample| samples::message(tenant, &sample, limits));
         messages.push_back(Arc::new(message.map_err(|error| error.within(&format!("messages[{at}]")))?));
         Ok(())
     })

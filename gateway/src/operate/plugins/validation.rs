@@ -4,7 +4,7 @@ use axum::body::to_bytes;
 use axum::response::IntoResponse as _;
 use serde::{Deserialize, Serialize};
 
-use crate::base::json::{Invalid, Members};
+use crate::base::json::{InvalidInput, JsonFields};
 use crate::base::message::{Action, Message};
 use crate::cumulocity::App;
 use crate::cumulocity::alarms::alarm::{self, Alarm};
@@ -34,7 +34,7 @@ pub(crate) struct ValidationFailure {
 /// Returns the POST body that a sample represents, or `None` if the sample only describes a notification. That is the
 /// case for updates and deletions, whose body differs from the request's, and for samples that override source, type or
 /// time, whose body may be incomplete.
-pub(super) fn request_body<'a>(sample: &Members<'a>, message: &Message) -> Option<&'a str> {
+pub(super) fn request_body<'a>(sample: &JsonFields<'a>, message: &Message) -> Option<&'a str> {
     let has_overrides = ["source", "type", "time"].into_iter().any(|name| sample.get(name).is_some());
     sample.get("body").filter(|_| message.action == Action::Create && !has_overrides)
 }
@@ -84,7 +84,7 @@ fn of_source<T: ApiObject>(
     app: &App,
     caller: &Caller,
     body: &[u8],
-    parse: impl Fn(&Members<'_>) -> Result<u64, Invalid>,
+    parse: impl Fn(&JsonFields<'_>) -> Result<u64, InvalidInput>,
 ) -> Result<(), ApiError> {
     let sources = parse_posted(None, body, &json_limits(&app.config), &T::API.names, parse)?;
     T::API.check_sources(app, &caller.principal, sources.as_slice().iter().copied())

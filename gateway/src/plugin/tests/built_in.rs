@@ -90,7 +90,7 @@ fn expected(vector: &ApiAndBodies) -> Result<Bytes, Fault> {
     match (&vector.expected, &vector.error) {
         (Some(body), _) if body.contains(char::is_control) => {
             let mut line = Vec::new();
-            crate::base::json::one_line(body, &mut line);
+            crate::base::json::write_one_line(body, &mut line);
             Ok(line.into())
         }
         (Some(body), _) => Ok(Bytes::copy_from_slice(body.as_bytes())),

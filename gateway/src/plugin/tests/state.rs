@@ -94,5 +94,5 @@ fn a_guest_sees_the_running_batch_only() {
     for _ in 0..20 {
         host.write(log::Level::Info, "é".repeat(1000)).unwrap();
     }
-    assert!(plugin.0.lines.pass(Instant::now()).is_none(), "the guest has used up its log budget");
+    assert!(plugin.0.lines.try_pass(Instant::now()).is_none(), "the guest has used up its log budget");
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::property::{Property, Value};
 use super::query_language::{Comparison, Expression, Order, Query};
 use super::text::Words;
-use crate::base::json::Invalid;
+use crate::base::json::InvalidInput;
 use crate::cumulocity::device_data::filter::text_parameter;
 use crate::cumulocity::fields::parse_id;
 use crate::cumulocity::inventory::hierarchy::Sources;
@@ -40,7 +40,7 @@ impl Filter {
     ///
     /// # Errors
     /// Names the parameter with an invalid value.
-    pub fn parse(query: &page::Query<'_>, sources: &Sources) -> Result<Self, Invalid> {
+    pub fn parse(query: &page::Query<'_>, sources: &Sources) -> Result<Self, InvalidInput> {
         let mut filter = Self::parse_query(query, sources)?;
         let words = text_parameter(query, "text")?.map(|text| Words::parse(&text)).transpose()?;
         filter.all.extend(words.map(Expression::Contains));
@@ -61,7 +61,8 @@ impl Filter {
         for kind in Kind::ALL {
             let name = kind.parameter();
             if let Some(child) = text_parameter(query, name)? {
-                let child = parse_id(&child).ok_or_else(|| Invalid::new(name, "must be an id of decimal digits"))?;
+                let child =
+                    parse_id(&child).ok_or_else(|| InvalidInput::new(name, "must be an id of decimal digits"))?;
                 let parents = sources.related(child, Relation { side: Side::Parents, kind }, 0, usize::MAX);
                 filter.narrow(parents.objects.into_iter().map(|(id, _)| id).collect());
             }
@@ -73,7 +74,7 @@ impl Filter {
     ///
     /// # Errors
     /// Describes the syntax error and its position.
-    pub fn parse_query(query: &page::Query<'_>, sources: &Sources) -> Result<Self, Invalid> {
+    pub fn parse_query(query: &page::Query<'_>, sources: &Sources) -> Result<Self, InvalidInput> {
         let (text, devices) = match (parameter(query, "query"), parameter(query, "q")) {
             (Some(text), _) => (text, false),
             (None, Some(text)) => (text, true),
@@ -91,15 +92,15 @@ impl Filter {
 }
 
 /// Parses comma-separated ids.
-pub(crate) fn parse_ids(text: &str) -> Result<BTreeSet<u64>, Invalid> {
+pub(crate) fn parse_ids(text: &str) -> Result<BTreeSet<u64>, InvalidInput> {
     let mut ids = BTreeSet::new();
     for id in text.split(',') {
         ids.insert(
             parse_id(id.trim())
-                .ok_or_else(|| Invalid::new("ids", "must be ids of decimal digits, separated by commas"))?,
+                .ok_or_else(|| InvalidInput::new("ids", "must be ids of decimal digits, separated by commas"))?,
         );
         if ids.len() > MAX_IDS {
-            return Err(Invalid::new("ids", format!("names more than {MAX_IDS} objects")));
+            return Err(InvalidInput::new("ids", format!("names more than {MAX_IDS} objects")));
         }
     }
     Ok(ids)

@@ -243,7 +243,7 @@ mod tests {
     /// Creates a store with these objects, with ids from 1 and creation times one second apart.
     async fn filled(bodies: &[String]) -> (tempfile::TempDir, Store) {
         let place = tempfile::tempdir().unwrap();
-        let mut store = Store::open(place.path(), &config::Store::default()).await.unwrap();
+        let mut store = Store::open(place.path(), &config::StoreConfig::default()).await.unwrap();
         let mut insert = QueryBuilder::new("INSERT INTO managed_object(id, tenant, type, created, updated, body) ");
         insert.push_values(bodies.iter().enumerate(), |mut row, (at, body)| {
             let kind: serde_json::Value = serde_json::from_str(body).unwrap();
@@ -378,7 +378,7 @@ mod tests {
         assert!(matches!(refused, ListError::TooLarge { .. }), "{refused}");
         store.close().await.unwrap();
 
-        let hasty = config::Store { read_seconds: 0, ..config::Store::default() };
+        let hasty = config::StoreConfig { read_seconds: 0, ..config::StoreConfig::default() };
         let store = Store::open(place.path(), &hasty).await.unwrap();
         let refused = asked(&store, &Sources::default(), "query=a.b+eq+1").await.unwrap_err();
         assert!(matches!(refused, ListError::TooLong), "{refused}");

@@ -3,8 +3,8 @@
 use std::borrow::Cow;
 use std::cmp::Ordering;
 
-use crate::base::json::Invalid;
-use crate::base::{json, time};
+use crate::base::json::InvalidInput;
+use crate::base::{json, timestamps};
 
 /// Longer strings are sorted by this many leading bytes.
 const SORTED_BYTES: usize = 256;
@@ -126,7 +126,7 @@ impl<'a> Value<'a> {
     /// Parses a JSON string as a time.
     fn read_time(raw: &'a str) -> Option<Self> {
         let text = json::string(raw, "").ok()?;
-        time::parse_partial(&text).ok().map(|(ms, _)| Self::Time(ms))
+        timestamps::parse_partial(&text).ok().map(|(ms, _)| Self::Time(ms))
     }
 
     /// Whether both values have the same type.
@@ -178,14 +178,14 @@ impl Property {
     ///
     /// # Errors
     /// If the literal is an invalid date or time.
-    pub fn literal(&self, text: String, is_quoted: bool) -> Result<Value<'static>, Invalid> {
+    pub fn literal(&self, text: String, is_quoted: bool) -> Result<Value<'static>, InvalidInput> {
         if *self == Self::Id {
             return Ok(text.parse::<u64>().map_or(Value::Text(text.into()), |id| Value::Number(id.into())));
         }
         if self.is_time() && is_date_and_time(&text) {
             // An unencoded `+` in the URL has become a space.
-            let told = time::parse_partial(&text.replace(' ', "+")).map(|(ms, _)| ms);
-            return told.map(Value::Time).map_err(|error| Invalid::new("query", format!("{text}: {error}")));
+            let told = timestamps::parse_partial(&text.replace(' ', "+")).map(|(ms, _)| ms);
+            return told.map(Value::Time).map_err(|error| InvalidInput::new("query", format!("{text}: {error}")));
         }
         let word = match &*text {
             _ if is_quoted || self.is_text() => None,
@@ -254,11 +254,11 @@ fn reach<'a>(raw: &'a str, path: &str, each: &mut dyn FnMut(&'a str)) {
     }
     // Stored JSON was validated on arrival, so the iteration cannot fail.
     let _ = match raw.as_bytes().first() {
-        Some(b'[') => json::each_element(raw, |raw| {
+        Some(b'[') => json::for_each_element(raw, |raw| {
             reach(raw, path, each);
             Ok(())
         }),
-        Some(b'{') if !path.is_empty() => json::each_member(raw, |name, raw| {
+        Some(b'{') if !path.is_empty() => json::for_each_field(raw, |name, raw| {
             match path.strip_prefix(&*name) {
                 Some("") => reach(raw, "", each),
                 Some(rest) if rest.starts_with('.') => reach(raw, &rest[1..], each),

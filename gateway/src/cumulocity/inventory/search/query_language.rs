@@ -18,7 +18,7 @@ use std::sync::Arc;
 use super::property::{Property, Seen, Value, has};
 use super::text::Words;
 use super::wildcard::Wildcard;
-use crate::base::json::Invalid;
+use crate::base::json::InvalidInput;
 use crate::cumulocity::fields::parse_id;
 use crate::cumulocity::inventory::hierarchy::Sources;
 use crate::cumulocity::inventory::relation::{Kind, Relation, Side};
@@ -149,9 +149,9 @@ impl Query {
     ///
     /// # Errors
     /// Says what was expected and where, such as `query: a value is expected at character 8`.
-    pub fn parse(text: &str, sources: &Sources) -> Result<Self, Invalid> {
+    pub fn parse(text: &str, sources: &Sources) -> Result<Self, InvalidInput> {
         if text.len() > MAX_BYTES {
-            return Err(Invalid::new(PARAMETER, format!("is longer than {MAX_BYTES} bytes")));
+            return Err(InvalidInput::new(PARAMETER, format!("is longer than {MAX_BYTES} bytes")));
         }
         let mut parser = Parser { text, at: 0, terms: 0, sources };
         let (mut filter, mut order) = (None, None);
@@ -178,7 +178,7 @@ struct Parser<'a> {
 }
 
 impl<'a> Parser<'a> {
-    fn order(&mut self) -> Result<Vec<Order>, Invalid> {
+    fn order(&mut self) -> Result<Vec<Order>, InvalidInput> {
         let mut order = Vec::new();
         loop {
             self.count_term()?;
@@ -199,11 +199,11 @@ impl<'a> Parser<'a> {
         }
     }
 
-    fn or(&mut self, depth: usize) -> Result<Expression, Invalid> {
+    fn or(&mut self, depth: usize) -> Result<Expression, InvalidInput> {
         self.chain("or", depth, Self::and, Expression::Or)
     }
 
-    fn and(&mut self, depth: usize) -> Result<Expression, Invalid> {
+    fn and(&mut self, depth: usize) -> Result<Expression, InvalidInput> {
         self.chain("and", depth, Self::unary, Expression::And)
     }
 
@@ -211,9 +211,9 @@ impl<'a> Parser<'a> {
         &mut self,
         word: &str,
         depth: usize,
-        part: impl Fn(&mut Self, usize) -> Result<Expression, Invalid>,
+        part: impl Fn(&mut Self, usize) -> Result<Expression, InvalidInput>,
         join: impl Fn(Vec<Expression>) -> Expression,
-    ) -> Result<Expression, Invalid> {
+    ) -> Result<Expression, InvalidInput> {
         let first = part(self, depth)?;
         if !self.skip_word(word) {
             return Ok(first);
@@ -225,9 +225,9 @@ impl<'a> Parser<'a> {
         Ok(join(all))
     }
 
-    fn unary(&mut self, depth: usize) -> Result<Expression, Invalid> {
+    fn unary(&mut self, depth: usize) -> Result<Expression, InvalidInput> {
         if depth == MAX_DEPTH {
-            return Err(Invalid::new(PARAMETER, format!("is nested deeper than {MAX_DEPTH} levels")));
+            return Err(InvalidInput::new(PARAMETER, format!("is nested deeper than {MAX_DEPTH} levels")));
         }
         if self.skip("(") {
             // Clients send `()` when they have no filter.
@@ -262,7 +262,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    fn has_any(&mut self) -> Result<Expression, Invalid> {
+    fn has_any(&mut self) -> Result<Expression, InvalidInput> {
         let mut any = vec![self.has()?];
         while self.skip(",") {
             self.count_term()?;
@@ -271,33 +271,33 @@ impl<'a> Parser<'a> {
         Ok(Expression::Or(any))
     }
 
-    fn has(&mut self) -> Result<Expression, Invalid> {
+    fn has(&mut self) -> Result<Expression, InvalidInput> {
         Ok(Expression::Has(self.path()?.into()))
     }
 
-    fn by_group_id(&mut self) -> Result<Expression, Invalid> {
+    fn by_group_id(&mut self) -> Result<Expression, InvalidInput> {
         let group = self.path()?;
         let assets = Relation { side: Side::Children, kind: Kind::Assets };
         let members = |group| self.sources.related(group, assets, 0, usize::MAX).objects.into_iter().map(|(id, _)| id);
         Ok(Expression::Among(Arc::new(parse_id(&group).into_iter().flat_map(members).collect())))
     }
 
-    fn is_in_hierarchy_of(&mut self) -> Result<Expression, Invalid> {
+    fn is_in_hierarchy_of(&mut self) -> Result<Expression, InvalidInput> {
         let Some(top) = parse_id(&self.path()?) else { return Ok(Expression::Among(Arc::default())) };
         let below = self.sources.below(top, &Kind::ALL, usize::MAX).unwrap_or_default();
         Ok(Expression::Among(Arc::new(below.into_iter().chain([top]).collect())))
     }
 
-    fn count_term(&mut self) -> Result<(), Invalid> {
+    fn count_term(&mut self) -> Result<(), InvalidInput> {
         self.terms += 1;
         if self.terms > MAX_TERMS {
-            return Err(Invalid::new(PARAMETER, format!("has more than {MAX_TERMS} comparisons")));
+            return Err(InvalidInput::new(PARAMETER, format!("has more than {MAX_TERMS} comparisons")));
         }
         Ok(())
     }
 
     /// Parses a property path or a fragment name, with or without quotes.
-    fn path(&mut self) -> Result<String, Invalid> {
+    fn path(&mut self) -> Result<String, InvalidInput> {
         if self.peek() == Some('\'') {
             return self.quoted();
         }
@@ -312,7 +312,7 @@ impl<'a> Parser<'a> {
     }
 
     /// Parses a value, and returns whether it was quoted.
-    fn value(&mut self) -> Result<(String, bool), Invalid> {
+    fn value(&mut self) -> Result<(String, bool), InvalidInput> {
         if self.peek() != Some('\'') {
             return self.word("").map(|word| (word.to_owned(), false)).ok_or_else(|| self.expected("a value"));
         }
@@ -337,7 +337,7 @@ impl<'a> Parser<'a> {
         Ok((text, true))
     }
 
-    fn quoted(&mut self) -> Result<String, Invalid> {
+    fn quoted(&mut self) -> Result<String, InvalidInput> {
         self.expect("'")?;
         let mut text = String::new();
         loop {
@@ -398,18 +398,18 @@ impl<'a> Parser<'a> {
         found
     }
 
-    fn expect(&mut self, token: &str) -> Result<(), Invalid> {
+    fn expect(&mut self, token: &str) -> Result<(), InvalidInput> {
         if self.skip(token) { Ok(()) } else { Err(self.expected(&format!("'{token}'"))) }
     }
 
-    fn expected(&mut self, what: &str) -> Invalid {
+    fn expected(&mut self, what: &str) -> InvalidInput {
         self.peek();
         let place = self.text[..self.at].chars().count() + 1;
-        Invalid::new(PARAMETER, format!("{what} is expected at character {place}"))
+        InvalidInput::new(PARAMETER, format!("{what} is expected at character {place}"))
     }
 }
 
-type Function<'a> = fn(&mut Parser<'a>) -> Result<Expression, Invalid>;
+type Function<'a> = fn(&mut Parser<'a>) -> Result<Expression, InvalidInput>;
 
 fn functions<'a>() -> [(&'static str, Function<'a>); 4] {
     [
@@ -447,7 +447,7 @@ mod tests {
         sources
     }
 
-    fn parse(text: &str) -> Result<Query, Invalid> {
+    fn parse(text: &str) -> Result<Query, InvalidInput> {
         Query::parse(text, &sources())
     }
 

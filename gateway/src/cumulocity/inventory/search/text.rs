@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::base::json::Invalid;
+use crate::base::json::InvalidInput;
 
 const MAX_WORDS: usize = 100;
 /// The table's columns. Multiple phrases must all match in the same column.
@@ -32,7 +32,7 @@ impl Words {
     ///
     /// # Errors
     /// If it has too many words.
-    pub fn parse(text: &str) -> Result<Self, Invalid> {
+    pub fn parse(text: &str) -> Result<Self, InvalidInput> {
         let mut words = Self::default();
         let mut rest = text;
         while !rest.is_empty() {
@@ -49,7 +49,7 @@ impl Words {
             };
             words.take(term, excluded.is_some(), is_phrase);
             if words.any.len() + words.phrases.len() + words.none.len() > MAX_WORDS {
-                return Err(Invalid::new("text", format!("has more than {MAX_WORDS} words")));
+                return Err(InvalidInput::new("text", format!("has more than {MAX_WORDS} words")));
             }
             rest = behind;
         }

@@ -2,7 +2,7 @@
 
 use super::csv::{Field, is_quoted};
 use super::excerpt::quoted_excerpt;
-use crate::base::time;
+use crate::base::timestamps;
 
 /// Two neighbouring fields that look like one number with a comma.
 #[derive(Clone, Copy)]
@@ -36,7 +36,7 @@ impl<'r> SplitNumber<'r> {
     /// `20260101120000`.
     pub(super) fn ends_with_timestamp(self) -> bool {
         match self.fraction.len() {
-            8 => time::parse_partial(self.fraction).is_ok(),
+            8 => timestamps::parse_partial(self.fraction).is_ok(),
             // A clock that was never set starts in the year 2000.
             9 => self.fraction.starts_with('9'),
             10 | 13 | 16 | 19 => self.fraction.starts_with('1'),

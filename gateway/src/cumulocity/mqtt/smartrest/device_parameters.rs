@@ -109,7 +109,7 @@ impl LazyJson {
     fn fields(&mut self) -> &mut BTreeMap<String, Self> {
         if let Self::Text(text) = self {
             let mut fields = BTreeMap::new();
-            let _is_object = json::each_member(text, |name, raw| {
+            let _is_object = json::for_each_field(text, |name, raw| {
                 fields.insert(name.into_owned(), Self::Text(raw.to_owned()));
                 Ok(())
             });

@@ -11,7 +11,7 @@ use super::parameters::Parameters;
 use super::task::{Call, Task};
 use super::telemetry::later_than;
 use super::{Device, object_path};
-use crate::base::time;
+use crate::base::timestamps;
 use crate::cumulocity::inventory::external_id::ExternalId;
 use crate::cumulocity::mqtt::identity::{SERIAL, default_name};
 use crate::cumulocity::mqtt::requests::PAGE;
@@ -177,7 +177,7 @@ pub(super) fn configuration(row: &mut Parameters<'_>) -> Result<Task, String> {
     let update = row.update(&Object::default().value(&name, configuration.text("url", url).text("time", time)));
     let Some(later) = later_than(row, time) else { return Ok(update) };
     Ok(Task::ask_one(Call::get(&row.device.path(), &[]).optional(), move |device| {
-        let stored = device[&name]["time"].as_str().and_then(|time| time::parse_partial(time).ok());
+        let stored = device[&name]["time"].as_str().and_then(|time| timestamps::parse_partial(time).ok());
         Ok(if stored.is_some_and(|(ms, _)| later.contains(&ms)) { Task::Done } else { update })
     }))
 }

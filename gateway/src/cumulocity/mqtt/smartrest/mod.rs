@@ -35,9 +35,9 @@ use self::task::{Call, Collection, Task};
 use super::identity::{DEVICE_TYPE, Identity, default_name};
 use super::new_objects::NewObjects;
 use super::requests::{Example, Failure, PAYLOAD_BYTES};
-use crate::base::json::Members;
+use crate::base::json::JsonFields;
 use crate::base::telemetry::RefusalReason;
-use crate::base::time;
+use crate::base::timestamps;
 use crate::cumulocity::fields::PATH;
 use crate::http::problem::Kind;
 
@@ -134,7 +134,7 @@ pub(in crate::cumulocity::mqtt) async fn carry_out(
     mode: &str,
     payloads: &[Option<Vec<u8>>],
 ) -> Response {
-    let now = time::text(publisher.client.app.clock.now_ms());
+    let now = timestamps::format_ms(publisher.client.app.clock.now_ms());
     Publication::new(&publisher, mode).carry_out(device, &now, payloads).await
 }
 
@@ -170,7 +170,7 @@ impl Api for Publisher<'_> {
             NewObjects::of(collection.name()).expect("invariant: measurements and events can be ingested directly");
         let parse = |object: &Object| {
             let text = object.to_string();
-            Ok(read.read(&Members::parse(text.as_bytes(), &requests.limits())?)?)
+            Ok(read.read(&JsonFields::parse(text.as_bytes(), &requests.limits())?)?)
         };
         let mut outcomes: Vec<Result<(), Failure>> = new.iter().map(parse).collect();
         let made = requests.queue_each(mode, read).await.await;

@@ -10,13 +10,13 @@ pub(super) struct Object(Vec<u8>);
 
 impl Object {
     pub(super) fn text(mut self, name: &str, text: &str) -> Self {
-        json::push_string_member(name, text, &mut self.0);
+        json::push_string_field(name, text, &mut self.0);
         self
     }
 
     /// Adds a field whose value is already JSON.
     pub(super) fn value(mut self, name: &str, value: impl fmt::Display) -> Self {
-        json::push_member(name, &value.to_string(), &mut self.0);
+        json::push_field(name, &value.to_string(), &mut self.0);
         self
     }
 

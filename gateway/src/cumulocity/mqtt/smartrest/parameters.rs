@@ -8,7 +8,7 @@ use super::decimal_comma::{SplitNumber, not_a_number};
 use super::excerpt::quoted_excerpt;
 use super::object::{Object, number};
 use super::task::{Call, Task};
-use crate::base::time;
+use crate::base::timestamps;
 
 /// The fields that follow a row's template number, read from left to right.
 pub(super) struct Parameters<'r> {
@@ -61,7 +61,7 @@ impl<'r> Parameters<'r> {
     /// Reads a time. Falls back to the arrival time if it is missing or invalid, so that no data is lost.
     pub(super) fn time(&mut self) -> &'r str {
         let Some(text) = self.text() else { return self.now };
-        if time::parse_partial(text).is_ok() {
+        if timestamps::parse_partial(text).is_ok() {
             return text;
         }
         self.no_time = Some(text);

@@ -9,8 +9,8 @@ use super::excerpt::quoted_excerpt;
 use super::object::{Object, number};
 use super::parameters::Parameters;
 use super::task::{Call, Collection, Task};
-use crate::base::json::Limits;
-use crate::base::time;
+use crate::base::json::JsonLimits;
+use crate::base::timestamps;
 use crate::cumulocity::device_data::object::SET_HERE;
 
 /// A time further in the future comes from a wrong clock, and must not keep later reports from being stored.
@@ -65,8 +65,8 @@ pub(super) fn measurements(row: &mut Parameters<'_>) -> Result<Task, String> {
         });
         fragments[at].1 = std::mem::take(&mut fragments[at].1).value(series, value);
         // The search above is quadratic, so stop as soon as the measurement is too large.
-        if fragments.len() > Limits::default().members {
-            return Err(format!("a measurement can have at most {} fragments", Limits::default().members));
+        if fragments.len() > JsonLimits::default().fields {
+            return Err(format!("a measurement can have at most {} fragments", JsonLimits::default().fields));
         }
     }
     if fragments.is_empty() {
@@ -167,7 +167,7 @@ pub(super) fn later_than(row: &Parameters<'_>, time: &str) -> Option<Range<i64>>
     if time == row.now {
         return None;
     }
-    let ms = |text| time::parse_partial(text).ok().map(|(ms, _)| ms);
+    let ms = |text| timestamps::parse_partial(text).ok().map(|(ms, _)| ms);
     Some(ms(time)? + 1..ms(row.now)? + MAX_CLOCK_LEAD_MS).filter(|range| !range.is_empty())
 }
 
@@ -181,7 +181,7 @@ pub(super) fn with_later_events(
     then: impl FnOnce(Vec<Value>) -> Task + Send + 'static,
 ) -> Task {
     let Some(later) = later_than(row, time) else { return then(Vec::new()) };
-    let (from, to, count) = (time::text(later.start), time::text(later.end), count.to_string());
+    let (from, to, count) = (timestamps::format_ms(later.start), timestamps::format_ms(later.end), count.to_string());
     let parameters =
         [("source", &*row.device.id), ("type", kind), ("dateFrom", &from), ("dateTo", &to), ("pageSize", &count)];
     Task::ask_one(Call::get(Collection::Events.path(), &parameters).optional(), |answer| {

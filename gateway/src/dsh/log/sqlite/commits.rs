@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 use super::{Shared, Waiting};
 use crate::base::fault_points;
-use crate::base::telemetry::count;
+use crate::base::telemetry::counters;
 use crate::base::telemetry::{RefusalReason, RefusedPublication};
 use crate::dsh::log::record::Mark;
 use crate::line::writer::{Change, Refused};
@@ -61,8 +61,8 @@ fn refuse(records: Vec<Waiting>, refused: &Refused) {
         }
         // Nobody waits for the outcome of a QoS 0 publication, so only this count shows its loss.
         if record.answer.send(Err(refused.clone().into())).is_err() {
-            let (reason, why) = (RefusalReason::Interrupted, &refused.to_string());
-            RefusedPublication { reason, tenant: None, client: "", topic: "", payload: &[], why }.record(1);
+            let (reason, explanation) = (RefusalReason::Interrupted, &refused.to_string());
+            RefusedPublication { reason, tenant: None, client: "", topic: "", payload: &[], explanation }.record(1);
         }
     }
 }
@@ -143,7 +143,7 @@ impl Shared {
     /// Handles a successful commit: forwards the publications and resolves the receipts.
     fn written(&self, records: Vec<Waiting>) {
         fault_points::point("records-written");
-        count().records_stored.increment(records.len() as u64);
+        counters().records_stored.increment(records.len() as u64);
         let mut unsaved = self.unsaved();
         for record in &records {
             let Waiting { log, partition, offset, seq, envelopes, publication, .. } = record;

@@ -57,7 +57,7 @@ use super::envelope::{Entry, Said};
 use super::record::{Envelopes, Mark, Place, Publication, Qos, Record};
 use super::{Answer, Awaited, BatchError, Follower, Log, Placing, Query, Receipt, Refused, SearchResult};
 use crate::base::clock::Clock;
-use crate::base::quick_hash::QuickMap;
+use crate::base::fast_hash::FastHashMap;
 use crate::base::telemetry::invalid_records;
 use crate::line::writer::{Unfinished, Writer};
 use crate::store::StoreError;
@@ -130,7 +130,7 @@ struct StreamLog {
 }
 
 /// By origin and number.
-type Partitions = QuickMap<(Arc<str>, u32), Arc<Partition>>;
+type Partitions = FastHashMap<(Arc<str>, u32), Arc<Partition>>;
 
 struct Partition {
     row: i64,

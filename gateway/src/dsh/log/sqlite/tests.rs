@@ -52,10 +52,10 @@ struct Run {
 
 impl Run {
     async fn start(dir: &Path, retention: &'static str) -> Self {
-        Self::start_with(dir, retention, &config::Store::default()).await
+        Self::start_with(dir, retention, &config::StoreConfig::default()).await
     }
 
-    async fn start_with(dir: &Path, retention: &'static str, config: &config::Store) -> Self {
+    async fn start_with(dir: &Path, retention: &'static str, config: &config::StoreConfig) -> Self {
         let Store { mut writer, readers, .. } = Store::open(dir, config).await.unwrap();
         let clock = Clock::manual(10 * HOUR_MS);
         let limits = BacklogLimits { quota_bytes: 1, ttl_seconds: 1, tail_bytes: 0, volatile_bytes: 0 };
@@ -299,7 +299,7 @@ async fn old_records_go_and_offsets_and_latest_values_stay() {
 #[tokio::test]
 async fn a_full_store_gets_room_again_when_records_are_old() {
     let dir = TempDir::new().unwrap();
-    let config = config::Store { max_bytes: 3 << 20, ..config::Store::default() };
+    let config = config::StoreConfig { max_bytes: 3 << 20, ..config::StoreConfig::default() };
     let run = Run::start_with(dir.path(), r#"{"retention":{"seconds":3600,"bytes":1000000000}}"#, &config).await;
     let mut number = 0;
     let write = async |number: u32| {

@@ -5,7 +5,7 @@ use std::collections::hash_map::Entry;
 use std::sync::Arc;
 
 use super::{OFFSET_BITS, changes_latest, offset_of};
-use crate::base::quick_hash::QuickMap;
+use crate::base::fast_hash::FastHashMap;
 use crate::dsh::log::record::Publication;
 use crate::store::{Statement, Value};
 
@@ -20,7 +20,7 @@ pub(super) struct Unsaved {
     /// Keyed by stream and topic. `None` means that the value was cleared.
     latest: HashMap<(i64, Arc<str>), Option<Latest>>,
     /// For each partition, the offset after its last record and the size of its new records.
-    partitions: QuickMap<i64, (u64, usize)>,
+    partitions: FastHashMap<i64, (u64, usize)>,
     next_seq: i64,
 }
 

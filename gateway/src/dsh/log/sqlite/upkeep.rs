@@ -57,7 +57,7 @@ impl Shared {
             self.delete_stream(stream).await?;
         }
         let too_old = |kept: &Kept, slack: i64| {
-            kept.oldest.is_some_and(|(_, time)| time < self.clock.ago_ms(kept.seconds * 1000) - slack)
+            kept.oldest.is_some_and(|(_, time)| time < self.clock.expiry_cutoff_ms(kept.seconds * 1000) - slack)
         };
         let kept = self.kept().await?;
         let is_full = |stream: i64| {
@@ -111,7 +111,7 @@ impl Shared {
     async fn kept_from(&self, stream: i64) -> sqlx::Result<i64> {
         let seconds = sqlx::query_scalar("SELECT body ->> '$.retention.seconds' FROM stream WHERE id = ?");
         let seconds: i64 = seconds.bind(stream).fetch_one(&self.store).await?;
-        Ok(self.clock.ago_ms(seconds * 1000))
+        Ok(self.clock.expiry_cutoff_ms(seconds * 1000))
     }
 
     async fn kept(&self) -> Result<Vec<Kept>, StoreError> {

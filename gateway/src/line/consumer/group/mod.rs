@@ -6,7 +6,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 use super::slot::{Slot, hash, mixed};
-use crate::base::quick_hash::QuickMap;
+use crate::base::fast_hash::FastHashMap;
 use crate::line::id_map::IdMap;
 
 /// Limit on open messages: those that the group has read from the topic and that are not acknowledged. At this limit, a
@@ -90,9 +90,9 @@ pub struct Group {
     joined: MemberId,
     open: IdMap<Open>,
     /// The slots with messages in flight. Always empty for an exclusive consumer.
-    flights: QuickMap<Slot, Flight>,
+    flights: FastHashMap<Slot, Flight>,
     /// Cached results of the rendezvous hash. Cleared when a member joins or leaves.
-    owners: QuickMap<Slot, MemberId>,
+    owners: FastHashMap<Slot, MemberId>,
 }
 
 #[derive(Clone, Debug)]
@@ -137,8 +137,8 @@ impl Group {
             members: BTreeMap::new(),
             joined: 0,
             open,
-            flights: QuickMap::default(),
-            owners: QuickMap::default(),
+            flights: FastHashMap::default(),
+            owners: FastHashMap::default(),
         }
     }
 

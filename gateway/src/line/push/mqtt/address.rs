@@ -5,7 +5,7 @@ use std::fmt;
 use percent_encoding::percent_decode_str;
 use rustls::pki_types::ServerName;
 
-use crate::base::json::Invalid;
+use crate::base::json::InvalidInput;
 use crate::line::push::endpoint::Endpoint;
 
 /// MQTT's limit on the length of a topic, user name or password.
@@ -59,8 +59,8 @@ impl Address {
 
     /// # Errors
     /// The error says what is wrong with the URI.
-    pub(crate) fn parse(uri: &str, version: Version, qos: u8) -> Result<Self, Invalid> {
-        let refused = |reason: &str| Err(Invalid::new("uri", reason));
+    pub(crate) fn parse(uri: &str, version: Version, qos: u8) -> Result<Self, InvalidInput> {
+        let refused = |reason: &str| Err(InvalidInput::new("uri", reason));
         let Some((scheme, rest)) = split(uri) else { return refused("must begin with mqtt:// or mqtts://") };
         if !uri.bytes().all(|byte| byte.is_ascii_graphic()) || rest.contains(['?', '#']) {
             return refused("must have spaces, ?, # and non-ASCII characters percent-encoded, as in %3F");
@@ -88,7 +88,7 @@ impl Address {
             let decoded = percent_decode_str(text).decode_utf8().ok().filter(|text| !text.contains('\0'));
             decoded
                 .map(String::from)
-                .ok_or_else(|| Invalid::new("uri", "must be UTF-8 without U+0000 once it is decoded"))
+                .ok_or_else(|| InvalidInput::new("uri", "must be UTF-8 without U+0000 once it is decoded"))
         };
         let topic = decoded(topic)?;
         if topic.is_empty() {
@@ -114,7 +114,7 @@ impl Address {
     ///
     /// # Errors
     /// The error says what is wrong with the URI.
-    pub(crate) fn check(&self) -> Result<(), Invalid> {
+    pub(crate) fn check(&self) -> Result<(), InvalidInput> {
         let Login { user, password, .. } = &self.login;
         // MQTT 5, section 1.5.4: these characters may make a broker close the connection, which other consumers share.
         let is_unfit = |char: char| {
@@ -129,7 +129,7 @@ impl Address {
         } else {
             return Ok(());
         };
-        Err(Invalid::new("uri", reason))
+        Err(InvalidInput::new("uri", reason))
     }
 
     /// The original URI, including the password.

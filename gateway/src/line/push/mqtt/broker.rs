@@ -13,8 +13,8 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::address::{Login, Version};
 use super::link::{Limits, Link, Opening};
 use super::{v3, v5};
-use crate::base::random::{chance, random};
-use crate::base::telemetry::Throttle;
+use crate::base::random::{random, random_fraction};
+use crate::base::telemetry::LogThrottle;
 use crate::line::push::connector::Connector;
 use crate::line::push::lane::{Failure, FailureKind};
 
@@ -24,7 +24,7 @@ const GOODBYE: Duration = Duration::from_secs(1);
 const HEAD_BYTES: usize = 16;
 
 /// Limits the warnings about connections that broke after QoS 0 messages to one per second.
-static QOS_0_WARNINGS: LazyLock<Throttle> = LazyLock::new(|| Throttle::new(1));
+static QOS_0_WARNINGS: LazyLock<LogThrottle> = LazyLock::new(|| LogThrottle::new(1));
 
 /// A message to publish.
 pub(super) struct Publication {
@@ -104,7 +104,7 @@ impl Broker {
                 }
                 Err(failure) => {
                     attempts += 1;
-                    let until = Instant::now() + failure.pause(attempts, self.longest_pause, chance());
+                    let until = Instant::now() + failure.pause(attempts, self.longest_pause, random_fraction());
                     let now = Pause { until, failure };
                     let mut next = Some(first);
                     while let Some(Publication { done, .. }) = next {
@@ -180,7 +180,7 @@ impl Broker {
         drop(link);
         // With QoS 0 no attempt fails, so this is the only sign of a forbidden topic or an oversized message.
         if let Some(topic) = qos_0_topic.as_deref()
-            && let Some(suppressed) = QOS_0_WARNINGS.pass(Instant::now().into_std())
+            && let Some(suppressed) = QOS_0_WARNINGS.try_pass(Instant::now().into_std())
         {
             let (endpoint, reason) = (&self.login.endpoint, &failure.reason);
             tracing::warn!(%endpoint, topic, reason, suppressed, "the connection to a broker broke; QoS 0 messages may be lost");

@@ -4,28 +4,28 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-use crate::base::json::{push_member, push_string_member, write_string};
+use crate::base::json::{push_field, push_string_field, write_string};
 use crate::line::push::lane::Parcel;
 
 /// A JSON body is embedded as JSON, other text as a string, and binary data as a Base64 string. `Content-Type`
 /// distinguishes them. `extra_headers` are the consumer's own headers.
 pub(crate) fn message<'a>(parcel: &'a Parcel, more: impl Iterator<Item = (&'a str, &'a str)>) -> Vec<u8> {
     let mut metadata = Vec::new();
-    push_string_member("Content-Type", parcel.media_type, &mut metadata);
+    push_string_field("Content-Type", parcel.media_type, &mut metadata);
     for (name, value) in parcel.headers.iter().map(|(name, value)| (&**name, &**value)).chain(more) {
-        push_string_member(name, value, &mut metadata);
+        push_string_field(name, value, &mut metadata);
     }
     let mut message = Vec::with_capacity(parcel.body.len() + metadata.len() + 32);
     message.extend_from_slice(b"{\"metadata\":{");
     message.extend_from_slice(&metadata);
     message.push(b'}');
     match str::from_utf8(&parcel.body) {
-        Ok(json) if parcel.media_type.ends_with("json") => push_member("body", json, &mut message),
+        Ok(json) if parcel.media_type.ends_with("json") => push_field("body", json, &mut message),
         Ok(text) if parcel.media_type.starts_with("text/") => {
             message.extend_from_slice(b",\"body\":");
             write_string(text, &mut message);
         }
-        _ => push_string_member("body", &STANDARD.encode(&parcel.body), &mut message),
+        _ => push_string_field("body", &STANDARD.encode(&parcel.body), &mut message),
     }
     message.push(b'}');
     message

@@ -78,7 +78,7 @@ struct Publications {
 impl Brokers {
     /// Creates a pool from the `push` settings. Its tasks are spawned on `tasks`, and end when their transports are
     /// dropped.
-    pub(super) fn new(settings: &config::Push, connector: Connector, tasks: TaskTracker) -> Self {
+    pub(super) fn new(settings: &config::PushConfig, connector: Connector, tasks: TaskTracker) -> Self {
         Self(Arc::new(Shared {
             connector,
             timeout: Duration::from_secs(settings.timeout_seconds),

@@ -13,19 +13,19 @@ use super::log_escaping::escape;
 use crate::base::message::Tenant;
 
 /// Maximum length of a client id, topic or payload in an example.
-const EXAMPLE_CHARS: usize = 64;
+const MAX_EXAMPLE_CHARS: usize = 64;
 /// How much of a payload is needed for an example, including enough to recognise a secret that starts near its end.
 pub(crate) const EXAMPLE_BYTES: usize = 96;
-const WHY_CHARS: usize = 400;
+const MAX_EXPLANATION_CHARS: usize = 400;
 /// A secret may follow one of these strings, matched case-insensitively. `eyj` starts a JSON Web Token.
 const SECRET_MARKERS: [&str; 11] =
     ["bearer", "pass", "pwd", "psk", "secret", "token", "key", "auth", "cred", "://", "eyj"];
 /// A run of at least this length that mixes letters and digits is treated as a key.
-const KEY_CHARS: usize = 16;
+const MIN_KEY_CHARS: usize = 16;
 
 type Summaries = HashMap<(Option<Tenant>, RefusalReason), RefusalSummary>;
 
-static LATEST: LazyLock<Mutex<Summaries>> = LazyLock::new(Mutex::default);
+static SUMMARIES: LazyLock<Mutex<Summaries>> = LazyLock::new(Mutex::default);
 
 /// The values of the metric's `reason` label. `docs/mqtt.md` explains each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -82,7 +82,7 @@ pub(crate) struct RefusedPublication<'a> {
     pub(crate) topic: &'a str,
     /// Empty if the payload is not known.
     pub(crate) payload: &'a [u8],
-    pub(crate) why: &'a str,
+    pub(crate) explanation: &'a str,
 }
 
 /// The refusals of one tenant for one reason since startup.
@@ -101,10 +101,10 @@ impl RefusedPublication<'_> {
     pub(crate) fn record(&self, count: u64) {
         let (tenant, reason, example) = (self.tenant.cloned(), self.reason, self.example());
         reason.counter().increment(count);
-        let mut latest = LATEST.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut summaries = SUMMARIES.lock().unwrap_or_else(PoisonError::into_inner);
         let key = (tenant.clone(), reason);
-        let count = count + latest.get(&key).map_or(0, |earlier| earlier.count);
-        latest.insert(key, RefusalSummary { tenant, reason, count, latest_at: Instant::now(), example });
+        let count = count + summaries.get(&key).map_or(0, |earlier| earlier.count);
+        summaries.insert(key, RefusalSummary { tenant, reason, count, latest_at: Instant::now(), example });
     }
 
     fn example(&self) -> String {
@@ -116,20 +116,20 @@ impl RefusedPublication<'_> {
             if topic_secret.is_some() || payload.starts_with("70,") { Some(0) } else { secret_start(&payload) };
         // Error messages quote parts of the topic or payload, except the one for a full topic, which quotes only names.
         let quotes_secret = payload_secret.is_some() && self.reason != RefusalReason::TopicFull;
-        let why_secret = self.why.find(['\'', '"']).filter(|_| quotes_secret);
-        let mut example = format!("client '{}'", excerpt(self.client, None, EXAMPLE_CHARS));
+        let explanation_secret = self.explanation.find(['\'', '"']).filter(|_| quotes_secret);
+        let mut example = format!("client '{}'", excerpt(self.client, None, MAX_EXAMPLE_CHARS));
         for (name, text, secret) in [("topic", self.topic, topic_secret), ("payload", &*payload, payload_secret)] {
             if !text.is_empty() {
-                example += &format!(", {name} '{}'", excerpt(text, secret, EXAMPLE_CHARS));
+                example += &format!(", {name} '{}'", excerpt(text, secret, MAX_EXAMPLE_CHARS));
             }
         }
-        format!("{example}: {}", excerpt(self.why, why_secret, WHY_CHARS))
+        format!("{example}: {}", excerpt(self.explanation, explanation_secret, MAX_EXPLANATION_CHARS))
     }
 }
 
 /// All refusal summaries since startup, in no particular order.
 pub(crate) fn refusal_summaries() -> Vec<RefusalSummary> {
-    LATEST.lock().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+    SUMMARIES.lock().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
 }
 
 /// The offset from which `text` may hold a secret.
@@ -137,7 +137,7 @@ fn secret_start(text: &str) -> Option<usize> {
     let lowercase = text.to_ascii_lowercase();
     let marked = SECRET_MARKERS.iter().filter_map(|marker| Some(lowercase.find(marker)? + marker.len()));
     let is_key = |word: &&str| {
-        word.len() >= KEY_CHARS && word.contains(|c: char| c.is_ascii_digit()) && word.contains(char::is_alphabetic)
+        word.len() >= MIN_KEY_CHARS && word.contains(|c: char| c.is_ascii_digit()) && word.contains(char::is_alphabetic)
     };
     let key = text.split(|c: char| !c.is_ascii_alphanumeric()).find(is_key).and_then(|word| text.find(word));
     marked.chain(key).min()
@@ -154,13 +154,13 @@ fn excerpt(text: &str, secret: Option<usize>, max_chars: usize) -> String {
 mod tests {
     use super::*;
 
-    fn example(topic: &str, payload: &str, why: &str) -> String {
+    fn example(topic: &str, payload: &str, explanation: &str) -> String {
         let (reason, payload) = (RefusalReason::InvalidRow, payload.as_bytes());
-        RefusedPublication { reason, tenant: None, client: "pump\n1", topic, payload, why }.example()
+        RefusedPublication { reason, tenant: None, client: "pump\n1", topic, payload, explanation }.example()
     }
 
     #[test]
-    fn an_example_is_one_short_line() {
+    fn example_is_one_short_line() {
         let row = "200,c8y_TemperatureMeasurement,T,warm";
         let expected = format!(r"client 'pump\n1', topic 's/us', payload '{row}': 'warm' is no number");
         assert_eq!(example("s/us", row, "'warm' is no number"), expected);
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn an_example_ends_before_a_secret() {
+    fn example_ends_before_a_secret() {
         for (topic, payload) in [
             ("config", r#"{"PassWord":"hunter2"}"#),
             ("wifi/password", "hunter2"),

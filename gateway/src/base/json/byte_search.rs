@@ -18,7 +18,7 @@ impl Word {
     }
 
     #[inline]
-    pub(super) fn is(self, byte: u8) -> u64 {
+    pub(super) fn equals(self, byte: u8) -> u64 {
         Self(self.0 ^ (ONES * u64::from(byte))).is_below(1)
     }
 
@@ -30,23 +30,23 @@ impl Word {
 
     #[inline]
     pub(super) fn is_quote_or_backslash(self) -> u64 {
-        self.is(b'"') | self.is(b'\\')
+        self.equals(b'"') | self.equals(b'\\')
     }
 }
 
 /// The index of the first byte that passes the test.
 #[inline]
-pub(super) fn find(bytes: &[u8], test: impl Fn(Word) -> u64) -> Option<usize> {
+pub(super) fn find_byte(bytes: &[u8], test: impl Fn(Word) -> u64) -> Option<usize> {
     let first = |word: u64| {
         let marks = test(Word(word)) & HIGH_BITS;
         (marks != 0).then(|| marks.trailing_zeros() as usize / 8)
     };
     let mut rest = bytes;
-    while let Some((word, behind)) = rest.split_first_chunk() {
+    while let Some((word, tail)) = rest.split_first_chunk() {
         if let Some(at) = first(u64::from_le_bytes(*word)) {
             return Some(bytes.len() - rest.len() + at);
         }
-        rest = behind;
+        rest = tail;
     }
     match bytes.last_chunk() {
         // The last word overlaps bytes that are already known not to match.
@@ -60,20 +60,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_byte_is_found_in_each_place_whatever_follows_it() {
+    fn finds_any_byte_at_any_position() {
         let check = |text: &[u8]| {
             let first = |test: fn(u8) -> bool| text.iter().position(|byte| test(*byte));
-            assert_eq!(find(text, |word| word.is_below(0x20)), first(|byte| byte < 0x20), "{text:?}");
-            assert_eq!(find(text, Word::is_above_printable), first(|byte| byte >= 0x7f), "{text:?}");
-            assert_eq!(find(text, Word::is_quote_or_backslash), first(|byte| b"\"\\".contains(&byte)), "{text:?}");
+            assert_eq!(find_byte(text, |word| word.is_below(0x20)), first(|byte| byte < 0x20), "{text:?}");
+            assert_eq!(find_byte(text, Word::is_above_printable), first(|byte| byte >= 0x7f), "{text:?}");
+            assert_eq!(find_byte(text, Word::is_quote_or_backslash), first(|byte| b"\"\\".contains(&byte)), "{text:?}");
         };
         check(b"");
-        for (length, place) in (1..=17).flat_map(|length| (0..length).map(move |place| (length, place))) {
+        for (length, position) in (1..=17).flat_map(|length| (0..length).map(move |position| (length, position))) {
             for byte in 0..=u8::MAX {
                 for next in [0, 0x20, b'"', b'#', 0x7e, 0xff] {
                     let mut text = vec![b'a'; length];
-                    text[place..].fill(next);
-                    text[place] = byte;
+                    text[position..].fill(next);
+                    text[position] = byte;
                     check(&text);
                 }
             }

@@ -6,29 +6,29 @@ use std::time::{Duration, Instant};
 const WINDOW: Duration = Duration::from_secs(1);
 
 /// Allows a fixed number of log lines per second, and counts the suppressed ones.
-pub(crate) struct Throttle {
+pub(crate) struct LogThrottle {
     per_second: u32,
-    state: Mutex<State>,
+    state: Mutex<ThrottleWindow>,
 }
 
-struct State {
-    since: Instant,
+struct ThrottleWindow {
+    started_at: Instant,
     passed: u32,
     suppressed: u64,
 }
 
-impl Throttle {
+impl LogThrottle {
     pub(crate) fn new(per_second: u32) -> Self {
-        let state = State { since: Instant::now(), passed: 0, suppressed: 0 };
+        let state = ThrottleWindow { started_at: Instant::now(), passed: 0, suppressed: 0 };
         Self { per_second, state: Mutex::new(state) }
     }
 
     /// Returns `None` if this line must be suppressed. Otherwise returns how many lines were suppressed since the last
     /// allowed one.
-    pub(crate) fn pass(&self, now: Instant) -> Option<u64> {
+    pub(crate) fn try_pass(&self, now: Instant) -> Option<u64> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        if now.saturating_duration_since(state.since) >= WINDOW {
-            (state.since, state.passed) = (now, 0);
+        if now.saturating_duration_since(state.started_at) >= WINDOW {
+            (state.started_at, state.passed) = (now, 0);
         }
         if state.passed >= self.per_second {
             state.suppressed += 1;
@@ -44,12 +44,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn so_many_a_second_pass() {
-        let throttle = Throttle::new(2);
+    fn limits_lines_per_second() {
+        let throttle = LogThrottle::new(2);
         let start = Instant::now();
-        let passed: Vec<_> = (0..5).map(|_| throttle.pass(start)).collect();
+        let passed: Vec<_> = (0..5).map(|_| throttle.try_pass(start)).collect();
         assert_eq!(passed, [Some(0), Some(0), None, None, None]);
-        assert_eq!(throttle.pass(start + WINDOW * 2), Some(3));
-        assert_eq!(throttle.pass(start + WINDOW * 2), Some(0));
+        assert_eq!(throttle.try_pass(start + WINDOW * 2), Some(3));
+        assert_eq!(throttle.try_pass(start + WINDOW * 2), Some(0));
     }
 }

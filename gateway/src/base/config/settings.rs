@@ -14,37 +14,37 @@ use super::Profile;
 #[serde(deny_unknown_fields)]
 pub struct Config {
     /// The HTTP listeners.
-    pub http: Http,
+    pub http: HttpConfig,
     /// The MQTT listeners.
-    pub mqtt: Mqtt,
+    pub mqtt: MqttConfig,
     /// Limits on what clients send and create.
-    pub limits: Limits,
+    pub limits: LimitsConfig,
     /// Messages that are queued for consumers.
-    pub backlog: Backlog,
+    pub backlog: BacklogConfig,
     /// Consumer connections.
-    pub consumer: Consumer,
+    pub consumer: ConsumerConfig,
     /// Delivery to push endpoints.
-    pub push: Push,
+    pub push: PushConfig,
     /// The plugin sandbox.
-    pub plugins: Plugins,
+    pub plugins: PluginsConfig,
     /// Streams and the Messaging API.
-    pub dsh: Dsh,
+    pub dsh: DshConfig,
     /// NGSI-LD.
-    pub ngsi: Ngsi,
+    pub ngsi: NgsiConfig,
     /// How long objects are kept.
-    pub retention: Retention,
+    pub retention: RetentionConfig,
     /// The database.
-    pub store: Store,
+    pub store: StoreConfig,
     /// The `/metrics` endpoint.
-    pub metrics: Metrics,
+    pub metrics: MetricsConfig,
     /// Logging.
-    pub log: Log,
+    pub log: LogConfig,
 }
 
 /// The `http` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Http {
+pub struct HttpConfig {
     /// Address of the plain HTTP listener.
     pub addr: ListenAddr,
     /// Address of the HTTPS listener.
@@ -65,7 +65,7 @@ pub struct Http {
 /// The `mqtt` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Mqtt {
+pub struct MqttConfig {
     /// Address of the plain MQTT listener. Defaults to 127.0.0.1:1883, if that port is free.
     pub addr: Option<ListenAddr>,
     /// Address of the listener for MQTT over TLS, which uses the HTTPS certificate.
@@ -91,7 +91,7 @@ pub enum ListenAddr {
 impl ListenAddr {
     /// The socket address, or `None` if the listener is disabled.
     #[must_use]
-    pub fn at(self) -> Option<SocketAddr> {
+    pub fn socket_addr(self) -> Option<SocketAddr> {
         match self {
             Self::Off => None,
             Self::At(addr) => Some(addr),
@@ -136,7 +136,7 @@ impl From<ListenAddr> for String {
     }
 }
 
-impl Http {
+impl HttpConfig {
     /// Whether pages of this origin may use the API.
     #[must_use]
     pub fn allows_origin(&self, origin: &str) -> bool {
@@ -147,7 +147,7 @@ impl Http {
 /// The `limits` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Limits {
+pub struct LimitsConfig {
     /// Selects the defaults of all other keys, in every section.
     pub profile: Profile,
     /// Maximum size of a request body; a larger one gets 413.
@@ -211,7 +211,7 @@ pub struct Limits {
 /// The `backlog` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Backlog {
+pub struct BacklogConfig {
     /// Maximum stored bytes per topic. A request that would exceed it gets 500 and appends nothing.
     pub quota_bytes: u64,
     /// Seconds after which a message is deleted, acknowledged or not.
@@ -226,7 +226,7 @@ pub struct Backlog {
 /// The `consumer` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Consumer {
+pub struct ConsumerConfig {
     /// Maximum unacknowledged messages per connection. Delivery pauses at this limit.
     pub window: usize,
     /// A connection is closed after this long without a text frame in either direction or a ping from the client.
@@ -238,7 +238,7 @@ pub struct Consumer {
 /// The `push` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Push {
+pub struct PushConfig {
     /// Comma-separated non-public networks and addresses that endpoints may be in. Plain HTTP is allowed for them.
     pub allowed_networks: Option<String>,
     /// Whether to allow plain HTTP to the public internet, where others can read the messages.
@@ -256,7 +256,7 @@ pub struct Push {
 /// The `plugins` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Plugins {
+pub struct PluginsConfig {
     /// The WebAssembly backend.
     pub engine: PluginEngine,
     /// Directory with components that replace the built-in plugins embedded in the binary.
@@ -334,7 +334,7 @@ impl PluginEngine {
 /// The `retention` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Retention {
+pub struct RetentionConfig {
     /// Days to keep a measurement, counted from its timestamp.
     pub measurements_days: u64,
     /// Days to keep an event, counted from its timestamp.
@@ -344,13 +344,13 @@ pub struct Retention {
     /// Days to keep an operation, counted from its creation.
     pub operations_days: u64,
     /// Whether measurements and events are deleted early when the store is nearly full.
-    pub when_full: WhenFull,
+    pub when_full: FullStorePolicy,
 }
 
 /// What happens to stored history when the store is nearly full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum WhenFull {
+pub enum FullStorePolicy {
     /// History is kept, and a full store refuses new data.
     Refuse,
     /// The oldest measurements and events are deleted.
@@ -360,7 +360,7 @@ pub enum WhenFull {
 /// The `dsh` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Dsh {
+pub struct DshConfig {
     /// Maximum number of streams (422 if exceeded).
     pub streams: usize,
     /// Maximum number of API clients (422 if exceeded).
@@ -380,7 +380,7 @@ pub struct Dsh {
 /// The `ngsi` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Ngsi {
+pub struct NgsiConfig {
     /// How clients of the API authenticate.
     pub auth: NgsiAuth,
     /// Whether to allow unauthenticated access on non-loopback addresses.
@@ -408,7 +408,7 @@ pub enum NgsiAuth {
 /// The `store` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Store {
+pub struct StoreConfig {
     /// Maximum size of the database. A request that would exceed it gets 507.
     pub max_bytes: u64,
     /// Disk space to keep free. A request that would grow the database into it gets 507.
@@ -443,7 +443,7 @@ pub enum Durability {
 /// The `metrics` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Metrics {
+pub struct MetricsConfig {
     /// Whether `/metrics` is accessible without a login.
     pub public: bool,
     /// Maximum number of topics that get their own series.
@@ -455,7 +455,7 @@ pub struct Metrics {
 /// The `log` section.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Log {
+pub struct LogConfig {
     /// What is logged, in the syntax of `RUST_LOG`: a level, or levels per module.
     pub filter: String,
     /// The format of log lines.
@@ -475,7 +475,7 @@ pub enum LogFormat {
 pub(super) const KIB: usize = 1_024;
 pub(super) const MIB: usize = 1_024 * KIB;
 
-impl Default for Http {
+impl Default for HttpConfig {
     fn default() -> Self {
         Self {
             addr: ListenAddr::At(SocketAddr::from(([127, 0, 0, 1], 8080))),
@@ -489,13 +489,13 @@ impl Default for Http {
     }
 }
 
-impl Default for Mqtt {
+impl Default for MqttConfig {
     fn default() -> Self {
         Self { addr: None, mqtts_addr: None, allow_plain: false, client_ca: None, client_tenant: "edge".to_owned() }
     }
 }
 
-impl Default for Limits {
+impl Default for LimitsConfig {
     fn default() -> Self {
         Self {
             profile: Profile::Standard,
@@ -528,7 +528,7 @@ impl Default for Limits {
     }
 }
 
-impl Default for Backlog {
+impl Default for BacklogConfig {
     fn default() -> Self {
         Self {
             quota_bytes: 25 * MIB as u64,
@@ -539,13 +539,13 @@ impl Default for Backlog {
     }
 }
 
-impl Default for Consumer {
+impl Default for ConsumerConfig {
     fn default() -> Self {
         Self { window: 1_000, idle_seconds: 300, dead_seconds: 30 }
     }
 }
 
-impl Default for Push {
+impl Default for PushConfig {
     fn default() -> Self {
         Self {
             allowed_networks: None,
@@ -558,7 +558,7 @@ impl Default for Push {
     }
 }
 
-impl Default for Plugins {
+impl Default for PluginsConfig {
     fn default() -> Self {
         Self {
             engine: PluginEngine::Auto,
@@ -588,19 +588,19 @@ impl Default for Plugins {
     }
 }
 
-impl Default for Retention {
+impl Default for RetentionConfig {
     fn default() -> Self {
         Self {
             measurements_days: 60,
             events_days: 60,
             alarms_days: 60,
             operations_days: 60,
-            when_full: WhenFull::Refuse,
+            when_full: FullStorePolicy::Refuse,
         }
     }
 }
 
-impl Default for Dsh {
+impl Default for DshConfig {
     fn default() -> Self {
         Self {
             streams: 100,
@@ -614,7 +614,7 @@ impl Default for Dsh {
     }
 }
 
-impl Default for Ngsi {
+impl Default for NgsiConfig {
     fn default() -> Self {
         Self {
             auth: NgsiAuth::Basic,
@@ -627,7 +627,7 @@ impl Default for Ngsi {
     }
 }
 
-impl Default for Store {
+impl Default for StoreConfig {
     fn default() -> Self {
         Self {
             max_bytes: 2_048 * MIB as u64,
@@ -643,13 +643,13 @@ impl Default for Store {
     }
 }
 
-impl Default for Metrics {
+impl Default for MetricsConfig {
     fn default() -> Self {
         Self { public: false, topics: 1_000, consumers: 1_000 }
     }
 }
 
-impl Default for Log {
+impl Default for LogConfig {
     fn default() -> Self {
         Self { filter: "info".into(), format: LogFormat::Text }
     }

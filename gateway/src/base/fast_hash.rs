@@ -2,4 +2,4 @@
 //! gateway chose, or names that only authenticated users can add in limited numbers.
 
 /// Create one with `default`.
-pub(crate) type QuickMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::RandomState>;
+pub(crate) type FastHashMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::RandomState>;

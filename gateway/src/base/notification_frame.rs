@@ -12,64 +12,70 @@ use serde::de::IgnoredAny;
 use super::message::{Action, Message, Tenant};
 
 /// The maximum that a delivery adds to a stored frame: the acknowledgement line and the `message-id` line.
-pub const HEADER_BYTES: usize = 25 + "message-id:".len() + 19 + 1;
+pub const MAX_DELIVERY_HEADER_BYTES: usize = 25 + "message-id:".len() + 19 + 1;
 
 /// The header line that marks a Base64-encoded body. Other bodies have no such line.
-pub(crate) const BASE64: &str = "content-transfer-encoding:base64";
+pub(crate) const BASE64_HEADER: &str = "content-transfer-encoding:base64";
 
 /// Encodes `message` as a stored frame; see [`encode_frame`].
 ///
 /// A body that is not valid UTF-8 is encoded as Base64 and marked by a header line.
 #[must_use]
-pub fn stored_form(message: &Message, kind: &str, body: &[u8]) -> Bytes {
-    let form = |headers: &str, body: &[u8]| {
-        form(&message.tenant, kind, message.source.as_str(), message.action, headers, body)
+pub fn encode_message(message: &Message, kind: &str, body: &[u8]) -> Bytes {
+    let encode = |headers: &str, body: &[u8]| {
+        encode_frame(&message.tenant, kind, message.source.as_str(), message.action, headers, body)
     };
     match std::str::from_utf8(body) {
-        Ok(_) => form("", body),
-        Err(_) => form(&format!("{BASE64}\n"), STANDARD.encode(body).as_bytes()),
+        Ok(_) => encode("", body),
+        Err(_) => encode(&format!("{BASE64_HEADER}\n"), STANDARD.encode(body).as_bytes()),
     }
 }
 
 /// The size of the delivered frame for `message` with this body, assuming the longest type name that it can have.
 #[must_use]
 pub fn frame_bytes(message: &Message, body: &[u8]) -> usize {
-    let encoded = || BASE64.len() + 1 + base64::encoded_len(body.len(), true).unwrap_or(usize::MAX / 2);
+    let encoded = || BASE64_HEADER.len() + 1 + base64::encoded_len(body.len(), true).unwrap_or(usize::MAX / 2);
     let body = str::from_utf8(body).map_or_else(|_| encoded(), str::len);
-    let head = head(&message.tenant, "", message.source.as_str(), message.action, "");
+    let head = head_parts(&message.tenant, "", message.source.as_str(), message.action, "");
     let head: usize = head.iter().map(|part| part.len()).sum();
-    HEADER_BYTES + head + message.api.longest_type() + body
+    MAX_DELIVERY_HEADER_BYTES + head + message.api.max_type_bytes() + body
 }
 
 /// Builds a stored frame: description line, action line, `headers` (complete lines), blank line, `body`. The
 /// description is `/<tenant>/<kind>/<source>`.
 #[must_use]
-pub fn form(tenant: &Tenant, kind: &str, source: &str, action: Action, headers: &str, body: &[u8]) -> Bytes {
-    let head = head(tenant, kind, source, action, headers);
-    let mut form = Vec::with_capacity(head.iter().map(|part| part.len()).sum::<usize>() + body.len());
+pub fn encode_frame(tenant: &Tenant, kind: &str, source: &str, action: Action, headers: &str, body: &[u8]) -> Bytes {
+    let head = head_parts(tenant, kind, source, action, headers);
+    let mut frame = Vec::with_capacity(head.iter().map(|part| part.len()).sum::<usize>() + body.len());
     for part in head {
-        form.extend_from_slice(part.as_bytes());
+        frame.extend_from_slice(part.as_bytes());
     }
-    form.extend_from_slice(body);
-    form.into()
+    frame.extend_from_slice(body);
+    frame.into()
 }
 
 /// Returns the range from the end of a stored frame's header lines to the start of its body.
 #[must_use]
-pub fn blank_line(stored: &[u8]) -> Range<usize> {
+pub fn find_blank_line(stored: &[u8]) -> Range<usize> {
     let end = memchr::memchr_iter(b'\n', stored).find(|at| stored.get(at + 1) == Some(&b'\n'));
     end.map_or(stored.len()..stored.len(), |end| end..end + 2)
 }
 
-type Head<'a> = [&'a str; 11];
+type FrameHead<'a> = [&'a str; 11];
 
-fn head<'a>(tenant: &'a Tenant, kind: &'a str, source: &'a str, action: Action, headers: &'a str) -> Head<'a> {
+fn head_parts<'a>(
+    tenant: &'a Tenant,
+    kind: &'a str,
+    source: &'a str,
+    action: Action,
+    headers: &'a str,
+) -> FrameHead<'a> {
     ["/", tenant.as_str(), "/", kind, "/", source, "\n", action.as_str(), "\n", headers, "\n"]
 }
 
 /// The parts of a stored frame, for transports that do not send the frame as it is.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Notification {
+pub struct ParsedNotification {
     /// `/<tenant>/<type>/<source>`.
     pub description: Bytes,
     /// The action, such as `CREATE`.
@@ -80,16 +86,16 @@ pub struct Notification {
     pub media_type: &'static str,
 }
 
-impl Notification {
+impl ParsedNotification {
     /// Splits a stored frame into its parts, and decodes a Base64 body.
     #[must_use]
-    pub fn of(stored: &Bytes) -> Self {
-        let blank = blank_line(stored);
+    pub fn parse(stored: &Bytes) -> Self {
+        let blank = find_blank_line(stored);
         let mut lines = stored[..blank.start].split(|byte| *byte == b'\n').map(|line| stored.slice_ref(line));
         let (description, action) = (lines.next().unwrap_or_default(), lines.next().unwrap_or_default());
         let mut body = stored.slice(blank.end..);
         let mut media_type = "application/octet-stream";
-        if lines.any(|line| line == BASE64) {
+        if lines.any(|line| line == BASE64_HEADER) {
             // A body that was corrupted on disk is passed on undecoded.
             body = STANDARD.decode(&body).map_or(body, Bytes::from);
         } else {
@@ -106,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_no_text_goes_as_base64_and_says_so() {
+    fn binary_body_is_sent_as_base64() {
         let message = Message::example(Bytes::new());
         let json = "application/json";
         let text = "text/plain;charset=utf-8";
@@ -118,10 +124,10 @@ mod tests {
             (b"a,b\n\n1,2\n", "", "a,b\n\n1,2\n", text),
             (b"", "", "", text),
         ] {
-            let stored = stored_form(&message, "measurements", body);
-            assert_eq!(frame_bytes(&message, body), stored.len() + HEADER_BYTES, "{body:?}");
+            let stored = encode_message(&message, "measurements", body);
+            assert_eq!(frame_bytes(&message, body), stored.len() + MAX_DELIVERY_HEADER_BYTES, "{body:?}");
             assert_eq!(stored, format!("/edge/measurements/1001\nCREATE\n{header}\n{sent}"));
-            let notification = Notification::of(&stored);
+            let notification = ParsedNotification::parse(&stored);
             assert_eq!(
                 (&*notification.description, &*notification.action, &*notification.body, notification.media_type),
                 (&b"/edge/measurements/1001"[..], &b"CREATE"[..], body, media_type)
@@ -129,7 +135,7 @@ mod tests {
         }
         // Unusual and truncated frames can be parsed too.
         for (stored, body) in [("/t/a/1\nDELETE\n\n\n\n", "\n\n"), ("/t/a/1", "")] {
-            assert_eq!(Notification::of(&Bytes::from_static(stored.as_bytes())).body, body);
+            assert_eq!(ParsedNotification::parse(&Bytes::from_static(stored.as_bytes())).body, body);
         }
     }
 }

@@ -16,8 +16,8 @@ pub fn decode(bytes: Vec<u8>) -> Result<String, FromUtf8Error> {
         [0xfe, 0xff, ..] => Ok(utf16(u16::from_be_bytes)),
         _ => {
             let mut text = String::from_utf8(bytes)?;
-            if text.starts_with(MARK) {
-                text.drain(..MARK.len());
+            if text.starts_with(BYTE_ORDER_MARK) {
+                text.drain(..BYTE_ORDER_MARK.len());
             }
             Ok(text)
         }
@@ -25,7 +25,7 @@ pub fn decode(bytes: Vec<u8>) -> Result<String, FromUtf8Error> {
 }
 
 /// The byte order mark, U+FEFF.
-pub const MARK: &str = "\u{feff}";
+pub const BYTE_ORDER_MARK: &str = "\u{feff}";
 
 #[cfg(test)]
 mod tests {
@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn byte_order_marks_tell_the_encoding_and_go() {
+    fn byte_order_mark_selects_the_encoding() {
         let little: Vec<u8> = "\u{feff}aä\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
         let big: Vec<u8> = "\u{feff}aä\n".encode_utf16().flat_map(u16::to_be_bytes).collect();
         for bytes in ["aä\n".as_bytes().to_vec(), "\u{feff}aä\n".as_bytes().to_vec(), little, big] {

@@ -19,10 +19,10 @@ pub enum TimeError {
 
 /// 2262-01-01T00:00:00Z. Later times overflow the nanosecond timestamps of many clients.
 const END_MS: i64 = 9_214_646_400_000;
-const MAX_LEN: usize = 64;
+const MAX_TEXT_BYTES: usize = 64;
 const PRINTER: DateTimePrinter = DateTimePrinter::new().precision(Some(3));
-const PRINTS: &str = "invariant: writing to memory succeeds";
-const ASCII: &str = "invariant: a time is ASCII";
+const WRITE_SUCCEEDS: &str = "invariant: writing to memory succeeds";
+const IS_ASCII: &str = "invariant: a time is ASCII";
 
 /// Parses an ISO 8601 date and time with `Z` or an offset (`+02:00`, `+0200`, `+02`), truncated to milliseconds.
 ///
@@ -30,10 +30,10 @@ const ASCII: &str = "invariant: a time is ASCII";
 /// See [`TimeError`].
 pub fn parse(text: &str) -> Result<i64, TimeError> {
     // The parser would accept, and ignore, RFC 9557 annotations in brackets.
-    if text.len() > MAX_LEN || text.contains('[') {
+    if text.len() > MAX_TEXT_BYTES || text.contains('[') {
         return Err(TimeError::Syntax);
     }
-    in_range(text.parse().map_err(|_| TimeError::Syntax)?)
+    to_checked_ms(text.parse().map_err(|_| TimeError::Syntax)?)
 }
 
 /// Parses the time of an object, which may be incomplete. Omitted parts default to the start of the period, and the
@@ -42,10 +42,10 @@ pub fn parse(text: &str) -> Result<i64, TimeError> {
 /// # Errors
 /// See [`TimeError`].
 pub fn parse_partial(text: &str) -> Result<(i64, Cow<'_, str>), TimeError> {
-    if is_complete(text) {
+    if is_canonical(text) {
         return Ok((parse(text)?, Cow::Borrowed(text)));
     }
-    if text.len() > MAX_LEN || text.contains('[') {
+    if text.len() > MAX_TEXT_BYTES || text.contains('[') {
         return Err(TimeError::Syntax);
     }
     let first_day = match text.len() {
@@ -61,21 +61,21 @@ pub fn parse_partial(text: &str) -> Result<(i64, Cow<'_, str>), TimeError> {
         _ => None,
     };
     let time = offset.unwrap_or(jiff::tz::Offset::UTC).to_timestamp(local).map_err(|_| TimeError::Range)?;
-    let ms = in_range(time)?;
-    let told = match offset {
+    let ms = to_checked_ms(time)?;
+    let normalized = match offset {
         Some(offset) => {
-            let mut told = Vec::new();
-            PRINTER.print_timestamp_with_offset(&time, offset, &mut told).expect(PRINTS);
-            String::from_utf8(told).expect(ASCII)
+            let mut formatted = Vec::new();
+            PRINTER.print_timestamp_with_offset(&time, offset, &mut formatted).expect(WRITE_SUCCEEDS);
+            String::from_utf8(formatted).expect(IS_ASCII)
         }
-        None => self::text(ms),
+        None => self::format_ms(ms),
     };
-    Ok((ms, Cow::Owned(told)))
+    Ok((ms, Cow::Owned(normalized)))
 }
 
 /// Whether `text` looks like `2021-09-03T12:29:01.664Z` or `2021-09-03T12:29:01.664+02:00`, the formats that most
 /// clients use.
-fn is_complete(text: &str) -> bool {
+fn is_canonical(text: &str) -> bool {
     let text = text.as_bytes();
     text.get(10) == Some(&b'T')
         && text.get(19) == Some(&b'.')
@@ -93,10 +93,10 @@ fn is_complete(text: &str) -> bool {
 /// See [`TimeError`].
 pub fn parse_parameter(text: &str) -> Result<i64, TimeError> {
     const DATE_LEN: usize = "2021-09-03".len();
-    if text.len() > MAX_LEN {
+    if text.len() > MAX_TEXT_BYTES {
         return Err(TimeError::Syntax);
     }
-    let mut full = with_two_digits(text);
+    let mut full = pad_single_digits(text);
     if full.len() == DATE_LEN {
         full.push_str("T00:00:00Z");
     } else if let Some(blank) = full.rfind(' ').filter(|at| *at > DATE_LEN) {
@@ -106,22 +106,22 @@ pub fn parse_parameter(text: &str) -> Result<i64, TimeError> {
 }
 
 /// Pads each single-digit number with a zero, except in a fraction.
-fn with_two_digits(text: &str) -> String {
+fn pad_single_digits(text: &str) -> String {
     let mut full = String::with_capacity(text.len() + 5);
-    let mut before = None;
+    let mut previous = None;
     let mut chars = text.chars().peekable();
     while let Some(char) = chars.next() {
         let is_digit = |char: Option<char>| char.is_some_and(|char| char.is_ascii_digit());
-        if is_digit(Some(char)) && !is_digit(before) && before != Some('.') && !is_digit(chars.peek().copied()) {
+        if is_digit(Some(char)) && !is_digit(previous) && previous != Some('.') && !is_digit(chars.peek().copied()) {
             full.push('0');
         }
         full.push(char);
-        before = Some(char);
+        previous = Some(char);
     }
     full
 }
 
-fn in_range(time: Timestamp) -> Result<i64, TimeError> {
+fn to_checked_ms(time: Timestamp) -> Result<i64, TimeError> {
     let ms = time.as_millisecond();
     if time < Timestamp::UNIX_EPOCH || ms >= END_MS {
         return Err(TimeError::Range);
@@ -132,20 +132,20 @@ fn in_range(time: Timestamp) -> Result<i64, TimeError> {
 /// Appends `ms` in the format `2021-09-03T12:29:01.664Z`, clamped to the years 1970 to 2261.
 pub fn write(ms: i64, out: &mut Vec<u8>) {
     let time = Timestamp::from_millisecond(ms.clamp(0, END_MS - 1)).expect("invariant: the range lies within jiff's");
-    PRINTER.print_timestamp(&time, out).expect(PRINTS);
+    PRINTER.print_timestamp(&time, out).expect(WRITE_SUCCEEDS);
 }
 
 /// Like [`write()`], but returns a string.
 #[must_use]
-pub fn text(ms: i64) -> String {
+pub fn format_ms(ms: i64) -> String {
     let mut out = Vec::new();
     write(ms, &mut out);
-    String::from_utf8(out).expect(ASCII)
+    String::from_utf8(out).expect(IS_ASCII)
 }
 
 /// Formats a duration in its two largest units, such as `3 h 12 min`.
 #[must_use]
-pub fn span(seconds: u64) -> String {
+pub fn format_duration(seconds: u64) -> String {
     const UNITS: [(u64, &str); 4] = [(86_400, "d"), (3_600, "h"), (60, "min"), (1, "s")];
     let at = UNITS.iter().position(|(unit, _)| seconds >= *unit).unwrap_or(UNITS.len() - 1);
     let (unit, name) = UNITS[at];
@@ -166,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_forms_of_clients_are_understood() {
+    fn parses_common_client_formats() {
         for text in [
             "2021-09-03T12:29:01.664Z",
             "2021-09-03T14:29:01.664+02:00",
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_time_is_refused() {
+    fn rejects_invalid_times() {
         for text in [
             "",
             "now",
@@ -210,8 +210,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_out_is_the_beginning() {
-        for (text, told) in [
+    fn omitted_parts_default_to_the_start() {
+        for (text, expected) in [
             ("2021", "2021-01-01T00:00:00.000Z"),
             ("2021-09", "2021-09-01T00:00:00.000Z"),
             ("2021-09-03", "2021-09-03T00:00:00.000Z"),
@@ -225,8 +225,8 @@ mod tests {
             ("2021-09-03T14:29:01.664+02:00", "2021-09-03T14:29:01.664+02:00"),
             ("2021-09-03T12:29:01.664Z", "2021-09-03T12:29:01.664Z"),
         ] {
-            let (ms, how) = parse_partial(text).unwrap();
-            assert_eq!((&*how, Ok(ms)), (told, parse(told)), "{text}");
+            let (ms, normalized) = parse_partial(text).unwrap();
+            assert_eq!((&*normalized, Ok(ms)), (expected, parse(expected)), "{text}");
         }
         for text in ["", "now", "20", "2021-13", "2021-09-03T25", "2021-09-03T12:29:01.664+2:000", "1630672141664"] {
             assert_eq!(parse_partial(text), Err(TimeError::Syntax), "{text}");
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn queries_may_give_a_date() {
+    fn query_parameters_accept_dates() {
         assert_eq!(parse_parameter("2021-09-03"), Ok(1_630_627_200_000));
         assert_eq!(parse_parameter("2021-9-3"), Ok(1_630_627_200_000));
         assert_eq!(parse_parameter("2021-09-03T12:29:01.664Z"), Ok(1_630_672_141_664));
@@ -250,23 +250,23 @@ mod tests {
     }
 
     #[test]
-    fn milliseconds_are_always_text() {
-        assert_eq!(text(1_630_672_141_664), "2021-09-03T12:29:01.664Z");
-        assert_eq!(text(1_630_672_141_000), "2021-09-03T12:29:01.000Z");
-        assert_eq!(text(-1), "1970-01-01T00:00:00.000Z");
-        assert_eq!(text(i64::MAX), "2261-12-31T23:59:59.999Z");
+    fn output_always_has_milliseconds() {
+        assert_eq!(format_ms(1_630_672_141_664), "2021-09-03T12:29:01.664Z");
+        assert_eq!(format_ms(1_630_672_141_000), "2021-09-03T12:29:01.000Z");
+        assert_eq!(format_ms(-1), "1970-01-01T00:00:00.000Z");
+        assert_eq!(format_ms(i64::MAX), "2261-12-31T23:59:59.999Z");
     }
 
     proptest! {
         #[test]
-        fn written_times_are_read_back(ms in 0..END_MS) {
-            prop_assert_eq!(parse(&text(ms)), Ok(ms));
-            prop_assert_eq!(parse_parameter(&text(ms)), Ok(ms));
+        fn times_round_trip(ms in 0..END_MS) {
+            prop_assert_eq!(parse(&format_ms(ms)), Ok(ms));
+            prop_assert_eq!(parse_parameter(&format_ms(ms)), Ok(ms));
         }
     }
 
     #[test]
-    fn a_span_has_its_two_largest_units() {
+    fn duration_uses_its_two_largest_units() {
         for (seconds, text) in [
             (0, "0 s"),
             (59, "59 s"),
@@ -277,7 +277,7 @@ mod tests {
             (90_000, "1 d 1 h"),
             (86_400 * 400, "400 d"),
         ] {
-            assert_eq!(span(seconds), text);
+            assert_eq!(format_duration(seconds), text);
         }
     }
 }
