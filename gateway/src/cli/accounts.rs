@@ -22,7 +22,7 @@ use crate::base::message::Tenant;
 use crate::cli::output::{eprint, print};
 use crate::http::request::path_segment;
 use crate::operate::tenants::ADMIN;
-use crate::store::{Effect, FILE_NAME, Statement, Store, Transaction, has_damaged_log};
+use crate::store::{FILE_NAME, Statement, Store, Transaction, WriteEffect, has_damaged_log};
 
 /// Options that select either a running gateway or the data directory of a stopped one.
 #[derive(Args, Debug)]
@@ -290,7 +290,9 @@ async fn users_on_disk(directory: &Directory, tenant: &Tenant, command: &UserCom
             let line = format!("{name}\t{}", account.row.roles);
             Ok(Done { line: Some(line), ..Done::silent(statements) })
         }
-        UserCommand::Remove { name } => Ok(Done { effect: Effect::Frees, ..Done::silent(users.remove(name).await?) }),
+        UserCommand::Remove { name } => {
+            Ok(Done { effect: WriteEffect::Frees, ..Done::silent(users.remove(name).await?) })
+        }
         UserCommand::Password { name } => {
             let password = Password::new();
             let mut account = users.get(name).await?;
@@ -328,7 +330,7 @@ async fn tenants_on_disk(directory: &Directory, command: &TenantCommand) -> anyh
         }
         TenantCommand::Remove { name, purge } => {
             let statements = tenants.remove(&name.as_str().into(), *purge, now_ms).await?;
-            Ok(Done { effect: Effect::Frees, ..Done::silent(statements) })
+            Ok(Done { effect: WriteEffect::Frees, ..Done::silent(statements) })
         }
         TenantCommand::List => {
             let rows = tenants.list(0, u64::MAX).await?;
@@ -408,7 +410,7 @@ impl Directory {
 
 /// A validated change that has not been committed yet.
 struct Done {
-    effect: Effect,
+    effect: WriteEffect,
     statements: Vec<Statement>,
     /// The password and its user, to print after the commit.
     password: Option<(Password, String)>,
@@ -418,7 +420,7 @@ struct Done {
 
 impl Done {
     fn silent(statements: Vec<Statement>) -> Self {
-        Self { effect: Effect::Grows, statements, password: None, line: None }
+        Self { effect: WriteEffect::Grows, statements, password: None, line: None }
     }
 
     fn shown(statements: Vec<Statement>, password: Password, user: String) -> Self {

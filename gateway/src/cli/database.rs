@@ -65,7 +65,7 @@ pub(crate) async fn backup(args: BackupArgs) -> anyhow::Result<()> {
         }
         Reached::Directory(data) => {
             let _lock = hold_database(&data, RUNNING)?;
-            store::copy_stopped(&data.join(FILE_NAME), unfinished.path()).await?;
+            store::back_up_stopped(&data.join(FILE_NAME), unfinished.path()).await?;
         }
     }
     unfinished.as_file().sync_all().with_context(unwritable)?;

@@ -12,7 +12,7 @@ use crate::line::push::CreateError;
 use crate::line::uploaded_plugins::RegistryError;
 use crate::line::writer::{AttachError, Refused};
 use crate::plugin::{Fault, PluginError};
-use crate::store::{CopyError, StoreError};
+use crate::store::{BackupError, StoreError};
 
 /// An error that is safe to show to clients: it contains no paths, SQL or tokens.
 #[derive(Debug)]
@@ -296,13 +296,13 @@ impl From<StoreError> for Problem {
     }
 }
 
-impl From<CopyError> for Problem {
-    fn from(error: CopyError) -> Self {
+impl From<BackupError> for Problem {
+    fn from(error: BackupError) -> Self {
         match error {
-            CopyError::NoRoom { .. } | CopyError::Full => Self::new(Kind::StoreFull, error.to_string()),
-            CopyError::Busy | CopyError::Overtaken => Self::unavailable(error.to_string()),
-            CopyError::Store(error) => error.into(),
-            CopyError::Io(ref cause) => {
+            BackupError::InsufficientSpace { .. } | BackupError::Full => Self::new(Kind::StoreFull, error.to_string()),
+            BackupError::Busy | BackupError::Interrupted => Self::unavailable(error.to_string()),
+            BackupError::Store(error) => error.into(),
+            BackupError::Io(ref cause) => {
                 tracing::error!(%cause, "a backup could not be created");
                 Self::internal(error.to_string())
             }

@@ -23,8 +23,8 @@ const PIECE_BYTES: usize = 256 << 10;
 /// database.
 pub(crate) async fn create(State(app): AppState, caller: Caller) -> Result<Response, ApiError> {
     caller.require(Role::TidegateOperator)?;
-    let copy = store::copy(&app.long_reads, app.config.store.reserve_bytes).await?;
-    let bytes = copy.metadata().map_err(store::CopyError::from)?.len();
+    let copy = store::back_up_running(&app.long_reads, app.config.store.reserve_bytes).await?;
+    let bytes = copy.metadata().map_err(store::BackupError::from)?.len();
     let pieces = stream::try_unfold(copy, |copy| async {
         tokio::task::spawn_blocking(move || next_piece(copy)).await.map_err(io::Error::other)?
     });

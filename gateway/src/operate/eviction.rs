@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use crate::base::config;
 use crate::base::telemetry::counters;
 use crate::line::writer::{Unfinished, Writer};
-use crate::store::{Size, Statement, StoreError, Value};
+use crate::store::{DatabaseSize, Statement, StoreError, Value};
 
 /// Eviction keeps the store below this percentage of its capacity.
 const HIGH_WATERMARK_PERCENT: u64 = 90;
@@ -63,7 +63,7 @@ impl Eviction {
 
     /// Deletes one batch if the store is above the watermark. Returns whether it deleted anything.
     async fn evict_some(&self) -> Result<bool, Unfinished> {
-        let size = Size::of(&self.store).await?;
+        let size = DatabaseSize::measure(&self.store).await?;
         let capacity = size.capacity(&self.limits);
         // Deleted attachments are removed in the background; their space must not be freed a second time.
         let pending = sqlx::query_scalar("SELECT ifnull(sum(length), 0) FROM binary WHERE owner IS NULL");

@@ -434,7 +434,7 @@ mod tests {
     use super::*;
     use crate::access::Roles;
     use crate::line::backlog::{HeldFigures, Policy};
-    use crate::store::Size;
+    use crate::store::DatabaseSize;
 
     const HOUR: u64 = 3_600_000;
 
@@ -535,7 +535,7 @@ mod tests {
         let mut config = Config::default();
         config.store.max_bytes = 1 << 30;
         let usage = |database, available| {
-            StoreUsage::new(Size { database, free: 100 << 20, wal: 0, available: Some(available) }, &config)
+            StoreUsage::new(DatabaseSize { database, free: 100 << 20, wal: 0, available: Some(available) }, &config)
         };
         let states =
             |usage, config: &Config| disk(usage, config, 0).1.into_iter().map(|(state, _)| state).collect::<Vec<_>>();

@@ -11,7 +11,7 @@ use sqlx::SqlitePool;
 use crate::base::config::{Config, FullStorePolicy};
 use crate::cumulocity::App;
 use crate::line::writer::Unfinished;
-use crate::store::{Size, Statement, Value};
+use crate::store::{DatabaseSize, Statement, Value};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 const DAY: Duration = Duration::from_secs(86_400);
@@ -29,7 +29,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// A snapshot of the store's usage.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StoreUsage {
-    pub(crate) size: Size,
+    pub(crate) size: DatabaseSize,
     /// Bytes of the pages in use.
     pub(crate) used: u64,
     /// The usable size, limited by `store.max_bytes` and the free disk space.
@@ -40,13 +40,13 @@ pub(crate) struct StoreUsage {
 
 impl StoreUsage {
     /// Creates a snapshot without a forecast.
-    pub(crate) fn new(size: Size, config: &Config) -> Self {
+    pub(crate) fn new(size: DatabaseSize, config: &Config) -> Self {
         Self { size, used: size.used(), capacity: size.capacity(&config.store), full_in: None }
     }
 
     /// Reads the usage and the forecast. Returns `None` if the size cannot be read in time.
     pub(crate) async fn read(app: &App) -> Option<Self> {
-        let size = tokio::time::timeout(READ_TIMEOUT, Size::of(&app.store)).await.ok()?.ok()?;
+        let size = tokio::time::timeout(READ_TIMEOUT, DatabaseSize::measure(&app.store)).await.ok()?.ok()?;
         let mut usage = Self::new(size, &app.config);
         if app.config.retention.when_full == FullStorePolicy::Refuse {
             let forecast = tokio::time::timeout(READ_TIMEOUT, usage.forecast(app)).await;
@@ -162,7 +162,7 @@ pub(crate) async fn record_growth(app: Arc<App>) {
 
 /// The bytes in use, excluding backlogs, which are limited by quotas and drained by consumers.
 async fn lasting_bytes(app: &App) -> Option<i64> {
-    let used = Size::of(&app.store).await.ok()?.used();
+    let used = DatabaseSize::measure(&app.store).await.ok()?.used();
     let topics = app.topics.figures(None);
     let waiting: u64 = topics.iter().filter(|topic| !topic.key.non_persistent).map(|topic| topic.bytes).sum();
     Some(used.cast_signed() - waiting.cast_signed())

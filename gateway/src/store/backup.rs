@@ -13,21 +13,21 @@ use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection, SqliteSynchronous};
 use sqlx::{ConnectOptions as _, Connection as _};
 
 use super::disk_space::available;
-use super::integrity::refuse_other_versions;
-use super::{LongReads, PAGE_BYTES, StoreError, options, unclean_stop};
+use super::integrity::check_schema_version;
+use super::{LongReads, PAGE_BYTES, StoreError, connect_options, unclean_stop};
 
 /// The subdirectory of the data directory in which a backup is built. Only one backup runs at a time.
-pub(super) const WORKPLACE: &str = "backup.tmp";
+pub(super) const TEMP_DIR_NAME: &str = "backup.tmp";
 /// How far a backup advances the counters for message ids, and for all other ids and offsets.
 const MESSAGE_ID_JUMP: i64 = 1_000_000_000_000;
 const OTHER_ID_JUMP: i64 = 1_000_000_000;
 
 /// Why a backup failed.
 #[derive(Debug, thiserror::Error)]
-pub enum CopyError {
+pub enum BackupError {
     /// The disk has too little free space to start.
     #[error("a backup needs {needed} bytes of free space next to the database, but only {available} are free")]
-    NoRoom {
+    InsufficientSpace {
         /// Bytes required, including `store.reserve_bytes`.
         needed: u64,
         /// Bytes free on the disk.
@@ -43,7 +43,7 @@ pub enum CopyError {
     #[error(
         "the write-ahead log exceeded store.wal_bytes during the backup; try again under lower load, or raise that setting"
     )]
-    Overtaken,
+    Interrupted,
     /// A database error.
     #[error(transparent)]
     Store(StoreError),
@@ -52,7 +52,7 @@ pub enum CopyError {
     Io(#[from] io::Error),
 }
 
-impl From<sqlx::Error> for CopyError {
+impl From<sqlx::Error> for BackupError {
     fn from(error: sqlx::Error) -> Self {
         match error {
             sqlx::Error::PoolTimedOut => Self::Busy,
@@ -61,10 +61,10 @@ impl From<sqlx::Error> for CopyError {
     }
 }
 
-impl From<StoreError> for CopyError {
+impl From<StoreError> for BackupError {
     fn from(error: StoreError) -> Self {
         match error {
-            StoreError::Interrupted => Self::Overtaken,
+            StoreError::Interrupted => Self::Interrupted,
             StoreError::Full => Self::Full,
             error => Self::Store(error),
         }
@@ -79,17 +79,17 @@ impl From<StoreError> for CopyError {
 ///
 /// # Errors
 /// See [`BackupError`].
-pub async fn copy(reads: &LongReads, reserve_bytes: u64) -> Result<File, CopyError> {
+pub async fn back_up_running(reads: &LongReads, reserve_bytes: u64) -> Result<File, BackupError> {
     let mut connection = reads.begin_within(Duration::MAX).await?;
     let file = reads.file();
     let dir = file.parent().unwrap_or(Path::new("."));
-    refuse_without_room(&mut connection, dir, reserve_bytes).await?;
-    let workplace = dir.join(WORKPLACE);
-    DirBuilder::new().mode(0o700).create(&workplace).map_err(|error| match error.kind() {
-        io::ErrorKind::AlreadyExists => CopyError::Busy,
+    ensure_free_space(&mut connection, dir, reserve_bytes).await?;
+    let temp_dir = dir.join(TEMP_DIR_NAME);
+    DirBuilder::new().mode(0o700).create(&temp_dir).map_err(|error| match error.kind() {
+        io::ErrorKind::AlreadyExists => BackupError::Busy,
         _ => error.into(),
     })?;
-    let target = workplace.join("copy");
+    let target = temp_dir.join("copy");
     let copied = copy_into(&mut connection, &target).await;
     let copy = File::open(target);
     remove_leftovers(dir)?;
@@ -98,32 +98,32 @@ pub async fn copy(reads: &LongReads, reserve_bytes: u64) -> Result<File, CopyErr
 }
 
 /// Fails if a copy of the database in `dir` would leave less than `reserve_bytes` free.
-pub(super) async fn refuse_without_room(
+pub(super) async fn ensure_free_space(
     connection: &mut SqliteConnection,
     dir: &Path,
     reserve_bytes: u64,
-) -> Result<(), CopyError> {
+) -> Result<(), BackupError> {
     let pages: i64 =
         sqlx::query_scalar("SELECT page_count - freelist_count FROM pragma_page_count, pragma_freelist_count")
             .fetch_one(connection)
             .await?;
     let needed = pages.cast_unsigned() * PAGE_BYTES + reserve_bytes;
     let available = available(dir)?;
-    if available < needed { Err(CopyError::NoRoom { needed, available }) } else { Ok(()) }
+    if available < needed { Err(BackupError::InsufficientSpace { needed, available }) } else { Ok(()) }
 }
 
 /// Backs up the database `file` of a stopped gateway to `target`, which must be absent or empty.
 ///
 /// # Errors
 /// See [`BackupError`].
-pub async fn copy_stopped(file: &Path, target: &Path) -> Result<(), CopyError> {
-    let mut connection = options(file).read_only(true).connect().await?;
-    refuse_other_versions(&mut connection).await?;
+pub async fn back_up_stopped(file: &Path, target: &Path) -> Result<(), BackupError> {
+    let mut connection = connect_options(file).read_only(true).connect().await?;
+    check_schema_version(&mut connection).await?;
     copy_into(&mut connection, target).await?;
     Ok(connection.close().await?)
 }
 
-async fn copy_into(connection: &mut SqliteConnection, target: &Path) -> Result<(), CopyError> {
+async fn copy_into(connection: &mut SqliteConnection, target: &Path) -> Result<(), BackupError> {
     let name = target.to_str().ok_or_else(|| io::Error::other("the path is not valid UTF-8"))?;
     // The caller syncs the copy. Syncing it here would delay commits.
     sqlx::query("PRAGMA synchronous = OFF").execute(&mut *connection).await?;
@@ -145,7 +145,7 @@ pub(super) async fn detach_copy(copy: &mut SqliteConnection) -> Result<(), Store
 
 /// Deletes the temporary directory of a finished or interrupted backup.
 pub(super) fn remove_leftovers(dir: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(dir.join(WORKPLACE)) {
+    match fs::remove_dir_all(dir.join(TEMP_DIR_NAME)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }

@@ -8,7 +8,7 @@ use nix::fcntl::posix_fallocate;
 use nix::sys::statvfs::{Statvfs, fstatvfs, statvfs};
 use sqlx::SqlitePool;
 
-use super::{StoreError, wal_of};
+use super::{StoreError, wal_path};
 use crate::base::config;
 
 /// A stopped gateway reserves disk space in this file, so that it can restart even if other programs have filled the
@@ -19,7 +19,7 @@ const START_RESERVE_BYTES: u64 = 4 << 20;
 
 /// Disk usage of the database, in bytes.
 #[derive(Clone, Copy, Debug)]
-pub struct Size {
+pub struct DatabaseSize {
     /// The database file, without the write-ahead log.
     pub database: u64,
     /// The free pages within the database file.
@@ -30,9 +30,9 @@ pub struct Size {
     pub available: Option<u64>,
 }
 
-impl Size {
+impl DatabaseSize {
     /// Queries the database and the file system for the current sizes.
-    pub async fn of(readers: &SqlitePool) -> Result<Self, StoreError> {
+    pub async fn measure(readers: &SqlitePool) -> Result<Self, StoreError> {
         let (page, pages, free): (i64, i64, i64) = sqlx::query_as(
             "SELECT page_size, page_count, freelist_count
              FROM pragma_page_size, pragma_page_count, pragma_freelist_count",
@@ -41,7 +41,7 @@ impl Size {
         .await?;
         let bytes = |pages: i64| (pages * page).unsigned_abs();
         let file = readers.connect_options().get_filename().to_owned();
-        let wal = length(&wal_of(&file));
+        let wal = file_len(&wal_path(&file));
         let available = file.parent().and_then(|directory| available(directory).ok());
         Ok(Self { database: bytes(pages), free: bytes(free), wal, available })
     }
@@ -61,7 +61,7 @@ impl Size {
 }
 
 /// Best effort: without the reserve, the next start only fails if the disk is full by then.
-pub(super) fn keep_start_reserve(directory: &Path) {
+pub(super) fn create_start_reserve(directory: &Path) {
     if let Ok(file) = File::create(directory.join(START_RESERVE_FILE)) {
         let _ = posix_fallocate(file, 0, START_RESERVE_BYTES.min(available(directory).unwrap_or(0)) as libc::off_t);
     }
@@ -78,22 +78,22 @@ pub(super) fn is_exhausted(directory: &Path) -> bool {
 
 /// Free bytes on the file system that contains `directory`.
 pub(super) fn available(directory: &Path) -> io::Result<u64> {
-    Ok(available_on(&statvfs(directory)?))
+    Ok(available_from_stats(&statvfs(directory)?))
 }
 
 /// Free bytes on the file system of an open file. Avoids a path lookup.
-pub(super) fn available_beside(file: &File) -> io::Result<u64> {
-    Ok(available_on(&fstatvfs(file)?))
+pub(super) fn available_for_file(file: &File) -> io::Result<u64> {
+    Ok(available_from_stats(&fstatvfs(file)?))
 }
 
-fn available_on(disk: &Statvfs) -> u64 {
+fn available_from_stats(disk: &Statvfs) -> u64 {
     #[allow(clippy::useless_conversion, reason = "these fields are 32 bits wide on some targets")]
     let (blocks, bytes) = (u64::from(disk.blocks_available()), u64::from(disk.fragment_size()));
     blocks.saturating_mul(bytes)
 }
 
 /// The size of a file, or 0 if it does not exist.
-pub(super) fn length(file: &Path) -> u64 {
+pub(super) fn file_len(file: &Path) -> u64 {
     std::fs::metadata(file).map_or(0, |file| file.len())
 }
 
@@ -104,22 +104,22 @@ mod tests {
     use crate::store::{Statement, Store, Transaction, Value};
 
     #[tokio::test]
-    async fn what_is_deleted_is_free_and_what_is_written_is_in_the_log() {
+    async fn size_reflects_writes_and_deletes() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path(), &crate::base::config::StoreConfig::default()).await.unwrap();
-        let Store { writer: mut writing, readers, .. } = store;
-        let before = Size::of(&readers).await.unwrap();
+        let Store { writer: mut write_connection, readers, .. } = store;
+        let before = DatabaseSize::measure(&readers).await.unwrap();
         let mut run = async |sql, values| {
             let statements = vec![Statement { sql, values }];
-            writing.commit(&Transaction { statements, ..Transaction::default() }).await.unwrap();
+            write_connection.commit(&Transaction { statements, ..Transaction::default() }).await.unwrap();
         };
         let sql = "INSERT INTO msg(id, topic, slot, ts, body) VALUES (1, 1, 0, 0, zeroblob(?))";
         run(sql, vec![Value::Int(1 << 20)]).await;
-        let full = Size::of(&readers).await.unwrap();
+        let full = DatabaseSize::measure(&readers).await.unwrap();
         assert!(full.used() >= before.used() + (1 << 20), "{before:?} {full:?}");
         assert!(full.wal > 1 << 20 && full.available.is_some_and(|bytes| bytes > 0), "{full:?}");
         run("DELETE FROM msg", Vec::new()).await;
-        let empty = Size::of(&readers).await.unwrap();
+        let empty = DatabaseSize::measure(&readers).await.unwrap();
         assert!(empty.free >= full.free + (1 << 20), "{full:?} {empty:?}");
     }
 }

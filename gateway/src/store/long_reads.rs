@@ -14,29 +14,32 @@ use sqlx::sqlite::{SqliteConnectOptions, SqlitePoolOptions};
 use sqlx::{Sqlite, SqlitePool};
 
 /// Concurrent long reads per pool. Further ones are queued.
-const CONNECTIONS: u32 = 2;
-const TURN_WAIT: Duration = Duration::from_secs(10);
+const MAX_CONNECTIONS: u32 = 2;
+const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time limit for reads while the writer is waiting to reset the WAL.
-const SHORT: Duration = Duration::from_millis(100);
+const WAL_PRESSURE_TIMEOUT: Duration = Duration::from_millis(100);
 /// SQLite VM instructions between two clock checks: well under a millisecond.
-const STEPS: i32 = 1000;
+const PROGRESS_STEPS: i32 = 1000;
 
 /// Pools of connections whose reads have a time limit. Cheap to clone.
 #[derive(Clone)]
 pub struct LongReads {
     pool: SqlitePool,
     /// A separate pool for list queries that read in short steps, so that they do not queue behind single long reads.
-    steps: SqlitePool,
+    step_pool: SqlitePool,
     limit: Duration,
     /// Set while the writer is waiting for readers to finish.
-    hurry: Arc<AtomicBool>,
+    wal_pressure: Arc<AtomicBool>,
 }
 
 impl LongReads {
     pub(super) fn new(options: SqliteConnectOptions, limit: Duration) -> Self {
-        let pool = SqlitePoolOptions::new().max_connections(CONNECTIONS).min_connections(0).acquire_timeout(TURN_WAIT);
-        let (steps, pool) = (pool.clone().connect_lazy_with(options.clone()), pool.connect_lazy_with(options));
-        Self { pool, steps, limit, hurry: Arc::default() }
+        let pool = SqlitePoolOptions::new()
+            .max_connections(MAX_CONNECTIONS)
+            .min_connections(0)
+            .acquire_timeout(ACQUIRE_TIMEOUT);
+        let (step_pool, pool) = (pool.clone().connect_lazy_with(options.clone()), pool.connect_lazy_with(options));
+        Self { pool, step_pool, limit, wal_pressure: Arc::default() }
     }
 
     /// Acquires a connection for one request. Its reads fail with [`super::StoreError::Interrupted`] after
@@ -54,7 +57,7 @@ impl LongReads {
     /// # Errors
     /// `sqlx::Error::PoolTimedOut` if no connection becomes free in time.
     pub async fn begin_step(&self) -> sqlx::Result<PoolConnection<Sqlite>> {
-        self.limited(self.steps.acquire().await?, self.limit).await
+        self.with_timeout(self.step_pool.acquire().await?, self.limit).await
     }
 
     /// The time limit for one request (`store.read_seconds`).
@@ -65,25 +68,25 @@ impl LongReads {
 
     /// Like [`LongReads::begin`], with a custom time limit.
     pub(super) async fn begin_within(&self, limit: Duration) -> sqlx::Result<PoolConnection<Sqlite>> {
-        self.limited(self.pool.acquire().await?, limit).await
+        self.with_timeout(self.pool.acquire().await?, limit).await
     }
 
-    async fn limited(
+    async fn with_timeout(
         &self,
         mut connection: PoolConnection<Sqlite>,
         limit: Duration,
     ) -> sqlx::Result<PoolConnection<Sqlite>> {
-        let (begun, hurry) = (Instant::now(), self.hurry.clone());
-        connection.lock_handle().await?.set_progress_handler(STEPS, move || {
-            let allowed = if hurry.load(Ordering::Relaxed) { SHORT.min(limit) } else { limit };
-            begun.elapsed() < allowed
+        let (started, wal_pressure) = (Instant::now(), self.wal_pressure.clone());
+        connection.lock_handle().await?.set_progress_handler(PROGRESS_STEPS, move || {
+            let allowed = if wal_pressure.load(Ordering::Relaxed) { WAL_PRESSURE_TIMEOUT.min(limit) } else { limit };
+            started.elapsed() < allowed
         });
         Ok(connection)
     }
 
     /// While set, reads are interrupted once they have run for [`WAL_PRESSURE_TIMEOUT`].
-    pub(super) fn hurry(&self, hurry: bool) {
-        self.hurry.store(hurry, Ordering::Relaxed);
+    pub(super) fn set_wal_pressure(&self, set_wal_pressure: bool) {
+        self.wal_pressure.store(set_wal_pressure, Ordering::Relaxed);
     }
 
     /// The database file.
@@ -93,8 +96,8 @@ impl LongReads {
 
     /// Interrupts running reads and closes the connections.
     pub async fn close(&self) {
-        self.hurry(true);
+        self.set_wal_pressure(true);
         self.pool.close().await;
-        self.steps.close().await;
+        self.step_pool.close().await;
     }
 }

@@ -20,29 +20,29 @@ pub(super) const INDEX_NEW: [&str; 3] = [
 ];
 /// Limit for stage 2. A query for one device scans all of `measurement_recent`, which takes half a millisecond at this
 /// size.
-const WAITING: u64 = 16_384;
+const MAX_RECENT: u64 = 16_384;
 /// Approximate number of rows that one commit moves to stage 3.
-const SLICE: u64 = 2048;
+const MOVE_BATCH_ROWS: u64 = 2048;
 /// One row in this many is sampled to choose the range of sources to move.
-const SAMPLE: u64 = 8;
+const SAMPLE_INTERVAL: u64 = 8;
 
 /// Tracks the sizes of stages 1 and 2, and plans the moves to stage 3.
-pub(super) struct Recent {
+pub(super) struct MeasurementIndexer {
     /// Measurements added since the watermark was last raised.
     unindexed: u64,
     /// Rows in `measurement_recent`. An overestimate if some have been deleted.
-    waiting: u64,
+    recent: u64,
     /// Sources are moved round-robin, so the next ones have accumulated the most rows.
     next_source: i64,
 }
 
-impl Recent {
-    pub(super) fn of(connection: &Connection) -> rusqlite::Result<Self> {
+impl MeasurementIndexer {
+    pub(super) fn load(connection: &Connection) -> rusqlite::Result<Self> {
         let unindexed: i64 =
             connection.query_row("SELECT count(*) FROM measurement_unindexed", [], |row| row.get(0))?;
-        let mut recent = Self { unindexed: unindexed.cast_unsigned(), waiting: 0, next_source: 0 };
-        recent.count(connection)?;
-        Ok(recent)
+        let mut indexer = Self { unindexed: unindexed.cast_unsigned(), recent: 0, next_source: 0 };
+        indexer.recount(connection)?;
+        Ok(indexer)
     }
 
     /// Whether a commit with this many measurements has to run [`INDEX_NEW`].
@@ -55,27 +55,28 @@ impl Recent {
         let were_indexed = self.must_index(measurements);
         self.unindexed += measurements as u64;
         if were_indexed {
-            self.waiting += std::mem::take(&mut self.unindexed);
+            self.recent += std::mem::take(&mut self.unindexed);
         }
     }
 
-    pub(super) fn are_too_many(&self) -> bool {
-        self.waiting > WAITING
+    pub(super) fn needs_move(&self) -> bool {
+        self.recent > MAX_RECENT
     }
 
-    pub(super) fn count(&mut self, connection: &Connection) -> rusqlite::Result<()> {
+    pub(super) fn recount(&mut self, connection: &Connection) -> rusqlite::Result<()> {
         let mut count = connection.prepare_cached("SELECT count(*) FROM measurement_recent")?;
-        self.waiting = count.query_row([], |row| row.get::<_, i64>(0))?.cast_unsigned();
+        self.recent = count.query_row([], |row| row.get::<_, i64>(0))?.cast_unsigned();
         Ok(())
     }
 
     /// Builds the transaction that moves the next range of sources to stage 3.
-    pub(super) fn place_some(&mut self, connection: &Connection) -> rusqlite::Result<Transaction> {
+    pub(super) fn next_move(&mut self, connection: &Connection) -> rusqlite::Result<Transaction> {
         let mut last = connection.prepare_cached(
             "SELECT max(source) FROM (
                SELECT source FROM measurement_recent WHERE source >= ?1 AND (id + id / ?2) % ?2 = 0 ORDER BY source LIMIT ?3)",
         )?;
-        let sample = (self.next_source, SAMPLE.cast_signed(), (SLICE / SAMPLE).cast_signed());
+        let sample =
+            (self.next_source, SAMPLE_INTERVAL.cast_signed(), (MOVE_BATCH_ROWS / SAMPLE_INTERVAL).cast_signed());
         let last: Option<i64> = last.query_row(sample, |row| row.get(0))?;
         let sources = [Value::Int(self.next_source), Value::Int(last.unwrap_or(i64::MAX))];
         // Wrap around after the last source.
@@ -88,7 +89,7 @@ impl Recent {
             ),
             statement("DELETE FROM measurement_recent WHERE source BETWEEN ? AND ?"),
         ];
-        Ok(Transaction { statements, moves: true, ..Transaction::default() })
+        Ok(Transaction { statements, moves_rows: true, ..Transaction::default() })
     }
 }
 
@@ -100,7 +101,7 @@ mod tests {
 
     use super::*;
     use crate::base::config;
-    use crate::store::{Effect, ObjectRow, Store, StoreError, Writing};
+    use crate::store::{ObjectRow, Store, StoreError, WriteConnection, WriteEffect};
 
     const PAGES: i64 = 1024;
 
@@ -118,33 +119,33 @@ mod tests {
     }
 
     /// Stores one measurement for each of 500 devices.
-    async fn store_some(writing: &mut Writing, number: u64) -> Result<(), StoreError> {
+    async fn store_batch(writer: &mut WriteConnection, number: u64) -> Result<(), StoreError> {
         let measurements = (0..500).map(|device| row(number * 500 + device + 1, device)).collect();
-        writing.commit(&Transaction { measurements, ..Transaction::default() }).await
+        writer.commit(&Transaction { measurements, ..Transaction::default() }).await
     }
 
-    async fn number(writing: &mut Writing, sql: &'static str) -> i64 {
-        sqlx::query_scalar(sql).fetch_one(writing.connection()).await.unwrap()
+    async fn query_count(writer: &mut WriteConnection, sql: &'static str) -> i64 {
+        sqlx::query_scalar(sql).fetch_one(writer.connection()).await.unwrap()
     }
 
     const RECENT: &str = "SELECT count(*) FROM measurement_recent";
 
     /// Repeatedly fills a store of `max_pages` pages. Returns how often a move to stage 3 failed for lack of space.
-    async fn fill(most_pages: i64) -> u32 {
-        let place = tempfile::tempdir().unwrap();
+    async fn fill(max_pages: i64) -> u32 {
+        let dir = tempfile::tempdir().unwrap();
         let config =
-            config::StoreConfig { max_bytes: most_pages.cast_unsigned() * 4096, ..config::StoreConfig::default() };
-        let mut store = Store::open(place.path(), &config).await.unwrap();
-        let writing = &mut store.writer;
+            config::StoreConfig { max_bytes: max_pages.cast_unsigned() * 4096, ..config::StoreConfig::default() };
+        let mut store = Store::open(dir.path(), &config).await.unwrap();
+        let writer = &mut store.writer;
         let (mut next, mut refused) = (0, 0);
         for round in 0..4 {
             loop {
-                let stored = store_some(writing, next).await;
-                if matches!(writing.place_measurements().await, Err(StoreError::Full)) {
+                let stored = store_batch(writer, next).await;
+                if matches!(writer.index_measurements().await, Err(StoreError::Full)) {
                     refused += 1;
                 }
-                let pages = number(writing, "SELECT page_count FROM pragma_page_count").await;
-                assert!(pages <= most_pages, "{pages} pages in round {round}");
+                let pages = query_count(writer, "SELECT page_count FROM pragma_page_count").await;
+                assert!(pages <= max_pages, "{pages} pages in round {round}");
                 match stored {
                     Ok(()) => next += 1,
                     Err(StoreError::Full) => break,
@@ -154,38 +155,41 @@ mod tests {
             // Delete every tenth measurement.
             let sql = "DELETE FROM measurement WHERE id % 10 = ?";
             let statements = vec![Statement { sql, values: vec![Value::Int(round)] }];
-            writing.commit(&Transaction { effect: Effect::Frees, statements, ..Transaction::default() }).await.unwrap();
+            writer
+                .commit(&Transaction { effect: WriteEffect::Frees, statements, ..Transaction::default() })
+                .await
+                .unwrap();
         }
-        writing.place_measurements().await.unwrap();
-        assert!(number(writing, RECENT).await <= WAITING.cast_signed());
+        writer.index_measurements().await.unwrap();
+        assert!(query_count(writer, RECENT).await <= MAX_RECENT.cast_signed());
         store.close().await.unwrap();
         refused
     }
 
     #[tokio::test]
-    async fn every_measurement_is_in_each_view_once_in_whatever_order_ids_arrive() {
+    async fn views_contain_each_measurement_once_for_any_id_order() {
         let dir = tempfile::tempdir().unwrap();
         let mut store = Store::open(dir.path(), &config::StoreConfig::default()).await.unwrap();
-        let writing = &mut store.writer;
+        let writer = &mut store.writer;
         for commit in 0..120 {
             // The second id is below the watermark whenever the watermark has just been raised.
             let ids = [1000 + commit * 10, 1000 + commit * 10 - 25, 1000 + commit * 10 + 1];
             let measurements = (0..3).flat_map(|source| ids.map(|id| row(id * 3 + source, source))).collect();
-            writing.commit(&Transaction { measurements, ..Transaction::default() }).await.unwrap();
+            writer.commit(&Transaction { measurements, ..Transaction::default() }).await.unwrap();
             let stored = (commit.cast_signed() + 1) * 9;
-            assert_eq!(number(writing, "SELECT count(*) FROM measurement_place").await, stored);
-            assert_eq!(number(writing, "SELECT count(*) FROM measurement_of_tenant").await, stored);
-            let unindexed = number(writing, "SELECT count(*) FROM measurement_unindexed").await;
+            assert_eq!(query_count(writer, "SELECT count(*) FROM measurement_place").await, stored);
+            assert_eq!(query_count(writer, "SELECT count(*) FROM measurement_of_tenant").await, stored);
+            let unindexed = query_count(writer, "SELECT count(*) FROM measurement_unindexed").await;
             assert!(unindexed <= MAX_UNINDEXED.cast_signed() && (commit >= 28 || unindexed == stored));
         }
         store.close().await.unwrap();
     }
 
     #[tokio::test]
-    async fn in_a_full_store_they_wait_for_room_and_take_none_that_is_kept() {
+    async fn full_store_defers_indexing_and_stays_within_its_limit() {
         // A commit may happen to use up the last pages with no move due, so try several sizes.
-        for more in 0..32 {
-            if fill(PAGES + 5 * more).await > 0 {
+        for extra in 0..32 {
+            if fill(PAGES + 5 * extra).await > 0 {
                 return;
             }
         }

@@ -8,28 +8,28 @@ use rusqlite::Connection;
 use super::ObjectRow;
 
 /// Cache slots, each for one combination of source and series names. A miss only costs a lookup in the table.
-const PLACES: usize = 1 << PLACE_BITS;
-const PLACE_BITS: u32 = 17;
+const SLOTS: usize = 1 << SLOT_BITS;
+const SLOT_BITS: u32 = 17;
 
 /// A direct-mapped cache of what the table already contains.
-pub(super) struct Noted(Vec<u64>);
+pub(super) struct SeriesCache(Vec<u64>);
 
-impl Default for Noted {
+impl Default for SeriesCache {
     fn default() -> Self {
         // Zeroed pages use no memory until they are written.
-        Self(vec![0; PLACES])
+        Self(vec![0; SLOTS])
     }
 }
 
-impl Noted {
+impl SeriesCache {
     /// Records the series of measurements that are about to be stored, and returns the ids of those whose series may be
     /// new. If the commit fails, the caller must reset the cache.
-    pub(super) fn note(&mut self, measurements: &[ObjectRow]) -> Vec<u64> {
+    pub(super) fn record(&mut self, measurements: &[ObjectRow]) -> Vec<u64> {
         let is_new = |row: &&ObjectRow| {
             const GOLDEN: u64 = 0x9e37_79b9_7f4a_7c15;
             // Never 0, which marks an empty slot.
             let key = row.series.wrapping_add(row.source).wrapping_mul(GOLDEN) | 1;
-            row.series != 0 && std::mem::replace(&mut self.0[(key >> (u64::BITS - PLACE_BITS)) as usize], key) != key
+            row.series != 0 && std::mem::replace(&mut self.0[(key >> (u64::BITS - SLOT_BITS)) as usize], key) != key
         };
         measurements.iter().filter(is_new).map(|row| row.id).collect()
     }

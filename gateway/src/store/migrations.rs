@@ -58,13 +58,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_file_is_listed_and_none_that_has_landed_has_changed() {
-        let folder = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/migrations")).unwrap();
-        let mut there: Vec<_> = folder.map(|file| file.unwrap().file_name().into_string().unwrap()).collect();
-        there.sort();
-        assert_eq!(there, FILES.map(|(name, _)| format!("{name}.sql")));
-        let digests: Vec<_> = MIGRATIONS.iter().map(|one| (one.version, hex(&one.checksum[..6]))).collect();
-        assert_eq!(digests, LANDED.map(|(version, digest)| (version, digest.to_owned())));
+    fn all_migrations_are_listed_and_unchanged() {
+        let directory = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/migrations")).unwrap();
+        let mut on_disk: Vec<_> = directory.map(|file| file.unwrap().file_name().into_string().unwrap()).collect();
+        on_disk.sort();
+        assert_eq!(on_disk, FILES.map(|(name, _)| format!("{name}.sql")));
+        let digests: Vec<_> =
+            MIGRATIONS.iter().map(|migration| (migration.version, hex(&migration.checksum[..6]))).collect();
+        assert_eq!(digests, RELEASED.map(|(version, digest)| (version, digest.to_owned())));
     }
 
     fn hex(bytes: &[u8]) -> String {
@@ -72,7 +73,7 @@ mod tests {
     }
 
     /// Prefixes of the migrations' SHA-384 checksums.
-    const LANDED: [(i64, &str); 24] = [
+    const RELEASED: [(i64, &str); 24] = [
         (1, "3bb18ae48239"),
         (2, "29c9d020eb80"),
         (3, "e50638eb0372"),

@@ -4,6 +4,7 @@
 //! nothing. This module deals with SQL, files and disk space, but not with the meaning of the rows.
 
 mod backup;
+mod checkpoint;
 mod disk_space;
 mod integrity;
 mod joined_writes;
@@ -15,10 +16,9 @@ mod read_faults;
 mod recover;
 mod transaction;
 mod unclean_stop;
-mod upgrade_copy;
+mod upgrade_backup;
 mod wal_format;
 mod wal_inspection;
-mod write_ahead_log;
 mod write_connection;
 
 use std::os::unix::ffi::OsStrExt as _;
@@ -31,16 +31,16 @@ use sqlx::sqlite::{
 };
 use sqlx::{ConnectOptions as _, SqlitePool};
 
-pub use backup::{CopyError, copy, copy_stopped};
-pub use disk_space::Size;
+pub use backup::{BackupError, back_up_running, back_up_stopped};
+pub use disk_space::DatabaseSize;
 pub use integrity::check;
 pub use long_reads::LongReads;
 pub use read_faults::{ReadFault, damage_found, read_fault};
 pub use recover::{RecoverError, RecoveryReport, recover};
-pub use transaction::{CursorRow, Effect, MessageRow, ObjectRow, Statement, Transaction, Value};
+pub use transaction::{CursorRow, MessageRow, ObjectRow, Statement, Transaction, Value, WriteEffect};
 pub use unclean_stop::{DataLoss, has_missing_log};
 pub use wal_inspection::has_damaged_log;
-pub use write_connection::Writing;
+pub use write_connection::WriteConnection;
 
 use migrations::MIGRATIONS;
 use wal_inspection::WalInspection;
@@ -56,7 +56,7 @@ const PAGE_BYTES: u64 = 4096;
 /// costs more than re-reading the few pages that a larger cache would save.
 const WRITER_CACHE_BYTES: u64 = 2 << 20;
 /// How long a statement waits for a lock that another process holds.
-const BUSY_WAIT: Duration = Duration::from_secs(5);
+const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a database operation failed.
 #[derive(Debug, thiserror::Error)]
@@ -69,7 +69,7 @@ pub enum StoreError {
     DiskFull,
     /// The disk rejects writes, for example because it is mounted read-only.
     #[error("the disk is not writable")]
-    Unwritable(#[source] Cause),
+    Unwritable(#[source] SqliteCause),
     /// The state of the disk is unknown, so the process must exit. The next start makes whatever is there durable.
     #[error(
         "the disk failed ({0}), so it is unknown whether the last commit was saved: check the disk, then start again"
@@ -101,22 +101,22 @@ pub enum StoreError {
     #[error(
         "the database is from an earlier version and was not upgraded, because it could not be copied first: {0}; fix that, or set store.backup_before_upgrade = false"
     )]
-    NotCopied(String),
+    UpgradeBackupFailed(String),
     /// File permissions deny access, for example after root has restored a backup.
     #[error("the gateway's user may not read and write {FILE_NAME}; make that user its owner with chown")]
     NotPermitted,
     /// Any other SQLite error.
     #[error("the database failed")]
-    Database(#[source] Cause),
+    Database(#[source] SqliteCause),
 }
 
 /// The underlying error from sqlx or rusqlite.
-type Cause = Box<dyn std::error::Error + Send + Sync>;
+type SqliteCause = Box<dyn std::error::Error + Send + Sync>;
 
 impl StoreError {
     /// Whether the error is independent of the transaction, so that any other commit would have failed too.
     #[must_use]
-    pub fn concerns_all(&self) -> bool {
+    pub fn affects_all_commits(&self) -> bool {
         matches!(self, Self::Unwritable(_) | Self::DiskFailed(_) | Self::Locked)
     }
 }
@@ -124,20 +124,20 @@ impl StoreError {
 impl From<sqlx::Error> for StoreError {
     fn from(error: sqlx::Error) -> Self {
         let code = error.as_database_error().and_then(sqlx::error::DatabaseError::code);
-        Self::of(code.and_then(|code| code.parse().ok()), database_text(&error), error.into())
+        Self::from_code(code.and_then(|code| code.parse().ok()), sqlite_message(&error), error.into())
     }
 }
 
 impl From<rusqlite::Error> for StoreError {
     fn from(error: rusqlite::Error) -> Self {
         let code = error.sqlite_error().map(|error| error.extended_code);
-        Self::of(code, error.to_string(), error.into())
+        Self::from_code(code, error.to_string(), error.into())
     }
 }
 
 impl StoreError {
     /// Maps a SQLite result code (sqlite.org/rescode.html). The low byte of an extended code is the primary code.
-    fn of(code: Option<i32>, text: String, cause: Cause) -> Self {
+    fn from_code(code: Option<i32>, text: String, cause: SqliteCause) -> Self {
         let code = code.unwrap_or_default();
         match (code & 0xff, code) {
             (5 | 6, _) => Self::Locked,
@@ -162,14 +162,14 @@ impl StoreError {
     }
 }
 
-fn database_text(error: &sqlx::Error) -> String {
+fn sqlite_message(error: &sqlx::Error) -> String {
     error.as_database_error().map_or_else(|| error.to_string(), |error| error.message().to_owned())
 }
 
 /// An open database: the write connection and the read pools.
 pub struct Store {
     /// Used only by the writer task.
-    pub writer: Writing,
+    pub writer: WriteConnection,
     /// Read-only connections for short queries. A long read here would keep the WAL from being reset.
     pub readers: SqlitePool,
     /// Read-only connections for queries that may scan many rows.
@@ -196,13 +196,13 @@ impl Store {
 
     async fn open_files(dir: &Path, config: &config::StoreConfig) -> Result<Self, StoreError> {
         let file = dir.join(FILE_NAME);
-        let wal = WalInspection::of(&file);
-        integrity::refuse_unusable(&file).await?;
+        let wal = WalInspection::inspect(&file);
+        integrity::ensure_usable(&file).await?;
         let wal = wal.map_err(|error| wal_error(&error))?;
         if let Some(wal) = wal.as_ref().filter(|wal| wal.has_commits()) {
             wal.rewrite(&file, config.durability == config::Durability::Commit).map_err(|error| wal_error(&error))?;
         }
-        let mut connection = options(Path::new(&padded_uri(&file)))
+        let mut connection = connect_options(Path::new(&padded_uri(&file)))
             .create_if_missing(true)
             .page_size(PAGE_BYTES as u32)
             .auto_vacuum(SqliteAutoVacuum::Incremental)
@@ -215,20 +215,20 @@ impl Store {
             .serialized(true)
             // The writer schedules checkpoints itself.
             .pragma("wal_autocheckpoint", "0")
-            .pragma("cache_size", cache_size(config.cache_bytes.min(WRITER_CACHE_BYTES)))
+            .pragma("cache_size", cache_size_pragma(config.cache_bytes.min(WRITER_CACHE_BYTES)))
             .pragma("temp_store", "MEMORY")
             .connect()
             .await?;
         migrate(&mut connection, dir, config).await?;
         backup::remove_leftovers(dir).map_err(|error| StoreError::Unwritable(error.into()))?;
         let data_loss = unclean_stop::begin_run(&mut connection, wal.as_ref(), config.durability).await?;
-        let reading = options(&file)
+        let read_options = connect_options(&file)
             .read_only(true)
-            .pragma("cache_size", cache_size(config.cache_bytes / 2))
+            .pragma("cache_size", cache_size_pragma(config.cache_bytes / 2))
             .pragma("temp_store", "MEMORY");
-        let long_reads = LongReads::new(reading.clone(), Duration::from_secs(config.read_seconds));
-        let readers = SqlitePoolOptions::new().max_connections(4).min_connections(0).connect_lazy_with(reading);
-        let writer = Writing::new(connection, dir.to_owned(), config, long_reads.clone()).await?;
+        let long_reads = LongReads::new(read_options.clone(), Duration::from_secs(config.read_seconds));
+        let readers = SqlitePoolOptions::new().max_connections(4).min_connections(0).connect_lazy_with(read_options);
+        let writer = WriteConnection::new(connection, dir.to_owned(), config, long_reads.clone()).await?;
         read_faults::reset();
         Ok(Self { writer, readers, long_reads, data_loss })
     }
@@ -261,10 +261,10 @@ async fn migrate(
     config: &config::StoreConfig,
 ) -> Result<(), StoreError> {
     use sqlx::migrate::MigrateError;
-    let newest = integrity::refuse_other_versions(&mut *connection).await?;
+    let newest = integrity::check_schema_version(&mut *connection).await?;
     if newest > 0 && MIGRATIONS.iter().any(|migration| migration.version > newest) {
         if config.backup_before_upgrade {
-            upgrade_copy::make(connection, dir, newest, config.reserve_bytes).await?;
+            upgrade_backup::create(connection, dir, newest, config.reserve_bytes).await?;
         }
         tracing::info!("updating the database, which takes a few seconds per million objects");
     }
@@ -279,36 +279,36 @@ async fn migrate(
         MigrateError::Execute(error) => error.into(),
         other => StoreError::Database(other.into()),
     })?;
-    upgrade_copy::done(connection).await
+    upgrade_backup::finish(connection).await
 }
 
 /// Formats a size for `PRAGMA cache_size`, which takes KiB as a negative number and pages as a positive one.
-fn cache_size(bytes: u64) -> String {
+fn cache_size_pragma(bytes: u64) -> String {
     format!("-{}", bytes / 1024)
 }
 
 /// The options that all connections share.
-fn options(file: &Path) -> SqliteConnectOptions {
+fn connect_options(file: &Path) -> SqliteConnectOptions {
     SqliteConnectOptions::new()
         .filename(file)
         .foreign_keys(false)
-        .busy_timeout(BUSY_WAIT)
+        .busy_timeout(BUSY_TIMEOUT)
         .statement_cache_capacity(256)
         .disable_statement_logging()
 }
 
 /// The write-ahead log in the data directory `dir`. Every commit modifies this file.
 #[must_use]
-pub fn write_ahead_log(dir: &Path) -> PathBuf {
-    wal_of(&dir.join(FILE_NAME))
+pub fn wal_path_in(dir: &Path) -> PathBuf {
+    wal_path(&dir.join(FILE_NAME))
 }
 
-fn wal_of(file: &Path) -> PathBuf {
-    beside(file, "-wal")
+fn wal_path(file: &Path) -> PathBuf {
+    with_suffix(file, "-wal")
 }
 
-fn beside(file: &Path, end: &str) -> PathBuf {
+fn with_suffix(file: &Path, suffix: &str) -> PathBuf {
     let mut name = file.as_os_str().to_owned();
-    name.push(end);
+    name.push(suffix);
     PathBuf::from(name)
 }

@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 /// This many consecutive read errors count as a persistent fault.
-const LASTING_ERRORS: u32 = 3;
+const PERSISTENT_AFTER_ERRORS: u32 = 3;
 /// A persistent fault clears after this long without a read error.
 const QUIET_PERIOD: Duration = Duration::from_secs(60);
 
-static FAULTS: LazyLock<watch::Sender<Faults>> = LazyLock::new(watch::Sender::default);
+static FAULTS: LazyLock<watch::Sender<FaultState>> = LazyLock::new(watch::Sender::default);
 
 /// Why the database cannot be read reliably.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -29,7 +29,7 @@ pub enum ReadFault {
 }
 
 #[derive(Default)]
-struct Faults {
+struct FaultState {
     damage: Option<String>,
     read_errors: Option<ReadErrors>,
 }
@@ -40,7 +40,7 @@ struct ReadErrors {
     last_text: String,
 }
 
-impl Faults {
+impl FaultState {
     fn recent_read_errors(&self, now: Instant) -> Option<&ReadErrors> {
         self.read_errors.as_ref().filter(|errors| now.saturating_duration_since(errors.last_at) < QUIET_PERIOD)
     }
@@ -51,8 +51,8 @@ impl Faults {
     }
 
     fn current(&self, now: Instant) -> Option<ReadFault> {
-        let lasting = self.recent_read_errors(now).filter(|errors| errors.count >= LASTING_ERRORS);
-        let failing = lasting.map(|errors| ReadFault::Failing(errors.last_text.clone()));
+        let persistent = self.recent_read_errors(now).filter(|errors| errors.count >= PERSISTENT_AFTER_ERRORS);
+        let failing = persistent.map(|errors| ReadFault::Failing(errors.last_text.clone()));
         self.damage.clone().map(ReadFault::Damaged).or(failing)
     }
 }
@@ -69,7 +69,7 @@ pub(super) fn record_read_error(text: &str) {
 
 /// Clears errors from checks or a recovery that ran before the database was opened.
 pub(super) fn reset() {
-    FAULTS.send_replace(Faults::default());
+    FAULTS.send_replace(FaultState::default());
 }
 
 /// The current fault of the open database, if any.
@@ -90,7 +90,7 @@ mod tests {
 
     #[test]
     fn read_errors_are_a_fault_only_while_they_repeat() {
-        let (mut faults, start) = (Faults::default(), Instant::now());
+        let (mut faults, start) = (FaultState::default(), Instant::now());
         for round in 0..5 {
             faults.add_read_error("rare", start + QUIET_PERIOD * round);
         }

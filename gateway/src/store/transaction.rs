@@ -7,9 +7,9 @@ use rusqlite::{Connection, ToSql, params_from_iter};
 use super::{PAGE_BYTES, joined_writes, measurement_index, measurement_series};
 
 /// Allowance for the scattered pages of indexes and other tables that a transaction changes.
-const INDEX_BYTES: u64 = 256 << 10;
+const INDEX_OVERHEAD_BYTES: u64 = 256 << 10;
 /// The same allowance for a transaction that moves rows between tables.
-const MOVED_BYTES: u64 = 8 << 20;
+const MOVE_OVERHEAD_BYTES: u64 = 8 << 20;
 
 /// A value bound to a [`Statement`].
 #[derive(Clone, Debug)]
@@ -41,8 +41,8 @@ impl Statement {
     }
 
     /// Upper bound of the disk space needed, whether the values form one row or one row each.
-    fn most_bytes(&self) -> u64 {
-        most_bytes(self.bytes()).max(self.lengths().map(most_bytes).sum())
+    fn max_disk_bytes(&self) -> u64 {
+        max_row_bytes(self.bytes()).max(self.lengths().map(max_row_bytes).sum())
     }
 
     fn lengths(&self) -> impl Iterator<Item = usize> {
@@ -106,7 +106,7 @@ pub struct CursorRow {
 /// How a write affects the size of the store, as declared by the caller. A group commit has the greatest effect of its
 /// writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Effect {
+pub enum WriteEffect {
     /// Records progress, such as a cursor or a counter, on which later deletions depend. Allowed in a full store.
     Bookkeeping,
     /// Deletes data. Allowed in a full store, whose reserve absorbs small additions such as a notification.
@@ -120,7 +120,7 @@ pub enum Effect {
 #[derive(Debug, Default)]
 pub struct Transaction {
     /// Decides whether the limits of the store apply.
-    pub effect: Effect,
+    pub effect: WriteEffect,
     /// The statements invalidate rows of `measurement_series`, so the writer must forget which series it has recorded.
     pub invalidates_series: bool,
     /// When the messages were admitted, in ms since the epoch.
@@ -128,7 +128,7 @@ pub struct Transaction {
     /// Statements to run in order, before the rows below are written.
     pub statements: Vec<Statement>,
     /// The statements move rows between tables, which changes many more pages than their values suggest.
-    pub moves: bool,
+    pub moves_rows: bool,
     /// New measurements.
     pub measurements: Vec<ObjectRow>,
     /// New events.
@@ -145,26 +145,26 @@ impl Transaction {
     /// Whether there is nothing to write.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.is_of_messages() && self.messages.is_empty() && self.cursors.is_empty() && self.freed.is_empty()
+        self.is_backlog_only() && self.messages.is_empty() && self.cursors.is_empty() && self.freed.is_empty()
     }
 
     /// Whether the transaction changes only messages and cursors.
-    pub(super) fn is_of_messages(&self) -> bool {
+    pub(super) fn is_backlog_only(&self) -> bool {
         self.statements.is_empty() && self.measurements.is_empty() && self.events.is_empty()
     }
 
     /// Whether a successful commit shows that a full store has space again, because it either freed or needed some.
     #[must_use]
-    pub fn shows_room(&self) -> bool {
-        !self.freed.is_empty() || self.effect != Effect::Bookkeeping
+    pub fn proves_free_space(&self) -> bool {
+        !self.freed.is_empty() || self.effect != WriteEffect::Bookkeeping
     }
 
     /// Upper bound of the disk space needed, including index changes.
-    pub(super) fn most_bytes(&self) -> u64 {
+    pub(super) fn max_disk_bytes(&self) -> u64 {
         let objects = self.measurements.iter().chain(&self.events).map(|row| row.body.len());
         let rows = objects.chain(self.messages.iter().map(|row| row.body.len()));
-        let rows = rows.map(most_bytes).chain(self.statements.iter().map(Statement::most_bytes)).sum::<u64>();
-        rows + if self.moves { MOVED_BYTES } else { INDEX_BYTES }
+        let rows = rows.map(max_row_bytes).chain(self.statements.iter().map(Statement::max_disk_bytes)).sum::<u64>();
+        rows + if self.moves_rows { MOVE_OVERHEAD_BYTES } else { INDEX_OVERHEAD_BYTES }
     }
 
     /// Executes the transaction from BEGIN to COMMIT, with cached prepared statements. After an error, it may still be
@@ -180,16 +180,16 @@ impl Transaction {
         for run in self.freed.chunk_by(|id, next| id + 1 == *next) {
             delete.execute((run[0].cast_signed(), run[run.len() - 1].cast_signed()))?;
         }
-        for alike in self.statements.chunk_by(|one, next| one.sql == next.sql) {
-            let mut prepared = connection.prepare_cached(alike[0].sql)?;
-            for Statement { values, .. } in alike {
+        for group in self.statements.chunk_by(|statement, next| statement.sql == next.sql) {
+            let mut prepared = connection.prepare_cached(group[0].sql)?;
+            for Statement { values, .. } in group {
                 prepared.execute(params_from_iter(values))?;
             }
         }
         let mut insert = connection.prepare_cached(
             "INSERT INTO measurement(id, tenant, source, type, time, body) VALUES (?, ?, ?, ?, ?, ?)",
         )?;
-        for ObjectRow { id, tenant, source, kind, time_ms, body, .. } in ascending(&self.measurements) {
+        for ObjectRow { id, tenant, source, kind, time_ms, body, .. } in sorted_by_id(&self.measurements) {
             let (id, source) = (id.cast_signed(), source.cast_signed());
             insert.execute((id, tenant.as_str(), source, kind, time_ms, &**body))?;
         }
@@ -203,7 +203,7 @@ impl Transaction {
             "INSERT INTO event(id, tenant, source, type, time, body, created, updated)
              VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?7)",
         )?;
-        for ObjectRow { id, tenant, source, kind, time_ms, body, created_ms, .. } in ascending(&self.events) {
+        for ObjectRow { id, tenant, source, kind, time_ms, body, created_ms, .. } in sorted_by_id(&self.events) {
             let (id, source) = (id.cast_signed(), source.cast_signed());
             insert.execute((id, tenant.as_str(), source, kind, time_ms, &**body, created_ms))?;
         }
@@ -223,7 +223,7 @@ impl Transaction {
 }
 
 /// Concurrent requests arrive out of id order, and inserting a row before the last one may split a page.
-fn ascending(rows: &[ObjectRow]) -> Vec<&ObjectRow> {
+fn sorted_by_id(rows: &[ObjectRow]) -> Vec<&ObjectRow> {
     let mut rows: Vec<&ObjectRow> = rows.iter().collect();
     rows.sort_unstable_by_key(|row| row.id);
     rows
@@ -231,7 +231,7 @@ fn ascending(rows: &[ObjectRow]) -> Vec<&ObjectRow> {
 
 /// Upper bound of the disk space for one row. Small rows fill their pages at least half, and large ones fill all but
 /// their last page. The constant covers two index entries.
-fn most_bytes(bytes: usize) -> u64 {
+fn max_row_bytes(bytes: usize) -> u64 {
     let bytes = bytes as u64 + 200;
     if bytes < PAGE_BYTES { 2 * bytes } else { bytes + bytes / 64 + 2 * PAGE_BYTES }
 }
@@ -254,6 +254,6 @@ mod tests {
     #[test]
     fn rows_in_one_statement_may_take_a_page_each() {
         let over_half_a_page = Value::Blob(vec![0; 2_100].into());
-        assert!(Statement { sql: "", values: vec![over_half_a_page; 16] }.most_bytes() >= 16 * PAGE_BYTES);
+        assert!(Statement { sql: "", values: vec![over_half_a_page; 16] }.max_disk_bytes() >= 16 * PAGE_BYTES);
     }
 }

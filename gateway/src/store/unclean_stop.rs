@@ -9,7 +9,7 @@ use sqlx::sqlite::SqliteConnection;
 use sqlx::{AssertSqlSafe, ConnectOptions as _, Connection as _};
 
 use super::wal_inspection::WalInspection;
-use super::{FILE_NAME, StoreError, options, wal_of};
+use super::{FILE_NAME, StoreError, connect_options, wal_path};
 use crate::base::config::Durability;
 
 /// How far ids are advanced. A WAL holds fewer rows than this, so no id that was lost with it is reused.
@@ -79,11 +79,11 @@ pub(super) async fn begin_run(
 pub async fn has_missing_log(dir: &Path) -> bool {
     let file = dir.join(FILE_NAME);
     let is_marked = async {
-        let mut connection = options(&file).read_only(true).immutable(true).connect().await?;
+        let mut connection = connect_options(&file).read_only(true).immutable(true).connect().await?;
         let marker = sqlx::query("SELECT 1 FROM meta WHERE k = 'running'").fetch_optional(&mut connection).await?;
         connection.close().await.map(|()| marker.is_some())
     };
-    !wal_of(&file).exists() && is_marked.await.unwrap_or(false)
+    !wal_path(&file).exists() && is_marked.await.unwrap_or(false)
 }
 
 /// Sets the next message id to `distance` above the highest one in the database.

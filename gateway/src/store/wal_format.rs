@@ -55,15 +55,15 @@ pub(super) fn frame_salt(frame: &[u8]) -> Salt {
     salt_at(frame, 8)
 }
 
-pub(super) fn salt_at(bytes: &[u8], at: usize) -> Salt {
-    *bytes[at..].first_chunk().expect("invariant: the salt lies within its header")
+pub(super) fn salt_at(bytes: &[u8], offset: usize) -> Salt {
+    *bytes[offset..].first_chunk().expect("invariant: the salt lies within its header")
 }
 
-fn stored_checksum(bytes: &[u8], at: usize) -> [u32; 2] {
-    [u32_at(bytes, at), u32_at(bytes, at + 4)]
+fn stored_checksum(bytes: &[u8], offset: usize) -> [u32; 2] {
+    [u32_at(bytes, offset), u32_at(bytes, offset + 4)]
 }
 
 /// Reads a big-endian number. Returns 0, which is not a valid page number, if `offset` is out of bounds.
-pub(super) fn u32_at(bytes: &[u8], at: usize) -> u32 {
-    bytes.get(at..).and_then(<[u8]>::first_chunk).map_or(0, |bytes| u32::from_be_bytes(*bytes))
+pub(super) fn u32_at(bytes: &[u8], offset: usize) -> u32 {
+    bytes.get(offset..).and_then(<[u8]>::first_chunk).map_or(0, |bytes| u32::from_be_bytes(*bytes))
 }

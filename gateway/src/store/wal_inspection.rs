@@ -13,7 +13,7 @@ use std::path::Path;
 use super::wal_format::{
     FRAME_BYTES, FrameValidator, LOG_HEADER_BYTES, Salt, committed_pages, frame_salt, salt_at, u32_at,
 };
-use super::{FILE_NAME, beside, wal_of};
+use super::{FILE_NAME, wal_path, with_suffix};
 
 /// A commit ends with its commit frame and at most one copy of it, which pads the log to the next sector.
 const COMMIT_FRAMES_PER_COMMIT: usize = 2;
@@ -33,15 +33,15 @@ impl WalInspection {
     /// Inspects the log of `database`; `None` if there is no log.
     ///
     /// This process must not have the database open: closing the index file would release SQLite's locks on it.
-    pub(super) fn of(database: &Path) -> io::Result<Option<Self>> {
-        let log = match File::open(wal_of(database)) {
+    pub(super) fn inspect(database: &Path) -> io::Result<Option<Self>> {
+        let log = match File::open(wal_path(database)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             log => log?,
         };
         let (mut inspection, salt) = Self::read(BufReader::with_capacity(1 << 16, log))?;
         // The index records the length of the log, which reveals truncation. The last commit's padding frame is not
         // flushed, so a power cut may lose that one frame.
-        let indexed = indexed_frames(&beside(database, "-shm"), salt).unwrap_or(0);
+        let indexed = indexed_frames(&with_suffix(database, "-shm"), salt).unwrap_or(0);
         inspection.has_lost_commits |= indexed > inspection.commit_ends[0] + 1;
         Ok(Some(inspection))
     }
@@ -49,7 +49,7 @@ impl WalInspection {
     fn read(mut log: impl Read) -> io::Result<(Self, Option<Salt>)> {
         let mut inspection = Self::default();
         let mut header = [0; LOG_HEADER_BYTES];
-        if !read_whole(&mut log, &mut header)? {
+        if !try_read_exact(&mut log, &mut header)? {
             return Ok((inspection, None));
         }
         // Dropped at the first invalid frame, where SQLite stops.
@@ -57,7 +57,7 @@ impl WalInspection {
         // If the header is damaged, the salt is taken from the first frame.
         let mut salt = validator.as_ref().map(|validator| validator.salt);
         let (mut frame, mut frames, mut ignored_commit_frames) = (vec![0; FRAME_BYTES as usize], 0, 0);
-        while read_whole(&mut log, &mut frame)? {
+        while try_read_exact(&mut log, &mut frame)? {
             frames += 1;
             let is_current = *salt.get_or_insert(frame_salt(&frame)) == frame_salt(&frame);
             if validator.take_if(|validator| !validator.validate(&frame)).is_some() {
@@ -86,7 +86,7 @@ impl WalInspection {
     /// After a failed fsync, Linux keeps the pages in its cache but marks them clean, so no later fsync writes them.
     /// The log then looks complete but has a hole on disk, and a power cut would lose every commit after the hole.
     pub(super) fn rewrite(&self, database: &Path, only_last_commit: bool) -> io::Result<()> {
-        let log = OpenOptions::new().read(true).write(true).open(wal_of(database))?;
+        let log = OpenOptions::new().read(true).write(true).open(wal_path(database))?;
         let mut frame = vec![0; FRAME_BYTES as usize];
         for number in self.frames(only_last_commit) {
             let offset = LOG_HEADER_BYTES as u64 + number * FRAME_BYTES;
@@ -106,7 +106,7 @@ impl WalInspection {
 /// not have the database open.
 #[must_use]
 pub fn has_damaged_log(dir: &Path) -> bool {
-    WalInspection::of(&dir.join(FILE_NAME)).is_ok_and(|log| log.is_some_and(|log| log.has_lost_commits))
+    WalInspection::inspect(&dir.join(FILE_NAME)).is_ok_and(|log| log.is_some_and(|log| log.has_lost_commits))
 }
 
 /// The number of frames in the WAL index, provided that the index is intact, belongs to this log, and has frames not
@@ -114,14 +114,14 @@ pub fn has_damaged_log(dir: &Path) -> bool {
 fn indexed_frames(index: &Path, salt: Option<Salt>) -> Option<u64> {
     let mut start = [0; 2 * INDEX_HEADER_BYTES + 4];
     File::open(index).ok()?.read_exact(&mut start).ok()?;
-    let native_word = |at: usize| u32::from_ne_bytes(u32_at(&start, at).to_be_bytes());
+    let native_word = |offset: usize| u32::from_ne_bytes(u32_at(&start, offset).to_be_bytes());
     let (frames, checkpointed) = (native_word(16), native_word(2 * INDEX_HEADER_BYTES));
     let is_intact = start[..INDEX_HEADER_BYTES] == start[INDEX_HEADER_BYTES..2 * INDEX_HEADER_BYTES];
     (is_intact && salt.is_none_or(|salt| salt == salt_at(&start, 32)) && checkpointed < frames).then_some(frames.into())
 }
 
 /// Fills `buffer`. Returns false if the file ends first.
-fn read_whole(file: &mut impl Read, buffer: &mut [u8]) -> io::Result<bool> {
+fn try_read_exact(file: &mut impl Read, buffer: &mut [u8]) -> io::Result<bool> {
     match file.read_exact(buffer) {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(false),
         read => read.map(|()| true),
@@ -151,10 +151,10 @@ mod tests {
         let commits = ["CREATE TABLE t(b)".to_owned()].into_iter().chain([10, 10, 9000, 10, 10, 9000].map(insert));
         let ends = commits.map(|sql| {
             connection.execute_batch(&sql).unwrap();
-            std::fs::metadata(wal_of(&file)).unwrap().len() as usize
+            std::fs::metadata(wal_path(&file)).unwrap().len() as usize
         });
         let ends = ends.collect();
-        (std::fs::read(wal_of(&file)).unwrap(), ends)
+        (std::fs::read(wal_path(&file)).unwrap(), ends)
     });
 
     fn inspect(log: &[u8]) -> WalInspection {
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn an_intact_log_is_valid_to_its_end() {
+    fn intact_log_is_valid_to_its_end() {
         let (log, ends) = &*LOG;
         let inspection = inspect(log);
         let frames = |length: usize| (length / FRAME) as u64;
@@ -173,14 +173,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_flipped_bit_before_the_last_two_commits_is_a_loss(at in 0..LOG.1[LOG.1.len() - 3], bit in 0..8u8) {
+        fn flipped_bit_before_the_last_two_commits_is_a_loss(at in 0..LOG.1[LOG.1.len() - 3], bit in 0..8u8) {
             let mut log = LOG.0.clone();
             log[at] ^= 1u8 << bit;
             prop_assert!(inspect(&log).has_lost_commits);
         }
 
         #[test]
-        fn a_torn_last_commit_is_no_loss(at in LOG.1[LOG.1.len() - 2] - FRAME / 2..LOG.0.len(), length in 1..FRAME) {
+        fn torn_last_commit_is_not_a_loss(at in LOG.1[LOG.1.len() - 2] - FRAME / 2..LOG.0.len(), length in 1..FRAME) {
             let mut log = LOG.0.clone();
             let at = at.max(LOG.1[LOG.1.len() - 2] / 4096 * 4096);
             let end = log.len().min(at + length);

@@ -11,41 +11,41 @@ use sqlx::sqlite::SqliteConnection;
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _};
 use tokio::time::Instant;
 
-use super::disk_space::{available_beside, keep_start_reserve, length};
-use super::measurement_index::Recent;
-use super::measurement_series::Noted;
+use super::checkpoint::{BackgroundCheckpointer, WalStatus};
+use super::disk_space::{available_for_file, create_start_reserve, file_len};
+use super::measurement_index::MeasurementIndexer;
+use super::measurement_series::SeriesCache;
 use super::unclean_stop::CLEAR_RUNNING;
 use super::wal_format::FRAME_BYTES;
-use super::write_ahead_log::{Log, Mover};
-use super::{BUSY_WAIT, Effect, FILE_NAME, LongReads, PAGE_BYTES, StoreError, Transaction, wal_of};
+use super::{BUSY_TIMEOUT, FILE_NAME, LongReads, PAGE_BYTES, StoreError, Transaction, WriteEffect, wal_path};
 use crate::base::config::Durability;
 use crate::base::{config, fault_points};
 
 /// Extra pages that a full store may use, so that deletions and acknowledgements can free space.
-const RELIEF_PAGES: u64 = 1024;
+const FULL_STORE_RESERVE_PAGES: u64 = 1024;
 /// Free pages that a vacuum leaves in the file for future messages.
-const SPARE_PAGES: u64 = 1024;
+const MIN_FREE_PAGES: u64 = 1024;
 /// A background checkpoint starts when this many WAL pages have not been checkpointed.
-const AHEAD_PAGES: u64 = 500;
+const BACKGROUND_CHECKPOINT_PAGES: u64 = 500;
 /// The threshold after a commit of only messages and cursors. Those rewrite the same few pages, so a checkpoint has
 /// little to copy.
-const AHEAD_PAGES_OF_MESSAGES: u64 = 1100;
+const BACKGROUND_CHECKPOINT_PAGES_BACKLOG: u64 = 1100;
 /// At this WAL length, the writer finishes the checkpoint itself between two commits, so that the next commit restarts
 /// the WAL.
-const LOG_PAGES: u64 = 1500;
+const WAL_RESTART_PAGES: u64 = 1500;
 /// Delay before retrying a failed checkpoint.
-const MOVE_PAUSE: Duration = Duration::from_secs(1);
+const CHECKPOINT_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// This many consecutive checkpoint failures count as a persistent fault.
-const LASTING_FAILURES: u32 = 3;
+const PERSISTENT_AFTER_FAILURES: u32 = 3;
 /// Pages to vacuum after warming up the WAL.
-const WARM_PAGES: u64 = LOG_PAGES + 200;
+const WARM_UP_PAGES: u64 = WAL_RESTART_PAGES + 200;
 /// How long a truncating checkpoint waits for readers.
-const CHECKPOINT_WAIT: Duration = Duration::from_millis(500);
+const TRUNCATE_BUSY_TIMEOUT: Duration = Duration::from_millis(500);
 /// Delay before retrying a truncating checkpoint that timed out.
-const CHECKPOINT_PAUSE: Duration = Duration::from_secs(5);
+const TRUNCATE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// With `store.durability = "second"`, a power cut loses at most this interval plus the duration of the flush.
-const FLUSH_EVERY: Duration = Duration::from_secs(1);
-const STATEMENTS: usize = 64;
+const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
+const STATEMENT_CACHE_CAPACITY: usize = 64;
 
 /// The only connection that writes to the database.
 ///
@@ -54,7 +54,7 @@ const STATEMENTS: usize = 64;
 ///
 /// sqlx needs two thread switches per statement, which costs more than the statements of a commit themselves. So
 /// commits use the same SQLite handle directly through rusqlite, on the writer's thread.
-pub struct Writing {
+pub struct WriteConnection {
     /// Declared before `connection`, so that its statements are dropped before the handle is closed.
     direct: rusqlite::Connection,
     connection: SqliteConnection,
@@ -68,36 +68,36 @@ pub struct Writing {
     /// Free disk space is close to `reserve_bytes`.
     disk_is_low: bool,
     long_reads: LongReads,
-    recent: Recent,
-    series: Noted,
-    mover: Mover,
-    untended: Option<Untended>,
+    indexer: MeasurementIndexer,
+    series: SeriesCache,
+    checkpointer: BackgroundCheckpointer,
+    pending_maintenance: Option<PendingMaintenance>,
     /// Earliest retry after a failed checkpoint.
-    next_move: Option<Instant>,
+    next_checkpoint_retry: Option<Instant>,
     /// Consecutive failed checkpoints.
     failed_checkpoints: u32,
     /// Earliest retry of truncating an oversized WAL.
-    next_checkpoint: Option<Instant>,
-    flushing: Option<Flushing>,
+    next_truncate: Option<Instant>,
+    periodic_flush: Option<PeriodicFlush>,
     waits_for_locks: bool,
     /// The error message, once the disk has failed.
     disk_failed: Option<String>,
 }
 
 /// The state of the WAL after the last commit, until `maintain_wal` has handled it.
-struct Untended {
+struct PendingMaintenance {
     pages: u64,
     /// Start a checkpoint once this many pages have not been checkpointed.
-    ahead_pages: u64,
+    checkpoint_threshold: u64,
 }
 
 /// State of the once-a-second flush.
-struct Flushing {
+struct PeriodicFlush {
     /// The time of the oldest unflushed commit.
-    since: Option<Instant>,
+    unflushed_since: Option<Instant>,
 }
 
-impl Writing {
+impl WriteConnection {
     pub(super) async fn new(
         mut connection: SqliteConnection,
         directory: PathBuf,
@@ -106,20 +106,20 @@ impl Writing {
     ) -> Result<Self, StoreError> {
         let file = directory.join(FILE_NAME);
         // The file is missing if SQLite could not switch to WAL mode, which all commits rely on.
-        let wal = Arc::new(File::open(wal_of(&file)).map_err(|error| StoreError::Database(error.into()))?);
-        let flushing = match config.durability {
+        let wal = Arc::new(File::open(wal_path(&file)).map_err(|error| StoreError::Database(error.into()))?);
+        let periodic_flush = match config.durability {
             Durability::Commit => None,
-            Durability::Second => Some(Flushing { since: None }),
+            Durability::Second => Some(PeriodicFlush { unflushed_since: None }),
         };
         let handle = connection.lock_handle().await?.as_raw_handle();
         #[allow(unsafe_code, reason = "the only way to commit without a thread switch per statement")]
         // SAFETY: the handle stays open for as long as `connection` exists, which is dropped after `direct`. The connection is
         // in serialized mode, in which SQLite lets any thread use it at any time.
         let direct = unsafe { rusqlite::Connection::from_handle(handle.as_ptr()) }?;
-        direct.set_prepared_statement_cache_capacity(STATEMENTS);
-        let mut writing = Self {
-            recent: Recent::of(&direct)?,
-            series: Noted::default(),
+        direct.set_prepared_statement_cache_capacity(STATEMENT_CACHE_CAPACITY);
+        let mut writer = Self {
+            indexer: MeasurementIndexer::load(&direct)?,
+            series: SeriesCache::default(),
             direct,
             connection,
             directory,
@@ -130,32 +130,32 @@ impl Writing {
             max_pages: config.max_bytes / PAGE_BYTES,
             disk_is_low: false,
             long_reads,
-            mover: Mover::start(&file)?,
-            untended: None,
-            next_move: None,
+            checkpointer: BackgroundCheckpointer::spawn(&file)?,
+            pending_maintenance: None,
+            next_checkpoint_retry: None,
             failed_checkpoints: 0,
-            next_checkpoint: None,
-            flushing,
+            next_truncate: None,
+            periodic_flush,
             waits_for_locks: true,
             disk_failed: None,
         };
-        writing.fit().await?;
+        writer.apply_size_limit().await?;
         // The writes made at startup must not depend on the WAL; see `unclean_stop.rs`. On a full disk that is
         // unavoidable, so other errors are ignored.
-        if let Err(error @ StoreError::DiskFailed(_)) = writing.checkpoint_now() {
+        if let Err(error @ StoreError::DiskFailed(_)) = writer.checkpoint_now() {
             return Err(error);
         }
-        Ok(writing)
+        Ok(writer)
     }
 
     /// Enforces `store.max_bytes`, which a migration may have exceeded. An oversized file is vacuumed first, because
     /// the reserve for deletions starts at the end of the file.
-    async fn fit(&mut self) -> Result<(), StoreError> {
-        let too_many = self.pages()?.saturating_sub(self.max_pages);
-        if too_many > 0 {
-            self.run(format!("PRAGMA incremental_vacuum({too_many})")).await?;
+    async fn apply_size_limit(&mut self) -> Result<(), StoreError> {
+        let excess = self.page_count()?.saturating_sub(self.max_pages);
+        if excess > 0 {
+            self.execute(format!("PRAGMA incremental_vacuum({excess})")).await?;
         }
-        self.max_pages = self.max_pages.max(self.pages()?);
+        self.max_pages = self.max_pages.max(self.page_count()?);
         self.limit_pages(self.max_pages).await
     }
 
@@ -167,74 +167,78 @@ impl Writing {
         if transaction.is_empty() {
             return Ok(());
         }
-        self.tend_log().await;
+        self.maintain_wal().await;
         if let Some(error) = self.disk_failed() {
             return Err(error);
         }
-        let grows = transaction.effect == Effect::Grows;
+        let grows = transaction.effect == WriteEffect::Grows;
         if grows && self.checkpoints_keep_failing() && self.wal_length() > self.wal_bytes {
             return Err(StoreError::Unwritable("the write-ahead log has reached store.wal_bytes".into()));
         }
-        if grows && !self.has_room(transaction)? {
-            self.move_log(AHEAD_PAGES);
+        if grows && !self.has_space_for(transaction)? {
+            self.checkpoint_if_due(BACKGROUND_CHECKPOINT_PAGES);
             return Err(StoreError::Full);
         }
         fault_points::point("before-commit");
         let mut result = self.try_commit(transaction).await;
         if !grows && matches!(result, Err(StoreError::Full)) {
             // Either the database or the WAL is out of space. A checkpoint lets the WAL restart.
-            if available_beside(&self.wal).is_ok_and(|available| available < self.reserve_bytes.max(FRAME_BYTES)) {
+            if available_for_file(&self.wal).is_ok_and(|available| available < self.reserve_bytes.max(FRAME_BYTES)) {
                 let _ = self.checkpoint_now();
             }
-            self.limit_pages(self.max_pages + RELIEF_PAGES).await?;
+            self.limit_pages(self.max_pages + FULL_STORE_RESERVE_PAGES).await?;
             result = self.try_commit(transaction).await;
             self.limit_pages(self.max_pages).await?;
         }
         let pages = result?;
         fault_points::point("after-commit");
-        self.recent.add(transaction.measurements.len());
-        if let Some(flushing) = &mut self.flushing {
-            flushing.since.get_or_insert_with(Instant::now);
+        self.indexer.add(transaction.measurements.len());
+        if let Some(periodic_flush) = &mut self.periodic_flush {
+            periodic_flush.unflushed_since.get_or_insert_with(Instant::now);
         }
-        let ahead_pages = if transaction.is_of_messages() { AHEAD_PAGES_OF_MESSAGES } else { AHEAD_PAGES };
-        self.untended = Some(Untended { pages, ahead_pages });
+        let checkpoint_threshold = if transaction.is_backlog_only() {
+            BACKGROUND_CHECKPOINT_PAGES_BACKLOG
+        } else {
+            BACKGROUND_CHECKPOINT_PAGES
+        };
+        self.pending_maintenance = Some(PendingMaintenance { pages, checkpoint_threshold });
         Ok(())
     }
 
     /// Checkpoints as needed after a commit, and retries a failed checkpoint. If the caller does not call this, the
     /// next commit does.
-    pub async fn tend_log(&mut self) {
+    pub async fn maintain_wal(&mut self) {
         if self.has_failed_checkpoints() {
-            self.move_log(AHEAD_PAGES);
+            self.checkpoint_if_due(BACKGROUND_CHECKPOINT_PAGES);
         }
-        let Some(Untended { pages, ahead_pages }) = self.untended.take() else { return };
-        if pages >= ahead_pages || self.disk_is_low {
-            self.move_log(ahead_pages);
+        let Some(PendingMaintenance { pages, checkpoint_threshold }) = self.pending_maintenance.take() else { return };
+        if pages >= checkpoint_threshold || self.disk_is_low {
+            self.checkpoint_if_due(checkpoint_threshold);
         }
-        self.bound_wal().await;
+        self.enforce_wal_limit().await;
     }
 
     /// Checkpoints before the WAL gets long. SQLite's automatic checkpoint would instead delay every commit that
     /// crosses its threshold.
-    fn move_log(&mut self, ahead_pages: u64) {
-        if self.next_move.is_some_and(|next| Instant::now() < next) {
+    fn checkpoint_if_due(&mut self, checkpoint_threshold: u64) {
+        if self.next_checkpoint_retry.is_some_and(|next| Instant::now() < next) {
             return;
         }
         if self.has_failed_checkpoints() {
             // Retry synchronously, to learn the outcome.
             let _ = self.checkpoint_now();
-        } else if let Err(error) = self.try_move_log(ahead_pages) {
+        } else if let Err(error) = self.try_checkpoint_if_due(checkpoint_threshold) {
             self.checkpoint_failed(error);
         }
     }
 
     fn checkpoint_now(&mut self) -> Result<(), StoreError> {
-        let done = self.mover.wait().and_then(|()| Log::checkpoint(&self.direct));
-        done.map_err(|error| self.checkpoint_failed(error))?;
+        let result = self.checkpointer.wait().and_then(|()| WalStatus::checkpoint(&self.direct));
+        result.map_err(|error| self.checkpoint_failed(error))?;
         if std::mem::take(&mut self.failed_checkpoints) > 0 {
             tracing::info!("the write-ahead log is moved into the database again");
         }
-        self.next_move = None;
+        self.next_checkpoint_retry = None;
         Ok(())
     }
 
@@ -243,8 +247,8 @@ impl Writing {
             tracing::warn!(%error, cause = ?error, "the write-ahead log could not be moved into the database; retrying");
         }
         self.failed_checkpoints = self.failed_checkpoints.saturating_add(1);
-        self.next_move = Some(Instant::now() + MOVE_PAUSE);
-        self.failed(error)
+        self.next_checkpoint_retry = Some(Instant::now() + CHECKPOINT_RETRY_INTERVAL);
+        self.record_error(error)
     }
 
     /// Whether the last checkpoint failed, so that [`WriteConnection::maintain_wal`] should be called even without
@@ -257,33 +261,34 @@ impl Writing {
     /// Whether writes to the database file have been failing for several seconds. Commits are still safe in the WAL.
     #[must_use]
     pub fn checkpoints_keep_failing(&self) -> bool {
-        self.failed_checkpoints >= LASTING_FAILURES
+        self.failed_checkpoints >= PERSISTENT_AFTER_FAILURES
     }
 
-    fn try_move_log(&mut self, ahead_pages: u64) -> Result<(), StoreError> {
-        let log = Log::of(&self.direct)?;
+    fn try_checkpoint_if_due(&mut self, checkpoint_threshold: u64) -> Result<(), StoreError> {
+        let log = WalStatus::query(&self.direct)?;
         // On a nearly full disk, checkpoint at once. Other programs could take the space that the checkpoint needs, and
         // if the WAL cannot restart, no deletion can free any.
-        let owes = self.disk_is_low && log.moved < log.pages;
-        if owes || log.pages >= LOG_PAGES {
-            self.mover.wait()?;
+        let must_drain = self.disk_is_low && log.checkpointed < log.pages;
+        if must_drain || log.pages >= WAL_RESTART_PAGES {
+            self.checkpointer.wait()?;
             fault_points::point("end-log");
-            Log::checkpoint(&self.direct)?;
-        } else if log.pages.saturating_sub(log.moved) >= ahead_pages && !self.mover.is_busy()? {
-            self.mover.begin();
+            WalStatus::checkpoint(&self.direct)?;
+        } else if log.pages.saturating_sub(log.checkpointed) >= checkpoint_threshold && !self.checkpointer.is_busy()? {
+            self.checkpointer.start_checkpoint();
         }
         Ok(())
     }
 
     async fn try_commit(&mut self, transaction: &Transaction) -> Result<u64, StoreError> {
-        let new_series = self.series.note(&transaction.measurements);
-        let must_index = self.recent.must_index(transaction.measurements.len());
-        let committed = transaction.run(&self.direct, &new_series, must_index).map_err(|error| self.failed(error));
+        let new_series = self.series.record(&transaction.measurements);
+        let must_index = self.indexer.must_index(transaction.measurements.len());
+        let committed =
+            transaction.run(&self.direct, &new_series, must_index).map_err(|error| self.record_error(error));
         if committed.is_err() {
             self.roll_back().await;
         }
         if (committed.is_err() && !new_series.is_empty()) || transaction.invalidates_series {
-            self.series = Noted::default();
+            self.series = SeriesCache::default();
         }
         self.wait_for_locks(!matches!(committed, Err(StoreError::Locked)));
         committed
@@ -295,13 +300,13 @@ impl Writing {
         if self.waits_for_locks != wait {
             self.waits_for_locks = wait;
             // Fails only if the connection is closed.
-            let _ = self.direct.busy_timeout(if wait { BUSY_WAIT } else { Duration::ZERO });
+            let _ = self.direct.busy_timeout(if wait { BUSY_TIMEOUT } else { Duration::ZERO });
         }
     }
 
     /// Whether the write lock is available, that is, not held by another process.
     pub async fn can_lock(&mut self) -> bool {
-        self.run("BEGIN IMMEDIATE; ROLLBACK".to_owned()).await.is_ok()
+        self.execute("BEGIN IMMEDIATE; ROLLBACK".to_owned()).await.is_ok()
     }
 
     /// The value of `store.max_commit_delay_ms`.
@@ -323,24 +328,24 @@ impl Writing {
     }
 
     /// Moves measurements into the index by source while too many are pending; see `measurement_index.rs`.
-    pub async fn place_measurements(&mut self) -> Result<(), StoreError> {
-        while self.recent.are_too_many() {
+    pub async fn index_measurements(&mut self) -> Result<(), StoreError> {
+        while self.indexer.needs_move() {
             fault_points::point("place");
-            let placing = self.recent.place_some(&self.direct).map_err(|error| self.failed(error))?;
-            self.commit(&placing).await?;
-            self.recent.count(&self.direct).map_err(|error| self.failed(error))?;
+            let transaction = self.indexer.next_move(&self.direct).map_err(|error| self.record_error(error))?;
+            self.commit(&transaction).await?;
+            self.indexer.recount(&self.direct).map_err(|error| self.record_error(error))?;
         }
         Ok(())
     }
 
     /// Releases up to `pages` free pages from the end of the file, if much of it is free. Returns whether it did.
-    pub async fn give_back(&mut self, pages: u64) -> Result<bool, StoreError> {
-        let (all, free) = (self.pages()?, self.free_pages()?);
-        if free <= SPARE_PAGES || free <= all / 4 {
+    pub async fn vacuum_step(&mut self, pages: u64) -> Result<bool, StoreError> {
+        let (total, free) = (self.page_count()?, self.free_pages()?);
+        if free <= MIN_FREE_PAGES || free <= total / 4 {
             return Ok(false);
         }
         fault_points::point("vacuum");
-        self.run(format!("PRAGMA incremental_vacuum({})", pages.min(free - SPARE_PAGES))).await?;
+        self.execute(format!("PRAGMA incremental_vacuum({})", pages.min(free - MIN_FREE_PAGES))).await?;
         Ok(true)
     }
 
@@ -348,13 +353,15 @@ impl Writing {
     pub fn checkpoint(&mut self) -> Result<bool, StoreError> {
         fault_points::point("checkpoint");
         self.checkpoint_now()?;
-        Log::of(&self.direct).map(|log| log.moved == log.pages).map_err(|error| self.failed(error))
+        WalStatus::query(&self.direct)
+            .map(|log| log.checkpointed == log.pages)
+            .map_err(|error| self.record_error(error))
     }
 
-    /// When [`Writing::flush`] is due.
+    /// When [`WriteConnection::flush`] is due.
     #[must_use]
     pub fn flush_due(&self) -> Option<Instant> {
-        Some(self.flushing.as_ref()?.since? + FLUSH_EVERY)
+        Some(self.periodic_flush.as_ref()?.unflushed_since? + FLUSH_INTERVAL)
     }
 
     /// Flushes the commits that have been written but not yet synced.
@@ -363,13 +370,13 @@ impl Writing {
     /// - [`StoreError::Unwritable`]: the disk has become read-only. The flush stays due.
     /// - [`StoreError::DiskFailed`]: the kernel may have dropped the unflushed data, although readers still see it.
     pub async fn flush(&mut self) -> Result<(), StoreError> {
-        let Some(flushing) = &mut self.flushing else { return Ok(()) };
-        flushing.since = None;
+        let Some(periodic_flush) = &mut self.periodic_flush else { return Ok(()) };
+        periodic_flush.unflushed_since = None;
         let wal = self.wal.clone();
         let flushed = tokio::task::spawn_blocking(move || wal.sync_data()).await;
         flushed.unwrap_or_else(|error| Err(error.into())).map_err(|error| {
             if error.kind() == io::ErrorKind::ReadOnlyFilesystem {
-                flushing.since = Some(Instant::now());
+                periodic_flush.unflushed_since = Some(Instant::now());
                 return StoreError::Unwritable(error.into());
             }
             self.disk_failed = Some(error.to_string());
@@ -381,18 +388,18 @@ impl Writing {
     /// for the file system's journal. The filler pages are freed before the checkpoint, so they never reach the
     /// database file.
     pub async fn warm_up(&mut self) -> Result<(), StoreError> {
-        let long = LOG_PAGES * FRAME_BYTES;
-        let room =
-            available_beside(&self.wal).map_or(u64::MAX, |available| available.saturating_sub(self.reserve_bytes));
-        if self.wal_length() >= long || room < 2 * long {
+        let target_len = WAL_RESTART_PAGES * FRAME_BYTES;
+        let free_space =
+            available_for_file(&self.wal).map_or(u64::MAX, |available| available.saturating_sub(self.reserve_bytes));
+        if self.wal_length() >= target_len || free_space < 2 * target_len {
             return Ok(());
         }
         let warmed = self
-            .run(format!(
+            .execute(format!(
                 "BEGIN IMMEDIATE; CREATE TABLE warm_up(b BLOB);
                  INSERT INTO warm_up
                  WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n WHERE i < 96) SELECT zeroblob(65536) FROM n;
-                 DROP TABLE warm_up; COMMIT; PRAGMA incremental_vacuum({WARM_PAGES}); PRAGMA wal_checkpoint(RESTART);
+                 DROP TABLE warm_up; COMMIT; PRAGMA incremental_vacuum({WARM_UP_PAGES}); PRAGMA wal_checkpoint(RESTART);
                  PRAGMA shrink_memory",
             ))
             .await;
@@ -404,8 +411,8 @@ impl Writing {
 
     /// Checkpoints the WAL and closes the database.
     pub async fn close(self) -> Result<(), StoreError> {
-        let Self { direct, mut connection, mover, directory, wal, .. } = self;
-        drop((direct, mover, wal));
+        let Self { direct, mut connection, checkpointer, directory, wal, .. } = self;
+        drop((direct, checkpointer, wal));
         if let Err(error) = connection.execute(CLEAR_RUNNING).await {
             tracing::warn!(%error, "the stop could not be recorded; the next start will treat it as a crash");
         }
@@ -415,7 +422,7 @@ impl Writing {
             tracing::warn!("another program reads the database, so the write-ahead log is kept until the next start");
         }
         connection.close().await?;
-        keep_start_reserve(&directory);
+        create_start_reserve(&directory);
         Ok(())
     }
 
@@ -424,12 +431,12 @@ impl Writing {
         let _ = self.connection.execute("ROLLBACK").await;
     }
 
-    async fn run(&mut self, sql: String) -> Result<(), StoreError> {
+    async fn execute(&mut self, sql: String) -> Result<(), StoreError> {
         let result = self.connection.execute(AssertSqlSafe(sql)).await;
-        result.map(drop).map_err(|error| self.failed(error))
+        result.map(drop).map_err(|error| self.record_error(error))
     }
 
-    fn failed(&mut self, error: impl Into<StoreError>) -> StoreError {
+    fn record_error(&mut self, error: impl Into<StoreError>) -> StoreError {
         let error = error.into();
         if let StoreError::DiskFailed(text) = &error {
             self.disk_failed = Some(text.clone());
@@ -438,7 +445,7 @@ impl Writing {
     }
 
     async fn limit_pages(&mut self, pages: u64) -> Result<(), StoreError> {
-        self.run(format!("PRAGMA max_page_count = {pages}")).await
+        self.execute(format!("PRAGMA max_page_count = {pages}")).await
     }
 
     /// Whether the disk has space for the transaction on top of the reserve for deletions.
@@ -446,22 +453,22 @@ impl Writing {
     /// Each page needs space twice: in the WAL, and in the database file after a checkpoint. Growth that is still
     /// pending from the WAL counts as used. Otherwise the checkpoint would run out of space, and so would every later
     /// write.
-    fn has_room(&mut self, transaction: &Transaction) -> Result<bool, StoreError> {
+    fn has_space_for(&mut self, transaction: &Transaction) -> Result<bool, StoreError> {
         // If the free space is unknown, rely on SQLite's own error.
-        let Ok(available) = available_beside(&self.wal) else { return Ok(true) };
-        let (wal, most) = (self.wal_length(), transaction.most_bytes());
+        let Ok(available) = available_for_file(&self.wal) else { return Ok(true) };
+        let (wal, max_bytes) = (self.wal_length(), transaction.max_disk_bytes());
         // Fast path without a query: assume the worst case, that every WAL page will grow the file.
-        self.disk_is_low = available < self.reserve_bytes + wal + 2 * most;
+        self.disk_is_low = available < self.reserve_bytes + wal + 2 * max_bytes;
         if !self.disk_is_low {
             return Ok(true);
         }
-        let (all, free) = (self.pages()? * PAGE_BYTES, self.free_pages()? * PAGE_BYTES);
-        let log = Log::of(&self.direct)?;
+        let (total, free) = (self.page_count()? * PAGE_BYTES, self.free_pages()? * PAGE_BYTES);
+        let log = WalStatus::query(&self.direct)?;
         // A fully checkpointed WAL restarts from its beginning.
-        let written = if log.moved < log.pages { log.pages * FRAME_BYTES } else { 0 };
-        let grows = most.saturating_sub(free) + most.saturating_sub(wal.saturating_sub(written));
-        let owed = all.saturating_sub(length(&self.directory.join(FILE_NAME)));
-        Ok(grows == 0 || available >= self.reserve_bytes + owed + grows)
+        let written = if log.checkpointed < log.pages { log.pages * FRAME_BYTES } else { 0 };
+        let growth = max_bytes.saturating_sub(free) + max_bytes.saturating_sub(wal.saturating_sub(written));
+        let pending_growth = total.saturating_sub(file_len(&self.directory.join(FILE_NAME)));
+        Ok(growth == 0 || available >= self.reserve_bytes + pending_growth + growth)
     }
 
     /// Avoids `stat`: once a file's timestamps have been read, Linux updates them on the next write, which can make the
@@ -470,36 +477,36 @@ impl Writing {
         (&*self.wal).seek(SeekFrom::End(0)).unwrap_or(0)
     }
 
-    fn pages(&self) -> Result<u64, StoreError> {
-        self.number("PRAGMA page_count")
+    fn page_count(&self) -> Result<u64, StoreError> {
+        self.query_pragma("PRAGMA page_count")
     }
 
     fn free_pages(&self) -> Result<u64, StoreError> {
-        self.number("PRAGMA freelist_count")
+        self.query_pragma("PRAGMA freelist_count")
     }
 
-    fn number(&self, pragma: &str) -> Result<u64, StoreError> {
+    fn query_pragma(&self, pragma: &str) -> Result<u64, StoreError> {
         let number: i64 = self.direct.prepare_cached(pragma)?.query_row([], |row| row.get(0))?;
         Ok(number.cast_unsigned())
     }
 
     /// Truncates a WAL that readers have caused to exceed `store.wal_bytes`, interrupting long reads if necessary.
-    async fn bound_wal(&mut self) {
+    async fn enforce_wal_limit(&mut self) {
         let now = Instant::now();
-        let must_wait = self.has_failed_checkpoints() || self.next_checkpoint.is_some_and(|next| now < next);
+        let must_wait = self.has_failed_checkpoints() || self.next_truncate.is_some_and(|next| now < next);
         if must_wait || self.wal_length() <= self.wal_bytes {
             return;
         }
-        self.long_reads.hurry(true);
+        self.long_reads.set_wal_pressure(true);
         let truncated = self.truncate_wal().await;
-        self.long_reads.hurry(false);
-        self.next_checkpoint = match truncated {
+        self.long_reads.set_wal_pressure(false);
+        self.next_truncate = match truncated {
             Ok(true) => None,
             Ok(false) => {
                 tracing::warn!(
                     "the write-ahead log is longer than store.wal_bytes, and a reader or another checkpoint prevents truncating it"
                 );
-                Some(now + CHECKPOINT_PAUSE)
+                Some(now + TRUNCATE_RETRY_INTERVAL)
             }
             Err(error) => {
                 self.checkpoint_failed(error);
@@ -509,11 +516,11 @@ impl Writing {
     }
 
     async fn truncate_wal(&mut self) -> Result<bool, StoreError> {
-        self.mover.wait().map_err(|error| self.failed(error))?;
-        self.run(format!("PRAGMA busy_timeout = {}", CHECKPOINT_WAIT.as_millis())).await?;
+        self.checkpointer.wait().map_err(|error| self.record_error(error))?;
+        self.execute(format!("PRAGMA busy_timeout = {}", TRUNCATE_BUSY_TIMEOUT.as_millis())).await?;
         let row = sqlx::query_as("PRAGMA wal_checkpoint(TRUNCATE)").fetch_one(&mut self.connection).await;
-        self.run(format!("PRAGMA busy_timeout = {}", BUSY_WAIT.as_millis())).await?;
-        let (busy, _, _): (bool, i64, i64) = row.map_err(|error| self.failed(error))?;
+        self.execute(format!("PRAGMA busy_timeout = {}", BUSY_TIMEOUT.as_millis())).await?;
+        let (busy, _, _): (bool, i64, i64) = row.map_err(|error| self.record_error(error))?;
         Ok(!busy)
     }
 }

@@ -45,7 +45,7 @@ async fn recover(data: &Path) -> anyhow::Result<bool> {
     let report = store::recover(data, |step| tracing::info!("recovery: {step}")).await;
     let report = report.context("it is damaged and could not be recovered")?;
     report.to_string().lines().filter(|line| !line.is_empty()).for_each(|line| tracing::warn!("recovery: {line}"));
-    Ok(!matches!(report, RecoveryReport::Sound))
+    Ok(!matches!(report, RecoveryReport::Intact))
 }
 
 /// With `recover_at_start`, resolves once damage is found, with the error that the gateway should exit with.

@@ -124,7 +124,7 @@ pub(super) async fn build(
     let stopping = CancellationToken::new();
     tokio::spawn(supervised(
         "clock",
-        clock.clone().run_checkpoints(data.to_owned(), store::write_ahead_log(data), stopping.clone()),
+        clock.clone().run_checkpoints(data.to_owned(), store::wal_path_in(data), stopping.clone()),
     ));
     let retention = Retention::new(&config.retention, readers.clone(), writer.clone(), clock.clone());
     tokio::spawn(supervised("retention", retention.run(stopping.clone())));

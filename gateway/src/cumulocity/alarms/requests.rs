@@ -40,7 +40,7 @@ use crate::http::caller::Caller;
 use crate::http::request::{json_limits, list_turn, query, read_body};
 use crate::line::pipeline::Request as LineRequest;
 use crate::line::writer::Refused;
-use crate::store::{Effect, Statement, Value};
+use crate::store::{Statement, Value, WriteEffect};
 
 /// Maximum number of alarms, and of body bytes, in one commit of a bulk change. Each alarm may also update a device.
 const CHUNK: u32 = 50;
@@ -434,7 +434,7 @@ impl<'a> Changes<'a> {
                 self.line.change.statements.push(Statement { sql: alarm::REPLACE, values });
             }
             if !self.deleted.is_empty() {
-                self.line.change.effect = if self.rows.is_empty() { Effect::Frees } else { Effect::Grows };
+                self.line.change.effect = if self.rows.is_empty() { WriteEffect::Frees } else { WriteEffect::Grows };
                 self.line.change.statements.push(API.deletion_of(&self.deleted));
             }
         }

@@ -26,7 +26,7 @@ use crate::cumulocity::request::Id;
 use crate::cumulocity::{App, AppState};
 use crate::http::caller::Caller;
 use crate::http::request::{list_turn, query};
-use crate::store::Effect;
+use crate::store::WriteEffect;
 
 const CHUNK: u32 = 1000;
 
@@ -164,7 +164,7 @@ pub(crate) async fn delete<T: ApiObject>(
     let kind = kind.map(Box::from);
     line.messages.push(T::API.message(tenant, Action::Delete, source, kind, "".into(), deletion(id)));
     if mode.stores() {
-        line.change.effect = Effect::Frees;
+        line.change.effect = WriteEffect::Frees;
         line.change.statements.push(T::API.deletion_of(&[id]));
     }
     app.pipeline.submit(tenant, line).await?;

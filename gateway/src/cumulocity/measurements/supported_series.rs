@@ -22,7 +22,7 @@ use crate::cumulocity::{App, AppState};
 use crate::http::caller::Caller;
 use crate::http::request::list_turn;
 use crate::line::writer::Change;
-use crate::store::{Effect, Statement, Value};
+use crate::store::{Statement, Value, WriteEffect};
 
 const STEP: i64 = 50_000;
 
@@ -113,7 +113,7 @@ async fn look(app: &App, source: i64, all: &mut Vec<Known>) -> Result<(), ApiErr
                  WHERE source = ? AND measurement > 0
                    AND NOT EXISTS (SELECT 1 FROM measurement WHERE id = measurement_series.measurement)";
     let statements = vec![Statement { sql: doubt, values: vec![Value::Int(source)] }];
-    let change = Change { effect: Effect::Bookkeeping, invalidates_series: true, statements, ..Change::default() };
+    let change = Change { effect: WriteEffect::Bookkeeping, invalidates_series: true, statements, ..Change::default() };
     if let Err(refused) = app.writer.commit(change).await {
         tracing::debug!(%refused, "listing possibly deleted series, because the store rejects writes");
         return Ok(());

@@ -6,7 +6,7 @@
 //! offset) is only used to measure the downtime across a restart, and never moves backlog time backwards.
 
 use crate::base::clock::{Clock, MAX_DOWNTIME_MS};
-use crate::store::{Statement, StoreError, Value, Writing};
+use crate::store::{Statement, StoreError, Value, WriteConnection};
 
 /// Smaller changes of the offset are not treated as jumps, because clocks are also adjusted gradually.
 const JUMP_MS: i64 = 5_000;
@@ -48,7 +48,7 @@ pub(super) struct Steady {
 }
 
 impl Note {
-    pub(super) async fn load(writing: &mut Writing) -> Result<Self, StoreError> {
+    pub(super) async fn load(writing: &mut WriteConnection) -> Result<Self, StoreError> {
         let (reached_ms, offset_ms): (Option<i64>, Option<i64>) = sqlx::query_as(
             "SELECT max(v) FILTER (WHERE k = 'backlog_reached'), max(v) FILTER (WHERE k = 'backlog_offset') FROM meta",
         )

@@ -14,7 +14,7 @@ use super::missed_messages::Reason;
 use crate::base::message::{Action, Tenant};
 use crate::base::{notification_frame, timestamps};
 use crate::line::consumer::{Listed, Slot};
-use crate::store::{Statement, StoreError, Value, Writing};
+use crate::store::{Statement, StoreError, Value, WriteConnection};
 
 /// Distinguishes a gap from the lost message with the same id, so that a late acknowledgement of that message does not
 /// acknowledge the gap.
@@ -157,7 +157,7 @@ impl Rows {
 }
 
 /// Loads all gaps as (topic row id, consumer name, gap id, gap).
-pub(super) async fn load(writing: &mut Writing) -> Result<Vec<(i64, String, u64, Gap)>, StoreError> {
+pub(super) async fn load(writing: &mut WriteConnection) -> Result<Vec<(i64, String, u64, Gap)>, StoreError> {
     let rows: Vec<(i64, String, i64, String, i64, i64, i64)> = sqlx::query_as(
         "SELECT topic, name, gap.id, reason, missed, first, last FROM gap JOIN consumer ON gap.consumer = consumer.id",
     )

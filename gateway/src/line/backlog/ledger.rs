@@ -25,7 +25,7 @@ use crate::base::fault_points;
 use crate::line::backlog::staged_batch::{Room, Touched};
 use crate::line::backlog::topic_key::TopicKey;
 use crate::line::consumer::{Busy, Cursor, GroupLimits, Slot};
-use crate::store::{CursorRow, Effect, MessageRow, Statement, StoreError, Transaction, Value, Writing};
+use crate::store::{CursorRow, MessageRow, Statement, StoreError, Transaction, Value, WriteConnection, WriteEffect};
 
 /// Limit on unreferenced messages deleted per transaction, for example after a consumer unsubscribes.
 const GARBAGE_PER_COMMIT: usize = 1000;
@@ -68,7 +68,7 @@ pub struct BacklogLimits {
 impl Ledger {
     /// Loads the topics, the consumers and the ids of all stored messages.
     pub async fn load(
-        writing: &mut Writing,
+        writing: &mut WriteConnection,
         readers: sqlx::SqlitePool,
         limits: BacklogLimits,
         clock: Clock,
@@ -110,7 +110,7 @@ impl Ledger {
         self.next_volatile_id = self.next_volatile_id.max(now_ms.cast_unsigned() << VOLATILE_ID_BITS);
         let garbage = self.garbage.split_off(self.garbage.len().saturating_sub(GARBAGE_PER_COMMIT));
         let transaction =
-            Transaction { effect: Effect::Bookkeeping, now_ms, freed: garbage.clone(), ..Transaction::default() };
+            Transaction { effect: WriteEffect::Bookkeeping, now_ms, freed: garbage.clone(), ..Transaction::default() };
         Staged { transaction, garbage, ..Staged::default() }
     }
 
@@ -211,7 +211,7 @@ impl Ledger {
             }
         }
         if !released.is_empty() {
-            staged.transaction.effect = Effect::Frees;
+            staged.transaction.effect = WriteEffect::Frees;
             let ids = serde_json::to_string(&released).expect("invariant: numbers always serialize");
             staged.transaction.statements.push(Statement {
                 sql: "DELETE FROM msg WHERE id IN (SELECT value FROM json_each(?))",
@@ -341,7 +341,7 @@ impl Ledger {
     }
 
     /// Unparks a consumer that connects, so that it gets every message from now on.
-    pub async fn resume(&self, writing: &mut Writing, who: &Connecting) -> Result<(), StoreError> {
+    pub async fn resume(&self, writing: &mut WriteConnection, who: &Connecting) -> Result<(), StoreError> {
         let Some(topic) = self.topics.get(&who.topic) else { return Ok(()) };
         let parked = |log: &Log| log.consumers.get(&who.consumer).filter(|consumer| consumer.parked).map(|c| c.id);
         let Some(consumer) = parked(&topic.log()) else { return Ok(()) };
@@ -349,7 +349,7 @@ impl Ledger {
         let statements = vec![staged_batch::park(consumer, false)];
         writing
             .commit(&Transaction {
-                effect: Effect::Bookkeeping,
+                effect: WriteEffect::Bookkeeping,
                 statements,
                 cursors: vec![cursor],
                 ..Transaction::default()
@@ -369,7 +369,7 @@ impl Ledger {
     /// message from then on.
     pub async fn create_consumer(
         &mut self,
-        writing: &mut Writing,
+        writing: &mut WriteConnection,
         key: &Arc<TopicKey>,
         name: &str,
         now_ms: i64,
@@ -414,9 +414,9 @@ impl Ledger {
     }
 
     /// Stores and activates settings. Lowering a quota does not delete messages.
-    pub async fn set(&self, writing: &mut Writing, scope: Scope, settings: Settings) -> Result<(), StoreError> {
+    pub async fn set(&self, writing: &mut WriteConnection, scope: Scope, settings: Settings) -> Result<(), StoreError> {
         let statements = vec![settings::statement(&scope, settings)];
-        let effect = if settings == Settings::default() { Effect::Frees } else { Effect::Grows };
+        let effect = if settings == Settings::default() { WriteEffect::Frees } else { WriteEffect::Grows };
         writing.commit(&Transaction { effect, statements, ..Transaction::default() }).await?;
         self.topics.set(scope, settings);
         Ok(())
@@ -426,7 +426,7 @@ impl Ledger {
     /// Returns false if the consumer does not exist.
     pub async fn remove_consumer(
         &mut self,
-        writing: &mut Writing,
+        writing: &mut WriteConnection,
         key: &TopicKey,
         name: &str,
     ) -> Result<bool, StoreError> {
@@ -449,7 +449,7 @@ impl Ledger {
         if last {
             statements.push(Statement { sql: "DELETE FROM topic WHERE id = ?", values: vec![Value::Int(topic.id)] });
         }
-        writing.commit(&Transaction { effect: Effect::Frees, statements, ..Transaction::default() }).await?;
+        writing.commit(&Transaction { effect: WriteEffect::Frees, statements, ..Transaction::default() }).await?;
         fault_points::point("unsubscribe");
         let mut log = topic.log();
         self.garbage.extend(log.give_up(name));
@@ -476,7 +476,7 @@ fn floor(next_id: u64) -> Statement {
     Statement { sql: "UPDATE meta SET v = ? WHERE k = 'message_id'", values: vec![Value::Int(next_id.cast_signed())] }
 }
 
-async fn load_topics(writing: &mut Writing, topics: &Topics) -> Result<HashMap<i64, Arc<Topic>>, StoreError> {
+async fn load_topics(writing: &mut WriteConnection, topics: &Topics) -> Result<HashMap<i64, Arc<Topic>>, StoreError> {
     let rows = sqlx::query("SELECT id, tenant, name FROM topic").fetch_all(writing.connection()).await?;
     let mut by_row = HashMap::new();
     for row in rows {
@@ -491,7 +491,7 @@ async fn load_topics(writing: &mut Writing, topics: &Topics) -> Result<HashMap<i
 }
 
 /// Loads consumers, cursors and gaps. Returns the highest `hi` of all cursors.
-async fn load_consumers(writing: &mut Writing, topics: &HashMap<i64, Arc<Topic>>) -> Result<u64, StoreError> {
+async fn load_consumers(writing: &mut WriteConnection, topics: &HashMap<i64, Arc<Topic>>) -> Result<u64, StoreError> {
     let rows =
         sqlx::query("SELECT id, topic, name, hi, holes, settled, parked FROM consumer JOIN cursor ON consumer = id")
             .fetch_all(writing.connection())
@@ -522,7 +522,7 @@ async fn load_consumers(writing: &mut Writing, topics: &HashMap<i64, Arc<Topic>>
 ///
 /// Each query concatenates thousands of rows, because fetching a million rows one by one would take seconds.
 async fn load_messages(
-    writing: &mut Writing,
+    writing: &mut WriteConnection,
     topics: &Topics,
     by_row: &HashMap<i64, Arc<Topic>>,
     garbage: &mut Vec<u64>,
@@ -573,7 +573,7 @@ async fn load_messages(
 }
 
 /// Maps the id of each held message to its subscription.
-async fn load_held(writing: &mut Writing) -> Result<HashMap<u64, u64>, StoreError> {
+async fn load_held(writing: &mut WriteConnection) -> Result<HashMap<u64, u64>, StoreError> {
     let sql = "SELECT id, held ->> '$.subscription' FROM msg WHERE held IS NOT NULL";
     let rows: Vec<(i64, i64)> = sqlx::query_as(sql).fetch_all(writing.connection()).await?;
     Ok(rows.into_iter().map(|(id, subscription)| (id.cast_unsigned(), subscription.cast_unsigned())).collect())

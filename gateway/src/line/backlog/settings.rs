@@ -10,7 +10,7 @@ use sqlx::sqlite::SqliteRow;
 
 use super::TopicKey;
 use crate::base::message::Tenant;
-use crate::store::{Statement, StoreError, Value, Writing};
+use crate::store::{Statement, StoreError, Value, WriteConnection};
 
 /// What happens when a message would exceed its topic's quota.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -135,7 +135,7 @@ impl Book {
         Self { persistent, volatile, topics: HashMap::new(), tenants: HashMap::new() }
     }
 
-    pub(super) async fn load(&mut self, writing: &mut Writing) -> Result<(), StoreError> {
+    pub(super) async fn load(&mut self, writing: &mut WriteConnection) -> Result<(), StoreError> {
         for row in sqlx::query("SELECT * FROM topic_setting").fetch_all(writing.connection()).await? {
             let (tenant, name) = (row.try_get::<&str, _>("tenant")?.into(), row.try_get::<&str, _>("name")?.into());
             let key = TopicKey { tenant, name, non_persistent: row.try_get("non_persistent")? };

@@ -2,14 +2,14 @@
 
 use crate::line::backlog::{Record, Rejected};
 use crate::line::consumer::Busy;
-use crate::store::{Effect, ObjectRow, Statement, StoreError};
+use crate::store::{ObjectRow, Statement, StoreError, WriteEffect};
 
 /// Everything that one request writes. It is committed atomically, except that a full topic can reject the messages
 /// while the rows are stored.
 #[derive(Default)]
 pub struct Change {
     /// Decides whether a full store refuses the change.
-    pub effect: Effect,
+    pub effect: WriteEffect,
     /// See [`crate::store::Transaction::invalidates_series`].
     pub invalidates_series: bool,
     /// Statements for configuration rows and for objects that are updated in place.
@@ -149,7 +149,7 @@ impl Change {
     /// Creates a change that deletes data.
     #[must_use]
     pub fn freeing(statements: Vec<Statement>) -> Self {
-        Self { effect: Effect::Frees, statements, ..Self::default() }
+        Self { effect: WriteEffect::Frees, statements, ..Self::default() }
     }
 
     /// Whether this updates an object, so that the object's next update waits for this commit.

@@ -58,7 +58,7 @@ use super::consumer::GroupLimits;
 use crate::base::clock::Clock;
 use crate::base::message::Tenant;
 use crate::base::supervisor::supervised;
-use crate::store::{Effect, Statement, StoreError, Writing};
+use crate::store::{Statement, StoreError, WriteConnection, WriteEffect};
 
 /// When the queue is full, senders wait.
 const QUEUE: usize = 1024;
@@ -112,7 +112,7 @@ impl Writer {
     /// Starts the writer on its own thread, because commits block. After [`Writer::stop`] it closes the database and
     /// exits.
     pub fn spawn(
-        writing: Writing,
+        writing: WriteConnection,
         ledger: Ledger,
         clock: Clock,
         limits: ConsumerLimits,
@@ -194,7 +194,7 @@ impl Writer {
 
     /// Commits statements that record progress, also in a full store.
     pub async fn commit_bookkeeping(&self, statements: Vec<Statement>) -> Result<(), Refused> {
-        self.commit(Change { effect: Effect::Bookkeeping, statements, ..Change::default() }).await
+        self.commit(Change { effect: WriteEffect::Bookkeeping, statements, ..Change::default() }).await
     }
 
     /// Queues acknowledgements, which are committed within a second. Does nothing for non-persistent topics.

@@ -15,7 +15,7 @@ use crate::base::clock::Clock;
 use crate::base::telemetry::{commits_failed, counters};
 use crate::base::{fault_points, memory};
 use crate::line::backlog::{Attached, Connecting, FullTopics, Ledger, NoRoom, Rejected, Staged, Topic};
-use crate::store::{Effect, Statement, StoreError, Transaction, Writing};
+use crate::store::{Statement, StoreError, Transaction, WriteConnection, WriteEffect};
 
 /// Limit on commands per commit.
 pub(super) const BATCH_COMMANDS: usize = 1024;
@@ -59,7 +59,7 @@ pub(super) const FAILED_PAUSE: Duration = Duration::from_secs(10);
 pub(super) struct Worker {
     /// How long a commit may wait for others to share it.
     pub(super) max_delay: Duration,
-    pub(super) writing: Writing,
+    pub(super) writing: WriteConnection,
     pub(super) ledger: Ledger,
     pub(super) full: FullTopics,
     pub(super) clock: Clock,
@@ -286,7 +286,7 @@ impl Worker {
     }
 
     async fn tend_log(&mut self) {
-        self.writing.tend_log().await;
+        self.writing.maintain_wal().await;
         if self.health.set_checkpoints_fail(self.writing.checkpoints_keep_failing()) {
             // Producers may have been refused because the log was too long.
             self.commits(false);
@@ -300,7 +300,7 @@ impl Worker {
             self.flush().await;
         }
         if self.upkeep.place_at <= Instant::now() {
-            let placed = self.writing.place_measurements().await;
+            let placed = self.writing.index_measurements().await;
             if placed.is_err() {
                 self.upkeep.place_at = Instant::now() + FAILED_PAUSE;
             }
@@ -310,7 +310,7 @@ impl Worker {
         }
         if self.upkeep.at <= Instant::now() {
             self.upkeep.at = Instant::now() + LOOK_EVERY;
-            let given = self.writing.give_back(BUSY_PAGES).await.map(|given| self.upkeep.shortens |= given);
+            let given = self.writing.vacuum_step(BUSY_PAGES).await.map(|given| self.upkeep.shortens |= given);
             self.warn_on_error(given, "cannot release free pages of the database");
         }
     }
@@ -325,7 +325,7 @@ impl Worker {
             return self.warn_on_error(warmed, "cannot warm up the write-ahead log");
         }
         for step in 0..IDLE_STEPS {
-            match self.writing.give_back(IDLE_PAGES).await {
+            match self.writing.vacuum_step(IDLE_PAGES).await {
                 Ok(true) => {
                     self.upkeep.shortens = true;
                     if !self.queue.is_empty() {
@@ -396,7 +396,7 @@ impl Worker {
                         return;
                     }
                 }
-                Err(error) if batch.len() > 1 && !error.concerns_all() => {
+                Err(error) if batch.len() > 1 && !error.affects_all_commits() => {
                     tracing::debug!(%error, cause = ?error, commands = batch.len(), "a batch failed, trying its commands one at a time");
                     for item in batch {
                         match self.try_commit(std::slice::from_ref(&item)).await {
@@ -453,7 +453,7 @@ impl Worker {
     pub(super) async fn commit_staged(&mut self, staged: Staged, commands: usize) -> Result<(), StoreError> {
         let began = Instant::now();
         let committed = self.writing.commit(&staged.transaction).await;
-        if staged.transaction.effect == Effect::Grows {
+        if staged.transaction.effect == WriteEffect::Grows {
             self.grew.notify_one();
         }
         match committed {
@@ -462,7 +462,7 @@ impl Worker {
                     self.upkeep.tidy = false;
                     self.upkeep.rest_at = Some(Instant::now() + REST);
                     memory::work();
-                    self.commits(staged.transaction.shows_room());
+                    self.commits(staged.transaction.proves_free_space());
                     count_commit(&staged.transaction, commands, began.elapsed());
                 }
                 if !staged.transaction.cursors.is_empty() {

@@ -12,7 +12,7 @@ use crate::ngsi::entity::Entity;
 use crate::ngsi::error::Error;
 use crate::ngsi::subscriptions::timing::Throttled;
 use crate::ngsi::subscriptions::{Happened, Subscription, notice};
-use crate::store::{Effect, Statement, StoreError, Value};
+use crate::store::{Statement, StoreError, Value, WriteEffect};
 
 /// The creation, update or deletion of one entity.
 pub(crate) struct Changed {
@@ -67,7 +67,8 @@ pub(crate) async fn prepare(app: &App, tenant: &Tenant, all: Vec<Changed>) -> Re
     let now_ms = app.clock.now_ms();
     let new = all.iter().filter(|changed| changed.before.is_none()).count() as u64;
     let mut row = if new > 0 { app.ids.take(new, &app.writer).await? } else { 0 };
-    let effect = if all.iter().all(|changed| changed.after.is_none()) { Effect::Frees } else { Effect::Grows };
+    let effect =
+        if all.iter().all(|changed| changed.after.is_none()) { WriteEffect::Frees } else { WriteEffect::Grows };
     let (mut statements, mut news, mut kept) = (Vec::new(), Vec::new(), Vec::new());
     for Changed { before, after } in all {
         let old = before.as_ref().map(|stored| &*stored.entity);

@@ -4,15 +4,15 @@ use std::collections::HashSet;
 
 use rusqlite::types::Value;
 
-use super::pages::{PAGE, Pages};
+use super::pages::{PAGE, PageReader};
 use crate::store::wal_format::u32_at;
 
 /// The file header comes before the b-tree header of page 1.
-const FILE_HEADER: usize = 100;
+const FILE_HEADER_BYTES: usize = 100;
 /// Each overflow page starts with the number of the next one.
 const OVERFLOW_BYTES: usize = PAGE - 4;
 
-pub(super) struct Node {
+pub(super) struct BtreePage {
     page: Vec<u8>,
     /// True for a table with rowids. False for an index or a `WITHOUT ROWID` table.
     pub(super) has_rowids: bool,
@@ -22,7 +22,7 @@ pub(super) struct Node {
 }
 
 /// A row or an index entry.
-pub(super) struct Record {
+pub(super) struct BtreeRecord {
     pub(super) rowid: Option<i64>,
     pub(super) values: Vec<Value>,
     pub(super) overflow_pages: HashSet<u32>,
@@ -30,10 +30,10 @@ pub(super) struct Record {
     pub(super) ends_in_blank_page: bool,
 }
 
-impl Node {
-    pub(super) fn read(pages: &Pages, number: u32) -> Option<Self> {
+impl BtreePage {
+    pub(super) fn read(pages: &PageReader, number: u32) -> Option<Self> {
         let page = pages.read(number)?;
-        let header = if number == 1 { FILE_HEADER } else { 0 };
+        let header = if number == 1 { FILE_HEADER_BYTES } else { 0 };
         let (has_rowids, is_leaf) = match page[header] {
             2 => (false, false),
             5 => (true, false),
@@ -41,14 +41,15 @@ impl Node {
             13 => (true, true),
             _ => return None,
         };
-        let u16_at = |at: usize| usize::from(u16::from_be_bytes([page[at], page[at + 1]]));
+        let u16_at = |offset: usize| usize::from(u16::from_be_bytes([page[offset], page[offset + 1]]));
         let first = header + if is_leaf { 8 } else { 12 };
         let end = first + 2 * u16_at(header + 3);
         if !(end..=PAGE).contains(&u16_at(header + 5)) {
             return None;
         }
         // A pointer into the header is garbage. Map it out of bounds, so that it fails like any other bad pointer.
-        let cells = (first..end).step_by(2).map(u16_at).map(|at| if at < end { PAGE } else { at }).collect();
+        let cells =
+            (first..end).step_by(2).map(u16_at).map(|offset| if offset < end { PAGE } else { offset }).collect();
         Some(Self { page, has_rowids, is_leaf, header, cells })
     }
 
@@ -57,19 +58,19 @@ impl Node {
         if self.is_leaf {
             return Vec::new();
         }
-        self.cells.iter().copied().chain([self.header + 8]).map(|at| u32_at(&self.page, at)).collect()
+        self.cells.iter().copied().chain([self.header + 8]).map(|offset| u32_at(&self.page, offset)).collect()
     }
 
     /// The records on this page. Interior pages of tables with rowids have none.
-    pub(super) fn records(&self, pages: &Pages) -> Vec<Option<Record>> {
+    pub(super) fn records(&self, pages: &PageReader) -> Vec<Option<BtreeRecord>> {
         if self.has_rowids && !self.is_leaf {
             return Vec::new();
         }
-        self.cells.iter().map(|&at| self.record(at, pages)).collect()
+        self.cells.iter().map(|&offset| self.record(offset, pages)).collect()
     }
 
-    fn record(&self, at: usize, pages: &Pages) -> Option<Record> {
-        let mut cell = self.page.get(at + if self.is_leaf { 0 } else { 4 }..)?;
+    fn record(&self, offset: usize, pages: &PageReader) -> Option<BtreeRecord> {
+        let mut cell = self.page.get(offset + if self.is_leaf { 0 } else { 4 }..)?;
         let length = usize::try_from(i32::try_from(varint(&mut cell)?).ok()?).ok()?;
         let rowid = if self.has_rowids { Some(varint(&mut cell)?) } else { None };
         let local = self.local_bytes(length);
@@ -83,7 +84,12 @@ impl Node {
             ends_in_blank_page = page.iter().all(|&byte| byte == 0);
             next = u32_at(&page, 0);
         }
-        (next == 0).then_some(Record { rowid, values: values(&payload)?, overflow_pages, ends_in_blank_page })
+        (next == 0).then_some(BtreeRecord {
+            rowid,
+            values: decode_values(&payload)?,
+            overflow_pages,
+            ends_in_blank_page,
+        })
     }
 
     /// How much of a payload is stored in its cell.
@@ -98,7 +104,7 @@ impl Node {
     }
 }
 
-fn values(payload: &[u8]) -> Option<Vec<Value>> {
+fn decode_values(payload: &[u8]) -> Option<Vec<Value>> {
     let mut rest = payload;
     let header_length = usize::try_from(varint(&mut rest)?).ok()?;
     let mut types = payload.get(payload.len() - rest.len()..header_length)?;

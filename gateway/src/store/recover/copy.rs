@@ -6,14 +6,14 @@ use std::path::Path;
 use rusqlite::types::{Type, Value};
 use rusqlite::{Connection, params_from_iter};
 
-use super::btree::Record;
-use super::free_space::FreeSpace;
-use super::pages::Pages;
+use super::btree::BtreeRecord;
+use super::page_usage::PageUsage;
+use super::pages::PageReader;
 use super::report::{RecoverySummary, TableOutcome};
-use super::scan::{Shape, Source, Tally, Tree};
-use super::schema::{MIGRATIONS_TABLE, Schema};
-use super::tables::{DERIVED, FALLBACK_TABLES, FALLBACKS, Restores, TABLES, Table, UNLISTED, UNREPORTED};
-use super::{Progress, RecoverError, repairs};
+use super::scan::{DamagedFile, RecordLayout, ScanCounts, TreeSpec};
+use super::schema::{MIGRATIONS_TABLE, RecoveredSchema};
+use super::tables::{DERIVED, FALLBACK_TABLES, FALLBACKS, RestoreScope, TABLES, TableSpec, UNLISTED, UNREPORTED};
+use super::{RecoverError, RecoveryProgress, repairs};
 use crate::base::fault_points;
 
 /// Rows between two updates of the progress and of the measurement index.
@@ -21,20 +21,20 @@ const STEP_ROWS: u64 = 16_384;
 
 /// Copies the rows and repairs them. `target` must already have the schema, and the caller must sync it.
 pub(super) fn copy(
-    pages: &Pages,
-    free_space: &FreeSpace,
-    schema: &Schema,
+    pages: &PageReader,
+    free_space: &PageUsage,
+    schema: &RecoveredSchema,
     target: &Path,
-    progress: &Progress,
+    progress: &RecoveryProgress,
 ) -> Result<RecoverySummary, RecoverError> {
     let database = Connection::open(target)?;
     // A failure discards the whole file, so no journal is needed.
     database.execute_batch("PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; PRAGMA cache_size = -8192; BEGIN")?;
     let known_roots: BTreeSet<u32> = schema.roots.values().copied().collect();
     let last_root = database.query_row("SELECT max(rootpage) FROM sqlite_schema", [], |row| row.get(0))?;
-    let source = Source { pages, free_space, known_roots: &known_roots, last_root };
+    let source = DamagedFile { pages, free_space, known_roots: &known_roots, last_root };
 
-    let targets = Target::all(&database, schema)?;
+    let targets = TargetTable::all(&database, schema)?;
     for target in &targets {
         // Migrations insert some rows, which must not displace the saved ones.
         database.execute(&format!("DELETE FROM \"{}\"", target.name), [])?;
@@ -75,7 +75,7 @@ pub(super) fn copy(
         repaired,
         has_users,
         unidentified_pages,
-        missing_pages: pages.missing(),
+        missing_pages: pages.missing_pages(),
         damaged_frames: pages.damaged_frames(),
         has_unreadable_log: pages.has_unreadable_log(),
     })
@@ -84,10 +84,10 @@ pub(super) fn copy(
 /// Applies the [`FALLBACKS`]. Returns descriptions and counts of the rows that were only partly restored.
 fn restore_from_indexes(
     database: &Connection,
-    source: Source,
-    schema: &Schema,
-    targets: &[Target],
-    tallies: &mut [Tally],
+    source: DamagedFile,
+    schema: &RecoveredSchema,
+    targets: &[TargetTable],
+    tallies: &mut [ScanCounts],
 ) -> rusqlite::Result<Vec<(&'static str, u64)>> {
     database.execute_batch(FALLBACK_TABLES)?;
     let mut partly_restored = Vec::new();
@@ -98,8 +98,8 @@ fn restore_from_indexes(
         if !tally.has_losses() && schema.roots.contains_key(fallback.table) {
             continue;
         }
-        let shape = Shape::new(fallback.has_rowids, fallback.types);
-        let tree = Tree { root: Some(root), shape, recognizes: |_| false, grants_access: false };
+        let layout = RecordLayout::new(fallback.has_rowids, fallback.types);
+        let tree = TreeSpec { root: Some(root), layout, recognizes: |_| false, grants_access: false };
         let (mut insert, mut restored) = (database.prepare(fallback.insert)?, 0);
         let (found, _) = source.scan(&[tree], &mut |_, mut record| {
             if let Some(rowid) = record.rowid {
@@ -109,31 +109,31 @@ fn restore_from_indexes(
             Ok(true)
         })?;
         match fallback.restores {
-            Restores::WholeRows => {
+            RestoreScope::WholeRows => {
                 tally.rows += restored;
                 if !found[0].has_losses() {
                     (tally.lost_rows, tally.lost_pages) = (0, 0);
                 }
             }
-            Restores::Partly(description) if restored > 0 => partly_restored.push((description, restored)),
-            Restores::Partly(_) | Restores::Nothing => {}
+            RestoreScope::Partly(description) if restored > 0 => partly_restored.push((description, restored)),
+            RestoreScope::Partly(_) | RestoreScope::Nothing => {}
         }
     }
     Ok(partly_restored)
 }
 
 /// A table of the new database.
-struct Target {
+struct TargetTable {
     name: String,
-    table: Table,
-    shape: Shape,
+    table: TableSpec,
+    layout: RecordLayout,
     /// The column that is an alias of the rowid, and so is stored as NULL.
     rowid_column: Option<usize>,
     /// One statement per number of stored values, starting at `layout.min_columns`.
     inserts: Vec<String>,
 }
 
-struct Column {
+struct ColumnInfo {
     name: String,
     kind: String,
     not_null: bool,
@@ -141,8 +141,8 @@ struct Column {
     is_key: bool,
 }
 
-impl Target {
-    fn all(database: &Connection, schema: &Schema) -> rusqlite::Result<Vec<Self>> {
+impl TargetTable {
+    fn all(database: &Connection, schema: &RecoveredSchema) -> rusqlite::Result<Vec<Self>> {
         let mut tables = database.prepare(
             "SELECT name, NOT wr FROM pragma_table_list WHERE schema = 'main' AND type = 'table' AND name NOT GLOB 'sqlite_*'",
         )?;
@@ -157,7 +157,7 @@ impl Target {
         Ok(targets)
     }
 
-    fn new(database: &Connection, schema: &Schema, name: String, has_rowids: bool) -> rusqlite::Result<Self> {
+    fn new(database: &Connection, schema: &RecoveredSchema, name: String, has_rowids: bool) -> rusqlite::Result<Self> {
         let table = TABLES.into_iter().chain(UNREPORTED).find(|table| table.name == name).unwrap_or(UNLISTED);
         // In storage order: in a `WITHOUT ROWID` table, the primary key comes first.
         let mut columns = database.prepare(
@@ -166,13 +166,13 @@ impl Target {
         )?;
         let columns = columns.query_map((&name, has_rowids), |row| {
             let (name, kind, default) = (row.get(0)?, row.get(1)?, row.get(3)?);
-            Ok(Column { name, kind, not_null: row.get(2)?, default, is_key: row.get(4)? })
+            Ok(ColumnInfo { name, kind, not_null: row.get(2)?, default, is_key: row.get(4)? })
         })?;
         let columns = columns.collect::<rusqlite::Result<Vec<_>>>()?;
         let has_simple_key = has_rowids && columns.iter().filter(|column| column.is_key).count() == 1;
         let rowid_column =
             columns.iter().position(|column| has_simple_key && column.is_key && column.kind == "INTEGER");
-        let stored_as = |(index, column): (usize, &Column)| {
+        let stored_as = |(index, column): (usize, &ColumnInfo)| {
             let kind = match &*column.kind {
                 _ if Some(index) == rowid_column => Type::Null,
                 "INTEGER" => Type::Integer,
@@ -183,30 +183,34 @@ impl Target {
             (kind, !column.not_null)
         };
         let min_columns = schema.original_columns.get(&name).map_or(columns.len(), |&count| count.min(columns.len()));
-        let shape = Shape { has_rowids, columns: columns.iter().enumerate().map(stored_as).collect(), min_columns };
+        let layout =
+            RecordLayout { has_rowids, columns: columns.iter().enumerate().map(stored_as).collect(), min_columns };
         let names = columns.iter().map(|column| format!("\"{}\"", column.name)).collect::<Vec<_>>().join(", ");
         let insert = |stored: usize| {
-            let value = |(index, column): (usize, &Column)| {
+            let value = |(index, column): (usize, &ColumnInfo)| {
                 format!("{} AS \"{}\"", if index < stored { "?" } else { &column.default }, column.name)
             };
             let values = columns.iter().enumerate().map(value).collect::<Vec<_>>().join(", ");
-            format!("INSERT OR IGNORE INTO \"{name}\"({names}) SELECT * FROM (SELECT {values}) WHERE {}", table.valid)
+            format!(
+                "INSERT OR IGNORE INTO \"{name}\"({names}) SELECT * FROM (SELECT {values}) WHERE {}",
+                table.valid_if
+            )
         };
         let inserts = (min_columns..=columns.len()).map(insert).collect();
-        Ok(Self { name, table, shape, rowid_column, inserts })
+        Ok(Self { name, table, layout, rowid_column, inserts })
     }
 
     fn label(&self) -> &str {
         if self.table.label.is_empty() { &self.name } else { self.table.label }
     }
 
-    fn tree(&self, schema: &Schema) -> Tree {
-        let Table { recognizes, grants_access, .. } = self.table;
-        Tree { root: schema.roots.get(&self.name).copied(), shape: self.shape.clone(), recognizes, grants_access }
+    fn tree(&self, schema: &RecoveredSchema) -> TreeSpec {
+        let TableSpec { recognizes, grants_access, .. } = self.table;
+        TreeSpec { root: schema.roots.get(&self.name).copied(), layout: self.layout.clone(), recognizes, grants_access }
     }
 
     /// Returns false if the row is invalid or its key already exists.
-    fn insert(&self, database: &Connection, mut record: Record) -> rusqlite::Result<bool> {
+    fn insert(&self, database: &Connection, mut record: BtreeRecord) -> rusqlite::Result<bool> {
         let is_garbled_text = |value: &Value| matches!(value, Value::Blob(bytes) if str::from_utf8(bytes).is_err());
         let holds_text = !self.table.is_binary;
         if holds_text && (record.ends_in_blank_page || record.values.iter().any(is_garbled_text)) {
@@ -219,7 +223,7 @@ impl Target {
             }
             record.values[column] = Value::Integer(rowid);
         }
-        let mut insert = database.prepare_cached(&self.inserts[record.values.len() - self.shape.min_columns])?;
+        let mut insert = database.prepare_cached(&self.inserts[record.values.len() - self.layout.min_columns])?;
         Ok(insert.execute(params_from_iter(record.values))? > 0)
     }
 }

@@ -10,8 +10,8 @@
 
 mod btree;
 mod copy;
-mod files;
-mod free_space;
+mod file_swap;
+mod page_usage;
 mod pages;
 mod repairs;
 mod report;
@@ -30,19 +30,19 @@ use tokio::time::{Instant, interval_at};
 
 pub use self::report::RecoveryReport;
 
-use self::files::Files;
-use self::free_space::FreeSpace;
-use self::pages::Pages;
-use self::schema::Schema;
+use self::file_swap::RecoveryFiles;
+use self::page_usage::PageUsage;
+use self::pages::PageReader;
+use self::schema::RecoveredSchema;
 use super::backup::detach_copy;
-use super::disk_space::{available, length};
-use super::{FILE_NAME, PAGE_BYTES, StoreError, check, options};
+use super::disk_space::{available, file_len};
+use super::{FILE_NAME, PAGE_BYTES, StoreError, check, connect_options};
 
 /// A recovery that finishes within this time reports no progress.
-const FIRST_PROGRESS: Duration = Duration::from_secs(2);
+const FIRST_PROGRESS_DELAY: Duration = Duration::from_secs(2);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// Space for an empty database and the report.
-const MIN_BYTES: u64 = 1 << 20;
+const OVERHEAD_BYTES: u64 = 1 << 20;
 
 /// Why a database was not recovered. Its files still exist.
 #[derive(Debug, thiserror::Error)]
@@ -85,9 +85,9 @@ impl From<rusqlite::Error> for RecoverError {
 
 /// The current step, shared with the task that reports it.
 #[derive(Default)]
-struct Progress(Mutex<String>);
+struct RecoveryProgress(Mutex<String>);
 
-impl Progress {
+impl RecoveryProgress {
     fn set(&self, step: impl Into<String>) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = step.into();
     }
@@ -106,12 +106,12 @@ impl Progress {
 /// # Errors
 /// See [`RecoverError`].
 pub async fn recover(dir: &Path, show_progress: impl Fn(&str)) -> Result<RecoveryReport, RecoverError> {
-    let progress = Arc::new(Progress::default());
+    let progress = Arc::new(RecoveryProgress::default());
     let mut work = tokio::task::spawn_blocking({
         let (dir, progress) = (dir.to_owned(), progress.clone());
         move || run(&dir, &progress)
     });
-    let mut ticks = interval_at(Instant::now() + FIRST_PROGRESS, PROGRESS_INTERVAL);
+    let mut ticks = interval_at(Instant::now() + FIRST_PROGRESS_DELAY, PROGRESS_INTERVAL);
     loop {
         tokio::select! {
             result = &mut work => return result.map_err(io::Error::other)?,
@@ -120,24 +120,24 @@ pub async fn recover(dir: &Path, show_progress: impl Fn(&str)) -> Result<Recover
     }
 }
 
-fn run(dir: &Path, progress: &Progress) -> Result<RecoveryReport, RecoverError> {
-    if let Some(files) = Files::interrupted(dir)? {
+fn run(dir: &Path, progress: &RecoveryProgress) -> Result<RecoveryReport, RecoverError> {
+    if let Some(files) = RecoveryFiles::interrupted(dir)? {
         return Ok(RecoveryReport::Recovered(files.finish()?));
     }
     let file = dir.join(FILE_NAME);
     if !file.try_exists()? {
         return Err(RecoverError::Missing);
     }
-    let files = Files::next(dir)?;
+    let files = RecoveryFiles::next(dir)?;
     progress.set("checking the database");
-    let pages = Pages::open(&file)?;
-    if is_sound(&file, &pages)? {
-        return Ok(RecoveryReport::Sound);
+    let pages = PageReader::open(&file)?;
+    if is_intact(&file, &pages)? {
+        return Ok(RecoveryReport::Intact);
     }
-    let free_space = FreeSpace::read(&pages);
+    let free_space = PageUsage::read(&pages);
     // Rebuilt indexes can be a little less dense than the old ones.
     let used = u64::from(pages.count().saturating_sub(free_space.free_pages())) * PAGE_BYTES;
-    let (needed, available) = (used + used / 10 + MIN_BYTES, available(dir)?);
+    let (needed, available) = (used + used / 10 + OVERHEAD_BYTES, available(dir)?);
     if available < needed {
         return Err(RecoverError::NoSpace { needed, available });
     }
@@ -150,10 +150,10 @@ fn run(dir: &Path, progress: &Progress) -> Result<RecoveryReport, RecoverError> 
     }
 }
 
-fn is_sound(file: &Path, pages: &Pages) -> Result<bool, StoreError> {
+fn is_intact(file: &Path, pages: &PageReader) -> Result<bool, StoreError> {
     // SQLite would treat an empty file as a new database and delete its WAL. It would also ignore all commits after a
     // damaged WAL frame.
-    if length(file) == 0 || pages.has_damaged_log() {
+    if file_len(file) == 0 || pages.has_damaged_log() {
         return Ok(false);
     }
     match Handle::current().block_on(check(file)) {
@@ -166,9 +166,14 @@ fn is_sound(file: &Path, pages: &Pages) -> Result<bool, StoreError> {
 }
 
 /// Writes the new database, and returns the text of the report.
-fn build(pages: &Pages, free_space: &FreeSpace, files: &Files, progress: &Progress) -> Result<String, RecoverError> {
+fn build(
+    pages: &PageReader,
+    free_space: &PageUsage,
+    files: &RecoveryFiles,
+    progress: &RecoveryProgress,
+) -> Result<String, RecoverError> {
     progress.set("reading the schema");
-    let schema = Schema::read(pages, free_space)?;
+    let schema = RecoveredSchema::read(pages, free_space)?;
     let target = files.create()?;
     Handle::current().block_on(schema.create_in(&target))?;
     let outcome = copy::copy(pages, free_space, &schema, &target, progress)?;
@@ -176,13 +181,13 @@ fn build(pages: &Pages, free_space: &FreeSpace, files: &Files, progress: &Progre
     progress.set("checking the new database");
     match Handle::current().block_on(check(&target))?.into_iter().next() {
         Some(finding) => Err(RecoverError::Inconsistent(finding)),
-        None => Ok(outcome.render(&files.kept_name())),
+        None => Ok(outcome.render(&files.damaged_name())),
     }
 }
 
 /// Advances the counters past the ids of lost rows, because consumers treat a known id as a duplicate.
 async fn skip_ids(file: &Path) -> Result<(), StoreError> {
-    let mut connection = options(file).connect().await?;
+    let mut connection = connect_options(file).connect().await?;
     detach_copy(&mut connection).await?;
     Ok(connection.close().await?)
 }

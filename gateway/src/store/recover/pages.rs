@@ -10,14 +10,14 @@ use std::path::Path;
 
 use crate::store::wal_format::{FRAME_HEADER_BYTES, FrameValidator, LOG_HEADER_BYTES, committed_pages, u32_at};
 use crate::store::wal_inspection::WalInspection;
-use crate::store::{PAGE_BYTES, wal_of};
+use crate::store::{PAGE_BYTES, wal_path};
 
 pub(super) const PAGE: usize = PAGE_BYTES as usize;
 
 /// The pages of a damaged database, numbered from 1.
-pub(super) struct Pages {
+pub(super) struct PageReader {
     file: File,
-    log: Option<(File, LogIndex)>,
+    log: Option<(File, WalIndex)>,
     count: u32,
     /// Whether SQLite would lose commits when replaying the WAL.
     has_lost_commits: bool,
@@ -25,7 +25,7 @@ pub(super) struct Pages {
 
 /// The committed pages in a WAL.
 #[derive(Default)]
-struct LogIndex {
+struct WalIndex {
     /// The offset of each page's newest version, by page number.
     offsets: HashMap<u32, u64>,
     /// Size of the database after the last commit.
@@ -35,12 +35,12 @@ struct LogIndex {
     has_damaged_header: bool,
 }
 
-impl Pages {
+impl PageReader {
     pub(super) fn open(path: &Path) -> io::Result<Self> {
         let file = File::open(path)?;
-        let log = match File::open(wal_of(path)) {
+        let log = match File::open(wal_path(path)) {
             Ok(log) => {
-                let index = LogIndex::read(&log, log.metadata()?.len());
+                let index = WalIndex::read(&log, log.metadata()?.len());
                 Some((log, index))
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -48,12 +48,13 @@ impl Pages {
         };
         let in_file = u32::try_from(file.metadata()?.len().div_ceil(PAGE_BYTES)).unwrap_or(u32::MAX - 1);
         let count = log.as_ref().and_then(|(_, index)| index.page_count).unwrap_or(in_file);
-        let has_lost_commits = WalInspection::of(path).is_ok_and(|log| log.is_some_and(|log| log.has_lost_commits));
+        let has_lost_commits =
+            WalInspection::inspect(path).is_ok_and(|log| log.is_some_and(|log| log.has_lost_commits));
         Ok(Self { file, log, count, has_lost_commits })
     }
 
     /// Number of pages by which the file is shorter than its header says.
-    pub(super) fn missing(&self) -> u32 {
+    pub(super) fn missing_pages(&self) -> u32 {
         let header = self.read(1).filter(|page| page.starts_with(b"SQLite format 3\0"));
         header.map_or(0, |page| u32_at(&page, 28).saturating_sub(self.count))
     }
@@ -92,7 +93,7 @@ impl Pages {
     }
 }
 
-impl LogIndex {
+impl WalIndex {
     /// Unlike SQLite, continues past an invalid frame. The WAL ends at the last complete transaction, so one that was
     /// torn by a power cut is ignored.
     fn read(log: &File, length: u64) -> Self {
@@ -103,13 +104,13 @@ impl LogIndex {
             index.has_damaged_header = length > LOG_HEADER_BYTES as u64;
             return index;
         };
-        let (mut pending, mut invalid, mut is_whole) = (HashMap::new(), 0, true);
+        let (mut pending, mut invalid, mut is_complete) = (HashMap::new(), 0, true);
         let mut frame = vec![0; FRAME_HEADER_BYTES + PAGE];
         let mut last_commit = Vec::new();
         for offset in (LOG_HEADER_BYTES as u64..length).step_by(frame.len()) {
             if log.read_exact_at(&mut frame, offset).is_err() || !validator.validate(&frame) {
                 invalid += 1;
-                is_whole = false;
+                is_complete = false;
                 continue;
             }
             // SQLite may pad a commit with a copy of its last frame, which says nothing about the frames before.
@@ -122,7 +123,7 @@ impl LogIndex {
             pending.insert(u32_at(&frame, 0), offset + FRAME_HEADER_BYTES as u64);
             let Some(page_count) = committed_pages(&frame) else { continue };
             last_commit.clone_from(&frame);
-            if std::mem::replace(&mut is_whole, true) {
+            if std::mem::replace(&mut is_complete, true) {
                 index.offsets.extend(pending.drain());
                 index.page_count = Some(page_count);
                 index.damaged_frames = invalid;

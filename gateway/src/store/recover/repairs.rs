@@ -13,14 +13,14 @@ const INDEX_WATERMARK: i64 = 22;
 
 struct Repair {
     /// The migration that added the tables involved.
-    since: i64,
+    since_migration: i64,
     /// Describes the changed rows in the report. Empty if the repair is not reported.
     description: &'static str,
     sql: &'static str,
 }
 
-const fn repair(since: i64, description: &'static str, sql: &'static str) -> Repair {
-    Repair { since, description, sql }
+const fn repair(since_migration: i64, description: &'static str, sql: &'static str) -> Repair {
+    Repair { since_migration, description, sql }
 }
 
 const OUT_OF_ORDER: &str = "stream records removed because their order is damaged";
@@ -197,17 +197,17 @@ pub(super) fn prepare(database: &Connection, version: i64) -> rusqlite::Result<(
 /// Runs all repairs. Returns the description and row count of those that belong in the report.
 pub(super) fn run(database: &Connection, version: i64) -> rusqlite::Result<Vec<(&'static str, u64)>> {
     index_measurements(database, version)?;
-    let mut done: Vec<(&str, u64)> = Vec::new();
-    for repair in REPAIRS.iter().filter(|repair| repair.since <= version) {
+    let mut applied: Vec<(&str, u64)> = Vec::new();
+    for repair in REPAIRS.iter().filter(|repair| repair.since_migration <= version) {
         fault_points::point("recover-repair");
         let rows = database.execute(repair.sql, [])? as u64;
-        match done.last_mut() {
+        match applied.last_mut() {
             Some((last, sum)) if *last == repair.description => *sum += rows,
-            _ if rows > 0 && !repair.description.is_empty() => done.push((repair.description, rows)),
+            _ if rows > 0 && !repair.description.is_empty() => applied.push((repair.description, rows)),
             _ => {}
         }
     }
-    Ok(done)
+    Ok(applied)
 }
 
 /// Moves the measurements copied so far into the index by source. Doing this in steps avoids a temporary file for

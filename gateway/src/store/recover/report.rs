@@ -2,13 +2,13 @@
 
 use std::fmt;
 
-use super::scan::Tally;
+use super::scan::ScanCounts;
 
 /// The result of a successful recovery.
 #[derive(Debug)]
 pub enum RecoveryReport {
     /// The database is intact, and nothing was changed.
-    Sound,
+    Intact,
     /// A new database is in place. The multi-line text says what was saved and what was lost.
     Recovered(String),
 }
@@ -16,7 +16,7 @@ pub enum RecoveryReport {
 impl fmt::Display for RecoveryReport {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Sound => out.write_str("The database is sound; nothing was changed."),
+            Self::Intact => out.write_str("The database is sound; nothing was changed."),
             Self::Recovered(text) => out.write_str(text.trim_end()),
         }
     }
@@ -37,7 +37,7 @@ pub(super) struct RecoverySummary {
 pub(super) struct TableOutcome {
     pub(super) label: String,
     pub(super) advice: &'static str,
-    pub(super) tally: Tally,
+    pub(super) tally: ScanCounts,
     /// Rows that were readable, but were removed by a repair.
     pub(super) removed: u64,
 }
@@ -47,8 +47,8 @@ impl TableOutcome {
         self.tally.has_losses() || self.removed > 0
     }
 
-    fn lost(&self) -> String {
-        let Tally { rows, pages, lost_rows, lost_pages, .. } = self.tally;
+    fn format_losses(&self) -> String {
+        let ScanCounts { rows, pages, lost_rows, lost_pages, .. } = self.tally;
         let counted = lost_rows + self.removed;
         let on_pages = format!("{lost_pages} unreadable {}", if lost_pages == 1 { "page" } else { "pages" });
         match (lost_pages, pages) {
@@ -61,14 +61,14 @@ impl TableOutcome {
 
 impl RecoverySummary {
     /// `damaged_name` is the new name of the damaged database.
-    pub(super) fn render(&self, kept: &str) -> String {
+    pub(super) fn render(&self, damaged_name: &str) -> String {
         let shown: Vec<_> = self.tables.iter().filter(|table| table.tally.rows > 0 || table.has_losses()).collect();
         let width = shown.iter().map(|table| table.label.len()).max().unwrap_or_default();
         let row = |label: &str, saved: &str, lost: &str| format!("{label:<width$}  {saved:>10}  {lost}");
         let mut lines = vec!["The database was damaged, and has been recovered.".to_owned(), String::new()];
         lines.push(row("DATA", "SAVED", "LOST"));
         for table in &shown {
-            lines.push(row(&table.label, &(table.tally.rows - table.removed).to_string(), &table.lost()));
+            lines.push(row(&table.label, &(table.tally.rows - table.removed).to_string(), &table.format_losses()));
         }
         lines.push(String::new());
         if !self.repaired.is_empty() {
@@ -78,7 +78,7 @@ impl RecoverySummary {
         }
         lines.extend(self.notes());
         lines.push("New ids continue with much higher numbers, as after a restore.".to_owned());
-        lines.push(format!("The damaged database is kept as {kept}. Delete it when you no longer need it.\n"));
+        lines.push(format!("The damaged database is kept as {damaged_name}. Delete it when you no longer need it.\n"));
         lines.join("\n")
     }
 

@@ -9,16 +9,16 @@ use std::collections::{BTreeSet, HashSet};
 
 use rusqlite::types::{Type, Value};
 
-use super::btree::{Node, Record};
-use super::free_space::{FreeSpace, PageUse, is_reserved};
-use super::pages::Pages;
+use super::btree::{BtreePage, BtreeRecord};
+use super::page_usage::{PageUsage, PageUse, is_reserved};
+use super::pages::PageReader;
 
 /// SQLite's limit for the depth of a b-tree.
 const MAX_DEPTH: usize = 20;
 
 /// The column types of a tree's records.
 #[derive(Clone)]
-pub(super) struct Shape {
+pub(super) struct RecordLayout {
     pub(super) has_rowids: bool,
     /// The type of each stored value, and whether it may be NULL.
     pub(super) columns: Vec<(Type, bool)>,
@@ -26,12 +26,12 @@ pub(super) struct Shape {
     pub(super) min_columns: usize,
 }
 
-impl Shape {
+impl RecordLayout {
     pub(super) fn new(has_rowids: bool, types: &[Type]) -> Self {
         Self { has_rowids, columns: types.iter().map(|&kind| (kind, true)).collect(), min_columns: types.len() }
     }
 
-    fn fits(&self, record: &Record) -> bool {
+    fn fits(&self, record: &BtreeRecord) -> bool {
         let fits = |(value, &(kind, nullable)): (&Value, &(Type, bool))| {
             value.data_type() == kind || (nullable && *value == Value::Null)
         };
@@ -42,10 +42,10 @@ impl Shape {
 }
 
 /// Describes a b-tree to search for.
-pub(super) struct Tree {
+pub(super) struct TreeSpec {
     /// `None` if the tree's schema entry is lost.
     pub(super) root: Option<u32>,
-    pub(super) shape: Shape,
+    pub(super) layout: RecordLayout,
     /// Distinguishes this tree's records from those of other trees with the same column types.
     pub(super) recognizes: fn(&[Value]) -> bool,
     /// The rows grant access, so pages that might be free are skipped rather than risk restoring deleted rows.
@@ -54,7 +54,7 @@ pub(super) struct Tree {
 
 /// The results of scanning one tree.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Tally {
+pub(super) struct ScanCounts {
     pub(super) rows: u64,
     /// Pages that held these rows.
     pub(super) pages: u64,
@@ -66,36 +66,36 @@ pub(super) struct Tally {
     pub(super) maybe_deleted: u64,
 }
 
-impl Tally {
+impl ScanCounts {
     pub(super) fn has_losses(&self) -> bool {
         self.lost_rows > 0 || self.lost_pages > 0
     }
 }
 
 /// Receives a tree's index and one of its records. Returns whether the record was usable.
-type Sink<'a> = &'a mut dyn FnMut(usize, Record) -> rusqlite::Result<bool>;
+type RecordSink<'a> = &'a mut dyn FnMut(usize, BtreeRecord) -> rusqlite::Result<bool>;
 
 /// The damaged file and what is known about its layout.
 #[derive(Clone, Copy)]
-pub(super) struct Source<'a> {
-    pub(super) pages: &'a Pages,
-    pub(super) free_space: &'a FreeSpace<'a>,
+pub(super) struct DamagedFile<'a> {
+    pub(super) pages: &'a PageReader,
+    pub(super) free_space: &'a PageUsage<'a>,
     /// The roots of all trees in the schema, including those that are not being scanned.
     pub(super) known_roots: &'a BTreeSet<u32>,
     /// Roots come first in the file, so no page up to this one is free.
     pub(super) last_root: u32,
 }
 
-impl Source<'_> {
+impl DamagedFile<'_> {
     /// Returns the counts for each tree, and the number of lost pages that could not be attributed to one.
-    pub(super) fn scan(self, trees: &[Tree], sink: Sink) -> rusqlite::Result<(Vec<Tally>, usize)> {
-        let mut scan = Scan {
+    pub(super) fn scan(self, trees: &[TreeSpec], sink: RecordSink) -> rusqlite::Result<(Vec<ScanCounts>, usize)> {
+        let mut scan = Scanner {
             source: self,
             trees,
             sink,
-            tallies: vec![Tally::default(); trees.len()],
+            tallies: vec![ScanCounts::default(); trees.len()],
             unreadable: vec![BTreeSet::new(); trees.len()],
-            states: vec![State::Unvisited; self.pages.count() as usize + 1],
+            states: vec![PageState::Unvisited; self.pages.count() as usize + 1],
         };
         for tree in 0..trees.len() {
             scan.walk(tree)?;
@@ -107,10 +107,10 @@ impl Source<'_> {
             scan.adopt(page, &incomplete, &mut interior)?;
         }
         for (index, tree) in trees.iter().enumerate() {
-            let held_rows = |page: &&u32| !tree.shape.has_rowids || !interior.contains(*page);
+            let held_rows = |page: &&u32| !tree.layout.has_rowids || !interior.contains(*page);
             scan.tallies[index].lost_pages = scan.unreadable[index].iter().filter(held_rows).count() as u64;
         }
-        let unidentified = scan.states.iter().filter(|&&state| state == State::Unidentified).count();
+        let unidentified = scan.states.iter().filter(|&&state| state == PageState::Unidentified).count();
         Ok((scan.tallies, unidentified))
     }
 
@@ -128,24 +128,24 @@ impl Source<'_> {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum State {
+enum PageState {
     Unvisited,
     Done,
     Unidentified,
 }
 
-struct Scan<'a, 'b> {
-    source: Source<'a>,
-    trees: &'a [Tree],
-    sink: Sink<'b>,
-    tallies: Vec<Tally>,
+struct Scanner<'a, 'b> {
+    source: DamagedFile<'a>,
+    trees: &'a [TreeSpec],
+    sink: RecordSink<'b>,
+    tallies: Vec<ScanCounts>,
     /// The unreadable pages of each tree.
     unreadable: Vec<BTreeSet<u32>>,
     /// Indexed by page number.
-    states: Vec<State>,
+    states: Vec<PageState>,
 }
 
-impl Scan<'_, '_> {
+impl Scanner<'_, '_> {
     /// Reads all pages that are reachable from the tree's root.
     fn walk(&mut self, tree: usize) -> rusqlite::Result<()> {
         let mut stack: Vec<u32> = self.trees[tree].root.into_iter().collect();
@@ -153,7 +153,7 @@ impl Scan<'_, '_> {
             // A damaged pointer can form a cycle, or lead to a free page.
             let is_free = self.source.free_space.is_free(page);
             let is_free = is_free.contains(&Some(true)) && !is_free.contains(&Some(false));
-            if is_free || self.states.get(page as usize) != Some(&State::Unvisited) {
+            if is_free || self.states.get(page as usize) != Some(&PageState::Unvisited) {
                 self.unreadable[tree].insert(page);
             } else if let Some(node) = self.read(tree, page)? {
                 stack.extend(node.children().into_iter().rev());
@@ -165,8 +165,8 @@ impl Scan<'_, '_> {
     /// Reads a page that no walk has reached, if it belongs to one of the trees. Adds its parent and root to
     /// `interior`.
     fn adopt(&mut self, page: u32, incomplete: &[usize], interior: &mut HashSet<u32>) -> rusqlite::Result<()> {
-        let Source { pages, free_space, known_roots, last_root } = self.source;
-        if self.states[page as usize] != State::Unvisited {
+        let DamagedFile { pages, free_space, known_roots, last_root } = self.source;
+        if self.states[page as usize] != PageState::Unvisited {
             return Ok(());
         }
         let (is_free, page_use) = (free_space.is_free(page), free_space.use_of(page));
@@ -187,14 +187,15 @@ impl Scan<'_, '_> {
                 if candidates.is_empty() || self.unreadable.iter().any(|pages| pages.contains(&page)) {
                     return Ok(());
                 }
-                let Some(node) = Node::read(pages, page) else {
-                    self.states[page as usize] = State::Unidentified;
+                let Some(node) = BtreePage::read(pages, page) else {
+                    self.states[page as usize] = PageState::Unidentified;
                     return Ok(());
                 };
                 let records: Vec<_> = node.records(pages).into_iter().flatten().collect();
                 candidates.retain(|&tree| {
-                    let Tree { shape, recognizes, .. } = &trees[tree];
-                    !records.is_empty() && records.iter().all(|record| shape.fits(record) && recognizes(&record.values))
+                    let TreeSpec { layout, recognizes, .. } = &trees[tree];
+                    !records.is_empty()
+                        && records.iter().all(|record| layout.fits(record) && recognizes(&record.values))
                 });
                 let might_be_free = is_free == [None, None] && page > last_root;
                 match candidates[..] {
@@ -211,7 +212,7 @@ impl Scan<'_, '_> {
                         tree
                     }
                     _ => {
-                        self.states[page as usize] = State::Unidentified;
+                        self.states[page as usize] = PageState::Unidentified;
                         return Ok(());
                     }
                 }
@@ -225,20 +226,20 @@ impl Scan<'_, '_> {
     }
 
     /// Passes a page's records to the sink, unless the page is unreadable or clearly belongs to another tree.
-    fn read(&mut self, tree: usize, page: u32) -> rusqlite::Result<Option<Node>> {
-        let (pages, shape) = (self.source.pages, &self.trees[tree].shape);
-        let node = Node::read(pages, page).filter(|node| node.has_rowids == shape.has_rowids);
+    fn read(&mut self, tree: usize, page: u32) -> rusqlite::Result<Option<BtreePage>> {
+        let (pages, layout) = (self.source.pages, &self.trees[tree].layout);
+        let node = BtreePage::read(pages, page).filter(|node| node.has_rowids == layout.has_rowids);
         let records = node.as_ref().map(|node| node.records(pages)).unwrap_or_default();
         let total = records.len() as u64;
-        let records: Vec<_> = records.into_iter().flatten().filter(|record| shape.fits(record)).collect();
+        let records: Vec<_> = records.into_iter().flatten().filter(|record| layout.fits(record)).collect();
         if node.is_none() || (total > 0 && records.is_empty()) {
             self.unreadable[tree].insert(page);
             return Ok(None);
         }
-        self.states[page as usize] = State::Done;
+        self.states[page as usize] = PageState::Done;
         let mut saved = 0;
         for record in records {
-            record.overflow_pages.iter().for_each(|&page| self.states[page as usize] = State::Done);
+            record.overflow_pages.iter().for_each(|&page| self.states[page as usize] = PageState::Done);
             saved += u64::from((self.sink)(tree, record)?);
         }
         let tally = &mut self.tallies[tree];

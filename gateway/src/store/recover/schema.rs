@@ -12,15 +12,15 @@ use sqlx::migrate::Migrator;
 use sqlx::sqlite::{SqliteAutoVacuum, SqliteSynchronous};
 use sqlx::{ConnectOptions as _, Connection as _};
 
-use super::free_space::FreeSpace;
-use super::pages::Pages;
-use super::scan::{Shape, Source, Tree};
+use super::page_usage::PageUsage;
+use super::pages::PageReader;
+use super::scan::{DamagedFile, RecordLayout, TreeSpec};
 use crate::store::migrations::MIGRATIONS;
-use crate::store::{PAGE_BYTES, StoreError, options};
+use crate::store::{PAGE_BYTES, StoreError, connect_options};
 
 pub(super) const MIGRATIONS_TABLE: &str = "_sqlx_migrations";
 
-pub(super) struct Schema {
+pub(super) struct RecoveredSchema {
     /// The newest migration that was applied.
     pub(super) version: i64,
     /// The root page of each table and index whose entry is readable.
@@ -29,13 +29,13 @@ pub(super) struct Schema {
     pub(super) original_columns: HashMap<String, usize>,
 }
 
-impl Schema {
-    pub(super) fn read(pages: &Pages, free_space: &FreeSpace) -> Result<Self, StoreError> {
+impl RecoveredSchema {
+    pub(super) fn read(pages: &PageReader, free_space: &PageUsage) -> Result<Self, StoreError> {
         use Type::{Blob, Integer, Text};
-        let source = Source { pages, free_space, known_roots: &BTreeSet::new(), last_root: 1 };
-        let tree = |root, types: &[Type]| Tree {
+        let source = DamagedFile { pages, free_space, known_roots: &BTreeSet::new(), last_root: 1 };
+        let tree = |root, types: &[Type]| TreeSpec {
             root,
-            shape: Shape::new(true, types),
+            layout: RecordLayout::new(true, types),
             recognizes: |values| !values[..4].contains(&Value::Null),
             grants_access: false,
         };
@@ -64,7 +64,7 @@ impl Schema {
             Ok(version.is_some())
         })?;
 
-        let history = History::replay()?;
+        let history = SchemaHistory::replay()?;
         let is_known = |name: &String| history.names.iter().any(|(_, names)| names.contains(name));
         if !names.is_empty() && !names.iter().any(is_known) {
             return Err(StoreError::Foreign);
@@ -85,7 +85,7 @@ impl Schema {
 
     /// Creates this schema in an empty file.
     pub(super) async fn create_in(&self, file: &Path) -> Result<(), StoreError> {
-        let options = options(file).page_size(PAGE_BYTES as u32).auto_vacuum(SqliteAutoVacuum::Incremental);
+        let options = connect_options(file).page_size(PAGE_BYTES as u32).auto_vacuum(SqliteAutoVacuum::Incremental);
         let mut connection = options.synchronous(SqliteSynchronous::Off).connect().await?;
         let migrations = MIGRATIONS.iter().filter(|migration| migration.version <= self.version).cloned().collect();
         let migrated = Migrator::with_migrations(migrations).run(&mut connection).await;
@@ -95,13 +95,13 @@ impl Schema {
 }
 
 /// The schema after each migration.
-struct History {
+struct SchemaHistory {
     /// The names of all tables, indexes, views and triggers in each version.
     names: Vec<(i64, BTreeSet<String>)>,
     original_columns: HashMap<String, usize>,
 }
 
-impl History {
+impl SchemaHistory {
     fn replay() -> rusqlite::Result<Self> {
         let database = Connection::open_in_memory()?;
         let mut history = Self { names: Vec::new(), original_columns: HashMap::new() };

@@ -17,12 +17,12 @@ pub(super) const DERIVED: [&str; 9] = [
 ];
 
 #[derive(Clone, Copy)]
-pub(super) struct Table {
+pub(super) struct TableSpec {
     pub(super) name: &'static str,
     /// The name of the rows in the report.
     pub(super) label: &'static str,
     /// An SQL condition that every valid row meets. Pages have no checksums, and a garbled row could prevent startup.
-    pub(super) valid: &'static str,
+    pub(super) valid_if: &'static str,
     /// Distinguishes this table's records from those of other tables and indexes with the same column types.
     pub(super) recognizes: fn(&[Value]) -> bool,
     pub(super) grants_access: bool,
@@ -32,29 +32,29 @@ pub(super) struct Table {
     pub(super) advice: &'static str,
 }
 
-const fn table(name: &'static str, label: &'static str, valid: &'static str) -> Table {
-    Table { name, label, valid, recognizes: |_| true, grants_access: false, is_binary: false, advice: "" }
+const fn table(name: &'static str, label: &'static str, valid_if: &'static str) -> TableSpec {
+    TableSpec { name, label, valid_if, recognizes: |_| true, grants_access: false, is_binary: false, advice: "" }
 }
 
 const ANY: &str = "true";
 const JSON_BODY: &str = "json_valid(body)";
 const FIELDS_BODY: &str = "json_valid('{' || body || '}')";
-pub(super) const UNLISTED: Table = Table { is_binary: true, ..table("", "", ANY) };
+pub(super) const UNLISTED: TableSpec = TableSpec { is_binary: true, ..table("", "", ANY) };
 
 /// In the order of the report.
-pub(super) const TABLES: [Table; 34] = [
-    Table {
+pub(super) const TABLES: [TableSpec; 34] = [
+    TableSpec {
         // Indexes by tenant have three values too, but no NULL.
         recognizes: |values| values.len() == 4 || values.get(2) == Some(&Value::Null),
         ..table("tenant", "tenants", ANY)
     },
-    Table {
+    TableSpec {
         grants_access: true,
         advice: "Add lost users again with `tidegate user add`, and register lost devices again.",
         ..table("user", "users", "hash GLOB '$argon2*' AND NOT instr(hash || roles, char(0)) AND json_valid(profile)")
     },
-    Table { grants_access: true, ..table("new_device", "device registrations", JSON_BODY) },
-    Table {
+    TableSpec { grants_access: true, ..table("new_device", "device registrations", JSON_BODY) },
+    TableSpec {
         grants_access: true,
         is_binary: true,
         advice: "Add lost API clients again with `tidegate api-client add`.",
@@ -62,38 +62,41 @@ pub(super) const TABLES: [Table; 34] = [
     },
     table("managed_object", "managed objects", FIELDS_BODY),
     table("external_id", "external ids", ANY),
-    Table { recognizes: |values| matches!(values[1], Value::Integer(0..=2)), ..table("link", "child references", ANY) },
+    TableSpec {
+        recognizes: |values| matches!(values[1], Value::Integer(0..=2)),
+        ..table("link", "child references", ANY)
+    },
     table("gone", "pending deletions", ANY),
     table("measurement", "measurements", FIELDS_BODY),
     table("event", "events", FIELDS_BODY),
     table("alarm", "alarms", FIELDS_BODY),
     table("operation", "operations", FIELDS_BODY),
-    Table {
+    TableSpec {
         // `measurement_recent` has a time in place of the length.
         recognizes: |values| matches!(values[2], Value::Integer(0..=0xffff_ffff)),
         ..table("binary", "files and attachments", ANY)
     },
-    Table { is_binary: true, ..table("binary_piece", "pieces of files", ANY) },
-    Table {
+    TableSpec { is_binary: true, ..table("binary_piece", "pieces of files", ANY) },
+    TableSpec {
         recognizes: |values| starts_with(&values[3], "{\"id\":"),
         advice: "Create lost subscriptions again: until then, their topics get no new messages.",
         ..table("subscription", "subscriptions", JSON_BODY)
     },
-    Table {
+    TableSpec {
         is_binary: true,
         advice: "Upload lost plugins again, and give their subscriptions the new versions with `tidegate plugin roll`.",
         ..table("plugin", "plugin versions", "size = length(body)")
     },
     // Indistinguishable from several indexes. A repair rebuilds it from the existing plugin versions.
-    Table { recognizes: |_| false, ..table("plugin_name", "plugin version counters", ANY) },
+    TableSpec { recognizes: |_| false, ..table("plugin_name", "plugin version counters", ANY) },
     table("plugin_quarantine", "plugin quarantines", ANY),
     // `managed_object_shape` has a JSON array in place of the name.
-    Table { recognizes: |values| !starts_with(&values[2], "["), ..table("topic", "topics", ANY) },
+    TableSpec { recognizes: |values| !starts_with(&values[2], "["), ..table("topic", "topics", ANY) },
     table("topic_setting", "topic settings", ANY),
     table("tenant_setting", "topic settings of tenants", ANY),
     // `cursor` has the same column types, but a JSON array in place of the name.
-    Table { recognizes: |values| !starts_with(&values[2], "["), ..table("consumer", "consumers", ANY) },
-    Table {
+    TableSpec { recognizes: |values| !starts_with(&values[2], "["), ..table("consumer", "consumers", ANY) },
+    TableSpec {
         recognizes: |values| starts_with(&values[2], "["),
         ..table(
             "cursor",
@@ -103,18 +106,18 @@ pub(super) const TABLES: [Table; 34] = [
            WHERE type <> 'integer' OR value <= previous OR value >= hi) END",
         )
     },
-    Table {
+    TableSpec {
         advice: "Create lost push consumers again; their messages are still waiting.",
         ..table("push", "push consumers", "json_valid(target)")
     },
     table("msg", "waiting messages", ANY),
     table("gap", "gap messages", ANY),
-    Table { recognizes: |values| !starts_with(&values[3], "{\"id\":"), ..table("stream", "streams", JSON_BODY) },
+    TableSpec { recognizes: |values| !starts_with(&values[3], "{\"id\":"), ..table("stream", "streams", JSON_BODY) },
     table("stream_partition", "stream partitions", ANY),
-    Table { is_binary: true, ..table("stream_record", "stream records", ANY) },
-    Table { is_binary: true, ..table("stream_latest", "latest values of streams", ANY) },
+    TableSpec { is_binary: true, ..table("stream_record", "stream records", ANY) },
+    TableSpec { is_binary: true, ..table("stream_latest", "latest values of streams", ANY) },
     table("ngsi_entity", "NGSI-LD entities", JSON_BODY),
-    Table {
+    TableSpec {
         advice: "Create lost NGSI-LD subscriptions again.",
         ..table(
             "ngsi_subscription",
@@ -127,9 +130,9 @@ pub(super) const TABLES: [Table; 34] = [
 ];
 
 /// Tables whose rows a repair always replaces, so the report leaves them out.
-pub(super) const UNREPORTED: [Table; 2] = [
+pub(super) const UNREPORTED: [TableSpec; 2] = [
     // Indistinguishable from several indexes. Repairs rebuild the counters from the existing rows.
-    Table { recognizes: |_| false, ..table("meta", "", ANY) },
+    TableSpec { recognizes: |_| false, ..table("meta", "", ANY) },
     table("ngsi_tenant", "", ANY),
 ];
 
@@ -139,17 +142,17 @@ fn starts_with(value: &Value, prefix: &str) -> bool {
 
 /// An index or derived table that holds a second copy of the identifying columns of `table`. It is read only if that
 /// table has losses. Without it, one lost page of topics would lose all their messages, for example.
-pub(super) struct Fallback {
+pub(super) struct FallbackIndex {
     pub(super) table: &'static str,
     pub(super) tree: &'static str,
     pub(super) has_rowids: bool,
     pub(super) types: &'static [Type],
     /// Executed with each record's values. If there is a rowid, it replaces the first value.
     pub(super) insert: &'static str,
-    pub(super) restores: Restores,
+    pub(super) restores: RestoreScope,
 }
 
-pub(super) enum Restores {
+pub(super) enum RestoreScope {
     WholeRows,
     /// Part of each row, with a description for the report.
     Partly(&'static str),
@@ -157,13 +160,13 @@ pub(super) enum Restores {
     Nothing,
 }
 
-const fn index(table: &'static str, tree: &'static str, types: &'static [Type], insert: &'static str) -> Fallback {
-    Fallback { table, tree, has_rowids: false, types, insert, restores: Restores::WholeRows }
+const fn index(table: &'static str, tree: &'static str, types: &'static [Type], insert: &'static str) -> FallbackIndex {
+    FallbackIndex { table, tree, has_rowids: false, types, insert, restores: RestoreScope::WholeRows }
 }
 
 pub(super) const FALLBACK_TABLES: &str = "CREATE TEMP TABLE old_shape(id INTEGER PRIMARY KEY, tenant, names)";
 
-pub(super) const FALLBACKS: [Fallback; 8] = [
+pub(super) const FALLBACKS: [FallbackIndex; 8] = [
     index(
         "topic",
         "sqlite_autoindex_topic_1",
@@ -188,9 +191,9 @@ pub(super) const FALLBACKS: [Fallback; 8] = [
         &[Integer, Text, Text, Text],
         "INSERT OR IGNORE INTO external_id(object, tenant, type, value) VALUES (?, ?, ?, ?)",
     ),
-    Fallback {
+    FallbackIndex {
         has_rowids: true,
-        restores: Restores::Nothing,
+        restores: RestoreScope::Nothing,
         ..index(
             "managed_object",
             "managed_object_shape",
@@ -198,8 +201,8 @@ pub(super) const FALLBACKS: [Fallback; 8] = [
             "INSERT OR IGNORE INTO temp.old_shape SELECT ?1, ?2, ?3 WHERE json_valid(?3)",
         )
     },
-    Fallback {
-        restores: Restores::Partly("managed objects restored with only their id, name, type and owner"),
+    FallbackIndex {
+        restores: RestoreScope::Partly("managed objects restored with only their id, name, type and owner"),
         ..index(
             "managed_object",
             "managed_object_key",
@@ -212,8 +215,8 @@ pub(super) const FALLBACKS: [Fallback; 8] = [
                json_object('name', ?3, 'type', ?4, 'owner', ?5)) AS fields)",
         )
     },
-    Fallback {
-        restores: Restores::Partly("streams restored with default settings, and open only to the tenant edge"),
+    FallbackIndex {
+        restores: RestoreScope::Partly("streams restored with default settings, and open only to the tenant edge"),
         ..index(
             "stream",
             "sqlite_autoindex_stream_1",

@@ -11,69 +11,70 @@ use std::path::Path;
 use sqlx::AssertSqlSafe;
 use sqlx::sqlite::SqliteConnection;
 
-use super::backup::{CopyError, WORKPLACE, copy_stopped, refuse_without_room, remove_leftovers};
+use super::backup::{BackupError, TEMP_DIR_NAME, back_up_stopped, ensure_free_space, remove_leftovers};
 use super::{FILE_NAME, StoreError};
 use crate::base::fault_points;
 
 /// File name prefix of the backups. Only the newest one is kept.
-const NAME: &str = "before-upgrade-";
+const FILE_PREFIX: &str = "before-upgrade-";
 
 /// Backs up the database in `dir`, whose newest migration is `format`, unless an interrupted upgrade has already done
 /// so.
-pub(super) async fn make(
+pub(super) async fn create(
     connection: &mut SqliteConnection,
     dir: &Path,
     format: i64,
     reserve_bytes: u64,
 ) -> Result<(), StoreError> {
-    if begun_from(connection).await? > 0 {
+    if upgrade_marker(connection).await? > 0 {
         return Ok(());
     }
-    let name = format!("{NAME}{format:04}.db");
+    let name = format!("{FILE_PREFIX}{format:04}.db");
     let copied = async {
         remove_leftovers(dir)?;
-        refuse_without_room(connection, dir, reserve_bytes).await?;
-        let workplace = dir.join(WORKPLACE);
-        fs::create_dir(&workplace)?;
-        let unfinished = workplace.join("copy");
-        File::create(&unfinished)?.set_permissions(Permissions::from_mode(0o600))?;
-        copy_stopped(&dir.join(FILE_NAME), &unfinished).await?;
-        File::open(&unfinished)?.sync_all()?;
+        ensure_free_space(connection, dir, reserve_bytes).await?;
+        let temp_dir = dir.join(TEMP_DIR_NAME);
+        fs::create_dir(&temp_dir)?;
+        let temp_path = temp_dir.join("copy");
+        File::create(&temp_path)?.set_permissions(Permissions::from_mode(0o600))?;
+        back_up_stopped(&dir.join(FILE_NAME), &temp_path).await?;
+        File::open(&temp_path)?.sync_all()?;
         fault_points::point("upgrade-copy");
-        fs::rename(unfinished, dir.join(&name))?;
+        fs::rename(temp_path, dir.join(&name))?;
         Ok(File::open(dir)?.sync_all()?)
     };
-    let copied: Result<(), CopyError> = copied.await;
-    let tidied = remove_leftovers(dir).and_then(|()| if copied.is_ok() { remove_others(dir, &name) } else { Ok(()) });
+    let copied: Result<(), BackupError> = copied.await;
+    let cleaned_up =
+        remove_leftovers(dir).and_then(|()| if copied.is_ok() { remove_older_backups(dir, &name) } else { Ok(()) });
     copied
-        .and(tidied.map_err(Into::into))
-        .map_err(|error| StoreError::NotCopied(format!("{:#}", anyhow::Error::new(error))))?;
+        .and(cleaned_up.map_err(Into::into))
+        .map_err(|error| StoreError::UpgradeBackupFailed(format!("{:#}", anyhow::Error::new(error))))?;
     tracing::info!(
         "the database is being upgraded; {} is a copy from before the upgrade, in case you need to downgrade",
         dir.join(&name).display()
     );
-    note(connection, format).await
+    set_upgrade_marker(connection, format).await
 }
 
 /// Clears the marker once the upgrade is complete.
-pub(super) async fn done(connection: &mut SqliteConnection) -> Result<(), StoreError> {
-    if begun_from(connection).await? > 0 { note(connection, 0).await } else { Ok(()) }
+pub(super) async fn finish(connection: &mut SqliteConnection) -> Result<(), StoreError> {
+    if upgrade_marker(connection).await? > 0 { set_upgrade_marker(connection, 0).await } else { Ok(()) }
 }
 
-async fn begun_from(connection: &mut SqliteConnection) -> Result<i64, StoreError> {
+async fn upgrade_marker(connection: &mut SqliteConnection) -> Result<i64, StoreError> {
     Ok(sqlx::query_scalar("PRAGMA user_version").fetch_one(connection).await?)
 }
 
-async fn note(connection: &mut SqliteConnection, format: i64) -> Result<(), StoreError> {
+async fn set_upgrade_marker(connection: &mut SqliteConnection, format: i64) -> Result<(), StoreError> {
     sqlx::query(AssertSqlSafe(format!("PRAGMA user_version = {format}"))).execute(connection).await?;
     Ok(())
 }
 
-fn remove_others(dir: &Path, newest: &str) -> std::io::Result<()> {
+fn remove_older_backups(dir: &Path, newest: &str) -> std::io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         let name = entry.file_name();
-        let format = name.to_str().and_then(|name| name.strip_prefix(NAME)?.strip_suffix(".db"));
+        let format = name.to_str().and_then(|name| name.strip_prefix(FILE_PREFIX)?.strip_suffix(".db"));
         if name != newest && format.is_some_and(|format| format.len() == 4 && format.starts_with('0')) {
             fs::remove_file(entry.path())?;
         }

@@ -11,32 +11,32 @@ use super::StoreError;
 use crate::base::fault_points;
 
 /// A panic of the checkpoint thread is propagated to the writer.
-const PANICKED: &str = "a checkpoint panicked";
+const PANIC_MESSAGE: &str = "a checkpoint panicked";
 
 /// The size of the WAL, in pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Log {
+pub(super) struct WalStatus {
     /// Pages written since the WAL was last restarted.
     pub(super) pages: u64,
     /// How many of those have been copied into the database file.
-    pub(super) moved: u64,
+    pub(super) checkpointed: u64,
 }
 
-impl Log {
-    pub(super) fn of(connection: &Connection) -> Result<Self, StoreError> {
-        Self::told(connection, "PRAGMA wal_checkpoint(NOOP)")
+impl WalStatus {
+    pub(super) fn query(connection: &Connection) -> Result<Self, StoreError> {
+        Self::run_pragma(connection, "PRAGMA wal_checkpoint(NOOP)")
     }
 
     /// Runs a passive checkpoint, which copies as many pages as it can without waiting for readers or another
     /// checkpoint.
     pub(super) fn checkpoint(connection: &Connection) -> Result<Self, StoreError> {
-        Self::told(connection, "PRAGMA wal_checkpoint(PASSIVE)")
+        Self::run_pragma(connection, "PRAGMA wal_checkpoint(PASSIVE)")
     }
 
-    fn told(connection: &Connection, sql: &str) -> Result<Self, StoreError> {
-        let log = |row: &Row<'_>| Ok(Self { pages: pages(row, 1)?, moved: pages(row, 2)? });
-        let told = connection.prepare_cached(sql).and_then(|mut statement| statement.query_row([], log));
-        told.map_err(|error| match error.into() {
+    fn run_pragma(connection: &Connection, sql: &str) -> Result<Self, StoreError> {
+        let parse_row = |row: &Row<'_>| Ok(Self { pages: page_count(row, 1)?, checkpointed: page_count(row, 2)? });
+        let result = connection.prepare_cached(sql).and_then(|mut statement| statement.query_row([], parse_row));
+        result.map_err(|error| match error.into() {
             // A checkpoint starts by syncing the WAL. If that fails because the disk has become read-only, nothing is
             // lost: the WAL keeps its contents.
             StoreError::DiskFailed(text) if system_error(connection) == Errno::EROFS => {
@@ -55,7 +55,7 @@ fn system_error(connection: &Connection) -> Errno {
     Errno::from_raw(code)
 }
 
-fn pages(row: &Row<'_>, column: usize) -> rusqlite::Result<u64> {
+fn page_count(row: &Row<'_>, column: usize) -> rusqlite::Result<u64> {
     Ok(row.get::<_, i64>(column)?.max(0).cast_unsigned())
 }
 
@@ -63,45 +63,45 @@ fn pages(row: &Row<'_>, column: usize) -> rusqlite::Result<u64> {
 /// to the database file and syncs it, and commits need not wait for that.
 ///
 /// Dropping this waits for a running checkpoint to finish.
-pub(super) struct Mover {
+pub(super) struct BackgroundCheckpointer {
     /// `None` only during drop.
-    orders: Option<SyncSender<()>>,
-    done: Receiver<Result<Log, StoreError>>,
+    requests: Option<SyncSender<()>>,
+    results: Receiver<Result<WalStatus, StoreError>>,
     busy: bool,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Mover {
-    pub(super) fn start(file: &Path) -> Result<Self, StoreError> {
+impl BackgroundCheckpointer {
+    pub(super) fn spawn(file: &Path) -> Result<Self, StoreError> {
         let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
         let connection = Connection::open_with_flags(file, flags)?;
-        let (orders, inbox) = sync_channel(1);
-        let (outbox, done) = sync_channel(1);
+        let (requests, request_rx) = sync_channel(1);
+        let (result_tx, results) = sync_channel(1);
         let work = move || {
-            while let Ok(()) = inbox.recv() {
+            while let Ok(()) = request_rx.recv() {
                 fault_points::point("move-log");
-                if outbox.send(Log::checkpoint(&connection)).is_err() {
+                if result_tx.send(WalStatus::checkpoint(&connection)).is_err() {
                     return;
                 }
             }
         };
         let thread = thread::Builder::new().name("tidegate-checkpoint".into()).spawn(work);
         let thread = thread.map_err(|error| StoreError::Database(error.into()))?;
-        Ok(Self { orders: Some(orders), done, busy: false, thread: Some(thread) })
+        Ok(Self { requests: Some(requests), results, busy: false, thread: Some(thread) })
     }
 
     /// Starts a checkpoint. The previous one must have finished.
-    pub(super) fn begin(&mut self) {
+    pub(super) fn start_checkpoint(&mut self) {
         // Fails only if the thread has panicked, which `is_busy` or `wait` then propagates.
-        let _ = self.orders.as_ref().map(|orders| orders.try_send(()));
+        let _ = self.requests.as_ref().map(|requests| requests.try_send(()));
         self.busy = true;
     }
 
     /// Whether a checkpoint is running. Returns the error of one that has just finished.
     pub(super) fn is_busy(&mut self) -> Result<bool, StoreError> {
-        match self.busy.then(|| self.done.try_recv()) {
-            Some(Ok(moved)) => self.ended(moved)?,
-            Some(Err(TryRecvError::Disconnected)) => panic!("{PANICKED}"),
+        match self.busy.then(|| self.results.try_recv()) {
+            Some(Ok(result)) => self.finish(result)?,
+            Some(Err(TryRecvError::Disconnected)) => panic!("{PANIC_MESSAGE}"),
             Some(Err(TryRecvError::Empty)) | None => {}
         }
         Ok(self.busy)
@@ -109,21 +109,21 @@ impl Mover {
 
     /// Waits for the running checkpoint, if any.
     pub(super) fn wait(&mut self) -> Result<(), StoreError> {
-        match self.busy.then(|| self.done.recv()) {
-            Some(moved) => self.ended(moved.expect(PANICKED)),
+        match self.busy.then(|| self.results.recv()) {
+            Some(result) => self.finish(result.expect(PANIC_MESSAGE)),
             None => Ok(()),
         }
     }
 
-    fn ended(&mut self, moved: Result<Log, StoreError>) -> Result<(), StoreError> {
+    fn finish(&mut self, result: Result<WalStatus, StoreError>) -> Result<(), StoreError> {
         self.busy = false;
-        moved.map(drop)
+        result.map(drop)
     }
 }
 
-impl Drop for Mover {
+impl Drop for BackgroundCheckpointer {
     fn drop(&mut self) {
-        self.orders = None;
+        self.requests = None;
         let _ = self.thread.take().map(JoinHandle::join);
     }
 }
@@ -136,49 +136,49 @@ mod tests {
 
     use super::*;
     use crate::base::config;
-    use crate::store::{FILE_NAME, MessageRow, Store, Transaction, Writing, wal_of};
+    use crate::store::{FILE_NAME, MessageRow, Store, Transaction, WriteConnection, wal_path};
 
-    async fn write(writing: &mut Writing, ids: std::ops::Range<u64>) {
+    async fn write(writer: &mut WriteConnection, ids: std::ops::Range<u64>) {
         let body = Bytes::from(vec![b'x'; 4000]);
         let messages = ids.map(|id| MessageRow { id, topic: 1, slot: 0, body: body.clone(), held: None });
-        writing.commit(&Transaction { messages: messages.collect(), ..Transaction::default() }).await.unwrap();
+        writer.commit(&Transaction { messages: messages.collect(), ..Transaction::default() }).await.unwrap();
     }
 
     #[tokio::test]
-    async fn the_log_is_moved_and_begun_anew_while_commits_go_on() {
-        let place = tempfile::tempdir().unwrap();
-        let mut store = Store::open(place.path(), &config::StoreConfig::default()).await.unwrap();
-        let file = place.path().join(FILE_NAME);
-        let look = Connection::open(&file).unwrap();
-        let (mut anew, mut last) = (0, Log::of(&look).unwrap());
+    async fn wal_is_checkpointed_and_restarted_under_load() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut store = Store::open(dir.path(), &config::StoreConfig::default()).await.unwrap();
+        let file = dir.path().join(FILE_NAME);
+        let observer = Connection::open(&file).unwrap();
+        let (mut restarts, mut last) = (0, WalStatus::query(&observer).unwrap());
         for commit in 0..600 {
             write(&mut store.writer, commit * 10..commit * 10 + 10).await;
-            let log = Log::of(&look).unwrap();
-            anew += u32::from(log.pages < last.pages);
+            let log = WalStatus::query(&observer).unwrap();
+            restarts += u32::from(log.pages < last.pages);
             last = log;
         }
-        assert!(anew >= 3, "restarted {anew} times");
+        assert!(restarts >= 3, "restarted {restarts} times");
         // 1500 pages, plus those of the last commit.
-        let longest = std::fs::metadata(wal_of(&file)).unwrap().len();
-        assert!(longest < 7 << 20, "{longest}");
-        drop(look);
+        let max_len = std::fs::metadata(wal_path(&file)).unwrap().len();
+        assert!(max_len < 7 << 20, "{max_len}");
+        drop(observer);
         store.close().await.unwrap();
     }
 
     #[tokio::test]
-    async fn a_checkpoint_beside_moves_all_there_is() {
-        let place = tempfile::tempdir().unwrap();
-        let mut store = Store::open(place.path(), &config::StoreConfig::default()).await.unwrap();
+    async fn background_checkpoint_copies_all_pages() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut store = Store::open(dir.path(), &config::StoreConfig::default()).await.unwrap();
         write(&mut store.writer, 0..50).await;
-        let file = place.path().join(FILE_NAME);
-        let mut mover = Mover::start(&file).unwrap();
-        assert!(!mover.is_busy().unwrap());
-        mover.begin();
-        mover.wait().unwrap();
-        assert!(!mover.is_busy().unwrap());
-        let log = Log::of(&Connection::open(&file).unwrap()).unwrap();
-        assert!(log.pages > 50 && log.moved == log.pages, "{log:?}");
-        drop(mover);
+        let file = dir.path().join(FILE_NAME);
+        let mut checkpointer = BackgroundCheckpointer::spawn(&file).unwrap();
+        assert!(!checkpointer.is_busy().unwrap());
+        checkpointer.start_checkpoint();
+        checkpointer.wait().unwrap();
+        assert!(!checkpointer.is_busy().unwrap());
+        let log = WalStatus::query(&Connection::open(&file).unwrap()).unwrap();
+        assert!(log.pages > 50 && log.checkpointed == log.pages, "{log:?}");
+        drop(checkpointer);
         store.close().await.unwrap();
     }
 }

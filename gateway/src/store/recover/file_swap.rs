@@ -19,28 +19,28 @@ use std::path::{Path, PathBuf};
 use nix::unistd::geteuid;
 
 use crate::base::fault_points;
-use crate::store::{FILE_NAME, beside};
+use crate::store::{FILE_NAME, with_suffix};
 
-const KEPT_PREFIX: &str = "damaged-";
+const DAMAGED_PREFIX: &str = "damaged-";
 
 /// The files of one recovery. Recoveries are numbered rather than timestamped, because the clock may be wrong.
-pub(super) struct Files {
+pub(super) struct RecoveryFiles {
     dir: PathBuf,
     number: u64,
 }
 
-impl Files {
+impl RecoveryFiles {
     /// The recovery that was committed but not finished, if there is one.
     pub(super) fn interrupted(dir: &Path) -> io::Result<Option<Self>> {
         let last = Self::last(dir)?;
-        Ok((!last.database().try_exists()? && last.unfinished().try_exists()? && last.number > 0).then_some(last))
+        Ok((!last.database_path().try_exists()? && last.temp_path().try_exists()? && last.number > 0).then_some(last))
     }
 
     /// Starts a new recovery, and removes the leftovers of earlier attempts.
     pub(super) fn next(dir: &Path) -> io::Result<Self> {
         let last = Self::last(dir)?;
         // Exists if a backup was restored after a crash between steps 2 and 4.
-        ignore_missing(fs::remove_file(last.unfinished()))?;
+        ignore_missing(fs::remove_file(last.temp_path()))?;
         let next = Self { number: last.number + 1, ..last };
         next.discard()?;
         Ok(next)
@@ -52,58 +52,58 @@ impl Files {
             let name = entry?.file_name();
             // Count a WAL even if the user has deleted its database, or it would end up next to another one.
             let number =
-                name.to_str().and_then(|name| name.strip_prefix(KEPT_PREFIX)?.split_once(".db")?.0.parse().ok());
+                name.to_str().and_then(|name| name.strip_prefix(DAMAGED_PREFIX)?.split_once(".db")?.0.parse().ok());
             highest = highest.max(number.unwrap_or(0u32));
         }
         Ok(Self { dir: dir.to_owned(), number: highest.into() })
     }
 
     /// The file name under which the damaged database is kept.
-    pub(super) fn kept_name(&self) -> String {
-        format!("{KEPT_PREFIX}{}.db", self.number)
+    pub(super) fn damaged_name(&self) -> String {
+        format!("{DAMAGED_PREFIX}{}.db", self.number)
     }
 
     /// Creates the empty file of the new database.
     pub(super) fn create(&self) -> io::Result<PathBuf> {
-        self.create_private(&self.unfinished())?;
-        Ok(self.unfinished())
+        self.create_private(&self.temp_path())?;
+        Ok(self.temp_path())
     }
 
     /// Removes the files of a recovery that was not committed.
     pub(super) fn discard(&self) -> io::Result<()> {
-        ignore_missing(fs::remove_file(self.unfinished()))?;
-        ignore_missing(fs::remove_file(beside(&self.unfinished(), "-journal")))
+        ignore_missing(fs::remove_file(self.temp_path()))?;
+        ignore_missing(fs::remove_file(with_suffix(&self.temp_path(), "-journal")))
     }
 
     /// Puts the new database in place, and returns the report.
     pub(super) fn install(&self, report: &str) -> io::Result<String> {
-        File::open(self.unfinished())?.sync_all()?;
-        let mut file = self.create_private(&self.report())?;
+        File::open(self.temp_path())?.sync_all()?;
+        let mut file = self.create_private(&self.report_path())?;
         file.write_all(report.as_bytes())?;
         file.sync_all()?;
-        self.end_step()?;
-        fs::rename(self.database(), self.dir.join(self.kept_name()))?;
+        self.sync_dir()?;
+        fs::rename(self.database_path(), self.dir.join(self.damaged_name()))?;
         self.finish()
     }
 
     /// Performs steps 3 and 4, and returns the report.
     pub(super) fn finish(&self) -> io::Result<String> {
-        self.end_step()?;
-        let (database, kept) = (self.database(), self.dir.join(self.kept_name()));
+        self.sync_dir()?;
+        let (database, damaged) = (self.database_path(), self.dir.join(self.damaged_name()));
         for suffix in ["-wal", "-journal"] {
-            ignore_missing(fs::rename(beside(&database, suffix), beside(&kept, suffix)))?;
+            ignore_missing(fs::rename(with_suffix(&database, suffix), with_suffix(&damaged, suffix)))?;
         }
         // The WAL index holds no data of its own.
-        ignore_missing(fs::remove_file(beside(&database, "-shm")))?;
-        self.end_step()?;
-        fs::rename(self.unfinished(), database)?;
-        self.end_step()?;
+        ignore_missing(fs::remove_file(with_suffix(&database, "-shm")))?;
+        self.sync_dir()?;
+        fs::rename(self.temp_path(), database)?;
+        self.sync_dir()?;
         let without_report =
-            |_| format!("The database was recovered. The damaged one is kept as {}.", self.kept_name());
-        Ok(fs::read_to_string(self.report()).unwrap_or_else(without_report))
+            |_| format!("The database was recovered. The damaged one is kept as {}.", self.damaged_name());
+        Ok(fs::read_to_string(self.report_path()).unwrap_or_else(without_report))
     }
 
-    fn end_step(&self) -> io::Result<()> {
+    fn sync_dir(&self) -> io::Result<()> {
         File::open(&self.dir)?.sync_all()?;
         fault_points::point("recover-install");
         Ok(())
@@ -114,22 +114,22 @@ impl Files {
         ignore_missing(fs::remove_file(path))?;
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
         if geteuid().is_root() {
-            let damaged = fs::metadata(self.database())?;
+            let damaged = fs::metadata(self.database_path())?;
             fchown(&file, Some(damaged.uid()), Some(damaged.gid()))?;
         }
         Ok(file)
     }
 
-    fn database(&self) -> PathBuf {
+    fn database_path(&self) -> PathBuf {
         self.dir.join(FILE_NAME)
     }
 
-    fn unfinished(&self) -> PathBuf {
+    fn temp_path(&self) -> PathBuf {
         self.dir.join(format!("recovering-{}.db", self.number))
     }
 
-    fn report(&self) -> PathBuf {
-        self.dir.join(format!("{KEPT_PREFIX}{}.txt", self.number))
+    fn report_path(&self) -> PathBuf {
+        self.dir.join(format!("{DAMAGED_PREFIX}{}.txt", self.number))
     }
 }
 

@@ -5,7 +5,7 @@
 
 use std::cell::RefCell;
 
-use super::pages::{PAGE, Pages};
+use super::pages::{PAGE, PageReader};
 use crate::store::wal_format::u32_at;
 
 const ENTRY_BYTES: usize = 5;
@@ -28,8 +28,8 @@ pub(super) enum PageUse {
 /// The number of a pointer map page, and its content if it is valid.
 type MapPage = (u32, Option<Vec<u8>>);
 
-pub(super) struct FreeSpace<'a> {
-    pages: &'a Pages,
+pub(super) struct PageUsage<'a> {
+    pages: &'a PageReader,
     /// Indexed by page number.
     on_freelist: Vec<bool>,
     free_pages: u32,
@@ -37,8 +37,8 @@ pub(super) struct FreeSpace<'a> {
     map_cache: RefCell<Vec<MapPage>>,
 }
 
-impl<'a> FreeSpace<'a> {
-    pub(super) fn read(pages: &'a Pages) -> Self {
+impl<'a> PageUsage<'a> {
+    pub(super) fn read(pages: &'a PageReader) -> Self {
         let mut space = Self {
             pages,
             on_freelist: vec![false; pages.count() as usize + 1],
@@ -110,8 +110,8 @@ pub(super) fn is_reserved(page: u32) -> bool {
 }
 
 fn entry(map: &[u8], distance: u32) -> Option<PageUse> {
-    let at = (distance as usize - 1) * ENTRY_BYTES;
-    match (map[at], u32_at(map, at + 1)) {
+    let offset = (distance as usize - 1) * ENTRY_BYTES;
+    match (map[offset], u32_at(map, offset + 1)) {
         (1, 0) => Some(PageUse::Root),
         (2, 0) => Some(PageUse::Free),
         (3 | 4, 1..) => Some(PageUse::Overflow),
