@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::jwts::{Jwts, MAX_TOKEN_BYTES, Unsound, is_alive};
+use super::jwt::{JwtCodec, JwtError, MAX_TOKEN_BYTES, is_unexpired};
 use super::signing_keys::SigningKey;
 use crate::base::clock::Clock;
 use crate::base::message::Tenant;
@@ -33,7 +33,7 @@ pub struct ConsumerClaims {
 
 /// Why a token was rejected. The text is safe to send to the client.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum TokenError {
+pub enum ConsumerTokenError {
     /// The token is not in this gateway's format, or contains an invalid name.
     #[error("The token is malformed.")]
     Malformed,
@@ -56,36 +56,36 @@ pub enum TokenError {
 /// The claims on the wire, in Cumulocity's order. A flag is the string `"true"` or absent, because a JSON boolean
 /// breaks the Go client.
 #[derive(Serialize, Deserialize)]
-struct Payload {
+struct ConsumerTokenPayload {
     sub: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    shared: Option<True>,
+    shared: Option<TrueFlag>,
     topic: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    volatile: Option<True>,
+    volatile: Option<TrueFlag>,
     jti: String,
     iat: i64,
     exp: i64,
 }
 
 #[derive(Serialize, Deserialize)]
-enum True {
+enum TrueFlag {
     #[serde(rename = "true")]
     True,
 }
 
-impl From<Unsound> for TokenError {
-    fn from(unsound: Unsound) -> Self {
-        match unsound {
-            Unsound::Malformed => Self::Malformed,
-            Unsound::BadSignature => Self::BadSignature,
+impl From<JwtError> for ConsumerTokenError {
+    fn from(error: JwtError) -> Self {
+        match error {
+            JwtError::Malformed => Self::Malformed,
+            JwtError::BadSignature => Self::BadSignature,
         }
     }
 }
 
 /// Mints and verifies consumer tokens.
 pub struct ConsumerTokens {
-    jwts: Jwts,
+    codec: JwtCodec,
     clock: Clock,
 }
 
@@ -94,7 +94,7 @@ impl ConsumerTokens {
     /// token.
     #[must_use]
     pub fn new(key: &SigningKey, clock: Clock) -> Self {
-        Self { jwts: Jwts::new(key), clock }
+        Self { codec: JwtCodec::new(key), clock }
     }
 
     /// Mints a token that is valid for `minutes` (capped at [`MAX_TOKEN_MINUTES`]) from `now_ms`, in milliseconds since
@@ -102,57 +102,61 @@ impl ConsumerTokens {
     /// base64 alphabet.
     ///
     /// # Errors
-    /// [`TokenError::Malformed`] if [`ConsumerTokens::verify`] would not accept one of the names.
-    pub fn mint(&self, claims: &ConsumerClaims, minutes: u64, now_ms: i64) -> Result<String, TokenError> {
-        if !claims.are_sound() {
-            return Err(TokenError::Malformed);
+    /// [`ConsumerTokenError::Malformed`] if [`ConsumerTokens::verify`] would not accept one of the names.
+    pub fn mint(&self, claims: &ConsumerClaims, minutes: u64, now_ms: i64) -> Result<String, ConsumerTokenError> {
+        if !claims.are_valid() {
+            return Err(ConsumerTokenError::Malformed);
         }
         let now = now_ms.div_euclid(1_000);
-        let life = i64::try_from(minutes.min(MAX_TOKEN_MINUTES)).expect("invariant: far below the limit") * 60;
-        let payload = Payload {
+        let lifetime = i64::try_from(minutes.min(MAX_TOKEN_MINUTES)).expect("invariant: far below the limit") * 60;
+        let payload = ConsumerTokenPayload {
             sub: claims.subscriber.clone(),
-            shared: claims.shared.then_some(True::True),
+            shared: claims.shared.then_some(TrueFlag::True),
             topic: format!("{}/{TOPIC_KIND}/{}", claims.tenant, claims.subscription),
-            volatile: claims.non_persistent.then_some(True::True),
-            jti: jti(),
+            volatile: claims.non_persistent.then_some(TrueFlag::True),
+            jti: random_jti(),
             iat: now,
-            exp: now.saturating_add(life),
+            exp: now.saturating_add(lifetime),
         };
-        let token = self.jwts.sign(&payload);
-        if token.len() > MAX_TOKEN_BYTES { Err(TokenError::Malformed) } else { Ok(token) }
+        let token = self.codec.sign(&payload);
+        if token.len() > MAX_TOKEN_BYTES { Err(ConsumerTokenError::Malformed) } else { Ok(token) }
     }
 
     /// Verifies a token's signature and its expiry at `now_ms` (milliseconds since the epoch), and returns its claims.
     ///
     /// # Errors
-    /// [`TokenError`]. [`TokenError::Expired`] still carries the claims.
-    pub fn verify(&self, token: &str, now_ms: i64) -> Result<ConsumerClaims, TokenError> {
-        self.open_valid(token, now_ms).map(|(_, claims)| claims)
+    /// [`ConsumerTokenError`]. [`ConsumerTokenError::Expired`] still carries the claims.
+    pub fn verify(&self, token: &str, now_ms: i64) -> Result<ConsumerClaims, ConsumerTokenError> {
+        self.decode_unexpired(token, now_ms).map(|(_, claims)| claims)
     }
 
     /// Verifies a token and returns its payload as JSON.
     ///
     /// # Errors
     /// As for [`ConsumerTokens::verify`].
-    pub fn describe(&self, token: &str, now_ms: i64) -> Result<String, TokenError> {
-        let (payload, _) = self.open_valid(token, now_ms)?;
+    pub fn describe(&self, token: &str, now_ms: i64) -> Result<String, ConsumerTokenError> {
+        let (payload, _) = self.decode_unexpired(token, now_ms)?;
         Ok(serde_json::to_string(&payload).expect("invariant: strings and numbers serialize"))
     }
 
-    fn open_valid(&self, token: &str, now_ms: i64) -> Result<(Payload, ConsumerClaims), TokenError> {
-        let payload: Payload = self.jwts.open(token)?;
+    fn decode_unexpired(
+        &self,
+        token: &str,
+        now_ms: i64,
+    ) -> Result<(ConsumerTokenPayload, ConsumerClaims), ConsumerTokenError> {
+        let payload: ConsumerTokenPayload = self.codec.verify(token)?;
         let claims = payload.claims()?;
-        if is_alive(payload.iat, payload.exp, now_ms, &self.clock) {
+        if is_unexpired(payload.iat, payload.exp, now_ms, &self.clock) {
             Ok((payload, claims))
         } else {
-            Err(TokenError::Expired { claims, expired_at: payload.exp })
+            Err(ConsumerTokenError::Expired { claims, expired_at: payload.exp })
         }
     }
 }
 
 impl ConsumerClaims {
     /// Whether the names keep the topic unambiguous and the base64 payload free of `-` and `_`.
-    fn are_sound(&self) -> bool {
+    fn are_valid(&self) -> bool {
         let is_word = |name: &str| !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric());
         let tenant = self.tenant.as_str();
         let is_tenant_byte = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
@@ -163,16 +167,16 @@ impl ConsumerClaims {
     }
 }
 
-impl Payload {
-    fn claims(&self) -> Result<ConsumerClaims, TokenError> {
+impl ConsumerTokenPayload {
+    fn claims(&self) -> Result<ConsumerClaims, ConsumerTokenError> {
         let mut parts = self.topic.split('/');
         let (Some(tenant), Some(kind), Some(subscription), None) =
             (parts.next(), parts.next(), parts.next(), parts.next())
         else {
-            return Err(TokenError::Malformed);
+            return Err(ConsumerTokenError::Malformed);
         };
         if kind != TOPIC_KIND {
-            return Err(TokenError::WrongKind);
+            return Err(ConsumerTokenError::WrongKind);
         }
         let claims = ConsumerClaims {
             tenant: tenant.into(),
@@ -181,12 +185,12 @@ impl Payload {
             shared: self.shared.is_some(),
             non_persistent: self.volatile.is_some(),
         };
-        if claims.are_sound() { Ok(claims) } else { Err(TokenError::Malformed) }
+        if claims.are_valid() { Ok(claims) } else { Err(ConsumerTokenError::Malformed) }
     }
 }
 
 /// A random UUID (RFC 9562, version 4).
-fn jti() -> String {
+fn random_jti() -> String {
     let mut id = u128::from_be_bytes(random());
     id = id & !(0xf << 76) | 4 << 76;
     id = id & !(3 << 62) | 2 << 62;
@@ -205,7 +209,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::access::jwts::HEADER;
+    use crate::access::jwt::HEADER;
 
     const NOW_MS: i64 = 1_796_000_000_123;
     const NOW: i64 = 1_796_000_000;
@@ -228,7 +232,7 @@ mod tests {
         json!({"sub": "sub1", "topic": "edge/relnotif/Sub2", "jti": "x", "iat": NOW, "exp": NOW + 60})
     }
 
-    fn part(token: &str, index: usize) -> String {
+    fn decode_part(token: &str, index: usize) -> String {
         let part = token.split('.').nth(index).unwrap();
         String::from_utf8(STANDARD_NO_PAD.decode(part).unwrap()).unwrap()
     }
@@ -237,21 +241,21 @@ mod tests {
     fn sign(tokens: &ConsumerTokens, header: &str, payload: &str) -> String {
         let message = format!("{}.{}", URL_SAFE_NO_PAD.encode(header), URL_SAFE_NO_PAD.encode(payload));
         let signature =
-            jsonwebtoken::crypto::sign(message.as_bytes(), &tokens.jwts.encoding, Algorithm::HS256).unwrap();
+            jsonwebtoken::crypto::sign(message.as_bytes(), &tokens.codec.encoding, Algorithm::HS256).unwrap();
         format!("{message}.{signature}")
     }
 
-    fn verify_payload(payload: &Value) -> Result<ConsumerClaims, TokenError> {
+    fn verify_payload(payload: &Value) -> Result<ConsumerClaims, ConsumerTokenError> {
         let tokens = tokens();
         tokens.verify(&sign(&tokens, r#"{"alg":"HS256"}"#, &payload.to_string()), NOW_MS)
     }
 
     #[test]
-    fn the_layout_is_the_platforms() {
+    fn layout_matches_cumulocity() {
         let tokens = tokens();
         let token = tokens.mint(&claims(), 1_440, NOW_MS).unwrap();
-        assert_eq!(part(&token, 0), r#"{"alg":"HS256"}"#);
-        let text = part(&token, 1);
+        assert_eq!(decode_part(&token, 0), r#"{"alg":"HS256"}"#);
+        let text = decode_part(&token, 1);
         let jti = serde_json::from_str::<Value>(&text).unwrap()["jti"].as_str().unwrap().to_owned();
         let exp = NOW + 86_400;
         assert_eq!(
@@ -259,7 +263,7 @@ mod tests {
             format!(r#"{{"sub":"sub1","topic":"edge/relnotif/Sub2","jti":"{jti}","iat":{NOW},"exp":{exp}}}"#)
         );
         let flags = ConsumerClaims { shared: true, non_persistent: true, ..claims() };
-        let text = part(&tokens.mint(&flags, 1, NOW_MS).unwrap(), 1);
+        let text = decode_part(&tokens.mint(&flags, 1, NOW_MS).unwrap(), 1);
         assert!(
             text.starts_with(r#"{"sub":"sub1","shared":"true","topic":"edge/relnotif/Sub2","volatile":"true","jti":""#),
             "{text}"
@@ -267,8 +271,8 @@ mod tests {
     }
 
     #[test]
-    fn a_jti_is_a_uuid_of_its_own() {
-        let (one, two) = (jti(), jti());
+    fn jti_is_a_random_uuid() {
+        let (one, two) = (random_jti(), random_jti());
         assert_ne!(one, two);
         let groups: Vec<_> = one.split('-').collect();
         assert_eq!(groups.iter().map(|group| group.len()).collect::<Vec<_>>(), [8, 4, 4, 4, 12]);
@@ -277,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn a_minted_token_verifies_until_it_expires() {
+    fn token_is_valid_until_it_expires() {
         let tokens = tokens();
         for (shared, non_persistent) in [(false, false), (true, false), (false, true), (true, true)] {
             let claims = ConsumerClaims { shared, non_persistent, ..claims() };
@@ -285,13 +289,13 @@ mod tests {
             assert_eq!(tokens.verify(&token, NOW_MS), Ok(claims.clone()));
             let end_ms = (NOW + 60) * 1_000;
             assert_eq!(tokens.verify(&token, end_ms - 1), Ok(claims.clone()));
-            let expired = TokenError::Expired { claims, expired_at: NOW + 60 };
+            let expired = ConsumerTokenError::Expired { claims, expired_at: NOW + 60 };
             assert_eq!(tokens.verify(&token, end_ms), Err(expired));
         }
     }
 
     #[test]
-    fn a_token_has_its_whole_life_when_the_clock_is_set() {
+    fn clock_jump_does_not_shorten_the_lifetime() {
         const YEAR_MS: i64 = 365 * 86_400_000;
         let tokens = tokens();
         let token = tokens.mint(&claims(), 1, NOW_MS).unwrap();
@@ -304,26 +308,26 @@ mod tests {
     }
 
     #[test]
-    fn an_expired_token_must_be_genuine_to_yield_its_claims() {
+    fn expired_token_needs_a_valid_signature() {
         let (tokens, others) = (tokens(), tokens());
         let token = others.mint(&claims(), 1, 0).unwrap();
-        assert_eq!(tokens.verify(&token, NOW_MS), Err(TokenError::BadSignature));
-        assert!(matches!(others.verify(&token, NOW_MS), Err(TokenError::Expired { .. })));
+        assert_eq!(tokens.verify(&token, NOW_MS), Err(ConsumerTokenError::BadSignature));
+        assert!(matches!(others.verify(&token, NOW_MS), Err(ConsumerTokenError::Expired { .. })));
     }
 
     #[test]
-    fn a_life_of_centuries_is_cut_and_not_refused() {
+    fn lifetime_is_capped() {
         let tokens = tokens();
         let expiry = |minutes| {
             let token = tokens.mint(&claims(), minutes, NOW_MS).unwrap();
-            serde_json::from_str::<Value>(&part(&token, 1)).unwrap()["exp"].as_i64().unwrap()
+            serde_json::from_str::<Value>(&decode_part(&token, 1)).unwrap()["exp"].as_i64().unwrap()
         };
         assert_eq!(expiry(86_400), NOW + 86_400 * 60);
         assert_eq!(expiry(u64::MAX), NOW + 100 * 365 * 86_400);
     }
 
     #[test]
-    fn payloads_of_alphanumeric_names_hold_only_letters_and_digits() {
+    fn encoded_payload_is_alphanumeric() {
         let tokens = tokens();
         let name = "[A-Za-z0-9]{1,24}";
         let strategy = (name, name, name, any::<bool>(), any::<bool>(), 1..=MAX_TOKEN_MINUTES);
@@ -342,18 +346,18 @@ mod tests {
     }
 
     #[test]
-    fn names_that_would_break_clients_are_not_minted() {
+    fn invalid_names_are_not_minted() {
         let tokens = tokens();
         for bad in ["", "a b", "a/b", "a-b", "a~b", "a?b", "größe", "a>b", "a\nb"] {
             let subscriber = ConsumerClaims { subscriber: bad.into(), ..claims() };
             let subscription = ConsumerClaims { subscription: bad.into(), ..claims() };
             for claims in [subscriber, subscription] {
-                assert_eq!(tokens.mint(&claims, 1, NOW_MS), Err(TokenError::Malformed), "{bad:?}");
+                assert_eq!(tokens.mint(&claims, 1, NOW_MS), Err(ConsumerTokenError::Malformed), "{bad:?}");
             }
         }
         for bad in ["", "a/b", "a~b", "ä"] {
             let claims = ConsumerClaims { tenant: bad.into(), ..claims() };
-            assert_eq!(tokens.mint(&claims, 1, NOW_MS), Err(TokenError::Malformed), "{bad:?}");
+            assert_eq!(tokens.mint(&claims, 1, NOW_MS), Err(ConsumerTokenError::Malformed), "{bad:?}");
         }
         let claims = ConsumerClaims { tenant: "my-plant_1.north".into(), ..claims() };
         let token = tokens.mint(&claims, 1, NOW_MS).unwrap();
@@ -361,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_own_header_is_read() {
+    fn other_jwt_headers_are_rejected() {
         let tokens = tokens();
         for header in [
             r#"{"alg":"none"}"#,
@@ -374,12 +378,12 @@ mod tests {
             "{}",
         ] {
             let token = sign(&tokens, header, &payload().to_string());
-            assert_eq!(tokens.verify(&token, NOW_MS), Err(TokenError::Malformed), "{header}");
+            assert_eq!(tokens.verify(&token, NOW_MS), Err(ConsumerTokenError::Malformed), "{header}");
         }
     }
 
     #[test]
-    fn every_change_of_a_token_is_noticed() {
+    fn modified_tokens_are_rejected() {
         let tokens = tokens();
         let token = tokens.mint(&claims(), 1, NOW_MS).unwrap();
         for i in 0..token.len() {
@@ -387,7 +391,10 @@ mod tests {
             changed[i] = if changed[i] == b'A' { b'B' } else { b'A' };
             let changed = String::from_utf8(changed).unwrap();
             assert!(
-                matches!(tokens.verify(&changed, NOW_MS), Err(TokenError::BadSignature | TokenError::Malformed)),
+                matches!(
+                    tokens.verify(&changed, NOW_MS),
+                    Err(ConsumerTokenError::BadSignature | ConsumerTokenError::Malformed)
+                ),
                 "byte {i}"
             );
         }
@@ -406,14 +413,17 @@ mod tests {
             format!("Bearer {token}"),
         ] {
             assert!(
-                matches!(tokens.verify(&bad, NOW_MS), Err(TokenError::BadSignature | TokenError::Malformed)),
+                matches!(
+                    tokens.verify(&bad, NOW_MS),
+                    Err(ConsumerTokenError::BadSignature | ConsumerTokenError::Malformed)
+                ),
                 "{bad}"
             );
         }
     }
 
     #[test]
-    fn signed_claims_must_have_their_types() {
+    fn claim_types_are_checked() {
         assert_eq!(verify_payload(&payload()), Ok(claims()));
         let mut bad = Vec::new();
         for claim in ["sub", "topic", "jti", "iat", "exp"] {
@@ -447,38 +457,41 @@ mod tests {
         }
         bad.push(json!([]));
         for payload in bad {
-            assert_eq!(verify_payload(&payload), Err(TokenError::Malformed), "{payload}");
+            assert_eq!(verify_payload(&payload), Err(ConsumerTokenError::Malformed), "{payload}");
         }
     }
 
     #[test]
-    fn a_token_of_another_kind_is_no_consumer_token() {
+    fn other_token_kinds_are_rejected() {
         let mut mqtt = payload();
         mqtt["topic"] = json!("edge/mqtt/Sub2");
-        assert_eq!(verify_payload(&mqtt), Err(TokenError::WrongKind));
+        assert_eq!(verify_payload(&mqtt), Err(ConsumerTokenError::WrongKind));
     }
 
     #[test]
-    fn a_claim_may_not_come_twice() {
+    fn duplicate_claims_are_rejected() {
         let tokens = tokens();
         let twice = payload().to_string().replacen('{', r#"{"sub":"other","#, 1);
-        assert_eq!(tokens.verify(&sign(&tokens, r#"{"alg":"HS256"}"#, &twice), NOW_MS), Err(TokenError::Malformed));
+        assert_eq!(
+            tokens.verify(&sign(&tokens, r#"{"alg":"HS256"}"#, &twice), NOW_MS),
+            Err(ConsumerTokenError::Malformed)
+        );
     }
 
     #[test]
-    fn a_long_token_is_refused_unread() {
+    fn oversized_tokens_are_rejected() {
         let tokens = tokens();
         let mut long = payload();
         long["jti"] = json!("x".repeat(MAX_TOKEN_BYTES));
         let token = sign(&tokens, r#"{"alg":"HS256"}"#, &long.to_string());
-        assert_eq!(tokens.verify(&token, NOW_MS), Err(TokenError::Malformed));
+        assert_eq!(tokens.verify(&token, NOW_MS), Err(ConsumerTokenError::Malformed));
         let huge = ConsumerClaims { subscriber: "x".repeat(MAX_TOKEN_BYTES), ..claims() };
-        assert_eq!(tokens.mint(&huge, 1, NOW_MS), Err(TokenError::Malformed));
+        assert_eq!(tokens.mint(&huge, 1, NOW_MS), Err(ConsumerTokenError::Malformed));
     }
 
     proptest! {
         #[test]
-        fn no_text_makes_verification_panic(text in ".{0,200}") {
+        fn arbitrary_text_does_not_panic(text in ".{0,200}") {
             let tokens = tokens();
             prop_assert!(tokens.verify(&text, NOW_MS).is_err());
             let token = format!("{HEADER}.{text}");

@@ -28,17 +28,17 @@ const RESET_AFTER: Duration = Duration::from_secs(60);
 const MAX_KEYS: NonZeroUsize = NonZeroUsize::new(8_192).expect("not zero");
 
 /// Failure counts and queues by key.
-pub(crate) struct LoginThrottle<K: Hash + Eq>(Mutex<LruCache<K, Arc<Entry>>>);
+pub(crate) struct LoginThrottle<K: Hash + Eq>(Mutex<LruCache<K, Arc<ThrottleEntry>>>);
 
 #[derive(Default)]
-struct Entry {
+struct ThrottleEntry {
     /// tokio's mutex is fair, so attempts run in order of arrival.
     queue: Arc<tokio::sync::Mutex<()>>,
-    counts: Mutex<Counts>,
+    counts: Mutex<FailureCounts>,
 }
 
 #[derive(Default)]
-struct Counts {
+struct FailureCounts {
     failures: u32,
     last_failure: Option<Instant>,
     /// Attempts that have no outcome yet.
@@ -47,8 +47,8 @@ struct Counts {
 
 /// One login attempt. Dropping it counts as a failure unless [`LoginAttempt::forgive`] was called, so a client cannot
 /// avoid the count by disconnecting as soon as it can tell the outcome.
-pub(crate) struct Attempt {
-    entry: Arc<Entry>,
+pub(crate) struct LoginAttempt {
+    entry: Arc<ThrottleEntry>,
     is_failure: bool,
     /// Released after the failure is counted, so that the next attempt sees it.
     lock: Option<OwnedMutexGuard<()>>,
@@ -60,10 +60,10 @@ impl<K: Hash + Eq> LoginThrottle<K> {
     }
 
     /// Registers an attempt.
-    pub(crate) fn begin(&self, key: K) -> Attempt {
+    pub(crate) fn begin(&self, key: K) -> LoginAttempt {
         let entry = lock(&self.0).get_or_insert(key, Arc::default).clone();
         lock(&entry.counts).pending += 1;
-        Attempt { entry, is_failure: true, lock: None }
+        LoginAttempt { entry, is_failure: true, lock: None }
     }
 
     /// Whether `key` has used up its free failures, counting attempts that may still fail.
@@ -75,7 +75,7 @@ impl<K: Hash + Eq> LoginThrottle<K> {
     }
 }
 
-impl Attempt {
+impl LoginAttempt {
     /// Waits for earlier attempts and for the backoff. Returns false if the client disconnects meanwhile.
     pub(crate) async fn wait(&mut self, peer: &ClientConnection) -> bool {
         let wait = async {
@@ -104,7 +104,7 @@ impl Attempt {
     }
 }
 
-impl Drop for Attempt {
+impl Drop for LoginAttempt {
     fn drop(&mut self) {
         let mut counts = lock(&self.entry.counts);
         counts.pending -= 1;
@@ -115,7 +115,7 @@ impl Drop for Attempt {
     }
 }
 
-impl Counts {
+impl FailureCounts {
     fn recent_failures(&self) -> u32 {
         if self.last_failure.is_some_and(|last| last.elapsed() < RESET_AFTER) { self.failures } else { 0 }
     }
@@ -142,10 +142,10 @@ mod tests {
     }
 
     #[test]
-    fn the_delay_grows_to_its_limit_and_is_forgotten() {
+    fn delay_grows_to_the_maximum_and_resets() {
         let now = Instant::now();
         let delay = |failures, last: Instant| {
-            Counts { failures, last_failure: Some(last), pending: 0 }.backoff_end().map(|end| end - last)
+            FailureCounts { failures, last_failure: Some(last), pending: 0 }.backoff_end().map(|end| end - last)
         };
         assert_eq!(delay(FREE_FAILURES, now), None);
         assert_eq!(delay(FREE_FAILURES + 2, now), Some(2 * DELAY_STEP));
@@ -154,12 +154,12 @@ mod tests {
     }
 
     #[test]
-    fn pending_and_abandoned_attempts_count_and_successful_ones_do_not() {
+    fn only_pending_and_abandoned_attempts_count() {
         let throttle = LoginThrottle::new();
         let begin_many = || (0..=FREE_FAILURES).map(|_| throttle.begin(1)).collect::<Vec<_>>();
         let pending = begin_many();
         assert!(throttle.is_throttled(&1) && !throttle.is_throttled(&2));
-        pending.into_iter().for_each(Attempt::forgive);
+        pending.into_iter().for_each(LoginAttempt::forgive);
         assert!(!throttle.is_throttled(&1));
         drop(begin_many());
         throttle.begin(1).forgive();
@@ -167,19 +167,19 @@ mod tests {
     }
 
     #[test]
-    fn the_number_of_keys_is_bounded() {
+    fn key_count_is_bounded() {
         let throttle = LoginThrottle::new();
         (0..2 * MAX_KEYS.get()).for_each(|key| drop(throttle.begin(key)));
         assert_eq!(lock(&throttle.0).len(), MAX_KEYS.get());
     }
 
     #[tokio::test]
-    async fn a_closed_connection_leaves_the_queue() {
+    async fn closed_connection_leaves_the_queue() {
         let throttle = LoginThrottle::new();
         let mut first = throttle.begin(1);
         assert!(first.wait(&peer()).await);
-        let gone = peer();
-        drop(gone.close_on_drop());
-        assert!(!throttle.begin(1).wait(&gone).await);
+        let closed_peer = peer();
+        drop(closed_peer.close_on_drop());
+        assert!(!throttle.begin(1).wait(&closed_peer).await);
     }
 }

@@ -6,17 +6,17 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
 
-use super::jwts::{Jwts, is_alive};
+use super::jwt::{JwtCodec, is_unexpired};
 use super::signing_keys::SigningKey;
-use super::{AuthError, Authenticator, LastingLogin, Principal};
+use super::{AuthError, Authenticator, Principal, SessionLogin};
 use crate::base::clock::Clock;
 
 /// Token lifetime; the same as in Cumulocity.
-const LIFE_SECONDS: i64 = 3_600;
+const LIFETIME_SECONDS: i64 = 3_600;
 
 /// The JWT claims, with Cumulocity's names for tenant and user.
 #[derive(Serialize, Deserialize)]
-struct Payload {
+struct LoginClaims {
     /// The gateway's host without a port: thin-edge.io compares it with the host that it was configured with.
     iss: String,
     sub: String,
@@ -29,8 +29,8 @@ struct Payload {
 
 /// Issues and verifies login tokens.
 pub struct LoginTokens {
-    jwts: Jwts,
-    passwords: hmac::Key,
+    codec: JwtCodec,
+    password_key: hmac::Key,
     clock: Clock,
 }
 
@@ -38,12 +38,12 @@ impl LoginTokens {
     /// Takes the key of [`super::KeyKind::Login`]. A forward jump of `clock` does not shorten the lifetime of a token.
     #[must_use]
     pub fn new(key: &SigningKey, clock: Clock) -> Self {
-        Self { jwts: Jwts::new(key), passwords: hmac::Key::new(hmac::HMAC_SHA256, key.as_bytes()), clock }
+        Self { codec: JwtCodec::new(key), password_key: hmac::Key::new(hmac::HMAC_SHA256, key.as_bytes()), clock }
     }
 
     /// Extracts the token from an `Authorization` header value, if its scheme is `Bearer`.
     #[must_use]
-    pub fn in_header(header: &[u8]) -> Option<&[u8]> {
+    pub fn parse_bearer(header: &[u8]) -> Option<&[u8]> {
         let (scheme, token) = header.split_at_checked(b"Bearer".len())?;
         let is_bearer = scheme.eq_ignore_ascii_case(b"Bearer") && token.first().is_none_or(|byte| *byte == b' ');
         is_bearer.then(|| token.trim_ascii())
@@ -52,18 +52,18 @@ impl LoginTokens {
     /// Issues a token that is valid for an hour from `now_ms` (milliseconds since the epoch). Returns `None` if the
     /// login is no longer valid. `authority` is the gateway's `HOST[:PORT]` as clients know it.
     #[must_use]
-    pub fn issue(&self, login: &LastingLogin, authority: &str, now_ms: i64) -> Option<String> {
+    pub fn issue(&self, login: &SessionLogin, authority: &str, now_ms: i64) -> Option<String> {
         let Principal { tenant, user, .. } = login.principal()?;
         let now = now_ms.div_euclid(1_000);
         let has_port = |(_, port): &(&str, &str)| port.parse::<u16>().is_ok();
         let host = authority.rsplit_once(':').filter(has_port).map_or(authority, |(host, _)| host);
-        Some(self.jwts.sign(&Payload {
+        Some(self.codec.sign(&LoginClaims {
             iss: host.to_owned(),
             sub: user.to_string(),
             ten: tenant.to_string(),
-            pwd: self.seal(&login.hash),
+            pwd: self.password_tag(&login.hash),
             iat: now,
-            exp: now + LIFE_SECONDS,
+            exp: now + LIFETIME_SECONDS,
         }))
     }
 
@@ -73,21 +73,22 @@ impl LoginTokens {
     /// [`AuthError::ForeignToken`], [`AuthError::ExpiredToken`] and [`AuthError::RevokedToken`].
     pub fn verify(&self, token: &[u8], auth: &Authenticator, now_ms: i64) -> Result<Principal, AuthError> {
         let token = str::from_utf8(token).map_err(|_| AuthError::ForeignToken)?;
-        let Payload { sub, ten, pwd, iat, exp, .. } = self.jwts.open(token).map_err(|_| AuthError::ForeignToken)?;
-        if !is_alive(iat, exp, now_ms, &self.clock) {
+        let LoginClaims { sub, ten, pwd, iat, exp, .. } =
+            self.codec.verify(token).map_err(|_| AuthError::ForeignToken)?;
+        if !is_unexpired(iat, exp, now_ms, &self.clock) {
             return Err(AuthError::ExpiredToken);
         }
         let tenant = ten.as_str().into();
         match auth.user(&tenant, &sub) {
-            Some(user) if self.seal(&user.hash) == pwd => {
+            Some(user) if self.password_tag(&user.hash) == pwd => {
                 Ok(Principal { tenant, user: sub.into(), roles: user.roles, password: user.password })
             }
             _ => Err(AuthError::RevokedToken),
         }
     }
 
-    fn seal(&self, hash: &PasswordHash) -> String {
-        URL_SAFE_NO_PAD.encode(hmac::sign(&self.passwords, hash.to_string().as_bytes()))
+    fn password_tag(&self, hash: &PasswordHash) -> String {
+        URL_SAFE_NO_PAD.encode(hmac::sign(&self.password_key, hash.to_string().as_bytes()))
     }
 }
 
@@ -96,7 +97,7 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
     use crate::access::passwords::cheap_hash;
-    use crate::access::{ConsumerClaims, ConsumerTokens, MAX_USER_CHARS, Role, Roles, UserRow, Users};
+    use crate::access::{ConsumerClaims, ConsumerTokens, MAX_USER_CHARS, Role, Roles, UserMap, UserRow};
 
     const NOW_MS: i64 = 1_796_000_000_123;
 
@@ -104,22 +105,22 @@ mod tests {
         UserRow { tenant: tenant.into(), name: name.into(), hash: hash.into(), roles }
     }
 
-    fn login(auth: &Authenticator, tenant: &str, user: &str) -> LastingLogin {
-        LastingLogin::new(auth, auth.principal(&tenant.into(), user).unwrap()).unwrap()
+    fn login(auth: &Authenticator, tenant: &str, user: &str) -> SessionLogin {
+        SessionLogin::new(auth, auth.principal(&tenant.into(), user).unwrap()).unwrap()
     }
 
     #[tokio::test]
-    async fn a_token_is_its_user_for_an_hour() {
+    async fn token_authenticates_its_user_for_an_hour() {
         let tokens = LoginTokens::new(&SigningKey::ephemeral(), Clock::manual(NOW_MS));
         let hash = cheap_hash("x");
-        let auth = Authenticator::new(Users::load([row("edge", "ann", &hash, Roles::NONE)]).unwrap());
+        let auth = Authenticator::new(UserMap::load([row("edge", "ann", &hash, Roles::NONE)]).unwrap());
         let token = tokens.issue(&login(&auth, "edge", "ann"), "gateway", NOW_MS).unwrap();
         let verify = |token: &str, now_ms| tokens.verify(token.as_bytes(), &auth, now_ms);
 
         let roles = Roles::NONE.with(Role::AlarmRead);
         auth.put(row("edge", "ann", &hash, roles)).unwrap();
         let ann = Principal { roles, ..auth.principal(&"edge".into(), "ann").unwrap() };
-        let end_ms = (NOW_MS / 1_000 + LIFE_SECONDS) * 1_000;
+        let end_ms = (NOW_MS / 1_000 + LIFETIME_SECONDS) * 1_000;
         assert_eq!(verify(&token, end_ms - 1), Ok(ann), "the token has the user's current roles");
         assert_eq!(verify(&token, end_ms), Err(AuthError::ExpiredToken));
 
@@ -131,10 +132,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn no_other_token_is_a_login() {
+    async fn other_tokens_are_rejected() {
         let key = SigningKey::ephemeral();
         let tokens = LoginTokens::new(&key, Clock::manual(NOW_MS));
-        let auth = Authenticator::new(Users::load([row("edge", "ann", &cheap_hash("x"), Roles::NONE)]).unwrap());
+        let auth = Authenticator::new(UserMap::load([row("edge", "ann", &cheap_hash("x"), Roles::NONE)]).unwrap());
         let foreign = LoginTokens::new(&SigningKey::ephemeral(), Clock::manual(NOW_MS));
         let foreign = foreign.issue(&login(&auth, "edge", "ann"), "gateway", NOW_MS).unwrap();
         let claims = ConsumerClaims {
@@ -153,16 +154,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_longest_names_fit_into_a_token() {
+    async fn longest_names_fit_in_a_token() {
         let tokens = LoginTokens::new(&SigningKey::ephemeral(), Clock::manual(NOW_MS));
         let long = "\u{1f4a7}".repeat(MAX_USER_CHARS);
-        let auth = Authenticator::new(Users::load([row(&long, &long, &cheap_hash("x"), Roles::NONE)]).unwrap());
+        let auth = Authenticator::new(UserMap::load([row(&long, &long, &cheap_hash("x"), Roles::NONE)]).unwrap());
         let token = tokens.issue(&login(&auth, &long, &long), &"h".repeat(255), NOW_MS).unwrap();
         assert_eq!(*tokens.verify(token.as_bytes(), &auth, NOW_MS).unwrap().user, *long);
     }
 
     #[test]
-    fn the_scheme_is_read_in_any_case() {
+    fn scheme_is_case_insensitive() {
         for (header, expected) in [
             ("Bearer abc", Some("abc")),
             ("bearer  abc ", Some("abc")),
@@ -172,7 +173,7 @@ mod tests {
             ("Basic abc", None),
             ("", None),
         ] {
-            assert_eq!(LoginTokens::in_header(header.as_bytes()), expected.map(str::as_bytes), "{header}");
+            assert_eq!(LoginTokens::parse_bearer(header.as_bytes()), expected.map(str::as_bytes), "{header}");
         }
     }
 }

@@ -2,31 +2,31 @@
 
 pub mod accounts;
 mod basic_auth;
+mod client_connection;
 mod consumer_token;
-mod jwts;
-mod known_users;
-mod lasting_login;
+mod jwt;
 mod login_throttle;
 mod login_token;
 mod passwords;
-mod peer;
 mod roles;
+mod session_login;
 mod signing_keys;
+mod user_map;
 
 use std::sync::Arc;
 
 pub use basic_auth::{Authenticator, DEFAULT_TENANT};
-pub use consumer_token::{ConsumerClaims, ConsumerTokens, MAX_TOKEN_MINUTES, TokenError};
-pub use jwts::MAX_TOKEN_BYTES;
-pub(crate) use jwts::{Jwts, is_alive};
-pub use known_users::{MAX_USER_CHARS, PasswordVersion, UserError, UserRow, Users, check_name as check_user_name};
-pub use lasting_login::LastingLogin;
+pub use client_connection::ClientConnection;
+pub use consumer_token::{ConsumerClaims, ConsumerTokenError, ConsumerTokens, MAX_TOKEN_MINUTES};
+pub use jwt::MAX_TOKEN_BYTES;
+pub(crate) use jwt::{JwtCodec, is_unexpired};
 pub(crate) use login_throttle::LoginThrottle;
 pub use login_token::LoginTokens;
-pub use passwords::{MAX_PASSWORD_BYTES, MIN_PASSWORD_CHARS, generate_password, hash_password, no_password};
-pub use peer::ClientConnection;
+pub use passwords::{MAX_PASSWORD_BYTES, MIN_PASSWORD_CHARS, generate_password, hash_password, unusable_password_hash};
 pub use roles::{Role, Roles, UnknownRole};
+pub use session_login::SessionLogin;
 pub use signing_keys::{KeyError, KeyKind, SigningKey};
+pub use user_map::{MAX_USER_CHARS, PasswordVersion, UserError, UserMap, UserRow, check_name as check_user_name};
 
 use crate::base::message::Tenant;
 
@@ -81,7 +81,7 @@ pub enum AuthError {
     #[error("Too many logins are waiting for verification. Try again in a second.")]
     Busy,
     /// The user lacks this role.
-    #[error("Access is denied. This needs the role {}{}.", .0, whose(.0))]
+    #[error("Access is denied. This needs the role {}{}.", .0, tenant_restriction_hint(.0))]
     NotAllowed(Role),
     /// The request is about users of another tenant, which no role allows.
     #[error("Access is denied. Only administrators of a tenant can manage its users.")]
@@ -92,8 +92,8 @@ pub enum AuthError {
 }
 
 /// The end of the error message for a role that exists only in the default tenant; otherwise empty.
-fn whose(role: &Role) -> &'static str {
-    if role.is_over_the_gateway() { ", which exists only in the tenant 'edge'" } else { "" }
+fn tenant_restriction_hint(role: &Role) -> &'static str {
+    if role.is_gateway_wide() { ", which exists only in the tenant 'edge'" } else { "" }
 }
 
 impl AuthError {
@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_principal_may_do_what_its_roles_say_and_nothing_else() {
+    fn principal_is_allowed_only_its_roles() {
         let principal = Principal {
             tenant: "edge".into(),
             user: "ann".into(),

@@ -52,14 +52,14 @@ pub(super) fn verify(password: &[u8], hash: &PasswordHash) -> bool {
 }
 
 /// The hash to verify against for an unknown user, so that the check takes as long as for a wrong password.
-pub(super) fn nobody() -> PasswordHash {
+pub(super) fn dummy_hash() -> PasswordHash {
     let hash = "$argon2id$v=19$m=7168,t=5,p=1$bm9ib2R5IGlzIGhlcmUh$AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
     PasswordHash::new(hash).expect("invariant: a valid PHC string")
 }
 
 /// A random hash that matches no known password, for a user who has none.
 #[must_use]
-pub fn no_password() -> String {
+pub fn unusable_password_hash() -> String {
     let (salt, hash) = (STANDARD_NO_PAD.encode(random::<16>()), STANDARD_NO_PAD.encode(random::<32>()));
     format!("$argon2id$v=19$m=7168,t=5,p=1${salt}${hash}")
 }
@@ -69,13 +69,13 @@ pub fn no_password() -> String {
 pub(super) fn parse_hash(text: &str) -> Option<PasswordHash> {
     let hash = PasswordHash::new(text).ok()?;
     let params = Params::try_from(&hash).ok()?;
-    let sound = hash.algorithm.as_str() == Algorithm::Argon2id.as_str()
+    let is_valid = hash.algorithm.as_str() == Algorithm::Argon2id.as_str()
         && hash.salt.is_some()
         && hash.hash.is_some()
         && params.m_cost() <= 64 * 1024
         && params.t_cost() <= 10
         && params.p_cost() <= 4;
-    sound.then_some(hash)
+    is_valid.then_some(hash)
 }
 
 /// Generates a password of 24 letters and digits (138 bits). No two characters look alike, so it is safe to copy by
@@ -83,10 +83,10 @@ pub(super) fn parse_hash(text: &str) -> Option<PasswordHash> {
 #[must_use]
 pub fn generate_password() -> String {
     // Discard bytes above the last whole multiple of the alphabet's size, to avoid modulo bias.
-    let fair = u8::MAX - u8::MAX % 55;
+    let unbiased_limit = u8::MAX - u8::MAX % 55;
     std::iter::repeat_with(random::<32>)
         .flatten()
-        .filter(|byte| *byte < fair)
+        .filter(|byte| *byte < unbiased_limit)
         .map(|byte| char::from(ALPHABET[usize::from(byte) % ALPHABET.len()]))
         .take(GENERATED_CHARS)
         .collect()
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_hash_has_owasps_parameters_and_accepts_only_its_password() {
+    fn hash_uses_owasp_parameters_and_matches_only_its_password() {
         let text = hash_password("correct horse").unwrap();
         assert!(text.starts_with("$argon2id$v=19$m=7168,t=5,p=1$"), "{text}");
         let hash = parse_hash(&text).unwrap();
@@ -122,18 +122,18 @@ mod tests {
     }
 
     #[test]
-    fn who_has_no_password_has_a_hash_of_its_own() {
-        let [one, other] = [(); 2].map(|()| no_password());
+    fn unusable_hashes_are_valid_and_unique() {
+        let [one, other] = [(); 2].map(|()| unusable_password_hash());
         assert!(parse_hash(&one).is_some() && one != other, "{one}");
     }
 
     #[test]
-    fn two_hashes_of_one_password_differ() {
+    fn hashes_of_the_same_password_differ() {
         assert_ne!(cheap_hash("same"), cheap_hash("same"));
     }
 
     #[test]
-    fn passwords_have_a_length() {
+    fn password_length_is_limited() {
         for short in ["", "1234567", "äöüäöüä"] {
             assert_eq!(hash_password(short), Err(AuthError::Password), "{short}");
         }
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn stored_hashes_of_other_kinds_and_costs_are_refused() {
+    fn unsupported_or_costly_hashes_are_rejected() {
         let good = cheap_hash("x");
         assert!(parse_hash(&good).is_some());
         for bad in [
@@ -159,11 +159,11 @@ mod tests {
     }
 
     #[test]
-    fn the_hash_of_nobody_costs_what_a_new_hash_costs() {
+    fn dummy_hash_costs_as_much_as_a_real_one() {
         let new = parse_hash(&hash_password("12345678").unwrap()).unwrap();
-        assert_eq!(nobody().params, new.params);
-        assert_eq!(nobody().version, new.version);
-        assert_eq!(nobody().hash.unwrap().len(), new.hash.unwrap().len());
+        assert_eq!(dummy_hash().params, new.params);
+        assert_eq!(dummy_hash().version, new.version);
+        assert_eq!(dummy_hash().hash.unwrap().len(), new.hash.unwrap().len());
     }
 
     #[test]

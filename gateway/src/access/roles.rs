@@ -34,11 +34,11 @@ impl Role {
     /// Whether users of `tenant` can hold the role. Gateway-wide roles exist only in the default tenant.
     #[must_use]
     pub fn exists_in(self, tenant: &Tenant) -> bool {
-        tenant.as_str() == DEFAULT_TENANT || !self.is_over_the_gateway()
+        tenant.as_str() == DEFAULT_TENANT || !self.is_gateway_wide()
     }
 
     /// Whether the role affects more than one tenant.
-    pub(super) fn is_over_the_gateway(self) -> bool {
+    pub(super) fn is_gateway_wide(self) -> bool {
         matches!(
             self,
             Self::TenantManagementAdmin
@@ -107,7 +107,7 @@ impl Roles {
 
     /// Every role that exists in `tenant`. The tenant's first administrator gets these.
     #[must_use]
-    pub fn all_of(tenant: &Tenant) -> Self {
+    pub fn all_for_tenant(tenant: &Tenant) -> Self {
         Role::ALL.iter().copied().filter(|role| role.exists_in(tenant)).collect()
     }
 
@@ -165,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_role_has_a_name_of_its_own_that_parses_back() {
+    fn role_names_round_trip() {
         for role in Role::ALL {
             assert!(role.as_str().starts_with("ROLE_"));
             assert_eq!(role.as_str().parse::<Role>().unwrap(), *role);
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn the_reference_lists_exactly_the_roles_and_where_they_exist() {
+    fn docs_list_all_roles_and_their_tenants() {
         let reference = include_str!("../../../docs/access.md");
         let documented: Vec<_> = reference
             .lines()
@@ -190,30 +190,30 @@ mod tests {
     }
 
     #[test]
-    fn a_set_holds_what_was_put_in_and_nothing_else() {
+    fn set_contains_only_added_roles() {
         for role in Role::ALL {
             let set = Roles::NONE.with(*role);
             assert_eq!(set.iter().collect::<Vec<_>>(), [*role]);
         }
-        assert_eq!(Roles::all_of(&DEFAULT_TENANT.into()).iter().count(), Role::ALL.len());
-        assert!(!Roles::all_of(&"plant1".into()).contains(Role::TenantManagementAdmin));
-        assert!(Roles::all_of(&"plant1".into()).contains(Role::UserManagementAdmin));
+        assert_eq!(Roles::all_for_tenant(&DEFAULT_TENANT.into()).iter().count(), Role::ALL.len());
+        assert!(!Roles::all_for_tenant(&"plant1".into()).contains(Role::TenantManagementAdmin));
+        assert!(Roles::all_for_tenant(&"plant1".into()).contains(Role::UserManagementAdmin));
         assert_eq!(Roles::NONE.iter().next(), None);
     }
 
     #[test]
-    fn a_set_is_written_and_read_as_names() {
+    fn set_round_trips_as_text() {
         let set = Roles::NONE.with(Role::AlarmRead).with(Role::InventoryRead);
         assert_eq!(set.to_string(), "ROLE_INVENTORY_READ,ROLE_ALARM_READ");
         assert_eq!("ROLE_ALARM_READ, ROLE_INVENTORY_READ".parse::<Roles>().unwrap(), set);
-        let all = Roles::all_of(&DEFAULT_TENANT.into());
+        let all = Roles::all_for_tenant(&DEFAULT_TENANT.into());
         assert_eq!(all.to_string().parse::<Roles>().unwrap(), all);
         assert_eq!("".parse::<Roles>().unwrap(), Roles::NONE);
         assert!("ROLE_ALARM_READ,nobody".parse::<Roles>().is_err());
     }
 
     #[test]
-    fn the_error_repeats_only_the_start_of_a_long_name() {
+    fn error_truncates_a_long_name() {
         let error = "x".repeat(10_000).parse::<Role>().unwrap_err();
         assert!(error.to_string().len() < 100);
     }

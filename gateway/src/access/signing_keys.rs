@@ -63,7 +63,7 @@ pub enum KeyError {
     },
     /// Users other than the owner can read or write the file.
     #[error("the key file {} is open to other users (mode {mode:03o}); run: chmod 600 {}", path.display(), path.display())]
-    Open {
+    InsecurePermissions {
         /// The key file.
         path: PathBuf,
         /// The file's permission bits.
@@ -80,7 +80,7 @@ impl SigningKey {
     /// # Errors
     /// [`KeyError`].
     pub fn check(data: &Path, kind: KeyKind) -> Result<(), KeyError> {
-        match read(&path(data, kind)) {
+        match read(&key_path(data, kind)) {
             Err(KeyError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => Ok(()),
             result => result.map(drop),
         }
@@ -92,7 +92,7 @@ impl SigningKey {
     /// # Errors
     /// [`KeyError`].
     pub fn open(data: &Path, kind: KeyKind) -> Result<Self, KeyError> {
-        let path = path(data, kind);
+        let path = key_path(data, kind);
         match read(&path) {
             Err(KeyError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
                 create(&path).map_err(|source| KeyError::Io { path: path.clone(), source })?;
@@ -113,7 +113,7 @@ impl SigningKey {
     }
 }
 
-fn path(data: &Path, kind: KeyKind) -> PathBuf {
+fn key_path(data: &Path, kind: KeyKind) -> PathBuf {
     data.join(KEYS_DIR).join(kind.as_str()).with_extension("key")
 }
 
@@ -122,7 +122,7 @@ fn read(path: &Path) -> Result<SigningKey, KeyError> {
     let file = File::open(path).map_err(io)?;
     let mode = file.metadata().map_err(io)?.permissions().mode() & 0o777;
     if mode & 0o077 != 0 {
-        return Err(KeyError::Open { path: path.to_owned(), mode });
+        return Err(KeyError::InsecurePermissions { path: path.to_owned(), mode });
     }
     let mut bytes = Vec::with_capacity(KEY_BYTES + 1);
     file.take(KEY_BYTES as u64 + 1).read_to_end(&mut bytes).map_err(io)?;
@@ -133,16 +133,16 @@ fn read(path: &Path) -> Result<SigningKey, KeyError> {
 fn create(path: &Path) -> io::Result<()> {
     let directory = path.parent().expect("invariant: a key path has a parent directory");
     create_private_dir(directory)?;
-    let unfinished = path.with_extension("key.new");
+    let temp_path = path.with_extension("key.new");
     // A temporary file left by a crash may have the wrong mode.
-    match fs::remove_file(&unfinished) {
+    match fs::remove_file(&temp_path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&unfinished)?;
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temp_path)?;
     file.write_all(&random::<KEY_BYTES>())?;
     file.sync_all()?;
-    fs::rename(&unfinished, path)?;
+    fs::rename(&temp_path, path)?;
     File::open(directory)?.sync_all()
 }
 
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_created_once_and_only_for_its_owner() {
+    fn key_is_created_once_with_private_mode() {
         let data = tempfile::tempdir().unwrap();
         let key = open(data.path()).unwrap();
         let path = data.path().join("keys/consumer.key");
@@ -172,13 +172,13 @@ mod tests {
     }
 
     #[test]
-    fn two_data_directories_have_two_keys() {
+    fn data_directories_get_different_keys() {
         let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         assert_ne!(open(one.path()).unwrap().as_bytes(), open(two.path()).unwrap().as_bytes());
     }
 
     #[test]
-    fn a_key_of_another_length_is_damaged() {
+    fn key_of_wrong_length_is_damaged() {
         for length in [0, 31, 33, 4_096] {
             let data = tempfile::tempdir().unwrap();
             open(data.path()).unwrap();
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_others_may_read_is_refused() {
+    fn key_readable_by_others_is_rejected() {
         let data = tempfile::tempdir().unwrap();
         open(data.path()).unwrap();
         let path = data.path().join("keys/consumer.key");
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_crash_left_unfinished_does_not_matter() {
+    fn leftover_temporary_file_is_replaced() {
         let data = tempfile::tempdir().unwrap();
         fs::create_dir(data.path().join("keys")).unwrap();
         fs::write(data.path().join("keys/consumer.key.new"), b"half").unwrap();
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_that_cannot_be_written_is_named() {
+    fn io_error_names_the_key_file() {
         let data = tempfile::tempdir().unwrap();
         fs::write(data.path().join("keys"), b"a file").unwrap();
         let error = open(data.path()).err().unwrap();

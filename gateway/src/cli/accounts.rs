@@ -11,7 +11,7 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use super::client::{Client, ClientArgs, GATEWAY};
-use crate::access::accounts::{Account, Tenants, UserFields, Users, check_tenant_name};
+use crate::access::accounts::{Account, TenantTable, UserFields, UserTable, check_tenant_name};
 use crate::access::{DEFAULT_TENANT, Roles, generate_password, hash_password};
 use crate::base::clock::Clock;
 use crate::base::config::{Config, LimitsConfig};
@@ -275,17 +275,17 @@ async fn users_on_disk(directory: &Directory, tenant: &Tenant, command: &UserCom
     match command {
         UserCommand::Add { name, roles } => {
             let password = Password::new();
-            let account = Account::new(tenant, name.clone(), password.hash().await?, Roles::all_of(tenant))?;
-            let account = if roles == &["all"] { account } else { account.with(with_roles(roles, tenant)?) };
+            let account = Account::new(tenant, name.clone(), password.hash().await?, Roles::all_for_tenant(tenant))?;
+            let account = if roles == &["all"] { account } else { account.with_fields(with_roles(roles, tenant)?) };
             let statements = users.add(&account).await?;
             warn_without_roles(name, &names(account.row.roles));
             Ok(Done::shown(statements, password, name.clone()))
         }
         UserCommand::Roles { name, change } => {
             let account = users.get(name).await?;
-            let roles = change.of(names(account.row.roles), &names(Roles::all_of(tenant)))?;
-            let account = account.with(with_roles(&roles, tenant)?);
-            let statements = users.change(&account).await?;
+            let roles = change.of(names(account.row.roles), &names(Roles::all_for_tenant(tenant)))?;
+            let account = account.with_fields(with_roles(&roles, tenant)?);
+            let statements = users.update(&account).await?;
             warn_without_roles(name, &roles);
             let line = format!("{name}\t{}", account.row.roles);
             Ok(Done { line: Some(line), ..Done::silent(statements) })
@@ -297,7 +297,7 @@ async fn users_on_disk(directory: &Directory, tenant: &Tenant, command: &UserCom
             let password = Password::new();
             let mut account = users.get(name).await?;
             account.row.hash = password.hash().await?;
-            Ok(Done::shown(users.change(&account).await?, password, name.clone()))
+            Ok(Done::shown(users.update(&account).await?, password, name.clone()))
         }
         UserCommand::List => {
             let users = users.list("", 0, u64::MAX).await?;
@@ -317,14 +317,14 @@ fn with_roles(roles: &[String], tenant: &Tenant) -> anyhow::Result<UserFields> {
 }
 
 async fn tenants_on_disk(directory: &Directory, command: &TenantCommand) -> anyhow::Result<Done> {
-    let tenants = Tenants { store: &directory.store.readers, limit: directory.limits.tenants };
+    let tenants = TenantTable { store: &directory.store.readers, limit: directory.limits.tenants };
     let now_ms = Clock::system().now_ms();
     match command {
         TenantCommand::Add { name, admin } => {
             check_tenant_name(name)?;
             let password = Password::new();
             let tenant = Tenant::from(name.as_str());
-            let account = Account::new(&tenant, admin.clone(), password.hash().await?, Roles::all_of(&tenant))?;
+            let account = Account::new(&tenant, admin.clone(), password.hash().await?, Roles::all_for_tenant(&tenant))?;
             let statements = tenants.add(&tenant, &account, now_ms).await?;
             Ok(Done::shown(statements, password, format!("{name}/{admin}")))
         }
@@ -391,8 +391,8 @@ impl Directory {
         Ok(Self { store, limits, _lock: lock })
     }
 
-    fn users<'a>(&'a self, tenant: &'a Tenant) -> Users<'a> {
-        Users { store: &self.store.readers, tenant, limit: self.limits.users_per_tenant }
+    fn users<'a>(&'a self, tenant: &'a Tenant) -> UserTable<'a> {
+        UserTable { store: &self.store.readers, tenant, limit: self.limits.users_per_tenant }
     }
 
     /// Commits the change, closes the database and prints the result.

@@ -55,10 +55,10 @@ impl<S: HandlerState> FromRequestParts<S> for Caller {
         refuse_foreign_origin(&app.config, parts)?;
         let header = parts.headers.get(AUTHORIZATION).map(HeaderValue::as_bytes);
         let peer = peer(&parts.extensions)?;
-        let token = header.and_then(LoginTokens::in_header);
+        let token = header.and_then(LoginTokens::parse_bearer);
         let verified = match token {
             Some(token) => app.login_tokens.verify(token, &app.auth, app.clock.now_ms()),
-            None => app.auth.basic(header, peer).await,
+            None => app.auth.verify_basic(header, peer).await,
         };
         match &verified {
             Ok(_) => {}
@@ -87,7 +87,7 @@ pub(crate) fn peer(extensions: &Extensions) -> Result<&ClientConnection, Problem
 /// Refuses a request that would set a password, if it was authenticated with a token. Otherwise a leaked token, which
 /// is valid for an hour, could be turned into permanent access.
 pub(crate) fn require_password_login(headers: &HeaderMap) -> Result<(), Problem> {
-    if headers.get(AUTHORIZATION).is_some_and(|header| LoginTokens::in_header(header.as_bytes()).is_some()) {
+    if headers.get(AUTHORIZATION).is_some_and(|header| LoginTokens::parse_bearer(header.as_bytes()).is_some()) {
         let message = "Access is denied. A token cannot set a password; log in with user name and password.";
         return Err(Problem::new(Kind::Forbidden, message));
     }

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use hyper::StatusCode;
 
-use crate::access::{AuthError, TokenError};
+use crate::access::{AuthError, ConsumerTokenError};
 use crate::base::json::InvalidInput;
 use crate::line::consumer::Busy;
 use crate::line::plugin_loading::LoadError;
@@ -197,8 +197,8 @@ impl From<AuthError> for Problem {
     }
 }
 
-impl From<TokenError> for Problem {
-    fn from(error: TokenError) -> Self {
+impl From<ConsumerTokenError> for Problem {
+    fn from(error: ConsumerTokenError) -> Self {
         Self::new(Kind::Unauthorized, error.to_string())
     }
 }

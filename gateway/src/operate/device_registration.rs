@@ -22,7 +22,7 @@ use sqlx::sqlite::SqliteRow;
 use super::users::{store, users};
 use super::{App, AppState};
 use crate::access::accounts::{Account, AccountError, LOCKED_OUT, device_user};
-use crate::access::{Role, Roles, check_user_name, generate_password, no_password};
+use crate::access::{Role, Roles, check_user_name, generate_password, unusable_password_hash};
 use crate::base::json::{InvalidInput, JsonFields};
 use crate::base::message::Tenant;
 use crate::base::{json, timestamps};
@@ -252,10 +252,10 @@ pub(crate) async fn credentials(State(app): AppState, caller: Caller, request: R
         // The device was registered before and has lost its password.
         Ok(mut known) => {
             (known.row.hash, known.row.roles) = (hash, roles);
-            let statements = users.change(&known).await?;
+            let statements = users.update(&known).await?;
             (known, statements)
         }
-        Err(AccountError::Missing(_)) => {
+        Err(AccountError::NotFound(_)) => {
             let account = Account::new(tenant, name.clone(), hash, roles)?;
             let statements = users.add(&account).await?;
             (account, statements)
@@ -292,10 +292,11 @@ impl Registration for App {
                     format!("The user of the device '{id}' was removed. Announce the device again to let it in.");
                 return Err(ApiError::new(StatusCode::FORBIDDEN, "security/Forbidden", message));
             }
-            let account = Account::new(tenant, device_user(id), no_password(), DEVICE_ROLES.into_iter().collect())?;
+            let account =
+                Account::new(tenant, device_user(id), unusable_password_hash(), DEVICE_ROLES.into_iter().collect())?;
             let mut statements = match users(self, tenant).add(&account).await {
                 // Another connection created the user first.
-                Err(AccountError::Taken(_)) => return Ok(()),
+                Err(AccountError::NameTaken(_)) => return Ok(()),
                 added => added?,
             };
             statements.push(Statement { sql: FORGET, values: vec![text(tenant.as_str()), text(id)] });

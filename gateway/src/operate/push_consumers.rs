@@ -47,7 +47,7 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
     }
     let _subscribing = app.subscribing.lock().await;
     // The tenant may have been removed since the caller authenticated.
-    if !app.auth.knows(tenant) {
+    if !app.auth.has_tenant(tenant) {
         return Err(AuthError::BadCredentials.into());
     }
     let id = app.ids.take(1, &app.writer).await?;

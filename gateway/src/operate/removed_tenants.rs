@@ -11,7 +11,7 @@ use sqlx::SqlitePool;
 use tokio_util::sync::CancellationToken;
 
 use crate::access::accounts;
-use crate::access::accounts::Removed;
+use crate::access::accounts::RemovedTenant;
 use crate::base::clock::Clock;
 use crate::cumulocity::inventory::hierarchy::Sources;
 use crate::cumulocity::inventory::managed_object as inventory;
@@ -66,13 +66,13 @@ impl Removal {
     }
 
     async fn round(&self) -> Result<(), Unfinished> {
-        for tenant in accounts::removed(&self.store).await? {
+        for tenant in accounts::pending_tenant_cleanups(&self.store).await? {
             self.delete(&tenant).await?;
         }
         Ok(())
     }
 
-    async fn delete(&self, tenant: &Removed) -> Result<(), Unfinished> {
+    async fn delete(&self, tenant: &RemovedTenant) -> Result<(), Unfinished> {
         let now_ms = self.clock.now_ms();
         // If the clock has gone back past the removal, count from the gateway's start instead.
         let removed_ms = if tenant.removed_ms > now_ms { now_ms - self.clock.running_ms() } else { tenant.removed_ms };
@@ -101,7 +101,7 @@ impl Removal {
     }
 
     /// Deletes one batch of managed objects. Returns `false` if none were left.
-    async fn delete_objects(&self, tenant: &Removed) -> Result<bool, Unfinished> {
+    async fn delete_objects(&self, tenant: &RemovedTenant) -> Result<bool, Unfinished> {
         let ids: Vec<i64> = sqlx::query_scalar("SELECT id FROM managed_object WHERE tenant = ? LIMIT ?")
             .bind(tenant.name.as_str())
             .bind(CHUNK)
@@ -116,12 +116,12 @@ impl Removal {
         Ok(true)
     }
 
-    async fn forget(&self, tenant: &Removed) -> Result<(), Unfinished> {
+    async fn forget(&self, tenant: &RemovedTenant) -> Result<(), Unfinished> {
         for key in self.topics.with_settings(&tenant.name) {
             self.writer.set_topic(key, Settings::default()).await?;
         }
         self.writer.set_tenant(tenant.name.clone(), Settings::default()).await?;
-        Ok(self.writer.commit_bookkeeping(vec![tenant.settle()]).await?)
+        Ok(self.writer.commit_bookkeeping(vec![tenant.mark_cleaned_up()]).await?)
     }
 }
 
@@ -186,7 +186,7 @@ mod tests {
     async fn objects_are_purged_a_chunk_at_a_time_and_those_of_others_stay() {
         let dir = tempfile::tempdir().unwrap();
         let removal = removal(dir.path(), "UPDATE tenant SET rest = 2 WHERE name = 'gone'").await;
-        let tenant = accounts::removed(&removal.store).await.unwrap().remove(0);
+        let tenant = accounts::pending_tenant_cleanups(&removal.store).await.unwrap().remove(0);
         assert!(removal.delete_objects(&tenant).await.unwrap());
         assert_eq!(removal.number("SELECT count(*) FROM managed_object WHERE tenant = 'gone'").await, 500);
         removal.round().await.unwrap();
@@ -206,7 +206,7 @@ mod tests {
         removal.round().await.unwrap();
         assert_eq!(removal.topics.with_settings(&"gone".into()), []);
         assert_eq!(removal.topics.tenant_settings(&"gone".into()), Settings::default());
-        assert!(accounts::removed(&removal.store).await.unwrap().is_empty());
+        assert!(accounts::pending_tenant_cleanups(&removal.store).await.unwrap().is_empty());
         assert_eq!(removal.number("SELECT count(*) FROM managed_object").await, 1_600, "objects stay");
     }
 
@@ -217,10 +217,10 @@ mod tests {
         removal.clock.jump(-REMOVED_MS / 2);
         removal.clock.advance(REQUEST_MS / 2);
         removal.round().await.unwrap();
-        assert_eq!(accounts::removed(&removal.store).await.unwrap().len(), 1);
+        assert_eq!(accounts::pending_tenant_cleanups(&removal.store).await.unwrap().len(), 1);
         removal.clock.jump(-REMOVED_MS / 2);
         removal.clock.advance(REQUEST_MS / 2 + 1);
         removal.round().await.unwrap();
-        assert!(accounts::removed(&removal.store).await.unwrap().is_empty());
+        assert!(accounts::pending_tenant_cleanups(&removal.store).await.unwrap().is_empty());
     }
 }

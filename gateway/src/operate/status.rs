@@ -558,7 +558,7 @@ mod tests {
     #[test]
     fn a_refusal_is_a_trouble_for_a_while_and_then_stays_in_the_summary() {
         let (start, tenant) = (Instant::now(), Tenant::from("edge"));
-        let principal = Principal { roles: Roles::all_of(&tenant), ..Caller::own(&tenant, "").principal };
+        let principal = Principal { roles: Roles::all_for_tenant(&tenant), ..Caller::own(&tenant, "").principal };
         let shown = |reason, after| {
             let (tenant, example) = (Some(tenant.clone()), "example".to_owned());
             let summary = RefusalSummary { tenant, reason, count: 3, latest_at: start, example };

@@ -9,7 +9,7 @@ use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode, Uri};
 use serde_json::{Value, json};
 
-use crate::access::accounts::{Account, TenantRow, Tenants, check_tenant_name};
+use crate::access::accounts::{Account, TenantRow, TenantTable, check_tenant_name};
 use crate::access::{AuthError, DEFAULT_TENANT, Role, Roles, generate_password};
 use crate::base::json::{InvalidInput, JsonFields};
 use crate::base::message::Tenant;
@@ -40,7 +40,7 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
     let Wanted { tenant, admin, password } = Wanted::parse(&body, &json_limits(&app.config))?;
     let made = if password.is_none() { Some(generate_password()) } else { None };
     let hash = app.auth.hash(password.or_else(|| made.clone()).unwrap_or_default()).await?;
-    let account = Account::new(&tenant, admin, hash, Roles::all_of(&tenant))?;
+    let account = Account::new(&tenant, admin, hash, Roles::all_for_tenant(&tenant))?;
     // The default tenant's lock guards the tenant count.
     let _held = app.accounts.lock(DEFAULT_TENANT.into()).await;
     let now_ms = app.clock.now_ms();
@@ -154,8 +154,8 @@ fn operator(caller: &Caller) -> Result<(), ApiError> {
     if principal.tenant.as_str() == DEFAULT_TENANT { Ok(()) } else { Err(AuthError::NotAllowed(ROLE).into()) }
 }
 
-pub(crate) fn tenants(app: &App) -> Tenants<'_> {
-    Tenants { store: &app.store, limit: app.config.limits.tenants }
+pub(crate) fn tenants(app: &App) -> TenantTable<'_> {
+    TenantTable { store: &app.store, limit: app.config.limits.tenants }
 }
 
 fn render(caller: &Caller, row: &TenantRow) -> Value {

@@ -179,7 +179,7 @@ pub(crate) async fn existing(app: &App, caller: &Caller, wanted: Option<&str>) -
     let own = &caller.principal.tenant;
     match wanted.map(Tenant::from).filter(|wanted| wanted != own) {
         None => Ok(own.clone()),
-        Some(other) if tenants(app).was_there(&other).await? => Ok(other),
+        Some(other) if tenants(app).ever_existed(&other).await? => Ok(other),
         Some(_) => Err(ApiError::not_found("tenant", "There is no such tenant.")),
     }
 }

@@ -9,7 +9,7 @@ use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode, Uri};
 use serde_json::{Value, json};
 
-use crate::access::accounts::{Account, AccountError, UserFields, Users};
+use crate::access::accounts::{Account, AccountError, UserFields, UserTable};
 use crate::access::{AuthError, Principal, Role, Roles};
 use crate::base::json::{self, InvalidInput, JsonFields};
 use crate::base::message::Tenant;
@@ -41,7 +41,7 @@ pub(crate) async fn create(
         let message = format!("Following mandatory fields should be included: {}", missing.join(","));
         return Err(InvalidInput::new("", message).into());
     };
-    let account = Account::new(tenant, name, app.auth.hash(password).await?, Roles::NONE)?.with(fields);
+    let account = Account::new(tenant, name, app.auth.hash(password).await?, Roles::NONE)?.with_fields(fields);
     let _held = app.accounts.lock(tenant.clone()).await;
     check_login(&app, &caller.principal)?;
     let statements = users(&app, tenant).add(&account).await?;
@@ -182,7 +182,7 @@ async fn change_password(app: &App, caller: &Principal, name: &str, request: Req
 pub(crate) async fn roles(caller: Caller, uri: Uri, headers: HeaderMap) -> Result<Response, ApiError> {
     let query = query(&uri);
     let page = PageRequest { size: crate::cumulocity::paging::MAX_SIZE, ..PageRequest::parse(&query)? };
-    let roles = Roles::all_of(&caller.principal.tenant);
+    let roles = Roles::all_for_tenant(&caller.principal.tenant);
     let roles: Vec<_> = roles.iter().map(|role| render_role(&caller, role)).collect();
     let total = roles.len() as u64;
     let shown = if page.current == 1 { roles } else { Vec::new() };
@@ -202,8 +202,8 @@ fn own<'a>(caller: &'a Caller, tenant: &str) -> Result<&'a Tenant, ApiError> {
     if own.as_str() == tenant { Ok(own) } else { Err(AuthError::OtherTenant.into()) }
 }
 
-pub(super) fn users<'a>(app: &'a App, tenant: &'a Tenant) -> Users<'a> {
-    Users { store: &app.store, tenant, limit: app.config.limits.users_per_tenant }
+pub(super) fn users<'a>(app: &'a App, tenant: &'a Tenant) -> UserTable<'a> {
+    UserTable { store: &app.store, tenant, limit: app.config.limits.users_per_tenant }
 }
 
 async fn read(app: &App, tenant: &Tenant, request: Request) -> Result<(HeaderMap, UserFields), ApiError> {
@@ -235,9 +235,9 @@ async fn change(app: &App, caller: &Principal, name: &str, mut fields: UserField
     let _held = app.accounts.lock(tenant.clone()).await;
     check_login(app, caller)?;
     let users = users(app, tenant);
-    let mut account = users.get(name).await?.with(fields);
+    let mut account = users.get(name).await?.with_fields(fields);
     account.row.hash = hash.unwrap_or(account.row.hash);
-    let statements = users.change(&account).await?;
+    let statements = users.update(&account).await?;
     store(app, account.clone(), statements).await?;
     Ok(account)
 }
@@ -299,8 +299,8 @@ impl From<AccountError> for ApiError {
         let message = error.to_string();
         match error {
             AccountError::Store(error) => error.into(),
-            AccountError::Taken(_) => Self::new(StatusCode::CONFLICT, "general/conflict", message),
-            AccountError::Missing(what) => Self::not_found(what, message),
+            AccountError::NameTaken(_) => Self::new(StatusCode::CONFLICT, "general/conflict", message),
+            AccountError::NotFound(what) => Self::not_found(what, message),
             AccountError::Invalid(_) | AccountError::LastAdministrator | AccountError::TooMany { .. } => {
                 Self::unprocessable(message)
             }

@@ -4,8 +4,8 @@
 mod tenants;
 mod users;
 
-pub use tenants::{Removed, TenantRow, Tenants, check_name as check_tenant_name, removed};
-pub use users::{Account, LOCKED_OUT, UserFields, Users, device_user, load as load_users};
+pub use tenants::{RemovedTenant, TenantRow, TenantTable, check_name as check_tenant_name, pending_tenant_cleanups};
+pub use users::{Account, LOCKED_OUT, UserFields, UserTable, device_user, load as load_users};
 
 use crate::base::json::InvalidInput;
 use crate::store::StoreError;
@@ -18,10 +18,10 @@ pub enum AccountError {
     Invalid(#[from] InvalidInput),
     /// The name is already in use. Holds the message.
     #[error("{0}")]
-    Taken(String),
+    NameTaken(String),
     /// The `tenant` or `user` does not exist.
     #[error("There is no such {0}.")]
-    Missing(&'static str),
+    NotFound(&'static str),
     /// At least one user must remain who can manage the tenant's users.
     #[error("This is the tenant's last user with ROLE_USER_MANAGEMENT_ADMIN; at least one user must keep that role.")]
     LastAdministrator,

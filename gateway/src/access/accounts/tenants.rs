@@ -13,8 +13,8 @@ const NAME_CHARS: std::ops::RangeInclusive<usize> = 2..=32;
 
 /// Values of the column `rest`, which holds the pending cleanup of a removed tenant: delete its topics once they have
 /// drained, or delete its topics and objects at once. 0 means that nothing is pending.
-const REST_TOPICS: i64 = 1;
-const REST_ALL: i64 = 2;
+const CLEANUP_TOPICS: i64 = 1;
+const CLEANUP_ALL: i64 = 2;
 
 /// A tenant that exists and has not been removed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,7 +27,7 @@ pub struct TenantRow {
 
 /// A removed tenant whose data has not been fully deleted yet.
 #[derive(Clone, Debug)]
-pub struct Removed {
+pub struct RemovedTenant {
     /// The tenant's name.
     pub name: Tenant,
     /// Removal time, in ms since the epoch.
@@ -37,51 +37,51 @@ pub struct Removed {
 }
 
 /// Lists the removed tenants whose data has not been fully deleted yet.
-pub async fn removed(store: &SqlitePool) -> Result<Vec<Removed>, StoreError> {
+pub async fn pending_tenant_cleanups(store: &SqlitePool) -> Result<Vec<RemovedTenant>, StoreError> {
     let rows: Vec<(String, i64, i64)> =
         sqlx::query_as("SELECT name, removed, rest FROM tenant WHERE removed IS NOT NULL AND rest > 0")
             .fetch_all(store)
             .await?;
-    let read = |(name, removed_ms, rest): (String, i64, i64)| Removed {
+    let read = |(name, removed_ms, cleanup): (String, i64, i64)| RemovedTenant {
         name: name.as_str().into(),
         removed_ms,
-        purge: rest == REST_ALL,
+        purge: cleanup == CLEANUP_ALL,
     };
     Ok(rows.into_iter().map(read).collect())
 }
 
-impl Removed {
+impl RemovedTenant {
     /// The statement that marks the cleanup as done. It has no effect if a purge was requested in the meantime.
     #[must_use]
-    pub fn settle(&self) -> Statement {
-        let rest = if self.purge { REST_ALL } else { REST_TOPICS };
-        let values = vec![Value::Text(self.name.to_string()), Value::Int(rest)];
+    pub fn mark_cleaned_up(&self) -> Statement {
+        let cleanup = if self.purge { CLEANUP_ALL } else { CLEANUP_TOPICS };
+        let values = vec![Value::Text(self.name.to_string()), Value::Int(cleanup)];
         Statement { sql: "UPDATE tenant SET rest = 0 WHERE name = ? AND rest = ?", values }
     }
 }
 
 /// Access to the `tenant` table.
 #[derive(Clone, Copy)]
-pub struct Tenants<'a> {
+pub struct TenantTable<'a> {
     /// The connection pool for reads.
     pub store: &'a SqlitePool,
     /// `limits.tenants`.
     pub limit: usize,
 }
 
-impl Tenants<'_> {
+impl TenantTable<'_> {
     /// Creates a tenant with its first administrator.
     ///
     /// # Errors
     /// If the name is invalid or has been used before, or the limit is reached.
     pub async fn add(&self, name: &Tenant, admin: &Account, now_ms: i64) -> Result<Vec<Statement>, AccountError> {
         check_name(name.as_str())?;
-        match self.removed(name).await? {
-            Some(None) => return Err(AccountError::Taken(format!("Tenant '{name}' exists already."))),
+        match self.removal_time(name).await? {
+            Some(None) => return Err(AccountError::NameTaken(format!("Tenant '{name}' exists already."))),
             Some(Some(_)) => {
                 let message =
                     format!("Tenant '{name}' was removed, and the name of a removed tenant cannot be reused.");
-                return Err(AccountError::Taken(message));
+                return Err(AccountError::NameTaken(message));
             }
             None => {}
         }
@@ -111,9 +111,9 @@ impl Tenants<'_> {
             )
             .into());
         }
-        let removed = self.removed(name).await?.ok_or(AccountError::Missing("tenant"))?;
+        let removed = self.removal_time(name).await?.ok_or(AccountError::NotFound("tenant"))?;
         if removed.is_some() && !purge {
-            return Err(AccountError::Missing("tenant"));
+            return Err(AccountError::NotFound("tenant"));
         }
         let tenant = || Value::Text(name.to_string());
         Ok(vec![
@@ -125,20 +125,24 @@ impl Tenants<'_> {
             Statement { sql: "DELETE FROM plugin_name WHERE tenant = ?", values: vec![tenant()] },
             Statement {
                 sql: "UPDATE tenant SET removed = ifnull(removed, ?), rest = ? WHERE name = ?",
-                values: vec![Value::Int(now_ms), Value::Int(if purge { REST_ALL } else { REST_TOPICS }), tenant()],
+                values: vec![
+                    Value::Int(now_ms),
+                    Value::Int(if purge { CLEANUP_ALL } else { CLEANUP_TOPICS }),
+                    tenant(),
+                ],
             },
         ])
     }
 
     /// Returns `None` if the tenant never existed, `Some(None)` if it exists, and otherwise the time of its removal.
-    async fn removed(&self, name: &Tenant) -> Result<Option<Option<i64>>, StoreError> {
+    async fn removal_time(&self, name: &Tenant) -> Result<Option<Option<i64>>, StoreError> {
         let removed = sqlx::query_scalar("SELECT removed FROM tenant WHERE name = ?");
         Ok(removed.bind(name.as_str()).fetch_optional(self.store).await?)
     }
 
     /// Whether the tenant exists or has been removed.
-    pub async fn was_there(&self, name: &Tenant) -> Result<bool, StoreError> {
-        Ok(self.removed(name).await?.is_some())
+    pub async fn ever_existed(&self, name: &Tenant) -> Result<bool, StoreError> {
+        Ok(self.removal_time(name).await?.is_some())
     }
 
     /// Looks up a tenant that has not been removed.
@@ -152,7 +156,7 @@ impl Tenants<'_> {
             .await?;
         match created {
             Some(created_ms) => Ok(TenantRow { name: name.clone(), created_ms }),
-            None => Err(AccountError::Missing("tenant")),
+            None => Err(AccountError::NotFound("tenant")),
         }
     }
 
@@ -177,18 +181,18 @@ impl Tenants<'_> {
 }
 
 /// `roles` would collide with the paths of a tenant's users, and `dsh` with the origin of stream records.
-const TAKEN: [&str; 2] = ["roles", "dsh"];
+const RESERVED_NAMES: [&str; 2] = ["roles", "dsh"];
 
 /// Validates a tenant name. As in Cumulocity, it is a lowercase letter followed by lowercase letters and digits.
 ///
 /// # Errors
 /// Describes the format of a valid name.
 pub fn check_name(name: &str) -> Result<(), InvalidInput> {
-    let sound = NAME_CHARS.contains(&name.len())
+    let is_valid = NAME_CHARS.contains(&name.len())
         && name.starts_with(|first: char| first.is_ascii_lowercase())
         && name.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit())
-        && !TAKEN.contains(&name);
-    if sound {
+        && !RESERVED_NAMES.contains(&name);
+    if is_valid {
         return Ok(());
     }
     let (min, max) = (NAME_CHARS.start(), NAME_CHARS.end());
@@ -205,7 +209,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_small_letters_and_digits() {
+    fn names_are_lowercase_letters_and_digits() {
         for good in ["edge", "t1", "t07007007", &"a".repeat(32)] {
             assert_eq!(check_name(good), Ok(()), "{good}");
         }

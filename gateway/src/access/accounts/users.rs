@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use sqlx::sqlite::SqliteRow;
 use sqlx::{Row as _, SqlitePool};
 
-use super::{AccountError, Tenants};
+use super::{AccountError, TenantTable};
 use crate::access::{DEFAULT_TENANT, Role, Roles, UserRow, check_user_name};
 use crate::base::json;
 use crate::base::json::{InvalidInput, JsonFields, JsonLimits, short_string};
@@ -14,14 +14,14 @@ use crate::base::message::Tenant;
 use crate::store::{Statement, StoreError, Value};
 
 /// The optional fields that describe the person.
-const PROFILE: [&str; 5] = ["displayName", "email", "firstName", "lastName", "phone"];
+const PROFILE_FIELDS: [&str; 5] = ["displayName", "email", "firstName", "lastName", "phone"];
 
 /// Fields that only the gateway sets. They are ignored in requests, because clients send back what they have read.
-const READ_ONLY: [&str; 5] = ["id", "self", "effectiveRoles", "groups", "lastPasswordChange"];
+const READ_ONLY_FIELDS: [&str; 5] = ["id", "self", "effectiveRoles", "groups", "lastPasswordChange"];
 
-const COLUMNS: &str = "SELECT tenant, name, hash, roles, profile FROM user WHERE tenant = ?";
+const SELECT_USERS: &str = "SELECT tenant, name, hash, roles, profile FROM user WHERE tenant = ?";
 
-const DEVICE: &str = "device_";
+const DEVICE_USER_PREFIX: &str = "device_";
 
 /// The status, in the table `new_device`, of a device whose user was removed. It keeps the device's certificate from
 /// creating a new user.
@@ -30,11 +30,11 @@ pub const LOCKED_OUT: &str = "LOCKED_OUT";
 /// The user name of the device with this id.
 #[must_use]
 pub fn device_user(id: &str) -> String {
-    format!("{DEVICE}{id}")
+    format!("{DEVICE_USER_PREFIX}{id}")
 }
 
 /// SQL condition for a case-insensitive prefix match on the name.
-const BEGINS: &str = "instr(lower(name), lower(?)) = 1";
+const NAME_HAS_PREFIX: &str = "instr(lower(name), lower(?)) = 1";
 
 /// A user with all stored fields.
 #[derive(Clone)]
@@ -67,15 +67,15 @@ impl UserFields {
     /// Names the field that is unknown or invalid.
     pub fn parse(body: &[u8], tenant: &Tenant, limits: &JsonLimits) -> Result<Self, InvalidInput> {
         let mut fields = Self::default();
-        for member in &JsonFields::parse(body, limits)? {
-            let (name, raw) = (&*member.name, member.raw);
+        for field in &JsonFields::parse(body, limits)? {
+            let (name, raw) = (&*field.name, field.raw);
             let text = || short_string(raw, name).map(Cow::into_owned);
             match name {
-                _ if json::is_null(raw) || READ_ONLY.contains(&name) => {}
+                _ if json::is_null(raw) || READ_ONLY_FIELDS.contains(&name) => {}
                 "userName" => fields.name = Some(text()?),
                 // Passwords have their own length limit.
                 "password" => fields.password = Some(json::string(raw, name)?.into_owned()),
-                "roles" => fields.roles = Some(roles(raw, tenant, limits)?),
+                "roles" => fields.roles = Some(parse_roles(raw, tenant, limits)?),
                 "enabled" if !json::boolean(raw, name)? => {
                     return Err(InvalidInput::new(name, "must be true: users are removed, not disabled"));
                 }
@@ -87,7 +87,7 @@ impl UserFields {
                     return Err(InvalidInput::new(name, "must be false: users log in with a password alone"));
                 }
                 "enabled" | "shouldResetPassword" | "sendPasswordResetEmail" | "twoFactorAuthenticationEnabled" => {}
-                _ if PROFILE.contains(&name) => fields.profile.push((name.to_owned(), text()?)),
+                _ if PROFILE_FIELDS.contains(&name) => fields.profile.push((name.to_owned(), text()?)),
                 _ => return Err(InvalidInput::new(name, "is not a known field of a user")),
             }
         }
@@ -97,7 +97,7 @@ impl UserFields {
 
 /// Access to one tenant's rows in the `user` table.
 #[derive(Clone, Copy)]
-pub struct Users<'a> {
+pub struct UserTable<'a> {
     /// The connection pool for reads.
     pub store: &'a SqlitePool,
     /// The tenant.
@@ -106,15 +106,15 @@ pub struct Users<'a> {
     pub limit: usize,
 }
 
-impl Users<'_> {
+impl UserTable<'_> {
     /// Creates a user.
     ///
     /// # Errors
     /// If the name is invalid or taken, the tenant has been removed, or the limit is reached.
     pub async fn add(&self, account: &Account) -> Result<Vec<Statement>, AccountError> {
-        Tenants { store: self.store, limit: 0 }.get(self.tenant).await?;
+        TenantTable { store: self.store, limit: 0 }.get(self.tenant).await?;
         if self.find(&account.row.name).await?.is_some() {
-            return Err(AccountError::Taken(format!("User '{}' exists already.", account.row.name)));
+            return Err(AccountError::NameTaken(format!("User '{}' exists already.", account.row.name)));
         }
         if self.count("").await? >= self.limit as u64 {
             return Err(AccountError::TooMany {
@@ -130,16 +130,16 @@ impl Users<'_> {
     ///
     /// # Errors
     /// If no user would be left who can manage users.
-    pub async fn change(&self, after: &Account) -> Result<Vec<Statement>, AccountError> {
-        let row = &after.row;
+    pub async fn update(&self, updated: &Account) -> Result<Vec<Statement>, AccountError> {
+        let row = &updated.row;
         if !row.roles.contains(Role::UserManagementAdmin) {
-            self.keep_an_administrator(&row.name).await?;
+            self.require_other_admin(&row.name).await?;
         }
         let text = |text: &str| Value::Text(text.to_owned());
         let values = vec![
             text(&row.hash),
             text(&row.roles.to_string()),
-            Value::Text(after.profile()),
+            Value::Text(updated.profile_json()),
             text(row.tenant.as_str()),
             text(&row.name),
         ];
@@ -153,14 +153,14 @@ impl Users<'_> {
     /// If the user does not exist, or no user would be left who can manage users.
     pub async fn remove(&self, name: &str) -> Result<Vec<Statement>, AccountError> {
         self.get(name).await?;
-        self.keep_an_administrator(name).await?;
-        let of_user = |name: &str| vec![Value::Text(self.tenant.to_string()), Value::Text(name.to_owned())];
+        self.require_other_admin(name).await?;
+        let key_values = |name: &str| vec![Value::Text(self.tenant.to_string()), Value::Text(name.to_owned())];
         let sql = "DELETE FROM user WHERE tenant = ? AND name = ?";
-        let mut statements = vec![Statement { sql, values: of_user(name) }];
-        if let Some(id) = name.strip_prefix(DEVICE) {
+        let mut statements = vec![Statement { sql, values: key_values(name) }];
+        if let Some(id) = name.strip_prefix(DEVICE_USER_PREFIX) {
             let sql = "INSERT OR IGNORE INTO new_device(tenant, id, status, owner, created, body)
                        VALUES (?, ?, ?, '', 0, '{}')";
-            let values = [of_user(id), vec![Value::Text(LOCKED_OUT.to_owned())]].concat();
+            let values = [key_values(id), vec![Value::Text(LOCKED_OUT.to_owned())]].concat();
             statements.push(Statement { sql, values });
         }
         Ok(statements)
@@ -171,12 +171,12 @@ impl Users<'_> {
     /// # Errors
     /// [`AccountError::NotFound`].
     pub async fn get(&self, name: &str) -> Result<Account, AccountError> {
-        self.find(name).await?.ok_or_else(|| AccountError::Missing("user"))
+        self.find(name).await?.ok_or_else(|| AccountError::NotFound("user"))
     }
 
     /// Lists up to `count` users whose names start with `prefix`, in name order, skipping the first `offset`.
     pub async fn list(&self, prefix: &str, offset: u64, count: u64) -> Result<Vec<Account>, AccountError> {
-        let sql = sqlx::AssertSqlSafe(format!("{COLUMNS} AND {BEGINS} ORDER BY name LIMIT ? OFFSET ?"));
+        let sql = sqlx::AssertSqlSafe(format!("{SELECT_USERS} AND {NAME_HAS_PREFIX} ORDER BY name LIMIT ? OFFSET ?"));
         let rows = sqlx::query(sql)
             .bind(self.tenant.as_str())
             .bind(prefix)
@@ -184,33 +184,33 @@ impl Users<'_> {
             .bind(i64::try_from(offset).unwrap_or(i64::MAX))
             .fetch_all(self.store)
             .await?;
-        rows.iter().map(read).collect()
+        rows.iter().map(account_from_row).collect()
     }
 
     /// The number of users whose names start with `prefix`.
     pub async fn count(&self, prefix: &str) -> Result<u64, StoreError> {
-        let sql = sqlx::AssertSqlSafe(format!("SELECT count(*) FROM user WHERE tenant = ? AND {BEGINS}"));
+        let sql = sqlx::AssertSqlSafe(format!("SELECT count(*) FROM user WHERE tenant = ? AND {NAME_HAS_PREFIX}"));
         let count: i64 = sqlx::query_scalar(sql).bind(self.tenant.as_str()).bind(prefix).fetch_one(self.store).await?;
         Ok(count.cast_unsigned())
     }
 
     async fn find(&self, name: &str) -> Result<Option<Account>, AccountError> {
-        let sql = sqlx::AssertSqlSafe(format!("{COLUMNS} AND name = ?"));
+        let sql = sqlx::AssertSqlSafe(format!("{SELECT_USERS} AND name = ?"));
         let row = sqlx::query(sql).bind(self.tenant.as_str()).bind(name).fetch_optional(self.store).await?;
-        row.as_ref().map(read).transpose()
+        row.as_ref().map(account_from_row).transpose()
     }
 
     /// Fails unless a user other than `user_name` can manage users.
-    async fn keep_an_administrator(&self, leaving: &str) -> Result<(), AccountError> {
-        let others: bool = sqlx::query_scalar(
+    async fn require_other_admin(&self, user_name: &str) -> Result<(), AccountError> {
+        let has_other_admin: bool = sqlx::query_scalar(
             "SELECT EXISTS(SELECT 1 FROM user WHERE tenant = ? AND name <> ? AND instr(',' || roles || ',', ?))",
         )
         .bind(self.tenant.as_str())
-        .bind(leaving)
+        .bind(user_name)
         .bind(format!(",{},", Role::UserManagementAdmin))
         .fetch_one(self.store)
         .await?;
-        if others { Ok(()) } else { Err(AccountError::LastAdministrator) }
+        if has_other_admin { Ok(()) } else { Err(AccountError::LastAdministrator) }
     }
 }
 
@@ -230,7 +230,7 @@ impl Account {
 
     /// Applies the roles and profile fields of a request. The password is not applied.
     #[must_use]
-    pub fn with(mut self, fields: UserFields) -> Self {
+    pub fn with_fields(mut self, fields: UserFields) -> Self {
         self.row.roles = fields.roles.unwrap_or(self.row.roles);
         for (name, text) in fields.profile {
             if text.is_empty() {
@@ -252,17 +252,17 @@ impl Account {
             text(&row.name),
             text(&row.hash),
             text(&row.roles.to_string()),
-            Value::Text(self.profile()),
+            Value::Text(self.profile_json()),
         ];
         Statement { sql: "INSERT INTO user(tenant, name, hash, roles, profile) VALUES (?, ?, ?, ?, ?)", values }
     }
 
-    fn profile(&self) -> String {
+    fn profile_json(&self) -> String {
         serde_json::to_string(&self.profile).expect("invariant: strings serialize")
     }
 }
 
-fn read(row: &SqliteRow) -> Result<Account, AccountError> {
+fn account_from_row(row: &SqliteRow) -> Result<Account, AccountError> {
     let damaged = |column: &'static str| sqlx::Error::Decode(format!("user.{column} is damaged").into());
     Ok(Account {
         row: UserRow {
@@ -276,9 +276,9 @@ fn read(row: &SqliteRow) -> Result<Account, AccountError> {
 }
 
 /// Parses the `roles` field. Gateway-wide roles are allowed only in the default tenant.
-fn roles(raw: &str, tenant: &Tenant, limits: &JsonLimits) -> Result<Roles, InvalidInput> {
+fn parse_roles(raw: &str, tenant: &Tenant, limits: &JsonLimits) -> Result<Roles, InvalidInput> {
     let mut roles = Roles::NONE;
-    let mut take = |raw: &str| {
+    let mut add_role = |raw: &str| {
         let role: Role =
             json::string(raw, "roles")?.parse().map_err(|error| InvalidInput::new("roles", format!("{error}")))?;
         if !role.exists_in(tenant) {
@@ -288,15 +288,16 @@ fn roles(raw: &str, tenant: &Tenant, limits: &JsonLimits) -> Result<Roles, Inval
         Ok(())
     };
     if raw.starts_with('[') {
-        json::for_each_element(raw, take)?;
+        json::for_each_element(raw, add_role)?;
         return Ok(roles);
     }
-    let wrong = || InvalidInput::new("roles", "must be an array of names, or an object with 'references'");
-    let members = JsonFields::from_validated(raw, limits).map_err(|_| wrong())?;
-    json::for_each_element(members.get("references").ok_or_else(wrong)?, |reference| {
-        let reference = JsonFields::from_validated(reference, limits).map_err(|_| wrong())?;
-        let role = JsonFields::from_validated(reference.get("role").ok_or_else(wrong)?, limits).map_err(|_| wrong())?;
-        take(role.get("id").ok_or_else(wrong)?)
+    let invalid = || InvalidInput::new("roles", "must be an array of names, or an object with 'references'");
+    let fields = JsonFields::from_validated(raw, limits).map_err(|_| invalid())?;
+    json::for_each_element(fields.get("references").ok_or_else(invalid)?, |reference| {
+        let reference = JsonFields::from_validated(reference, limits).map_err(|_| invalid())?;
+        let role =
+            JsonFields::from_validated(reference.get("role").ok_or_else(invalid)?, limits).map_err(|_| invalid())?;
+        add_role(role.get("id").ok_or_else(invalid)?)
     })?;
     Ok(roles)
 }
@@ -305,7 +306,7 @@ fn roles(raw: &str, tenant: &Tenant, limits: &JsonLimits) -> Result<Roles, Inval
 ///
 /// # Errors
 /// If the database fails or a row is damaged.
-pub async fn load(store: &sqlx::SqlitePool) -> anyhow::Result<crate::access::Users> {
+pub async fn load(store: &sqlx::SqlitePool) -> anyhow::Result<crate::access::UserMap> {
     let rows = sqlx::query("SELECT tenant, name, hash, roles FROM user").fetch_all(store).await?;
     let mut users = Vec::with_capacity(rows.len());
     for row in rows {
@@ -316,7 +317,7 @@ pub async fn load(store: &sqlx::SqlitePool) -> anyhow::Result<crate::access::Use
             roles: row.try_get::<&str, _>(3)?.parse()?,
         });
     }
-    Ok(crate::access::Users::load(users)?)
+    Ok(crate::access::UserMap::load(users)?)
 }
 
 #[cfg(test)]
@@ -329,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn roles_come_as_names_or_as_the_platforms_references() {
+    fn roles_are_names_or_references() {
         let expected = Roles::NONE.with(Role::AlarmRead).with(Role::EventRead);
         for body in [
             r#"{"roles":["ROLE_ALARM_READ","ROLE_EVENT_READ","ROLE_ALARM_READ"]}"#,
@@ -346,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn roles_of_the_gateway_exist_in_its_own_tenant_only() {
+    fn gateway_wide_roles_need_the_default_tenant() {
         let body = r#"{"roles":["ROLE_TENANT_MANAGEMENT_ADMIN"]}"#;
         let error = parse(body).unwrap_err().to_string();
         assert_eq!(error, "roles: ROLE_TENANT_MANAGEMENT_ADMIN exists only in tenant 'edge'");
@@ -354,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_and_wrong_members_are_named() {
+    fn errors_name_unknown_and_invalid_fields() {
         for (body, reason) in [
             (r#"{"pasword":"x"}"#, "pasword: is not a known field of a user"),
             (r#"{"userName":5}"#, "userName: must be a string"),
@@ -369,14 +370,14 @@ mod tests {
     }
 
     #[test]
-    fn what_was_read_can_be_sent_back_and_an_empty_text_takes_a_member_away() {
+    fn read_only_fields_are_ignored_and_empty_strings_remove_fields() {
         let body = r#"{"id":"a","self":"x","userName":"a","enabled":true,"shouldResetPassword":false,"groups":{},
                        "effectiveRoles":[],"email":"a@b","firstName":"A","password":null}"#;
         let account = Account::new(&"plant1".into(), "a".into(), "hash".into(), Roles::NONE).unwrap();
-        let account = account.with(parse(body).unwrap());
-        assert_eq!(account.profile(), r#"{"email":"a@b","firstName":"A"}"#);
-        let account = account.with(parse(r#"{"email":"","phone":"1"}"#).unwrap());
-        assert_eq!(account.profile(), r#"{"firstName":"A","phone":"1"}"#);
+        let account = account.with_fields(parse(body).unwrap());
+        assert_eq!(account.profile_json(), r#"{"email":"a@b","firstName":"A"}"#);
+        let account = account.with_fields(parse(r#"{"email":"","phone":"1"}"#).unwrap());
+        assert_eq!(account.profile_json(), r#"{"firstName":"A","phone":"1"}"#);
         for name in ["", ".", "..", "a/b", "a:b"] {
             assert!(Account::new(&"plant1".into(), name.into(), String::new(), Roles::NONE).is_err(), "{name}");
         }

@@ -28,8 +28,8 @@ use siphasher::sip128::SipHasher24;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::Instant;
 
-use crate::access::known_users::{User, UserError, UserRow, Users};
-use crate::access::passwords::{hash_password, nobody, verify};
+use crate::access::passwords::{dummy_hash, hash_password, verify};
+use crate::access::user_map::{UserError, UserMap, UserRecord, UserRow};
 use crate::access::{AuthError, ClientConnection, LoginThrottle, MAX_PASSWORD_BYTES, MAX_USER_CHARS, Principal};
 use crate::base::message::Tenant;
 use crate::base::random::random;
@@ -38,14 +38,14 @@ use crate::base::random::random;
 pub const DEFAULT_TENANT: &str = "edge";
 
 /// How long an outcome stays in the cache.
-const REMEMBERED: Duration = Duration::from_secs(60);
+const CACHE_TTL: Duration = Duration::from_secs(60);
 
 /// Capacity of each outcome cache; an entry takes less than 100 bytes. Refusals have their own cache, so that guessing
 /// cannot evict good logins.
-const REMEMBERED_COUNT: NonZeroUsize = NonZeroUsize::new(16_384).expect("not zero");
+const CACHE_CAPACITY: NonZeroUsize = NonZeroUsize::new(16_384).expect("not zero");
 
 /// Maximum verifications queued behind the running one. Further ones fail with [`AuthError::Busy`].
-const WAITING: usize = 64;
+const MAX_QUEUED_VERIFICATIONS: usize = 64;
 
 /// Maximum length of a valid header: two names of four-byte characters and a password, in base64.
 const MAX_HEADER_BYTES: usize = (2 * 4 * MAX_USER_CHARS + MAX_PASSWORD_BYTES + 2).div_ceil(3) * 4 + 16;
@@ -55,68 +55,68 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
-type Outcome = Result<Principal, AuthError>;
+type AuthOutcome = Result<Principal, AuthError>;
 type Fingerprint = u128;
-type Flight = watch::Receiver<Option<Outcome>>;
+type PendingOutcome = watch::Receiver<Option<AuthOutcome>>;
 
 /// Verifies `Authorization: Basic` headers. Clones share the users and the cache.
 #[derive(Clone)]
-pub struct Authenticator(Arc<Inner>);
+pub struct Authenticator(Arc<AuthenticatorInner>);
 
-struct Inner {
+struct AuthenticatorInner {
     /// Randomly keyed, so that nobody can craft a header with the fingerprint of another.
     hasher: SipHasher24,
-    state: Mutex<State>,
+    state: Mutex<AuthState>,
     /// Permits for the running verification and the queued ones.
-    places: Arc<Semaphore>,
+    queue_permits: Arc<Semaphore>,
     /// Lets one verification run at a time, in order of arrival.
-    turn: Semaphore,
+    argon2_permit: Semaphore,
     verifications: AtomicU64,
     /// Keyed by client address and hash of the user name, whether or not that user exists.
     by_name: LoginThrottle<(IpAddr, u64)>,
     by_address: LoginThrottle<IpAddr>,
 }
 
-struct State {
-    users: Users,
+struct AuthState {
+    users: UserMap,
     /// Incremented on each change of `users`, so that an outcome from before a change is not cached after it.
     generation: u64,
-    accepted: Memory,
-    refused: Memory,
+    accepted: OutcomeCache,
+    refused: OutcomeCache,
     /// The verifications in flight, bounded by `queue_permits`.
-    flights: HashMap<Fingerprint, Flight>,
+    in_flight: HashMap<Fingerprint, PendingOutcome>,
 }
 
-enum Check {
-    Remembered(Outcome),
-    UnderWay(Flight),
+enum CacheLookup {
+    Cached(AuthOutcome),
+    InFlight(PendingOutcome),
 }
 
 /// The inputs of a verification, captured from the header and the users when it was queued.
-struct Job {
+struct VerificationJob {
     fingerprint: Fingerprint,
-    login: Login,
-    user: Option<User>,
+    credentials: Credentials,
+    user: Option<UserRecord>,
     generation: u64,
-    answer: watch::Sender<Option<Outcome>>,
-    place: OwnedSemaphorePermit,
+    reply: watch::Sender<Option<AuthOutcome>>,
+    permit: OwnedSemaphorePermit,
 }
 
 impl Authenticator {
     /// Creates an authenticator with these users and an empty cache.
     #[must_use]
-    pub fn new(users: Users) -> Self {
-        Self(Arc::new(Inner {
+    pub fn new(users: UserMap) -> Self {
+        Self(Arc::new(AuthenticatorInner {
             hasher: SipHasher24::new_with_key(&random()),
-            state: Mutex::new(State {
+            state: Mutex::new(AuthState {
                 users,
                 generation: 0,
-                accepted: Memory::new(),
-                refused: Memory::new(),
-                flights: HashMap::new(),
+                accepted: OutcomeCache::new(),
+                refused: OutcomeCache::new(),
+                in_flight: HashMap::new(),
             }),
-            places: Arc::new(Semaphore::new(WAITING + 1)),
-            turn: Semaphore::new(1),
+            queue_permits: Arc::new(Semaphore::new(MAX_QUEUED_VERIFICATIONS + 1)),
+            argon2_permit: Semaphore::new(1),
             verifications: AtomicU64::new(0),
             by_name: LoginThrottle::new(),
             by_address: LoginThrottle::new(),
@@ -133,13 +133,13 @@ impl Authenticator {
     /// # Errors
     /// [`AuthError::Missing`], [`AuthError::BadCredentials`], or [`AuthError::Busy`] if 64 verifications are already
     /// queued.
-    pub async fn basic(&self, header: Option<&[u8]>, peer: &ClientConnection) -> Result<Principal, AuthError> {
+    pub async fn verify_basic(&self, header: Option<&[u8]>, peer: &ClientConnection) -> Result<Principal, AuthError> {
         let header = header.ok_or(AuthError::Missing)?;
         if header.len() > MAX_HEADER_BYTES {
             return Err(AuthError::BadCredentials);
         }
         let fingerprint = self.0.fingerprint(header);
-        let cached = self.0.state().recall(&fingerprint, Instant::now());
+        let cached = self.0.state().cached_outcome(&fingerprint, Instant::now());
         if let Some(outcome) = cached {
             let principal = outcome?;
             if peer.has_accepted(fingerprint) {
@@ -157,33 +157,33 @@ impl Authenticator {
         Ok(principal)
     }
 
-    async fn verify_throttled(&self, header: &[u8], fingerprint: Fingerprint, peer: &ClientConnection) -> Outcome {
-        let login = Login::parse(header).ok_or(AuthError::BadCredentials)?;
-        let mut of_name = self.0.by_name.begin(self.0.name_key(peer, &login.tenant, &login.user));
-        if !of_name.wait(peer).await {
+    async fn verify_throttled(&self, header: &[u8], fingerprint: Fingerprint, peer: &ClientConnection) -> AuthOutcome {
+        let credentials = Credentials::parse(header).ok_or(AuthError::BadCredentials)?;
+        let mut name_attempt = self.0.by_name.begin(self.0.name_key(peer, &credentials.tenant, &credentials.user));
+        if !name_attempt.wait(peer).await {
             return Err(AuthError::Busy);
         }
-        let cached = self.0.state().recall(&fingerprint, Instant::now());
+        let cached = self.0.state().cached_outcome(&fingerprint, Instant::now());
         let principal = match cached {
             Some(outcome) => outcome?,
             None => {
-                let mut of_address = self.0.by_address.begin(peer.network());
-                if !of_address.wait(peer).await {
+                let mut address_attempt = self.0.by_address.begin(peer.network());
+                if !address_attempt.wait(peer).await {
                     return Err(AuthError::Busy);
                 }
                 let principal = self.verify(header).await?;
-                of_address.forgive();
+                address_attempt.forgive();
                 principal
             }
         };
-        of_name.forgive();
+        name_attempt.forgive();
         Ok(principal)
     }
 
-    async fn verify(&self, header: &[u8]) -> Outcome {
-        match self.0.check(header, Instant::now())? {
-            Check::Remembered(outcome) => outcome,
-            Check::UnderWay(mut flight) => match flight.wait_for(Option::is_some).await {
+    async fn verify(&self, header: &[u8]) -> AuthOutcome {
+        match self.0.lookup_or_start(header, Instant::now())? {
+            CacheLookup::Cached(outcome) => outcome,
+            CacheLookup::InFlight(mut pending) => match pending.wait_for(Option::is_some).await {
                 Ok(outcome) => outcome.clone().expect("invariant: waited for an outcome"),
                 // The runtime shut down during the verification.
                 Err(_) => Err(AuthError::Busy),
@@ -197,11 +197,11 @@ impl Authenticator {
     /// As for [`Authenticator::verify_basic`].
     pub async fn login(&self, user: &str, password: &[u8], peer: &ClientConnection) -> Result<Principal, AuthError> {
         let credentials = [user.as_bytes(), b":", password].concat();
-        self.basic(Some(format!("Basic {}", BASE64.encode(credentials)).as_bytes()), peer).await
+        self.verify_basic(Some(format!("Basic {}", BASE64.encode(credentials)).as_bytes()), peer).await
     }
 
     /// The current record of a user.
-    pub(super) fn user(&self, tenant: &Tenant, name: &str) -> Option<User> {
+    pub(super) fn user(&self, tenant: &Tenant, name: &str) -> Option<UserRecord> {
         self.0.state().users.get(tenant, name).cloned()
     }
 
@@ -209,7 +209,7 @@ impl Authenticator {
     /// another way.
     #[must_use]
     pub fn principal(&self, tenant: &Tenant, name: &str) -> Option<Principal> {
-        let User { roles, password, .. } = self.user(tenant, name)?;
+        let UserRecord { roles, password, .. } = self.user(tenant, name)?;
         Some(Principal { tenant: tenant.clone(), user: name.into(), roles, password })
     }
 
@@ -228,34 +228,34 @@ impl Authenticator {
         let mut state = self.0.state();
         let (tenant, name) = (row.tenant.clone(), row.name.clone());
         state.users.put(row)?;
-        state.forget(&tenant, Some(&name));
+        state.invalidate(&tenant, Some(&name));
         Ok(())
     }
 
     /// Removes a user and invalidates the user's cached outcomes. Returns `false` if the user did not exist.
     pub fn remove(&self, tenant: &Tenant, name: &str) -> bool {
         let mut state = self.0.state();
-        state.forget(tenant, Some(name));
+        state.invalidate(tenant, Some(name));
         state.users.remove(tenant, name)
     }
 
     /// Removes all users of a tenant and invalidates their cached outcomes.
     pub fn remove_tenant(&self, tenant: &Tenant) {
         let mut state = self.0.state();
-        state.forget(tenant, None);
+        state.invalidate(tenant, None);
         state.users.remove_tenant(tenant);
     }
 
     /// Whether the tenant exists. Every tenant has at least one user.
     #[must_use]
-    pub fn knows(&self, tenant: &Tenant) -> bool {
-        self.0.state().users.knows(tenant)
+    pub fn has_tenant(&self, tenant: &Tenant) -> bool {
+        self.0.state().users.has_tenant(tenant)
     }
 
     /// Whether there is a tenant besides `edge`.
     #[must_use]
     pub fn has_several_tenants(&self) -> bool {
-        self.0.state().users.tenants() > 1
+        self.0.state().users.tenant_count() > 1
     }
 
     /// Hashes a new password. It is queued with the logins, since it costs as much as one.
@@ -263,8 +263,8 @@ impl Authenticator {
     /// # Errors
     /// [`AuthError::Password`], or [`AuthError::Busy`] if 64 jobs are already queued.
     pub async fn hash(&self, password: String) -> Result<String, AuthError> {
-        let _place = self.0.places.try_acquire().map_err(|_| AuthError::Busy)?;
-        let _turn = self.0.turn.acquire().await.expect("invariant: never closed");
+        let _queue_permit = self.0.queue_permits.try_acquire().map_err(|_| AuthError::Busy)?;
+        let _argon2_permit = self.0.argon2_permit.acquire().await.expect("invariant: never closed");
         tokio::task::spawn_blocking(move || hash_password(&password)).await.unwrap_or(Err(AuthError::Busy))
     }
 
@@ -275,8 +275,8 @@ impl Authenticator {
     }
 }
 
-impl Inner {
-    fn state(&self) -> MutexGuard<'_, State> {
+impl AuthenticatorInner {
+    fn state(&self) -> MutexGuard<'_, AuthState> {
         // No code that can panic runs between two changes that belong together.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -291,110 +291,110 @@ impl Inner {
         (peer.network(), hasher.finish())
     }
 
-    fn check(self: &Arc<Self>, header: &[u8], now: Instant) -> Result<Check, AuthError> {
+    fn lookup_or_start(self: &Arc<Self>, header: &[u8], now: Instant) -> Result<CacheLookup, AuthError> {
         let fingerprint = self.fingerprint(header);
         let mut state = self.state();
-        if let Some(outcome) = state.recall(&fingerprint, now) {
-            return Ok(Check::Remembered(outcome));
+        if let Some(outcome) = state.cached_outcome(&fingerprint, now) {
+            return Ok(CacheLookup::Cached(outcome));
         }
-        if let Some(flight) = state.flights.get(&fingerprint) {
-            return Ok(Check::UnderWay(flight.clone()));
+        if let Some(pending) = state.in_flight.get(&fingerprint) {
+            return Ok(CacheLookup::InFlight(pending.clone()));
         }
-        let login = Login::parse(header).ok_or(AuthError::BadCredentials)?;
-        let place = Arc::clone(&self.places).try_acquire_owned().map_err(|_| AuthError::Busy)?;
-        let user = state.users.get(&login.tenant, &login.user).cloned();
-        let (answer, flight) = watch::channel(None);
-        state.flights.insert(fingerprint, flight.clone());
-        let job = Job { fingerprint, login, user, generation: state.generation, answer, place };
+        let credentials = Credentials::parse(header).ok_or(AuthError::BadCredentials)?;
+        let permit = Arc::clone(&self.queue_permits).try_acquire_owned().map_err(|_| AuthError::Busy)?;
+        let user = state.users.get(&credentials.tenant, &credentials.user).cloned();
+        let (reply, pending) = watch::channel(None);
+        state.in_flight.insert(fingerprint, pending.clone());
+        let job = VerificationJob { fingerprint, credentials, user, generation: state.generation, reply, permit };
         tokio::spawn(Arc::clone(self).run(job));
-        Ok(Check::UnderWay(flight))
+        Ok(CacheLookup::InFlight(pending))
     }
 
     /// Runs in its own task, so that it outlives the request that started it.
-    async fn run(self: Arc<Self>, job: Job) {
-        let turn = self.turn.acquire().await.expect("invariant: never closed");
+    async fn run(self: Arc<Self>, job: VerificationJob) {
+        let argon2_permit = self.argon2_permit.acquire().await.expect("invariant: never closed");
         self.verifications.fetch_add(1, Ordering::Relaxed);
-        let Job { login, user, .. } = job;
-        let verification = tokio::task::spawn_blocking(move || login.verify(user.as_ref()));
+        let VerificationJob { credentials, user, .. } = job;
+        let verification = tokio::task::spawn_blocking(move || credentials.verify(user.as_ref()));
         let outcome = verification.await.unwrap_or(Err(AuthError::Busy));
-        drop(turn);
-        self.state().land(job.generation, job.fingerprint, &outcome, Instant::now());
-        drop(job.place);
-        job.answer.send_replace(Some(outcome));
+        drop(argon2_permit);
+        self.state().complete(job.generation, job.fingerprint, &outcome, Instant::now());
+        drop(job.permit);
+        job.reply.send_replace(Some(outcome));
     }
 }
 
-impl State {
-    fn recall(&mut self, fingerprint: &Fingerprint, now: Instant) -> Option<Outcome> {
+impl AuthState {
+    fn cached_outcome(&mut self, fingerprint: &Fingerprint, now: Instant) -> Option<AuthOutcome> {
         // Renewing keeps an active client cached, so it never queues behind other verifications. Changes to its user
         // still invalidate it.
-        self.accepted.renew(fingerprint, now).or_else(|| self.refused.recall(fingerprint, now))
+        self.accepted.get_and_renew(fingerprint, now).or_else(|| self.refused.get(fingerprint, now))
     }
 
     /// Ends a verification and caches its outcome, unless the users have changed since it began.
-    fn land(&mut self, generation: u64, fingerprint: Fingerprint, outcome: &Outcome, now: Instant) {
+    fn complete(&mut self, generation: u64, fingerprint: Fingerprint, outcome: &AuthOutcome, now: Instant) {
         if generation != self.generation {
             return;
         }
-        self.flights.remove(&fingerprint);
+        self.in_flight.remove(&fingerprint);
         match outcome {
-            Ok(_) => self.accepted.keep(fingerprint, outcome.clone(), now),
-            Err(AuthError::BadCredentials) => self.refused.keep(fingerprint, outcome.clone(), now),
+            Ok(_) => self.accepted.insert(fingerprint, outcome.clone(), now),
+            Err(AuthError::BadCredentials) => self.refused.insert(fingerprint, outcome.clone(), now),
             Err(_) => {}
         }
     }
 
     /// Drops the successful outcomes of this user (or of the whole tenant), and all refusals, since those do not record
     /// their user. Other users stay cached, because verifying everyone again would stall many clients.
-    fn forget(&mut self, tenant: &Tenant, user: Option<&str>) {
+    fn invalidate(&mut self, tenant: &Tenant, user: Option<&str>) {
         self.generation += 1;
         self.accepted
-            .drop_where(|principal| principal.tenant == *tenant && user.is_none_or(|user| *principal.user == *user));
+            .remove_where(|principal| principal.tenant == *tenant && user.is_none_or(|user| *principal.user == *user));
         self.refused.0.clear();
-        self.flights.clear();
+        self.in_flight.clear();
     }
 }
 
 /// An LRU cache of outcomes with their expiry times.
-struct Memory(LruCache<Fingerprint, (Outcome, Instant)>);
+struct OutcomeCache(LruCache<Fingerprint, (AuthOutcome, Instant)>);
 
-impl Memory {
+impl OutcomeCache {
     fn new() -> Self {
-        Self(LruCache::sparse(REMEMBERED_COUNT))
+        Self(LruCache::sparse(CACHE_CAPACITY))
     }
 
-    fn recall(&mut self, fingerprint: &Fingerprint, now: Instant) -> Option<Outcome> {
-        let (outcome, until) = self.0.get(fingerprint)?;
-        (now < *until).then(|| outcome.clone())
+    fn get(&mut self, fingerprint: &Fingerprint, now: Instant) -> Option<AuthOutcome> {
+        let (outcome, expires_at) = self.0.get(fingerprint)?;
+        (now < *expires_at).then(|| outcome.clone())
     }
 
     /// Like [`OutcomeCache::get`], but also restarts the entry's time to live.
-    fn renew(&mut self, fingerprint: &Fingerprint, now: Instant) -> Option<Outcome> {
-        let (outcome, until) = self.0.get_mut(fingerprint).filter(|(_, until)| now < *until)?;
-        *until = now + REMEMBERED;
+    fn get_and_renew(&mut self, fingerprint: &Fingerprint, now: Instant) -> Option<AuthOutcome> {
+        let (outcome, expires_at) = self.0.get_mut(fingerprint).filter(|(_, expires_at)| now < *expires_at)?;
+        *expires_at = now + CACHE_TTL;
         Some(outcome.clone())
     }
 
-    fn drop_where(&mut self, mut gone: impl FnMut(&Principal) -> bool) {
-        let stale = self.0.iter().filter(|(_, (outcome, _))| outcome.as_ref().is_ok_and(&mut gone));
+    fn remove_where(&mut self, mut is_stale: impl FnMut(&Principal) -> bool) {
+        let stale = self.0.iter().filter(|(_, (outcome, _))| outcome.as_ref().is_ok_and(&mut is_stale));
         for fingerprint in stale.map(|(fingerprint, _)| *fingerprint).collect::<Vec<_>>() {
             self.0.pop(&fingerprint);
         }
     }
 
-    fn keep(&mut self, fingerprint: Fingerprint, outcome: Outcome, now: Instant) {
-        self.0.put(fingerprint, (outcome, now + REMEMBERED));
+    fn insert(&mut self, fingerprint: Fingerprint, outcome: AuthOutcome, now: Instant) {
+        self.0.put(fingerprint, (outcome, now + CACHE_TTL));
     }
 }
 
 /// The unverified credentials from a header.
-struct Login {
+struct Credentials {
     tenant: Tenant,
     user: Arc<str>,
     password: String,
 }
 
-impl Login {
+impl Credentials {
     fn parse(header: &[u8]) -> Option<Self> {
         let space = header.iter().position(|byte| *byte == b' ')?;
         let (scheme, encoded) = header.split_at(space);
@@ -414,13 +414,13 @@ impl Login {
         Some(Self { tenant: tenant.into(), user: user.into(), password: password.into() })
     }
 
-    fn verify(self, user: Option<&User>) -> Outcome {
-        let absent;
+    fn verify(self, user: Option<&UserRecord>) -> AuthOutcome {
+        let dummy;
         let hash: &PasswordHash = match user {
             Some(user) => &user.hash,
             None => {
-                absent = nobody();
-                &absent
+                dummy = dummy_hash();
+                &dummy
             }
         };
         match (verify(self.password.as_bytes(), hash), user) {

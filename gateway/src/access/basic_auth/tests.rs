@@ -15,7 +15,7 @@ fn row(tenant: &str, name: &str, password: &str) -> UserRow {
 
 fn authenticator() -> Authenticator {
     let rows = [row("edge", "admin", "secret"), row("t1", "ann", "a:b:c"), row("t1", "zoë", "pässword")];
-    Authenticator::new(Users::load(rows).unwrap())
+    Authenticator::new(UserMap::load(rows).unwrap())
 }
 
 fn basic(credentials: impl AsRef<[u8]>) -> Vec<u8> {
@@ -27,8 +27,8 @@ fn peer() -> ClientConnection {
     ClientConnection::new(random::<16>().into())
 }
 
-async fn check(auth: &Authenticator, header: impl AsRef<[u8]>) -> Outcome {
-    let principal = auth.basic(Some(header.as_ref()), &peer()).await?;
+async fn check(auth: &Authenticator, header: impl AsRef<[u8]>) -> AuthOutcome {
+    let principal = auth.verify_basic(Some(header.as_ref()), &peer()).await?;
     Ok(Principal { password: PasswordVersion::default(), ..principal })
 }
 
@@ -37,7 +37,7 @@ fn principal(tenant: &str, user: &str) -> Principal {
 }
 
 #[tokio::test]
-async fn good_credentials_name_their_principal() {
+async fn valid_credentials_return_their_principal() {
     let auth = authenticator();
     assert_eq!(check(&auth, basic("edge/admin:secret")).await, Ok(principal("edge", "admin")));
     assert_eq!(check(&auth, basic("admin:secret")).await, Ok(principal("edge", "admin")));
@@ -58,9 +58,9 @@ async fn scheme_case_spaces_and_padding_do_not_matter() {
 }
 
 #[tokio::test]
-async fn everything_else_is_bad_credentials() {
+async fn invalid_headers_are_bad_credentials() {
     let auth = authenticator();
-    assert_eq!(auth.basic(None, &peer()).await, Err(AuthError::Missing));
+    assert_eq!(auth.verify_basic(None, &peer()).await, Err(AuthError::Missing));
     let mut headers = vec![
         b"".to_vec(),
         b"Basic".to_vec(),
@@ -98,16 +98,16 @@ async fn everything_else_is_bad_credentials() {
 }
 
 #[tokio::test]
-async fn the_longest_names_and_password_fit_into_a_header() {
+async fn longest_names_and_password_fit_in_a_header() {
     let (name, password) = ("\u{1F30A}".repeat(MAX_USER_CHARS), "x".repeat(MAX_PASSWORD_BYTES));
-    let auth = Authenticator::new(Users::load([row(&name, &name, &password)]).unwrap());
+    let auth = Authenticator::new(UserMap::load([row(&name, &name, &password)]).unwrap());
     let header = basic(format!("{name}/{name}:{password}"));
     assert!(header.len() <= MAX_HEADER_BYTES);
     assert!(check(&auth, header).await.is_ok());
 }
 
 #[tokio::test]
-async fn success_and_failure_are_remembered() {
+async fn success_and_failure_are_cached() {
     let auth = authenticator();
     for (credentials, outcome) in
         [("admin:secret", Ok(principal("edge", "admin"))), ("admin:wrong", Err(AuthError::BadCredentials))]
@@ -121,21 +121,21 @@ async fn success_and_failure_are_remembered() {
 }
 
 #[tokio::test]
-async fn memory_ends_a_minute_after_the_last_use() {
+async fn cache_entry_expires_a_minute_after_last_use() {
     let auth = authenticator();
     let header = basic("admin:secret");
     let begun = Instant::now();
     check(&auth, &header).await.unwrap();
     let ended = Instant::now();
-    let at = |now| auth.0.check(&header, now).unwrap();
-    assert!(matches!(at(begun + REMEMBERED - Duration::from_millis(1)), Check::Remembered(Ok(_))));
+    let at = |now| auth.0.lookup_or_start(&header, now).unwrap();
+    assert!(matches!(at(begun + CACHE_TTL - Duration::from_millis(1)), CacheLookup::Cached(Ok(_))));
     // The previous lookup renewed the entry.
-    assert!(matches!(at(ended + REMEMBERED), Check::Remembered(Ok(_))));
-    assert!(matches!(at(ended + 3 * REMEMBERED), Check::UnderWay(_)));
+    assert!(matches!(at(ended + CACHE_TTL), CacheLookup::Cached(Ok(_))));
+    assert!(matches!(at(ended + 3 * CACHE_TTL), CacheLookup::InFlight(_)));
 }
 
 #[tokio::test]
-async fn malformed_headers_never_reach_argon2_and_unknown_users_do() {
+async fn argon2_runs_for_unknown_users_but_not_malformed_headers() {
     let auth = authenticator();
     check(&auth, b"Basic !!!!").await.unwrap_err();
     check(&auth, basic("no colon")).await.unwrap_err();
@@ -145,35 +145,35 @@ async fn malformed_headers_never_reach_argon2_and_unknown_users_do() {
 }
 
 #[tokio::test]
-async fn guessing_does_not_push_out_a_good_login() {
+async fn guessing_does_not_evict_a_good_login() {
     let auth = authenticator();
     let mut state = auth.0.state();
     let now = Instant::now();
-    state.land(0, 1, &Ok(principal("edge", "admin")), now);
+    state.complete(0, 1, &Ok(principal("edge", "admin")), now);
     for guess in 2..20_000 {
-        state.land(0, guess, &Err(AuthError::BadCredentials), now);
+        state.complete(0, guess, &Err(AuthError::BadCredentials), now);
     }
-    assert_eq!(state.refused.0.len(), REMEMBERED_COUNT.get());
-    assert!(matches!(state.recall(&1, now), Some(Ok(_))));
+    assert_eq!(state.refused.0.len(), CACHE_CAPACITY.get());
+    assert!(matches!(state.cached_outcome(&1, now), Some(Ok(_))));
 }
 
 #[test]
-fn memory_is_bounded_and_the_least_recently_used_goes_first() {
-    let mut memory = Memory::new();
+fn cache_evicts_the_least_recently_used() {
+    let mut cache = OutcomeCache::new();
     let now = Instant::now();
     let id = |i: usize| i as Fingerprint;
-    for i in 0..REMEMBERED_COUNT.get() {
-        memory.keep(id(i), Err(AuthError::BadCredentials), now);
+    for i in 0..CACHE_CAPACITY.get() {
+        cache.insert(id(i), Err(AuthError::BadCredentials), now);
     }
-    assert!(memory.recall(&id(0), now).is_some());
-    memory.keep(id(99_999), Err(AuthError::BadCredentials), now);
-    assert_eq!(memory.0.len(), REMEMBERED_COUNT.get());
-    assert!(memory.recall(&id(0), now).is_some());
-    assert!(memory.recall(&id(1), now).is_none());
+    assert!(cache.get(&id(0), now).is_some());
+    cache.insert(id(99_999), Err(AuthError::BadCredentials), now);
+    assert_eq!(cache.0.len(), CACHE_CAPACITY.get());
+    assert!(cache.get(&id(0), now).is_some());
+    assert!(cache.get(&id(1), now).is_none());
 }
 
 #[tokio::test]
-async fn first_requests_with_one_header_share_one_verification() {
+async fn concurrent_requests_share_one_verification() {
     let auth = authenticator();
     let header = basic("admin:secret");
     let outcomes = futures_util::future::join_all((0..256).map(|_| check(&auth, &header))).await;
@@ -182,10 +182,10 @@ async fn first_requests_with_one_header_share_one_verification() {
 }
 
 #[tokio::test]
-async fn a_verification_outlives_the_request_that_started_it() {
+async fn verification_outlives_its_request() {
     let auth = authenticator();
     let header = basic("admin:secret");
-    let held = auth.0.turn.acquire().await.unwrap();
+    let held = auth.0.argon2_permit.acquire().await.unwrap();
     let mut first = Box::pin(check(&auth, &header));
     assert!(futures_util::poll!(&mut first).is_pending());
     let mut second = Box::pin(check(&auth, &header));
@@ -197,11 +197,11 @@ async fn a_verification_outlives_the_request_that_started_it() {
 }
 
 #[tokio::test]
-async fn the_waiting_line_is_bounded_and_remembered_logins_pass_it() {
+async fn queue_is_bounded_and_cached_logins_bypass_it() {
     let auth = authenticator();
     check(&auth, basic("admin:secret")).await.unwrap();
-    let held = auth.0.turn.acquire().await.unwrap();
-    let headers: Vec<_> = (0..=WAITING).map(|i| basic(format!("admin:guess{i}"))).collect();
+    let held = auth.0.argon2_permit.acquire().await.unwrap();
+    let headers: Vec<_> = (0..=MAX_QUEUED_VERIFICATIONS).map(|i| basic(format!("admin:guess{i}"))).collect();
     // Unconstrained, or tokio's cooperative budget would run out before the last requests have their permits.
     let mut waiting: Vec<_> =
         headers.iter().map(|header| Box::pin(tokio::task::unconstrained(check(&auth, header)))).collect();
@@ -215,11 +215,11 @@ async fn the_waiting_line_is_bounded_and_remembered_logins_pass_it() {
         assert_eq!(request.await, Err(AuthError::BadCredentials));
     }
     assert_eq!(check(&auth, basic("admin:more")).await, Err(AuthError::BadCredentials), "Busy is not cached");
-    assert!(auth.0.state().flights.is_empty());
+    assert!(auth.0.state().in_flight.is_empty());
 }
 
 #[tokio::test]
-async fn a_changed_user_is_verified_anew() {
+async fn changed_user_is_verified_again() {
     let auth = authenticator();
     check(&auth, basic("admin:secret")).await.unwrap();
     check(&auth, basic("admin:fresh")).await.unwrap_err();
@@ -231,7 +231,7 @@ async fn a_changed_user_is_verified_anew() {
 }
 
 #[tokio::test]
-async fn a_change_of_one_user_leaves_the_others_remembered() {
+async fn changing_one_user_keeps_others_cached() {
     let auth = authenticator();
     check(&auth, basic("t1/ann:a:b:c")).await.unwrap();
     check(&auth, basic("admin:secret")).await.unwrap();
@@ -241,15 +241,16 @@ async fn a_change_of_one_user_leaves_the_others_remembered() {
     check(&auth, basic("t1/ann:a:b:c")).await.unwrap();
     assert_eq!(auth.verifications(), 2);
     auth.remove_tenant(&"t1".into());
-    assert!(!auth.knows(&"t1".into()) && auth.knows(&"edge".into()));
+    assert!(!auth.has_tenant(&"t1".into()) && auth.has_tenant(&"edge".into()));
     assert_eq!(check(&auth, basic("t1/ann:a:b:c")).await, Err(AuthError::BadCredentials));
 }
 
 #[tokio::test]
-async fn new_passwords_are_hashed_in_turn_with_the_logins_and_refused_when_too_many_wait() {
+async fn password_hashing_shares_the_login_queue() {
     let auth = authenticator();
-    let held = auth.0.turn.acquire().await.unwrap();
-    let mut waiting: Vec<_> = (0..=WAITING).map(|_| Box::pin(auth.hash("correct horse".into()))).collect();
+    let held = auth.0.argon2_permit.acquire().await.unwrap();
+    let mut waiting: Vec<_> =
+        (0..=MAX_QUEUED_VERIFICATIONS).map(|_| Box::pin(auth.hash("correct horse".into()))).collect();
     for hash in &mut waiting {
         assert!(futures_util::poll!(hash).is_pending());
     }
@@ -262,10 +263,10 @@ async fn new_passwords_are_hashed_in_turn_with_the_logins_and_refused_when_too_m
 }
 
 #[tokio::test]
-async fn an_outcome_from_before_a_change_is_not_remembered_after_it() {
+async fn outcome_from_before_a_change_is_not_cached() {
     let auth = authenticator();
     let header = basic("admin:secret");
-    let held = auth.0.turn.acquire().await.unwrap();
+    let held = auth.0.argon2_permit.acquire().await.unwrap();
     let mut before = Box::pin(check(&auth, &header));
     assert!(futures_util::poll!(&mut before).is_pending());
     auth.remove(&"edge".into(), "admin");
@@ -278,7 +279,7 @@ async fn an_outcome_from_before_a_change_is_not_remembered_after_it() {
 }
 
 #[tokio::test]
-async fn a_damaged_row_changes_nothing() {
+async fn damaged_row_changes_nothing() {
     let auth = authenticator();
     check(&auth, basic("admin:secret")).await.unwrap();
     let damaged = UserRow { hash: "plain".into(), ..row("edge", "admin", "x") };
@@ -288,28 +289,32 @@ async fn a_damaged_row_changes_nothing() {
 }
 
 #[tokio::test]
-async fn the_cache_confirms_no_guess_while_a_name_is_throttled() {
+async fn cache_confirms_no_guess_while_throttled() {
     let auth = authenticator();
     let from_one_address = || ClientConnection::new([192, 0, 2, 1].into());
     let (right, other_user) = (basic("admin:secret"), basic("t1/ann:a:b:c"));
     let established = from_one_address();
-    auth.basic(Some(&right), &established).await.unwrap();
+    auth.verify_basic(Some(&right), &established).await.unwrap();
     check(&auth, &other_user).await.unwrap();
 
-    let held = auth.0.turn.acquire().await.unwrap();
+    let held = auth.0.argon2_permit.acquire().await.unwrap();
     let guesser = from_one_address();
-    let guesses: Vec<_> = (0..2 * WAITING).map(|i| basic(format!("admin:guess{i}"))).collect();
-    let mut waiting: Vec<_> = guesses.iter().map(|guess| Box::pin(auth.basic(Some(guess), &guesser))).collect();
+    let guesses: Vec<_> = (0..2 * MAX_QUEUED_VERIFICATIONS).map(|i| basic(format!("admin:guess{i}"))).collect();
+    let mut waiting: Vec<_> = guesses.iter().map(|guess| Box::pin(auth.verify_basic(Some(guess), &guesser))).collect();
     for guess in &mut waiting {
         assert!(futures_util::poll!(guess).is_pending());
     }
-    assert_eq!(auth.0.places.available_permits(), WAITING, "one address takes one position in the argon2 queue");
+    assert_eq!(
+        auth.0.queue_permits.available_permits(),
+        MAX_QUEUED_VERIFICATIONS,
+        "one address takes one position in the argon2 queue"
+    );
 
     let new = from_one_address();
-    let mut queued = Box::pin(auth.basic(Some(&right), &new));
+    let mut queued = Box::pin(auth.verify_basic(Some(&right), &new));
     assert!(futures_util::poll!(&mut queued).is_pending());
     for (header, peer) in [(&right, established), (&right, peer()), (&other_user, from_one_address())] {
-        let login = futures_util::poll!(Box::pin(auth.basic(Some(header), &peer)));
+        let login = futures_util::poll!(Box::pin(auth.verify_basic(Some(header), &peer)));
         assert!(matches!(login, std::task::Poll::Ready(Ok(_))));
     }
     drop((waiting, held));

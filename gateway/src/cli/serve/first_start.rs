@@ -26,7 +26,10 @@ pub(super) async fn first_admin() -> anyhow::Result<FirstAdmin> {
     let hash =
         tokio::task::spawn_blocking(move || hash_password(&password)).await?.context("TIDEGATE_ADMIN_PASSWORD")?;
     let tenant = DEFAULT_TENANT.into();
-    Ok(FirstAdmin { account: Account::new(&tenant, ADMIN.into(), hash, Roles::all_of(&tenant))?, password: made })
+    Ok(FirstAdmin {
+        account: Account::new(&tenant, ADMIN.into(), hash, Roles::all_for_tenant(&tenant))?,
+        password: made,
+    })
 }
 
 pub(super) async fn store_admin(app: &App, admin: Account) -> anyhow::Result<()> {

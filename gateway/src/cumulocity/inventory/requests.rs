@@ -19,7 +19,7 @@ use super::relation::{Kind, Relation, Side};
 use super::search::Filter;
 use super::{external_id, managed_object as inventory, search};
 use crate::access::Role;
-use crate::access::accounts::{AccountError, Users};
+use crate::access::accounts::{AccountError, UserTable};
 use crate::base::json::InvalidInput;
 use crate::base::message::{Action, Message, Tenant};
 use crate::base::{fault_points, timestamps};
@@ -229,9 +229,9 @@ pub(crate) async fn owner(
     let object = load(&app, tenant, id).await?;
     let owner = stored_text(&object.body, "owner")
         .ok_or_else(|| ApiError::not_found("inventory", "The managed object has no owner."))?;
-    let users = Users { store: &app.store, tenant, limit: app.config.limits.users_per_tenant };
+    let users = UserTable { store: &app.store, tenant, limit: app.config.limits.users_per_tenant };
     users.get(&owner).await.map_err(|error| match error {
-        AccountError::Missing(_) => ApiError::not_found("users", "The owner of the managed object is not a user."),
+        AccountError::NotFound(_) => ApiError::not_found("users", "The owner of the managed object is not a user."),
         error => error.into(),
     })?;
     let link = format!("{}{PATH}/{}/user", caller.base_url, object.id);

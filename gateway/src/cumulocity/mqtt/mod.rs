@@ -27,7 +27,7 @@ use super::App;
 use super::error::ApiError;
 use super::notifications::token_requests::count_refused;
 use crate::access::accounts::device_user;
-use crate::access::{AuthError, ConsumerClaims, LastingLogin, Principal, TokenError};
+use crate::access::{AuthError, ConsumerClaims, ConsumerTokenError, Principal, SessionLogin};
 use crate::base::json::{MAX_NAME_CHARS, is_too_long};
 use crate::base::message::Tenant;
 use crate::mqtt::client_ids::ClientIds;
@@ -90,7 +90,7 @@ impl Door for Clients {
                 Identity::Consumer(claims) => ClientSession::of_token(self.app.clone(), login, claims).await?,
                 Identity::User(principal) => {
                     let tenant = principal.tenant.clone();
-                    let Some(user) = LastingLogin::new(&self.app.auth, principal) else { return Ok(None) };
+                    let Some(user) = SessionLogin::new(&self.app.auth, principal) else { return Ok(None) };
                     let requests = Requests::new(self.app.clone(), self.api.clone(), user, self.base_url.clone());
                     ClientSession::of_user(self.app.clone(), login, tenant, requests)
                 }
@@ -116,7 +116,7 @@ impl Clients {
         if let Some(token) = login.token().filter(|token| token.matches('.').count() == 2) {
             match self.app.tokens.verify(token, self.app.clock.now_ms()) {
                 Ok(claims) => return Ok(Some(Identity::Consumer(claims))),
-                Err(error @ TokenError::Expired { .. }) => {
+                Err(error @ ConsumerTokenError::Expired { .. }) => {
                     count_refused(&self.app, &login.peer, &error).await;
                     return Err(Refusal::new(RefusalCode::Credentials, error.to_string()));
                 }
@@ -162,7 +162,7 @@ impl Clients {
             )));
         }
         let tenant: Tenant = self.app.config.mqtt.client_tenant.as_str().into();
-        if !self.app.auth.knows(&tenant) {
+        if !self.app.auth.has_tenant(&tenant) {
             return Err(refused(format!("there is no tenant '{tenant}', which mqtt.client_tenant names")));
         }
         let user = device_user(name);

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use tower_service::Service as _;
 
 use super::new_objects::NewObjects;
-use crate::access::LastingLogin;
+use crate::access::SessionLogin;
 use crate::base::json::{InvalidInput, JsonLimits};
 use crate::base::message::Tenant;
 use crate::base::telemetry::{RefusalReason, RefusedPublication, requests_refused};
@@ -46,7 +46,7 @@ pub(super) const UNKNOWN_TOPIC: &str = "mqtt/Not Found";
 pub(super) struct Requests {
     app: Arc<App>,
     api: Router,
-    pub(super) login: LastingLogin,
+    pub(super) login: SessionLogin,
     /// The user's tenant, which stays known after the user is removed.
     pub(super) tenant: Option<Tenant>,
     base_url: String,
@@ -143,7 +143,7 @@ fn report_missed(app: &App, topics: &[(usize, Rejected)]) -> Option<Failure> {
 
 impl Requests {
     /// `base_url` is the prefix of links in created objects.
-    pub(super) fn new(app: Arc<App>, api: Router, login: LastingLogin, base_url: String) -> Self {
+    pub(super) fn new(app: Arc<App>, api: Router, login: SessionLogin, base_url: String) -> Self {
         let tenant = login.principal().map(|principal| principal.tenant);
         Self { app, api, login, tenant, base_url, given_up: Arc::default(), missed: MissedTopics::default() }
     }

@@ -16,7 +16,7 @@ pub(crate) fn connecting(app: &App, claims: &ConsumerClaims, member: Box<str>) -
         kind: if claims.shared { Kind::Shared } else { Kind::Exclusive },
         member,
     };
-    if !app.auth.knows(&claims.tenant) && !is_known(app, &who) {
+    if !app.auth.has_tenant(&claims.tenant) && !is_known(app, &who) {
         return Err("The token's tenant was removed; only existing consumers may connect.");
     }
     Ok(who)

@@ -188,7 +188,7 @@ fn render_in_force(app: &App, caller: &Caller, subscription: &Subscription) -> S
 
 /// Checks that the subscription can be created. The tenant may have been removed since the caller authenticated.
 fn check(app: &App, tenant: &Tenant, new: &Subscription) -> Result<(), ApiError> {
-    if !app.auth.knows(tenant) {
+    if !app.auth.has_tenant(tenant) {
         return Err(AuthError::BadCredentials.into());
     }
     if let Some(source) = new.source

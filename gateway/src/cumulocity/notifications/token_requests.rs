@@ -8,7 +8,7 @@ use hyper::{StatusCode, Uri};
 
 use super::consumer_login::topic;
 use super::subscription::check_name;
-use crate::access::{AuthError, ClientConnection, ConsumerClaims, Role, TokenError};
+use crate::access::{AuthError, ClientConnection, ConsumerClaims, ConsumerTokenError, Role};
 use crate::base::json;
 use crate::base::json::{InvalidInput, JsonFields};
 use crate::base::message::Tenant;
@@ -79,7 +79,7 @@ pub(crate) async fn get(State(app): AppState, caller: Caller, uri: Uri) -> Resul
 pub(crate) async fn unsubscribe(State(app): AppState, request: Parts) -> Result<Response, ApiError> {
     let claims = match verify(&app, &request.uri) {
         Ok(claims) => claims,
-        Err(Unverified::Token(TokenError::Expired { claims, .. })) => claims,
+        Err(Unverified::Token(ConsumerTokenError::Expired { claims, .. })) => claims,
         Err(Unverified::Missing) => return Err(ApiError::unprocessable("token: is missing")),
         Err(error) => return Err(error.refuse(&app, peer(&request.extensions)?).await),
     };
@@ -97,8 +97,8 @@ pub(crate) async fn unsubscribe(State(app): AppState, request: Parts) -> Result<
 pub(crate) enum Unverified {
     /// There is no `token` parameter.
     Missing,
-    /// See [`TokenError`].
-    Token(TokenError),
+    /// See [`ConsumerTokenError`].
+    Token(ConsumerTokenError),
 }
 
 impl Unverified {
@@ -118,9 +118,9 @@ impl Unverified {
 }
 
 /// Counts a login that failed with this error, and delays the refusal of a token that is not genuine.
-pub(crate) async fn count_refused(app: &App, peer: &ClientConnection, error: &TokenError) {
+pub(crate) async fn count_refused(app: &App, peer: &ClientConnection, error: &ConsumerTokenError) {
     match error {
-        TokenError::Expired { .. } => app.refused_logins.count(peer, "token_expired"),
+        ConsumerTokenError::Expired { .. } => app.refused_logins.count(peer, "token_expired"),
         _ => app.refused_logins.count_and_delay(peer, "token").await,
     }
 }

@@ -104,7 +104,7 @@ pub(crate) async fn mqtt(State(app): AppState, Origin(base_url): Origin, request
 
 /// The token in `Authorization: Bearer`.
 pub(crate) fn bearer(headers: &HeaderMap) -> Option<&str> {
-    let token = headers.get(AUTHORIZATION).map(HeaderValue::as_bytes).and_then(LoginTokens::in_header)?;
+    let token = headers.get(AUTHORIZATION).map(HeaderValue::as_bytes).and_then(LoginTokens::parse_bearer)?;
     str::from_utf8(token).ok()
 }
 

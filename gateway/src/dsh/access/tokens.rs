@@ -12,7 +12,7 @@ use super::api_clients::{ApiClient, ApiClients};
 use super::endpoint::Endpoint;
 use super::permissions::Permissions;
 use super::restriction::{Granted, OwnClaims, Restriction};
-use crate::access::{Jwts, SigningKey, is_alive};
+use crate::access::{JwtCodec, SigningKey, is_unexpired};
 use crate::base::clock::Clock;
 
 /// A token must fit into the headers of an HTTP request.
@@ -21,8 +21,8 @@ const ISSUER: &str = "tidegate";
 
 /// Issues and verifies tokens. REST and MQTT tokens are signed with separate keys.
 pub struct Tokens {
-    rest: Jwts,
-    mqtt: Jwts,
+    rest: JwtCodec,
+    mqtt: JwtCodec,
     clients: Arc<ApiClients>,
     clock: Clock,
 }
@@ -121,7 +121,12 @@ impl Tokens {
     /// Setting `clock` forward does not shorten the lifetime of a token.
     #[must_use]
     pub fn new(rest: &SigningKey, mqtt: &SigningKey, clients: Arc<ApiClients>, clock: Clock) -> Self {
-        Self { rest: Jwts::typed(rest, TOKEN_BYTES), mqtt: Jwts::typed(mqtt, TOKEN_BYTES), clients, clock }
+        Self {
+            rest: JwtCodec::with_typ_header(rest, TOKEN_BYTES),
+            mqtt: JwtCodec::with_typ_header(mqtt, TOKEN_BYTES),
+            clients,
+            clock,
+        }
     }
 
     /// Issues a REST token at `now`. Returns `None` if it would exceed [`MAX_TOKEN_BYTES`].
@@ -145,7 +150,7 @@ impl Tokens {
     /// # Errors
     /// Returns the reason why the token is rejected.
     pub fn verify_rest(&self, token: &str, now: i64) -> Result<RestClaims, Refused> {
-        let payload: RestPayload = self.rest.open(token).map_err(|_| mistaken(token, &self.mqtt, Refused::IsMqtt))?;
+        let payload: RestPayload = self.rest.verify(token).map_err(|_| mistaken(token, &self.mqtt, Refused::IsMqtt))?;
         let mut restriction = Restriction::parse(payload.claims.mqtt_tokens.get()).map_err(|_| Refused::Foreign)?;
         self.check_expiry(payload.iat.unwrap_or(payload.exp), payload.exp, now.saturating_mul(1_000))?;
         let client = self.client(&payload.tenant_id, payload.generation)?;
@@ -185,7 +190,7 @@ impl Tokens {
     /// # Errors
     /// Returns the reason why the token is rejected.
     pub fn verify_mqtt(&self, token: &str, now_ms: i64) -> Result<MqttClaims, Refused> {
-        let payload: MqttPayload = self.mqtt.open(token).map_err(|_| mistaken(token, &self.rest, Refused::IsRest))?;
+        let payload: MqttPayload = self.mqtt.verify(token).map_err(|_| mistaken(token, &self.rest, Refused::IsRest))?;
         let permissions = Permissions::parse_claims(payload.claims.get(), "claims").map_err(|_| Refused::Foreign)?;
         self.check_expiry(payload.iat, payload.exp, now_ms)?;
         self.client(&payload.tenant_id, payload.generation)?;
@@ -194,7 +199,7 @@ impl Tokens {
     }
 
     fn check_expiry(&self, iat: i64, exp: i64, now_ms: i64) -> Result<(), Refused> {
-        if is_alive(iat, exp, now_ms, &self.clock) { Ok(()) } else { Err(Refused::Expired) }
+        if is_unexpired(iat, exp, now_ms, &self.clock) { Ok(()) } else { Err(Refused::Expired) }
     }
 
     /// Looks up the API client that a token was issued to.
@@ -204,11 +209,11 @@ impl Tokens {
 }
 
 /// Returns `wrong_kind` if the token is of the other kind, since users often confuse REST and MQTT tokens.
-fn mistaken(token: &str, other_kind: &Jwts, if_so: Refused) -> Refused {
-    if other_kind.open::<IgnoredAny>(token).is_ok() { if_so } else { Refused::Foreign }
+fn mistaken(token: &str, other_kind: &JwtCodec, if_so: Refused) -> Refused {
+    if other_kind.verify::<IgnoredAny>(token).is_ok() { if_so } else { Refused::Foreign }
 }
 
-fn sign(jwts: &Jwts, payload: &impl Serialize) -> Option<String> {
+fn sign(jwts: &JwtCodec, payload: &impl Serialize) -> Option<String> {
     Some(jwts.sign(&raw(payload))).filter(|token| token.len() <= TOKEN_BYTES)
 }
 

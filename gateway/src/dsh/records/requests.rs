@@ -20,7 +20,7 @@ use super::bulk::{Bulk, Format};
 use super::latest_page::LatestPageRequest;
 use super::selection::{Page, Selection};
 use super::{keys, new_record, rendering};
-use crate::access::{LastingLogin, Principal, Role};
+use crate::access::{Principal, Role, SessionLogin};
 use crate::dsh::error::Error;
 use crate::dsh::log::{BatchError, EXTERNAL, Fault, Mark};
 use crate::dsh::streams::{NewRecord, Stream};
@@ -102,7 +102,7 @@ pub(crate) async fn list(
     let stream = permitted_stream(&app, &caller, &name)?;
     let mut selection = Selection::parse(&query(&uri))?;
     if selection.follows {
-        let login = LastingLogin::new(&app.auth, caller.principal);
+        let login = SessionLogin::new(&app.auth, caller.principal);
         return Ok(follow(app, login, stream, selection));
     }
     let Page { records, more } = selection.next(&stream).await?;
@@ -154,7 +154,7 @@ fn origin(principal: &Principal) -> Result<&str, Problem> {
 }
 
 /// Streams one JSON line per record until the client disconnects or loses access.
-fn follow(app: Arc<App>, login: Option<LastingLogin>, stream: Arc<Stream>, mut selection: Selection) -> Response {
+fn follow(app: Arc<App>, login: Option<SessionLogin>, stream: Arc<Stream>, mut selection: Selection) -> Response {
     let newest = stream.newest();
     selection.begin(*newest.borrow());
     let state = Following { app, login, stream, selection, newest };
@@ -170,7 +170,7 @@ fn follow(app: Arc<App>, login: Option<LastingLogin>, stream: Arc<Stream>, mut s
 
 struct Following {
     app: Arc<App>,
-    login: Option<LastingLogin>,
+    login: Option<SessionLogin>,
     stream: Arc<Stream>,
     selection: Selection,
     newest: watch::Receiver<Mark>,

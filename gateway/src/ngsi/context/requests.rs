@@ -106,7 +106,7 @@ pub(crate) async fn get(State(app): AppState, Names(id): Names<String>, mut part
     let is_plain_link = parts.uri.query().is_none()
         && !parts.headers.contains_key(AUTHORIZATION)
         && !parts.headers.contains_key(HEADER);
-    let is_active = |tenant: &Tenant| named_by_header(tenant).is_some() || app.auth.knows(tenant);
+    let is_active = |tenant: &Tenant| named_by_header(tenant).is_some() || app.auth.has_tenant(tenant);
     if is_plain_link && let Some(document) = app.contexts.hosted(&id, is_active) {
         return Ok(plain(&json!({"@context": *document.body})));
     }

@@ -79,7 +79,7 @@ pub(crate) async fn create(
     let route = route(loading, &subscription, extension).await?;
     let _subscribing = app.subscribing.lock().await;
     // The tenant may have been removed since the caller logged in.
-    if asker.principal.is_some() && !app.auth.knows(&asker.tenant) {
+    if asker.principal.is_some() && !app.auth.has_tenant(&asker.tenant) {
         return Err(AuthError::BadCredentials.into());
     }
     loading.still_there(route.extension.plugins()).await?;

@@ -9,9 +9,9 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// One client connection. Clones refer to the same connection.
 #[derive(Clone)]
-pub struct ClientConnection(Arc<Inner>);
+pub struct ClientConnection(Arc<ConnectionState>);
 
-struct Inner {
+struct ConnectionState {
     address: IpAddr,
     /// Part of the fingerprint of the credentials that were last accepted on this connection.
     accepted: AtomicU64,
@@ -24,7 +24,7 @@ impl ClientConnection {
     pub fn new(address: IpAddr) -> Self {
         // A dual-stack listener reports IPv4 clients as ::ffff:a.b.c.d, which all lie in one /64.
         let address = address.to_canonical();
-        Self(Arc::new(Inner { address, accepted: AtomicU64::new(0), closed: CancellationToken::new() }))
+        Self(Arc::new(ConnectionState { address, accepted: AtomicU64::new(0), closed: CancellationToken::new() }))
     }
 
     /// Returns the state for the connection that continues this one after a protocol upgrade.

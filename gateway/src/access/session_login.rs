@@ -9,14 +9,14 @@ use super::{Authenticator, Principal};
 
 /// The login of a connection.
 #[derive(Clone)]
-pub struct LastingLogin {
+pub struct SessionLogin {
     auth: Authenticator,
     principal: Principal,
     /// The user's password hash at the time of the login.
     pub(super) hash: Arc<PasswordHash>,
 }
 
-impl LastingLogin {
+impl SessionLogin {
     /// Returns `None` if the user was removed or got a new password after `principal` was verified.
     #[must_use]
     pub fn new(auth: &Authenticator, principal: Principal) -> Option<Self> {
@@ -36,22 +36,22 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
     use crate::access::passwords::cheap_hash;
-    use crate::access::{Role, Roles, UserRow, Users};
+    use crate::access::{Role, Roles, UserMap, UserRow};
 
     #[tokio::test]
-    async fn a_login_follows_its_user() {
+    async fn login_tracks_changes_to_its_user() {
         let row = |hash: &str, roles| UserRow { tenant: "edge".into(), name: "ann".into(), hash: hash.into(), roles };
         let (first, second) = (cheap_hash("x"), cheap_hash("y"));
-        let auth = Authenticator::new(Users::load([row(&first, Roles::NONE)]).unwrap());
+        let auth = Authenticator::new(UserMap::load([row(&first, Roles::NONE)]).unwrap());
         let principal = auth.principal(&"edge".into(), "ann").unwrap();
-        let login = LastingLogin::new(&auth, principal.clone()).unwrap();
+        let login = SessionLogin::new(&auth, principal.clone()).unwrap();
         assert_eq!(login.principal(), Some(principal.clone()));
         let roles = Roles::NONE.with(Role::AlarmRead);
         auth.put(row(&first, roles)).unwrap();
         assert_eq!(login.principal().unwrap().roles, roles);
         auth.put(row(&second, roles)).unwrap();
         assert_eq!(login.principal(), None, "the password has changed");
-        assert!(LastingLogin::new(&auth, principal).is_none(), "it was verified against the old password");
+        assert!(SessionLogin::new(&auth, principal).is_none(), "it was verified against the old password");
         auth.remove(&"edge".into(), "ann");
         assert_eq!(login.principal(), None);
     }

@@ -19,13 +19,13 @@ const TYPED_HEADER: &str = "eyJ0eXAiOiJKV1QiLCJhbGciOiJIUzI1NiJ9";
 
 /// Whether a token is still valid at `now_ms` (ms since the epoch). `iat` and `exp` are in seconds. A forward jump of
 /// `clock` does not shorten the token's lifetime.
-pub(crate) fn is_alive(iat: i64, exp: i64, now_ms: i64, clock: &Clock) -> bool {
-    let life_ms = exp.saturating_sub(iat).saturating_mul(1_000);
-    now_ms.saturating_sub(clock.forward_ms(life_ms)).div_euclid(1_000) < exp
+pub(crate) fn is_unexpired(iat: i64, exp: i64, now_ms: i64, clock: &Clock) -> bool {
+    let lifetime_ms = exp.saturating_sub(iat).saturating_mul(1_000);
+    now_ms.saturating_sub(clock.forward_ms(lifetime_ms)).div_euclid(1_000) < exp
 }
 
 /// Why a JWT was rejected.
-pub(crate) enum Unsound {
+pub(crate) enum JwtError {
     /// The token is not in this gateway's format.
     Malformed,
     /// The token was signed with another key, or was modified.
@@ -33,7 +33,7 @@ pub(crate) enum Unsound {
 }
 
 /// Signs and verifies one kind of token.
-pub(crate) struct Jwts {
+pub(crate) struct JwtCodec {
     pub(super) encoding: EncodingKey,
     decoding: DecodingKey,
     validation: Validation,
@@ -41,7 +41,7 @@ pub(crate) struct Jwts {
     max_bytes: usize,
 }
 
-impl Jwts {
+impl JwtCodec {
     pub(super) fn new(key: &SigningKey) -> Self {
         let mut validation = Validation::new(Algorithm::HS256);
         // Callers check expiry against the gateway's clock.
@@ -58,7 +58,7 @@ impl Jwts {
     }
 
     /// Creates a codec for tokens of at most `max_bytes` that have the usual `"typ":"JWT"` in their header.
-    pub(crate) fn typed(key: &SigningKey, max_bytes: usize) -> Self {
+    pub(crate) fn with_typ_header(key: &SigningKey, max_bytes: usize) -> Self {
         Self { is_typed: true, max_bytes, ..Self::new(key) }
     }
 
@@ -72,16 +72,16 @@ impl Jwts {
     }
 
     /// Verifies the signature and returns the claims. Does not check expiry.
-    pub(crate) fn open<T: DeserializeOwned>(&self, token: &str) -> Result<T, Unsound> {
+    pub(crate) fn verify<T: DeserializeOwned>(&self, token: &str) -> Result<T, JwtError> {
         let header = if self.is_typed { TYPED_HEADER } else { HEADER };
         let is_ours = token.strip_prefix(header).is_some_and(|rest| rest.starts_with('.'));
         if !is_ours || token.len() > self.max_bytes {
-            return Err(Unsound::Malformed);
+            return Err(JwtError::Malformed);
         }
         match jsonwebtoken::decode(token, &self.decoding, &self.validation) {
             Ok(decoded) => Ok(decoded.claims),
-            Err(error) if matches!(error.kind(), ErrorKind::InvalidSignature) => Err(Unsound::BadSignature),
-            Err(_) => Err(Unsound::Malformed),
+            Err(error) if matches!(error.kind(), ErrorKind::InvalidSignature) => Err(JwtError::BadSignature),
+            Err(_) => Err(JwtError::Malformed),
         }
     }
 }

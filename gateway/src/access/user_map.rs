@@ -43,7 +43,7 @@ pub struct PasswordVersion(u64);
 
 /// The in-memory record of one user.
 #[derive(Clone)]
-pub(super) struct User {
+pub(super) struct UserRecord {
     pub(super) hash: Arc<PasswordHash>,
     pub(super) password: PasswordVersion,
     pub(super) roles: Roles,
@@ -51,9 +51,9 @@ pub(super) struct User {
 
 /// Users by tenant and name. Callers enforce the limit on their number.
 #[derive(Default)]
-pub struct Users(HashMap<Tenant, HashMap<Arc<str>, User>>);
+pub struct UserMap(HashMap<Tenant, HashMap<Arc<str>, UserRecord>>);
 
-impl Users {
+impl UserMap {
     /// Builds the map from rows. If two rows have the same tenant and name, the last one wins.
     ///
     /// # Errors
@@ -71,14 +71,14 @@ impl Users {
     /// # Errors
     /// [`UserError`]. The map is unchanged in that case.
     pub fn put(&mut self, row: UserRow) -> Result<(), UserError> {
-        check("tenant", row.tenant.as_str())?;
+        check_field("tenant", row.tenant.as_str())?;
         check_name(&row.name)?;
         let Some(hash) = parse_hash(&row.hash) else {
             return Err(UserError::Hash(row.name));
         };
         // The stored hash contains a random salt, so each new hash gives a different version.
         let password = PasswordVersion(SipHasher24::new().hash(row.hash.as_bytes()));
-        let user = User { hash: Arc::new(hash), password, roles: row.roles };
+        let user = UserRecord { hash: Arc::new(hash), password, roles: row.roles };
         self.0.entry(row.tenant).or_default().insert(row.name.into(), user);
         Ok(())
     }
@@ -95,13 +95,13 @@ impl Users {
 
     /// Whether the tenant has users.
     #[must_use]
-    pub fn knows(&self, tenant: &Tenant) -> bool {
+    pub fn has_tenant(&self, tenant: &Tenant) -> bool {
         self.0.contains_key(tenant)
     }
 
     /// The number of tenants that have users.
     #[must_use]
-    pub fn tenants(&self) -> usize {
+    pub fn tenant_count(&self) -> usize {
         self.0.len()
     }
 
@@ -111,7 +111,7 @@ impl Users {
         self.0.is_empty()
     }
 
-    pub(super) fn get(&self, tenant: &Tenant, name: &str) -> Option<&User> {
+    pub(super) fn get(&self, tenant: &Tenant, name: &str) -> Option<&UserRecord> {
         self.0.get(tenant)?.get(name)
     }
 }
@@ -121,14 +121,14 @@ impl Users {
 /// # Errors
 /// [`UserError::Name`].
 pub fn check_name(name: &str) -> Result<(), UserError> {
-    check("userName", name)
+    check_field("userName", name)
 }
 
-fn check(field: &'static str, name: &str) -> Result<(), UserError> {
-    let sound = !name.is_empty()
+fn check_field(field: &'static str, name: &str) -> Result<(), UserError> {
+    let is_valid = !name.is_empty()
         && name.chars().count() <= MAX_USER_CHARS
         && !name.contains(|c: char| matches!(c, '/' | ':') || c.is_control());
-    if sound { Ok(()) } else { Err(UserError::Name(field)) }
+    if is_valid { Ok(()) } else { Err(UserError::Name(field)) }
 }
 
 #[cfg(test)]
@@ -143,22 +143,22 @@ mod tests {
     }
 
     #[test]
-    fn users_of_different_tenants_do_not_meet() {
+    fn tenants_have_separate_users() {
         let hash = cheap_hash("x");
-        let mut users = Users::load([row("a", "ann", &hash), row("b", "bob", &hash)]).unwrap();
+        let mut users = UserMap::load([row("a", "ann", &hash), row("b", "bob", &hash)]).unwrap();
         assert!(users.get(&"a".into(), "ann").is_some());
         assert!(users.get(&"b".into(), "ann").is_none());
         assert!(!users.remove(&"b".into(), "ann"));
         assert!(users.remove(&"a".into(), "ann"));
         assert!(users.get(&"b".into(), "bob").is_some());
         users.remove_tenant(&"b".into());
-        assert!(users.get(&"b".into(), "bob").is_none() && !users.knows(&"b".into()));
+        assert!(users.get(&"b".into(), "bob").is_none() && !users.has_tenant(&"b".into()));
     }
 
     #[test]
-    fn the_last_row_of_a_user_counts() {
+    fn last_row_wins() {
         let hash = cheap_hash("x");
-        let mut users = Users::default();
+        let mut users = UserMap::default();
         users.put(row("a", "ann", &hash)).unwrap();
         let roles = Roles::NONE.with(Role::AlarmRead);
         users.put(UserRow { roles, ..row("a", "ann", &hash) }).unwrap();
@@ -166,19 +166,19 @@ mod tests {
     }
 
     #[test]
-    fn names_have_limits() {
+    fn invalid_names_are_rejected() {
         let hash = cheap_hash("x");
         let long = "é".repeat(MAX_USER_CHARS);
-        assert!(Users::load([row(&long, &long, &hash)]).is_ok());
+        assert!(UserMap::load([row(&long, &long, &hash)]).is_ok());
         for bad in ["", "a/b", "a:b", "a\nb", &"é".repeat(MAX_USER_CHARS + 1)] {
-            assert_eq!(Users::load([row("a", bad, &hash)]).err(), Some(UserError::Name("userName")), "{bad:?}");
-            assert_eq!(Users::load([row(bad, "a", &hash)]).err(), Some(UserError::Name("tenant")), "{bad:?}");
+            assert_eq!(UserMap::load([row("a", bad, &hash)]).err(), Some(UserError::Name("userName")), "{bad:?}");
+            assert_eq!(UserMap::load([row(bad, "a", &hash)]).err(), Some(UserError::Name("tenant")), "{bad:?}");
         }
     }
 
     #[test]
-    fn a_damaged_hash_is_refused_by_the_users_name() {
-        let error = Users::load([row("a", "ann", "plain")]).err().unwrap();
+    fn damaged_hash_error_names_the_user() {
+        let error = UserMap::load([row("a", "ann", "plain")]).err().unwrap();
         assert_eq!(error.to_string(), "the password hash of user \"ann\" is damaged; set a new password");
     }
 }
