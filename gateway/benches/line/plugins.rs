@@ -16,7 +16,9 @@ use tidegate::base::config::PluginEngine;
 use tidegate::base::message::{Action, Message, Tenant};
 use tidegate::cumulocity::api::Api;
 use tidegate::plugin::compiler::Compiler;
-use tidegate::plugin::{BuiltIn, Fault, Instance, Plugin, PluginId, PluginLimits, Plugins, Source, World};
+use tidegate::plugin::{
+    BuiltInPlugin, Plugin, PluginFault, PluginId, PluginInstance, PluginLimits, PluginSource, Plugins, World,
+};
 use tokio::runtime::Runtime;
 
 use crate::Plan;
@@ -38,7 +40,7 @@ const UPLOADED: [(usize, usize); 2] = [(1, 1), (64, 1)];
 /// A filter that a user could upload, and its native equivalent.
 struct Uploaded {
     name: &'static str,
-    source: Source<'static>,
+    source: PluginSource<'static>,
     settings: &'static str,
     twin: fn(&Message) -> bool,
     /// The target in nanoseconds per message, for compiled code and large batches.
@@ -51,7 +53,7 @@ const THRESHOLD_SETTINGS: &str = r#"{"value":"/c8y_Temperature/inside/value","ab
 const FILTERS: [Uploaded; 3] = [
     Uploaded {
         name: "threshold in Rust, uploaded",
-        source: Source::Component(THRESHOLD),
+        source: PluginSource::Component(THRESHOLD),
         settings: THRESHOLD_SETTINGS,
         twin: by_body,
         limit: None,
@@ -72,8 +74,8 @@ const FILTERS: [Uploaded; 3] = [
     },
 ];
 
-const fn script(text: &str) -> Source<'_> {
-    Source::Script { world: World::Filter, text }
+const fn script(text: &str) -> PluginSource<'_> {
+    PluginSource::Script { world: World::Filter, text }
 }
 
 fn by_type(message: &Message) -> bool {
@@ -91,7 +93,7 @@ const CUTS: usize = 8;
 /// The number of plugins that are loaded to measure their memory.
 const MANY: usize = 100;
 
-type Batches = Vec<(Instance, Vec<Arc<Message>>)>;
+type Batches = Vec<(PluginInstance, Vec<Arc<Message>>)>;
 
 /// Nanoseconds per message.
 #[derive(Clone, Copy)]
@@ -106,8 +108,8 @@ type Costs = Vec<(Cost, f64)>;
 struct Bench {
     runtime: Runtime,
     plugins: Plugins,
-    filter: Instance,
-    transform: Instance,
+    filter: PluginInstance,
+    transform: PluginInstance,
     projection: Projection,
     messages: Vec<Arc<Message>>,
     round: Duration,
@@ -135,21 +137,21 @@ pub(crate) fn measure(plan: &Plan, report: &mut Report) -> Result<()> {
         report.add(row("fragments-to-copy", size, calls, costs, "native", limit));
     }
     bench.uploaded("", true, rounds, report)?;
-    bench.as_built_in(FILTERS[0].name, Source::Component(THRESHOLD), THRESHOLD_SETTINGS, 1.1, rounds, report)?;
+    bench.as_built_in(FILTERS[0].name, PluginSource::Component(THRESHOLD), THRESHOLD_SETTINGS, 1.1, rounds, report)?;
     match threshold_in_c(folder.path()) {
         Ok(component) => {
-            let source = Source::Component(&component);
+            let source = PluginSource::Component(&component);
             bench.as_built_in("threshold in C, uploaded", source, r#"{"limit":20}"#, 2.0, rounds, report)?;
         }
         Err(error) => note(&format!("skipping the C filter: {error:#}")),
     }
     let limits: Vec<String> = (0..MANY).map(|number| THRESHOLD_SETTINGS.replace("20", &number.to_string())).collect();
-    let threshold = bench.upload("threshold", 2, Source::Component(THRESHOLD), THRESHOLD_SETTINGS)?;
+    let threshold = bench.upload("threshold", 2, PluginSource::Component(THRESHOLD), THRESHOLD_SETTINGS)?;
     bench.weigh("settings of a Rust filter", 15.0, report, |number| {
         bench.configure(threshold.plugin(), &limits[number])
     })?;
     let version =
-        |number| bench.upload("threshold", 3 + number as u32, Source::Component(THRESHOLD), THRESHOLD_SETTINGS);
+        |number| bench.upload("threshold", 3 + number as u32, PluginSource::Component(THRESHOLD), THRESHOLD_SETTINGS);
     bench.weigh("versions of a Rust filter", 15.0, report, version)?;
     let texts: Vec<String> = (0..MANY).map(|number| format!("(message) => message.type !== 't{number}'")).collect();
     let of_text = |number: usize| bench.upload("script", 1 + number as u32, script(&texts[number]), "null");
@@ -195,13 +197,13 @@ impl Bench {
     fn set_up(cache: &Path, engine: PluginEngine, round: Duration) -> Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().build()?;
         let limits = PluginLimits { engine, ..PluginLimits::default() };
-        let plugins = Plugins::start(&limits, &Compiler::Here, cache, None)?;
+        let plugins = Plugins::start(&limits, &Compiler::InProcess, cache, None)?;
         let tenant = Tenant::from(TENANT);
         let configure = |plugin, settings: &str| {
             runtime.block_on(plugins.configure(&tenant, plugins.built_in(plugin), settings, 1))
         };
-        let filter = configure(BuiltIn::TypeFilter, &type_filter())?;
-        let transform = configure(BuiltIn::FragmentsToCopy, FRAGMENTS)?;
+        let filter = configure(BuiltInPlugin::TypeFilter, &type_filter())?;
+        let transform = configure(BuiltInPlugin::FragmentsToCopy, FRAGMENTS)?;
         let projection = Projection::parse(FRAGMENTS)?;
         let messages = (0..MOST).map(|number| Arc::new(message(&tenant, number))).collect();
         Ok(Self { runtime, plugins, filter, transform, projection, messages, round })
@@ -209,14 +211,14 @@ impl Bench {
 
     /// Checks that the plugins produce the same results as their native equivalents.
     fn check(&self) -> Result<()> {
-        let verdicts = self.runtime.block_on(self.plugins.judge(self.batches(&self.filter, MOST, 1)));
+        let verdicts = self.runtime.block_on(self.plugins.filter_uncached(self.batches(&self.filter, MOST, 1)));
         ensure!(
-            verdicts[0].answers.iter().all(|verdict| *verdict == Ok(true)),
+            verdicts[0].results.iter().all(|verdict| *verdict == Ok(true)),
             "type-filter does not pass every message"
         );
-        let shaped = self.runtime.block_on(self.plugins.shape(self.batches(&self.transform, MOST, 1)));
-        for (message, body) in self.messages.iter().zip(&shaped[0].answers) {
-            let guest = body.as_ref().map_err(Fault::clone)?;
+        let shaped = self.runtime.block_on(self.plugins.transform(self.batches(&self.transform, MOST, 1)));
+        for (message, body) in self.messages.iter().zip(&shaped[0].results) {
+            let guest = body.as_ref().map_err(PluginFault::clone)?;
             ensure!(*guest == self.projected(message)?, "fragments-to-copy differs from the native code");
             ensure!(guest.len() < message.body.len(), "fragments-to-copy removes nothing");
         }
@@ -227,8 +229,8 @@ impl Bench {
     fn uploaded(&self, how: &str, limited: bool, rounds: usize, report: &mut Report) -> Result<()> {
         for (version, Uploaded { name, source, settings, twin, limit }) in (1..).zip(&FILTERS) {
             let filter = self.upload("uploaded", version, *source, settings)?;
-            let verdicts = self.runtime.block_on(self.plugins.judge(self.batches(&filter, MOST, 1)));
-            for (message, verdict) in self.messages.iter().zip(&verdicts[0].answers) {
+            let verdicts = self.runtime.block_on(self.plugins.filter_uncached(self.batches(&filter, MOST, 1)));
+            for (message, verdict) in self.messages.iter().zip(&verdicts[0].results) {
                 ensure!(*verdict == Ok(twin(message)), "{name} differs from the native code");
             }
             self.beside(&filter, *twin, rounds, |size, costs| {
@@ -239,13 +241,13 @@ impl Bench {
         Ok(())
     }
 
-    fn upload(&self, name: &str, version: u32, source: Source<'_>, settings: &str) -> Result<Instance> {
+    fn upload(&self, name: &str, version: u32, source: PluginSource<'_>, settings: &str) -> Result<PluginInstance> {
         let id = PluginId { tenant: Some(TENANT.into()), name: name.into(), version };
         let plugin = self.runtime.block_on(self.plugins.load(id, source))?;
         self.configure(&plugin, settings)
     }
 
-    fn configure(&self, plugin: &Plugin, settings: &str) -> Result<Instance> {
+    fn configure(&self, plugin: &Plugin, settings: &str) -> Result<PluginInstance> {
         Ok(self.runtime.block_on(self.plugins.configure(&TENANT.into(), plugin, settings, 1))?)
     }
 
@@ -253,14 +255,14 @@ impl Bench {
     fn as_built_in(
         &self,
         name: &str,
-        source: Source<'_>,
+        source: PluginSource<'_>,
         settings: &str,
         limit: f64,
         rounds: usize,
         report: &mut Report,
     ) -> Result<()> {
         let uploaded = self.upload(name, 1, source, settings)?;
-        let built_in = self.runtime.block_on(self.plugins.built_in_named("threshold"));
+        let built_in = self.runtime.block_on(self.plugins.load_built_in("threshold"));
         let built_in =
             self.configure(&built_in.context("the built-in threshold filter is missing")??, THRESHOLD_SETTINGS)?;
         for (size, calls) in UPLOADED {
@@ -279,14 +281,14 @@ impl Bench {
         what: &str,
         limit: f64,
         report: &mut Report,
-        filter: impl Fn(usize) -> Result<Instance>,
+        filter: impl Fn(usize) -> Result<PluginInstance>,
     ) -> Result<()> {
         let before = process::memory("self")?;
         let mut held = Vec::with_capacity(MANY);
         for number in 0..MANY {
             let filter = filter(number)?;
-            let verdicts = self.runtime.block_on(self.plugins.judge(self.batches(&filter, 1, 1)));
-            ensure!(verdicts[0].answers[0].is_ok(), "{filter:?} failed");
+            let verdicts = self.runtime.block_on(self.plugins.filter_uncached(self.batches(&filter, 1, 1)));
+            ensure!(verdicts[0].results[0].is_ok(), "{filter:?} failed");
             held.push(filter);
         }
         ensure!(self.plugins.live_instances() >= MANY, "not all {what} are live");
@@ -304,7 +306,7 @@ impl Bench {
     /// Measures a filter and its native equivalent for each call size.
     fn beside(
         &self,
-        filter: &Instance,
+        filter: &PluginInstance,
         twin: fn(&Message) -> bool,
         rounds: usize,
         mut add: impl FnMut(usize, Costs),
@@ -322,10 +324,10 @@ impl Bench {
         self.ask(&self.filter, size, calls)
     }
 
-    fn ask(&self, filter: &Instance, size: usize, calls: usize) -> Result<Cost> {
+    fn ask(&self, filter: &PluginInstance, size: usize, calls: usize) -> Result<Cost> {
         self.cost(filter, || {
-            let verdicts = self.runtime.block_on(self.plugins.judge(self.batches(filter, size, calls)));
-            ensure!(verdicts.iter().flat_map(|answered| &answered.answers).all(Result::is_ok), "{filter:?} failed");
+            let verdicts = self.runtime.block_on(self.plugins.filter_uncached(self.batches(filter, size, calls)));
+            ensure!(verdicts.iter().flat_map(|answered| &answered.results).all(Result::is_ok), "{filter:?} failed");
             Ok(size * calls)
         })
     }
@@ -335,8 +337,8 @@ impl Bench {
     fn recall(&self, size: usize) -> Result<Cost> {
         let (before, started) = (processor_time()?, Instant::now());
         let messages = self.for_a_round(|| {
-            let verdicts = self.runtime.block_on(self.plugins.verdicts(self.batches(&self.filter, size, 1)));
-            ensure!(verdicts[0].answers.iter().all(|verdict| *verdict == Ok(true)), "type-filter failed");
+            let verdicts = self.runtime.block_on(self.plugins.filter(self.batches(&self.filter, size, 1)));
+            ensure!(verdicts[0].results.iter().all(|verdict| *verdict == Ok(true)), "type-filter failed");
             Ok(size)
         })?;
         let used = processor_time()?.saturating_sub(before);
@@ -346,9 +348,9 @@ impl Bench {
     fn shape(&self, size: usize, calls: usize) -> Result<Cost> {
         self.cost(&self.transform, || {
             let batches = self.batches(&self.transform, size, calls);
-            let bodies = self.runtime.block_on(self.plugins.shape(batches));
+            let bodies = self.runtime.block_on(self.plugins.transform(batches));
             ensure!(
-                bodies.iter().flat_map(|answered| &answered.answers).all(Result::is_ok),
+                bodies.iter().flat_map(|answered| &answered.results).all(Result::is_ok),
                 "fragments-to-copy failed"
             );
             Ok(size * calls)
@@ -380,13 +382,13 @@ impl Bench {
         Ok(body)
     }
 
-    fn batches(&self, instance: &Instance, size: usize, calls: usize) -> Batches {
+    fn batches(&self, instance: &PluginInstance, size: usize, calls: usize) -> Batches {
         (0..calls).map(|_| (instance.clone(), self.messages[..size].to_vec())).collect()
     }
 
     /// The cost per message of the calls that `work` makes to `instance`.
-    fn cost(&self, instance: &Instance, work: impl FnMut() -> Result<usize>) -> Result<Cost> {
-        let used = || self.plugins.usage(instance.tenant(), instance.plugin().id()).processor_time;
+    fn cost(&self, instance: &PluginInstance, work: impl FnMut() -> Result<usize>) -> Result<Cost> {
+        let used = || self.plugins.usage(instance.tenant(), instance.plugin().id()).cpu_time;
         let (before, started) = (used(), Instant::now());
         let messages = self.for_a_round(work)?;
         Ok(Cost { wall: each(started.elapsed(), messages), processor: each(used().saturating_sub(before), messages) })

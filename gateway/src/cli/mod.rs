@@ -95,8 +95,8 @@ enum Command {
         directory: PathBuf,
     },
     /// Compile a plugin from standard input to standard output, under resource limits (used internally by the gateway)
-    #[command(name = compiler::COMMAND, hide = true)]
-    CompilePlugin(compiler::ChildArgs),
+    #[command(name = compiler::CHILD_COMMAND, hide = true)]
+    CompilePlugin(compiler::CompilerArgs),
 }
 
 /// Parses the process's arguments and runs the command.

@@ -11,7 +11,7 @@ use crate::line::plugin_loading::LoadError;
 use crate::line::push::CreateError;
 use crate::line::uploaded_plugins::RegistryError;
 use crate::line::writer::{AttachError, Refused};
-use crate::plugin::{Fault, PluginError};
+use crate::plugin::{PluginError, PluginFault};
 use crate::store::{BackupError, StoreError};
 
 /// An error that is safe to show to clients: it contains no paths, SQL or tokens.
@@ -269,8 +269,10 @@ impl From<LoadError> for Problem {
 impl From<PluginError> for Problem {
     fn from(error: PluginError) -> Self {
         match error {
-            PluginError::Fault { fault: Fault::Stopped, .. } => Self::unavailable(Fault::Stopped.to_string()),
-            PluginError::Settings(_) | PluginError::Component { .. } | PluginError::Places(_) => {
+            PluginError::Fault { fault: PluginFault::Stopped, .. } => {
+                Self::unavailable(PluginFault::Stopped.to_string())
+            }
+            PluginError::Settings(_) | PluginError::Component { .. } | PluginError::TooManyStatefulInstances(_) => {
                 Self::new(Kind::Invalid, error.to_string())
             }
             PluginError::Fault { .. } => Self::new(Kind::PluginFault, error.to_string()),

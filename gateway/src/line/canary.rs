@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use super::consumer::Slot;
 use super::subscription_extension::{Canary, Extension, PluginSettings, PluginSlot, PluginUse};
 use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits};
-use crate::plugin::{BuiltIn, Fault, Instance, Verdict, World};
+use crate::plugin::{BuiltInPlugin, PluginFault, PluginInstance, Verdict, World};
 
 const SLOTS: f64 = 65_536.0;
 
@@ -63,7 +63,7 @@ impl CanaryRequest {
         let current = subscription
             .at(place)
             .ok_or_else(|| InvalidInput::new("place", format!("the subscription has no plugin at {place}")))?;
-        let fragments = BuiltIn::FragmentsToCopy.name();
+        let fragments = BuiltInPlugin::FragmentsToCopy.name();
         if [current.plugin.as_str(), &self.plugin].contains(&fragments) {
             let text = format!("'{fragments}' implements 'fragmentsToCopy' and has no versions");
             return Err(InvalidInput::new("plugin", text));
@@ -87,7 +87,7 @@ pub struct CanaryLimits {
 #[derive(Debug)]
 pub struct ActiveCanary {
     /// The canary's plugin instance.
-    pub instance: Instance,
+    pub instance: PluginInstance,
     /// Whether the canary replaces a filter or a transform, and at which index.
     pub(super) world: World,
     pub(super) step: usize,
@@ -116,7 +116,7 @@ pub struct Figures {
     /// Statistics of the canary.
     pub canary: Side,
     /// The canary's most recent fault.
-    pub last_fault: Option<Fault>,
+    pub last_fault: Option<PluginFault>,
 }
 
 /// Statistics of one of the two versions.
@@ -129,7 +129,7 @@ pub struct Side {
 }
 
 /// A plugin's result and the CPU time that it took.
-pub type Judged<T> = (Result<T, Fault>, Duration);
+pub type Judged<T> = (Result<T, PluginFault>, Duration);
 
 impl Side {
     fn add<T>(&mut self, (answer, time): &Judged<T>) {
@@ -139,7 +139,7 @@ impl Side {
 }
 
 impl ActiveCanary {
-    pub(super) fn new(world: World, step: usize, share: f64, instance: Instance) -> Self {
+    pub(super) fn new(world: World, step: usize, share: f64, instance: PluginInstance) -> Self {
         Self { instance, world, step, slots: slots(share), since: Instant::now(), figures: Mutex::default() }
     }
 
@@ -150,7 +150,7 @@ impl ActiveCanary {
     }
 
     /// Records the comparison, and returns the canary's result. If the canary failed, returns the current version's.
-    pub fn decide<T: Clone + Into<Verdict>>(&self, current: Judged<T>, canary: Judged<T>) -> Result<T, Fault> {
+    pub fn decide<T: Clone + Into<Verdict>>(&self, current: Judged<T>, canary: Judged<T>) -> Result<T, PluginFault> {
         self.figures.lock().unwrap_or_else(PoisonError::into_inner).compare(&current, &canary);
         canary.0.or(current.0)
     }
@@ -170,7 +170,7 @@ impl ActiveCanary {
 
 impl Figures {
     fn compare<T: Clone + Into<Verdict>>(&mut self, current: &Judged<T>, canary: &Judged<T>) {
-        let was_asked = |(answer, _): &Judged<T>| !matches!(answer, Err(Fault::Stopped | Fault::Loading));
+        let was_asked = |(answer, _): &Judged<T>| !matches!(answer, Err(PluginFault::Stopped | PluginFault::Loading));
         if !(was_asked(current) && was_asked(canary)) {
             return;
         }
@@ -196,7 +196,7 @@ impl Figures {
         let Self { messages, last_fault, .. } = self;
         let last = last_fault.as_ref()?;
         let (current_faults, canary_faults) = (self.current.faults, self.canary.faults);
-        let for_good = matches!(last, Fault::Quarantined(_) | Fault::Unavailable(_));
+        let for_good = matches!(last, PluginFault::Quarantined(_) | PluginFault::Unavailable(_));
         let too_often = *messages >= limits.messages && canary_faults * 100 > limits.fault_percent * messages;
         (canary_faults > current_faults && (for_good || too_often))
             .then(|| format!("it failed on {canary_faults} of {messages} messages, most recently with: {last}"))
@@ -215,8 +215,8 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    fn fault() -> Fault {
-        Fault::Trap("unreachable".into())
+    fn fault() -> PluginFault {
+        PluginFault::Trap("unreachable".into())
     }
 
     #[test]
@@ -241,9 +241,9 @@ mod tests {
                 figures.compare(&(current.clone(), MS), &(canary.clone(), 2 * MS));
             }
         }
-        figures.compare(&(Err(Fault::Stopped), MS), &(Ok(true), MS));
-        figures.compare(&(Ok(true), MS), &(Err(Fault::Stopped), MS));
-        figures.compare(&(Ok(true), MS), &(Err(Fault::Loading), MS));
+        figures.compare(&(Err(PluginFault::Stopped), MS), &(Ok(true), MS));
+        figures.compare(&(Ok(true), MS), &(Err(PluginFault::Stopped), MS));
+        figures.compare(&(Ok(true), MS), &(Err(PluginFault::Loading), MS));
         let expected = Figures {
             messages: 9,
             equal: 2,
@@ -283,7 +283,7 @@ mod tests {
         let in_quarantine = Figures {
             messages: 1,
             canary: side(1),
-            last_fault: Some(Fault::Quarantined("it traps".into())),
+            last_fault: Some(PluginFault::Quarantined("it traps".into())),
             ..Figures::default()
         };
         assert!(in_quarantine.failure(LIMITS).is_some(), "a quarantined canary is never called again");

@@ -4,7 +4,7 @@ use super::subscription_extension::{Canary, PluginUse};
 use super::uploaded_plugins::{Registry, RegistryError};
 use crate::base::json::InvalidInput;
 use crate::base::message::Tenant;
-use crate::plugin::{BuiltIn, Fault, Instance, Plugin, PluginError, PluginId, World};
+use crate::plugin::{BuiltInPlugin, Plugin, PluginError, PluginFault, PluginId, PluginInstance, World};
 
 /// How strictly plugins are loaded.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -47,7 +47,7 @@ impl Loading<'_> {
     ///
     /// # Errors
     /// The error names the invalid field.
-    pub async fn canary(&self, subscription: u64, canary: &mut Canary) -> Result<Instance, LoadError> {
+    pub async fn canary(&self, subscription: u64, canary: &mut Canary) -> Result<PluginInstance, LoadError> {
         self.named(canary.place.world, &mut canary.named, subscription, "canary").await
     }
 
@@ -61,7 +61,7 @@ impl Loading<'_> {
         list: &mut [PluginUse],
         subscription: u64,
         field: &str,
-    ) -> Result<Vec<Instance>, LoadError> {
+    ) -> Result<Vec<PluginInstance>, LoadError> {
         let mut instances = Vec::with_capacity(list.len());
         for (at, named) in list.iter_mut().enumerate() {
             instances.push(self.named(world, named, subscription, &format!("{field}[{at}]")).await?);
@@ -79,7 +79,7 @@ impl Loading<'_> {
         named: &mut PluginUse,
         subscription: u64,
         field: &str,
-    ) -> Result<Instance, LoadError> {
+    ) -> Result<PluginInstance, LoadError> {
         let plugin = match self.stage {
             Stage::Starting => Plugin::loading(self.id(named), world),
             Stage::InForce => self.find(named, field).await.unwrap_or_else(|error| self.stand_in(world, named, &error)),
@@ -105,19 +105,19 @@ impl Loading<'_> {
         settings: &str,
         subscription: u64,
         field: &str,
-    ) -> Result<Instance, LoadError> {
+    ) -> Result<PluginInstance, LoadError> {
         let plugins = self.registry.plugins();
         let configured = match self.stage {
             Stage::Asked => plugins.configure(self.tenant, plugin, settings, subscription).await,
             Stage::Starting | Stage::InForce => {
-                plugins.configure_again(self.tenant, plugin, settings, subscription).await
+                plugins.configure_existing(self.tenant, plugin, settings, subscription).await
             }
         };
         let error = match configured {
             Err(error) if self.stage != Stage::Asked => {
                 tracing::error!(tenant = %self.tenant, subscription, ?plugin, %error, "a plugin no longer accepts its settings");
                 let unavailable = Plugin::unavailable(plugin.id().clone(), plugin.world(), &error.to_string());
-                return Ok(plugins.configure_again(self.tenant, &unavailable, settings, subscription).await?);
+                return Ok(plugins.configure_existing(self.tenant, &unavailable, settings, subscription).await?);
             }
             Err(error) => error,
             Ok(instance) => return Ok(instance),
@@ -125,10 +125,10 @@ impl Loading<'_> {
         Err(match error {
             PluginError::Settings(text) if field.is_empty() => InvalidInput::new("", text).into(),
             PluginError::Settings(text) => InvalidInput::new(&format!("{field}.settings"), text).into(),
-            PluginError::Fault { fault, .. } if fault != Fault::Stopped && !field.is_empty() => {
+            PluginError::Fault { fault, .. } if fault != PluginFault::Stopped && !field.is_empty() => {
                 InvalidInput::new(&format!("{field}.settings"), format!("{fault} while it was configured")).into()
             }
-            error @ PluginError::Places(_) => InvalidInput::new(field, error.to_string()).into(),
+            error @ PluginError::TooManyStatefulInstances(_) => InvalidInput::new(field, error.to_string()).into(),
             error => error.into(),
         })
     }
@@ -152,7 +152,7 @@ impl Loading<'_> {
     /// Looks for the tenant's own plugin before a built-in one, so that an upgrade that adds a built-in plugin of the
     /// same name changes nothing.
     async fn find(&self, PluginUse { plugin, version, .. }: &PluginUse, field: &str) -> Result<Plugin, LoadError> {
-        if plugin == BuiltIn::TypeFilter.name() {
+        if plugin == BuiltInPlugin::TypeFilter.name() {
             let text = "use subscriptionFilter.typeFilter instead";
             return Err(InvalidInput::new(&format!("{field}.plugin"), text).into());
         }
@@ -163,7 +163,7 @@ impl Loading<'_> {
                 found => return Ok(found?),
             }
         }
-        match self.registry.plugins().built_in_named(plugin).await {
+        match self.registry.plugins().load_built_in(plugin).await {
             Some(_) if version.is_some() => {
                 let text = format!("must be absent: '{plugin}' is built in, and has no versions");
                 Err(InvalidInput::new(&format!("{field}.version"), text).into())

@@ -9,7 +9,7 @@ use super::consumer::slot;
 use super::subscription_extension::{Canary, Extension, OnFault, PluginSlot, RolledBack};
 use crate::base::fast_hash::FastHashMap;
 use crate::base::message::{SourceId, Tenant};
-use crate::plugin::{Fault, Instance, PluginId, World};
+use crate::plugin::{PluginFault, PluginId, PluginInstance, World};
 
 /// An active subscription: the topic that gets its messages, and the plugins that process them.
 #[derive(Debug)]
@@ -21,14 +21,14 @@ pub struct Route {
     /// The subscription's plugin configuration.
     pub extension: Extension,
     /// Run in order to decide whether a message is forwarded.
-    pub filters: Vec<Instance>,
+    pub filters: Vec<PluginInstance>,
     /// Number of leading filters that implement the subscription's own properties. The filters of `extension` follow
     /// them.
     pub own_filters: usize,
     /// Run in order on each forwarded message.
-    pub transforms: Vec<Instance>,
+    pub transforms: Vec<PluginInstance>,
     /// Produces the metadata that is sent with notifications.
-    pub metadata: Option<Instance>,
+    pub metadata: Option<PluginInstance>,
     /// Replaces one of the plugins for a share of the sources.
     pub canary: Option<ActiveCanary>,
 }
@@ -36,7 +36,7 @@ pub struct Route {
 impl Route {
     /// The route's plugins of one world, in order.
     #[must_use]
-    pub fn instances(&self, world: World) -> &[Instance] {
+    pub fn instances(&self, world: World) -> &[PluginInstance] {
         match world {
             World::Filter => &self.filters,
             World::Transform => &self.transforms,
@@ -53,10 +53,10 @@ impl Route {
 
     /// What to do with a message on which a plugin of this route fails with `fault`.
     #[must_use]
-    pub fn on_fault(&self, fault: &Fault) -> OnFault {
+    pub fn on_fault(&self, fault: &PluginFault) -> OnFault {
         let wanted = match fault {
             // The plugin is still loading, which is not its fault.
-            Fault::Loading => OnFault::Hold,
+            PluginFault::Loading => OnFault::Hold,
             _ => self.extension.on_fault.unwrap_or_default(),
         };
         match wanted {
@@ -82,7 +82,7 @@ impl Route {
 
     /// Returns a copy with this canary, which replaces any previous one.
     #[must_use]
-    pub fn with(&self, canary: Canary, instance: Instance) -> Self {
+    pub fn with(&self, canary: Canary, instance: PluginInstance) -> Self {
         let PluginSlot { world, at } = canary.place;
         let before = if world == World::Filter { self.own_filters } else { 0 };
         let active = ActiveCanary::new(world, before + at, canary.share, instance);

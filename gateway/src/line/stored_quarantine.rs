@@ -5,7 +5,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::writer::Writer;
 use crate::base::message::Tenant;
-use crate::plugin::{PluginId, Plugins, QuarantineChange, Quarantined};
+use crate::plugin::{PluginId, Plugins, QuarantineChange, QuarantineEntry};
 use crate::store::{Statement, Value};
 
 /// Restores the stored quarantines.
@@ -17,7 +17,7 @@ pub async fn load(store: &SqlitePool, plugins: &Plugins) -> Result<(), sqlx::Err
     for row in rows.fetch_all(store).await? {
         let owner = Some(row.try_get::<&str, _>(1)?).filter(|owner| !owner.is_empty()).map(Tenant::from);
         let plugin = PluginId { tenant: owner, name: row.try_get::<&str, _>(2)?.into(), version: row.try_get(3)? };
-        let why = Quarantined { since_ms: row.try_get(4)?, reason: row.try_get::<&str, _>(5)?.into() };
+        let why = QuarantineEntry { since_ms: row.try_get(4)?, reason: row.try_get::<&str, _>(5)?.into() };
         plugins.quarantine().restore(row.try_get::<&str, _>(0)?.into(), plugin, why);
     }
     Ok(())
@@ -25,7 +25,7 @@ pub async fn load(store: &SqlitePool, plugins: &Plugins) -> Result<(), sqlx::Err
 
 /// Stores each change of a quarantine, until the gateway stops.
 pub async fn keep(plugins: Plugins, writer: Writer, stopping: CancellationToken) {
-    let Some(mut changes) = plugins.quarantine().follow() else { return };
+    let Some(mut changes) = plugins.quarantine().take_changes() else { return };
     while let Some(Some(change)) = stopping.run_until_cancelled(changes.recv()).await {
         if let Err(error) = writer.commit_bookkeeping(vec![statement(change)]).await {
             tracing::warn!(%error, "cannot store a change of a plugin's quarantine; it will be lost on restart");
@@ -42,7 +42,7 @@ fn statement((tenant, plugin, why): QuarantineChange) -> Statement {
         Value::Int(plugin.version.into()),
     ];
     match why {
-        Some(Quarantined { since_ms, reason }) => Statement {
+        Some(QuarantineEntry { since_ms, reason }) => Statement {
             sql: "REPLACE INTO plugin_quarantine(tenant, owner, plugin, version, since, reason) VALUES (?, ?, ?, ?, ?, ?)",
             values: key.into_iter().chain([Value::Int(since_ms), Value::Text(reason.into())]).collect(),
         },

@@ -120,7 +120,7 @@ impl FromStr for PluginSlot {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let parse = || {
             let (list, at) = text.strip_suffix(']')?.split_once('[')?;
-            let world = World::named(list.strip_suffix('s')?).filter(|world| *world != World::Metadata)?;
+            let world = World::from_name(list.strip_suffix('s')?).filter(|world| *world != World::Metadata)?;
             Some(Self { world, at: at.parse().ok()? })
         };
         parse().ok_or("must be like 'filters[0]' or 'transforms[0]'")

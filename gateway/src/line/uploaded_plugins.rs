@@ -16,7 +16,7 @@ use crate::base::json::InvalidInput;
 use crate::base::locks::{KeyedLocks, KeyedSemaphore};
 use crate::base::message::Tenant;
 use crate::plugin;
-use crate::plugin::{Fault, Plugin, PluginError, PluginId, Plugins, Source, WeakPlugin, World};
+use crate::plugin::{Plugin, PluginError, PluginFault, PluginId, PluginSource, Plugins, WeakPlugin, World};
 use crate::store::{Statement, StoreError, Value};
 
 const NAME_CHARS: usize = 64;
@@ -217,7 +217,7 @@ impl Registry {
         let plugin = self.plugins.load(id, source).await.map_err(|error| match error {
             PluginError::Component { reason, .. } => unusable(reason),
             // Loading runs a script once to validate it.
-            PluginError::Fault { fault, .. } if fault != Fault::Stopped => unusable(fault),
+            PluginError::Fault { fault, .. } if fault != PluginFault::Stopped => unusable(fault),
             error => error.into(),
         })?;
         let digest = plugin::digest(&upload.body);
@@ -306,11 +306,11 @@ impl Registry {
             return Err(InvalidInput::new("name", text).into());
         }
         let settings = upload.settings.as_deref();
-        match (self.plugins.trial(tenant, plugin, settings.unwrap_or(NO_SETTINGS), Vec::new()).await, settings) {
+        match (self.plugins.run_trials(tenant, plugin, settings.unwrap_or(NO_SETTINGS), Vec::new()).await, settings) {
             (Ok(_), _) => Ok(None),
             (Err(PluginError::Settings(text)), None) => Ok(Some(text)),
             (Err(PluginError::Settings(text)), Some(_)) => Err(InvalidInput::new("settings", text).into()),
-            (Err(PluginError::Fault { fault, .. }), _) if fault != Fault::Stopped => {
+            (Err(PluginError::Fault { fault, .. }), _) if fault != PluginFault::Stopped => {
                 let text = match settings {
                     None => format!(
                         "configure failed on the settings {NO_SETTINGS}: {fault}. It must return an error text for \
@@ -340,7 +340,7 @@ impl Registry {
             return Ok(plugin);
         }
         let body = self.body(tenant, &row).await?;
-        let plugin = self.plugins.load_again(id, source(row.language, Some(row.world), &body)?).await?;
+        let plugin = self.plugins.reload(id, source(row.language, Some(row.world), &body)?).await?;
         self.remember(&plugin);
         Ok(plugin)
     }
@@ -445,7 +445,7 @@ impl Registry {
     pub async fn tidy(&self) -> Result<(), RegistryError> {
         let digests: Vec<String> =
             sqlx::query_scalar("SELECT DISTINCT digest FROM plugin").fetch_all(&self.store).await?;
-        self.plugins.tidy(digests.into_iter().collect::<HashSet<_>>()).await;
+        self.plugins.prune_compiled(digests.into_iter().collect::<HashSet<_>>()).await;
         Ok(())
     }
 
@@ -455,7 +455,7 @@ impl Registry {
             .fetch_one(&self.store)
             .await?;
         if !used {
-            self.plugins.forget(digest).await;
+            self.plugins.remove_compiled(digest).await;
         }
         Ok(())
     }
@@ -482,7 +482,7 @@ impl Version {
         let unknown = |what: &str| StoreError::Damaged(format!("plugin '{name}' has an unknown {what}"));
         let of_name = |language: &Language| language.name();
         Ok(Self {
-            world: World::named(&world).ok_or_else(|| unknown("world"))?,
+            world: World::from_name(&world).ok_or_else(|| unknown("world"))?,
             language: Language::ALL
                 .into_iter()
                 .find(|known| of_name(known) == language)
@@ -531,14 +531,14 @@ fn unusable(reason: impl std::fmt::Display) -> RegistryError {
 }
 
 /// Interprets an uploaded body as a component or a script.
-pub(crate) fn source(language: Language, world: Option<World>, body: &[u8]) -> Result<Source<'_>, InvalidInput> {
+pub(crate) fn source(language: Language, world: Option<World>, body: &[u8]) -> Result<PluginSource<'_>, InvalidInput> {
     match (language, world.or_else(|| named_world(body))) {
-        (Language::Wasm, _) => Ok(Source::Component(body)),
+        (Language::Wasm, _) => Ok(PluginSource::Component(body)),
         (Language::JavaScript, Some(World::Metadata)) => {
             Err(InvalidInput::new("world", "must be 'filter' or 'transform': scripts cannot be metadata plugins"))
         }
         (Language::JavaScript, Some(world)) => match std::str::from_utf8(body) {
-            Ok(text) => Ok(Source::Script { world, text }),
+            Ok(text) => Ok(PluginSource::Script { world, text }),
             Err(error) => {
                 Err(InvalidInput::new("", format!("the script is not valid UTF-8 after byte {}", error.valid_up_to())))
             }
@@ -556,7 +556,7 @@ fn named_world(script: &[u8]) -> Option<World> {
     let text = std::str::from_utf8(script).ok()?;
     let (_, exported) = text.split_once("export default")?;
     let (name, _) = exported.trim_start().strip_prefix("function")?.split_once('(')?;
-    World::named(name.trim()).filter(|world| *world != World::Metadata)
+    World::from_name(name.trim()).filter(|world| *world != World::Metadata)
 }
 
 /// A name is a lowercase letter followed by lowercase letters, digits and hyphens. Names of built-in plugins are

@@ -20,7 +20,7 @@ use crate::cumulocity::error::ApiError;
 use crate::http::caller::Caller;
 use crate::http::problem::Problem;
 use crate::line::backlog::{ConsumerFigures, OnFull, TopicFigures, TopicKey};
-use crate::plugin::{Fault, Plugins};
+use crate::plugin::{PluginFault, Plugins};
 
 /// The content type of the Prometheus text exposition format.
 const TEXT_FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -117,10 +117,10 @@ fn observe_plugins(plugins: &Plugins) {
         counter!("tidegate_plugin_instances_made_total", &labels).absolute(usage.instances);
         counter!("tidegate_plugin_messages_total", &labels).absolute(usage.messages);
         counter!("tidegate_plugin_messages_dropped_total", &labels).absolute(usage.dropped);
-        let microseconds = u64::try_from(usage.processor_time.as_micros()).unwrap_or(u64::MAX);
+        let microseconds = u64::try_from(usage.cpu_time.as_micros()).unwrap_or(u64::MAX);
         counter!("tidegate_plugin_processor_microseconds_total", &labels).absolute(microseconds);
         gauge!("tidegate_plugin_memory_bytes", &labels).set(usage.memory_bytes as f64);
-        for (kind, faults) in Fault::KINDS.into_iter().zip(usage.faults) {
+        for (kind, faults) in PluginFault::KINDS.into_iter().zip(usage.faults) {
             let labels = [&labels[..], &[("kind", kind.to_owned())]].concat();
             counter!("tidegate_plugin_faults_total", &labels).absolute(faults);
         }

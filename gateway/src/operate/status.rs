@@ -28,7 +28,7 @@ use crate::http::problem::Problem;
 use crate::http::reply::plain;
 use crate::line::backlog::{ConsumerFigures, OnFull, TopicFigures, TopicKey};
 use crate::ngsi::subscriptions::Subscription;
-use crate::plugin::{PluginId, Quarantined};
+use crate::plugin::{PluginId, QuarantineEntry};
 
 /// The number of problems listed per section. The rest are only counted, so that the report fits on a screen.
 const TOLD: usize = 5;
@@ -337,9 +337,9 @@ fn outside(endpoints: &Endpoints, names: &Names<'_>) -> (String, Troubles) {
     (summary, failing.iter().map(trouble).collect())
 }
 
-fn plugins(quarantined: &[(Tenant, PluginId, Quarantined)], names: &Names<'_>) -> (String, Troubles) {
+fn plugins(quarantined: &[(Tenant, PluginId, QuarantineEntry)], names: &Names<'_>) -> (String, Troubles) {
     // Omit the reason, which may contain message data.
-    let trouble = |(tenant, plugin, why): &(Tenant, PluginId, Quarantined)| {
+    let trouble = |(tenant, plugin, why): &(Tenant, PluginId, QuarantineEntry)| {
         (
             "quarantined",
             format!("{} since {}", names.within(tenant, &plugin.to_string()), timestamps::format_ms(why.since_ms)),

@@ -4,19 +4,19 @@ use std::fs::File;
 use std::io::Read as _;
 use std::path::Path;
 
-use super::answer::PluginError;
+use super::outcome::PluginError;
 use super::{Plugin, PluginId, World};
 
 /// The built-in plugins that implement properties of subscriptions. They are loaded at startup.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub enum BuiltIn {
+pub enum BuiltInPlugin {
     /// A filter that passes the message types listed in its settings.
     TypeFilter,
     /// A transform that copies the fragments listed in its settings.
     FragmentsToCopy,
 }
 
-impl BuiltIn {
+impl BuiltInPlugin {
     pub(super) const ALL: [Self; 2] = [Self::TypeFilter, Self::FragmentsToCopy];
 
     /// The plugin's name in subscriptions, metrics and files.
@@ -26,7 +26,7 @@ impl BuiltIn {
     }
 
     /// Rejects a replacement that implements a different world.
-    pub(super) fn check(self, loaded: &Plugin) -> Result<(), PluginError> {
+    pub(super) fn check_world(self, loaded: &Plugin) -> Result<(), PluginError> {
         let world = COMPONENTS[self as usize].1;
         if loaded.world() == world {
             return Ok(());
@@ -63,12 +63,12 @@ pub fn built_ins() -> impl Iterator<Item = (&'static str, World)> {
 
 /// The digest of an embedded component, as recorded at build time. Computing all digests would take a third of the
 /// startup time.
-pub(super) fn noted_digest(name: &str) -> Option<&'static str> {
-    let mut noted = include_str!("../../components/DIGESTS").lines().filter_map(|line| line.split_once("  "));
-    noted.find(|(_, file)| file.strip_suffix(".wasm") == Some(name)).map(|(digest, _)| digest)
+pub(super) fn recorded_digest(name: &str) -> Option<&'static str> {
+    let mut digests = include_str!("../../components/DIGESTS").lines().filter_map(|line| line.split_once("  "));
+    digests.find(|(_, file)| file.strip_suffix(".wasm") == Some(name)).map(|(digest, _)| digest)
 }
 
-pub(super) fn replacement(name: &str, dir: &Path, limit: u64) -> Result<Option<Vec<u8>>, String> {
+pub(super) fn read_replacement(name: &str, dir: &Path, limit: u64) -> Result<Option<Vec<u8>>, String> {
     let unreadable = |error: std::io::Error| format!("its replacement can't be read: {error}");
     let path = dir.join(name).with_extension("wasm");
     if !path.try_exists().map_err(unreadable)? {
@@ -86,13 +86,13 @@ pub(super) fn replacement(name: &str, dir: &Path, limit: u64) -> Result<Option<V
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plugin::compiled_elsewhere::components;
     use crate::plugin::digest;
+    use crate::plugin::precompiled::embedded_components;
 
     #[test]
-    fn the_noted_digests_are_those_of_the_components() {
-        for (name, wasm) in components() {
-            assert_eq!(noted_digest(name), Some(&*digest(wasm)), "{name}");
+    fn recorded_digests_match_the_components() {
+        for (name, wasm) in embedded_components() {
+            assert_eq!(recorded_digest(name), Some(&*digest(wasm)), "{name}");
         }
     }
 }

@@ -15,22 +15,22 @@ use nix::sys::resource::{Resource, setrlimit};
 use nix::sys::signal::Signal;
 use wasmtime::Engine;
 
-use super::engine::engine;
-use super::processor::Processor;
+use super::compile_target::CompileTarget;
+use super::wasm_engine::create_engine;
 use super::{PluginError, PluginId, PluginLimits};
 use crate::base::config::PluginEngine;
 
 /// The hidden subcommand that the child runs.
-pub const COMMAND: &str = "compile-plugin";
+pub const CHILD_COMMAND: &str = "compile-plugin";
 
 /// The niceness of the child.
 const NICE: i32 = 10;
 /// The child exits with this code after writing an error message.
-const REFUSED: i32 = 1;
+const EXIT_CODE_REJECTED: i32 = 1;
 
 /// The arguments of the child: its own resource limits, and the settings of the engine that will run the code.
 #[derive(clap::Args, Clone, Debug)]
-pub struct ChildArgs {
+pub struct CompilerArgs {
     /// Bytes of stack that a call may use.
     #[arg(long)]
     stack_bytes: usize,
@@ -51,7 +51,7 @@ pub enum Compiler {
     /// In a child process that runs this executable with [`CHILD_COMMAND`].
     Child(PathBuf),
     /// In this process, without limits. For binaries other than the gateway, with components that they trust.
-    Here,
+    InProcess,
 }
 
 impl Compiler {
@@ -64,20 +64,20 @@ impl Compiler {
         wasm: &[u8],
     ) -> Result<Vec<u8>, String> {
         if cfg!(not(feature = "compiler")) {
-            return Err(elsewhere(engine));
+            return Err(no_compiler_message(engine));
         }
         let started = Instant::now();
         let code = match self {
-            Self::Here => precompile(engine, wasm),
-            Self::Child(program) => in_child(program, limits, wasm),
+            Self::InProcess => precompile(engine, wasm),
+            Self::Child(executable) => compile_in_child(executable, limits, wasm),
         }?;
-        compilations(plugin.family()).increment(1);
+        compilation_counter(plugin.metric_label()).increment(1);
         tracing::info!(%plugin, milliseconds = started.elapsed().as_millis(), "plugin compiled");
         Ok(code)
     }
 }
 
-pub(super) fn compilations(plugin: &str) -> Counter {
+pub(super) fn compilation_counter(plugin: &str) -> Counter {
     metrics::counter!("tidegate_plugin_compilations_total", "plugin" => plugin.to_owned())
 }
 
@@ -88,23 +88,23 @@ pub(super) fn precompile(engine: &Engine, wasm: &[u8]) -> Result<Vec<u8>, String
 
 #[cfg(not(feature = "compiler"))]
 pub(super) fn precompile(engine: &Engine, _wasm: &[u8]) -> Result<Vec<u8>, String> {
-    Err(elsewhere(engine))
+    Err(no_compiler_message(create_engine))
 }
 
 /// Explains how to get compiled code for a build that has no compiler.
-fn elsewhere(engine: &Engine) -> String {
+fn no_compiler_message(engine: &Engine) -> String {
     format!(
         "this build of tidegate has no compiler, and there is no compiled code for it. With a build that has one, run 'tidegate \
          plugin compile --built-in --for {} --out DIR', adding the files of your own plugins. Copy DIR here, name it in \
          plugins.compiled_dir, and start again",
-        Processor::of(engine).name()
+        CompileTarget::from_engine(engine).name()
     )
 }
 
-fn in_child(program: &PathBuf, limits: &PluginLimits, wasm: &[u8]) -> Result<Vec<u8>, String> {
-    let unusable = |error: io::Error| format!("the compiler could not be run: {error}");
-    let mut child = Command::new(program)
-        .args([COMMAND, "--engine", limits.engine.name(), "--stack-bytes", &limits.stack_bytes.to_string()])
+fn compile_in_child(executable: &PathBuf, limits: &PluginLimits, wasm: &[u8]) -> Result<Vec<u8>, String> {
+    let spawn_error = |error: io::Error| format!("the compiler could not be run: {error}");
+    let mut child = Command::new(executable)
+        .args([CHILD_COMMAND, "--engine", limits.engine.name(), "--stack-bytes", &limits.stack_bytes.to_string()])
         .args(["--seconds", &limits.compile_seconds.to_string(), "--bytes", &limits.compile_bytes.to_string()])
         .env_clear()
         // The allocator commits address space eagerly, which would count against the memory limit.
@@ -113,24 +113,24 @@ fn in_child(program: &PathBuf, limits: &PluginLimits, wasm: &[u8]) -> Result<Vec
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
-        .map_err(unusable)?;
+        .map_err(spawn_error)?;
     // The child reads all its input before it writes. If it exits earlier, its status says why.
     let _ = child.stdin.take().map(|mut stdin| stdin.write_all(wasm));
-    let output = child.wait_with_output().map_err(unusable)?;
+    let output = child.wait_with_output().map_err(spawn_error)?;
     if output.status.success() {
         return Ok(output.stdout);
     }
     Err(match output.status.code() {
-        Some(REFUSED) => {
+        Some(EXIT_CODE_REJECTED) => {
             let text = String::from_utf8_lossy(&output.stderr);
             text.trim_start_matches("tidegate: ").trim_end().to_owned()
         }
-        _ => gave_up(output.status, limits),
+        _ => limit_exceeded_message(output.status, limits),
     })
 }
 
 /// A child that dies without a message has hit one of its limits, or a bug in the compiler.
-fn gave_up(status: ExitStatus, limits: &PluginLimits) -> String {
+fn limit_exceeded_message(status: ExitStatus, limits: &PluginLimits) -> String {
     let PluginLimits { compile_seconds, compile_bytes, .. } = limits;
     format!(
         "the compiler gave up on it ({status}): it may use {compile_seconds} s (plugins.compile_seconds) and \
@@ -140,28 +140,28 @@ fn gave_up(status: ExitStatus, limits: &PluginLimits) -> String {
 
 /// The child's main function: compiles standard input to standard output. The caller prints the error to standard
 /// error.
-pub fn run_child(args: &ChildArgs) -> Result<(), String> {
-    let bound = |resource, limit: u64| {
+pub fn run_child(args: &CompilerArgs) -> Result<(), String> {
+    let set_limit = |resource, limit: u64| {
         #[allow(clippy::useless_conversion, reason = "the type has 32 bits on some targets")]
         let limit = limit.try_into().unwrap_or(libc::RLIM_INFINITY);
         setrlimit(resource, limit, limit).map_err(|error| error.to_string())
     };
-    bound(Resource::RLIMIT_CPU, args.seconds)?;
-    bound(Resource::RLIMIT_DATA, args.bytes)?;
-    stand_back().map_err(|error| error.to_string())?;
+    set_limit(Resource::RLIMIT_CPU, args.seconds)?;
+    set_limit(Resource::RLIMIT_DATA, args.bytes)?;
+    lower_priority().map_err(|error| error.to_string())?;
     // Exit when the gateway does.
     set_pdeathsig(Signal::SIGKILL).map_err(|error| error.to_string())?;
     let text = |error: io::Error| error.to_string();
     let mut wasm = Vec::new();
     io::stdin().read_to_end(&mut wasm).map_err(text)?;
-    let ChildArgs { stack_bytes, engine: backend, .. } = *args;
-    let engine = engine(&PluginLimits { stack_bytes, engine: backend, ..PluginLimits::default() })
+    let CompilerArgs { stack_bytes, engine: backend, .. } = *args;
+    let engine = create_engine(&PluginLimits { stack_bytes, engine: backend, ..PluginLimits::default() })
         .map_err(|error: PluginError| error.to_string())?;
     io::stdout().write_all(&precompile(&engine, &wasm)?).map_err(text)
 }
 
 /// Lowers the priority of this thread, and of the threads that it starts later.
-pub(super) fn stand_back() -> io::Result<()> {
+pub(super) fn lower_priority() -> io::Result<()> {
     #[allow(unsafe_code, reason = "no crate at hand wraps it")]
     // SAFETY: `nice` takes a number and touches no memory. On Linux each thread has its own priority; see
     // setpriority(2), "BUGS".

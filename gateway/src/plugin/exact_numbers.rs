@@ -8,11 +8,11 @@ use std::collections::HashMap;
 use crate::base::json::{NumberToken, compare_numbers, find_numbers};
 
 /// The number of digits that JavaScript always preserves.
-const DIGITS: usize = 15;
+const EXACT_DIGITS: usize = 15;
 
 /// Restores rounded numbers in a script's output `after` from its input `before`. The error names a number that cannot
 /// be restored.
-pub(super) fn restored(before: &str, after: String) -> Result<String, String> {
+pub(super) fn restore_digits(before: &str, after: String) -> Result<String, String> {
     if !may_be_rounded(before) {
         return Ok(after);
     }
@@ -24,46 +24,46 @@ pub(super) fn restored(before: &str, after: String) -> Result<String, String> {
         return Ok(after);
     }
     for number in &all {
-        if let Some(same) = rounded.get_mut(&bits(number.text)) {
-            same.push(number);
+        if let Some(candidates) = rounded.get_mut(&bits(number.text)) {
+            candidates.push(number);
         }
     }
     let (mut restored, mut copied) = (String::with_capacity(after.len()), 0);
     for number in find_numbers(&after) {
-        if let Some(same) = rounded.get(&bits(number.text)) {
+        if let Some(candidates) = rounded.get(&bits(number.text)) {
             restored.push_str(&after[copied..number.range.start]);
-            restored.push_str(original(same, number.path)?);
+            restored.push_str(find_original(candidates, number.path)?);
             copied = number.range.end;
         }
     }
     restored.push_str(&after[copied..]);
-    match rounded.into_values().flatten().find(|number| is_within(number.text, &restored, before)) {
-        Some(NumberToken { text, .. }) => Err(lost(text)),
+    match rounded.into_values().flatten().find(|number| appears_rounded(number.text, &restored, before)) {
+        Some(NumberToken { text, .. }) => Err(precision_error(text)),
         None => Ok(restored),
     }
 }
 
 /// Picks the original among numbers that JavaScript cannot tell apart, by its path if they differ.
-fn original<'a>(same: &[&NumberToken<'a>], path: u64) -> Result<&'a str, String> {
-    let first = same[0];
-    if same.iter().all(|number| compare_numbers(number.text, first.text).is_eq()) {
+fn find_original<'a>(candidates: &[&NumberToken<'a>], path: u64) -> Result<&'a str, String> {
+    let first = candidates[0];
+    if candidates.iter().all(|number| compare_numbers(number.text, first.text).is_eq()) {
         return Ok(first.text);
     }
-    let found = same.iter().find(|number| number.path == path);
-    found.map(|number| number.text).ok_or_else(|| lost(first.text))
+    let found = candidates.iter().find(|number| number.path == path);
+    found.map(|number| number.text).ok_or_else(|| precision_error(first.text))
 }
 
-fn lost(number: &str) -> String {
+fn precision_error(number: &str) -> String {
     format!("{number} has more digits than numbers in JavaScript, and would not be passed on as it is")
 }
 
 /// Whether the output has the rounded number inside a string, or has `null` for a number that is too large.
-fn is_within(number: &str, after: &str, before: &str) -> bool {
+fn appears_rounded(number: &str, after: &str, before: &str) -> bool {
     let float: f64 = number.parse().unwrap_or_default();
     let text = if float.is_finite() { float.to_string() } else { "null".to_owned() };
     // Shorter texts may occur by coincidence.
-    let is_telling = !float.is_finite() || (text.len() > DIGITS && !text.contains('.'));
-    is_telling && after.contains(&text) && !before.contains(&text)
+    let is_distinctive = !float.is_finite() || (text.len() > EXACT_DIGITS && !text.contains('.'));
+    is_distinctive && after.contains(&text) && !before.contains(&text)
 }
 
 /// A fast check that rules out most bodies.
@@ -72,7 +72,7 @@ fn may_be_rounded(text: &str) -> bool {
     text.bytes().any(|byte| match byte {
         b'0'..=b'9' => {
             digits += 1;
-            digits > DIGITS
+            digits > EXACT_DIGITS
         }
         b'.' => false,
         b'e' | b'E' if digits > 0 => true,
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_passed_on_is_as_it_was_written() {
+    fn passed_through_numbers_keep_their_digits() {
         for (before, after, expected) in [
             (r#"{"a":8949020000012345678}"#, r#"{"b":[8949020000012345000]}"#, r#"{"b":[8949020000012345678]}"#),
             (
@@ -120,18 +120,18 @@ mod tests {
             (r#"{"a":1e400}"#, r#"{"b":1}"#, r#"{"b":1}"#),
             (r#"{"a":1e3,"b":100000000000000000000}"#, r#"{"a":1000}"#, r#"{"a":1000}"#),
         ] {
-            assert_eq!(restored(before, after.to_owned()).as_deref(), Ok(expected), "{before}");
+            assert_eq!(restore_digits(before, after.to_owned()).as_deref(), Ok(expected), "{before}");
         }
     }
 
     #[test]
-    fn what_cannot_be_found_again_is_an_error() {
+    fn unrecoverable_numbers_are_errors() {
         for (before, after) in [
             (r#"{"a":8949020000012345678,"b":8949020000012345679}"#, r#"{"c":8949020000012345000}"#),
             (r#"{"a":8949020000012345678}"#, r#"{"a":"ICCID 8949020000012345000"}"#),
             (r#"{"a":1e400}"#, r#"{"a":null}"#),
         ] {
-            let error = restored(before, after.to_owned()).unwrap_err();
+            let error = restore_digits(before, after.to_owned()).unwrap_err();
             assert!(error.contains("has more digits than numbers in JavaScript"), "{before}: {error}");
         }
     }

@@ -19,19 +19,21 @@ use super::bindings::script::exports::tidegate::script_runner::scripting::Shaped
 use super::bindings::transform::Transform;
 use super::bindings::transform::exports::tidegate::plugin::transforming;
 use super::bindings::transform::exports::tidegate::plugin::transforming::NewBody;
-use super::engine::Clock;
-use super::host::{Batch, Host, LogLine, cut};
-use super::json_pointer::{Found, Pointers};
-use super::stopwatch::{Budget, Stopwatch};
-use super::{Fault, Instance, Interest, PluginLimits, Verdict, World, exact_numbers, json_pointer as pointer};
+use super::cpu_time::{CpuBudget, CpuStopwatch};
+use super::host::{CallBatch, HostState, LogLine, truncate};
+use super::json_pointer::{PointerSet, PointerValue};
+use super::wasm_engine::EpochTicker;
+use super::{
+    Interest, PluginFault, PluginInstance, PluginLimits, Verdict, World, exact_numbers, json_pointer as pointer,
+};
 use crate::base::message::Message;
 use crate::base::{json, notification_frame};
 
-const COMPONENT_HANDLES: usize = 1000;
+const MAX_COMPONENT_HANDLES: usize = 1000;
 /// The limit on JSON pointers that a filter may have extracted from each message.
-const POINTERS: usize = 32;
+const MAX_POINTERS: usize = 32;
 /// The fields of a message's metadata, and their names.
-const FIELDS: [(MetaFields, &str); 6] = [
+const META_FIELDS: [(MetaFields, &str); 6] = [
     (MetaFields::TENANT, "tenant"),
     (MetaFields::API, "api"),
     (MetaFields::SOURCE, "source"),
@@ -41,19 +43,19 @@ const FIELDS: [(MetaFields, &str); 6] = [
 ];
 
 /// A configured instance in its own store. After an error it is unusable and must be dropped.
-pub(super) struct Live {
-    pub(super) store: Store<Host>,
+pub(super) struct LiveInstance {
+    pub(super) store: Store<HostState>,
     pub(super) guest: Guest,
-    imports: bool,
-    pub(super) sizes: Sizes,
+    has_imports: bool,
+    pub(super) output_limits: OutputLimits,
     slow: bool,
     /// When the last call began.
-    pub(super) used: Instant,
-    _counted: Counted,
+    pub(super) last_used: Instant,
+    _count_guard: InstanceCountGuard,
 }
 
 pub(super) enum Guest {
-    Filter(Filter, filtering::Interest, Pointers),
+    Filter(Filter, filtering::Interest, PointerSet),
     Transform(Transform, transforming::Interest),
     Metadata(Metadata, describing::Interest),
     /// The script runner.
@@ -62,74 +64,74 @@ pub(super) enum Guest {
 
 /// Size limits for the output of a transform.
 #[derive(Clone, Copy)]
-pub(super) struct Sizes {
+pub(super) struct OutputLimits {
     pub(super) body_bytes: usize,
     frame_bytes: usize,
 }
 
 /// Keeps an instance in the process-wide count of live instances.
-struct Counted(Arc<AtomicUsize>);
+struct InstanceCountGuard(Arc<AtomicUsize>);
 
-impl Counted {
+impl InstanceCountGuard {
     fn new(count: &Arc<AtomicUsize>) -> Self {
         count.fetch_add(1, Relaxed);
         Self(Arc::clone(count))
     }
 }
 
-impl Drop for Counted {
+impl Drop for InstanceCountGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Relaxed);
     }
 }
 
-impl Live {
+impl LiveInstance {
     /// Instantiates and configures a plugin within `time`. `PluginFault::Refused` means that the guest rejected the
     /// settings.
     pub(super) fn new(
-        instance: &Instance,
+        instance: &PluginInstance,
         limits: &PluginLimits,
         count: &Arc<AtomicUsize>,
         time: Duration,
-    ) -> Result<Self, Fault> {
+    ) -> Result<Self, PluginFault> {
         let loaded = &instance.plugin().0;
-        let host = Host::new(&loaded.lines, instance, limits);
-        let mut store = loaded.store(host)?;
+        let host = HostState::new(&loaded.log_throttle, instance, limits);
+        let mut store = loaded.new_store(host)?;
         store.limiter(|host| &mut host.limiter);
         store.set_hostcall_fuel(limits.copy_bytes);
-        store.set_max_component_handles(COMPONENT_HANDLES);
-        store.epoch_deadline_callback(|context| match context.data().budget.left() {
-            Some(left) => Ok(UpdateDeadline::Continue(Clock::ticks(left))),
+        store.set_max_component_handles(MAX_COMPONENT_HANDLES);
+        store.epoch_deadline_callback(|context| match context.data().budget.remaining() {
+            Some(left) => Ok(UpdateDeadline::Continue(EpochTicker::ticks_for(left))),
             None => Err(Trap::Interrupt.into()),
         });
         // Instantiation runs guest code, so set the deadline first.
-        let watch = Stopwatch::start();
-        allow(&mut store, watch, time);
+        let watch = CpuStopwatch::start();
+        set_deadline(&mut store, watch, time);
         let guest = match loaded.configure(&mut store, instance.settings()) {
             Ok(Ok(guest)) => guest,
-            Ok(Err(text)) => return Err(refused(&text)),
-            Err(error) => return Err(fault(&store, &error)),
+            Ok(Err(text)) => return Err(refusal_fault(&text)),
+            Err(error) => return Err(fault_from_error(&store, &error)),
         };
         guest.check()?;
         // Allow for configuration taking twice as long next time.
-        let slow = watch.shows() > limits.call() / 2;
-        let (used, _counted) = (watch.started, Counted::new(count));
-        let sizes = Sizes { body_bytes: limits.output_bytes, frame_bytes: limits.frame_bytes };
-        Ok(Self { store, guest, imports: loaded.imports, sizes, slow, used, _counted })
+        let slow = watch.elapsed() > limits.call_timeout() / 2;
+        let (last_used, _count_guard) = (watch.started, InstanceCountGuard::new(count));
+        let output_limits = OutputLimits { body_bytes: limits.output_bytes, frame_bytes: limits.frame_bytes };
+        Ok(Self { store, guest, has_imports: loaded.has_imports, output_limits, slow, last_used, _count_guard })
     }
 
     /// Reuses a stateless script instance for the settings of another instance. Returns false if the script rejects
     /// them.
-    pub(super) fn turn_into(&mut self, instance: &Instance, time: Duration) -> bool {
+    pub(super) fn reconfigure(&mut self, instance: &PluginInstance, time: Duration) -> bool {
         let (Guest::Script(runner, ..), Some(text)) = (&self.guest, instance.plugin().0.script()) else { return false };
-        allow(&mut self.store, Stopwatch::start(), time);
+        set_deadline(&mut self.store, CpuStopwatch::start(), time);
         let scripting = runner.tidegate_script_runner_scripting();
         matches!(scripting.call_configure(&mut self.store, text, Some(instance.settings())), Ok(Ok(false)))
     }
 
-    pub(super) fn traits(&self) -> Traits {
-        Traits {
-            kind_decides: matches!(&self.guest, Guest::Filter(_, interest, _) if !self.imports && names_kinds_alone(interest)),
+    pub(super) fn traits(&self) -> InstanceTraits {
+        InstanceTraits {
+            is_cacheable: matches!(&self.guest, Guest::Filter(_, interest, _) if !self.has_imports && depends_only_on_kind(interest)),
             keeps_state: self.guest.state() == State::PerSource,
             slow: self.slow,
         }
@@ -144,7 +146,7 @@ impl Live {
             // These are the fields of `ScriptBatch`.
             Guest::Script(..) => (MetaFields::all() ^ MetaFields::TENANT, BodyForm::Text, Vec::new()),
         };
-        let meta = FIELDS.iter().filter(|(field, _)| meta.contains(*field)).map(|(_, name)| *name).collect();
+        let meta = META_FIELDS.iter().filter(|(field, _)| meta.contains(*field)).map(|(_, name)| *name).collect();
         let body = match body {
             BodyForm::None => "none",
             BodyForm::Bytes => "bytes",
@@ -155,52 +157,54 @@ impl Live {
 
     /// The size of the instance's linear memory, which never shrinks.
     pub(super) fn memory_bytes(&self) -> usize {
-        self.store.data().limiter.held()
+        self.store.data().limiter.used_bytes()
     }
 
     /// Takes the lines that the guest has logged since it was created, or since the last call began.
-    pub(super) fn take_written(&mut self) -> Vec<LogLine> {
-        std::mem::take(&mut self.store.data_mut().written)
+    pub(super) fn take_log(&mut self) -> Vec<LogLine> {
+        std::mem::take(&mut self.store.data_mut().log_lines)
     }
 
     /// Calls the guest with a batch. The call is interrupted when `watch` reaches `time`.
-    pub(super) fn call<W: Work>(
+    pub(super) fn call<W: PluginCall>(
         &mut self,
-        batch: &Batch,
-        watch: Stopwatch,
+        batch: &CallBatch,
+        watch: CpuStopwatch,
         time: Duration,
-    ) -> Result<Vec<Result<W::Answer, Fault>>, Fault> {
-        allow(&mut self.store, watch, time);
+    ) -> Result<Vec<Result<W::Output, PluginFault>>, PluginFault> {
+        set_deadline(&mut self.store, watch, time);
         self.store.data_mut().batch = Some(batch.clone());
-        self.store.data_mut().written.clear();
-        let answers = W::call(self, batch.messages())?;
+        self.store.data_mut().log_lines.clear();
+        let results = W::call(self, batch.messages())?;
         self.store.data_mut().batch = None;
-        self.used = watch.started;
-        Ok(answers)
+        self.last_used = watch.started;
+        Ok(results)
     }
 }
 
 /// Properties of a configured plugin that affect how it is run.
 #[derive(Clone, Copy)]
-pub(super) struct Traits {
+pub(super) struct InstanceTraits {
     /// Whether this is a filter that sees only the API, action and type of a message, so that its verdicts can be
     /// cached.
-    pub(super) kind_decides: bool,
+    pub(super) is_cacheable: bool,
     /// Whether the plugin keeps state for each source.
     pub(super) keeps_state: bool,
     /// Whether configuring it may take longer than the time limit of a call.
     pub(super) slow: bool,
 }
 
-fn names_kinds_alone(interest: &filtering::Interest) -> bool {
-    let more = MetaFields::SOURCE | MetaFields::TIME;
-    let little = interest.body == BodyForm::None && interest.pointers.is_empty() && !interest.meta.intersects(more);
-    little && interest.state == State::None
+fn depends_only_on_kind(interest: &filtering::Interest) -> bool {
+    let uncacheable_fields = MetaFields::SOURCE | MetaFields::TIME;
+    let reads_only_kind = interest.body == BodyForm::None
+        && interest.pointers.is_empty()
+        && !interest.meta.intersects(uncacheable_fields);
+    reads_only_kind && interest.state == State::None
 }
 
 impl Guest {
     pub(super) fn filter(filter: Filter, interest: filtering::Interest) -> Self {
-        let pointers = Pointers::new(&interest.pointers);
+        let pointers = PointerSet::new(&interest.pointers);
         Self::Filter(filter, interest, pointers)
     }
 
@@ -218,47 +222,50 @@ impl Guest {
     }
 
     /// Rejects requests for too many or invalid JSON pointers.
-    fn check(&self) -> Result<(), Fault> {
+    fn check(&self) -> Result<(), PluginFault> {
         let Self::Filter(_, filtering::Interest { pointers, .. }, _) = self else { return Ok(()) };
-        if pointers.len() > POINTERS {
-            return Err(Fault::Refused(format!("it asks for more than {POINTERS} pointers").into()));
+        if pointers.len() > MAX_POINTERS {
+            return Err(PluginFault::Refused(format!("it asks for more than {MAX_POINTERS} pointers").into()));
         }
         pointers.iter().try_for_each(|pointer| {
-            let refusal = |reason| refused(&format!("`{}` is not a JSON pointer: {reason}", cut(pointer)));
-            pointer::check(pointer).map_err(refusal)
+            let invalid = |reason| refusal_fault(&format!("`{}` is not a JSON pointer: {reason}", truncate(pointer)));
+            pointer::check(pointer).map_err(invalid)
         })
     }
 }
 
 /// A kind of call into a guest: filter, transform or metadata.
-pub(super) trait Work: 'static {
+pub(super) trait PluginCall: 'static {
     /// The result for one message.
-    type Answer: Into<Verdict> + Send + 'static;
+    type Output: Into<Verdict> + Send + 'static;
 
     /// Whether the result drops the message.
-    fn is_drop(answer: &Self::Answer) -> bool;
+    fn is_drop(answer: &Self::Output) -> bool;
 
     /// After an outer error, the instance is unusable.
-    fn call(live: &mut Live, messages: &[Arc<Message>]) -> Result<Vec<Result<Self::Answer, Fault>>, Fault>;
+    fn call(
+        live: &mut LiveInstance,
+        messages: &[Arc<Message>],
+    ) -> Result<Vec<Result<Self::Output, PluginFault>>, PluginFault>;
 }
 
-pub(super) struct Judge;
+pub(super) struct FilterCall;
 
-impl Work for Judge {
-    type Answer = bool;
+impl PluginCall for FilterCall {
+    type Output = bool;
 
     fn is_drop(passes: &bool) -> bool {
         !passes
     }
 
-    fn call(live: &mut Live, messages: &[Arc<Message>]) -> Result<Vec<Result<bool, Fault>>, Fault> {
+    fn call(live: &mut LiveInstance, messages: &[Arc<Message>]) -> Result<Vec<Result<bool, PluginFault>>, PluginFault> {
         let (filter, interest, pointers) = match &live.guest {
             Guest::Filter(filter, interest, pointers) => (filter, interest, pointers),
-            Guest::Script(runner, World::Filter, _) => return judge_by_script(runner, &mut live.store, messages),
-            _ => return Err(Fault::Refused("it is not a filter".into())),
+            Guest::Script(runner, World::Filter, _) => return filter_with_script(runner, &mut live.store, messages),
+            _ => return Err(PluginFault::Refused("it is not a filter".into())),
         };
         let width = pointers.len();
-        let mut found: Vec<Found<'_>> = Vec::with_capacity(messages.len() * width);
+        let mut found: Vec<PointerValue<'_>> = Vec::with_capacity(messages.len() * width);
         if width > 0 {
             messages.iter().for_each(|message| pointers.find(&message.body, &mut found));
         }
@@ -273,27 +280,30 @@ impl Work for Judge {
             })
             .collect();
         let verdicts = filter.tidegate_plugin_filtering().call_evaluate(&mut live.store, &batch);
-        let verdicts = one_each(verdicts.map_err(|error| fault(&live.store, &error))?, messages)?;
-        Ok(verdicts.into_iter().map(|verdict| verdict.map_err(|text| refused(&text))).collect())
+        let verdicts = check_result_count(verdicts.map_err(|error| fault_from_error(&live.store, &error))?, messages)?;
+        Ok(verdicts.into_iter().map(|verdict| verdict.map_err(|text| refusal_fault(&text))).collect())
     }
 }
 
-pub(super) struct Shape;
+pub(super) struct TransformCall;
 
-impl Work for Shape {
-    type Answer = Bytes;
+impl PluginCall for TransformCall {
+    type Output = Bytes;
 
     fn is_drop(_: &Bytes) -> bool {
         false
     }
 
-    fn call(live: &mut Live, messages: &[Arc<Message>]) -> Result<Vec<Result<Bytes, Fault>>, Fault> {
+    fn call(
+        live: &mut LiveInstance,
+        messages: &[Arc<Message>],
+    ) -> Result<Vec<Result<Bytes, PluginFault>>, PluginFault> {
         let (transform, interest) = match &live.guest {
             Guest::Transform(transform, interest) => (transform, interest),
             Guest::Script(runner, World::Transform, _) => {
-                return shape_by_script(runner, &mut live.store, messages, live.sizes);
+                return transform_with_script(runner, &mut live.store, messages, live.output_limits);
             }
-            _ => return Err(Fault::Refused("it is not a transform".into())),
+            _ => return Err(PluginFault::Refused("it is not a transform".into())),
         };
         let batch: Vec<transforming::Message<'_>> = messages
             .iter()
@@ -303,60 +313,60 @@ impl Work for Shape {
             })
             .collect();
         let bodies = transform.tidegate_plugin_transforming().call_apply(&mut live.store, &batch);
-        let bodies = one_each(bodies.map_err(|error| fault(&live.store, &error))?, messages)?;
+        let bodies = check_result_count(bodies.map_err(|error| fault_from_error(&live.store, &error))?, messages)?;
         Ok(bodies
             .into_iter()
             .zip(messages)
             .map(|(body, message)| match body {
                 Ok(NewBody::Unchanged) => Ok(message.body.clone()),
-                Ok(NewBody::Bytes(body)) => checked(body, message, live.sizes),
-                Ok(NewBody::Text(body)) => checked(body.into_bytes(), message, live.sizes),
-                Err(text) => Err(refused(&text)),
+                Ok(NewBody::Bytes(body)) => check_output(body, message, live.output_limits),
+                Ok(NewBody::Text(body)) => check_output(body.into_bytes(), message, live.output_limits),
+                Err(text) => Err(refusal_fault(&text)),
             })
             .collect())
     }
 }
 
-fn judge_by_script(
+fn filter_with_script(
     runner: &ScriptRunner,
-    store: &mut Store<Host>,
+    store: &mut Store<HostState>,
     messages: &[Arc<Message>],
-) -> Result<Vec<Result<bool, Fault>>, Fault> {
-    let judged =
-        Columns::of(messages).handed(|batch| runner.tidegate_script_runner_scripting().call_judge(&mut *store, batch));
-    let judged = judged.map_err(|error| fault(store, &error))?;
-    let mut faults = judged.faults.iter();
+) -> Result<Vec<Result<bool, PluginFault>>, PluginFault> {
+    let output = ScriptBatch::from_messages(messages)
+        .with_columns(|batch| runner.tidegate_script_runner_scripting().call_judge(&mut *store, batch));
+    let output = output.map_err(|error| fault_from_error(store, &error))?;
+    let mut faults = output.faults.iter();
     let mut verdict = |number| match number {
         0 => Ok(false),
         1 => Ok(true),
-        _ => Err(refused(faults.next().map_or("", String::as_str))),
+        _ => Err(refusal_fault(faults.next().map_or("", String::as_str))),
     };
-    Ok(one_each(judged.verdicts, messages)?.into_iter().map(&mut verdict).collect())
+    Ok(check_result_count(output.verdicts, messages)?.into_iter().map(&mut verdict).collect())
 }
 
-fn shape_by_script(
+fn transform_with_script(
     runner: &ScriptRunner,
-    store: &mut Store<Host>,
+    store: &mut Store<HostState>,
     messages: &[Arc<Message>],
-    sizes: Sizes,
-) -> Result<Vec<Result<Bytes, Fault>>, Fault> {
-    let bodies =
-        Columns::of(messages).handed(|batch| runner.tidegate_script_runner_scripting().call_shape(&mut *store, batch));
-    let bodies = one_each(bodies.map_err(|error| fault(store, &error))?, messages)?;
+    output_limits: OutputLimits,
+) -> Result<Vec<Result<Bytes, PluginFault>>, PluginFault> {
+    let bodies = ScriptBatch::from_messages(messages)
+        .with_columns(|batch| runner.tidegate_script_runner_scripting().call_shape(&mut *store, batch));
+    let bodies = check_result_count(bodies.map_err(|error| fault_from_error(store, &error))?, messages)?;
     let body = |(body, message): (Shaped, &Arc<Message>)| match body {
         Shaped::Unchanged => Ok(message.body.clone()),
-        Shaped::Bytes(body) => checked(body, message, sizes),
+        Shaped::Bytes(body) => check_output(body, message, output_limits),
         Shaped::Text(body) => {
-            let body = exact_numbers::restored(text(message).unwrap_or_default(), body);
-            checked(body.map_err(|text| refused(&text))?.into_bytes(), message, sizes)
+            let body = exact_numbers::restore_digits(body_text(message).unwrap_or_default(), body);
+            check_output(body.map_err(|text| refusal_fault(&text))?.into_bytes(), message, output_limits)
         }
-        Shaped::Fault(text) => Err(refused(&text)),
+        Shaped::Fault(text) => Err(refusal_fault(&text)),
     };
     Ok(bodies.into_iter().zip(messages).map(body).collect())
 }
 
 /// A batch in the columnar form that the script runner takes.
-struct Columns<'a> {
+struct ScriptBatch<'a> {
     apis: Vec<&'a str>,
     sources: Vec<&'a str>,
     types: Vec<Option<&'a str>>,
@@ -366,43 +376,43 @@ struct Columns<'a> {
     bodies: Vec<Option<&'a str>>,
 }
 
-impl<'a> Columns<'a> {
-    fn of(messages: &'a [Arc<Message>]) -> Self {
+impl<'a> ScriptBatch<'a> {
+    fn from_messages(messages: &'a [Arc<Message>]) -> Self {
         Self {
             apis: messages.iter().map(|message| message.api.as_str()).collect(),
             sources: messages.iter().map(|message| message.source.as_str()).collect(),
             types: messages.iter().map(|message| kind(message)).collect(),
             actions: messages.iter().map(|message| message.action.as_str()).collect(),
             times: messages.iter().map(|message| time(message)).collect(),
-            instants: messages.iter().map(|message| instant(message)).collect(),
-            bodies: messages.iter().map(|message| text(message)).collect(),
+            instants: messages.iter().map(|message| time_ms(message)).collect(),
+            bodies: messages.iter().map(|message| body_text(message)).collect(),
         }
     }
 
-    fn handed<T>(&self, call: impl FnOnce(scripting::Columns<'_>) -> T) -> T {
+    fn with_columns<T>(&self, call: impl FnOnce(scripting::Columns<'_>) -> T) -> T {
         let Self { apis, sources, types, actions, times, instants, bodies } = self;
         call(scripting::Columns { apis, sources, types, actions, times, instants, bodies })
     }
 }
 
 /// Rejects results unless there is exactly one for each message.
-pub(super) fn one_each<T>(answers: Vec<T>, messages: &[Arc<Message>]) -> Result<Vec<T>, Fault> {
-    if answers.len() == messages.len() {
-        Ok(answers)
+pub(super) fn check_result_count<T>(results: Vec<T>, messages: &[Arc<Message>]) -> Result<Vec<T>, PluginFault> {
+    if results.len() == messages.len() {
+        Ok(results)
     } else {
-        Err(Fault::WrongLength { messages: messages.len(), answers: answers.len() })
+        Err(PluginFault::WrongLength { messages: messages.len(), answers: results.len() })
     }
 }
 
 fn meta(message: &Message, fields: MetaFields) -> Meta<'_> {
-    let wanted = |field, text| fields.contains(field).then_some(text).flatten();
+    let if_requested = |field, text| fields.contains(field).then_some(text).flatten();
     Meta {
-        tenant: wanted(MetaFields::TENANT, Some(message.tenant.as_str())),
-        api: wanted(MetaFields::API, Some(message.api.as_str())),
-        source: wanted(MetaFields::SOURCE, Some(message.source.as_str())),
-        type_: wanted(MetaFields::TYPE, kind(message)),
-        action: wanted(MetaFields::ACTION, Some(message.action.as_str())),
-        time: wanted(MetaFields::TIME, time(message)),
+        tenant: if_requested(MetaFields::TENANT, Some(message.tenant.as_str())),
+        api: if_requested(MetaFields::API, Some(message.api.as_str())),
+        source: if_requested(MetaFields::SOURCE, Some(message.source.as_str())),
+        type_: if_requested(MetaFields::TYPE, kind(message)),
+        action: if_requested(MetaFields::ACTION, Some(message.action.as_str())),
+        time: if_requested(MetaFields::TIME, time(message)),
     }
 }
 
@@ -415,12 +425,12 @@ fn time(message: &Message) -> Option<&str> {
 }
 
 /// Milliseconds since the epoch, which a JavaScript number represents exactly.
-fn instant(message: &Message) -> Option<f64> {
+fn time_ms(message: &Message) -> Option<f64> {
     time(message).and_then(|time| crate::base::timestamps::parse(time).ok()).map(|ms| ms as f64)
 }
 
 /// Bodies are created as JSON text. Returns `None` for one that is not UTF-8.
-fn text(message: &Message) -> Option<&str> {
+fn body_text(message: &Message) -> Option<&str> {
     std::str::from_utf8(&message.body).ok()
 }
 
@@ -428,37 +438,38 @@ fn body(message: &Message, form: BodyForm) -> Body<'_> {
     match form {
         BodyForm::None => Body::None,
         BodyForm::Bytes => Body::Bytes(&message.body),
-        BodyForm::Text => text(message).map_or(Body::None, Body::Text),
+        BodyForm::Text => body_text(message).map_or(Body::None, Body::Text),
     }
 }
 
-fn value<'a>(found: &'a Found<'_>) -> ValueParam<'a> {
+fn value<'a>(found: &'a PointerValue<'_>) -> ValueParam<'a> {
     match found {
-        Found::Missing => ValueParam::Missing,
-        Found::Null => ValueParam::Null,
-        Found::Boolean(value) => ValueParam::Boolean(*value),
-        Found::Number(value) => ValueParam::Number(*value),
-        Found::Text(text) => ValueParam::Text(text),
-        Found::Json(text) => ValueParam::Json(text),
+        PointerValue::Missing => ValueParam::Missing,
+        PointerValue::Null => ValueParam::Null,
+        PointerValue::Boolean(value) => ValueParam::Boolean(*value),
+        PointerValue::Number(value) => ValueParam::Number(*value),
+        PointerValue::Text(text) => ValueParam::Text(text),
+        PointerValue::Json(text) => ValueParam::Json(text),
     }
 }
 
 /// Checks the size of a transform's output, and puts JSON on one line.
-fn checked(body: Vec<u8>, message: &Message, sizes: Sizes) -> Result<Bytes, Fault> {
+fn check_output(body: Vec<u8>, message: &Message, output_limits: OutputLimits) -> Result<Bytes, PluginFault> {
     let check = |what, bytes, limit, key| {
-        let too_long = || Fault::Output(format!("{what} of {bytes} bytes, above the limit of {limit} ({key})").into());
+        let too_long =
+            || PluginFault::Output(format!("{what} of {bytes} bytes, above the limit of {limit} ({key})").into());
         (bytes <= limit).then_some(()).ok_or_else(too_long)
     };
-    check("a body", body.len(), sizes.body_bytes, "plugins.output_bytes")?;
-    let body = on_one_line(body);
+    check("a body", body.len(), output_limits.body_bytes, "plugins.output_bytes")?;
+    let body = json_to_one_line(body);
     // An oversized frame is the transform's fault, not the sender's.
     let frame_bytes = notification_frame::frame_bytes(message, &body);
-    check("a body that makes a notification", frame_bytes, sizes.frame_bytes, "limits.frame_bytes")?;
+    check("a body that makes a notification", frame_bytes, output_limits.frame_bytes, "limits.frame_bytes")?;
     Ok(body)
 }
 
 /// Puts JSON on one line, for clients that read frames line by line. Other bodies are unchanged.
-fn on_one_line(body: Vec<u8>) -> Bytes {
+fn json_to_one_line(body: Vec<u8>) -> Bytes {
     // No early exit, so that the compiler can vectorize the loop.
     let plain = body.iter().fold(true, |plain, byte| plain & (b' '..=b'~').contains(byte));
     if !plain && let Ok(json) = serde_json::from_slice::<&RawValue>(&body) {
@@ -470,38 +481,38 @@ fn on_one_line(body: Vec<u8>) -> Bytes {
 }
 
 /// Interrupts the next call when `watch` reaches `time`.
-fn allow(store: &mut Store<Host>, watch: Stopwatch, time: Duration) {
-    store.data_mut().budget = Budget::new(watch, time);
-    store.set_epoch_deadline(Clock::ticks(time));
+fn set_deadline(store: &mut Store<HostState>, watch: CpuStopwatch, time: Duration) {
+    store.data_mut().budget = CpuBudget::new(watch, time);
+    store.set_epoch_deadline(EpochTicker::ticks_for(time));
 }
 
 /// Wraps an error text from the guest.
-pub(super) fn refused(text: &str) -> Fault {
-    Fault::Refused(cut(text).into())
+pub(super) fn refusal_fault(text: &str) -> PluginFault {
+    PluginFault::Refused(truncate(text).into())
 }
 
 /// Converts a wasmtime error to a fault for the plugin's user. Omits the backtrace, whose names may contain file paths.
-pub(super) fn fault(store: &Store<Host>, error: &wasmtime::Error) -> Fault {
+pub(super) fn fault_from_error(store: &Store<HostState>, error: &wasmtime::Error) -> PluginFault {
     if store.data().limiter.denied {
-        return Fault::Memory;
+        return PluginFault::Memory;
     }
     match error.downcast_ref::<Trap>() {
-        Some(Trap::Interrupt) => Fault::Deadline,
+        Some(Trap::Interrupt) => PluginFault::Deadline,
         Some(Trap::StackOverflow | Trap::MemoryOutOfBounds) => {
-            Fault::Trap("too deep recursion or a wild pointer".into())
+            PluginFault::Trap("too deep recursion or a wild pointer".into())
         }
         _ => {
             let text = error.root_cause().to_string();
             if text.contains("fuel allocated for hostcalls") {
-                return Fault::Output("more than the gateway copies".into());
+                return PluginFault::Output("more than the gateway copies".into());
             }
             if text.contains("instance count too high") {
-                return Fault::Trap("it has more core instances than it may (plugins.max_instances)".into());
+                return PluginFault::Trap("it has more core instances than it may (plugins.max_instances)".into());
             }
             // A panic hook logs the message, which the trap itself does not carry.
-            let words = store.data().written.last().filter(|line| line.level == "error");
-            let text = words.map_or(text.clone(), |words| format!("{text}; it wrote: {}", words.text));
-            Fault::Trap(cut(&text).into())
+            let last_error = store.data().log_lines.last().filter(|line| line.level == "error");
+            let text = last_error.map_or(text.clone(), |last_error| format!("{text}; it wrote: {}", last_error.text));
+            PluginFault::Trap(truncate(&text).into())
         }
     }
 }
@@ -525,43 +536,43 @@ mod tests {
     }
 
     #[test]
-    fn a_plugin_sees_what_it_reads_and_the_message_has() {
+    fn plugin_sees_only_requested_metadata() {
         let mut message = message();
-        let seen = |message: &Message, fields| {
+        let visible = |message: &Message, fields| {
             let Meta { tenant, api, source, type_, action, time } = meta(message, fields);
             [tenant, api, source, type_, action, time].map(|text| text.map(str::to_owned))
         };
-        assert_eq!(seen(&message, MetaFields::empty()), [const { None }; 6]);
+        assert_eq!(visible(&message, MetaFields::empty()), [const { None }; 6]);
         let all = ["t1", "measurements", "17", "a", "CREATE", "2026-11-30T00:00:00Z"].map(|text| Some(text.to_owned()));
-        assert_eq!(seen(&message, MetaFields::all()), all);
-        let [tenant, _, _, kind, ..] = seen(&message, MetaFields::TENANT | MetaFields::TYPE);
+        assert_eq!(visible(&message, MetaFields::all()), all);
+        let [tenant, _, _, kind, ..] = visible(&message, MetaFields::TENANT | MetaFields::TYPE);
         assert_eq!((tenant.as_deref(), kind.as_deref()), (Some("t1"), Some("a")));
         (message.kind, message.time) = (None, "".into());
-        assert_eq!(seen(&message, MetaFields::TYPE | MetaFields::TIME), [const { None }; 6]);
+        assert_eq!(visible(&message, MetaFields::TYPE | MetaFields::TIME), [const { None }; 6]);
     }
 
     #[test]
-    fn a_filter_that_is_told_more_than_the_kind_is_asked_each_time() {
+    fn only_kind_based_filters_are_cacheable() {
         let kind = filtering::Interest {
             meta: MetaFields::TENANT | MetaFields::API | MetaFields::TYPE | MetaFields::ACTION,
             body: BodyForm::None,
             pointers: Vec::new(),
             state: State::None,
         };
-        assert!(names_kinds_alone(&kind));
-        for more in [
+        assert!(depends_only_on_kind(&kind));
+        for interest in [
             filtering::Interest { meta: MetaFields::SOURCE, ..kind.clone() },
             filtering::Interest { meta: kind.meta | MetaFields::TIME, ..kind.clone() },
             filtering::Interest { body: BodyForm::Text, ..kind.clone() },
             filtering::Interest { pointers: vec!["/c8y_Temperature".into()], ..kind.clone() },
             filtering::Interest { state: State::PerSource, ..kind.clone() },
         ] {
-            assert!(!names_kinds_alone(&more), "{more:?}");
+            assert!(!depends_only_on_kind(&interest), "{interest:?}");
         }
     }
 
     #[test]
-    fn json_goes_on_one_line_and_everything_else_as_it_is() {
+    fn only_json_is_put_on_one_line() {
         for (body, expected) in [
             (&b"{\"a\":1}"[..], &b"{\"a\":1}"[..]),
             (b"{\n \"a\":\r\n\t1.50\n}\n", b"{\"a\":1.50}"),
@@ -572,24 +583,26 @@ mod tests {
             (b"\xff\n\n\0", b"\xff\n\n\0"),
             (b"", b""),
         ] {
-            assert_eq!(on_one_line(body.to_vec()), expected, "{body:?}");
+            assert_eq!(json_to_one_line(body.to_vec()), expected, "{body:?}");
         }
     }
 
     #[test]
-    fn a_body_is_as_long_as_it_may_be_by_itself_and_in_its_frame() {
+    fn output_is_limited_by_body_and_frame_size() {
         let message = message();
-        let sizes = Sizes { body_bytes: 20, frame_bytes: notification_frame::frame_bytes(&message, &[0xff; 18]) };
-        let check = |body: &[u8]| checked(body.to_vec(), &message, sizes).map_err(|fault| fault.to_string());
+        let output_limits =
+            OutputLimits { body_bytes: 20, frame_bytes: notification_frame::frame_bytes(&message, &[0xff; 18]) };
+        let check =
+            |body: &[u8]| check_output(body.to_vec(), &message, output_limits).map_err(|fault| fault.to_string());
         assert!(check(&[b'x'; 20]).is_ok());
         let too_long = "the plugin returned a body of 21 bytes, above the limit of 20 (plugins.output_bytes)";
         assert_eq!(check(&[b'x'; 21]).unwrap_err(), too_long);
         // A binary body is sent as Base64.
         assert!(check(&[0xff; 18]).is_ok());
         let found = check(&[0xff; 19]).unwrap_err();
-        let most = sizes.frame_bytes;
+        let limit = output_limits.frame_bytes;
         let too_large =
-            format!("makes a notification of {} bytes, above the limit of {most} (limits.frame_bytes)", most + 4);
+            format!("makes a notification of {} bytes, above the limit of {limit} (limits.frame_bytes)", limit + 4);
         assert!(found.ends_with(&too_large), "{found}");
     }
 }

@@ -8,32 +8,32 @@ use serde::Serialize;
 use wasmtime::{ResourceLimiter, Result};
 
 use super::bindings::filter::tidegate::plugin::{body_access, log, types};
-use super::json_pointer::Found;
-use super::stopwatch::{Budget, Stopwatch};
-use super::{Instance, PluginId, PluginLimits, json_pointer as pointer};
+use super::cpu_time::{CpuBudget, CpuStopwatch};
+use super::json_pointer::PointerValue;
+use super::{PluginId, PluginInstance, PluginLimits, json_pointer as pointer};
 use crate::base::message::{Message, Tenant};
 use crate::base::telemetry::LogThrottle;
 
 /// The limit on guest text that is shown to a user or logged.
-const TEXT_BYTES: usize = 512;
+const MAX_TEXT_BYTES: usize = 512;
 /// The limit on log lines that are collected per call, for trials.
-const LINES: usize = 20;
-const TABLE_ELEMENTS: usize = 20_000;
+const MAX_LOG_LINES: usize = 20;
+const MAX_TABLE_ELEMENTS: usize = 20_000;
 
 /// The messages of one call.
 #[derive(Clone)]
-pub(super) struct Batch {
+pub(super) struct CallBatch {
     messages: Arc<Vec<Arc<Message>>>,
     range: Range<usize>,
 }
 
-impl Batch {
+impl CallBatch {
     pub(super) fn new(messages: &Arc<Vec<Arc<Message>>>, range: Range<usize>) -> Self {
         Self { messages: Arc::clone(messages), range }
     }
 
     /// Returns `None` if there are no messages.
-    pub(super) fn whole(messages: Vec<Arc<Message>>) -> Option<Self> {
+    pub(super) fn from_messages(messages: Vec<Arc<Message>>) -> Option<Self> {
         let size = messages.len();
         (size > 0).then(|| Self::new(&Arc::new(messages), 0..size))
     }
@@ -43,18 +43,18 @@ impl Batch {
     }
 
     /// The messages after the first `count`, or `None` if there are none.
-    pub(super) fn after(&self, count: usize) -> Option<Self> {
+    pub(super) fn skip(&self, count: usize) -> Option<Self> {
         let rest = self.range.start + count..self.range.end;
         (!rest.is_empty()).then(|| Self::new(&self.messages, rest))
     }
 
     /// The first `count` messages.
-    pub(super) fn first(&self, count: usize) -> Self {
+    pub(super) fn take(&self, count: usize) -> Self {
         Self::new(&self.messages, self.range.start..self.range.start + count)
     }
 
     /// Splits the batch into batches of one message.
-    pub(super) fn singly(&self) -> impl Iterator<Item = Self> + '_ {
+    pub(super) fn singletons(&self) -> impl Iterator<Item = Self> + '_ {
         self.range.clone().map(|i| Self::new(&self.messages, i..i + 1))
     }
 }
@@ -69,28 +69,28 @@ pub struct LogLine {
 }
 
 /// The data of a wasmtime store.
-pub(super) struct Host {
-    pub(super) limiter: Limiter,
+pub(super) struct HostState {
+    pub(super) limiter: MemoryLimiter,
     /// The CPU time that the current call may still use.
-    pub(super) budget: Budget,
+    pub(super) budget: CpuBudget,
     /// Set during a call.
-    pub(super) batch: Option<Batch>,
+    pub(super) batch: Option<CallBatch>,
     /// The lines logged since the last call began, or during configuration.
-    pub(super) written: Vec<LogLine>,
-    lines: Arc<LogThrottle>,
+    pub(super) log_lines: Vec<LogLine>,
+    log_throttle: Arc<LogThrottle>,
     // Holding the instance itself would keep its reference count up, so it would never look unused.
     plugin: PluginId,
     tenant: Tenant,
 }
 
-impl Host {
-    pub(super) fn new(lines: &Arc<LogThrottle>, instance: &Instance, limits: &PluginLimits) -> Self {
+impl HostState {
+    pub(super) fn new(log_throttle: &Arc<LogThrottle>, instance: &PluginInstance, limits: &PluginLimits) -> Self {
         Self {
-            limiter: Limiter::new(limits, instance.plugin().0.is_script()),
-            budget: Budget::new(Stopwatch::start_cheaply(), Duration::ZERO),
+            limiter: MemoryLimiter::new(limits, instance.plugin().0.is_script()),
+            budget: CpuBudget::new(CpuStopwatch::start_cached(), Duration::ZERO),
             batch: None,
-            written: Vec::new(),
-            lines: Arc::clone(lines),
+            log_lines: Vec::new(),
+            log_throttle: Arc::clone(log_throttle),
             plugin: instance.plugin().id().clone(),
             tenant: instance.tenant().clone(),
         }
@@ -98,7 +98,7 @@ impl Host {
 }
 
 /// Limits the memories and tables of one instance.
-pub(super) struct Limiter {
+pub(super) struct MemoryLimiter {
     memory_bytes: usize,
     memory_left: usize,
     instances: usize,
@@ -106,7 +106,7 @@ pub(super) struct Limiter {
     pub(super) denied: bool,
 }
 
-impl Limiter {
+impl MemoryLimiter {
     fn new(limits: &PluginLimits, is_script: bool) -> Self {
         let PluginLimits { memory_bytes, script_memory_bytes, core_instances, .. } = *limits;
         let memory_bytes = if is_script { script_memory_bytes } else { memory_bytes };
@@ -114,12 +114,12 @@ impl Limiter {
     }
 
     /// The total size of the instance's memories.
-    pub(super) fn held(&self) -> usize {
+    pub(super) fn used_bytes(&self) -> usize {
         self.memory_bytes - self.memory_left
     }
 }
 
-impl ResourceLimiter for Limiter {
+impl ResourceLimiter for MemoryLimiter {
     fn memory_growing(&mut self, current: usize, desired: usize, _maximum: Option<usize>) -> Result<bool> {
         match self.memory_left.checked_sub(desired.saturating_sub(current)) {
             Some(left) => self.memory_left = left,
@@ -132,7 +132,7 @@ impl ResourceLimiter for Limiter {
     }
 
     fn table_growing(&mut self, _current: usize, desired: usize, _maximum: Option<usize>) -> Result<bool> {
-        wasmtime::ensure!(desired <= TABLE_ELEMENTS, "table limit reached");
+        wasmtime::ensure!(desired <= MAX_TABLE_ELEMENTS, "table limit reached");
         Ok(true)
     }
 
@@ -149,37 +149,37 @@ impl ResourceLimiter for Limiter {
     }
 }
 
-impl types::Host for Host {}
+impl types::Host for HostState {}
 
-impl body_access::Host for Host {
+impl body_access::Host for HostState {
     fn get(&mut self, index: u32, pointer: String) -> Result<types::ValueResult> {
-        let messages = self.batch.as_ref().map(Batch::messages).unwrap_or_default();
+        let messages = self.batch.as_ref().map(CallBatch::messages).unwrap_or_default();
         let message = usize::try_from(index).ok().and_then(|index| messages.get(index));
         let message = message.ok_or_else(|| wasmtime::format_err!("no message {index} in the batch"))?;
         Ok(match pointer::find(&message.body, &pointer) {
-            Found::Missing => types::ValueResult::Missing,
-            Found::Null => types::ValueResult::Null,
-            Found::Boolean(value) => types::ValueResult::Boolean(value),
-            Found::Number(value) => types::ValueResult::Number(value),
-            Found::Text(text) => types::ValueResult::Text(text.into_owned()),
-            Found::Json(text) => types::ValueResult::Json(text.to_owned()),
+            PointerValue::Missing => types::ValueResult::Missing,
+            PointerValue::Null => types::ValueResult::Null,
+            PointerValue::Boolean(value) => types::ValueResult::Boolean(value),
+            PointerValue::Number(value) => types::ValueResult::Number(value),
+            PointerValue::Text(text) => types::ValueResult::Text(text.into_owned()),
+            PointerValue::Json(text) => types::ValueResult::Json(text.to_owned()),
         })
     }
 }
 
-impl log::Host for Host {
+impl log::Host for HostState {
     fn write(&mut self, level: log::Level, text: String) -> Result<()> {
-        let text = cut(&text);
-        if self.written.len() < LINES {
+        let text = truncate(&text);
+        if self.log_lines.len() < MAX_LOG_LINES {
             let level = match level {
                 log::Level::Debug => "debug",
                 log::Level::Info => "info",
                 log::Level::Warn => "warn",
                 log::Level::Error => "error",
             };
-            self.written.push(LogLine { level, text: text.into() });
+            self.log_lines.push(LogLine { level, text: text.into() });
         }
-        let Some(suppressed) = self.lines.try_pass(Instant::now()) else {
+        let Some(suppressed) = self.log_throttle.try_pass(Instant::now()) else {
             return Ok(());
         };
         let (plugin, tenant) = (&self.plugin, &self.tenant);
@@ -195,6 +195,6 @@ impl log::Host for Host {
 }
 
 /// Truncates a guest's text to [`MAX_TEXT_BYTES`].
-pub(super) fn cut(text: &str) -> &str {
-    &text[..text.floor_char_boundary(TEXT_BYTES)]
+pub(super) fn truncate(text: &str) -> &str {
+    &text[..text.floor_char_boundary(MAX_TEXT_BYTES)]
 }

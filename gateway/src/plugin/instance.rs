@@ -5,22 +5,22 @@ use std::hash::{BuildHasher as _, Hash, Hasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::answer::{Fault, Verdict};
-use super::live_instances::Place;
+use super::instance_cache::StatefulPermit;
+use super::outcome::{PluginFault, Verdict};
 use super::usage::TenantUsage;
-use super::{Plugin, Usage};
+use super::{Plugin, PluginUsage};
 use crate::base::message::{SourceId, Tenant};
 
 /// A plugin with its settings, in one tenant. Subscriptions with the same plugin, settings and tenant share one live
 /// instance. A stateful plugin instead gets one per subscription, and holds a permit from the limit on stateful
 /// instances.
 #[derive(Clone)]
-pub struct Instance(
-    pub(super) Arc<Key>,
-    #[expect(dead_code, reason = "held so that the permit is released on drop")] Option<Arc<Place>>,
+pub struct PluginInstance(
+    pub(super) Arc<InstanceKey>,
+    #[expect(dead_code, reason = "held so that the permit is released on drop")] Option<Arc<StatefulPermit>>,
 );
 
-pub(super) struct Key {
+pub(super) struct InstanceKey {
     pub(super) hash: u64,
     pub(super) tenant: Tenant,
     pub(super) plugin: Plugin,
@@ -32,20 +32,20 @@ pub(super) struct Key {
     pub(super) usage: Arc<TenantUsage>,
     /// The usage by the subscription that this handle was configured for. Equal instances of other subscriptions have
     /// their own.
-    pub(super) own: TenantUsage,
+    pub(super) own_usage: TenantUsage,
     /// Whether the verdict depends only on the API, action and type of a message.
-    pub(super) kind_decides: bool,
+    pub(super) is_cacheable: bool,
     /// Whether configuring it may take longer than the time limit of a call.
     pub(super) slow: bool,
 }
 
-impl Instance {
-    pub(super) fn new(key: Key, place: Option<Place>) -> Self {
-        Self(Arc::new(key), place.map(Arc::new))
+impl PluginInstance {
+    pub(super) fn new(key: InstanceKey, permit: Option<StatefulPermit>) -> Self {
+        Self(Arc::new(key), permit.map(Arc::new))
     }
 
     /// A handle for use as a lookup key, which does not hold the permit.
-    pub(super) fn without_place(&self) -> Self {
+    pub(super) fn without_permit(&self) -> Self {
         Self(Arc::clone(&self.0), None)
     }
 
@@ -62,8 +62,8 @@ impl Instance {
     }
 
     /// Whether a call of this instance has ever hit the time or memory limit.
-    pub(crate) fn has_used_up_limits(&self) -> bool {
-        self.0.usage.has_used_up_limits(self.0.hash)
+    pub(crate) fn has_exceeded_limits(&self) -> bool {
+        self.0.usage.has_exceeded_limits(self.0.hash)
     }
 
     /// The settings text.
@@ -73,42 +73,42 @@ impl Instance {
     }
 
     /// Records a result for this handle's subscription, with its share of the call's CPU time.
-    pub fn count<T: Clone + Into<Verdict>>(&self, answer: &Result<T, Fault>, processor_time: Duration) {
-        let dropped = answer.clone().is_ok_and(|answer| answer.into() == Verdict::Drop);
-        self.0.own.judged(1, usize::from(dropped));
-        if let Err(fault) = answer {
-            self.0.own.faulted(fault, 1);
+    pub fn record_result<T: Clone + Into<Verdict>>(&self, result: &Result<T, PluginFault>, cpu_time: Duration) {
+        let dropped = result.clone().is_ok_and(|result| result.into() == Verdict::Drop);
+        self.0.own_usage.record_messages(1, usize::from(dropped));
+        if let Err(fault) = result {
+            self.0.own_usage.record_fault(fault, 1);
         }
-        self.0.own.used(processor_time);
+        self.0.own_usage.record_cpu_time(cpu_time);
     }
 
     /// Adds a result to the plugin's usage once more, because one call served several subscriptions.
-    pub fn count_again<T: Clone + Into<Verdict>>(&self, answer: &Result<T, Fault>) {
-        let dropped = answer.clone().is_ok_and(|answer| answer.into() == Verdict::Drop);
-        self.0.usage.judged(1, usize::from(dropped));
-        if let Err(fault) = answer {
-            self.0.usage.faulted(fault, 1);
+    pub fn record_shared_result<T: Clone + Into<Verdict>>(&self, result: &Result<T, PluginFault>) {
+        let dropped = result.clone().is_ok_and(|result| result.into() == Verdict::Drop);
+        self.0.usage.record_messages(1, usize::from(dropped));
+        if let Err(fault) = result {
+            self.0.usage.record_fault(fault, 1);
         }
     }
 
     /// Records a verdict that came from the cache, for a message from `source`.
-    pub fn count_known(&self, passes: bool, source: &SourceId) {
-        self.0.own.judged(1, usize::from(!passes));
-        self.0.usage.judged(1, usize::from(!passes));
-        self.0.usage.refusals().answered(source);
+    pub fn record_cached_verdict(&self, passes: bool, source: &SourceId) {
+        self.0.own_usage.record_messages(1, usize::from(!passes));
+        self.0.usage.record_messages(1, usize::from(!passes));
+        self.0.usage.refusals().record_success(source);
     }
 
     /// Records that the cache dropped a message from `source` for several subscriptions. Counts it for the plugin, but
     /// not for each subscription.
-    pub fn count_dropped_for(&self, subscriptions: usize, source: &SourceId) {
-        self.0.usage.judged(subscriptions, subscriptions);
-        self.0.usage.refusals().answered(source);
+    pub fn record_cached_drops(&self, subscriptions: usize, source: &SourceId) {
+        self.0.usage.record_messages(subscriptions, subscriptions);
+        self.0.usage.refusals().record_success(source);
     }
 
     /// The usage by this handle's subscription. Excludes calls and memory, which equal instances share.
     #[must_use]
-    pub fn own_usage(&self) -> Usage {
-        self.0.own.usage()
+    pub fn own_usage(&self) -> PluginUsage {
+        self.0.own_usage.snapshot()
     }
 
     pub(super) fn keeps_state(&self) -> bool {
@@ -116,7 +116,7 @@ impl Instance {
     }
 }
 
-impl Key {
+impl InstanceKey {
     pub(super) fn new(
         hasher: &RandomState,
         tenant: &Tenant,
@@ -130,32 +130,32 @@ impl Key {
             plugin: plugin.clone(),
             settings: settings.into(),
             owner,
-            usage: plugin.0.usage_of(tenant),
-            own: TenantUsage::default(),
-            kind_decides: false,
+            usage: plugin.0.tenant_usage(tenant),
+            own_usage: TenantUsage::default(),
+            is_cacheable: false,
             slow: false,
         }
     }
 }
 
-impl PartialEq for Instance {
+impl PartialEq for PluginInstance {
     fn eq(&self, other: &Self) -> bool {
-        fn content(Instance(key, _): &Instance) -> (u64, Option<u64>, &Plugin, &Tenant, &str) {
+        fn content(PluginInstance(key, _): &PluginInstance) -> (u64, Option<u64>, &Plugin, &Tenant, &str) {
             (key.hash, key.owner, &key.plugin, &key.tenant, &key.settings)
         }
         Arc::ptr_eq(&self.0, &other.0) || content(self) == content(other)
     }
 }
 
-impl Eq for Instance {}
+impl Eq for PluginInstance {}
 
-impl Hash for Instance {
+impl Hash for PluginInstance {
     fn hash<H: Hasher>(&self, state: &mut H) {
         state.write_u64(self.0.hash);
     }
 }
 
-impl fmt::Debug for Instance {
+impl fmt::Debug for PluginInstance {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} of {}", self.plugin().id(), self.tenant())
     }

@@ -9,7 +9,7 @@ use serde_json::value::RawValue;
 
 /// The value at a pointer.
 #[derive(Debug, PartialEq)]
-pub(super) enum Found<'a> {
+pub(super) enum PointerValue<'a> {
     /// There is no such value, or the text is not JSON.
     Missing,
     Null,
@@ -23,30 +23,30 @@ pub(super) enum Found<'a> {
 /// RFC 6901 pointers that are resolved together in one pass, regardless of their number and depth. Text is only read
 /// again if one pointer leads into the value of another.
 #[derive(Default)]
-pub(super) struct Pointers {
+pub(super) struct PointerSet {
     count: usize,
-    root: Node,
+    root: PointerNode,
 }
 
 /// A node in the trie of pointers.
 #[derive(Default)]
-struct Node {
+struct PointerNode {
     /// The pointers that end at this value.
-    here: Vec<usize>,
+    pointer_indices: Vec<usize>,
     /// Keyed by field name or array index.
-    below: Vec<(Box<str>, Node)>,
+    children: Vec<(Box<str>, PointerNode)>,
 }
 
-impl Pointers {
+impl PointerSet {
     pub(super) fn new(pointers: &[impl AsRef<str>]) -> Self {
-        let mut root = Node::default();
+        let mut root = PointerNode::default();
         for (number, pointer) in pointers.iter().enumerate() {
             let mut tokens = pointer.as_ref().split('/');
             // An invalid pointer matches nothing.
             if tokens.next() == Some("") {
                 let end =
                     tokens.fold(&mut root, |node, token| node.child(&token.replace("~1", "/").replace("~0", "~")));
-                end.here.push(number);
+                end.pointer_indices.push(number);
             }
         }
         Self { count: pointers.len(), root }
@@ -57,40 +57,40 @@ impl Pointers {
     }
 
     /// Appends the value at each pointer to `found`. If a key is duplicated, the last one wins.
-    pub(super) fn find<'a>(&self, json: &'a [u8], found: &mut Vec<Found<'a>>) {
+    pub(super) fn find<'a>(&self, json: &'a [u8], found: &mut Vec<PointerValue<'a>>) {
         let start = found.len();
-        found.resize_with(start + self.count, || Found::Missing);
+        found.resize_with(start + self.count, || PointerValue::Missing);
         let found = &mut found[start..];
         if let Ok(text) = std::str::from_utf8(json)
-            && look(&self.root, text.trim_ascii(), found).is_err()
+            && lookup(&self.root, text.trim_ascii(), found).is_err()
         {
-            found.fill_with(|| Found::Missing);
+            found.fill_with(|| PointerValue::Missing);
         }
     }
 }
 
-impl Node {
+impl PointerNode {
     fn child(&mut self, token: &str) -> &mut Self {
-        let known = self.below.iter().position(|(name, _)| **name == *token);
-        let at = known.unwrap_or_else(|| {
-            self.below.push((token.into(), Self::default()));
-            self.below.len() - 1
+        let existing = self.children.iter().position(|(name, _)| **name == *token);
+        let child_index = existing.unwrap_or_else(|| {
+            self.children.push((token.into(), Self::default()));
+            self.children.len() - 1
         });
-        &mut self.below[at].1
+        &mut self.children[child_index].1
     }
 
-    fn named(&self, key: &str) -> Option<&Self> {
-        self.below.iter().find(|(name, _)| **name == *key).map(|(_, node)| node)
+    fn child_by_name(&self, key: &str) -> Option<&Self> {
+        self.children.iter().find(|(name, _)| **name == *key).map(|(_, node)| node)
     }
 
-    fn at(&self, place: usize) -> Option<&Self> {
-        self.below.iter().find(|(name, _)| index(name) == Some(place)).map(|(_, node)| node)
+    fn child_by_index(&self, position: usize) -> Option<&Self> {
+        self.children.iter().find(|(name, _)| parse_index(name) == Some(position)).map(|(_, node)| node)
     }
 
     /// Discards the results from an earlier field with the same name.
-    fn forget(&self, found: &mut [Found<'_>]) {
-        self.here.iter().for_each(|number| found[*number] = Found::Missing);
-        self.below.iter().for_each(|(_, node)| node.forget(found));
+    fn clear_results(&self, found: &mut [PointerValue<'_>]) {
+        self.pointer_indices.iter().for_each(|number| found[*number] = PointerValue::Missing);
+        self.children.iter().for_each(|(_, node)| node.clear_results(found));
     }
 }
 
@@ -106,41 +106,41 @@ pub(super) fn check(pointer: &str) -> Result<(), &'static str> {
 }
 
 /// The value at one pointer.
-pub(super) fn find<'a>(json: &'a [u8], pointer: &str) -> Found<'a> {
+pub(super) fn find<'a>(json: &'a [u8], pointer: &str) -> PointerValue<'a> {
     let mut found = Vec::with_capacity(1);
-    Pointers::new(&[pointer]).find(json, &mut found);
-    found.pop().unwrap_or(Found::Missing)
+    PointerSet::new(&[pointer]).find(json, &mut found);
+    found.pop().unwrap_or(PointerValue::Missing)
 }
 
-fn look<'a>(node: &Node, json: &'a str, found: &mut [Found<'a>]) -> serde_json::Result<()> {
-    Look { node, found }.deserialize(&mut serde_json::Deserializer::from_str(json))
+fn lookup<'a>(node: &PointerNode, json: &'a str, found: &mut [PointerValue<'a>]) -> serde_json::Result<()> {
+    LookupVisitor { node, found }.deserialize(&mut serde_json::Deserializer::from_str(json))
 }
 
 /// Resolves the pointers under `node` in the next JSON value.
-struct Look<'n, 'f, 'a> {
-    node: &'n Node,
-    found: &'f mut [Found<'a>],
+struct LookupVisitor<'n, 'f, 'a> {
+    node: &'n PointerNode,
+    found: &'f mut [PointerValue<'a>],
 }
 
-impl<'de> DeserializeSeed<'de> for Look<'_, '_, 'de> {
+impl<'de> DeserializeSeed<'de> for LookupVisitor<'_, '_, 'de> {
     type Value = ();
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
         let Self { node, found } = self;
-        if node.here.is_empty() {
-            return deserializer.deserialize_any(Look { node, found });
+        if node.pointer_indices.is_empty() {
+            return deserializer.deserialize_any(LookupVisitor { node, found });
         }
         let text = <&RawValue>::deserialize(deserializer)?.get();
-        node.here.iter().for_each(|number| found[*number] = classify(text));
-        if node.below.is_empty() {
+        node.pointer_indices.iter().for_each(|number| found[*number] = classify(text));
+        if node.children.is_empty() {
             return Ok(());
         }
-        let below = Look { node, found };
+        let below = LookupVisitor { node, found };
         serde_json::Deserializer::from_str(text).deserialize_any(below).map_err(D::Error::custom)
     }
 }
 
-impl<'de> Visitor<'de> for Look<'_, '_, 'de> {
+impl<'de> Visitor<'de> for LookupVisitor<'_, '_, 'de> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -148,14 +148,14 @@ impl<'de> Visitor<'de> for Look<'_, '_, 'de> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
-        while let Some(Text(key)) = map.next_key()? {
-            match self.node.named(&key) {
+        while let Some(CowStr(key)) = map.next_key()? {
+            match self.node.child_by_name(&key) {
                 None => {
                     map.next_value::<IgnoredAny>()?;
                 }
                 Some(node) => {
-                    node.forget(self.found);
-                    map.next_value_seed(Look { node, found: &mut *self.found })?;
+                    node.clear_results(self.found);
+                    map.next_value_seed(LookupVisitor { node, found: &mut *self.found })?;
                 }
             }
         }
@@ -163,10 +163,10 @@ impl<'de> Visitor<'de> for Look<'_, '_, 'de> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<(), A::Error> {
-        for place in 0.. {
-            let more = match self.node.at(place) {
+        for position in 0.. {
+            let more = match self.node.child_by_index(position) {
                 None => items.next_element::<IgnoredAny>()?.is_some(),
-                Some(node) => items.next_element_seed(Look { node, found: &mut *self.found })?.is_some(),
+                Some(node) => items.next_element_seed(LookupVisitor { node, found: &mut *self.found })?.is_some(),
             };
             if !more {
                 break;
@@ -202,23 +202,23 @@ impl<'de> Visitor<'de> for Look<'_, '_, 'de> {
     }
 }
 
-fn classify(json: &str) -> Found<'_> {
+fn classify(json: &str) -> PointerValue<'_> {
     match json.as_bytes().first() {
-        Some(b'{' | b'[') => Found::Json(json),
-        Some(b'"') => serde_json::from_str(json).map_or(Found::Missing, |Text(text)| Found::Text(text)),
-        Some(b'n') => Found::Null,
-        Some(b't') => Found::Boolean(true),
-        Some(b'f') => Found::Boolean(false),
-        _ => json.parse().map_or(Found::Missing, Found::Number),
+        Some(b'{' | b'[') => PointerValue::Json(json),
+        Some(b'"') => serde_json::from_str(json).map_or(PointerValue::Missing, |CowStr(text)| PointerValue::Text(text)),
+        Some(b'n') => PointerValue::Null,
+        Some(b't') => PointerValue::Boolean(true),
+        Some(b'f') => PointerValue::Boolean(false),
+        _ => json.parse().map_or(PointerValue::Missing, PointerValue::Number),
     }
 }
 
 /// A string that is copied only if it holds escapes.
 #[derive(Deserialize)]
-struct Text<'a>(#[serde(borrow)] Cow<'a, str>);
+struct CowStr<'a>(#[serde(borrow)] Cow<'a, str>);
 
 /// RFC 6901 allows neither signs nor leading zeros.
-fn index(token: &str) -> Option<usize> {
+fn parse_index(token: &str) -> Option<usize> {
     let plain = token == "0" || token.starts_with(|first: char| matches!(first, '1'..='9'));
     plain.then(|| token.parse().ok()).flatten()
 }
@@ -252,13 +252,15 @@ mod tests {
             "/a/b/+1",
         ] {
             let expected = match tree.pointer(pointer) {
-                None => Found::Missing,
-                Some(serde_json::Value::Null) => Found::Null,
-                Some(serde_json::Value::Bool(value)) => Found::Boolean(*value),
-                Some(serde_json::Value::Number(value)) => Found::Number(value.as_f64().unwrap()),
-                Some(serde_json::Value::String(value)) => Found::Text(value.as_str().into()),
+                None => PointerValue::Missing,
+                Some(serde_json::Value::Null) => PointerValue::Null,
+                Some(serde_json::Value::Bool(value)) => PointerValue::Boolean(*value),
+                Some(serde_json::Value::Number(value)) => PointerValue::Number(value.as_f64().unwrap()),
+                Some(serde_json::Value::String(value)) => PointerValue::Text(value.as_str().into()),
                 Some(_) => {
-                    let Found::Json(text) = find(json, pointer) else { panic!("{pointer} is not an object or array") };
+                    let PointerValue::Json(text) = find(json, pointer) else {
+                        panic!("{pointer} is not an object or array")
+                    };
                     assert_eq!(Some(&serde_json::from_str::<serde_json::Value>(text).unwrap()), tree.pointer(pointer));
                     continue;
                 }
@@ -268,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_pointer_is_told_from_one() {
+    fn validates_pointer_syntax() {
         for pointer in ["", "/", "/a/b~0c~1d", "//", "/~01"] {
             assert_eq!(check(pointer), Ok(()), "{pointer}");
         }
@@ -279,28 +281,28 @@ mod tests {
     }
 
     #[test]
-    fn the_whole_text_and_broken_text() {
-        assert_eq!(find(b" {\"a\":1} ", ""), Found::Json("{\"a\":1}"));
+    fn handles_empty_pointer_and_invalid_json() {
+        assert_eq!(find(b" {\"a\":1} ", ""), PointerValue::Json("{\"a\":1}"));
         for broken in [&b"{\"a\":"[..], b"", b"{\"a\" 1}", b"\xff{}"] {
-            assert_eq!(find(broken, "/a"), Found::Missing);
+            assert_eq!(find(broken, "/a"), PointerValue::Missing);
         }
-        assert_eq!(find(b"{\"a\":1,\"a\":2}", "/a"), Found::Number(2.0));
-        assert_eq!(find(b"{\"a\":{\"b\":1},\"a\":{\"c\":2}}", "/a/b"), Found::Missing);
+        assert_eq!(find(b"{\"a\":1,\"a\":2}", "/a"), PointerValue::Number(2.0));
+        assert_eq!(find(b"{\"a\":{\"b\":1},\"a\":{\"c\":2}}", "/a/b"), PointerValue::Missing);
     }
 
     #[test]
-    fn many_are_found_together() {
+    fn finds_many_pointers_at_once() {
         let json = br#"{"a":{"b":[1,{"c":"x"}]},"d":null}"#;
         let pointers = ["/a", "/a/b/1/c", "/missing", "no pointer", "/a/b", "/d", "/a/b/0", "/a/b", "/d/e", ""];
-        let mut found = vec![Found::Null];
-        Pointers::new(&pointers).find(json, &mut found);
-        assert_eq!(found.remove(0), Found::Null, "earlier results are kept");
-        let alone: Vec<Found<'_>> = pointers.iter().map(|pointer| find(json, pointer)).collect();
+        let mut found = vec![PointerValue::Null];
+        PointerSet::new(&pointers).find(json, &mut found);
+        assert_eq!(found.remove(0), PointerValue::Null, "earlier results are kept");
+        let alone: Vec<PointerValue<'_>> = pointers.iter().map(|pointer| find(json, pointer)).collect();
         assert_eq!(found, alone);
-        assert_eq!(found[1], Found::Text("x".into()));
+        assert_eq!(found[1], PointerValue::Text("x".into()));
         found.clear();
-        Pointers::new(&pointers).find(&json[..json.len() - 1], &mut found);
-        assert!(found.iter().all(|found| *found == Found::Missing), "truncated JSON has no values");
+        PointerSet::new(&pointers).find(&json[..json.len() - 1], &mut found);
+        assert!(found.iter().all(|found| *found == PointerValue::Missing), "truncated JSON has no values");
     }
 
     /// The work depends on the length of the text, not on the number or depth of the pointers.
@@ -312,17 +314,17 @@ mod tests {
         let deep = format!("{}/v", "/k".repeat(depth));
         let pointers: Vec<String> =
             (0..32).map(|number| format!("{}/{number}", "/k".repeat(depth))).chain([deep]).collect();
-        let pointers = Pointers::new(&pointers);
-        let time = |pointers: &Pointers| {
+        let pointers = PointerSet::new(&pointers);
+        let time = |pointers: &PointerSet| {
             let started = std::time::Instant::now();
             let mut found = Vec::new();
             pointers.find(json.as_bytes(), &mut found);
             (found.pop(), started.elapsed())
         };
-        let one = Pointers::new(&["/f"]);
-        let least = (0..5).map(|_| time(&one).1).min().unwrap();
+        let one = PointerSet::new(&["/f"]);
+        let single = (0..5).map(|_| time(&one).1).min().unwrap();
         let many = (0..5).map(|_| time(&pointers).1).min().unwrap();
-        assert_eq!(time(&pointers).0, Some(Found::Number(7.0)));
-        assert!(many < least * 20, "{many:?} for many, {least:?} for one");
+        assert_eq!(time(&pointers).0, Some(PointerValue::Number(7.0)));
+        assert!(many < single * 20, "{many:?} for many, {single:?} for one");
     }
 }

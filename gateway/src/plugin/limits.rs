@@ -94,15 +94,15 @@ impl Default for PluginLimits {
 }
 
 impl PluginLimits {
-    pub(super) fn call(&self) -> Duration {
+    pub(super) fn call_timeout(&self) -> Duration {
         Duration::from_millis(self.call_ms)
     }
 
-    pub(super) fn configure(&self) -> Duration {
+    pub(super) fn configure_timeout(&self) -> Duration {
         Duration::from_millis(self.configure_ms.max(self.call_ms))
     }
 
-    pub(super) fn idle(&self) -> Duration {
+    pub(super) fn idle_timeout(&self) -> Duration {
         Duration::from_secs(self.idle_seconds)
     }
 }

@@ -9,15 +9,15 @@ use metrics::Histogram;
 use wasmtime::component::{Component, HasSelf, Linker};
 use wasmtime::{Engine, Store};
 
-use super::Fault;
+use super::PluginFault;
 use super::bindings::filter::{Filter, FilterPre};
 use super::bindings::metadata::{Metadata, MetadataPre};
 use super::bindings::script::{ScriptRunner, ScriptRunnerPre};
 use super::bindings::transform::{Transform, TransformPre};
-use super::compiler::compilations;
+use super::compiler::compilation_counter;
 use super::guest::Guest;
-use super::host::Host;
-use super::usage::{TenantUsage, Usage};
+use super::host::HostState;
+use super::usage::{PluginUsage, TenantUsage};
 use crate::base::message::Tenant;
 use crate::base::telemetry::LogThrottle;
 
@@ -45,11 +45,11 @@ pub struct PluginId {
 
 /// A plugin in memory. Cheap to clone.
 #[derive(Clone)]
-pub struct Plugin(pub(super) Arc<Loaded>);
+pub struct Plugin(pub(super) Arc<LoadedPlugin>);
 
 /// A weak reference to a [`Plugin`].
 #[derive(Clone)]
-pub struct WeakPlugin(Weak<Loaded>);
+pub struct WeakPlugin(Weak<LoadedPlugin>);
 
 impl WeakPlugin {
     /// Returns the plugin if it is still in memory.
@@ -60,29 +60,29 @@ impl WeakPlugin {
 }
 
 /// A plugin that is compiled and linked.
-pub(super) struct Loaded {
+pub(super) struct LoadedPlugin {
     id: PluginId,
-    code: Code,
+    code: PluginCode,
     /// Whether the plugin imports functions, so that its results may depend on more than its arguments.
-    pub(super) imports: bool,
+    pub(super) has_imports: bool,
     /// Usage by tenant. An uploaded plugin has only one entry.
     usages: Mutex<HashMap<Tenant, Arc<TenantUsage>>>,
     /// The duration of a batch, including retries.
-    pub(super) seconds: Histogram,
+    pub(super) call_seconds: Histogram,
     /// Keeps faults from flooding the log.
-    pub(super) faults: LogThrottle,
+    pub(super) fault_log_throttle: LogThrottle,
     /// Keeps the guest's own lines from flooding the log.
-    pub(super) lines: Arc<LogThrottle>,
+    pub(super) log_throttle: Arc<LogThrottle>,
 }
 
-enum Code {
-    Filter(FilterPre<Host>),
-    Transform(TransformPre<Host>),
-    Metadata(MetadataPre<Host>),
+enum PluginCode {
+    Filter(FilterPre<HostState>),
+    Transform(TransformPre<HostState>),
+    Metadata(MetadataPre<HostState>),
     /// The script runner, with the script's world and text.
-    Script(ScriptRunnerPre<Host>, World, Box<str>),
+    Script(ScriptRunnerPre<HostState>, World, Box<str>),
     /// There is no code. Every call fails with this fault.
-    None(World, Fault),
+    None(World, PluginFault),
 }
 
 impl World {
@@ -100,11 +100,11 @@ impl World {
 
     /// Parses a name from `wit/plugin.wit`.
     #[must_use]
-    pub fn named(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|world| world.name() == name)
     }
 
-    pub(super) fn export(self) -> &'static str {
+    pub(super) fn exported_interface(self) -> &'static str {
         match self {
             Self::Filter => "filtering",
             Self::Transform => "transforming",
@@ -112,11 +112,11 @@ impl World {
         }
     }
 
-    pub(super) fn that_exports(interface: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|world| world.export() == interface)
+    pub(super) fn from_exported_interface(interface: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|world| world.exported_interface() == interface)
     }
 
-    pub(super) fn imports(self) -> &'static [&'static str] {
+    pub(super) fn allowed_imports(self) -> &'static [&'static str] {
         match self {
             Self::Filter => &["types", "body-access", "log"],
             Self::Transform | Self::Metadata => &["types", "log"],
@@ -132,7 +132,7 @@ impl PluginId {
     }
 
     /// The label for metrics that outlive the plugin. All uploaded plugins share one.
-    pub(super) fn family(&self) -> &str {
+    pub(super) fn metric_label(&self) -> &str {
         if self.tenant.is_some() { "uploaded" } else { &self.name }
     }
 }
@@ -155,36 +155,36 @@ impl Plugin {
         world: World,
         component: &Component,
         script: Option<&str>,
-        lines: u32,
+        max_log_lines: u32,
     ) -> Result<Self, String> {
-        let code = Code::new(engine, world, component, script).map_err(|error| format!("{error:#}"))?;
+        let code = PluginCode::new(engine, world, component, script).map_err(|error| format!("{error:#}"))?;
         let is_types = |name: &str| name.starts_with("tidegate:plugin/types@");
-        let imports = component.component_type().imports(engine).any(|(name, _)| !is_types(name));
-        Ok(Self::with(id, code, imports, lines))
+        let has_imports = component.component_type().imports(engine).any(|(name, _)| !is_types(name));
+        Ok(Self::from_code(id, code, has_imports, max_log_lines))
     }
 
     /// A placeholder for a plugin that could not be loaded. Every call fails with [`PluginFault::Unavailable`].
     #[must_use]
     pub fn unavailable(id: PluginId, world: World, reason: &str) -> Self {
-        Self::with(id, Code::None(world, Fault::Unavailable(reason.into())), false, 0)
+        Self::from_code(id, PluginCode::None(world, PluginFault::Unavailable(reason.into())), false, 0)
     }
 
     /// A placeholder for a plugin that is not loaded yet. Every call fails with [`PluginFault::Loading`].
     #[must_use]
     pub fn loading(id: PluginId, world: World) -> Self {
-        Self::with(id, Code::None(world, Fault::Loading), false, 0)
+        Self::from_code(id, PluginCode::None(world, PluginFault::Loading), false, 0)
     }
 
-    fn with(id: PluginId, code: Code, imports: bool, lines: u32) -> Self {
-        compilations(id.family()).increment(0);
-        Self(Arc::new(Loaded {
+    fn from_code(id: PluginId, code: PluginCode, has_imports: bool, max_log_lines: u32) -> Self {
+        compilation_counter(id.metric_label()).increment(0);
+        Self(Arc::new(LoadedPlugin {
             usages: Mutex::default(),
-            seconds: metrics::histogram!("tidegate_plugin_call_seconds", "plugin" => id.family().to_owned()),
+            call_seconds: metrics::histogram!("tidegate_plugin_call_seconds", "plugin" => id.metric_label().to_owned()),
             id,
             code,
-            imports,
-            faults: LogThrottle::new(1),
-            lines: Arc::new(LogThrottle::new(lines)),
+            has_imports,
+            fault_log_throttle: LogThrottle::new(1),
+            log_throttle: Arc::new(LogThrottle::new(max_log_lines)),
         }))
     }
 
@@ -204,10 +204,10 @@ impl Plugin {
     #[must_use]
     pub fn world(&self) -> World {
         match self.0.code {
-            Code::Filter(_) => World::Filter,
-            Code::Transform(_) => World::Transform,
-            Code::Metadata(_) => World::Metadata,
-            Code::Script(_, world, _) | Code::None(world, _) => world,
+            PluginCode::Filter(_) => World::Filter,
+            PluginCode::Transform(_) => World::Transform,
+            PluginCode::Metadata(_) => World::Metadata,
+            PluginCode::Script(_, world, _) | PluginCode::None(world, _) => world,
         }
     }
 
@@ -215,27 +215,27 @@ impl Plugin {
     #[must_use]
     pub fn imports(&self) -> Vec<String> {
         let (engine, component) = match &self.0.code {
-            Code::Filter(pre) => (pre.engine(), pre.instance_pre().component()),
-            Code::Transform(pre) => (pre.engine(), pre.instance_pre().component()),
-            Code::Metadata(pre) => (pre.engine(), pre.instance_pre().component()),
-            Code::Script(pre, ..) => (pre.engine(), pre.instance_pre().component()),
-            Code::None(..) => return Vec::new(),
+            PluginCode::Filter(pre) => (pre.engine(), pre.instance_pre().component()),
+            PluginCode::Transform(pre) => (pre.engine(), pre.instance_pre().component()),
+            PluginCode::Metadata(pre) => (pre.engine(), pre.instance_pre().component()),
+            PluginCode::Script(pre, ..) => (pre.engine(), pre.instance_pre().component()),
+            PluginCode::None(..) => return Vec::new(),
         };
         component.component_type().imports(engine).map(|(name, _)| name.to_owned()).collect()
     }
 
     /// The fault of a placeholder, or `None` if the plugin can be called.
-    pub(super) fn blocked(&self) -> Option<&Fault> {
+    pub(super) fn load_fault(&self) -> Option<&PluginFault> {
         match &self.0.code {
-            Code::None(_, fault) => Some(fault),
-            Code::Filter(_) | Code::Transform(_) | Code::Metadata(_) | Code::Script(..) => None,
+            PluginCode::None(_, fault) => Some(fault),
+            PluginCode::Filter(_) | PluginCode::Transform(_) | PluginCode::Metadata(_) | PluginCode::Script(..) => None,
         }
     }
 }
 
 impl PartialEq for Plugin {
     fn eq(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.0, &other.0) || (self.id(), self.blocked()) == (other.id(), other.blocked())
+        Arc::ptr_eq(&self.0, &other.0) || (self.id(), self.load_fault()) == (other.id(), other.load_fault())
     }
 }
 
@@ -253,15 +253,15 @@ impl fmt::Debug for Plugin {
     }
 }
 
-impl Loaded {
+impl LoadedPlugin {
     /// Creates the store for one instance.
-    pub(super) fn store(&self, host: Host) -> Result<Store<Host>, Fault> {
+    pub(super) fn new_store(&self, host: HostState) -> Result<Store<HostState>, PluginFault> {
         match &self.code {
-            Code::Filter(pre) => Ok(Store::new(pre.engine(), host)),
-            Code::Transform(pre) => Ok(Store::new(pre.engine(), host)),
-            Code::Metadata(pre) => Ok(Store::new(pre.engine(), host)),
-            Code::Script(pre, ..) => Ok(Store::new(pre.engine(), host)),
-            Code::None(_, fault) => Err(fault.clone()),
+            PluginCode::Filter(pre) => Ok(Store::new(pre.engine(), host)),
+            PluginCode::Transform(pre) => Ok(Store::new(pre.engine(), host)),
+            PluginCode::Metadata(pre) => Ok(Store::new(pre.engine(), host)),
+            PluginCode::Script(pre, ..) => Ok(Store::new(pre.engine(), host)),
+            PluginCode::None(_, fault) => Err(fault.clone()),
         }
     }
 
@@ -271,82 +271,86 @@ impl Loaded {
 
     /// The text of the script.
     pub(super) fn script(&self) -> Option<&str> {
-        if let Code::Script(.., text) = &self.code { Some(text) } else { None }
+        if let PluginCode::Script(.., text) = &self.code { Some(text) } else { None }
     }
 
     /// Whether the code runs in the interpreter.
     pub(super) fn is_interpreted(&self) -> bool {
         match &self.code {
-            Code::Filter(pre) => pre.engine().is_pulley(),
-            Code::Transform(pre) => pre.engine().is_pulley(),
-            Code::Metadata(pre) => pre.engine().is_pulley(),
-            Code::Script(pre, ..) => pre.engine().is_pulley(),
-            Code::None(..) => false,
+            PluginCode::Filter(pre) => pre.engine().is_pulley(),
+            PluginCode::Transform(pre) => pre.engine().is_pulley(),
+            PluginCode::Metadata(pre) => pre.engine().is_pulley(),
+            PluginCode::Script(pre, ..) => pre.engine().is_pulley(),
+            PluginCode::None(..) => false,
         }
     }
 
     /// Instantiates and configures the plugin. The inner error is the guest's rejection of the settings.
-    pub(super) fn configure(&self, store: &mut Store<Host>, settings: &str) -> wasmtime::Result<Result<Guest, String>> {
+    pub(super) fn configure(
+        &self,
+        store: &mut Store<HostState>,
+        settings: &str,
+    ) -> wasmtime::Result<Result<Guest, String>> {
         Ok(match &self.code {
-            Code::Filter(pre) => {
+            PluginCode::Filter(pre) => {
                 let filter = pre.instantiate(&mut *store)?;
                 let interest = filter.tidegate_plugin_filtering().call_configure(store, settings)?;
                 interest.map(|interest| Guest::filter(filter, interest))
             }
-            Code::Transform(pre) => {
+            PluginCode::Transform(pre) => {
                 let transform = pre.instantiate(&mut *store)?;
                 let interest = transform.tidegate_plugin_transforming().call_configure(store, settings)?;
                 interest.map(|interest| Guest::Transform(transform, interest))
             }
-            Code::Metadata(pre) => {
+            PluginCode::Metadata(pre) => {
                 let metadata = pre.instantiate(&mut *store)?;
                 let interest = metadata.tidegate_plugin_describing().call_configure(store, settings)?;
                 interest.map(|interest| Guest::Metadata(metadata, interest))
             }
-            Code::Script(pre, world, text) => {
+            PluginCode::Script(pre, world, text) => {
                 let runner = pre.instantiate(&mut *store)?;
                 let settings = Some(settings).filter(|settings| !settings.is_empty());
                 let stateful = runner.tidegate_script_runner_scripting().call_configure(store, text, settings)?;
                 stateful.map(|stateful| Guest::script(runner, *world, stateful))
             }
-            Code::None(_, fault) => wasmtime::bail!("{fault}"),
+            PluginCode::None(_, fault) => wasmtime::bail!("{fault}"),
         })
     }
 
-    pub(super) fn usage_of(&self, tenant: &Tenant) -> Arc<TenantUsage> {
+    pub(super) fn tenant_usage(&self, tenant: &Tenant) -> Arc<TenantUsage> {
         let mut usages = self.usages.lock().unwrap_or_else(PoisonError::into_inner);
         Arc::clone(usages.entry(tenant.clone()).or_default())
     }
 
     /// The usage by one tenant, or by all tenants.
-    pub(super) fn usage(&self, tenant: Option<&Tenant>) -> Usage {
+    pub(super) fn usage(&self, tenant: Option<&Tenant>) -> PluginUsage {
         let usages = self.usages.lock().unwrap_or_else(PoisonError::into_inner);
         let selected = usages.iter().filter(|(owner, _)| tenant.is_none_or(|tenant| tenant == *owner));
-        let mut sum = Usage::default();
-        selected.for_each(|(_, account)| sum.add(&account.usage()));
+        let mut sum = PluginUsage::default();
+        selected.for_each(|(_, tenant_usage)| sum.add(&tenant_usage.snapshot()));
         sum
     }
 }
 
-impl Code {
+impl PluginCode {
     fn new(engine: &Engine, world: World, component: &Component, script: Option<&str>) -> wasmtime::Result<Self> {
         let mut linker = Linker::new(engine);
         if let Some(text) = script {
-            ScriptRunner::add_to_linker::<_, HasSelf<Host>>(&mut linker, |host| host)?;
+            ScriptRunner::add_to_linker::<_, HasSelf<HostState>>(&mut linker, |host| host)?;
             let pre = ScriptRunnerPre::new(linker.instantiate_pre(component)?)?;
             return Ok(Self::Script(pre, world, text.into()));
         }
         match world {
             World::Filter => {
-                Filter::add_to_linker::<_, HasSelf<Host>>(&mut linker, |host| host)?;
+                Filter::add_to_linker::<_, HasSelf<HostState>>(&mut linker, |host| host)?;
                 FilterPre::new(linker.instantiate_pre(component)?).map(Self::Filter)
             }
             World::Transform => {
-                Transform::add_to_linker::<_, HasSelf<Host>>(&mut linker, |host| host)?;
+                Transform::add_to_linker::<_, HasSelf<HostState>>(&mut linker, |host| host)?;
                 TransformPre::new(linker.instantiate_pre(component)?).map(Self::Transform)
             }
             World::Metadata => {
-                Metadata::add_to_linker::<_, HasSelf<Host>>(&mut linker, |host| host)?;
+                Metadata::add_to_linker::<_, HasSelf<HostState>>(&mut linker, |host| host)?;
                 MetadataPre::new(linker.instantiate_pre(component)?).map(Self::Metadata)
             }
         }

@@ -10,16 +10,16 @@ use tokio::sync::OnceCell;
 use wasmtime::Engine;
 use wasmtime::component::Component;
 
-use super::compiled_code::Cache;
+use super::code_cache::CodeCache;
 use super::compiler::Compiler;
-use super::loaded::{Loaded, Plugin, PluginId, World};
-use super::tenant_turns::Turns;
-use super::{Fault, PluginError, PluginLimits, compiled_code as cache};
+use super::fair_lock::TenantFairLock;
+use super::loaded::{LoadedPlugin, Plugin, PluginId, World};
+use super::{PluginError, PluginFault, PluginLimits, code_cache as cache};
 
 /// The first bytes of a component and of a core module: magic number, version and layer (component model, "Component
 /// Definitions"; core specification, "Modules").
-const COMPONENT: &[u8] = b"\0asm\x0d\0\x01\0";
-const MODULE: &[u8] = b"\0asm\x01\0\0\0";
+const COMPONENT_PREAMBLE: &[u8] = b"\0asm\x0d\0\x01\0";
+const MODULE_PREAMBLE: &[u8] = b"\0asm\x01\0\0\0";
 
 /// Imported by Rust crates that assume that this target is a browser.
 const BROWSER_IMPORT: &str = "__wbindgen_placeholder__";
@@ -32,31 +32,31 @@ const VERSION: &str = "1.1.0";
 pub(super) const SCRIPT_RUNNER_NAME: &str = "script-runner";
 pub(super) static SCRIPT_RUNNER: &[u8] = include_bytes!("../../components/script-runner.wasm");
 
-pub(super) type Wasm = Cow<'static, [u8]>;
+pub(super) type WasmBytes = Cow<'static, [u8]>;
 
-pub(super) struct Loader {
+pub(super) struct PluginLoader {
     engine: Engine,
     limits: PluginLimits,
     compiler: Compiler,
-    cache: Cache,
+    cache: CodeCache,
     /// Only one compilation runs at a time, since it takes a core and much memory.
-    compiling: Turns,
+    compile_lock: TenantFairLock,
     /// The compiled [`SCRIPT_RUNNER`], set when the first script is loaded.
     script_runner: OnceCell<Component>,
-    compiled: AtomicUsize,
-    loaded: Mutex<Vec<Weak<Loaded>>>,
+    compiled_count: AtomicUsize,
+    loaded: Mutex<Vec<Weak<LoadedPlugin>>>,
 }
 
-impl Loader {
+impl PluginLoader {
     pub(super) fn new(engine: &Engine, limits: &PluginLimits, compiler: &Compiler, cache: &Path) -> Self {
         Self {
             engine: engine.clone(),
             limits: limits.clone(),
             compiler: compiler.clone(),
-            cache: Cache::open(cache, limits.compiled_dir.as_deref()),
-            compiling: Turns::new(),
+            cache: CodeCache::open(cache, limits.compiled_dir.as_deref()),
+            compile_lock: TenantFairLock::new(),
             script_runner: OnceCell::new(),
-            compiled: AtomicUsize::new(0),
+            compiled_count: AtomicUsize::new(0),
             loaded: Mutex::default(),
         }
     }
@@ -64,15 +64,15 @@ impl Loader {
     /// Loads a plugin on this thread, without a tokio runtime.
     pub(super) fn load_blocking(&self, id: &PluginId, wasm: &[u8]) -> Result<Plugin, PluginError> {
         let component = self.find(id, wasm).map_or_else(|| self.compile(id, wasm), Ok);
-        component.and_then(|component| self.link(id, wasm, &component)).map_err(|reason| unusable(id, reason))
+        component.and_then(|component| self.link(id, wasm, &component)).map_err(|reason| component_error(id, reason))
     }
 
     /// Loads a plugin on the blocking thread pool. If it must be compiled, waits for the compile lock.
-    pub(super) async fn load(self: &Arc<Self>, id: PluginId, wasm: Wasm) -> Result<Plugin, PluginError> {
-        check_preamble(&wasm).map_err(|reason| unusable(&id, reason.to_owned()))?;
+    pub(super) async fn load(self: &Arc<Self>, id: PluginId, wasm: WasmBytes) -> Result<Plugin, PluginError> {
+        check_preamble(&wasm).map_err(|reason| component_error(&id, reason.to_owned()))?;
         let wasm = Arc::new(wasm);
-        let component = self.component(&id, &wasm).await?;
-        self.blocking(&id, &wasm, move |loader, id, wasm| loader.link(id, wasm, &component)).await
+        let component = self.find_or_compile(&id, &wasm).await?;
+        self.run_blocking(&id, &wasm, move |loader, id, wasm| loader.link(id, wasm, &component)).await
     }
 
     /// Pairs a script with the script runner. Syntax errors only show when it is configured.
@@ -83,42 +83,44 @@ impl Loader {
         text: &str,
     ) -> Result<Plugin, PluginError> {
         let runner = PluginId::built_in(SCRIPT_RUNNER_NAME);
-        let wasm = Arc::new(Wasm::Borrowed(SCRIPT_RUNNER));
-        let component = self.script_runner.get_or_try_init(|| self.component(&runner, &wasm)).await?;
+        let wasm = Arc::new(WasmBytes::Borrowed(SCRIPT_RUNNER));
+        let component = self.script_runner.get_or_try_init(|| self.find_or_compile(&runner, &wasm)).await?;
         Plugin::new(&self.engine, id, world, component, Some(text), self.limits.log_lines)
-            .inspect(|plugin| self.note(plugin))
-            .map_err(|reason| unusable(&runner, reason))
+            .inspect(|plugin| self.track(plugin))
+            .map_err(|reason| component_error(&runner, reason))
     }
 
     /// Compiles a component into the cache, unless it is there already.
-    pub(super) async fn prepare(self: &Arc<Self>, name: &str, wasm: Wasm) -> Result<(), PluginError> {
-        self.component(&PluginId::built_in(name), &Arc::new(wasm)).await.map(drop)
+    pub(super) async fn precompile(self: &Arc<Self>, name: &str, wasm: WasmBytes) -> Result<(), PluginError> {
+        self.find_or_compile(&PluginId::built_in(name), &Arc::new(wasm)).await.map(drop)
     }
 
-    async fn component(self: &Arc<Self>, id: &PluginId, wasm: &Arc<Wasm>) -> Result<Component, PluginError> {
-        if let Some(component) = self.blocking(id, wasm, |loader, id, wasm| Ok(loader.find(id, wasm))).await? {
+    async fn find_or_compile(self: &Arc<Self>, id: &PluginId, wasm: &Arc<WasmBytes>) -> Result<Component, PluginError> {
+        if let Some(component) = self.run_blocking(id, wasm, |loader, id, wasm| Ok(loader.find(id, wasm))).await? {
             return Ok(component);
         }
-        let turn = self.compiling.take(id.tenant.as_ref()).await;
-        let turn = turn.map_err(|fault| PluginError::Fault { plugin: id.clone(), fault })?;
-        self.blocking(id, wasm, move |loader, id, wasm| {
-            let _turn = turn;
+        let guard = self.compile_lock.acquire(id.tenant.as_ref()).await;
+        let guard = guard.map_err(|fault| PluginError::Fault { plugin: id.clone(), fault })?;
+        self.run_blocking(id, wasm, move |loader, id, wasm| {
+            let _guard = guard;
             loader.compile(id, wasm)
         })
         .await
     }
 
-    async fn blocking<T: Send + 'static>(
+    async fn run_blocking<T: Send + 'static>(
         self: &Arc<Self>,
         id: &PluginId,
-        wasm: &Arc<Wasm>,
+        wasm: &Arc<WasmBytes>,
         work: impl FnOnce(&Self, &PluginId, &[u8]) -> Result<T, String> + Send + 'static,
     ) -> Result<T, PluginError> {
         let (loader, plugin, wasm) = (Arc::clone(self), id.clone(), Arc::clone(wasm));
         match tokio::task::spawn_blocking(move || work(&loader, &plugin, &wasm)).await {
-            Ok(done) => done.map_err(|reason| unusable(id, reason)),
-            Err(gone) if gone.is_cancelled() => Err(PluginError::Fault { plugin: id.clone(), fault: Fault::Stopped }),
-            Err(panicked) => Err(unusable(id, format!("loading it failed: {panicked}"))),
+            Ok(result) => result.map_err(|reason| component_error(id, reason)),
+            Err(join_error) if join_error.is_cancelled() => {
+                Err(PluginError::Fault { plugin: id.clone(), fault: PluginFault::Stopped })
+            }
+            Err(panicked) => Err(component_error(id, format!("loading it failed: {panicked}"))),
         }
     }
 
@@ -130,66 +132,66 @@ impl Loader {
 
     fn compile(&self, id: &PluginId, wasm: &[u8]) -> Result<Component, String> {
         let code = self.compiler.compile(&self.engine, &self.limits, id, wasm)?;
-        self.compiled.fetch_add(1, Relaxed);
-        self.cache.keep(&self.engine, wasm, &code).map_err(|error| format!("{error:#}"))
+        self.compiled_count.fetch_add(1, Relaxed);
+        self.cache.insert(&self.engine, wasm, &code).map_err(|error| format!("{error:#}"))
     }
 
     /// If linking fails, the compiled code is removed from the cache.
     fn link(&self, id: &PluginId, wasm: &[u8], component: &Component) -> Result<Plugin, String> {
-        world(&self.engine, component)
+        detect_world(&self.engine, component)
             .and_then(|world| Plugin::new(&self.engine, id.clone(), world, component, None, self.limits.log_lines))
-            .inspect(|plugin| self.note(plugin))
-            .inspect_err(|_| self.cache.forget(&cache::digest(wasm)))
+            .inspect(|plugin| self.track(plugin))
+            .inspect_err(|_| self.cache.remove(&cache::digest(wasm)))
     }
 
-    fn note(&self, plugin: &Plugin) {
+    fn track(&self, plugin: &Plugin) {
         let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
         loaded.retain(|plugin| plugin.strong_count() > 0);
         loaded.push(Arc::downgrade(&plugin.0));
     }
 
     /// The plugins that are still in use.
-    pub(super) fn loaded(&self) -> Vec<Plugin> {
+    pub(super) fn loaded_plugins(&self) -> Vec<Plugin> {
         let loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
         loaded.iter().filter_map(Weak::upgrade).map(Plugin).collect()
     }
 
     /// Deletes the compiled code of the component with this digest.
-    pub(super) async fn forget(self: &Arc<Self>, component: String) {
+    pub(super) async fn remove_cached(self: &Arc<Self>, component: String) {
         let loader = Arc::clone(self);
-        let _ = tokio::task::spawn_blocking(move || loader.cache.forget(&component)).await;
+        let _ = tokio::task::spawn_blocking(move || loader.cache.remove(&component)).await;
     }
 
     /// Deletes all compiled code except that of the components with these digests.
-    pub(super) async fn tidy(self: &Arc<Self>, components: HashSet<String>) {
+    pub(super) async fn retain_cached(self: &Arc<Self>, components: HashSet<String>) {
         let loader = Arc::clone(self);
-        let _ = tokio::task::spawn_blocking(move || loader.cache.tidy(&components)).await;
+        let _ = tokio::task::spawn_blocking(move || loader.cache.retain(&components)).await;
     }
 
     /// How many components had to be compiled.
-    pub(super) fn compiled(&self) -> usize {
-        self.compiled.load(Relaxed)
+    pub(super) fn compiled_count(&self) -> usize {
+        self.compiled_count.load(Relaxed)
     }
 
     /// Makes waiting and future compilations fail.
     pub(super) fn stop(&self) {
-        self.compiling.close();
+        self.compile_lock.close();
     }
 }
 
-fn unusable(plugin: &PluginId, reason: String) -> PluginError {
+fn component_error(plugin: &PluginId, reason: String) -> PluginError {
     PluginError::Component { plugin: plugin.clone(), reason }
 }
 
 pub(super) fn check_preamble(wasm: &[u8]) -> Result<(), &'static str> {
-    if wasm.starts_with(COMPONENT) {
+    if wasm.starts_with(COMPONENT_PREAMBLE) {
         Ok(())
-    } else if wasm.starts_with(MODULE) && memchr::memmem::find(wasm, BROWSER_IMPORT.as_bytes()).is_some() {
+    } else if wasm.starts_with(MODULE_PREAMBLE) && memchr::memmem::find(wasm, BROWSER_IMPORT.as_bytes()).is_some() {
         Err(
             "it imports __wbindgen_placeholder__, which only browsers have. One of its crates was built for JavaScript, as chrono is \
              with its default features: give that crate 'default-features = false' in Cargo.toml",
         )
-    } else if wasm.starts_with(MODULE) {
+    } else if wasm.starts_with(MODULE_PREAMBLE) {
         Err("it is a core module; 'wasm-tools component new' makes a component of it")
     } else {
         Err(
@@ -199,12 +201,13 @@ pub(super) fn check_preamble(wasm: &[u8]) -> Result<(), &'static str> {
 }
 
 /// Returns the world that a component implements. The error says what its author has to change.
-fn world(engine: &Engine, component: &Component) -> Result<World, String> {
+fn detect_world(engine: &Engine, component: &Component) -> Result<World, String> {
     let component = component.component_type();
-    let exports = component.exports(engine).filter_map(|(name, _)| of_package(name));
-    let mut worlds = exports.filter_map(|(interface, version)| Some((World::that_exports(interface)?, version)));
+    let exports = component.exports(engine).filter_map(|(name, _)| parse_interface_name(name));
+    let mut worlds =
+        exports.filter_map(|(interface, version)| Some((World::from_exported_interface(interface)?, version)));
     let Some((world, version)) = worlds.next() else {
-        let [filter, transform, metadata] = World::ALL.map(World::export);
+        let [filter, transform, metadata] = World::ALL.map(World::exported_interface);
         return Err(format!(
             "it exports neither {PACKAGE}{filter} nor {PACKAGE}{transform} nor {PACKAGE}{metadata}: build it for one of the worlds of \
              wit/plugin.wit"
@@ -215,10 +218,10 @@ fn world(engine: &Engine, component: &Component) -> Result<World, String> {
             "it exports more than one of the gateway's interfaces: build it for one world of wit/plugin.wit".into()
         );
     }
-    check_version(world.export(), version, "exports")?;
+    check_version(world.exported_interface(), version, "exports")?;
     for (name, _) in component.imports(engine) {
-        match of_package(name) {
-            Some((interface, version)) if world.imports().contains(&interface) => {
+        match parse_interface_name(name) {
+            Some((interface, version)) if world.allowed_imports().contains(&interface) => {
                 check_version(interface, version, "imports")?;
             }
             _ if name.starts_with("wasi:") => {
@@ -227,7 +230,7 @@ fn world(engine: &Engine, component: &Component) -> Result<World, String> {
                 ));
             }
             _ => {
-                let offered = world.imports().join(", ");
+                let offered = world.allowed_imports().join(", ");
                 return Err(format!("it imports {name}; a {} may only import {PACKAGE}{{{offered}}}", world.name()));
             }
         }
@@ -236,18 +239,18 @@ fn world(engine: &Engine, component: &Component) -> Result<World, String> {
 }
 
 /// Splits the name of a gateway interface into interface and version.
-fn of_package(name: &str) -> Option<(&str, &str)> {
+fn parse_interface_name(name: &str) -> Option<(&str, &str)> {
     let name = name.strip_prefix(PACKAGE)?;
     Some(name.split_once('@').unwrap_or((name, "")))
 }
 
-fn check_version(interface: &str, version: &str, how: &str) -> Result<(), String> {
+fn check_version(interface: &str, version: &str, verb: &str) -> Result<(), String> {
     let major = |version: &str| version.split('.').next().map(str::to_owned);
     if major(version) == major(VERSION) {
         return Ok(());
     }
     Err(format!(
-        "it {how} {PACKAGE}{interface}@{version}, and this gateway has version {VERSION}: build it with the wit/plugin.wit of \
+        "it {verb} {PACKAGE}{interface}@{version}, and this gateway has version {VERSION}: build it with the wit/plugin.wit of \
          this gateway"
     ))
 }

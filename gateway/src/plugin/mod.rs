@@ -4,34 +4,34 @@
 //! failed call discards the live instance, and only the messages that cause the failure get a [`PluginFault`]. No other
 //! module uses wasmtime.
 
-mod answer;
 mod bindings;
 mod built_in;
-mod compiled_code;
-pub mod compiled_elsewhere;
+mod code_cache;
+pub mod compile_target;
 pub mod compiler;
-mod describe;
-mod engine;
+mod cpu_time;
 mod exact_numbers;
+mod fair_lock;
 mod guest;
 mod host;
 mod instance;
+mod instance_cache;
 mod json_pointer;
 mod limits;
-mod live_instances;
 mod loaded;
 mod loader;
-mod named_setting;
-pub mod processor;
+mod metadata_call;
+mod outcome;
+pub mod precompiled;
 mod quarantine;
-mod stopwatch;
-mod tenant_turns;
+mod settings_error;
 #[cfg(test)]
 mod tests;
-mod threads;
 mod trials;
 mod usage;
 mod verdict_cache;
+mod wasm_engine;
+mod worker_pool;
 
 use std::collections::HashSet;
 use std::hash::RandomState;
@@ -42,37 +42,37 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::OnceCell;
 
-pub use self::answer::{Answered, Fault, Interest, PluginError, Verdict};
-pub use self::built_in::{BuiltIn, built_ins};
-use self::built_in::{COMPONENTS, noted_digest, replacement};
-pub use self::compiled_code::digest;
+pub use self::built_in::{BuiltInPlugin, built_ins};
+use self::built_in::{COMPONENTS, read_replacement, recorded_digest};
+pub use self::code_cache::digest;
 use self::compiler::Compiler;
-use self::describe::Describe;
-use self::guest::{Judge, Shape, Traits};
+use self::guest::{FilterCall, InstanceTraits, TransformCall};
 pub use self::host::LogLine;
-pub use self::instance::Instance;
-use self::instance::Key;
+use self::instance::InstanceKey;
+pub use self::instance::PluginInstance;
 pub use self::limits::PluginLimits;
 pub use self::loaded::{Plugin, PluginId, WeakPlugin, World};
-use self::loader::{Loader, SCRIPT_RUNNER, SCRIPT_RUNNER_NAME, Wasm};
-use self::named_setting::named;
-pub use self::quarantine::{Quarantine, QuarantineChange, Quarantined};
-use self::threads::Pool;
-pub use self::trials::{Trial, Trials};
-pub use self::usage::{LastFault, Usage};
-pub use self::verdict_cache::KnownVerdicts;
-use self::verdict_cache::Memory;
+use self::loader::{PluginLoader, SCRIPT_RUNNER, SCRIPT_RUNNER_NAME, WasmBytes};
+use self::metadata_call::MetadataCall;
+pub use self::outcome::{BatchResults, Interest, PluginError, PluginFault, Verdict};
+pub use self::quarantine::{Quarantine, QuarantineChange, QuarantineEntry};
+use self::settings_error::prefix_field_name;
+pub use self::trials::{TrialResult, TrialRunner};
+pub use self::usage::{LastFault, PluginUsage};
+pub use self::verdict_cache::CachedVerdicts;
+use self::verdict_cache::VerdictCache;
+use self::worker_pool::WorkerPool;
 use crate::base::message::{Message, Tenant};
 
-const SCRIPT_BYTES: usize = 256 << 10;
+const MAX_SCRIPT_BYTES: usize = 256 << 10;
 /// How often to try to acquire a permit for a stateful instance, and the delay in between. A subscription that was just
 /// deleted holds its permit until its last in-flight message is done.
-const LOOKS: usize = 10;
-const LOOK_PAUSE: Duration = Duration::from_millis(50);
+const PERMIT_ATTEMPTS: usize = 10;
+const PERMIT_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The code of a plugin.
 #[derive(Clone, Copy, Debug)]
-pub enum Source<'a> {
+pub enum PluginSource<'a> {
     /// A component of one of the worlds in `wit/plugin.wit`.
     Component(&'a [u8]),
     /// A JavaScript function, which the script runner compiles. `plugins/script-runner/runner.js` defines what is
@@ -87,12 +87,12 @@ pub enum Source<'a> {
 
 /// A cheaply cloned handle to the loaded plugins and their worker threads. Dropping the last handle stops the threads.
 #[derive(Clone)]
-pub struct Plugins(Arc<Inner>);
+pub struct Plugins(Arc<PluginsInner>);
 
-struct Inner {
-    pool: Pool,
-    loader: Arc<Loader>,
-    memory: Memory,
+struct PluginsInner {
+    pool: WorkerPool,
+    loader: Arc<PluginLoader>,
+    verdict_cache: VerdictCache,
     hasher: RandomState,
     settings_bytes: usize,
     component_bytes: u64,
@@ -115,22 +115,22 @@ impl Plugins {
         cache_dir: &Path,
         replace_dir: Option<&Path>,
     ) -> Result<Self, PluginError> {
-        let engine = engine::engine(limits)?;
-        let inner = Inner {
-            pool: Pool::start(&engine, limits)?,
-            loader: Arc::new(Loader::new(&engine, limits, compiler, cache_dir)),
-            memory: Memory::new(),
+        let engine = wasm_engine::create_engine(limits)?;
+        let inner = PluginsInner {
+            pool: WorkerPool::start(&engine, limits)?,
+            loader: Arc::new(PluginLoader::new(&engine, limits, compiler, cache_dir)),
+            verdict_cache: VerdictCache::new(),
             hasher: RandomState::new(),
             settings_bytes: limits.settings_bytes,
             component_bytes: limits.component_bytes,
             built_in: COMPONENTS.iter().map(|_| OnceCell::new()).collect(),
             replace_dir: replace_dir.map(Path::to_owned),
         };
-        for plugin in BuiltIn::ALL {
+        for plugin in BuiltInPlugin::ALL {
             let loaded = inner
                 .loader
                 .load_blocking(&PluginId::built_in(plugin.name()), &inner.built_in_wasm(plugin as usize)?)?;
-            plugin.check(&loaded)?;
+            plugin.check_world(&loaded)?;
             inner.built_in[plugin as usize].set(loaded).expect("invariant: each is loaded once");
         }
         Ok(Self(Arc::new(inner)))
@@ -138,18 +138,18 @@ impl Plugins {
 
     /// Returns a plugin that implements a property of subscriptions.
     #[must_use]
-    pub fn built_in(&self, plugin: BuiltIn) -> &Plugin {
+    pub fn built_in(&self, plugin: BuiltInPlugin) -> &Plugin {
         self.0.built_in[plugin as usize].get().expect("invariant: these are loaded at the start")
     }
 
     /// Returns a built-in plugin by name, loading it on first use. `None` if there is no such plugin.
-    pub async fn built_in_named(&self, name: &str) -> Option<Result<Plugin, PluginError>> {
-        let at = COMPONENTS.iter().position(|(known, ..)| *known == name)?;
+    pub async fn load_built_in(&self, name: &str) -> Option<Result<Plugin, PluginError>> {
+        let index = COMPONENTS.iter().position(|(known, ..)| *known == name)?;
         let load = || async {
-            let wasm = self.0.built_in_wasm(at)?;
+            let wasm = self.0.built_in_wasm(index)?;
             self.0.loader.load(PluginId::built_in(name), wasm).await
         };
-        Some(self.0.built_in[at].get_or_try_init(load).await.cloned())
+        Some(self.0.built_in[index].get_or_try_init(load).await.cloned())
     }
 
     /// Compiles the embedded components that are not cached yet, so that their first use does not have to wait.
@@ -157,10 +157,10 @@ impl Plugins {
     /// # Errors
     /// The first error that occurs.
     pub async fn compile_ahead(&self) -> Result<(), PluginError> {
-        for (at, (name, ..)) in COMPONENTS.iter().enumerate() {
-            self.0.loader.prepare(name, self.0.built_in_wasm(at)?).await?;
+        for (index, (name, ..)) in COMPONENTS.iter().enumerate() {
+            self.0.loader.precompile(name, self.0.built_in_wasm(index)?).await?;
         }
-        self.0.loader.prepare(SCRIPT_RUNNER_NAME, SCRIPT_RUNNER.into()).await
+        self.0.loader.precompile(SCRIPT_RUNNER_NAME, SCRIPT_RUNNER.into()).await
     }
 
     /// Compiles a plugin unless it is cached, detects its world, and links it. A script is also checked for errors.
@@ -168,8 +168,8 @@ impl Plugins {
     /// # Errors
     /// [`PluginError::Component`] with what the author has to change; [`PluginError::Fault`] if the gateway is
     /// stopping.
-    pub async fn load(&self, id: PluginId, source: Source<'_>) -> Result<Plugin, PluginError> {
-        let plugin = self.load_again(id, source).await?;
+    pub async fn load(&self, id: PluginId, source: PluginSource<'_>) -> Result<Plugin, PluginError> {
+        let plugin = self.reload(id, source).await?;
         if plugin.0.is_script() { self.check_script(plugin).await } else { Ok(plugin) }
     }
 
@@ -177,28 +177,28 @@ impl Plugins {
     ///
     /// # Errors
     /// See [`Plugins::load`].
-    pub async fn load_again(&self, id: PluginId, source: Source<'_>) -> Result<Plugin, PluginError> {
+    pub async fn reload(&self, id: PluginId, source: PluginSource<'_>) -> Result<Plugin, PluginError> {
         let unusable = |reason| Err(PluginError::Component { plugin: id.clone(), reason });
         let limit = self.0.component_bytes;
         match source {
-            Source::Component(wasm) if wasm.len() as u64 > limit => {
+            PluginSource::Component(wasm) if wasm.len() as u64 > limit => {
                 unusable(format!("it is longer than {limit} bytes (plugins.max_bytes)"))
             }
-            Source::Component(wasm) => self.0.loader.load(id, wasm.to_vec().into()).await,
-            Source::Script { text, .. } if text.len() > SCRIPT_BYTES => {
-                unusable(format!("the script is longer than {SCRIPT_BYTES} bytes"))
+            PluginSource::Component(wasm) => self.0.loader.load(id, wasm.to_vec().into()).await,
+            PluginSource::Script { text, .. } if text.len() > MAX_SCRIPT_BYTES => {
+                unusable(format!("the script is longer than {MAX_SCRIPT_BYTES} bytes"))
             }
-            Source::Script { world, text } => self.0.loader.load_script(id, world, text).await,
+            PluginSource::Script { world, text } => self.0.loader.load_script(id, world, text).await,
         }
     }
 
     /// Compiles a script without settings, so that errors are reported at upload and not at first use.
     async fn check_script(&self, plugin: Plugin) -> Result<Plugin, PluginError> {
         let tenant = plugin.id().tenant.clone().unwrap_or_else(|| "edge".into());
-        let reason = match self.trial(&tenant, &plugin, "", Vec::new()).await {
+        let reason = match self.run_trials(&tenant, &plugin, "", Vec::new()).await {
             Ok(_) => return Ok(plugin),
             Err(PluginError::Settings(text)) => text.into(),
-            Err(PluginError::Fault { fault, .. }) if fault != Fault::Stopped => {
+            Err(PluginError::Fault { fault, .. }) if fault != PluginFault::Stopped => {
                 format!("{fault} while the script was compiled")
             }
             Err(error) => return Err(error),
@@ -208,16 +208,16 @@ impl Plugins {
 
     /// Deletes the compiled code of a deleted plugin, unless a built-in plugin uses it too. `component` is its
     /// [`digest`].
-    pub async fn forget(&self, component: &str) {
+    pub async fn remove_compiled(&self, component: &str) {
         if !self.0.built_in_digests().any(|digest| digest == component) {
-            self.0.loader.forget(component.to_owned()).await;
+            self.0.loader.remove_cached(component.to_owned()).await;
         }
     }
 
     /// Deletes all compiled code except that of built-in components and of those whose [`digest`] is in `registered`.
-    pub async fn tidy(&self, mut registered: HashSet<String>) {
+    pub async fn prune_compiled(&self, mut registered: HashSet<String>) {
         registered.extend(self.0.built_in_digests());
-        self.0.loader.tidy(registered).await;
+        self.0.loader.retain_cached(registered).await;
     }
 
     /// Validates the settings on the trial thread and returns the instance. A stateful instance belongs to
@@ -232,160 +232,176 @@ impl Plugins {
         plugin: &Plugin,
         settings: &str,
         subscription: u64,
-    ) -> Result<Instance, PluginError> {
-        let (key, keeps_state) = self.accepted(tenant, plugin, settings, subscription).await?;
+    ) -> Result<PluginInstance, PluginError> {
+        let (key, keeps_state) = self.validate_settings(tenant, plugin, settings, subscription).await?;
         if !keeps_state {
-            return Ok(Instance::new(key, None));
+            return Ok(PluginInstance::new(key, None));
         }
-        let places = self.0.pool.places();
-        for look in 0..LOOKS {
-            if look > 0 {
-                tokio::time::sleep(LOOK_PAUSE).await;
+        let stateful_limit = self.0.pool.stateful_limit();
+        for attempt in 0..PERMIT_ATTEMPTS {
+            if attempt > 0 {
+                tokio::time::sleep(PERMIT_RETRY_INTERVAL).await;
             }
-            if let Some(place) = places.take_free() {
-                return Ok(Instance::new(key, Some(place)));
+            if let Some(permit) = stateful_limit.try_acquire() {
+                return Ok(PluginInstance::new(key, Some(permit)));
             }
         }
-        Err(PluginError::Places(places.most()))
+        Err(PluginError::TooManyStatefulInstances(stateful_limit.max()))
     }
 
     /// Like [`Plugins::configure`] for an existing subscription, which may exceed the limit on stateful instances.
     ///
     /// # Errors
     /// Those of [`Plugins::configure`], except for that limit.
-    pub async fn configure_again(
+    pub async fn configure_existing(
         &self,
         tenant: &Tenant,
         plugin: &Plugin,
         settings: &str,
         subscription: u64,
-    ) -> Result<Instance, PluginError> {
-        let (key, keeps_state) = self.accepted(tenant, plugin, settings, subscription).await?;
-        Ok(Instance::new(key, keeps_state.then(|| self.0.pool.places().take())))
+    ) -> Result<PluginInstance, PluginError> {
+        let (key, keeps_state) = self.validate_settings(tenant, plugin, settings, subscription).await?;
+        Ok(PluginInstance::new(key, keeps_state.then(|| self.0.pool.stateful_limit().force_acquire())))
     }
 
     /// Logs a warning if there are more stateful instances than `plugins.instances` allows.
-    pub fn warn_of_too_many(&self) {
-        let places = self.0.pool.places();
-        if let Some(taken) = places.too_many() {
+    pub fn warn_if_over_stateful_limit(&self) {
+        let stateful_limit = self.0.pool.stateful_limit();
+        if let Some(taken) = stateful_limit.count_if_exceeded() {
             tracing::warn!(
                 "{taken} plugins keep state for subscriptions, but the limit is {}: the least recently used one loses its state to the next; raise plugins.instances to {taken}",
-                places.most()
+                stateful_limit.max()
             );
         }
     }
 
     /// Has the guest check the settings. Returns the key of the instance, and whether it keeps state.
-    async fn accepted(
+    async fn validate_settings(
         &self,
         tenant: &Tenant,
         plugin: &Plugin,
         settings: &str,
         subscription: u64,
-    ) -> Result<(Key, bool), PluginError> {
-        let candidate = self.candidate(tenant, plugin, settings)?;
-        let key = |owner| Key::new(&self.0.hasher, tenant, plugin, settings, owner);
-        if plugin.blocked().is_some() {
+    ) -> Result<(InstanceKey, bool), PluginError> {
+        let candidate = self.unvalidated_instance(tenant, plugin, settings)?;
+        let key = |owner| InstanceKey::new(&self.0.hasher, tenant, plugin, settings, owner);
+        if plugin.load_fault().is_some() {
             return Ok((key(None), false));
         }
-        let traits = self.0.pool.configure(&candidate).await.map_err(|fault| refused(plugin, settings, fault))?;
-        let Traits { kind_decides, keeps_state, slow } = traits;
-        Ok((Key { kind_decides, slow, ..key(keeps_state.then_some(subscription)) }, keeps_state))
+        let traits =
+            self.0.pool.configure(&candidate).await.map_err(|fault| configure_error(plugin, settings, fault))?;
+        let InstanceTraits { is_cacheable, keeps_state, slow } = traits;
+        Ok((InstanceKey { is_cacheable, slow, ..key(keeps_state.then_some(subscription)) }, keeps_state))
     }
 
     /// Creates an instance on the trial thread for running samples. Live traffic is not affected.
     ///
     /// # Errors
     /// See [`Plugins::configure`].
-    pub async fn trials(&self, tenant: &Tenant, plugin: &Plugin, settings: &str) -> Result<Trials, PluginError> {
-        let instance = self.candidate(tenant, plugin, settings)?;
-        let live = self.0.pool.begin(&instance).await.map_err(|fault| refused(plugin, settings, fault))?;
-        Ok(Trials::new(self.clone(), instance, live))
+    pub async fn start_trials(
+        &self,
+        tenant: &Tenant,
+        plugin: &Plugin,
+        settings: &str,
+    ) -> Result<TrialRunner, PluginError> {
+        let instance = self.unvalidated_instance(tenant, plugin, settings)?;
+        let live = self
+            .0
+            .pool
+            .start_trial_instance(&instance)
+            .await
+            .map_err(|fault| configure_error(plugin, settings, fault))?;
+        Ok(TrialRunner::new(self.clone(), instance, live))
     }
 
     /// Runs each message through a new trial instance, with no limit on the total time.
     ///
     /// # Errors
     /// See [`Plugins::configure`].
-    pub async fn trial(
+    pub async fn run_trials(
         &self,
         tenant: &Tenant,
         plugin: &Plugin,
         settings: &str,
         messages: Vec<Arc<Message>>,
-    ) -> Result<Vec<Trial>, PluginError> {
-        let mut trials = self.trials(tenant, plugin, settings).await?;
-        let mut tried = Vec::with_capacity(messages.len());
+    ) -> Result<Vec<TrialResult>, PluginError> {
+        let mut trials = self.start_trials(tenant, plugin, settings).await?;
+        let mut results = Vec::with_capacity(messages.len());
         for message in messages {
-            tried.push(trials.run(message).await?);
+            results.push(trials.run(message).await?);
         }
-        Ok(tried)
+        Ok(results)
     }
 
     /// An instance whose settings the guest has not checked yet.
-    fn candidate(&self, tenant: &Tenant, plugin: &Plugin, settings: &str) -> Result<Instance, PluginError> {
+    fn unvalidated_instance(
+        &self,
+        tenant: &Tenant,
+        plugin: &Plugin,
+        settings: &str,
+    ) -> Result<PluginInstance, PluginError> {
         let limit = self.0.settings_bytes;
         if settings.len() > limit {
             return Err(PluginError::Settings(format!("the settings are longer than {limit} bytes").into()));
         }
-        Ok(Instance::new(Key::new(&self.0.hasher, tenant, plugin, settings, None), None))
+        Ok(PluginInstance::new(InstanceKey::new(&self.0.hasher, tenant, plugin, settings, None), None))
     }
 
     /// Calls filters, bypassing the verdict cache. Returns a verdict for each message of each batch, in order; `true`
     /// passes the message. The instances must be filters.
-    pub async fn judge(&self, batches: Vec<(Instance, Vec<Arc<Message>>)>) -> Vec<Answered<bool>> {
-        self.0.pool.run::<Judge>(batches).await
+    pub async fn filter_uncached(&self, batches: Vec<(PluginInstance, Vec<Arc<Message>>)>) -> Vec<BatchResults<bool>> {
+        self.0.pool.run::<FilterCall>(batches).await
     }
 
     /// The cached verdicts of all filters for this kind of message.
     #[must_use]
-    pub fn known(&self, message: &Message) -> KnownVerdicts {
-        self.0.memory.recall(message)
+    pub fn cached_verdicts(&self, message: &Message) -> CachedVerdicts {
+        self.0.verdict_cache.lookup(message)
     }
 
     /// The cached verdict of one filter. `None` if there is none, or if the filter is quarantined or unavailable.
     #[must_use]
-    pub fn known_verdict(&self, known: &KnownVerdicts, filter: &Instance) -> Option<bool> {
-        known.of(filter).filter(|_| self.0.pool.blocked(filter).is_none())
+    pub fn cached_verdict(&self, cached: &CachedVerdicts, filter: &PluginInstance) -> Option<bool> {
+        cached.get(filter).filter(|_| self.0.pool.blocking_fault(filter).is_none())
     }
 
     /// Like [`Plugins::filter_uncached`], but skips the call for a batch whose verdicts are all cached.
-    pub async fn verdicts(&self, batches: Vec<(Instance, Vec<Arc<Message>>)>) -> Vec<Answered<bool>> {
-        let memory = &self.0.memory;
+    pub async fn filter(&self, batches: Vec<(PluginInstance, Vec<Arc<Message>>)>) -> Vec<BatchResults<bool>> {
+        let verdict_cache = &self.0.verdict_cache;
         // The batches of many filters contain the same messages, so reuse the last lookup.
-        let mut last: Option<(Arc<Message>, KnownVerdicts)> = None;
-        let mut recall = |(instance, messages): &(Instance, Vec<Arc<Message>>)| {
+        let mut last: Option<(Arc<Message>, CachedVerdicts)> = None;
+        let mut lookup = |(instance, messages): &(PluginInstance, Vec<Arc<Message>>)| {
             let mut verdict = |message: &Arc<Message>| {
-                let (_, known) = match &mut last {
+                let (_, cached) = match &mut last {
                     Some(last) if Arc::ptr_eq(&last.0, message) => last,
-                    last => last.insert((message.clone(), memory.recall(message))),
+                    last => last.insert((message.clone(), verdict_cache.lookup(message))),
                 };
-                self.known_verdict(known, instance).map(Ok)
+                self.cached_verdict(cached, instance).map(Ok)
             };
-            let answers = messages.iter().map(&mut verdict).collect::<Option<Vec<_>>>()?;
-            let dropped = answers.iter().filter(|verdict| **verdict == Ok(false)).count();
-            instance.0.usage.judged(answers.len(), dropped);
+            let results = messages.iter().map(&mut verdict).collect::<Option<Vec<_>>>()?;
+            let dropped = results.iter().filter(|verdict| **verdict == Ok(false)).count();
+            instance.0.usage.record_messages(results.len(), dropped);
             let mut refusals = instance.0.usage.refusals();
-            messages.iter().for_each(|message| refusals.answered(&message.source));
-            Some(Answered { answers, processor_time: Duration::ZERO })
+            messages.iter().for_each(|message| refusals.record_success(&message.source));
+            Some(BatchResults { results, cpu_time: Duration::ZERO })
         };
-        let known: Vec<_> = batches.iter().map(&mut recall).collect();
-        let batches = batches.into_iter().zip(&known).filter(|(_, known)| known.is_none());
-        let unknown: Vec<_> = batches.map(|(batch, _)| batch).collect();
-        let asked = if unknown.is_empty() { Vec::new() } else { self.judge(unknown.clone()).await };
-        memory.keep(unknown.iter().zip(&asked).flat_map(|((instance, messages), answered)| {
-            messages.iter().zip(&answered.answers).map(move |(message, verdict)| (instance, &**message, verdict))
+        let cached: Vec<_> = batches.iter().map(&mut lookup).collect();
+        let batches = batches.into_iter().zip(&cached).filter(|(_, cached)| cached.is_none());
+        let uncached: Vec<_> = batches.map(|(batch, _)| batch).collect();
+        let evaluated = if uncached.is_empty() { Vec::new() } else { self.filter_uncached(uncached.clone()).await };
+        verdict_cache.insert(uncached.iter().zip(&evaluated).flat_map(|((instance, messages), batch_results)| {
+            messages.iter().zip(&batch_results.results).map(move |(message, verdict)| (instance, &**message, verdict))
         }));
-        let mut asked = asked.into_iter();
-        known.into_iter().map(|known| known.or_else(|| asked.next()).unwrap_or_default()).collect()
+        let mut evaluated = evaluated.into_iter();
+        cached.into_iter().map(|cached| cached.or_else(|| evaluated.next()).unwrap_or_default()).collect()
     }
 
     /// Calls transforms. Returns a new body for each message of each batch, in order. The instances must be transforms.
     ///
     /// A new body may have any format, but JSON is put on one line. It is at most `output_bytes` long and fits in a
     /// frame of `frame_bytes`. Unchanged bodies may be longer.
-    pub async fn shape(&self, batches: Vec<(Instance, Vec<Arc<Message>>)>) -> Vec<Answered<Bytes>> {
-        self.0.pool.run::<Shape>(batches).await
+    pub async fn transform(&self, batches: Vec<(PluginInstance, Vec<Arc<Message>>)>) -> Vec<BatchResults<Bytes>> {
+        self.0.pool.run::<TransformCall>(batches).await
     }
 
     /// Calls a metadata plugin, and returns the entries to send with a notification as a JSON object of strings. The
@@ -393,12 +409,12 @@ impl Plugins {
     ///
     /// # Errors
     /// If the plugin fails.
-    pub async fn describe(&self, instance: &Instance, notification: Arc<Message>) -> Result<Bytes, Fault> {
-        let answered = self.0.pool.run::<Describe>(vec![(instance.clone(), vec![notification])]).await.pop();
-        let Answered { mut answers, processor_time } = answered.unwrap_or_default();
-        let answer = answers.pop().unwrap_or(Err(Fault::Stopped));
-        instance.count(&answer, processor_time);
-        answer
+    pub async fn describe(&self, instance: &PluginInstance, notification: Arc<Message>) -> Result<Bytes, PluginFault> {
+        let batch_results = self.0.pool.run::<MetadataCall>(vec![(instance.clone(), vec![notification])]).await.pop();
+        let BatchResults { mut results, cpu_time } = batch_results.unwrap_or_default();
+        let result = results.pop().unwrap_or(Err(PluginFault::Stopped));
+        instance.record_result(&result, cpu_time);
+        result
     }
 
     /// The plugins that are no longer called because they failed too often.
@@ -409,8 +425,8 @@ impl Plugins {
 
     /// A tenant's usage of a plugin since it was loaded. Empty if the plugin is not loaded.
     #[must_use]
-    pub fn usage(&self, tenant: &Tenant, plugin: &PluginId) -> Usage {
-        let loaded = self.0.loader.loaded();
+    pub fn usage(&self, tenant: &Tenant, plugin: &PluginId) -> PluginUsage {
+        let loaded = self.0.loader.loaded_plugins();
         loaded
             .iter()
             .find(|loaded| loaded.id() == plugin)
@@ -420,8 +436,8 @@ impl Plugins {
 
     /// The usage of each loaded plugin, summed over all tenants.
     #[must_use]
-    pub fn usages(&self) -> Vec<(PluginId, Usage)> {
-        self.0.loader.loaded().iter().map(|plugin| (plugin.id().clone(), plugin.0.usage(None))).collect()
+    pub fn usages(&self) -> Vec<(PluginId, PluginUsage)> {
+        self.0.loader.loaded_plugins().iter().map(|plugin| (plugin.id().clone(), plugin.0.usage(None))).collect()
     }
 
     /// Stops the threads after their current calls. Messages that are not processed by then fail with
@@ -434,8 +450,8 @@ impl Plugins {
 
     /// How many components had to be compiled.
     #[must_use]
-    pub fn compiled(&self) -> usize {
-        self.0.loader.compiled()
+    pub fn compiled_count(&self) -> usize {
+        self.0.loader.compiled_count()
     }
 
     /// How many WebAssembly instances are live now.
@@ -445,30 +461,31 @@ impl Plugins {
     }
 }
 
-impl Inner {
+impl PluginsInner {
     /// The digests of the embedded components, or of their replacements.
     fn built_in_digests(&self) -> impl Iterator<Item = String> {
-        let components = (0..COMPONENTS.len()).filter_map(|at| match self.built_in_wasm(at).ok()? {
-            Wasm::Borrowed(_) => noted_digest(COMPONENTS[at].0).map(str::to_owned),
-            Wasm::Owned(replacement) => Some(digest(&replacement)),
+        let components = (0..COMPONENTS.len()).filter_map(|index| match self.built_in_wasm(index).ok()? {
+            WasmBytes::Borrowed(_) => recorded_digest(COMPONENTS[index].0).map(str::to_owned),
+            WasmBytes::Owned(replacement) => Some(digest(&replacement)),
         });
-        components.chain(noted_digest(SCRIPT_RUNNER_NAME).map(str::to_owned))
+        components.chain(recorded_digest(SCRIPT_RUNNER_NAME).map(str::to_owned))
     }
 
     /// The component of a built-in plugin, or its replacement.
-    fn built_in_wasm(&self, at: usize) -> Result<Wasm, PluginError> {
-        let (name, _, wasm) = COMPONENTS[at];
-        let replaced = self.replace_dir.as_deref().map_or(Ok(None), |dir| replacement(name, dir, self.component_bytes));
+    fn built_in_wasm(&self, index: usize) -> Result<WasmBytes, PluginError> {
+        let (name, _, wasm) = COMPONENTS[index];
+        let replaced =
+            self.replace_dir.as_deref().map_or(Ok(None), |dir| read_replacement(name, dir, self.component_bytes));
         let replaced =
             replaced.map_err(|reason| PluginError::Component { plugin: PluginId::built_in(name), reason })?;
-        Ok(replaced.map_or(Wasm::Borrowed(wasm), Wasm::Owned))
+        Ok(replaced.map_or(WasmBytes::Borrowed(wasm), WasmBytes::Owned))
     }
 }
 
 /// Converts a fault during configuration to an error for the caller.
-fn refused(plugin: &Plugin, settings: &str, fault: Fault) -> PluginError {
+fn configure_error(plugin: &Plugin, settings: &str, fault: PluginFault) -> PluginError {
     match fault {
-        Fault::Refused(text) => PluginError::Settings(named(settings, text)),
+        PluginFault::Refused(text) => PluginError::Settings(prefix_field_name(settings, text)),
         fault => PluginError::Fault { plugin: plugin.id().clone(), fault },
     }
 }

@@ -8,20 +8,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::describe::Describe;
-use super::guest::{Judge, Live, Shape};
-use super::host::cut;
-use super::threads::{Most, Tried};
-use super::{Fault, Instance, Interest, LogLine, PluginError, Plugins, Verdict, World, refused};
+use super::guest::{FilterCall, LiveInstance, TransformCall};
+use super::host::truncate;
+use super::metadata_call::MetadataCall;
+use super::worker_pool::{CallLimits, TrialCall};
+use super::{Interest, LogLine, PluginError, PluginFault, PluginInstance, Plugins, Verdict, World, configure_error};
 use crate::base::message::Message;
 
 /// The result of one sample message.
 #[derive(Clone, Debug)]
-pub struct Trial {
+pub struct TrialResult {
     /// The verdict or fault.
-    pub outcome: Result<Verdict, Fault>,
+    pub outcome: Result<Verdict, PluginFault>,
     /// The CPU time of the call. After a fault, this includes creating a new instance.
-    pub processor_time: Duration,
+    pub cpu_time: Duration,
     /// The instance's linear memory after the call, or 0 if the call failed.
     pub memory_bytes: usize,
     /// The lines that the plugin logged, at most 20 for each call.
@@ -29,32 +29,32 @@ pub struct Trial {
 }
 
 /// Runs sample messages one by one, in order, on its own instance, and again in batches on a second instance.
-pub struct Trials {
+pub struct TrialRunner {
     plugins: Plugins,
-    instance: Instance,
-    live: Option<Live>,
+    instance: PluginInstance,
+    live: Option<LiveInstance>,
     interest: Interest,
-    rehearsal: Rehearsal,
+    batch_check: BatchCheck,
 }
 
 /// Repeats the samples in batches as large as the gateway's, since a plugin's results must not depend on the batch
 /// size.
 #[derive(Default)]
-struct Rehearsal {
-    live: Option<Live>,
+struct BatchCheck {
+    live: Option<LiveInstance>,
     /// The next batch, with the result that each message had on its own.
-    batch: Vec<(Arc<Message>, Result<Verdict, Fault>)>,
+    batch: Vec<(Arc<Message>, Result<Verdict, PluginFault>)>,
     /// The number of messages in earlier batches.
-    done: usize,
+    compared: usize,
     /// Set once further comparison is pointless.
-    over: bool,
+    is_finished: bool,
     difference: Option<String>,
 }
 
-impl Trials {
-    pub(super) fn new(plugins: Plugins, instance: Instance, live: Live) -> Self {
+impl TrialRunner {
+    pub(super) fn new(plugins: Plugins, instance: PluginInstance, live: LiveInstance) -> Self {
         let interest = live.interest();
-        Self { plugins, instance, live: Some(live), interest, rehearsal: Rehearsal::default() }
+        Self { plugins, instance, live: Some(live), interest, batch_check: BatchCheck::default() }
     }
 
     /// The parts of messages that the plugin asked for.
@@ -66,94 +66,102 @@ impl Trials {
     /// Runs one message. After a fault the instance is recreated and loses its state.
     ///
     /// # Errors
-    /// [`PluginError::Fault`] if the gateway is stopping.
-    pub async fn run(&mut self, message: Arc<Message>) -> Result<Trial, PluginError> {
+    /// [`PluginError::PluginFault`] if the gateway is stopping.
+    pub async fn run(&mut self, message: Arc<Message>) -> Result<TrialResult, PluginError> {
         let live = self.live.take();
-        let (Tried { answers, processor_time, memory_bytes, log }, left) =
+        let (TrialCall { results, cpu_time, memory_bytes, log }, surviving) =
             self.call(live, vec![message.clone()]).await?;
-        self.live = left;
-        let outcome = answers.and_then(|answers| answers.into_iter().next().expect("invariant: one for each message"));
-        self.rehearse(message, &outcome).await?;
-        Ok(Trial { outcome, processor_time, memory_bytes, log })
+        self.live = surviving;
+        let outcome = results.and_then(|results| results.into_iter().next().expect("invariant: one for each message"));
+        self.add_to_batch_check(message, &outcome).await?;
+        Ok(TrialResult { outcome, cpu_time, memory_bytes, log })
     }
 
     /// Describes how the results in batches differed from the single results, if they did.
     ///
     /// # Errors
-    /// [`PluginError::Fault`] if the gateway is stopping.
+    /// [`PluginError::PluginFault`] if the gateway is stopping.
     pub async fn finish(mut self) -> Result<Option<String>, PluginError> {
         // A batch of one message would only repeat the single call.
-        if self.rehearsal.done + self.rehearsal.batch.len() > 1 {
+        if self.batch_check.compared + self.batch_check.batch.len() > 1 {
             self.compare().await?;
         }
-        Ok(self.rehearsal.difference)
+        Ok(self.batch_check.difference)
     }
 
     async fn call(
         &self,
-        live: Option<Live>,
+        live: Option<LiveInstance>,
         messages: Vec<Arc<Message>>,
-    ) -> Result<(Tried, Option<Live>), PluginError> {
+    ) -> Result<(TrialCall, Option<LiveInstance>), PluginError> {
         let (pool, instance) = (&self.plugins.0.pool, &self.instance);
-        let tried = match instance.plugin().world() {
-            World::Filter => pool.trial::<Judge>(instance, live, messages).await,
-            World::Transform => pool.trial::<Shape>(instance, live, messages).await,
-            World::Metadata => pool.trial::<Describe>(instance, live, messages).await,
+        let trial_call = match instance.plugin().world() {
+            World::Filter => pool.trial::<FilterCall>(instance, live, messages).await,
+            World::Transform => pool.trial::<TransformCall>(instance, live, messages).await,
+            World::Metadata => pool.trial::<MetadataCall>(instance, live, messages).await,
         };
-        tried.map_err(|fault| refused(instance.plugin(), instance.settings(), fault))
+        trial_call.map_err(|fault| configure_error(instance.plugin(), instance.settings(), fault))
     }
 
     /// Adds a message to the next batch, and first compares that batch if it is full.
-    async fn rehearse(&mut self, message: Arc<Message>, outcome: &Result<Verdict, Fault>) -> Result<(), PluginError> {
+    async fn add_to_batch_check(
+        &mut self,
+        message: Arc<Message>,
+        outcome: &Result<Verdict, PluginFault>,
+    ) -> Result<(), PluginError> {
         // Stop after a failed call: it would fail the whole batch, and the new instance has lost its state.
-        self.rehearsal.over |= self.live.is_none();
-        let most = Most::of(&self.instance);
-        let batch = &self.rehearsal.batch;
+        self.batch_check.is_finished |= self.live.is_none();
+        let call_limits = CallLimits::for_instance(&self.instance);
+        let batch = &self.batch_check.batch;
         let bytes = batch.iter().map(|(message, _)| message.body.len()).sum::<usize>() + message.body.len();
-        if batch.len() == most.messages || (bytes > most.bytes && !batch.is_empty()) {
+        if batch.len() == call_limits.messages || (bytes > call_limits.bytes && !batch.is_empty()) {
             self.compare().await?;
         }
-        if !self.rehearsal.over {
-            self.rehearsal.batch.push((message, outcome.clone()));
+        if !self.batch_check.is_finished {
+            self.batch_check.batch.push((message, outcome.clone()));
         }
         Ok(())
     }
 
     async fn compare(&mut self) -> Result<(), PluginError> {
-        let (messages, alone): (Vec<_>, Vec<_>) = std::mem::take(&mut self.rehearsal.batch).into_iter().unzip();
-        if self.rehearsal.over || messages.is_empty() {
+        let (messages, alone): (Vec<_>, Vec<_>) = std::mem::take(&mut self.batch_check.batch).into_iter().unzip();
+        if self.batch_check.is_finished || messages.is_empty() {
             return Ok(());
         }
-        let live = self.rehearsal.live.take();
-        let (tried, left) = self.call(live, messages).await?;
-        let Rehearsal { live, done, over, difference, .. } = &mut self.rehearsal;
-        *live = left;
-        *difference = match tried.answers {
+        let live = self.batch_check.live.take();
+        let (trial_call, surviving) = self.call(live, messages).await?;
+        let BatchCheck { live, compared, is_finished, difference, .. } = &mut self.batch_check;
+        *live = surviving;
+        *difference = match trial_call.results {
             Err(fault) => Some(fault.to_string()),
-            Ok(together) => differing(&alone, &together).map(|at| {
-                let (number, alone, together) = (*done + at + 1, word(&alone[at]), word(&together[at]));
+            Ok(together) => first_difference(&alone, &together).map(|index| {
+                let (number, alone, together) =
+                    (*compared + index + 1, describe_outcome(&alone[index]), describe_outcome(&together[index]));
                 format!("message {number} is answered with {together} in a batch, with {alone} by itself")
             }),
         };
-        *done += alone.len();
-        *over |= difference.is_some();
+        *compared += alone.len();
+        *is_finished |= difference.is_some();
         Ok(())
     }
 }
 
 /// The index of the first differing result. Faults are compared by kind only.
-fn differing(alone: &[Result<Verdict, Fault>], together: &[Result<Verdict, Fault>]) -> Option<usize> {
+fn first_difference(
+    alone: &[Result<Verdict, PluginFault>],
+    together: &[Result<Verdict, PluginFault>],
+) -> Option<usize> {
     alone.iter().zip(together).position(|pair| match pair {
         (Err(one), Err(other)) => one.kind() != other.kind(),
         (one, other) => one != other,
     })
 }
 
-fn word(outcome: &Result<Verdict, Fault>) -> String {
+fn describe_outcome(outcome: &Result<Verdict, PluginFault>) -> String {
     match outcome {
         Ok(Verdict::Pass) => "pass".to_owned(),
         Ok(Verdict::Drop) => "drop".to_owned(),
-        Ok(Verdict::Body(body)) => format!("`{}`", cut(&String::from_utf8_lossy(body))),
+        Ok(Verdict::Body(body)) => format!("`{}`", truncate(&String::from_utf8_lossy(body))),
         Err(fault) => format!("a fault ({fault})"),
     }
 }

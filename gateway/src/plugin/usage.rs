@@ -5,14 +5,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use super::host::cut;
-use super::{Fault, PluginLimits};
+use super::host::truncate;
+use super::{PluginFault, PluginLimits};
 use crate::base::clock::Clock;
 use crate::base::message::SourceId;
 
 /// What the instances of a plugin have used since it was loaded.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
-pub struct Usage {
+pub struct PluginUsage {
     /// Calls, including failed ones and their retries.
     pub calls: u64,
     /// Live instances created for those calls.
@@ -22,9 +22,9 @@ pub struct Usage {
     /// Messages that a filter dropped.
     pub dropped: u64,
     /// Counts by fault kind: messages that got a fault, and failed calls whose messages were retried.
-    pub faults: [u64; Fault::KINDS.len()],
+    pub faults: [u64; PluginFault::KINDS.len()],
     /// The CPU time of the calls, including the gateway's work around them.
-    pub processor_time: Duration,
+    pub cpu_time: Duration,
     /// The linear memory of the largest instance, in bytes.
     pub memory_bytes: u64,
     /// The latest fault that was caused by the plugin.
@@ -36,13 +36,13 @@ pub struct Usage {
 pub struct LastFault {
     /// Milliseconds since the epoch.
     pub time_ms: i64,
-    /// [`Fault::kind`].
+    /// [`PluginFault::kind`].
     pub kind: &'static str,
     /// The message of the fault, truncated.
     pub reason: Box<str>,
 }
 
-impl Usage {
+impl PluginUsage {
     pub(super) fn add(&mut self, other: &Self) {
         self.calls += other.calls;
         self.instances += other.instances;
@@ -51,7 +51,7 @@ impl Usage {
         for (sum, faults) in self.faults.iter_mut().zip(other.faults) {
             *sum += faults;
         }
-        self.processor_time += other.processor_time;
+        self.cpu_time += other.cpu_time;
         self.memory_bytes = self.memory_bytes.max(other.memory_bytes);
         let both = [self.last_fault.take(), other.last_fault.clone()];
         self.last_fault = both.into_iter().flatten().max_by_key(|fault| fault.time_ms);
@@ -59,7 +59,7 @@ impl Usage {
 }
 
 /// Once this many instances of a plugin have hit their limits, all its instances are treated as if they had.
-const MOST_REMEMBERED: usize = 1000;
+const MAX_TRACKED_OFFENDERS: usize = 1000;
 
 /// One tenant's use of one plugin.
 #[derive(Default)]
@@ -68,28 +68,28 @@ pub(super) struct TenantUsage {
     instances: AtomicU64,
     messages: AtomicU64,
     dropped: AtomicU64,
-    faults: [AtomicU64; Fault::KINDS.len()],
-    processor_ns: AtomicU64,
+    faults: [AtomicU64; PluginFault::KINDS.len()],
+    cpu_ns: AtomicU64,
     memory_bytes: AtomicU64,
     /// Whether `exceeded_limits` has entries. It is usually empty, and then the lock is skipped.
-    any_used_up: AtomicBool,
+    any_exceeded: AtomicBool,
     /// The hashes of the instances that have ever hit the time or memory limit of a call.
-    used_up_limits: Mutex<HashSet<u64>>,
-    failures: Mutex<Run>,
-    refusals: Mutex<Refusals>,
+    exceeded_limits: Mutex<HashSet<u64>>,
+    failures: Mutex<FailureWindow>,
+    refusals: Mutex<RefusalTracker>,
     last_fault: Mutex<Option<LastFault>>,
 }
 
 /// Counts failures in a time window that starts with the first one.
 #[derive(Default)]
-struct Run {
+struct FailureWindow {
     since: Option<Instant>,
     count: u32,
 }
 
-impl Run {
+impl FailureWindow {
     /// Counts a failure. If that reaches the limit, resets the window and returns true.
-    fn is_too_long(&mut self, limits: &PluginLimits, now: Instant) -> bool {
+    fn record(&mut self, limits: &PluginLimits, now: Instant) -> bool {
         let since = *self.since.get_or_insert(now);
         if now.saturating_duration_since(since) >= Duration::from_secs(limits.quarantine_seconds) {
             *self = Self { since: Some(now), count: 0 };
@@ -105,38 +105,38 @@ impl Run {
 
 /// Counts consecutive refusals, to tell a plugin that fails on everything from one that only refuses bad messages.
 #[derive(Default)]
-pub(super) struct Refusals {
+pub(super) struct RefusalTracker {
     /// Refusals since the last success.
-    run: Run,
-    refused: Sources,
+    window: FailureWindow,
+    refused_sources: SourceSet,
     /// Never reset.
-    answered: Sources,
+    successful_sources: SourceSet,
 }
 
-impl Refusals {
-    pub(super) fn answered(&mut self, source: &SourceId) {
-        (self.run, self.refused) = (Run::default(), Sources::None);
-        self.answered.add(source);
+impl RefusalTracker {
+    pub(super) fn record_success(&mut self, source: &SourceId) {
+        (self.window, self.refused_sources) = (FailureWindow::default(), SourceSet::None);
+        self.successful_sources.add(source);
     }
 
     /// Returns true if there have been too many consecutive refusals. Refusals of a single source do not count if the
     /// plugin has succeeded for another source, since one bad device may send, or have held, any number of messages.
-    pub(super) fn refused(&mut self, source: &SourceId, limits: &PluginLimits, now: Instant) -> bool {
-        self.refused.add(source);
-        !self.refused.is_one_beside(&self.answered) && self.run.is_too_long(limits, now)
+    pub(super) fn record_refusal(&mut self, source: &SourceId, limits: &PluginLimits, now: Instant) -> bool {
+        self.refused_sources.add(source);
+        !self.refused_sources.is_single_and_differs_from(&self.successful_sources) && self.window.record(limits, now)
     }
 }
 
 /// Distinguishes no source, one source and several.
 #[derive(Default)]
-enum Sources {
+enum SourceSet {
     #[default]
     None,
     One(SourceId),
     Several,
 }
 
-impl Sources {
+impl SourceSet {
     fn add(&mut self, source: &SourceId) {
         match self {
             Self::None => *self = Self::One(source.clone()),
@@ -146,7 +146,7 @@ impl Sources {
     }
 
     /// Whether this is exactly one source, and `others` contains a different one.
-    fn is_one_beside(&self, others: &Self) -> bool {
+    fn is_single_and_differs_from(&self, others: &Self) -> bool {
         match (self, others) {
             (Self::One(one), Self::One(other)) => one != other,
             (Self::One(_), Self::Several) => true,
@@ -156,49 +156,49 @@ impl Sources {
 }
 
 impl TenantUsage {
-    pub(super) fn judged(&self, messages: usize, dropped: usize) {
+    pub(super) fn record_messages(&self, messages: usize, dropped: usize) {
         self.messages.fetch_add(messages as u64, Relaxed);
         self.dropped.fetch_add(dropped as u64, Relaxed);
     }
 
-    pub(super) fn called(&self) {
+    pub(super) fn record_call(&self) {
         self.calls.fetch_add(1, Relaxed);
     }
 
-    pub(super) fn started(&self) {
+    pub(super) fn record_instantiation(&self) {
         self.instances.fetch_add(1, Relaxed);
     }
 
-    pub(super) fn used(&self, processor_time: Duration) {
-        self.processor_ns.fetch_add(u64::try_from(processor_time.as_nanos()).unwrap_or(u64::MAX), Relaxed);
+    pub(super) fn record_cpu_time(&self, cpu_time: Duration) {
+        self.cpu_ns.fetch_add(u64::try_from(cpu_time.as_nanos()).unwrap_or(u64::MAX), Relaxed);
     }
 
-    pub(super) fn held(&self, memory_bytes: usize) {
+    pub(super) fn record_memory(&self, memory_bytes: usize) {
         self.memory_bytes.fetch_max(memory_bytes as u64, Relaxed);
     }
 
     /// Permanently marks an instance as having hit the time or memory limit.
-    pub(super) fn remember_used_up(&self, instance: u64) {
-        let mut hashes = self.used_up_limits.lock().unwrap_or_else(PoisonError::into_inner);
-        if hashes.len() < MOST_REMEMBERED {
+    pub(super) fn record_limit_exceeded(&self, instance: u64) {
+        let mut hashes = self.exceeded_limits.lock().unwrap_or_else(PoisonError::into_inner);
+        if hashes.len() < MAX_TRACKED_OFFENDERS {
             hashes.insert(instance);
         }
-        self.any_used_up.store(true, Relaxed);
+        self.any_exceeded.store(true, Relaxed);
     }
 
-    pub(super) fn has_used_up_limits(&self, instance: u64) -> bool {
-        self.any_used_up.load(Relaxed) && {
-            let hashes = self.used_up_limits.lock().unwrap_or_else(PoisonError::into_inner);
-            hashes.contains(&instance) || hashes.len() >= MOST_REMEMBERED
+    pub(super) fn has_exceeded_limits(&self, instance: u64) -> bool {
+        self.any_exceeded.load(Relaxed) && {
+            let hashes = self.exceeded_limits.lock().unwrap_or_else(PoisonError::into_inner);
+            hashes.contains(&instance) || hashes.len() >= MAX_TRACKED_OFFENDERS
         }
     }
 
-    pub(super) fn faulted(&self, fault: &Fault, messages: usize) {
-        let kind = Fault::KINDS.iter().position(|kind| *kind == fault.kind());
+    pub(super) fn record_fault(&self, fault: &PluginFault, messages: usize) {
+        let kind = PluginFault::KINDS.iter().position(|kind| *kind == fault.kind());
         self.faults[kind.expect("invariant: all kinds are known")].fetch_add(messages as u64, Relaxed);
         // These faults say nothing about the plugin itself.
-        if !matches!(fault, Fault::Stopped | Fault::Quarantined(_) | Fault::Loading) {
-            let (time_ms, reason) = (Clock::system().now_ms(), cut(&fault.to_string()).into());
+        if !matches!(fault, PluginFault::Stopped | PluginFault::Quarantined(_) | PluginFault::Loading) {
+            let (time_ms, reason) = (Clock::system().now_ms(), truncate(&fault.to_string()).into());
             *self.last_fault() = Some(LastFault { time_ms, kind: fault.kind(), reason });
         }
     }
@@ -208,22 +208,22 @@ impl TenantUsage {
     }
 
     /// Counts a failed call. Returns true if there have been too many.
-    pub(super) fn failed(&self, limits: &PluginLimits, now: Instant) -> bool {
-        self.failures.lock().unwrap_or_else(PoisonError::into_inner).is_too_long(limits, now)
+    pub(super) fn record_failed_call(&self, limits: &PluginLimits, now: Instant) -> bool {
+        self.failures.lock().unwrap_or_else(PoisonError::into_inner).record(limits, now)
     }
 
-    pub(super) fn refusals(&self) -> MutexGuard<'_, Refusals> {
+    pub(super) fn refusals(&self) -> MutexGuard<'_, RefusalTracker> {
         self.refusals.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn usage(&self) -> Usage {
-        Usage {
+    pub(super) fn snapshot(&self) -> PluginUsage {
+        PluginUsage {
             calls: self.calls.load(Relaxed),
             instances: self.instances.load(Relaxed),
             messages: self.messages.load(Relaxed),
             dropped: self.dropped.load(Relaxed),
             faults: std::array::from_fn(|kind| self.faults[kind].load(Relaxed)),
-            processor_time: Duration::from_nanos(self.processor_ns.load(Relaxed)),
+            cpu_time: Duration::from_nanos(self.cpu_ns.load(Relaxed)),
             memory_bytes: self.memory_bytes.load(Relaxed),
             last_fault: self.last_fault().clone(),
         }
@@ -235,37 +235,37 @@ mod tests {
     use super::*;
 
     #[test]
-    fn so_many_failures_within_a_time_are_too_many() {
+    fn failures_count_within_a_time_window() {
         let limits = PluginLimits { quarantine_faults: 3, quarantine_seconds: 10, ..PluginLimits::default() };
         let usage = TenantUsage::default();
         let start = Instant::now();
-        let at = |seconds| usage.failed(&limits, start + Duration::from_secs(seconds));
+        let at = |seconds| usage.record_failed_call(&limits, start + Duration::from_secs(seconds));
         assert_eq!([at(0), at(9), at(10), at(11), at(12)], [false, false, false, false, true]);
         assert_eq!([at(12), at(13), at(14)], [false, false, true], "the window is reset");
     }
 
     /// Whether the sequence triggers quarantine. Each word is a source, followed by `+` for a success or `-` for a
     /// refusal.
-    fn is_too_much(messages: &str) -> bool {
+    fn triggers_quarantine(messages: &str) -> bool {
         let limits = PluginLimits { quarantine_faults: 3, ..PluginLimits::default() };
-        let (mut refusals, mut is_too_much) = (Refusals::default(), false);
+        let (mut refusals, mut exceeded) = (RefusalTracker::default(), false);
         for message in messages.split(' ') {
-            let (source, word) = message.split_at(1);
-            match word {
-                "+" => refusals.answered(&source.into()),
-                _ => is_too_much |= refusals.refused(&source.into(), &limits, Instant::now()),
+            let (source, sign) = message.split_at(1);
+            match sign {
+                "+" => refusals.record_success(&source.into()),
+                _ => exceeded |= refusals.record_refusal(&source.into(), &limits, Instant::now()),
             }
         }
-        is_too_much
+        exceeded
     }
 
     #[test]
-    fn refusals_count_in_a_row_and_those_of_one_source_among_others_not_at_all() {
+    fn refusals_count_if_consecutive_and_not_from_one_bad_source() {
         for messages in ["a- a- a-", "a- b- c-", "a+ a- a- a-", "a+ b+ a- b- a- b-", "a- a- a+ a- b- a-"] {
-            assert!(is_too_much(messages), "{messages}");
+            assert!(triggers_quarantine(messages), "{messages}");
         }
         for messages in ["a- a- a+ a- a-", "b+ a- a- a- a- a-", "a+ b+ a- a- a- a-", "b+ a- a- a- b+ c- c- c-"] {
-            assert!(!is_too_much(messages), "{messages}");
+            assert!(!triggers_quarantine(messages), "{messages}");
         }
     }
 }

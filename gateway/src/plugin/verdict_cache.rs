@@ -9,78 +9,81 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use lru::LruCache;
 
-use super::{Fault, Instance};
+use super::{PluginFault, PluginInstance};
 use crate::base::fast_hash::FastHashMap;
 use crate::base::message::Message;
 
 /// The capacity of the cache, at about 30 bytes per verdict: enough for 10,000 filters and 50 kinds, or for 100 and
 /// 5,000. The least recently seen kind is evicted first.
-const VERDICTS: usize = 500_000;
+const MAX_VERDICTS: usize = 500_000;
 
 /// Keyed by the hash of the filter instance.
-type Verdicts = FastHashMap<u64, bool>;
+type VerdictsByFilter = FastHashMap<u64, bool>;
 
-pub(super) struct Memory {
-    kinds: Mutex<Kinds>,
+pub(super) struct VerdictCache {
+    kinds: Mutex<VerdictsByKind>,
     hasher: RandomState,
-    most: usize,
+    capacity: usize,
 }
 
-struct Kinds {
-    by_hash: LruCache<u64, Arc<Verdicts>>,
+struct VerdictsByKind {
+    by_hash: LruCache<u64, Arc<VerdictsByFilter>>,
     /// The total over all kinds.
-    verdicts: usize,
+    verdict_count: usize,
 }
 
 /// The cached verdicts of all filters for one kind of message.
 #[derive(Clone, Default)]
-pub struct KnownVerdicts(Option<Arc<Verdicts>>);
+pub struct CachedVerdicts(Option<Arc<VerdictsByFilter>>);
 
-impl KnownVerdicts {
-    pub(super) fn of(&self, instance: &Instance) -> Option<bool> {
-        if !instance.0.kind_decides {
+impl CachedVerdicts {
+    pub(super) fn get(&self, instance: &PluginInstance) -> Option<bool> {
+        if !instance.0.is_cacheable {
             return None;
         }
         self.0.as_ref()?.get(&instance.0.hash).copied()
     }
 }
 
-impl Memory {
+impl VerdictCache {
     pub(super) fn new() -> Self {
-        Self::with_room_for(VERDICTS)
+        Self::with_capacity(MAX_VERDICTS)
     }
 
-    fn with_room_for(most: usize) -> Self {
-        let kinds = Kinds { by_hash: LruCache::unbounded(), verdicts: 0 };
-        Self { kinds: Mutex::new(kinds), hasher: RandomState::new(), most }
+    fn with_capacity(capacity: usize) -> Self {
+        let kinds = VerdictsByKind { by_hash: LruCache::unbounded(), verdict_count: 0 };
+        Self { kinds: Mutex::new(kinds), hasher: RandomState::new(), capacity }
     }
 
-    pub(super) fn recall(&self, message: &Message) -> KnownVerdicts {
-        let kind = self.kind(message);
-        KnownVerdicts(self.kinds.lock().unwrap_or_else(PoisonError::into_inner).by_hash.get(&kind).cloned())
+    pub(super) fn lookup(&self, message: &Message) -> CachedVerdicts {
+        let kind = self.kind_hash(message);
+        CachedVerdicts(self.kinds.lock().unwrap_or_else(PoisonError::into_inner).by_hash.get(&kind).cloned())
     }
 
     /// Caches the verdicts of those instances that are cacheable.
-    pub(super) fn keep<'a>(&self, said: impl Iterator<Item = (&'a Instance, &'a Message, &'a Result<bool, Fault>)>) {
+    pub(super) fn insert<'a>(
+        &self,
+        results: impl Iterator<Item = (&'a PluginInstance, &'a Message, &'a Result<bool, PluginFault>)>,
+    ) {
         let mut kinds = self.kinds.lock().unwrap_or_else(PoisonError::into_inner);
-        for (instance, message, verdict) in said {
+        for (instance, message, verdict) in results {
             if let Ok(passes) = verdict
-                && instance.0.kind_decides
+                && instance.0.is_cacheable
             {
-                let verdicts = kinds.by_hash.get_or_insert_mut(self.kind(message), Arc::default);
+                let verdicts = kinds.by_hash.get_or_insert_mut(self.kind_hash(message), Arc::default);
                 let is_new = Arc::make_mut(verdicts).insert(instance.0.hash, *passes).is_none();
-                kinds.verdicts += usize::from(is_new);
+                kinds.verdict_count += usize::from(is_new);
             }
         }
-        while kinds.verdicts > self.most
-            && let Some((_, forgotten)) = kinds.by_hash.pop_lru()
+        while kinds.verdict_count > self.capacity
+            && let Some((_, evicted)) = kinds.by_hash.pop_lru()
         {
-            kinds.verdicts -= forgotten.len();
+            kinds.verdict_count -= evicted.len();
         }
     }
 
     /// A plugin cannot tell a missing type from an empty one, so they hash the same.
-    fn kind(&self, message: &Message) -> u64 {
+    fn kind_hash(&self, message: &Message) -> u64 {
         self.hasher.hash_one((message.api.as_str(), message.action, message.kind.as_deref().unwrap_or_default()))
     }
 }
@@ -91,17 +94,17 @@ mod tests {
 
     use super::*;
     use crate::base::message::{Action, ApiName};
-    use crate::plugin::instance::Key;
+    use crate::plugin::instance::InstanceKey;
     use crate::plugin::{Plugin, PluginId, World};
 
     #[test]
-    fn the_kind_that_was_not_seen_for_longest_is_forgotten() {
-        let memory = Memory::with_room_for(20);
+    fn evicts_the_least_recently_seen_kind() {
+        let cache = VerdictCache::with_capacity(20);
         let hasher = RandomState::new();
         let plugin = Plugin::loading(PluginId::built_in("a"), World::Filter);
-        let filters = [0, 1].map(|at| {
-            let key = Key::new(&hasher, &"t".into(), &plugin, &at.to_string(), None);
-            Instance::new(Key { kind_decides: at == 0, ..key }, None)
+        let filters = [0, 1].map(|index| {
+            let key = InstanceKey::new(&hasher, &"t".into(), &plugin, &index.to_string(), None);
+            PluginInstance::new(InstanceKey { is_cacheable: index == 0, ..key }, None)
         });
         let message = |kind: &str| Message {
             tenant: "t".into(),
@@ -115,11 +118,11 @@ mod tests {
         for kind in 0..100 {
             let message = message(&kind.to_string());
             let verdict = Ok(kind % 2 == 0);
-            memory.keep(filters.iter().map(|filter| (filter, &message, &verdict)));
-            let known = memory.recall(&message);
-            assert_eq!(filters.each_ref().map(|filter| known.of(filter)), [Some(kind % 2 == 0), None]);
+            cache.insert(filters.iter().map(|filter| (filter, &message, &verdict)));
+            let cached = cache.lookup(&message);
+            assert_eq!(filters.each_ref().map(|filter| cached.get(filter)), [Some(kind % 2 == 0), None]);
         }
-        let known = |kind: usize| memory.recall(&message(&kind.to_string())).of(&filters[0]).is_some();
-        assert!(known(99) && known(80) && !known(79) && !known(0));
+        let cached = |kind: usize| cache.lookup(&message(&kind.to_string())).get(&filters[0]).is_some();
+        assert!(cached(99) && cached(80) && !cached(79) && !cached(0));
     }
 }

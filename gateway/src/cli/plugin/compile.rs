@@ -7,8 +7,8 @@ use anyhow::{Context as _, anyhow, ensure};
 use clap::Args;
 
 use crate::cli::output::print;
-use crate::plugin::compiled_elsewhere::{compile, components};
-use crate::plugin::processor::Processor;
+use crate::plugin::compile_target::CompileTarget;
+use crate::plugin::precompiled::{compile_to_dir, embedded_components};
 
 /// `tidegate plugin compile`
 #[derive(Args, Debug)]
@@ -21,7 +21,7 @@ pub(super) struct CompileArgs {
     built_in: bool,
     /// CPU of the target gateway (default: this machine's)
     #[arg(long = "for", value_name = "PROCESSOR", value_enum)]
-    processor: Option<Processor>,
+    processor: Option<CompileTarget>,
     /// Output directory; copy its files into plugin-cache in the target gateway's data directory
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
@@ -33,11 +33,11 @@ pub(super) struct CompileArgs {
 /// Stops at the first component that cannot be read, compiled or written.
 pub(super) fn run(args: &CompileArgs) -> anyhow::Result<()> {
     let one = |name: &str, wasm: &[u8]| {
-        let path = compile(wasm, args.processor, &args.out).map_err(|reason| anyhow!("{name}: {reason}"))?;
+        let path = compile_to_dir(wasm, args.processor, &args.out).map_err(|reason| anyhow!("{name}: {reason}"))?;
         print(&[format!("{name}: {}", path.display())])
     };
     if args.built_in {
-        components().try_for_each(|(name, wasm)| one(name, wasm))?;
+        embedded_components().try_for_each(|(name, wasm)| one(name, wasm))?;
     }
     args.files.iter().try_for_each(|file| {
         let is_script = file.extension().is_some_and(|extension| extension == "js");

@@ -27,7 +27,7 @@ use crate::line::uploaded_plugins::{NO_SETTINGS, source};
 use crate::operate::plugins::samples;
 use crate::operate::plugins::samples::{Batched, Outcome, Tally};
 use crate::plugin::compiler::Compiler;
-use crate::plugin::{Plugin, PluginError, PluginId, PluginLimits, Plugins, Trials, World, digest};
+use crate::plugin::{Plugin, PluginError, PluginId, PluginLimits, Plugins, TrialRunner, World, digest};
 
 /// `tidegate plugin try`
 #[derive(Args, Debug)]
@@ -183,7 +183,7 @@ impl Bench {
         let id = PluginId { tenant: Some(tenant.clone()), name: (&*name).into(), version: 1 };
         let loaded = loaded(language(file), plugins.load(id, source)).await;
         // Do not keep the compiled code: the author's next build will have a different digest.
-        plugins.forget(&digest(&body)).await;
+        plugins.remove_compiled(&digest(&body)).await;
         let plugin = loaded.map_err(refused)?;
         if let Some(world) = world.filter(|world| *world != plugin.world()) {
             bail!("--world is '{}', but the component is for the world '{}'", world.name(), plugin.world().name());
@@ -191,12 +191,12 @@ impl Bench {
         Ok(Self { plugins, plugin, body, tenant, config, _cache: temporary })
     }
 
-    async fn configure(&self, settings: &str) -> anyhow::Result<Trials> {
+    async fn configure(&self, settings: &str) -> anyhow::Result<TrialRunner> {
         self.try_to_configure(settings).await.map_err(refused)
     }
 
-    async fn try_to_configure(&self, settings: &str) -> Result<Trials, PluginError> {
-        self.plugins.trials(&self.tenant, &self.plugin, settings).await
+    async fn try_to_configure(&self, settings: &str) -> Result<TrialRunner, PluginError> {
+        self.plugins.start_trials(&self.tenant, &self.plugin, settings).await
     }
 }
 

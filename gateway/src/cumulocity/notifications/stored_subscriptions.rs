@@ -51,7 +51,7 @@ pub(crate) async fn load_plugins(app: Arc<App>, waiting: Vec<(Tenant, u64)>) {
     }
     let loads = tenants.into_iter().map(|(tenant, ids)| load_plugins_of(&app, tenant, ids));
     if app.stopping.run_until_cancelled(join_all(loads)).await.is_some() {
-        app.plugins.warn_of_too_many();
+        app.plugins.warn_if_over_stateful_limit();
     }
 }
 

@@ -9,7 +9,7 @@ use crate::line::backlog::TopicKey;
 use crate::line::plugin_loading::{LoadError, Loading, Stage};
 use crate::line::routes_in_force::Route;
 use crate::line::subscription_extension::{Extension, PluginSettings};
-use crate::plugin::{BuiltIn, Instance, World};
+use crate::plugin::{BuiltInPlugin, PluginInstance, World};
 
 /// Builds the engine's route for a subscription, with all plugins configured. Unspecified plugin versions are resolved.
 pub(crate) async fn route(
@@ -19,7 +19,7 @@ pub(crate) async fn route(
 ) -> Result<Route, LoadError> {
     let mut filters = Vec::new();
     if let Some(text) = &subscription.type_filter {
-        let plugin = loading.registry.plugins().built_in(BuiltIn::TypeFilter);
+        let plugin = loading.registry.plugins().built_in(BuiltInPlugin::TypeFilter);
         // The plugin itself names the field in its errors.
         filters.push(loading.configure(plugin, text, subscription.id, "").await?);
     }
@@ -44,11 +44,11 @@ async fn transforms(
     loading: Loading<'_>,
     subscription: &Subscription,
     extension: &mut Extension,
-) -> Result<Vec<Instance>, LoadError> {
+) -> Result<Vec<PluginInstance>, LoadError> {
     let mut fragments = match &subscription.fragments_to_copy {
         Some(names) => {
             let settings = serde_json::to_string(names).expect("invariant: strings serialize");
-            let plugin = loading.registry.plugins().built_in(BuiltIn::FragmentsToCopy);
+            let plugin = loading.registry.plugins().built_in(BuiltInPlugin::FragmentsToCopy);
             Some(loading.configure(plugin, &settings, subscription.id, "").await?)
         }
         None => None,
@@ -56,7 +56,7 @@ async fn transforms(
     let mut transforms = Vec::new();
     for (at, named) in extension.transforms.iter_mut().enumerate() {
         let field = format!("tidegate.transforms[{at}]");
-        transforms.push(if named.plugin == BuiltIn::FragmentsToCopy.name() {
+        transforms.push(if named.plugin == BuiltInPlugin::FragmentsToCopy.name() {
             if loading.stage == Stage::Asked && (named.version.is_some() || named.settings != PluginSettings::default())
             {
                 let text = "stands for 'fragmentsToCopy', and has neither version nor settings of its own";

@@ -6,12 +6,12 @@ use super::{Outcome, Routed, TURN_MESSAGES};
 use crate::base::fast_hash::FastHashMap;
 use crate::base::message::Message;
 use crate::line::canary::Judged;
-use crate::plugin::{Answered, Fault, Instance, Verdict, World};
+use crate::plugin::{BatchResults, PluginFault, PluginInstance, Verdict, World};
 
 /// The plugin calls for one step of a batch, grouped by instance.
 pub(super) struct Batches<'a> {
     /// Each instance with its input messages.
-    pub(super) calls: Vec<(Instance, Vec<Arc<Message>>)>,
+    pub(super) calls: Vec<(PluginInstance, Vec<Arc<Message>>)>,
     pub(super) questions: Questions<'a>,
 }
 
@@ -28,7 +28,7 @@ struct About<'a> {
     /// Index into the routed messages.
     routed: usize,
     /// The subscription's own handle to the instance, which counts its messages.
-    instance: &'a Instance,
+    instance: &'a PluginInstance,
     /// Index into the results of the call.
     answer: usize,
 }
@@ -44,8 +44,13 @@ impl<'a> Batches<'a> {
         batches
     }
 
-    fn add(&mut self, routed: &'a [Routed], to_canary: bool, instance: impl Fn(&'a Routed) -> Option<&'a Instance>) {
-        let mut open: FastHashMap<&Instance, usize> = FastHashMap::default();
+    fn add(
+        &mut self,
+        routed: &'a [Routed],
+        to_canary: bool,
+        instance: impl Fn(&'a Routed) -> Option<&'a PluginInstance>,
+    ) {
+        let mut open: FastHashMap<&PluginInstance, usize> = FastHashMap::default();
         let Self { calls, questions: Questions(questions) } = self;
         for (at, routed) in routed.iter().enumerate() {
             let (Outcome::Passed, Some(instance)) = (routed.outcome, instance(routed)) else { continue };
@@ -75,20 +80,22 @@ impl Questions<'_> {
     pub(super) fn decide<T: Clone + Into<Verdict>>(
         self,
         routed: &[Routed],
-        answered: Vec<Answered<T>>,
-    ) -> Vec<(usize, Result<T, Fault>)> {
+        answered: Vec<BatchResults<T>>,
+    ) -> Vec<(usize, Result<T, PluginFault>)> {
         let (mut in_force, mut of_canaries) = (Vec::new(), FastHashMap::default());
-        for (Question { about, to_canary }, Answered { answers, processor_time }) in self.0.into_iter().zip(answered) {
+        for (Question { about, to_canary }, BatchResults { results: answers, cpu_time: processor_time }) in
+            self.0.into_iter().zip(answered)
+        {
             // Divide a call's CPU time evenly among its messages.
             let time = processor_time / u32::try_from(about.len().max(1)).unwrap_or(u32::MAX);
             let mut counted = 0;
             for About { routed: at, instance, answer } in about {
                 // The sandbox has already counted each result once.
                 if answer < counted {
-                    instance.count_again(&answers[answer]);
+                    instance.record_shared_result(&answers[answer]);
                 }
                 counted = answer + 1;
-                instance.count(&answers[answer], time);
+                instance.record_result(&answers[answer], time);
                 let judged: Judged<T> = (answers[answer].clone(), time);
                 if to_canary {
                     of_canaries.insert(at, judged);

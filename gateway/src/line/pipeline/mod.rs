@@ -37,7 +37,7 @@ use crate::base::message::{Message, Tenant};
 use crate::base::notification_frame::{MAX_DELIVERY_HEADER_BYTES, encode_message};
 use crate::base::supervisor::supervised;
 use crate::base::telemetry::{messages_dropped, requests_refused};
-use crate::plugin::{Fault, KnownVerdicts, Plugins, World};
+use crate::plugin::{CachedVerdicts, PluginFault, Plugins, World};
 pub use release::Released;
 use release::{Ask, Releases};
 
@@ -348,7 +348,7 @@ impl Inner {
             Ok(())
         };
         for message in &request.messages {
-            let known = LazyCell::new(|| self.plugins.known(message));
+            let known = LazyCell::new(|| self.plugins.cached_verdicts(message));
             let drops = |subscription, count| self.is_dropped_for(message, subscription, count, &known);
             let selected = self.routes.all(&message.tenant, (self.select)(message, &drops)?).into_iter();
             let selected = selected.map(|(route, kind)| (route, Cow::Borrowed(kind)));
@@ -378,24 +378,24 @@ impl Inner {
         message: &Message,
         subscription: u64,
         count: usize,
-        known: &impl Deref<Target = KnownVerdicts>,
+        known: &impl Deref<Target = CachedVerdicts>,
     ) -> bool {
         let Some(route) = self.routes.get(&message.tenant, subscription) else { return false };
-        let dropping = route.filters.first().filter(|filter| self.plugins.known_verdict(known, filter) == Some(false));
-        dropping.inspect(|filter| filter.count_dropped_for(count, &message.source)).is_some()
+        let dropping = route.filters.first().filter(|filter| self.plugins.cached_verdict(known, filter) == Some(false));
+        dropping.inspect(|filter| filter.record_cached_drops(count, &message.source)).is_some()
     }
 
     /// Whether cached verdicts show that the route's filters drop the message. This makes unwanted messages cheap.
-    fn is_dropped(&self, message: &Message, route: &Route, known: &impl Deref<Target = KnownVerdicts>) -> bool {
+    fn is_dropped(&self, message: &Message, route: &Route, known: &impl Deref<Target = CachedVerdicts>) -> bool {
         let verdict = |(step, filter)| {
             // Skip the cache where a canary has to be compared with the current version.
             let is_compared = route.canary_for(World::Filter, step, &message.source).is_some();
-            (!is_compared).then(|| self.plugins.known_verdict(known, filter)).flatten()
+            (!is_compared).then(|| self.plugins.cached_verdict(known, filter)).flatten()
         };
         let mut verdicts = route.filters.iter().enumerate().map_while(verdict);
         let Some(dropping) = verdicts.position(|passes| !passes) else { return false };
         for (step, filter) in route.filters[..=dropping].iter().enumerate() {
-            filter.count_known(step < dropping, &message.source);
+            filter.record_cached_verdict(step < dropping, &message.source);
         }
         true
     }
@@ -407,7 +407,7 @@ impl Inner {
             if calls.is_empty() {
                 return;
             }
-            let verdicts = self.plugins.verdicts(calls).await;
+            let verdicts = self.plugins.filter(calls).await;
             for (at, verdict) in questions.decide(routed, verdicts) {
                 routed[at].outcome = match verdict {
                     Ok(true) => Outcome::Passed,
@@ -428,7 +428,7 @@ impl Inner {
             if calls.is_empty() {
                 return;
             }
-            let bodies = self.plugins.shape(calls).await;
+            let bodies = self.plugins.transform(calls).await;
             for (at, body) in questions.decide(routed, bodies) {
                 match body {
                     Ok(body) => {
@@ -449,7 +449,7 @@ impl Inner {
     }
 
     /// Applies the route's `onFault` policy. The sandbox has already logged and counted the fault.
-    fn faulted(&self, route: &Route, fault: &Fault) -> Outcome {
+    fn faulted(&self, route: &Route, fault: &PluginFault) -> Outcome {
         match route.on_fault(fault) {
             OnFault::Pass => Outcome::Passed,
             OnFault::Hold => Outcome::Held,

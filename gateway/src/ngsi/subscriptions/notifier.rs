@@ -26,7 +26,7 @@ use crate::ngsi::App;
 use crate::ngsi::entity::geojson::feature;
 use crate::ngsi::entity::rendering::Object;
 use crate::ngsi::tenants;
-use crate::plugin::{Fault, Instance, Plugins};
+use crate::plugin::{PluginFault, PluginInstance, Plugins};
 use crate::store::Statement;
 
 /// How often to try a notification that the endpoint refuses.
@@ -75,7 +75,7 @@ impl SubscriptionNotifier {
     }
 
     /// Replaces the headers of a notification with those that the metadata plugin returns. The body is unchanged.
-    async fn described(&self, parcel: Parcel, metadata: &Instance) -> Result<Parcel, Failure> {
+    async fn described(&self, parcel: Parcel, metadata: &PluginInstance) -> Result<Parcel, Failure> {
         let body = message(&parcel, std::iter::empty()).into();
         let sent = Arc::new(Message {
             tenant: self.subscription.topic.tenant.clone(),
@@ -86,9 +86,11 @@ impl SubscriptionNotifier {
             time: "".into(),
             body,
         });
-        let failed = |fault: &Fault| {
-            let is_lasting =
-                !matches!(fault, Fault::Loading | Fault::Stopped | Fault::Unavailable(_) | Fault::Quarantined(_));
+        let failed = |fault: &PluginFault| {
+            let is_lasting = !matches!(
+                fault,
+                PluginFault::Loading | PluginFault::Stopped | PluginFault::Unavailable(_) | PluginFault::Quarantined(_)
+            );
             let kind = if is_lasting { FailureKind::Refused } else { FailureKind::Unavailable };
             Failure::new(kind, format!("tidegate.metadata: {fault}")).of_message(is_lasting)
         };

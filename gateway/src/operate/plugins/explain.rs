@@ -30,7 +30,7 @@ use crate::line::consumer::slot;
 use crate::line::routes_in_force::Route;
 use crate::line::subscription_extension::OnFault;
 use crate::operate::{App, AppState, topics};
-use crate::plugin::{Fault, Instance, PluginError, Trial, Verdict, World};
+use crate::plugin::{PluginError, PluginFault, PluginInstance, TrialResult, Verdict, World};
 
 /// The response body.
 #[derive(Serialize)]
@@ -210,7 +210,12 @@ impl Walk {
         Ok(())
     }
 
-    async fn ask(&mut self, app: &App, instance: &Instance, canary: bool) -> Result<Result<Verdict, Fault>, ApiError> {
+    async fn ask(
+        &mut self,
+        app: &App,
+        instance: &PluginInstance,
+        canary: bool,
+    ) -> Result<Result<Verdict, PluginFault>, ApiError> {
         let trial = trial(app, instance, &self.message).await?;
         let id = instance.plugin().id();
         self.steps.push(Step {
@@ -227,21 +232,21 @@ impl Walk {
 
 /// Runs the message through a fresh copy of `instance`. A plugin that is quarantined or cannot be instantiated yields a
 /// fault.
-async fn trial(app: &App, instance: &Instance, message: &Arc<Message>) -> Result<Trial, ApiError> {
+async fn trial(app: &App, instance: &PluginInstance, message: &Arc<Message>) -> Result<TrialResult, ApiError> {
     let failed =
-        |fault| Trial { outcome: Err(fault), processor_time: Duration::ZERO, memory_bytes: 0, log: Vec::new() };
-    if let Some(quarantined) = app.plugins.quarantine().is(instance.tenant(), instance.plugin().id()) {
-        return Ok(failed(Fault::Quarantined(quarantined.reason)));
+        |fault| TrialResult { outcome: Err(fault), cpu_time: Duration::ZERO, memory_bytes: 0, log: Vec::new() };
+    if let Some(quarantined) = app.plugins.quarantine().get(instance.tenant(), instance.plugin().id()) {
+        return Ok(failed(PluginFault::Quarantined(quarantined.reason)));
     }
-    let tried = app.plugins.trials(instance.tenant(), instance.plugin(), instance.settings()).await;
+    let tried = app.plugins.start_trials(instance.tenant(), instance.plugin(), instance.settings()).await;
     let tried = match tried {
         Ok(mut trials) => trials.run(message.clone()).await,
         Err(error) => Err(error),
     };
     match tried {
         Ok(trial) => Ok(trial),
-        Err(PluginError::Fault { fault, .. }) if fault != Fault::Stopped => Ok(failed(fault)),
-        Err(PluginError::Settings(text)) => Ok(failed(Fault::Refused(text))),
+        Err(PluginError::Fault { fault, .. }) if fault != PluginFault::Stopped => Ok(failed(fault)),
+        Err(PluginError::Settings(text)) => Ok(failed(PluginFault::Refused(text))),
         Err(error) => Err(error.into()),
     }
 }

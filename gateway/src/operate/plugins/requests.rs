@@ -30,7 +30,7 @@ use crate::line::routes_in_force::Route;
 use crate::line::uploaded_plugins::{Language, RegistryError, Upload, Uploaded, Version};
 use crate::operate::reply::part;
 use crate::operate::{App, AppState};
-use crate::plugin::{Fault, Instance, LastFault, PluginId, Quarantined, Usage, World, built_ins};
+use crate::plugin::{LastFault, PluginFault, PluginId, PluginInstance, PluginUsage, QuarantineEntry, World, built_ins};
 
 const PATH: &str = "/tidegate/v1/plugins";
 /// How many subscriptions the "in use" error lists.
@@ -49,7 +49,7 @@ pub(crate) async fn upload(State(app): AppState, caller: Caller, request: Reques
     let world = match parameter(&query, "world") {
         None => None,
         Some(name) => Some(
-            World::named(name)
+            World::from_name(name)
                 .ok_or_else(|| InvalidInput::new("world", "must be 'filter', 'transform' or 'metadata'"))?,
         ),
     };
@@ -203,7 +203,7 @@ async fn let_out(app: &App, tenant: &Tenant, plugins: &[PluginId]) -> Response {
     if let Some((plugin, fault)) = reason {
         body["lastFault"] = named(&plugin, render_fault(&fault));
     }
-    if let Some(why) = plugins.iter().find_map(|plugin| app.plugins.quarantine().is(tenant, plugin)) {
+    if let Some(why) = plugins.iter().find_map(|plugin| app.plugins.quarantine().get(tenant, plugin)) {
         body["quarantine"] = render_quarantine(&why);
     }
     plain(&body)
@@ -226,7 +226,7 @@ pub(crate) async fn usage_of_subscription(
     let tenant = reader(&caller)?;
     let route = parse_id(&id).and_then(|id| app.routes.get(tenant, id)).ok_or_else(missing)?;
     let of_types = route.filters[..route.own_filters].first();
-    let share = |instance: &Instance| {
+    let share = |instance: &PluginInstance| {
         let mut usage = instance.own_usage();
         if of_types.is_some_and(|own| ptr::eq(own, instance)) {
             let dropped = app.index.dropped(tenant, route.id);
@@ -362,7 +362,7 @@ fn with_state(app: &App, caller: &Caller, plugin: &PluginId, mut body: Value) ->
     body["usage"] = render_usage(&usage);
     body["usage"]["calls"] = usage.calls.into();
     body["usage"]["memoryBytes"] = usage.memory_bytes.into();
-    if let Some(why) = app.plugins.quarantine().is(tenant, plugin) {
+    if let Some(why) = app.plugins.quarantine().get(tenant, plugin) {
         body["quarantine"] = render_quarantine(&why);
     }
     body
@@ -377,7 +377,7 @@ fn named(PluginId { tenant, name, version }: &PluginId, mut body: Value) -> Valu
     body
 }
 
-fn render_quarantine(Quarantined { since_ms, reason }: &Quarantined) -> Value {
+fn render_quarantine(QuarantineEntry { since_ms, reason }: &QuarantineEntry) -> Value {
     json!({"since": timestamps::format_ms(*since_ms), "reason": reason})
 }
 
@@ -386,13 +386,13 @@ fn render_fault(LastFault { time_ms, kind, reason }: &LastFault) -> Value {
 }
 
 /// Renders message counts, faults and CPU time.
-fn render_usage(usage: &Usage) -> Value {
-    let faults = Fault::KINDS.into_iter().zip(usage.faults).filter(|(_, faults)| *faults > 0);
+fn render_usage(usage: &PluginUsage) -> Value {
+    let faults = PluginFault::KINDS.into_iter().zip(usage.faults).filter(|(_, faults)| *faults > 0);
     let mut body = json!({
         "messages": usage.messages,
         "dropped": usage.dropped,
         "faults": faults.collect::<BTreeMap<_, _>>(),
-        "processorMicroseconds": u64::try_from(usage.processor_time.as_micros()).unwrap_or(u64::MAX),
+        "processorMicroseconds": u64::try_from(usage.cpu_time.as_micros()).unwrap_or(u64::MAX),
     });
     if let Some(fault) = &usage.last_fault {
         body["lastFault"] = render_fault(fault);

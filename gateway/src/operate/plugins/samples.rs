@@ -21,7 +21,7 @@ use crate::cumulocity::api::Api;
 use crate::cumulocity::device_data::message::{id, message_of_members};
 use crate::cumulocity::device_data::object::member;
 use crate::cumulocity::fields::parse_id;
-use crate::plugin::{Fault, LogLine, PluginError, Trial, Verdict, World};
+use crate::plugin::{LogLine, PluginError, PluginFault, TrialResult, Verdict, World};
 
 /// Parses `{"api","action","source","type","time","body"}`. Only `body`, a JSON object, is required. `api` defaults to
 /// measurements and `action` to CREATE. The other fields default to their values in the body.
@@ -173,16 +173,16 @@ struct Told {
 impl Outcome {
     /// Renders the result of `trial`.
     #[must_use]
-    pub fn of(trial: &Trial) -> Self {
-        let Trial { outcome, processor_time, memory_bytes, log } = trial;
-        let told = |fault: &Fault| Told { kind: fault.kind(), reason: fault.to_string() };
+    pub fn of(trial: &TrialResult) -> Self {
+        let TrialResult { outcome, cpu_time, memory_bytes, log } = trial;
+        let told = |fault: &PluginFault| Told { kind: fault.kind(), reason: fault.to_string() };
         let (verdict, content, fault) = match outcome {
             Ok(Verdict::Pass) => (PASS, None, None),
             Ok(Verdict::Drop) => (DROP, None, None),
             Ok(Verdict::Body(body)) => (SHAPED, Some(Content::of(body)), None),
             Err(fault) => (FAULT, None, Some(told(fault))),
         };
-        let processor_microseconds = u64::try_from(processor_time.as_micros()).unwrap_or(u64::MAX);
+        let processor_microseconds = u64::try_from(cpu_time.as_micros()).unwrap_or(u64::MAX);
         let content = content.unwrap_or_default();
         Self { verdict, content, fault, log: log.clone(), processor_microseconds, memory_bytes: *memory_bytes }
     }
@@ -250,7 +250,7 @@ pub fn refusal(error: PluginError) -> Result<InvalidInput, PluginError> {
         PluginError::Component { reason, .. } => {
             Ok(InvalidInput::new("", format!("The plugin cannot be used: {reason}")))
         }
-        PluginError::Fault { fault, .. } if fault != Fault::Stopped => {
+        PluginError::Fault { fault, .. } if fault != PluginFault::Stopped => {
             Ok(InvalidInput::new("settings", format!("configure failed with these settings: {fault}")))
         }
         error => Err(error),
@@ -329,9 +329,9 @@ mod tests {
         assert_eq!(refused.to_string(), "body: is missing");
     }
 
-    fn told(outcome: Result<Verdict, Fault>) -> Value {
+    fn told(outcome: Result<Verdict, PluginFault>) -> Value {
         let trial =
-            Trial { outcome, processor_time: Duration::from_nanos(12_999), memory_bytes: 65_536, log: Vec::new() };
+            TrialResult { outcome, cpu_time: Duration::from_nanos(12_999), memory_bytes: 65_536, log: Vec::new() };
         serde_json::to_value(Outcome::of(&trial)).unwrap()
     }
 
@@ -357,15 +357,15 @@ mod tests {
             r#"{"body":{"a":1.50}}"#,
             "the plugin's formatting is preserved"
         );
-        let fault = told(Err(Fault::Refused("no".into())));
+        let fault = told(Err(PluginFault::Refused("no".into())));
         assert_eq!(fault["fault"], json!({"kind": "refused", "reason": "the plugin refused: no"}));
     }
 
     #[test]
     fn verdicts_are_counted() {
-        let trial = |outcome| Trial { outcome, processor_time: Duration::ZERO, memory_bytes: 0, log: Vec::new() };
+        let trial = |outcome| TrialResult { outcome, cpu_time: Duration::ZERO, memory_bytes: 0, log: Vec::new() };
         let mut tally = Tally::new(World::Filter);
-        for outcome in [Ok(Verdict::Pass), Err(Fault::Deadline), Ok(Verdict::Pass)] {
+        for outcome in [Ok(Verdict::Pass), Err(PluginFault::Deadline), Ok(Verdict::Pass)] {
             tally.count(&Outcome::of(&trial(outcome)));
         }
         assert_eq!((tally.to_string(), tally.faults()), ("0 drop, 1 fault, 2 pass".to_owned(), 1));

@@ -110,7 +110,7 @@ pub(crate) fn take_permit<'a>(app: &'a App, tenant: &Tenant) -> Result<KeyedPerm
 
 async fn plugin(app: &App, tenant: &Tenant, name: String, version: &str) -> Result<Plugin, ApiError> {
     match app.registry.get(tenant, &name, version_number(version)?).await {
-        Err(missing @ RegistryError::Missing { version: None, .. }) => match app.plugins.built_in_named(&name).await {
+        Err(missing @ RegistryError::Missing { version: None, .. }) => match app.plugins.load_built_in(&name).await {
             Some(built_in) => Ok(built_in?),
             None => Err(missing.into()),
         },
@@ -173,7 +173,7 @@ async fn run(
     settings: &str,
     mut messages: VecDeque<Arc<Message>>,
 ) -> Result<Report, ApiError> {
-    let mut trials = app.plugins.trials(tenant, plugin, settings).await.map_err(refused)?;
+    let mut trials = app.plugins.start_trials(tenant, plugin, settings).await.map_err(refused)?;
     let id = plugin.id();
     let mut report = Report {
         plugin: id.name.to_string(),

@@ -19,11 +19,11 @@ struct TypeAndVerdict {
 }
 
 #[tokio::test]
-async fn the_type_filter_judges_its_vectors() {
-    judge_vectors(&start_components()).await;
+async fn type_filter_passes_its_vectors() {
+    check_filter_vectors(&start_components()).await;
 }
 
-async fn judge_vectors(plugins: &Plugins) {
+async fn check_filter_vectors(plugins: &Plugins) {
     let vectors = vectors("type-filter");
     let vectors: Vec<FilterVector> = serde_json::from_slice(&vectors).unwrap();
     assert!(!vectors.is_empty());
@@ -32,7 +32,7 @@ async fn judge_vectors(plugins: &Plugins) {
             (Ok(instance), None) => {
                 let batch = messages.iter().map(|m| message(&m.r#type, "{}")).collect();
                 let expected: Vec<_> = messages.iter().map(|m| Ok(m.passes)).collect();
-                assert_eq!(judge(plugins, &instance, batch).await, expected, "{name}");
+                assert_eq!(run_filter(plugins, &instance, batch).await, expected, "{name}");
             }
             (Err(PluginError::Settings(text)), Some(expected)) => {
                 assert_eq!(*text, *expected, "{name}");
@@ -60,11 +60,11 @@ struct ApiAndBodies {
 }
 
 #[tokio::test]
-async fn fragments_to_copy_shapes_its_vectors() {
-    shape_vectors(&start_components()).await;
+async fn fragments_to_copy_passes_its_vectors() {
+    check_transform_vectors(&start_components()).await;
 }
 
-async fn shape_vectors(plugins: &Plugins) {
+async fn check_transform_vectors(plugins: &Plugins) {
     let vectors = vectors("fragments-to-copy");
     let vectors: Vec<TransformVector> = serde_json::from_slice(&vectors).unwrap();
     assert!(!vectors.is_empty());
@@ -72,10 +72,10 @@ async fn shape_vectors(plugins: &Plugins) {
         match (plugins.configure(&"t1".into(), plugins.built_in(TRANSFORM), &settings, 1).await, error) {
             (Ok(instance), None) => {
                 let batch = messages.iter().map(|m| with_api(&m.api, &m.body)).collect();
-                let answers = shape(plugins, &instance, batch).await;
-                assert_eq!(answers.len(), messages.len());
-                for (answer, m) in answers.into_iter().zip(messages) {
-                    assert_eq!(answer, expected(&m), "{name}: {}", m.body);
+                let results = run_transform(plugins, &instance, batch).await;
+                assert_eq!(results.len(), messages.len());
+                for (result, m) in results.into_iter().zip(messages) {
+                    assert_eq!(result, expected(&m), "{name}: {}", m.body);
                 }
             }
             (Err(PluginError::Settings(text)), Some(expected)) => {
@@ -86,7 +86,7 @@ async fn shape_vectors(plugins: &Plugins) {
     }
 }
 
-fn expected(vector: &ApiAndBodies) -> Result<Bytes, Fault> {
+fn expected(vector: &ApiAndBodies) -> Result<Bytes, PluginFault> {
     match (&vector.expected, &vector.error) {
         (Some(body), _) if body.contains(char::is_control) => {
             let mut line = Vec::new();
@@ -94,7 +94,7 @@ fn expected(vector: &ApiAndBodies) -> Result<Bytes, Fault> {
             Ok(line.into())
         }
         (Some(body), _) => Ok(Bytes::copy_from_slice(body.as_bytes())),
-        (None, error) => Err(Fault::Refused(error.clone().unwrap().into())),
+        (None, error) => Err(PluginFault::Refused(error.clone().unwrap().into())),
     }
 }
 
@@ -107,35 +107,38 @@ async fn long_batches_keep_their_order() {
     let batch: Vec<_> = (0..600)
         .map(|i| message(if i % 7 == 0 { "a" } else { "b" }, if i % 50 == 0 { &large } else { "{}" }))
         .collect();
-    let answers = plugins.judge(vec![(a, batch.clone()), (b.clone(), Vec::new()), (b, batch)]).await;
-    assert_eq!(answers.iter().map(|answered| answered.answers.len()).collect::<Vec<_>>(), [600, 0, 600]);
-    for (i, (a, b)) in answers[0].answers.iter().zip(&answers[2].answers).enumerate() {
+    let results = plugins.filter_uncached(vec![(a, batch.clone()), (b.clone(), Vec::new()), (b, batch)]).await;
+    assert_eq!(results.iter().map(|batch_results| batch_results.results.len()).collect::<Vec<_>>(), [600, 0, 600]);
+    for (i, (a, b)) in results[0].results.iter().zip(&results[2].results).enumerate() {
         assert_eq!((a, b), (&Ok(i % 7 == 0), &Ok(i % 7 != 0)), "{i}");
     }
 }
 
 #[tokio::test]
-async fn what_is_known_of_a_kind_is_not_asked_again() {
+async fn cached_verdicts_need_no_call() {
     let plugins = start(&PluginLimits::default());
     let a = instance(&plugins, FILTER, "'a'").await;
-    assert_eq!(verdicts(&plugins, &a, of_types(["a", "b", ""])).await, [Ok(true), Ok(false), Ok(false)]);
+    assert_eq!(
+        run_filter_cached(&plugins, &a, messages_of_types(["a", "b", ""])).await,
+        [Ok(true), Ok(false), Ok(false)]
+    );
     let same = instance(&plugins, FILTER, "'a'").await;
     let other = instance(&plugins, FILTER, "'b'").await;
     // After the stop, only cached verdicts are available.
     plugins.stop();
     for instance in [&a, &same] {
-        let known = verdicts(&plugins, instance, of_types(["", "b", "a", "a"])).await;
-        assert_eq!(known, [Ok(false), Ok(false), Ok(true), Ok(true)]);
+        let cached = run_filter_cached(&plugins, instance, messages_of_types(["", "b", "a", "a"])).await;
+        assert_eq!(cached, [Ok(false), Ok(false), Ok(true), Ok(true)]);
     }
-    let asked = [Err(Fault::Stopped)];
-    assert_eq!(verdicts(&plugins, &other, of_types(["a"])).await, asked);
-    assert_eq!(verdicts(&plugins, &a, of_types(["c"])).await, asked);
-    assert_eq!(verdicts(&plugins, &a, vec![with_api("events", "{}")]).await, asked);
+    let uncached = [Err(PluginFault::Stopped)];
+    assert_eq!(run_filter_cached(&plugins, &other, messages_of_types(["a"])).await, uncached);
+    assert_eq!(run_filter_cached(&plugins, &a, messages_of_types(["c"])).await, uncached);
+    assert_eq!(run_filter_cached(&plugins, &a, vec![with_api("events", "{}")]).await, uncached);
 }
 
 // A tenant may have a type filter for each of its subscriptions.
 #[tokio::test]
-async fn each_filter_is_asked_once_for_a_kind_however_many_there_are() {
+async fn each_filter_is_called_once_per_kind() {
     let plugins = start(&PluginLimits { instances: 4, ..PluginLimits::default() });
     let mut filters = Vec::new();
     for number in 0..200 {
@@ -143,20 +146,20 @@ async fn each_filter_is_asked_once_for_a_kind_however_many_there_are() {
     }
     let calls = || plugins.usage(&"t1".into(), plugins.built_in(FILTER).id()).calls;
     for kind in ["t1", "t2", "t1", "t2", "t1"] {
-        let message = of_types([kind]);
+        let message = messages_of_types([kind]);
         let batches = filters.iter().map(|filter| (filter.clone(), message.clone())).collect();
-        let said = plugins.verdicts(batches).await.into_iter().flat_map(|answered| answered.answers);
-        assert_eq!(said.filter(|verdict| *verdict == Ok(true)).count(), 1);
+        let results = plugins.filter(batches).await.into_iter().flat_map(|batch_results| batch_results.results);
+        assert_eq!(results.filter(|verdict| *verdict == Ok(true)).count(), 1);
     }
     assert_eq!(calls(), 400);
-    let known = plugins.known(&message("t2", "{}"));
-    let passing = |filter: &&Instance| plugins.known_verdict(&known, filter) == Some(true);
+    let cached = plugins.cached_verdicts(&message("t2", "{}"));
+    let passing = |filter: &&PluginInstance| plugins.cached_verdict(&cached, filter) == Some(true);
     assert_eq!(filters.iter().filter(passing).collect::<Vec<_>>(), [&filters[2]]);
 }
 
 // With plain LRU, cycling through all instances would miss the cache every time.
 #[tokio::test]
-async fn most_instances_stay_where_a_few_have_no_room() {
+async fn cache_keeps_instances_when_over_capacity() {
     let workers = std::thread::available_parallelism().map_or(1, |cores| (cores.get() - 1).max(1));
     let plugins = start(&PluginLimits { instances: 40 * workers, ..PluginLimits::default() });
     let mut filters = Vec::new();
@@ -166,52 +169,54 @@ async fn most_instances_stay_where_a_few_have_no_room() {
     const ROUNDS: usize = 10;
     for _ in 0..ROUNDS {
         let batches = filters.iter().map(|filter| (filter.clone(), messages(1))).collect();
-        assert!(plugins.judge(batches).await.iter().all(|answered| answered.answers == [Ok(false)]));
+        assert!(
+            plugins.filter_uncached(batches).await.iter().all(|batch_results| batch_results.results == [Ok(false)])
+        );
     }
-    let made = plugins.usage(&"t1".into(), plugins.built_in(FILTER).id()).instances;
-    let all = (ROUNDS * filters.len()) as u64;
-    assert!(made < all / 2, "{made} instances for {all} calls");
+    let created = plugins.usage(&"t1".into(), plugins.built_in(FILTER).id()).instances;
+    let total_calls = (ROUNDS * filters.len()) as u64;
+    assert!(created < total_calls / 2, "{created} instances for {total_calls} calls");
     assert!(plugins.live_instances() <= 40 * workers);
 }
 
 #[tokio::test]
-async fn what_is_remembered_is_what_the_plugin_says() {
+async fn cached_verdicts_equal_direct_verdicts() {
     let plugins = start(&PluginLimits::default());
     for settings in ["'a'", "'a' or 'b'"] {
         let filter = instance(&plugins, FILTER, settings).await;
         for round in 0..40 {
-            let types = (0..5).map(|at| ["a", "b", "c", ""][(round * 7 + at * round) % 4]);
-            let batch = of_types(types);
-            let said = judge(&plugins, &filter, batch.clone()).await;
-            assert_eq!(verdicts(&plugins, &filter, batch).await, said, "{settings}");
+            let types = (0..5).map(|index| ["a", "b", "c", ""][(round * 7 + index * round) % 4]);
+            let batch = messages_of_types(types);
+            let results = run_filter(&plugins, &filter, batch.clone()).await;
+            assert_eq!(run_filter_cached(&plugins, &filter, batch).await, results, "{settings}");
         }
     }
 }
 
 #[tokio::test]
-async fn wrong_settings_are_refused() {
+async fn invalid_settings_are_rejected() {
     let plugins = start(&PluginLimits { settings_bytes: 100, ..PluginLimits::default() });
     for (settings, reason) in [
         ("'a", "typeFilter: the quote at character 1 is never closed"),
         (&*"a".repeat(101), "the settings are longer than 100 bytes"),
     ] {
-        let refusals = [
+        let errors = [
             plugins.configure(&"t1".into(), plugins.built_in(FILTER), settings, 1).await.err(),
-            plugins.trial(&"t1".into(), plugins.built_in(FILTER), settings, messages(1)).await.err(),
+            plugins.run_trials(&"t1".into(), plugins.built_in(FILTER), settings, messages(1)).await.err(),
         ];
-        for refused in refusals {
-            assert!(matches!(&refused, Some(PluginError::Settings(text)) if **text == *reason), "{refused:?}");
+        for error in errors {
+            assert!(matches!(&error, Some(PluginError::Settings(text)) if **text == *reason), "{error:?}");
         }
     }
     assert_eq!(plugins.live_instances(), 0);
 }
 
 #[tokio::test]
-async fn the_second_start_compiles_nothing() {
+async fn second_start_compiles_nothing() {
     let dir = TempDir::new().unwrap();
     let cache = dir.path().join("compiled");
-    let again = || Plugins::start(&quick(), &Compiler::Here, &cache, None).unwrap().compiled();
-    assert_eq!((again(), again()), (2, 0));
+    let restart = || Plugins::start(&quick_limits(), &Compiler::InProcess, &cache, None).unwrap().compiled_count();
+    assert_eq!((restart(), restart()), (2, 0));
 
     let files: Vec<PathBuf> = fs::read_dir(&cache).unwrap().map(|entry| entry.unwrap().path()).collect();
     assert_eq!(files.len(), 2);
@@ -219,38 +224,38 @@ async fn the_second_start_compiles_nothing() {
     let middle = damaged.len() / 2;
     damaged[middle] ^= 1;
     fs::write(&files[0], &damaged).unwrap();
-    assert_eq!((again(), again()), (1, 0), "a flipped bit");
+    assert_eq!((restart(), restart()), (1, 0), "a flipped bit");
     fs::copy(&files[0], &files[1]).unwrap();
-    assert_eq!((again(), again()), (1, 0), "another component's file");
+    assert_eq!((restart(), restart()), (1, 0), "another component's file");
     fs::write(&files[0], "").unwrap();
-    assert_eq!((again(), again()), (1, 0), "an empty file");
-    open_to_all(&files[0]);
-    assert_eq!((again(), again()), (1, 0), "a file that others may write");
+    assert_eq!((restart(), restart()), (1, 0), "an empty file");
+    make_world_writable(&files[0]);
+    assert_eq!((restart(), restart()), (1, 0), "a file that others may write");
 }
 
-fn open_to_all(path: &Path) {
+fn make_world_writable(path: &Path) {
     use std::os::unix::fs::PermissionsExt as _;
     assert_eq!(fs::metadata(path).unwrap().permissions().mode() & 0o777, 0o600);
     fs::set_permissions(path, fs::Permissions::from_mode(0o666)).unwrap();
 }
 
 #[tokio::test]
-async fn without_a_cache_directory_plugins_run_all_the_same() {
+async fn plugins_run_without_a_cache_directory() {
     let dir = TempDir::new().unwrap();
     let file = dir.path().join("file");
     fs::write(&file, "").unwrap();
-    let plugins = Plugins::start(&quick(), &Compiler::Here, &file.join("cache"), None).unwrap();
+    let plugins = Plugins::start(&quick_limits(), &Compiler::InProcess, &file.join("cache"), None).unwrap();
     let filter = instance(&plugins, FILTER, "'a'").await;
-    assert_eq!(judge(&plugins, &filter, messages(1)).await, [Ok(true)]);
+    assert_eq!(run_filter(&plugins, &filter, messages(1)).await, [Ok(true)]);
 }
 
 #[tokio::test]
 async fn built_in_plugins_are_found_by_name() {
-    let plugins = start(&quick());
-    for plugin in BuiltIn::ALL {
-        assert_eq!(&plugins.built_in_named(plugin.name()).await.unwrap().unwrap(), plugins.built_in(plugin));
+    let plugins = start(&quick_limits());
+    for plugin in BuiltInPlugin::ALL {
+        assert_eq!(&plugins.load_built_in(plugin.name()).await.unwrap().unwrap(), plugins.built_in(plugin));
     }
-    assert!(plugins.built_in_named("nobody").await.is_none());
+    assert!(plugins.load_built_in("nobody").await.is_none());
 }
 
 fn interpreted() -> PluginLimits {
@@ -258,26 +263,26 @@ fn interpreted() -> PluginLimits {
 }
 
 #[tokio::test]
-async fn the_interpreter_answers_the_same() {
+async fn interpreter_gives_the_same_results() {
     let plugins = start(&interpreted());
-    judge_vectors(&plugins).await;
-    shape_vectors(&plugins).await;
-    let looping = start_with(&PluginLimits { call_ms: 50, ..interpreted() }, FILTER, "loop");
+    check_filter_vectors(&plugins).await;
+    check_transform_vectors(&plugins).await;
+    let looping = start_with_replacement(&PluginLimits { call_ms: 50, ..interpreted() }, FILTER, "loop");
     let filter = instance(&looping, FILTER, "").await;
-    assert_eq!(judge(&looping, &filter, messages(2)).await, vec![Err(Fault::Deadline); 2]);
+    assert_eq!(run_filter(&looping, &filter, messages(2)).await, vec![Err(PluginFault::Deadline); 2]);
     let script = script(&plugins, World::Filter, "(message) => message.body.n > 1").await.unwrap();
     let filter = configure(&plugins, &script, "null").await;
     let batch = (0..20).map(|n| message("", &format!(r#"{{"n":{n}}}"#))).collect();
     let expected: Vec<_> = (0..20).map(|n| Ok(n > 1)).collect();
-    assert_eq!(judge(&plugins, &filter, batch).await, expected, "over several calls");
+    assert_eq!(run_filter(&plugins, &filter, batch).await, expected, "over several calls");
 }
 
 #[test]
-fn machine_code_and_that_of_the_interpreter_are_kept_apart() {
+fn native_and_interpreted_code_are_cached_separately() {
     let dir = TempDir::new().unwrap();
     let compiled = |engine| {
-        let limits = PluginLimits { engine, ..quick() };
-        Plugins::start(&limits, &Compiler::Here, dir.path(), None).unwrap().compiled()
+        let limits = PluginLimits { engine, ..quick_limits() };
+        Plugins::start(&limits, &Compiler::InProcess, dir.path(), None).unwrap().compiled_count()
     };
     let [pulley, cranelift] = [PluginEngine::Pulley, PluginEngine::Cranelift];
     assert_eq!([pulley, cranelift, pulley, cranelift, PluginEngine::Auto].map(compiled), [2, 2, 0, 0, 0]);

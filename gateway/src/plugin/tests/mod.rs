@@ -1,8 +1,8 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 mod built_in;
-mod examples;
 mod limits;
+mod named_plugins;
 mod scripts;
 mod state;
 mod uploads;
@@ -17,8 +17,8 @@ use tempfile::TempDir;
 use super::*;
 use crate::base::message::{Action, ApiName};
 
-const FILTER: BuiltIn = BuiltIn::TypeFilter;
-const TRANSFORM: BuiltIn = BuiltIn::FragmentsToCopy;
+const FILTER: BuiltInPlugin = BuiltInPlugin::TypeFilter;
+const TRANSFORM: BuiltInPlugin = BuiltInPlugin::FragmentsToCopy;
 
 /// The committed component of a plugin.
 fn component_file(name: &str) -> PathBuf {
@@ -36,23 +36,23 @@ fn shared_cache() -> PathBuf {
 }
 
 /// A directory in which a faulty guest has the name of a built-in plugin.
-fn instead_of(plugin: BuiltIn, faulty: &str) -> TempDir {
+fn replacement_dir(plugin: BuiltInPlugin, faulty: &str) -> TempDir {
     let dir = TempDir::new().unwrap();
     let component = component_file(&format!("faulty/{faulty}"));
     fs::copy(component, dir.path().join(plugin.name()).with_extension("wasm")).unwrap();
     dir
 }
 
-fn quick() -> PluginLimits {
+fn quick_limits() -> PluginLimits {
     PluginLimits { call_ms: 50, quarantine_faults: u32::MAX, ..PluginLimits::default() }
 }
 
 fn start(limits: &PluginLimits) -> Plugins {
-    Plugins::start(limits, &Compiler::Here, &shared_cache(), None).unwrap()
+    Plugins::start(limits, &Compiler::InProcess, &shared_cache(), None).unwrap()
 }
 
-fn start_with(limits: &PluginLimits, plugin: BuiltIn, faulty: &str) -> Plugins {
-    Plugins::start(limits, &Compiler::Here, &shared_cache(), Some(instead_of(plugin, faulty).path())).unwrap()
+fn start_with_replacement(limits: &PluginLimits, plugin: BuiltInPlugin, faulty: &str) -> Plugins {
+    Plugins::start(limits, &Compiler::InProcess, &shared_cache(), Some(replacement_dir(plugin, faulty).path())).unwrap()
 }
 
 fn message(kind: &str, body: &str) -> Arc<Message> {
@@ -67,16 +67,24 @@ fn message(kind: &str, body: &str) -> Arc<Message> {
     })
 }
 
-async fn instance(plugins: &Plugins, plugin: BuiltIn, settings: &str) -> Instance {
+async fn instance(plugins: &Plugins, plugin: BuiltInPlugin, settings: &str) -> PluginInstance {
     plugins.configure(&"t1".into(), plugins.built_in(plugin), settings, 1).await.unwrap()
 }
 
-async fn judge(plugins: &Plugins, instance: &Instance, messages: Vec<Arc<Message>>) -> Vec<Result<bool, Fault>> {
-    plugins.judge(vec![(instance.clone(), messages)]).await.remove(0).answers
+async fn run_filter(
+    plugins: &Plugins,
+    instance: &PluginInstance,
+    messages: Vec<Arc<Message>>,
+) -> Vec<Result<bool, PluginFault>> {
+    plugins.filter_uncached(vec![(instance.clone(), messages)]).await.remove(0).results
 }
 
-async fn shape(plugins: &Plugins, instance: &Instance, messages: Vec<Arc<Message>>) -> Vec<Result<Bytes, Fault>> {
-    plugins.shape(vec![(instance.clone(), messages)]).await.remove(0).answers
+async fn run_transform(
+    plugins: &Plugins,
+    instance: &PluginInstance,
+    messages: Vec<Arc<Message>>,
+) -> Vec<Result<Bytes, PluginFault>> {
+    plugins.transform(vec![(instance.clone(), messages)]).await.remove(0).results
 }
 
 fn messages(count: usize) -> Vec<Arc<Message>> {
@@ -87,11 +95,15 @@ fn with_api(api: &str, body: &str) -> Arc<Message> {
     Arc::new(Message { api: api.to_owned().into(), ..Message::clone(&message("", body)) })
 }
 
-async fn verdicts(plugins: &Plugins, instance: &Instance, messages: Vec<Arc<Message>>) -> Vec<Result<bool, Fault>> {
-    plugins.verdicts(vec![(instance.clone(), messages)]).await.remove(0).answers
+async fn run_filter_cached(
+    plugins: &Plugins,
+    instance: &PluginInstance,
+    messages: Vec<Arc<Message>>,
+) -> Vec<Result<bool, PluginFault>> {
+    plugins.filter(vec![(instance.clone(), messages)]).await.remove(0).results
 }
 
-fn of_types<'a>(types: impl IntoIterator<Item = &'a str>) -> Vec<Arc<Message>> {
+fn messages_of_types<'a>(types: impl IntoIterator<Item = &'a str>) -> Vec<Arc<Message>> {
     types.into_iter().map(|kind| message(kind, "{}")).collect()
 }
 
@@ -104,7 +116,7 @@ fn id(name: &str) -> PluginId {
 }
 
 async fn load(plugins: &Plugins, wasm: &[u8]) -> Result<Plugin, String> {
-    match plugins.load(id("mine"), Source::Component(wasm)).await {
+    match plugins.load(id("mine"), PluginSource::Component(wasm)).await {
         Ok(plugin) => Ok(plugin),
         Err(PluginError::Component { plugin, reason }) if plugin == id("mine") => Err(reason),
         Err(other) => panic!("{other:?}"),
@@ -114,14 +126,14 @@ async fn load(plugins: &Plugins, wasm: &[u8]) -> Result<Plugin, String> {
 /// Starts with the built-in plugins, or with those in the directory that the build script sets to compare two builds.
 fn start_components() -> Plugins {
     let components = std::env::var_os("TIDEGATE_COMPONENTS").map(PathBuf::from);
-    Plugins::start(&PluginLimits::default(), &Compiler::Here, &shared_cache(), components.as_deref()).unwrap()
+    Plugins::start(&PluginLimits::default(), &Compiler::InProcess, &shared_cache(), components.as_deref()).unwrap()
 }
 
 fn from_source(source: &str, kind: &str) -> Arc<Message> {
     Arc::new(Message { source: source.into(), ..Message::clone(&message(kind, "{}")) })
 }
 
-async fn keeper(plugins: &Plugins, subscription: u64) -> Instance {
+async fn stateful_filter(plugins: &Plugins, subscription: u64) -> PluginInstance {
     plugins.configure(&"t1".into(), plugins.built_in(FILTER), "", subscription).await.unwrap()
 }
 
@@ -129,13 +141,13 @@ async fn script(plugins: &Plugins, world: World, text: &str) -> Result<Plugin, S
     // Give each script its own plugin id.
     static VERSION: AtomicU32 = AtomicU32::new(1);
     let id = PluginId { version: VERSION.fetch_add(1, Relaxed), ..id("script") };
-    match plugins.load(id.clone(), Source::Script { world, text }).await {
+    match plugins.load(id.clone(), PluginSource::Script { world, text }).await {
         Ok(plugin) => Ok(plugin),
         Err(PluginError::Component { plugin, reason }) if plugin == id => Err(reason),
         Err(other) => panic!("{other:?}"),
     }
 }
 
-async fn configure(plugins: &Plugins, plugin: &Plugin, settings: &str) -> Instance {
+async fn configure(plugins: &Plugins, plugin: &Plugin, settings: &str) -> PluginInstance {
     plugins.configure(&"t1".into(), plugin, settings, 1).await.unwrap()
 }

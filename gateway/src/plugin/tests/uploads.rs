@@ -16,37 +16,37 @@ fn importing(interface: &str) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn a_component_says_itself_what_it_is_for() {
-    let plugins = start(&quick());
+async fn world_is_detected_from_the_component() {
+    let plugins = start(&quick_limits());
     let filter = load(&plugins, &component("type-filter")).await.unwrap();
     let transform = load(&plugins, &component("fragments-to-copy")).await.unwrap();
     assert_eq!((filter.world(), transform.world()), (World::Filter, World::Transform));
     assert_ne!(&filter, plugins.built_in(FILTER));
     let filter = plugins.configure(&"t1".into(), &filter, "'a'", 1).await.unwrap();
-    assert_eq!(judge(&plugins, &filter, of_types(["a", "b"])).await, [Ok(true), Ok(false)]);
+    assert_eq!(run_filter(&plugins, &filter, messages_of_types(["a", "b"])).await, [Ok(true), Ok(false)]);
     let transform = plugins.configure(&"t1".into(), &transform, r#"["f"]"#, 1).await.unwrap();
-    assert!(shape(&plugins, &transform, messages(1)).await[0].is_ok());
+    assert!(run_transform(&plugins, &transform, messages(1)).await[0].is_ok());
 }
 
 /// Replaces a name in the component with another of the same length.
 fn renamed(wasm: &[u8], from: &str, to: &str) -> Vec<u8> {
     assert_eq!(from.len(), to.len());
     let mut wasm = wasm.to_vec();
-    let places: Vec<_> = (0..wasm.len()).filter(|at| wasm[*at..].starts_with(from.as_bytes())).collect();
-    assert!(!places.is_empty());
-    for at in places {
-        wasm[at..][..to.len()].copy_from_slice(to.as_bytes());
+    let offsets: Vec<_> = (0..wasm.len()).filter(|offset| wasm[*offset..].starts_with(from.as_bytes())).collect();
+    assert!(!offsets.is_empty());
+    for offset in offsets {
+        wasm[offset..][..to.len()].copy_from_slice(to.as_bytes());
     }
     wasm
 }
 
 #[tokio::test]
-async fn authors_are_told_what_to_change() {
-    let plugins = start(&PluginLimits { component_bytes: 1 << 20, ..quick() });
+async fn errors_say_what_to_change() {
+    let plugins = start(&PluginLimits { component_bytes: 1 << 20, ..quick_limits() });
     let filter = component("type-filter");
     let longer = vec![0; (1 << 20) + 1];
-    let of_two = renamed(&filter, "tidegate:plugin/filtering@1.1.0", "tidegate:plugin/filtering@2.0.0");
-    let of_none = renamed(&filter, "tidegate:plugin/filtering@1.1.0", "somebody:plugin/filtering@1.1.0");
+    let wrong_version = renamed(&filter, "tidegate:plugin/filtering@1.1.0", "tidegate:plugin/filtering@2.0.0");
+    let foreign = renamed(&filter, "tidegate:plugin/filtering@1.1.0", "somebody:plugin/filtering@1.1.0");
     // An import section with one function of one type.
     let for_browsers = b"\0asm\x01\0\0\0\x01\x04\x01\x60\0\0\x02\x1d\x01\x18__wbindgen_placeholder__\x01f\0\0";
     let cases: [(&[u8], &str); 9] = [
@@ -60,8 +60,8 @@ async fn authors_are_told_what_to_change() {
             &importing("wasi:cli/environment@0.2.0"),
             "exports neither tidegate:plugin/filtering nor tidegate:plugin/transforming",
         ),
-        (&of_two, "it exports tidegate:plugin/filtering@2.0.0, and this gateway has version 1.1.0"),
-        (&of_none, "exports neither tidegate:plugin/filtering"),
+        (&wrong_version, "it exports tidegate:plugin/filtering@2.0.0, and this gateway has version 1.1.0"),
+        (&foreign, "exports neither tidegate:plugin/filtering"),
     ];
     for (wasm, expected) in cases {
         let reason = load(&plugins, wasm).await.unwrap_err();
@@ -70,8 +70,8 @@ async fn authors_are_told_what_to_change() {
 }
 
 #[tokio::test]
-async fn an_import_that_is_not_offered_is_named() {
-    let plugins = start(&quick());
+async fn unsupported_import_is_named() {
+    let plugins = start(&quick_limits());
     let filter = component("type-filter");
     for (import, expected) in [
         ("wasi:filesystem/types@0.2.0", "build it for wasm32-unknown-unknown, or with --stub-wasi"),
@@ -88,8 +88,8 @@ fn replacements_are_checked() {
     let reason = |wasm: &[u8]| {
         let dir = TempDir::new().unwrap();
         fs::write(dir.path().join("type-filter.wasm"), wasm).unwrap();
-        let limits = PluginLimits { component_bytes: 1 << 20, ..quick() };
-        match Plugins::start(&limits, &Compiler::Here, &shared_cache(), Some(dir.path())) {
+        let limits = PluginLimits { component_bytes: 1 << 20, ..quick_limits() };
+        match Plugins::start(&limits, &Compiler::InProcess, &shared_cache(), Some(dir.path())) {
             Err(PluginError::Component { plugin, reason }) if plugin == PluginId::built_in("type-filter") => reason,
             other => panic!("{:?}", other.err()),
         }
@@ -101,27 +101,27 @@ fn replacements_are_checked() {
 }
 
 #[tokio::test]
-async fn trials_tell_what_becomes_of_each_message() {
-    let plugins = start(&quick());
+async fn trials_report_each_outcome() {
+    let plugins = start(&quick_limits());
     let tenant = Tenant::from("t1");
-    let try_out = |plugin, settings, messages| plugins.trial(&tenant, plugins.built_in(plugin), settings, messages);
-    let trials = try_out(FILTER, "'a'", of_types(["a", "b"])).await.unwrap();
+    let run = |plugin, settings, messages| plugins.run_trials(&tenant, plugins.built_in(plugin), settings, messages);
+    let trials = run(FILTER, "'a'", messages_of_types(["a", "b"])).await.unwrap();
     let outcomes: Vec<_> = trials.iter().map(|trial| trial.outcome.clone()).collect();
     assert_eq!(outcomes, [Ok(Verdict::Pass), Ok(Verdict::Drop)]);
-    assert!(trials.iter().all(|trial| trial.memory_bytes >= 1 << 16 && trial.processor_time > Duration::ZERO));
-    let trials = try_out(TRANSFORM, r#"["f"]"#, vec![message("", r#"{"id":"1","f":7,"g":8}"#)]).await.unwrap();
+    assert!(trials.iter().all(|trial| trial.memory_bytes >= 1 << 16 && trial.cpu_time > Duration::ZERO));
+    let trials = run(TRANSFORM, r#"["f"]"#, vec![message("", r#"{"id":"1","f":7,"g":8}"#)]).await.unwrap();
     assert!(matches!(&trials[0].outcome, Ok(Verdict::Body(body)) if body.starts_with(b"{")), "{trials:?}");
     assert_eq!(plugins.live_instances(), 0);
 
-    let third = start_with(&quick(), FILTER, "trap-third");
-    let trials = third.trial(&"t1".into(), third.built_in(FILTER), "", messages(7)).await.unwrap();
+    let third = start_with_replacement(&quick_limits(), FILTER, "trap-third");
+    let trials = third.run_trials(&"t1".into(), third.built_in(FILTER), "", messages(7)).await.unwrap();
     let faulted: Vec<_> = trials.iter().map(|trial| trial.outcome.is_err()).collect();
     assert_eq!(faulted, [false, false, true, false, false, true, false], "a new instance after each fault");
 }
 
 #[tokio::test]
-async fn who_asks_for_what_is_no_pointer_is_refused() {
-    let plugins = start(&quick());
+async fn invalid_pointer_is_rejected() {
+    let plugins = start(&quick_limits());
     let plugin = load(&plugins, &component("faulty/pointers")).await.unwrap();
     for (pointer, reason) in [("a/b", "a slash"), ("/a~b", "`~0`"), ("/a/b~1c", "")] {
         match plugins.configure(&"t1".into(), &plugin, &format!("\"{pointer}\""), 1).await {
@@ -137,25 +137,25 @@ async fn who_asks_for_what_is_no_pointer_is_refused() {
 }
 
 #[tokio::test]
-async fn what_is_forgotten_or_nobodys_is_deleted() {
+async fn unused_compiled_code_is_deleted() {
     let dir = TempDir::new().unwrap();
-    let plugins = Plugins::start(&quick(), &Compiler::Here, dir.path(), None).unwrap();
+    let plugins = Plugins::start(&quick_limits(), &Compiler::InProcess, dir.path(), None).unwrap();
     let count = || fs::read_dir(dir.path()).unwrap().count();
     let [one, two] = ["garbage", "trap-third"].map(|name| component(&format!("faulty/{name}")));
     load(&plugins, &one).await.unwrap();
-    let kept = load(&plugins, &two).await.unwrap();
+    let loaded = load(&plugins, &two).await.unwrap();
     fs::write(dir.path().join("left.tmp"), "").unwrap();
     assert_eq!(count(), 5);
-    plugins.tidy(HashSet::from([digest(&one), digest(&two)])).await;
+    plugins.prune_compiled(HashSet::from([digest(&one), digest(&two)])).await;
     assert_eq!(count(), 4);
-    plugins.tidy(HashSet::from([digest(&two)])).await;
+    plugins.prune_compiled(HashSet::from([digest(&two)])).await;
     assert_eq!(count(), 3);
-    plugins.forget(&digest(&two)).await;
+    plugins.remove_compiled(&digest(&two)).await;
     assert_eq!(count(), 2);
     // A plugin that is already loaded keeps working.
-    let filter = plugins.configure(&"t1".into(), &kept, "", 1).await.unwrap();
-    assert_eq!(judge(&plugins, &filter, messages(1)).await, [Ok(true)]);
-    let of_none = renamed(&one, "tidegate:plugin/transforming@1.1.0", "somebody:plugin/transforming@1.1.0");
-    load(&plugins, &of_none).await.unwrap_err();
+    let filter = plugins.configure(&"t1".into(), &loaded, "", 1).await.unwrap();
+    assert_eq!(run_filter(&plugins, &filter, messages(1)).await, [Ok(true)]);
+    let foreign = renamed(&one, "tidegate:plugin/transforming@1.1.0", "somebody:plugin/transforming@1.1.0");
+    load(&plugins, &foreign).await.unwrap_err();
     assert_eq!(count(), 2, "a rejected component leaves no file behind");
 }

@@ -10,7 +10,7 @@ use super::PluginId;
 /// Why a plugin returned no result for a message. The texts come from the guest or from wasmtime. They are truncated
 /// and contain no file paths.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Fault {
+pub enum PluginFault {
     /// The guest trapped.
     #[error("the plugin failed: {0}")]
     Trap(Box<str>),
@@ -48,7 +48,7 @@ pub enum Fault {
     Loading,
 }
 
-impl Fault {
+impl PluginFault {
     /// All values of [`PluginFault::kind`].
     pub(crate) const KINDS: [&str; 10] = [
         "trap",
@@ -106,24 +106,24 @@ impl From<Bytes> for Verdict {
 
 /// The results of a plugin for one batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Answered<T> {
+pub struct BatchResults<T> {
     /// One for each message, in the same order.
-    pub answers: Vec<Result<T, Fault>>,
+    pub results: Vec<Result<T, PluginFault>>,
     /// The CPU time of the calls. Zero if the plugin was not called.
-    pub processor_time: Duration,
+    pub cpu_time: Duration,
 }
 
-impl<T> Default for Answered<T> {
+impl<T> Default for BatchResults<T> {
     fn default() -> Self {
-        Self { answers: Vec::new(), processor_time: Duration::ZERO }
+        Self { results: Vec::new(), cpu_time: Duration::ZERO }
     }
 }
 
-impl<T> Answered<T> {
+impl<T> BatchResults<T> {
     /// Appends the results for the following messages.
-    pub(super) fn add(&mut self, mut next: Self) {
-        self.answers.append(&mut next.answers);
-        self.processor_time += next.processor_time;
+    pub(super) fn append(&mut self, mut next: Self) {
+        self.results.append(&mut next.results);
+        self.cpu_time += next.cpu_time;
     }
 }
 
@@ -161,13 +161,13 @@ pub enum PluginError {
         /// The affected plugin.
         plugin: PluginId,
         /// How it failed.
-        fault: Fault,
+        fault: PluginFault,
     },
     /// The plugin keeps state, and the limit on stateful instances is reached.
     #[error(
         "it keeps state for the subscription, but at most {0} such plugins are allowed (plugins.instances); raise that limit, or use the plugin in one subscription for many devices"
     )]
-    Places(usize),
+    TooManyStatefulInstances(usize),
     /// The wasmtime engine or a thread could not be started.
     #[error("plugins could not be started: {0}")]
     Start(String),

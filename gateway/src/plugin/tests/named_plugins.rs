@@ -7,7 +7,7 @@ use serde_json::value::RawValue;
 use super::*;
 
 #[derive(Deserialize)]
-struct Case<M> {
+struct VectorCase<M> {
     name: String,
     settings: Box<RawValue>,
     error: Option<String>,
@@ -16,7 +16,7 @@ struct Case<M> {
 }
 
 #[derive(Deserialize)]
-struct Judged {
+struct FilterSample {
     #[serde(default)]
     source: String,
     #[serde(default)]
@@ -27,17 +27,17 @@ struct Judged {
 }
 
 #[derive(Deserialize)]
-struct Shaped {
+struct TransformSample {
     body: String,
     expected: Option<String>,
     error: Option<String>,
 }
 
 /// Returns an instance for each case with valid settings, and checks the error of each other case.
-async fn accepted<M: DeserializeOwned>(plugins: &Plugins, name: &str) -> Vec<(Instance, Case<M>)> {
-    let plugin = plugins.built_in_named(name).await.unwrap().unwrap();
+async fn configure_cases<M: DeserializeOwned>(plugins: &Plugins, name: &str) -> Vec<(PluginInstance, VectorCase<M>)> {
+    let plugin = plugins.load_built_in(name).await.unwrap().unwrap();
     let vectors = vectors(name);
-    let cases: Vec<Case<M>> = serde_json::from_slice(&vectors).unwrap();
+    let cases: Vec<VectorCase<M>> = serde_json::from_slice(&vectors).unwrap();
     let mut accepted = Vec::new();
     for (subscription, case) in (1..).zip(cases) {
         match (plugins.configure(&"t1".into(), &plugin, case.settings.get(), subscription).await, &case.error) {
@@ -54,31 +54,31 @@ async fn accepted<M: DeserializeOwned>(plugins: &Plugins, name: &str) -> Vec<(In
 }
 
 #[tokio::test]
-async fn each_filter_judges_its_vectors() {
+async fn each_filter_passes_its_vectors() {
     let plugins = start_components();
     for name in ["threshold", "deadband", "rate-limit", "sampling", "geofence"] {
-        for (instance, case) in accepted::<Judged>(&plugins, name).await {
-            let message = |m: &Judged| {
+        for (instance, case) in configure_cases::<FilterSample>(&plugins, name).await {
+            let message = |m: &FilterSample| {
                 let message = Message::clone(&message("t", &m.body.to_string()));
                 Arc::new(Message { source: m.source.as_str().into(), time: m.time.as_str().into(), ..message })
             };
             let expected: Vec<_> = case.messages.iter().map(|m| Ok(m.passes)).collect();
-            let answers = judge(&plugins, &instance, case.messages.iter().map(message).collect()).await;
-            assert_eq!(answers, expected, "{name}: {}", case.name);
+            let results = run_filter(&plugins, &instance, case.messages.iter().map(message).collect()).await;
+            assert_eq!(results, expected, "{name}: {}", case.name);
         }
     }
 }
 
 #[tokio::test]
-async fn the_unit_conversion_shapes_its_vectors() {
+async fn unit_conversion_passes_its_vectors() {
     let plugins = start_components();
-    for (instance, case) in accepted::<Shaped>(&plugins, "unit-conversion").await {
+    for (instance, case) in configure_cases::<TransformSample>(&plugins, "unit-conversion").await {
         let expected = case.messages.iter().map(|m| match (&m.expected, &m.error) {
             (Some(body), _) => Ok(Bytes::copy_from_slice(body.as_bytes())),
-            (None, error) => Err(Fault::Refused(error.clone().unwrap().into())),
+            (None, error) => Err(PluginFault::Refused(error.clone().unwrap().into())),
         });
         let expected: Vec<_> = expected.collect();
         let messages = case.messages.iter().map(|m| message("t", &m.body)).collect();
-        assert_eq!(shape(&plugins, &instance, messages).await, expected, "{}", case.name);
+        assert_eq!(run_transform(&plugins, &instance, messages).await, expected, "{}", case.name);
     }
 }

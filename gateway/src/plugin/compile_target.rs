@@ -5,11 +5,11 @@ use std::env::consts::ARCH;
 use clap::ValueEnum;
 use wasmtime::Engine;
 
-use super::engine::INTERPRETER;
+use super::wasm_engine::INTERPRETER;
 
 /// A target that plugins can be compiled for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
-pub enum Processor {
+pub enum CompileTarget {
     /// Machine code for 64-bit PCs
     #[value(name = "x86-64")]
     X86,
@@ -24,10 +24,10 @@ pub enum Processor {
     Interpreter64,
 }
 
-impl Processor {
+impl CompileTarget {
     /// The target of an engine. Architectures that are not listed have no compiler backend and use the interpreter.
-    pub(super) fn of(engine: &Engine) -> Self {
-        let name = name_of(engine);
+    pub(super) fn from_engine(engine: &Engine) -> Self {
+        let name = target_file_name(engine);
         let known = Self::value_variants().iter().copied().find(|one| one.file_name() == name);
         known.unwrap_or(Self::Interpreter64)
     }
@@ -49,7 +49,7 @@ impl Processor {
     }
 
     /// The name in wasmtime. Code for an explicit target runs on the oldest CPUs of that architecture.
-    pub(super) fn target(self) -> &'static str {
+    pub(super) fn triple(self) -> &'static str {
         match self {
             Self::X86 => "x86_64-unknown-linux-gnu",
             Self::Arm => "aarch64-unknown-linux-gnu",
@@ -59,6 +59,6 @@ impl Processor {
 }
 
 /// The target of an engine, as it appears in file names.
-pub(super) fn name_of(engine: &Engine) -> &'static str {
+pub(super) fn target_file_name(engine: &Engine) -> &'static str {
     if engine.is_pulley() { INTERPRETER } else { ARCH }
 }

@@ -17,14 +17,14 @@ use crate::base::supervisor::supervised_thread;
 const TICK: Duration = Duration::from_millis(5);
 /// The address space reserved for each plugin memory on 64-bit ARM. Many ARM kernels give a process 512 GiB, which
 /// wasmtime's default of 4 GiB exhausts after 40 scripts. The cost is a bounds check on each access.
-const ARM_ADDRESSES: u64 = 32 << 20;
+const ARM_MEMORY_RESERVATION: u64 = 32 << 20;
 /// The Pulley interpreter target for this machine's pointer width.
 pub(super) const INTERPRETER: &str = if cfg!(target_pointer_width = "64") { "pulley64" } else { "pulley32" };
 
 /// Creates the gateway's engine. By default, wasmtime interprets on targets for which it cannot generate machine code.
-pub(super) fn engine(limits: &PluginLimits) -> Result<Engine, PluginError> {
+pub(super) fn create_engine(limits: &PluginLimits) -> Result<Engine, PluginError> {
     let target = (limits.engine == PluginEngine::Pulley).then_some(INTERPRETER);
-    let engine = engine_for(target, limits.stack_bytes)?;
+    let engine = create_engine_for(target, limits.stack_bytes)?;
     // Check instead of naming this machine as the target, which would generate code for the baseline CPU.
     if limits.engine == PluginEngine::Cranelift && engine.is_pulley() {
         return Err(PluginError::Start("plugins.engine is cranelift, which has no backend for this machine".into()));
@@ -34,7 +34,7 @@ pub(super) fn engine(limits: &PluginLimits) -> Result<Engine, PluginError> {
 
 /// Creates an engine whose code gives the same results on every CPU, and that enables only the WebAssembly features
 /// that Rust, C and QuickJS guests need. Without a target, it compiles for this machine.
-pub(super) fn engine_for(target: Option<&str>, stack_bytes: usize) -> Result<Engine, PluginError> {
+pub(super) fn create_engine_for(target: Option<&str>, stack_bytes: usize) -> Result<Engine, PluginError> {
     let failed = |error: wasmtime::Error| PluginError::Start(error.root_cause().to_string());
     let mut config = Config::new();
     if let Some(target) = target {
@@ -42,8 +42,8 @@ pub(super) fn engine_for(target: Option<&str>, stack_bytes: usize) -> Result<Eng
     }
     if target.unwrap_or(ARCH).starts_with("aarch64") {
         config
-            .memory_reservation(ARM_ADDRESSES)
-            .memory_reservation_for_growth(ARM_ADDRESSES)
+            .memory_reservation(ARM_MEMORY_RESERVATION)
+            .memory_reservation_for_growth(ARM_MEMORY_RESERVATION)
             .memory_guard_size(64 << 10);
     }
     config
@@ -63,39 +63,39 @@ pub(super) fn engine_for(target: Option<&str>, stack_bytes: usize) -> Result<Eng
 }
 
 /// Advances the engine's epoch while calls run, and sleeps otherwise so that an idle machine is not woken.
-pub(super) struct Clock {
-    state: Arc<State>,
+pub(super) struct EpochTicker {
+    state: Arc<TickerState>,
     ticker: Thread,
     handle: Mutex<Option<JoinHandle<()>>>,
 }
 
 #[derive(Default)]
-struct State {
+struct TickerState {
     running: AtomicUsize,
     stopped: AtomicBool,
 }
 
 /// The ticker runs while this guard exists.
-pub(super) struct Ticking<'a>(&'a State);
+pub(super) struct TickGuard<'a>(&'a TickerState);
 
-impl Clock {
+impl EpochTicker {
     /// Starts the ticker thread. It ends on `stop`, or when the engine is dropped.
     pub(super) fn start(engine: EngineWeak) -> std::io::Result<Self> {
-        let state = Arc::new(State::default());
+        let state = Arc::new(TickerState::default());
         let shared = Arc::clone(&state);
         let handle = thread::Builder::new()
             .name("tidegate-epoch".into())
             .stack_size(128 << 10)
-            .spawn(move || supervised_thread("plugin timer", || shared.tick(&engine)))?;
+            .spawn(move || supervised_thread("plugin timer", || shared.run(&engine)))?;
         Ok(Self { state, ticker: handle.thread().clone(), handle: Mutex::new(Some(handle)) })
     }
 
     /// The guard must be held during every call into a guest.
-    pub(super) fn ticking(&self) -> Ticking<'_> {
+    pub(super) fn keep_ticking(&self) -> TickGuard<'_> {
         if self.state.running.fetch_add(1, SeqCst) == 0 {
             self.ticker.unpark();
         }
-        Ticking(&self.state)
+        TickGuard(&self.state)
     }
 
     /// Stops the ticker. After this, deadlines no longer interrupt calls.
@@ -107,15 +107,15 @@ impl Clock {
     }
 
     /// The number of ticks that lasts at least `time`.
-    pub(super) fn ticks(time: Duration) -> u64 {
+    pub(super) fn ticks_for(time: Duration) -> u64 {
         let whole = time.as_nanos().div_ceil(TICK.as_nanos());
         // Add one, because the current tick may end immediately.
         u64::try_from(whole).unwrap_or(u64::MAX >> 1) + 1
     }
 }
 
-impl State {
-    fn tick(&self, engine: &EngineWeak) {
+impl TickerState {
+    fn run(&self, engine: &EngineWeak) {
         while !self.stopped.load(SeqCst) {
             if self.running.load(SeqCst) == 0 {
                 // If `unpark` was called after `running` was read, this returns immediately.
@@ -131,7 +131,7 @@ impl State {
     }
 }
 
-impl Drop for Ticking<'_> {
+impl Drop for TickGuard<'_> {
     fn drop(&mut self) {
         self.0.running.fetch_sub(1, SeqCst);
     }
@@ -145,16 +145,16 @@ mod tests {
 
     #[test]
     fn deadlines_are_never_short() {
-        assert_eq!(Clock::ticks(Duration::ZERO), 1);
-        assert_eq!(Clock::ticks(Duration::from_millis(1)), 2);
-        assert_eq!(Clock::ticks(Duration::from_millis(50)), 11);
+        assert_eq!(EpochTicker::ticks_for(Duration::ZERO), 1);
+        assert_eq!(EpochTicker::ticks_for(Duration::from_millis(1)), 2);
+        assert_eq!(EpochTicker::ticks_for(Duration::from_millis(50)), 11);
     }
 
     #[test]
-    fn the_clock_stops_when_told() {
-        let engine = engine(&PluginLimits::default()).unwrap();
-        let clock = Clock::start(engine.weak()).unwrap();
-        drop(clock.ticking());
+    fn ticker_stops_on_request() {
+        let engine = create_engine(&PluginLimits::default()).unwrap();
+        let clock = EpochTicker::start(engine.weak()).unwrap();
+        drop(clock.keep_ticking());
         clock.stop();
         clock.stop();
     }

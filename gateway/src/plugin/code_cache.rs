@@ -21,39 +21,39 @@ use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use wasmtime::Engine;
 use wasmtime::component::Component;
 
-use super::processor::name_of;
+use super::compile_target::target_file_name;
 use crate::base::data_dir::permission_problem;
 
 /// Follows the digest in the name of a precompiled file. Locally compiled files have a hyphen there.
-const ELSEWHERE: char = '.';
+const PRECOMPILED_SEPARATOR: char = '.';
 const DIGEST_CHARS: usize = 2 * SHA256_OUTPUT_LEN;
 
-type Digest = [u8; SHA256_OUTPUT_LEN];
+type Checksum = [u8; SHA256_OUTPUT_LEN];
 
 /// The directories that hold compiled components.
-pub(super) struct Cache {
+pub(super) struct CodeCache {
     /// `None` if no trustworthy directory could be created.
     dir: Option<PathBuf>,
     /// `plugins.compiled_dir`, which is only read.
-    elsewhere: Option<PathBuf>,
+    precompiled_dir: Option<PathBuf>,
 }
 
-impl Cache {
+impl CodeCache {
     /// If the directory cannot be created, plugins are compiled at every start. If others can write to it, it is
     /// deleted and recreated.
-    pub(super) fn open(dir: &Path, elsewhere: Option<&Path>) -> Self {
-        let made = make_private(dir).or_else(|error| {
+    pub(super) fn open(dir: &Path, precompiled_dir: Option<&Path>) -> Self {
+        let created = create_private_dir(dir).or_else(|error| {
             tracing::warn!(%error, "the directory for compiled plugins cannot be used as it is; recreating it");
-            fs::remove_dir_all(dir).and_then(|()| make_private(dir))
+            fs::remove_dir_all(dir).and_then(|()| create_private_dir(dir))
         });
-        if let Err(error) = &made {
+        if let Err(error) = &created {
             let dir = dir.display();
             tracing::warn!(%error, "compiled plugins cannot be cached in {dir} and are compiled at every start; delete it to fix that");
         }
-        let elsewhere = elsewhere.filter(|dir| match permission_problem(dir) {
+        let precompiled_dir = precompiled_dir.filter(|dir| match permission_problem(dir) {
             Ok(None) => true,
-            Ok(Some(who)) => {
-                tracing::warn!("plugins.compiled_dir is not used: {} {who}", dir.display());
+            Ok(Some(problem)) => {
+                tracing::warn!("plugins.compiled_dir is not used: {} {problem}", dir.display());
                 false
             }
             Err(error) => {
@@ -61,26 +61,26 @@ impl Cache {
                 false
             }
         });
-        Self { dir: made.is_ok().then(|| dir.to_owned()), elsewhere: elsewhere.map(Path::to_owned) }
+        Self { dir: created.is_ok().then(|| dir.to_owned()), precompiled_dir: precompiled_dir.map(Path::to_owned) }
     }
 
     /// Loads the compiled code for `wasm`, if it is cached.
     pub(super) fn find(&self, engine: &Engine, wasm: &[u8]) -> Option<Component> {
-        let own = self.dir.as_deref().and_then(|dir| load(engine, dir, &name(engine, wasm)));
-        own.or_else(|| {
-            let name = name_elsewhere(wasm, name_of(engine));
-            [&self.dir, &self.elsewhere].into_iter().flatten().find_map(|dir| load(engine, dir, &name))
+        let local = self.dir.as_deref().and_then(|dir| load(engine, dir, &file_name(engine, wasm)));
+        local.or_else(|| {
+            let name = precompiled_file_name(wasm, target_file_name(engine));
+            [&self.dir, &self.precompiled_dir].into_iter().flatten().find_map(|dir| load(engine, dir, &name))
         })
     }
 
     /// Stores the compiler's output for `wasm` and loads it. The code is loaded even if it cannot be stored.
-    pub(super) fn keep(&self, engine: &Engine, wasm: &[u8], code: &[u8]) -> wasmtime::Result<Component> {
+    pub(super) fn insert(&self, engine: &Engine, wasm: &[u8], code: &[u8]) -> wasmtime::Result<Component> {
         let Some(dir) = &self.dir else { return deserialize(engine, code) };
-        let name = name(engine, wasm);
+        let name = file_name(engine, wasm);
         let path = dir.join(&name);
-        match write(&name, &path, code, 0o600) {
+        match write_atomically(&name, &path, code, 0o600) {
             // The file may have been deleted in the meantime.
-            Ok(()) => map(engine, &path).or_else(|_| deserialize(engine, code)),
+            Ok(()) => map_file(engine, &path).or_else(|_| deserialize(engine, code)),
             Err(error) => {
                 tracing::warn!(%error, "a compiled plugin could not be cached for the next start");
                 deserialize(engine, code)
@@ -89,22 +89,22 @@ impl Cache {
     }
 
     /// Deletes the code of the component with this digest. Plugins that have it loaded keep working.
-    pub(super) fn forget(&self, component: &str) {
-        self.delete(|digest| digest == component);
+    pub(super) fn remove(&self, component: &str) {
+        self.delete_matching(|digest| digest == component);
     }
 
     /// Deletes all code except that of the components with these digests. Old releases and replaced builds leave files
     /// behind.
-    pub(super) fn tidy(&self, components: &HashSet<String>) {
-        self.delete(|digest| !components.contains(digest));
+    pub(super) fn retain(&self, components: &HashSet<String>) {
+        self.delete_matching(|digest| !components.contains(digest));
     }
 
-    fn delete(&self, unwanted: impl Fn(&str) -> bool) {
+    fn delete_matching(&self, unwanted: impl Fn(&str) -> bool) {
         let entries = self.dir.as_ref().and_then(|dir| fs::read_dir(dir).ok());
         for entry in entries.into_iter().flatten().flatten() {
             let name = entry.file_name();
-            let digest = name.to_str().and_then(|name| name.split(['-', ELSEWHERE]).next());
-            if !name.to_str().is_some_and(is_from_elsewhere) && digest.is_none_or(&unwanted) {
+            let digest = name.to_str().and_then(|name| name.split(['-', PRECOMPILED_SEPARATOR]).next());
+            if !name.to_str().is_some_and(is_precompiled) && digest.is_none_or(&unwanted) {
                 let _ = fs::remove_file(entry.path());
             }
         }
@@ -115,18 +115,18 @@ impl Cache {
 fn load(engine: &Engine, dir: &Path, name: &str) -> Option<Component> {
     let path = dir.join(name);
     let metadata = fs::symlink_metadata(&path).ok()?;
-    if let Some(who) = permission_problem(&path).ok()? {
-        tracing::warn!("compiled plugin code is not used: {} {who}", path.display());
+    if let Some(problem) = permission_problem(&path).ok()? {
+        tracing::warn!("compiled plugin code is not used: {} {problem}", path.display());
         return None;
     }
     let loaded = if !metadata.is_file() {
         None
-    } else if is_from_elsewhere(name) {
+    } else if is_precompiled(name) {
         // Read instead of mapped, because copying over the file would change running code.
-        let bytes = fs::read(&path).ok().filter(|bytes| is_whole(name, &bytes[..], bytes.len() as u64));
+        let bytes = fs::read(&path).ok().filter(|bytes| is_intact(name, &bytes[..], bytes.len() as u64));
         bytes.map(|bytes| deserialize(engine, &bytes[..bytes.len() - SHA256_OUTPUT_LEN]))
     } else {
-        File::open(&path).is_ok_and(|file| is_whole(name, file, metadata.len())).then(|| map(engine, &path))
+        File::open(&path).is_ok_and(|file| is_intact(name, file, metadata.len())).then(|| map_file(engine, &path))
     };
     let Some(loaded) = loaded else {
         tracing::warn!("a file of compiled plugin code is damaged or foreign, and not used: {}", path.display());
@@ -139,33 +139,33 @@ fn load(engine: &Engine, dir: &Path, name: &str) -> Option<Component> {
         .ok()
 }
 
-fn is_from_elsewhere(name: &str) -> bool {
-    name.find(ELSEWHERE) == Some(DIGEST_CHARS)
+fn is_precompiled(name: &str) -> bool {
+    name.find(PRECOMPILED_SEPARATOR) == Some(DIGEST_CHARS)
 }
 
-fn make_private(dir: &Path) -> io::Result<()> {
+fn create_private_dir(dir: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-    permission_problem(dir)?.map_or(Ok(()), |who| Err(io::Error::other(format!("it {who}"))))
+    permission_problem(dir)?.map_or(Ok(()), |problem| Err(io::Error::other(format!("it {problem}"))))
 }
 
 /// Writes the code and its checksum to a temporary file and renames it, so that readers never see a partial file.
-pub(super) fn write(name: &str, path: &Path, code: &[u8], mode: u32) -> io::Result<()> {
+pub(super) fn write_atomically(name: &str, path: &Path, code: &[u8], mode: u32) -> io::Result<()> {
     static SERIAL: AtomicU64 = AtomicU64::new(0);
     let serial = SERIAL.fetch_add(1, Ordering::Relaxed);
-    let unfinished = path.with_file_name(format!("{name}.{}-{serial}.tmp", process::id()));
+    let temp_path = path.with_file_name(format!("{name}.{}-{serial}.tmp", process::id()));
     let written = OpenOptions::new()
         .write(true)
         .create_new(true)
         .mode(mode)
-        .open(&unfinished)
+        .open(&temp_path)
         .and_then(|mut file| {
             file.write_all(code)?;
-            file.write_all(&seal(name, code)?)?;
+            file.write_all(&checksum(name, code)?)?;
             file.sync_all()
         })
-        .and_then(|()| fs::rename(&unfinished, path));
+        .and_then(|()| fs::rename(&temp_path, path));
     if written.is_err() {
-        let _ = fs::remove_file(&unfinished);
+        let _ = fs::remove_file(&temp_path);
     }
     written
 }
@@ -178,8 +178,8 @@ pub fn digest(component: &[u8]) -> String {
 
 /// The name covers everything that determines the compiled code: the wasm, the compiler and its settings.
 #[cfg(feature = "compiler")]
-fn name(engine: &Engine, wasm: &[u8]) -> String {
-    let mut settings = Sha256(Context::new(&SHA256));
+fn file_name(engine: &Engine, wasm: &[u8]) -> String {
+    let mut settings = Sha256Hasher(Context::new(&SHA256));
     std::hash::Hash::hash(&engine.precompile_compatibility_hash(), &mut settings);
     let settings = settings.0.finish();
     format!("{}-{}.cwasm", digest(wasm), hex(&settings.as_ref()[..8]))
@@ -187,18 +187,18 @@ fn name(engine: &Engine, wasm: &[u8]) -> String {
 
 /// Without a compiler, only precompiled code is available.
 #[cfg(not(feature = "compiler"))]
-fn name(engine: &Engine, wasm: &[u8]) -> String {
-    name_elsewhere(wasm, name_of(engine))
+fn file_name(engine: &Engine, wasm: &[u8]) -> String {
+    precompiled_file_name(wasm, target_file_name(engine))
 }
 
 /// The name of a precompiled file for this target. wasmtime checks compatibility when it loads the file.
-pub(super) fn name_elsewhere(wasm: &[u8], processor: &str) -> String {
-    format!("{}{ELSEWHERE}{processor}.cwasm", digest(wasm))
+pub(super) fn precompiled_file_name(wasm: &[u8], target: &str) -> String {
+    format!("{}{PRECOMPILED_SEPARATOR}{target}.cwasm", digest(wasm))
 }
 
 /// Includes the name, so that one file cannot pass for another.
-fn seal(name: &str, code: impl io::Read) -> io::Result<Digest> {
-    let mut context = Sha256(Context::new(&SHA256));
+fn checksum(name: &str, code: impl io::Read) -> io::Result<Checksum> {
+    let mut context = Sha256Hasher(Context::new(&SHA256));
     context.0.update(name.as_bytes());
     io::copy(&mut { code }, &mut context)?;
     let mut digest = [0; SHA256_OUTPUT_LEN];
@@ -206,14 +206,14 @@ fn seal(name: &str, code: impl io::Read) -> io::Result<Digest> {
     Ok(digest)
 }
 
-fn is_whole(name: &str, mut file: impl io::Read, length: u64) -> bool {
-    let expected = seal(name, (&mut file).take(length.saturating_sub(SHA256_OUTPUT_LEN as u64)));
-    let mut stored = Digest::default();
+fn is_intact(name: &str, mut file: impl io::Read, length: u64) -> bool {
+    let expected = checksum(name, (&mut file).take(length.saturating_sub(SHA256_OUTPUT_LEN as u64)));
+    let mut stored = Checksum::default();
     file.read_exact(&mut stored).is_ok() && expected.is_ok_and(|expected| expected == stored)
 }
 
 /// The file must have passed [`is_intact`], or have just been written.
-fn map(engine: &Engine, path: &Path) -> wasmtime::Result<Component> {
+fn map_file(engine: &Engine, path: &Path) -> wasmtime::Result<Component> {
     #[allow(unsafe_code, reason = "wasmtime's only way to map compiled code")]
     // SAFETY: the bytes come from wasmtime's own compiler, through a directory and a file that nobody else may write,
     // with a checksum that binds them to this wasm, this compiler and these settings. The gateway never writes to a
@@ -242,9 +242,9 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 /// Adapts SHA-256 to `Hasher`, for a hash that is the same in every process, and to `Write`.
-struct Sha256(Context);
+struct Sha256Hasher(Context);
 
-impl Hasher for Sha256 {
+impl Hasher for Sha256Hasher {
     fn write(&mut self, bytes: &[u8]) {
         self.0.update(bytes);
     }
@@ -256,7 +256,7 @@ impl Hasher for Sha256 {
     }
 }
 
-impl Write for Sha256 {
+impl Write for Sha256Hasher {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.update(bytes);
         Ok(bytes.len())
@@ -275,35 +275,35 @@ mod tests {
 
     use super::*;
     use crate::plugin::PluginLimits;
-    use crate::plugin::engine::engine;
+    use crate::plugin::wasm_engine::create_engine;
 
     #[test]
-    fn code_that_others_could_have_written_is_not_loaded() {
-        let engine = engine(&PluginLimits::default()).unwrap();
+    fn ignores_code_that_others_can_write() {
+        let engine = create_engine(&PluginLimits::default()).unwrap();
         let wasm = b"\0asm\x0d\0\x01\0";
         let code = engine.precompile_component(wasm).unwrap();
-        let place = tempfile::tempdir().unwrap();
-        let dir = place.path().join("cache");
-        let open_up = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
-        let cache = Cache::open(&dir, None);
-        cache.keep(&engine, wasm, &code).unwrap();
-        assert!(cache.find(&engine, wasm).is_some() && Cache::open(&dir, None).find(&engine, wasm).is_some());
-        let file = dir.join(name(&engine, wasm));
-        open_up(&file, 0o620);
+        let temp_dir = tempfile::tempdir().unwrap();
+        let dir = temp_dir.path().join("cache");
+        let set_mode = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+        let cache = CodeCache::open(&dir, None);
+        cache.insert(&engine, wasm, &code).unwrap();
+        assert!(cache.find(&engine, wasm).is_some() && CodeCache::open(&dir, None).find(&engine, wasm).is_some());
+        let file = dir.join(file_name(&engine, wasm));
+        set_mode(&file, 0o620);
         assert!(cache.find(&engine, wasm).is_none(), "the file is group-writable");
-        open_up(&file, 0o600);
-        open_up(&dir, 0o777);
-        let cache = Cache::open(&dir, None);
+        set_mode(&file, 0o600);
+        set_mode(&dir, 0o777);
+        let cache = CodeCache::open(&dir, None);
         assert!(cache.find(&engine, wasm).is_none(), "the directory was world-writable");
-        cache.keep(&engine, wasm, &code).unwrap();
+        cache.insert(&engine, wasm, &code).unwrap();
         assert!(
             cache.find(&engine, wasm).is_some() && matches!(permission_problem(&dir), Ok(None)),
             "the recreated directory is used"
         );
 
         // Plugins load even if the directory cannot be created.
-        let cache = Cache::open(&file.join("cache"), None);
-        cache.keep(&engine, wasm, &code).unwrap();
+        let cache = CodeCache::open(&file.join("cache"), None);
+        cache.insert(&engine, wasm, &code).unwrap();
         assert!(cache.find(&engine, wasm).is_none());
     }
 }

@@ -4,37 +4,37 @@ use std::sync::Arc;
 
 use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit, Semaphore};
 
-use super::Fault;
+use super::PluginFault;
 use crate::base::locks::KeyedLocks;
 use crate::base::message::Tenant;
 
 /// An exclusive lock with at most one waiter per tenant. Further requests of a tenant queue behind that waiter.
-pub(super) struct Turns {
+pub(super) struct TenantFairLock {
     tenants: KeyedLocks<Option<Tenant>>,
-    place: Arc<Semaphore>,
+    semaphore: Arc<Semaphore>,
 }
 
 /// Releases the lock on drop.
-pub(super) struct Turn {
+pub(super) struct TenantFairGuard {
     _tenant: OwnedMutexGuard<()>,
-    _place: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
-impl Turns {
+impl TenantFairLock {
     pub(super) fn new() -> Self {
-        Self { tenants: KeyedLocks::new(), place: Arc::new(Semaphore::new(1)) }
+        Self { tenants: KeyedLocks::new(), semaphore: Arc::new(Semaphore::new(1)) }
     }
 
     /// Waits for the lock. `None`, for built-in plugins, counts as one more tenant.
-    pub(super) async fn take(&self, tenant: Option<&Tenant>) -> Result<Turn, Fault> {
+    pub(super) async fn acquire(&self, tenant: Option<&Tenant>) -> Result<TenantFairGuard, PluginFault> {
         let _tenant = self.tenants.lock(tenant.cloned()).await;
-        let _place = Arc::clone(&self.place).acquire_owned().await.map_err(|_| Fault::Stopped)?;
-        Ok(Turn { _tenant, _place })
+        let _permit = Arc::clone(&self.semaphore).acquire_owned().await.map_err(|_| PluginFault::Stopped)?;
+        Ok(TenantFairGuard { _tenant, _permit })
     }
 
     /// Makes waiting and future acquisitions fail.
     pub(super) fn close(&self) {
-        self.place.close();
+        self.semaphore.close();
     }
 }
 
@@ -46,14 +46,14 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_tenant_that_asks_for_much_waits_behind_itself() {
-        let turns = Turns::new();
+    async fn busy_tenant_does_not_starve_others() {
+        let lock = TenantFairLock::new();
         let [greedy, modest] = ["greedy", "modest"].map(Tenant::from);
-        let first = turns.take(Some(&greedy)).await.unwrap();
-        let mut second = Box::pin(turns.take(Some(&greedy)));
-        let mut third = Box::pin(turns.take(Some(&greedy)));
+        let first = lock.acquire(Some(&greedy)).await.unwrap();
+        let mut second = Box::pin(lock.acquire(Some(&greedy)));
+        let mut third = Box::pin(lock.acquire(Some(&greedy)));
         assert!(second.as_mut().now_or_never().is_none() && third.as_mut().now_or_never().is_none());
-        let mut other = Box::pin(turns.take(Some(&modest)));
+        let mut other = Box::pin(lock.acquire(Some(&modest)));
         assert!(other.as_mut().now_or_never().is_none());
         drop(first);
         assert!(second.as_mut().now_or_never().is_none(), "this tenant has just held the lock");
@@ -62,7 +62,7 @@ mod tests {
         drop(other);
         drop(second.await.unwrap());
         drop(third.await.unwrap());
-        turns.close();
-        assert_eq!(turns.take(None).await.err(), Some(Fault::Stopped));
+        lock.close();
+        assert_eq!(lock.acquire(None).await.err(), Some(PluginFault::Stopped));
     }
 }

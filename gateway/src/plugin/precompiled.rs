@@ -5,14 +5,14 @@ use std::path::{Path, PathBuf};
 
 use super::PluginLimits;
 use super::built_in::COMPONENTS;
-use super::compiled_code::{name_elsewhere, write};
+use super::code_cache::{precompiled_file_name, write_atomically};
+use super::compile_target::CompileTarget;
 use super::compiler::precompile;
-use super::engine::engine_for;
 use super::loader::{SCRIPT_RUNNER, SCRIPT_RUNNER_NAME, check_preamble};
-use super::processor::Processor;
+use super::wasm_engine::create_engine_for;
 
 /// The names and bytes of the components embedded in the gateway.
-pub fn components() -> impl Iterator<Item = (&'static str, &'static [u8])> {
+pub fn embedded_components() -> impl Iterator<Item = (&'static str, &'static [u8])> {
     COMPONENTS.iter().map(|(name, _, wasm)| (*name, *wasm)).chain([(SCRIPT_RUNNER_NAME, SCRIPT_RUNNER)])
 }
 
@@ -20,26 +20,26 @@ pub fn components() -> impl Iterator<Item = (&'static str, &'static [u8])> {
 ///
 /// # Errors
 /// If the component is invalid, this build cannot compile for the target, or the directory cannot be written.
-pub fn compile(wasm: &[u8], processor: Option<Processor>, dir: &Path) -> Result<PathBuf, String> {
+pub fn compile_to_dir(wasm: &[u8], target: Option<CompileTarget>, dir: &Path) -> Result<PathBuf, String> {
     check_preamble(wasm)?;
     let stack_bytes = PluginLimits::default().stack_bytes;
-    let processor = match processor {
-        Some(processor) => processor,
-        None => Processor::of(&engine_for(None, stack_bytes).map_err(|error| error.to_string())?),
+    let target = match target {
+        Some(target) => target,
+        None => CompileTarget::from_engine(&create_engine_for(None, stack_bytes).map_err(|error| error.to_string())?),
     };
-    let engine = engine_for(Some(processor.target()), stack_bytes).map_err(|_| {
+    let engine = create_engine_for(Some(target.triple()), stack_bytes).map_err(|_| {
         format!(
             "this build of tidegate cannot compile for {}: run the command on such a machine, or build tidegate with --features \
              all-processors",
-            processor.name()
+            target.name()
         )
     })?;
     let code = precompile(&engine, wasm)?;
-    let name = name_elsewhere(wasm, processor.file_name());
+    let name = precompiled_file_name(wasm, target.file_name());
     let path = dir.join(&name);
     // World-readable, since the gateway may run as another user.
     fs::create_dir_all(dir)
-        .and_then(|()| write(&name, &path, &code, 0o644))
+        .and_then(|()| write_atomically(&name, &path, &code, 0o644))
         .map_err(|error| format!("{} cannot be written: {error}", path.display()))?;
     Ok(path)
 }

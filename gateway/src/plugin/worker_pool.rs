@@ -1,0 +1,598 @@
+//! The worker threads that run guests. A live instance stays on the thread that created it.
+
+use std::num::NonZeroUsize;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use wasmtime::Engine;
+
+use super::compiler::lower_priority;
+use super::cpu_time::CpuStopwatch;
+use super::fair_lock::TenantFairLock;
+use super::guest::{InstanceTraits, LiveInstance, PluginCall};
+use super::host::{CallBatch, LogLine};
+use super::instance_cache::{InstanceCache, StatefulLimit, state_lost_counter};
+use super::quarantine::Quarantine;
+use super::wasm_engine::EpochTicker;
+use super::{BatchResults, PluginError, PluginFault, PluginInstance, PluginLimits, Verdict};
+use crate::base::message::Message;
+use crate::base::supervisor::supervised_thread;
+use crate::base::telemetry::register_at_zero;
+
+/// Stack for host code, in addition to the guest's. An overflow in host code would abort the process.
+const HOST_STACK_BYTES: usize = 2 << 20;
+/// Bounded channels allocate their full capacity up front.
+const MAX_QUEUE_LENGTH: usize = 4096;
+
+/// Limits the messages and body bytes of one call, so that it fits in the guest's memory and time limits. A single
+/// message may exceed `bytes`.
+pub(super) struct CallLimits {
+    pub(super) messages: usize,
+    pub(super) bytes: usize,
+}
+
+impl CallLimits {
+    pub(super) fn for_instance(instance: &PluginInstance) -> Self {
+        match &instance.plugin().0 {
+            // One message at a time, so that other instances do not have to wait for a whole batch.
+            _ if instance.has_exceeded_limits() => Self { messages: 1, bytes: 0 },
+            // The interpreter is about twenty times slower.
+            plugin if plugin.is_interpreted() => Self { messages: 8, bytes: 32 << 10 },
+            // A script may parse each body, at about 30 MB/s.
+            plugin if plugin.is_script() => Self { messages: 64, bytes: 256 << 10 },
+            _ => Self { messages: 256, bytes: 1 << 20 },
+        }
+    }
+
+    /// The first messages of `batch` that fit in one call.
+    fn first_call(&self, batch: &CallBatch) -> CallBatch {
+        let mut bytes = 0;
+        let fits = |message: &&Arc<Message>| {
+            bytes += message.body.len();
+            bytes <= self.bytes
+        };
+        let messages = batch.messages().iter().take(self.messages);
+        batch.take(messages.take_while(fits).count().max(1))
+    }
+}
+
+/// The outcome of one call on the trial thread.
+pub(super) struct TrialCall {
+    pub(super) results: Result<Vec<Result<Verdict, PluginFault>>, PluginFault>,
+    /// Includes instantiation, if a new instance was needed.
+    pub(super) cpu_time: Duration,
+    /// The instance's linear memory, or 0 if the call failed.
+    pub(super) memory_bytes: usize,
+    pub(super) log: Vec<LogLine>,
+}
+
+type Messages = Vec<Arc<Message>>;
+type CallResults<W> = Vec<Result<<W as PluginCall>::Output, PluginFault>>;
+
+/// The unprocessed rest of a batch, with the batch's index in the request.
+struct PendingBatch {
+    index: usize,
+    instance: PluginInstance,
+    batch: CallBatch,
+}
+
+type Job = Box<dyn FnOnce(&mut Worker) + Send>;
+
+enum WorkerCommand {
+    /// The permit reserves the job's slot in the queue.
+    Run(Job, OwnedSemaphorePermit),
+    /// Wakes the thread so that it sees that the pool is stopped.
+    Stop,
+}
+
+/// The worker threads.
+pub(super) struct WorkerPool {
+    shared: Arc<PoolShared>,
+    /// The last worker runs instances that have hit the time or memory limit, or are slow to configure, so that they
+    /// cannot delay the others.
+    queues: Vec<WorkerQueue>,
+    /// Validates settings and runs samples, so that a guest that hangs there does not delay live messages.
+    trials: WorkerQueue,
+    /// Shares the trial thread fairly between tenants.
+    trial_lock: TenantFairLock,
+    threads: Mutex<Vec<JoinHandle<()>>>,
+}
+
+/// The queue of one worker. The channel has capacity for all permits plus the stop command, so sending never blocks.
+struct WorkerQueue {
+    permits: Arc<Semaphore>,
+    commands: SyncSender<WorkerCommand>,
+}
+
+struct PoolShared {
+    ticker: EpochTicker,
+    limits: PluginLimits,
+    live_count: Arc<AtomicUsize>,
+    stopped: AtomicBool,
+    quarantine: Quarantine,
+    stateful_limit: Arc<StatefulLimit>,
+}
+
+impl WorkerPool {
+    pub(super) fn start(engine: &Engine, limits: &PluginLimits) -> Result<Self, PluginError> {
+        let failed = |error: std::io::Error| PluginError::Start(error.to_string());
+        let ticker = EpochTicker::start(engine.weak()).map_err(failed)?;
+        let shared = Arc::new(PoolShared {
+            ticker,
+            limits: limits.clone(),
+            live_count: Arc::default(),
+            stopped: AtomicBool::new(false),
+            quarantine: Quarantine::new(),
+            stateful_limit: StatefulLimit::new(limits.instances),
+        });
+        register_at_zero(state_lost_counter, &["trap", "eviction"]);
+        let mut threads = Vec::new();
+        let workers = thread::available_parallelism().map_or(1, |cores| (cores.get() - 1).max(1));
+        let mut spawn_worker = |name, work: fn(Worker, &Receiver<WorkerCommand>)| {
+            let capacity = NonZeroUsize::new(limits.instances / workers).unwrap_or(NonZeroUsize::MIN);
+            let cache = InstanceCache::new(capacity, limits.idle_timeout(), Arc::clone(&shared.stateful_limit));
+            let worker = Worker { shared: Arc::clone(&shared), cache };
+            let queue_length = limits.queue.clamp(1, MAX_QUEUE_LENGTH);
+            let (commands, inbox) = sync_channel(queue_length + 1);
+            threads.push(
+                thread::Builder::new()
+                    .name(name)
+                    .stack_size(HOST_STACK_BYTES + limits.stack_bytes)
+                    .spawn(move || supervised_thread("plugin thread", || work(worker, &inbox)))?,
+            );
+            Ok(WorkerQueue { permits: Arc::new(Semaphore::new(queue_length)), commands })
+        };
+        let queues = (0..=workers).map(|number| spawn_worker(format!("tidegate-wasm-{number}"), Worker::run));
+        let queues = queues.collect::<Result<_, _>>().map_err(failed)?;
+        let trials = spawn_worker("tidegate-trials".into(), Worker::run_at_low_priority).map_err(failed)?;
+        Ok(Self { shared, queues, trials, trial_lock: TenantFairLock::new(), threads: Mutex::new(threads) })
+    }
+
+    /// Configures a throwaway instance on the trial thread. The worker that gets the messages creates its own.
+    pub(super) async fn configure(&self, instance: &PluginInstance) -> Result<InstanceTraits, PluginFault> {
+        Ok(self.start_trial_instance(instance).await?.traits())
+    }
+
+    /// Creates and configures a live instance on the trial thread.
+    pub(super) async fn start_trial_instance(&self, instance: &PluginInstance) -> Result<LiveInstance, PluginFault> {
+        self.run_on_trial_thread(instance, PoolShared::configure).await?
+    }
+
+    /// Runs the messages as one call on the trial thread, creating an instance if `live` is `None`. Also returns the
+    /// instance, unless the call failed.
+    pub(super) async fn trial<W: PluginCall>(
+        &self,
+        instance: &PluginInstance,
+        live: Option<LiveInstance>,
+        messages: Messages,
+    ) -> Result<(TrialCall, Option<LiveInstance>), PluginFault> {
+        self.run_on_trial_thread(instance, move |shared, instance| shared.trial::<W>(instance, live, messages)).await
+    }
+
+    /// Waits for the trial lock, then runs `work` on the trial thread.
+    async fn run_on_trial_thread<T: Send + 'static>(
+        &self,
+        instance: &PluginInstance,
+        work: impl FnOnce(&PoolShared, &PluginInstance) -> T + Send + 'static,
+    ) -> Result<T, PluginFault> {
+        let guard = self.trial_lock.acquire(Some(instance.tenant())).await?;
+        let instance = instance.clone();
+        let reply = self.trials.submit(move |worker| {
+            let _guard = guard;
+            work(&worker.shared, &instance)
+        });
+        reply.await?.await.map_err(|_| PluginFault::Stopped)
+    }
+
+    /// Runs the batches, with one job per worker and round, until every message has a result.
+    pub(super) async fn run<W: PluginCall>(
+        &self,
+        batches: Vec<(PluginInstance, Messages)>,
+    ) -> Vec<BatchResults<W::Output>> {
+        let sizes: Vec<usize> = batches.iter().map(|(_, messages)| messages.len()).collect();
+        let mut batch_results: Vec<BatchResults<W::Output>> = sizes.iter().map(|_| BatchResults::default()).collect();
+        let batches = batches.into_iter().map(|(instance, messages)| (instance, CallBatch::from_messages(messages)));
+        let mut pending: Vec<PendingBatch> = batches
+            .enumerate()
+            .filter_map(|(index, (instance, batch))| Some(PendingBatch { index, instance, batch: batch? }))
+            .collect();
+        while !pending.is_empty() {
+            let mut replies = Vec::with_capacity(self.queues.len());
+            for (queue, assigned) in self.queues.iter().zip(self.assign_to_workers(pending, &mut batch_results)) {
+                if !assigned.is_empty() {
+                    replies.push(queue.submit(move |worker| worker.run_batches::<W>(assigned)).await);
+                }
+            }
+            pending = Vec::new();
+            for reply in replies.into_iter().flatten() {
+                for (PendingBatch { index, instance, batch }, results) in reply.await.unwrap_or_default() {
+                    let rest = batch.skip(results.results.len());
+                    batch_results[index].append(results);
+                    pending.extend(rest.map(|batch| PendingBatch { index, instance, batch }));
+                }
+            }
+        }
+        for (batch, size) in batch_results.iter_mut().zip(sizes) {
+            batch.results.resize_with(size, || Err(PluginFault::Stopped));
+        }
+        batch_results
+    }
+
+    /// Groups the batches by worker. Batches of quarantined or unavailable plugins fail immediately.
+    fn assign_to_workers<A>(
+        &self,
+        pending: Vec<PendingBatch>,
+        batch_results: &mut [BatchResults<A>],
+    ) -> Vec<Vec<PendingBatch>> {
+        let mut by_worker: Vec<Vec<PendingBatch>> = self.queues.iter().map(|_| Vec::new()).collect();
+        for pending in pending {
+            let Some(fault) = self.blocking_fault(&pending.instance) else {
+                by_worker[self.worker_index(&pending.instance)].push(pending);
+                continue;
+            };
+            let messages = pending.batch.messages().len();
+            pending.instance.0.usage.record_fault(&fault, messages);
+            batch_results[pending.index].results.extend((0..messages).map(|_| Err(fault.clone())));
+        }
+        by_worker
+    }
+
+    fn worker_index(&self, instance: &PluginInstance) -> usize {
+        let last = self.queues.len() - 1;
+        if instance.0.slow || instance.has_exceeded_limits() {
+            return last;
+        }
+        // Use the upper half of the hash, since the worker's hash map uses the lower half.
+        (instance.0.hash >> 32) as usize % last
+    }
+
+    /// The fault of an instance that must not be called, because it is quarantined or not loaded.
+    pub(super) fn blocking_fault(&self, instance: &PluginInstance) -> Option<PluginFault> {
+        instance.plugin().load_fault().cloned().or_else(|| self.quarantine().fault_for(instance))
+    }
+
+    pub(super) fn quarantine(&self) -> &Quarantine {
+        &self.shared.quarantine
+    }
+
+    pub(super) fn stateful_limit(&self) -> &Arc<StatefulLimit> {
+        &self.shared.stateful_limit
+    }
+
+    pub(super) fn live_instances(&self) -> usize {
+        self.shared.live_count.load(Relaxed)
+    }
+
+    pub(super) fn stop(&self) {
+        self.shared.stopped.store(true, Relaxed);
+        self.trial_lock.close();
+        for queue in self.queues.iter().chain([&self.trials]) {
+            queue.permits.close();
+            let _ = queue.commands.try_send(WorkerCommand::Stop);
+        }
+        let threads = std::mem::take(&mut *self.threads.lock().unwrap_or_else(PoisonError::into_inner));
+        for thread in threads {
+            let _ = thread.join();
+        }
+        // Stop the ticker last, because it interrupts the workers' running calls.
+        self.shared.ticker.stop();
+    }
+}
+
+impl Drop for WorkerPool {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
+impl WorkerQueue {
+    /// Waits for a slot in the queue and submits a job. If the job is dropped, the reply channel closes.
+    async fn submit<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut Worker) -> T + Send + 'static,
+    ) -> Result<oneshot::Receiver<T>, PluginFault> {
+        let permit = Arc::clone(&self.permits).acquire_owned().await.map_err(|_| PluginFault::Stopped)?;
+        let (reply, receiver) = oneshot::channel();
+        let job = Box::new(move |worker: &mut Worker| {
+            if !reply.is_closed() {
+                let _ = reply.send(work(worker));
+            }
+        });
+        self.commands.try_send(WorkerCommand::Run(job, permit)).map_err(|_| PluginFault::Stopped)?;
+        Ok(receiver)
+    }
+}
+
+/// The state of one worker thread.
+struct Worker {
+    shared: Arc<PoolShared>,
+    cache: InstanceCache,
+}
+
+impl Worker {
+    fn run_at_low_priority(self, inbox: &Receiver<WorkerCommand>) {
+        if let Err(error) = lower_priority() {
+            tracing::warn!(%error, "could not lower the priority of the thread for plugin trials");
+        }
+        self.run(inbox);
+    }
+
+    fn run(mut self, inbox: &Receiver<WorkerCommand>) {
+        loop {
+            let command = match self.cache.next_expiry() {
+                None => inbox.recv().map_err(|_| RecvTimeoutError::Disconnected),
+                Some(time) => inbox.recv_timeout(time),
+            };
+            match command {
+                _ if self.shared.stopped.load(Relaxed) => return,
+                Ok(WorkerCommand::Run(job, _permit)) => self.run_job(job),
+                Ok(WorkerCommand::Stop) | Err(RecvTimeoutError::Disconnected) => return,
+                Err(RecvTimeoutError::Timeout) => {}
+            }
+            self.cache.drop_idle();
+        }
+    }
+
+    fn run_job(&mut self, job: Job) {
+        let shared = Arc::clone(&self.shared);
+        let _ticking = shared.ticker.keep_ticking();
+        if catch_unwind(AssertUnwindSafe(|| job(self))).is_err() {
+            tracing::error!("a plugin call panicked; the thread's instances are dropped");
+            self.cache.clear();
+        }
+    }
+
+    /// Processes batches for about as long as one call may take. The rest is queued again, behind other work for this
+    /// thread.
+    fn run_batches<W: PluginCall>(
+        &mut self,
+        run_batches: Vec<PendingBatch>,
+    ) -> Vec<(PendingBatch, BatchResults<W::Output>)> {
+        let end = Instant::now() + self.shared.limits.call_timeout();
+        let mut batch_results = Vec::with_capacity(run_batches.len());
+        for pending in run_batches {
+            let has_time = batch_results.is_empty() || Instant::now() < end;
+            let results = if has_time {
+                self.run_batch::<W>(&pending.instance, &pending.batch, end)
+            } else {
+                BatchResults::default()
+            };
+            batch_results.push((pending, results));
+        }
+        batch_results
+    }
+
+    /// Processes messages until `end`, but at least one. Stops early if the instance has to move to the worker for slow
+    /// instances.
+    fn run_batch<W: PluginCall>(
+        &mut self,
+        instance: &PluginInstance,
+        run_batch: &CallBatch,
+        end: Instant,
+    ) -> BatchResults<W::Output> {
+        let watch = CpuStopwatch::start_cached();
+        let mut call_watch = watch;
+        let was_isolated = instance.has_exceeded_limits();
+        let call_limits = CallLimits::for_instance(instance);
+        let mut live = self.cache.take(instance).or_else(|| {
+            let mut spare = self.cache.take_spare(instance)?;
+            spare.reconfigure(instance, self.shared.instantiate_timeout(instance)).then_some(spare)
+        });
+        let mut results = Vec::new();
+        while let Some(rest) = run_batch.skip(results.len()) {
+            if !results.is_empty() {
+                if Instant::now() >= end || instance.has_exceeded_limits() != was_isolated {
+                    break;
+                }
+                call_watch = CpuStopwatch::start_cached();
+            }
+            results.append(&mut self.shared.call_with_retry::<W>(
+                instance,
+                &mut live,
+                &call_limits.first_call(&rest),
+                call_watch,
+                end,
+            ));
+        }
+        if let Some(live) = live {
+            self.cache.put(instance, live);
+        }
+        self.shared.record_results::<W>(instance, run_batch.messages(), &results);
+        let ended = Instant::now();
+        let cpu_time = watch.stop(ended);
+        instance.plugin().0.call_seconds.record(ended - watch.started);
+        instance.0.usage.record_cpu_time(cpu_time);
+        BatchResults { results, cpu_time }
+    }
+}
+
+impl PoolShared {
+    fn instantiate(&self, instance: &PluginInstance, time: Duration) -> Result<LiveInstance, PluginFault> {
+        LiveInstance::new(instance, &self.limits, &self.live_count, time)
+    }
+
+    /// Creates and configures a new instance.
+    fn configure(&self, instance: &PluginInstance) -> Result<LiveInstance, PluginFault> {
+        self.instantiate(instance, self.limits.configure_timeout()).inspect_err(|fault| match fault {
+            PluginFault::Refused(_) => {} // the user's mistake, not the plugin's
+            fault => self.report_fault(instance, fault),
+        })
+    }
+
+    /// The time limit for creating an instance on a worker.
+    fn instantiate_timeout(&self, instance: &PluginInstance) -> Duration {
+        if instance.0.slow { self.limits.configure_timeout() } else { self.limits.call_timeout() }
+    }
+
+    /// Makes one trial call. Also returns the instance, unless the call failed.
+    fn trial<W: PluginCall>(
+        &self,
+        instance: &PluginInstance,
+        live: Option<LiveInstance>,
+        messages: Messages,
+    ) -> (TrialCall, Option<LiveInstance>) {
+        let watch = CpuStopwatch::start();
+        let (mut memory_bytes, mut log) = (0, Vec::new());
+        let call = || {
+            let mut live = live.map_or_else(|| self.instantiate(instance, self.limits.configure_timeout()), Ok)?;
+            log = live.take_log();
+            let batch = 0..messages.len();
+            let batch = CallBatch::new(&Arc::new(messages), batch);
+            let results = live.call::<W>(&batch, CpuStopwatch::start(), self.limits.call_timeout());
+            log.append(&mut live.take_log());
+            let results = results?.into_iter().map(|result| result.map(Into::into)).collect();
+            memory_bytes = live.memory_bytes();
+            Ok((results, live))
+        };
+        let (results, live) = match call() {
+            Ok((results, live)) => (Ok(results), Some(live)),
+            Err(fault) => (Err(fault), None),
+        };
+        (TrialCall { results, cpu_time: watch.elapsed(), memory_bytes, log }, live)
+    }
+
+    /// Makes one call. If it fails, retries each message on a fresh instance, so that only the messages that cause the
+    /// failure get a fault. A stateful instance is instead kept between the retries, which run in order.
+    ///
+    /// May return results for only the first messages: retries stop at `end`, since other work is waiting for the
+    /// thread, and when the instance has to move to the worker for slow instances.
+    fn call_with_retry<W: PluginCall>(
+        &self,
+        instance: &PluginInstance,
+        live: &mut Option<LiveInstance>,
+        batch: &CallBatch,
+        watch: CpuStopwatch,
+        end: Instant,
+    ) -> CallResults<W> {
+        let (fresh, was_isolated) = (live.is_none(), instance.has_exceeded_limits());
+        match self.call_once::<W>(instance, live, batch, watch) {
+            Ok(results) => results,
+            Err(fault) if fresh && batch.messages().len() == 1 => vec![Err(fault)],
+            Err(fault) => {
+                // Counted and logged even if every message succeeds on retry.
+                self.report_fault(instance, &fault);
+                let mut results = Vec::new();
+                for single in batch.singletons() {
+                    let is_out_of_time = !results.is_empty() && Instant::now() >= end;
+                    if is_out_of_time || instance.has_exceeded_limits() != was_isolated {
+                        break;
+                    }
+                    results.push(self.retry_single::<W>(instance, live, &single));
+                }
+                results
+            }
+        }
+    }
+
+    fn retry_single<W: PluginCall>(
+        &self,
+        instance: &PluginInstance,
+        live: &mut Option<LiveInstance>,
+        single: &CallBatch,
+    ) -> Result<W::Output, PluginFault> {
+        if !instance.keeps_state() {
+            *live = None;
+        }
+        let results = self.call_once::<W>(instance, live, single, CpuStopwatch::start())?;
+        results.into_iter().next().expect("invariant: one result for each message")
+    }
+
+    /// Makes one call. A fault discards the live instance.
+    fn call_once<W: PluginCall>(
+        &self,
+        instance: &PluginInstance,
+        live: &mut Option<LiveInstance>,
+        batch: &CallBatch,
+        mut watch: CpuStopwatch,
+    ) -> Result<CallResults<W>, PluginFault> {
+        if self.stopped.load(Relaxed) {
+            return Err(PluginFault::Stopped);
+        }
+        if let Some(fault) = self.quarantine.fault_for(instance) {
+            return Err(fault);
+        }
+        instance.0.usage.record_call();
+        let obtained = match live.take() {
+            Some(live) => Ok(live),
+            None => {
+                instance.0.usage.record_instantiation();
+                self.instantiate(instance, self.instantiate_timeout(instance))
+                    .inspect(|_| watch = CpuStopwatch::start())
+            }
+        };
+        let batch_results = obtained.and_then(|mut current| {
+            let results = current.call::<W>(batch, watch, self.limits.call_timeout());
+            instance.0.usage.record_memory(current.memory_bytes());
+            let results = results.inspect_err(|_| {
+                if instance.keeps_state() {
+                    state_lost_counter("trap").increment(1);
+                }
+            })?;
+            *live = Some(current);
+            Ok(results)
+        });
+        batch_results.inspect_err(|fault| self.record_failed_call(instance, fault))
+    }
+
+    /// Counts a failed call, and quarantines the plugin if it fails too often.
+    fn record_failed_call(&self, instance: &PluginInstance, fault: &PluginFault) {
+        let is_plugin_at_fault = match fault {
+            PluginFault::Trap(_)
+            | PluginFault::Memory
+            | PluginFault::WrongLength { .. }
+            | PluginFault::Output(_)
+            | PluginFault::Deadline => true,
+            PluginFault::Refused(_)
+            | PluginFault::Stopped
+            | PluginFault::Quarantined(_)
+            | PluginFault::Unavailable(_)
+            | PluginFault::Loading => false,
+        };
+        if matches!(fault, PluginFault::Deadline | PluginFault::Memory) {
+            instance.0.usage.record_limit_exceeded(instance.0.hash);
+        }
+        if is_plugin_at_fault && instance.0.usage.record_failed_call(&self.limits, Instant::now()) {
+            self.quarantine.impose(instance, fault);
+        }
+    }
+
+    fn record_results<W: PluginCall>(
+        &self,
+        instance: &PluginInstance,
+        messages: &[Arc<Message>],
+        results: &CallResults<W>,
+    ) {
+        let dropped = results.iter().filter(|result| result.as_ref().is_ok_and(W::is_drop)).count();
+        instance.0.usage.record_messages(results.len(), dropped);
+        for fault in results.iter().filter_map(|result| result.as_ref().err()) {
+            self.report_fault(instance, fault);
+        }
+        let mut refusals = instance.0.usage.refusals();
+        for (Message { source, .. }, result) in messages.iter().map(Arc::as_ref).zip(results) {
+            match result {
+                Ok(_) => refusals.record_success(source),
+                Err(fault @ (PluginFault::Refused(_) | PluginFault::Output(_))) => {
+                    if refusals.record_refusal(source, &self.limits, Instant::now()) {
+                        self.quarantine.impose(instance, fault);
+                    }
+                }
+                Err(_) => {}
+            }
+        }
+    }
+
+    fn report_fault(&self, instance: &PluginInstance, fault: &PluginFault) {
+        instance.0.usage.record_fault(fault, 1);
+        if let Some(suppressed) = instance.plugin().0.fault_log_throttle.try_pass(Instant::now()) {
+            let (plugin, tenant, kind) = (instance.plugin().id(), instance.tenant(), fault.kind());
+            // Log with `Debug` formatting, so that a guest cannot forge log lines.
+            let fault = fault.to_string();
+            tracing::warn!(%plugin, %tenant, kind, ?fault, suppressed, "plugin fault");
+        }
+    }
+}
