@@ -7,7 +7,7 @@
 //! - [`store`]: the SQLite database.
 //! - [`access`]: tenants, users, roles and tokens.
 //! - [`plugin`]: the WebAssembly sandbox.
-//! - [`line`]: the message path. [`line::pipeline`] leads to the disk, and [`line::delivery`] from there to the
+//! - [`line`]: the message path. [`engine::pipeline`] leads to the disk, and [`engine::delivery`] from there to the
 //!   consumers.
 //! - [`http`]: HTTP listeners, and code shared by all handlers.
 //! - [`mqtt`]: the MQTT server, shared by all protocol families.
@@ -24,8 +24,8 @@ pub mod base;
 pub mod cli;
 pub mod cumulocity;
 pub mod dsh;
+pub mod engine;
 pub mod http;
-pub mod line;
 pub mod mqtt;
 pub mod ngsi;
 pub mod operate;

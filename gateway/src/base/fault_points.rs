@@ -6,16 +6,16 @@
 #[inline]
 pub(crate) fn point(name: &str) {
     #[cfg(debug_assertions)]
-    asked::fail_at(name);
+    injected::fail_at(name);
     #[cfg(not(debug_assertions))]
     let _ = name;
 }
 
 #[cfg(debug_assertions)]
-pub(crate) use asked::{answer_before_commit, clock_offset_ms};
+pub(crate) use injected::{answer_before_commit, clock_offset_ms};
 
 #[cfg(debug_assertions)]
-mod asked {
+mod injected {
     use std::sync::atomic::{AtomicU64, Ordering};
     use std::sync::{LazyLock, Mutex, PoisonError};
     use std::time::{Duration, Instant};

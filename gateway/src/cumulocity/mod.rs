@@ -36,8 +36,8 @@ use self::notifications::subscription_index::Index;
 use crate::access::ConsumerTokens;
 use crate::base::locks::KeyedLocks;
 use crate::base::message::Tenant;
+use crate::engine::routing_table::SubscriptionRoute;
 use crate::http::shared_state::{Core, HandlerState};
-use crate::line::routes_in_force::Route;
 
 /// The state of the Cumulocity APIs. It dereferences to the shared core.
 pub struct App {
@@ -63,7 +63,7 @@ pub struct App {
 
 impl App {
     /// Activates a subscription. The engine gets its route before any message can match it.
-    pub(crate) fn put_in_force(&self, subscription: Subscription, route: Route) {
+    pub(crate) fn put_in_force(&self, subscription: Subscription, route: SubscriptionRoute) {
         let tenant = route.topic.tenant.clone();
         self.routes.insert(route);
         self.index.insert(&tenant, subscription);

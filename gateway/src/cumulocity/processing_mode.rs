@@ -1,8 +1,8 @@
 //! The processing mode of a request.
 
 use crate::base::json::InvalidInput;
-use crate::line::backlog::MissedTopics;
-use crate::line::pipeline::Request;
+use crate::engine::backlog::MissedTopics;
+use crate::engine::pipeline::PipelineRequest;
 
 /// How a request is processed: its mode, and how it handles full topics.
 #[derive(Clone, Debug)]
@@ -30,8 +30,8 @@ impl Processing {
     }
 
     /// Creates an empty pipeline request.
-    pub(crate) fn into_request(self) -> Request {
-        Request { missed: self.missed, ..Request::default() }
+    pub(crate) fn into_request(self) -> PipelineRequest {
+        PipelineRequest { missed: self.missed, ..PipelineRequest::default() }
     }
 }
 

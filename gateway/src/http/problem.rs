@@ -6,11 +6,11 @@ use hyper::StatusCode;
 
 use crate::access::{AuthError, ConsumerTokenError};
 use crate::base::json::InvalidInput;
-use crate::line::consumer::Busy;
-use crate::line::plugin_loading::LoadError;
-use crate::line::push::CreateError;
-use crate::line::uploaded_plugins::RegistryError;
-use crate::line::writer::{AttachError, Refused};
+use crate::engine::consumer::JoinError;
+use crate::engine::plugin_loading::PluginLoadError;
+use crate::engine::plugin_registry::RegistryError;
+use crate::engine::push::CreatePushError;
+use crate::engine::writer::{AttachError, WriteError};
 use crate::plugin::{PluginError, PluginFault};
 use crate::store::{BackupError, StoreError};
 
@@ -203,19 +203,19 @@ impl From<ConsumerTokenError> for Problem {
     }
 }
 
-impl From<Refused> for Problem {
-    fn from(refused: Refused) -> Self {
+impl From<WriteError> for Problem {
+    fn from(refused: WriteError) -> Self {
         let message = refused.to_string();
         match refused {
-            Refused::Rejected(_) => Self::new(Kind::BacklogQuota, message),
-            Refused::Unselectable { .. } => Self::new(Kind::Invalid, message),
-            Refused::FrameTooLarge { .. } | Refused::FanOut { .. } => Self::too_large(message),
-            Refused::Full => {
+            WriteError::Rejected(_) => Self::new(Kind::BacklogQuota, message),
+            WriteError::SelectionFailed { .. } => Self::new(Kind::Invalid, message),
+            WriteError::FrameTooLarge { .. } | WriteError::FanOut { .. } => Self::too_large(message),
+            WriteError::StoreFull => {
                 let way_out = "free space by deleting objects, consuming messages or unsubscribing consumers";
                 Self::new(Kind::StoreFull, format!("{message}; {way_out}"))
             }
-            Refused::Failed => Self::internal(message),
-            Refused::Unwritable | Refused::Locked | Refused::Stopping => Self::unavailable(message),
+            WriteError::Failed => Self::internal(message),
+            WriteError::Unwritable | WriteError::Locked | WriteError::Stopping => Self::unavailable(message),
         }
     }
 }
@@ -223,22 +223,24 @@ impl From<Refused> for Problem {
 impl From<AttachError> for Problem {
     fn from(error: AttachError) -> Self {
         match error {
-            AttachError::Busy(Busy::Full) => Self::unavailable(error.to_string()),
+            AttachError::Busy(JoinError::Full) => Self::unavailable(error.to_string()),
             // No `Retry-After`: these limits do not clear by themselves, so a client would retry forever.
-            AttachError::Topics(_) | AttachError::Consumers(_) => Self::new(Kind::Unavailable, error.to_string()),
+            AttachError::TooManyTopics(_) | AttachError::TooManyConsumers(_) => {
+                Self::new(Kind::Unavailable, error.to_string())
+            }
             AttachError::Busy(_) => Self::new(Kind::ConsumerBusy, error.to_string()),
             AttachError::Refused(refused) => refused.into(),
         }
     }
 }
 
-impl From<CreateError> for Problem {
-    fn from(error: CreateError) -> Self {
+impl From<CreatePushError> for Problem {
+    fn from(error: CreatePushError) -> Self {
         match error {
-            CreateError::Target(invalid) => invalid.into(),
-            CreateError::TooMany(_) => Self::new(Kind::Invalid, error.to_string()),
-            CreateError::Attach(error) => error.into(),
-            CreateError::Refused(refused) => refused.into(),
+            CreatePushError::Target(invalid) => invalid.into(),
+            CreatePushError::TooMany(_) => Self::new(Kind::Invalid, error.to_string()),
+            CreatePushError::Attach(error) => error.into(),
+            CreatePushError::Refused(refused) => refused.into(),
         }
     }
 }
@@ -256,12 +258,12 @@ impl From<RegistryError> for Problem {
     }
 }
 
-impl From<LoadError> for Problem {
-    fn from(error: LoadError) -> Self {
+impl From<PluginLoadError> for Problem {
+    fn from(error: PluginLoadError) -> Self {
         match error {
-            LoadError::Invalid(invalid) => invalid.into(),
-            LoadError::Plugin(error) => error.into(),
-            LoadError::Registry(error) => error.into(),
+            PluginLoadError::Invalid(invalid) => invalid.into(),
+            PluginLoadError::Plugin(error) => error.into(),
+            PluginLoadError::Registry(error) => error.into(),
         }
     }
 }

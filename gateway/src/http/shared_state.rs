@@ -13,15 +13,15 @@ use super::problem::Problem;
 use crate::access::{Authenticator, LoginTokens};
 use crate::base::clock::Clock;
 use crate::base::config::Config;
+use crate::engine::backlog::{BodyCache, TopicRegistry};
+use crate::engine::delivery::ConnectionEpochs;
+use crate::engine::object_ids::ObjectIds;
+use crate::engine::pipeline::Pipeline;
+use crate::engine::plugin_registry::PluginRegistry;
+use crate::engine::push::PushManager;
+use crate::engine::routing_table::RoutingTable;
+use crate::engine::writer::Writer;
 use crate::http::refused_logins::RefusedLogins;
-use crate::line::backlog::{Bodies, Topics};
-use crate::line::delivery::Epochs;
-use crate::line::object_ids::ObjectIds;
-use crate::line::pipeline::Pipeline;
-use crate::line::push::Pushes;
-use crate::line::routes_in_force::Routes;
-use crate::line::uploaded_plugins::Registry;
-use crate::line::writer::Writer;
 use crate::plugin::Plugins;
 use crate::store::LongReads;
 
@@ -44,25 +44,25 @@ pub struct Core {
     /// Allocates object ids.
     pub ids: ObjectIds,
     /// The topics that have a consumer.
-    pub topics: Topics,
+    pub topics: TopicRegistry,
     /// The active subscriptions.
-    pub routes: Arc<Routes>,
+    pub routes: Arc<RoutingTable>,
     /// Held while creating or deleting subscriptions, creating push consumers, and deleting plugins.
     pub subscribing: Mutex<()>,
     /// The plugin sandbox.
     pub plugins: Plugins,
     /// The uploaded plugins.
-    pub registry: Registry,
+    pub registry: PluginRegistry,
     /// The message path from ingest to the writer.
     pub pipeline: Pipeline,
     /// The single writer.
     pub writer: Writer,
     /// Access to message bodies.
-    pub bodies: Bodies,
+    pub bodies: BodyCache,
     /// Issues the epochs that distinguish consumer connections.
-    pub epochs: Epochs,
+    pub epochs: ConnectionEpochs,
     /// The push consumers.
-    pub pushes: Pushes,
+    pub pushes: PushManager,
     /// Cancelled when consumers must close for shutdown.
     pub stopping: CancellationToken,
     /// The tasks of connected consumers and push consumers.

@@ -151,9 +151,9 @@ macro_rules! problems {
 
 problems!(
     crate::access::AuthError,
-    crate::line::plugin_loading::LoadError,
-    crate::line::writer::AttachError,
-    crate::line::writer::Refused,
+    crate::engine::plugin_loading::PluginLoadError,
+    crate::engine::writer::AttachError,
+    crate::engine::writer::WriteError,
     crate::store::StoreError,
     sqlx::Error
 );

@@ -12,7 +12,7 @@ use super::error::{Error, Kind};
 use super::subscriptions::index::Index;
 use crate::access::DEFAULT_TENANT;
 use crate::base::message::Tenant;
-use crate::line::writer::{Unfinished, Writer};
+use crate::engine::writer::{BackgroundJobError, Writer};
 use crate::store::{Statement, Value};
 
 /// Names the tenant in requests, responses and notifications.
@@ -79,7 +79,7 @@ impl OfTenants {
     ///
     /// # Errors
     /// If the deletion cannot be finished now.
-    pub async fn purge(&self, tenant: &Tenant) -> Result<(), Unfinished> {
+    pub async fn purge(&self, tenant: &Tenant) -> Result<(), BackgroundJobError> {
         let sql = "SELECT EXISTS (SELECT 1 FROM ngsi_type WHERE tenant = ?1)
                      OR EXISTS (SELECT 1 FROM ngsi_entity WHERE tenant = ?1)
                      OR EXISTS (SELECT 1 FROM ngsi_subscription WHERE tenant = ?1)

@@ -8,8 +8,8 @@ use serde_json::Map;
 use super::App;
 use crate::base::message::Tenant;
 use crate::base::timestamps;
-use crate::line::backlog::{TopicFigures, TopicKey};
-use crate::line::push::Push;
+use crate::engine::backlog::{TopicKey, TopicStatistics};
+use crate::engine::push::PushConsumer;
 use crate::ngsi::subscriptions::{CONSUMER, Subscription};
 
 /// A snapshot of the delivery state of external destinations.
@@ -33,7 +33,7 @@ pub(super) struct Failing {
 impl Endpoints {
     /// Collects the state for the tenants in `topics`, which lists all topics with consumers of one tenant or of all
     /// tenants.
-    pub(super) fn of(app: &App, topics: &[TopicFigures]) -> Self {
+    pub(super) fn of(app: &App, topics: &[TopicStatistics]) -> Self {
         let tenants: HashSet<&Tenant> = topics.iter().map(|topic| &topic.key.tenant).collect();
         let pushes: Vec<_> = tenants.iter().flat_map(|tenant| app.pushes.list(tenant)).collect();
         let subscriptions = tenants.iter().flat_map(|tenant| app.ngsi.subscriptions.list(tenant));
@@ -50,9 +50,9 @@ impl Endpoints {
     }
 }
 
-fn failing_push(push: &Push) -> Option<Failing> {
-    let trouble = push.status.trouble();
-    let place = place(push.target.shown()["uri"].as_str().unwrap_or_default());
+fn failing_push(push: &PushConsumer) -> Option<Failing> {
+    let trouble = push.status.failures();
+    let place = place(push.target.to_redacted_json()["uri"].as_str().unwrap_or_default());
     let about = format!(
         "{place} since {}: {}",
         timestamps::format_ms(trouble.since_ms?),

@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::base::config;
 use crate::base::telemetry::counters;
-use crate::line::writer::{Unfinished, Writer};
+use crate::engine::writer::{BackgroundJobError, Writer};
 use crate::store::{DatabaseSize, Statement, StoreError, Value};
 
 /// Eviction keeps the store below this percentage of its capacity.
@@ -49,7 +49,7 @@ impl Eviction {
                         tracing::warn!("the store is nearly full; deleting the oldest measurements and events");
                     }
                     Ok(true) => {}
-                    Ok(false) => drop(timeout(MAX_INTERVAL, self.writer.store_grew()).await),
+                    Ok(false) => drop(timeout(MAX_INTERVAL, self.writer.wait_for_growth()).await),
                     Err(error) => {
                         tracing::warn!(%error, cause = ?error, "the oldest history could not be deleted");
                         sleep(MAX_INTERVAL).await;
@@ -62,7 +62,7 @@ impl Eviction {
     }
 
     /// Deletes one batch if the store is above the watermark. Returns whether it deleted anything.
-    async fn evict_some(&self) -> Result<bool, Unfinished> {
+    async fn evict_some(&self) -> Result<bool, BackgroundJobError> {
         let size = DatabaseSize::measure(&self.store).await?;
         let capacity = size.capacity(&self.limits);
         // Deleted attachments are removed in the background; their space must not be freed a second time.

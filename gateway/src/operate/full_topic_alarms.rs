@@ -19,11 +19,11 @@ use crate::cumulocity::error::ApiError;
 use crate::cumulocity::inventory::external_id::{ExternalId, find};
 use crate::cumulocity::inventory::managed_object::parse;
 use crate::cumulocity::inventory::requests as inventory;
+use crate::engine::backlog::{OnFull, QuotaExceeded, TopicKey, TopicPolicy};
+use crate::engine::pipeline::PipelineRequest;
+use crate::engine::writer::Change;
 use crate::http::caller::Caller;
 use crate::http::request::json_limits;
-use crate::line::backlog::{OnFull, Policy, Rejected, TopicKey};
-use crate::line::pipeline::Request;
-use crate::line::writer::Change;
 
 const PERIOD: Duration = Duration::from_secs(1);
 /// An open alarm is repeated at most this often. A refusal older than this no longer prevents clearing.
@@ -58,7 +58,7 @@ struct Known {
     /// The time and size of the last refusal. `None` if it happened before the last restart.
     refused: Option<(Instant, u64)>,
     /// The latest refusal that the alarm does not report yet.
-    untold: Option<Rejected>,
+    untold: Option<QuotaExceeded>,
     /// When the alarm was last raised.
     raised: Option<Instant>,
     is_open: bool,
@@ -77,7 +77,7 @@ impl Known {
 
 impl Alarms {
     async fn round(&mut self) {
-        for refusal in self.app.writer.full().take() {
+        for refusal in self.app.writer.full_topics().take() {
             self.note(refusal);
         }
         for (topic, mut known) in std::mem::take(&mut self.known) {
@@ -97,8 +97,8 @@ impl Alarms {
         }
     }
 
-    fn note(&mut self, refusal: Rejected) {
-        let (topic, need) = (refusal.topic.clone(), refusal.need);
+    fn note(&mut self, refusal: QuotaExceeded) {
+        let (topic, need) = (refusal.topic.clone(), refusal.needed);
         if !self.known.contains_key(&topic) && self.has_room(&topic, need) {
             return;
         }
@@ -111,7 +111,7 @@ impl Alarms {
 
     /// Whether the topic would accept `needed_bytes`, with some headroom for later requests.
     fn has_room(&self, topic: &TopicKey, need: u64) -> bool {
-        let Policy { quota_bytes, on_full, .. } = self.app.topics.policy(topic);
+        let TopicPolicy { quota_bytes, on_full, .. } = self.app.topics.policy(topic);
         let Some(topic) = self.app.topics.get(topic) else { return true };
         match on_full {
             OnFull::Reject => topic.bytes() + need.max(quota_bytes * ROOM_PERCENT / 100) <= quota_bytes,
@@ -119,7 +119,7 @@ impl Alarms {
         }
     }
 
-    async fn raise(&self, refusal: &Rejected) -> Result<(), ApiError> {
+    async fn raise(&self, refusal: &QuotaExceeded) -> Result<(), ApiError> {
         let topic = &refusal.topic;
         let caller = Caller::own(&topic.tenant, &self.base_url);
         let source = self.source(&caller).await?;
@@ -143,11 +143,13 @@ impl Alarms {
         }
         let body = json!({"name": "Tidegate", "type": "tidegate_Gateway"}).to_string();
         let new = parse(body.as_bytes(), &caller.principal.user, &json_limits(&app.config))?;
-        let object = new.created(app.ids.take(1, &app.writer).await?, app.clock.now_ms());
+        let object = new.created(app.ids.allocate(1, &app.writer).await?, app.clock.now_ms());
         let statements = vec![inventory::insertion(tenant, &object), id.binding(tenant, object.id)];
         let created = inventory::message(tenant, &object, Action::Create, inventory::render(&object, caller));
         let change = Change { statements, skip_full: true, ..Change::default() };
-        app.pipeline.submit(tenant, Request { messages: vec![created], change, ..Request::default() }).await?;
+        app.pipeline
+            .submit(tenant, PipelineRequest { messages: vec![created], change, ..PipelineRequest::default() })
+            .await?;
         app.sources.insert(tenant, object.id, object.name().as_deref());
         Ok(object.id)
     }

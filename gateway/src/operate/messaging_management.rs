@@ -16,10 +16,10 @@ use crate::base::message::Tenant;
 use crate::base::timestamps;
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::paging::PageRequest;
+use crate::engine::backlog::{ConsumerStatistics, TopicKey, TopicStatistics};
 use crate::http::caller::Caller;
 use crate::http::reply::plain;
 use crate::http::request::{Names, parameter, query};
-use crate::line::backlog::{ConsumerFigures, TopicFigures, TopicKey};
 use crate::operate::{App, AppState};
 
 /// The namespace of Notifications 2.0.
@@ -43,7 +43,8 @@ pub(crate) async fn namespace(
 ) -> Result<Response, ApiError> {
     let tenant = readable_in(&app, &caller, &tenant, &namespace).await?;
     let topics = of_tenant(&app, &tenant, "");
-    let subscribers: usize = topics.keys().filter_map(|key| app.topics.get(key)).map(|topic| topic.consumers()).sum();
+    let subscribers: usize =
+        topics.keys().filter_map(|key| app.topics.get(key)).map(|topic| topic.consumer_count()).sum();
     Ok(plain(&json!({
         "topics": {"count": topics.len(), "limit": app.config.limits.topics_per_tenant},
         "publishers": {"count": topics.values().filter(|subscriptions| **subscriptions > 0).count()},
@@ -101,7 +102,7 @@ pub(crate) async fn subscribers(
     let page = PageRequest::parse(&query)?;
     let name = parameter(&query, "name").unwrap_or_default();
     let mut consumers = Vec::new();
-    if let Some(figures) = app.topics.topic_figures(&key) {
+    if let Some(figures) = app.topics.topic_statistics(&key) {
         let quota = figures.policy.quota_bytes;
         consumers.extend(figures.consumers.into_iter().filter(|one| one.name.contains(name)).map(|one| (one, quota)));
     }
@@ -126,7 +127,7 @@ pub(crate) async fn unsubscribe(
     let tenant = existing(&app, &caller, Some(&tenant)).await?;
     check_namespace(&namespace)?;
     let key = key(&tenant, &persistence, &topic)?;
-    if key.is_of_subscription() && app.topics.get(&key).is_some() {
+    if key.is_subscription_owned() && app.topics.get(&key).is_some() {
         let message =
             "This consumer is a part of the gateway: delete its NGSI-LD subscription, or switch ngsi.mirror off.";
         return Err(ApiError::unprocessable(message));
@@ -156,16 +157,16 @@ fn check_namespace(namespace: &str) -> Result<(), ApiError> {
 /// Resolves a path to a topic. Returns 404 unless the topic has subscriptions or consumers.
 fn known(app: &App, tenant: &Tenant, persistence: &str, name: &str) -> Result<Arc<TopicKey>, ApiError> {
     let key = key(tenant, persistence, name)?;
-    if app.topics.wants(&key) || !subscriptions(app, &key).is_empty() {
+    if app.topics.contains(&key) || !subscriptions(app, &key).is_empty() {
         return Ok(key);
     }
     Err(ApiError::not_found("reliable-notification", format!("There is no {persistence} topic '{name}'.")))
 }
 
 fn topic(app: &App, key: &Arc<TopicKey>) -> Value {
-    let figures = app.topics.topic_figures(key);
-    let figure = |of: fn(&TopicFigures) -> f64| figures.as_ref().map_or(0.0, of);
-    let number = |of: fn(&TopicFigures) -> u64| figures.as_ref().map_or(0, of);
+    let figures = app.topics.topic_statistics(key);
+    let figure = |of: fn(&TopicStatistics) -> f64| figures.as_ref().map_or(0.0, of);
+    let number = |of: fn(&TopicStatistics) -> u64| figures.as_ref().map_or(0, of);
     json!({
         "name": key.name,
         "msgRateIn": rounded(figure(|topic| topic.rate_in)),
@@ -178,7 +179,7 @@ fn topic(app: &App, key: &Arc<TopicKey>) -> Value {
     })
 }
 
-fn subscriber(consumer: &ConsumerFigures, quota_bytes: u64) -> Value {
+fn subscriber(consumer: &ConsumerStatistics, quota_bytes: u64) -> Value {
     let mut shown = json!({
         "name": consumer.name,
         "activeClients": consumer.clients,

@@ -17,9 +17,9 @@ use crate::access::Role;
 use crate::base::config::FullStorePolicy;
 use crate::base::telemetry::escape_label;
 use crate::cumulocity::error::ApiError;
+use crate::engine::backlog::{ConsumerStatistics, OnFull, TopicKey, TopicStatistics};
 use crate::http::caller::Caller;
 use crate::http::problem::Problem;
-use crate::line::backlog::{ConsumerFigures, OnFull, TopicFigures, TopicKey};
 use crate::plugin::{PluginFault, Plugins};
 
 /// The content type of the Prometheus text exposition format.
@@ -48,9 +48,9 @@ pub(crate) async fn get(State(app): AppState, request: Request) -> Result<Respon
 /// Records the current value of each gauge.
 fn observe(app: &App, usage: Option<StoreUsage>) {
     gauge!("tidegate_ready").set(if health::trouble(app).is_none() { 1.0 } else { 0.0 });
-    gauge!("tidegate_writer_queue_commands").set(app.writer.waiting() as f64);
+    gauge!("tidegate_writer_queue_commands").set(app.writer.queue_len() as f64);
     observe_plugins(&app.plugins);
-    for (tenant, requests) in app.pipeline.waiting() {
+    for (tenant, requests) in app.pipeline.queue_lengths() {
         gauge!("tidegate_admission_queue_requests", "tenant" => escape_label(tenant.as_str())).set(requests as f64);
     }
     gauge!("tidegate_database_limit_bytes").set(app.config.store.max_bytes as f64);
@@ -78,7 +78,7 @@ fn observe(app: &App, usage: Option<StoreUsage>) {
     if let Some(bytes) = memory_limit() {
         gauge!("tidegate_memory_limit_bytes").set(bytes as f64);
     }
-    let topics = app.topics.figures(None);
+    let topics = app.topics.statistics(None);
     let endpoints = Endpoints::of(app, &topics);
     gauge!("tidegate_endpoints").set((endpoints.pushes + endpoints.subscriptions.len()) as f64);
     gauge!("tidegate_endpoints_failing").set(endpoints.failing.len() as f64);
@@ -129,7 +129,7 @@ fn observe_plugins(plugins: &Plugins) {
 
 /// Only the `max_topics` topics and `max_consumers` consumers with the largest backlogs get their own series.
 fn observe_backlogs(
-    topics: &[TopicFigures],
+    topics: &[TopicStatistics],
     failing: &HashSet<(&TopicKey, &str)>,
     most_topics: usize,
     most_consumers: usize,
@@ -153,7 +153,7 @@ fn observe_backlogs(
     }
 }
 
-fn observe_topic(topic: &TopicFigures) {
+fn observe_topic(topic: &TopicStatistics) {
     let labels = labels(&topic.key);
     gauge!("tidegate_topic_messages", &labels).set(topic.messages as f64);
     gauge!("tidegate_topic_bytes", &labels).set(topic.bytes as f64);
@@ -169,7 +169,7 @@ fn observe_topic(topic: &TopicFigures) {
     counter!("tidegate_topic_delivered_total", &labels).absolute(topic.delivered);
 }
 
-fn observe_consumer(key: &TopicKey, consumer: &ConsumerFigures, is_failing: bool) {
+fn observe_consumer(key: &TopicKey, consumer: &ConsumerStatistics, is_failing: bool) {
     let mut labels = labels(key);
     labels.push(("consumer", escape_label(&consumer.name)));
     gauge!("tidegate_consumer_clients", &labels).set(consumer.clients as f64);
@@ -204,10 +204,10 @@ mod tests {
     use std::collections::BTreeMap;
 
     use crate::base::telemetry::render_snapshot;
-    use crate::line::backlog::{HeldFigures, Policy};
+    use crate::engine::backlog::{HeldStatistics, TopicPolicy};
 
-    fn topic(name: &str, bytes: u64, consumers: &[(&str, u64)]) -> TopicFigures {
-        let consumer = |(name, bytes): &(&str, u64)| ConsumerFigures {
+    fn topic(name: &str, bytes: u64, consumers: &[(&str, u64)]) -> TopicStatistics {
+        let consumer = |(name, bytes): &(&str, u64)| ConsumerStatistics {
             name: (*name).into(),
             clients: 0,
             backlog_messages: bytes / 10,
@@ -220,16 +220,16 @@ mod tests {
             ack_rate: 0.0,
             last_ack_ms: None,
             parked: false,
-            refused_bytes: None,
+            oversized_bytes: None,
         };
-        TopicFigures {
+        TopicStatistics {
             key: TopicKey { tenant: "edge".into(), name: name.into(), non_persistent: name.starts_with("Live") }.into(),
-            policy: Policy { quota_bytes: 100, ttl_seconds: 4, on_full: OnFull::Reject, gap_messages: false },
+            policy: TopicPolicy { quota_bytes: 100, ttl_seconds: 4, on_full: OnFull::Reject, gap_messages: false },
             messages: bytes / 10,
             bytes,
             oldest_age_ms: (bytes > 0).then_some(1_500),
             expires_in_ms: (bytes > 0).then_some(2_500),
-            held: BTreeMap::from([(7, HeldFigures { messages: bytes / 20, ..HeldFigures::default() })]),
+            held: BTreeMap::from([(7, HeldStatistics { messages: bytes / 20, ..HeldStatistics::default() })]),
             appended: 7,
             delivered: 0,
             rate_in: 0.0,

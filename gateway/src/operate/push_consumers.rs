@@ -20,19 +20,19 @@ use crate::cumulocity::paging::PageRequest;
 use crate::cumulocity::reply::found;
 use crate::cumulocity::request::listed;
 use crate::dsh::streams::Stream;
+use crate::engine::backlog::TopicKey;
+use crate::engine::push::PushConsumer;
+use crate::engine::push::target::PushTarget;
 use crate::http::caller::Caller;
 use crate::http::problem::Problem;
 use crate::http::reply::created;
 use crate::http::request::{Names, json_limits, query, read_body};
-use crate::line::backlog::TopicKey;
-use crate::line::push::Push;
-use crate::line::push::target::Target;
 use crate::operate::{App, AppState};
 
 const ROLE: Role = Role::Notification2Admin;
 const PATH: &str = "/tidegate/v1/consumers";
 
-/// POST `{"subscription", "subscriber", "nonPersistent", "push"}`: creates a push consumer. See [`Target::parse`] for
+/// POST `{"subscription", "subscriber", "nonPersistent", "push"}`: creates a push consumer. See [`PushTarget::parse`] for
 /// `push`. The consumer receives all later messages, and any that are already pending for a consumer of that name.
 pub(crate) async fn create(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
     let tenant = &caller.require(ROLE)?.tenant;
@@ -50,7 +50,7 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
     if !app.auth.has_tenant(tenant) {
         return Err(AuthError::BadCredentials.into());
     }
-    let id = app.ids.take(1, &app.writer).await?;
+    let id = app.ids.allocate(1, &app.writer).await?;
     let push = app.pushes.create(id, topic, consumer, target).await?;
     Ok(created(&render(&caller, &push)))
 }
@@ -95,13 +95,13 @@ pub(crate) async fn delete(
 }
 
 /// The stream that `target` writes to, if it exists.
-fn target_stream(app: &App, target: &Target) -> Option<Arc<Stream>> {
-    let shown = target.shown();
+fn target_stream(app: &App, target: &PushTarget) -> Option<Arc<Stream>> {
+    let shown = target.to_redacted_json();
     let (name, _) = shown["uri"].as_str()?.strip_prefix("stream:")?.split_once('/')?;
     app.dsh.streams.get(name)
 }
 
-fn find(app: &App, caller: &Caller, id: &str) -> Result<Arc<Push>, ApiError> {
+fn find(app: &App, caller: &Caller, id: &str) -> Result<Arc<PushConsumer>, ApiError> {
     let tenant = &caller.require(ROLE)?.tenant;
     let push = parse_id(id).and_then(|id| app.pushes.get(tenant, id));
     push.ok_or_else(|| ApiError::not_found("reliable-notification", "There is no such push consumer."))
@@ -111,7 +111,7 @@ fn find(app: &App, caller: &Caller, id: &str) -> Result<Arc<Push>, ApiError> {
 struct Wanted {
     topic: Arc<TopicKey>,
     consumer: Box<str>,
-    target: Target,
+    target: PushTarget,
 }
 
 impl Wanted {
@@ -134,13 +134,13 @@ impl Wanted {
         Ok(Self {
             topic: Arc::new(TopicKey { tenant: tenant.clone(), name: name("subscription")?, non_persistent }),
             consumer: name("subscriber")?,
-            target: Target::parse(mandatory("push")?, limits).map_err(|error| error.within("push"))?,
+            target: PushTarget::parse(mandatory("push")?, limits).map_err(|error| error.within("push"))?,
         })
     }
 }
 
-fn render(caller: &Caller, push: &Push) -> Value {
-    let trouble = push.status.trouble();
+fn render(caller: &Caller, push: &PushConsumer) -> Value {
+    let trouble = push.status.failures();
     let mut body = json!({
         "id": push.id.to_string(),
         "self": format!("{}{PATH}/{}", caller.base_url, push.id),
@@ -148,7 +148,7 @@ fn render(caller: &Caller, push: &Push) -> Value {
         "subscriber": push.consumer,
         "nonPersistent": push.topic.non_persistent,
         "creationTime": timestamps::format_ms(push.created_ms),
-        "push": push.target.shown(),
+        "push": push.target.to_redacted_json(),
         "attempts": trouble.attempts,
     });
     if let Some(since_ms) = trouble.since_ms {

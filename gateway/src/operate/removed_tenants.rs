@@ -16,8 +16,8 @@ use crate::base::clock::Clock;
 use crate::cumulocity::inventory::hierarchy::Sources;
 use crate::cumulocity::inventory::managed_object as inventory;
 use crate::dsh::streams::Streams;
-use crate::line::backlog::{Settings, Topics};
-use crate::line::writer::{Unfinished, Writer};
+use crate::engine::backlog::{TopicRegistry, TopicSettings};
+use crate::engine::writer::{BackgroundJobError, Writer};
 use crate::ngsi::subscriptions::is_notification_queue;
 use crate::ngsi::tenants::OfTenants;
 
@@ -39,7 +39,7 @@ pub struct Removal {
     /// Commits the deletions.
     pub writer: Writer,
     /// The topics that have consumers.
-    pub topics: Topics,
+    pub topics: TopicRegistry,
     /// The in-memory index of managed objects.
     pub sources: Arc<Sources>,
     /// The streams of the gateway.
@@ -65,19 +65,19 @@ impl Removal {
         }
     }
 
-    async fn round(&self) -> Result<(), Unfinished> {
+    async fn round(&self) -> Result<(), BackgroundJobError> {
         for tenant in accounts::pending_tenant_cleanups(&self.store).await? {
             self.delete(&tenant).await?;
         }
         Ok(())
     }
 
-    async fn delete(&self, tenant: &RemovedTenant) -> Result<(), Unfinished> {
+    async fn delete(&self, tenant: &RemovedTenant) -> Result<(), BackgroundJobError> {
         let now_ms = self.clock.now_ms();
         // If the clock has gone back past the removal, count from the gateway's start instead.
         let removed_ms = if tenant.removed_ms > now_ms { now_ms - self.clock.running_ms() } else { tenant.removed_ms };
         let is_past = |ms| removed_ms < self.clock.expiry_cutoff_ms(ms);
-        let topics = self.topics.figures(Some(&tenant.name));
+        let topics = self.topics.statistics(Some(&tenant.name));
         for topic in &topics {
             // The queue of an NGSI-LD subscription is deleted with the subscription.
             let is_obsolete = tenant.purge || is_notification_queue(&topic.key);
@@ -101,7 +101,7 @@ impl Removal {
     }
 
     /// Deletes one batch of managed objects. Returns `false` if none were left.
-    async fn delete_objects(&self, tenant: &RemovedTenant) -> Result<bool, Unfinished> {
+    async fn delete_objects(&self, tenant: &RemovedTenant) -> Result<bool, BackgroundJobError> {
         let ids: Vec<i64> = sqlx::query_scalar("SELECT id FROM managed_object WHERE tenant = ? LIMIT ?")
             .bind(tenant.name.as_str())
             .bind(CHUNK)
@@ -116,11 +116,11 @@ impl Removal {
         Ok(true)
     }
 
-    async fn forget(&self, tenant: &RemovedTenant) -> Result<(), Unfinished> {
+    async fn forget(&self, tenant: &RemovedTenant) -> Result<(), BackgroundJobError> {
         for key in self.topics.with_settings(&tenant.name) {
-            self.writer.set_topic(key, Settings::default()).await?;
+            self.writer.set_topic(key, TopicSettings::default()).await?;
         }
-        self.writer.set_tenant(tenant.name.clone(), Settings::default()).await?;
+        self.writer.set_tenant(tenant.name.clone(), TopicSettings::default()).await?;
         Ok(self.writer.commit_bookkeeping(vec![tenant.mark_cleaned_up()]).await?)
     }
 }
@@ -131,9 +131,9 @@ mod tests {
 
     use super::*;
     use crate::dsh::log::sqlite::Logs;
-    use crate::line::backlog::{BacklogLimits, Ledger, TopicKey};
-    use crate::line::consumer::GroupLimits;
-    use crate::line::writer::ConsumerLimits;
+    use crate::engine::backlog::{BacklogLimits, Ledger, TopicKey};
+    use crate::engine::consumer::GroupLimits;
+    use crate::engine::writer::ConsumerLimits;
     use crate::store::{Statement, Store};
 
     const REMOVED_MS: i64 = 1_000_000;
@@ -147,7 +147,8 @@ mod tests {
         let limits = BacklogLimits { quota_bytes: 1, ttl_seconds: 1, tail_bytes: 0, volatile_bytes: 0 };
         let ledger = Ledger::load(&mut writer, readers.clone(), limits, clock.clone()).await.unwrap();
         let topics = ledger.topics();
-        let limits = ConsumerLimits { topics: 1, consumers: 1, group: GroupLimits { window: 1, members: 1 } };
+        let limits =
+            ConsumerLimits { max_topics: 1, max_consumers: 1, group: GroupLimits { window: 1, max_members: 1 } };
         let (writer, _) = Writer::spawn(writer, ledger, clock.clone(), limits);
         let sources = Arc::new(Sources::default());
         let stop = CancellationToken::new();
@@ -165,7 +166,7 @@ mod tests {
             .await;
         (1..=OBJECTS).for_each(|id| removal.sources.insert(&"gone".into(), id, None));
         let key = TopicKey { tenant: "gone".into(), name: "s".into(), non_persistent: false };
-        let settings = Settings { quota_bytes: Some(7), ..Settings::default() };
+        let settings = TopicSettings { quota_bytes: Some(7), ..TopicSettings::default() };
         removal.writer.set_topic(Arc::new(key), settings).await.unwrap();
         removal.writer.set_tenant("gone".into(), settings).await.unwrap();
         removal
@@ -205,7 +206,7 @@ mod tests {
         removal.clock.advance(1);
         removal.round().await.unwrap();
         assert_eq!(removal.topics.with_settings(&"gone".into()), []);
-        assert_eq!(removal.topics.tenant_settings(&"gone".into()), Settings::default());
+        assert_eq!(removal.topics.tenant_settings(&"gone".into()), TopicSettings::default());
         assert!(accounts::pending_tenant_cleanups(&removal.store).await.unwrap().is_empty());
         assert_eq!(removal.number("SELECT count(*) FROM managed_object").await, 1_600, "objects stay");
     }

@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use crate::base::clock::Clock;
 use crate::base::config;
 use crate::cumulocity::device_data::stored::id_list;
-use crate::line::writer::{Refused, Unfinished, Writer};
+use crate::engine::writer::{BackgroundJobError, WriteError, Writer};
 use crate::store::{Statement, Value};
 
 const PERIOD: Duration = Duration::from_secs(10);
@@ -143,7 +143,7 @@ impl Retention {
     }
 
     /// Deletes everything that is currently due.
-    async fn round(&self) -> Result<(), Unfinished> {
+    async fn round(&self) -> Result<(), BackgroundJobError> {
         for (table, keep_ms) in TABLES.iter().zip(self.keep_ms) {
             let tenants: Vec<String> = sqlx::query_scalar(table.tenants).fetch_all(&self.store).await?;
             for tenant in tenants {
@@ -156,7 +156,7 @@ impl Retention {
     }
 
     /// Deletes the objects of deleted managed objects. Their tombstones have hidden them from queries so far.
-    async fn forget_gone(&self) -> Result<(), Unfinished> {
+    async fn forget_gone(&self) -> Result<(), BackgroundJobError> {
         let mut after = 0;
         loop {
             // `abs`, because SQLite uses the system clock, which may have gone back.
@@ -182,7 +182,7 @@ impl Retention {
 
     /// Deletes one chunk of expired objects and returns whether there may be more. Reads the clock each time, since it
     /// may be set between chunks.
-    async fn expire_some(&self, table: &Table, tenant: &str, keep_ms: i64) -> Result<bool, Unfinished> {
+    async fn expire_some(&self, table: &Table, tenant: &str, keep_ms: i64) -> Result<bool, BackgroundJobError> {
         for older in self.clock.expired_ranges(keep_ms) {
             let values = vec![Value::Text(tenant.to_owned()), Value::Int(older.start), Value::Int(older.end)];
             if self.delete_chunk(&table.expired, values).await? {
@@ -193,7 +193,7 @@ impl Retention {
     }
 
     /// Deletes one chunk and returns whether there may be more.
-    async fn delete_chunk(&self, doomed: &Doomed, values: Vec<Value>) -> Result<bool, Unfinished> {
+    async fn delete_chunk(&self, doomed: &Doomed, values: Vec<Value>) -> Result<bool, BackgroundJobError> {
         let mut query = sqlx::query_scalar(doomed.select);
         for value in &values {
             query = match value {
@@ -210,7 +210,7 @@ impl Retention {
         Ok(ids.len() == CHUNK as usize)
     }
 
-    async fn delete(&self, sql: &'static str, mut values: Vec<Value>, ids: &[u64]) -> Result<(), Refused> {
+    async fn delete(&self, sql: &'static str, mut values: Vec<Value>, ids: &[u64]) -> Result<(), WriteError> {
         if ids.is_empty() {
             return Ok(());
         }
@@ -226,9 +226,9 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::line::backlog::{BacklogLimits, Ledger};
-    use crate::line::consumer::GroupLimits;
-    use crate::line::writer::{Change, ConsumerLimits};
+    use crate::engine::backlog::{BacklogLimits, Ledger};
+    use crate::engine::consumer::GroupLimits;
+    use crate::engine::writer::{Change, ConsumerLimits};
     use crate::store::{ObjectRow, Store};
 
     /// A store, its writer, and a retention task with a manual clock.
@@ -245,7 +245,8 @@ mod tests {
             let backlog = BacklogLimits { quota_bytes: 1 << 20, ttl_seconds: 1, tail_bytes: 0, volatile_bytes: 0 };
             let clock = Clock::manual(now_ms);
             let ledger = Ledger::load(&mut writer, readers.clone(), backlog, clock.clone()).await.unwrap();
-            let limits = ConsumerLimits { topics: 1, consumers: 1, group: GroupLimits { window: 1, members: 1 } };
+            let limits =
+                ConsumerLimits { max_topics: 1, max_consumers: 1, group: GroupLimits { window: 1, max_members: 1 } };
             let (writer, _) = Writer::spawn(writer, ledger, clock.clone(), limits);
             let days = config::RetentionConfig {
                 measurements_days: 1,

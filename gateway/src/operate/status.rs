@@ -23,10 +23,10 @@ use crate::base::telemetry::{RefusalReason, RefusalSummary, objects_evicted, ref
 use crate::base::timestamps::{self, format_duration};
 use crate::cumulocity::error::ApiError;
 use crate::dsh::live::LatestUsage;
+use crate::engine::backlog::{ConsumerStatistics, OnFull, TopicKey, TopicStatistics};
 use crate::http::caller::Caller;
 use crate::http::problem::Problem;
 use crate::http::reply::plain;
-use crate::line::backlog::{ConsumerFigures, OnFull, TopicFigures, TopicKey};
 use crate::ngsi::subscriptions::Subscription;
 use crate::plugin::{PluginId, QuarantineEntry};
 
@@ -83,7 +83,7 @@ pub(crate) async fn get(State(app): AppState, caller: Caller) -> Result<Response
 fn lines(app: &App, principal: &Principal, sees_all: bool, usage: Option<StoreUsage>) -> Vec<Line> {
     let own = &principal.tenant;
     let wanted = (!sees_all).then_some(own);
-    let figures = app.topics.figures(wanted);
+    let figures = app.topics.statistics(wanted);
     let endpoints = Endpoints::of(app, &figures);
     let names = Names { own, subscriptions: &endpoints.subscriptions };
     let mut lines = part("gateway", gateway(app, sees_all));
@@ -220,7 +220,7 @@ fn streams(mut used: Vec<(Arc<str>, LatestUsage)>, limit: u64) -> (String, Troub
     (summary, used.iter().filter(|(_, usage)| share(usage) >= NEARLY_FULL).map(trouble).collect())
 }
 
-fn topics(all: &[TopicFigures], names: &Names<'_>) -> (String, Troubles) {
+fn topics(all: &[TopicStatistics], names: &Names<'_>) -> (String, Troubles) {
     let mut troubles = Vec::new();
     for topic in all {
         let percent = percent(topic.bytes, topic.policy.quota_bytes);
@@ -253,9 +253,9 @@ fn topics(all: &[TopicFigures], names: &Names<'_>) -> (String, Troubles) {
 
 /// Reports lagging consumers. Those with a failing endpoint are reported elsewhere, unless their messages are about to
 /// expire.
-fn consumers(all: &[TopicFigures], failing: &HashSet<(&TopicKey, &str)>, names: &Names<'_>) -> (String, Troubles) {
+fn consumers(all: &[TopicStatistics], failing: &HashSet<(&TopicKey, &str)>, names: &Names<'_>) -> (String, Troubles) {
     let mut lagging = Vec::new();
-    for TopicFigures { key, consumers, policy, .. } in all {
+    for TopicStatistics { key, consumers, policy, .. } in all {
         for one in consumers {
             let is_told = failing.contains(&(&**key, &*one.name));
             let lag = lag(one, policy.ttl_ms(), key.non_persistent);
@@ -263,7 +263,7 @@ fn consumers(all: &[TopicFigures], failing: &HashSet<(&TopicKey, &str)>, names: 
         }
     }
     lagging.sort_by_key(|(lag, _, one)| (*lag, one.expires_in_ms));
-    let trouble = |(lag, key, one): (Lag, &Arc<TopicKey>, &ConsumerFigures)| {
+    let trouble = |(lag, key, one): (Lag, &Arc<TopicKey>, &ConsumerStatistics)| {
         (lag.state(), format!("{}: {}", names.of_consumer(key, &one.name), lag.about(one)))
     };
     (String::new(), lagging.into_iter().map(trouble).collect())
@@ -292,8 +292,8 @@ impl Lag {
         }
     }
 
-    fn about(self, consumer: &ConsumerFigures) -> String {
-        let ConsumerFigures { clients, backlog_messages, refused_bytes, .. } = consumer;
+    fn about(self, consumer: &ConsumerStatistics) -> String {
+        let ConsumerStatistics { clients, backlog_messages, oversized_bytes, .. } = consumer;
         let in_words = |ms: Option<u64>| format_duration(ms.unwrap_or_default() / 1000);
         match self {
             Self::Expiring | Self::Behind => format!(
@@ -304,7 +304,10 @@ impl Lag {
                 if *clients == 0 { "it is not connected" } else { "it is connected" }
             ),
             Self::Refusing => {
-                format!("its client closes the connection at a message of {} bytes", refused_bytes.unwrap_or_default())
+                format!(
+                    "its client closes the connection at a message of {} bytes",
+                    oversized_bytes.unwrap_or_default()
+                )
             }
             Self::Parked => "the topic was full, so it has skipped messages".to_owned(),
         }
@@ -312,8 +315,8 @@ impl Lag {
 }
 
 /// Classifies a consumer's lag, if any. Message age is ignored for non-persistent topics.
-fn lag(consumer: &ConsumerFigures, ttl_ms: u64, non_persistent: bool) -> Option<Lag> {
-    if consumer.refused_bytes.is_some() {
+fn lag(consumer: &ConsumerStatistics, ttl_ms: u64, non_persistent: bool) -> Option<Lag> {
+    if consumer.oversized_bytes.is_some() {
         return Some(Lag::Refusing);
     }
     if consumer.parked {
@@ -433,15 +436,15 @@ mod tests {
 
     use super::*;
     use crate::access::Roles;
-    use crate::line::backlog::{HeldFigures, Policy};
+    use crate::engine::backlog::{HeldStatistics, TopicPolicy};
     use crate::store::DatabaseSize;
 
     const HOUR: u64 = 3_600_000;
 
-    fn topic(name: &str, on_full: OnFull, consumers: Vec<ConsumerFigures>) -> TopicFigures {
-        TopicFigures {
+    fn topic(name: &str, on_full: OnFull, consumers: Vec<ConsumerStatistics>) -> TopicStatistics {
+        TopicStatistics {
             key: TopicKey { tenant: "edge".into(), name: name.into(), non_persistent: name.starts_with("Live") }.into(),
-            policy: Policy { quota_bytes: 1_000, ttl_seconds: 36 * 3_600, on_full, gap_messages: false },
+            policy: TopicPolicy { quota_bytes: 1_000, ttl_seconds: 36 * 3_600, on_full, gap_messages: false },
             messages: 5,
             bytes: 800,
             oldest_age_ms: None,
@@ -455,8 +458,8 @@ mod tests {
         }
     }
 
-    fn consumer(name: &str, age_ms: u64) -> ConsumerFigures {
-        ConsumerFigures {
+    fn consumer(name: &str, age_ms: u64) -> ConsumerStatistics {
+        ConsumerStatistics {
             name: name.into(),
             clients: 0,
             backlog_messages: 5,
@@ -469,7 +472,7 @@ mod tests {
             ack_rate: 0.0,
             last_ack_ms: None,
             parked: false,
-            refused_bytes: None,
+            oversized_bytes: None,
         }
     }
 
@@ -482,8 +485,8 @@ mod tests {
 
     #[test]
     fn consumers_far_behind_are_named_the_next_to_lose_messages_first() {
-        let refusing = ConsumerFigures { refused_bytes: Some(70_000), ..consumer("small", 0) };
-        let parked = ConsumerFigures { parked: true, ..consumer("left", 0) };
+        let refusing = ConsumerStatistics { oversized_bytes: Some(70_000), ..consumer("small", 0) };
+        let parked = ConsumerStatistics { parked: true, ..consumer("left", 0) };
         let all =
             vec![consumer("new", HOUR - 1), consumer("slow", HOUR), consumer("gone", 27 * HOUR), refusing, parked];
         let topics =
@@ -507,9 +510,10 @@ mod tests {
 
     #[test]
     fn a_topic_that_will_refuse_messages_or_holds_some_needs_a_look() {
-        let held = HeldFigures { messages: 7, ..HeldFigures::default() };
-        let holding = TopicFigures { bytes: 0, held: [(1, held)].into(), ..topic("held", OnFull::Reject, Vec::new()) };
-        let less = TopicFigures { bytes: 799, ..topic("less", OnFull::Reject, Vec::new()) };
+        let held = HeldStatistics { messages: 7, ..HeldStatistics::default() };
+        let holding =
+            TopicStatistics { bytes: 0, held: [(1, held)].into(), ..topic("held", OnFull::Reject, Vec::new()) };
+        let less = TopicStatistics { bytes: 799, ..topic("less", OnFull::Reject, Vec::new()) };
         let all =
             [holding, topic("full", OnFull::Reject, Vec::new()), topic("ring", OnFull::EvictOldest, Vec::new()), less];
         let (summary, troubles) = topics(&all, &names());

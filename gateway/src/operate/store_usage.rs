@@ -10,7 +10,7 @@ use sqlx::SqlitePool;
 
 use crate::base::config::{Config, FullStorePolicy};
 use crate::cumulocity::App;
-use crate::line::writer::Unfinished;
+use crate::engine::writer::BackgroundJobError;
 use crate::store::{DatabaseSize, Statement, Value};
 
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -150,7 +150,7 @@ pub(crate) async fn record_growth(app: Arc<App>) {
             let stored = if partial.elapsed >= HOUR {
                 store_growth(&app, std::mem::take(&mut partial).bytes).await
             } else {
-                app.writer.commit_bookkeeping(vec![partial.statement()]).await.map_err(Unfinished::from)
+                app.writer.commit_bookkeeping(vec![partial.statement()]).await.map_err(BackgroundJobError::from)
             };
             if let Err(error) = stored {
                 tracing::debug!(%error, "the growth of the store could not be recorded");
@@ -163,12 +163,12 @@ pub(crate) async fn record_growth(app: Arc<App>) {
 /// The bytes in use, excluding backlogs, which are limited by quotas and drained by consumers.
 async fn lasting_bytes(app: &App) -> Option<i64> {
     let used = DatabaseSize::measure(&app.store).await.ok()?.used();
-    let topics = app.topics.figures(None);
+    let topics = app.topics.statistics(None);
     let waiting: u64 = topics.iter().filter(|topic| !topic.key.non_persistent).map(|topic| topic.bytes).sum();
     Some(used.cast_signed() - waiting.cast_signed())
 }
 
-async fn store_growth(app: &App, bytes: i64) -> Result<(), Unfinished> {
+async fn store_growth(app: &App, bytes: i64) -> Result<(), BackgroundJobError> {
     let hour = read_growth(&app.store).await?.last().map_or(0, |(hour, _)| hour + 1);
     let key = |hour: i64| Value::Text(format!("growth_{hour}"));
     let statements = vec![

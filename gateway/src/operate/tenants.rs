@@ -111,13 +111,13 @@ pub(crate) async fn delete(
     app.writer.delete_rows(statements).await?;
     app.auth.remove_tenant(&tenant);
     app.ngsi.subscriptions.remove_all(&tenant);
-    for route in app.routes.of(&tenant) {
+    for route in app.routes.list(&tenant) {
         app.put_out_of_force(&tenant, route.id);
     }
     for (_, plugin, _) in app.plugins.quarantine().list(Some(&tenant)) {
         app.plugins.quarantine().lift(&tenant, &plugin);
     }
-    app.registry.let_go(&tenant, plugins.values().flatten()).await?;
+    app.registry.release_resources(&tenant, plugins.values().flatten()).await?;
     app.pipeline.remove(&tenant);
     Ok(StatusCode::NO_CONTENT.into_response())
 }

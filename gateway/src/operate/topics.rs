@@ -23,11 +23,13 @@ use crate::cumulocity::notifications::subscription::check_name;
 use crate::cumulocity::paging::PageRequest;
 use crate::cumulocity::reply::found;
 use crate::cumulocity::request::listed;
+use crate::engine::backlog::{
+    ConsumerStatistics, HeldStatistics, OnFull, TopicKey, TopicPolicy, TopicSettings, TopicStatistics,
+};
+use crate::engine::routing_table::SubscriptionRoute;
 use crate::http::caller::Caller;
 use crate::http::reply::plain;
 use crate::http::request::{Names, json_limits, parameter, path_segment, query, read_body};
-use crate::line::backlog::{ConsumerFigures, HeldFigures, OnFull, Policy, Settings, TopicFigures, TopicKey};
-use crate::line::routes_in_force::Route;
 use crate::operate::{App, AppState};
 
 const PATH: &str = "/tidegate/v1/topics";
@@ -77,7 +79,7 @@ pub(crate) async fn update(
     let tenant = changeable(&app, &caller, parameter(&query, "tenant")).await?;
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let key = key(&tenant, &names.0, &names.1)?;
-    if !key.is_of_subscription() || app.topics.get(&key).is_none() {
+    if !key.is_subscription_owned() || app.topics.get(&key).is_none() {
         check_name("name", &key.name)?;
     }
     let members = JsonFields::parse(&body, &json_limits(&app.config))?;
@@ -90,7 +92,7 @@ pub(crate) async fn update(
     let settings = changed(app.topics.topic_settings(&key), &members)?;
     let others = app.topics.with_settings(&tenant).into_iter().filter(|other| *other != key).count();
     let limit = app.config.limits.topics_per_tenant;
-    if settings != Settings::default() && others >= limit {
+    if settings != TopicSettings::default() && others >= limit {
         let message = format!("A tenant may have settings for at most {limit} topics (limits.topics_per_tenant).");
         return Err(ApiError::unprocessable(message));
     }
@@ -110,7 +112,7 @@ pub(crate) async fn delete(
     let tenant = changeable(&app, &caller, parameter(&query, "tenant")).await?;
     let key = key(&tenant, &names.0, &names.1)?;
     let _held = app.accounts.lock(tenant).await;
-    app.writer.set_topic(key, Settings::default()).await?;
+    app.writer.set_topic(key, TopicSettings::default()).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
@@ -149,7 +151,7 @@ pub(crate) async fn delete_defaults(
 ) -> Result<Response, ApiError> {
     let tenant = changeable(&app, &caller, Some(&tenant)).await?;
     let _held = app.accounts.lock(tenant.clone()).await;
-    app.writer.set_tenant(tenant, Settings::default()).await?;
+    app.writer.set_tenant(tenant, TopicSettings::default()).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
@@ -188,7 +190,7 @@ pub(crate) async fn existing(app: &App, caller: &Caller, wanted: Option<&str>) -
 /// of subscriptions.
 pub(crate) fn of_tenant(app: &App, tenant: &Tenant, name: &str) -> BTreeMap<Arc<TopicKey>, usize> {
     let mut topics = BTreeMap::new();
-    for route in app.routes.of(tenant) {
+    for route in app.routes.list(tenant) {
         *topics.entry(route.topic.clone()).or_default() += 1;
     }
     for key in app.topics.keys(tenant) {
@@ -209,7 +211,7 @@ pub(crate) fn key(tenant: &Tenant, persistence: &str, name: &str) -> Result<Arc<
 }
 
 /// Applies the body of a PUT to `settings`.
-fn changed(mut settings: Settings, members: &JsonFields<'_>) -> Result<Settings, InvalidInput> {
+fn changed(mut settings: TopicSettings, members: &JsonFields<'_>) -> Result<TopicSettings, InvalidInput> {
     for JsonField { name, raw } in members.iter() {
         match &**name {
             "quotaBytes" => settings.quota_bytes = whole(name, raw, "backlog.quota_bytes")?,
@@ -251,8 +253,8 @@ pub(crate) fn default_of(tenant: &Tenant) -> TopicKey {
 }
 
 /// The subscriptions that feed a topic.
-pub(crate) fn subscriptions(app: &App, key: &TopicKey) -> Vec<Arc<Route>> {
-    let mut routes = app.routes.of(&key.tenant);
+pub(crate) fn subscriptions(app: &App, key: &TopicKey) -> Vec<Arc<SubscriptionRoute>> {
+    let mut routes = app.routes.list(&key.tenant);
     routes.retain(|route| *route.topic == *key);
     routes
 }
@@ -260,10 +262,10 @@ pub(crate) fn subscriptions(app: &App, key: &TopicKey) -> Vec<Arc<Route>> {
 pub(crate) fn rendered(app: &App, caller: &Caller, key: &Arc<TopicKey>) -> Value {
     let mut topic = render(app, caller, key, subscriptions(app, key).len());
     let (consumers, held) =
-        app.topics.topic_figures(key).map(|figures| (figures.consumers, figures.held)).unwrap_or_default();
+        app.topics.topic_statistics(key).map(|figures| (figures.consumers, figures.held)).unwrap_or_default();
     let pushes = app.pushes.list(&key.tenant);
     let is_push = |name: &str| {
-        key.is_of_subscription() || pushes.iter().any(|push| push.topic == *key && *push.consumer == *name)
+        key.is_subscription_owned() || pushes.iter().any(|push| push.topic == *key && *push.consumer == *name)
     };
     topic["held"] = held.iter().map(|(subscription, held)| render_held(*subscription, held)).collect();
     topic["consumers"] = consumers.iter().map(|consumer| render_consumer(consumer, is_push(&consumer.name))).collect();
@@ -284,7 +286,7 @@ fn render(app: &App, caller: &Caller, key: &Arc<TopicKey>, subscriptions: usize)
         "settings": render_settings(app.topics.topic_settings(key)),
         "policy": render_policy(app.topics.policy(key)),
     });
-    let figures = app.topics.topic_figures(key);
+    let figures = app.topics.topic_statistics(key);
     topic["figures"] = figures.map_or_else(
         || json!({"messages": 0, "bytes": 0, "heldMessages": 0, "consumers": 0, "clients": 0}),
         |figures| render_figures(&figures),
@@ -292,8 +294,8 @@ fn render(app: &App, caller: &Caller, key: &Arc<TopicKey>, subscriptions: usize)
     topic
 }
 
-fn render_settings(settings: Settings) -> Value {
-    let Settings { quota_bytes, ttl_seconds, on_full, gap_messages } = settings;
+fn render_settings(settings: TopicSettings) -> Value {
+    let TopicSettings { quota_bytes, ttl_seconds, on_full, gap_messages } = settings;
     let members = [
         ("quotaBytes", quota_bytes.map(Value::from)),
         ("ttlSeconds", ttl_seconds.map(Value::from)),
@@ -304,8 +306,8 @@ fn render_settings(settings: Settings) -> Value {
     Value::Object(set.collect())
 }
 
-fn render_policy(policy: Policy) -> Value {
-    let Policy { quota_bytes, ttl_seconds, on_full, gap_messages } = policy;
+fn render_policy(policy: TopicPolicy) -> Value {
+    let TopicPolicy { quota_bytes, ttl_seconds, on_full, gap_messages } = policy;
     json!({
         "quotaBytes": quota_bytes,
         "ttlSeconds": ttl_seconds,
@@ -314,7 +316,7 @@ fn render_policy(policy: Policy) -> Value {
     })
 }
 
-fn render_figures(figures: &TopicFigures) -> Value {
+fn render_figures(figures: &TopicStatistics) -> Value {
     let mut shown = json!({
         "messages": figures.messages,
         "bytes": figures.bytes,
@@ -331,13 +333,13 @@ fn render_figures(figures: &TopicFigures) -> Value {
 }
 
 /// Renders the messages that a subscription's plugins failed on, and those queued behind them.
-fn render_held(subscription: u64, held: &HeldFigures) -> Value {
+fn render_held(subscription: u64, held: &HeldStatistics) -> Value {
     let mut shown = json!({"subscription": subscription.to_string(), "messages": held.messages, "bytes": held.bytes});
     add_ages(&mut shown, held.oldest_age_ms, None);
     shown
 }
 
-fn render_consumer(consumer: &ConsumerFigures, push: bool) -> Value {
+fn render_consumer(consumer: &ConsumerStatistics, push: bool) -> Value {
     let mut shown = json!({
         "name": consumer.name,
         "clients": consumer.clients,
@@ -353,7 +355,7 @@ fn render_consumer(consumer: &ConsumerFigures, push: bool) -> Value {
     if let Some(ms) = consumer.last_ack_ms {
         shown["lastAcknowledged"] = timestamps::format_ms(ms).into();
     }
-    if let Some(bytes) = consumer.refused_bytes {
+    if let Some(bytes) = consumer.oversized_bytes {
         shown["refusedBytes"] = bytes.into();
     }
     add_ages(&mut shown, consumer.oldest_age_ms, consumer.expires_in_ms);

@@ -88,7 +88,7 @@ pub(super) fn precompile(engine: &Engine, wasm: &[u8]) -> Result<Vec<u8>, String
 
 #[cfg(not(feature = "compiler"))]
 pub(super) fn precompile(engine: &Engine, _wasm: &[u8]) -> Result<Vec<u8>, String> {
-    Err(no_compiler_message(create_engine))
+    Err(no_compiler_message(engine))
 }
 
 /// Explains how to get compiled code for a build that has no compiler.

@@ -10,8 +10,8 @@ use tokio::time::timeout;
 
 use crate::base::text_encoding::BYTE_ORDER_MARK;
 use crate::cli::output::{cell, eprint};
+use crate::engine::plugin_registry::PluginLanguage;
 use crate::http::request::path_segment;
-use crate::line::uploaded_plugins::Language;
 
 /// How long a script may take to load before a notice is printed.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -43,17 +43,17 @@ pub(crate) fn path(name: &str, version: Option<&str>) -> String {
 }
 
 /// Infers the plugin's language from the file extension.
-pub(crate) fn language(file: &Path) -> Language {
+pub(crate) fn language(file: &Path) -> PluginLanguage {
     match file.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("js")) {
-        true => Language::JavaScript,
-        false => Language::Wasm,
+        true => PluginLanguage::JavaScript,
+        false => PluginLanguage::Wasm,
     }
 }
 
 /// Awaits `loading`. The first script on a machine is slow to load, so a notice explains the delay.
-pub(crate) async fn loaded<T>(language: Language, loading: impl Future<Output = T>) -> T {
+pub(crate) async fn loaded<T>(language: PluginLanguage, loading: impl Future<Output = T>) -> T {
     let mut loading = pin!(loading);
-    if language == Language::JavaScript {
+    if language == PluginLanguage::JavaScript {
         if let Ok(loaded) = timeout(PATIENCE, loading.as_mut()).await {
             return loaded;
         }

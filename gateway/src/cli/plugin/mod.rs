@@ -30,7 +30,7 @@ use self::rollout::RolloutCommand;
 use super::client::{Client, ClientArgs};
 use crate::cli::output::{cell, print, subscription_id, table, text};
 use crate::cli::plugin::arguments::{LATEST, PLUGINS, json_text, language, lines, loaded, path, version};
-use crate::line::uploaded_plugins::Language;
+use crate::engine::plugin_registry::PluginLanguage;
 use crate::plugin::World;
 
 /// `tidegate plugin`
@@ -222,7 +222,7 @@ async fn upload(
 
 async fn download(client: &Client, name: &str, version: &str, out: Option<PathBuf>) -> anyhow::Result<()> {
     let version = client.get(&path(name, Some(version))).await?;
-    let extension = if text(&version["language"]) == Language::JavaScript.name() { "js" } else { "wasm" };
+    let extension = if text(&version["language"]) == PluginLanguage::JavaScript.name() { "js" } else { "wasm" };
     let out = out.unwrap_or_else(|| format!("{name}.{extension}").into());
     if out.exists() {
         bail!("{} exists already; choose another file with --out", out.display());
@@ -302,7 +302,9 @@ mod tests {
 
     #[test]
     fn a_script_is_known_by_its_name() {
-        for (file, language) in [("a/b.js", Language::JavaScript), ("b.wasm", Language::Wasm), ("b", Language::Wasm)] {
+        for (file, language) in
+            [("a/b.js", PluginLanguage::JavaScript), ("b.wasm", PluginLanguage::Wasm), ("b", PluginLanguage::Wasm)]
+        {
             assert_eq!(super::language(Path::new(file)), language, "{file}");
         }
     }

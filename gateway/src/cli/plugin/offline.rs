@@ -22,8 +22,8 @@ use crate::base::current_process::executable_path;
 use crate::base::message::Tenant;
 use crate::cli::output::{eprint, print, subscription_id};
 use crate::cli::plugin::arguments::{json_text, language, loaded, version};
+use crate::engine::plugin_registry::{EMPTY_SETTINGS, plugin_source};
 use crate::http::request::json_limits;
-use crate::line::uploaded_plugins::{NO_SETTINGS, source};
 use crate::operate::plugins::samples;
 use crate::operate::plugins::samples::{Batched, Outcome, Tally};
 use crate::plugin::compiler::Compiler;
@@ -96,7 +96,7 @@ pub(super) async fn try_out(args: TryArgs) -> anyhow::Result<()> {
         "--version and --subscription are for plugins of the gateway: upload the file and pass its name; the upload alone affects no subscription"
     );
     let bench = Bench::open(&args.bench).await?;
-    let mut trials = bench.configure(args.bench.settings.as_deref().map_or(NO_SETTINGS, RawValue::get)).await?;
+    let mut trials = bench.configure(args.bench.settings.as_deref().map_or(EMPTY_SETTINGS, RawValue::get)).await?;
     let limits = json_limits(&bench.config);
     let mut tally = Tally::new(bench.plugin.world());
     for sample in written_samples::samples() {
@@ -143,7 +143,7 @@ pub(super) async fn check(args: CheckArgs) -> anyhow::Result<Value> {
         "digest": digest(&bench.body),
         "imports": bench.plugin.imports(),
     });
-    match bench.try_to_configure(settings.as_deref().map_or(NO_SETTINGS, RawValue::get)).await {
+    match bench.try_to_configure(settings.as_deref().map_or(EMPTY_SETTINGS, RawValue::get)).await {
         Ok(trials) => found["interest"] = json!(trials.interest()),
         // Report this without failing, as an upload without settings does.
         Err(PluginError::Settings(text)) if settings.is_none() => found["configure"] = String::from(text).into(),
@@ -168,7 +168,7 @@ impl Bench {
         let BenchArgs { file, world, config, .. } = args;
         let config = Config::load(config.as_deref(), env::vars())?;
         let body = fs::read(file).with_context(|| format!("{} cannot be read", file.display()))?;
-        let source = source(language(file), *world, &body)?;
+        let source = plugin_source(language(file), *world, &body)?;
         let (cache, temporary) = match own_cache() {
             Some(cache) => (cache, None),
             None => TempDir::new().map(|dir| (dir.path().to_owned(), Some(dir)))?,

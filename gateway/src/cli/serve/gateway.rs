@@ -30,20 +30,20 @@ use crate::dsh::access::Access;
 use crate::dsh::access::endpoint::TlsPorts;
 use crate::dsh::log::sqlite::Logs;
 use crate::dsh::streams::Streams;
+use crate::engine::backlog::{BacklogLimits, Ledger};
+use crate::engine::consumer::GroupLimits;
+use crate::engine::delivery::ConnectionEpochs;
+use crate::engine::held_retries::HeldRetrier;
+use crate::engine::object_ids::ObjectIds;
+use crate::engine::pipeline::{Pipeline, PipelineLimits};
+use crate::engine::plugin_registry::{PluginRegistry, RegistryLimits};
+use crate::engine::push::PushManager;
+use crate::engine::quarantine_storage;
+use crate::engine::routing_table::RoutingTable;
+use crate::engine::writer::{ConsumerLimits, Writer};
 use crate::http::body_room::BodyRoom;
 use crate::http::refused_logins::RefusedLogins;
 use crate::http::shared_state::Core;
-use crate::line::backlog::{BacklogLimits, Ledger};
-use crate::line::consumer::GroupLimits;
-use crate::line::delivery::Epochs;
-use crate::line::object_ids::ObjectIds;
-use crate::line::pipeline::{Pipeline, PipelineLimits};
-use crate::line::push::Pushes;
-use crate::line::retry_held::Retries;
-use crate::line::routes_in_force::Routes;
-use crate::line::stored_quarantine;
-use crate::line::uploaded_plugins::{Registry, RegistryLimits};
-use crate::line::writer::{ConsumerLimits, Writer};
 use crate::ngsi;
 use crate::ngsi::tenants::OfTenants;
 use crate::operate::App;
@@ -95,24 +95,24 @@ pub(super) async fn build(
         Ledger::load(&mut writing, readers.clone(), backlog_limits, clock.clone()).await.with_context(unusable)?;
     let (topics, bodies) = (ledger.topics(), ledger.bodies());
     let consumer_limits = ConsumerLimits {
-        topics: config.limits.topics_per_tenant,
-        consumers: config.limits.consumers_per_topic,
-        group: GroupLimits { window: config.consumer.window, members: config.limits.clients_per_consumer },
+        max_topics: config.limits.topics_per_tenant,
+        max_consumers: config.limits.consumers_per_topic,
+        group: GroupLimits { window: config.consumer.window, max_members: config.limits.clients_per_consumer },
     };
     let (writer, writing) = Writer::spawn(writing, ledger, clock.clone(), consumer_limits);
     let sources = Arc::new(managed_object::load(&readers).await?);
     let availability = Availability::load(&readers, &clock).await?;
     let ids = ObjectIds::load(&readers).await?;
     let plugins = plugins.await??;
-    stored_quarantine::load(&readers, &plugins).await?;
-    let (index, routes) = (Arc::new(Index::default()), Arc::new(Routes::default()));
+    quarantine_storage::load(&readers, &plugins).await?;
+    let (index, routes) = (Arc::new(Index::default()), Arc::new(RoutingTable::default()));
     let subscriptions = routes.clone();
-    topics.ask_for_gaps_by(move |topic| subscriptions.asks_for_gaps(topic));
+    topics.set_gap_messages_callback(move |topic| subscriptions.requests_gap_messages(topic));
     let registry_limits =
-        RegistryLimits { versions: config.plugins.versions_per_tenant, bytes: config.plugins.tenant_bytes };
-    let registry = Registry::new(readers.clone(), writer.clone(), plugins.clone(), registry_limits);
+        RegistryLimits { max_versions: config.plugins.versions_per_tenant, max_bytes: config.plugins.tenant_bytes };
+    let registry = PluginRegistry::new(readers.clone(), writer.clone(), plugins.clone(), registry_limits);
     let waiting = notifications::stored_subscriptions::load(&readers, &registry, &index, &routes).await?;
-    registry.tidy().await?;
+    registry.prune_compiled_code().await?;
     let users = load_users(&readers).await?;
     let first_admin = if users.is_empty() { Some(first_admin().await?) } else { None };
     let pipeline_limits = PipelineLimits {
@@ -135,7 +135,7 @@ pub(super) async fn build(
     tokio::spawn(compile_ahead(plugins.clone(), stopping.clone()));
     tokio::spawn(supervised(
         "plugin quarantine",
-        stored_quarantine::keep(plugins.clone(), writer.clone(), stopping.clone()),
+        quarantine_storage::persist_changes(plugins.clone(), writer.clone(), stopping.clone()),
     ));
     let record_bytes = config.dsh.record_bytes;
     let logs = Logs::open(readers.clone(), writer.clone(), clock.clone(), record_bytes, stopping.clone()).await?;
@@ -154,7 +154,7 @@ pub(super) async fn build(
     let binaries = Arc::new(Contents::new(readers.clone(), writer.clone()));
     tokio::spawn(supervised("file cleanup", binaries.clone().tidy(stopping.clone())));
     let consumers = TaskTracker::new();
-    let pushes = Pushes::new(
+    let pushes = PushManager::new(
         &config,
         writer.clone(),
         bodies.clone(),
@@ -173,12 +173,12 @@ pub(super) async fn build(
         writer.clone(),
         pipeline_limits,
     );
-    let retries = Retries {
+    let retries = HeldRetrier {
         routes: routes.clone(),
         topics: topics.clone(),
         pipeline: pipeline.clone(),
         writer: writer.clone(),
-        longest_pause: Duration::from_secs(config.plugins.retry_seconds),
+        max_backoff: Duration::from_secs(config.plugins.retry_seconds),
     };
     tokio::spawn(supervised("held messages", retries.run(stopping.clone())));
     // A request body waits for memory for at most a third of the request timeout.
@@ -199,7 +199,7 @@ pub(super) async fn build(
         pipeline,
         writer,
         bodies,
-        epochs: Epochs::new(),
+        epochs: ConnectionEpochs::new(),
         pushes,
         stopping,
         consumers,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use sd_notify::NotifyState;
 use tokio::task::JoinHandle;
 
-use crate::line::writer::Writer;
+use crate::engine::writer::Writer;
 
 /// Each notification extends the startup timeout to this long from now.
 const MORE_TIME: u32 = 60_000_000;

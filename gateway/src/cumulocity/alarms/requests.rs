@@ -36,10 +36,10 @@ use crate::cumulocity::processing_mode::Processing;
 use crate::cumulocity::reply::Reply;
 use crate::cumulocity::request::Id;
 use crate::cumulocity::{App, AppState};
+use crate::engine::pipeline::PipelineRequest;
+use crate::engine::writer::WriteError;
 use crate::http::caller::Caller;
 use crate::http::request::{json_limits, list_turn, query, read_body};
-use crate::line::pipeline::Request as LineRequest;
-use crate::line::writer::Refused;
 use crate::store::{Statement, Value, WriteEffect};
 
 /// Maximum number of alarms, and of body bytes, in one commit of a bulk change. Each alarm may also update a device.
@@ -84,7 +84,7 @@ pub(crate) async fn make(
     let principal = ownership::require(app, caller, API.admin, new.iter().map(|one| one.object.source)).await?;
     let _held = app.objects.lock_all(new.iter().map(|one| one.object.source).collect()).await;
     API.check_sources(app, principal, new.iter().map(|one| one.object.source))?;
-    let first = app.ids.take(new.len() as u64, &app.writer).await?;
+    let first = app.ids.allocate(new.len() as u64, &app.writer).await?;
     let mut changes = Changes::new(app, caller, &principal.tenant, mode);
     let mut made = Vec::with_capacity(new.len());
     for (id, one) in (first..).zip(new) {
@@ -126,7 +126,7 @@ pub(crate) async fn upsert(State(app): AppState, caller: Caller, request: Reques
     let after = match &before {
         Some(before) => before.upserted(&members, is_counted, changes.now_ms, &limits, max_bytes)?,
         // The alarm's time defaults to its creation time.
-        None => Some(Alarm::created(app.ids.take(1, &app.writer).await?, new, now_ms)),
+        None => Some(Alarm::created(app.ids.allocate(1, &app.writer).await?, new, now_ms)),
     };
     let (status, location) = match (&before, &after) {
         (None, Some(raised)) => (StatusCode::CREATED, Some(format!("{}{}/{}", caller.base_url, API.path, raised.id))),
@@ -254,7 +254,7 @@ struct Chunks<'a> {
 
 impl<'a> Chunks<'a> {
     async fn new(app: &'a App, tenant: &'a Tenant, filter: Filter) -> Result<Self, ApiError> {
-        let below = app.ids.take(1, &app.writer).await?;
+        let below = app.ids.allocate(1, &app.writer).await?;
         Ok(Self { app, tenant, filter, left: (0, below), held: Vec::new() })
     }
 
@@ -291,7 +291,7 @@ pub(super) struct Changes<'a> {
     deleted: Vec<u64>,
     /// Total size of the message bodies to publish.
     bytes: usize,
-    line: LineRequest,
+    line: PipelineRequest,
 }
 
 impl<'a> Changes<'a> {
@@ -344,7 +344,7 @@ impl<'a> Changes<'a> {
         let body = json!({"source": {"id": source.to_string()}, "type": kind, "text": text}).to_string();
         let new =
             alarm::parse_upsert(&JsonFields::parse(body.as_bytes(), &json_limits(&self.app.config))?, self.now_ms)?;
-        let id = self.app.ids.take(1, &self.app.writer).await?;
+        let id = self.app.ids.allocate(1, &self.app.writer).await?;
         self.raise(id, &new).await?;
         Ok(())
     }
@@ -384,7 +384,7 @@ impl<'a> Changes<'a> {
         let limits = &self.app.config.limits;
         if self.bytes > limits.fan_out_bytes {
             let (messages, bytes) = (limits.fan_out_messages, limits.fan_out_bytes);
-            return Err(Refused::FanOut { messages, bytes }.into());
+            return Err(WriteError::FanOut { messages, bytes }.into());
         }
         Ok(())
     }

@@ -13,9 +13,9 @@ use sqlx::SqlitePool;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
+use crate::engine::writer::{WriteError, Writer};
 use crate::http::problem::Problem;
 use crate::http::request::{BodyLimit, too_large};
-use crate::line::writer::{Refused, Writer};
 use crate::store::{Statement, Value};
 
 /// Each chunk is a separate commit, interleaved with those of producers. Writing this much takes less time than the
@@ -159,7 +159,7 @@ impl Contents {
         Ok(())
     }
 
-    async fn delete_rows(&self, sql: &'static str, values: Vec<Value>) -> Result<(), Refused> {
+    async fn delete_rows(&self, sql: &'static str, values: Vec<Value>) -> Result<(), WriteError> {
         self.writer.delete_rows(vec![Statement { sql, values }]).await
     }
 }
@@ -199,7 +199,7 @@ impl NewContent {
         Ok(())
     }
 
-    async fn store_piece(&mut self) -> Result<(), Refused> {
+    async fn store_piece(&mut self) -> Result<(), WriteError> {
         let mut statements = Vec::new();
         if self.pieces == 0 {
             let values = vec![Value::Int(self.held.id.cast_signed())];

@@ -25,9 +25,9 @@ use crate::cumulocity::processing_mode::Processing;
 use crate::cumulocity::reply::Reply;
 use crate::cumulocity::request::Id;
 use crate::cumulocity::{App, AppState};
+use crate::engine::writer::Change;
 use crate::http::caller::Caller;
 use crate::http::request::json_limits;
-use crate::line::writer::Change;
 
 const FRAGMENT: &str = "c8y_IsBinary";
 

@@ -32,10 +32,10 @@ use crate::cumulocity::paging::{Envelope, MAX_BYTES, PageRequest, Query, paramet
 use crate::cumulocity::processing_mode::Processing;
 use crate::cumulocity::reply::{Reply, found};
 use crate::cumulocity::request::Id;
+use crate::engine::writer::Change;
 use crate::http::caller::Caller;
 use crate::http::problem::{Kind, Problem};
 use crate::http::request::{json_limits, list_turn, query};
-use crate::line::writer::Change;
 
 const PATH: &str = "/inventory/binaries";
 /// Fields that the gateway sets.

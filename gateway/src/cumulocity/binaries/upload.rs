@@ -111,7 +111,7 @@ impl Drop for Arriving {
 }
 
 async fn begin(app: &App) -> Result<NewContent, ApiError> {
-    let id = app.ids.take(1, &app.writer).await?;
+    let id = app.ids.allocate(1, &app.writer).await?;
     Ok(app.binaries.create(id, app.config.limits.binary_bytes).await?)
 }
 

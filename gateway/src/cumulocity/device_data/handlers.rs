@@ -192,7 +192,7 @@ pub(crate) async fn delete_selected<T: ApiObject>(
     mode: Processing,
     filter: Filter,
 ) -> Result<Response, ApiError> {
-    let mut walk = Walk::new::<T>(filter.clone(), app.ids.take(1, &app.writer).await?);
+    let mut walk = Walk::new::<T>(filter.clone(), app.ids.allocate(1, &app.writer).await?);
     while mode.stores() {
         let mut store = list_turn(app).await?;
         let mut ids = walk.next::<T>(&mut *store, tenant.as_str(), CHUNK).await?;

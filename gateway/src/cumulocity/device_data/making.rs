@@ -14,9 +14,9 @@ use crate::base::message::{Action, Message};
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::processing_mode::Processing;
 use crate::cumulocity::{App, AppState, ownership};
+use crate::engine::pipeline::PipelineRequest as LineRequest;
+use crate::engine::writer::Change;
 use crate::http::caller::Caller;
-use crate::line::pipeline::Request as LineRequest;
-use crate::line::writer::Change;
 use crate::store::ObjectRow;
 
 /// An object type that is stored as it arrives and changes no other object.
@@ -70,7 +70,7 @@ pub(crate) async fn queue_each<T: Made>(
 ) -> impl Future<Output = Vec<Result<(), ApiError>>> + Send + use<T> {
     // Check all at once first. They usually all pass, and for a device without a role each check queries the database.
     let all_pass = check::<T>(app, caller, &new).await.is_ok();
-    let first = app.ids.take(new.len() as u64, &app.writer).await;
+    let first = app.ids.allocate(new.len() as u64, &app.writer).await;
     let now_ms = app.clock.now_ms();
     let (mut lines, mut outcomes) = (Vec::with_capacity(new.len()), Vec::with_capacity(new.len()));
     for (at, one) in new.into_iter().enumerate() {
@@ -100,7 +100,7 @@ async fn prepare<T: Made>(
     new: &mut [NewObject],
 ) -> Result<(LineRequest, Vec<(u64, Bytes)>), ApiError> {
     check::<T>(app, caller, new).await?;
-    let first = app.ids.take(new.len() as u64, &app.writer).await?;
+    let first = app.ids.allocate(new.len() as u64, &app.writer).await?;
     let now_ms = app.clock.now_ms();
     let mut line = LineRequest { messages: Vec::with_capacity(new.len()), ..mode.clone().into_request() };
     let made = (first..).zip(new).map(|(id, one)| {

@@ -24,10 +24,10 @@ use crate::cumulocity::paging::{Envelope, PageRequest};
 use crate::cumulocity::reply::Reply;
 use crate::cumulocity::request::{check_one, elements, processing_mode};
 use crate::cumulocity::{App, AppState};
+use crate::engine::writer::Change;
+use crate::engine::writer::WriteError;
 use crate::http::caller::Caller;
 use crate::http::request::{json_limits, read_body};
-use crate::line::writer::Change;
-use crate::line::writer::Refused;
 
 /// The field that holds a collection's objects.
 const MANY: &str = "managedObjects";
@@ -94,7 +94,7 @@ pub(crate) async fn update(State(app): AppState, caller: Caller, request: Reques
         // A small request can name many large objects.
         bytes += object.body.len();
         if bytes > config.fan_out_bytes {
-            return Err(Refused::FanOut { messages: config.fan_out_messages, bytes: config.fan_out_bytes }.into());
+            return Err(WriteError::FanOut { messages: config.fan_out_messages, bytes: config.fan_out_bytes }.into());
         }
         objects.push(object);
     }

@@ -35,11 +35,11 @@ use crate::cumulocity::processing_mode::Processing;
 use crate::cumulocity::reply::{Reply, found};
 use crate::cumulocity::request::{Id, processing_mode};
 use crate::cumulocity::{App, AppState};
+use crate::engine::pipeline::PipelineRequest;
+use crate::engine::writer::{Change, WriteError};
 use crate::http::caller::Caller;
 use crate::http::problem::Problem;
 use crate::http::request::{json_limits, query, read_body};
-use crate::line::pipeline::Request as LineRequest;
-use crate::line::writer::{Change, Refused};
 use crate::store::{Statement, Value};
 
 pub(crate) const PATH: &str = "/inventory/managedObjects";
@@ -82,7 +82,7 @@ pub(crate) async fn create_objects(
         caller.require(Role::IdentityAdmin)?;
     }
     let _external_ids = reserve_external_ids(app, tenant, &new).await?;
-    let first = app.ids.take(new.len() as u64, &app.writer).await?;
+    let first = app.ids.allocate(new.len() as u64, &app.writer).await?;
     let now_ms = app.clock.now_ms();
     let (mut objects, mut messages, mut statements) = (Vec::new(), Vec::new(), Vec::new());
     for (id, mut new) in (first..).zip(new) {
@@ -478,13 +478,13 @@ pub(crate) async fn submit(
     change: Change,
 ) -> Result<Done, ApiError> {
     let stored = mode.stores();
-    let mut request = LineRequest { messages, ..mode.into_request() };
+    let mut request = PipelineRequest { messages, ..mode.into_request() };
     if stored {
         request.change = change;
     }
     match app.pipeline.submit(tenant, request).await {
         Ok(()) => Ok(Done { stored, told: Ok(()) }),
-        Err(refused @ Refused::Rejected(_)) => Ok(Done { stored, told: Err(refused.into()) }),
+        Err(refused @ WriteError::Rejected(_)) => Ok(Done { stored, told: Err(refused.into()) }),
         Err(refused) => Err(refused.into()),
     }
 }

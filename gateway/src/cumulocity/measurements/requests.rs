@@ -17,8 +17,8 @@ use crate::cumulocity::device_data::object::NewObject;
 use crate::cumulocity::device_data::object_api::ObjectApi;
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::paging::MAX_BYTES;
+use crate::engine::writer::Change;
 use crate::http::caller::Caller;
-use crate::line::writer::Change;
 use crate::store::ObjectRow;
 
 const API: &ObjectApi = &ObjectApi {

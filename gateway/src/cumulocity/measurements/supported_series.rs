@@ -19,9 +19,9 @@ use crate::cumulocity::inventory::requests::missing;
 use crate::cumulocity::ownership;
 use crate::cumulocity::request::Id;
 use crate::cumulocity::{App, AppState};
+use crate::engine::writer::Change;
 use crate::http::caller::Caller;
 use crate::http::request::list_turn;
-use crate::line::writer::Change;
 use crate::store::{Statement, Value, WriteEffect};
 
 const STEP: i64 = 50_000;

@@ -22,11 +22,11 @@ use crate::base::telemetry::{RefusalReason, RefusedPublication, requests_refused
 use crate::cumulocity::App;
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::processing_mode::{Processing, ProcessingMode};
+use crate::engine::backlog::{MissedTopics, QuotaExceeded};
+use crate::engine::writer::WriteError;
 use crate::http::caller::Caller;
 use crate::http::problem::Kind;
 use crate::http::request::json_limits;
-use crate::line::backlog::{MissedTopics, Rejected};
-use crate::line::writer::Refused;
 
 /// The largest payload that a device can publish. Cumulocity's limit is 16,184 bytes, but MQTT 3.1.1 cannot refuse a
 /// publication, so a file with a few hundred rows would be lost unnoticed. Each connection may buffer this much.
@@ -134,10 +134,10 @@ fn processing(mode: &str, missed: &MissedTopics) -> Processing {
 }
 
 /// Counts a request whose messages were missed by full topics, and triggers the alarms for those topics.
-fn report_missed(app: &App, topics: &[(usize, Rejected)]) -> Option<Failure> {
-    let refused = Refused::Rejected(topics.first()?.1.clone());
+fn report_missed(app: &App, topics: &[(usize, QuotaExceeded)]) -> Option<Failure> {
+    let refused = WriteError::Rejected(topics.first()?.1.clone());
     requests_refused(refused.reason()).increment(1);
-    topics.iter().for_each(|(_, rejected)| app.writer.full().note(rejected));
+    topics.iter().for_each(|(_, rejected)| app.writer.full_topics().record(rejected));
     Some(ApiError::from(refused).into())
 }
 
@@ -285,7 +285,13 @@ mod tests {
     #[test]
     fn no_failure_of_the_gateway_can_be_acknowledged() {
         let reason = |failure: Failure| failure.refusal_reason(RefusalReason::InvalidRow);
-        for refused in [Refused::Full, Refused::Unwritable, Refused::Locked, Refused::Failed, Refused::Stopping] {
+        for refused in [
+            WriteError::StoreFull,
+            WriteError::Unwritable,
+            WriteError::Locked,
+            WriteError::Failed,
+            WriteError::Stopping,
+        ] {
             assert_eq!(reason(ApiError::from(refused).into()), None);
         }
         for status in [401, 408, 429].into_iter().chain(500..600).flat_map(StatusCode::from_u16) {

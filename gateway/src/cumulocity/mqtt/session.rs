@@ -19,8 +19,8 @@ use crate::base::telemetry::{RefusalReason, RefusedPublication};
 use crate::cumulocity::App;
 use crate::cumulocity::notifications::consumer_login::connecting;
 use crate::cumulocity::notifications::subscription::check_name;
-use crate::line::backlog::{Connecting, TopicKey};
-use crate::line::consumer::Kind;
+use crate::engine::backlog::{AttachRequest, TopicKey};
+use crate::engine::consumer::ConsumerKind;
 use crate::mqtt::refusal::{Refusal, RefusalCode};
 use crate::mqtt::session::{Denied, Event, Login, Publication, Receipt, Session};
 
@@ -53,7 +53,7 @@ impl ClientSession {
         let who = connecting(&app, &claims, login.client_id.as_str().into())
             .map_err(|reason| Refusal::new(RefusalCode::Credentials, reason))?;
         let mut session = Self::new(app, login, Who::Consumer(claims));
-        if who.kind == Kind::Exclusive {
+        if who.kind == ConsumerKind::Exclusive {
             let refused = |reason| Refusal::new(RefusalCode::NotAuthorized, reason);
             session.attach(who).await.map_err(refused)?;
         }
@@ -91,14 +91,14 @@ impl ClientSession {
 
     /// A clean session discards the durable consumer that the client id had on this topic, unless that is in use.
     async fn discard_durable_consumer(&mut self, topic: &Arc<TopicKey>) -> Result<(), Cow<'static, str>> {
-        let consumers = self.app.topics.topic_figures(topic).map(|topic| topic.consumers).unwrap_or_default();
+        let consumers = self.app.topics.topic_statistics(topic).map(|topic| topic.consumers).unwrap_or_default();
         if consumers.iter().any(|consumer| consumer.name == self.client_id && consumer.clients == 0) {
             self.app.writer.unsubscribe(topic.clone(), &self.client_id).await.map_err(|error| error.to_string())?;
         }
         Ok(())
     }
 
-    async fn attach(&mut self, who: Connecting) -> Result<&mut TopicConsumer, Cow<'static, str>> {
+    async fn attach(&mut self, who: AttachRequest) -> Result<&mut TopicConsumer, Cow<'static, str>> {
         self.number += 1;
         let consumer = TopicConsumer::attach(&self.app, who, self.number).await.map_err(|error| error.to_string())?;
         self.consumers.push(consumer);
@@ -106,7 +106,7 @@ impl ClientSession {
     }
 
     /// Returns the request to attach to a topic, if the client is allowed to consume it.
-    fn wanted(&self, name: &str) -> Result<Connecting, Cow<'static, str>> {
+    fn wanted(&self, name: &str) -> Result<AttachRequest, Cow<'static, str>> {
         match &self.who {
             Who::Consumer(claims) if claims.subscription == name => {
                 connecting(&self.app, claims, self.client_id.clone()).map_err(Into::into)
@@ -121,9 +121,9 @@ impl ClientSession {
                 // A persistent and a non-persistent topic can share this name, and only a token can choose between
                 // them.
                 let routes = &self.app.routes;
-                let non_persistent = routes.feed(&topic(true)) && !routes.feed(&topic(false));
+                let non_persistent = routes.has_route_to(&topic(true)) && !routes.has_route_to(&topic(false));
                 let (consumer, member) = (self.consumer_name()?, self.client_id.clone());
-                Ok(Connecting { topic: topic(non_persistent), consumer, kind: Kind::Exclusive, member })
+                Ok(AttachRequest { topic: topic(non_persistent), consumer, kind: ConsumerKind::Exclusive, member })
             }
         }
     }

@@ -11,8 +11,8 @@ use tokio::runtime::Handle;
 
 use crate::base::random::random;
 use crate::cumulocity::App;
-use crate::line::backlog::TopicKey;
-use crate::line::writer::{Refused, Writer};
+use crate::engine::backlog::TopicKey;
+use crate::engine::writer::{WriteError, Writer};
 
 const MARK: char = '~';
 /// How much of the client id goes into a consumer name.
@@ -59,7 +59,7 @@ pub(super) fn is_temporary(name: &str) -> bool {
 
 /// Removes the temporary consumers of an earlier run. Call it before clients can connect.
 pub async fn remove_temporary_consumers(app: &App) {
-    for topic in app.topics.figures(None) {
+    for topic in app.topics.statistics(None) {
         for consumer in topic.consumers.into_iter().filter(|consumer| is_temporary(&consumer.name)) {
             // A store that rejects writes must not prevent startup.
             if app.writer.unsubscribe(topic.key.clone(), &consumer.name).await.is_err() {
@@ -71,7 +71,7 @@ pub async fn remove_temporary_consumers(app: &App) {
 
 async fn remove(writer: Writer, topic: Arc<TopicKey>, name: Box<str>) {
     // If the gateway is stopping, the next start removes it.
-    while !matches!(writer.unsubscribe(topic.clone(), &name).await, Ok(_) | Err(Refused::Stopping)) {
+    while !matches!(writer.unsubscribe(topic.clone(), &name).await, Ok(_) | Err(WriteError::Stopping)) {
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }

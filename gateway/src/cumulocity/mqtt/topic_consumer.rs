@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use super::temporary_consumer::{TemporaryConsumer, is_temporary};
 use crate::cumulocity::App;
-use crate::line::backlog::Connecting;
-use crate::line::delivery::Delivery;
-use crate::line::writer::AttachError;
+use crate::engine::backlog::AttachRequest;
+use crate::engine::delivery::Delivery;
+use crate::engine::writer::AttachError;
 use crate::mqtt::session::Delivered;
 use crate::store::StoreError;
 
@@ -30,7 +30,7 @@ pub(super) struct TopicConsumer {
 }
 
 impl TopicConsumer {
-    pub(super) async fn attach(app: &App, who: Connecting, number: u32) -> Result<Self, AttachError> {
+    pub(super) async fn attach(app: &App, who: AttachRequest, number: u32) -> Result<Self, AttachError> {
         let topic = format!("{PREFIX}{}", who.topic.name).into();
         let attached = app.writer.attach(who).await?;
         let (key, name) = (attached.topic().key(), attached.consumer());
@@ -43,7 +43,7 @@ impl TopicConsumer {
 
     /// Whether the consumer was unsubscribed, which deletes it.
     pub(super) fn is_gone(&self) -> bool {
-        self.delivery.attached.kicked().is_cancelled()
+        self.delivery.connection.unsubscribed().is_cancelled()
     }
 
     /// Waits until there may be messages to take. Cancel-safe.
@@ -51,11 +51,11 @@ impl TopicConsumer {
         if self.more && self.subscribed {
             return;
         }
-        let kicked = self.delivery.attached.kicked().clone();
+        let kicked = self.delivery.connection.unsubscribed().clone();
         loop {
             tokio::select! {
                 () = kicked.cancelled() => return,
-                changed = self.delivery.attached.changed() => match changed {
+                changed = self.delivery.connection.changed() => match changed {
                     true if self.subscribed => {
                         self.more = true;
                         return;
@@ -89,7 +89,7 @@ impl TopicConsumer {
         let settled = self.delivery.acknowledge(ids);
         if !settled.is_empty() {
             self.more = true;
-            let attached = &self.delivery.attached;
+            let attached = &self.delivery.connection;
             app.writer.acknowledge(attached.topic().clone(), attached.consumer().into(), settled).await;
         }
     }

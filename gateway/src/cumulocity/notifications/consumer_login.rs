@@ -4,16 +4,16 @@ use std::sync::Arc;
 
 use crate::access::ConsumerClaims;
 use crate::cumulocity::App;
-use crate::line::backlog::{Connecting, TopicKey};
-use crate::line::consumer::Kind;
+use crate::engine::backlog::{AttachRequest, TopicKey};
+use crate::engine::consumer::ConsumerKind;
 
 /// Builds the request to attach a client to the token's consumer under the name `member`, or returns why it may not
 /// connect.
-pub(crate) fn connecting(app: &App, claims: &ConsumerClaims, member: Box<str>) -> Result<Connecting, &'static str> {
-    let who = Connecting {
+pub(crate) fn connecting(app: &App, claims: &ConsumerClaims, member: Box<str>) -> Result<AttachRequest, &'static str> {
+    let who = AttachRequest {
         topic: topic(claims),
         consumer: claims.subscriber.as_str().into(),
-        kind: if claims.shared { Kind::Shared } else { Kind::Exclusive },
+        kind: if claims.shared { ConsumerKind::Shared } else { ConsumerKind::Exclusive },
         member,
     };
     if !app.auth.has_tenant(&claims.tenant) && !is_known(app, &who) {
@@ -29,7 +29,7 @@ pub(crate) fn topic(claims: &ConsumerClaims) -> Arc<TopicKey> {
 }
 
 /// Whether the consumer has connected before and has not been unsubscribed.
-fn is_known(app: &App, who: &Connecting) -> bool {
-    let figures = app.topics.topic_figures(&who.topic);
+fn is_known(app: &App, who: &AttachRequest) -> bool {
+    let figures = app.topics.topic_statistics(&who.topic);
     figures.is_some_and(|topic| topic.consumers.iter().any(|consumer| consumer.name == who.consumer))
 }

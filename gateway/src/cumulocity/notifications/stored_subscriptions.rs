@@ -12,9 +12,9 @@ use super::subscription_index::Index;
 use super::subscription_plugins::route;
 use crate::base::message::Tenant;
 use crate::cumulocity::App;
-use crate::line::plugin_loading::{LoadError, Loading, Stage};
-use crate::line::routes_in_force::Routes;
-use crate::line::uploaded_plugins::Registry;
+use crate::engine::plugin_loading::{LoadMode, PluginLoadError, SubscriptionPluginLoader};
+use crate::engine::plugin_registry::PluginRegistry;
+use crate::engine::routing_table::RoutingTable;
 
 /// Plugins of this many subscriptions per tenant load concurrently, so precompiled ones do not wait for those that need
 /// compiling.
@@ -23,9 +23,9 @@ const LOADS: usize = 64;
 /// Activates all stored subscriptions. Returns those whose plugins still have to be loaded.
 pub(crate) async fn load(
     store: &sqlx::SqlitePool,
-    registry: &Registry,
+    registry: &PluginRegistry,
     index: &Index,
-    routes: &Routes,
+    routes: &RoutingTable,
 ) -> anyhow::Result<Vec<(Tenant, u64)>> {
     let rows = sqlx::query("SELECT tenant, body FROM subscription ORDER BY id").fetch_all(store).await?;
     let mut waiting = Vec::new();
@@ -35,7 +35,7 @@ pub(crate) async fn load(
         if extension.plugins().next().is_some() {
             waiting.push((tenant.clone(), subscription.id));
         }
-        let loading = Loading { registry, tenant: &tenant, stage: Stage::Starting };
+        let loading = SubscriptionPluginLoader { registry, tenant: &tenant, mode: LoadMode::Placeholder };
         routes.insert(route(loading, &subscription, extension).await?);
         index.insert(&tenant, subscription);
     }
@@ -67,9 +67,9 @@ async fn load_plugins_of(app: &App, tenant: Tenant, subscriptions: Vec<u64>) {
 }
 
 /// Replaces a subscription's route with one that has its plugins, between two messages.
-async fn equip(app: &App, tenant: &Tenant, id: u64) -> Result<(), LoadError> {
+async fn equip(app: &App, tenant: &Tenant, id: u64) -> Result<(), PluginLoadError> {
     while let (Some(subscription), Some(waiting)) = (app.index.get(tenant, id), app.routes.get(tenant, id)) {
-        let loading = Loading { registry: &app.registry, tenant, stage: Stage::InForce };
+        let loading = SubscriptionPluginLoader { registry: &app.registry, tenant, mode: LoadMode::Lenient };
         let equipped = route(loading, &subscription, waiting.extension.clone()).await?;
         let _subscribing = app.subscribing.lock().await;
         // If the route has changed in the meantime, build it again.

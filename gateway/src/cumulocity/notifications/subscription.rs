@@ -9,7 +9,7 @@ use crate::base::json::InvalidInput;
 use crate::base::message::Action;
 use crate::cumulocity::api::Api;
 use crate::cumulocity::fields::parse_id;
-use crate::line::subscription_extension::Extension;
+use crate::engine::subscription_extension::SubscriptionExtension;
 
 /// Maximum length of a topic or consumer name.
 const NAME_CHARS: usize = 255;
@@ -25,7 +25,7 @@ pub enum Context {
 }
 
 /// A subscription, which forwards matching messages to the topic `subscription`. Its plugin settings are in its
-/// [`Extension`].
+/// [`SubscriptionExtension`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Subscription {
     /// The subscription id.
@@ -54,7 +54,7 @@ impl Subscription {
     /// JSON null counts as absent. Both spellings of the filter are accepted: `subscriptionFilter` with `typeFilter`,
     /// and `filter` with `type` as in Cumulocity's older examples. Fields that the server sets are ignored, and unknown
     /// fields are rejected by name.
-    pub fn parse(body: &[u8]) -> Result<(Self, Extension), InvalidInput> {
+    pub fn parse(body: &[u8]) -> Result<(Self, SubscriptionExtension), InvalidInput> {
         let value: Value = serde_json::from_slice(body).map_err(|error| InvalidInput::new("", error.to_string()))?;
         let mut members = object("", value)?;
         for set_by_server in ["id", "self"] {
@@ -74,7 +74,7 @@ impl Subscription {
         let (apis, type_filter) = parse_filter(&mut members, context)?;
         let fragments_to_copy = texts(&mut members, "fragmentsToCopy", "fragmentsToCopy")?.filter(|f| !f.is_empty());
         members.remove("tidegate");
-        let extension = Extension::of(body)?;
+        let extension = SubscriptionExtension::from_request(body)?;
         if extension.metadata.is_some() {
             return Err(InvalidInput::new("tidegate.metadata", "is for NGSI-LD subscriptions"));
         }
@@ -91,7 +91,7 @@ impl Subscription {
 
     /// Serializes the subscription and its plugin settings for the database.
     #[must_use]
-    pub fn to_row(&self, extension: &Extension) -> String {
+    pub fn to_row(&self, extension: &SubscriptionExtension) -> String {
         serde_json::to_string(&Row { subscription: self, extension }).expect("invariant: a subscription serializes")
     }
 
@@ -99,7 +99,7 @@ impl Subscription {
     ///
     /// # Errors
     /// If the row is corrupt.
-    pub fn of_row(text: &str) -> serde_json::Result<(Self, Extension)> {
+    pub fn of_row(text: &str) -> serde_json::Result<(Self, SubscriptionExtension)> {
         Ok((serde_json::from_str(text)?, serde_json::from_str(text)?))
     }
 
@@ -150,7 +150,13 @@ impl Subscription {
     /// Returns the subscription's JSON for clients. A tenant-wide subscription reports the tenant as its source,
     /// because c8y_api cannot read one without a source.
     #[must_use]
-    pub fn render(&self, tenant: &str, extension: &Extension, base_url: &str, source_name: Option<&str>) -> String {
+    pub fn render(
+        &self,
+        tenant: &str,
+        extension: &SubscriptionExtension,
+        base_url: &str,
+        source_name: Option<&str>,
+    ) -> String {
         let mut out = Map::new();
         let mut set = |name: &str, value: Value| out.insert(name.to_owned(), value);
         set("id", self.id.to_string().into());
@@ -178,7 +184,7 @@ impl Subscription {
             set("fragmentsToCopy", fragments.clone().into());
         }
         set("nonPersistent", self.non_persistent.into());
-        let rendered = Rendered { members: out, tidegate: extension.rendered() };
+        let rendered = Rendered { members: out, tidegate: extension.to_json() };
         serde_json::to_string(&rendered).expect("invariant: strings and JSON values serialize")
     }
 }
@@ -189,7 +195,7 @@ struct Row<'a> {
     #[serde(flatten)]
     subscription: &'a Subscription,
     #[serde(flatten)]
-    extension: &'a Extension,
+    extension: &'a SubscriptionExtension,
 }
 
 /// The form of a subscription in responses.
@@ -341,7 +347,9 @@ fn boolean(members: &mut Map<String, Value>, name: &str, field: &str) -> Result<
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
-    use crate::line::subscription_extension::{Canary, OnFault, PLUGINS, PluginSettings, PluginSlot, PluginUse};
+    use crate::engine::subscription_extension::{
+        CanarySpec, MAX_PLUGINS_PER_LIST, OnFault, PluginPosition, PluginRef, PluginSettings,
+    };
     use crate::plugin::World;
 
     fn refused(body: &str) -> String {
@@ -390,7 +398,7 @@ mod tests {
             let text = extension(text);
             assert!(text.starts_with(expected), "{text}");
         }
-        let many = format!(r#"{{"filters":[{}]}}"#, [r#"{"plugin":"a"}"#; PLUGINS + 1].join(","));
+        let many = format!(r#"{{"filters":[{}]}}"#, [r#"{"plugin":"a"}"#; MAX_PLUGINS_PER_LIST + 1].join(","));
         assert_eq!(extension(&many), "tidegate.filters: must have at most 8 elements");
     }
 
@@ -400,16 +408,16 @@ mod tests {
             {"plugin":"a","version":1},{"plugin":"a","version":2}]}}"#;
         let (subscription, mut extension) = Subscription::parse(body.as_bytes()).unwrap();
         let before = subscription.to_row(&extension);
-        let place = PluginSlot { world: World::Filter, at: 1 };
+        let place = PluginPosition { world: World::Filter, at: 1 };
         let settings = PluginSettings::new("1.50").unwrap();
-        let named = PluginUse { plugin: "b".into(), version: Some(3), settings };
-        extension.canary = Some(Canary { place, named: named.clone(), share: 0.1, since_ms: 7 });
+        let named = PluginRef { plugin: "b".into(), version: Some(3), settings };
+        extension.canary = Some(CanarySpec { place, named: named.clone(), share: 0.1, since_ms: 7 });
         assert!(extension.plugins().any(|plugin| *plugin == named));
         let (_, kept) = Subscription::of_row(&subscription.to_row(&extension)).unwrap();
         assert_eq!(kept, extension);
         extension.promote();
-        assert_eq!((extension.filters.len(), extension.at(place)), (2, Some(&named)));
-        assert!(extension.canary.is_none() && extension.at(PluginSlot { at: 2, ..place }).is_none());
+        assert_eq!((extension.filters.len(), extension.plugin_at(place)), (2, Some(&named)));
+        assert!(extension.canary.is_none() && extension.plugin_at(PluginPosition { at: 2, ..place }).is_none());
         // The row format of earlier releases.
         let without = before.replace(r#","canary":null,"rolled_back":null"#, "");
         assert_ne!(without, before);

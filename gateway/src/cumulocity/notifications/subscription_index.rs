@@ -15,8 +15,8 @@ use crate::base::message::{Action, Message, SourceId, Tenant};
 use crate::cumulocity::api::Api;
 use crate::cumulocity::fields::parse_id;
 use crate::cumulocity::inventory::hierarchy::{Sources, TooMany};
-use crate::line::pipeline::Select;
-use crate::line::writer::Refused;
+use crate::engine::pipeline::SubscriptionSelector;
+use crate::engine::writer::WriteError;
 
 /// All subscriptions of all tenants.
 #[derive(Default)]
@@ -187,7 +187,7 @@ impl Alike {
 }
 
 /// Builds the pipeline's subscription lookup. `max_ancestors` limits the search for subscriptions that follow children.
-pub(crate) fn select(index: Arc<Index>, sources: Arc<Sources>, ancestors: usize) -> Select {
+pub(crate) fn select(index: Arc<Index>, sources: Arc<Sources>, ancestors: usize) -> SubscriptionSelector {
     Box::new(move |message, drops| {
         // The `typeFilter` is the subscription's first filter.
         let drops = |one: &Subscription, count| drops(one.id, count);
@@ -199,11 +199,11 @@ pub(crate) fn select(index: Arc<Index>, sources: Arc<Sources>, ancestors: usize)
 ///
 /// # Errors
 /// If there are more than `limit`, because the matching subscriptions are then unknown.
-pub fn above(sources: &Sources, message: &Message, limit: usize) -> Result<Vec<u64>, Refused> {
+pub fn above(sources: &Sources, message: &Message, limit: usize) -> Result<Vec<u64>, WriteError> {
     let Some(object) = parse_id(message.source.as_str()) else { return Ok(Vec::new()) };
     sources.above(object, limit).map_err(|TooMany| {
         let text = format!("the managed object '{object}' has more than {limit} ancestors").into();
-        Refused::Unselectable { reason: "ancestors", text }
+        WriteError::SelectionFailed { reason: "ancestors", text }
     })
 }
 

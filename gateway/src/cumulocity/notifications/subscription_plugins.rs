@@ -5,26 +5,27 @@ use std::sync::Arc;
 
 use super::subscription::Subscription;
 use crate::base::json::InvalidInput;
-use crate::line::backlog::TopicKey;
-use crate::line::plugin_loading::{LoadError, Loading, Stage};
-use crate::line::routes_in_force::Route;
-use crate::line::subscription_extension::{Extension, PluginSettings};
+use crate::engine::backlog::TopicKey;
+use crate::engine::plugin_loading::{LoadMode, PluginLoadError, SubscriptionPluginLoader};
+use crate::engine::routing_table::SubscriptionRoute;
+use crate::engine::subscription_extension::{PluginSettings, SubscriptionExtension};
 use crate::plugin::{BuiltInPlugin, PluginInstance, World};
 
 /// Builds the engine's route for a subscription, with all plugins configured. Unspecified plugin versions are resolved.
 pub(crate) async fn route(
-    loading: Loading<'_>,
+    loading: SubscriptionPluginLoader<'_>,
     subscription: &Subscription,
-    mut extension: Extension,
-) -> Result<Route, LoadError> {
+    mut extension: SubscriptionExtension,
+) -> Result<SubscriptionRoute, PluginLoadError> {
     let mut filters = Vec::new();
     if let Some(text) = &subscription.type_filter {
         let plugin = loading.registry.plugins().built_in(BuiltInPlugin::TypeFilter);
         // The plugin itself names the field in its errors.
         filters.push(loading.configure(plugin, text, subscription.id, "").await?);
     }
-    let own_filters = filters.len();
-    filters.extend(loading.list(World::Filter, &mut extension.filters, subscription.id, "tidegate.filters").await?);
+    let implicit_filters = filters.len();
+    filters
+        .extend(loading.load_list(World::Filter, &mut extension.filters, subscription.id, "tidegate.filters").await?);
     let transforms = transforms(loading, subscription, &mut extension).await?;
     let topic = Arc::new(TopicKey {
         tenant: loading.tenant.clone(),
@@ -32,19 +33,27 @@ pub(crate) async fn route(
         non_persistent: subscription.non_persistent,
     });
     let canary = extension.canary.take();
-    let route =
-        Route { id: subscription.id, topic, extension, filters, own_filters, transforms, metadata: None, canary: None };
+    let route = SubscriptionRoute {
+        id: subscription.id,
+        topic,
+        extension,
+        filters,
+        implicit_filters,
+        transforms,
+        metadata: None,
+        canary: None,
+    };
     let Some(mut canary) = canary else { return Ok(route) };
-    let instance = loading.canary(subscription.id, &mut canary).await?;
-    Ok(route.with(canary, instance))
+    let instance = loading.load_canary(subscription.id, &mut canary).await?;
+    Ok(route.with_canary(canary, instance))
 }
 
 /// `fragments-to-copy` runs last, unless the subscription lists it at another position.
 async fn transforms(
-    loading: Loading<'_>,
+    loading: SubscriptionPluginLoader<'_>,
     subscription: &Subscription,
-    extension: &mut Extension,
-) -> Result<Vec<PluginInstance>, LoadError> {
+    extension: &mut SubscriptionExtension,
+) -> Result<Vec<PluginInstance>, PluginLoadError> {
     let mut fragments = match &subscription.fragments_to_copy {
         Some(names) => {
             let settings = serde_json::to_string(names).expect("invariant: strings serialize");
@@ -57,7 +66,8 @@ async fn transforms(
     for (at, named) in extension.transforms.iter_mut().enumerate() {
         let field = format!("tidegate.transforms[{at}]");
         transforms.push(if named.plugin == BuiltInPlugin::FragmentsToCopy.name() {
-            if loading.stage == Stage::Asked && (named.version.is_some() || named.settings != PluginSettings::default())
+            if loading.mode == LoadMode::Strict
+                && (named.version.is_some() || named.settings != PluginSettings::default())
             {
                 let text = "stands for 'fragmentsToCopy', and has neither version nor settings of its own";
                 return Err(InvalidInput::new(&field, text).into());
@@ -66,7 +76,7 @@ async fn transforms(
                 .take()
                 .ok_or_else(|| InvalidInput::new(&field, "needs fragmentsToCopy, and can be named only once"))?
         } else {
-            loading.named(World::Transform, named, subscription.id, &field).await?
+            loading.load(World::Transform, named, subscription.id, &field).await?
         });
     }
     transforms.extend(fragments);

@@ -20,10 +20,10 @@ use crate::cumulocity::paging::{Envelope, PageRequest};
 use crate::cumulocity::reply::{Reply, found};
 use crate::cumulocity::request::Id;
 use crate::cumulocity::{App, AppState};
+use crate::engine::plugin_loading::{LoadMode, SubscriptionPluginLoader};
+use crate::engine::subscription_extension::SubscriptionExtension;
 use crate::http::caller::Caller;
 use crate::http::request::{json_limits, parameter, query, read_body};
-use crate::line::plugin_loading::{Loading, Stage};
-use crate::line::subscription_extension::Extension;
 use crate::store::{Statement, Value};
 
 const PATH: &str = "/notification2/subscriptions";
@@ -67,17 +67,17 @@ async fn make(
     caller: &Caller,
     headers: &HeaderMap,
     mut subscription: Subscription,
-    extension: Extension,
+    extension: SubscriptionExtension,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.principal.tenant;
     check(app, tenant, &subscription)?;
-    subscription.id = app.ids.take(1, &app.writer).await?;
+    subscription.id = app.ids.allocate(1, &app.writer).await?;
     // Load the plugins before taking the lock, so that other requests do not wait for them.
-    let loading = Loading { registry: &app.registry, tenant, stage: Stage::Asked };
+    let loading = SubscriptionPluginLoader { registry: &app.registry, tenant, mode: LoadMode::Strict };
     let route = route(loading, &subscription, extension).await?;
     let _subscribing = app.subscribing.lock().await;
     check(app, tenant, &subscription)?;
-    loading.still_there(route.extension.plugins()).await?;
+    loading.ensure_not_deleted(route.extension.plugins()).await?;
     let statement = Statement {
         sql: "INSERT INTO subscription(id, tenant, source, body) VALUES (?, ?, ?, ?)",
         values: vec![
@@ -175,7 +175,7 @@ pub(crate) fn forget_sources(app: &App, tenant: &Tenant, sources: &BTreeSet<u64>
     }
 }
 
-fn render(app: &App, caller: &Caller, subscription: &Subscription, extension: &Extension) -> String {
+fn render(app: &App, caller: &Caller, subscription: &Subscription, extension: &SubscriptionExtension) -> String {
     let name = subscription.source.and_then(|source| app.sources.name(source));
     subscription.render(caller.principal.tenant.as_str(), extension, &caller.base_url, name.as_deref())
 }

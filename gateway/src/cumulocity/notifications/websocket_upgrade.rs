@@ -16,13 +16,13 @@ use crate::base::random::random;
 use crate::base::telemetry::ConnectionGuard;
 use crate::cumulocity::AppState;
 use crate::cumulocity::error::ApiError;
+use crate::engine::delivery::Delivery;
+use crate::engine::websocket;
+use crate::engine::websocket::WebSocketOptions;
 use crate::http::caller::peer;
 use crate::http::problem::Problem;
 use crate::http::request::query;
 use crate::http::upgrade;
-use crate::line::delivery::Delivery;
-use crate::line::websocket;
-use crate::line::websocket::Conditions;
 
 /// Maximum length of the `consumer` parameter.
 const NAME_CHARS: usize = 255;
@@ -39,10 +39,11 @@ pub(crate) async fn connect(State(app): AppState, mut request: Request) -> Resul
     let who = connecting(&app, &claims, member_name(request.uri())?).map_err(refused)?;
     let answer = upgrade::answer(&request, None)?;
     let attached = app.writer.attach(who).await?;
-    let idle = Duration::from_secs(app.config.consumer.idle_seconds);
-    let conditions = Conditions { idle, stopping: app.stopping.clone() };
+    let idle_timeout = Duration::from_secs(app.config.consumer.idle_seconds);
+    let conditions = WebSocketOptions { idle_timeout, stopping: app.stopping.clone() };
     // Queued messages may exceed the current limit.
-    let frame_bytes = app.config.limits.frame_bytes.max(attached.topic().longest() + MAX_DELIVERY_HEADER_BYTES);
+    let frame_bytes =
+        app.config.limits.frame_bytes.max(attached.topic().max_message_bytes() + MAX_DELIVERY_HEADER_BYTES);
     let writer = app.writer.clone();
     let delivery = Delivery::new(attached, app.bodies.clone(), &app.epochs);
     let upgrade = hyper::upgrade::on(&mut request);

@@ -101,7 +101,7 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
 /// Stores and forwards a new operation, for any protocol. Returns its id and body.
 pub(crate) async fn store(app: &App, caller: &Caller, mode: Processing, body: &[u8]) -> Result<(u64, Bytes), ApiError> {
     let tenant = &caller.principal.tenant;
-    let id = app.ids.take(1, &app.writer).await?;
+    let id = app.ids.allocate(1, &app.writer).await?;
     let operation = operation::parse(body, id, app.clock.now_ms(), &json_limits(&app.config))?;
     ownership::require(app, caller, API.admin, [operation.device]).await?;
     check_device(app, tenant, operation.device)?;

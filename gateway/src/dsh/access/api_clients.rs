@@ -12,7 +12,7 @@ use super::permissions::Permissions;
 use crate::access::generate_password;
 use crate::base::json::InvalidInput;
 use crate::base::random::random;
-use crate::line::writer::{Refused, Writer};
+use crate::engine::writer::{WriteError, Writer};
 use crate::store::{Statement, Value};
 
 const ID_CHARS: usize = 64;
@@ -57,7 +57,7 @@ pub enum ApiClientError {
     TooMany(usize),
     /// The change could not be stored.
     #[error(transparent)]
-    Refused(#[from] Refused),
+    Refused(#[from] WriteError),
 }
 
 impl ApiClients {
@@ -177,7 +177,7 @@ impl ApiClients {
         Ok(())
     }
 
-    async fn store(&self, writer: &Writer, client: ApiClient) -> Result<Arc<ApiClient>, Refused> {
+    async fn store(&self, writer: &Writer, client: ApiClient) -> Result<Arc<ApiClient>, WriteError> {
         let values = vec![
             Value::Text(client.id.to_string()),
             Value::Int(client.generation.into()),

@@ -16,8 +16,8 @@ use tokio::sync::{Notify, oneshot, watch};
 
 pub use self::envelope::{Entry, Fault};
 pub use self::record::{EXTERNAL, Envelopes, Mark, Place, Publication, Qos, Record};
+use crate::engine::writer::{self, BackgroundJobError};
 use crate::http::problem::{Kind, Problem};
-use crate::line::writer::{self, Unfinished};
 use crate::store::StoreError;
 
 /// The log of one stream, independent of the storage backend.
@@ -54,10 +54,10 @@ pub trait Log: Send + Sync {
     fn newest(&self) -> watch::Receiver<Mark>;
 
     /// Returns the keys whose latest values were written by `origin`.
-    fn latest_of<'a>(&'a self, origin: &'a str) -> BoxFuture<'a, Result<Vec<Arc<str>>, Unfinished>>;
+    fn latest_of<'a>(&'a self, origin: &'a str) -> BoxFuture<'a, Result<Vec<Arc<str>>, BackgroundJobError>>;
 
     /// Deletes all records written by `origin`.
-    fn purge<'a>(&'a self, origin: &'a str) -> BoxFuture<'a, Result<(), Unfinished>>;
+    fn purge<'a>(&'a self, origin: &'a str) -> BoxFuture<'a, Result<(), BackgroundJobError>>;
 
     /// Rejects further appends, and waits until all accepted records have been committed or have failed.
     fn close(&self) -> BoxFuture<'_, ()>;
@@ -175,7 +175,7 @@ impl Future for Receipt {
             awaited.tell();
         }
         let answer = ready!(Pin::new(&mut self.outcome).poll(context));
-        Poll::Ready(answer.unwrap_or_else(|_| Err(writer::Refused::Stopping.into())))
+        Poll::Ready(answer.unwrap_or_else(|_| Err(writer::WriteError::Stopping.into())))
     }
 }
 
@@ -198,7 +198,7 @@ pub enum Refused {
     LatestFull,
     /// The write failed.
     #[error(transparent)]
-    Store(#[from] writer::Refused),
+    Store(#[from] writer::WriteError),
 }
 
 impl From<Refused> for Problem {

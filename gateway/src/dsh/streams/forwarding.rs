@@ -6,16 +6,16 @@ use futures_util::future::{BoxFuture, ready};
 use super::{NewPublication, Publisher, Streams};
 use crate::dsh::live::check_key;
 use crate::dsh::log::{EXTERNAL, Qos, Refused};
-use crate::line::push::stream::{self, Forwarded, NotForwarded};
+use crate::engine::push::stream::{self, ForwardError, StreamMessage};
 
-impl stream::Streams for Streams {
-    fn has(&self, name: &str) -> bool {
+impl stream::StreamSink for Streams {
+    fn has_stream(&self, name: &str) -> bool {
         self.get(name).is_some()
     }
 
-    fn publish(&self, message: Forwarded) -> BoxFuture<'static, BoxFuture<'static, Result<(), NotForwarded>>> {
-        let Forwarded { stream: name, tenant, publisher, topic, payload, retained, may_be_dropped } = message;
-        let refused = |reason: String| ready(ready(Err(NotForwarded { is_lasting: true, reason })).boxed()).boxed();
+    fn publish(&self, message: StreamMessage) -> BoxFuture<'static, BoxFuture<'static, Result<(), ForwardError>>> {
+        let StreamMessage { stream: name, tenant, publisher, topic, payload, retained, may_be_dropped } = message;
+        let refused = |reason: String| ready(ready(Err(ForwardError { is_permanent: true, reason })).boxed()).boxed();
         let Some(stream) = self.get(&name) else { return refused(format!("there is no stream '{name}'")) };
         if tenant.as_str() == EXTERNAL {
             return refused("the tenant 'dsh' cannot write records".to_owned());
@@ -38,7 +38,7 @@ impl stream::Streams for Streams {
             Ok(_) => Ok(()),
             Err(refused) => {
                 let is_lasting = matches!(refused, Refused::TooLarge { .. } | Refused::Deleted);
-                Err(NotForwarded { is_lasting, reason: refused.to_string() })
+                Err(ForwardError { is_permanent: is_lasting, reason: refused.to_string() })
             }
         };
         #[allow(

@@ -19,8 +19,8 @@ use super::log::{self, Follower, Log, Mark, Place, Publication, Query, Record, S
 use crate::access::DEFAULT_TENANT;
 use crate::base::json::JsonLimits;
 use crate::base::message::Tenant;
+use crate::engine::writer::{BackgroundJobError, WriteError, Writer};
 use crate::http::problem::{Kind, Problem};
-use crate::line::writer::{Refused, Unfinished, Writer};
 use crate::store::{Statement, StoreError, Value};
 
 /// The streams of the gateway, by name.
@@ -185,14 +185,14 @@ impl Streams {
         Ok(stream)
     }
 
-    async fn store(&self, row: i64, name: &str, created_ms: i64, definition: &Definition) -> Result<(), Refused> {
+    async fn store(&self, row: i64, name: &str, created_ms: i64, definition: &Definition) -> Result<(), WriteError> {
         let body = definition.to_json().to_string();
         let values = vec![Value::Int(row), Value::Text(name.to_owned()), Value::Int(created_ms), Value::Text(body)];
         let sql = "INSERT INTO stream(id, name, created, body) VALUES (?, ?, ?, ?)";
         self.writer.commit_rows(vec![Statement { sql, values }]).await
     }
 
-    async fn change(&self, stream: &Stream, definition: Definition) -> Result<(), Refused> {
+    async fn change(&self, stream: &Stream, definition: Definition) -> Result<(), WriteError> {
         let values = vec![Value::Text(definition.to_json().to_string()), Value::Int(stream.row)];
         self.writer.commit_rows(vec![Statement { sql: "UPDATE stream SET body = ? WHERE id = ?", values }]).await?;
         *stream.definition.write().unwrap_or_else(PoisonError::into_inner) = definition;
@@ -200,7 +200,7 @@ impl Streams {
     }
 
     /// Removes a stream immediately. Its stored data is deleted gradually in the background.
-    async fn remove(&self, stream: &Stream) -> Result<(), Refused> {
+    async fn remove(&self, stream: &Stream) -> Result<(), WriteError> {
         stream.log.close().await;
         let values = vec![Value::Int(stream.row)];
         self.writer.delete_rows(vec![Statement { sql: "UPDATE stream SET name = NULL WHERE id = ?", values }]).await?;
@@ -215,7 +215,7 @@ impl Streams {
     ///
     /// # Errors
     /// Fails if the purge is incomplete. It is safe to retry.
-    pub async fn purge(&self, tenant: &str) -> Result<(), Unfinished> {
+    pub async fn purge(&self, tenant: &str) -> Result<(), BackgroundJobError> {
         let gateway = Publisher::client(DEFAULT_TENANT, "tidegate");
         for stream in self.list() {
             for key in stream.log.latest_of(tenant).await? {

@@ -16,9 +16,9 @@ use super::document::{Part, define, parts};
 use super::{Context, core, id_of};
 use crate::base::clock::Clock;
 use crate::base::message::Tenant;
+use crate::engine::push::PushManager;
+use crate::engine::writer::{WriteError, Writer};
 use crate::http::request::path_segment;
-use crate::line::push::Pushes;
-use crate::line::writer::{Refused, Writer};
 use crate::ngsi::error::{Error, Kind as ErrorKind};
 use crate::ngsi::names::is_uri;
 use crate::ngsi::tenants::named_by_header;
@@ -135,7 +135,7 @@ pub(crate) struct Library {
     writer: Writer,
     clock: Clock,
     /// Set if `ngsi.fetch_contexts` is on.
-    fetcher: Option<Pushes>,
+    fetcher: Option<PushManager>,
     /// The preloaded contexts and the core context, by URL.
     shared: BTreeMap<Box<str>, Arc<Document>>,
     documents: RwLock<Documents>,
@@ -153,7 +153,7 @@ impl Library {
         store: &SqlitePool,
         writer: Writer,
         clock: Clock,
-        fetcher: Option<Pushes>,
+        fetcher: Option<PushManager>,
         preloaded: Option<&Path>,
     ) -> anyhow::Result<Self> {
         let mut documents = Documents::new();
@@ -285,7 +285,7 @@ impl Library {
     }
 
     /// Deletes a stored context.
-    pub(crate) async fn remove(&self, tenant: &Tenant, document: &Document) -> Result<(), Refused> {
+    pub(crate) async fn remove(&self, tenant: &Tenant, document: &Document) -> Result<(), WriteError> {
         let _changing = self.changing.lock().await;
         let values = vec![Column::Text(tenant.to_string()), Column::Text(document.id.to_string())];
         let statement = Statement { sql: "DELETE FROM ngsi_context WHERE tenant = ? AND id = ?", values };

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use super::Stored;
 use super::index::{ANY_TYPE, json_list};
 use crate::base::message::{Action, Message, Tenant};
-use crate::line::pipeline::Request;
-use crate::line::writer::Change;
+use crate::engine::pipeline::PipelineRequest;
+use crate::engine::writer::Change;
 use crate::ngsi::App;
 use crate::ngsi::entity::Entity;
 use crate::ngsi::error::Error;
@@ -25,7 +25,7 @@ pub(crate) struct Changed {
 /// Changes that are ready to be stored.
 pub(crate) struct Prepared {
     /// The SQL statements and the notifications.
-    pub(crate) request: Request,
+    pub(crate) request: PipelineRequest,
     /// To be applied to the entity cache after the commit.
     pub(crate) kept: Vec<Kept>,
     /// Notifications for throttled subscriptions, to be settled after the commit.
@@ -66,7 +66,7 @@ pub(crate) fn settle(app: &App, throttled: Vec<Throttled>, is_stored: bool) {
 pub(crate) async fn prepare(app: &App, tenant: &Tenant, all: Vec<Changed>) -> Result<Prepared, Error> {
     let now_ms = app.clock.now_ms();
     let new = all.iter().filter(|changed| changed.before.is_none()).count() as u64;
-    let mut row = if new > 0 { app.ids.take(new, &app.writer).await? } else { 0 };
+    let mut row = if new > 0 { app.ids.allocate(new, &app.writer).await? } else { 0 };
     let effect =
         if all.iter().all(|changed| changed.after.is_none()) { WriteEffect::Frees } else { WriteEffect::Grows };
     let (mut statements, mut news, mut kept) = (Vec::new(), Vec::new(), Vec::new());
@@ -104,7 +104,11 @@ pub(crate) async fn prepare(app: &App, tenant: &Tenant, all: Vec<Changed>) -> Re
         throttled.extend(timed);
     }
     let change = Change { effect, statements, skip_full: true, ..Change::default() };
-    Ok(Prepared { request: Request { notices, change, ..Request::default() }, kept, throttled })
+    Ok(Prepared {
+        request: PipelineRequest { notifications: notices, change, ..PipelineRequest::default() },
+        kept,
+        throttled,
+    })
 }
 
 /// Appends a message for each subscription that matches the event. If a subscription cannot accept the messages,

@@ -25,7 +25,7 @@ pub(crate) use self::batches::{Changed, prepare, settle, store};
 use super::entity::Entity;
 use crate::base::locks::KeyedLocks;
 use crate::base::message::Tenant;
-use crate::line::writer::{Unfinished, Writer};
+use crate::engine::writer::{BackgroundJobError, Writer};
 use crate::store::{Statement, StoreError, Value};
 
 /// The number of entities in the cache.
@@ -83,7 +83,7 @@ impl Entities {
     }
 
     /// Deletes one batch of a removed tenant's entities. Returns false if none were left.
-    pub(crate) async fn delete_some(&self, tenant: &Tenant, writer: &Writer) -> Result<bool, Unfinished> {
+    pub(crate) async fn delete_some(&self, tenant: &Tenant, writer: &Writer) -> Result<bool, BackgroundJobError> {
         let sql = "SELECT name FROM ngsi_entity WHERE tenant = ? LIMIT ?";
         let names: Vec<String> =
             sqlx::query_scalar(sql).bind(tenant.as_str()).bind(DELETED).fetch_all(&self.store).await?;

@@ -21,9 +21,11 @@ use super::error::Error;
 use super::visibility::MIRRORED_ID as ID;
 use crate::access::DEFAULT_TENANT;
 use crate::base::supervisor::supervised;
-use crate::line::backlog::TopicKey;
-use crate::line::push::endpoint::Endpoint;
-use crate::line::push::lane::{Failure, FailureKind, Lane, Notifier, Parcel, Terms};
+use crate::engine::backlog::TopicKey;
+use crate::engine::push::endpoint::PushEndpoint;
+use crate::engine::push::transport::{
+    DeliveryOptions, OutgoingMessage, PushFailure, PushFailureKind, PushNotifier, PushTransport,
+};
 
 /// This topic receives the messages of all tenants.
 const TOPIC: &str = "ngsi-ld:mirror";
@@ -31,7 +33,7 @@ const CONSUMER: &str = "entities";
 /// The number of reports applied per batch.
 const BATCH: usize = 256;
 
-type Sent = (Bytes, oneshot::Sender<Result<(), Failure>>);
+type Sent = (Bytes, oneshot::Sender<Result<(), PushFailure>>);
 
 /// Starts the mirror if `ngsi.mirror` is on, and otherwise removes its consumer.
 ///
@@ -41,15 +43,15 @@ pub(super) async fn begin(app: &Arc<App>) -> anyhow::Result<()> {
     let topic = TopicKey { tenant: DEFAULT_TENANT.into(), name: TOPIC.into(), non_persistent: false };
     let topic = Arc::new(topic);
     if !app.config.ngsi.mirror {
-        if app.topics.wants(&topic) {
+        if app.topics.contains(&topic) {
             app.writer.unsubscribe(topic, CONSUMER).await?;
         }
         return Ok(());
     }
     // Without a consumer, changes were missed while the mirror was off, so all objects must be backfilled.
-    let is_new = !app.topics.wants(&topic);
+    let is_new = !app.topics.contains(&topic);
     let (sender, waiting) = mpsc::unbounded_channel();
-    app.pushes.begin_for(&topic, CONSUMER, Arc::new(Mirror(Arc::new(ToEntities(sender))))).await?;
+    app.pushes.spawn_with_notifier(&topic, CONSUMER, Arc::new(Mirror(Arc::new(ToEntities(sender))))).await?;
     app.routes.send_everything_to(topic);
     app.consumers.spawn(supervised("NGSI-LD mirror", run(app.clone(), waiting, is_new)));
     Ok(())
@@ -57,31 +59,42 @@ pub(super) async fn begin(app: &Arc<App>) -> anyhow::Result<()> {
 
 struct Mirror(Arc<ToEntities>);
 
-impl Notifier for Mirror {
-    fn terms(&self) -> Option<Terms> {
-        let endpoint = Endpoint { scheme: "ngsi-ld", host: CONSUMER.to_owned(), port: 0 };
-        Some(Terms { lane: self.0.clone(), endpoint, cooldown: std::time::Duration::ZERO, refusals: None })
+impl PushNotifier for Mirror {
+    fn options(&self) -> Option<DeliveryOptions> {
+        let endpoint = PushEndpoint { scheme: "ngsi-ld", host: CONSUMER.to_owned(), port: 0 };
+        Some(DeliveryOptions {
+            transport: self.0.clone(),
+            endpoint,
+            cooldown: std::time::Duration::ZERO,
+            max_refusals: None,
+        })
     }
 
-    fn parcel<'a>(&'a self, _id: u64, stored: &'a Bytes) -> BoxFuture<'a, Result<Option<Parcel>, Failure>> {
-        let parcel = Parcel { headers: Vec::new(), media_type: "", body: stored.clone() };
+    fn render<'a>(
+        &'a self,
+        _id: u64,
+        stored: &'a Bytes,
+    ) -> BoxFuture<'a, Result<Option<OutgoingMessage>, PushFailure>> {
+        let parcel = OutgoingMessage { headers: Vec::new(), media_type: "", body: stored.clone() };
         async { Ok(Some(parcel)) }.boxed()
     }
 }
 
 struct ToEntities(mpsc::UnboundedSender<Sent>);
 
-impl Lane for ToEntities {
+impl PushTransport for ToEntities {
     fn window(&self) -> usize {
         BATCH
     }
 
-    fn send(&self, parcel: Parcel) -> BoxFuture<'static, Result<(), Failure>> {
+    fn send(&self, parcel: OutgoingMessage) -> BoxFuture<'static, Result<(), PushFailure>> {
         let (answer, outcome) = oneshot::channel();
         // The send fails once the gateway is stopping. The message is then redelivered.
         let _ = self.0.send((parcel.body, answer));
         async {
-            outcome.await.unwrap_or_else(|_| Err(Failure::new(FailureKind::Unavailable, "the gateway is stopping")))
+            outcome
+                .await
+                .unwrap_or_else(|_| Err(PushFailure::new(PushFailureKind::Unavailable, "the gateway is stopping")))
         }
         .boxed()
     }
@@ -109,7 +122,10 @@ async fn run(app: Arc<App>, mut waiting: mpsc::UnboundedReceiver<Sent>, is_new: 
         for part in reports.chunk_by(|one, next| one.tenant == next.tenant) {
             if outcome.is_ok() {
                 outcome = carry_out(&app, part).await.map_err(|error| {
-                    Failure::new(FailureKind::Unavailable, format!("entities could not be stored: {}", error.detail()))
+                    PushFailure::new(
+                        PushFailureKind::Unavailable,
+                        format!("entities could not be stored: {}", error.detail()),
+                    )
                 });
             }
             // After a failure the messages are redelivered. That is safe, since applying a report is idempotent.

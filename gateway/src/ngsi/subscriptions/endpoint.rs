@@ -7,9 +7,9 @@ use hyper::header::{HeaderName, HeaderValue};
 use serde_json::{Map, Value};
 
 use crate::base::json::InvalidInput;
-use crate::line::push::endpoint;
-use crate::line::push::mqtt::address::{Address as Broker, Version};
-use crate::line::push::target::parse_uri;
+use crate::engine::push::endpoint;
+use crate::engine::push::mqtt::broker_uri::{BrokerProtocolVersion, MqttAddress as Broker};
+use crate::engine::push::target::parse_uri;
 
 /// Headers that the gateway sets itself.
 const RESERVED: [&str; 8] =
@@ -91,7 +91,7 @@ impl Endpoint {
                 })?,
         };
         let receiver_info = pairs(members, "receiverInfo")?;
-        let address = if Broker::is_meant(uri) {
+        let address = if Broker::matches_scheme(uri) {
             if accept == Accept::GeoJson {
                 return Err(InvalidInput::new("accept", "cannot be application/geo+json over MQTT"));
             }
@@ -117,9 +117,9 @@ impl Endpoint {
     }
 
     /// The scheme, host and port to connect to.
-    pub(crate) fn place(&self) -> endpoint::Endpoint {
+    pub(crate) fn place(&self) -> endpoint::PushEndpoint {
         match &self.address {
-            Address::Http(uri) => endpoint::Endpoint::of(uri),
+            Address::Http(uri) => endpoint::PushEndpoint::from_uri(uri),
             Address::Mqtt(broker) => broker.login.endpoint.clone(),
         }
     }
@@ -155,11 +155,11 @@ fn pairs(members: &Map<String, Value>, name: &str) -> Result<Vec<Pair>, InvalidI
 }
 
 /// Returns the MQTT version and QoS.
-fn notifier_info(pairs: &[Pair]) -> Result<(Version, u8), InvalidInput> {
-    let (mut version, mut qos) = (Version::V5, 0);
+fn notifier_info(pairs: &[Pair]) -> Result<(BrokerProtocolVersion, u8), InvalidInput> {
+    let (mut version, mut qos) = (BrokerProtocolVersion::V5, 0);
     for (key, value) in pairs {
         if key.eq_ignore_ascii_case("MQTT-Version") {
-            let known = Version::ALL.into_iter().find(|(name, _)| value.eq_ignore_ascii_case(name));
+            let known = BrokerProtocolVersion::ALL.into_iter().find(|(name, _)| value.eq_ignore_ascii_case(name));
             version = known
                 .map(|(_, version)| version)
                 .ok_or_else(|| InvalidInput::new("notifierInfo", "must have mqtt3.1.1 or mqtt5.0 as MQTT-Version"))?;
@@ -247,7 +247,7 @@ mod tests {
         let Endpoint { address: Address::Mqtt(broker), accept, cooldown, .. } = endpoint.unwrap() else { panic!() };
         assert_eq!(
             (broker.login.version, broker.qos, accept, cooldown),
-            (Version::V5, 0, Accept::Json, Duration::ZERO)
+            (BrokerProtocolVersion::V5, 0, Accept::Json, Duration::ZERO)
         );
     }
 }

@@ -25,7 +25,7 @@ use super::entity::Entity;
 use super::entity::changing::{Change, changes};
 use crate::base::message::Tenant;
 use crate::base::telemetry::LogThrottle;
-use crate::line::backlog::TopicKey;
+use crate::engine::backlog::TopicKey;
 use crate::store::Statement;
 
 /// The name of the push consumer on each subscription's topic.

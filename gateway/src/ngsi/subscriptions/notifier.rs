@@ -17,11 +17,11 @@ use crate::base::json::{InvalidInput, JsonField, JsonFields, JsonLimits, for_eac
 use crate::base::message::{Action, Message};
 use crate::base::notification_frame;
 use crate::base::timestamps;
-use crate::line::backlog::message_id;
-use crate::line::push::Pushes;
-use crate::line::push::lane::{self, Failure, FailureKind, Notifier, Parcel};
-use crate::line::push::mqtt::message::message;
-use crate::line::routes_in_force::Routes;
+use crate::engine::backlog::message_id;
+use crate::engine::push::PushManager;
+use crate::engine::push::mqtt::payload::encode_payload;
+use crate::engine::push::transport::{self, OutgoingMessage, PushFailure, PushFailureKind, PushNotifier};
+use crate::engine::routing_table::RoutingTable;
 use crate::ngsi::App;
 use crate::ngsi::entity::geojson::feature;
 use crate::ngsi::entity::rendering::Object;
@@ -42,12 +42,12 @@ pub(crate) fn link(url: &str) -> String {
 /// Notifies the endpoint of one subscription.
 pub(crate) struct SubscriptionNotifier {
     subscription: Arc<Subscription>,
-    pushes: Pushes,
+    pushes: PushManager,
     clock: Clock,
-    routes: Arc<Routes>,
+    routes: Arc<RoutingTable>,
     plugins: Plugins,
     /// The cached delivery settings, and the subscription settings they were built from.
-    way: Mutex<Option<(Arc<Terms>, lane::Terms)>>,
+    way: Mutex<Option<(Arc<Terms>, transport::DeliveryOptions)>>,
     /// The id of the newest message that was not an entity. Such a message is read again on each retry of an earlier
     /// one, but must count as lost only once.
     unusable: AtomicU64,
@@ -66,17 +66,26 @@ impl SubscriptionNotifier {
         }
     }
 
-    fn way(&self, endpoint: &Endpoint) -> lane::Terms {
+    fn way(&self, endpoint: &Endpoint) -> transport::DeliveryOptions {
         let lane = match &endpoint.address {
-            Address::Http(uri) => self.pushes.http_lane(uri.clone(), endpoint.timeout),
-            Address::Mqtt(broker) => self.pushes.mqtt_lane(broker.clone()),
+            Address::Http(uri) => self.pushes.http_transport(uri.clone(), endpoint.timeout),
+            Address::Mqtt(broker) => self.pushes.mqtt_transport(broker.clone()),
         };
-        lane::Terms { lane, endpoint: endpoint.place(), cooldown: endpoint.cooldown, refusals: Some(REFUSALS) }
+        transport::DeliveryOptions {
+            transport: lane,
+            endpoint: endpoint.place(),
+            cooldown: endpoint.cooldown,
+            max_refusals: Some(REFUSALS),
+        }
     }
 
     /// Replaces the headers of a notification with those that the metadata plugin returns. The body is unchanged.
-    async fn described(&self, parcel: Parcel, metadata: &PluginInstance) -> Result<Parcel, Failure> {
-        let body = message(&parcel, std::iter::empty()).into();
+    async fn described(
+        &self,
+        parcel: OutgoingMessage,
+        metadata: &PluginInstance,
+    ) -> Result<OutgoingMessage, PushFailure> {
+        let body = encode_payload(&parcel, std::iter::empty()).into();
         let sent = Arc::new(Message {
             tenant: self.subscription.topic.tenant.clone(),
             api: API,
@@ -91,8 +100,8 @@ impl SubscriptionNotifier {
                 fault,
                 PluginFault::Loading | PluginFault::Stopped | PluginFault::Unavailable(_) | PluginFault::Quarantined(_)
             );
-            let kind = if is_lasting { FailureKind::Refused } else { FailureKind::Unavailable };
-            Failure::new(kind, format!("tidegate.metadata: {fault}")).of_message(is_lasting)
+            let kind = if is_lasting { PushFailureKind::Refused } else { PushFailureKind::Unavailable };
+            PushFailure::new(kind, format!("tidegate.metadata: {fault}")).with_message_specific(is_lasting)
         };
         let entries = self.plugins.describe(metadata, sent).await.map_err(|fault| failed(&fault))?;
         let entries = JsonFields::parse(&entries, &JsonLimits::default()).and_then(|entries| {
@@ -112,12 +121,13 @@ impl SubscriptionNotifier {
             entries.filter_map(|one| entry(one).transpose()).collect::<Result<_, InvalidInput>>()
         });
         let wrong = |error: InvalidInput| {
-            Failure::new(FailureKind::Refused, format!("tidegate.metadata: {error}")).of_message(true)
+            PushFailure::new(PushFailureKind::Refused, format!("tidegate.metadata: {error}"))
+                .with_message_specific(true)
         };
-        Ok(Parcel { headers: entries.map_err(wrong)?, ..parcel })
+        Ok(OutgoingMessage { headers: entries.map_err(wrong)?, ..parcel })
     }
 
-    fn notification(&self, id: u64, stored: &Bytes) -> Result<Option<Parcel>, Failure> {
+    fn notification(&self, id: u64, stored: &Bytes) -> Result<Option<OutgoingMessage>, PushFailure> {
         let now_ms = self.clock.now_ms();
         let terms = self.subscription.terms();
         let notification_frame::ParsedNotification { description, body, .. } =
@@ -161,12 +171,12 @@ impl SubscriptionNotifier {
         };
         let more = terms.meaning.endpoint.receiver_info.iter().filter(|(name, _)| !is_set(name));
         headers.extend(more.map(|(name, value)| (name.to_string().into(), value.to_string())));
-        Ok(Some(Parcel { headers, media_type: accept.media_type(), body: notification.finish().into() }))
+        Ok(Some(OutgoingMessage { headers, media_type: accept.media_type(), body: notification.finish().into() }))
     }
 }
 
-impl Notifier for SubscriptionNotifier {
-    fn terms(&self) -> Option<lane::Terms> {
+impl PushNotifier for SubscriptionNotifier {
+    fn options(&self) -> Option<transport::DeliveryOptions> {
         let terms = self.subscription.terms();
         let mut way = self.way.lock().unwrap_or_else(PoisonError::into_inner);
         // The queue of an expired subscription is still drained, without sending anything.
@@ -184,7 +194,7 @@ impl Notifier for SubscriptionNotifier {
         self.subscription.changed.notified().boxed()
     }
 
-    fn parcel<'a>(&'a self, id: u64, stored: &'a Bytes) -> BoxFuture<'a, Result<Option<Parcel>, Failure>> {
+    fn render<'a>(&'a self, id: u64, stored: &'a Bytes) -> BoxFuture<'a, Result<Option<OutgoingMessage>, PushFailure>> {
         async move {
             let Some(parcel) = self.notification(id, stored)? else { return Ok(None) };
             let route = self.routes.get(&self.subscription.topic.tenant, self.subscription.row);
@@ -196,11 +206,11 @@ impl Notifier for SubscriptionNotifier {
         .boxed()
     }
 
-    fn attempted(&self, outcome: &Result<(), Failure>) {
+    fn record_attempt(&self, outcome: &Result<(), PushFailure>) {
         self.subscription.status().note(outcome.is_ok(), self.clock.now_ms());
     }
 
-    fn row(&self) -> Option<Statement> {
+    fn status_statement(&self) -> Option<Statement> {
         Some(self.subscription.status_row())
     }
 }

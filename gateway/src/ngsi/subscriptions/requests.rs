@@ -22,11 +22,11 @@ use crate::base::message::Tenant;
 use crate::base::random::random;
 use crate::base::supervisor::supervised;
 use crate::base::timestamps;
+use crate::engine::plugin_loading::{LoadMode, PluginLoadError, SubscriptionPluginLoader};
+use crate::engine::routing_table::SubscriptionRoute;
+use crate::engine::subscription_extension::SubscriptionExtension;
 use crate::http::problem::{Kind as Common, Problem};
 use crate::http::request::Names;
-use crate::line::plugin_loading::{LoadError, Loading, Stage};
-use crate::line::routes_in_force::Route;
-use crate::line::subscription_extension::Extension;
 use crate::ngsi::context::Context;
 use crate::ngsi::context::library::{self, implicit_id};
 use crate::ngsi::entities::listing::Page;
@@ -60,7 +60,7 @@ pub(crate) async fn create(
         Some(Value::String(id)) if is_uri(&id) => id,
         Some(_) => return Err(Error::bad("id: must be a URI, such as urn:ngsi-ld:Subscription:1")),
     };
-    let extension = Extension::of(&document.text)?;
+    let extension = SubscriptionExtension::from_request(&document.text)?;
     members.remove("tidegate");
     let implicit = implicit_id(&document.context, &document.written)?;
     let context = match &implicit {
@@ -72,17 +72,17 @@ pub(crate) async fn create(
     unsupported::check(&terms.members)?;
     check(&app, &terms)?;
     app.tenants.create(&asker.tenant).await?;
-    let row = app.ids.take(1, &app.writer).await?;
+    let row = app.ids.allocate(1, &app.writer).await?;
     let now_ms = app.clock.now_ms();
     let subscription = Arc::new(Subscription::new(&id, row, &asker.tenant, now_ms, terms, Status::default()));
-    let loading = Loading { registry: &app.registry, tenant: &asker.tenant, stage: Stage::Asked };
+    let loading = SubscriptionPluginLoader { registry: &app.registry, tenant: &asker.tenant, mode: LoadMode::Strict };
     let route = route(loading, &subscription, extension).await?;
     let _subscribing = app.subscribing.lock().await;
     // The tenant may have been removed since the caller logged in.
     if asker.principal.is_some() && !app.auth.has_tenant(&asker.tenant) {
         return Err(AuthError::BadCredentials.into());
     }
-    loading.still_there(route.extension.plugins()).await?;
+    loading.ensure_not_deleted(route.extension.plugins()).await?;
     let limit = app.config.limits.subscriptions_per_tenant;
     if app.subscriptions.count(&asker.tenant) >= limit {
         let reason =
@@ -188,7 +188,7 @@ pub(crate) async fn update(
     if new.remove("id").is_some_and(|new| new != *id) {
         return Err(Error::bad("id: cannot be changed"));
     }
-    let extension = new.remove("tidegate").map(|_| Extension::of(&document.text)).transpose()?;
+    let extension = new.remove("tidegate").map(|_| SubscriptionExtension::from_request(&document.text)).transpose()?;
     let old = subscription.terms();
     let subscriber = subscriber_after_change(&app, &asker, &old).await?;
     restore_uri(&mut new, &old);
@@ -212,7 +212,8 @@ pub(crate) async fn update(
     let route = match extension {
         None => None,
         Some(extension) => {
-            let loading = Loading { registry: &app.registry, tenant: &asker.tenant, stage: Stage::Asked };
+            let loading =
+                SubscriptionPluginLoader { registry: &app.registry, tenant: &asker.tenant, mode: LoadMode::Strict };
             Some(route(loading, &subscription, extension).await?)
         }
     };
@@ -296,11 +297,12 @@ pub(crate) async fn resume(app: &Arc<App>) -> anyhow::Result<()> {
         let subscription = Subscription::new(name, id.cast_unsigned(), &tenant, row.try_get(7)?, terms, status);
         let subscription = Arc::new(subscription);
         timing::resume(app, &subscription);
-        let extension: Extension = serde_json::from_str(row.try_get(5)?)?;
+        let extension: SubscriptionExtension = serde_json::from_str(row.try_get(5)?)?;
         if extension.plugins().next().is_some() {
             waiting.push(subscription.clone());
         }
-        let loading = Loading { registry: &app.registry, tenant: &tenant, stage: Stage::Starting };
+        let loading =
+            SubscriptionPluginLoader { registry: &app.registry, tenant: &tenant, mode: LoadMode::Placeholder };
         app.routes.insert(route(loading, &subscription, extension).await?);
         if let Err(error) = begin(app, &subscription).await {
             tracing::error!(subscription = name, %tenant, ?error, "notifications cannot be sent");
@@ -362,7 +364,7 @@ async fn load_plugins(app: Arc<App>, waiting: Vec<Arc<Subscription>>) {
     for subscription in waiting {
         let tenant = &subscription.topic.tenant;
         let Some(before) = app.routes.get(tenant, subscription.row) else { continue };
-        let loading = Loading { registry: &app.registry, tenant, stage: Stage::InForce };
+        let loading = SubscriptionPluginLoader { registry: &app.registry, tenant, mode: LoadMode::Lenient };
         let loaded = app.stopping.run_until_cancelled(route(loading, &subscription, before.extension.clone())).await;
         match loaded {
             None => return,
@@ -385,25 +387,34 @@ async fn load_plugins(app: Arc<App>, waiting: Vec<Arc<Subscription>>) {
 /// Starts the push consumer that notifies the subscription's endpoint.
 async fn begin(app: &App, subscription: &Arc<Subscription>) -> Result<(), Error> {
     let notifier = SubscriptionNotifier::new(app, subscription.clone());
-    app.pushes.begin_for(&subscription.topic, CONSUMER, Arc::new(notifier)).await?;
+    app.pushes.spawn_with_notifier(&subscription.topic, CONSUMER, Arc::new(notifier)).await?;
     Ok(())
 }
 
 /// Loads the plugins of a subscription and builds its route for the engine.
 async fn route(
-    loading: Loading<'_>,
+    loading: SubscriptionPluginLoader<'_>,
     subscription: &Subscription,
-    mut extension: Extension,
-) -> Result<Route, LoadError> {
+    mut extension: SubscriptionExtension,
+) -> Result<SubscriptionRoute, PluginLoadError> {
     let row = subscription.row;
-    let filters = loading.list(World::Filter, &mut extension.filters, row, "tidegate.filters").await?;
-    let transforms = loading.list(World::Transform, &mut extension.transforms, row, "tidegate.transforms").await?;
+    let filters = loading.load_list(World::Filter, &mut extension.filters, row, "tidegate.filters").await?;
+    let transforms = loading.load_list(World::Transform, &mut extension.transforms, row, "tidegate.transforms").await?;
     let metadata = match &mut extension.metadata {
         None => None,
-        Some(named) => Some(loading.named(World::Metadata, named, row, "tidegate.metadata").await?),
+        Some(named) => Some(loading.load(World::Metadata, named, row, "tidegate.metadata").await?),
     };
     let topic = subscription.topic.clone();
-    Ok(Route { id: row, topic, extension, filters, own_filters: 0, transforms, metadata, canary: None })
+    Ok(SubscriptionRoute {
+        id: row,
+        topic,
+        extension,
+        filters,
+        implicit_filters: 0,
+        transforms,
+        metadata,
+        canary: None,
+    })
 }
 
 /// Parses the fields of a subscription, which are in the terms of `context`.
@@ -467,7 +478,7 @@ fn object(document: &Document) -> Result<Map<String, Value>, Error> {
     serde_json::from_slice(&document.text).map_err(|error| InvalidInput::unreadable("", error.to_string()).into())
 }
 
-fn insert(subscription: &Subscription, terms: &Terms, context: Column, extension: &Extension) -> Statement {
+fn insert(subscription: &Subscription, terms: &Terms, context: Column, extension: &SubscriptionExtension) -> Statement {
     Statement {
         sql: "INSERT INTO ngsi_subscription(id, tenant, name, context, body, plugins, status, created, subscriber)
               VALUES (?, ?, ?, ?, ?, ?, '{}', ?, ?)",
@@ -488,7 +499,7 @@ fn subscriber_column(terms: &Terms) -> Column {
     terms.subscriber.as_ref().map_or(Column::Null, |user| Column::Text(user.to_string()))
 }
 
-fn plugins(extension: &Extension) -> String {
+fn plugins(extension: &SubscriptionExtension) -> String {
     serde_json::to_string(extension).expect("invariant: an extension serializes")
 }
 
@@ -498,7 +509,7 @@ fn restore_uri(new: &mut Map<String, Value>, old: &Terms) {
     if let (Some(uri), Address::Mqtt(address)) = (uri, &old.meaning.endpoint.address)
         && *uri == address.to_string()
     {
-        *uri = address.written().into();
+        *uri = address.unredacted().into();
     }
 }
 
@@ -532,7 +543,7 @@ fn render(
         }
     }
     let route = app.routes.get(&subscription.topic.tenant, subscription.row);
-    if let Some(extension) = route.as_ref().and_then(|route| route.extension.rendered()) {
+    if let Some(extension) = route.as_ref().and_then(|route| route.extension.to_json()) {
         shown.insert("tidegate".to_owned(), serde_json::to_value(extension).unwrap_or_default());
     }
     if !asker.may_write() {

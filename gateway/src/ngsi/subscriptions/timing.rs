@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use super::subscription::Meaning;
 use super::{Subscription, notice};
 use crate::base::message::{Action, Message};
-use crate::line::pipeline::Request;
+use crate::engine::pipeline::PipelineRequest;
 use crate::ngsi::App;
 use crate::ngsi::entities::Stored;
 use crate::ngsi::entities::listing::{Page, find};
@@ -151,7 +151,7 @@ async fn tell(app: &App, subscription: &Subscription, messages: Vec<Arc<Message>
         return;
     }
     let notices = messages.into_iter().map(|message| (subscription.row, message)).collect();
-    let request = Request { notices, ..Request::default() };
+    let request = PipelineRequest { notifications: notices, ..PipelineRequest::default() };
     if let Err(error) = app.pipeline.submit(&subscription.topic.tenant, request).await {
         lose(app, subscription, &error.to_string()).await;
     }

@@ -21,12 +21,12 @@ use crate::base::{fault_points, timestamps};
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::fields::parse_id;
 use crate::cumulocity::notifications::subscription_requests::{ROLE, missing};
+use crate::engine::canary::{CanaryLimits, CanaryStatistics, StartCanaryRequest, VersionStatistics};
+use crate::engine::plugin_loading::{LoadMode, SubscriptionPluginLoader};
+use crate::engine::routing_table::SubscriptionRoute;
+use crate::engine::subscription_extension::{CanaryRollback, CanarySpec, PluginPosition, PluginRef, PluginSettings};
 use crate::http::caller::Caller;
 use crate::http::request::{Names, json_limits, read_body};
-use crate::line::canary::{CanaryLimits, CanaryRequest, Figures, Side};
-use crate::line::plugin_loading::{Loading, Stage};
-use crate::line::routes_in_force::Route;
-use crate::line::subscription_extension::{Canary, PluginSettings, PluginSlot, PluginUse, RolledBack};
 use crate::operate::{App, AppState};
 use crate::store::{Statement, Value};
 
@@ -52,12 +52,12 @@ pub(crate) async fn update(
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let before = find(&app, &caller, &id)?;
-    let request = CanaryRequest::parse(&body, &json_limits(&app.config))?;
-    let mut canary = request.of(&before.extension, app.clock.now_ms())?;
+    let request = StartCanaryRequest::parse(&body, &json_limits(&app.config))?;
+    let mut canary = request.into_canary(&before.extension, app.clock.now_ms())?;
     // Load the plugin before taking the lock, so that other requests do not wait for it.
-    let loading = Loading { registry: &app.registry, tenant, stage: Stage::Asked };
-    let instance = loading.canary(before.id, &mut canary).await?;
-    if before.extension.at(canary.place) == Some(&canary.named) {
+    let loading = SubscriptionPluginLoader { registry: &app.registry, tenant, mode: LoadMode::Strict };
+    let instance = loading.load_canary(before.id, &mut canary).await?;
+    if before.extension.plugin_at(canary.place) == Some(&canary.named) {
         let text = format!("is already the subscription's version at {}", canary.place);
         return Err(InvalidInput::new("version", text).into());
     }
@@ -66,8 +66,8 @@ pub(crate) async fn update(
         let text = "The subscription was changed by another request. Try again.";
         return Err(ApiError::new(StatusCode::CONFLICT, "reliable-notification/Conflict", text));
     }
-    loading.still_there([&canary.named]).await?;
-    let route = put_in_force(&app, tenant, before.with(canary, instance)).await?;
+    loading.ensure_not_deleted([&canary.named]).await?;
+    let route = put_in_force(&app, tenant, before.with_canary(canary, instance)).await?;
     Ok(rendered(&app, &caller, &route, before.extension.canary.as_ref()))
 }
 
@@ -94,7 +94,7 @@ pub(crate) async fn promote(
 ) -> Result<Response, ApiError> {
     let tenant = &caller.principal.tenant;
     let _subscribing = app.subscribing.lock().await;
-    let route = find(&app, &caller, &id)?.promoted().ok_or_else(no_canary)?;
+    let route = find(&app, &caller, &id)?.with_canary_promoted().ok_or_else(no_canary)?;
     let route = put_in_force(&app, tenant, route).await?;
     let (pipeline, tenant, id) = (app.pipeline.clone(), tenant.clone(), route.id);
     tokio::spawn(async move { pipeline.release(&tenant, [id]).await });
@@ -104,14 +104,14 @@ pub(crate) async fn promote(
 /// Rolls back canaries that fail too often. Runs until the gateway stops.
 pub(crate) async fn watch(app: Arc<App>) {
     let limits = CanaryLimits {
-        messages: app.config.plugins.canary_messages,
-        fault_percent: app.config.plugins.canary_fault_percent,
+        min_messages: app.config.plugins.canary_messages,
+        max_fault_percent: app.config.plugins.canary_fault_percent,
     };
     let stopping = app.stopping.clone();
     while stopping.run_until_cancelled(sleep(PERIOD)).await.is_some() {
         for route in app.routes.with_canaries() {
             if let Some(canary) = &route.canary
-                && let Some(reason) = canary.figures().failure(limits)
+                && let Some(reason) = canary.statistics().rollback_reason(limits)
             {
                 roll_back(&app, &route, reason).await;
             }
@@ -119,15 +119,15 @@ pub(crate) async fn watch(app: Arc<App>) {
     }
 }
 
-async fn roll_back(app: &App, failing: &Arc<Route>, reason: String) {
+async fn roll_back(app: &App, failing: &Arc<SubscriptionRoute>, reason: String) {
     let tenant = &failing.topic.tenant;
-    let Some(Canary { named: PluginUse { plugin, version, .. }, .. }) = &failing.extension.canary else { return };
+    let Some(CanarySpec { named: PluginRef { plugin, version, .. }, .. }) = &failing.extension.canary else { return };
     let _subscribing = app.subscribing.lock().await;
     if !app.routes.get(tenant, failing.id).is_some_and(|route| Arc::ptr_eq(&route, failing)) {
         return;
     }
     let rolled_back =
-        RolledBack { plugin: plugin.clone(), version: *version, at_ms: app.clock.now_ms(), reason: reason.clone() };
+        CanaryRollback { plugin: plugin.clone(), version: *version, at_ms: app.clock.now_ms(), reason: reason.clone() };
     match put_in_force(app, tenant, failing.without_canary(Some(rolled_back))).await {
         Ok(_) => {
             canaries_rolled_back().increment(1);
@@ -138,7 +138,7 @@ async fn roll_back(app: &App, failing: &Arc<Route>, reason: String) {
 }
 
 /// Checks for `ROLE` and looks up the subscription's route in the caller's tenant.
-fn find(app: &App, caller: &Caller, id: &str) -> Result<Arc<Route>, ApiError> {
+fn find(app: &App, caller: &Caller, id: &str) -> Result<Arc<SubscriptionRoute>, ApiError> {
     let tenant = &caller.require(ROLE)?.tenant;
     parse_id(id).and_then(|id| app.routes.get(tenant, id)).ok_or_else(missing)
 }
@@ -148,7 +148,11 @@ fn no_canary() -> ApiError {
 }
 
 /// Stores the changed subscription and activates its route. The caller must hold the subscription lock.
-async fn put_in_force(app: &App, tenant: &Tenant, route: Route) -> Result<Arc<Route>, ApiError> {
+async fn put_in_force(
+    app: &App,
+    tenant: &Tenant,
+    route: SubscriptionRoute,
+) -> Result<Arc<SubscriptionRoute>, ApiError> {
     let subscription = app.index.get(tenant, route.id).ok_or_else(missing)?;
     let route = Arc::new(route);
     let statement = Statement {
@@ -166,21 +170,21 @@ async fn put_in_force(app: &App, tenant: &Tenant, route: Route) -> Result<Arc<Ro
     if app.routes.replace(route.clone()) { Ok(route) } else { Err(missing()) }
 }
 
-fn rendered(app: &App, caller: &Caller, route: &Route, replaced: Option<&Canary>) -> Response {
-    let Route { extension, canary: active, .. } = route;
+fn rendered(app: &App, caller: &Caller, route: &SubscriptionRoute, replaced: Option<&CanarySpec>) -> Response {
+    let SubscriptionRoute { extension, canary: active, .. } = route;
     let replaced = replaced.map(|canary| &canary.named);
     let canary = extension.canary.as_ref().map(|canary| {
-        let Canary { place, named: PluginUse { plugin, version, settings }, share, since_ms } = canary;
+        let CanarySpec { place, named: PluginRef { plugin, version, settings }, share, since_ms } = canary;
         let (version, share, place, since) = (*version, *share, *place, timestamps::format_ms(*since_ms));
-        let current = extension.at(place);
+        let current = extension.plugin_at(place);
         RenderedCanary { plugin, version, settings, share, place, since, current, replaced }
     });
     let comparison = active.as_ref().map(|active| {
         let ago = i64::try_from(active.since().elapsed().as_millis()).unwrap_or(i64::MAX);
-        Comparison::new(active.figures(), timestamps::format_ms(app.clock.now_ms() - ago))
+        Comparison::new(active.statistics(), timestamps::format_ms(app.clock.now_ms() - ago))
     });
     let rolled_back = extension.rolled_back.as_ref().map(|rolled_back| {
-        let RolledBack { plugin, version, at_ms, reason } = rolled_back;
+        let CanaryRollback { plugin, version, at_ms, reason } = rolled_back;
         RenderedRolledBack { plugin, version: *version, at: timestamps::format_ms(*at_ms), reason }
     });
     let link = format!("{}/tidegate/v1/subscriptions/{}/canary", caller.base_url, route.id);
@@ -209,13 +213,13 @@ struct RenderedCanary<'a> {
     version: Option<u32>,
     settings: &'a PluginSettings,
     share: f64,
-    place: PluginSlot,
+    place: PluginPosition,
     since: String,
     /// The version that the canary would replace.
-    current: Option<&'a PluginUse>,
+    current: Option<&'a PluginRef>,
     /// The previous canary.
     #[serde(skip_serializing_if = "Option::is_none")]
-    replaced: Option<&'a PluginUse>,
+    replaced: Option<&'a PluginRef>,
 }
 
 #[derive(Serialize)]
@@ -240,9 +244,9 @@ struct RenderedSide {
     processor_microseconds: u64,
 }
 
-impl From<Side> for RenderedSide {
-    fn from(Side { faults, processor_time }: Side) -> Self {
-        Self { faults, processor_microseconds: u64::try_from(processor_time.as_micros()).unwrap_or(u64::MAX) }
+impl From<VersionStatistics> for RenderedSide {
+    fn from(VersionStatistics { faults, cpu_time }: VersionStatistics) -> Self {
+        Self { faults, processor_microseconds: u64::try_from(cpu_time.as_micros()).unwrap_or(u64::MAX) }
     }
 }
 
@@ -256,8 +260,8 @@ struct RenderedRolledBack<'a> {
 }
 
 impl Comparison {
-    fn new(figures: Figures, since: String) -> Self {
-        let Figures { messages, equal, passes_more, drops_more, bodies_differ, .. } = figures;
+    fn new(figures: CanaryStatistics, since: String) -> Self {
+        let CanaryStatistics { messages, equal, passes_more, drops_more, bodies_differ, .. } = figures;
         Self {
             since,
             messages,

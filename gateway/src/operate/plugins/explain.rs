@@ -24,11 +24,11 @@ use crate::cumulocity::error::ApiError;
 use crate::cumulocity::fields::parse_id;
 use crate::cumulocity::notifications::subscription_index::above;
 use crate::cumulocity::notifications::subscription_requests::missing;
+use crate::engine::consumer::slot_of;
+use crate::engine::routing_table::SubscriptionRoute;
+use crate::engine::subscription_extension::OnFault;
 use crate::http::caller::Caller;
 use crate::http::request::{Names, json_limits, read_body};
-use crate::line::consumer::slot;
-use crate::line::routes_in_force::Route;
-use crate::line::subscription_extension::OnFault;
 use crate::operate::{App, AppState, topics};
 use crate::plugin::{PluginError, PluginFault, PluginInstance, TrialResult, Verdict, World};
 
@@ -133,7 +133,7 @@ pub(crate) async fn explain(
         walk.outcome = "too-large";
     }
     let policy = app.topics.policy(&route.topic);
-    let used = app.topics.topic_figures(&route.topic).map_or(0, |figures| figures.bytes);
+    let used = app.topics.topic_statistics(&route.topic).map_or(0, |figures| figures.bytes);
     let more: usize = stored.iter().map(Bytes::len).sum();
     let explained = Explained {
         message: Meta::of(&message),
@@ -146,8 +146,8 @@ pub(crate) async fn explain(
         outcome: walk.outcome,
         content: if forwarded { Content::of(&shaped.body) } else { Content::default() },
         frames,
-        wanted: app.topics.wants(&route.topic),
-        waits: app.topics.get(&route.topic).is_some_and(|topic| topic.holds(slot(&message.source))),
+        wanted: app.topics.contains(&route.topic),
+        waits: app.topics.get(&route.topic).is_some_and(|topic| topic.has_held_messages(slot_of(&message.source))),
         fits: route.topic.non_persistent || used + more as u64 <= policy.quota_bytes,
         topic: topics::rendered(&app, &caller, &route.topic),
     };
@@ -156,7 +156,7 @@ pub(crate) async fn explain(
 }
 
 /// Matches the message against the subscription, and explains a mismatch.
-fn hit(app: &App, route: &Route, message: &Message) -> Result<Hit, ApiError> {
+fn hit(app: &App, route: &SubscriptionRoute, message: &Message) -> Result<Hit, ApiError> {
     let tenant = &route.topic.tenant;
     let subscription = app.index.get(tenant, route.id).ok_or_else(missing)?;
     let above = above(&app.sources, message, app.config.limits.ancestors)?;
@@ -177,7 +177,7 @@ struct Walk {
 
 impl Walk {
     /// Runs the plugins in order, until the message is dropped or held.
-    async fn through(&mut self, app: &App, route: &Route) -> Result<(), ApiError> {
+    async fn through(&mut self, app: &App, route: &SubscriptionRoute) -> Result<(), ApiError> {
         let all =
             |world| route.instances(world).iter().enumerate().map(move |(step, instance)| (world, step, instance));
         for (world, step, instance) in all(World::Filter).chain(all(World::Transform)) {

@@ -22,12 +22,12 @@ use crate::cumulocity::notifications::subscription_requests::missing;
 use crate::cumulocity::paging::PageRequest;
 use crate::cumulocity::reply::found;
 use crate::cumulocity::request::listed;
+use crate::engine::pipeline::ReleaseSummary;
+use crate::engine::plugin_registry::{PluginLanguage, PluginUpload, PluginVersion, RegistryError, UploadResult};
+use crate::engine::routing_table::SubscriptionRoute;
 use crate::http::caller::Caller;
 use crate::http::reply::{created, plain};
 use crate::http::request::{BodyLimit, Names, parameter, query, read_body};
-use crate::line::pipeline::Released;
-use crate::line::routes_in_force::Route;
-use crate::line::uploaded_plugins::{Language, RegistryError, Upload, Uploaded, Version};
 use crate::operate::reply::part;
 use crate::operate::{App, AppState};
 use crate::plugin::{LastFault, PluginFault, PluginId, PluginInstance, PluginUsage, QuarantineEntry, World, built_ins};
@@ -56,10 +56,11 @@ pub(crate) async fn upload(State(app): AppState, caller: Caller, request: Reques
     let bytes = usize::try_from(app.config.plugins.max_bytes).unwrap_or(usize::MAX);
     let body = read_body(&app, &headers, body, BodyLimit { bytes, setting: Some("plugins.max_bytes") }).await?;
     let (settings, author) = (text("settings"), principal.user.to_string());
-    let upload = Upload { name, language, world, settings, author, body };
-    let Uploaded { version, refusal } = app.registry.upload(&principal.tenant, upload, app.clock.now_ms()).await?;
+    let upload = PluginUpload { name, language, world, settings, author, body };
+    let UploadResult { version, settings_error } =
+        app.registry.upload(&principal.tenant, upload, app.clock.now_ms()).await?;
     let mut body = render_version(&app, &caller, &version);
-    if let Some(text) = refusal {
+    if let Some(text) = settings_error {
         body["configure"] = String::from(text).into();
     }
     Ok(created(&body))
@@ -95,7 +96,7 @@ pub(crate) async fn get(
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let tenant = reader(&caller)?;
-    let versions = app.registry.of_name(tenant, &name).await?;
+    let versions = app.registry.versions_of(tenant, &name).await?;
     let body = if versions.is_empty() {
         built_ins().find(|(known, _)| *known == name).map(render_built_in(&app, &caller))
     } else {
@@ -136,7 +137,7 @@ pub(crate) async fn delete(
 ) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::TidegatePluginAdmin)?.tenant;
     let _subscribing = app.subscribing.lock().await;
-    let versions = app.registry.of_name(tenant, &name).await?;
+    let versions = app.registry.versions_of(tenant, &name).await?;
     if versions.is_empty() {
         return Err(RegistryError::Missing { name, version: None }.into());
     }
@@ -162,7 +163,7 @@ pub(crate) async fn release(
     Names(name): Names<String>,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::TidegatePluginAdmin)?.tenant;
-    let mut plugins: Vec<_> = app.registry.of_name(tenant, &name).await?.iter().map(|row| row.id(tenant)).collect();
+    let mut plugins: Vec<_> = app.registry.versions_of(tenant, &name).await?.iter().map(|row| row.id(tenant)).collect();
     if plugins.is_empty() {
         plugins.extend(built_ins().filter(|(known, _)| *known == name).map(|(name, _)| PluginId::built_in(name)));
     }
@@ -186,12 +187,12 @@ pub(crate) async fn release_version(
 /// Lifts the tenant's quarantine of `plugins`, and evaluates the held messages of their subscriptions again.
 async fn let_out(app: &App, tenant: &Tenant, plugins: &[PluginId]) -> Response {
     let lifted = plugins.iter().filter(|plugin| app.plugins.quarantine().lift(tenant, plugin)).count();
-    let users = plugins.iter().flat_map(|plugin| app.routes.users(tenant, plugin));
+    let users = plugins.iter().flat_map(|plugin| app.routes.routes_using_plugin(tenant, plugin));
     let users: BTreeSet<u64> = users.map(|route| route.id).collect();
     let subscriptions = users.len();
-    let Released { passed, dropped, held } = app.pipeline.release(tenant, users.clone()).await;
+    let ReleaseSummary { passed, dropped, held } = app.pipeline.release(tenant, users.clone()).await;
     let routes = users.into_iter().filter_map(|user| app.routes.get(tenant, user));
-    let holding = routes.filter(|route| app.topics.held(&route.topic, route.id).messages > 0);
+    let holding = routes.filter(|route| app.topics.held_statistics(&route.topic, route.id).messages > 0);
     let reason = holding.filter_map(|route| last_fault(&route)).max_by_key(|(_, fault)| fault.time_ms);
     let mut body = json!({
         "lifted": lifted > 0,
@@ -210,7 +211,7 @@ async fn let_out(app: &App, tenant: &Tenant, plugins: &[PluginId]) -> Response {
 }
 
 /// Returns the most recent fault of any of a subscription's plugins.
-fn last_fault(route: &Route) -> Option<(PluginId, LastFault)> {
+fn last_fault(route: &SubscriptionRoute) -> Option<(PluginId, LastFault)> {
     let instances = route.filters.iter().chain(&route.transforms);
     let faults =
         instances.filter_map(|instance| Some((instance.plugin().id().clone(), instance.own_usage().last_fault?)));
@@ -225,7 +226,7 @@ pub(crate) async fn usage_of_subscription(
 ) -> Result<Response, ApiError> {
     let tenant = reader(&caller)?;
     let route = parse_id(&id).and_then(|id| app.routes.get(tenant, id)).ok_or_else(missing)?;
-    let of_types = route.filters[..route.own_filters].first();
+    let of_types = route.filters[..route.implicit_filters].first();
     let share = |instance: &PluginInstance| {
         let mut usage = instance.own_usage();
         if of_types.is_some_and(|own| ptr::eq(own, instance)) {
@@ -239,7 +240,7 @@ pub(crate) async fn usage_of_subscription(
     };
     let mut body = json!({
         "self": format!("{}/tidegate/v1/subscriptions/{id}/usage", caller.base_url),
-        "heldMessages": app.topics.held(&route.topic, route.id).messages,
+        "heldMessages": app.topics.held_statistics(&route.topic, route.id).messages,
         "plugins": route.filters.iter().chain(&route.transforms).map(share).collect::<Vec<_>>(),
     });
     if let (Some(active), Some(canary)) = (&route.canary, &route.extension.canary) {
@@ -259,16 +260,16 @@ fn reader(caller: &Caller) -> Result<&Tenant, ApiError> {
     Ok(&principal.tenant)
 }
 
-fn language(headers: &HeaderMap) -> Result<Language, ApiError> {
+fn language(headers: &HeaderMap) -> Result<PluginLanguage, ApiError> {
     let media_type = headers.get(CONTENT_TYPE).map_or(&b""[..], HeaderValue::as_bytes);
     let media_type = std::str::from_utf8(media_type).unwrap_or_default().split(';').next().unwrap_or_default();
-    Language::of_media_type(media_type.trim()).ok_or_else(|| {
+    PluginLanguage::from_media_type(media_type.trim()).ok_or_else(|| {
         let text = "The Content-Type must be application/wasm, for a component, or text/javascript, for a script.";
         ApiError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "general/unsupportedMediaType", text)
     })
 }
 
-async fn find(app: &App, tenant: &Tenant, (name, version): (String, String)) -> Result<Version, ApiError> {
+async fn find(app: &App, tenant: &Tenant, (name, version): (String, String)) -> Result<PluginVersion, ApiError> {
     match app.registry.version(tenant, &name, version_number(&version)?).await {
         Err(RegistryError::Missing { version: None, .. }) if built_ins().any(|(known, _)| known == name) => {
             Err(ApiError::not_found("plugin", format!("'{name}' is built in, and has no versions.")))
@@ -289,9 +290,9 @@ pub(crate) fn version_number(text: &str) -> Result<Option<u32>, ApiError> {
 }
 
 /// Deletes versions of one plugin, unless a subscription uses any of them.
-async fn remove(app: &App, tenant: &Tenant, versions: &[Version]) -> Result<Response, ApiError> {
+async fn remove(app: &App, tenant: &Tenant, versions: &[PluginVersion]) -> Result<Response, ApiError> {
     for row in versions {
-        let users = app.routes.users(tenant, &row.id(tenant));
+        let users = app.routes.routes_using_plugin(tenant, &row.id(tenant));
         if users.is_empty() {
             continue;
         }
@@ -311,7 +312,7 @@ async fn remove(app: &App, tenant: &Tenant, versions: &[Version]) -> Result<Resp
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-fn render(app: &App, caller: &Caller, name: &str, versions: &[Version]) -> Value {
+fn render(app: &App, caller: &Caller, name: &str, versions: &[PluginVersion]) -> Value {
     let world = versions.first().map(|version| version.world.name());
     json!({
         "name": name,
@@ -335,8 +336,8 @@ fn render_built_in(app: &App, caller: &Caller) -> impl Fn((&'static str, World))
     }
 }
 
-fn render_version(app: &App, caller: &Caller, version: &Version) -> Value {
-    let Version { name, version: number, world, language, digest, size, author, created_ms } = version;
+fn render_version(app: &App, caller: &Caller, version: &PluginVersion) -> Value {
+    let PluginVersion { name, version: number, world, language, digest, size, author, created_ms } = version;
     let body = json!({
         "name": name,
         "version": number,
@@ -354,8 +355,8 @@ fn render_version(app: &App, caller: &Caller, version: &Version) -> Value {
 /// Adds the plugin's usage and quarantine state in the caller's tenant to `body`.
 fn with_state(app: &App, caller: &Caller, plugin: &PluginId, mut body: Value) -> Value {
     let tenant = &caller.principal.tenant;
-    let users = app.routes.users(tenant, plugin);
-    let held = |route: &Arc<Route>| app.topics.held(&route.topic, route.id).messages;
+    let users = app.routes.routes_using_plugin(tenant, plugin);
+    let held = |route: &Arc<SubscriptionRoute>| app.topics.held_statistics(&route.topic, route.id).messages;
     body["subscriptions"] = users.len().into();
     body["heldMessages"] = users.iter().map(held).sum::<u64>().into();
     let usage = app.plugins.usage(tenant, plugin);

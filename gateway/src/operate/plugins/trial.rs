@@ -25,10 +25,10 @@ use crate::cumulocity::fields::id_value;
 use crate::cumulocity::notifications::stored_messages::newest;
 use crate::cumulocity::notifications::subscription_requests::missing;
 use crate::cumulocity::paging::MAX_BYTES;
+use crate::engine::plugin_registry::{EMPTY_SETTINGS, RegistryError};
 use crate::http::caller::Caller;
 use crate::http::problem::Problem;
 use crate::http::request::{Names, json_limits, read_body};
-use crate::line::uploaded_plugins::{NO_SETTINGS, RegistryError};
 use crate::operate::{App, AppState};
 use crate::plugin::{Plugin, PluginError};
 
@@ -96,7 +96,7 @@ pub(crate) async fn try_out(
     let members = JsonFields::parse(&body, &json_limits(&app.config))?;
     let messages = messages(&app, &caller, &members).await?;
     let plugin = plugin(&app, tenant, name, &version).await?;
-    let report = run(&app, tenant, &plugin, members.get("settings").unwrap_or(NO_SETTINGS), messages).await?;
+    let report = run(&app, tenant, &plugin, members.get("settings").unwrap_or(EMPTY_SETTINGS), messages).await?;
     let report = serde_json::to_vec(&report).expect("invariant: a report serializes");
     Ok(([(CONTENT_TYPE, "application/json")], report).into_response())
 }

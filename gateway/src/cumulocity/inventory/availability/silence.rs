@@ -15,7 +15,7 @@ use serde_json::json;
 
 use super::Availability;
 use crate::cumulocity::App;
-use crate::line::writer::Refused;
+use crate::engine::writer::WriteError;
 use crate::store::{Statement, Value};
 
 /// How often devices that have sent a message are removed from the record.
@@ -71,7 +71,7 @@ impl SilenceState {
     }
 
     /// `silent` maps each device that is still silent to its interval.
-    async fn save(&mut self, app: &App, silent: &HashMap<u64, i64>, is_stopping: bool) -> Result<(), Refused> {
+    async fn save(&mut self, app: &App, silent: &HashMap<u64, i64>, is_stopping: bool) -> Result<(), WriteError> {
         let uptime_ms = app.clock.running_ms() - self.started_ms;
         let is_due = |interval_ms: i64| is_stopping || uptime_ms >= (interval_ms / 8).min(MAX_RECORD_DELAY_MS);
         let added = silent.iter().filter(|(id, interval_ms)| !self.devices.contains(id) && is_due(**interval_ms));

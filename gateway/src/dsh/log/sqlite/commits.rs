@@ -14,7 +14,7 @@ use crate::base::fault_points;
 use crate::base::telemetry::counters;
 use crate::base::telemetry::{RefusalReason, RefusedPublication};
 use crate::dsh::log::record::Mark;
-use crate::line::writer::{Change, Refused};
+use crate::engine::writer::{Change, WriteError};
 use crate::store::{Statement, Value};
 
 /// Soft limit on the records in one commit. A batch from `append_all` is never split.
@@ -23,7 +23,7 @@ pub(super) const RECORDS: usize = 1024;
 const BYTES: usize = 1 << 20;
 
 /// Records handed to the writer, and the channel that reports their outcome.
-type UnderWay = (Vec<Waiting>, oneshot::Receiver<Result<(), Refused>>);
+type UnderWay = (Vec<Waiting>, oneshot::Receiver<Result<(), WriteError>>);
 
 /// How long to delay records that no caller is waiting for, so that they share a commit.
 const COMPANY_WAIT: Duration = Duration::from_millis(50);
@@ -33,7 +33,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
     let mut under_way: Option<UnderWay> = None;
     loop {
         let written = match under_way.take() {
-            Some((records, outcome)) => Some((records, outcome.await.unwrap_or(Err(Refused::Stopping)))),
+            Some((records, outcome)) => Some((records, outcome.await.unwrap_or(Err(WriteError::Stopping)))),
             None => {
                 shared.until_due().await;
                 None
@@ -54,7 +54,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
     }
 }
 
-fn refuse(records: Vec<Waiting>, refused: &Refused) {
+fn refuse(records: Vec<Waiting>, refused: &WriteError) {
     for record in records {
         if record.publication.is_some() {
             record.partition.order().held -= 1;
@@ -136,7 +136,7 @@ impl Shared {
         }
         statements.extend(inserts(&records));
         let (answer, outcome) = oneshot::channel();
-        self.writer.changes(vec![(Change { statements, only_appends: true, ..Change::default() }, answer)], None).await;
+        self.writer.submit(vec![(Change { statements, only_appends: true, ..Change::default() }, answer)], None).await;
         (records, outcome)
     }
 

@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use super::{OFFSET_BITS, Shared, record_id};
 use crate::dsh::log::envelope::key_only;
 use crate::dsh::log::key_signature::{KeyPattern, NO_KEY, signature};
-use crate::line::writer::{Change, Refused, Unfinished};
+use crate::engine::writer::{BackgroundJobError, Change, WriteError};
 use crate::store::{Statement, StoreError, Value};
 
 /// A search reads up to this many unindexed records of each partition from the log.
@@ -55,7 +55,7 @@ pub(super) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
             continue;
         }
         match stop.run_until_cancelled(shared.index_new_records()).await {
-            None | Some(Ok(()) | Err(Unfinished::Write(Refused::Full | Refused::Stopping))) => {}
+            None | Some(Ok(()) | Err(BackgroundJobError::Write(WriteError::StoreFull | WriteError::Stopping))) => {}
             Some(Err(error)) => {
                 tracing::warn!(%error, cause = ?error, "the keys of stream records could not be indexed");
             }
@@ -65,13 +65,13 @@ pub(super) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
 
 impl Shared {
     /// Adds all blocks that are complete.
-    pub(super) async fn index_new_records(&self) -> Result<(), Unfinished> {
+    pub(super) async fn index_new_records(&self) -> Result<(), BackgroundJobError> {
         while self.index_batch().await? == BATCH_BLOCKS {}
         Ok(())
     }
 
     /// Returns the number of blocks added.
-    async fn index_batch(&self) -> Result<usize, Unfinished> {
+    async fn index_batch(&self) -> Result<usize, BackgroundJobError> {
         let _deleting = self.deleting.lock().await;
         // The first and the last unindexed record of each partition that has enough of them for a block.
         let unindexed = sqlx::query_as(

@@ -18,7 +18,7 @@ use crate::base::clock::Clock;
 use crate::base::supervisor::supervised;
 use crate::dsh::log::Follower;
 use crate::dsh::log::record::{Mark, Record};
-use crate::line::writer::Writer;
+use crate::engine::writer::Writer;
 use crate::store::StoreError;
 
 impl Logs {

@@ -59,7 +59,7 @@ use super::{Answer, Awaited, BatchError, Follower, Log, Placing, Query, Receipt,
 use crate::base::clock::Clock;
 use crate::base::fast_hash::FastHashMap;
 use crate::base::telemetry::invalid_records;
-use crate::line::writer::{Unfinished, Writer};
+use crate::engine::writer::{BackgroundJobError, Writer};
 use crate::store::StoreError;
 
 /// The number of low bits of a record id that hold the offset.
@@ -193,11 +193,11 @@ impl Log for Handle {
         self.0.newest.subscribe()
     }
 
-    fn latest_of<'a>(&'a self, origin: &'a str) -> BoxFuture<'a, Result<Vec<Arc<str>>, Unfinished>> {
+    fn latest_of<'a>(&'a self, origin: &'a str) -> BoxFuture<'a, Result<Vec<Arc<str>>, BackgroundJobError>> {
         async move { self.0.shared.latest_of(self.0.row, &self.0.rows_of(origin)).await }.boxed()
     }
 
-    fn purge<'a>(&'a self, origin: &'a str) -> BoxFuture<'a, Result<(), Unfinished>> {
+    fn purge<'a>(&'a self, origin: &'a str) -> BoxFuture<'a, Result<(), BackgroundJobError>> {
         async move { self.0.shared.purge(&self.0.rows_of(origin)).await }.boxed()
     }
 

@@ -13,9 +13,9 @@ use super::*;
 use crate::base::config;
 use crate::dsh::log::Position;
 use crate::dsh::log::envelope::{DataEnvelope, Identity, KeyEnvelope, KeyHeader};
-use crate::line::backlog::{BacklogLimits, Ledger};
-use crate::line::consumer::GroupLimits;
-use crate::line::writer::ConsumerLimits;
+use crate::engine::backlog::{BacklogLimits, Ledger};
+use crate::engine::consumer::GroupLimits;
+use crate::engine::writer::ConsumerLimits;
 use crate::store::{Statement, Store, Value};
 
 const HOUR_MS: i64 = 3_600_000;
@@ -60,7 +60,8 @@ impl Run {
         let clock = Clock::manual(10 * HOUR_MS);
         let limits = BacklogLimits { quota_bytes: 1, ttl_seconds: 1, tail_bytes: 0, volatile_bytes: 0 };
         let ledger = Ledger::load(&mut writer, readers.clone(), limits, clock.clone()).await.unwrap();
-        let limits = ConsumerLimits { topics: 1, consumers: 1, group: GroupLimits { window: 1, members: 1 } };
+        let limits =
+            ConsumerLimits { max_topics: 1, max_consumers: 1, group: GroupLimits { window: 1, max_members: 1 } };
         let (writer, writing) = Writer::spawn(writer, ledger, clock.clone(), limits);
         let sql = "INSERT OR IGNORE INTO stream(id, name, created, body) VALUES (1, 's', 0, ?)";
         writer.commit_rows(vec![Statement { sql, values: vec![Value::Text(retention.into())] }]).await.unwrap();
@@ -310,7 +311,7 @@ async fn a_full_store_gets_room_again_when_records_are_old() {
         number += 1;
     }
     assert!(number > 100, "{number}");
-    assert_eq!(write(number).await, Err(crate::line::writer::Refused::Full.into()));
+    assert_eq!(write(number).await, Err(crate::engine::writer::WriteError::StoreFull.into()));
     run.clock.advance(2 * HOUR_MS);
     run.logs.0.round().await.unwrap();
     assert_eq!(run.all().await, []);

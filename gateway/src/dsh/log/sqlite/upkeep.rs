@@ -7,7 +7,7 @@ use sqlx::Row as _;
 use tokio_util::sync::CancellationToken;
 
 use super::{OFFSET_BITS, Shared, record_id};
-use crate::line::writer::{Refused, Unfinished};
+use crate::engine::writer::{BackgroundJobError, WriteError};
 use crate::store::{Statement, StoreError, Value};
 
 const PERIOD: Duration = Duration::from_secs(2);
@@ -50,7 +50,7 @@ struct Kept {
 }
 
 impl Shared {
-    pub(super) async fn round(self: &Arc<Self>) -> Result<(), Unfinished> {
+    pub(super) async fn round(self: &Arc<Self>) -> Result<(), BackgroundJobError> {
         let deleted: Vec<i64> =
             sqlx::query_scalar("SELECT id FROM stream WHERE name IS NULL").fetch_all(&self.store).await?;
         for stream in deleted {
@@ -84,13 +84,13 @@ impl Shared {
     }
 
     /// Saves latest values and partition offsets, after which the covered records may be deleted.
-    pub(super) async fn save(self: &Arc<Self>) -> Result<(), Unfinished> {
+    pub(super) async fn save(self: &Arc<Self>) -> Result<(), BackgroundJobError> {
         // Spawned for cancellation safety. If dropped halfway, it would lose the changes it took, and the next
         // checkpoint would advance `saved` past them.
-        tokio::spawn(self.clone().save_all()).await.unwrap_or(Err(Refused::Stopping.into()))
+        tokio::spawn(self.clone().save_all()).await.unwrap_or(Err(WriteError::Stopping.into()))
     }
 
-    async fn save_all(self: Arc<Self>) -> Result<(), Unfinished> {
+    async fn save_all(self: Arc<Self>) -> Result<(), BackgroundJobError> {
         let _saving = self.saving.lock().await;
         let unsaved = std::mem::take(&mut *self.unsaved());
         let mut outcome = Ok(());
@@ -143,7 +143,7 @@ impl Shared {
 
     /// Deletes a stream's oldest records until it fits its size limit. Each step deletes a slice from the partition
     /// with the oldest record.
-    async fn shrink(&self, stream: i64) -> Result<(), Unfinished> {
+    async fn shrink(&self, stream: i64) -> Result<(), BackgroundJobError> {
         let mut slice = None;
         loop {
             let mut kept = self.kept().await?;
@@ -164,7 +164,7 @@ impl Shared {
 
     /// Deletes up to about `max_bytes` of a partition's records from before `before_ms`, oldest first. Returns how many
     /// were deleted.
-    async fn delete_some(&self, partition: i64, before_ms: i64, most_bytes: i64) -> Result<usize, Unfinished> {
+    async fn delete_some(&self, partition: i64, before_ms: i64, most_bytes: i64) -> Result<usize, BackgroundJobError> {
         let _deleting = self.deleting.lock().await;
         // Never delete records that are not covered by a checkpoint.
         let rows: Vec<(i64, i64, i64)> = sqlx::query_as(
@@ -205,7 +205,7 @@ impl Shared {
     }
 
     /// Deletes the remaining rows of a deleted stream, ending with its `stream` row.
-    async fn delete_stream(&self, stream: i64) -> Result<(), Unfinished> {
+    async fn delete_stream(&self, stream: i64) -> Result<(), BackgroundJobError> {
         {
             let _saving = self.saving.lock().await;
             self.unsaved().forget(stream);
@@ -244,7 +244,7 @@ impl Shared {
         self: &Arc<Self>,
         stream: i64,
         partitions: &[i64],
-    ) -> Result<Vec<Arc<str>>, Unfinished> {
+    ) -> Result<Vec<Arc<str>>, BackgroundJobError> {
         if partitions.is_empty() {
             return Ok(Vec::new());
         }
@@ -261,7 +261,7 @@ impl Shared {
     }
 
     /// Deletes all records that are currently in `partitions`.
-    pub(super) async fn purge(self: &Arc<Self>, partitions: &[i64]) -> Result<(), Unfinished> {
+    pub(super) async fn purge(self: &Arc<Self>, partitions: &[i64]) -> Result<(), BackgroundJobError> {
         if !partitions.is_empty() {
             self.save().await?;
         }

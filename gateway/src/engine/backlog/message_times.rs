@@ -1,0 +1,101 @@
+//! Approximate creation times of the messages of all topics.
+//!
+//! Message ids form one sequence and their times never decrease, so one short list can replace an 8-byte timestamp per
+//! message.
+
+use std::collections::VecDeque;
+
+/// Resolution of the times, until the list reaches `MAX_STEPS`.
+const STEP_MS: i64 = 1_000;
+/// Limit on entries, which take 16 bytes each. At the limit every other entry is dropped, which halves the resolution
+/// of old times.
+const MAX_STEPS: usize = 1 << 17;
+
+/// Maps message ids to backlog time in ms.
+#[derive(Default)]
+pub(super) struct MessageTimes {
+    /// Each entry is (id, time). The messages after the previous entry, up to this id, are no newer than this time.
+    steps: VecDeque<(u64, i64)>,
+    /// When the newest step started.
+    step_start_ms: i64,
+}
+
+impl MessageTimes {
+    /// Records that the newest message, `id`, was created at `ms`. Times are clamped so that they never decrease.
+    pub(super) fn push(&mut self, id: u64, ms: i64) {
+        if let Some(newest) = self.steps.back_mut() {
+            let ms = ms.max(newest.1);
+            if ms - self.step_start_ms < STEP_MS {
+                *newest = (id, ms);
+                return;
+            }
+        }
+        if self.steps.len() >= MAX_STEPS {
+            let mut keep = false;
+            self.steps.retain(|_| {
+                keep = !keep;
+                !keep
+            });
+        }
+        self.step_start_ms = ms;
+        self.steps.push_back((id, ms));
+    }
+
+    /// An upper bound on the creation time of message `id`. `None` if the id is newer than all recorded ones.
+    pub(super) fn time_of(&self, id: u64) -> Option<i64> {
+        self.steps.get(self.steps.partition_point(|(last, _)| *last < id)).map(|(_, ms)| *ms)
+    }
+
+    /// All messages below the returned id were created at or before `ms`.
+    pub(super) fn first_id_after(&self, ms: i64) -> u64 {
+        let steps = self.steps.partition_point(|(_, at)| *at <= ms);
+        steps.checked_sub(1).map_or(0, |last| self.steps[last].0 + 1)
+    }
+
+    /// Creation time of the newest message, or 0 if there is none.
+    pub(super) fn newest_ms(&self) -> i64 {
+        self.steps.back().map_or(0, |(_, ms)| *ms)
+    }
+
+    /// Drops the times of messages below `id`.
+    pub(super) fn forget_below(&mut self, id: u64) {
+        let obsolete = self.steps.partition_point(|(last, _)| *last < id);
+        // Keep the newest step, so that times never decrease.
+        self.steps.drain(..obsolete.min(self.steps.len().saturating_sub(1)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_are_never_early_and_at_most_one_step_late() {
+        let mut times = MessageTimes::default();
+        for (id, ms) in [(5, 10_000), (6, 10_900), (9, 11_000), (10, 9_000), (12, 60_000)] {
+            times.push(id, ms);
+        }
+        assert_eq!([4, 5, 6].map(|id| times.time_of(id)), [Some(10_900); 3]);
+        assert_eq!([7, 9, 10].map(|id| times.time_of(id)), [Some(11_000); 3]);
+        assert_eq!([11, 12].map(|id| times.time_of(id)), [Some(60_000); 2]);
+        assert_eq!(times.time_of(13), None);
+        assert_eq!([10_899, 10_900, 11_000, 59_999, 60_000].map(|ms| times.first_id_after(ms)), [0, 7, 11, 11, 13]);
+        times.forget_below(8);
+        assert_eq!((times.steps.len(), times.time_of(8)), (2, Some(11_000)));
+        times.forget_below(99);
+        times.push(14, 5_000);
+        assert_eq!((times.steps.len(), times.time_of(14)), (1, Some(60_000)));
+    }
+
+    #[test]
+    fn resolution_halves_at_the_limit() {
+        let mut times = MessageTimes::default();
+        let count = MAX_STEPS as u64 + 1;
+        for id in 1..=count {
+            times.push(id, id.cast_signed() * STEP_MS);
+        }
+        assert_eq!(times.steps.len(), MAX_STEPS / 2 + 1);
+        assert_eq!(times.time_of(1), Some(2 * STEP_MS));
+        assert_eq!(times.time_of(count - 1), Some((count - 1).cast_signed() * STEP_MS));
+    }
+}

@@ -1,0 +1,73 @@
+//! Messages that were deleted before a consumer acknowledged them, and the reason.
+
+use std::str::FromStr;
+
+use crate::base::telemetry::messages_dropped;
+
+/// Why a consumer missed messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum MissReason {
+    /// The messages outlived their time to live.
+    Expired,
+    /// The topic was full and dropped its oldest messages.
+    Evicted,
+    /// The topic was full and parked the consumer because it lagged.
+    Parked,
+    /// The topic was full when the messages arrived, and skipped them.
+    Full,
+}
+
+impl MissReason {
+    /// The name used in metrics, gap messages and the database.
+    pub(super) fn as_str(self) -> &'static str {
+        match self {
+            Self::Expired => "expired",
+            Self::Evicted => "evicted",
+            Self::Parked => "parked",
+            Self::Full => "full",
+        }
+    }
+}
+
+impl FromStr for MissReason {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        [Self::Expired, Self::Evicted, Self::Parked, Self::Full]
+            .into_iter()
+            .find(|reason| reason.as_str() == text)
+            .ok_or("must be expired, evicted, parked or full")
+    }
+}
+
+/// Messages that were dropped before a consumer acknowledged them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct MissedMessages {
+    pub(super) reason: MissReason,
+    pub(super) messages: u64,
+    pub(super) bytes: u64,
+    /// Ids of the oldest and the newest message.
+    pub(super) first: u64,
+    pub(super) last: u64,
+}
+
+impl MissedMessages {
+    /// Combines two sets of messages that were dropped for the same reason.
+    pub(super) fn merge(one: Option<Self>, other: Option<Self>) -> Option<Self> {
+        let (Some(one), Some(other)) = (one, other) else { return one.or(other) };
+        Some(Self {
+            messages: one.messages + other.messages,
+            bytes: one.bytes + other.bytes,
+            first: one.first.min(other.first),
+            last: one.last.max(other.last),
+            ..one
+        })
+    }
+}
+
+/// Adds missed messages to the metric.
+pub(super) fn count_dropped(reason: MissReason, messages: u64) {
+    if messages > 0 {
+        messages_dropped(reason.as_str()).increment(messages);
+    }
+}

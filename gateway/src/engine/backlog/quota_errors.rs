@@ -1,0 +1,140 @@
+//! The error for a full topic, and the lists through which full topics are reported to operators and producers.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use super::{ConsumerStatistics, TopicKey, TopicRegistry, TopicStatistics};
+use crate::base::timestamps::format_duration;
+
+/// A request's messages were rejected because a topic's backlog has reached its quota.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the backlog quota of topic '{}' leaves no room ({}): {}raise the quota (PUT /tidegate/v1/topics/persistent/{})",
+    topic.name,
+    self.shortage(),
+    cause.as_ref().map_or_else(String::new, |cause| cause.advice(&topic.name)),
+    topic.name
+)]
+pub struct QuotaExceeded {
+    /// The full topic.
+    pub topic: Arc<TopicKey>,
+    /// Size of the backlog in bytes.
+    pub used: u64,
+    /// The topic's quota in bytes.
+    pub quota: u64,
+    /// Total size of the request's messages for this topic.
+    pub needed: u64,
+    /// Why the topic is full. `None` if the request alone exceeds the quota.
+    pub cause: Option<FullTopicCause>,
+}
+
+/// What keeps a topic full.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum FullTopicCause {
+    /// The consumer with the oldest unacknowledged message.
+    Consumer {
+        /// The consumer's name.
+        name: Box<str>,
+        /// Age of that message.
+        age_ms: u64,
+    },
+    /// A subscription whose held messages take at least half of the backlog's bytes.
+    Subscription {
+        /// The subscription's id.
+        id: u64,
+        /// Number of its held messages.
+        messages: u64,
+    },
+}
+
+impl QuotaExceeded {
+    /// Creates the error from the topic's current state.
+    pub(super) fn new(topics: &TopicRegistry, topic: &Arc<TopicKey>, used: u64, quota: u64, needed: u64) -> Self {
+        // Consuming does not help if the request alone exceeds the quota.
+        let statistics = topics.topic_statistics(topic).filter(|_| needed <= quota);
+        let cause = statistics.and_then(|statistics| {
+            FullTopicCause::from_held_messages(&statistics)
+                .or_else(|| FullTopicCause::from_slowest_consumer(statistics.consumers))
+        });
+        Self { topic: topic.clone(), used, quota, needed, cause }
+    }
+
+    fn shortage(&self) -> String {
+        let Self { used, quota, needed, .. } = self;
+        if needed > quota {
+            format!("the request needs {needed} bytes of a quota of {quota}")
+        } else {
+            format!("{used} of {quota} bytes are used")
+        }
+    }
+}
+
+impl FullTopicCause {
+    fn from_held_messages(TopicStatistics { held, bytes, .. }: &TopicStatistics) -> Option<Self> {
+        let (id, held) = held.iter().max_by_key(|(_, held)| held.bytes).filter(|(_, held)| 2 * held.bytes >= *bytes)?;
+        Some(Self::Subscription { id: *id, messages: held.messages })
+    }
+
+    fn from_slowest_consumer(consumers: Vec<ConsumerStatistics>) -> Option<Self> {
+        let oldest = consumers.into_iter().filter_map(|consumer| Some((consumer.oldest_age_ms?, consumer)));
+        let (age_ms, consumer) = oldest.max_by_key(|(age_ms, consumer)| (*age_ms, consumer.backlog_messages))?;
+        Some(Self::Consumer { name: consumer.name, age_ms })
+    }
+
+    fn advice(&self, topic: &str) -> String {
+        match self {
+            Self::Consumer { name, age_ms } => format!(
+                "its oldest message has waited {} for consumer '{name}'; let it consume and acknowledge, unsubscribe it \
+                 (tidegate consumers remove --topic {topic} {name}), or ",
+                format_duration(age_ms / 1000)
+            ),
+            Self::Subscription { id, messages } => format!(
+                "{messages} messages are held because a plugin of subscription '{id}' failed on them or on \
+                 earlier messages of their sources; fix the plugin, delete the subscription, or "
+            ),
+        }
+    }
+}
+
+/// The latest rejection of each topic, until it is taken. Bounded by the number of topics. Clones share the map.
+#[derive(Clone, Default)]
+pub struct FullTopics(Arc<Mutex<HashMap<Arc<TopicKey>, QuotaExceeded>>>);
+
+impl FullTopics {
+    /// Records that a topic has rejected a request's messages.
+    pub(crate) fn record(&self, rejection: &QuotaExceeded) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(rejection.topic.clone(), rejection.clone());
+    }
+
+    /// Removes and returns all recorded rejections.
+    pub fn take(&self) -> Vec<QuotaExceeded> {
+        let mut rejections = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        rejections.drain().map(|(_, rejection)| rejection).collect()
+    }
+}
+
+/// Attached to a request that must not fail because of a full topic. Topics with free space get its messages, and the
+/// full ones are reported here before the request gets its reply. Clones share the list.
+#[derive(Clone, Debug, Default)]
+pub struct MissedTopics {
+    list: Arc<Mutex<Vec<(usize, QuotaExceeded)>>>,
+    index: usize,
+}
+
+impl MissedTopics {
+    /// Returns a handle to the same list, for the request at `index` in a group of requests.
+    #[must_use]
+    pub fn for_request(&self, index: usize) -> Self {
+        Self { list: self.list.clone(), index }
+    }
+
+    pub(super) fn push(&self, rejected: QuotaExceeded) {
+        self.list.lock().unwrap_or_else(PoisonError::into_inner).push((self.index, rejected));
+    }
+
+    /// Empties the list. Each entry has the index of its request.
+    #[must_use]
+    pub fn take(&self) -> Vec<(usize, QuotaExceeded)> {
+        std::mem::take(&mut self.list.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}

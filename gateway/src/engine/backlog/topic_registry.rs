@@ -1,0 +1,247 @@
+//! The registry of all topics, with their settings and the clock by which messages expire.
+
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
+
+use super::backlog_clock::{BacklogClock, BacklogTimeCheckpoint, TimeSample};
+use super::gap_messages::Gap;
+use super::held_messages::HoldingSubscription;
+use super::idle_topics::IdleTopics;
+use super::message_times::MessageTimes;
+use super::missed_messages::MissedMessages;
+use super::topic::Topic;
+use super::topic_settings::{SettingsRegistry, SettingsScope, TopicPolicy, TopicSettings};
+use crate::base::clock::Clock;
+use crate::base::fast_hash::FastHashMap;
+use crate::base::message::Tenant;
+use crate::engine::backlog::topic_key::TopicKey;
+use crate::engine::consumer::Cursor;
+
+/// All topics that have a consumer. Only the writer adds topics, and only it removes persistent ones. A non-persistent
+/// topic is removed when its last connection closes.
+#[derive(Clone)]
+pub struct TopicRegistry(pub(super) Arc<RegistryState>);
+
+/// Lock order: the order of these fields, with a topic's `TopicLog` after `list`.
+pub(super) struct RegistryState {
+    pub(super) list: RwLock<FastHashMap<Arc<TopicKey>, Arc<Topic>>>,
+    pub(super) idle: Mutex<IdleTopics>,
+    pub(super) settings: RwLock<SettingsRegistry>,
+    /// Callback: does any subscription request gap messages?
+    pub(super) subscription_wants_gaps: OnceLock<GapMessagesCallback>,
+    pub(super) times: Mutex<MessageTimes>,
+    pub(super) backlog_clock: Mutex<BacklogClock>,
+    pub(super) clock: Clock,
+}
+
+pub(super) type GapMessagesCallback = Box<dyn Fn(&TopicKey) -> bool + Send + Sync>;
+
+impl TopicRegistry {
+    pub(super) fn new(settings: SettingsRegistry, clock: Clock) -> Self {
+        let (list, settings, times) = (RwLock::default(), RwLock::new(settings), Mutex::default());
+        let backlog_clock =
+            Mutex::new(BacklogClock::start(TimeSample::from_clock(&clock), BacklogTimeCheckpoint::default()));
+        let idle = Mutex::default();
+        Self(Arc::new(RegistryState {
+            list,
+            idle,
+            settings,
+            subscription_wants_gaps: OnceLock::new(),
+            times,
+            backlog_clock,
+            clock,
+        }))
+    }
+
+    /// Resumes backlog time from the stored checkpoint.
+    pub(super) fn restore_clock(&self, stored: BacklogTimeCheckpoint) {
+        *self.backlog_clock().1 = BacklogClock::start(TimeSample::from_clock(&self.0.clock), stored);
+    }
+
+    /// Returns the topic, if it has a consumer.
+    #[must_use]
+    pub fn get(&self, key: &TopicKey) -> Option<Arc<Topic>> {
+        self.0.list.read().unwrap_or_else(PoisonError::into_inner).get(key).cloned()
+    }
+
+    /// Returns the topic if it has a consumer, or if it is non-persistent and a consumer may still reconnect.
+    #[must_use]
+    pub fn get_including_idle(&self, key: &TopicKey) -> Option<Arc<Topic>> {
+        let topic = self.get(key);
+        if topic.is_some() || !key.non_persistent { topic } else { self.idle().get(key) }
+    }
+
+    /// Whether the topic exists, which means that it has a consumer.
+    #[must_use]
+    pub fn contains(&self, key: &TopicKey) -> bool {
+        self.0.list.read().unwrap_or_else(PoisonError::into_inner).contains_key(key)
+    }
+
+    /// How many topics the tenant has.
+    #[must_use]
+    pub fn count(&self, tenant: &Tenant) -> usize {
+        self.0.list.read().unwrap_or_else(PoisonError::into_inner).keys().filter(|key| key.tenant == *tenant).count()
+    }
+
+    /// The topics of the tenant.
+    #[must_use]
+    pub fn keys(&self, tenant: &Tenant) -> Vec<Arc<TopicKey>> {
+        let topics = self.0.list.read().unwrap_or_else(PoisonError::into_inner);
+        topics.keys().filter(|key| key.tenant == *tenant).cloned().collect()
+    }
+
+    /// The tenant's topics that have settings of their own.
+    #[must_use]
+    pub fn with_settings(&self, tenant: &Tenant) -> Vec<Arc<TopicKey>> {
+        self.0.settings.read().unwrap_or_else(PoisonError::into_inner).topics(tenant)
+    }
+
+    /// The topics with held messages, each with the subscriptions that those messages belong to.
+    #[must_use]
+    pub fn with_held_messages(&self) -> Vec<(Arc<Topic>, Vec<HoldingSubscription>)> {
+        let with_subscriptions = |topic: Arc<Topic>| {
+            let subscriptions = topic.log().held.subscriptions();
+            (topic, subscriptions)
+        };
+        self.all().into_iter().map(with_subscriptions).filter(|(_, subscriptions)| !subscriptions.is_empty()).collect()
+    }
+
+    pub(super) fn all(&self) -> Vec<Arc<Topic>> {
+        self.0.list.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+    }
+
+    /// The effective settings of a topic, which need not exist.
+    #[must_use]
+    pub fn policy(&self, key: &TopicKey) -> TopicPolicy {
+        let policy = self.configured_policy(key);
+        TopicPolicy { gap_messages: policy.gap_messages || self.subscription_requests_gaps(key), ..policy }
+    }
+
+    /// The effective settings, ignoring subscriptions that request gap messages.
+    pub(super) fn configured_policy(&self, key: &TopicKey) -> TopicPolicy {
+        self.0.settings.read().unwrap_or_else(PoisonError::into_inner).policy(key)
+    }
+
+    /// Sets the callback that says whether a subscription requests gap messages for a topic, regardless of its
+    /// settings. Call it once, at startup.
+    pub fn set_gap_messages_callback(&self, callback: impl Fn(&TopicKey) -> bool + Send + Sync + 'static) {
+        let _ = self.0.subscription_wants_gaps.set(Box::new(callback));
+    }
+
+    pub(super) fn subscription_requests_gaps(&self, key: &TopicKey) -> bool {
+        self.0.subscription_wants_gaps.get().is_some_and(|callback| callback(key))
+    }
+
+    /// A topic's own settings. The topic need not exist.
+    #[must_use]
+    pub fn topic_settings(&self, key: &TopicKey) -> TopicSettings {
+        self.0.settings.read().unwrap_or_else(PoisonError::into_inner).topic(key)
+    }
+
+    /// A tenant's default settings for its topics.
+    #[must_use]
+    pub fn tenant_settings(&self, tenant: &Tenant) -> TopicSettings {
+        self.0.settings.read().unwrap_or_else(PoisonError::into_inner).tenant(tenant)
+    }
+
+    /// Activates settings, and updates the policy of every topic.
+    pub(super) fn apply_settings(&self, scope: SettingsScope, settings: TopicSettings) {
+        self.0.settings.write().unwrap_or_else(PoisonError::into_inner).set(scope, settings);
+        for topic in self.all() {
+            topic.log().policy = self.configured_policy(&topic.key);
+        }
+    }
+
+    pub(super) fn times(&self) -> MutexGuard<'_, MessageTimes> {
+        self.0.times.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Wall time in ms since the epoch.
+    pub(super) fn wall_ms(&self) -> i64 {
+        self.0.clock.now_ms()
+    }
+
+    /// Returns the current backlog time and the locked clock.
+    pub(super) fn backlog_clock(&self) -> (i64, MutexGuard<'_, BacklogClock>) {
+        let mut backlog_clock = self.0.backlog_clock.lock().unwrap_or_else(PoisonError::into_inner);
+        (backlog_clock.now(TimeSample::from_clock(&self.0.clock)), backlog_clock)
+    }
+
+    /// Backlog time, in ms.
+    pub(super) fn now_ms(&self) -> i64 {
+        self.backlog_clock().0
+    }
+
+    /// Converts backlog time to wall time.
+    pub(super) fn to_wall_ms(&self, ms: i64) -> i64 {
+        self.backlog_clock().1.to_wall_ms(ms)
+    }
+
+    /// Creates the gap that reports these missed messages.
+    pub(super) fn gap_for(&self, MissedMessages { reason, messages, first, last, .. }: &MissedMessages) -> Gap {
+        let created_ms = |id| self.times().time_of(id).unwrap_or_else(|| self.now_ms());
+        let [first_ms, last_ms] = [created_ms(*first), created_ms(*last)].map(|ms| self.to_wall_ms(ms));
+        Gap { reason: *reason, missed: *messages, first_ms, last_ms }
+    }
+
+    pub(super) fn insert(&self, topic: Arc<Topic>) {
+        self.0.list.write().unwrap_or_else(PoisonError::into_inner).insert(topic.key.clone(), topic);
+    }
+
+    pub(super) fn remove(&self, key: &TopicKey) {
+        self.0.list.write().unwrap_or_else(PoisonError::into_inner).remove(key);
+    }
+
+    fn idle(&self) -> MutexGuard<'_, IdleTopics> {
+        self.0.idle.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Keeps the newest message of a non-persistent topic that was removed from the list because its last consumer
+    /// left.
+    pub(super) fn make_idle(&self, topic: Arc<Topic>) {
+        let now_ms = self.now_ms();
+        let mut log = topic.log();
+        log.shrink_volatile();
+        let expires_ms = now_ms.saturating_add_unsigned(log.policy.ttl_ms());
+        drop(log);
+        self.idle().insert(topic, expires_ms);
+    }
+
+    /// The idle non-persistent topics that have not expired.
+    pub(super) fn idle_topics(&self, now_ms: i64) -> Vec<Arc<Topic>> {
+        self.idle().unexpired(now_ms)
+    }
+
+    /// Takes an idle topic back into use when a consumer connects.
+    fn reactivate(&self, key: &TopicKey) -> Option<Arc<Topic>> {
+        let topic = self.idle().remove(key)?;
+        topic.log().policy = self.configured_policy(key);
+        Some(topic)
+    }
+
+    /// Adds a consumer to a non-persistent topic, creating the topic if necessary. `next` is the id of the next
+    /// message.
+    pub(super) fn add_volatile(&self, key: &Arc<TopicKey>, consumer: &str, next: u64) {
+        let mut topics = self.0.list.write().unwrap_or_else(PoisonError::into_inner);
+        let new = || Arc::new(Topic::new(0, key.clone(), self.configured_policy(key)));
+        let topic = topics.entry(key.clone()).or_insert_with(|| self.reactivate(key).unwrap_or_else(new));
+        let mut log = topic.log();
+        let next = log.starting_id(consumer, next);
+        log.add_consumer(consumer, 0, Cursor::starting_at(next));
+    }
+
+    /// Removes a consumer from a non-persistent topic, and the topic with its last consumer. Returns false if the
+    /// consumer does not exist.
+    pub(super) fn remove_volatile(&self, key: &TopicKey, consumer: &str) -> bool {
+        let mut topics = self.0.list.write().unwrap_or_else(PoisonError::into_inner);
+        let Some(topic) = topics.get(key) else { return false };
+        let mut log = topic.log();
+        let Some(consumer) = log.consumers.remove(consumer) else { return false };
+        consumer.disconnect();
+        let is_last = log.consumers.is_empty();
+        drop(log);
+        if is_last && let Some(topic) = topics.remove(key) {
+            self.make_idle(topic);
+        }
+        true
+    }
+}

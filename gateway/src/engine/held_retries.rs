@@ -1,0 +1,109 @@
+//! Retries held messages with exponential backoff, and deletes those of deleted subscriptions.
+//!
+//! The queues of held messages are scanned once a second.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::backlog::{HeldRelease, Topic, TopicRegistry};
+use super::pipeline::Pipeline;
+use super::routing_table::RoutingTable;
+use super::writer::Writer;
+use crate::base::message::Tenant;
+use crate::base::random::random_fraction;
+use crate::base::supervisor::supervised;
+use crate::base::telemetry::messages_dropped;
+
+const SCAN_INTERVAL: Duration = Duration::from_secs(1);
+/// Delay before the first attempt. It doubles after each attempt that releases nothing.
+const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
+/// Messages deleted per transaction, and the delay after each transaction.
+const DELETE_BATCH_SIZE: usize = 1000;
+const DELETE_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The background job that retries held messages.
+pub struct HeldRetrier {
+    /// The active subscriptions.
+    pub routes: Arc<RoutingTable>,
+    /// The topics to scan.
+    pub topics: TopicRegistry,
+    /// Releases held messages.
+    pub pipeline: Pipeline,
+    /// Deletes held messages.
+    pub writer: Writer,
+    /// Upper bound on the delay between attempts.
+    pub max_backoff: Duration,
+}
+
+impl HeldRetrier {
+    /// Runs until `stop` is cancelled.
+    pub async fn run(self, stop: CancellationToken) {
+        let mut retry_tasks = HashMap::new();
+        while stop.run_until_cancelled(tokio::time::sleep(SCAN_INTERVAL)).await.is_some() {
+            self.scan(&mut retry_tasks).await;
+        }
+    }
+
+    /// `retry_tasks` has a task for each subscription whose message is at the head of a queue, by subscription id.
+    async fn scan(&self, retry_tasks: &mut HashMap<u64, AbortOnDropHandle<()>>) {
+        let mut leading = BTreeMap::new();
+        for (topic, subscriptions) in self.topics.with_held_messages() {
+            let tenant = &topic.key().tenant;
+            let (existing, deleted): (Vec<_>, Vec<_>) =
+                subscriptions.into_iter().partition(|holder| self.routes.get(tenant, holder.subscription).is_some());
+            leading.extend(
+                existing
+                    .iter()
+                    .filter(|holder| holder.leads_a_queue)
+                    .map(|holder| (holder.subscription, tenant.clone())),
+            );
+            self.drop_orphaned(&topic, deleted.iter().map(|holder| holder.subscription).collect()).await;
+        }
+        // Abort the other tasks, so that a subscription's backoff starts over if it fails again.
+        retry_tasks.retain(|subscription, _| leading.contains_key(subscription));
+        for (subscription, tenant) in leading {
+            retry_tasks.entry(subscription).or_insert_with(|| {
+                let task = retry(self.pipeline.clone(), tenant, subscription, self.max_backoff);
+                AbortOnDropHandle::new(tokio::spawn(supervised("held messages", task)))
+            });
+        }
+    }
+
+    /// Deletes the held messages of deleted subscriptions.
+    async fn drop_orphaned(&self, topic: &Arc<Topic>, deleted: Vec<u64>) {
+        loop {
+            let ids: Vec<u64> = deleted
+                .iter()
+                .flat_map(|id| topic.oldest_held_by_subscription(*id, DELETE_BATCH_SIZE))
+                .take(DELETE_BATCH_SIZE)
+                .collect();
+            let missed = ids.len() * topic.active_consumers();
+            if ids.is_empty() {
+                return;
+            }
+            let releases = ids.into_iter().map(|id| HeldRelease { id, body: None }).collect();
+            if self.writer.release(topic.clone(), releases).await.is_err() {
+                // The writer has logged the error. The next scan tries again.
+                return;
+            }
+            messages_dropped("subscription_deleted").increment(missed as u64);
+            tokio::time::sleep(DELETE_INTERVAL).await;
+        }
+    }
+}
+
+async fn retry(pipeline: Pipeline, tenant: Tenant, subscription: u64, max_backoff: Duration) {
+    let mut backoff = INITIAL_BACKOFF.min(max_backoff);
+    loop {
+        // Add jitter, so that the subscriptions of one plugin do not all retry at once.
+        tokio::time::sleep(backoff.mul_f64(0.5 + random_fraction() / 2.0)).await;
+        let released = pipeline.release(&tenant, [subscription]).await;
+        tracing::debug!(%tenant, subscription, ?released, "retried held messages");
+        let no_progress = released.passed + released.dropped == 0;
+        backoff = if no_progress { (2 * backoff).min(max_backoff) } else { INITIAL_BACKOFF.min(max_backoff) };
+    }
+}

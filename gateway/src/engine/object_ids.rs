@@ -1,0 +1,62 @@
+//! Allocates object ids from one counter for all types and tenants. Ids are reserved on disk in blocks, so none is ever
+//! reused.
+
+use std::sync::{Mutex, PoisonError};
+
+use super::writer::{WriteError, Writer};
+use crate::store::{Statement, StoreError, Value};
+
+/// Number of ids per reservation. A restart skips the rest of a block.
+const BLOCK_SIZE: u64 = 1 << 16;
+
+/// The allocator of object ids.
+pub struct ObjectIds {
+    block: Mutex<IdBlock>,
+    /// Held while a block is being reserved.
+    reserving: tokio::sync::Mutex<()>,
+}
+
+#[derive(Clone, Copy)]
+struct IdBlock {
+    next: u64,
+    end: u64,
+}
+
+impl ObjectIds {
+    /// Starts at the first id that has not been reserved.
+    pub async fn load(store: &sqlx::SqlitePool) -> Result<Self, StoreError> {
+        let next: i64 = sqlx::query_scalar("SELECT v FROM meta WHERE k = 'object_id'").fetch_one(store).await?;
+        let next = next.cast_unsigned();
+        Ok(Self { block: Mutex::new(IdBlock { next, end: next }), reserving: tokio::sync::Mutex::new(()) })
+    }
+
+    /// Allocates `count` consecutive ids and returns the first. Waits for a commit if the block is used up.
+    pub async fn allocate(&self, count: u64, writer: &Writer) -> Result<u64, WriteError> {
+        if let Some(first) = self.try_allocate(count) {
+            return Ok(first);
+        }
+        let _reserving = self.reserving.lock().await;
+        // Another request may have reserved a block while this one waited.
+        if let Some(first) = self.try_allocate(count) {
+            return Ok(first);
+        }
+        let start = self.block.lock().unwrap_or_else(PoisonError::into_inner).end;
+        let end = start + count + BLOCK_SIZE;
+        let values = vec![Value::Int(end.cast_signed())];
+        let statement = Statement { sql: "UPDATE meta SET v = ? WHERE k = 'object_id'", values };
+        // Boxed to keep the future of every request small.
+        Box::pin(writer.commit_bookkeeping(vec![statement])).await?;
+        *self.block.lock().unwrap_or_else(PoisonError::into_inner) = IdBlock { next: start + count, end };
+        Ok(start)
+    }
+
+    fn try_allocate(&self, count: u64) -> Option<u64> {
+        let mut block = self.block.lock().unwrap_or_else(PoisonError::into_inner);
+        let first = block.next;
+        if first + count > block.end {
+            return None;
+        }
+        block.next += count;
+        Some(first)
+    }
+}

@@ -1,0 +1,221 @@
+//! Releases held messages by running their plugins again, queue by queue.
+//!
+//! ```text
+//! release request ─▶ batch: read ─▶ filter ─▶ transform ─▶ writer ─▶ repeat until the queues are empty or fail again
+//! ```
+//!
+//! These batches alternate with those of the tenant's new requests. Each is committed before it ends, so that the next
+//! batch sees the current state of the queues. Release requests that arrive in the meantime join the running ones, so a
+//! thousand subscriptions need no more batches than one that holds as many messages.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
+
+use tokio::sync::mpsc;
+
+use super::{MAX_BATCH_BYTES, MAX_BATCH_MESSAGES, Pipeline, PipelineState, RouteOutcome, RoutedMessage};
+use crate::base::fault_points;
+use crate::base::message::Tenant;
+use crate::base::notification_frame::encode_message;
+use crate::base::telemetry::messages_dropped;
+use crate::engine::backlog::{HeldRelease, Topic, TopicKey};
+use crate::engine::consumer::{self, Slot};
+use crate::engine::delivery::decode_held;
+use crate::engine::routing_table::SubscriptionRoute;
+use crate::engine::writer::WriteError;
+use crate::store::StoreError;
+
+/// A release batch has this many parts, each as large as a batch of requests, so that it catches up with newly held
+/// messages.
+const PARTS_PER_RELEASE: usize = 4;
+
+/// The result of a release.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ReleaseSummary {
+    /// Messages that were forwarded.
+    pub passed: u64,
+    /// Messages that were filtered out, or whose subscription no longer exists.
+    pub dropped: u64,
+    /// Messages that the subscriptions still hold.
+    pub held: u64,
+}
+
+/// A request to release the queues of a topic whose oldest message belongs to one of these subscriptions.
+pub(super) struct ReleaseRequest {
+    topic: Arc<Topic>,
+    subscriptions: Vec<u64>,
+    progress: ProgressSender,
+}
+
+/// Reports progress to the caller. Dropping all senders signals that the release is finished.
+type ProgressSender = mpsc::UnboundedSender<ReleaseSummary>;
+
+/// The queues of a topic that are being released, each with the callers that wait for it.
+type ActiveQueues = HashMap<Slot, Vec<ProgressSender>>;
+
+/// A tenant's releases in progress.
+#[derive(Default)]
+pub(super) struct PendingReleases {
+    /// Requests received since the last batch.
+    requests: Vec<ReleaseRequest>,
+    /// By topic row id.
+    topics: BTreeMap<i64, (Arc<Topic>, ActiveQueues)>,
+    /// The topic that was processed last, for round robin.
+    last_topic: i64,
+}
+
+impl Pipeline {
+    /// Runs the plugins again on these subscriptions' held messages, in order. Returns when all are released, the
+    /// remaining ones fail again, or the gateway stops.
+    ///
+    /// Other subscriptions' messages in the same queues are released too. A queue that starts with another
+    /// subscription's message is left to that subscription's release.
+    pub async fn release(&self, tenant: &Tenant, subscriptions: impl IntoIterator<Item = u64>) -> ReleaseSummary {
+        let routes = subscriptions.into_iter().filter_map(|subscription| self.0.routes.get(tenant, subscription));
+        let routes: Vec<Arc<SubscriptionRoute>> = routes.collect();
+        let mut by_topic: BTreeMap<&TopicKey, Vec<u64>> = BTreeMap::new();
+        for route in &routes {
+            by_topic.entry(&route.topic).or_default().push(route.id);
+        }
+        let (progress, mut progress_receiver) = mpsc::unbounded_channel();
+        let requests = self.queue(tenant).release_requests.clone();
+        for (topic, subscriptions) in by_topic {
+            let Some(topic) = self.0.topics.get(topic) else { continue };
+            // The gateway may be stopping.
+            let _ = requests.send(ReleaseRequest { topic, subscriptions, progress: progress.clone() }).await;
+        }
+        drop(progress);
+        let mut released = ReleaseSummary::default();
+        while let Some(ReleaseSummary { passed, dropped, .. }) = progress_receiver.recv().await {
+            released.passed += passed;
+            released.dropped += dropped;
+        }
+        let held = routes.iter().map(|route| self.0.topics.held_statistics(&route.topic, route.id).messages);
+        ReleaseSummary { held: held.sum(), ..released }
+    }
+
+    /// Stops all releases after their current commit. The remaining held messages stay on disk.
+    pub fn stop_releases(&self) {
+        self.0.stop_releases.cancel();
+    }
+}
+
+impl PendingReleases {
+    pub(super) fn add(&mut self, request: ReleaseRequest) {
+        self.requests.push(request);
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.requests.is_empty() && self.topics.is_empty()
+    }
+
+    /// Adds the queues of the requests received since the last batch.
+    fn resolve_requests(&mut self) {
+        for ReleaseRequest { topic, subscriptions, progress } in self.requests.drain(..) {
+            for slot in subscriptions.iter().flat_map(|leader| topic.queues_led_by(*leader)) {
+                let (_, queues) =
+                    self.topics.entry(topic.id).or_insert_with(|| (topic.clone(), ActiveQueues::default()));
+                queues.entry(slot).or_default().push(progress.clone());
+            }
+        }
+    }
+
+    /// Takes the next topic, round robin.
+    fn next_topic(&mut self) -> Option<(Arc<Topic>, ActiveQueues)> {
+        let (&next, _) = self.topics.range(self.last_topic + 1..).next().or(self.topics.first_key_value())?;
+        self.last_topic = next;
+        self.topics.remove(&next)
+    }
+}
+
+impl PipelineState {
+    pub(super) async fn run_release_batch(&self, releases: &mut PendingReleases) {
+        // Messages held by earlier batches only appear in memory once they are committed.
+        self.writer.wait_until_written().await;
+        releases.resolve_requests();
+        for _ in 0..PARTS_PER_RELEASE {
+            if self.stop_releases.is_cancelled() {
+                *releases = PendingReleases::default();
+            }
+            let Some((topic, mut queues)) = releases.next_topic() else { return };
+            match self.release_part(&topic, &mut queues).await {
+                Ok(()) if queues.is_empty() => {}
+                Ok(()) => drop(releases.topics.insert(topic.id, (topic, queues))),
+                Err(error) => tracing::warn!(%error, "cannot release held messages"),
+            }
+        }
+    }
+
+    /// Evaluates the oldest messages of the queues, and removes the queues that are empty or failed again.
+    async fn release_part(&self, topic: &Arc<Topic>, queues: &mut ActiveQueues) -> Result<(), WriteError> {
+        let oldest = topic.oldest_held_in_queues(queues, MAX_BATCH_MESSAGES, MAX_BATCH_BYTES);
+        if oldest.is_empty() {
+            return Ok(());
+        }
+        let ids: Vec<u64> = oldest.iter().map(|(id, _)| *id).collect();
+        let read = self.load_held(topic.key(), &ids).await;
+        let (mut releases, mut routed) = read.map_err(|error| {
+            tracing::warn!(%error, cause = ?error, "cannot read held messages");
+            WriteError::Failed
+        })?;
+        self.run_filters(&mut routed).await;
+        self.run_transforms(&mut routed).await;
+        fault_points::point("release-judged");
+        let mut failed_slots = HashSet::new();
+        for RoutedMessage { request, original, message, kind, outcome, .. } in routed {
+            let slot = consumer::slot_of(&original.source);
+            // The frame size is not checked: a message accepted before the limit was lowered is still delivered.
+            let body = (outcome == RouteOutcome::Passed).then(|| encode_message(&message, &kind, &message.body));
+            if outcome == RouteOutcome::Held {
+                // Later messages in this queue stay held, and are evaluated again after this one.
+                failed_slots.insert(slot);
+            } else if !failed_slots.contains(&slot) {
+                releases.push(HeldRelease { id: ids[request], body });
+            }
+        }
+        let mut released: HashMap<Slot, ReleaseSummary> = HashMap::new();
+        for HeldRelease { id, body } in &releases {
+            let Ok(index) = ids.binary_search(id) else { continue };
+            let ReleaseSummary { passed, dropped, .. } = released.entry(oldest[index].1).or_default();
+            *if body.is_some() { passed } else { dropped } += 1;
+        }
+        if !releases.is_empty() {
+            self.writer.release(topic.clone(), releases).await?;
+            fault_points::point("release-committed");
+        }
+        for (slot, released) in released {
+            // The caller may have stopped waiting.
+            queues.get(&slot).into_iter().flatten().for_each(|progress| {
+                let _ = progress.send(released);
+            });
+        }
+        queues.retain(|slot, _| !failed_slots.contains(slot));
+        Ok(())
+    }
+
+    /// Reads held messages, ready to resume at the filter that they had reached. Their `request` is their index in
+    /// `ids`. Also returns releases that drop the ones that are unreadable or whose subscription was deleted.
+    async fn load_held(
+        &self,
+        topic: &TopicKey,
+        ids: &[u64],
+    ) -> Result<(Vec<HeldRelease>, Vec<RoutedMessage>), StoreError> {
+        let mut dropped_ids: HashSet<u64> = ids.iter().copied().collect();
+        let mut routed = Vec::with_capacity(ids.len());
+        for (id, stored, held) in self.bodies.read_held(ids).await? {
+            let Some(route) = self.routes.get(&topic.tenant, held.subscription) else {
+                let consumers = self.topics.get(topic).map_or(0, |topic| topic.active_consumers());
+                messages_dropped("subscription_deleted").increment(consumers as u64);
+                continue;
+            };
+            if let Some((message, kind)) = decode_held(&topic.tenant, &stored, &held)
+                && let Ok(index) = ids.binary_search(&id)
+            {
+                dropped_ids.remove(&id);
+                let step = usize::from(held.step);
+                routed.push(RoutedMessage { step, ..RoutedMessage::new(index, Arc::new(message), route, kind.into()) });
+            }
+        }
+        Ok((dropped_ids.into_iter().map(|id| HeldRelease { id, body: None }).collect(), routed))
+    }
+}

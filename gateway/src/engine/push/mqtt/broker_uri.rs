@@ -1,0 +1,247 @@
+//! Parses the URIs of MQTT push targets: `mqtt[s]://[user[:password]@]host[:port]/topic`.
+
+use std::fmt;
+
+use percent_encoding::percent_decode_str;
+use rustls::pki_types::ServerName;
+
+use crate::base::json::InvalidInput;
+use crate::engine::push::endpoint::PushEndpoint;
+
+/// MQTT's limit on the length of a topic, user name or password.
+const MAX_STRING_BYTES: usize = u16::MAX as usize;
+
+/// The MQTT version to use with a broker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum BrokerProtocolVersion {
+    /// 3.1.1
+    V3,
+    /// 5.0
+    V5,
+}
+
+impl BrokerProtocolVersion {
+    /// The supported versions, with their names.
+    pub(crate) const ALL: [(&'static str, Self); 2] = [("mqtt3.1.1", Self::V3), ("mqtt5.0", Self::V5)];
+
+    /// The name used in `mqttVersion`.
+    pub(crate) fn name(self) -> &'static str {
+        if self == Self::V3 { "mqtt3.1.1" } else { "mqtt5.0" }
+    }
+}
+
+/// A broker with credentials and a protocol version. Consumers with the same login share a connection.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub(crate) struct BrokerLogin {
+    /// The broker.
+    pub endpoint: PushEndpoint,
+    pub version: BrokerProtocolVersion,
+    pub user: Option<String>,
+    pub password: Option<String>,
+}
+
+/// The destination of an MQTT push consumer.
+#[derive(Clone)]
+pub(crate) struct MqttAddress {
+    /// The original URI.
+    uri: Box<str>,
+    pub login: BrokerLogin,
+    pub topic: Box<str>,
+    /// The quality of service: 0 to 2.
+    pub qos: u8,
+}
+
+impl MqttAddress {
+    /// Whether `uri` starts with `mqtt://` or `mqtts://`.
+    pub(crate) fn matches_scheme(uri: &str) -> bool {
+        split_scheme(uri).is_some()
+    }
+
+    /// # Errors
+    /// The error says what is wrong with the URI.
+    pub(crate) fn parse(uri: &str, version: BrokerProtocolVersion, qos: u8) -> Result<Self, InvalidInput> {
+        let reject = |reason: &str| Err(InvalidInput::new("uri", reason));
+        let Some((scheme, rest)) = split_scheme(uri) else { return reject("must begin with mqtt:// or mqtts://") };
+        if !uri.bytes().all(|byte| byte.is_ascii_graphic()) || rest.contains(['?', '#']) {
+            return reject("must have spaces, ?, # and non-ASCII characters percent-encoded, as in %3F");
+        }
+        let (authority, topic) = rest.split_once('/').unwrap_or((rest, ""));
+        let (login, host_port) = authority.rsplit_once('@').unwrap_or(("", authority));
+        let (user, password) = login.split_once(':').unwrap_or((login, ""));
+        let (host, port) = match host_port.strip_prefix('[').and_then(|host_port| host_port.split_once(']')) {
+            Some((host, "")) => (host, ""),
+            Some((host, port)) => (host, port.strip_prefix(':').unwrap_or("x")),
+            None => host_port.split_once(':').unwrap_or((host_port, "")),
+        };
+        if ServerName::try_from(host).is_err() {
+            return reject("must name a host that can be connected to");
+        }
+        let port = match port {
+            "" if scheme == "mqtts" => 8883,
+            "" => 1883,
+            digits => match digits.parse::<u16>() {
+                Ok(port) if port > 0 && digits.bytes().all(|byte| byte.is_ascii_digit()) => port,
+                _ => return reject("must have a port from 1 to 65535, or none"),
+            },
+        };
+        let decode = |text: &str| {
+            let decoded = percent_decode_str(text).decode_utf8().ok().filter(|text| !text.contains('\0'));
+            decoded
+                .map(String::from)
+                .ok_or_else(|| InvalidInput::new("uri", "must be UTF-8 without U+0000 once it is decoded"))
+        };
+        let topic = decode(topic)?;
+        if topic.is_empty() {
+            return reject("must have a topic after the host, as in mqtt://host/topic");
+        }
+        if topic.contains(['+', '#']) {
+            return reject("must have a topic without the wildcards + and #");
+        }
+        if topic.len() > MAX_STRING_BYTES {
+            return reject(&format!("must have a topic of at most {MAX_STRING_BYTES} bytes"));
+        }
+        let optional = |text: &str| if text.is_empty() { Ok(None) } else { decode(text).map(Some) };
+        let (user, password) = (optional(user)?, optional(password)?);
+        if version == BrokerProtocolVersion::V3 && user.is_none() && password.is_some() {
+            return reject("must have a user if it has a password, unless the version is mqtt5.0");
+        }
+        let endpoint = PushEndpoint { scheme, host: host.to_owned(), port };
+        Ok(Self { uri: uri.into(), login: BrokerLogin { endpoint, version, user, password }, topic: topic.into(), qos })
+    }
+
+    /// Rejects a new address that brokers would refuse. Separate from [`MqttAddress::parse`], so that stored addresses
+    /// stay readable.
+    ///
+    /// # Errors
+    /// The error says what is wrong with the URI.
+    pub(crate) fn check(&self) -> Result<(), InvalidInput> {
+        let BrokerLogin { user, password, .. } = &self.login;
+        // MQTT 5, section 1.5.4: these characters may make a broker close the connection, which other consumers share.
+        let is_disallowed = |char: char| {
+            char.is_control() || matches!(char, '\u{fdd0}'..='\u{fdef}') || u32::from(char) & 0xfffe == 0xfffe
+        };
+        let reason =
+            if self.topic.contains(is_disallowed) || user.as_ref().is_some_and(|user| user.contains(is_disallowed)) {
+                "must have no control characters or noncharacters in topic and user".to_owned()
+            } else if matches!(self.topic.split('/').next(), Some("$SYS" | "$share")) {
+                "must have a topic outside of $SYS and $share, which are the broker's own".to_owned()
+            } else if [user, password].into_iter().flatten().any(|text| text.len() > MAX_STRING_BYTES) {
+                format!("must have a user and a password of at most {MAX_STRING_BYTES} bytes")
+            } else {
+                return Ok(());
+            };
+        Err(InvalidInput::new("uri", reason))
+    }
+
+    /// The original URI, including the password.
+    pub(crate) fn unredacted(&self) -> &str {
+        &self.uri
+    }
+}
+
+/// Redacts the password.
+impl fmt::Display for MqttAddress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let hidden = self.login.password.is_some().then(|| {
+            let (scheme, rest) = self.uri.split_once("://")?;
+            let (login, _) = rest.split('/').next()?.rsplit_once('@')?;
+            Some((scheme, login.split(':').next()?, &rest[login.len()..]))
+        });
+        match hidden.flatten() {
+            Some((scheme, user, rest)) => write!(f, "{scheme}://{user}:***{rest}"),
+            None => f.write_str(&self.uri),
+        }
+    }
+}
+
+impl fmt::Debug for MqttAddress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{self} ({}, QoS {})", self.login.version.name(), self.qos)
+    }
+}
+
+fn split_scheme(uri: &str) -> Option<(&'static str, &str)> {
+    let (scheme, rest) = uri.split_once("://")?;
+    Some((["mqtt", "mqtts"].into_iter().find(|known| scheme.eq_ignore_ascii_case(known))?, rest))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+
+    fn parse(uri: &str) -> Result<MqttAddress, String> {
+        MqttAddress::parse(uri, BrokerProtocolVersion::V5, 1).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn parses_broker_credentials_and_topic() {
+        for (uri, broker, user, password, topic) in [
+            ("mqtt://h/t", "mqtt://h:1883", None, None, "t"),
+            ("MQTTS://h/t", "mqtts://h:8883", None, None, "t"),
+            ("mqtt://h:1884/a/b/", "mqtt://h:1884", None, None, "a/b/"),
+            ("mqtt://h:/t", "mqtt://h:1883", None, None, "t"),
+            ("mqtt://my_host//t", "mqtt://my_host:1883", None, None, "/t"),
+            ("mqtt://@h/t", "mqtt://h:1883", None, None, "t"),
+            ("mqtt://u@h/t@x:y", "mqtt://h:1883", Some("u"), None, "t@x:y"),
+            ("mqtt://u:@h/t", "mqtt://h:1883", Some("u"), None, "t"),
+            ("mqtt://:p@h/t", "mqtt://h:1883", None, Some("p"), "t"),
+            ("mqtt://a%3Ab:p%3Aq%40r@h/t", "mqtt://h:1883", Some("a:b"), Some("p:q@r"), "t"),
+            ("mqtt://u:p:q@h/t", "mqtt://h:1883", Some("u"), Some("p:q"), "t"),
+            ("mqtt://[::1]/t", "mqtt://::1:1883", None, None, "t"),
+            ("mqtt://[::1]:1885/t", "mqtt://::1:1885", None, None, "t"),
+            ("mqtt://h/../a%20b/%C3%A4", "mqtt://h:1883", None, None, "../a b/ä"),
+        ] {
+            let MqttAddress { login, topic: found, .. } = parse(uri).unwrap();
+            assert_eq!(
+                (&*login.endpoint.to_string(), login.user.as_deref(), login.password.as_deref(), &*found),
+                (broker, user, password, topic),
+                "{uri}"
+            );
+        }
+    }
+
+    #[test]
+    fn invalid_uris_are_rejected_with_the_cause() {
+        for (uri, cause) in [
+            ("mqtt://h", "a topic after the host"),
+            ("mqtt://h/", "a topic after the host"),
+            ("mqtt:///t", "a host"),
+            ("mqtt://u@/t", "a host"),
+            ("mqtt://::1/t", "a host"),
+            ("mqtt://a..b/t", "a host"),
+            ("mqtt://h:0/t", "a port"),
+            ("mqtt://h:+1/t", "a port"),
+            ("mqtt://h:70000/t", "a port"),
+            ("mqtt://[::1]1/t", "a port"),
+            ("mqtt://h/a/+/b", "wildcards"),
+            ("mqtt://h/a%23", "wildcards"),
+            ("mqtt://h/a?b", "percent-encoded"),
+            ("mqtt://h/a#b", "percent-encoded"),
+            ("mqtt://h/a b", "percent-encoded"),
+            ("mqtt://h/ä", "percent-encoded"),
+            ("mqtt://h/%ff", "UTF-8"),
+            ("mqtt://h/a%00", "U+0000"),
+            ("tcp://h/t", "must begin with mqtt://"),
+        ] {
+            let error = parse(uri).unwrap_err();
+            assert!(error.starts_with("uri: ") && error.contains(cause), "{uri}: {error}");
+        }
+        let error = MqttAddress::parse("mqtt://:p@h/t", BrokerProtocolVersion::V3, 1).unwrap_err();
+        assert!(error.to_string().contains("a user"));
+    }
+
+    #[test]
+    fn password_is_redacted() {
+        for (uri, shown) in [
+            ("mqtt://h/t", "mqtt://h/t"),
+            ("mqtt://u@h/t", "mqtt://u@h/t"),
+            ("mqtt://u:p:q@h:1/t@x", "mqtt://u:***@h:1/t@x"),
+            ("mqtt://:p@h/t", "mqtt://:***@h/t"),
+        ] {
+            let address = parse(uri).unwrap();
+            assert_eq!((&*address.to_string(), address.unredacted()), (shown, uri));
+            assert_eq!(format!("{address:?}"), format!("{shown} (mqtt5.0, QoS 1)"));
+        }
+    }
+}

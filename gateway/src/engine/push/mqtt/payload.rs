@@ -1,0 +1,63 @@
+//! Encodes an outgoing message as an MQTT payload: `{"metadata": {...}, "body": ...}`, because MQTT 3.1.1 has no
+//! headers.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+
+use crate::base::json::{push_field, push_string_field, write_string};
+use crate::engine::push::transport::OutgoingMessage;
+
+/// A JSON body is embedded as JSON, other text as a string, and binary data as a Base64 string. `Content-Type`
+/// distinguishes them. `extra_headers` are the consumer's own headers.
+pub(crate) fn encode_payload<'a>(
+    outgoing: &'a OutgoingMessage,
+    extra_headers: impl Iterator<Item = (&'a str, &'a str)>,
+) -> Vec<u8> {
+    let mut metadata = Vec::new();
+    push_string_field("Content-Type", outgoing.media_type, &mut metadata);
+    for (name, value) in outgoing.headers.iter().map(|(name, value)| (&**name, &**value)).chain(extra_headers) {
+        push_string_field(name, value, &mut metadata);
+    }
+    let mut message = Vec::with_capacity(outgoing.body.len() + metadata.len() + 32);
+    message.extend_from_slice(b"{\"metadata\":{");
+    message.extend_from_slice(&metadata);
+    message.push(b'}');
+    match str::from_utf8(&outgoing.body) {
+        Ok(json) if outgoing.media_type.ends_with("json") => push_field("body", json, &mut message),
+        Ok(text) if outgoing.media_type.starts_with("text/") => {
+            message.extend_from_slice(b",\"body\":");
+            write_string(text, &mut message);
+        }
+        _ => push_string_field("body", &STANDARD.encode(&outgoing.body), &mut message),
+    }
+    message.push(b'}');
+    message
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use bytes::Bytes;
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn body_is_encoded_by_media_type() {
+        for (media_type, body, expected) in [
+            ("application/json", &b"{\"a\":1.50}"[..], json!({"a": 1.5})),
+            ("text/plain;charset=utf-8", b"a,\"b\"\n1,2", json!("a,\"b\"\n1,2")),
+            ("application/octet-stream", b"\xff\x00", json!("/wA=")),
+            ("application/octet-stream", b"", json!("")),
+        ] {
+            let headers = vec![("Tidegate-Message-Id".into(), "7".to_owned())];
+            let outgoing = OutgoingMessage { headers, media_type, body: Bytes::from_static(body) };
+            let message = encode_payload(&outgoing, [("X-\"Site\"", "a\\b")].into_iter());
+            let metadata = json!({"Content-Type": media_type, "Tidegate-Message-Id": "7", "X-\"Site\"": "a\\b"});
+            assert_eq!(
+                serde_json::from_slice::<Value>(&message).unwrap(),
+                json!({"metadata": metadata, "body": expected})
+            );
+        }
+    }
+}

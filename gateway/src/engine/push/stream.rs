@@ -1,0 +1,198 @@
+//! Push into a stream of this gateway. The topic is a template such as `stream:NAME/{source}/{api}`.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use hyper::header::HeaderValue;
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+use tokio::sync::oneshot;
+
+use super::mqtt::payload::encode_payload;
+use super::transport::{OutgoingMessage, PushFailure, PushFailureKind, PushTransport};
+use crate::base::json::InvalidInput;
+use crate::base::message::Tenant;
+
+const SCHEME: &str = "stream:";
+const PLACEHOLDERS: [&str; 2] = ["{source}", "{api}"];
+/// Limit on records that wait for their commit.
+const WINDOW: usize = 256;
+/// Characters that are percent-encoded in a placeholder's value, so that it cannot add a topic level or a wildcard.
+const TOPIC_LEVEL_ESCAPES: &AsciiSet = &CONTROLS.add(b'/').add(b'+').add(b'#').add(b'%');
+
+/// Gives push consumers access to the gateway's streams.
+pub trait StreamSink: Send + Sync {
+    /// Whether a stream with this name exists.
+    fn has_stream(&self, name: &str) -> bool;
+
+    /// Publishes a message. The outer future resolves when the message is queued in order, the inner one when it is
+    /// durable.
+    fn publish(&self, message: StreamMessage) -> BoxFuture<'static, BoxFuture<'static, Result<(), ForwardError>>>;
+}
+
+/// Why a message could not be published to a stream.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ForwardError {
+    /// Whether the error persists until somebody changes a configuration.
+    pub is_permanent: bool,
+    /// A description for operators.
+    pub reason: String,
+}
+
+impl From<ForwardError> for PushFailure {
+    fn from(ForwardError { is_permanent, reason }: ForwardError) -> Self {
+        Self::new(if is_permanent { PushFailureKind::Refused } else { PushFailureKind::Unavailable }, reason)
+    }
+}
+
+/// A message to publish to a stream.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StreamMessage {
+    /// The name of the stream.
+    pub stream: Box<str>,
+    /// The tenant that publishes the message.
+    pub tenant: Tenant,
+    /// The name of the consumer.
+    pub publisher: Box<str>,
+    /// The topic within the stream.
+    pub topic: String,
+    /// The encoded message.
+    pub payload: Bytes,
+    /// Whether the message becomes the topic's latest value.
+    pub retained: bool,
+    /// Whether the message may be dropped for slow clients.
+    pub may_be_dropped: bool,
+}
+
+/// The destination of a stream push consumer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct StreamAddress {
+    pub(super) stream: Box<str>,
+    /// A template with placeholders.
+    topic: Box<str>,
+    pub(super) qos: u8,
+    pub(super) retained: bool,
+}
+
+impl StreamAddress {
+    pub(super) fn matches_scheme(uri: &str) -> bool {
+        uri.starts_with(SCHEME)
+    }
+
+    /// # Errors
+    /// The error says what is wrong with the URI.
+    pub(super) fn parse(uri: &str, qos: u8, retained: bool) -> Result<Self, InvalidInput> {
+        let rest = uri.strip_prefix(SCHEME).unwrap_or(uri);
+        let Some((stream, topic)) =
+            rest.split_once('/').filter(|(stream, topic)| !stream.is_empty() && !topic.is_empty())
+        else {
+            return Err(InvalidInput::new(
+                "uri",
+                "must name a stream and a topic in it, as in stream:weather/{source}/{api}",
+            ));
+        };
+        let fixed = PLACEHOLDERS.iter().fold(topic.to_owned(), |topic, placeholder| topic.replace(placeholder, ""));
+        if fixed.contains(['{', '}']) {
+            return Err(InvalidInput::new("uri", "can have the placeholders {source} and {api} only"));
+        }
+        if fixed.contains(['+', '#', '\0']) {
+            return Err(InvalidInput::new("uri", "must have a topic without the wildcards + and #"));
+        }
+        if qos > 1 {
+            return Err(InvalidInput::new("qos", "must be 0 or 1 for a stream"));
+        }
+        Ok(Self { stream: stream.into(), topic: topic.into(), qos, retained })
+    }
+
+    pub(super) fn to_uri(&self) -> String {
+        format!("{SCHEME}{}/{}", self.stream, self.topic)
+    }
+
+    /// Fills in the template from a description such as `/edge/measurements/1001`.
+    fn topic_for(&self, notification: &str) -> String {
+        let mut parts = notification.splitn(4, '/').skip(2);
+        let (api, source) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
+        let level = |text| utf8_percent_encode(text, TOPIC_LEVEL_ESCAPES).to_string();
+        self.topic.replace("{api}", &level(api)).replace("{source}", &level(source))
+    }
+}
+
+/// One consumer's transport into a stream.
+pub(super) struct StreamTransport {
+    pub(super) streams: Arc<dyn StreamSink>,
+    pub(super) address: StreamAddress,
+    pub(super) headers: Vec<(Box<str>, HeaderValue)>,
+    pub(super) tenant: Tenant,
+    pub(super) consumer: Box<str>,
+    /// Resolves when the previous message has been queued.
+    pub(super) previous_queued: Mutex<Option<oneshot::Receiver<()>>>,
+}
+
+impl PushTransport for StreamTransport {
+    fn window(&self) -> usize {
+        WINDOW
+    }
+
+    fn send(&self, outgoing: OutgoingMessage) -> BoxFuture<'static, Result<(), PushFailure>> {
+        let notification = outgoing.headers.iter().find(|(name, _)| name == "Tidegate-Notification");
+        let headers = self.headers.iter().filter_map(|(name, value)| Some((&**name, value.to_str().ok()?)));
+        let forwarded = StreamMessage {
+            stream: self.address.stream.clone(),
+            tenant: self.tenant.clone(),
+            publisher: self.consumer.clone(),
+            topic: self.address.topic_for(notification.map_or("", |(_, value)| value)),
+            payload: encode_payload(&outgoing, headers).into(),
+            retained: self.address.retained,
+            may_be_dropped: self.address.qos == 0,
+        };
+        let (queued, next) = oneshot::channel();
+        let previous_queued = self.previous_queued.lock().unwrap_or_else(PoisonError::into_inner).replace(next);
+        let streams = self.streams.clone();
+        Box::pin(async move {
+            if let Some(previous_queued) = previous_queued {
+                // Resolves when the previous message is queued or cancelled.
+                let _ = previous_queued.await;
+            }
+            let receipt = streams.publish(forwarded).await;
+            drop(queued);
+            Ok(receipt.await?)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
+    use super::*;
+
+    #[test]
+    fn placeholders_are_filled_from_the_description() {
+        for (uri, topic) in [
+            ("stream:weather/{source}/{api}", "1001/measurements"),
+            ("stream:weather/site/{api}/x", "site/measurements/x"),
+            ("stream:weather/all", "all"),
+        ] {
+            let address = StreamAddress::parse(uri, 1, false).unwrap();
+            assert_eq!((&*address.stream, &*address.to_uri()), ("weather", uri));
+            assert_eq!(address.topic_for("/edge/measurements/1001"), topic);
+        }
+        let address = StreamAddress::parse("stream:s/{source}", 0, true).unwrap();
+        assert_eq!(address.topic_for("/edge/a/urn:x/1+#%"), "urn:x%2F1%2B%23%25");
+    }
+
+    #[test]
+    fn invalid_addresses_are_rejected() {
+        for (uri, expected) in [
+            ("stream:", "must name a stream"),
+            ("stream:weather", "must name a stream"),
+            ("stream:weather/", "must name a stream"),
+            ("stream:/a", "must name a stream"),
+            ("stream:weather/{id}", "placeholders"),
+            ("stream:weather/{source", "placeholders"),
+            ("stream:weather/a/#", "wildcards"),
+        ] {
+            assert!(StreamAddress::parse(uri, 1, false).unwrap_err().to_string().contains(expected), "{uri}");
+        }
+    }
+}

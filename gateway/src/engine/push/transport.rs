@@ -1,0 +1,185 @@
+//! What push consumers of all protocols share. A [`PushNotifier`] renders a stored message as an [`OutgoingMessage`], a
+//! [`PushTransport`] sends it, and a [`PushFailure`] determines the backoff before the next attempt.
+
+use std::borrow::Cow;
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+
+use super::endpoint::PushEndpoint;
+use crate::store::Statement;
+
+/// Upper bound of the backoff after the first failure.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(500);
+const MIN_BACKOFF: Duration = Duration::from_millis(50);
+
+/// A message to push, independent of the protocol.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct OutgoingMessage {
+    /// Metadata, sent as HTTP headers or inside the MQTT payload.
+    pub headers: Vec<(Cow<'static, str>, String)>,
+    /// The media type of the body.
+    pub media_type: &'static str,
+    pub body: Bytes,
+}
+
+/// The current settings for delivering to an endpoint.
+#[derive(Clone)]
+pub(crate) struct DeliveryOptions {
+    /// Sends the messages.
+    pub transport: Arc<dyn PushTransport>,
+    /// For logs.
+    pub endpoint: PushEndpoint,
+    /// Minimum delay after a failure.
+    pub cooldown: Duration,
+    /// Drop a message after the endpoint has refused it this many times. `None` retries forever.
+    pub max_refusals: Option<u32>,
+}
+
+/// Renders the messages of one consumer, and is informed of each attempt's result.
+pub(crate) trait PushNotifier: Send + Sync {
+    /// The current options, read again for each attempt. `None` pauses delivery until they change.
+    fn options(&self) -> Option<DeliveryOptions>;
+
+    /// Resolves when the options may have changed.
+    fn changed(&self) -> BoxFuture<'_, ()> {
+        Box::pin(pending())
+    }
+
+    /// Renders message `id`. `None` skips the message.
+    fn render<'a>(&'a self, id: u64, stored: &'a Bytes) -> BoxFuture<'a, Result<Option<OutgoingMessage>, PushFailure>>;
+
+    /// Called with the result of each attempt.
+    fn record_attempt(&self, _outcome: &Result<(), PushFailure>) {}
+
+    /// A statement that stores the recorded results. It is committed with the acknowledgement, if there is one.
+    fn status_statement(&self) -> Option<Statement> {
+        None
+    }
+}
+
+/// Sends one consumer's messages to its endpoint.
+pub(crate) trait PushTransport: Send + Sync {
+    /// Limit on messages in flight.
+    fn window(&self) -> usize;
+
+    /// Sends a message. Messages are ordered by the calls of this method. The future resolves when the message is
+    /// delivered.
+    fn send(&self, message: OutgoingMessage) -> BoxFuture<'static, Result<(), PushFailure>>;
+}
+
+/// Why an attempt failed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct PushFailure {
+    /// The category, which is also a metric label.
+    pub kind: PushFailureKind,
+    /// A description for operators. Contains no secrets.
+    pub reason: String,
+    /// The delay that the endpoint requested.
+    pub retry_after: Option<Duration>,
+    /// Whether the endpoint rejects this message in particular.
+    pub is_message_specific: bool,
+}
+
+impl PushFailure {
+    /// Creates a failure without a requested delay.
+    pub(crate) fn new(kind: PushFailureKind, reason: impl Into<String>) -> Self {
+        Self { kind, reason: reason.into(), retry_after: None, is_message_specific: false }
+    }
+
+    /// Sets whether the failure is caused by this message in particular.
+    pub(crate) fn with_message_specific(self, is_message_specific: bool) -> Self {
+        Self { is_message_specific, ..self }
+    }
+
+    /// The endpoint did not respond within `waited`.
+    pub(super) fn timed_out(waited: Duration) -> Self {
+        Self::new(PushFailureKind::Timeout, format!("no response within {} s", waited.as_secs_f64()))
+    }
+
+    /// The delay after `attempts` consecutive failures: exponential backoff with full jitter, so that consumers that
+    /// failed together do not retry together. A permanent failure waits at least half of `max_backoff`. `jitter` is a
+    /// random number from 0 to 1.
+    pub(super) fn backoff(&self, attempts: u32, max_backoff: Duration, jitter: f64) -> Duration {
+        let delay = if self.kind.is_permanent() {
+            max_backoff.mul_f64(0.5 + jitter / 2.0)
+        } else {
+            let bound = INITIAL_BACKOFF.saturating_mul(1 << attempts.saturating_sub(1).min(20)).min(max_backoff);
+            bound.mul_f64(jitter).max(MIN_BACKOFF)
+        };
+        self.retry_after.map_or(delay, |requested| delay.max(requested + INITIAL_BACKOFF.mul_f64(jitter)))
+    }
+}
+
+/// The category of a failed attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PushFailureKind {
+    /// The endpoint rejected the message, the credentials or the address.
+    Refused,
+    /// The endpoint is overloaded or has an internal error.
+    Unavailable,
+    /// The endpoint did not respond in time.
+    Timeout,
+    /// The connection could not be opened, or broke.
+    Unreachable,
+    /// The settings do not allow connections to the address.
+    Forbidden,
+}
+
+impl PushFailureKind {
+    /// The value of the label `outcome`.
+    #[must_use]
+    pub(crate) fn label(self) -> &'static str {
+        match self {
+            Self::Refused => "refused",
+            Self::Unavailable => "unavailable",
+            Self::Timeout => "timeout",
+            Self::Unreachable => "unreachable",
+            Self::Forbidden => "forbidden",
+        }
+    }
+
+    /// Whether the failure persists until somebody changes a configuration.
+    #[must_use]
+    pub(crate) fn is_permanent(self) -> bool {
+        matches!(self, Self::Refused | Self::Forbidden)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MAX_BACKOFF: Duration = Duration::from_secs(60);
+
+    fn backoff_ms(attempts: u32, kind: PushFailureKind, requested: Option<u64>, jitter: f64) -> u128 {
+        let failure = PushFailure { retry_after: requested.map(Duration::from_secs), ..PushFailure::new(kind, "") };
+        failure.backoff(attempts, MAX_BACKOFF, jitter).as_millis()
+    }
+
+    #[test]
+    fn backoff_doubles_up_to_the_maximum_with_jitter() {
+        let unavailable = |attempts, jitter| backoff_ms(attempts, PushFailureKind::Unavailable, None, jitter);
+        let bounds = [1, 2, 3, 7, 8, 9, u32::MAX].map(|attempts| unavailable(attempts, 1.0));
+        assert_eq!(bounds, [500, 1_000, 2_000, 32_000, 60_000, 60_000, 60_000]);
+        assert_eq!([0.0, 0.5].map(|jitter| unavailable(8, jitter)), [50, 30_000]);
+    }
+
+    #[test]
+    fn permanent_failures_back_off_longest() {
+        for kind in [PushFailureKind::Refused, PushFailureKind::Forbidden] {
+            assert_eq!([0.0, 1.0].map(|jitter| backoff_ms(1, kind, None, jitter)), [30_000, 60_000]);
+        }
+    }
+
+    #[test]
+    fn retry_after_is_respected() {
+        assert_eq!(backoff_ms(1, PushFailureKind::Unavailable, Some(10), 0.5), 10_250);
+        assert_eq!(backoff_ms(1, PushFailureKind::Unavailable, Some(600), 0.0), 600_000);
+        assert_eq!(backoff_ms(8, PushFailureKind::Unavailable, Some(1), 1.0), 60_000);
+        assert_eq!(backoff_ms(1, PushFailureKind::Refused, Some(1), 0.0), 30_000);
+    }
+}

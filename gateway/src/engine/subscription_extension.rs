@@ -1,0 +1,330 @@
+//! The `tidegate` field that subscriptions of all protocol families share: their plugins, and what happens when one
+//! fails.
+
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+
+use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits, for_each_element};
+use crate::plugin::World;
+
+/// Limit on a subscription's filters, and separately on its transforms.
+pub(crate) const MAX_PLUGINS_PER_LIST: usize = 8;
+
+/// Tidegate's additions to a subscription, as they are stored: the `tidegate` field and the state of the canary.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SubscriptionExtension {
+    /// Whether consumers of the topic get gap messages (`gapMessages`).
+    pub gap_messages: Option<bool>,
+    /// Run in order to decide whether a message is forwarded (`filters`).
+    pub filters: Vec<PluginRef>,
+    /// Run in order on each forwarded message (`transforms`).
+    pub transforms: Vec<PluginRef>,
+    /// Produces the metadata that is sent with notifications (`metadata`).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub metadata: Option<PluginRef>,
+    /// See [`OnFault`].
+    pub on_fault: Option<OnFault>,
+    /// A candidate to replace one of the plugins.
+    pub canary: Option<CanarySpec>,
+    /// Set if the last canary was rolled back.
+    pub rolled_back: Option<CanaryRollback>,
+}
+
+/// What happens to a message on which a plugin fails (`tidegate.onFault`).
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum OnFault {
+    /// Keep the message on disk for a retry. Later messages of the same source wait behind it.
+    #[default]
+    Hold,
+    /// Discard the message.
+    Drop,
+    /// Forward the message as if the plugin were not there.
+    Pass,
+}
+
+/// A plugin with its version and settings: an element of `tidegate.filters` or `tidegate.transforms`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct PluginRef {
+    /// The plugin's name.
+    pub plugin: String,
+    /// In a request, `None` means the latest version, whose number is then filled in. Built-in plugins have no version.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub version: Option<u32>,
+    /// The settings that the plugin is configured with.
+    pub settings: PluginSettings,
+}
+
+/// JSON text that is passed unchanged to a plugin's `configure`, so that numbers keep their digits.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct PluginSettings(Box<RawValue>);
+
+/// An empty object.
+impl Default for PluginSettings {
+    fn default() -> Self {
+        Self(RawValue::from_string("{}".to_owned()).expect("invariant: an empty object is valid JSON"))
+    }
+}
+
+impl PluginSettings {
+    pub(crate) fn new(text: &str) -> Result<Self, InvalidInput> {
+        let raw = RawValue::from_string(text.to_owned());
+        raw.map(Self).map_err(|error| InvalidInput::new("settings", error.to_string()))
+    }
+
+    /// The JSON text.
+    #[must_use]
+    pub fn as_str(&self) -> &str {
+        self.0.get()
+    }
+}
+
+impl PartialEq for PluginSettings {
+    fn eq(&self, other: &Self) -> bool {
+        self.as_str() == other.as_str()
+    }
+}
+
+impl Eq for PluginSettings {}
+
+/// The position of a plugin in a subscription, such as `filters[0]` or `transforms[1]`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct PluginPosition {
+    /// Selects the list.
+    pub world: World,
+    /// The index in that list.
+    pub at: usize,
+}
+
+impl fmt::Display for PluginPosition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}s[{}]", self.world.name(), self.at)
+    }
+}
+
+impl From<PluginPosition> for String {
+    fn from(position: PluginPosition) -> Self {
+        position.to_string()
+    }
+}
+
+impl FromStr for PluginPosition {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let parse = || {
+            let (list, at) = text.strip_suffix(']')?.split_once('[')?;
+            let world = World::from_name(list.strip_suffix('s')?).filter(|world| *world != World::Metadata)?;
+            Some(Self { world, at: at.parse().ok()? })
+        };
+        parse().ok_or("must be like 'filters[0]' or 'transforms[0]'")
+    }
+}
+
+impl TryFrom<String> for PluginPosition {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        text.parse()
+    }
+}
+
+/// A canary, as it is stored with its subscription.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct CanarySpec {
+    /// The position of the plugin that it replaces.
+    pub place: PluginPosition,
+    /// The canary's plugin, version and settings.
+    pub named: PluginRef,
+    /// The fraction of the sources that it handles: more than 0, at most 1.
+    pub share: f64,
+    /// Start time in ms since the epoch.
+    pub since_ms: i64,
+}
+
+/// A canary that was rolled back because it failed too often.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct CanaryRollback {
+    /// The plugin's name.
+    pub plugin: String,
+    /// The plugin's version.
+    pub version: Option<u32>,
+    /// Time of the rollback in ms since the epoch.
+    pub at_ms: i64,
+    /// A human-readable reason.
+    pub reason: String,
+}
+
+impl SubscriptionExtension {
+    /// Extracts the extension from a request body whose syntax has been checked. Works on the raw text, so that plugin
+    /// settings stay unchanged.
+    ///
+    /// # Errors
+    /// The error names the invalid field.
+    pub fn from_request(body: &[u8]) -> Result<Self, InvalidInput> {
+        #[derive(Deserialize)]
+        struct RequestBody<'a> {
+            #[serde(borrow)]
+            tidegate: Option<&'a RawValue>,
+        }
+        let RequestBody { tidegate } =
+            serde_json::from_slice(body).map_err(|error| InvalidInput::new("", error.to_string()))?;
+        tidegate
+            .map_or_else(|| Ok(Self::default()), |raw| Self::parse(raw.get()).map_err(|error| error.within("tidegate")))
+    }
+
+    fn parse(raw: &str) -> Result<Self, InvalidInput> {
+        let fields = JsonFields::from_validated(raw, &JsonLimits::default())?;
+        fields.reject_unknown(&["filters", "transforms", "metadata", "onFault", "gapMessages"])?;
+        Ok(Self {
+            gap_messages: fields.get("gapMessages").map(|raw| json::boolean(raw, "gapMessages")).transpose()?,
+            filters: parse_plugin_list(&fields, "filters")?,
+            transforms: parse_plugin_list(&fields, "transforms")?,
+            metadata: fields
+                .get("metadata")
+                .map(|raw| PluginRef::parse(raw).map_err(|error| error.within("metadata")))
+                .transpose()?,
+            on_fault: match fields.get("onFault").map(|raw| json::string(raw, "onFault")).transpose()?.as_deref() {
+                None => None,
+                Some("hold") => Some(OnFault::Hold),
+                Some("drop") => Some(OnFault::Drop),
+                Some("pass") => Some(OnFault::Pass),
+                Some(_) => return Err(InvalidInput::new("onFault", "must be 'hold', 'drop' or 'pass'")),
+            },
+            ..Self::default()
+        })
+    }
+
+    /// All plugins of the subscription, including the canary.
+    pub fn plugins(&self) -> impl Iterator<Item = &PluginRef> {
+        let canary = self.canary.as_ref().map(|canary| &canary.named);
+        self.filters.iter().chain(&self.transforms).chain(&self.metadata).chain(canary)
+    }
+
+    /// The plugin at a position.
+    #[must_use]
+    pub fn plugin_at(&self, position: PluginPosition) -> Option<&PluginRef> {
+        match position.world {
+            World::Filter => &self.filters[..],
+            World::Transform => &self.transforms,
+            World::Metadata => self.metadata.as_slice(),
+        }
+        .get(position.at)
+    }
+
+    /// Finds the position of a plugin, which must occur exactly once.
+    pub(super) fn position_of(&self, plugin: &str) -> Result<PluginPosition, InvalidInput> {
+        let positions = |world, list: &[PluginRef]| {
+            let named = list.iter().enumerate().filter(|(_, named)| named.plugin == plugin);
+            named.map(|(at, _)| PluginPosition { world, at }).collect::<Vec<_>>()
+        };
+        match [positions(World::Filter, &self.filters), positions(World::Transform, &self.transforms)].concat()[..] {
+            [position] => Ok(position),
+            [] => {
+                let text = format!(
+                    "the subscription does not use '{plugin}'; set 'place' to the plugin that the canary replaces"
+                );
+                Err(InvalidInput::new("plugin", text))
+            }
+            [..] => {
+                let text = format!("is required, because the subscription uses '{plugin}' more than once");
+                Err(InvalidInput::new("place", text))
+            }
+        }
+    }
+
+    /// Replaces the current version with the canary, if there is one.
+    pub(crate) fn promote(&mut self) {
+        let Some(CanarySpec { place: position, named, .. }) = self.canary.take() else { return };
+        let list = match position.world {
+            World::Filter => &mut self.filters[..],
+            World::Transform => &mut self.transforms,
+            World::Metadata => self.metadata.as_mut_slice(),
+        };
+        if let Some(position) = list.get_mut(position.at) {
+            *position = named;
+        }
+    }
+
+    /// The `tidegate` field as clients see it, or `None` if nothing is set.
+    #[must_use]
+    pub fn to_json(&self) -> Option<impl Serialize + use<'_>> {
+        let Self { filters, transforms, metadata, on_fault, gap_messages, .. } = self;
+        let metadata = metadata.as_ref();
+        let rendered =
+            ExtensionJson { filters, transforms, metadata, on_fault: *on_fault, gap_messages: *gap_messages };
+        Some(rendered).filter(ExtensionJson::has_content)
+    }
+}
+
+/// The fields of the extension that clients see.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ExtensionJson<'a> {
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    filters: &'a [PluginRef],
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    transforms: &'a [PluginRef],
+    #[serde(skip_serializing_if = "Option::is_none")]
+    metadata: Option<&'a PluginRef>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    on_fault: Option<OnFault>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    gap_messages: Option<bool>,
+}
+
+impl ExtensionJson<'_> {
+    fn has_content(&self) -> bool {
+        !self.filters.is_empty()
+            || !self.transforms.is_empty()
+            || self.metadata.is_some()
+            || self.on_fault.is_some()
+            || self.gap_messages.is_some()
+    }
+}
+
+impl PluginRef {
+    fn parse(raw: &str) -> Result<Self, InvalidInput> {
+        let fields = JsonFields::from_validated(raw, &JsonLimits::default())?;
+        fields.reject_unknown(&["plugin", "version", "settings"])?;
+        let (plugin, version, settings) = Self::parse_parts(&fields)?;
+        Ok(Self { plugin, version, settings: settings.unwrap_or_default() })
+    }
+
+    /// Parses `plugin`, `version` and `settings` from an object that may have other fields.
+    pub(super) fn parse_parts(
+        fields: &JsonFields<'_>,
+    ) -> Result<(String, Option<u32>, Option<PluginSettings>), InvalidInput> {
+        let plugin = fields.get("plugin").ok_or_else(|| InvalidInput::new("plugin", "must name a plugin"))?;
+        let version = match fields.get("version") {
+            None | Some("\"latest\"") => None,
+            Some(number) => match number.parse() {
+                Ok(version) if version > 0 => Some(version),
+                _ => return Err(InvalidInput::new("version", "must be a positive integer or \"latest\"")),
+            },
+        };
+        let settings = fields.get("settings").map(PluginSettings::new).transpose()?;
+        Ok((json::string(plugin, "plugin")?.into_owned(), version, settings))
+    }
+}
+
+fn parse_plugin_list(extension: &JsonFields<'_>, name: &str) -> Result<Vec<PluginRef>, InvalidInput> {
+    let Some(list) = extension.get(name) else { return Ok(Vec::new()) };
+    let mut plugins = Vec::new();
+    for_each_element(list, |raw| {
+        if plugins.len() == MAX_PLUGINS_PER_LIST {
+            return Err(InvalidInput::new(name, format!("must have at most {MAX_PLUGINS_PER_LIST} elements")));
+        }
+        let parsed = PluginRef::parse(raw).map_err(|error| error.within(&format!("{name}[{}]", plugins.len())))?;
+        plugins.push(parsed);
+        Ok(())
+    })
+    .map_err(|error| if error.field.is_empty() { error.within(name) } else { error })?;
+    Ok(plugins)
+}

@@ -1,0 +1,127 @@
+//! The writer's health: whether it makes progress, and whether the disk accepts its writes.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::WriteError;
+
+/// A batch that takes this long counts as stuck on an unresponsive disk.
+const STUCK_THRESHOLD: Duration = Duration::from_secs(10);
+
+/// Why the gateway is not ready for requests.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum WriterHealthError {
+    /// The disk rejected the last commit.
+    #[error("{0}")]
+    RejectingWrites(WriteError),
+    /// Checkpoints keep failing, so the write-ahead log grows.
+    #[error("the write-ahead log cannot be copied into the database file: check the disk and its free space")]
+    CheckpointsFail,
+    /// The current commit has been running for this long.
+    #[error("the disk has not responded for {} s", .0.as_secs())]
+    Stuck(Duration),
+}
+
+/// Updated by the writer, and read by health checks.
+#[derive(Clone, Default)]
+pub(super) struct WriterHealth(Arc<Mutex<HealthState>>);
+
+#[derive(Default)]
+struct HealthState {
+    /// When the current batch started.
+    busy_since: Option<Instant>,
+    store_error: Option<WriteError>,
+    checkpoints_fail: bool,
+}
+
+impl WriterHealth {
+    fn state(&self) -> MutexGuard<'_, HealthState> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn mark_busy(&self, now: Instant) {
+        self.state().busy_since = Some(now);
+    }
+
+    pub(super) fn mark_idle(&self) {
+        self.state().busy_since = None;
+    }
+
+    /// Records a successful write. A full store only counts as recovered if `proves_free_space` is set. Returns true if
+    /// this cleared an error.
+    pub(super) fn record_success(&self, proves_free_space: bool) -> bool {
+        let mut state = self.state();
+        let is_resolved = proves_free_space || state.store_error != Some(WriteError::StoreFull);
+        is_resolved && state.store_error.take().is_some()
+    }
+
+    /// Whether the last commit failed because another process locks the database.
+    pub(super) fn is_locked(&self) -> bool {
+        self.state().store_error == Some(WriteError::Locked)
+    }
+
+    /// Records a failed write, ignoring errors that a single command caused. Returns true if there was no error before.
+    pub(super) fn record_failure(&self, error: WriteError) -> bool {
+        matches!(error, WriteError::StoreFull | WriteError::Unwritable | WriteError::Locked)
+            && self.state().store_error.replace(error).is_none()
+    }
+
+    /// Records whether checkpoints keep failing. Returns whether that has just ended.
+    pub(super) fn set_checkpoints_fail(&self, fail: bool) -> bool {
+        std::mem::replace(&mut self.state().checkpoints_fail, fail) && !fail
+    }
+
+    pub(super) fn check(&self, now: Instant) -> Result<(), WriterHealthError> {
+        let state = self.state();
+        let busy_for = state.busy_since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since));
+        match &state.store_error {
+            _ if busy_for >= STUCK_THRESHOLD => Err(WriterHealthError::Stuck(busy_for)),
+            Some(error) => Err(WriterHealthError::RejectingWrites(error.clone())),
+            None if state.checkpoints_fail => Err(WriterHealthError::CheckpointsFail),
+            None => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unhealthy_while_the_disk_is_full_or_stuck() {
+        let (health, start) = (WriterHealth::default(), Instant::now());
+        assert_eq!(health.check(start), Ok(()));
+        health.mark_busy(start);
+        assert_eq!(health.check(start + STUCK_THRESHOLD / 2), Ok(()));
+        let stuck = WriterHealthError::Stuck(STUCK_THRESHOLD);
+        assert_eq!(health.check(start + STUCK_THRESHOLD), Err(stuck.clone()));
+        assert_eq!(stuck.to_string(), "the disk has not responded for 10 s");
+        health.mark_busy(start + STUCK_THRESHOLD);
+        assert_eq!(health.check(start + STUCK_THRESHOLD), Ok(()), "the next batch");
+        health.mark_idle();
+        assert_eq!(health.check(start + STUCK_THRESHOLD * 9), Ok(()), "idle");
+        assert!(!health.record_failure(WriteError::Failed));
+        assert_eq!(health.check(start), Ok(()), "an error of a single command");
+        assert!(
+            health.record_failure(WriteError::StoreFull) && !health.record_failure(WriteError::Unwritable),
+            "reported once"
+        );
+        assert_eq!(health.check(start), Err(WriterHealthError::RejectingWrites(WriteError::Unwritable)));
+        assert!(health.record_success(false) && !health.record_success(true), "reported once");
+        assert_eq!(health.check(start), Ok(()));
+        assert!(
+            health.record_failure(WriteError::StoreFull)
+                && !health.record_success(false)
+                && health.record_success(true),
+            "a write that needs no space does not clear a full store"
+        );
+        assert!(
+            health.record_failure(WriteError::Locked)
+                && health.is_locked()
+                && health.record_success(false)
+                && !health.is_locked()
+        );
+    }
+}
