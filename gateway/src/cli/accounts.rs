@@ -20,7 +20,7 @@ use crate::base::data_dir::{self, lock};
 use crate::base::json;
 use crate::base::message::Tenant;
 use crate::cli::output::{eprint, print};
-use crate::http::request::path_segment;
+use crate::http::request::encode_path_segment;
 use crate::operate::tenants::ADMIN;
 use crate::store::{FILE_NAME, Statement, Store, Transaction, WriteEffect, has_damaged_log};
 
@@ -176,7 +176,7 @@ pub(crate) async fn users(args: UserArgs) -> anyhow::Result<()> {
     match args.place.open().await? {
         Opened::Gateway(client, asking) => {
             let tenant = args.tenant.unwrap_or(asking);
-            let path = format!("/user/{}/users", path_segment(&tenant));
+            let path = format!("/user/{}/users", encode_path_segment(&tenant));
             users_by_rest(&client, &path, &args.command).await
         }
         Opened::Directory(directory) => {
@@ -202,7 +202,7 @@ pub(crate) async fn tenants(args: TenantArgs) -> anyhow::Result<()> {
 }
 
 async fn users_by_rest(client: &Client, path: &str, command: &UserCommand) -> anyhow::Result<()> {
-    let one = |name: &str| format!("{path}/{}", path_segment(name));
+    let one = |name: &str| format!("{path}/{}", encode_path_segment(name));
     match command {
         UserCommand::Add { name, roles } => {
             let password = Password::new();
@@ -248,7 +248,7 @@ async fn tenants_by_rest(client: &Client, command: &TenantCommand) -> anyhow::Re
         }
         TenantCommand::Remove { name, purge } => {
             let purge = if *purge { "?purge=true" } else { "" };
-            Ok(client.delete(&format!("{PATH}/{}{purge}", path_segment(name))).await?)
+            Ok(client.delete(&format!("{PATH}/{}{purge}", encode_path_segment(name))).await?)
         }
         TenantCommand::List => {
             let tenants = client.pages(PATH, "tenants").await?;

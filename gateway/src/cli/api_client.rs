@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::client::{Client, ClientArgs};
 use crate::cli::output::{cell, eprint, print, table, text};
-use crate::http::request::path_segment;
+use crate::http::request::encode_path_segment;
 
 const PATH: &str = "/tidegate/v1/api-clients";
 
@@ -136,7 +136,7 @@ async fn allow(client: &Client, id: &str, topics: &Topics) -> anyhow::Result<()>
     client.put(&path(id), &topics.body()).await?;
     let streams: BTreeSet<_> = topics.publish.iter().chain(&topics.subscribe).map(|topic| &topic.stream).collect();
     for stream in streams {
-        let path = format!("/tidegate/v1/streams/{}", path_segment(stream));
+        let path = format!("/tidegate/v1/streams/{}", encode_path_segment(stream));
         if let Ok(false) = exists(client, &path).await {
             eprint(&format!("warning: there is no stream {stream} yet; create it with PUT {path}"));
         }
@@ -186,7 +186,7 @@ async fn list(client: &Client, json: bool) -> anyhow::Result<()> {
 }
 
 fn path(id: &str) -> String {
-    format!("{PATH}/{}", path_segment(id))
+    format!("{PATH}/{}", encode_path_segment(id))
 }
 
 #[cfg(test)]

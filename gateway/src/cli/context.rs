@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::client::{Client, ClientArgs};
 use crate::cli::output::{cell, print, table};
-use crate::http::request::path_segment;
+use crate::http::request::encode_path_segment;
 use crate::ngsi::tenants::HEADER as TENANT_HEADER;
 
 const PATH: &str = "/ngsi-ld/v1/jsonldContexts";
@@ -85,7 +85,7 @@ pub(crate) async fn run(args: ContextArgs) -> anyhow::Result<()> {
 
 async fn add(client: &Client, file: &Path, urls: &[String]) -> anyhow::Result<()> {
     let document = read(file).with_context(|| format!("{} cannot be read", file.display()))?;
-    let query: Vec<_> = urls.iter().map(|url| format!("url={}", path_segment(url))).collect();
+    let query: Vec<_> = urls.iter().map(|url| format!("url={}", encode_path_segment(url))).collect();
     client.upload(&format!("{PATH}?{}", query.join("&")), "application/json", document.into()).await?;
     print(&urls.iter().map(|url| format!("stored {url}")).collect::<Vec<_>>())
 }
@@ -121,5 +121,5 @@ async fn download(client: &Client, path: &str) -> anyhow::Result<Value> {
 }
 
 fn path(context: &str) -> String {
-    format!("{PATH}/{}", path_segment(context))
+    format!("{PATH}/{}", encode_path_segment(context))
 }

@@ -16,7 +16,7 @@ use super::client::setback::{LONGEST_PAUSE, Pauses, Setback};
 use super::client::{Client, ClientArgs};
 use crate::base::random::random;
 use crate::cumulocity::fields::parse_id;
-use crate::http::request::path_segment;
+use crate::http::request::encode_path_segment;
 
 /// How many subscriptions to fetch when checking whether any of them feeds the topic.
 const LOOKED_AT: usize = 100;
@@ -164,7 +164,7 @@ impl Listener {
     /// are ignored.
     async fn tell_if_nothing_is_sent(&mut self) {
         let ListenArgs { subscription, non_persistent, .. } = &self.args;
-        let name = path_segment(subscription);
+        let name = encode_path_segment(subscription);
         let path = format!("/notification2/subscriptions?subscription={name}&pageSize={LOOKED_AT}");
         let Ok(page) = self.client.get(&path).await else { return };
         let Some(named) = page["subscriptions"].as_array() else { return };

@@ -11,7 +11,7 @@ use super::client::{Client, ClientArgs};
 use super::plugin::rollout;
 use crate::base::timestamps::format_duration;
 use crate::cli::output::{cell, plugin_name, print, subscription_id, table, text};
-use crate::http::request::path_segment;
+use crate::http::request::encode_path_segment;
 
 const TOPICS: &str = "/tidegate/v1/topics";
 
@@ -119,7 +119,7 @@ pub(crate) async fn topics(args: TopicsArgs) -> anyhow::Result<()> {
         [("quotaBytes", quota_bytes), ("ttlSeconds", ttl_seconds), ("onFull", on_full), ("gapMessages", gap_messages)];
     let body: Map<_, _> =
         members.into_iter().filter_map(|(name, text)| Some((name.to_owned(), setting(&text?)))).collect();
-    let path = place.path(&format!("{TOPICS}/persistent/{}", path_segment(&name)));
+    let path = place.path(&format!("{TOPICS}/persistent/{}", encode_path_segment(&name)));
     let topic = client.put(&path, &body).await?;
     if place.json { print(&[topic]) } else { print(&topic_table(&[topic])) }
 }
@@ -137,9 +137,9 @@ pub(crate) async fn consumers(args: ConsumersArgs) -> anyhow::Result<()> {
         let persistence = if non_persistent { "non-persistent" } else { "persistent" };
         let path = format!(
             "/service/messaging-management/tenants/{}/namespaces/relnotif/topics/{}/types/{persistence}/subscribers/{}",
-            path_segment(tenant),
-            path_segment(&topic),
-            path_segment(&name)
+            encode_path_segment(tenant),
+            encode_path_segment(&topic),
+            encode_path_segment(&name)
         );
         client.delete(&path).await?;
         return print(&[format!("{name} is unsubscribed from {topic}")]);
@@ -153,7 +153,7 @@ pub(crate) async fn consumers(args: ConsumersArgs) -> anyhow::Result<()> {
     }
     topics.retain(|one| one["figures"]["consumers"] != 0);
     for topic in &mut topics {
-        let (persistence, name) = (text(&topic["persistence"]), path_segment(text(&topic["name"])));
+        let (persistence, name) = (text(&topic["persistence"]), encode_path_segment(text(&topic["name"])));
         *topic = client.get(&place.path(&format!("{TOPICS}/{persistence}/{name}"))).await?;
     }
     let table = consumer_table(&topics);
@@ -174,7 +174,7 @@ pub(crate) async fn subscriptions(args: SubscriptionsArgs) -> anyhow::Result<()>
             bail!("there is no subscription '{topic}'; `tidegate subscriptions` lists them");
         }
         for id in subscriptions.iter().map(|one| text(&one["id"])) {
-            client.delete(&format!("/notification2/subscriptions/{}", path_segment(id))).await?;
+            client.delete(&format!("/notification2/subscriptions/{}", encode_path_segment(id))).await?;
             print(&[format!("subscription {id} of {topic} is deleted")])?;
         }
         return Ok(());
@@ -198,7 +198,7 @@ impl GatewayArgs {
 
     fn path(&self, path: &str) -> String {
         match &self.tenant {
-            Some(tenant) => format!("{path}?tenant={}", path_segment(tenant)),
+            Some(tenant) => format!("{path}?tenant={}", encode_path_segment(tenant)),
             None => path.to_owned(),
         }
     }

@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 use super::error::ApiError;
 use super::reply::found;
 use crate::cumulocity::AppState;
-use crate::http::caller::{Caller, Origin};
+use crate::http::caller::{BaseUrl, Caller};
 
 /// The root resource of one API: its path, its collection and its named queries.
 struct Resource {
@@ -176,7 +176,7 @@ pub(crate) async fn tenant(caller: Caller, headers: HeaderMap) -> Response {
 }
 
 /// GET `/tenant/loginOptions`, without authentication. Basic is the only login method. Devices get tokens over MQTT.
-pub(crate) async fn login_options(State(_): AppState, Origin(base): Origin, headers: HeaderMap) -> Response {
+pub(crate) async fn login_options(State(_): AppState, BaseUrl(base): BaseUrl, headers: HeaderMap) -> Response {
     let own = format!("{base}/tenant/loginOptions");
     let option = json!({
         "self": format!("{own}/BASIC"),

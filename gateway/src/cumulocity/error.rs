@@ -7,7 +7,7 @@ use axum::response::{IntoResponse, Response};
 use hyper::StatusCode;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 
-use crate::http::problem::{Kind, Problem};
+use crate::http::problem::{Problem, ProblemKind};
 
 const INFO: &str = "https://cumulocity.com/api/core/";
 const MAX_ECHO_CHARS: usize = 64;
@@ -53,7 +53,7 @@ impl ApiError {
 
     /// A 422 error with a custom message.
     pub fn unprocessable(message: impl Into<Cow<'static, str>>) -> Self {
-        Problem::new(Kind::Invalid, message).into()
+        Problem::new(ProblemKind::Invalid, message).into()
     }
 
     /// A 422 error for an invalid date parameter, in Cumulocity's wording.

@@ -37,12 +37,12 @@ use crate::access::ConsumerTokens;
 use crate::base::locks::KeyedLocks;
 use crate::base::message::Tenant;
 use crate::engine::routing_table::SubscriptionRoute;
-use crate::http::shared_state::{Core, HandlerState};
+use crate::http::shared_state::{HandlerState, SharedState};
 
 /// The state of the Cumulocity APIs. It dereferences to the shared core.
 pub struct App {
     /// The state that all protocol families share.
-    pub core: Arc<Core>,
+    pub core: Arc<SharedState>,
     /// The in-memory index of managed objects.
     pub sources: Arc<Sources>,
     /// The availability of monitored devices.
@@ -79,9 +79,9 @@ impl App {
 pub(crate) type AppState = State<Arc<App>>;
 
 impl Deref for App {
-    type Target = Core;
+    type Target = SharedState;
 
-    fn deref(&self) -> &Core {
+    fn deref(&self) -> &SharedState {
         &self.core
     }
 }
@@ -89,7 +89,7 @@ impl Deref for App {
 impl HandlerState for Arc<App> {
     type Error = ApiError;
 
-    fn core(&self) -> &Core {
+    fn shared(&self) -> &SharedState {
         &self.core
     }
 }

@@ -7,7 +7,7 @@ use hyper::StatusCode;
 use super::error::ApiError;
 use super::fields::push_decimal;
 use crate::base::json;
-use crate::http::request::path_segment;
+use crate::http::request::encode_path_segment;
 
 /// Maximum size of one page in bytes.
 pub const MAX_BYTES: usize = 16 << 20;
@@ -167,7 +167,7 @@ impl Envelope<'_> {
     fn push_link(&self, name: &str, page: u32, out: &mut Vec<u8>) {
         let mut link = format!("{}?", self.url);
         for (name, value) in self.query.iter().filter(|(name, _)| !matches!(&**name, "pageSize" | "currentPage")) {
-            link.push_str(&format!("{}={}&", path_segment(name), path_segment(value)));
+            link.push_str(&format!("{}={}&", encode_path_segment(name), encode_path_segment(value)));
         }
         link.push_str(&format!("pageSize={}&currentPage={page}", self.page.size));
         json::write_string(name, out);

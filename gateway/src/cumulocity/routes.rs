@@ -23,15 +23,15 @@ use super::notifications::{
 use super::operations::operation::Operation;
 use super::operations::requests as operations;
 use super::{App, discovery};
-use crate::http::routes::{Route, route};
-use crate::http::shortcuts::Shortcut;
+use crate::http::router_bypass::FastRoute;
+use crate::http::routes::{HttpRoute, route};
 
 /// The routes whose handlers take locks or change in-memory state.
-pub(crate) fn changing() -> impl Iterator<Item = Route<Arc<App>>> {
+pub(crate) fn changing() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
     inventory_routes().chain(object_routes()).chain(subscription_routes())
 }
 
-fn inventory_routes() -> impl Iterator<Item = Route<Arc<App>>> {
+fn inventory_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
     let children = Kind::ALL.into_iter().flat_map(|kind| {
         let collection = format!("/inventory/managedObjects/{{id}}/{}", kind.children());
         let one = format!("{collection}/{{child}}");
@@ -72,7 +72,7 @@ fn inventory_routes() -> impl Iterator<Item = Route<Arc<App>>> {
 }
 
 /// The routes that modify objects belonging to a managed object.
-fn object_routes() -> impl Iterator<Item = Route<Arc<App>>> {
+fn object_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
     [
         route(
             "/measurement/measurements/{id}",
@@ -107,7 +107,7 @@ fn object_routes() -> impl Iterator<Item = Route<Arc<App>>> {
     .into_iter()
 }
 
-fn subscription_routes() -> impl Iterator<Item = Route<Arc<App>>> {
+fn subscription_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
     [
         route(
             "/notification2/subscriptions",
@@ -124,15 +124,15 @@ fn subscription_routes() -> impl Iterator<Item = Route<Arc<App>>> {
 }
 
 /// Fast paths for the most frequent of the [`stateless_routes`].
-pub(crate) fn shortcuts(app: &Arc<App>) -> [Shortcut; 2] {
+pub(crate) fn shortcuts(app: &Arc<App>) -> [FastRoute; 2] {
     [
-        Shortcut::post("/measurement/measurements", making::create::<Measurement>, app.clone()),
-        Shortcut::post("/event/events", making::create::<Event>, app.clone()),
+        FastRoute::post("/measurement/measurements", making::create::<Measurement>, app.clone()),
+        FastRoute::post("/event/events", making::create::<Event>, app.clone()),
     ]
 }
 
 /// The routes whose handlers take no locks and change no in-memory state, and so need no task of their own.
-pub(crate) fn others() -> impl Iterator<Item = Route<Arc<App>>> {
+pub(crate) fn others() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
     let resources = discovery::resources().map(|path| route(path, "GET", get(discovery::resource)));
     resources.chain([
         route(

@@ -20,12 +20,12 @@ use tokio_util::sync::CancellationToken;
 use self::access::Access;
 use self::error::Error;
 use self::streams::{Stream, Streams};
-use crate::http::shared_state::{Core, HandlerState};
+use crate::http::shared_state::{HandlerState, SharedState};
 
 /// Shared state of the DSH handlers.
 pub struct App {
     /// State shared by all protocol families.
-    pub core: Arc<Core>,
+    pub core: Arc<SharedState>,
     /// The streams of this gateway.
     pub streams: Arc<Streams>,
     /// Access control for external clients.
@@ -44,9 +44,9 @@ impl App {
 pub(crate) type AppState = State<Arc<App>>;
 
 impl Deref for App {
-    type Target = Core;
+    type Target = SharedState;
 
-    fn deref(&self) -> &Core {
+    fn deref(&self) -> &SharedState {
         &self.core
     }
 }
@@ -54,7 +54,7 @@ impl Deref for App {
 impl HandlerState for Arc<App> {
     type Error = Error;
 
-    fn core(&self) -> &Core {
+    fn shared(&self) -> &SharedState {
         &self.core
     }
 }

@@ -9,10 +9,10 @@ use super::access::{requests as clients, token_requests as tokens};
 use super::data::{multi, single};
 use super::records::requests as records;
 use super::streams::requests as streams;
-use crate::http::routes::{Route, route};
+use crate::http::routes::{HttpRoute, route};
 
 /// Routes whose handlers take locks or change in-memory state, and so run in their own task.
-pub(crate) fn changing() -> impl Iterator<Item = Route<Arc<App>>> {
+pub(crate) fn changing() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
     let stream = get(streams::get).put(streams::put).delete(streams::delete);
     let client = get(clients::get).put(clients::put).delete(clients::delete);
     [
@@ -29,7 +29,7 @@ pub(crate) fn changing() -> impl Iterator<Item = Route<Arc<App>>> {
 }
 
 /// Routes whose handlers neither take locks nor change in-memory state, and so need no task of their own.
-pub(crate) fn others() -> impl Iterator<Item = Route<Arc<App>>> {
+pub(crate) fn others() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
     [
         route("/tidegate/v1/streams", "GET", get(streams::list)),
         route("/tidegate/v1/streams/{name}/records", "GET, POST", get(records::list).post(records::create)),

@@ -10,12 +10,12 @@ use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
-use super::socket::{Pace, Socket};
+use super::socket::{MonitoredSocket, ReadRateCheck};
 use crate::access::ClientConnection;
 use crate::base::telemetry::tls_handshakes_failed;
 
 /// Delay after a failed accept, for example when the process is out of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The limits on a listener's connections.
 #[derive(Clone, Copy, Debug)]
@@ -23,44 +23,44 @@ pub struct ConnectionLimits {
     /// Maximum open connections, including upgraded ones. Further connections wait in the kernel's queue.
     pub connections: usize,
     /// Timeout for a request head, from its first byte. The TLS handshake has the same timeout.
-    pub head: Duration,
+    pub head_timeout: Duration,
     /// Minimum rate at which a peer must read its responses. A peer that is slower over
     /// [`ConnectionLimits::head_timeout`] is disconnected.
-    pub answer_bytes_per_second: u64,
+    pub min_response_bytes_per_second: u64,
     /// A peer that does not respond on TCP for this long is considered dead.
-    pub dead: Duration,
+    pub dead_peer_timeout: Duration,
 }
 
 /// A bound socket that accepts connections up to its limit.
-pub(crate) struct Accept {
+pub(crate) struct Acceptor {
     listener: TcpListener,
     /// One permit for each connection that may be open.
-    pub(crate) places: Arc<Semaphore>,
+    pub(crate) permits: Arc<Semaphore>,
     limits: ConnectionLimits,
 }
 
-impl Accept {
+impl Acceptor {
     pub(crate) fn new(listener: TcpListener, limits: ConnectionLimits) -> Self {
-        Self { listener, places: Arc::new(Semaphore::new(limits.connections)), limits }
+        Self { listener, permits: Arc::new(Semaphore::new(limits.connections)), limits }
     }
 
     /// Waits for a free permit, then for the next connection.
-    pub(crate) async fn next(&self) -> (Socket, ClientConnection) {
+    pub(crate) async fn next(&self) -> (MonitoredSocket, ClientConnection) {
         loop {
             let accepted = async {
-                let place = self.places.clone().acquire_owned().await.map_err(io::Error::other)?;
-                Ok::<_, io::Error>((self.listener.accept().await?, place))
+                let permit = self.permits.clone().acquire_owned().await.map_err(io::Error::other)?;
+                Ok::<_, io::Error>((self.listener.accept().await?, permit))
             };
-            let ((stream, address), place) = match accepted.await {
+            let ((stream, address), permit) = match accepted.await {
                 Ok(accepted) => accepted,
                 Err(error) => {
                     tracing::warn!(%error, "a connection could not be accepted");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                     continue;
                 }
             };
-            let pace = Pace::new(self.limits.answer_bytes_per_second, self.limits.head);
-            match Socket::new(stream, self.limits.dead, pace, place) {
+            let read_rate = ReadRateCheck::new(self.limits.min_response_bytes_per_second, self.limits.head_timeout);
+            match MonitoredSocket::new(stream, self.limits.dead_peer_timeout, read_rate, permit) {
                 Ok(socket) => return (socket, ClientConnection::new(address.ip())),
                 Err(error) => tracing::debug!(%error, "a connection closed before it was set up"),
             }
@@ -76,7 +76,11 @@ pub(crate) async fn bind(addr: SocketAddr) -> io::Result<(TcpListener, SocketAdd
 }
 
 /// Completes the TLS handshake within `timeout`, and counts a failure.
-pub(crate) async fn handshake(tls: &TlsAcceptor, socket: Socket, timeout: Duration) -> io::Result<TlsStream<Socket>> {
+pub(crate) async fn handshake(
+    tls: &TlsAcceptor,
+    socket: MonitoredSocket,
+    timeout: Duration,
+) -> io::Result<TlsStream<MonitoredSocket>> {
     let result = tokio::time::timeout(timeout, tls.accept(socket)).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
     result.inspect_err(|error| {
         tls_handshakes_failed().increment(1);

@@ -7,18 +7,18 @@ use hyper::http::request::Parts;
 use hyper::http::uri::Scheme;
 use hyper::{HeaderMap, Method};
 
-use super::problem::{Kind, Problem};
+use super::problem::{Problem, ProblemKind};
 use super::shared_state::HandlerState;
 use crate::access::{AuthError, ClientConnection, LoginTokens, PasswordVersion, Principal, Role, Roles};
 use crate::base::config::Config;
 use crate::base::message::Tenant;
 
 /// The default `WWW-Authenticate` challenge of a 401.
-const BASIC: &str = "Basic realm=\"Tidegate\"";
+const BASIC_CHALLENGE: &str = "Basic realm=\"Tidegate\"";
 /// The challenge if the client sent a token (RFC 6750, section 3).
-const BEARER: &str = "Bearer realm=\"Tidegate\", error=\"invalid_token\"";
+const BEARER_CHALLENGE: &str = "Bearer realm=\"Tidegate\", error=\"invalid_token\"";
 /// Maximum length of the `Host` header: a name of 255 bytes and a port.
-const HOST_BYTES: usize = 261;
+const MAX_HOST_BYTES: usize = 261;
 
 /// The authenticated user of a request, and the URL at which that client reaches the gateway.
 #[derive(Clone)]
@@ -30,7 +30,7 @@ pub struct Caller {
 
 impl Caller {
     /// The gateway itself, as the caller for objects that it creates on its own. Links start with `base_url`.
-    pub(crate) fn own(tenant: &Tenant, base_url: &str) -> Self {
+    pub(crate) fn internal(tenant: &Tenant, base_url: &str) -> Self {
         let password = PasswordVersion::default();
         let principal = Principal { tenant: tenant.clone(), user: "tidegate".into(), roles: Roles::NONE, password };
         Self { principal, base_url: base_url.to_owned() }
@@ -48,13 +48,13 @@ impl<S: HandlerState> FromRequestParts<S> for Caller {
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, S::Error> {
         // Another protocol built this request, and has already authenticated its client.
-        if let Some(known) = parts.extensions.remove() {
-            return Ok(known);
+        if let Some(caller) = parts.extensions.remove() {
+            return Ok(caller);
         }
-        let app = state.core();
-        refuse_foreign_origin(&app.config, parts)?;
+        let app = state.shared();
+        reject_cross_site_write(&app.config, parts)?;
         let header = parts.headers.get(AUTHORIZATION).map(HeaderValue::as_bytes);
-        let peer = peer(&parts.extensions)?;
+        let peer = client_connection(&parts.extensions)?;
         let token = header.and_then(LoginTokens::parse_bearer);
         let verified = match token {
             Some(token) => app.login_tokens.verify(token, &app.auth, app.clock.now_ms()),
@@ -69,18 +69,18 @@ impl<S: HandlerState> FromRequestParts<S> for Caller {
         }
         let principal = verified.map_err(|error| {
             // Clients send this header to suppress the browser's login dialog.
-            let quiet =
+            let omit_challenge =
                 parts.headers.get("UseXBasic").is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"true"));
             let error = Problem::from(error);
-            let challenge = if token.is_some() { BEARER } else { BASIC };
-            if quiet { error } else { error.with_challenge(challenge) }
+            let challenge = if token.is_some() { BEARER_CHALLENGE } else { BASIC_CHALLENGE };
+            if omit_challenge { error } else { error.with_challenge(challenge) }
         })?;
         Ok(Self { principal, base_url: base_url(&app.config, parts)? })
     }
 }
 
 /// The connection that a request arrived on.
-pub(crate) fn peer(extensions: &Extensions) -> Result<&ClientConnection, Problem> {
+pub(crate) fn client_connection(extensions: &Extensions) -> Result<&ClientConnection, Problem> {
     extensions.get().ok_or_else(|| Problem::internal("The request has no client address."))
 }
 
@@ -89,36 +89,36 @@ pub(crate) fn peer(extensions: &Extensions) -> Result<&ClientConnection, Problem
 pub(crate) fn require_password_login(headers: &HeaderMap) -> Result<(), Problem> {
     if headers.get(AUTHORIZATION).is_some_and(|header| LoginTokens::parse_bearer(header.as_bytes()).is_some()) {
         let message = "Access is denied. A token cannot set a password; log in with user name and password.";
-        return Err(Problem::new(Kind::Forbidden, message));
+        return Err(Problem::new(ProblemKind::Forbidden, message));
     }
     Ok(())
 }
 
 /// Extracts the gateway's base URL for a request without authenticating it.
-pub(crate) struct Origin(pub(crate) String);
+pub(crate) struct BaseUrl(pub(crate) String);
 
-impl<S: HandlerState> FromRequestParts<S> for Origin {
+impl<S: HandlerState> FromRequestParts<S> for BaseUrl {
     type Rejection = S::Error;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, S::Error> {
-        Ok(Self(base_url(&state.core().config, parts)?))
+        Ok(Self(base_url(&state.shared().config, parts)?))
     }
 }
 
 /// CSRF protection: a page of another site must not change anything with the browser's stored credentials, unless the
 /// operator has allowed its origin.
-fn refuse_foreign_origin(config: &Config, parts: &Parts) -> Result<(), Problem> {
+fn reject_cross_site_write(config: &Config, parts: &Parts) -> Result<(), Problem> {
     let Some(origin) = parts.headers.get(ORIGIN) else { return Ok(()) };
     let origin = origin.to_str().unwrap_or_default();
     let host = origin.split_once("://").map(|(_, host)| host.as_bytes());
-    let own = parts.headers.get(HOST).map(HeaderValue::as_bytes);
-    if host == own
+    let own_host = parts.headers.get(HOST).map(HeaderValue::as_bytes);
+    if host == own_host
         || matches!(parts.method, Method::GET | Method::HEAD | Method::OPTIONS)
         || config.http.allows_origin(origin)
     {
         return Ok(());
     }
-    Err(Problem::new(Kind::Forbidden, "Requests from other sites are refused."))
+    Err(Problem::new(ProblemKind::Forbidden, "Requests from other sites are refused."))
 }
 
 /// The URL at which the client reaches the gateway. Proxy headers are ignored, because anyone can send them.
@@ -129,10 +129,10 @@ fn base_url(config: &Config, parts: &Parts) -> Result<String, Problem> {
         return Ok(url.trim_end_matches('/').to_owned());
     }
     let host = parts.headers.get(HOST).map_or(&b"localhost"[..], HeaderValue::as_bytes);
-    let belongs = |byte: &u8| byte.is_ascii_alphanumeric() || b".-_:[]".contains(byte);
+    let is_host_byte = |byte: &u8| byte.is_ascii_alphanumeric() || b".-_:[]".contains(byte);
     let host = std::str::from_utf8(host)
         .ok()
-        .filter(|host| host.len() <= HOST_BYTES && host.bytes().all(|byte| belongs(&byte)));
+        .filter(|host| host.len() <= MAX_HOST_BYTES && host.bytes().all(|byte| is_host_byte(&byte)));
     let host = host.ok_or_else(|| Problem::bad_request("The Host header must be a name or an address, and a port."))?;
     let scheme = parts.extensions.get().unwrap_or(&Scheme::HTTP);
     Ok([scheme.as_str(), "://", host].concat())

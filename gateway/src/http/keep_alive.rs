@@ -19,32 +19,32 @@ use tokio_util::sync::CancellationToken;
 
 /// How long a connection stays open without a request. Common client pools close theirs earlier: Go's and Rust's after
 /// 90 s, `OkHttp`'s after 5 min.
-pub(super) const IDLE: Duration = Duration::from_secs(10 * 60);
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 /// How long a client may keep sending after the last response before its connection is closed.
-const LINGER: Duration = Duration::from_secs(5);
+const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Marks a response that streams until the client disconnects. Its connection cannot serve another request and must be
 /// closed afterwards.
 #[derive(Clone, Copy)]
-pub(crate) struct GoesOn;
+pub(crate) struct EndlessResponse;
 
 /// A counter that is odd while the connection is handling a request.
 #[derive(Clone, Default)]
-pub(super) struct Requests(Arc<AtomicU32>);
+pub(super) struct RequestPhase(Arc<AtomicU32>);
 
-impl Requests {
+impl RequestPhase {
     /// Call this at the start and at the end of each request.
-    pub(super) fn turn(&self) {
+    pub(super) fn toggle(&self) {
         self.0.fetch_add(1, Ordering::Relaxed);
     }
 }
 
 /// A timer that never fires and costs nothing. hyper polls a connection again after a response only if it has a
 /// timeout, which needs a timer.
-pub(super) struct Never;
+pub(super) struct NoopTimer;
 
-impl Timer for Never {
+impl Timer for NoopTimer {
     fn sleep(&self, _: Duration) -> Pin<Box<dyn rt::Sleep>> {
         Box::pin(Self)
     }
@@ -54,9 +54,9 @@ impl Timer for Never {
     }
 }
 
-impl rt::Sleep for Never {}
+impl rt::Sleep for NoopTimer {}
 
-impl Future for Never {
+impl Future for NoopTimer {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<()> {
@@ -65,11 +65,11 @@ impl Future for Never {
 }
 
 /// The timeout of a connection, and the shared state that affects it.
-pub(super) struct Patience {
+pub(super) struct KeepAliveOptions {
     /// Timeout for a request head from its first byte, and for the first request of a connection.
-    pub(super) head: Duration,
+    pub(super) head_timeout: Duration,
     /// The listener's connection permits. If none is free, idle connections are closed after `head_timeout`.
-    pub(super) places: Arc<Semaphore>,
+    pub(super) connection_permits: Arc<Semaphore>,
     /// Set once the connection is a WebSocket, which has its own timeouts.
     pub(super) upgraded: Arc<AtomicBool>,
     /// Cancelled when the gateway stops.
@@ -77,22 +77,22 @@ pub(super) struct Patience {
 }
 
 /// A stream that ends when its client is idle for too long.
-pub(super) struct KeptAlive<S> {
+pub(super) struct KeepAliveStream<S> {
     stream: S,
-    requests: Requests,
+    phase: RequestPhase,
     /// The value of `phase` that `waiting` refers to.
-    seen: u32,
-    waiting: Waiting,
+    seen_phase: u32,
+    waiting: WaitingFor,
     timer: Pin<Box<Sleep>>,
     /// How long to drain the rest of a request after closing the sending half.
     linger: Duration,
     is_half_closed: bool,
-    patience: Patience,
+    options: KeepAliveOptions,
 }
 
 /// What the timer is currently set for.
 #[derive(Clone, Copy)]
-enum Waiting {
+enum WaitingFor {
     /// The timer is not set.
     Nothing,
     /// The next request. The connection has been idle since this instant.
@@ -101,64 +101,64 @@ enum Waiting {
     Head { timed: bool },
 }
 
-impl<S> KeptAlive<S> {
-    pub(super) fn new(stream: S, requests: Requests, patience: Patience) -> Self {
-        let timer = Box::pin(sleep(patience.head));
+impl<S> KeepAliveStream<S> {
+    pub(super) fn new(stream: S, phase: RequestPhase, options: KeepAliveOptions) -> Self {
+        let timer = Box::pin(sleep(options.head_timeout));
         Self {
             stream,
-            requests,
-            seen: 0,
-            waiting: Waiting::Head { timed: true },
+            phase,
+            seen_phase: 0,
+            waiting: WaitingFor::Head { timed: true },
             timer,
-            linger: LINGER,
+            linger: LINGER_TIMEOUT,
             is_half_closed: false,
-            patience,
+            options,
         }
     }
 
     /// Whether a request is being handled, or the connection has been upgraded.
     fn is_busy(&mut self) -> bool {
-        let state = self.requests.0.load(Ordering::Relaxed);
-        if state != self.seen {
-            self.seen = state;
-            self.waiting = Waiting::Nothing;
+        let state = self.phase.0.load(Ordering::Relaxed);
+        if state != self.seen_phase {
+            self.seen_phase = state;
+            self.waiting = WaitingFor::Nothing;
         }
-        state % 2 == 1 || self.patience.upgraded.load(Ordering::Relaxed)
+        state % 2 == 1 || self.options.upgraded.load(Ordering::Relaxed)
     }
 
     /// Resolves when the client has timed out: with end of stream if it is idle, and with an error if a request head is
     /// overdue.
-    fn poll_patience(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll_timeout(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
             let now = Instant::now;
             match self.waiting {
-                Waiting::Nothing => {
+                WaitingFor::Nothing => {
                     let since = now();
-                    self.waiting = Waiting::Request(since);
-                    self.timer.as_mut().reset(since + self.patience.head);
+                    self.waiting = WaitingFor::Request(since);
+                    self.timer.as_mut().reset(since + self.options.head_timeout);
                 }
-                Waiting::Head { timed: false } => {
-                    self.waiting = Waiting::Head { timed: true };
-                    self.timer.as_mut().reset(now() + self.patience.head);
+                WaitingFor::Head { timed: false } => {
+                    self.waiting = WaitingFor::Head { timed: true };
+                    self.timer.as_mut().reset(now() + self.options.head_timeout);
                 }
                 _ => {}
             }
             ready!(self.timer.as_mut().poll(context));
-            let Waiting::Request(since) = self.waiting else {
+            let WaitingFor::Request(since) = self.waiting else {
                 return Poll::Ready(Err(io::Error::new(
                     io::ErrorKind::TimedOut,
                     "the head of a request did not arrive",
                 )));
             };
-            if since.elapsed() >= IDLE || self.patience.places.available_permits() == 0 {
+            if since.elapsed() >= IDLE_TIMEOUT || self.options.connection_permits.available_permits() == 0 {
                 return Poll::Ready(Ok(()));
             }
-            self.timer.as_mut().reset(now() + self.patience.head);
+            self.timer.as_mut().reset(now() + self.options.head_timeout);
         }
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for KeptAlive<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for KeepAliveStream<S> {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let before = buffer.filled().len();
@@ -167,24 +167,24 @@ impl<S: AsyncRead + Unpin> AsyncRead for KeptAlive<S> {
             return read;
         }
         if read.is_pending() {
-            let ended = ready!(this.poll_patience(context));
+            let ended = ready!(this.poll_timeout(context));
             // The client has already timed out, so do not linger.
             this.linger = Duration::ZERO;
             return Poll::Ready(ended);
         }
-        if buffer.filled().len() > before && !matches!(this.waiting, Waiting::Head { .. }) {
-            this.waiting = Waiting::Head { timed: false };
+        if buffer.filled().len() > before && !matches!(this.waiting, WaitingFor::Head { .. }) {
+            this.waiting = WaitingFor::Head { timed: false };
         }
         read
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for KeptAlive<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for KeepAliveStream<S> {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         // The response is still being written, so the connection is not idle yet.
-        if let Waiting::Request(_) = this.waiting {
-            this.waiting = Waiting::Nothing;
+        if let WaitingFor::Request(_) = this.waiting {
+            this.waiting = WaitingFor::Nothing;
         }
         Pin::new(&mut this.stream).poll_write(context, bytes)
     }
@@ -203,11 +203,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for KeptAlive<S> {
             this.is_half_closed = true;
             this.timer.as_mut().reset(Instant::now() + this.linger);
         }
-        let is_wanted = !this.patience.stop.is_cancelled() && !this.patience.upgraded.load(Ordering::Relaxed);
-        let mut waste = [MaybeUninit::uninit(); 16 << 10];
-        while is_wanted && this.timer.as_mut().poll(context).is_pending() {
-            let mut waste = ReadBuf::uninit(&mut waste);
-            if ready!(Pin::new(&mut this.stream).poll_read(context, &mut waste)).is_err() || waste.filled().is_empty() {
+        let should_linger = !this.options.stop.is_cancelled() && !this.options.upgraded.load(Ordering::Relaxed);
+        let mut discard = [MaybeUninit::uninit(); 16 << 10];
+        while should_linger && this.timer.as_mut().poll(context).is_pending() {
+            let mut discard = ReadBuf::uninit(&mut discard);
+            if ready!(Pin::new(&mut this.stream).poll_read(context, &mut discard)).is_err()
+                || discard.filled().is_empty()
+            {
                 break;
             }
         }

@@ -2,20 +2,20 @@
 //! error format.
 
 pub mod accept;
-pub mod body_room;
+pub mod body_budget;
 pub mod caller;
 pub(crate) mod cors;
+pub(crate) mod json_response;
 pub(crate) mod keep_alive;
 pub mod listener;
-mod meant_method;
-mod paths;
+mod method_override;
+mod path_normalization;
 pub mod problem;
 pub mod refused_logins;
-pub(crate) mod reply;
 pub(crate) mod request;
+pub mod response_budget;
+pub mod router_bypass;
 pub(crate) mod routes;
 pub mod shared_state;
-pub mod shortcuts;
 pub(crate) mod socket;
-pub mod unread_answers;
-pub(crate) mod upgrade;
+pub(crate) mod websocket_upgrade;

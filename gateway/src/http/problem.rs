@@ -18,7 +18,7 @@ use crate::store::{BackupError, StoreError};
 #[derive(Debug)]
 pub struct Problem {
     /// Determines the status and the error identifier.
-    pub kind: Kind,
+    pub kind: ProblemKind,
     /// A human-readable description of the cause and the remedy.
     pub message: Cow<'static, str>,
     /// A header to add to the response.
@@ -27,7 +27,7 @@ pub struct Problem {
 
 /// The category of a [`Problem`]. Each protocol family has its own names for these.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
+pub enum ProblemKind {
     /// The request is malformed at the HTTP level.
     BadRequest,
     /// The client is not authenticated.
@@ -35,7 +35,7 @@ pub enum Kind {
     /// The user lacks a role.
     Forbidden,
     /// The plugin does not exist.
-    NoPlugin,
+    PluginNotFound,
     /// The path does not support the method.
     MethodNotAllowed,
     /// The path supports only WebSocket.
@@ -47,7 +47,7 @@ pub enum Kind {
     /// The resource is not available in a format that the client accepts.
     NotAcceptable,
     /// The client has exceeded a rate or concurrency limit.
-    TooMany,
+    TooManyRequests,
     /// The body, or data derived from it, is too large.
     TooLarge,
     /// The body's format is not supported.
@@ -70,7 +70,7 @@ pub enum Kind {
     StoreFull,
 }
 
-impl Kind {
+impl ProblemKind {
     /// The HTTP status.
     #[must_use]
     pub fn status(self) -> StatusCode {
@@ -78,13 +78,13 @@ impl Kind {
             Self::BadRequest | Self::Unreadable => StatusCode::BAD_REQUEST,
             Self::Unauthorized => StatusCode::UNAUTHORIZED,
             Self::Forbidden => StatusCode::FORBIDDEN,
-            Self::NoPlugin => StatusCode::NOT_FOUND,
+            Self::PluginNotFound => StatusCode::NOT_FOUND,
             Self::MethodNotAllowed => StatusCode::METHOD_NOT_ALLOWED,
             Self::UpgradeRequired => StatusCode::UPGRADE_REQUIRED,
             Self::Timeout => StatusCode::REQUEST_TIMEOUT,
             Self::ConsumerBusy => StatusCode::CONFLICT,
             Self::NotAcceptable => StatusCode::NOT_ACCEPTABLE,
-            Self::TooMany => StatusCode::TOO_MANY_REQUESTS,
+            Self::TooManyRequests => StatusCode::TOO_MANY_REQUESTS,
             Self::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
             Self::UnsupportedMediaType => StatusCode::UNSUPPORTED_MEDIA_TYPE,
             Self::Invalid => StatusCode::UNPROCESSABLE_ENTITY,
@@ -102,13 +102,13 @@ impl Kind {
             Self::BadRequest => "general/badRequest",
             Self::Unauthorized => "security/Unauthorized",
             Self::Forbidden => "security/Forbidden",
-            Self::NoPlugin => "plugin/Not Found",
+            Self::PluginNotFound => "plugin/Not Found",
             Self::MethodNotAllowed => "general/methodNotAllowed",
             Self::UpgradeRequired => "general/upgradeRequired",
             Self::Timeout => "general/requestTimeout",
             Self::ConsumerBusy => "reliable-notification/Conflict",
             Self::NotAcceptable => "general/notAcceptable",
-            Self::TooMany => "general/tooManyRequests",
+            Self::TooManyRequests => "general/tooManyRequests",
             Self::TooLarge => "general/payloadTooLarge",
             Self::UnsupportedMediaType => "general/unsupportedMediaType",
             Self::Unreadable => "Failed to parse JSON string",
@@ -125,49 +125,49 @@ impl Kind {
 
 impl Problem {
     /// Creates a problem without an extra header.
-    pub fn new(kind: Kind, message: impl Into<Cow<'static, str>>) -> Self {
+    pub fn new(kind: ProblemKind, message: impl Into<Cow<'static, str>>) -> Self {
         Self { kind, message: message.into(), header: None }
     }
 
     /// Creates a [`ProblemKind::BadRequest`].
     pub fn bad_request(message: &'static str) -> Self {
-        Self::new(Kind::BadRequest, message)
+        Self::new(ProblemKind::BadRequest, message)
     }
 
     /// Creates a [`ProblemKind::TooLarge`].
     pub fn too_large(message: impl Into<Cow<'static, str>>) -> Self {
-        Self::new(Kind::TooLarge, message)
+        Self::new(ProblemKind::TooLarge, message)
     }
 
     /// Creates a [`ProblemKind::Internal`].
     pub fn internal(message: impl Into<Cow<'static, str>>) -> Self {
-        Self::new(Kind::Internal, message)
+        Self::new(ProblemKind::Internal, message)
     }
 
     /// Creates a [`ProblemKind::Unavailable`] with a `Retry-After` header.
     pub fn unavailable(message: impl Into<Cow<'static, str>>) -> Self {
-        Self { header: Some(("retry-after", "1")), ..Self::new(Kind::Unavailable, message) }
+        Self { header: Some(("retry-after", "1")), ..Self::new(ProblemKind::Unavailable, message) }
     }
 
     /// Creates the 415 for a compressed body (RFC 9110, 12.5.3 and 15.5.16).
     #[must_use]
-    pub fn encoded() -> Self {
+    pub fn unsupported_encoding() -> Self {
         let message = "The body must be sent as it is, without a Content-Encoding.";
         let header = Some(("accept-encoding", "identity"));
-        Self { header, ..Self::new(Kind::UnsupportedMediaType, message) }
+        Self { header, ..Self::new(ProblemKind::UnsupportedMediaType, message) }
     }
 
     /// Creates a 405 that lists the allowed methods.
     #[must_use]
     pub fn method_not_allowed(allowed: &'static str) -> Self {
         let message = format!("This method is not allowed here; allowed: {allowed}.");
-        Self { header: Some(("allow", allowed)), ..Self::new(Kind::MethodNotAllowed, message) }
+        Self { header: Some(("allow", allowed)), ..Self::new(ProblemKind::MethodNotAllowed, message) }
     }
 
     /// Adds a `WWW-Authenticate` challenge if this is a 401.
     #[must_use]
     pub fn with_challenge(mut self, challenge: &'static str) -> Self {
-        if self.kind == Kind::Unauthorized {
+        if self.kind == ProblemKind::Unauthorized {
             self.header = Some(("www-authenticate", challenge));
         }
         self
@@ -176,7 +176,7 @@ impl Problem {
 
 impl From<InvalidInput> for Problem {
     fn from(invalid: InvalidInput) -> Self {
-        let kind = if invalid.is_unreadable { Kind::Unreadable } else { Kind::Invalid };
+        let kind = if invalid.is_unreadable { ProblemKind::Unreadable } else { ProblemKind::Invalid };
         Self::new(kind, invalid.to_string())
     }
 }
@@ -188,10 +188,10 @@ impl From<AuthError> for Problem {
             | AuthError::BadCredentials
             | AuthError::ForeignToken
             | AuthError::ExpiredToken
-            | AuthError::RevokedToken => Kind::Unauthorized,
-            AuthError::NotAllowed(_) | AuthError::OtherTenant => Kind::Forbidden,
-            AuthError::Password => Kind::Invalid,
-            AuthError::Busy => Kind::Busy,
+            | AuthError::RevokedToken => ProblemKind::Unauthorized,
+            AuthError::NotAllowed(_) | AuthError::OtherTenant => ProblemKind::Forbidden,
+            AuthError::Password => ProblemKind::Invalid,
+            AuthError::Busy => ProblemKind::Busy,
         };
         Self::new(kind, error.to_string())
     }
@@ -199,7 +199,7 @@ impl From<AuthError> for Problem {
 
 impl From<ConsumerTokenError> for Problem {
     fn from(error: ConsumerTokenError) -> Self {
-        Self::new(Kind::Unauthorized, error.to_string())
+        Self::new(ProblemKind::Unauthorized, error.to_string())
     }
 }
 
@@ -207,12 +207,12 @@ impl From<WriteError> for Problem {
     fn from(refused: WriteError) -> Self {
         let message = refused.to_string();
         match refused {
-            WriteError::Rejected(_) => Self::new(Kind::BacklogQuota, message),
-            WriteError::SelectionFailed { .. } => Self::new(Kind::Invalid, message),
+            WriteError::Rejected(_) => Self::new(ProblemKind::BacklogQuota, message),
+            WriteError::SelectionFailed { .. } => Self::new(ProblemKind::Invalid, message),
             WriteError::FrameTooLarge { .. } | WriteError::FanOut { .. } => Self::too_large(message),
             WriteError::StoreFull => {
-                let way_out = "free space by deleting objects, consuming messages or unsubscribing consumers";
-                Self::new(Kind::StoreFull, format!("{message}; {way_out}"))
+                let hint = "free space by deleting objects, consuming messages or unsubscribing consumers";
+                Self::new(ProblemKind::StoreFull, format!("{message}; {hint}"))
             }
             WriteError::Failed => Self::internal(message),
             WriteError::Unwritable | WriteError::Locked | WriteError::Stopping => Self::unavailable(message),
@@ -226,9 +226,9 @@ impl From<AttachError> for Problem {
             AttachError::Busy(JoinError::Full) => Self::unavailable(error.to_string()),
             // No `Retry-After`: these limits do not clear by themselves, so a client would retry forever.
             AttachError::TooManyTopics(_) | AttachError::TooManyConsumers(_) => {
-                Self::new(Kind::Unavailable, error.to_string())
+                Self::new(ProblemKind::Unavailable, error.to_string())
             }
-            AttachError::Busy(_) => Self::new(Kind::ConsumerBusy, error.to_string()),
+            AttachError::Busy(_) => Self::new(ProblemKind::ConsumerBusy, error.to_string()),
             AttachError::Refused(refused) => refused.into(),
         }
     }
@@ -238,7 +238,7 @@ impl From<CreatePushError> for Problem {
     fn from(error: CreatePushError) -> Self {
         match error {
             CreatePushError::Target(invalid) => invalid.into(),
-            CreatePushError::TooMany(_) => Self::new(Kind::Invalid, error.to_string()),
+            CreatePushError::TooMany(_) => Self::new(ProblemKind::Invalid, error.to_string()),
             CreatePushError::Attach(error) => error.into(),
             CreatePushError::Refused(refused) => refused.into(),
         }
@@ -248,7 +248,7 @@ impl From<CreatePushError> for Problem {
 impl From<RegistryError> for Problem {
     fn from(error: RegistryError) -> Self {
         match error {
-            RegistryError::Missing { .. } => Self::new(Kind::NoPlugin, error.to_string()),
+            RegistryError::Missing { .. } => Self::new(ProblemKind::PluginNotFound, error.to_string()),
             RegistryError::Invalid(invalid) => invalid.into(),
             RegistryError::Plugin(error) => error.into(),
             RegistryError::Busy => Self::unavailable(error.to_string()),
@@ -275,9 +275,9 @@ impl From<PluginError> for Problem {
                 Self::unavailable(PluginFault::Stopped.to_string())
             }
             PluginError::Settings(_) | PluginError::Component { .. } | PluginError::TooManyStatefulInstances(_) => {
-                Self::new(Kind::Invalid, error.to_string())
+                Self::new(ProblemKind::Invalid, error.to_string())
             }
-            PluginError::Fault { .. } => Self::new(Kind::PluginFault, error.to_string()),
+            PluginError::Fault { .. } => Self::new(ProblemKind::PluginFault, error.to_string()),
             PluginError::Start(_) => Self::internal(error.to_string()),
         }
     }
@@ -303,7 +303,9 @@ impl From<StoreError> for Problem {
 impl From<BackupError> for Problem {
     fn from(error: BackupError) -> Self {
         match error {
-            BackupError::InsufficientSpace { .. } | BackupError::Full => Self::new(Kind::StoreFull, error.to_string()),
+            BackupError::InsufficientSpace { .. } | BackupError::Full => {
+                Self::new(ProblemKind::StoreFull, error.to_string())
+            }
             BackupError::Busy | BackupError::Interrupted => Self::unavailable(error.to_string()),
             BackupError::Store(error) => error.into(),
             BackupError::Io(ref cause) => {

@@ -7,9 +7,9 @@ use crate::access::{ClientConnection, LoginThrottle};
 use crate::base::telemetry::{LogThrottle, logins_refused};
 
 /// Maximum log lines per second about throttled addresses.
-const LINES: u32 = 5;
+const BACKOFF_LINES_PER_SECOND: u32 = 5;
 /// Maximum delay of a refusal. A legitimate client with an outdated token needs the response in order to renew it.
-const MAX_WAIT: Duration = Duration::from_secs(10);
+const MAX_DELAY: Duration = Duration::from_secs(10);
 
 /// Records refused logins. It logs no part of the credentials, since people sometimes type their password as the user
 /// name.
@@ -24,7 +24,7 @@ impl Default for RefusedLogins {
     fn default() -> Self {
         Self {
             refusal_lines: LogThrottle::new(1),
-            backoff_lines: LogThrottle::new(LINES),
+            backoff_lines: LogThrottle::new(BACKOFF_LINES_PER_SECOND),
             backoff: LoginThrottle::new(),
         }
     }
@@ -47,7 +47,7 @@ impl RefusedLogins {
         self.count(peer, reason);
         let mut attempt = self.backoff.begin(peer.network());
         // Boxed, to keep the timers out of the future of every successful request.
-        let _ = Box::pin(tokio::time::timeout(MAX_WAIT, attempt.wait(peer))).await;
+        let _ = Box::pin(tokio::time::timeout(MAX_DELAY, attempt.wait(peer))).await;
         if let Some(failures) = attempt.excess_failures()
             && let Some(suppressed) = self.backoff_lines.try_pass(Instant::now())
         {

@@ -16,9 +16,9 @@ use serde::de::DeserializeOwned;
 use sqlx::Sqlite;
 use sqlx::pool::PoolConnection;
 
-use super::body_room::{SMALL_BODY, Taken};
-use super::problem::{Kind, Problem};
-use super::shared_state::{Core, HandlerState};
+use super::body_budget::{BodyReservation, SMALL_BODY_BYTES};
+use super::problem::{Problem, ProblemKind};
+use super::shared_state::{HandlerState, SharedState};
 use crate::base::config::Config;
 use crate::base::json;
 use crate::base::text_encoding::BYTE_ORDER_MARK;
@@ -37,7 +37,7 @@ impl From<usize> for BodyLimit {
     }
 }
 
-impl Core {
+impl SharedState {
     /// The limit for a request with one object.
     pub(crate) fn body_limit(&self) -> BodyLimit {
         BodyLimit { bytes: self.config.limits.body_bytes, setting: Some("limits.body_bytes") }
@@ -50,12 +50,12 @@ impl Core {
 }
 
 /// Returns the declared `Content-Length`. Rejects a compressed body, and a length above `limit`.
-pub(crate) fn announced_length(headers: &HeaderMap, limit: BodyLimit) -> Result<Option<usize>, Problem> {
+pub(crate) fn check_content_length(headers: &HeaderMap, limit: BodyLimit) -> Result<Option<usize>, Problem> {
     if headers.get_all(CONTENT_ENCODING).iter().any(|coding| !coding.as_bytes().eq_ignore_ascii_case(b"identity")) {
-        return Err(Problem::encoded());
+        return Err(Problem::unsupported_encoding());
     }
-    let announced = headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
-    if announced.is_some_and(|length: usize| length > limit.bytes) { Err(too_large(limit)) } else { Ok(announced) }
+    let declared = headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
+    if declared.is_some_and(|length: usize| length > limit.bytes) { Err(too_large(limit)) } else { Ok(declared) }
 }
 
 /// The 413 for a body that exceeds `limit`.
@@ -65,8 +65,8 @@ pub(crate) fn too_large(limit: BodyLimit) -> Problem {
 }
 
 /// The 408 for a body that did not arrive in time.
-pub(crate) fn too_late() -> Problem {
-    Problem::new(Kind::Timeout, "The body did not arrive in time.")
+pub(crate) fn body_timeout() -> Problem {
+    Problem::new(ProblemKind::Timeout, "The body did not arrive in time.")
 }
 
 /// Reads the next chunk of a body, or `None` at its end.
@@ -82,33 +82,42 @@ pub(crate) async fn next_data(body: &mut Body) -> Result<Option<Bytes>, Problem>
 
 /// Reads a text body up to `limit` and strips a byte order mark. The result holds its share of the body budget until it
 /// is dropped.
-pub(crate) async fn read_body(app: &Core, headers: &HeaderMap, body: Body, limit: BodyLimit) -> Result<Bytes, Problem> {
-    Ok(without_mark(read_bytes(app, headers, body, limit).await?))
-}
-
-/// Like [`read_body`], but returns the bytes unchanged, for bodies that may be binary.
-pub(crate) async fn read_bytes(
-    app: &Core,
+pub(crate) async fn read_body(
+    app: &SharedState,
     headers: &HeaderMap,
     body: Body,
     limit: BodyLimit,
 ) -> Result<Bytes, Problem> {
-    let (bytes, taken) = read(app, headers, body, limit).await?;
-    Ok(if taken.is_nothing() { bytes } else { Bytes::from_owner(Held { bytes, _room: taken }) })
+    Ok(strip_byte_order_mark(read_bytes(app, headers, body, limit).await?))
+}
+
+/// Like [`read_body`], but returns the bytes unchanged, for bodies that may be binary.
+pub(crate) async fn read_bytes(
+    app: &SharedState,
+    headers: &HeaderMap,
+    body: Body,
+    limit: BodyLimit,
+) -> Result<Bytes, Problem> {
+    let (bytes, reservation) = read_within_limits(app, headers, body, limit).await?;
+    Ok(if reservation.is_empty() {
+        bytes
+    } else {
+        Bytes::from_owner(ReservedBody { bytes, _reservation: reservation })
+    })
 }
 
 /// Some clients unknowingly send a byte order mark. RFC 8259, 8.1 lets parsers ignore it.
-fn without_mark(text: Bytes) -> Bytes {
+fn strip_byte_order_mark(text: Bytes) -> Bytes {
     if text.starts_with(BYTE_ORDER_MARK.as_bytes()) { text.slice(BYTE_ORDER_MARK.len()..) } else { text }
 }
 
 /// A body together with its share of the body budget.
-struct Held {
+struct ReservedBody {
     bytes: Bytes,
-    _room: Taken,
+    _reservation: BodyReservation,
 }
 
-impl AsRef<[u8]> for Held {
+impl AsRef<[u8]> for ReservedBody {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
@@ -116,54 +125,59 @@ impl AsRef<[u8]> for Held {
 
 /// Like [`read_body`], but returns the reservation separately. Callers that drop the body can hold it for as long as
 /// they keep the derived data.
-pub(crate) async fn read_and_hold(
-    app: &Core,
+pub(crate) async fn read_with_reservation(
+    app: &SharedState,
     headers: &HeaderMap,
     body: Body,
     limit: BodyLimit,
-) -> Result<(Bytes, Taken), Problem> {
-    let (text, taken) = read(app, headers, body, limit).await?;
-    Ok((without_mark(text), taken))
+) -> Result<(Bytes, BodyReservation), Problem> {
+    let (text, reservation) = read_within_limits(app, headers, body, limit).await?;
+    Ok((strip_byte_order_mark(text), reservation))
 }
 
-async fn read(app: &Core, headers: &HeaderMap, body: Body, limit: BodyLimit) -> Result<(Bytes, Taken), Problem> {
-    let announced = announced_length(headers, limit)?;
+async fn read_within_limits(
+    app: &SharedState,
+    headers: &HeaderMap,
+    body: Body,
+    limit: BodyLimit,
+) -> Result<(Bytes, BodyReservation), Problem> {
+    let declared = check_content_length(headers, limit)?;
     let read = async {
         let mut body = body;
-        let mut read = BytesMut::with_capacity(announced.unwrap_or_default().min(SMALL_BODY));
-        let mut taken = Taken::default();
+        let mut read = BytesMut::with_capacity(declared.unwrap_or_default().min(SMALL_BODY_BYTES));
+        let mut reservation = BodyReservation::default();
         while let Some(data) = next_data(&mut body).await? {
             if read.len() + data.len() > limit.bytes {
                 return Err(too_large(limit));
             }
-            app.body_room.extend(&mut taken, read.len() + data.len()).await?;
+            app.body_budget.reserve(&mut reservation, read.len() + data.len()).await?;
             read.extend_from_slice(&data);
         }
-        Ok((read.freeze(), taken))
+        Ok((read.freeze(), reservation))
     };
     let mut read = pin!(read);
     // Most bodies arrive together with the request head, and need no timer.
     if let Some(read) = poll_immediate(&mut read).await {
         return read;
     }
-    let patience = Duration::from_secs(app.config.limits.request_seconds);
-    tokio::time::timeout(patience, read).await.unwrap_or_else(|_| Err(too_late()))
+    let timeout = Duration::from_secs(app.config.limits.request_seconds);
+    tokio::time::timeout(timeout, read).await.unwrap_or_else(|_| Err(body_timeout()))
 }
 
 /// Extracts the percent-decoded path parameters.
-pub(crate) struct Names<T>(pub(crate) T);
+pub(crate) struct PathParams<T>(pub(crate) T);
 
-impl<S: HandlerState, T: DeserializeOwned + Send> FromRequestParts<S> for Names<T> {
+impl<S: HandlerState, T: DeserializeOwned + Send> FromRequestParts<S> for PathParams<T> {
     type Rejection = S::Error;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, S::Error> {
-        let names = Path::from_request_parts(parts, state).await;
-        Ok(names.map(|Path(names)| Self(names)).map_err(|_| Problem::bad_request("The path is not UTF-8."))?)
+        let params = Path::from_request_parts(parts, state).await;
+        Ok(params.map(|Path(params)| Self(params)).map_err(|_| Problem::bad_request("The path is not UTF-8."))?)
     }
 }
 
 /// Percent-encodes a name for use as a path segment.
-pub(crate) fn path_segment(name: &str) -> String {
+pub(crate) fn encode_path_segment(name: &str) -> String {
     let mut segment = String::with_capacity(name.len());
     for byte in name.bytes() {
         match byte {
@@ -176,7 +190,7 @@ pub(crate) fn path_segment(name: &str) -> String {
 }
 
 /// Waits for a database connection for reading a list.
-pub(crate) async fn list_turn(app: &Core) -> Result<PoolConnection<Sqlite>, Problem> {
+pub(crate) async fn acquire_list_connection(app: &SharedState) -> Result<PoolConnection<Sqlite>, Problem> {
     Ok(app.long_reads.begin().await?)
 }
 

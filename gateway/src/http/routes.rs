@@ -12,7 +12,7 @@ use super::problem::Problem;
 use super::shared_state::HandlerState;
 
 /// A path and its handlers.
-pub(crate) struct Route<S> {
+pub(crate) struct HttpRoute<S> {
     /// The path pattern, in the router's syntax.
     pub(crate) path: Cow<'static, str>,
     /// The methods, formatted for an `Allow` header. GET implies HEAD.
@@ -24,29 +24,31 @@ pub(crate) fn route<S>(
     path: impl Into<Cow<'static, str>>,
     allowed: &'static str,
     methods: MethodRouter<S>,
-) -> Route<S> {
-    Route { path: path.into(), allowed, methods }
+) -> HttpRoute<S> {
+    HttpRoute { path: path.into(), allowed, methods }
 }
 
 /// Builds the router of a protocol family. The `mutating` routes take locks or change in-memory state, so they always
 /// run to completion.
 pub(crate) fn router<S: HandlerState>(
-    changing: impl Iterator<Item = Route<S>>,
-    others: impl Iterator<Item = Route<S>>,
+    stateful: impl Iterator<Item = HttpRoute<S>>,
+    stateless: impl Iterator<Item = HttpRoute<S>>,
     state: S,
 ) -> Router {
-    let add = |router: Router<S>, Route { path, allowed, methods }: Route<S>| {
+    let add = |router: Router<S>, HttpRoute { path, allowed, methods }: HttpRoute<S>| {
         let refuse = move || async move { S::Error::from(Problem::method_not_allowed(allowed)) };
         router.route(&path, methods.fallback(refuse))
     };
-    let changing = changing.fold(Router::new(), add);
-    let others = others.fold(Router::new(), add);
-    S::add_middleware(others.merge(changing.route_layer(middleware::from_fn(to_the_end::<S>))).with_state(state))
+    let stateful = stateful.fold(Router::new(), add);
+    let stateless = stateless.fold(Router::new(), add);
+    S::add_middleware(
+        stateless.merge(stateful.route_layer(middleware::from_fn(run_to_completion::<S>))).with_state(state),
+    )
 }
 
 /// Runs a request in its own task, because hyper drops the future when the client disconnects. In-memory state must be
 /// updated after the commit, and locks must be held until then.
-async fn to_the_end<S: HandlerState>(request: Request, next: Next) -> Result<Response, S::Error> {
+async fn run_to_completion<S: HandlerState>(request: Request, next: Next) -> Result<Response, S::Error> {
     let done = tokio::spawn(next.run(request)).await.map_err(|error| {
         tracing::error!(%error, "a request's task failed");
         Problem::internal("the request failed")

@@ -8,7 +8,7 @@ use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::body_room::BodyRoom;
+use super::body_budget::BodyBudget;
 use super::problem::Problem;
 use crate::access::{Authenticator, LoginTokens};
 use crate::base::clock::Clock;
@@ -26,7 +26,7 @@ use crate::plugin::Plugins;
 use crate::store::LongReads;
 
 /// The state of the running gateway that all protocol families share.
-pub struct Core {
+pub struct SharedState {
     /// The configuration.
     pub config: Config,
     /// The source of time.
@@ -48,7 +48,7 @@ pub struct Core {
     /// The active subscriptions.
     pub routes: Arc<RoutingTable>,
     /// Held while creating or deleting subscriptions, creating push consumers, and deleting plugins.
-    pub subscribing: Mutex<()>,
+    pub subscription_lock: Mutex<()>,
     /// The plugin sandbox.
     pub plugins: Plugins,
     /// The uploaded plugins.
@@ -68,7 +68,7 @@ pub struct Core {
     /// The tasks of connected consumers and push consumers.
     pub consumers: TaskTracker,
     /// The memory budget for large request bodies.
-    pub body_room: BodyRoom,
+    pub body_budget: BodyBudget,
 }
 
 /// The state of a family's handlers: the shared part, and the family's error type.
@@ -77,7 +77,7 @@ pub trait HandlerState: Clone + Send + Sync + 'static {
     type Error: From<Problem> + IntoResponse;
 
     /// The state shared with the other families.
-    fn core(&self) -> &Core;
+    fn shared(&self) -> &SharedState;
 
     /// Adds the middleware that applies to all routes of the family.
     fn add_middleware(router: axum::Router) -> axum::Router {

@@ -21,81 +21,91 @@ use crate::base::telemetry::responses_lost;
 /// Limits the unsent bytes that the kernel queues per connection, so that an urgent frame (the reply to a consumer's
 /// ping) is not stuck behind megabytes.
 #[cfg(target_os = "linux")]
-const UNSENT_BYTES: u32 = 128 << 10;
+const MAX_UNSENT_BYTES: u32 = 128 << 10;
 
 /// A TCP stream that checks its peer whenever a read or write is pending.
-pub(crate) struct Socket {
+pub(crate) struct MonitoredSocket {
     stream: TcpStream,
-    watch: Watch,
+    liveness: LivenessCheck,
     /// Detects a slow reader. Ignored once the connection is upgraded.
-    pace: Pace,
+    read_rate: ReadRateCheck,
     upgraded: Arc<AtomicBool>,
     /// Released when the socket closes, even after an upgrade.
-    _place: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 /// Detects a dead peer by sampling the connection six times per dead-peer timeout.
-struct Watch {
-    pause: Duration,
-    silence: Duration,
-    next: Pin<Box<Sleep>>,
+struct LivenessCheck {
+    interval: Duration,
+    max_silence: Duration,
+    timer: Pin<Box<Sleep>>,
     suspect: bool,
 }
 
 /// Measures how fast a peer reads. Only time spent blocked on a write counts, so gaps between responses and short
 /// responses do not make a peer look slow.
-pub(super) struct Pace {
+pub(super) struct ReadRateCheck {
     /// The bytes that the peer must read within [`ReadRateCheck::period`].
-    least: u64,
+    min_bytes: u64,
     period: Duration,
-    taken: u64,
-    waited: Duration,
+    written_bytes: u64,
+    blocked_for: Duration,
     /// When the current write became blocked.
-    waiting: Option<Instant>,
+    blocked_since: Option<Instant>,
 }
 
 /// The kernel's view of a peer.
 #[derive(Clone, Copy, Debug)]
-struct Heard {
+struct PeerActivity {
     /// Whether data or a probe was sent after the peer's last ACK.
-    owing: bool,
+    ack_pending: bool,
     /// The time since the peer's last ACK.
     silent_for: Duration,
 }
 
-impl Socket {
+impl MonitoredSocket {
     /// Monitors `stream`, and holds `permit` while it is open. I/O fails if the peer does not respond on TCP for
     /// `dead_peer_timeout`, or fails the `read_rate` check.
-    pub(super) fn new(stream: TcpStream, dead: Duration, pace: Pace, place: OwnedSemaphorePermit) -> io::Result<Self> {
+    pub(super) fn new(
+        stream: TcpStream,
+        dead_peer_timeout: Duration,
+        read_rate: ReadRateCheck,
+        permit: OwnedSemaphorePermit,
+    ) -> io::Result<Self> {
         stream.set_nodelay(true)?;
         let socket = SockRef::from(&stream);
-        let third = (dead / 3).max(Duration::from_secs(1));
+        let third = (dead_peer_timeout / 3).max(Duration::from_secs(1));
         // On an idle connection, keep-alive probes give the peer something to acknowledge.
         socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(third).with_interval(third).with_retries(2))?;
         #[cfg(target_os = "linux")]
-        socket.set_tcp_notsent_lowat(UNSENT_BYTES)?;
-        let pause = dead / 6;
-        let watch = Watch { pause, silence: dead * 2 / 3, next: Box::pin(sleep(pause)), suspect: false };
-        Ok(Self { stream, watch, pace, upgraded: Arc::default(), _place: place })
+        socket.set_tcp_notsent_lowat(MAX_UNSENT_BYTES)?;
+        let interval = dead_peer_timeout / 6;
+        let liveness = LivenessCheck {
+            interval,
+            max_silence: dead_peer_timeout * 2 / 3,
+            timer: Box::pin(sleep(interval)),
+            suspect: false,
+        };
+        Ok(Self { stream, liveness, read_rate, upgraded: Arc::default(), _permit: permit })
     }
 
     /// The flag to set when the connection becomes a WebSocket. Its idle timeout then replaces the read rate check.
-    pub(crate) fn upgraded(&self) -> Arc<AtomicBool> {
+    pub(crate) fn upgraded_flag(&self) -> Arc<AtomicBool> {
         self.upgraded.clone()
     }
 
     /// Returns `pending`, or an error if the peer is dead or too slow.
-    fn unless_gone<T>(&mut self, context: &mut Context<'_>, pending: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+    fn check_peer<T>(&mut self, context: &mut Context<'_>, pending: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if pending.is_ready() {
             return pending;
         }
         loop {
-            ready!(self.watch.next.as_mut().poll(context));
-            self.watch.next.as_mut().reset(Instant::now() + self.watch.pause);
-            if self.watch.is_gone(heard(&self.stream)?) {
+            ready!(self.liveness.timer.as_mut().poll(context));
+            self.liveness.timer.as_mut().reset(Instant::now() + self.liveness.interval);
+            if self.liveness.is_dead(peer_activity(&self.stream)?) {
                 return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the peer has stopped responding")));
             }
-            if self.pace.is_slow() && !self.upgraded.load(Ordering::Relaxed) {
+            if self.read_rate.is_slow() && !self.upgraded.load(Ordering::Relaxed) {
                 responses_lost("slow").increment(1);
                 return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the peer reads too slowly")));
             }
@@ -103,52 +113,52 @@ impl Socket {
     }
 }
 
-impl Pace {
+impl ReadRateCheck {
     /// Requires an average of `bytes_per_second` over each `period`.
     #[must_use]
     pub(super) fn new(bytes_per_second: u64, period: Duration) -> Self {
-        let least = bytes_per_second.saturating_mul(period.as_secs()).max(1);
-        Self { least, period, taken: 0, waited: Duration::ZERO, waiting: None }
+        let min_bytes = bytes_per_second.saturating_mul(period.as_secs()).max(1);
+        Self { min_bytes, period, written_bytes: 0, blocked_for: Duration::ZERO, blocked_since: None }
     }
 
     /// Records the result of a write.
-    fn note(&mut self, written: &Poll<io::Result<usize>>) {
+    fn record_write(&mut self, written: &Poll<io::Result<usize>>) {
         match written {
-            Poll::Ready(taken) => {
-                self.waited += self.waiting.take().map_or(Duration::ZERO, |since| since.elapsed());
-                self.taken += taken.as_ref().map_or(0, |bytes| *bytes as u64);
+            Poll::Ready(result) => {
+                self.blocked_for += self.blocked_since.take().map_or(Duration::ZERO, |since| since.elapsed());
+                self.written_bytes += result.as_ref().map_or(0, |bytes| *bytes as u64);
             }
             Poll::Pending => {
-                self.waiting.get_or_insert_with(Instant::now);
+                self.blocked_since.get_or_insert_with(Instant::now);
             }
         }
     }
 
     /// Whether the peer read too little in a full period. Starts a new period when one has ended.
     fn is_slow(&mut self) -> bool {
-        let waited = self.waited + self.waiting.map_or(Duration::ZERO, |since| since.elapsed());
-        if waited < self.period {
+        let blocked_for = self.blocked_for + self.blocked_since.map_or(Duration::ZERO, |since| since.elapsed());
+        if blocked_for < self.period {
             return false;
         }
-        let slow = self.taken < self.least;
-        (self.taken, self.waited) = (0, Duration::ZERO);
-        self.waiting = self.waiting.map(|_| Instant::now());
+        let slow = self.written_bytes < self.min_bytes;
+        (self.written_bytes, self.blocked_for) = (0, Duration::ZERO);
+        self.blocked_since = self.blocked_since.map(|_| Instant::now());
         slow
     }
 }
 
-impl Watch {
+impl LivenessCheck {
     /// A peer is dead if, in two consecutive samples, an ACK is pending and the peer has been silent for too long. One
     /// sample is not enough: the data may have been sent a moment ago, after a long idle period.
-    fn is_gone(&mut self, Heard { owing, silent_for }: Heard) -> bool {
-        let suspect = owing && silent_for >= self.silence;
+    fn is_dead(&mut self, PeerActivity { ack_pending, silent_for }: PeerActivity) -> bool {
+        let suspect = ack_pending && silent_for >= self.max_silence;
         std::mem::replace(&mut self.suspect, suspect) && suspect
     }
 }
 
 #[cfg(target_os = "linux")]
 #[allow(unsafe_code, reason = "the only way to ask the kernel when a peer last sent an ACK")]
-fn heard(stream: &TcpStream) -> io::Result<Heard> {
+fn peer_activity(stream: &TcpStream) -> io::Result<PeerActivity> {
     use std::os::fd::AsRawFd as _;
 
     use nix::libc;
@@ -165,9 +175,9 @@ fn heard(stream: &TcpStream) -> io::Result<Heard> {
     }
     // A peer with a full receive window still acknowledges each retransmission, although these become ever rarer.
     let unanswered = info.tcpi_unacked > 0 && info.tcpi_last_ack_recv > info.tcpi_last_data_sent;
-    Ok(Heard {
+    Ok(PeerActivity {
         // One probe may go unanswered, since kernels rate-limit these ACKs.
-        owing: unanswered || info.tcpi_probes > 1,
+        ack_pending: unanswered || info.tcpi_probes > 1,
         silent_for: Duration::from_millis(info.tcpi_last_ack_recv.into()),
     })
 }
@@ -179,20 +189,20 @@ fn peer_activity(_: &TcpStream) -> io::Result<PeerActivity> {
     Ok(PeerActivity { ack_pending: false, silent_for: Duration::ZERO })
 }
 
-impl AsyncRead for Socket {
+impl AsyncRead for MonitoredSocket {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let read = Pin::new(&mut this.stream).poll_read(context, buffer);
-        this.unless_gone(context, read)
+        this.check_peer(context, read)
     }
 }
 
-impl AsyncWrite for Socket {
+impl AsyncWrite for MonitoredSocket {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         let written = Pin::new(&mut this.stream).poll_write(context, bytes);
-        this.pace.note(&written);
-        this.unless_gone(context, written)
+        this.read_rate.record_write(&written);
+        this.check_peer(context, written)
     }
 
     fn poll_write_vectored(
@@ -202,8 +212,8 @@ impl AsyncWrite for Socket {
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         let written = Pin::new(&mut this.stream).poll_write_vectored(context, parts);
-        this.pace.note(&written);
-        this.unless_gone(context, written)
+        this.read_rate.record_write(&written);
+        this.check_peer(context, written)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -230,84 +240,88 @@ mod tests {
 
     use super::*;
 
-    async fn pair(dead: Duration) -> (Socket, TcpStream) {
-        patient(dead, Duration::from_secs(30)).await
+    async fn pair(dead_peer_timeout: Duration) -> (MonitoredSocket, TcpStream) {
+        pair_with_period(dead_peer_timeout, Duration::from_secs(30)).await
     }
 
-    async fn patient(dead: Duration, patience: Duration) -> (Socket, TcpStream) {
+    async fn pair_with_period(dead_peer_timeout: Duration, period: Duration) -> (MonitoredSocket, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (connected, accepted) = tokio::join!(TcpStream::connect(listener.local_addr().unwrap()), listener.accept());
-        let place = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
-        (Socket::new(accepted.unwrap().0, dead, Pace::new(1, patience), place).unwrap(), connected.unwrap())
+        let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
+        (
+            MonitoredSocket::new(accepted.unwrap().0, dead_peer_timeout, ReadRateCheck::new(1, period), permit)
+                .unwrap(),
+            connected.unwrap(),
+        )
     }
 
     #[tokio::test]
-    async fn the_kernel_looks_after_vanished_peers_where_nothing_is_on_its_way() {
-        let (watched, _peer) = pair(Duration::from_secs(30)).await;
-        let socket = SockRef::from(&watched.stream);
+    async fn keepalive_matches_the_dead_peer_timeout() {
+        let (monitored, _peer) = pair(Duration::from_secs(30)).await;
+        let socket = SockRef::from(&monitored.stream);
         assert!(socket.keepalive().unwrap());
         let probing = socket.tcp_keepalive_interval().unwrap() * socket.tcp_keepalive_retries().unwrap();
         assert_eq!(socket.tcp_keepalive_time().unwrap() + probing, Duration::from_secs(30));
     }
 
     #[tokio::test]
-    async fn the_kernel_tells_what_a_peer_owes() {
-        let (mut watched, mut peer) = pair(Duration::from_secs(30)).await;
-        watched.write_all(b"x").await.unwrap();
+    async fn kernel_reports_peer_activity() {
+        let (mut monitored, mut peer) = pair(Duration::from_secs(30)).await;
+        monitored.write_all(b"x").await.unwrap();
         peer.read_u8().await.unwrap();
         tokio::time::sleep(Duration::from_millis(200)).await;
-        let heard = heard(&watched.stream).unwrap();
-        assert!(!heard.owing && heard.silent_for >= Duration::from_millis(100), "{heard:?}");
+        let activity = peer_activity(&monitored.stream).unwrap();
+        assert!(!activity.ack_pending && activity.silent_for >= Duration::from_millis(100), "{activity:?}");
     }
 
     #[tokio::test]
-    async fn a_peer_is_gone_when_it_owes_an_answer_for_long() {
-        let (Socket { mut watch, .. }, _peer) = pair(Duration::from_secs(30)).await;
-        let heard = |owing, seconds| Heard { owing, silent_for: Duration::from_secs(seconds) };
-        let looks = [
+    async fn peer_is_dead_after_two_suspect_samples() {
+        let (MonitoredSocket { mut liveness, .. }, _peer) = pair(Duration::from_secs(30)).await;
+        let activity = |ack_pending, seconds| PeerActivity { ack_pending, silent_for: Duration::from_secs(seconds) };
+        let samples = [
             // A long idle period, then a message sent a moment ago.
-            (heard(false, 1000), false),
-            (heard(true, 1005), false),
-            (heard(false, 3), false),
+            (activity(false, 1000), false),
+            (activity(true, 1005), false),
+            (activity(false, 3), false),
             // An ACK arrives just in time, and the count starts again.
-            (heard(true, 19), false),
-            (heard(true, 24), false),
-            (heard(true, 2), false),
-            (heard(true, 21), false),
-            (heard(true, 26), true),
+            (activity(true, 19), false),
+            (activity(true, 24), false),
+            (activity(true, 2), false),
+            (activity(true, 21), false),
+            (activity(true, 26), true),
         ];
-        for (heard, gone) in looks {
-            assert_eq!(watch.is_gone(heard), gone, "{heard:?}");
+        for (activity, gone) in samples {
+            assert_eq!(liveness.is_dead(activity), gone, "{activity:?}");
         }
     }
 
     // The peer is alive: it advertises a zero window.
     #[tokio::test]
-    async fn a_peer_that_does_not_read_is_not_gone() {
-        let (mut watched, mut peer) = pair(Duration::from_secs(1)).await;
+    async fn peer_that_does_not_read_is_not_dead() {
+        let (mut monitored, mut peer) = pair(Duration::from_secs(1)).await;
         let sent = vec![b'x'; 20 << 20];
         let reading = async {
             tokio::time::sleep(Duration::from_secs(4)).await;
             let mut received = vec![0; sent.len()];
             peer.read_exact(&mut received).await.map(|_| ())
         };
-        let writing = async { watched.write_all(&sent).await.unwrap() };
+        let writing = async { monitored.write_all(&sent).await.unwrap() };
         let ((), read) = tokio::join!(writing, reading);
         read.unwrap();
     }
 
     #[tokio::test]
-    async fn a_peer_that_takes_nothing_is_left_unless_it_is_a_websocket() {
+    async fn slow_reader_is_disconnected_unless_upgraded() {
         let sent = vec![b'x'; 20 << 20];
-        let (mut watched, _peer) = patient(Duration::from_secs(1), Duration::from_millis(500)).await;
-        let refused = watched.write_all(&sent).await.unwrap_err();
+        let (mut monitored, _peer) = pair_with_period(Duration::from_secs(1), Duration::from_millis(500)).await;
+        let refused = monitored.write_all(&sent).await.unwrap_err();
         assert_eq!(
             (refused.kind(), refused.to_string().as_str()),
             (io::ErrorKind::TimedOut, "the peer reads too slowly")
         );
-        let (mut watched, _peer) = patient(Duration::from_secs(1), Duration::from_millis(500)).await;
-        watched.upgraded().store(true, Ordering::Relaxed);
-        let waiting = tokio::time::timeout(Duration::from_secs(2), watched.write_all(&sent)).await;
+        let (mut monitored, _peer) = pair_with_period(Duration::from_secs(1), Duration::from_millis(500)).await;
+        monitored.upgraded_flag().store(true, Ordering::Relaxed);
+        let waiting = tokio::time::timeout(Duration::from_secs(2), monitored.write_all(&sent)).await;
         assert!(waiting.is_err(), "{waiting:?}");
     }
 }

@@ -12,7 +12,7 @@ use super::Server;
 use super::refusal::log_refusal;
 use crate::base::client_certificates::rejection_reason;
 use crate::base::common_name::common_name;
-use crate::http::accept::{self, Accept, ConnectionLimits};
+use crate::http::accept::{self, Acceptor, ConnectionLimits};
 
 /// A bound listener.
 pub struct Mqtt {
@@ -34,17 +34,17 @@ impl Mqtt {
 
     /// Passes accepted connections to `server` until `stop` is cancelled.
     pub async fn serve(self, server: Server, limits: ConnectionLimits, stop: CancellationToken) {
-        let accept = Accept::new(self.listener, limits);
+        let accept = Acceptor::new(self.listener, limits);
         while let Some((socket, peer)) = stop.run_until_cancelled(accept.next()).await {
             // Mark the socket as long-lived. A consumer may take a long time over one message, so only the MQTT
             // keep-alive limits idleness.
-            socket.upgraded().store(true, Ordering::Relaxed);
+            socket.upgraded_flag().store(true, Ordering::Relaxed);
             match self.tls.clone() {
                 None => server.connect(socket, peer, None),
                 Some(tls) => {
                     let server = server.clone();
                     tokio::spawn(async move {
-                        match accept::handshake(&tls, socket, limits.head).await {
+                        match accept::handshake(&tls, socket, limits.head_timeout).await {
                             Ok(stream) => {
                                 let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
                                 let certificate = shown.map(|shown| common_name(shown).unwrap_or_default());

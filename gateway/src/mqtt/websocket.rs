@@ -18,9 +18,9 @@ use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Error, Message};
 
 use super::Server;
-use crate::http::caller::peer;
+use crate::http::caller::client_connection;
 use crate::http::problem::Problem;
-use crate::http::upgrade;
+use crate::http::websocket_upgrade;
 
 /// The path of the endpoint.
 pub(crate) const PATH: &str = "/mqtt";
@@ -42,13 +42,13 @@ pub fn router<E: IntoResponse + 'static>(server: Server, refuse: fn(Problem) -> 
 }
 
 fn connect(server: &Server, mut request: Request) -> Result<Response, Problem> {
-    upgrade::check_request(&request)?;
-    let mut answer = upgrade::answer(&request, Some(SUBPROTOCOL))?;
+    websocket_upgrade::check_request(&request)?;
+    let mut answer = websocket_upgrade::handshake_response(&request, Some(SUBPROTOCOL))?;
     if !answer.headers().contains_key(SEC_WEBSOCKET_PROTOCOL) {
-        answer = upgrade::answer(&request, Some(SUBPROTOCOL_3_1))?;
+        answer = websocket_upgrade::handshake_response(&request, Some(SUBPROTOCOL_3_1))?;
     }
     // The HTTP connection counts as closed once it is upgraded.
-    let peer = peer(request.extensions())?.upgraded();
+    let peer = client_connection(request.extensions())?.upgraded();
     let upgrade = hyper::upgrade::on(&mut request);
     let server = server.clone();
     tokio::spawn(async move {

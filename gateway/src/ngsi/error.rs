@@ -8,7 +8,7 @@ use hyper::header::{CONTENT_TYPE, HeaderValue};
 use serde_json::{Value, json};
 
 use crate::base::json::InvalidInput;
-use crate::http::problem::{Kind as Common, Problem};
+use crate::http::problem::{Problem, ProblemKind as Common};
 
 const TYPES: &str = "https://uri.etsi.org/ngsi-ld/errors/";
 

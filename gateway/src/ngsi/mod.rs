@@ -28,12 +28,12 @@ use self::error::Error;
 use self::subscriptions::index::Index;
 use self::tenants::{OfTenants, Tenants};
 use crate::base::supervisor::supervised;
-use crate::http::shared_state::{Core, HandlerState};
+use crate::http::shared_state::{HandlerState, SharedState};
 
 /// The shared state of the NGSI-LD handlers.
 pub struct App {
     /// The state that all protocol families share.
-    pub core: Arc<Core>,
+    pub core: Arc<SharedState>,
     pub(crate) contexts: Library,
     pub(crate) tenants: Tenants,
     pub(crate) entities: Arc<Entities>,
@@ -47,7 +47,7 @@ impl App {
     ///
     /// # Errors
     /// If the stored state or the preloaded contexts cannot be read.
-    pub async fn load(core: Arc<Core>, of_tenants: &OfTenants) -> anyhow::Result<Arc<Self>> {
+    pub async fn load(core: Arc<SharedState>, of_tenants: &OfTenants) -> anyhow::Result<Arc<Self>> {
         let config = &core.config.ngsi;
         let fetcher = config.fetch_contexts.then(|| core.pushes.clone());
         let (store, writer, clock) = (&core.store, core.writer.clone(), core.clock.clone());
@@ -79,9 +79,9 @@ impl App {
 pub(crate) type AppState = State<Arc<App>>;
 
 impl Deref for App {
-    type Target = Core;
+    type Target = SharedState;
 
-    fn deref(&self) -> &Core {
+    fn deref(&self) -> &SharedState {
         &self.core
     }
 }
@@ -89,7 +89,7 @@ impl Deref for App {
 impl HandlerState for Arc<App> {
     type Error = Error;
 
-    fn core(&self) -> &Core {
+    fn shared(&self) -> &SharedState {
         &self.core
     }
 

@@ -22,8 +22,8 @@ use crate::access::{DEFAULT_TENANT, Principal, Role};
 use crate::base::config::NgsiAuth;
 use crate::base::json::{JsonFields, JsonLimits};
 use crate::base::message::Tenant;
-use crate::http::caller::{Caller, Origin};
-use crate::http::problem::{Kind as Common, Problem};
+use crate::http::caller::{BaseUrl, Caller};
+use crate::http::problem::{Problem, ProblemKind as Common};
 use crate::http::request::{json_limits, read_body};
 
 /// The relation type of a `Link` header that names a context.
@@ -67,7 +67,7 @@ impl Asker {
     async fn authorize(parts: &mut Parts, app: &Arc<App>, role: Role) -> Result<Self, Error> {
         let header = parts.headers.get(HEADER).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
         if app.config.ngsi.auth == NgsiAuth::None {
-            let Origin(base_url) = Origin::from_request_parts(parts, app).await?;
+            let BaseUrl(base_url) = BaseUrl::from_request_parts(parts, app).await?;
             let tenant = header.map_or_else(|| Ok(DEFAULT_TENANT.into()), |name| tenants::of_header(&name))?;
             return Ok(Self { tenant, base_url, principal: None });
         }

@@ -10,10 +10,10 @@ use super::entities::operations::{operate, query};
 use super::entities::purge::purge;
 use super::entities::{discovery, requests as entities};
 use super::subscriptions::requests as subscriptions;
-use crate::http::routes::{Route, route};
+use crate::http::routes::{HttpRoute, route};
 
 /// All NGSI-LD routes. Their handlers take locks or change in-memory state, so they must run to completion.
-pub(crate) fn changing() -> impl Iterator<Item = Route<Arc<App>>> {
+pub(crate) fn changing() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
     let all = get(entities::list).post(entities::create).delete(purge);
     let entity = get(entities::get).put(entities::replace).patch(entities::merge).delete(entities::delete);
     let attributes = post(entities::append).patch(entities::update);

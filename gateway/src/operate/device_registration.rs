@@ -33,8 +33,8 @@ use crate::cumulocity::paging::PageRequest;
 use crate::cumulocity::reply::{Reply, found};
 use crate::cumulocity::request::listed;
 use crate::http::caller::Caller;
-use crate::http::reply::plain;
-use crate::http::request::{Names, json_limits, path_segment, query, read_body};
+use crate::http::json_response::ok;
+use crate::http::request::{PathParams, encode_path_segment, json_limits, query, read_body};
 use crate::store::{Statement, Value as Bound};
 
 const PATH: &str = "/devicecontrol/newDeviceRequests";
@@ -142,7 +142,7 @@ pub(crate) async fn list(
 pub(crate) async fn get(
     State(app): AppState,
     caller: Caller,
-    Names(id): Names<String>,
+    PathParams(id): PathParams<String>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::DeviceControlRead)?.tenant;
@@ -154,7 +154,7 @@ pub(crate) async fn get(
 pub(crate) async fn accept(
     State(app): AppState,
     caller: Caller,
-    Names(id): Names<String>,
+    PathParams(id): PathParams<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::DeviceControlAdmin)?.tenant;
@@ -197,21 +197,21 @@ pub(crate) async fn accept_all(State(app): AppState, caller: Caller) -> Result<R
         None => json!({"id": id, "successful": true}),
         Some(_) => json!({"id": id, "successful": false, "error": "The device has sent a security token."}),
     };
-    Ok(plain(&pending.into_iter().map(outcome).collect()))
+    Ok(ok(&pending.into_iter().map(outcome).collect()))
 }
 
 /// GET `…/limit`: whether the tenant has reached its user limit.
 pub(crate) async fn limit(State(app): AppState, caller: Caller) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::DeviceControlRead)?.tenant;
     let is_reached = users(&app, tenant).count("").await? >= app.config.limits.users_per_tenant as u64;
-    Ok(plain(&json!({"isReached": is_reached})))
+    Ok(ok(&json!({"isReached": is_reached})))
 }
 
 /// DELETE: removes a request.
 pub(crate) async fn delete(
     State(app): AppState,
     caller: Caller,
-    Names(id): Names<String>,
+    PathParams(id): PathParams<String>,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::DeviceControlAdmin)?.tenant;
     let _held = app.accounts.lock(tenant.clone()).await;
@@ -264,7 +264,7 @@ pub(crate) async fn credentials(State(app): AppState, caller: Caller, request: R
     };
     statements.push(Statement { sql: FORGET, values: vec![text(tenant.as_str()), text(&device.id)] });
     store(&app, account, statements).await?;
-    let url = format!("{}/devicecontrol/deviceCredentials/{}", caller.base_url, path_segment(&device.id));
+    let url = format!("{}/devicecontrol/deviceCredentials/{}", caller.base_url, encode_path_segment(&device.id));
     let told =
         json!({"id": device.id, "self": url, "tenantId": tenant.as_str(), "username": name, "password": password});
     // Always send a body, regardless of `Accept`, because the password cannot be requested again.
@@ -357,7 +357,7 @@ async fn count(app: &App, tenant: &Tenant) -> Result<u64, ApiError> {
 }
 
 fn link(caller: &Caller, id: &str) -> String {
-    format!("{}{PATH}/{}", caller.base_url, path_segment(id))
+    format!("{}{PATH}/{}", caller.base_url, encode_path_segment(id))
 }
 
 fn render(caller: &Caller, device: &NewDevice) -> Value {

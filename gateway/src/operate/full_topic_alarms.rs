@@ -121,13 +121,13 @@ impl Alarms {
 
     async fn raise(&self, refusal: &QuotaExceeded) -> Result<(), ApiError> {
         let topic = &refusal.topic;
-        let caller = Caller::own(&topic.tenant, &self.base_url);
+        let caller = Caller::internal(&topic.tenant, &self.base_url);
         let source = self.source(&caller).await?;
         alarms::raise_own(&self.app, &caller, source, &kind(topic), &refusal.to_string()).await
     }
 
     async fn clear(&self, topic: &TopicKey) -> Result<(), ApiError> {
-        let caller = Caller::own(&topic.tenant, &self.base_url);
+        let caller = Caller::internal(&topic.tenant, &self.base_url);
         match find(&self.app.store, topic.tenant.as_str(), &external_id()).await? {
             Some(source) => alarms::clear_own(&self.app, &caller, source, &kind(topic)).await,
             None => Ok(()),

@@ -18,8 +18,8 @@ use crate::cumulocity::error::ApiError;
 use crate::cumulocity::paging::PageRequest;
 use crate::engine::backlog::{ConsumerStatistics, TopicKey, TopicStatistics};
 use crate::http::caller::Caller;
-use crate::http::reply::plain;
-use crate::http::request::{Names, parameter, query};
+use crate::http::json_response::ok;
+use crate::http::request::{PathParams, parameter, query};
 use crate::operate::{App, AppState};
 
 /// The namespace of Notifications 2.0.
@@ -29,23 +29,23 @@ const NAMESPACE: &str = "relnotif";
 pub(crate) async fn namespaces(
     State(app): AppState,
     caller: Caller,
-    Names(tenant): Names<String>,
+    PathParams(tenant): PathParams<String>,
 ) -> Result<Response, ApiError> {
     readable(&app, &caller, Some(&tenant)).await?;
-    Ok(plain(&json!({"namespaces": [{"name": NAMESPACE}]})))
+    Ok(ok(&json!({"namespaces": [{"name": NAMESPACE}]})))
 }
 
 /// GET: returns a namespace's counts. Each topic with subscriptions has one publisher, the gateway.
 pub(crate) async fn namespace(
     State(app): AppState,
     caller: Caller,
-    Names((tenant, namespace)): Names<(String, String)>,
+    PathParams((tenant, namespace)): PathParams<(String, String)>,
 ) -> Result<Response, ApiError> {
     let tenant = readable_in(&app, &caller, &tenant, &namespace).await?;
     let topics = of_tenant(&app, &tenant, "");
     let subscribers: usize =
         topics.keys().filter_map(|key| app.topics.get(key)).map(|topic| topic.consumer_count()).sum();
-    Ok(plain(&json!({
+    Ok(ok(&json!({
         "topics": {"count": topics.len(), "limit": app.config.limits.topics_per_tenant},
         "publishers": {"count": topics.values().filter(|subscriptions| **subscriptions > 0).count()},
         "subscribers": {"count": subscribers},
@@ -56,18 +56,18 @@ pub(crate) async fn namespace(
 pub(crate) async fn policies(
     State(app): AppState,
     caller: Caller,
-    Names((tenant, namespace)): Names<(String, String)>,
+    PathParams((tenant, namespace)): PathParams<(String, String)>,
 ) -> Result<Response, ApiError> {
     let tenant = readable_in(&app, &caller, &tenant, &namespace).await?;
     let policy = app.topics.policy(&default_of(&tenant));
-    Ok(plain(&json!({"backlogQuota": {"limit": policy.quota_bytes}, "messageTTL": policy.ttl_seconds})))
+    Ok(ok(&json!({"backlogQuota": {"limit": policy.quota_bytes}, "messageTTL": policy.ttl_seconds})))
 }
 
 /// GET: lists a page of the topics whose name contains `name`.
 pub(crate) async fn topics(
     State(app): AppState,
     caller: Caller,
-    Names((tenant, namespace)): Names<(String, String)>,
+    PathParams((tenant, namespace)): PathParams<(String, String)>,
     uri: Uri,
 ) -> Result<Response, ApiError> {
     let tenant = readable_in(&app, &caller, &tenant, &namespace).await?;
@@ -75,25 +75,25 @@ pub(crate) async fn topics(
     let page = PageRequest::parse(&query)?;
     let topics = of_tenant(&app, &tenant, parameter(&query, "name").unwrap_or_default());
     let shown: Vec<_> = part(topics.keys(), page).map(|key| topic(&app, key)).collect();
-    Ok(plain(&json!({"topics": shown, "pageStatistics": statistics(page, topics.len())})))
+    Ok(ok(&json!({"topics": shown, "pageStatistics": statistics(page, topics.len())})))
 }
 
 /// GET: returns one topic.
 pub(crate) async fn get(
     State(app): AppState,
     caller: Caller,
-    Names((tenant, namespace, name, persistence)): Names<(String, String, String, String)>,
+    PathParams((tenant, namespace, name, persistence)): PathParams<(String, String, String, String)>,
 ) -> Result<Response, ApiError> {
     let tenant = readable_in(&app, &caller, &tenant, &namespace).await?;
     let key = known(&app, &tenant, &persistence, &name)?;
-    Ok(plain(&topic(&app, &key)))
+    Ok(ok(&topic(&app, &key)))
 }
 
 /// GET: lists a page of a topic's subscribers whose name contains `name`.
 pub(crate) async fn subscribers(
     State(app): AppState,
     caller: Caller,
-    Names((tenant, namespace, topic, persistence)): Names<(String, String, String, String)>,
+    PathParams((tenant, namespace, topic, persistence)): PathParams<(String, String, String, String)>,
     uri: Uri,
 ) -> Result<Response, ApiError> {
     let tenant = readable_in(&app, &caller, &tenant, &namespace).await?;
@@ -107,7 +107,7 @@ pub(crate) async fn subscribers(
         consumers.extend(figures.consumers.into_iter().filter(|one| one.name.contains(name)).map(|one| (one, quota)));
     }
     let shown: Vec<_> = part(&consumers, page).map(|(consumer, quota)| subscriber(consumer, *quota)).collect();
-    Ok(plain(&json!({"subscribers": shown, "pageStatistics": statistics(page, consumers.len())})))
+    Ok(ok(&json!({"subscribers": shown, "pageStatistics": statistics(page, consumers.len())})))
 }
 
 /// DELETE: removes a subscriber, like `POST /notification2/unsubscribe` but without a token. Allowed for users who
@@ -115,7 +115,7 @@ pub(crate) async fn subscribers(
 pub(crate) async fn unsubscribe(
     State(app): AppState,
     caller: Caller,
-    Names((tenant, namespace, topic, persistence, name)): Names<(String, String, String, String, String)>,
+    PathParams((tenant, namespace, topic, persistence, name)): PathParams<(String, String, String, String, String)>,
 ) -> Result<Response, ApiError> {
     let principal = &caller.principal;
     if !principal.allows(Role::TenantManagementAdmin) {

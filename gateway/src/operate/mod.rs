@@ -32,7 +32,7 @@ use crate::base::message::Tenant;
 use crate::base::telemetry::MetricsExporter;
 use crate::cumulocity;
 use crate::cumulocity::error::ApiError;
-use crate::http::shared_state::{Core, HandlerState};
+use crate::http::shared_state::{HandlerState, SharedState};
 use crate::store::DataLoss;
 use crate::{dsh, ngsi};
 
@@ -69,7 +69,7 @@ impl Deref for App {
 impl HandlerState for Arc<App> {
     type Error = ApiError;
 
-    fn core(&self) -> &Core {
+    fn shared(&self) -> &SharedState {
         &self.cumulocity.core
     }
 }

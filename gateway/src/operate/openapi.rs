@@ -9,20 +9,20 @@ use bytes::Bytes;
 use futures_util::stream;
 use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE};
 
-use crate::http::caller::Origin;
-use crate::http::unread_answers::PIECE_BYTES;
+use crate::http::caller::BaseUrl;
+use crate::http::response_budget::CHUNK_BYTES;
 
 /// The whole document except `servers`, which depends on the request.
 const DOCUMENT: &str = include_str!("../../../docs/openapi.json");
 
 /// GET, without authentication. Streams from static memory, so that anonymous clients cannot use up the budget for
 /// unsent responses.
-pub(crate) async fn document(Origin(base): Origin) -> Response {
+pub(crate) async fn document(BaseUrl(base): BaseUrl) -> Response {
     let servers = serde_json::json!([{"url": base}]);
     let head = format!("{{\"servers\":{servers},");
     let rest = DOCUMENT.trim_start_matches('{').as_bytes();
     let length = (head.len() + rest.len()).to_string();
-    let pieces = iter::once(Bytes::from(head)).chain(rest.chunks(PIECE_BYTES).map(Bytes::from_static));
+    let pieces = iter::once(Bytes::from(head)).chain(rest.chunks(CHUNK_BYTES).map(Bytes::from_static));
     let body = Body::from_stream(stream::iter(pieces.map(Ok::<_, Infallible>)));
     ([(CONTENT_TYPE, "application/json".to_owned()), (CONTENT_LENGTH, length)], body).into_response()
 }
@@ -48,7 +48,7 @@ mod tests {
 
     #[tokio::test]
     async fn it_takes_no_room_of_answers_that_are_not_sent() {
-        let response = document(Origin("http://gate".to_owned())).await;
+        let response = document(BaseUrl("http://gate".to_owned())).await;
         assert_eq!(response.body().size_hint().exact(), None);
         let length: usize = response.headers()[CONTENT_LENGTH].to_str().unwrap().parse().unwrap();
         let body = axum::body::to_bytes(response.into_body(), length).await.unwrap();

@@ -24,9 +24,9 @@ use crate::engine::backlog::TopicKey;
 use crate::engine::push::PushConsumer;
 use crate::engine::push::target::PushTarget;
 use crate::http::caller::Caller;
+use crate::http::json_response::created;
 use crate::http::problem::Problem;
-use crate::http::reply::created;
-use crate::http::request::{Names, json_limits, query, read_body};
+use crate::http::request::{PathParams, json_limits, query, read_body};
 use crate::operate::{App, AppState};
 
 const ROLE: Role = Role::Notification2Admin;
@@ -45,7 +45,7 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
             stream.check_tenant(tenant).map_err(Problem::from)?;
         }
     }
-    let _subscribing = app.subscribing.lock().await;
+    let _subscribing = app.subscription_lock.lock().await;
     // The tenant may have been removed since the caller authenticated.
     if !app.auth.has_tenant(tenant) {
         return Err(AuthError::BadCredentials.into());
@@ -76,7 +76,7 @@ pub(crate) async fn list(
 pub(crate) async fn get(
     State(app): AppState,
     caller: Caller,
-    Names(id): Names<String>,
+    PathParams(id): PathParams<String>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let push = find(&app, &caller, &id)?;
@@ -87,7 +87,7 @@ pub(crate) async fn get(
 pub(crate) async fn delete(
     State(app): AppState,
     caller: Caller,
-    Names(id): Names<String>,
+    PathParams(id): PathParams<String>,
 ) -> Result<Response, ApiError> {
     let push = find(&app, &caller, &id)?;
     app.writer.unsubscribe(push.topic.clone(), &push.consumer).await?;

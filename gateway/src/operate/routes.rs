@@ -13,7 +13,7 @@ use super::{
     push_consumers as push, status, tenants, topics, users,
 };
 use crate::cumulocity::error::ApiError;
-use crate::http::routes::{Route, route};
+use crate::http::routes::{HttpRoute, route};
 use crate::http::shared_state::HandlerState;
 use crate::http::{cors, routes};
 use crate::{cumulocity, dsh, ngsi};
@@ -30,8 +30,8 @@ pub(super) struct Family {
 
 impl Family {
     fn new<S: HandlerState>(
-        changing: impl Iterator<Item = Route<S>>,
-        others: impl Iterator<Item = Route<S>>,
+        changing: impl Iterator<Item = HttpRoute<S>>,
+        others: impl Iterator<Item = HttpRoute<S>>,
         state: fn(&Arc<App>) -> S,
     ) -> Self {
         let changing: Vec<_> = changing.collect();
@@ -74,13 +74,13 @@ async fn nothing_here(uri: Uri, headers: HeaderMap) -> Response {
 }
 
 /// Routes whose handlers take locks or change in-memory state, and so run in their own task.
-fn changing() -> impl Iterator<Item = Route<Arc<App>>> {
+fn changing() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
     let own = route("/tidegate/v1/backup", "POST", post(backup::create));
     subscription_routes().chain(account_routes()).chain(topic_routes()).chain(plugin_routes()).chain([own])
 }
 
 /// Tidegate's extensions for subscriptions and consumers.
-fn subscription_routes() -> impl Iterator<Item = Route<Arc<App>>> {
+fn subscription_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
     [
         route(
             "/tidegate/v1/subscriptions/{id}/canary",
@@ -96,7 +96,7 @@ fn subscription_routes() -> impl Iterator<Item = Route<Arc<App>>> {
 }
 
 /// Users, tenants and device registration.
-fn account_routes() -> impl Iterator<Item = Route<Arc<App>>> {
+fn account_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
     [
         route("/user/currentUser", "GET, PUT", get(users::current).put(users::update_current)),
         route("/user/currentUser/password", "PUT", put(users::update_own_password)),
@@ -123,7 +123,7 @@ fn account_routes() -> impl Iterator<Item = Route<Arc<App>>> {
 }
 
 /// Topics and their consumers.
-fn topic_routes() -> impl Iterator<Item = Route<Arc<App>>> {
+fn topic_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
     const NAMESPACES: &str = "/service/messaging-management/tenants/{tenant}/namespaces";
     const TOPIC: &str = "{namespace}/topics/{topic}/types/{persistence}";
     let messaging = |rest: &str, allowed, methods| route(format!("{NAMESPACES}{rest}"), allowed, methods);
@@ -151,7 +151,7 @@ fn topic_routes() -> impl Iterator<Item = Route<Arc<App>>> {
 }
 
 /// The plugin registry.
-fn plugin_routes() -> impl Iterator<Item = Route<Arc<App>>> {
+fn plugin_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
     const VERSION: &str = "/tidegate/v1/plugins/{name}/versions/{version}";
     [
         route("/tidegate/v1/plugins", "GET, POST", get(plugins::list).post(plugins::upload)),
@@ -165,7 +165,7 @@ fn plugin_routes() -> impl Iterator<Item = Route<Arc<App>>> {
 }
 
 /// Routes whose handlers neither take locks nor change in-memory state, and so need no task of their own.
-fn others() -> impl Iterator<Item = Route<Arc<App>>> {
+fn others() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
     [
         route("/tidegate/v1/subscriptions/{id}/explain", "POST", post(explain::explain)),
         route("/tidegate/v1/plugins/{name}/versions/{version}/try", "POST", post(trial::try_out)),

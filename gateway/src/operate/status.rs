@@ -25,8 +25,8 @@ use crate::cumulocity::error::ApiError;
 use crate::dsh::live::LatestUsage;
 use crate::engine::backlog::{ConsumerStatistics, OnFull, TopicKey, TopicStatistics};
 use crate::http::caller::Caller;
+use crate::http::json_response::ok;
 use crate::http::problem::Problem;
-use crate::http::reply::plain;
 use crate::ngsi::subscriptions::Subscription;
 use crate::plugin::{PluginId, QuarantineEntry};
 
@@ -74,7 +74,7 @@ pub(crate) async fn get(State(app): AppState, caller: Caller) -> Result<Response
         Problem::internal("the status could not be determined")
     })?;
     let shown = |line: &Line| json!({"part": line.part, "state": line.state, "about": line.about});
-    Ok(plain(&json!({
+    Ok(ok(&json!({
         "isWell": lines.iter().all(|line| line.state == OK),
         "parts": lines.iter().map(shown).collect::<Value>(),
     })))
@@ -562,7 +562,7 @@ mod tests {
     #[test]
     fn a_refusal_is_a_trouble_for_a_while_and_then_stays_in_the_summary() {
         let (start, tenant) = (Instant::now(), Tenant::from("edge"));
-        let principal = Principal { roles: Roles::all_for_tenant(&tenant), ..Caller::own(&tenant, "").principal };
+        let principal = Principal { roles: Roles::all_for_tenant(&tenant), ..Caller::internal(&tenant, "").principal };
         let shown = |reason, after| {
             let (tenant, example) = (Some(tenant.clone()), "example".to_owned());
             let summary = RefusalSummary { tenant, reason, count: 3, latest_at: start, example };

@@ -20,8 +20,8 @@ use crate::cumulocity::paging::{PageRequest, parameter};
 use crate::cumulocity::reply::found;
 use crate::cumulocity::request::listed;
 use crate::http::caller::{Caller, require_password_login};
-use crate::http::reply::created;
-use crate::http::request::{Names, json_limits, query, read_body};
+use crate::http::json_response::created;
+use crate::http::request::{PathParams, json_limits, query, read_body};
 use crate::operate::{App, AppState};
 
 const ROLE: Role = Role::TenantManagementAdmin;
@@ -78,7 +78,7 @@ pub(crate) async fn list(
 pub(crate) async fn get(
     State(app): AppState,
     caller: Caller,
-    Names(name): Names<String>,
+    PathParams(name): PathParams<String>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     operator(&caller)?;
@@ -91,7 +91,7 @@ pub(crate) async fn get(
 pub(crate) async fn delete(
     State(app): AppState,
     caller: Caller,
-    Names(name): Names<String>,
+    PathParams(name): PathParams<String>,
     uri: Uri,
 ) -> Result<Response, ApiError> {
     operator(&caller)?;
@@ -105,7 +105,7 @@ pub(crate) async fn delete(
     };
     let tenant = Tenant::from(name.as_str());
     let _held = app.accounts.lock(tenant.clone()).await;
-    let _subscribing = app.subscribing.lock().await;
+    let _subscribing = app.subscription_lock.lock().await;
     let statements = tenants(&app).remove(&tenant, purge, app.clock.now_ms()).await?;
     let plugins = app.registry.list(&tenant).await?;
     app.writer.delete_rows(statements).await?;

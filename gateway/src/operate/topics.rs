@@ -28,8 +28,8 @@ use crate::engine::backlog::{
 };
 use crate::engine::routing_table::SubscriptionRoute;
 use crate::http::caller::Caller;
-use crate::http::reply::plain;
-use crate::http::request::{Names, json_limits, parameter, path_segment, query, read_body};
+use crate::http::json_response::ok;
+use crate::http::request::{PathParams, encode_path_segment, json_limits, parameter, query, read_body};
 use crate::operate::{App, AppState};
 
 const PATH: &str = "/tidegate/v1/topics";
@@ -57,20 +57,20 @@ pub(crate) async fn list(
 pub(crate) async fn get(
     State(app): AppState,
     caller: Caller,
-    Names(names): Names<(String, String)>,
+    PathParams(names): PathParams<(String, String)>,
     uri: Uri,
 ) -> Result<Response, ApiError> {
     let query = query(&uri);
     let tenant = readable(&app, &caller, parameter(&query, "tenant")).await?;
     let key = key(&tenant, &names.0, &names.1)?;
-    Ok(plain(&rendered(&app, &caller, &key)))
+    Ok(ok(&rendered(&app, &caller, &key)))
 }
 
 /// PUT: changes a topic's settings. Omitted fields are unchanged, and null resets a field.
 pub(crate) async fn update(
     State(app): AppState,
     caller: Caller,
-    Names(names): Names<(String, String)>,
+    PathParams(names): PathParams<(String, String)>,
     request: Request,
 ) -> Result<Response, ApiError> {
     let (Parts { headers, uri, .. }, body) = request.into_parts();
@@ -97,14 +97,14 @@ pub(crate) async fn update(
         return Err(ApiError::unprocessable(message));
     }
     app.writer.set_topic(key.clone(), settings).await?;
-    Ok(plain(&rendered(&app, &caller, &key)))
+    Ok(ok(&rendered(&app, &caller, &key)))
 }
 
 /// DELETE: resets the topic's settings. The topic itself is deleted with its last consumer.
 pub(crate) async fn delete(
     State(app): AppState,
     caller: Caller,
-    Names(names): Names<(String, String)>,
+    PathParams(names): PathParams<(String, String)>,
     uri: Uri,
 ) -> Result<Response, ApiError> {
     let query = query(&uri);
@@ -120,17 +120,17 @@ pub(crate) async fn delete(
 pub(crate) async fn get_defaults(
     State(app): AppState,
     caller: Caller,
-    Names(tenant): Names<String>,
+    PathParams(tenant): PathParams<String>,
 ) -> Result<Response, ApiError> {
     let tenant = readable(&app, &caller, Some(&tenant)).await?;
-    Ok(plain(&rendered_defaults(&app, &caller, &tenant)))
+    Ok(ok(&rendered_defaults(&app, &caller, &tenant)))
 }
 
 /// PUT: changes a tenant's default settings, with the same body as for a topic.
 pub(crate) async fn update_defaults(
     State(app): AppState,
     caller: Caller,
-    Names(tenant): Names<String>,
+    PathParams(tenant): PathParams<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
     let (Parts { headers, .. }, body) = request.into_parts();
@@ -140,14 +140,14 @@ pub(crate) async fn update_defaults(
     let _held = app.accounts.lock(tenant.clone()).await;
     let settings = changed(app.topics.tenant_settings(&tenant), &members)?;
     app.writer.set_tenant(tenant.clone(), settings).await?;
-    Ok(plain(&rendered_defaults(&app, &caller, &tenant)))
+    Ok(ok(&rendered_defaults(&app, &caller, &tenant)))
 }
 
 /// DELETE: resets a tenant's default settings.
 pub(crate) async fn delete_defaults(
     State(app): AppState,
     caller: Caller,
-    Names(tenant): Names<String>,
+    PathParams(tenant): PathParams<String>,
 ) -> Result<Response, ApiError> {
     let tenant = changeable(&app, &caller, Some(&tenant)).await?;
     let _held = app.accounts.lock(tenant.clone()).await;
@@ -274,7 +274,7 @@ pub(crate) fn rendered(app: &App, caller: &Caller, key: &Arc<TopicKey>) -> Value
 
 fn render(app: &App, caller: &Caller, key: &Arc<TopicKey>, subscriptions: usize) -> Value {
     let persistence = if key.non_persistent { "non-persistent" } else { "persistent" };
-    let mut url = format!("{}{PATH}/{persistence}/{}", caller.base_url, path_segment(&key.name));
+    let mut url = format!("{}{PATH}/{persistence}/{}", caller.base_url, encode_path_segment(&key.name));
     if key.tenant != caller.principal.tenant {
         url += &format!("?tenant={}", key.tenant);
     }

@@ -17,8 +17,8 @@ use crate::cumulocity::error::ApiError;
 use crate::cumulocity::paging::PageRequest;
 use crate::cumulocity::reply::{Reply, found};
 use crate::cumulocity::request::listed;
-use crate::http::caller::{Caller, peer, require_password_login};
-use crate::http::request::{Names, json_limits, parameter, path_segment, query, read_body};
+use crate::http::caller::{Caller, client_connection, require_password_login};
+use crate::http::request::{PathParams, encode_path_segment, json_limits, parameter, query, read_body};
 use crate::operate::{App, AppState};
 use crate::store::Statement;
 
@@ -28,7 +28,7 @@ const ROLE: Role = Role::UserManagementAdmin;
 pub(crate) async fn create(
     State(app): AppState,
     caller: Caller,
-    Names(tenant): Names<String>,
+    PathParams(tenant): PathParams<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
     let tenant = own(&caller, &tenant)?;
@@ -55,7 +55,7 @@ pub(crate) async fn create(
 pub(crate) async fn list(
     State(app): AppState,
     caller: Caller,
-    Names(tenant): Names<String>,
+    PathParams(tenant): PathParams<String>,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
@@ -76,7 +76,7 @@ pub(crate) async fn list(
 pub(crate) async fn get(
     State(app): AppState,
     caller: Caller,
-    Names((tenant, name)): Names<(String, String)>,
+    PathParams((tenant, name)): PathParams<(String, String)>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let tenant = own(&caller, &tenant)?;
@@ -88,7 +88,7 @@ pub(crate) async fn get(
 pub(crate) async fn update(
     State(app): AppState,
     caller: Caller,
-    Names((tenant, name)): Names<(String, String)>,
+    PathParams((tenant, name)): PathParams<(String, String)>,
     request: Request,
 ) -> Result<Response, ApiError> {
     let tenant = own(&caller, &tenant)?;
@@ -102,7 +102,7 @@ pub(crate) async fn update(
 pub(crate) async fn delete(
     State(app): AppState,
     caller: Caller,
-    Names((tenant, name)): Names<(String, String)>,
+    PathParams((tenant, name)): PathParams<(String, String)>,
 ) -> Result<Response, ApiError> {
     let tenant = own(&caller, &tenant)?;
     let _held = app.accounts.lock(tenant.clone()).await;
@@ -148,7 +148,7 @@ pub(crate) async fn update_own_password(
 pub(crate) async fn update_password(
     State(app): AppState,
     caller: Caller,
-    Names((tenant, name)): Names<(String, String)>,
+    PathParams((tenant, name)): PathParams<(String, String)>,
     request: Request,
 ) -> Result<Response, ApiError> {
     own(&caller, &tenant)?;
@@ -159,7 +159,7 @@ pub(crate) async fn update_password(
 async fn change_password(app: &App, caller: &Principal, name: &str, request: Request) -> Result<Response, ApiError> {
     let Principal { tenant, user, .. } = caller;
     let (Parts { headers, extensions, .. }, body) = request.into_parts();
-    let peer = peer(&extensions)?;
+    let peer = client_connection(&extensions)?;
     let body = read_body(app, &headers, body, app.body_limit()).await?;
     let limits = json_limits(&app.config);
     let members = JsonFields::parse(&body, &limits)?;
@@ -191,7 +191,11 @@ pub(crate) async fn roles(caller: Caller, uri: Uri, headers: HeaderMap) -> Resul
 }
 
 /// GET `/user/roles/{id}`.
-pub(crate) async fn role(caller: Caller, Names(name): Names<String>, headers: HeaderMap) -> Result<Response, ApiError> {
+pub(crate) async fn role(
+    caller: Caller,
+    PathParams(name): PathParams<String>,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
     let role = name.parse().map_err(|_| ApiError::not_found("user", "There is no such role."))?;
     Ok(found(&headers, "role", render_role(&caller, role).to_string().into_bytes()))
 }
@@ -250,7 +254,7 @@ pub(super) async fn store(app: &App, account: Account, statements: Vec<Statement
 }
 
 fn link(caller: &Caller, account: &Account) -> String {
-    format!("{}/user/{}/users/{}", caller.base_url, account.row.tenant, path_segment(&account.row.name))
+    format!("{}/user/{}/users/{}", caller.base_url, account.row.tenant, encode_path_segment(&account.row.name))
 }
 
 fn render(caller: &Caller, account: &Account) -> Value {

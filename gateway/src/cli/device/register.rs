@@ -13,7 +13,7 @@ use super::{find, member, serial};
 use crate::access::accounts::device_user;
 use crate::cli::client::{Client, Error};
 use crate::cli::output::{eprint, print};
-use crate::http::request::path_segment;
+use crate::http::request::encode_path_segment;
 
 const REQUESTS: &str = "/devicecontrol/newDeviceRequests";
 /// How often to check whether the device has requested credentials.
@@ -47,7 +47,7 @@ pub(super) async fn run(client: &Client, args: &RegisterArgs) -> anyhow::Result<
         own(client, serial, &user).await?.with_context(|| format!("there is no device {serial}"))?;
         return print(&[format!("{serial} belongs to {user}")]);
     }
-    let path = format!("{REQUESTS}/{}", path_segment(serial));
+    let path = format!("{REQUESTS}/{}", encode_path_segment(serial));
     let is_new = match client.get(&path).await {
         Ok(_) => false,
         Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => {

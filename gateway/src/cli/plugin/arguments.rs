@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use crate::base::text_encoding::BYTE_ORDER_MARK;
 use crate::cli::output::{cell, eprint};
 use crate::engine::plugin_registry::PluginLanguage;
-use crate::http::request::path_segment;
+use crate::http::request::encode_path_segment;
 
 /// How long a script may take to load before a notice is printed.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -39,7 +39,7 @@ pub(crate) fn json_text(text: &str) -> serde_json::Result<Box<RawValue>> {
 /// The REST path of a plugin, or of one of its versions.
 pub(crate) fn path(name: &str, version: Option<&str>) -> String {
     let version = version.map(|version| format!("/versions/{version}")).unwrap_or_default();
-    format!("{PLUGINS}/{}{version}", path_segment(name))
+    format!("{PLUGINS}/{}{version}", encode_path_segment(name))
 }
 
 /// Infers the plugin's language from the file extension.

@@ -15,7 +15,7 @@ use crate::base::json::JsonLimits;
 use crate::cli::client::{Client, ClientArgs};
 use crate::cli::output::{cell, eprint, plugin_name, print, subscription_id, table, text};
 use crate::cli::plugin::arguments::{LATEST, path};
-use crate::http::request::path_segment;
+use crate::http::request::encode_path_segment;
 use crate::operate::plugins::samples;
 use crate::operate::plugins::samples::{Batched, Tally};
 use crate::operate::plugins::validation::ValidationFailure;
@@ -140,7 +140,7 @@ impl Asked {
         if let Some(id) = self.subscription {
             return Ok(vec![(id.to_string(), None)]);
         }
-        let of_topic = self.topic.as_ref().map(|name| format!("?subscription={}", path_segment(name)));
+        let of_topic = self.topic.as_ref().map(|name| format!("?subscription={}", encode_path_segment(name)));
         let path = format!("/notification2/subscriptions{}", of_topic.unwrap_or_default());
         let found = client.pages(&path, "subscriptions").await?;
         ensure!(

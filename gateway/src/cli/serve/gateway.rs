@@ -41,9 +41,9 @@ use crate::engine::push::PushManager;
 use crate::engine::quarantine_storage;
 use crate::engine::routing_table::RoutingTable;
 use crate::engine::writer::{ConsumerLimits, Writer};
-use crate::http::body_room::BodyRoom;
+use crate::http::body_budget::BodyBudget;
 use crate::http::refused_logins::RefusedLogins;
-use crate::http::shared_state::Core;
+use crate::http::shared_state::SharedState;
 use crate::ngsi;
 use crate::ngsi::tenants::OfTenants;
 use crate::operate::App;
@@ -182,8 +182,9 @@ pub(super) async fn build(
     };
     tokio::spawn(supervised("held messages", retries.run(stopping.clone())));
     // A request body waits for memory for at most a third of the request timeout.
-    let body_room = BodyRoom::new(2 * config.limits.bulk_bytes, Duration::from_secs(config.limits.request_seconds) / 3);
-    let core = Core {
+    let body_room =
+        BodyBudget::new(2 * config.limits.bulk_bytes, Duration::from_secs(config.limits.request_seconds) / 3);
+    let core = SharedState {
         clock: clock.clone(),
         auth: Authenticator::new(users),
         login_tokens: LoginTokens::new(&login_key, clock.clone()),
@@ -193,7 +194,7 @@ pub(super) async fn build(
         ids,
         topics,
         routes,
-        subscribing: tokio::sync::Mutex::default(),
+        subscription_lock: tokio::sync::Mutex::default(),
         plugins,
         registry,
         pipeline,
@@ -203,7 +204,7 @@ pub(super) async fn build(
         pushes,
         stopping,
         consumers,
-        body_room,
+        body_budget: body_room,
         config,
     };
     let core = Arc::new(core);

@@ -16,9 +16,9 @@ use crate::base::supervisor::supervised;
 use crate::base::tls::{self, ServerCertificate};
 use crate::dsh::access::endpoint::TlsPorts;
 use crate::http::accept::ConnectionLimits;
-use crate::http::listener::Http;
-use crate::http::shortcuts::Handlers;
-use crate::http::unread_answers::Unsent;
+use crate::http::listener::HttpListener;
+use crate::http::response_budget::ResponseBudget;
+use crate::http::router_bypass::HttpHandlers;
 use crate::mqtt::Server;
 use crate::mqtt::listener::Mqtt;
 
@@ -27,8 +27,8 @@ const MQTT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 1883);
 
 /// The bound listeners. At least one of `http` and `https` is set.
 pub(super) struct Listeners {
-    http: Option<Http>,
-    https: Option<Http>,
+    http: Option<HttpListener>,
+    https: Option<HttpListener>,
     mqtt: Option<Mqtt>,
     mqtts: Option<Mqtt>,
     certificate: Option<Arc<ServerCertificate>>,
@@ -55,11 +55,11 @@ impl Listeners {
         if let Some(addr) = http.addr.socket_addr() {
             let instead = "serve HTTPS (http.https_addr, http.tls_cert and http.tls_key)";
             check_plain("http", addr, http.allow_plain, instead)?;
-            let bound = Http::bind(addr, None).await;
+            let bound = HttpListener::bind(addr, None).await;
             listeners.http = Some(bound.map_err(|error| cannot_listen(addr, "http.addr or serve --http", &error))?);
         }
         if let Some(addr) = https_addr {
-            let bound = Http::bind(addr, listeners.certificate.clone().map(tls::acceptor)).await;
+            let bound = HttpListener::bind(addr, listeners.certificate.clone().map(tls::acceptor)).await;
             listeners.https = Some(bound.map_err(|error| cannot_listen(addr, "http.https_addr or --https", &error))?);
         }
         if let Some(addr) = mqtts_addr {
@@ -135,17 +135,17 @@ impl Listeners {
     /// Serves on all listeners until `stop` is cancelled and in-flight requests have completed.
     pub(super) async fn serve(
         self,
-        handlers: Handlers,
+        handlers: HttpHandlers,
         mqtt: Server,
         limits: ConnectionLimits,
-        unsent: Unsent,
+        unsent: ResponseBudget,
         stop: CancellationToken,
     ) {
         tokio::spawn(supervised(
             "certificate reload",
             reload_on_hangup(self.hangup, self.certificate, self.client_authorities, stop.clone()),
         ));
-        let serve = async |listener: Option<Http>| {
+        let serve = async |listener: Option<HttpListener>| {
             if let Some(listener) = listener {
                 listener.serve(handlers.clone(), limits, unsent.clone(), stop.clone()).await;
             }

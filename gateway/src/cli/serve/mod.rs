@@ -31,8 +31,8 @@ use crate::cumulocity::notifications::stored_subscriptions::load_plugins;
 use crate::cumulocity::routes::shortcuts;
 use crate::dsh;
 use crate::http::accept::ConnectionLimits;
-use crate::http::shortcuts::Handlers;
-use crate::http::unread_answers::Unsent;
+use crate::http::response_budget::ResponseBudget;
+use crate::http::router_bypass::HttpHandlers;
 use crate::mqtt;
 use crate::operate::plugins::canary;
 use crate::operate::{App, full_topic_alarms, routes, store_usage};
@@ -105,11 +105,11 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     let listeners = Listeners::bind(&config.http, &config.mqtt).await?;
     let limits = ConnectionLimits {
         connections: config.limits.connections,
-        head: Duration::from_secs(config.limits.request_seconds),
-        answer_bytes_per_second: config.limits.answer_bytes_per_second,
-        dead: Duration::from_secs(config.consumer.dead_seconds),
+        head_timeout: Duration::from_secs(config.limits.request_seconds),
+        min_response_bytes_per_second: config.limits.answer_bytes_per_second,
+        dead_peer_timeout: Duration::from_secs(config.consumer.dead_seconds),
     };
-    let unsent = Unsent::new(config.limits.unsent_bytes, |problem| ApiError::from(problem).into_response());
+    let unsent = ResponseBudget::new(config.limits.unsent_bytes, |problem| ApiError::from(problem).into_response());
     let url = listeners.url(config.http.public_url.as_deref());
     let base_url = config.http.public_url.as_deref().unwrap_or(&url).trim_end_matches('/').to_owned();
     let (ready, mqtt) = (listeners.ready(), listeners.mqtt(config.mqtt.addr));
@@ -145,9 +145,10 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     let router = routes::router(&app);
     remove_temporary_consumers(&app.cumulocity).await;
     let clients = Clients::new(app.cumulocity.clone(), app.clone(), router.clone(), base_url);
-    let mqtt = mqtt::Server::new(vec![Box::new(dsh::mqtt::Clients(app.dsh.clone())), Box::new(clients)], limits.head);
+    let mqtt =
+        mqtt::Server::new(vec![Box::new(dsh::mqtt::Clients(app.dsh.clone())), Box::new(clients)], limits.head_timeout);
     let router = router.merge(mqtt::websocket::router(mqtt.clone(), ApiError::from));
-    let handlers = Handlers { router, shortcuts: shortcuts(&app.cumulocity).into() };
+    let handlers = HttpHandlers { router, fast_routes: shortcuts(&app.cumulocity).into() };
     let serving =
         tokio::spawn(supervised("listeners", listeners.serve(handlers, mqtt.clone(), limits, unsent, stop.clone())));
     tracing::info!(addresses = %ready, profile = ?app.config.limits.profile, "serving");

@@ -39,7 +39,7 @@ use crate::cumulocity::{App, AppState};
 use crate::engine::pipeline::PipelineRequest;
 use crate::engine::writer::WriteError;
 use crate::http::caller::Caller;
-use crate::http::request::{json_limits, list_turn, query, read_body};
+use crate::http::request::{acquire_list_connection, json_limits, query, read_body};
 use crate::store::{Statement, Value, WriteEffect};
 
 /// Maximum number of alarms, and of body bytes, in one commit of a bulk change. Each alarm may also update a device.
@@ -104,7 +104,7 @@ pub(crate) async fn make(
 pub(crate) async fn count(State(app): AppState, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
     let filter = API.selects(&app, &caller.principal.tenant, &query(&uri))?;
     let principal = ownership::require(&app, &caller, API.read, filter.sources()).await?;
-    let mut store = list_turn(&app).await?;
+    let mut store = acquire_list_connection(&app).await?;
     let count = list::count::<Alarm>(&mut *store, principal.tenant.as_str(), &filter).await?;
     Ok(([(CONTENT_TYPE, "text/plain")], count.to_string()).into_response())
 }

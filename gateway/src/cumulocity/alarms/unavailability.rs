@@ -27,7 +27,7 @@ pub(crate) async fn watch(app: Arc<App>, base_url: String) {
         loop {
             tokio::time::sleep(pause).await;
             let outdated = stream::iter(app.availability.outdated(&app.clock));
-            let updates = outdated.map(|(tenant, id)| update(app.clone(), Caller::own(&tenant, &base_url), id));
+            let updates = outdated.map(|(tenant, id)| update(app.clone(), Caller::internal(&tenant, &base_url), id));
             let failure = updates.buffer_unordered(AT_ONCE).fold(None, async |last, one| one.err().or(last)).await;
             pause = if failure.is_some() { AFTER_FAILURE } else { PERIOD };
             if let Some(error) = failure {

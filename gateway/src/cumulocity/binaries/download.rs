@@ -15,7 +15,7 @@ use super::contents::Content;
 use super::header_parameters::attachment;
 use super::upload::UNKNOWN_TYPE;
 use crate::cumulocity::error::ApiError;
-use crate::http::unread_answers::PIECE_BYTES;
+use crate::http::response_budget::CHUNK_BYTES;
 
 /// Builds the response to a GET with these headers. `name` and `media_type` may be arbitrary text.
 pub(super) fn download(content: Content, name: &str, media_type: &str, headers: &HeaderMap) -> Response {
@@ -59,7 +59,7 @@ async fn next((content, mut part, mut read): State) -> sqlx::Result<Option<(Byte
         read = content.read(part.start).await?;
     }
     let left = usize::try_from(part.end - part.start).unwrap_or(usize::MAX);
-    let now = read.split_to(read.len().min(PIECE_BYTES).min(left));
+    let now = read.split_to(read.len().min(CHUNK_BYTES).min(left));
     if now.is_empty() {
         return Err(sqlx::Error::RowNotFound);
     }

@@ -2,7 +2,7 @@
 
 use hyper::header::HeaderValue;
 
-use crate::http::request::path_segment;
+use crate::http::request::encode_path_segment;
 
 /// Returns the value of the parameter `key`, such as `boundary` in `multipart/form-data; boundary=x`.
 pub(super) fn parameter(header: &str, wanted: &str) -> Option<String> {
@@ -81,7 +81,7 @@ fn decoded(text: &str) -> Vec<u8> {
 pub(super) fn attachment(name: &str) -> HeaderValue {
     let plain = |char: char| if matches!(char, ' '..='~') && !matches!(char, '"' | '\\') { char } else { '_' };
     let ascii: String = name.chars().map(plain).collect();
-    let value = format!("attachment; filename=\"{ascii}\"; filename*=UTF-8''{}", path_segment(name));
+    let value = format!("attachment; filename=\"{ascii}\"; filename*=UTF-8''{}", encode_path_segment(name));
     value.parse().unwrap_or_else(|_| HeaderValue::from_static("attachment"))
 }
 

@@ -34,8 +34,8 @@ use crate::cumulocity::reply::{Reply, found};
 use crate::cumulocity::request::Id;
 use crate::engine::writer::Change;
 use crate::http::caller::Caller;
-use crate::http::problem::{Kind, Problem};
-use crate::http::request::{json_limits, list_turn, query};
+use crate::http::problem::{Problem, ProblemKind};
+use crate::http::request::{acquire_list_connection, json_limits, query};
 
 const PATH: &str = "/inventory/binaries";
 /// Fields that the gateway sets.
@@ -51,7 +51,11 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
     let Some(boundary) = boundary(&headers) else {
         let message = "The body must be multipart/form-data with the parts 'object' and 'file'.";
         let is_json = media_type(&headers).is_none_or(|media_type| media_type.contains("json"));
-        return Err(if is_json { bad(message) } else { Problem::new(Kind::UnsupportedMediaType, message).into() });
+        return Err(if is_json {
+            bad(message)
+        } else {
+            Problem::new(ProblemKind::UnsupportedMediaType, message).into()
+        });
     };
     let mut upload = read_form(&app, &boundary, arriving, "inventory").await?;
     let object = upload.object.take().ok_or_else(|| bad("The part 'object' is missing."))?;
@@ -167,7 +171,7 @@ pub(crate) async fn list(
     let tenant = &caller.require(Role::InventoryRead)?.tenant;
     let query = query(&uri);
     let page = PageRequest { with_total_pages: true, ..PageRequest::parse(&query)? };
-    let mut store = list_turn(&app).await?;
+    let mut store = acquire_list_connection(&app).await?;
     let mut count = QueryBuilder::new("SELECT count(*)");
     push_where(tenant.as_str(), &query, &mut count)?;
     let total: i64 = count.build_query_scalar().fetch_one(&mut *store).await?;

@@ -15,7 +15,7 @@ use super::multipart::{Item, Malformed, Parser};
 use crate::cumulocity::App;
 use crate::cumulocity::error::ApiError;
 use crate::http::problem::Problem;
-use crate::http::request::{BodyLimit, announced_length, next_data, too_large, too_late};
+use crate::http::request::{BodyLimit, body_timeout, check_content_length, next_data, too_large};
 
 /// Allowance for the part headers of a form.
 const FORM_BYTES: usize = 4 << 10;
@@ -79,13 +79,13 @@ impl Arriving {
 
     /// Rejects a compressed body, or one whose declared length is too large. Call this before any other check.
     pub(super) fn check(&self, headers: &HeaderMap) -> Result<(), Problem> {
-        announced_length(headers, self.limit).map(drop)
+        check_content_length(headers, self.limit).map(drop)
     }
 
     async fn next(&mut self) -> Result<Option<Bytes>, Problem> {
         let Some(body) = &mut self.body else { return Ok(None) };
         let begun = Instant::now();
-        let data = tokio::time::timeout(self.left, next_data(body)).await.map_err(|_| too_late())??;
+        let data = tokio::time::timeout(self.left, next_data(body)).await.map_err(|_| body_timeout())??;
         let Some(data) = data else {
             self.body = None;
             return Ok(None);

@@ -25,7 +25,7 @@ use crate::cumulocity::reply::found;
 use crate::cumulocity::request::Id;
 use crate::cumulocity::{App, AppState};
 use crate::http::caller::Caller;
-use crate::http::request::{list_turn, query};
+use crate::http::request::{acquire_list_connection, query};
 use crate::store::WriteEffect;
 
 const CHUNK: u32 = 1000;
@@ -95,7 +95,7 @@ impl<'a, T: ApiObject> Page<'a, T> {
         filter: &Filter,
     ) -> Result<Self, ApiError> {
         let page = PageRequest::parse(query)?;
-        let mut store = list_turn(app).await?;
+        let mut store = acquire_list_connection(app).await?;
         let listed = list::list(&mut store, caller.principal.tenant.as_str(), filter, &page, MAX_BYTES).await?;
         Ok(Self { caller, query, page, listed })
     }
@@ -130,7 +130,7 @@ pub(crate) async fn newest<T: ApiObject>(
     let tenant = &caller.principal.tenant;
     let filter = Filter { revert: !T::NEWEST_FIRST, ..filter };
     let page = PageRequest::first(most);
-    let mut store = list_turn(app).await?;
+    let mut store = acquire_list_connection(app).await?;
     let listed = list::list::<T>(&mut store, tenant.as_str(), &filter, &page, max_bytes).await.map_err(too_large)?;
     drop(store);
     let message = |one: &T| Ok(Arc::new(message_of(tenant, T::API.api, Action::Create, &one.text(app, caller))?));
@@ -194,7 +194,7 @@ pub(crate) async fn delete_selected<T: ApiObject>(
 ) -> Result<Response, ApiError> {
     let mut walk = Walk::new::<T>(filter.clone(), app.ids.allocate(1, &app.writer).await?);
     while mode.stores() {
-        let mut store = list_turn(app).await?;
+        let mut store = acquire_list_connection(app).await?;
         let mut ids = walk.next::<T>(&mut *store, tenant.as_str(), CHUNK).await?;
         drop(store);
         if ids.is_empty() {

@@ -26,9 +26,9 @@ use crate::cumulocity::paging::Query;
 use crate::cumulocity::processing_mode::Processing;
 use crate::cumulocity::reply::Reply;
 use crate::cumulocity::request::{check_one, processing_mode};
-use crate::http::body_room::Taken;
+use crate::http::body_budget::BodyReservation;
 use crate::http::caller::Caller;
-use crate::http::request::{json_limits, read_and_hold, read_body};
+use crate::http::request::{json_limits, read_body, read_with_reservation};
 use crate::store::{Statement, Value};
 
 /// The description of one API.
@@ -84,10 +84,10 @@ impl ObjectApi {
         app: &App,
         request: Request,
         one: impl Fn(&JsonFields<'_>) -> Result<T, InvalidInput>,
-    ) -> Result<(Received<Posted<T>>, Taken), ApiError> {
+    ) -> Result<(Received<Posted<T>>, BodyReservation), ApiError> {
         let (Parts { headers, extensions, .. }, body) = request.into_parts();
         let mode = self.mode(&headers, &extensions)?;
-        let (body, room) = read_and_hold(app, &headers, body, app.bulk_limit()).await?;
+        let (body, room) = read_with_reservation(app, &headers, body, app.bulk_limit()).await?;
         let content_type = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
         let posted = parse_posted(content_type, &body, &json_limits(&app.config), &self.names, one)?;
         if matches!(posted, Posted::One(_)) {

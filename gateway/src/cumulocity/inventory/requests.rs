@@ -374,7 +374,7 @@ async fn delete_objects(
         let object = load(app, tenant, Some(id)).await?;
         messages.push(message(tenant, &object, Action::Delete, deletion(id)));
     }
-    let _subscribing = app.subscribing.lock().await;
+    let _subscribing = app.subscription_lock.lock().await;
     let done = submit(app, tenant, mode, messages, Change::freeing(inventory::deletions(doomed))).await?;
     if done.stored {
         for id in doomed {

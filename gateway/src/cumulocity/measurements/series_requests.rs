@@ -21,7 +21,7 @@ use crate::cumulocity::ownership;
 use crate::cumulocity::paging::{MAX_BYTES, Query, flag_or, parameter};
 use crate::http::caller::Caller;
 use crate::http::problem::Problem;
-use crate::http::request::{list_turn, query};
+use crate::http::request::{acquire_list_connection, query};
 
 /// GET: aggregates a device's series.
 pub(crate) async fn series(State(app): AppState, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
@@ -30,7 +30,7 @@ pub(crate) async fn series(State(app): AppState, caller: Caller, uri: Uri) -> Re
     let principal = ownership::require(&app, &caller, Role::MeasurementRead, filter.sources()).await?;
     let wanted = wanted(&query)?;
     let mut chart = Chart::new(&wanted);
-    let mut store = list_turn(&app).await?;
+    let mut store = acquire_list_connection(&app).await?;
     read(&mut store, principal.tenant.as_str(), &filter, &mut chart).await?;
     drop(store);
     let body = chart.render(MAX_BYTES)?;

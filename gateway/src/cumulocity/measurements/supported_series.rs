@@ -21,7 +21,7 @@ use crate::cumulocity::request::Id;
 use crate::cumulocity::{App, AppState};
 use crate::engine::writer::Change;
 use crate::http::caller::Caller;
-use crate::http::request::list_turn;
+use crate::http::request::acquire_list_connection;
 use crate::store::{Statement, Value, WriteEffect};
 
 const STEP: i64 = 50_000;
@@ -125,7 +125,7 @@ async fn look(app: &App, source: i64, all: &mut Vec<Known>) -> Result<(), ApiErr
                  WHERE source = ?1 AND time <= ?2 AND (time < ?2 OR id < ?3)
                  ORDER BY placed_time DESC, placed DESC LIMIT ?4) CROSS JOIN measurement ON id = placed
                ORDER BY placed_time DESC, placed DESC";
-    let mut store = list_turn(app).await?;
+    let mut store = acquire_list_connection(app).await?;
     let mut rows = sqlx::query(sql).bind(source).bind(last.0).bind(last.1).bind(STEP).fetch(&mut *store);
     let (mut looked, mut object, mut changes) = (0, String::new(), Vec::new());
     while left > 0

@@ -12,7 +12,7 @@ use super::requests::Failure;
 use super::topic_names::{Action, INVENTORY, Wanted};
 use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits, for_each_element};
 use crate::cumulocity::App;
-use crate::http::request::{json_limits, path_segment};
+use crate::http::request::{encode_path_segment, json_limits};
 
 /// The field that identifies the source by its external id.
 const EXTERNAL_SOURCE: &str = "externalSource";
@@ -88,9 +88,9 @@ impl Wanted {
     async fn object(&self, device: &Identity) -> Result<String, Failure> {
         match &self.id {
             Some(id) if self.endpoint == INVENTORY => {
-                Ok(device.look_up(SERIAL, id).await?.map_or_else(|| path_segment(id), |id| id.to_string()))
+                Ok(device.look_up(SERIAL, id).await?.map_or_else(|| encode_path_segment(id), |id| id.to_string()))
             }
-            Some(id) => Ok(path_segment(id)),
+            Some(id) => Ok(encode_path_segment(id)),
             None if self.endpoint == INVENTORY => Ok(device.find_or_create(None).await?.0.to_string()),
             None => Err(InvalidInput::new("", "the topic must end with the id of the object").into()),
         }

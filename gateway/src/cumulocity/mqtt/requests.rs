@@ -25,7 +25,7 @@ use crate::cumulocity::processing_mode::{Processing, ProcessingMode};
 use crate::engine::backlog::{MissedTopics, QuotaExceeded};
 use crate::engine::writer::WriteError;
 use crate::http::caller::Caller;
-use crate::http::problem::Kind;
+use crate::http::problem::ProblemKind;
 use crate::http::request::json_limits;
 
 /// The largest payload that a device can publish. Cumulocity's limit is 16,184 bytes, but MQTT 3.1.1 cannot refuse a
@@ -89,10 +89,10 @@ impl Failure {
 
     /// The client's input is invalid.
     pub(super) fn invalid(message: impl Into<String>) -> Self {
-        Self::of_kind(Kind::Invalid, message)
+        Self::of_kind(ProblemKind::Invalid, message)
     }
 
-    pub(super) fn of_kind(kind: Kind, message: impl Into<String>) -> Self {
+    pub(super) fn of_kind(kind: ProblemKind, message: impl Into<String>) -> Self {
         Self { status: kind.status(), error: kind.identifier().to_owned(), message: message.into() }
     }
 
@@ -108,7 +108,7 @@ impl Failure {
             413 => Some(RefusalReason::TooLarge),
             400 | 404 | 405 | 409 | 415 | 422 => Some(invalid),
             // The data is stored, and all other topics have the message.
-            500 if self.error == Kind::BacklogQuota.identifier() => Some(RefusalReason::TopicFull),
+            500 if self.error == ProblemKind::BacklogQuota.identifier() => Some(RefusalReason::TopicFull),
             _ => None,
         }
     }

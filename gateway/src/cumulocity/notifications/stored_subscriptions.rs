@@ -71,7 +71,7 @@ async fn equip(app: &App, tenant: &Tenant, id: u64) -> Result<(), PluginLoadErro
     while let (Some(subscription), Some(waiting)) = (app.index.get(tenant, id), app.routes.get(tenant, id)) {
         let loading = SubscriptionPluginLoader { registry: &app.registry, tenant, mode: LoadMode::Lenient };
         let equipped = route(loading, &subscription, waiting.extension.clone()).await?;
-        let _subscribing = app.subscribing.lock().await;
+        let _subscribing = app.subscription_lock.lock().await;
         // If the route has changed in the meantime, build it again.
         if app.routes.get(tenant, id).is_some_and(|now| Arc::ptr_eq(&now, &waiting)) {
             app.routes.replace(Arc::new(equipped));

@@ -75,7 +75,7 @@ async fn make(
     // Load the plugins before taking the lock, so that other requests do not wait for them.
     let loading = SubscriptionPluginLoader { registry: &app.registry, tenant, mode: LoadMode::Strict };
     let route = route(loading, &subscription, extension).await?;
-    let _subscribing = app.subscribing.lock().await;
+    let _subscribing = app.subscription_lock.lock().await;
     check(app, tenant, &subscription)?;
     loading.ensure_not_deleted(route.extension.plugins()).await?;
     let statement = Statement {
@@ -144,7 +144,7 @@ pub(crate) async fn get(
 pub(crate) async fn delete(State(app): AppState, caller: Caller, Id(id): Id) -> Result<Response, ApiError> {
     caller.require(ROLE)?;
     let tenant = &caller.principal.tenant;
-    let _subscribing = app.subscribing.lock().await;
+    let _subscribing = app.subscription_lock.lock().await;
     let subscription = id.and_then(|id| app.index.get(tenant, id)).ok_or_else(missing)?;
     remove(&app, tenant, &[subscription]).await
 }
@@ -160,7 +160,7 @@ pub(crate) async fn delete_by_query(State(app): AppState, caller: Caller, uri: U
         (Context::Tenant, Some(_)) => Err(ApiError::unprocessable("source: is only for the context 'mo'")),
         _ => {
             let tenant = &caller.principal.tenant;
-            let _subscribing = app.subscribing.lock().await;
+            let _subscribing = app.subscription_lock.lock().await;
             let subscriptions = app.index.list(tenant, |subscription| selection.selects(subscription));
             remove(&app, tenant, &subscriptions).await
         }

@@ -14,7 +14,7 @@ use crate::base::json::{InvalidInput, JsonFields};
 use crate::base::message::Tenant;
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::{App, AppState};
-use crate::http::caller::{Caller, peer};
+use crate::http::caller::{Caller, client_connection};
 use crate::http::request::{json_limits, parameter, query, read_body};
 
 /// The lifetime of a token if the request specifies none.
@@ -81,7 +81,7 @@ pub(crate) async fn unsubscribe(State(app): AppState, request: Parts) -> Result<
         Ok(claims) => claims,
         Err(Unverified::Token(ConsumerTokenError::Expired { claims, .. })) => claims,
         Err(Unverified::Missing) => return Err(ApiError::unprocessable("token: is missing")),
-        Err(error) => return Err(error.refuse(&app, peer(&request.extensions)?).await),
+        Err(error) => return Err(error.refuse(&app, client_connection(&request.extensions)?).await),
     };
     let topic = topic(&claims);
     if app.writer.unsubscribe(topic, &claims.subscriber).await? {

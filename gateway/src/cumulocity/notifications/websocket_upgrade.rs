@@ -19,25 +19,25 @@ use crate::cumulocity::error::ApiError;
 use crate::engine::delivery::Delivery;
 use crate::engine::websocket;
 use crate::engine::websocket::WebSocketOptions;
-use crate::http::caller::peer;
+use crate::http::caller::client_connection;
 use crate::http::problem::Problem;
 use crate::http::request::query;
-use crate::http::upgrade;
+use crate::http::websocket_upgrade;
 
 /// Maximum length of the `consumer` parameter.
 const NAME_CHARS: usize = 255;
 
 /// GET with an upgrade. Clients that may not connect get an HTTP error before the upgrade.
 pub(crate) async fn connect(State(app): AppState, mut request: Request) -> Result<Response, ApiError> {
-    upgrade::check_request(&request)?;
-    let peer = peer(request.extensions())?.clone();
+    websocket_upgrade::check_request(&request)?;
+    let peer = client_connection(request.extensions())?.clone();
     let claims = match tokens::verify(&app, request.uri()) {
         Ok(claims) => claims,
         Err(unverified) => return Err(unverified.refuse(&app, &peer).await),
     };
     let refused = |reason| ApiError::new(StatusCode::UNAUTHORIZED, "security/Unauthorized", reason);
     let who = connecting(&app, &claims, member_name(request.uri())?).map_err(refused)?;
-    let answer = upgrade::answer(&request, None)?;
+    let answer = websocket_upgrade::handshake_response(&request, None)?;
     let attached = app.writer.attach(who).await?;
     let idle_timeout = Duration::from_secs(app.config.consumer.idle_seconds);
     let conditions = WebSocketOptions { idle_timeout, stopping: app.stopping.clone() };

@@ -13,7 +13,7 @@ use crate::cumulocity::inventory::external_id;
 use crate::cumulocity::inventory::relation::Kind;
 use crate::cumulocity::paging::{MAX_BYTES, Query};
 use crate::http::caller::Caller;
-use crate::http::request::list_turn;
+use crate::http::request::acquire_list_connection;
 
 /// The parameter that names an agent.
 pub(crate) const PARAMETER: &str = "agentId";
@@ -42,7 +42,7 @@ async fn agents_among(app: &App, ids: &[u64]) -> Result<Vec<u64>, ApiError> {
     if ids.is_empty() {
         return Ok(Vec::new());
     }
-    let mut store = list_turn(app).await?;
+    let mut store = acquire_list_connection(app).await?;
     // Most objects do not contain the name at all, so avoid parsing them.
     let agents: Vec<i64> = sqlx::query_scalar(
         "SELECT id FROM managed_object WHERE id IN (SELECT value FROM json_each(?))
@@ -61,7 +61,7 @@ pub(crate) async fn external_ids(
     caller: &Caller,
     operations: &[Operation],
 ) -> Result<HashMap<u64, Vec<u8>>, ApiError> {
-    let mut store = list_turn(app).await?;
+    let mut store = acquire_list_connection(app).await?;
     let (mut of_devices, mut bytes) = (HashMap::new(), 0);
     for device in operations.iter().map(|operation| operation.device) {
         let text = match of_devices.entry(device) {

@@ -15,9 +15,9 @@ use crate::base::timestamps;
 use crate::dsh::AppState;
 use crate::dsh::error::Error;
 use crate::http::caller::Caller;
-use crate::http::problem::{Kind, Problem};
-use crate::http::reply::{created, plain};
-use crate::http::request::{Names, json_limits, read_body};
+use crate::http::json_response::{created, ok};
+use crate::http::problem::{Problem, ProblemKind};
+use crate::http::request::{PathParams, json_limits, read_body};
 
 const PATH: &str = "/tidegate/v1/api-clients";
 const ROLE: Role = Role::TidegateStreamAdmin;
@@ -26,21 +26,25 @@ const ROLE: Role = Role::TidegateStreamAdmin;
 pub(crate) async fn list(State(app): AppState, caller: Caller) -> Result<Response, Error> {
     caller.require(ROLE)?;
     let clients: Vec<_> = app.access.clients.list().iter().map(|client| render(&caller, client)).collect();
-    Ok(plain(&json!({"self": format!("{}{PATH}", caller.base_url), "apiClients": clients})))
+    Ok(ok(&json!({"self": format!("{}{PATH}", caller.base_url), "apiClients": clients})))
 }
 
 /// GET: returns one API client.
-pub(crate) async fn get(State(app): AppState, caller: Caller, Names(id): Names<String>) -> Result<Response, Error> {
+pub(crate) async fn get(
+    State(app): AppState,
+    caller: Caller,
+    PathParams(id): PathParams<String>,
+) -> Result<Response, Error> {
     caller.require(ROLE)?;
     let client = app.access.clients.get(&id).ok_or(ApiClientError::Missing)?;
-    Ok(plain(&render(&caller, &client)))
+    Ok(ok(&render(&caller, &client)))
 }
 
 /// PUT: creates an API client or replaces its ACL.
 pub(crate) async fn put(
     State(app): AppState,
     caller: Caller,
-    Names(id): Names<String>,
+    PathParams(id): PathParams<String>,
     request: Request,
 ) -> Result<Response, Error> {
     caller.require(ROLE)?;
@@ -56,23 +60,31 @@ pub(crate) async fn put(
     let (client, is_new) = app.access.clients.put(&app.writer, &id, acl, limit, now_ms).await?;
     let body = render(&caller, &client);
     if !is_new {
-        return Ok(plain(&body));
+        return Ok(ok(&body));
     }
     Ok(created(&body))
 }
 
 /// DELETE: removes the API client and revokes all of its tokens.
-pub(crate) async fn delete(State(app): AppState, caller: Caller, Names(id): Names<String>) -> Result<Response, Error> {
+pub(crate) async fn delete(
+    State(app): AppState,
+    caller: Caller,
+    PathParams(id): PathParams<String>,
+) -> Result<Response, Error> {
     caller.require(ROLE)?;
     app.access.clients.remove(&app.writer, &id).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 /// POST `…/key`: replaces the API key.
-pub(crate) async fn new_key(State(app): AppState, caller: Caller, Names(id): Names<String>) -> Result<Response, Error> {
+pub(crate) async fn new_key(
+    State(app): AppState,
+    caller: Caller,
+    PathParams(id): PathParams<String>,
+) -> Result<Response, Error> {
     caller.require(ROLE)?;
     let key = app.access.clients.new_key(&app.writer, &id).await?;
-    Ok(([(CACHE_CONTROL, "no-store")], plain(&json!({"apikey": key}))).into_response())
+    Ok(([(CACHE_CONTROL, "no-store")], ok(&json!({"apikey": key}))).into_response())
 }
 
 fn render(caller: &Caller, client: &ApiClient) -> Value {
@@ -89,7 +101,7 @@ impl From<ApiClientError> for Error {
     fn from(error: ApiClientError) -> Self {
         match error {
             ApiClientError::Missing => Self::not_found(error.to_string()),
-            ApiClientError::TooMany(_) => Problem::new(Kind::Invalid, error.to_string()).into(),
+            ApiClientError::TooMany(_) => Problem::new(ProblemKind::Invalid, error.to_string()).into(),
             ApiClientError::Invalid(invalid) => invalid.into(),
             ApiClientError::Refused(refused) => refused.into(),
         }

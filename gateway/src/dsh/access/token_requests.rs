@@ -19,8 +19,8 @@ use crate::access::{ClientConnection, LoginTokens};
 use crate::base::json::{InvalidInput, JsonFields, JsonLimits, for_each_field};
 use crate::dsh::error::Error;
 use crate::dsh::{App, AppState};
-use crate::http::caller::{Origin, peer};
-use crate::http::problem::{Kind, Problem};
+use crate::http::caller::{BaseUrl, client_connection};
+use crate::http::problem::{Problem, ProblemKind};
 use crate::http::request::read_body;
 
 /// Large enough for any request whose claims fit into a token.
@@ -29,9 +29,13 @@ const BODY_BYTES: usize = 2 * TOKEN_BYTES;
 const MQTT_TOKENS: &str = "datastreams/v0/mqtt/token";
 
 /// POST `/auth/v0/token`.
-pub(crate) async fn rest(State(app): AppState, Origin(base_url): Origin, request: Request) -> Result<Response, Error> {
+pub(crate) async fn rest(
+    State(app): AppState,
+    BaseUrl(base_url): BaseUrl,
+    request: Request,
+) -> Result<Response, Error> {
     let (Parts { headers, extensions, .. }, body) = request.into_parts();
-    let peer = peer(&extensions)?;
+    let peer = client_connection(&extensions)?;
     let Some(key) = headers.get("apikey") else {
         return Err(refuse_missing(&app, peer, "The header apikey is missing. Set it to the tenant's API key."));
     };
@@ -42,13 +46,13 @@ pub(crate) async fn rest(State(app): AppState, Origin(base_url): Origin, request
     let Some(client) = app.access.clients.with_key(&tenant, key.as_bytes()) else {
         app.refused_logins.count_and_delay(peer, "api_key").await;
         let message = "The API client in 'tenant' does not exist, or the API key is wrong.";
-        return Err(Problem::new(Kind::Unauthorized, message).into());
+        return Err(Problem::new(ProblemKind::Unauthorized, message).into());
     };
     let now = app.clock.now_ms().div_euclid(1_000);
     let claims = wanted_rest(&members, client, now).map_err(wrong)?;
     if let Some(place) = claims.restriction.claims.as_ref().and_then(|asked| asked.first_beyond(&claims.client.acl)) {
         let message = format!("claims.{MQTT_TOKENS}.claims[{place}]: is more than the API client may do");
-        return Err(Problem::new(Kind::Forbidden, message).into());
+        return Err(Problem::new(ProblemKind::Forbidden, message).into());
     }
     bare(app.access.tokens.issue_rest(claims, &app.access.endpoint(&base_url), now))
 }
@@ -80,9 +84,13 @@ fn wanted_rest(members: &JsonFields<'_>, client: Arc<ApiClient>, now: i64) -> Re
 }
 
 /// POST `/datastreams/v0/mqtt/token`.
-pub(crate) async fn mqtt(State(app): AppState, Origin(base_url): Origin, request: Request) -> Result<Response, Error> {
+pub(crate) async fn mqtt(
+    State(app): AppState,
+    BaseUrl(base_url): BaseUrl,
+    request: Request,
+) -> Result<Response, Error> {
     let (Parts { headers, extensions, .. }, body) = request.into_parts();
-    let peer = peer(&extensions)?;
+    let peer = client_connection(&extensions)?;
     let now = app.clock.now_ms().div_euclid(1_000);
     let token = bearer(&headers)
         .ok_or_else(|| refuse_missing(&app, peer, "A REST token is required. Send it as Authorization: Bearer."))?;
@@ -91,7 +99,7 @@ pub(crate) async fn mqtt(State(app): AppState, Origin(base_url): Origin, request
         Err(error) => return Err(refuse_token(&app, peer, &error).await),
     };
     let wanted = Wanted::parse(&read(&app, &headers, body).await?).map_err(wrong)?;
-    let beyond = |message: String| Error::from(Problem::new(Kind::Forbidden, message));
+    let beyond = |message: String| Error::from(Problem::new(ProblemKind::Forbidden, message));
     if wanted.tenant.as_ref().is_some_and(|tenant| **tenant != *rest.client.id) {
         return Err(beyond(format!("tenant: the REST token is for the tenant '{}'", rest.client.id)));
     }
@@ -111,13 +119,13 @@ pub(crate) fn bearer(headers: &HeaderMap) -> Option<&str> {
 /// 401 for a request without credentials, counted as a refused login.
 pub(crate) fn refuse_missing(app: &App, peer: &ClientConnection, message: &'static str) -> Error {
     app.refused_logins.count(peer, "missing");
-    Problem::new(Kind::Unauthorized, message).into()
+    Problem::new(ProblemKind::Unauthorized, message).into()
 }
 
 /// 401 for a token that is not valid, counted as a refused login.
 pub(crate) async fn refuse_token(app: &App, peer: &ClientConnection, error: &Refused) -> Error {
     count_refused_token(app, peer, error).await;
-    Problem::new(Kind::Unauthorized, error.to_string()).into()
+    Problem::new(ProblemKind::Unauthorized, error.to_string()).into()
 }
 
 /// Counts a refused login and delays the response, except for expired tokens, which occur in normal operation.
@@ -131,7 +139,7 @@ pub(crate) async fn count_refused_token(app: &App, peer: &ClientConnection, erro
 /// The Messaging API responds with 400 to every kind of invalid request.
 #[allow(clippy::needless_pass_by_value, reason = "passed to map_err")]
 pub(crate) fn wrong(invalid: InvalidInput) -> Error {
-    Problem::new(Kind::BadRequest, invalid.to_string()).into()
+    Problem::new(ProblemKind::BadRequest, invalid.to_string()).into()
 }
 
 async fn read(app: &App, headers: &HeaderMap, body: Body) -> Result<bytes::Bytes, Problem> {
@@ -142,7 +150,7 @@ fn bare(token: Option<String>) -> Result<Response, Error> {
     let Some(token) = token else {
         let message =
             format!("The token would be longer than {TOKEN_BYTES} bytes: request fewer claims or a smaller dshclc.");
-        return Err(Problem::new(Kind::BadRequest, message).into());
+        return Err(Problem::new(ProblemKind::BadRequest, message).into());
     };
     Ok(([(CONTENT_TYPE, "text/plain"), (CACHE_CONTROL, "no-store")], token).into_response())
 }

@@ -17,8 +17,8 @@ use super::access::token_requests::{bearer, refuse_missing, refuse_token};
 use super::access::tokens::MqttClaims;
 use super::error::Error;
 use super::streams::Stream;
-use crate::http::caller::peer;
-use crate::http::problem::{Kind, Problem};
+use crate::http::caller::client_connection;
+use crate::http::problem::{Problem, ProblemKind};
 
 /// Extractor that verifies the request's MQTT token.
 pub(crate) struct Client(MqttClaims);
@@ -27,7 +27,7 @@ impl FromRequestParts<Arc<App>> for Client {
     type Rejection = Error;
 
     async fn from_request_parts(parts: &mut Parts, app: &Arc<App>) -> Result<Self, Error> {
-        let peer = peer(&parts.extensions)?;
+        let peer = client_connection(&parts.extensions)?;
         let Some(token) = bearer(&parts.headers) else {
             return Err(refuse_missing(app, peer, "An MQTT token is required. Send it as Authorization: Bearer."));
         };
@@ -55,9 +55,9 @@ fn no_topic(topic: &str) -> Error {
 }
 
 fn forbidden(action: &str, topic: &str) -> Error {
-    Problem::new(Kind::Forbidden, format!("The token does not allow the client to {action} {topic}.")).into()
+    Problem::new(ProblemKind::Forbidden, format!("The token does not allow the client to {action} {topic}.")).into()
 }
 
 fn bad_request(message: impl Into<std::borrow::Cow<'static, str>>) -> Error {
-    Problem::new(Kind::BadRequest, message).into()
+    Problem::new(ProblemKind::BadRequest, message).into()
 }

@@ -17,9 +17,9 @@ use crate::dsh::access::token_requests::wrong;
 use crate::dsh::error::Error;
 use crate::dsh::live::check_filter;
 use crate::dsh::{App, AppState};
-use crate::http::problem::{Kind, Problem};
-use crate::http::request::{Names, read_body};
-use crate::http::unread_answers::MayBeRepeated;
+use crate::http::problem::{Problem, ProblemKind};
+use crate::http::request::{PathParams, read_body};
+use crate::http::response_budget::SafeToRetry;
 
 const BODY_BYTES: usize = 64 << 10;
 const FILTERS: usize = 100;
@@ -31,7 +31,7 @@ pub(crate) async fn post(State(app): AppState, client: Client, request: Request)
     let body = read_body(&app, &headers, body, BODY_BYTES.into()).await?;
     let (encoding, filters) = read(&body).map_err(wrong)?;
     let mut response = select(&app, &client, encoding, &filters)?;
-    response.extensions_mut().insert(MayBeRepeated);
+    response.extensions_mut().insert(SafeToRetry);
     Ok(response)
 }
 
@@ -39,7 +39,7 @@ pub(crate) async fn post(State(app): AppState, client: Client, request: Request)
 pub(crate) async fn get(
     State(app): AppState,
     client: Client,
-    Names(path): Names<String>,
+    PathParams(path): PathParams<String>,
     headers: HeaderMap,
 ) -> Result<Response, Error> {
     let is_base64 = Encoding::accepted(text(&headers, &ACCEPT)) == Some(Encoding::Base64);
@@ -89,7 +89,7 @@ fn select(app: &App, client: &Client, encoding: Encoding, filters: &[String]) ->
     for (topic, latest) in &found {
         let Some(text) = encoding.encode(&Bytes::copy_from_slice(&latest.payload)) else {
             let message = format!("The value of {topic} is not text; ask for it with the content-type base64.");
-            return Err(Problem::new(Kind::NotAcceptable, message).into());
+            return Err(Problem::new(ProblemKind::NotAcceptable, message).into());
         };
         let text = str::from_utf8(&text).unwrap_or_default();
         answer.extend_from_slice(if answer.len() > 1 { b",{\"topic\":" } else { b"{\"topic\":" });

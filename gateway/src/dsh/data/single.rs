@@ -15,8 +15,8 @@ use crate::dsh::live::check_key;
 use crate::dsh::log::Qos;
 use crate::dsh::streams::{NewPublication, Publisher};
 use crate::dsh::{App, AppState};
-use crate::http::problem::{Kind, Problem};
-use crate::http::request::{Names, query, read_bytes};
+use crate::http::problem::{Problem, ProblemKind};
+use crate::http::request::{PathParams, query, read_bytes};
 
 /// Matches the limit of the Data Services Hub.
 const PAYLOAD_BYTES: usize = 128 << 10;
@@ -25,7 +25,7 @@ const PAYLOAD_BYTES: usize = 128 << 10;
 pub(crate) async fn publish(
     State(app): AppState,
     client: Client,
-    Names(path): Names<String>,
+    PathParams(path): PathParams<String>,
     request: Request,
 ) -> Result<Response, Error> {
     let topic = topic(&path)?;
@@ -36,7 +36,7 @@ pub(crate) async fn publish(
     let (qos, retained) = options(&uri)?;
     let Some(encoding) = Encoding::of_body(text(&headers, &CONTENT_TYPE)) else {
         let message = "Send JSON as text/plain. The other supported types are application/octet-stream and base64.";
-        return Err(Problem::new(Kind::UnsupportedMediaType, message).into());
+        return Err(Problem::new(ProblemKind::UnsupportedMediaType, message).into());
     };
     // Base64 uses four characters for three bytes.
     let limit = if encoding == Encoding::Base64 { PAYLOAD_BYTES.div_ceil(3) * 4 + 2 } else { PAYLOAD_BYTES };
@@ -51,7 +51,11 @@ pub(crate) async fn publish(
 }
 
 /// DELETE: clears the latest value.
-pub(crate) async fn clear(State(app): AppState, client: Client, Names(path): Names<String>) -> Result<Response, Error> {
+pub(crate) async fn clear(
+    State(app): AppState,
+    client: Client,
+    PathParams(path): PathParams<String>,
+) -> Result<Response, Error> {
     let topic = topic(&path)?;
     if !client.0.permissions.may_publish(&topic) {
         return Err(forbidden("publish to", &topic));
@@ -63,7 +67,7 @@ pub(crate) async fn clear(State(app): AppState, client: Client, Names(path): Nam
 pub(crate) async fn get(
     State(app): AppState,
     client: Client,
-    Names(path): Names<String>,
+    PathParams(path): PathParams<String>,
     headers: HeaderMap,
 ) -> Result<Response, Error> {
     let topic = topic(&path)?;
@@ -94,7 +98,11 @@ async fn write(
     if app.access.rates.take(client).is_err() {
         let limit = app.config.dsh.messages_per_second;
         let message = format!("A client publishes at most {limit} messages a second (dsh.messages_per_second).");
-        return Err(Problem { header: Some(("retry-after", "1")), ..Problem::new(Kind::TooMany, message) }.into());
+        return Err(Problem {
+            header: Some(("retry-after", "1")),
+            ..Problem::new(ProblemKind::TooManyRequests, message)
+        }
+        .into());
     }
     let publisher = Publisher::client(&client.tenant, &client.client_id);
     let message = NewPublication { key: key.into(), payload, retained, qos, ..NewPublication::default() };
@@ -132,5 +140,5 @@ fn options(uri: &Uri) -> Result<(Qos, bool), Error> {
 }
 
 fn not_acceptable(message: &'static str) -> Problem {
-    Problem::new(Kind::NotAcceptable, message)
+    Problem::new(ProblemKind::NotAcceptable, message)
 }

@@ -17,7 +17,7 @@ use tokio::sync::{Notify, oneshot, watch};
 pub use self::envelope::{Entry, Fault};
 pub use self::record::{EXTERNAL, Envelopes, Mark, Place, Publication, Qos, Record};
 use crate::engine::writer::{self, BackgroundJobError};
-use crate::http::problem::{Kind, Problem};
+use crate::http::problem::{Problem, ProblemKind};
 use crate::store::StoreError;
 
 /// The log of one stream, independent of the storage backend.
@@ -206,7 +206,7 @@ impl From<Refused> for Problem {
         match refused {
             Refused::Deleted => Self::unavailable(refused.to_string()),
             Refused::TooLarge { .. } => Self::too_large(refused.to_string()),
-            Refused::LatestFull => Self::new(Kind::StoreFull, refused.to_string()),
+            Refused::LatestFull => Self::new(ProblemKind::StoreFull, refused.to_string()),
             Refused::Store(refused) => refused.into(),
         }
     }

@@ -26,10 +26,10 @@ use crate::dsh::log::{BatchError, EXTERNAL, Fault, Mark};
 use crate::dsh::streams::{NewRecord, Stream};
 use crate::dsh::{App, AppState};
 use crate::http::caller::Caller;
-use crate::http::keep_alive::GoesOn;
-use crate::http::problem::{Kind, Problem};
-use crate::http::reply::plain;
-use crate::http::request::{Names, json_limits, parameter, query, read_body, too_large};
+use crate::http::json_response::ok;
+use crate::http::keep_alive::EndlessResponse;
+use crate::http::problem::{Problem, ProblemKind};
+use crate::http::request::{PathParams, json_limits, parameter, query, read_body, too_large};
 use crate::store::StoreError;
 
 const ROLE: Role = Role::TidegateStreamData;
@@ -40,7 +40,7 @@ const SIGN_OF_LIFE: Duration = Duration::from_secs(20);
 pub(crate) async fn create(
     State(app): AppState,
     caller: Caller,
-    Names(name): Names<String>,
+    PathParams(name): PathParams<String>,
     request: Request,
 ) -> Result<Response, Error> {
     let principal = caller.require(ROLE)?;
@@ -61,7 +61,7 @@ pub(crate) async fn create(
             rendering::receipt(&stream.append(origin, &principal.user, record).await.await?, fault)
         }
     };
-    Ok((StatusCode::CREATED, plain(&answer)).into_response())
+    Ok((StatusCode::CREATED, ok(&answer)).into_response())
 }
 
 async fn append_bulk(stream: &Stream, origin: &str, user: &str, bulk: Bulk) -> Result<Value, Problem> {
@@ -95,7 +95,7 @@ fn fault_of(record: &NewRecord, origin: &str) -> Option<Fault> {
 pub(crate) async fn list(
     State(app): AppState,
     caller: Caller,
-    Names(name): Names<String>,
+    PathParams(name): PathParams<String>,
     uri: Uri,
 ) -> Result<Response, Error> {
     caller.require(ROLE)?;
@@ -108,14 +108,14 @@ pub(crate) async fn list(
     let Page { records, more } = selection.next(&stream).await?;
     let next = format!("{}/tidegate/v1/streams/{name}/records?{}", caller.base_url, selection.query());
     let records: Vec<Value> = records.iter().map(rendering::record).collect();
-    Ok(plain(&json!({"records": records, "more": more, "next": next})))
+    Ok(ok(&json!({"records": records, "more": more, "next": next})))
 }
 
 /// GET: returns all latest values, or one page of them.
 pub(crate) async fn latest(
     State(app): AppState,
     caller: Caller,
-    Names(name): Names<String>,
+    PathParams(name): PathParams<String>,
     uri: Uri,
 ) -> Result<Response, Error> {
     caller.require(ROLE)?;
@@ -125,7 +125,7 @@ pub(crate) async fn latest(
     keys::filter(filter)?;
     let Some(LatestPageRequest { after, max }) = LatestPageRequest::parse(&query)? else {
         let values: Vec<_> = stream.live.latest(filter).iter().map(rendering::latest).collect();
-        return Ok(plain(&json!({"values": values})));
+        return Ok(ok(&json!({"values": values})));
     };
     let (values, after) = stream.live.latest_page(filter, after, max);
     let mut page = json!({"more": after.is_some()});
@@ -134,7 +134,7 @@ pub(crate) async fn latest(
         let query = LatestPageRequest { after, max }.query(filter);
         page["next"] = format!("{}/tidegate/v1/streams/{name}/latest?{query}", caller.base_url).into();
     }
-    Ok(plain(&page))
+    Ok(ok(&page))
 }
 
 /// Looks up the stream and checks that the caller's tenant may use it.
@@ -148,7 +148,7 @@ fn permitted_stream(app: &App, caller: &Caller, name: &str) -> Result<Arc<Stream
 fn origin(principal: &Principal) -> Result<&str, Problem> {
     if principal.tenant.as_str() == EXTERNAL {
         let message = "The tenant 'dsh' cannot write records, because that name is reserved for external clients.";
-        return Err(Problem::new(Kind::Forbidden, message));
+        return Err(Problem::new(ProblemKind::Forbidden, message));
     }
     Ok(principal.tenant.as_str())
 }
@@ -164,7 +164,7 @@ fn follow(app: Arc<App>, login: Option<SessionLogin>, stream: Arc<Stream>, mut s
     });
     let mut response = ([(CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(lines)).into_response();
     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
-    response.extensions_mut().insert(GoesOn);
+    response.extensions_mut().insert(EndlessResponse);
     response
 }
 

@@ -20,7 +20,7 @@ use crate::access::DEFAULT_TENANT;
 use crate::base::json::JsonLimits;
 use crate::base::message::Tenant;
 use crate::engine::writer::{BackgroundJobError, WriteError, Writer};
-use crate::http::problem::{Kind, Problem};
+use crate::http::problem::{Problem, ProblemKind};
 use crate::store::{Statement, StoreError, Value};
 
 /// The streams of the gateway, by name.
@@ -61,7 +61,7 @@ pub struct TenantNotListed {
 
 impl From<TenantNotListed> for Problem {
     fn from(error: TenantNotListed) -> Self {
-        Self::new(Kind::Forbidden, error.to_string())
+        Self::new(ProblemKind::Forbidden, error.to_string())
     }
 }
 

@@ -14,9 +14,9 @@ use crate::dsh::AppState;
 use crate::dsh::error::Error;
 use crate::dsh::live::LatestUsage;
 use crate::http::caller::Caller;
-use crate::http::problem::{Kind, Problem};
-use crate::http::reply::{created, plain};
-use crate::http::request::{Names, json_limits, read_body};
+use crate::http::json_response::{created, ok};
+use crate::http::problem::{Problem, ProblemKind};
+use crate::http::request::{PathParams, json_limits, read_body};
 
 const PATH: &str = "/tidegate/v1/streams";
 const ROLE: Role = Role::TidegateStreamAdmin;
@@ -27,21 +27,25 @@ const NAME_BYTES: usize = 143;
 pub(crate) async fn list(State(app): AppState, caller: Caller) -> Result<Response, Error> {
     caller.require(ROLE)?;
     let streams: Vec<_> = app.streams.list().iter().map(|stream| render(&caller, stream)).collect();
-    Ok(plain(&json!({"self": format!("{}{PATH}", caller.base_url), "streams": streams})))
+    Ok(ok(&json!({"self": format!("{}{PATH}", caller.base_url), "streams": streams})))
 }
 
 /// GET: returns one stream.
-pub(crate) async fn get(State(app): AppState, caller: Caller, Names(name): Names<String>) -> Result<Response, Error> {
+pub(crate) async fn get(
+    State(app): AppState,
+    caller: Caller,
+    PathParams(name): PathParams<String>,
+) -> Result<Response, Error> {
     caller.require(ROLE)?;
     let stream = app.stream(&name)?;
-    Ok(plain(&render(&caller, &stream)))
+    Ok(ok(&render(&caller, &stream)))
 }
 
 /// PUT: creates a stream, or changes its retention and tenants. Omitted fields keep their current or default values.
 pub(crate) async fn put(
     State(app): AppState,
     caller: Caller,
-    Names(name): Names<String>,
+    PathParams(name): PathParams<String>,
     request: Request,
 ) -> Result<Response, Error> {
     caller.require(ROLE)?;
@@ -54,13 +58,13 @@ pub(crate) async fn put(
         let definition = earlier.clone().with(&body, &json_limits(&app.config))?;
         earlier.may_become(&definition)?;
         app.streams.change(&stream, definition).await?;
-        return Ok(plain(&render(&caller, &stream)));
+        return Ok(ok(&render(&caller, &stream)));
     }
     let definition = Definition::default().with(&body, &json_limits(&app.config))?;
     let limit = app.config.dsh.streams;
     if app.streams.list().len() >= limit {
         let message = format!("There may be at most {limit} streams (dsh.streams); delete one that is not needed.");
-        return Err(Problem::new(Kind::Invalid, message).into());
+        return Err(Problem::new(ProblemKind::Invalid, message).into());
     }
     let now_ms = app.clock.now_ms();
     app.streams.store(*next, &name, now_ms, &definition).await?;
@@ -73,7 +77,7 @@ pub(crate) async fn put(
 pub(crate) async fn delete(
     State(app): AppState,
     caller: Caller,
-    Names(name): Names<String>,
+    PathParams(name): PathParams<String>,
 ) -> Result<Response, Error> {
     caller.require(ROLE)?;
     let _changing = app.streams.next.lock().await;

@@ -18,7 +18,7 @@ use crate::base::clock::Clock;
 use crate::base::message::Tenant;
 use crate::engine::push::PushManager;
 use crate::engine::writer::{WriteError, Writer};
-use crate::http::request::path_segment;
+use crate::http::request::encode_path_segment;
 use crate::ngsi::error::{Error, Kind as ErrorKind};
 use crate::ngsi::names::is_uri;
 use crate::ngsi::tenants::named_by_header;
@@ -439,7 +439,7 @@ fn unavailable(tenant: &Tenant, url: &str, reason: &str) -> Error {
                  POST it to `{}?url={}`",
                 quoted(url),
                 PATH.trim_end_matches('/'),
-                path_segment(url),
+                encode_path_segment(url),
             )
         }
     };

@@ -12,8 +12,8 @@ use crate::base::json::JsonFields;
 use crate::base::message::Tenant;
 use crate::base::random::random;
 use crate::base::timestamps;
-use crate::http::reply::plain;
-use crate::http::request::{Names, json_limits};
+use crate::http::json_response::ok;
+use crate::http::request::{PathParams, json_limits};
 use crate::ngsi::entities::parameters::Parameters;
 use crate::ngsi::error::{Error, Kind as ErrorKind};
 use crate::ngsi::request::{Asker, ReadAccess, WriteAccess, read};
@@ -95,34 +95,38 @@ pub(crate) async fn list(State(app): AppState, ReadAccess(asker): ReadAccess, ur
     let all = all.iter().filter(|document| kind.is_none_or(|kind| kind == document.kind));
     let shown: Vec<_> =
         all.map(|document| if details { describe(&asker, document) } else { json!(url(&asker, document)) }).collect();
-    Ok(asker.answer(plain(&json!(shown))))
+    Ok(asker.answer(ok(&json!(shown))))
 }
 
 /// GET: returns one context.
 ///
 /// Notifications link to hosted contexts, and their receivers have no credentials. So the plain URL of a hosted context
 /// needs no authentication; its id has 128 bits and is listed only to users.
-pub(crate) async fn get(State(app): AppState, Names(id): Names<String>, mut parts: Parts) -> Result<Response, Error> {
+pub(crate) async fn get(
+    State(app): AppState,
+    PathParams(id): PathParams<String>,
+    mut parts: Parts,
+) -> Result<Response, Error> {
     let is_plain_link = parts.uri.query().is_none()
         && !parts.headers.contains_key(AUTHORIZATION)
         && !parts.headers.contains_key(HEADER);
     let is_active = |tenant: &Tenant| named_by_header(tenant).is_some() || app.auth.has_tenant(tenant);
     if is_plain_link && let Some(document) = app.contexts.hosted(&id, is_active) {
-        return Ok(plain(&json!({"@context": *document.body})));
+        return Ok(ok(&json!({"@context": *document.body})));
     }
     let ReadAccess(asker) = ReadAccess::from_request_parts(&mut parts, &app).await?;
     let document = existing(&app, &asker, &id)?;
     if Parameters::of(&parts.uri, &["details"])?.flag("details")? {
-        return Ok(asker.answer(plain(&describe(&asker, &document))));
+        return Ok(asker.answer(ok(&describe(&asker, &document))));
     }
-    Ok(asker.answer(plain(&json!({"@context": *document.body}))))
+    Ok(asker.answer(ok(&json!({"@context": *document.body}))))
 }
 
 /// DELETE: deletes a context or, with `reload=true`, fetches it again.
 pub(crate) async fn delete(
     State(app): AppState,
     WriteAccess(asker): WriteAccess,
-    Names(id): Names<String>,
+    PathParams(id): PathParams<String>,
     uri: Uri,
 ) -> Result<Response, Error> {
     if Parameters::of(&uri, &["reload"])?.flag("reload")? {

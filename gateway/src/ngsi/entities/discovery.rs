@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::index;
 use super::parameters::Parameters;
 use super::scan::{Candidates, Scan, Search};
-use crate::http::request::Names;
+use crate::http::request::PathParams;
 use crate::ngsi::context::Context;
 use crate::ngsi::entity::Entity;
 use crate::ngsi::error::{Error, Kind};
@@ -57,7 +57,7 @@ pub(crate) async fn list_types(
 pub(crate) async fn get_type(
     State(app): AppState,
     ReadAccess(caller): ReadAccess,
-    Names(written): Names<String>,
+    PathParams(written): PathParams<String>,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Error> {
@@ -98,7 +98,7 @@ pub(crate) async fn list_attributes(
 pub(crate) async fn get_attribute(
     State(app): AppState,
     ReadAccess(caller): ReadAccess,
-    Names(written): Names<String>,
+    PathParams(written): PathParams<String>,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Error> {

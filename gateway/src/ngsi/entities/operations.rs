@@ -15,8 +15,8 @@ use super::selection::Selection;
 use super::{Changed, Stored, store};
 use crate::base::json::{InvalidInput, JsonFields, JsonLimits, for_each_element, string};
 use crate::base::message::Tenant;
-use crate::http::reply::plain;
-use crate::http::request::{Names, json_limits};
+use crate::http::json_response::ok;
+use crate::http::request::{PathParams, json_limits};
 use crate::ngsi::entity::Entity;
 use crate::ngsi::entity::changing::{Existing, create};
 use crate::ngsi::entity::reading::{Fragment, Nulls, Reader, id};
@@ -54,7 +54,7 @@ struct Outcome {
 pub(crate) async fn operate(
     State(app): AppState,
     WriteAccess(asker): WriteAccess,
-    Names(name): Names<String>,
+    PathParams(name): PathParams<String>,
     request: Request,
 ) -> Result<Response, Error> {
     let (parts, body) = request.into_parts();
@@ -108,11 +108,11 @@ impl Outcome {
         use axum::response::IntoResponse as _;
         if !self.errors.is_empty() {
             let body = json!({"success": self.done, "errors": self.errors});
-            return (StatusCode::MULTI_STATUS, plain(&body)).into_response();
+            return (StatusCode::MULTI_STATUS, ok(&body)).into_response();
         }
         match operation {
             Operation::Create | Operation::Upsert(_) if !self.created.is_empty() => {
-                (StatusCode::CREATED, plain(&json!(self.created))).into_response()
+                (StatusCode::CREATED, ok(&json!(self.created))).into_response()
             }
             _ => StatusCode::NO_CONTENT.into_response(),
         }

@@ -13,8 +13,8 @@ use super::selection::Selection;
 use super::{Changed, Stored, listing, store};
 use crate::base::json::{InvalidInput, push_field};
 use crate::base::timestamps;
-use crate::http::problem::{Kind as Common, Problem};
-use crate::http::request::Names;
+use crate::http::problem::{Problem, ProblemKind as Common};
+use crate::http::request::PathParams;
 use crate::ngsi::context::Context;
 use crate::ngsi::entity::changing::{Existing, Outcome, create as new_entity};
 use crate::ngsi::entity::reading::{Fragment, NewInstance, Nulls, Reader};
@@ -93,7 +93,7 @@ pub(super) async fn respond(
 pub(crate) async fn get(
     State(app): AppState,
     ReadAccess(asker): ReadAccess,
-    Names(id): Names<String>,
+    PathParams(id): PathParams<String>,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Error> {
@@ -114,7 +114,7 @@ pub(crate) async fn get(
 pub(crate) async fn replace(
     State(app): AppState,
     WriteAccess(asker): WriteAccess,
-    Names(id): Names<String>,
+    PathParams(id): PathParams<String>,
     request: Request,
 ) -> Result<Response, Error> {
     changed(app, asker, id, request, Write::Replace, |entity, mut new, _, now_ms| {
@@ -132,7 +132,7 @@ pub(crate) async fn replace(
 pub(crate) async fn merge(
     State(app): AppState,
     WriteAccess(asker): WriteAccess,
-    Names(id): Names<String>,
+    PathParams(id): PathParams<String>,
     request: Request,
 ) -> Result<Response, Error> {
     changed(app, asker, id, request, Write::Merge, |entity, mut new, parameters, now_ms| {
@@ -146,7 +146,7 @@ pub(crate) async fn merge(
 pub(crate) async fn append(
     State(app): AppState,
     WriteAccess(asker): WriteAccess,
-    Names(id): Names<String>,
+    PathParams(id): PathParams<String>,
     request: Request,
 ) -> Result<Response, Error> {
     changed(app, asker, id, request, Write::Append, |entity, new, parameters, now_ms| {
@@ -159,7 +159,7 @@ pub(crate) async fn append(
 pub(crate) async fn update(
     State(app): AppState,
     WriteAccess(asker): WriteAccess,
-    Names(id): Names<String>,
+    PathParams(id): PathParams<String>,
     request: Request,
 ) -> Result<Response, Error> {
     changed(app, asker, id, request, Write::Update, |entity, new, parameters, now_ms| {
@@ -234,14 +234,14 @@ async fn changed(
     // Use expanded names, since the response has no context.
     let not_updated = outcome.not_updated.iter().map(|(name, reason)| json!({"attributeName": name, "reason": reason}));
     let body = json!({"updated": outcome.updated, "notUpdated": not_updated.collect::<Vec<_>>()});
-    Ok(asker.answer((StatusCode::MULTI_STATUS, crate::http::reply::plain(&body))))
+    Ok(asker.answer((StatusCode::MULTI_STATUS, crate::http::json_response::ok(&body))))
 }
 
 /// PATCH `attrs/{name}`: updates the given fields of an attribute and keeps the others.
 pub(crate) async fn change_attribute(
     State(app): AppState,
     WriteAccess(asker): WriteAccess,
-    Names((id, name)): Names<(String, String)>,
+    PathParams((id, name)): PathParams<(String, String)>,
     request: Request,
 ) -> Result<Response, Error> {
     attribute(app, asker, id, name, request, true, |entity, name, new, now_ms| Ok(entity.change(name, new, now_ms)?))
@@ -252,7 +252,7 @@ pub(crate) async fn change_attribute(
 pub(crate) async fn replace_attribute(
     State(app): AppState,
     WriteAccess(asker): WriteAccess,
-    Names((id, name)): Names<(String, String)>,
+    PathParams((id, name)): PathParams<(String, String)>,
     request: Request,
 ) -> Result<Response, Error> {
     attribute(app, asker, id, name, request, false, |entity, name, new, now_ms| {
@@ -299,7 +299,7 @@ async fn attribute(
 pub(crate) async fn delete_attribute(
     State(app): AppState,
     WriteAccess(asker): WriteAccess,
-    Names((id, name)): Names<(String, String)>,
+    PathParams((id, name)): PathParams<(String, String)>,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Error> {
@@ -326,7 +326,7 @@ pub(crate) async fn delete_attribute(
 pub(crate) async fn delete(
     State(app): AppState,
     WriteAccess(asker): WriteAccess,
-    Names(id): Names<String>,
+    PathParams(id): PathParams<String>,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Error> {

@@ -25,8 +25,8 @@ use crate::base::timestamps;
 use crate::engine::plugin_loading::{LoadMode, PluginLoadError, SubscriptionPluginLoader};
 use crate::engine::routing_table::SubscriptionRoute;
 use crate::engine::subscription_extension::SubscriptionExtension;
-use crate::http::problem::{Kind as Common, Problem};
-use crate::http::request::Names;
+use crate::http::problem::{Problem, ProblemKind as Common};
+use crate::http::request::PathParams;
 use crate::ngsi::context::Context;
 use crate::ngsi::context::library::{self, implicit_id};
 use crate::ngsi::entities::listing::Page;
@@ -77,7 +77,7 @@ pub(crate) async fn create(
     let subscription = Arc::new(Subscription::new(&id, row, &asker.tenant, now_ms, terms, Status::default()));
     let loading = SubscriptionPluginLoader { registry: &app.registry, tenant: &asker.tenant, mode: LoadMode::Strict };
     let route = route(loading, &subscription, extension).await?;
-    let _subscribing = app.subscribing.lock().await;
+    let _subscribing = app.subscription_lock.lock().await;
     // The tenant may have been removed since the caller logged in.
     if asker.principal.is_some() && !app.auth.has_tenant(&asker.tenant) {
         return Err(AuthError::BadCredentials.into());
@@ -139,7 +139,7 @@ pub(crate) async fn list(
 pub(crate) async fn get(
     State(app): AppState,
     ReadAccess(asker): ReadAccess,
-    Names(id): Names<String>,
+    PathParams(id): PathParams<String>,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Error> {
@@ -176,14 +176,14 @@ fn apply_preference(asked: &HeaderMap, answer: &mut HeaderMap) {
 pub(crate) async fn update(
     State(app): AppState,
     WriteAccess(asker): WriteAccess,
-    Names(id): Names<String>,
+    PathParams(id): PathParams<String>,
     request: Request,
 ) -> Result<Response, Error> {
     let (parts, body) = request.into_parts();
     Parameters::of(&parts.uri, &["local"])?;
     let document = Document::read(&app, &asker, &parts.headers, body).await?;
     let mut new = cleaned(object(&document)?);
-    let _subscribing = app.subscribing.lock().await;
+    let _subscribing = app.subscription_lock.lock().await;
     let subscription = existing(&app, &asker, &id)?;
     if new.remove("id").is_some_and(|new| new != *id) {
         return Err(Error::bad("id: cannot be changed"));
@@ -262,11 +262,11 @@ async fn subscriber_after_change(app: &App, asker: &Asker, old: &Terms) -> Resul
 pub(crate) async fn delete(
     State(app): AppState,
     WriteAccess(asker): WriteAccess,
-    Names(id): Names<String>,
+    PathParams(id): PathParams<String>,
     uri: Uri,
 ) -> Result<Response, Error> {
     Parameters::of(&uri, &["local"])?;
-    let _subscribing = app.subscribing.lock().await;
+    let _subscribing = app.subscription_lock.lock().await;
     let subscription = existing(&app, &asker, &id)?;
     let values = vec![Column::Int(subscription.row.cast_signed())];
     app.writer.delete_rows(vec![Statement { sql: "DELETE FROM ngsi_subscription WHERE id = ?", values }]).await?;
@@ -369,7 +369,7 @@ async fn load_plugins(app: Arc<App>, waiting: Vec<Arc<Subscription>>) {
         match loaded {
             None => return,
             Some(Ok(route)) => {
-                let subscribing = app.subscribing.lock().await;
+                let subscribing = app.subscription_lock.lock().await;
                 // A PATCH may have replaced the plugins in the meantime.
                 if app.routes.get(tenant, subscription.row).is_some_and(|now| Arc::ptr_eq(&now, &before)) {
                     app.routes.replace(Arc::new(route));

@@ -26,14 +26,18 @@ use crate::engine::plugin_loading::{LoadMode, SubscriptionPluginLoader};
 use crate::engine::routing_table::SubscriptionRoute;
 use crate::engine::subscription_extension::{CanaryRollback, CanarySpec, PluginPosition, PluginRef, PluginSettings};
 use crate::http::caller::Caller;
-use crate::http::request::{Names, json_limits, read_body};
+use crate::http::request::{PathParams, json_limits, read_body};
 use crate::operate::{App, AppState};
 use crate::store::{Statement, Value};
 
 const PERIOD: Duration = Duration::from_secs(1);
 
 /// GET: returns the canary and its comparison with the current version, or the last rollback.
-pub(crate) async fn get(State(app): AppState, caller: Caller, Names(id): Names<String>) -> Result<Response, ApiError> {
+pub(crate) async fn get(
+    State(app): AppState,
+    caller: Caller,
+    PathParams(id): PathParams<String>,
+) -> Result<Response, ApiError> {
     let route = find(&app, &caller, &id)?;
     if route.canary.is_none() && route.extension.rolled_back.is_none() {
         return Err(no_canary());
@@ -45,7 +49,7 @@ pub(crate) async fn get(State(app): AppState, caller: Caller, Names(id): Names<S
 pub(crate) async fn update(
     State(app): AppState,
     caller: Caller,
-    Names(id): Names<String>,
+    PathParams(id): PathParams<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.require(ROLE)?.tenant;
@@ -61,7 +65,7 @@ pub(crate) async fn update(
         let text = format!("is already the subscription's version at {}", canary.place);
         return Err(InvalidInput::new("version", text).into());
     }
-    let _subscribing = app.subscribing.lock().await;
+    let _subscribing = app.subscription_lock.lock().await;
     if !Arc::ptr_eq(&find(&app, &caller, &id)?, &before) {
         let text = "The subscription was changed by another request. Try again.";
         return Err(ApiError::new(StatusCode::CONFLICT, "reliable-notification/Conflict", text));
@@ -75,9 +79,9 @@ pub(crate) async fn update(
 pub(crate) async fn delete(
     State(app): AppState,
     caller: Caller,
-    Names(id): Names<String>,
+    PathParams(id): PathParams<String>,
 ) -> Result<Response, ApiError> {
-    let _subscribing = app.subscribing.lock().await;
+    let _subscribing = app.subscription_lock.lock().await;
     let route = find(&app, &caller, &id)?;
     if route.canary.is_none() {
         return Err(no_canary());
@@ -90,10 +94,10 @@ pub(crate) async fn delete(
 pub(crate) async fn promote(
     State(app): AppState,
     caller: Caller,
-    Names(id): Names<String>,
+    PathParams(id): PathParams<String>,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.principal.tenant;
-    let _subscribing = app.subscribing.lock().await;
+    let _subscribing = app.subscription_lock.lock().await;
     let route = find(&app, &caller, &id)?.with_canary_promoted().ok_or_else(no_canary)?;
     let route = put_in_force(&app, tenant, route).await?;
     let (pipeline, tenant, id) = (app.pipeline.clone(), tenant.clone(), route.id);
@@ -122,7 +126,7 @@ pub(crate) async fn watch(app: Arc<App>) {
 async fn roll_back(app: &App, failing: &Arc<SubscriptionRoute>, reason: String) {
     let tenant = &failing.topic.tenant;
     let Some(CanarySpec { named: PluginRef { plugin, version, .. }, .. }) = &failing.extension.canary else { return };
-    let _subscribing = app.subscribing.lock().await;
+    let _subscribing = app.subscription_lock.lock().await;
     if !app.routes.get(tenant, failing.id).is_some_and(|route| Arc::ptr_eq(&route, failing)) {
         return;
     }

@@ -28,7 +28,7 @@ use crate::engine::consumer::slot_of;
 use crate::engine::routing_table::SubscriptionRoute;
 use crate::engine::subscription_extension::OnFault;
 use crate::http::caller::Caller;
-use crate::http::request::{Names, json_limits, read_body};
+use crate::http::request::{PathParams, json_limits, read_body};
 use crate::operate::{App, AppState, topics};
 use crate::plugin::{PluginError, PluginFault, PluginInstance, TrialResult, Verdict, World};
 
@@ -101,7 +101,7 @@ struct Frame {
 pub(crate) async fn explain(
     State(app): AppState,
     caller: Caller,
-    Names(id): Names<String>,
+    PathParams(id): PathParams<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::Notification2Admin)?.tenant;

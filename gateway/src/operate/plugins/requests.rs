@@ -26,8 +26,8 @@ use crate::engine::pipeline::ReleaseSummary;
 use crate::engine::plugin_registry::{PluginLanguage, PluginUpload, PluginVersion, RegistryError, UploadResult};
 use crate::engine::routing_table::SubscriptionRoute;
 use crate::http::caller::Caller;
-use crate::http::reply::{created, plain};
-use crate::http::request::{BodyLimit, Names, parameter, query, read_body};
+use crate::http::json_response::{created, ok};
+use crate::http::request::{BodyLimit, PathParams, parameter, query, read_body};
 use crate::operate::reply::part;
 use crate::operate::{App, AppState};
 use crate::plugin::{LastFault, PluginFault, PluginId, PluginInstance, PluginUsage, QuarantineEntry, World, built_ins};
@@ -92,7 +92,7 @@ pub(crate) async fn list(
 pub(crate) async fn get(
     State(app): AppState,
     caller: Caller,
-    Names(name): Names<String>,
+    PathParams(name): PathParams<String>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let tenant = reader(&caller)?;
@@ -110,7 +110,7 @@ pub(crate) async fn get(
 pub(crate) async fn get_version(
     State(app): AppState,
     caller: Caller,
-    Names(names): Names<(String, String)>,
+    PathParams(names): PathParams<(String, String)>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let version = find(&app, reader(&caller)?, names).await?;
@@ -121,7 +121,7 @@ pub(crate) async fn get_version(
 pub(crate) async fn download(
     State(app): AppState,
     caller: Caller,
-    Names(names): Names<(String, String)>,
+    PathParams(names): PathParams<(String, String)>,
 ) -> Result<Response, ApiError> {
     let tenant = reader(&caller)?;
     let version = find(&app, tenant, names).await?;
@@ -133,10 +133,10 @@ pub(crate) async fn download(
 pub(crate) async fn delete(
     State(app): AppState,
     caller: Caller,
-    Names(name): Names<String>,
+    PathParams(name): PathParams<String>,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::TidegatePluginAdmin)?.tenant;
-    let _subscribing = app.subscribing.lock().await;
+    let _subscribing = app.subscription_lock.lock().await;
     let versions = app.registry.versions_of(tenant, &name).await?;
     if versions.is_empty() {
         return Err(RegistryError::Missing { name, version: None }.into());
@@ -148,10 +148,10 @@ pub(crate) async fn delete(
 pub(crate) async fn delete_version(
     State(app): AppState,
     caller: Caller,
-    Names(names): Names<(String, String)>,
+    PathParams(names): PathParams<(String, String)>,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::TidegatePluginAdmin)?.tenant;
-    let _subscribing = app.subscribing.lock().await;
+    let _subscribing = app.subscription_lock.lock().await;
     let version = find(&app, tenant, names).await?;
     remove(&app, tenant, &[version]).await
 }
@@ -160,7 +160,7 @@ pub(crate) async fn delete_version(
 pub(crate) async fn release(
     State(app): AppState,
     caller: Caller,
-    Names(name): Names<String>,
+    PathParams(name): PathParams<String>,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::TidegatePluginAdmin)?.tenant;
     let mut plugins: Vec<_> = app.registry.versions_of(tenant, &name).await?.iter().map(|row| row.id(tenant)).collect();
@@ -177,7 +177,7 @@ pub(crate) async fn release(
 pub(crate) async fn release_version(
     State(app): AppState,
     caller: Caller,
-    Names(names): Names<(String, String)>,
+    PathParams(names): PathParams<(String, String)>,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::TidegatePluginAdmin)?.tenant;
     let version = find(&app, tenant, names).await?;
@@ -207,7 +207,7 @@ async fn let_out(app: &App, tenant: &Tenant, plugins: &[PluginId]) -> Response {
     if let Some(why) = plugins.iter().find_map(|plugin| app.plugins.quarantine().get(tenant, plugin)) {
         body["quarantine"] = render_quarantine(&why);
     }
-    plain(&body)
+    ok(&body)
 }
 
 /// Returns the most recent fault of any of a subscription's plugins.
@@ -222,7 +222,7 @@ fn last_fault(route: &SubscriptionRoute) -> Option<(PluginId, LastFault)> {
 pub(crate) async fn usage_of_subscription(
     State(app): AppState,
     caller: Caller,
-    Names(id): Names<String>,
+    PathParams(id): PathParams<String>,
 ) -> Result<Response, ApiError> {
     let tenant = reader(&caller)?;
     let route = parse_id(&id).and_then(|id| app.routes.get(tenant, id)).ok_or_else(missing)?;
@@ -247,7 +247,7 @@ pub(crate) async fn usage_of_subscription(
         body["canary"] = share(&active.instance);
         body["canary"]["place"] = String::from(canary.place).into();
     }
-    Ok(plain(&body))
+    Ok(ok(&body))
 }
 
 /// Returns the caller's tenant if the caller may view plugins, as plugin administrators and subscription administrators

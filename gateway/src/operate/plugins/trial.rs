@@ -28,7 +28,7 @@ use crate::cumulocity::paging::MAX_BYTES;
 use crate::engine::plugin_registry::{EMPTY_SETTINGS, RegistryError};
 use crate::http::caller::Caller;
 use crate::http::problem::Problem;
-use crate::http::request::{Names, json_limits, read_body};
+use crate::http::request::{PathParams, json_limits, read_body};
 use crate::operate::{App, AppState};
 use crate::plugin::{Plugin, PluginError};
 
@@ -86,7 +86,7 @@ struct Tried<'a> {
 pub(crate) async fn try_out(
     State(app): AppState,
     caller: Caller,
-    Names((name, version)): Names<(String, String)>,
+    PathParams((name, version)): PathParams<(String, String)>,
     request: Request,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::TidegatePluginAdmin)?.tenant;

@@ -39,7 +39,7 @@ use crate::base::json::JsonFields;
 use crate::base::telemetry::RefusalReason;
 use crate::base::timestamps;
 use crate::cumulocity::fields::PATH;
-use crate::http::problem::Kind;
+use crate::http::problem::ProblemKind;
 
 /// The topic on which devices receive operations and replies as rows.
 pub(in crate::cumulocity::mqtt) const ROWS: &str = "s/ds";
@@ -246,7 +246,7 @@ impl<'a, A: Api> Publication<'a, A> {
         for payload in payloads {
             let Some(payload) = payload else {
                 let failure = Failure::of_kind(
-                    Kind::TooLarge,
+                    ProblemKind::TooLarge,
                     format!("the payload is longer than {PAYLOAD_BYTES} bytes; send fewer rows at a time"),
                 );
                 self.fail(&Place::default(), &failure).await;

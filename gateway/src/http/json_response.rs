@@ -6,12 +6,12 @@ use hyper::header::{CONTENT_TYPE, LOCATION};
 use serde_json::Value;
 
 /// A 200 response with a JSON body.
-pub(crate) fn plain(body: &Value) -> Response {
+pub(crate) fn ok(body: &Value) -> Response {
     ([(CONTENT_TYPE, "application/json")], body.to_string()).into_response()
 }
 
 /// A 201 response whose `Location` is the body's `self` link.
 pub(crate) fn created(body: &Value) -> Response {
     let location = body["self"].as_str().unwrap_or_default().to_owned();
-    (StatusCode::CREATED, [(LOCATION, location)], plain(body)).into_response()
+    (StatusCode::CREATED, [(LOCATION, location)], ok(body)).into_response()
 }

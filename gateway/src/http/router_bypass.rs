@@ -15,12 +15,12 @@ use hyper::header::ORIGIN;
 use tower_service::Service as _;
 
 /// A direct call of the handler that the router has for a POST to this path.
-pub(crate) struct Shortcut {
+pub(crate) struct FastRoute {
     path: &'static str,
     call: Box<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync>,
 }
 
-impl Shortcut {
+impl FastRoute {
     pub(crate) fn post<T, S: Clone + Send + Sync + 'static>(
         path: &'static str,
         handler: impl Handler<T, S, Future = BoxFuture<'static, Response>>,
@@ -32,19 +32,19 @@ impl Shortcut {
 
 /// The router and its fast routes. Cheap to clone.
 #[derive(Clone)]
-pub struct Handlers {
+pub struct HttpHandlers {
     pub(crate) router: Router,
-    pub(crate) shortcuts: Arc<[Shortcut]>,
+    pub(crate) fast_routes: Arc<[FastRoute]>,
 }
 
-impl Handlers {
+impl HttpHandlers {
     pub(super) fn call(&self, request: Request<Incoming>) -> BoxFuture<'static, Response> {
         // Browsers need the CORS headers that the router adds.
         if request.method() == Method::POST
             && !request.headers().contains_key(ORIGIN)
-            && let Some(shortcut) = self.shortcuts.iter().find(|shortcut| shortcut.path == request.uri().path())
+            && let Some(route) = self.fast_routes.iter().find(|route| route.path == request.uri().path())
         {
-            return (shortcut.call)(request.map(Body::new));
+            return (route.call)(request.map(Body::new));
         }
         self.router.clone().call(request).map(|Ok(response)| response).boxed()
     }

@@ -4,25 +4,25 @@ use hyper::Uri;
 use hyper::http::uri::PathAndQuery;
 
 /// Paths with these prefixes are not normalized: external ids may contain slashes, and MQTT topic levels may be empty.
-const KEPT: [&str; 2] = ["/identity/externalIds/", "/data/v0/"];
+const VERBATIM_PREFIXES: [&str; 2] = ["/identity/externalIds/", "/data/v0/"];
 
 /// Removes empty and `.` segments from the path. c8y_api 3.7.3 creates alarms at `/alarm/alarms/` and updates them at
 /// `/alarm/alarms//1`, and consumers connect to `/notification2/consumer/` with or without the trailing slash.
 pub(crate) fn drop_empty_segments(uri: &mut Uri) {
-    if let Some(clean) = cleaned(uri) {
+    if let Some(clean) = normalize(uri) {
         *uri = clean;
     }
 }
 
 /// Returns the normalized URI, or `None` if it needs no change.
-fn cleaned(uri: &Uri) -> Option<Uri> {
+fn normalize(uri: &Uri) -> Option<Uri> {
     let path = uri.path();
-    let is_clean = path.len() <= 1 || path.as_bytes().split(|byte| *byte == b'/').skip(1).all(says_something);
-    if is_clean || KEPT.iter().any(|prefix| path.starts_with(prefix)) {
+    let is_clean = path.len() <= 1 || path.as_bytes().split(|byte| *byte == b'/').skip(1).all(is_significant);
+    if is_clean || VERBATIM_PREFIXES.iter().any(|prefix| path.starts_with(prefix)) {
         return None;
     }
     let mut clean = String::with_capacity(path.len());
-    for segment in path.split('/').filter(|segment| says_something(segment.as_bytes())) {
+    for segment in path.split('/').filter(|segment| is_significant(segment.as_bytes())) {
         clean.push('/');
         clean.push_str(segment);
     }
@@ -38,7 +38,7 @@ fn cleaned(uri: &Uri) -> Option<Uri> {
     Uri::from_parts(parts).ok()
 }
 
-fn says_something(segment: &[u8]) -> bool {
+fn is_significant(segment: &[u8]) -> bool {
     !matches!(segment, b"" | b".")
 }
 
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn empty_segments_are_dropped_and_everything_else_stays() {
+    fn drops_only_empty_segments() {
         for (path, expected) in [
             ("/alarm/alarms/", "/alarm/alarms"),
             ("/alarm/alarms//1?a=//b/", "/alarm/alarms/1?a=//b/"),
@@ -60,7 +60,7 @@ mod tests {
             ("/./alarm/./alarms/.", "/alarm/alarms"),
             ("http://edge:80/alarm/alarms/", "http://edge:80/alarm/alarms"),
         ] {
-            let cleaned = cleaned(&path.parse().unwrap()).unwrap_or_else(|| panic!("{path} was not normalized"));
+            let cleaned = normalize(&path.parse().unwrap()).unwrap_or_else(|| panic!("{path} was not normalized"));
             assert_eq!(cleaned, expected.parse::<Uri>().unwrap(), "{path}");
         }
         for path in [
@@ -72,7 +72,7 @@ mod tests {
             "/data/v0/single/tt/s//a/",
             "*",
         ] {
-            assert_eq!(cleaned(&path.parse().unwrap()), None, "{path}");
+            assert_eq!(normalize(&path.parse().unwrap()), None, "{path}");
         }
     }
 }

@@ -3,17 +3,17 @@
 use hyper::header::HeaderName;
 use hyper::{Method, Request};
 
-static HEADER: HeaderName = HeaderName::from_static("x-http-method");
+static METHOD_OVERRIDE: HeaderName = HeaderName::from_static("x-http-method");
 
 /// Turns a POST into the PUT or DELETE that its header names. Clients use this behind proxies that pass only GET and
 /// POST.
-pub(crate) fn take_meant_method<B>(request: &mut Request<B>) {
+pub(crate) fn apply_method_override<B>(request: &mut Request<B>) {
     if request.method() != Method::POST {
         return;
     }
-    let Some(meant) = request.headers().get(&HEADER) else { return };
+    let Some(requested) = request.headers().get(&METHOD_OVERRIDE) else { return };
     for method in [Method::PUT, Method::DELETE] {
-        if meant.as_bytes().eq_ignore_ascii_case(method.as_str().as_bytes()) {
+        if requested.as_bytes().eq_ignore_ascii_case(method.as_str().as_bytes()) {
             *request.method_mut() = method;
             return;
         }
@@ -27,16 +27,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_post_stands_for_others() {
-        for (sent, header, meant) in [
+    fn only_post_can_be_overridden() {
+        for (sent, header, requested) in [
             (Method::POST, "PUT", Method::PUT),
             (Method::POST, "delete", Method::DELETE),
             (Method::POST, "PATCH", Method::POST),
             (Method::GET, "DELETE", Method::GET),
         ] {
             let mut request = Request::builder().method(sent).header("X-HTTP-METHOD", header).body(()).unwrap();
-            take_meant_method(&mut request);
-            assert_eq!(request.method(), meant);
+            apply_method_override(&mut request);
+            assert_eq!(request.method(), requested);
         }
     }
 }

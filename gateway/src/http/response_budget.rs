@@ -15,50 +15,52 @@ use hyper::body::{Frame, SizeHint};
 use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::body_room::SMALL_BODY;
+use super::body_budget::SMALL_BODY_BYTES;
 use super::problem::Problem;
 use crate::base::telemetry::{UnsentBytesGuard, responses_lost};
 
 /// How much is handed to the connection at a time. The connection copies each chunk, and keeps the buffer afterwards.
-pub(crate) const PIECE_BYTES: usize = 16 << 10;
+pub(crate) const CHUNK_BYTES: usize = 16 << 10;
 /// The budget is counted in units of this size, because permit counts have only 32 bits.
 const UNIT_BYTES: usize = 1 << 10;
 
 /// A response extension that marks a POST as having changed nothing.
 #[derive(Clone, Copy)]
-pub(crate) struct MayBeRepeated;
+pub(crate) struct SafeToRetry;
 
 /// The budget for unsent responses that are larger than [`SMALL_BODY_BYTES`]. Cheap to clone.
 #[derive(Clone)]
-pub struct Unsent {
-    room: Arc<Semaphore>,
+pub struct ResponseBudget {
+    permits: Arc<Semaphore>,
     units: usize,
-    refuse: fn(Problem) -> Response,
+    render_problem: fn(Problem) -> Response,
 }
 
-impl Unsent {
+impl ResponseBudget {
     /// Creates a budget of `bytes`. A single larger response may take all of it. `render_problem` builds the response
     /// when the budget is exhausted.
     #[must_use]
-    pub fn new(bytes: usize, refuse: fn(Problem) -> Response) -> Self {
+    pub fn new(bytes: usize, render_problem: fn(Problem) -> Response) -> Self {
         let units = bytes.div_ceil(UNIT_BYTES);
-        Self { room: Arc::new(Semaphore::new(units)), units, refuse }
+        Self { permits: Arc::new(Semaphore::new(units)), units, render_problem }
     }
 
     /// Reserves memory for a response. If the budget is exhausted, a retryable response becomes a 503. Any other
     /// response loses its body but keeps its status, because the client must learn what was done.
     #[must_use]
-    pub fn hold(&self, mut response: Response, may_be_repeated: bool) -> Response {
+    pub fn reserve(&self, mut response: Response, is_retryable: bool) -> Response {
         let length = response.body().size_hint().exact().and_then(|bytes| usize::try_from(bytes).ok());
-        let Some(length) = length.filter(|length| *length > SMALL_BODY) else { return response };
+        let Some(length) = length.filter(|length| *length > SMALL_BODY_BYTES) else { return response };
         let units = u32::try_from(length.div_ceil(UNIT_BYTES).min(self.units)).unwrap_or(u32::MAX);
-        if let Ok(room) = self.room.clone().try_acquire_many_owned(units) {
-            let counted = UnsentBytesGuard::new(length);
-            return response.map(|body| Body::new(Held { body, piece: Bytes::new(), _room: room, _counted: counted }));
+        if let Ok(permit) = self.permits.clone().try_acquire_many_owned(units) {
+            let gauge = UnsentBytesGuard::new(length);
+            return response.map(|body| {
+                Body::new(ReservedResponseBody { body, chunk: Bytes::new(), _permit: permit, _gauge: gauge })
+            });
         }
         responses_lost("no_room").increment(1);
-        if may_be_repeated || response.extensions().get::<MayBeRepeated>().is_some() {
-            return (self.refuse)(Problem::unavailable("Too many large responses are waiting to be read."));
+        if is_retryable || response.extensions().get::<SafeToRetry>().is_some() {
+            return (self.render_problem)(Problem::unavailable("Too many large responses are waiting to be read."));
         }
         for header in [CONTENT_TYPE, CONTENT_LENGTH] {
             response.headers_mut().remove(header);
@@ -68,39 +70,39 @@ impl Unsent {
 }
 
 /// A body that holds its share of the budget until the connection has taken all of it.
-struct Held {
+struct ReservedResponseBody {
     body: Body,
     /// Data from `body` that has not been passed on yet.
-    piece: Bytes,
-    _room: OwnedSemaphorePermit,
-    _counted: UnsentBytesGuard,
+    chunk: Bytes,
+    _permit: OwnedSemaphorePermit,
+    _gauge: UnsentBytesGuard,
 }
 
-impl hyper::body::Body for Held {
+impl hyper::body::Body for ReservedResponseBody {
     type Data = Bytes;
     type Error = axum::Error;
 
     fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let this = self.get_mut();
-        if this.piece.is_empty() {
+        if this.chunk.is_empty() {
             match ready!(Pin::new(&mut this.body).poll_frame(context)).map(|frame| frame.map(Frame::into_data)) {
-                Some(Ok(Ok(data))) => this.piece = data,
+                Some(Ok(Ok(data))) => this.chunk = data,
                 Some(Ok(Err(trailers))) => return Poll::Ready(Some(Ok(trailers))),
                 Some(Err(error)) => return Poll::Ready(Some(Err(error))),
                 None => return Poll::Ready(None),
             }
         }
-        let piece = this.piece.split_to(this.piece.len().min(PIECE_BYTES));
-        Poll::Ready(Some(Ok(Frame::data(piece))))
+        let chunk = this.chunk.split_to(this.chunk.len().min(CHUNK_BYTES));
+        Poll::Ready(Some(Ok(Frame::data(chunk))))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.piece.is_empty() && self.body.is_end_stream()
+        self.chunk.is_empty() && self.body.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
         let rest = self.body.size_hint().exact().unwrap_or_default();
-        SizeHint::with_exact(rest + self.piece.len() as u64)
+        SizeHint::with_exact(rest + self.chunk.len() as u64)
     }
 }
 
@@ -114,59 +116,59 @@ mod tests {
     use super::*;
 
     #[expect(clippy::needless_pass_by_value, reason = "the signature that the budget expects")]
-    fn refuse(problem: Problem) -> Response {
+    fn render_problem(problem: Problem) -> Response {
         (problem.kind.status(), [problem.header.unwrap()]).into_response()
     }
 
-    fn answer(bytes: usize) -> Response {
+    fn response(bytes: usize) -> Response {
         (StatusCode::CREATED, [(CONTENT_TYPE, "application/json")], vec![b'x'; bytes]).into_response()
     }
 
     #[tokio::test]
-    async fn an_answer_has_its_room_until_its_last_piece_is_taken() {
-        let unsent = Unsent::new(200 << 10, refuse);
-        let mut held = unsent.hold(answer(150 << 10), true).into_body();
+    async fn response_holds_its_share_until_sent() {
+        let budget = ResponseBudget::new(200 << 10, render_problem);
+        let mut held = budget.reserve(response(150 << 10), true).into_body();
         assert_eq!(held.size_hint().exact(), Some(150 << 10));
         let mut taken = 0;
         while let Some(frame) = held.frame().await {
             let bytes = frame.unwrap().into_data().unwrap().len();
-            assert!(bytes <= PIECE_BYTES);
+            assert!(bytes <= CHUNK_BYTES);
             taken += bytes;
             assert_eq!(held.size_hint().exact(), Some((150 << 10) - taken as u64));
-            assert_eq!(unsent.room.available_permits(), 50);
+            assert_eq!(budget.permits.available_permits(), 50);
         }
         assert!(held.is_end_stream());
         assert_eq!(taken, 150 << 10);
         drop(held);
-        assert_eq!(unsent.room.available_permits(), 200);
+        assert_eq!(budget.permits.available_permits(), 200);
     }
 
     #[tokio::test]
-    async fn without_room_large_answers_are_refused_or_lose_their_bodies() {
-        let unsent = Unsent::new(200 << 10, refuse);
-        let _held = unsent.hold(answer(150 << 10), true);
+    async fn exhausted_budget_gives_503_or_drops_the_body() {
+        let budget = ResponseBudget::new(200 << 10, render_problem);
+        let _held = budget.reserve(response(150 << 10), true);
         assert_eq!(
-            unsent.hold(answer(SMALL_BODY), true).status(),
+            budget.reserve(response(SMALL_BODY_BYTES), true).status(),
             StatusCode::CREATED,
             "small responses need no reservation"
         );
-        let refused = unsent.hold(answer(100 << 10), true);
+        let refused = budget.reserve(response(100 << 10), true);
         assert_eq!(
             (refused.status(), &refused.headers()["retry-after"]),
             (StatusCode::SERVICE_UNAVAILABLE, &"1".parse().unwrap())
         );
-        let mut harmless = answer(100 << 10);
-        harmless.extensions_mut().insert(MayBeRepeated);
-        assert_eq!(unsent.hold(harmless, false).status(), StatusCode::SERVICE_UNAVAILABLE);
-        let done = unsent.hold(answer(100 << 10), false);
+        let mut retryable = response(100 << 10);
+        retryable.extensions_mut().insert(SafeToRetry);
+        assert_eq!(budget.reserve(retryable, false).status(), StatusCode::SERVICE_UNAVAILABLE);
+        let done = budget.reserve(response(100 << 10), false);
         assert_eq!((done.status(), done.headers().len()), (StatusCode::CREATED, 0));
         assert_eq!(done.into_body().collect().await.unwrap().to_bytes().len(), 0);
     }
 
     #[test]
-    fn one_answer_may_be_longer_than_the_budget() {
-        let unsent = Unsent::new(100 << 10, refuse);
-        let held = unsent.hold(answer(1 << 20), true);
-        assert_eq!((held.status(), unsent.room.available_permits()), (StatusCode::CREATED, 0));
+    fn one_response_may_exceed_the_budget() {
+        let budget = ResponseBudget::new(100 << 10, render_problem);
+        let held = budget.reserve(response(1 << 20), true);
+        assert_eq!((held.status(), budget.permits.available_permits()), (StatusCode::CREATED, 0));
     }
 }

@@ -12,7 +12,7 @@ use hyper::header::{
 use hyper::{Method, StatusCode, Version};
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 
-use super::problem::{Kind, Problem};
+use super::problem::{Problem, ProblemKind};
 
 /// Rejects anything but an HTTP/1.1 GET without a body, since nothing else can be upgraded.
 pub(crate) fn check_request(request: &Request) -> Result<(), Problem> {
@@ -23,14 +23,14 @@ pub(crate) fn check_request(request: &Request) -> Result<(), Problem> {
 }
 
 /// Builds the handshake response. It selects `subprotocol` if the client offers it.
-pub(crate) fn answer(request: &Request, subprotocol: Option<&'static str>) -> Result<Response, Problem> {
+pub(crate) fn handshake_response(request: &Request, subprotocol: Option<&'static str>) -> Result<Response, Problem> {
     let has = |name: HeaderName, token: &str| {
         let values = request.headers().get_all(name).iter().filter_map(|value| value.to_str().ok());
         values.flat_map(|value| value.split(',')).any(|value| value.trim().eq_ignore_ascii_case(token))
     };
     if !has(CONNECTION, "upgrade") || !has(UPGRADE, "websocket") || !has(SEC_WEBSOCKET_VERSION, "13") {
         let message = "This is a WebSocket endpoint: ask for an upgrade to version 13.";
-        return Err(Problem::new(Kind::UpgradeRequired, message));
+        return Err(Problem::new(ProblemKind::UpgradeRequired, message));
     }
     let key = request.headers().get(SEC_WEBSOCKET_KEY).map(HeaderValue::as_bytes);
     let key = key.filter(|key| STANDARD.decode(key).is_ok_and(|key| key.len() == 16));
@@ -40,8 +40,8 @@ pub(crate) fn answer(request: &Request, subprotocol: Option<&'static str>) -> Re
         .header(CONNECTION, "Upgrade")
         .header(UPGRADE, "websocket")
         .header(SEC_WEBSOCKET_ACCEPT, derive_accept_key(key));
-    if let Some(spoken) = subprotocol.filter(|spoken| has(SEC_WEBSOCKET_PROTOCOL, spoken)) {
-        response = response.header(SEC_WEBSOCKET_PROTOCOL, spoken);
+    if let Some(protocol) = subprotocol.filter(|protocol| has(SEC_WEBSOCKET_PROTOCOL, protocol)) {
+        response = response.header(SEC_WEBSOCKET_PROTOCOL, protocol);
     }
     response.body(Body::empty()).map_err(|_| Problem::bad_request("The upgrade response could not be built."))
 }
