@@ -7,26 +7,26 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::refusal::{Refusal, RefusalCode};
+use super::refusal::{ConnectRefusal, RefusalCode};
 
 /// How long to wait for the older connection to end.
-const TAKE_OVER: Duration = Duration::from_secs(10);
+const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The ids in use. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct ClientIds(Arc<Mutex<HashMap<Box<str>, Holder>>>);
+pub struct ClientIds(Arc<Mutex<HashMap<Box<str>, LeaseSignals>>>);
 
 #[derive(Clone, Default)]
-struct Holder {
+struct LeaseSignals {
     taken_over: CancellationToken,
-    gone: CancellationToken,
+    released: CancellationToken,
 }
 
 /// A connection's exclusive hold on its client id, released on drop.
-pub struct Place {
+pub struct ClientIdLease {
     ids: ClientIds,
     id: Box<str>,
-    holder: Holder,
+    signals: LeaseSignals,
 }
 
 impl ClientIds {
@@ -35,40 +35,42 @@ impl ClientIds {
     ///
     /// # Errors
     /// Fails if the current holder does not release the id in time.
-    pub async fn take(&self, id: &str) -> Result<Place, Refusal> {
-        let take = async {
+    pub async fn acquire(&self, id: &str) -> Result<ClientIdLease, ConnectRefusal> {
+        let acquire = async {
             loop {
-                let holder = {
+                let signals = {
                     let mut ids = self.0.lock().unwrap_or_else(PoisonError::into_inner);
                     match ids.get(id) {
-                        Some(holder) => holder.clone(),
+                        Some(signals) => signals.clone(),
                         None => {
-                            let holder = Holder::default();
-                            ids.insert(id.into(), holder.clone());
-                            return Place { ids: self.clone(), id: id.into(), holder };
+                            let signals = LeaseSignals::default();
+                            ids.insert(id.into(), signals.clone());
+                            return ClientIdLease { ids: self.clone(), id: id.into(), signals };
                         }
                     }
                 };
-                holder.taken_over.cancel();
-                holder.gone.cancelled().await;
+                signals.taken_over.cancel();
+                signals.released.cancelled().await;
             }
         };
-        let late = "another connection has this client id and did not close in time";
-        timeout(TAKE_OVER, take).await.map_err(|_| Refusal::new(RefusalCode::Unavailable, late))
+        let timeout_reason = "another connection has this client id and did not close in time";
+        timeout(TAKEOVER_TIMEOUT, acquire)
+            .await
+            .map_err(|_| ConnectRefusal::new(RefusalCode::Unavailable, timeout_reason))
     }
 }
 
-impl Place {
+impl ClientIdLease {
     /// Resolves when a newer connection requests the id.
     pub(super) async fn taken_over(&self) {
-        self.holder.taken_over.cancelled().await;
+        self.signals.taken_over.cancelled().await;
     }
 }
 
-impl Drop for Place {
+impl Drop for ClientIdLease {
     fn drop(&mut self) {
         self.ids.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.id);
-        self.holder.gone.cancel();
+        self.signals.released.cancel();
     }
 }
 
@@ -78,13 +80,13 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_newer_connection_takes_over_once_the_older_one_has_ended() {
+    async fn takeover_waits_for_the_older_connection() {
         let ids = ClientIds::default();
-        let first = ids.take("edge/a").await.unwrap();
-        let _other = ids.take("edge/b").await.unwrap();
+        let first = ids.acquire("edge/a").await.unwrap();
+        let _other = ids.acquire("edge/b").await.unwrap();
         let second = tokio::spawn({
             let ids = ids.clone();
-            async move { ids.take("edge/a").await.map(drop) }
+            async move { ids.acquire("edge/a").await.map(drop) }
         });
         first.taken_over().await;
         assert!(!second.is_finished(), "the second connection waits for the first to release the id");

@@ -8,21 +8,21 @@ use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
-use super::Server;
+use super::MqttServer;
 use super::refusal::log_refusal;
 use crate::base::client_certificates::rejection_reason;
 use crate::base::common_name::common_name;
 use crate::http::accept::{self, Acceptor, ConnectionLimits};
 
 /// A bound listener.
-pub struct Mqtt {
+pub struct MqttListener {
     listener: TcpListener,
     tls: Option<TlsAcceptor>,
     /// The local address.
     pub addr: SocketAddr,
 }
 
-impl Mqtt {
+impl MqttListener {
     /// Binds `addr`; port 0 picks a free port. Uses TLS if `tls` is given.
     ///
     /// # Errors
@@ -33,22 +33,23 @@ impl Mqtt {
     }
 
     /// Passes accepted connections to `server` until `stop` is cancelled.
-    pub async fn serve(self, server: Server, limits: ConnectionLimits, stop: CancellationToken) {
+    pub async fn serve(self, server: MqttServer, limits: ConnectionLimits, stop: CancellationToken) {
         let accept = Acceptor::new(self.listener, limits);
         while let Some((socket, peer)) = stop.run_until_cancelled(accept.next()).await {
             // Mark the socket as long-lived. A consumer may take a long time over one message, so only the MQTT
             // keep-alive limits idleness.
             socket.upgraded_flag().store(true, Ordering::Relaxed);
             match self.tls.clone() {
-                None => server.connect(socket, peer, None),
+                None => server.spawn_connection(socket, peer, None),
                 Some(tls) => {
                     let server = server.clone();
                     tokio::spawn(async move {
                         match accept::handshake(&tls, socket, limits.head_timeout).await {
                             Ok(stream) => {
-                                let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-                                let certificate = shown.map(|shown| common_name(shown).unwrap_or_default());
-                                server.connect(stream, peer, certificate);
+                                let peer_certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+                                let certificate = peer_certificate
+                                    .map(|peer_certificate| common_name(peer_certificate).unwrap_or_default());
+                                server.spawn_connection(stream, peer, certificate);
                             }
                             Err(error) => {
                                 if let Some(reason) = handshake_failure(&error) {

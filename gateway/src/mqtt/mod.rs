@@ -2,7 +2,7 @@
 //! that implements publishing and subscribing for its clients.
 
 pub mod client_ids;
-mod connect;
+mod connect_packet;
 mod connection;
 pub mod listener;
 mod packet_ids;
@@ -10,8 +10,8 @@ mod packets;
 pub mod refusal;
 mod server;
 pub mod session;
+mod socket_buffers;
 pub mod websocket;
-mod wire;
 
 pub use packets::publish_packet;
-pub use server::Server;
+pub use server::MqttServer;

@@ -2,16 +2,16 @@
 
 use std::collections::VecDeque;
 
-use super::session::Receipt;
+use super::session::DeliveryTag;
 
 /// An id is reused only when more than this many are free, so that a duplicate PUBACK does not acknowledge a different
 /// message.
-const RESTING: usize = 256;
+const REUSE_DISTANCE: usize = 256;
 
 /// Maps the ids in use, starting at 1, to their receipts. It grows to the peak number in use and does not shrink.
 #[derive(Default)]
 pub(super) struct PacketIds {
-    receipts: Vec<Option<Receipt>>,
+    receipts: Vec<Option<DeliveryTag>>,
     /// Free ids, least recently used first.
     free: VecDeque<u16>,
 }
@@ -23,9 +23,9 @@ impl PacketIds {
     }
 
     /// Allocates an id for a message. Returns `None` if all are in use.
-    pub(super) fn take(&mut self, receipt: Receipt) -> Option<u16> {
+    pub(super) fn allocate(&mut self, receipt: DeliveryTag) -> Option<u16> {
         let next = u16::try_from(self.receipts.len() + 1).ok();
-        if self.free.len() > RESTING || next.is_none() {
+        if self.free.len() > REUSE_DISTANCE || next.is_none() {
             let id = self.free.pop_front()?;
             self.receipts[usize::from(id) - 1] = Some(receipt);
             return Some(id);
@@ -35,7 +35,7 @@ impl PacketIds {
     }
 
     /// Frees an acknowledged id and returns its receipt, or `None` if the id is not in use.
-    pub(super) fn release(&mut self, id: u16) -> Option<Receipt> {
+    pub(super) fn release(&mut self, id: u16) -> Option<DeliveryTag> {
         let receipt = self.receipts.get_mut(usize::from(id).checked_sub(1)?)?.take()?;
         self.free.push_back(id);
         Some(receipt)
@@ -48,27 +48,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_is_used_again_after_a_rest() {
+    fn ids_are_not_reused_immediately() {
         let mut ids = PacketIds::default();
-        assert_eq!((ids.take((0, 10)), ids.take((0, 11)), ids.len()), (Some(1), Some(2), 2));
+        assert_eq!((ids.allocate((0, 10)), ids.allocate((0, 11)), ids.len()), (Some(1), Some(2), 2));
         assert_eq!((ids.release(1), ids.release(1), ids.release(0), ids.release(3)), (Some((0, 10)), None, None, None));
-        assert_eq!((ids.take((0, 12)), ids.len()), (Some(3), 2), "id 1 is not reused yet");
+        assert_eq!((ids.allocate((0, 12)), ids.len()), (Some(3), 2), "id 1 is not reused yet");
         for number in 0..1_000 {
-            let id = ids.take((0, number)).unwrap();
+            let id = ids.allocate((0, number)).unwrap();
             assert_eq!(ids.release(id), Some((0, number)));
         }
-        assert_eq!((ids.len(), ids.receipts.len()), (2, 2 + RESTING + 1));
+        assert_eq!((ids.len(), ids.receipts.len()), (2, 2 + REUSE_DISTANCE + 1));
     }
 
     #[test]
-    fn all_ids_can_be_in_use_but_none_twice() {
+    fn all_ids_can_be_allocated_without_duplicates() {
         let mut ids = PacketIds::default();
-        let mut taken: Vec<u16> = (0..u64::from(u16::MAX)).filter_map(|number| ids.take((0, number))).collect();
+        let mut taken: Vec<u16> = (0..u64::from(u16::MAX)).filter_map(|number| ids.allocate((0, number))).collect();
         taken.sort_unstable();
         taken.dedup();
         assert_eq!((taken.len(), taken.first(), taken.last()), (65_535, Some(&1), Some(&u16::MAX)));
-        assert_eq!(ids.take((1, 0)), None);
+        assert_eq!(ids.allocate((1, 0)), None);
         assert_eq!(ids.release(700), Some((0, 699)));
-        assert_eq!(ids.take((1, 1)), Some(700));
+        assert_eq!(ids.allocate((1, 1)), Some(700));
     }
 }

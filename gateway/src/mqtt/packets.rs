@@ -13,11 +13,11 @@ const RETAIN: u8 = 0x01;
 const QOS: u8 = 0x06;
 const DUP: u8 = 0x08;
 /// Size limit for packets other than PUBLISH. It allows for several hundred topic filters.
-const OTHER_BYTES: usize = 64 << 10;
+const MAX_CONTROL_PACKET_BYTES: usize = 64 << 10;
 
 /// The protocol version of a connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Version {
+pub(super) enum ProtocolVersion {
     V3_1,
     #[default]
     V3_1_1,
@@ -25,15 +25,15 @@ pub(super) enum Version {
 
 /// A violation of the MQTT protocol by the client. The connection must be closed.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Violation(pub(super) String);
+pub(super) struct ProtocolViolation(pub(super) String);
 
-impl fmt::Display for Violation {
+impl fmt::Display for ProtocolViolation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "the client violates MQTT: {}", self.0)
     }
 }
 
-impl From<ParseError> for Violation {
+impl From<ParseError> for ProtocolViolation {
     fn from(error: ParseError) -> Self {
         Self(error.to_string())
     }
@@ -42,12 +42,12 @@ impl From<ParseError> for Violation {
 /// A packet received from a client.
 #[derive(Debug, PartialEq)]
 #[allow(clippy::large_enum_variant, reason = "only one value exists at a time")]
-pub(super) enum Received {
+pub(super) enum DecodedPacket {
     Packet(MqttPacket),
     /// The packet id of a PUBACK.
-    Acknowledged(u16),
+    PubAck(u16),
     /// A PUBLISH whose payload exceeded the limit and was skipped.
-    TooLong {
+    OversizedPublish {
         topic: String,
         qos: u8,
         packet_id: Option<u16>,
@@ -56,91 +56,102 @@ pub(super) enum Received {
 
 /// Splits a client's byte stream into packets.
 #[derive(Default)]
-pub(super) struct Cutter {
+pub(super) struct PacketDecoder {
     /// The remaining bytes of an oversized payload to discard.
     skip: usize,
-    version: Version,
+    version: ProtocolVersion,
 }
 
-impl Cutter {
-    pub(super) fn new(version: Version) -> Self {
+impl PacketDecoder {
+    pub(super) fn new(version: ProtocolVersion) -> Self {
         Self { skip: 0, version }
     }
 
     /// Decodes the next complete packet in `buffer`. A payload over `max_payload_bytes` is skipped instead of closing
     /// the connection, because the client would resend it after every reconnect.
-    pub(super) fn next(&mut self, read: &mut BytesMut, payload_bytes: usize) -> Result<Option<Received>, Violation> {
-        let skipped = self.skip.min(read.len());
-        read.advance(skipped);
+    pub(super) fn decode(
+        &mut self,
+        buffer: &mut BytesMut,
+        max_payload_bytes: usize,
+    ) -> Result<Option<DecodedPacket>, ProtocolViolation> {
+        let skipped = self.skip.min(buffer.len());
+        buffer.advance(skipped);
         self.skip -= skipped;
-        if self.skip > 0 || read.len() < 2 {
+        if self.skip > 0 || buffer.len() < 2 {
             return Ok(None);
         }
-        if self.version == Version::V3_1 {
-            read[0] = without_unused_flags(read[0]);
+        if self.version == ProtocolVersion::V3_1 {
+            buffer[0] = without_unused_flags(buffer[0]);
         }
         // Fast path for PUBACK, which is most of what consumers send.
-        if let Some(&[0x40, 2, high, low]) = read.first_chunk()
+        if let Some(&[0x40, 2, high, low]) = buffer.first_chunk()
             && (high, low) != (0, 0)
         {
-            read.advance(4);
-            return Ok(Some(Received::Acknowledged(u16::from_be_bytes([high, low]))));
+            buffer.advance(4);
+            return Ok(Some(DecodedPacket::PubAck(u16::from_be_bytes([high, low]))));
         }
-        let Some((head, length)) = fixed_header(read)? else { return Ok(None) };
-        if read[0] & 0xF0 == PUBLISH {
+        let Some((header_len, length)) = fixed_header(buffer)? else { return Ok(None) };
+        if buffer[0] & 0xF0 == PUBLISH {
             // `length` covers the topic, the packet id and the payload.
-            if length > payload_bytes {
-                let Some(topic) = read.get(head..head + 2) else { return Ok(None) };
-                let qos = (read[0] >> 1) & 3;
-                let before = 2 + usize::from(u16::from_be_bytes([topic[0], topic[1]])) + if qos > 0 { 2 } else { 0 };
-                if length > before + payload_bytes {
-                    return self.too_long(read, head, before, length);
+            if length > max_payload_bytes {
+                let Some(topic) = buffer.get(header_len..header_len + 2) else { return Ok(None) };
+                let qos = (buffer[0] >> 1) & 3;
+                let variable_header_len =
+                    2 + usize::from(u16::from_be_bytes([topic[0], topic[1]])) + if qos > 0 { 2 } else { 0 };
+                if length > variable_header_len + max_payload_bytes {
+                    return self.skip_payload(buffer, header_len, variable_header_len, length);
                 }
             }
-        } else if length > OTHER_BYTES {
-            return Err(Violation(format!("a packet of {length} bytes is too long")));
+        } else if length > MAX_CONTROL_PACKET_BYTES {
+            return Err(ProtocolViolation(format!("a packet of {length} bytes is too long")));
         }
-        if read.len() < head + length {
+        if buffer.len() < header_len + length {
             return Ok(None);
         }
-        let packet = read.split_to(head + length);
+        let packet = buffer.split_to(header_len + length);
         match MqttPacket::from_bytes_v3(&packet)? {
-            ParseOk::Packet(packet, bytes) if bytes == head + length => Ok(Some(Received::Packet(packet))),
-            _ => Err(Violation("a packet's contents do not match its declared length".to_owned())),
+            ParseOk::Packet(packet, bytes) if bytes == header_len + length => Ok(Some(DecodedPacket::Packet(packet))),
+            _ => Err(ProtocolViolation("a packet's contents do not match its declared length".to_owned())),
         }
     }
 
     /// Decodes an oversized PUBLISH and skips its payload. `variable_header_len` covers the topic and the packet id.
-    fn too_long(
+    fn skip_payload(
         &mut self,
-        read: &mut BytesMut,
-        head: usize,
-        before: usize,
+        buffer: &mut BytesMut,
+        header_len: usize,
+        variable_header_len: usize,
         length: usize,
-    ) -> Result<Option<Received>, Violation> {
-        if read.len() < head + before {
+    ) -> Result<Option<DecodedPacket>, ProtocolViolation> {
+        if buffer.len() < header_len + variable_header_len {
             return Ok(None);
         }
         // Rebuild the packet without a payload, so that the codec validates it.
-        let mut short = vec![read[0]];
-        put_length(&mut short, before);
-        short.extend_from_slice(&read[head..head + before]);
+        let mut short = vec![buffer[0]];
+        put_length(&mut short, variable_header_len);
+        short.extend_from_slice(&buffer[header_len..header_len + variable_header_len]);
         let ParseOk::Packet(MqttPacket::Publish3(publish), _) = MqttPacket::from_bytes_v3(&short)? else {
-            return Err(Violation("a PUBLISH cannot be read".to_owned()));
+            return Err(ProtocolViolation("a PUBLISH cannot be read".to_owned()));
         };
-        read.advance(head + before);
-        self.skip = length - before;
-        Ok(Some(Received::TooLong { topic: publish.topic_name, qos: publish.qos, packet_id: publish.message_id }))
+        buffer.advance(header_len + variable_header_len);
+        self.skip = length - variable_header_len;
+        Ok(Some(DecodedPacket::OversizedPublish {
+            topic: publish.topic_name,
+            qos: publish.qos,
+            packet_id: publish.message_id,
+        }))
     }
 }
 
 /// Returns the length of the fixed header at the start of `buffer` and the packet's remaining length, or `None` if the
 /// header is incomplete.
-pub(super) fn fixed_header(read: &[u8]) -> Result<Option<(usize, usize)>, Violation> {
-    let Some(length) = read.get(1..).filter(|length| !length.is_empty()) else { return Ok(None) };
+pub(super) fn fixed_header(buffer: &[u8]) -> Result<Option<(usize, usize)>, ProtocolViolation> {
+    let Some(length) = buffer.get(1..).filter(|length| !length.is_empty()) else { return Ok(None) };
     match parse_remaining_length(length) {
         Ok((length, length_bytes)) => Ok(Some((1 + length_bytes, length))),
-        Err(ParseError::More(..) | ParseError::BufferTooShort | ParseError::BufferEmpty) if read.len() < 5 => Ok(None),
+        Err(ParseError::More(..) | ParseError::BufferTooShort | ParseError::BufferEmpty) if buffer.len() < 5 => {
+            Ok(None)
+        }
         Err(error) => Err(error.into()),
     }
 }
@@ -168,12 +179,12 @@ fn put_length(out: &mut Vec<u8>, mut length: usize) {
 }
 
 /// The most bytes that a PUBLISH adds to its topic and payload: the packet type, two lengths and the packet id.
-pub(super) const PUBLISH_HEAD: usize = 1 + 4 + 2 + 2;
+pub(super) const MAX_PUBLISH_OVERHEAD: usize = 1 + 4 + 2 + 2;
 
 /// Writes a PUBLISH, with QoS 1 if it has a packet id and QoS 0 otherwise.
 pub(super) fn put_publish(out: &mut Vec<u8>, topic: &str, packet_id: Option<u16>, payload: &[u8]) {
     let length = 2 + topic.len() + packet_id.map_or(0, |_| 2) + payload.len();
-    out.reserve(PUBLISH_HEAD + length);
+    out.reserve(MAX_PUBLISH_OVERHEAD + length);
     out.push(PUBLISH | packet_id.map_or(0, |_| AT_LEAST_ONCE));
     put_length(out, length);
     out.extend_from_slice(&u16::try_from(topic.len()).unwrap_or_default().to_be_bytes());
@@ -198,16 +209,16 @@ pub(super) fn put_connack(out: &mut Vec<u8>, code: u8) {
 
 /// The acknowledgement packets that consist of only a packet id.
 #[derive(Clone, Copy)]
-pub(super) enum Answer {
+pub(super) enum AckType {
     PubAck = 0x40,
     PubRec = 0x50,
     PubComp = 0x70,
     UnsubAck = 0xB0,
 }
 
-pub(super) fn put_answer(out: &mut Vec<u8>, answer: Answer, packet_id: u16) {
+pub(super) fn put_ack(out: &mut Vec<u8>, ack: AckType, packet_id: u16) {
     let [high, low] = packet_id.to_be_bytes();
-    out.extend([answer as u8, 2, high, low]);
+    out.extend([ack as u8, 2, high, low]);
 }
 
 pub(super) fn put_suback(out: &mut Vec<u8>, packet_id: u16, granted: &[u8]) {
@@ -237,11 +248,15 @@ mod tests {
     }
 
     /// Decodes a byte stream that arrives in chunks of `piece` bytes.
-    fn cut(stream: &[u8], piece: usize, payload_bytes: usize) -> Result<Vec<Received>, Violation> {
-        let (mut cutter, mut read, mut packets) = (Cutter::default(), BytesMut::new(), Vec::new());
+    fn decode_in_chunks(
+        stream: &[u8],
+        piece: usize,
+        max_payload_bytes: usize,
+    ) -> Result<Vec<DecodedPacket>, ProtocolViolation> {
+        let (mut decoder, mut read, mut packets) = (PacketDecoder::default(), BytesMut::new(), Vec::new());
         for piece in stream.chunks(piece) {
             read.extend_from_slice(piece);
-            while let Some(packet) = cutter.next(&mut read, payload_bytes)? {
+            while let Some(packet) = decoder.decode(&mut read, max_payload_bytes)? {
                 packets.push(packet);
             }
         }
@@ -250,64 +265,67 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_what_the_codec_writes() {
+    fn encoding_matches_flowsdk() {
         for (payload, id) in [(0, None), (1, Some(1)), (300, Some(0xFFFF)), (70_000, None)] {
-            let theirs = MqttPublish::new("s/us".into(), u8::from(id.is_some()), vec![b'x'; payload], id, false, false);
-            assert_eq!(publish(payload, id), theirs.to_bytes().unwrap());
+            let reference =
+                MqttPublish::new("s/us".into(), u8::from(id.is_some()), vec![b'x'; payload], id, false, false);
+            assert_eq!(publish(payload, id), reference.to_bytes().unwrap());
         }
-        let theirs = MqttPublish::new("/tt/s".into(), 0, b"x".to_vec(), None, true, false);
-        assert_eq!(publish_packet("/tt/s", b"x", true), theirs.to_bytes().unwrap());
+        let reference = MqttPublish::new("/tt/s".into(), 0, b"x".to_vec(), None, true, false);
+        assert_eq!(publish_packet("/tt/s", b"x", true), reference.to_bytes().unwrap());
     }
 
     #[test]
-    fn acknowledgements_name_a_packet() {
+    fn puback_needs_a_valid_packet_id() {
         for piece in [1, 3, 8] {
-            let read = cut(b"\x40\x02\x00\x07\x40\x02\xff\xff", piece, 0);
-            assert_eq!(read, Ok(vec![Received::Acknowledged(7), Received::Acknowledged(0xFFFF)]));
+            let read = decode_in_chunks(b"\x40\x02\x00\x07\x40\x02\xff\xff", piece, 0);
+            assert_eq!(read, Ok(vec![DecodedPacket::PubAck(7), DecodedPacket::PubAck(0xFFFF)]));
         }
-        for wrong in [&b"\x40\x02\x00\x00"[..], b"\x40\x03\x00\x07\x00", b"\x41\x02\x00\x07"] {
-            assert!(cut(wrong, wrong.len(), 0).is_err(), "{wrong:?}");
+        for invalid in [&b"\x40\x02\x00\x00"[..], b"\x40\x03\x00\x07\x00", b"\x41\x02\x00\x07"] {
+            assert!(decode_in_chunks(invalid, invalid.len(), 0).is_err(), "{invalid:?}");
         }
     }
 
     #[test]
-    fn a_payload_that_is_too_long_is_left_out_and_the_next_packet_read() {
+    fn oversized_payload_is_skipped() {
         let stream = [publish(17_000, Some(7)), publish(16_000, Some(8)), publish(20_000, None)].concat();
         for piece in [1, 7, 5_000, stream.len()] {
-            let packets = cut(&stream, piece, 16_000).unwrap();
+            let packets = decode_in_chunks(&stream, piece, 16_000).unwrap();
             let topic = || "s/us".to_owned();
-            assert_eq!(packets[0], Received::TooLong { topic: topic(), qos: 1, packet_id: Some(7) });
-            assert!(matches!(&packets[1], Received::Packet(MqttPacket::Publish3(one)) if one.payload.len() == 16_000));
-            assert_eq!(packets[2], Received::TooLong { topic: topic(), qos: 0, packet_id: None });
+            assert_eq!(packets[0], DecodedPacket::OversizedPublish { topic: topic(), qos: 1, packet_id: Some(7) });
+            assert!(
+                matches!(&packets[1], DecodedPacket::Packet(MqttPacket::Publish3(one)) if one.payload.len() == 16_000)
+            );
+            assert_eq!(packets[2], DecodedPacket::OversizedPublish { topic: topic(), qos: 0, packet_id: None });
             assert_eq!(packets.len(), 3);
         }
     }
 
     #[test]
-    fn long_packets_and_lengths_are_refused_before_they_arrive() {
+    fn oversized_packets_are_rejected_from_the_header() {
         for start in [&b"\x82\xff\xff\xff\x7f"[..], b"\x10\xff\xff\xff\x7f", b"\x30\xff\xff\xff\xff\x01"] {
-            assert!(Cutter::default().next(&mut BytesMut::from(start), 1000).is_err(), "{start:?}");
+            assert!(PacketDecoder::default().decode(&mut BytesMut::from(start), 1000).is_err(), "{start:?}");
         }
     }
 
     proptest! {
         #[test]
-        fn how_the_bytes_arrive_does_not_matter(
+        fn decoding_does_not_depend_on_chunk_size(
             payloads in prop::collection::vec((0usize..600, prop::option::of(1u16..)), 1..8),
             piece in 1usize..700,
-            most in 0usize..400,
+            max_payload in 0usize..400,
         ) {
             let stream: Vec<u8> = payloads.iter().flat_map(|(payload, id)| publish(*payload, *id)).collect();
-            let whole = cut(&stream, stream.len(), most).unwrap();
+            let whole = decode_in_chunks(&stream, stream.len(), max_payload).unwrap();
             prop_assert_eq!(whole.len(), payloads.len());
-            prop_assert_eq!(cut(&stream, piece, most).unwrap(), whole);
+            prop_assert_eq!(decode_in_chunks(&stream, piece, max_payload).unwrap(), whole);
         }
 
         #[test]
-        fn any_bytes_are_read_or_refused(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+        fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             let mut read = BytesMut::from(&bytes[..]);
-            let mut cutter = Cutter::default();
-            while let Ok(Some(_)) = cutter.next(&mut read, 50) {}
+            let mut decoder = PacketDecoder::default();
+            while let Ok(Some(_)) = decoder.decode(&mut read, 50) {}
         }
     }
 }

@@ -8,11 +8,11 @@ use crate::access::ClientConnection;
 use crate::base::telemetry::LogThrottle;
 
 /// Limits the log lines about refused clients and subscriptions.
-pub(super) static REFUSING: LazyLock<LogThrottle> = LazyLock::new(|| LogThrottle::new(20));
+pub(super) static REFUSAL_LOG_THROTTLE: LazyLock<LogThrottle> = LazyLock::new(|| LogThrottle::new(20));
 
 /// The reason why a connection is refused.
 #[derive(Debug)]
-pub struct Refusal {
+pub struct ConnectRefusal {
     /// The return code sent to the client.
     pub code: RefusalCode,
     /// The explanation for the log. MQTT 3.1.1 cannot send it to the client.
@@ -34,7 +34,7 @@ pub enum RefusalCode {
     NotAuthorized = 5,
 }
 
-impl Refusal {
+impl ConnectRefusal {
     /// Creates a refusal.
     pub fn new(code: RefusalCode, reason: impl Into<Cow<'static, str>>) -> Self {
         Self { code, reason: reason.into() }
@@ -43,7 +43,7 @@ impl Refusal {
 
 /// Logs why a client could not connect. `client` is empty if its id is not known.
 pub(super) fn log_refusal(client: &str, peer: &ClientConnection, reason: &str) {
-    if let Some(suppressed) = REFUSING.try_pass(Instant::now()) {
+    if let Some(suppressed) = REFUSAL_LOG_THROTTLE.try_pass(Instant::now()) {
         tracing::warn!(client, address = %peer, %reason, suppressed, "an MQTT client was refused");
     }
 }

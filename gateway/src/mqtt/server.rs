@@ -9,36 +9,36 @@ use tokio_util::task::TaskTracker;
 
 use super::client_ids::ClientIds;
 use super::connection;
-use super::refusal::{Refusal, RefusalCode};
-use super::session::{Door, Login, Opened};
+use super::refusal::{ConnectRefusal, RefusalCode};
+use super::session::{MqttLogin, OpenedSession, SessionFactory};
 use crate::access::ClientConnection;
 use crate::base::telemetry::ConnectionGuard;
 
 /// How long connections may take to end when the gateway stops.
-const STOP: Duration = Duration::from_secs(3);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The MQTT server. Cheap to clone.
 #[derive(Clone)]
-pub struct Server(Arc<Inner>);
+pub struct MqttServer(Arc<Inner>);
 
 struct Inner {
-    doors: Vec<Box<dyn Door>>,
+    session_factories: Vec<Box<dyn SessionFactory>>,
     clients: ClientIds,
-    patience: Duration,
+    connect_timeout: Duration,
     stopping: CancellationToken,
     connections: TaskTracker,
 }
 
-impl Server {
+impl MqttServer {
     /// Creates a server with one session factory per protocol family. Clients must connect within `connect_timeout`.
     #[must_use]
-    pub fn new(doors: Vec<Box<dyn Door>>, patience: Duration) -> Self {
+    pub fn new(session_factories: Vec<Box<dyn SessionFactory>>, connect_timeout: Duration) -> Self {
         let (clients, stopping, connections) = (ClientIds::default(), CancellationToken::new(), TaskTracker::new());
-        Self(Arc::new(Inner { doors, clients, patience, stopping, connections }))
+        Self(Arc::new(Inner { session_factories, clients, connect_timeout, stopping, connections }))
     }
 
-    /// Serves a connection in a new task. See [`Login`] for `certificate`.
-    pub(super) fn connect<S>(&self, stream: S, peer: ClientConnection, certificate: Option<String>)
+    /// Serves a connection in a new task. See [`MqttLogin`] for `certificate`.
+    pub(super) fn spawn_connection<S>(&self, stream: S, peer: ClientConnection, certificate: Option<String>)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
@@ -50,9 +50,9 @@ impl Server {
     }
 
     /// Opens a session with the first protocol family that recognizes the client.
-    pub(super) async fn open(&self, login: &Login) -> Result<Opened, Refusal> {
-        for door in &self.0.doors {
-            if let Some(opened) = door.open(login, &self.0.clients).await? {
+    pub(super) async fn open_session(&self, login: &MqttLogin) -> Result<OpenedSession, ConnectRefusal> {
+        for factory in &self.0.session_factories {
+            if let Some(opened) = factory.open(login, &self.0.clients).await? {
                 return Ok(opened);
             }
         }
@@ -62,11 +62,11 @@ impl Server {
             (Some(_), None) => "it has sent a user name but no password",
             (Some(_), Some(_)) => "no such user, a wrong password, or a token that this gateway did not issue",
         };
-        Err(Refusal::new(RefusalCode::Credentials, reason))
+        Err(ConnectRefusal::new(RefusalCode::Credentials, reason))
     }
 
-    pub(super) fn patience(&self) -> Duration {
-        self.0.patience
+    pub(super) fn connect_timeout(&self) -> Duration {
+        self.0.connect_timeout
     }
 
     pub(super) fn stopping(&self) -> &CancellationToken {
@@ -77,7 +77,7 @@ impl Server {
     pub async fn stop(&self) {
         self.0.stopping.cancel();
         self.0.connections.close();
-        if tokio::time::timeout(STOP, self.0.connections.wait()).await.is_err() {
+        if tokio::time::timeout(SHUTDOWN_TIMEOUT, self.0.connections.wait()).await.is_err() {
             tracing::warn!("some MQTT connections did not end in time");
         }
     }

@@ -17,7 +17,7 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Error, Message};
 
-use super::Server;
+use super::MqttServer;
 use crate::http::caller::client_connection;
 use crate::http::problem::Problem;
 use crate::http::websocket_upgrade;
@@ -28,24 +28,24 @@ pub(crate) const PATH: &str = "/mqtt";
 const SUBPROTOCOL: &str = "mqtt";
 const SUBPROTOCOL_3_1: &str = "mqttv3.1";
 /// Message boundaries need not match packet boundaries.
-const MESSAGE_BYTES: usize = 1 << 20;
+const MAX_INCOMING_MESSAGE_BYTES: usize = 1 << 20;
 /// Kept small, so that a slow reader still shows progress.
-const SENT_BYTES: usize = 16 << 10;
+const MAX_OUTGOING_MESSAGE_BYTES: usize = 16 << 10;
 
 /// Builds the router for `/mqtt`. `error_response` formats its errors.
-pub fn router<E: IntoResponse + 'static>(server: Server, refuse: fn(Problem) -> E) -> Router {
-    let connect = move |State(server): State<Server>, request: Request| async move {
-        connect(&server, request).unwrap_or_else(|problem| refuse(problem).into_response())
+pub fn router<E: IntoResponse + 'static>(server: MqttServer, error_response: fn(Problem) -> E) -> Router {
+    let connect = move |State(server): State<MqttServer>, request: Request| async move {
+        connect(&server, request).unwrap_or_else(|problem| error_response(problem).into_response())
     };
-    let other_method = move || async move { refuse(Problem::method_not_allowed("GET")).into_response() };
+    let other_method = move || async move { error_response(Problem::method_not_allowed("GET")).into_response() };
     Router::new().route(PATH, get(connect).fallback(other_method)).with_state(server)
 }
 
-fn connect(server: &Server, mut request: Request) -> Result<Response, Problem> {
+fn connect(server: &MqttServer, mut request: Request) -> Result<Response, Problem> {
     websocket_upgrade::check_request(&request)?;
-    let mut answer = websocket_upgrade::handshake_response(&request, Some(SUBPROTOCOL))?;
-    if !answer.headers().contains_key(SEC_WEBSOCKET_PROTOCOL) {
-        answer = websocket_upgrade::handshake_response(&request, Some(SUBPROTOCOL_3_1))?;
+    let mut response = websocket_upgrade::handshake_response(&request, Some(SUBPROTOCOL))?;
+    if !response.headers().contains_key(SEC_WEBSOCKET_PROTOCOL) {
+        response = websocket_upgrade::handshake_response(&request, Some(SUBPROTOCOL_3_1))?;
     }
     // The HTTP connection counts as closed once it is upgraded.
     let peer = client_connection(request.extensions())?.upgraded();
@@ -54,31 +54,31 @@ fn connect(server: &Server, mut request: Request) -> Result<Response, Problem> {
     tokio::spawn(async move {
         let Ok(upgraded) = upgrade.await else { return };
         let config = WebSocketConfig::default()
-            .max_message_size(Some(MESSAGE_BYTES))
-            .max_frame_size(Some(MESSAGE_BYTES))
+            .max_message_size(Some(MAX_INCOMING_MESSAGE_BYTES))
+            .max_frame_size(Some(MAX_INCOMING_MESSAGE_BYTES))
             .read_buffer_size(4 << 10)
             .write_buffer_size(0);
         let socket = WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, Some(config)).await;
-        server.connect(Stream { socket, read: Bytes::new() }, peer, None);
+        server.spawn_connection(WebSocketByteStream { socket, unread: Bytes::new() }, peer, None);
     });
-    Ok(answer)
+    Ok(response)
 }
 
-struct Stream<S> {
+struct WebSocketByteStream<S> {
     socket: WebSocketStream<S>,
     /// The unread rest of the last message.
-    read: Bytes,
+    unread: Bytes,
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for WebSocketByteStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        while self.read.is_empty() {
+        while self.unread.is_empty() {
             match ready!(self.socket.poll_next_unpin(context)) {
-                Some(Ok(Message::Binary(bytes))) => self.read = bytes,
+                Some(Ok(Message::Binary(bytes))) => self.unread = bytes,
                 Some(Ok(Message::Text(_))) => {
                     let error = "MQTT must be sent in binary messages";
                     return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, error)));
@@ -86,34 +86,34 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<S> {
                 // Tungstenite answers pings by itself.
                 Some(Ok(Message::Ping(_) | Message::Pong(_) | Message::Frame(_))) => {}
                 Some(Ok(Message::Close(_))) | None => return Poll::Ready(Ok(())),
-                Some(Err(error)) => return Poll::Ready(Err(failed(error))),
+                Some(Err(error)) => return Poll::Ready(Err(to_io_error(error))),
             }
         }
-        let length = self.read.len().min(buffer.remaining());
-        buffer.put_slice(&self.read[..length]);
-        self.read.advance(length);
+        let length = self.unread.len().min(buffer.remaining());
+        buffer.put_slice(&self.unread[..length]);
+        self.unread.advance(length);
         Poll::Ready(Ok(()))
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Stream<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for WebSocketByteStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        ready!(self.socket.poll_ready_unpin(context)).map_err(failed)?;
-        let bytes = &bytes[..bytes.len().min(SENT_BYTES)];
-        self.socket.start_send_unpin(Message::binary(bytes.to_vec())).map_err(failed)?;
+        ready!(self.socket.poll_ready_unpin(context)).map_err(to_io_error)?;
+        let bytes = &bytes[..bytes.len().min(MAX_OUTGOING_MESSAGE_BYTES)];
+        self.socket.start_send_unpin(Message::binary(bytes.to_vec())).map_err(to_io_error)?;
         Poll::Ready(Ok(bytes.len()))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.socket.poll_flush_unpin(context).map_err(failed)
+        self.socket.poll_flush_unpin(context).map_err(to_io_error)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.socket.poll_close_unpin(context).map_err(failed)
+        self.socket.poll_close_unpin(context).map_err(to_io_error)
     }
 }
 
-fn failed(error: Error) -> io::Error {
+fn to_io_error(error: Error) -> io::Error {
     match error {
         Error::Io(error) => error,
         Error::Capacity(error) => io::Error::new(io::ErrorKind::InvalidData, error),

@@ -19,8 +19,8 @@ use crate::http::accept::ConnectionLimits;
 use crate::http::listener::HttpListener;
 use crate::http::response_budget::ResponseBudget;
 use crate::http::router_bypass::HttpHandlers;
-use crate::mqtt::Server;
-use crate::mqtt::listener::Mqtt;
+use crate::mqtt::MqttServer;
+use crate::mqtt::listener::MqttListener;
 
 /// Used if no MQTT address is configured and the port is free.
 const MQTT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 1883);
@@ -29,8 +29,8 @@ const MQTT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 1883);
 pub(super) struct Listeners {
     http: Option<HttpListener>,
     https: Option<HttpListener>,
-    mqtt: Option<Mqtt>,
-    mqtts: Option<Mqtt>,
+    mqtt: Option<MqttListener>,
+    mqtts: Option<MqttListener>,
     certificate: Option<Arc<ServerCertificate>>,
     client_authorities: Option<Arc<ClientCaVerifier>>,
     /// Registered at startup, because an unhandled SIGHUP would terminate the process.
@@ -66,7 +66,7 @@ impl Listeners {
             let clients = listeners.client_authorities.clone().map(|clients| clients as Arc<dyn ClientCertVerifier>);
             let certificate = listeners.certificate.clone();
             let tls = certificate.map(|certificate| tls::mqtt_acceptor(certificate, clients));
-            let bound = Mqtt::bind(addr, tls).await;
+            let bound = MqttListener::bind(addr, tls).await;
             listeners.mqtts = Some(bound.map_err(|error| cannot_listen(addr, "mqtt.mqtts_addr or --mqtts", &error))?);
         }
         if mqtt.client_ca.is_some() && mqtts_addr.is_none() {
@@ -136,7 +136,7 @@ impl Listeners {
     pub(super) async fn serve(
         self,
         handlers: HttpHandlers,
-        mqtt: Server,
+        mqtt: MqttServer,
         limits: ConnectionLimits,
         unsent: ResponseBudget,
         stop: CancellationToken,
@@ -150,7 +150,7 @@ impl Listeners {
                 listener.serve(handlers.clone(), limits, unsent.clone(), stop.clone()).await;
             }
         };
-        let serve_mqtt = async |listener: Option<Mqtt>| {
+        let serve_mqtt = async |listener: Option<MqttListener>| {
             if let Some(listener) = listener {
                 listener.serve(mqtt.clone(), limits, stop.clone()).await;
             }
@@ -192,9 +192,9 @@ fn certificate(settings: &config::HttpConfig, reason: &str) -> anyhow::Result<Ar
 }
 
 /// If no address is configured, failing to bind the default port is only a warning.
-async fn plain_mqtt(settings: &config::MqttConfig) -> anyhow::Result<Option<Mqtt>> {
+async fn plain_mqtt(settings: &config::MqttConfig) -> anyhow::Result<Option<MqttListener>> {
     let Some(asked) = settings.addr else {
-        return Ok(match Mqtt::bind(MQTT, None).await {
+        return Ok(match MqttListener::bind(MQTT, None).await {
             Ok(listener) => Some(listener),
             Err(error) => {
                 tracing::warn!(%error, "no MQTT: {MQTT} cannot be used; set mqtt.addr or serve --mqtt");
@@ -205,7 +205,7 @@ async fn plain_mqtt(settings: &config::MqttConfig) -> anyhow::Result<Option<Mqtt
     let Some(addr) = asked.socket_addr() else { return Ok(None) };
     let instead = "serve MQTT over TLS (mqtt.mqtts_addr, http.tls_cert and http.tls_key)";
     check_plain("mqtt", addr, settings.allow_plain, instead)?;
-    let bound = Mqtt::bind(addr, None).await;
+    let bound = MqttListener::bind(addr, None).await;
     Ok(Some(bound.map_err(|error| cannot_listen(addr, "mqtt.addr or serve --mqtt", &error))?))
 }
 

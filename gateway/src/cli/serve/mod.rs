@@ -145,8 +145,10 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     let router = routes::router(&app);
     remove_temporary_consumers(&app.cumulocity).await;
     let clients = Clients::new(app.cumulocity.clone(), app.clone(), router.clone(), base_url);
-    let mqtt =
-        mqtt::Server::new(vec![Box::new(dsh::mqtt::Clients(app.dsh.clone())), Box::new(clients)], limits.head_timeout);
+    let mqtt = mqtt::MqttServer::new(
+        vec![Box::new(dsh::mqtt::Clients(app.dsh.clone())), Box::new(clients)],
+        limits.head_timeout,
+    );
     let router = router.merge(mqtt::websocket::router(mqtt.clone(), ApiError::from));
     let handlers = HttpHandlers { router, fast_routes: shortcuts(&app.cumulocity).into() };
     let serving =
@@ -196,7 +198,7 @@ fn check_open(config: &Config) -> anyhow::Result<()> {
 async fn shut_down(
     app: &App,
     serving: tokio::task::JoinHandle<()>,
-    mqtt: mqtt::Server,
+    mqtt: mqtt::MqttServer,
     writer: tokio::task::JoinHandle<Result<(), StoreError>>,
 ) -> anyhow::Result<()> {
     // Do this first, because some requests are waiting for a release of held messages.

@@ -13,7 +13,7 @@ use super::requests::Failure;
 use super::smartrest::{ERRORS as ROW_ERRORS, ROWS};
 use crate::base::telemetry::LogThrottle;
 use crate::cumulocity::App;
-use crate::mqtt::session::{Delivered, Event, Publication};
+use crate::mqtt::session::{IncomingPublication, OutgoingPublication, SessionEvent};
 
 /// The topics on which devices receive replies.
 const REPLIES: [&str; 6] = [ERRORS, CREDENTIALS, ROWS, ROW_ERRORS, TOKENS, TEMPLATES];
@@ -41,7 +41,7 @@ impl DeviceSession {
         Self { app, device, publications, operations: Vec::new(), replies: Vec::new() }
     }
 
-    pub(super) fn publish(&mut self, publication: Publication) {
+    pub(super) fn publish(&mut self, publication: IncomingPublication) {
         self.publications.push(publication);
     }
 
@@ -79,16 +79,21 @@ impl DeviceSession {
         }
     }
 
-    pub(super) async fn take(&mut self) -> Vec<Event> {
+    pub(super) async fn take(&mut self) -> Vec<SessionEvent> {
         if self.publications.has_failed {
-            return vec![Event::End("failed to process a publication".into())];
+            return vec![SessionEvent::End("failed to process a publication".into())];
         }
         let Done { publications, replies, resend } = self.publications.take();
         let mut events = Vec::with_capacity(publications + replies.len());
         for Reply { topic, payload } in replies {
             if let Some((topic, acknowledged)) = self.replies.iter().find(|(wanted, _)| *wanted == topic) {
-                let (topic, acknowledged) = ((*topic).into(), *acknowledged);
-                events.push(Event::Message(Delivered { topic, payload, receipt: NO_RECEIPT, acknowledged }));
+                let (topic, needs_ack) = ((*topic).into(), *acknowledged);
+                events.push(SessionEvent::Message(OutgoingPublication {
+                    topic,
+                    payload,
+                    receipt: NO_RECEIPT,
+                    needs_ack,
+                }));
             } else if [ERRORS, ROW_ERRORS].contains(&topic)
                 && let Some(suppressed) = UNHEARD.try_pass(std::time::Instant::now())
             {
@@ -102,18 +107,18 @@ impl DeviceSession {
             }
         }
         // Acknowledge after the errors, because a device may disconnect as soon as everything is acknowledged.
-        events.extend(std::iter::repeat_with(|| Event::Published).take(publications));
+        events.extend(std::iter::repeat_with(|| SessionEvent::Published).take(publications));
         for operations in &mut self.operations {
             if let Some(device) = resend {
                 operations.resend(device);
             }
             match operations.take().await {
                 Ok(new) => events.extend(new.iter().filter_map(|operation| {
-                    Some(Event::Message(Delivered {
+                    Some(SessionEvent::Message(OutgoingPublication {
                         topic: operations.topic.clone(),
                         payload: operations.payload(operation)?,
                         receipt: NO_RECEIPT,
-                        acknowledged: operations.acknowledged,
+                        needs_ack: operations.acknowledged,
                     }))
                 })),
                 Err(failure) => warn(&self.device, &failure),

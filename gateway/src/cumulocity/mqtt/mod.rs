@@ -31,8 +31,8 @@ use crate::access::{AuthError, ConsumerClaims, ConsumerTokenError, Principal, Se
 use crate::base::json::{MAX_NAME_CHARS, is_too_long};
 use crate::base::message::Tenant;
 use crate::mqtt::client_ids::ClientIds;
-use crate::mqtt::refusal::{Refusal, RefusalCode};
-use crate::mqtt::session::{Door, Login, Opened, Session};
+use crate::mqtt::refusal::{ConnectRefusal, RefusalCode};
+use crate::mqtt::session::{MqttLogin, OpenedSession, Session, SessionFactory};
 
 pub(crate) use self::operation_topic::announcements;
 pub use self::temporary_consumer::remove_temporary_consumers;
@@ -58,8 +58,12 @@ enum Identity {
     User(Principal),
 }
 
-impl Door for Clients {
-    fn open<'a>(&'a self, login: &'a Login, clients: &'a ClientIds) -> BoxFuture<'a, Result<Option<Opened>, Refusal>> {
+impl SessionFactory for Clients {
+    fn open<'a>(
+        &'a self,
+        login: &'a MqttLogin,
+        clients: &'a ClientIds,
+    ) -> BoxFuture<'a, Result<Option<OpenedSession>, ConnectRefusal>> {
         async move {
             let Some(identity) = self.identify(login).await? else { return Ok(None) };
             // Only the last component can contain a slash, so the key is unambiguous.
@@ -70,8 +74,8 @@ impl Door for Clients {
                 // Only the serial identifies a device. The rest of the client id is ignored.
                 Identity::User(Principal { tenant, user, .. }) => {
                     // A token names its consumer, but a user's session is found by the client id.
-                    if !login.is_named && !login.clean_session {
-                        return Err(Refusal::new(
+                    if !login.has_client_id && !login.clean_session {
+                        return Err(ConnectRefusal::new(
                             RefusalCode::ClientId,
                             "a client without an id needs a clean session",
                         ));
@@ -80,12 +84,12 @@ impl Door for Clients {
                     if serial.is_empty() || is_too_long(serial) {
                         let reason =
                             format!("the client id has to name a device with 1 to {MAX_NAME_CHARS} characters");
-                        return Err(Refusal::new(RefusalCode::ClientId, reason));
+                        return Err(ConnectRefusal::new(RefusalCode::ClientId, reason));
                     }
                     format!("user/{tenant}/{user}/{serial}")
                 }
             };
-            let place = clients.take(&id).await?;
+            let place = clients.acquire(&id).await?;
             let session = match identity {
                 Identity::Consumer(claims) => ClientSession::of_token(self.app.clone(), login, claims).await?,
                 Identity::User(principal) => {
@@ -108,7 +112,7 @@ impl Clients {
         Self { app, registration, api, base_url }
     }
 
-    async fn identify(&self, login: &Login) -> Result<Option<Identity>, Refusal> {
+    async fn identify(&self, login: &MqttLogin) -> Result<Option<Identity>, ConnectRefusal> {
         if let (Some(name), None) = (&login.certificate, &login.password) {
             return Ok(Some(Identity::User(self.certified(login, name).await?)));
         }
@@ -118,7 +122,7 @@ impl Clients {
                 Ok(claims) => return Ok(Some(Identity::Consumer(claims))),
                 Err(error @ ConsumerTokenError::Expired { .. }) => {
                     count_refused(&self.app, &login.peer, &error).await;
-                    return Err(Refusal::new(RefusalCode::Credentials, error.to_string()));
+                    return Err(ConnectRefusal::new(RefusalCode::Credentials, error.to_string()));
                 }
                 // It may be a password that only looks like a token.
                 Err(_) => {}
@@ -135,7 +139,7 @@ impl Clients {
             Ok(principal) => Ok(Some(Identity::User(principal))),
             Err(error @ AuthError::Busy) => {
                 self.app.refused_logins.count(&login.peer, error.reason());
-                Err(Refusal::new(RefusalCode::Unavailable, error.to_string()))
+                Err(ConnectRefusal::new(RefusalCode::Unavailable, error.to_string()))
             }
             Err(error) => {
                 self.app.refused_logins.count_and_delay(&login.peer, error.reason()).await;
@@ -145,17 +149,17 @@ impl Clients {
     }
 
     /// Returns the user of the device that a certificate names, registering the device if necessary.
-    async fn certified(&self, login: &Login, name: &str) -> Result<Principal, Refusal> {
+    async fn certified(&self, login: &MqttLogin, name: &str) -> Result<Principal, ConnectRefusal> {
         let refused = |reason: String| {
             self.app.refused_logins.count(&login.peer, "certificate");
-            Refusal::new(RefusalCode::NotAuthorized, reason)
+            ConnectRefusal::new(RefusalCode::NotAuthorized, reason)
         };
         if name.is_empty() {
             return Err(refused(
                 "the client's certificate does not name a device: it needs one common name (CN)".into(),
             ));
         }
-        if !login.is_named || serial(&login.client_id) != name {
+        if !login.has_client_id || serial(&login.client_id) != name {
             let name = name.escape_debug();
             return Err(refused(format!(
                 "the client's certificate is for '{name}', so the client id has to be d:{name}"
@@ -170,7 +174,7 @@ impl Clients {
             return Ok(principal);
         }
         self.registration.admit(&tenant, name).await.map_err(|error| match error.is_temporary() {
-            true => Refusal::new(RefusalCode::Unavailable, error.to_string()),
+            true => ConnectRefusal::new(RefusalCode::Unavailable, error.to_string()),
             false => refused(error.to_string()),
         })?;
         self.app.auth.principal(&tenant, &user).ok_or_else(|| refused("the user of the device was removed".into()))

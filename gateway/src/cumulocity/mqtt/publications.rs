@@ -22,7 +22,7 @@ use super::topic_names::{PERSISTENT, RowTopic, Wanted, advice};
 use crate::base::telemetry::{EXAMPLE_BYTES, RefusalReason};
 use crate::base::text_encoding::decode;
 use crate::cumulocity::App;
-use crate::mqtt::session::Publication;
+use crate::mqtt::session::IncomingPublication;
 
 const JOINED: usize = 256;
 /// Batches of new objects are small, because one is parsed while others are being stored, and each is acknowledged as a
@@ -63,7 +63,7 @@ struct Rest(BoxFuture<'static, Done>);
 pub(super) struct Publications {
     app: Arc<App>,
     device: Arc<Identity>,
-    waiting: VecDeque<Publication>,
+    waiting: VecDeque<IncomingPublication>,
     /// The batch that is being parsed and queued in the engine, which fixes its order.
     beginning: Option<AbortOnDropHandle<Rest>>,
     /// The batches that are waiting for their commit, oldest first.
@@ -82,7 +82,7 @@ impl Publications {
         Self { app, device, waiting, beginning: None, under_way, done, unfinished, has_failed: false }
     }
 
-    pub(super) fn push(&mut self, mut publication: Publication) {
+    pub(super) fn push(&mut self, mut publication: IncomingPublication) {
         // Files that users publish may be UTF-16 or start with a byte order mark. Payloads that are not text are
         // rejected later.
         let text = |payload| decode(payload).map_or_else(FromUtf8Error::into_bytes, String::into_bytes);
@@ -127,7 +127,7 @@ impl Publications {
     }
 
     /// Starts a batch with the oldest publication and those that can be batched with it.
-    fn begin(&mut self, first: Publication) -> BoxFuture<'static, Rest> {
+    fn begin(&mut self, first: IncomingPublication) -> BoxFuture<'static, Rest> {
         let (app, device) = (self.app.clone(), self.device.clone());
         let (wanted, rows) = (Wanted::parse(&first.topic), RowTopic::parse(&first.topic));
         let can_be_joined = rows.is_some() || wanted.as_ref().is_some_and(Wanted::can_be_joined);
@@ -174,18 +174,18 @@ impl Drop for Publications {
     }
 }
 
-fn payload_of(publication: &Publication) -> &[u8] {
+fn payload_of(publication: &IncomingPublication) -> &[u8] {
     publication.payload.as_deref().unwrap_or_default()
 }
 
 /// Whether a publication can start while earlier batches are in flight. Only new objects can, because the engine
 /// preserves their order.
-fn may_begin(next: &Publication, under_way: usize) -> bool {
+fn may_begin(next: &IncomingPublication, under_way: usize) -> bool {
     under_way == 0 || under_way < UNDER_WAY && Wanted::parse(&next.topic).is_some_and(|wanted| wanted.is_new_object())
 }
 
 /// Processes publications to one JSON topic. One failure does not affect the others.
-async fn json(app: Arc<App>, device: Arc<Identity>, wanted: Wanted, all: Vec<Publication>) -> Rest {
+async fn json(app: Arc<App>, device: Arc<Identity>, wanted: Wanted, all: Vec<IncomingPublication>) -> Rest {
     if wanted.can_be_joined()
         && let Some(new) = wanted.new_objects()
     {
@@ -199,7 +199,7 @@ async fn json(app: Arc<App>, device: Arc<Identity>, wanted: Wanted, all: Vec<Pub
 }
 
 /// Processes one publication, and returns the error reply, if any.
-async fn alone(app: &Arc<App>, device: &Identity, wanted: &Wanted, publication: &Publication) -> Option<Reply> {
+async fn alone(app: &Arc<App>, device: &Identity, wanted: &Wanted, publication: &IncomingPublication) -> Option<Reply> {
     let outcome = match &publication.payload {
         Some(payload) => wanted.carry_out(app, device, payload).await,
         None => Err(too_long()),
@@ -214,7 +214,7 @@ async fn create(
     device: Arc<Identity>,
     wanted: Wanted,
     mut new: NewObjects,
-    all: Vec<Publication>,
+    all: Vec<IncomingPublication>,
 ) -> Rest {
     let (publications, mut replies) = (all.len(), Vec::new());
     // The publications of the objects in `new`.
@@ -280,7 +280,7 @@ impl PayloadStart {
     }
 }
 
-async fn refuse(device: &Identity, failure: &Failure, publication: &Publication) -> Reply {
+async fn refuse(device: &Identity, failure: &Failure, publication: &IncomingPublication) -> Reply {
     refuse_payload(device, failure, &publication.topic, payload_of(publication), publication.packet_id).await
 }
 
@@ -298,7 +298,7 @@ async fn refuse_payload(
 }
 
 /// Processes a publication on any other topic.
-async fn other(device: Arc<Identity>, publication: Publication) -> Done {
+async fn other(device: Arc<Identity>, publication: IncomingPublication) -> Done {
     let is_empty = publication.payload.as_ref().is_some_and(Vec::is_empty);
     let outcome = match &*publication.topic {
         "s/ucr" => credentials(&device).await,

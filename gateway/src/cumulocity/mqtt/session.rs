@@ -21,8 +21,8 @@ use crate::cumulocity::notifications::consumer_login::connecting;
 use crate::cumulocity::notifications::subscription::check_name;
 use crate::engine::backlog::{AttachRequest, TopicKey};
 use crate::engine::consumer::ConsumerKind;
-use crate::mqtt::refusal::{Refusal, RefusalCode};
-use crate::mqtt::session::{Denied, Event, Login, Publication, Receipt, Session};
+use crate::mqtt::refusal::{ConnectRefusal, RefusalCode};
+use crate::mqtt::session::{DeliveryTag, IncomingPublication, MqttLogin, Session, SessionEvent, SubscribeError};
 
 const TOPICS: usize = 100;
 const NAME_CHARS: usize = 255;
@@ -49,24 +49,28 @@ enum Who {
 impl ClientSession {
     /// An exclusive consumer is attached at once, so that a second client is refused at CONNECT. A shared consumer is
     /// attached at SUBSCRIBE, because its share of messages would be stuck if the client never subscribed.
-    pub(super) async fn of_token(app: Arc<App>, login: &Login, claims: ConsumerClaims) -> Result<Self, Refusal> {
+    pub(super) async fn of_token(
+        app: Arc<App>,
+        login: &MqttLogin,
+        claims: ConsumerClaims,
+    ) -> Result<Self, ConnectRefusal> {
         let who = connecting(&app, &claims, login.client_id.as_str().into())
-            .map_err(|reason| Refusal::new(RefusalCode::Credentials, reason))?;
+            .map_err(|reason| ConnectRefusal::new(RefusalCode::Credentials, reason))?;
         let mut session = Self::new(app, login, Who::Consumer(claims));
         if who.kind == ConsumerKind::Exclusive {
-            let refused = |reason| Refusal::new(RefusalCode::NotAuthorized, reason);
+            let refused = |reason| ConnectRefusal::new(RefusalCode::NotAuthorized, reason);
             session.attach(who).await.map_err(refused)?;
         }
         Ok(session)
     }
 
-    pub(super) fn of_user(app: Arc<App>, login: &Login, tenant: Tenant, requests: Requests) -> Self {
+    pub(super) fn of_user(app: Arc<App>, login: &MqttLogin, tenant: Tenant, requests: Requests) -> Self {
         let identity = || Identity::new(app.clone(), tenant, requests.clone(), &login.client_id);
-        let device = login.is_named.then(|| Box::new(DeviceSession::new(app.clone(), identity())));
+        let device = login.has_client_id.then(|| Box::new(DeviceSession::new(app.clone(), identity())));
         Self::new(app, login, Who::User(requests, device))
     }
 
-    fn new(app: Arc<App>, login: &Login, who: Who) -> Self {
+    fn new(app: Arc<App>, login: &MqttLogin, who: Who) -> Self {
         let (client_id, clean_session) = (login.client_id.as_str().into(), login.clean_session);
         Self { app, client_id, clean_session, who, consumers: Vec::new(), number: 0, end: None }
     }
@@ -137,7 +141,7 @@ fn consuming(requests: &Requests) -> Result<Principal, Cow<'static, str>> {
 }
 
 impl Session for ClientSession {
-    fn payload_bytes(&self) -> usize {
+    fn max_payload_bytes(&self) -> usize {
         match &self.who {
             // Consumers cannot publish, so their payloads are discarded.
             Who::Consumer(_) => 0,
@@ -145,7 +149,7 @@ impl Session for ClientSession {
         }
     }
 
-    fn publish(&mut self, publication: Publication) -> Result<(), Cow<'static, str>> {
+    fn publish(&mut self, publication: IncomingPublication) -> Result<(), Cow<'static, str>> {
         let (tenant, explanation) = match &mut self.who {
             Who::User(_, Some(device)) => {
                 device.publish(publication);
@@ -166,11 +170,11 @@ impl Session for ClientSession {
         Err(explanation.into())
     }
 
-    fn keeps_will(&self) -> bool {
+    fn supports_will(&self) -> bool {
         matches!(self.who, Who::User(_, Some(_)))
     }
 
-    fn subscribe<'a>(&'a mut self, filter: &'a str, acknowledged: bool) -> BoxFuture<'a, Result<bool, Denied>> {
+    fn subscribe<'a>(&'a mut self, filter: &'a str, acknowledged: bool) -> BoxFuture<'a, Result<bool, SubscribeError>> {
         async move {
             if let Who::User(_, Some(device)) = &mut self.who
                 && device.subscribe(filter, acknowledged).await
@@ -213,7 +217,7 @@ impl Session for ClientSession {
         }
     }
 
-    fn acknowledge(&mut self, receipts: Vec<Receipt>) -> BoxFuture<'_, ()> {
+    fn acknowledge(&mut self, receipts: Vec<DeliveryTag>) -> BoxFuture<'_, ()> {
         async move {
             for consumer in &mut self.consumers {
                 let own = receipts.iter().filter(|(number, _)| *number == consumer.number).map(|(_, id)| *id);
@@ -246,12 +250,12 @@ impl Session for ClientSession {
         }
     }
 
-    fn take(&mut self) -> BoxFuture<'_, Vec<Event>> {
+    fn take_events(&mut self) -> BoxFuture<'_, Vec<SessionEvent>> {
         async move {
             if let Who::User(requests, _) = &self.who {
                 let without_role = || self.consumers.first().and_then(|_| consuming(requests).err());
                 if let Some(reason) = requests.given_up().or_else(without_role) {
-                    return vec![Event::End(reason)];
+                    return vec![SessionEvent::End(reason)];
                 }
             }
             let mut events = Vec::new();
@@ -261,7 +265,7 @@ impl Session for ClientSession {
             }
             for consumer in &mut self.consumers {
                 match consumer.take().await {
-                    Ok(messages) => events.extend(messages.into_iter().map(Event::Message)),
+                    Ok(messages) => events.extend(messages.into_iter().map(SessionEvent::Message)),
                     Err(error) => {
                         tracing::error!(%error, cause = ?error, "reading the backlog failed");
                         self.end = Some("the backlog cannot be read".into());
@@ -271,7 +275,7 @@ impl Session for ClientSession {
             if let Who::User(_, Some(device)) = &mut self.who {
                 events.extend(device.take().await);
             }
-            events.extend(self.end.take().map(Event::End));
+            events.extend(self.end.take().map(SessionEvent::End));
             events
         }
         .boxed()

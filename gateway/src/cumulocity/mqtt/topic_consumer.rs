@@ -7,7 +7,7 @@ use crate::cumulocity::App;
 use crate::engine::backlog::AttachRequest;
 use crate::engine::delivery::Delivery;
 use crate::engine::writer::AttachError;
-use crate::mqtt::session::Delivered;
+use crate::mqtt::session::OutgoingPublication;
 use crate::store::StoreError;
 
 /// The MQTT topic of a subscription is this prefix followed by the subscription's name.
@@ -69,17 +69,17 @@ impl TopicConsumer {
     }
 
     /// Returns the next messages, if the client has subscribed.
-    pub(super) async fn take(&mut self) -> Result<Vec<Delivered>, StoreError> {
+    pub(super) async fn take(&mut self) -> Result<Vec<OutgoingPublication>, StoreError> {
         if !self.more || !self.subscribed {
             return Ok(Vec::new());
         }
         let messages = self.delivery.next_messages().await?;
         self.more = !messages.is_empty();
-        let message = |(id, payload): (u64, String)| Delivered {
+        let message = |(id, payload): (u64, String)| OutgoingPublication {
             topic: self.topic.clone(),
             payload: payload.into_bytes(),
             receipt: (self.number, id),
-            acknowledged: self.acknowledged,
+            needs_ack: self.acknowledged,
         };
         Ok(messages.into_iter().map(message).collect())
     }

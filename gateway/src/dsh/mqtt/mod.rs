@@ -14,14 +14,18 @@ use super::App;
 use super::access::token_requests::count_refused_token;
 use super::access::tokens::Refused;
 use crate::mqtt::client_ids::ClientIds;
-use crate::mqtt::refusal::{Refusal, RefusalCode};
-use crate::mqtt::session::{Door, Login, Opened, Session};
+use crate::mqtt::refusal::{ConnectRefusal, RefusalCode};
+use crate::mqtt::session::{MqttLogin, OpenedSession, Session, SessionFactory};
 
 /// Opens sessions for clients with an MQTT token, ignoring their user name and client id.
 pub struct Clients(pub Arc<App>);
 
-impl Door for Clients {
-    fn open<'a>(&'a self, login: &'a Login, clients: &'a ClientIds) -> BoxFuture<'a, Result<Option<Opened>, Refusal>> {
+impl SessionFactory for Clients {
+    fn open<'a>(
+        &'a self,
+        login: &'a MqttLogin,
+        clients: &'a ClientIds,
+    ) -> BoxFuture<'a, Result<Option<OpenedSession>, ConnectRefusal>> {
         async move {
             let Self(app) = self;
             let Some(token) = login.token() else {
@@ -33,13 +37,13 @@ impl Door for Clients {
                     count_refused_token(app, &login.peer, &error).await;
                     let is_wrong_kind = matches!(error, Refused::IsRest);
                     let code = if is_wrong_kind { RefusalCode::Credentials } else { RefusalCode::NotAuthorized };
-                    return Err(Refusal::new(code, error.to_string()));
+                    return Err(ConnectRefusal::new(code, error.to_string()));
                 }
                 // The credential may belong to another protocol family.
                 Err(_) => return Ok(None),
             };
             // The key is unambiguous, since neither name can contain a slash.
-            let place = clients.take(&format!("dsh/{}/{}", claims.tenant, claims.client_id)).await?;
+            let place = clients.acquire(&format!("dsh/{}/{}", claims.tenant, claims.client_id)).await?;
             let session: Box<dyn Session> = Box::new(ClientSession::new(app.clone(), claims));
             Ok(Some((session, place)))
         }

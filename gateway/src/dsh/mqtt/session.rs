@@ -18,7 +18,7 @@ use crate::dsh::access::tokens::MqttClaims;
 use crate::dsh::live::{check_filter, check_key};
 use crate::dsh::log::Qos;
 use crate::dsh::streams::NewPublication;
-use crate::mqtt::session::{Denied, Drain, Event, Publication, Receipt, Session};
+use crate::mqtt::session::{DeliveryTag, DrainContext, IncomingPublication, Session, SessionEvent, SubscribeError};
 
 const PAYLOAD_BYTES: usize = 128 << 10;
 
@@ -43,8 +43,8 @@ impl ClientSession {
         client.map(drop).ok_or("its API client was deleted".into())
     }
 
-    fn read(&self, publication: Publication) -> Result<New, Cow<'static, str>> {
-        let Publication { mut topic, payload, qos, retained, .. } = publication;
+    fn read(&self, publication: IncomingPublication) -> Result<New, Cow<'static, str>> {
+        let IncomingPublication { mut topic, payload, qos, retained, .. } = publication;
         if qos > 1 {
             return Err("it has published with quality of service 2, which the Messaging API does not support".into());
         }
@@ -70,11 +70,11 @@ impl Session for ClientSession {
         Some(&self.claims.client_id)
     }
 
-    fn payload_bytes(&self) -> usize {
+    fn max_payload_bytes(&self) -> usize {
         PAYLOAD_BYTES
     }
 
-    fn publish(&mut self, publication: Publication) -> Result<(), Cow<'static, str>> {
+    fn publish(&mut self, publication: IncomingPublication) -> Result<(), Cow<'static, str>> {
         self.check_client()?;
         let new = self.read(publication)?;
         self.publications.push(new);
@@ -89,7 +89,7 @@ impl Session for ClientSession {
         self.publications.is_throttled()
     }
 
-    fn drain(&mut self, Drain { place, stopping, has_unread }: Drain) -> BoxFuture<'_, ()> {
+    fn drain(&mut self, DrainContext { lease: place, stopping, has_unread }: DrainContext) -> BoxFuture<'_, ()> {
         async move {
             // Dropping the old value unsubscribes from everything.
             self.deliveries = Deliveries::new(self.app.streams.clone());
@@ -117,24 +117,28 @@ impl Session for ClientSession {
         .boxed()
     }
 
-    fn keeps_will(&self) -> bool {
+    fn supports_will(&self) -> bool {
         false
     }
 
-    fn patience(&self) -> Option<Duration> {
+    fn write_timeout(&self) -> Option<Duration> {
         Some(Duration::from_secs(self.app.config.dsh.stalled_seconds))
     }
 
-    fn stalled(&mut self) {
+    fn on_write_timeout(&mut self) {
         self.deliveries.give_up();
     }
 
-    fn subscribe<'a>(&'a mut self, filter: &'a str, _acknowledged: bool) -> BoxFuture<'a, Result<bool, Denied>> {
+    fn subscribe<'a>(
+        &'a mut self,
+        filter: &'a str,
+        _acknowledged: bool,
+    ) -> BoxFuture<'a, Result<bool, SubscribeError>> {
         async move {
-            self.check_client().map_err(Denied::Connection)?;
+            self.check_client().map_err(SubscribeError::Connection)?;
             if !self.claims.permissions.may_subscribe(filter) {
                 let reason = format!("its token does not allow it to subscribe to {filter:?}");
-                return Err(Denied::Connection(reason.into()));
+                return Err(SubscribeError::Connection(reason.into()));
             }
             let (stream, below) = split_topic(filter).ok_or("the filter does not name a stream")?;
             check_filter(below)?;
@@ -152,7 +156,7 @@ impl Session for ClientSession {
         }
     }
 
-    fn acknowledge(&mut self, _receipts: Vec<Receipt>) -> BoxFuture<'_, ()> {
+    fn acknowledge(&mut self, _receipts: Vec<DeliveryTag>) -> BoxFuture<'_, ()> {
         async {}.boxed()
     }
 
@@ -164,22 +168,22 @@ impl Session for ClientSession {
         .boxed()
     }
 
-    fn take(&mut self) -> BoxFuture<'_, Vec<Event>> {
+    fn take_events(&mut self) -> BoxFuture<'_, Vec<SessionEvent>> {
         async {
             if let Err(reason) = self.check_client() {
-                return vec![Event::End(reason)];
+                return vec![SessionEvent::End(reason)];
             }
             let (done, mut end) = self.publications.take();
-            let mut events: Vec<_> = std::iter::repeat_with(|| Event::Published).take(done).collect();
+            let mut events: Vec<_> = std::iter::repeat_with(|| SessionEvent::Published).take(done).collect();
             match self.deliveries.take().await {
-                Ok(packets) => events.extend(packets.into_iter().map(Event::Packets)),
+                Ok(packets) => events.extend(packets.into_iter().map(SessionEvent::Packets)),
                 Err(error) => end = Some(format!("missed messages could not be read from the log: {error}").into()),
             }
             if self.deliveries.take_lost_stream() {
                 // When the client resubscribes, it finds out which streams still exist.
                 end = Some("a stream that it has subscribed to was deleted".into());
             }
-            events.extend(end.map(Event::End));
+            events.extend(end.map(SessionEvent::End));
             events
         }
         .boxed()

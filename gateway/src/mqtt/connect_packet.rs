@@ -5,7 +5,7 @@
 
 use bytes::BytesMut;
 
-use super::packets::{Version, Violation, fixed_header};
+use super::packets::{ProtocolVersion, ProtocolViolation, fixed_header};
 
 const CONNECT: u8 = 0x10;
 /// Allows for a 64 KiB token as the password, plus the other fields.
@@ -22,45 +22,45 @@ const USER: u8 = 0x80;
 
 /// A CONNECT packet. Empty credentials count as absent, since some clients omit unset fields and others send them
 /// empty.
-pub(super) struct Connect {
-    pub(super) version: Version,
+pub(super) struct ConnectPacket {
+    pub(super) version: ProtocolVersion,
     pub(super) clean_session: bool,
     /// In seconds; 0 disables the keep-alive.
     pub(super) keep_alive: u16,
     pub(super) client_id: String,
-    pub(super) will: Option<Will>,
+    pub(super) will: Option<LastWill>,
     pub(super) user: Option<String>,
     pub(super) password: Option<Vec<u8>>,
 }
 
-pub(super) struct Will {
+pub(super) struct LastWill {
     pub(super) topic: String,
     pub(super) message: Vec<u8>,
 }
 
 /// The reason why the first packet was rejected.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum ConnectError {
+pub(super) enum ConnectPacketError {
     /// The client gets CONNACK 1.
     UnsupportedVersion(String),
     /// The connection is closed without a CONNACK.
-    Malformed(Violation),
+    Malformed(ProtocolViolation),
 }
 
-impl From<Violation> for ConnectError {
-    fn from(violation: Violation) -> Self {
+impl From<ProtocolViolation> for ConnectPacketError {
+    fn from(violation: ProtocolViolation) -> Self {
         Self::Malformed(violation)
     }
 }
 
 /// Removes and parses the CONNECT at the start of `input`. Returns `None` if it is incomplete.
-pub(super) fn read(input: &mut BytesMut) -> Result<Option<Connect>, ConnectError> {
-    let first = match input[..] {
+pub(super) fn read(input: &mut BytesMut) -> Result<Option<ConnectPacket>, ConnectPacketError> {
+    let first_byte = match input[..] {
         [] => return Ok(None),
         [0x16, 0x03, ..] => {
             return Err(malformed("it starts a TLS handshake, which needs the port of mqtt.mqtts_addr"));
         }
-        [first, ..] if first & 0xF0 == CONNECT => first,
+        [first_byte, ..] if first_byte & 0xF0 == CONNECT => first_byte,
         [b'G', b'E', b'T', b' ', ..] => {
             return Err(malformed("it sends HTTP; MQTT over WebSocket is at the path /mqtt of the HTTP port"));
         }
@@ -74,37 +74,39 @@ pub(super) fn read(input: &mut BytesMut) -> Result<Option<Connect>, ConnectError
         return Ok(None);
     }
     let packet = input.split_to(header + length);
-    parse(first, Fields(&packet[header..])).map(Some)
+    parse(first_byte, ConnectFieldReader(&packet[header..])).map(Some)
 }
 
-fn parse(first: u8, mut fields: Fields<'_>) -> Result<Connect, ConnectError> {
+fn parse(first_byte: u8, mut fields: ConnectFieldReader<'_>) -> Result<ConnectPacket, ConnectPacketError> {
     let name = fields.bytes("protocol name")?;
     let [level] = fields.array("protocol level")?;
     let version = match (name, level & !BRIDGE) {
-        (b"MQIsdp", 3) => Version::V3_1,
-        (b"MQTT", 4) => Version::V3_1_1,
+        (b"MQIsdp", 3) => ProtocolVersion::V3_1,
+        (b"MQTT", 4) => ProtocolVersion::V3_1_1,
         (b"MQTT", 5) => return Err(unsupported("MQTT 5")),
         (name, _) if name.len() > b"MQIsdp".len() => return Err(malformed("the name of the protocol is not MQTT")),
         (name, level) => return Err(unsupported(&format!("\"{}\" level {level}", name.escape_ascii()))),
     };
     let [flags] = fields.array("connect flags")?;
     // MQTT 3.1 ignores these bits.
-    if version == Version::V3_1_1 && (first != CONNECT || flags & RESERVED != 0) {
+    if version == ProtocolVersion::V3_1_1 && (first_byte != CONNECT || flags & RESERVED != 0) {
         return Err(malformed("its CONNECT has a reserved flag set"));
     }
     let keep_alive = u16::from_be_bytes(fields.array("keep-alive time")?);
     let client_id = fields.text("client id")?;
     // Some embedded clients set the will's QoS and retain bits even without a will.
-    let will = if flags & WILL == 0 { None } else { will(flags, &mut fields)? };
+    let will = if flags & WILL == 0 { None } else { parse_will(flags, &mut fields)? };
     // MQTT 3.1 allows a flag without its field. We also accept a password without the user name flag, as MQTT 5 does:
     // rumqttc sends that for an empty user name, for example in KPN's SDK.
-    let has = |flag: u8, fields: &Fields<'_>| flags & flag != 0 && !(version == Version::V3_1 && fields.0.is_empty());
+    let has = |flag: u8, fields: &ConnectFieldReader<'_>| {
+        flags & flag != 0 && !(version == ProtocolVersion::V3_1 && fields.0.is_empty())
+    };
     let user = if has(USER, &fields) { fields.text("user name")? } else { String::new() };
     let password = if has(PASSWORD, &fields) { fields.bytes("password")? } else { &[] };
     if !fields.0.is_empty() {
         return Err(malformed(format!("its CONNECT has {} bytes more than its flags announce", fields.0.len())));
     }
-    Ok(Connect {
+    Ok(ConnectPacket {
         version,
         clean_session: flags & CLEAN_SESSION != 0,
         keep_alive,
@@ -116,7 +118,7 @@ fn parse(first: u8, mut fields: Fields<'_>) -> Result<Connect, ConnectError> {
 }
 
 /// An empty topic means no will. Clients send that when their will setting is left blank.
-fn will(flags: u8, fields: &mut Fields<'_>) -> Result<Option<Will>, ConnectError> {
+fn parse_will(flags: u8, fields: &mut ConnectFieldReader<'_>) -> Result<Option<LastWill>, ConnectPacketError> {
     let (topic, message) = (fields.text("will topic")?, fields.bytes("will message")?.to_vec());
     if flags & WILL_QOS == WILL_QOS {
         return Err(malformed("its will has QoS 3"));
@@ -124,25 +126,25 @@ fn will(flags: u8, fields: &mut Fields<'_>) -> Result<Option<Will>, ConnectError
     if topic.contains(['+', '#']) {
         return Err(malformed("its will topic has a wildcard"));
     }
-    Ok((!topic.is_empty()).then_some(Will { topic, message }))
+    Ok((!topic.is_empty()).then_some(LastWill { topic, message }))
 }
 
 /// The unread part of a CONNECT.
-struct Fields<'a>(&'a [u8]);
+struct ConnectFieldReader<'a>(&'a [u8]);
 
-impl<'a> Fields<'a> {
-    fn array<const N: usize>(&mut self, field: &str) -> Result<[u8; N], ConnectError> {
+impl<'a> ConnectFieldReader<'a> {
+    fn array<const N: usize>(&mut self, field: &str) -> Result<[u8; N], ConnectPacketError> {
         let (array, rest) = self.0.split_first_chunk().ok_or_else(|| too_short(field))?;
         self.0 = rest;
         Ok(*array)
     }
 
-    fn bytes(&mut self, field: &str) -> Result<&'a [u8], ConnectError> {
+    fn bytes(&mut self, field: &str) -> Result<&'a [u8], ConnectPacketError> {
         let length = u16::from_be_bytes(self.array(field)?);
         self.0.split_off(..usize::from(length)).ok_or_else(|| too_short(field))
     }
 
-    fn text(&mut self, field: &str) -> Result<String, ConnectError> {
+    fn text(&mut self, field: &str) -> Result<String, ConnectPacketError> {
         match str::from_utf8(self.bytes(field)?) {
             Ok(text) if text.contains('\0') => Err(malformed(format!("its {field} contains a NUL character"))),
             Ok(text) => Ok(text.to_owned()),
@@ -151,16 +153,16 @@ impl<'a> Fields<'a> {
     }
 }
 
-fn malformed(reason: impl Into<String>) -> ConnectError {
-    Violation(reason.into()).into()
+fn malformed(reason: impl Into<String>) -> ConnectPacketError {
+    ProtocolViolation(reason.into()).into()
 }
 
-fn too_short(field: &str) -> ConnectError {
+fn too_short(field: &str) -> ConnectPacketError {
     malformed(format!("its CONNECT is too short for the {field}"))
 }
 
-fn unsupported(protocol: &str) -> ConnectError {
-    ConnectError::UnsupportedVersion(format!("{protocol} is not supported: use MQTT 3.1.1 or 3.1"))
+fn unsupported(protocol: &str) -> ConnectPacketError {
+    ConnectPacketError::UnsupportedVersion(format!("{protocol} is not supported: use MQTT 3.1.1 or 3.1"))
 }
 
 #[cfg(test)]
@@ -174,7 +176,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_valid_connect_is_read_once_it_is_complete(
+        fn valid_connect_is_parsed_once_complete(
             client_id in "[^\\x00]{0,60}",
             will in prop::option::of(("[a-z/]{1,9}", any::<Vec<u8>>())),
             login in prop::option::of(("[^\\x00]{1,9}", prop::collection::vec(any::<u8>(), 1..200))),
@@ -198,7 +200,7 @@ mod tests {
         }
 
         #[test]
-        fn a_complete_packet_is_accepted_or_refused(rest in prop::collection::vec(prop_oneof![0..3u8, any::<u8>()], 0..40)) {
+        fn complete_packet_is_accepted_or_rejected(rest in prop::collection::vec(prop_oneof![0..3u8, any::<u8>()], 0..40)) {
             let header = [CONNECT, u8::try_from(7 + rest.len()).unwrap()];
             let packet = [&header[..], b"\x00\x04MQTT\x04", &rest].concat();
             prop_assert!(!matches!(read(&mut BytesMut::from(&packet[..])), Ok(None)));

@@ -9,64 +9,64 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, Re
 use tokio::time::{Instant, timeout_at};
 
 /// The read size adapts to the client's traffic within this range.
-const CHUNK: std::ops::RangeInclusive<usize> = 2 << 10..=64 << 10;
+const READ_CHUNK_BYTES: std::ops::RangeInclusive<usize> = 2 << 10..=64 << 10;
 /// The capacity that an empty write buffer keeps.
-const KEPT: usize = 4 << 10;
+const IDLE_WRITE_BUFFER_BYTES: usize = 4 << 10;
 
 /// The read half of a connection.
-pub(super) struct Incoming<S> {
+pub(super) struct BufferedReader<S> {
     half: ReadHalf<S>,
     /// Bytes that have been read but not yet decoded.
-    pub(super) read: BytesMut,
+    pub(super) buffer: BytesMut,
     chunk: usize,
 }
 
 /// The write half of a connection.
-pub(super) struct Outgoing<S> {
+pub(super) struct BufferedWriter<S> {
     half: WriteHalf<S>,
     /// Bytes to write. The first `sent` of them have been written already.
-    pub(super) out: Vec<u8>,
+    pub(super) buffer: Vec<u8>,
     sent: usize,
     /// When writing last stopped making progress.
-    stalled_at: Option<Instant>,
+    stalled_since: Option<Instant>,
 }
 
 /// Splits a stream into its buffered halves.
-pub(super) fn split<S: AsyncRead + AsyncWrite>(stream: S) -> (Incoming<S>, Outgoing<S>) {
+pub(super) fn split<S: AsyncRead + AsyncWrite>(stream: S) -> (BufferedReader<S>, BufferedWriter<S>) {
     let (reading, writing) = tokio::io::split(stream);
-    let incoming = Incoming { half: reading, read: BytesMut::new(), chunk: *CHUNK.start() };
-    (incoming, Outgoing { half: writing, out: Vec::new(), sent: 0, stalled_at: None })
+    let incoming = BufferedReader { half: reading, buffer: BytesMut::new(), chunk: *READ_CHUNK_BYTES.start() };
+    (incoming, BufferedWriter { half: writing, buffer: Vec::new(), sent: 0, stalled_since: None })
 }
 
-impl<S: AsyncRead> Incoming<S> {
+impl<S: AsyncRead> BufferedReader<S> {
     /// Reads more bytes into the buffer. Returns `false` at the end of the stream.
     pub(super) async fn fill(&mut self) -> io::Result<bool> {
-        if self.read.is_empty() && self.read.capacity() > 2 * self.chunk {
-            self.read = BytesMut::new();
+        if self.buffer.is_empty() && self.buffer.capacity() > 2 * self.chunk {
+            self.buffer = BytesMut::new();
         }
-        self.read.reserve(self.chunk);
-        let bytes = self.half.read_buf(&mut self.read).await?;
+        self.buffer.reserve(self.chunk);
+        let bytes = self.half.read_buf(&mut self.buffer).await?;
         if bytes >= self.chunk {
-            self.chunk = (2 * self.chunk).min(*CHUNK.end());
+            self.chunk = (2 * self.chunk).min(*READ_CHUNK_BYTES.end());
         } else if bytes < self.chunk / 4 {
-            self.chunk = (self.chunk / 2).max(*CHUNK.start());
+            self.chunk = (self.chunk / 2).max(*READ_CHUNK_BYTES.start());
         }
         Ok(bytes > 0)
     }
 }
 
-impl<S: AsyncWrite> Outgoing<S> {
+impl<S: AsyncWrite> BufferedWriter<S> {
     /// Writes as much as possible without waiting. Returns `false` if bytes remain.
-    pub(super) async fn send_at_once(&mut self) -> io::Result<bool> {
+    pub(super) async fn try_send(&mut self) -> io::Result<bool> {
         poll_immediate(self.send()).await.transpose().map(|sent| sent.is_some())
     }
 
     /// Writes the whole buffer. Returns `false` if there is no progress for `write_timeout`.
-    pub(super) async fn drain(&mut self, patience: Option<Duration>) -> io::Result<bool> {
-        let Some(patience) = patience else { return self.send().await.map(|()| true) };
+    pub(super) async fn send_with_timeout(&mut self, write_timeout: Option<Duration>) -> io::Result<bool> {
+        let Some(write_timeout) = write_timeout else { return self.send().await.map(|()| true) };
         loop {
-            let (before, since) = (self.sent, *self.stalled_at.get_or_insert_with(Instant::now));
-            match timeout_at(since + patience, self.send()).await {
+            let (before, since) = (self.sent, *self.stalled_since.get_or_insert_with(Instant::now));
+            match timeout_at(since + write_timeout, self.send()).await {
                 Ok(sent) => return sent.map(|()| true),
                 Err(_) if self.sent == before => return Ok(false),
                 Err(_) => {}
@@ -75,19 +75,19 @@ impl<S: AsyncWrite> Outgoing<S> {
     }
 
     async fn send(&mut self) -> io::Result<()> {
-        while self.sent < self.out.len() {
-            let taken = self.half.write(&self.out[self.sent..]).await?;
-            if taken == 0 {
+        while self.sent < self.buffer.len() {
+            let written = self.half.write(&self.buffer[self.sent..]).await?;
+            if written == 0 {
                 return Err(io::ErrorKind::WriteZero.into());
             }
-            self.sent += taken;
-            self.stalled_at = None;
+            self.sent += written;
+            self.stalled_since = None;
         }
         self.half.flush().await?;
-        self.stalled_at = None;
+        self.stalled_since = None;
         self.sent = 0;
-        self.out.clear();
-        self.out.shrink_to(KEPT);
+        self.buffer.clear();
+        self.buffer.shrink_to(IDLE_WRITE_BUFFER_BYTES);
         Ok(())
     }
 
