@@ -35,7 +35,7 @@ impl Api {
 
     /// The name that subscribes to this API for a source and all its descendants, if the API supports that.
     #[must_use]
-    pub const fn with_children(self) -> Option<&'static str> {
+    pub const fn name_with_children(self) -> Option<&'static str> {
         match self {
             Self::Events => Some("eventsWithChildren"),
             Self::Alarms => Some("alarmsWithChildren"),
@@ -45,13 +45,13 @@ impl Api {
 
     /// Returns the API with this name, or `None` if the name belongs to another protocol family.
     #[must_use]
-    pub fn of(name: &ApiName) -> Option<Self> {
+    pub fn from_name(name: &ApiName) -> Option<Self> {
         Self::ALL.into_iter().find(|api| api.as_str() == name.as_str())
     }
 }
 
 impl From<Api> for ApiName {
     fn from(api: Api) -> Self {
-        Self::new(api.as_str(), api.with_children().unwrap_or(api.as_str()).len())
+        Self::new(api.as_str(), api.name_with_children().unwrap_or(api.as_str()).len())
     }
 }

@@ -7,12 +7,12 @@ use hyper::{HeaderMap, Uri};
 use serde_json::{Map, Value, json};
 
 use super::error::ApiError;
-use super::reply::found;
+use super::response::read_response;
 use crate::cumulocity::AppState;
 use crate::http::caller::{BaseUrl, Caller};
 
 /// The root resource of one API: its path, its collection and its named queries.
-struct Resource {
+struct ApiResource {
     /// The field name in `/platform`.
     name: &'static str,
     media: &'static str,
@@ -23,8 +23,8 @@ struct Resource {
     links: &'static [(&'static str, &'static str)],
 }
 
-const RESOURCES: [Resource; 8] = [
-    Resource {
+const RESOURCES: [ApiResource; 8] = [
+    ApiResource {
         name: "inventory",
         media: "inventoryapi",
         path: "/inventory",
@@ -36,7 +36,7 @@ const RESOURCES: [Resource; 8] = [
             ("managedObjectsForText", "/managedObjects?text={text}"),
         ],
     },
-    Resource {
+    ApiResource {
         name: "identity",
         media: "identityapi",
         path: "/identity",
@@ -46,7 +46,7 @@ const RESOURCES: [Resource; 8] = [
             ("externalIdsOfGlobalId", "/globalIds/{globalId}/externalIds"),
         ],
     },
-    Resource {
+    ApiResource {
         name: "measurement",
         media: "measurementapi",
         path: "/measurement",
@@ -59,7 +59,7 @@ const RESOURCES: [Resource; 8] = [
             ("measurementsForSourceAndDate", "/measurements?source={source}&dateFrom={dateFrom}&dateTo={dateTo}"),
         ],
     },
-    Resource {
+    ApiResource {
         name: "event",
         media: "eventapi",
         path: "/event",
@@ -72,7 +72,7 @@ const RESOURCES: [Resource; 8] = [
             ("eventsForSourceAndTime", "/events?source={source}&dateFrom={dateFrom}&dateTo={dateTo}"),
         ],
     },
-    Resource {
+    ApiResource {
         name: "alarm",
         media: "alarmapi",
         path: "/alarm",
@@ -90,7 +90,7 @@ const RESOURCES: [Resource; 8] = [
             ),
         ],
     },
-    Resource {
+    ApiResource {
         name: "deviceControl",
         media: "devicecontrolapi",
         path: "/devicecontrol",
@@ -103,14 +103,14 @@ const RESOURCES: [Resource; 8] = [
             ("operationsByDeviceIdAndStatus", "/operations?deviceId={deviceId}&status={status}"),
         ],
     },
-    Resource {
+    ApiResource {
         name: "tenant",
         media: "tenantapi",
         path: "/tenant",
         collection: None,
         links: &[("currentTenant", "/currentTenant"), ("loginOptions", "/loginOptions")],
     },
-    Resource {
+    ApiResource {
         name: "user",
         media: "userapi",
         path: "/user",
@@ -124,17 +124,18 @@ const RESOURCES: [Resource; 8] = [
     },
 ];
 
-impl Resource {
+impl ApiResource {
     fn render(&self, base: &str) -> Value {
-        let own = format!("{base}{}", self.path);
-        let links = self.links.iter().map(|(name, rest)| ((*name).to_owned(), format!("{own}{rest}").into()));
+        let self_url = format!("{base}{}", self.path);
+        let links = self.links.iter().map(|(name, rest)| ((*name).to_owned(), format!("{self_url}{rest}").into()));
         let mut resource: Map<_, _> = links.collect();
         if let Some((collection, elements)) = self.collection {
             // Cumulocity returns no elements here. One client requires an array for `references`.
-            let none = if elements == "references" { json!([]) } else { Value::Null };
-            resource.insert(collection.to_owned(), json!({"self": format!("{own}/{collection}"), elements: none}));
+            let empty = if elements == "references" { json!([]) } else { Value::Null };
+            resource
+                .insert(collection.to_owned(), json!({"self": format!("{self_url}/{collection}"), elements: empty}));
         }
-        resource.insert("self".to_owned(), own.into());
+        resource.insert("self".to_owned(), self_url.into());
         resource.into()
     }
 }
@@ -145,18 +146,18 @@ pub(crate) async fn platform(caller: Caller, headers: HeaderMap) -> Response {
     let mut platform: Map<_, _> =
         RESOURCES.iter().map(|resource| (resource.name.to_owned(), resource.render(base))).collect();
     platform.insert("self".to_owned(), format!("{base}/platform").into());
-    found(&headers, "platformapi", Value::from(platform).to_string().into_bytes())
+    read_response(&headers, "platformapi", Value::from(platform).to_string().into_bytes())
 }
 
 /// GET the root resource of one API, such as `/alarm`.
 pub(crate) async fn resource(caller: Caller, uri: Uri, headers: HeaderMap) -> Result<Response, ApiError> {
     let resource = RESOURCES.iter().find(|resource| resource.path == uri.path());
     let resource = resource.ok_or_else(|| ApiError::not_found("general", "There is nothing at this path."))?;
-    Ok(found(&headers, resource.media, resource.render(&caller.base_url).to_string().into_bytes()))
+    Ok(read_response(&headers, resource.media, resource.render(&caller.base_url).to_string().into_bytes()))
 }
 
 /// The paths that [`resource`] serves.
-pub(crate) fn resources() -> impl Iterator<Item = &'static str> {
+pub(crate) fn resource_paths() -> impl Iterator<Item = &'static str> {
     RESOURCES.iter().map(|resource| resource.path)
 }
 
@@ -172,18 +173,18 @@ pub(crate) async fn tenant(caller: Caller, headers: HeaderMap) -> Response {
         "applications": {"references": []},
         "self": format!("{base}/tenant/currentTenant"),
     });
-    found(&headers, "currenttenant", body.to_string().into_bytes())
+    read_response(&headers, "currenttenant", body.to_string().into_bytes())
 }
 
 /// GET `/tenant/loginOptions`, without authentication. Basic is the only login method. Devices get tokens over MQTT.
 pub(crate) async fn login_options(State(_): AppState, BaseUrl(base): BaseUrl, headers: HeaderMap) -> Response {
-    let own = format!("{base}/tenant/loginOptions");
+    let self_url = format!("{base}/tenant/loginOptions");
     let option = json!({
-        "self": format!("{own}/BASIC"),
+        "self": format!("{self_url}/BASIC"),
         "type": "BASIC",
         "userManagementSource": "INTERNAL",
         "visibleOnLoginPage": true,
     });
-    let body = json!({"self": own, "loginOptions": [option]});
-    found(&headers, "loginoptioncollection", body.to_string().into_bytes())
+    let body = json!({"self": self_url, "loginOptions": [option]});
+    read_response(&headers, "loginoptioncollection", body.to_string().into_bytes())
 }

@@ -9,7 +9,7 @@ use hyper::header::{CONTENT_TYPE, HeaderValue};
 
 use crate::http::problem::{Problem, ProblemKind};
 
-const INFO: &str = "https://cumulocity.com/api/core/";
+const INFO_URL: &str = "https://cumulocity.com/api/core/";
 const MAX_ECHO_CHARS: usize = 64;
 /// Media type of every error body.
 const MEDIA_TYPE: &str = "application/vnd.com.nsn.cumulocity.error+json";
@@ -22,13 +22,13 @@ pub struct ApiError {
     pub(super) message: Cow<'static, str>,
     header: Option<(&'static str, &'static str)>,
     /// The index of the object that failed in a bulk request.
-    failed_item: Option<usize>,
+    failed_index: Option<usize>,
 }
 
 impl ApiError {
     /// Creates an error from a Cumulocity error identifier and a message.
     pub fn new(status: StatusCode, error: impl Into<Cow<'static, str>>, message: impl Into<Cow<'static, str>>) -> Self {
-        Self { status, error: error.into(), message: message.into(), header: None, failed_item: None }
+        Self { status, error: error.into(), message: message.into(), header: None, failed_index: None }
     }
 
     /// Whether the same request may succeed later.
@@ -37,13 +37,13 @@ impl ApiError {
     }
 
     /// Attributes the error to the object at `index` in a bulk request.
-    pub(crate) fn of_item(self, place: usize) -> Self {
-        Self { failed_item: Some(place), ..self }
+    pub(crate) fn at_index(self, index: usize) -> Self {
+        Self { failed_index: Some(index), ..self }
     }
 
     /// Removes the index, for a request with a single object.
-    pub(crate) fn alone(self) -> Self {
-        Self { failed_item: None, ..self }
+    pub(crate) fn without_index(self) -> Self {
+        Self { failed_index: None, ..self }
     }
 
     /// A 404 error with the identifier prefix `api`.
@@ -57,7 +57,7 @@ impl ApiError {
     }
 
     /// A 422 error for an invalid date parameter, in Cumulocity's wording.
-    pub fn no_date(parameter: &str, value: &str, reason: impl fmt::Display) -> Self {
+    pub fn invalid_date(parameter: &str, value: &str, reason: impl fmt::Display) -> Self {
         // The value is echoed to the client, so truncate it.
         let value: String = value.chars().take(MAX_ECHO_CHARS).collect();
         let error = format!("{value} is not a valid date./Invalid Data");
@@ -73,9 +73,9 @@ impl fmt::Display for ApiError {
 
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
-        let mut body = serde_json::json!({"error": self.error, "message": self.message, "info": INFO});
-        if let Some(place) = self.failed_item {
-            body["bulkRequest"] = serde_json::json!({"failedIndex": place});
+        let mut body = serde_json::json!({"error": self.error, "message": self.message, "info": INFO_URL});
+        if let Some(index) = self.failed_index {
+            body["bulkRequest"] = serde_json::json!({"failedIndex": index});
         }
         let mut response = (self.status, [(CONTENT_TYPE, MEDIA_TYPE)], body.to_string()).into_response();
         if let Some((name, value)) = self.header {
@@ -88,6 +88,6 @@ impl IntoResponse for ApiError {
 impl<E: Into<Problem>> From<E> for ApiError {
     fn from(error: E) -> Self {
         let Problem { kind, message, header } = error.into();
-        Self { status: kind.status(), error: kind.identifier().into(), message, header, failed_item: None }
+        Self { status: kind.status(), error: kind.identifier().into(), message, header, failed_index: None }
     }
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::base::json::{self, InvalidInput, MAX_NAME_CHARS, is_too_long};
 
 /// Includes the trailing slash.
-pub(crate) const PATH: &str = "/inventory/managedObjects/";
+pub(crate) const MANAGED_OBJECT_PATH: &str = "/inventory/managedObjects/";
 
 /// Parses an id in a path or parameter: decimal digits, at most 2^63 - 1.
 #[must_use]
@@ -21,7 +21,7 @@ pub fn parse_id(text: &str) -> Option<u64> {
 ///
 /// # Errors
 /// If the value is not a valid id. The error names `field`.
-pub fn id_value(raw: &str, field: &str) -> Result<u64, InvalidInput> {
+pub fn parse_id_value(raw: &str, field: &str) -> Result<u64, InvalidInput> {
     let text = match raw.strip_prefix('"') {
         Some(rest) => rest.strip_suffix('"').unwrap_or(rest),
         None => raw,
@@ -63,14 +63,14 @@ pub(crate) fn check_name(name: &str) -> Result<(), InvalidInput> {
 
 /// Builds one error for all missing mandatory fields, in Cumulocity's wording. `fields` pairs each name with whether it
 /// is present.
-pub(crate) fn missing(fields: &[(&str, bool)]) -> InvalidInput {
+pub(crate) fn missing_fields(fields: &[(&str, bool)]) -> InvalidInput {
     let names: Vec<_> = fields.iter().filter(|(_, present)| !present).map(|(name, _)| *name).collect();
     InvalidInput::new("", format!("Following mandatory fields should be included: {}", names.join(",")))
 }
 
 /// The body of a DELETE notification: `{"id":"…"}`.
 #[must_use]
-pub fn deletion(id: u64) -> Bytes {
+pub fn deletion_body(id: u64) -> Bytes {
     format!("{{\"id\":\"{id}\"}}").into()
 }
 
@@ -107,17 +107,17 @@ mod tests {
     }
 
     #[test]
-    fn ids_come_as_strings_or_numbers() {
-        assert_eq!(id_value("\"42\"", "source.id"), Ok(42));
-        assert_eq!(id_value("42", "source.id"), Ok(42));
+    fn ids_may_be_strings_or_numbers() {
+        assert_eq!(parse_id_value("\"42\"", "source.id"), Ok(42));
+        assert_eq!(parse_id_value("42", "source.id"), Ok(42));
         for raw in ["\"\"", "\"", "true", "4.2", "4e2", "{}", "\"4\\u0032\""] {
-            let refused = id_value(raw, "source.id").unwrap_err().to_string();
-            assert_eq!(refused, "source.id: must be an id of decimal digits", "{raw}");
+            let error = parse_id_value(raw, "source.id").unwrap_err().to_string();
+            assert_eq!(error, "source.id: must be an id of decimal digits", "{raw}");
         }
     }
 
     #[test]
-    fn scalars_are_texts() {
+    fn scalars_convert_to_strings() {
         for (raw, text) in [("\"a\"", "a"), ("5", "5"), ("-1.50", "-1.50"), ("true", "true"), ("\"\"", "")] {
             assert_eq!(scalar_text(raw, "text").unwrap(), text);
             let mut out = Vec::new();
@@ -125,8 +125,8 @@ mod tests {
             assert_eq!(String::from_utf8(out).unwrap(), format!("\"text\":\"{text}\""));
         }
         for raw in ["{}", "[]"] {
-            let refused = scalar_text(raw, "text").unwrap_err();
-            assert_eq!((refused.to_string().as_str(), refused.is_unreadable), ("text: must be a string", true));
+            let error = scalar_text(raw, "text").unwrap_err();
+            assert_eq!((error.to_string().as_str(), error.is_unreadable), ("text: must be a string", true));
         }
     }
 
@@ -139,12 +139,12 @@ mod tests {
 
     #[test]
     fn all_missing_fields_are_named() {
-        let refused = missing(&[("source", false), ("type", true), ("time", false)]);
-        assert_eq!(refused.to_string(), "Following mandatory fields should be included: source,time");
+        let error = missing_fields(&[("source", false), ("type", true), ("time", false)]);
+        assert_eq!(error.to_string(), "Following mandatory fields should be included: source,time");
     }
 
     #[test]
-    fn a_deletion_tells_the_id() {
-        assert_eq!(deletion(42), r#"{"id":"42"}"#);
+    fn deletion_body_contains_the_id() {
+        assert_eq!(deletion_body(42), r#"{"id":"42"}"#);
     }
 }

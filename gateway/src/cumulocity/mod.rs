@@ -16,8 +16,8 @@ pub mod operations;
 pub(crate) mod ownership;
 pub mod paging;
 pub mod processing_mode;
-pub(crate) mod reply;
 pub(crate) mod request;
+pub(crate) mod response;
 pub(crate) mod routes;
 
 use std::ops::Deref;
@@ -26,13 +26,13 @@ use std::sync::Arc;
 use axum::extract::State;
 use tokio::sync::broadcast;
 
-use self::binaries::contents::Contents;
+use self::binaries::blob_store::BlobStore;
 use self::error::ApiError;
-use self::inventory::availability::Availability;
+use self::inventory::availability::AvailabilityMonitor;
 use self::inventory::external_id::ExternalId;
-use self::inventory::hierarchy::Sources;
+use self::inventory::hierarchy::InventoryIndex;
 use self::notifications::subscription::Subscription;
-use self::notifications::subscription_index::Index;
+use self::notifications::subscription_index::SubscriptionIndex;
 use crate::access::ConsumerTokens;
 use crate::base::locks::KeyedLocks;
 use crate::base::message::Tenant;
@@ -44,17 +44,17 @@ pub struct App {
     /// The state that all protocol families share.
     pub core: Arc<SharedState>,
     /// The in-memory index of managed objects.
-    pub sources: Arc<Sources>,
+    pub inventory: Arc<InventoryIndex>,
     /// The availability of monitored devices.
-    pub availability: Availability,
+    pub availability: AvailabilityMonitor,
     /// Locks on objects that are being changed. A device's lock also protects its alarms.
-    pub objects: KeyedLocks<u64>,
+    pub object_locks: KeyedLocks<u64>,
     /// Locks on external ids that are being bound or unbound. Take them after the object locks.
-    pub external_ids: KeyedLocks<(Tenant, ExternalId)>,
+    pub external_id_locks: KeyedLocks<(Tenant, ExternalId)>,
     /// The contents of files.
-    pub binaries: Arc<Contents>,
+    pub binaries: Arc<BlobStore>,
     /// Finds the subscriptions that match a message.
-    pub index: Arc<Index>,
+    pub subscription_index: Arc<SubscriptionIndex>,
     /// Announces devices that have a new operation.
     pub new_operations: broadcast::Sender<u64>,
     /// Issues and verifies consumer tokens.
@@ -63,15 +63,15 @@ pub struct App {
 
 impl App {
     /// Activates a subscription. The engine gets its route before any message can match it.
-    pub(crate) fn put_in_force(&self, subscription: Subscription, route: SubscriptionRoute) {
+    pub(crate) fn activate_subscription(&self, subscription: Subscription, route: SubscriptionRoute) {
         let tenant = route.topic.tenant.clone();
         self.routes.insert(route);
-        self.index.insert(&tenant, subscription);
+        self.subscription_index.insert(&tenant, subscription);
     }
 
     /// Deactivates a subscription, if it is active.
-    pub(crate) fn put_out_of_force(&self, tenant: &Tenant, id: u64) {
-        self.index.remove(tenant, id);
+    pub(crate) fn deactivate_subscription(&self, tenant: &Tenant, id: u64) {
+        self.subscription_index.remove(tenant, id);
         self.routes.remove(tenant, id);
     }
 }

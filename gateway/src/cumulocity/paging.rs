@@ -10,13 +10,13 @@ use crate::base::json;
 use crate::http::request::encode_path_segment;
 
 /// Maximum size of one page in bytes.
-pub const MAX_BYTES: usize = 16 << 20;
+pub const MAX_PAGE_BYTES: usize = 16 << 20;
 /// Larger values of `pageSize` are clamped to this.
-pub const MAX_SIZE: u32 = 2000;
-const DEFAULT_SIZE: u32 = 5;
+pub const MAX_PAGE_SIZE: u32 = 2000;
+const DEFAULT_PAGE_SIZE: u32 = 5;
 
 /// The decoded query parameters of a request, in their original order.
-pub type Query<'a> = [(Cow<'a, str>, Cow<'a, str>)];
+pub type QueryParameters<'a> = [(Cow<'a, str>, Cow<'a, str>)];
 
 /// The requested page of a collection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,10 +37,10 @@ impl PageRequest {
     ///
     /// # Errors
     /// Names the parameter that is not an integer.
-    pub fn parse(query: &Query<'_>) -> Result<Self, ApiError> {
+    pub fn parse(query: &QueryParameters<'_>) -> Result<Self, ApiError> {
         Ok(Self {
-            current: number(query, "currentPage")?.unwrap_or(1).max(1),
-            size: number(query, "pageSize")?.unwrap_or(DEFAULT_SIZE).clamp(1, MAX_SIZE),
+            current: number_parameter(query, "currentPage")?.unwrap_or(1).max(1),
+            size: number_parameter(query, "pageSize")?.unwrap_or(DEFAULT_PAGE_SIZE).clamp(1, MAX_PAGE_SIZE),
             with_total_pages: flag_or(query, "withTotalPages", parameter(query, "withTotalPages").is_some()),
             with_total_elements: flag_or(query, "withTotalElements", parameter(query, "withTotalElements").is_some()),
         })
@@ -66,17 +66,17 @@ impl PageRequest {
 }
 
 /// Returns the value of the first parameter with this name.
-pub(crate) fn parameter<'q>(query: &'q Query<'_>, name: &str) -> Option<&'q str> {
+pub(crate) fn parameter<'q>(query: &'q QueryParameters<'_>, name: &str) -> Option<&'q str> {
     query.iter().find(|(other, _)| other == name).map(|(_, value)| &**value)
 }
 
 /// Whether a parameter is `true`. Case-insensitive, because Python clients send `True`.
-pub(crate) fn flag(query: &Query<'_>, name: &str) -> bool {
+pub(crate) fn flag(query: &QueryParameters<'_>, name: &str) -> bool {
     flag_or(query, name, false)
 }
 
 /// Parses `true` or `false`, case-insensitively. Returns `default` for anything else.
-pub(crate) fn flag_or(query: &Query<'_>, name: &str, default: bool) -> bool {
+pub(crate) fn flag_or(query: &QueryParameters<'_>, name: &str, default: bool) -> bool {
     match parameter(query, name) {
         Some(value) if value.eq_ignore_ascii_case("true") => true,
         Some(value) if value.eq_ignore_ascii_case("false") => false,
@@ -85,33 +85,33 @@ pub(crate) fn flag_or(query: &Query<'_>, name: &str, default: bool) -> bool {
 }
 
 /// Parses a signed 32-bit integer. Negative values become zero.
-fn number(query: &Query<'_>, name: &str) -> Result<Option<u32>, ApiError> {
-    let refusal = || {
+fn number_parameter(query: &QueryParameters<'_>, name: &str) -> Result<Option<u32>, ApiError> {
+    let invalid = || {
         let message = format!("{name}: must be a whole number");
         ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, "REST API/Unprocessable Entity", message)
     };
-    let parse = |value: &str| value.parse::<i32>().map(|number| number.max(0).cast_unsigned()).map_err(|_| refusal());
+    let parse = |value: &str| value.parse::<i32>().map(|number| number.max(0).cast_unsigned()).map_err(|_| invalid());
     parameter(query, name).map(parse).transpose()
 }
 
 /// The fields of a list response that surround its elements.
 #[derive(Clone, Copy, Debug)]
-pub struct Envelope<'a> {
+pub struct PageEnvelope<'a> {
     /// The collection's URL without a query.
     pub url: &'a str,
     /// The request's parameters, which the links repeat.
-    pub query: &'a Query<'a>,
+    pub query: &'a QueryParameters<'a>,
     /// The name of the array, such as `measurements`.
     pub name: &'a str,
     /// The requested page. An API that always reports the number of pages sets the flag here.
     pub page: PageRequest,
     /// Whether more elements follow, in which case there is a `next` link.
-    pub more: bool,
+    pub has_more: bool,
     /// The total number of elements, if requested.
     pub total: Option<u64>,
 }
 
-impl Envelope<'_> {
+impl PageEnvelope<'_> {
     /// Appends the collection as one line of JSON. `push` appends one element.
     pub fn render<T>(
         &self,
@@ -125,15 +125,15 @@ impl Envelope<'_> {
             out.push(b',');
             self.push_link("prev", self.page.current - 1, out);
         }
-        if self.more {
+        if self.has_more {
             out.push(b',');
             self.push_link("next", self.page.current.saturating_add(1), out);
         }
         out.push(b',');
         json::write_string(self.name, out);
         out.extend_from_slice(b":[");
-        for (at, element) in elements.into_iter().enumerate() {
-            if at > 0 {
+        for (index, element) in elements.into_iter().enumerate() {
+            if index > 0 {
                 out.push(b',');
             }
             push(element, out);
@@ -190,23 +190,23 @@ mod tests {
         PageRequest::parse(&query(pairs))
     }
 
-    fn rendered(pairs: &[(&str, &str)], more: bool, total: Option<u64>) -> String {
+    fn rendered(pairs: &[(&str, &str)], has_more: bool, total: Option<u64>) -> String {
         let (query, page) = (query(pairs), parse(pairs).unwrap());
         let url = "http://gate/measurement/measurements";
-        let envelope = Envelope { url, query: &query, name: "measurements", page, more, total };
+        let envelope = PageEnvelope { url, query: &query, name: "measurements", page, has_more, total };
         let mut out = Vec::new();
         envelope.render([1, 2], push_decimal, &mut out);
         String::from_utf8(out).unwrap()
     }
 
     #[test]
-    fn defaults_are_the_platforms() {
+    fn defaults_match_cumulocity() {
         let page = parse(&[("other", "x")]).unwrap();
         assert_eq!((page.current, page.size, page.offset(), page.wants_total()), (1, 5, 0, false));
     }
 
     #[test]
-    fn the_first_of_several_counts() {
+    fn first_repeated_parameter_wins() {
         let page =
             parse(&[("currentPage", "3"), ("pageSize", "2000"), ("currentPage", "x"), ("withTotalPages", "True")]);
         let page = page.unwrap();
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_out_of_range_stand_for_the_nearest_one() {
+    fn numbers_out_of_range_are_clamped() {
         for (size, current, expected) in
             [("0", "0", (1, 1)), ("2001", "-1", (2000, 1)), ("-5", "2147483647", (1, i32::MAX.cast_unsigned()))]
         {
@@ -229,10 +229,10 @@ mod tests {
     }
 
     #[test]
-    fn totals_are_wanted_unless_told_otherwise() {
-        for (value, wanted) in [("true", true), ("yes", true), ("", true), ("FALSE", false)] {
+    fn any_value_but_false_enables_totals() {
+        for (value, expected) in [("true", true), ("yes", true), ("", true), ("FALSE", false)] {
             let page = parse(&[("withTotalPages", value), ("withTotalElements", value)]).unwrap();
-            assert_eq!((page.with_total_pages, page.with_total_elements), (wanted, wanted), "{value}");
+            assert_eq!((page.with_total_pages, page.with_total_elements), (expected, expected), "{value}");
         }
     }
 
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn totals_come_when_asked_for() {
+    fn totals_are_included_on_request() {
         for (total, pages) in [(0, 0), (1, 1), (4, 1), (5, 2)] {
             let text = rendered(&[("pageSize", "4"), ("withTotalPages", "true")], false, Some(total));
             assert!(text.contains(&format!("{{\"totalPages\":{pages},\"pageSize\":4")), "{text}");

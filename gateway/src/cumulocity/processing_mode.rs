@@ -6,14 +6,14 @@ use crate::engine::pipeline::PipelineRequest;
 
 /// How a request is processed: its mode, and how it handles full topics.
 #[derive(Clone, Debug)]
-pub struct Processing {
+pub struct ProcessingOptions {
     pub(crate) mode: ProcessingMode,
     /// Set for MQTT publications. They are acknowledged even if a topic is full, so the other topics must still get
     /// their messages.
     pub(crate) missed: Option<MissedTopics>,
 }
 
-impl Processing {
+impl ProcessingOptions {
     /// The options of an HTTP request without the header.
     pub(crate) fn persistent() -> Self {
         Self { mode: ProcessingMode::Persistent, missed: None }
@@ -56,7 +56,7 @@ impl ProcessingMode {
     ///
     /// # Errors
     /// If the mode is unknown.
-    pub fn of(header: Option<&[u8]>) -> Result<Self, InvalidInput> {
+    pub fn from_header(header: Option<&[u8]>) -> Result<Self, InvalidInput> {
         const MODES: [(&str, ProcessingMode); 4] = [
             ("PERSISTENT", ProcessingMode::Persistent),
             ("TRANSIENT", ProcessingMode::Transient),
@@ -84,13 +84,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_modes_store() {
+    fn only_persistent_and_quiescent_store() {
         for (name, stores) in [("persistent", true), ("TRANSIENT", false), ("Quiescent", true), ("CEP", false)] {
-            assert_eq!(ProcessingMode::of(Some(name.as_bytes())).unwrap().stores(), stores, "{name}");
+            assert_eq!(ProcessingMode::from_header(Some(name.as_bytes())).unwrap().stores(), stores, "{name}");
         }
-        assert_eq!(ProcessingMode::of(None), Ok(ProcessingMode::Persistent));
+        assert_eq!(ProcessingMode::from_header(None), Ok(ProcessingMode::Persistent));
         for name in ["EAGER", ""] {
-            assert_eq!(ProcessingMode::of(Some(name.as_bytes())).unwrap_err().field, ProcessingMode::HEADER);
+            assert_eq!(ProcessingMode::from_header(Some(name.as_bytes())).unwrap_err().field, ProcessingMode::HEADER);
         }
     }
 }

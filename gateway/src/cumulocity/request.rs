@@ -10,18 +10,18 @@ use hyper::http::request::Parts;
 use serde_json::Value;
 
 use super::error::ApiError;
-use super::fields::{missing, parse_id};
-use super::paging::{Envelope, PageRequest, Query};
-use super::processing_mode::{Processing, ProcessingMode};
+use super::fields::{missing_fields, parse_id};
+use super::paging::{PageEnvelope, PageRequest, QueryParameters};
+use super::processing_mode::{ProcessingMode, ProcessingOptions};
 use crate::base::json;
 use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
 use crate::cumulocity::App;
 use crate::http::problem::Problem;
 
 /// The id in the third path segment, as in `/inventory/managedObjects/1`. `None` if it is not a valid id.
-pub(crate) struct Id(pub(crate) Option<u64>);
+pub(crate) struct PathId(pub(crate) Option<u64>);
 
-impl<S: Sync> FromRequestParts<S> for Id {
+impl<S: Sync> FromRequestParts<S> for PathId {
     type Rejection = Infallible;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
@@ -30,7 +30,7 @@ impl<S: Sync> FromRequestParts<S> for Id {
 }
 
 /// Applies the size limit for single objects to a request that could have been a bulk request.
-pub(crate) fn check_one(app: &App, body: &[u8]) -> Result<(), ApiError> {
+pub(crate) fn check_single_object_size(app: &App, body: &[u8]) -> Result<(), ApiError> {
     let limit = app.config.limits.body_bytes;
     if body.len() > limit {
         return Err(
@@ -41,49 +41,49 @@ pub(crate) fn check_one(app: &App, body: &[u8]) -> Result<(), ApiError> {
 }
 
 /// Renders a page of JSON elements from a collection of `total` elements.
-pub(crate) fn listed(
+pub(crate) fn render_json_page(
     url: &str,
-    query: &Query<'_>,
+    query: &QueryParameters<'_>,
     name: &str,
     page: PageRequest,
-    shown: Vec<Value>,
+    elements: Vec<Value>,
     total: u64,
 ) -> Vec<u8> {
-    let more = page.offset() + (shown.len() as u64) < total;
+    let has_more = page.offset() + (elements.len() as u64) < total;
     let mut body = Vec::new();
     let push = |element: Value, out: &mut Vec<u8>| out.extend_from_slice(element.to_string().as_bytes());
-    Envelope { url, query, name, page, more, total: Some(total) }.render(shown, push, &mut body);
+    PageEnvelope { url, query, name, page, has_more, total: Some(total) }.render(elements, push, &mut body);
     body
 }
 
 /// Parses up to `max_elements` objects of a collection. An error includes the index of the invalid object.
-pub(crate) fn elements<'a, T>(
+pub(crate) fn parse_elements<'a, T>(
     members: &JsonFields<'a>,
-    many: &str,
-    most: usize,
+    array_name: &str,
+    max_elements: usize,
     limits: &JsonLimits,
-    read: impl Fn(JsonFields<'a>) -> Result<T, InvalidInput>,
+    parse: impl Fn(JsonFields<'a>) -> Result<T, InvalidInput>,
 ) -> Result<Vec<T>, ApiError> {
-    let array = members.get(many).ok_or_else(|| missing(&[(many, false)]))?;
+    let array = members.get(array_name).ok_or_else(|| missing_fields(&[(array_name, false)]))?;
     let mut elements = Vec::new();
     json::for_each_element(array, |raw| {
-        if elements.len() == most {
-            return Err(InvalidInput::new(many, format!("has more than {most} elements")));
+        if elements.len() == max_elements {
+            return Err(InvalidInput::new(array_name, format!("has more than {max_elements} elements")));
         }
         elements.push(raw);
         Ok(())
     })
-    .map_err(|error| if error.field.is_empty() { error.within(many) } else { error })?;
-    let read = |(at, raw)| {
-        let element = JsonFields::from_validated(raw, limits).and_then(&read);
-        element.map_err(|error| ApiError::from(error.within(&format!("{many}[{at}]"))).of_item(at))
+    .map_err(|error| if error.field.is_empty() { error.within(array_name) } else { error })?;
+    let parse = |(index, raw)| {
+        let element = JsonFields::from_validated(raw, limits).and_then(&parse);
+        element.map_err(|error| ApiError::from(error.within(&format!("{array_name}[{index}]"))).at_index(index))
     };
-    elements.into_iter().enumerate().map(read).collect()
+    elements.into_iter().enumerate().map(parse).collect()
 }
 
 /// Returns a request's processing options. Only requests for MQTT publications have the extension `MissedTopics`.
-pub(crate) fn processing_mode(headers: &HeaderMap, extensions: &Extensions) -> Result<Processing, ApiError> {
+pub(crate) fn processing_mode(headers: &HeaderMap, extensions: &Extensions) -> Result<ProcessingOptions, ApiError> {
     static HEADER: HeaderName = HeaderName::from_static("x-cumulocity-processing-mode");
-    let mode = ProcessingMode::of(headers.get(&HEADER).map(HeaderValue::as_bytes))?;
-    Ok(Processing { mode, missed: extensions.get().cloned() })
+    let mode = ProcessingMode::from_header(headers.get(&HEADER).map(HeaderValue::as_bytes))?;
+    Ok(ProcessingOptions { mode, missed: extensions.get().cloned() })
 }

@@ -7,10 +7,10 @@ use axum::routing::{get, post};
 use super::alarms::alarm::Alarm;
 use super::alarms::requests as alarms;
 use super::binaries::{event_requests as attachments, inventory_requests as files};
-use super::device_data::{handlers, making};
+use super::device_data::{handlers, ingest};
 use super::events::event::Event;
 use super::events::requests as events;
-use super::inventory::relation::Kind;
+use super::inventory::relation::LinkKind;
 use super::inventory::{
     child_requests as children, collection_requests as collection, external_id_requests as identity,
     requests as inventory,
@@ -27,13 +27,13 @@ use crate::http::router_bypass::FastRoute;
 use crate::http::routes::{HttpRoute, route};
 
 /// The routes whose handlers take locks or change in-memory state.
-pub(crate) fn changing() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
+pub(crate) fn stateful_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
     inventory_routes().chain(object_routes()).chain(subscription_routes())
 }
 
 fn inventory_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
-    let children = Kind::ALL.into_iter().flat_map(|kind| {
-        let collection = format!("/inventory/managedObjects/{{id}}/{}", kind.children());
+    let children = LinkKind::ALL.into_iter().flat_map(|kind| {
+        let collection = format!("/inventory/managedObjects/{{id}}/{}", kind.collection_name());
         let one = format!("{collection}/{{child}}");
         [
             route(
@@ -126,20 +126,20 @@ fn subscription_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
 /// Fast paths for the most frequent of the [`stateless_routes`].
 pub(crate) fn shortcuts(app: &Arc<App>) -> [FastRoute; 2] {
     [
-        FastRoute::post("/measurement/measurements", making::create::<Measurement>, app.clone()),
-        FastRoute::post("/event/events", making::create::<Event>, app.clone()),
+        FastRoute::post("/measurement/measurements", ingest::create::<Measurement>, app.clone()),
+        FastRoute::post("/event/events", ingest::create::<Event>, app.clone()),
     ]
 }
 
 /// The routes whose handlers take no locks and change no in-memory state, and so need no task of their own.
-pub(crate) fn others() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
-    let resources = discovery::resources().map(|path| route(path, "GET", get(discovery::resource)));
+pub(crate) fn stateless_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
+    let resources = discovery::resource_paths().map(|path| route(path, "GET", get(discovery::resource)));
     resources.chain([
         route(
             "/measurement/measurements",
             "GET, POST, DELETE",
             get(handlers::list::<Measurement>)
-                .post(making::create::<Measurement>)
+                .post(ingest::create::<Measurement>)
                 .delete(handlers::delete_all::<Measurement>),
         ),
         route("/measurement/measurements/series", "GET", get(series_requests::series)),
@@ -148,7 +148,7 @@ pub(crate) fn others() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
         route(
             "/event/events",
             "GET, POST, DELETE",
-            get(handlers::list::<Event>).post(making::create::<Event>).delete(handlers::delete_all::<Event>),
+            get(handlers::list::<Event>).post(ingest::create::<Event>).delete(handlers::delete_all::<Event>),
         ),
         route("/notification2", "GET", get(subscriptions::resource)),
         route("/notification2/token", "GET, POST", get(tokens::get).post(tokens::create)),

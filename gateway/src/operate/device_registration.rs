@@ -28,10 +28,10 @@ use crate::base::message::Tenant;
 use crate::base::{json, timestamps};
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::fields::scalar_text;
-use crate::cumulocity::mqtt::Registration;
+use crate::cumulocity::mqtt::DeviceRegistrar;
 use crate::cumulocity::paging::PageRequest;
-use crate::cumulocity::reply::{Reply, found};
-use crate::cumulocity::request::listed;
+use crate::cumulocity::request::render_json_page;
+use crate::cumulocity::response::{WriteResponse, read_response};
 use crate::http::caller::Caller;
 use crate::http::json_response::ok;
 use crate::http::request::{PathParams, encode_path_segment, json_limits, query, read_body};
@@ -106,8 +106,11 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
         created_ms,
         body: serde_json::from_str(&told).unwrap_or_default(),
     };
-    let reply =
-        Reply { status: StatusCode::CREATED, location: Some(link(&caller, &device.id)), media: "newdevicerequest" };
+    let reply = WriteResponse {
+        status: StatusCode::CREATED,
+        location: Some(link(&caller, &device.id)),
+        media: "newdevicerequest",
+    };
     Ok(reply.respond(&headers, || render(&caller, &device).to_string().into_bytes()))
 }
 
@@ -134,8 +137,8 @@ pub(crate) async fn list(
     let devices = rows.iter().map(NewDevice::from_row).collect::<sqlx::Result<Vec<_>>>()?;
     let shown = devices.iter().map(|device| render(&caller, device)).collect();
     let url = format!("{}{PATH}", caller.base_url);
-    let body = listed(&url, &query, "newDeviceRequests", page, shown, count(&app, tenant).await?);
-    Ok(found(&headers, "newdevicerequestcollection", body))
+    let body = render_json_page(&url, &query, "newDeviceRequests", page, shown, count(&app, tenant).await?);
+    Ok(read_response(&headers, "newdevicerequestcollection", body))
 }
 
 /// GET: returns one request.
@@ -147,7 +150,7 @@ pub(crate) async fn get(
 ) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::DeviceControlRead)?.tenant;
     let device = find(&app, tenant, &id).await?.ok_or_else(missing)?;
-    Ok(found(&headers, "newdevicerequest", render(&caller, &device).to_string().into_bytes()))
+    Ok(read_response(&headers, "newdevicerequest", render(&caller, &device).to_string().into_bytes()))
 }
 
 /// PUT: accepts a device that has requested credentials.
@@ -177,7 +180,7 @@ pub(crate) async fn accept(
     }
     ACCEPTED.clone_into(&mut device.status);
     set_status(&app, tenant, &device).await?;
-    let reply = Reply { status: StatusCode::OK, location: None, media: "newdevicerequest" };
+    let reply = WriteResponse { status: StatusCode::OK, location: None, media: "newdevicerequest" };
     Ok(reply.respond(&headers, || render(&caller, &device).to_string().into_bytes()))
 }
 
@@ -282,8 +285,8 @@ fn check_id(id: &str) -> Result<(), InvalidInput> {
     Ok(())
 }
 
-impl Registration for App {
-    fn admit<'a>(&'a self, tenant: &'a Tenant, id: &'a str) -> BoxFuture<'a, Result<(), ApiError>> {
+impl DeviceRegistrar for App {
+    fn register<'a>(&'a self, tenant: &'a Tenant, id: &'a str) -> BoxFuture<'a, Result<(), ApiError>> {
         async move {
             check_id(id)?;
             let _held = self.accounts.lock(tenant.clone()).await;

@@ -123,13 +123,13 @@ impl Alarms {
         let topic = &refusal.topic;
         let caller = Caller::internal(&topic.tenant, &self.base_url);
         let source = self.source(&caller).await?;
-        alarms::raise_own(&self.app, &caller, source, &kind(topic), &refusal.to_string()).await
+        alarms::raise_internal(&self.app, &caller, source, &kind(topic), &refusal.to_string()).await
     }
 
     async fn clear(&self, topic: &TopicKey) -> Result<(), ApiError> {
         let caller = Caller::internal(&topic.tenant, &self.base_url);
         match find(&self.app.store, topic.tenant.as_str(), &external_id()).await? {
-            Some(source) => alarms::clear_own(&self.app, &caller, source, &kind(topic)).await,
+            Some(source) => alarms::clear_internal(&self.app, &caller, source, &kind(topic)).await,
             None => Ok(()),
         }
     }
@@ -137,20 +137,20 @@ impl Alarms {
     /// Returns the id of the managed object that represents the gateway, creating it if necessary.
     async fn source(&self, caller: &Caller) -> Result<u64, ApiError> {
         let (app, tenant, id) = (&*self.app, &caller.principal.tenant, external_id());
-        let _id = app.external_ids.lock((tenant.clone(), id.clone())).await;
+        let _id = app.external_id_locks.lock((tenant.clone(), id.clone())).await;
         if let Some(object) = find(&app.store, tenant.as_str(), &id).await? {
             return Ok(object);
         }
         let body = json!({"name": "Tidegate", "type": "tidegate_Gateway"}).to_string();
         let new = parse(body.as_bytes(), &caller.principal.user, &json_limits(&app.config))?;
-        let object = new.created(app.ids.allocate(1, &app.writer).await?, app.clock.now_ms());
-        let statements = vec![inventory::insertion(tenant, &object), id.binding(tenant, object.id)];
+        let object = new.into_stored(app.ids.allocate(1, &app.writer).await?, app.clock.now_ms());
+        let statements = vec![inventory::insert_statement(tenant, &object), id.bind_statement(tenant, object.id)];
         let created = inventory::message(tenant, &object, Action::Create, inventory::render(&object, caller));
         let change = Change { statements, skip_full: true, ..Change::default() };
         app.pipeline
             .submit(tenant, PipelineRequest { messages: vec![created], change, ..PipelineRequest::default() })
             .await?;
-        app.sources.insert(tenant, object.id, object.name().as_deref());
+        app.inventory.insert(tenant, object.id, object.name().as_deref());
         Ok(object.id)
     }
 }

@@ -17,8 +17,8 @@ use crate::cumulocity::error::ApiError;
 use crate::cumulocity::fields::parse_id;
 use crate::cumulocity::notifications::subscription::check_name;
 use crate::cumulocity::paging::PageRequest;
-use crate::cumulocity::reply::found;
-use crate::cumulocity::request::listed;
+use crate::cumulocity::request::render_json_page;
+use crate::cumulocity::response::read_response;
 use crate::dsh::streams::Stream;
 use crate::engine::backlog::TopicKey;
 use crate::engine::push::PushConsumer;
@@ -68,8 +68,8 @@ pub(crate) async fn list(
     let pushes = app.pushes.list(tenant);
     let shown = part(&pushes, page).map(|push| render(&caller, push)).collect();
     let url = format!("{}{PATH}", caller.base_url);
-    let body = listed(&url, &query, "consumers", page, shown, pushes.len() as u64);
-    Ok(found(&headers, "consumercollection", body))
+    let body = render_json_page(&url, &query, "consumers", page, shown, pushes.len() as u64);
+    Ok(read_response(&headers, "consumercollection", body))
 }
 
 /// GET: returns one push consumer.
@@ -80,7 +80,7 @@ pub(crate) async fn get(
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let push = find(&app, &caller, &id)?;
-    Ok(found(&headers, "consumer", render(&caller, &push).to_string().into_bytes()))
+    Ok(read_response(&headers, "consumer", render(&caller, &push).to_string().into_bytes()))
 }
 
 /// DELETE: unsubscribes the consumer, deletes its backlog and abandons any request in flight.

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use crate::access::accounts;
 use crate::access::accounts::RemovedTenant;
 use crate::base::clock::Clock;
-use crate::cumulocity::inventory::hierarchy::Sources;
+use crate::cumulocity::inventory::hierarchy::InventoryIndex;
 use crate::cumulocity::inventory::managed_object as inventory;
 use crate::dsh::streams::Streams;
 use crate::engine::backlog::{TopicRegistry, TopicSettings};
@@ -41,7 +41,7 @@ pub struct Removal {
     /// The topics that have consumers.
     pub topics: TopicRegistry,
     /// The in-memory index of managed objects.
-    pub sources: Arc<Sources>,
+    pub sources: Arc<InventoryIndex>,
     /// The streams of the gateway.
     pub streams: Arc<Streams>,
     /// NGSI-LD entities and subscriptions.
@@ -111,7 +111,7 @@ impl Removal {
         if ids.is_empty() {
             return Ok(false);
         }
-        self.writer.delete_rows(inventory::deletions(&ids)).await?;
+        self.writer.delete_rows(inventory::delete_statements(&ids)).await?;
         ids.iter().for_each(|id| self.sources.remove(*id));
         Ok(true)
     }
@@ -150,7 +150,7 @@ mod tests {
         let limits =
             ConsumerLimits { max_topics: 1, max_consumers: 1, group: GroupLimits { window: 1, max_members: 1 } };
         let (writer, _) = Writer::spawn(writer, ledger, clock.clone(), limits);
-        let sources = Arc::new(Sources::default());
+        let sources = Arc::new(InventoryIndex::default());
         let stop = CancellationToken::new();
         let logs = Logs::open(readers.clone(), writer.clone(), clock.clone(), 1 << 20, stop).await.unwrap();
         let streams = Arc::new(Streams::load(&readers, writer.clone(), logs, 1 << 20).await.unwrap());

@@ -48,7 +48,9 @@ impl Family {
 pub(super) fn families() -> [Family; 4] {
     [
         Family::new(changing(), others(), Arc::clone),
-        Family::new(cumulocity::routes::changing(), cumulocity::routes::others(), |app| app.cumulocity.clone()),
+        Family::new(cumulocity::routes::stateful_routes(), cumulocity::routes::stateless_routes(), |app| {
+            app.cumulocity.clone()
+        }),
         Family::new(dsh::routes::changing(), dsh::routes::others(), |app| app.dsh.clone()),
         Family::new(ngsi::routes::changing(), std::iter::empty(), |app| app.ngsi.clone()),
     ]

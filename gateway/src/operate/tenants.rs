@@ -14,11 +14,11 @@ use crate::access::{AuthError, DEFAULT_TENANT, Role, Roles, generate_password};
 use crate::base::json::{InvalidInput, JsonFields};
 use crate::base::message::Tenant;
 use crate::base::{json, timestamps};
-use crate::cumulocity::device_data::filter::only_known;
+use crate::cumulocity::device_data::filter::reject_unknown_parameters;
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::paging::{PageRequest, parameter};
-use crate::cumulocity::reply::found;
-use crate::cumulocity::request::listed;
+use crate::cumulocity::request::render_json_page;
+use crate::cumulocity::response::read_response;
 use crate::http::caller::{Caller, require_password_login};
 use crate::http::json_response::created;
 use crate::http::request::{PathParams, json_limits, query, read_body};
@@ -70,8 +70,8 @@ pub(crate) async fn list(
     let shown = tenants.list(page.offset(), u64::from(page.size)).await?;
     let shown = shown.iter().map(|row| render(&caller, row)).collect();
     let url = format!("{}{PATH}", caller.base_url);
-    let body = listed(&url, &query, "tenants", page, shown, tenants.count().await?);
-    Ok(found(&headers, "tenantcollection", body))
+    let body = render_json_page(&url, &query, "tenants", page, shown, tenants.count().await?);
+    Ok(read_response(&headers, "tenantcollection", body))
 }
 
 /// GET: returns one tenant.
@@ -83,7 +83,7 @@ pub(crate) async fn get(
 ) -> Result<Response, ApiError> {
     operator(&caller)?;
     let row = tenants(&app).get(&name.as_str().into()).await?;
-    Ok(found(&headers, "tenant", render(&caller, &row).to_string().into_bytes()))
+    Ok(read_response(&headers, "tenant", render(&caller, &row).to_string().into_bytes()))
 }
 
 /// DELETE: removes the tenant's users and subscriptions, which stops logins and new messages. Consumers that have a
@@ -96,7 +96,7 @@ pub(crate) async fn delete(
 ) -> Result<Response, ApiError> {
     operator(&caller)?;
     let query = query(&uri);
-    only_known(&query, &["purge"])?;
+    reject_unknown_parameters(&query, &["purge"])?;
     let purge = match parameter(&query, "purge").map(str::to_ascii_lowercase).as_deref() {
         None | Some("false") => false,
         Some("true") => true,
@@ -112,7 +112,7 @@ pub(crate) async fn delete(
     app.auth.remove_tenant(&tenant);
     app.ngsi.subscriptions.remove_all(&tenant);
     for route in app.routes.list(&tenant) {
-        app.put_out_of_force(&tenant, route.id);
+        app.deactivate_subscription(&tenant, route.id);
     }
     for (_, plugin, _) in app.plugins.quarantine().list(Some(&tenant)) {
         app.plugins.quarantine().lift(&tenant, &plugin);

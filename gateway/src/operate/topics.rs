@@ -17,12 +17,12 @@ use crate::access::{AuthError, Role};
 use crate::base::json::{InvalidInput, JsonField, JsonFields};
 use crate::base::message::Tenant;
 use crate::base::{config, json, timestamps};
-use crate::cumulocity::device_data::filter::only_known;
+use crate::cumulocity::device_data::filter::reject_unknown_parameters;
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::notifications::subscription::check_name;
 use crate::cumulocity::paging::PageRequest;
-use crate::cumulocity::reply::found;
-use crate::cumulocity::request::listed;
+use crate::cumulocity::request::render_json_page;
+use crate::cumulocity::response::read_response;
 use crate::engine::backlog::{
     ConsumerStatistics, HeldStatistics, OnFull, TopicKey, TopicPolicy, TopicSettings, TopicStatistics,
 };
@@ -50,7 +50,11 @@ pub(crate) async fn list(
     }
     let shown = part(&topics, page).map(|(key, subscriptions)| render(&app, &caller, key, *subscriptions)).collect();
     let url = format!("{}{PATH}", caller.base_url);
-    Ok(found(&headers, "topiccollection", listed(&url, &query, "topics", page, shown, topics.len() as u64)))
+    Ok(read_response(
+        &headers,
+        "topiccollection",
+        render_json_page(&url, &query, "topics", page, shown, topics.len() as u64),
+    ))
 }
 
 /// GET: returns one topic with its consumers.
@@ -75,7 +79,7 @@ pub(crate) async fn update(
 ) -> Result<Response, ApiError> {
     let (Parts { headers, uri, .. }, body) = request.into_parts();
     let query = query(&uri);
-    only_known(&query, &["tenant"])?;
+    reject_unknown_parameters(&query, &["tenant"])?;
     let tenant = changeable(&app, &caller, parameter(&query, "tenant")).await?;
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let key = key(&tenant, &names.0, &names.1)?;
@@ -108,7 +112,7 @@ pub(crate) async fn delete(
     uri: Uri,
 ) -> Result<Response, ApiError> {
     let query = query(&uri);
-    only_known(&query, &["tenant"])?;
+    reject_unknown_parameters(&query, &["tenant"])?;
     let tenant = changeable(&app, &caller, parameter(&query, "tenant")).await?;
     let key = key(&tenant, &names.0, &names.1)?;
     let _held = app.accounts.lock(tenant).await;

@@ -15,8 +15,8 @@ use crate::base::json::{self, InvalidInput, JsonFields};
 use crate::base::message::Tenant;
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::paging::PageRequest;
-use crate::cumulocity::reply::{Reply, found};
-use crate::cumulocity::request::listed;
+use crate::cumulocity::request::render_json_page;
+use crate::cumulocity::response::{WriteResponse, read_response};
 use crate::http::caller::{Caller, client_connection, require_password_login};
 use crate::http::request::{PathParams, encode_path_segment, json_limits, parameter, query, read_body};
 use crate::operate::{App, AppState};
@@ -47,7 +47,7 @@ pub(crate) async fn create(
     let statements = users(&app, tenant).add(&account).await?;
     store(&app, account.clone(), statements).await?;
     let location = Some(link(&caller, &account));
-    let reply = Reply { status: StatusCode::CREATED, location, media: "user" };
+    let reply = WriteResponse { status: StatusCode::CREATED, location, media: "user" };
     Ok(reply.respond(&headers, || render(&caller, &account).to_string().into_bytes()))
 }
 
@@ -67,8 +67,8 @@ pub(crate) async fn list(
     let shown = users.list(prefix, page.offset(), u64::from(page.size)).await?;
     let shown = shown.iter().map(|account| render(&caller, account)).collect();
     let url = format!("{}/user/{tenant}/users", caller.base_url);
-    let body = listed(&url, &query, "users", page, shown, users.count(prefix).await?);
-    Ok(found(&headers, "usercollection", body))
+    let body = render_json_page(&url, &query, "users", page, shown, users.count(prefix).await?);
+    Ok(read_response(&headers, "usercollection", body))
 }
 
 /// GET `/user/{tenant}/users/{id}` and `/user/{tenant}/userByName/{id}`. They are equivalent, since a user's id is its
@@ -81,7 +81,7 @@ pub(crate) async fn get(
 ) -> Result<Response, ApiError> {
     let tenant = own(&caller, &tenant)?;
     let account = users(&app, tenant).get(&name).await?;
-    Ok(found(&headers, "user", render(&caller, &account).to_string().into_bytes()))
+    Ok(read_response(&headers, "user", render(&caller, &account).to_string().into_bytes()))
 }
 
 /// PUT `/user/{tenant}/users/{id}`. Omitted fields are unchanged.
@@ -94,7 +94,7 @@ pub(crate) async fn update(
     let tenant = own(&caller, &tenant)?;
     let (headers, fields) = read(&app, tenant, request).await?;
     let account = change(&app, &caller.principal, &name, fields).await?;
-    let reply = Reply { status: StatusCode::OK, location: None, media: "user" };
+    let reply = WriteResponse { status: StatusCode::OK, location: None, media: "user" };
     Ok(reply.respond(&headers, || render(&caller, &account).to_string().into_bytes()))
 }
 
@@ -116,7 +116,7 @@ pub(crate) async fn delete(
 pub(crate) async fn current(State(app): AppState, caller: Caller, headers: HeaderMap) -> Result<Response, ApiError> {
     let account = users(&app, &caller.principal.tenant).get(&caller.principal.user).await?;
     let (media, body) = render_current(&caller, &headers, &account);
-    Ok(found(&headers, media, body))
+    Ok(read_response(&headers, media, body))
 }
 
 /// PUT `/user/currentUser`. Any user may change their own password and profile.
@@ -132,7 +132,7 @@ pub(crate) async fn update_current(
     }
     let account = change(&app, principal, &principal.user, fields).await?;
     let (media, body) = render_current(&caller, &headers, &account);
-    Ok(Reply { status: StatusCode::OK, location: None, media }.respond(&headers, || body))
+    Ok(WriteResponse { status: StatusCode::OK, location: None, media }.respond(&headers, || body))
 }
 
 /// PUT `/user/currentUser/password`.
@@ -181,13 +181,13 @@ async fn change_password(app: &App, caller: &Principal, name: &str, request: Req
 /// GET `/user/roles`: lists the roles that the caller's tenant can grant, on a single page.
 pub(crate) async fn roles(caller: Caller, uri: Uri, headers: HeaderMap) -> Result<Response, ApiError> {
     let query = query(&uri);
-    let page = PageRequest { size: crate::cumulocity::paging::MAX_SIZE, ..PageRequest::parse(&query)? };
+    let page = PageRequest { size: crate::cumulocity::paging::MAX_PAGE_SIZE, ..PageRequest::parse(&query)? };
     let roles = Roles::all_for_tenant(&caller.principal.tenant);
     let roles: Vec<_> = roles.iter().map(|role| render_role(&caller, role)).collect();
     let total = roles.len() as u64;
     let shown = if page.current == 1 { roles } else { Vec::new() };
     let url = format!("{}/user/roles", caller.base_url);
-    Ok(found(&headers, "rolecollection", listed(&url, &query, "roles", page, shown, total)))
+    Ok(read_response(&headers, "rolecollection", render_json_page(&url, &query, "roles", page, shown, total)))
 }
 
 /// GET `/user/roles/{id}`.
@@ -197,7 +197,7 @@ pub(crate) async fn role(
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let role = name.parse().map_err(|_| ApiError::not_found("user", "There is no such role."))?;
-    Ok(found(&headers, "role", render_role(&caller, role).to_string().into_bytes()))
+    Ok(read_response(&headers, "role", render_role(&caller, role).to_string().into_bytes()))
 }
 
 /// Checks that `tenant` is the caller's and that the caller may manage its users.

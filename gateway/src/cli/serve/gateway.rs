@@ -20,10 +20,10 @@ use crate::base::memory;
 use crate::base::message::Tenant;
 use crate::base::supervisor::supervised;
 use crate::base::telemetry;
-use crate::cumulocity::binaries::contents::Contents;
-use crate::cumulocity::inventory::availability::Availability;
+use crate::cumulocity::binaries::blob_store::BlobStore;
+use crate::cumulocity::inventory::availability::AvailabilityMonitor;
 use crate::cumulocity::inventory::managed_object;
-use crate::cumulocity::notifications::subscription_index::{Index, select};
+use crate::cumulocity::notifications::subscription_index::{SubscriptionIndex, selector};
 use crate::cumulocity::{self, notifications};
 use crate::dsh;
 use crate::dsh::access::Access;
@@ -100,18 +100,18 @@ pub(super) async fn build(
         group: GroupLimits { window: config.consumer.window, max_members: config.limits.clients_per_consumer },
     };
     let (writer, writing) = Writer::spawn(writing, ledger, clock.clone(), consumer_limits);
-    let sources = Arc::new(managed_object::load(&readers).await?);
-    let availability = Availability::load(&readers, &clock).await?;
+    let inventory = Arc::new(managed_object::load_index(&readers).await?);
+    let availability = AvailabilityMonitor::load(&readers, &clock).await?;
     let ids = ObjectIds::load(&readers).await?;
     let plugins = plugins.await??;
     quarantine_storage::load(&readers, &plugins).await?;
-    let (index, routes) = (Arc::new(Index::default()), Arc::new(RoutingTable::default()));
+    let (subscription_index, routes) = (Arc::new(SubscriptionIndex::default()), Arc::new(RoutingTable::default()));
     let subscriptions = routes.clone();
     topics.set_gap_messages_callback(move |topic| subscriptions.requests_gap_messages(topic));
     let registry_limits =
         RegistryLimits { max_versions: config.plugins.versions_per_tenant, max_bytes: config.plugins.tenant_bytes };
     let registry = PluginRegistry::new(readers.clone(), writer.clone(), plugins.clone(), registry_limits);
-    let waiting = notifications::stored_subscriptions::load(&readers, &registry, &index, &routes).await?;
+    let waiting = notifications::startup::activate_stored(&readers, &registry, &subscription_index, &routes).await?;
     registry.prune_compiled_code().await?;
     let users = load_users(&readers).await?;
     let first_admin = if users.is_empty() { Some(first_admin().await?) } else { None };
@@ -145,14 +145,14 @@ pub(super) async fn build(
         store: readers.clone(),
         writer: writer.clone(),
         topics: topics.clone(),
-        sources: sources.clone(),
+        sources: inventory.clone(),
         streams: streams.clone(),
         ngsi: ngsi.clone(),
         clock: clock.clone(),
     };
     tokio::spawn(supervised("tenant removal", removal.run(stopping.clone())));
-    let binaries = Arc::new(Contents::new(readers.clone(), writer.clone()));
-    tokio::spawn(supervised("file cleanup", binaries.clone().tidy(stopping.clone())));
+    let binaries = Arc::new(BlobStore::new(readers.clone(), writer.clone()));
+    tokio::spawn(supervised("file cleanup", binaries.clone().run_cleanup(stopping.clone())));
     let consumers = TaskTracker::new();
     let pushes = PushManager::new(
         &config,
@@ -165,7 +165,7 @@ pub(super) async fn build(
     )?;
     pushes.resume(&readers).await?;
     let pipeline = Pipeline::new(
-        select(index.clone(), sources.clone(), config.limits.ancestors),
+        selector(subscription_index.clone(), inventory.clone(), config.limits.ancestors),
         routes.clone(),
         topics.clone(),
         bodies.clone(),
@@ -213,13 +213,13 @@ pub(super) async fn build(
     let ngsi = ngsi::App::load(core.clone(), &ngsi).await?;
     let cumulocity = cumulocity::App {
         core,
-        sources,
+        inventory,
         availability,
-        objects: KeyedLocks::new(),
-        external_ids: KeyedLocks::new(),
+        object_locks: KeyedLocks::new(),
+        external_id_locks: KeyedLocks::new(),
         binaries,
-        index,
-        new_operations: cumulocity::mqtt::announcements(),
+        subscription_index,
+        new_operations: cumulocity::mqtt::announcement_channel(),
         tokens: ConsumerTokens::new(&consumer_key, clock),
     };
     let app = App {

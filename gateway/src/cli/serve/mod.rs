@@ -26,8 +26,8 @@ use crate::base::telemetry;
 use crate::cumulocity::alarms::unavailability;
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::inventory::availability::silence;
-use crate::cumulocity::mqtt::{Clients, remove_temporary_consumers};
-use crate::cumulocity::notifications::stored_subscriptions::load_plugins;
+use crate::cumulocity::mqtt::{CumulocitySessionFactory, remove_temporary_consumers};
+use crate::cumulocity::notifications::startup::load_plugins;
 use crate::cumulocity::routes::shortcuts;
 use crate::dsh;
 use crate::http::accept::ConnectionLimits;
@@ -144,7 +144,7 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     let stop = app.dsh.closing.clone();
     let router = routes::router(&app);
     remove_temporary_consumers(&app.cumulocity).await;
-    let clients = Clients::new(app.cumulocity.clone(), app.clone(), router.clone(), base_url);
+    let clients = CumulocitySessionFactory::new(app.cumulocity.clone(), app.clone(), router.clone(), base_url);
     let mqtt = mqtt::MqttServer::new(
         vec![Box::new(dsh::mqtt::Clients(app.dsh.clone())), Box::new(clients)],
         limits.head_timeout,

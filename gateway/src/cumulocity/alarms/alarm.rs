@@ -11,17 +11,17 @@ use sqlx::{Row as _, SqliteExecutor};
 
 use crate::base::json::{InvalidInput, JsonField, JsonFields, JsonLimits};
 use crate::base::{json, timestamps};
-use crate::cumulocity::device_data::filter::{Filter, text_parameter, texts_parameter};
-use crate::cumulocity::device_data::merge::{Rules, merge};
+use crate::cumulocity::device_data::filter::{ObjectFilter, list_parameter, text_parameter};
+use crate::cumulocity::device_data::merge::{UpdateRules, merge};
 use crate::cumulocity::device_data::object;
-use crate::cumulocity::device_data::object::{Names, NewObject};
-use crate::cumulocity::device_data::stored::{Stored, body_column, id_column, text_column};
+use crate::cumulocity::device_data::object::{ApiNames, NewObject};
+use crate::cumulocity::device_data::stored::{StoredObject, body_column, id_column, text_column};
 use crate::cumulocity::error::ApiError;
-use crate::cumulocity::fields::{check_name, missing, push_decimal};
-use crate::cumulocity::paging::{Query, flag_or, parameter};
+use crate::cumulocity::fields::{check_name, missing_fields, push_decimal};
+use crate::cumulocity::paging::{QueryParameters, flag_or, parameter};
 
 /// The names that the API uses for alarms.
-pub const NAMES: Names = Names { one: "alarm", collection: "alarmcollection", many: "alarms" };
+pub const NAMES: ApiNames = ApiNames { one: "alarm", collection: "alarmcollection", many: "alarms" };
 /// The query parameters that filter alarms.
 pub const PARAMETERS: &[&str] = &[
     "source",
@@ -51,13 +51,13 @@ pub(super) const SEVERITIES: [(&str, &str); 4] =
 pub const CLEARED: &str = "CLEARED";
 const PATH: &str = "/alarm/alarms/";
 /// Fields that only the gateway sets.
-const SET_HERE: [&str; 3] = ["count", "firstOccurrenceTime", "history"];
+const SERVER_FIELDS: [&str; 3] = ["count", "firstOccurrenceTime", "history"];
 /// Cumulocity OpenAPI: "A request will be rejected when non-modifiable properties are provided".
-const RULES: Rules = Rules {
+const RULES: UpdateRules = UpdateRules {
     ignored: &["id", "self", "source", "history"],
-    fixed: &["type", "time", "creationTime", "lastUpdated", "count", "firstOccurrenceTime"],
-    kept: &["text", "status", "severity"],
-    texts: &["text"],
+    immutable: &["type", "time", "creationTime", "lastUpdated", "count", "firstOccurrenceTime"],
+    required: &["text", "status", "severity"],
+    strings: &["text"],
 };
 
 /// An alarm as a client sent it.
@@ -101,12 +101,12 @@ pub struct Alarm {
 /// # Errors
 /// Names the first invalid field, or all missing mandatory fields.
 pub fn parse(members: &JsonFields<'_>) -> Result<NewAlarm, InvalidInput> {
-    let of_client = members.without(&SET_HERE);
+    let client_fields = members.without(&SERVER_FIELDS);
     let required = ["source", "type", "severity", "text", "time"];
-    let mut object = object::parse(&of_client, &required, check_member)?;
-    let severity = severity(of_client.get("severity").unwrap_or_default())?;
-    let status = match of_client.get("status") {
-        Some(raw) => status(raw)?,
+    let mut object = object::parse(&client_fields, &required, check_field)?;
+    let severity = parse_severity(client_fields.get("severity").unwrap_or_default())?;
+    let status = match client_fields.get("status") {
+        Some(raw) => parse_status_value(raw)?,
         None => {
             let mut rest = object.rest.to_vec();
             json::push_string_field("status", STATUSES[0], &mut rest);
@@ -132,30 +132,30 @@ pub fn parse_upsert(members: &JsonFields<'_>, now_ms: i64) -> Result<NewAlarm, I
         }
     }
     let unlimited = JsonLimits { depth: usize::MAX, fields: usize::MAX, elements: usize::MAX };
-    parse(&JsonFields::parse(&object::braced(&full), &unlimited)?)
+    parse(&JsonFields::parse(&object::with_braces(&full), &unlimited)?)
 }
 
-fn check_member(name: &str, raw: &str) -> Result<(), InvalidInput> {
+fn check_field(name: &str, raw: &str) -> Result<(), InvalidInput> {
     match name {
-        "status" => status(raw).map(drop),
-        "severity" => severity(raw).map(drop),
+        "status" => parse_status_value(raw).map(drop),
+        "severity" => parse_severity(raw).map(drop),
         _ => check_name(name),
     }
 }
 
-fn status(raw: &str) -> Result<&'static str, InvalidInput> {
-    word(raw, "status", &STATUSES)
+fn parse_status_value(raw: &str) -> Result<&'static str, InvalidInput> {
+    parse_enum(raw, "status", &STATUSES)
 }
 
-fn severity(raw: &str) -> Result<&'static str, InvalidInput> {
-    word(raw, "severity", &SEVERITIES.map(|(name, _)| name))
+fn parse_severity(raw: &str) -> Result<&'static str, InvalidInput> {
+    parse_enum(raw, "severity", &SEVERITIES.map(|(name, _)| name))
 }
 
 /// Parses a raw JSON value that must be one of the `allowed` strings.
-pub(crate) fn word(raw: &str, field: &str, words: &[&'static str]) -> Result<&'static str, InvalidInput> {
+pub(crate) fn parse_enum(raw: &str, field: &str, allowed: &[&'static str]) -> Result<&'static str, InvalidInput> {
     let text = json::string(raw, field)?;
-    let refusal = || InvalidInput::new(field, format!("must be one of {}", words.join(", ")));
-    words.iter().copied().find(|word| *word == text).ok_or_else(refusal)
+    let error = || InvalidInput::new(field, format!("must be one of {}", allowed.join(", ")));
+    allowed.iter().copied().find(|word| *word == text).ok_or_else(error)
 }
 
 /// Parses the filter parameters. The first of a repeated parameter wins, and unknown parameters are ignored. Statuses
@@ -163,20 +163,20 @@ pub(crate) fn word(raw: &str, field: &str, words: &[&'static str]) -> Result<&'s
 ///
 /// # Errors
 /// Names the parameter with an invalid value.
-pub fn filter(query: &Query<'_>) -> Result<Filter, ApiError> {
-    let words = |name| texts_parameter(query, name).iter().map(|word| word.to_ascii_uppercase().into()).collect();
+pub fn parse_filter(query: &QueryParameters<'_>) -> Result<ObjectFilter, ApiError> {
+    let words = |name| list_parameter(query, name).iter().map(|word| word.to_ascii_uppercase().into()).collect();
     // `type` is a comma-separated list, so it cannot express a type with a comma or with leading or trailing spaces.
-    let kinds = match (text_parameter(query, "exactType")?, texts_parameter(query, "type")) {
+    let kinds = match (text_parameter(query, "exactType")?, list_parameter(query, "type")) {
         (None, kinds) => kinds,
         (Some(kind), kinds) if kinds.is_empty() => vec![kind],
         (Some(_), _) => return Err(InvalidInput::new("exactType", "cannot be combined with type").into()),
     };
-    Ok(Filter {
+    Ok(ObjectFilter {
         kinds,
         statuses: words("status"),
         severities: words("severity"),
         resolved: parameter(query, "resolved").map(|_| flag_or(query, "resolved", true)),
-        ..Filter::parse_with_children(query)?
+        ..ObjectFilter::parse_with_children(query)?
     })
 }
 
@@ -185,7 +185,7 @@ pub fn filter(query: &Query<'_>) -> Result<Filter, ApiError> {
 ///
 /// # Errors
 /// If the status is missing or unknown, or the body contains a time filter.
-pub fn parse_status(body: &[u8], limits: &JsonLimits) -> Result<&'static str, InvalidInput> {
+pub fn parse_bulk_status(body: &[u8], limits: &JsonLimits) -> Result<&'static str, InvalidInput> {
     // go-c8y-cli sends `createdFrom` and `createdTo` in the body. Ignoring them would change more alarms than intended.
     const TIME_FILTERS: [&str; 6] =
         ["dateFrom", "dateTo", "createdFrom", "createdTo", "lastUpdatedFrom", "lastUpdatedTo"];
@@ -193,13 +193,13 @@ pub fn parse_status(body: &[u8], limits: &JsonLimits) -> Result<&'static str, In
     if let Some(name) = TIME_FILTERS.into_iter().find(|name| members.get(name).is_some()) {
         return Err(InvalidInput::new(name, "selects alarms only as a parameter of the URL, not in the body"));
     }
-    members.get("status").map_or_else(|| Err(missing(&[("status", false)])), status)
+    members.get("status").map_or_else(|| Err(missing_fields(&[("status", false)])), parse_status_value)
 }
 
 impl Alarm {
     /// Creates the stored form of a new alarm.
     #[must_use]
-    pub fn created(id: u64, new: NewAlarm, now_ms: i64) -> Self {
+    pub fn new(id: u64, new: NewAlarm, now_ms: i64) -> Self {
         let NewAlarm { object: NewObject { source, kind, time_ms, rest, .. }, status, severity } = new;
         Self {
             id,
@@ -221,7 +221,7 @@ impl Alarm {
     ///
     /// # Errors
     /// Only if the stored alarm is corrupt.
-    pub fn again(&self, new: &NewObject, now_ms: i64) -> Result<Self, InvalidInput> {
+    pub fn with_occurrence(&self, new: &NewObject, now_ms: i64) -> Result<Self, InvalidInput> {
         let (first_ms, count) = (self.first_ms.min(new.time_ms), self.count.saturating_add(1));
         let after = Self { first_ms, count, updated_ms: now_ms, ..self.clone() };
         if new.time_ms <= self.time_ms {
@@ -229,7 +229,7 @@ impl Alarm {
         }
         let mut time = Vec::new();
         json::write_string(&new.time, &mut time);
-        let body = self.with_member("time", String::from_utf8_lossy(&time))?;
+        let body = self.with_field("time", String::from_utf8_lossy(&time))?;
         Ok(Self { time_ms: new.time_ms, body, ..after })
     }
 
@@ -241,11 +241,11 @@ impl Alarm {
         if &*self.status == status {
             return Ok(None);
         }
-        let body = self.with_member("status", format!("\"{status}\"").into())?;
+        let body = self.with_field("status", format!("\"{status}\"").into())?;
         Ok(Some(Self { status: status.into(), updated_ms: now_ms, body, ..self.clone() }))
     }
 
-    fn with_member(&self, name: &str, raw: Cow<'_, str>) -> Result<Bytes, InvalidInput> {
+    fn with_field(&self, name: &str, raw: Cow<'_, str>) -> Result<Bytes, InvalidInput> {
         let unlimited = JsonLimits { depth: usize::MAX, fields: usize::MAX, elements: usize::MAX };
         merge(&self.body, &[(name, raw)], &unlimited, usize::MAX, |_, _| Ok(()))
     }
@@ -261,7 +261,7 @@ impl Alarm {
         limits: &JsonLimits,
         max_bytes: usize,
     ) -> Result<Option<Self>, InvalidInput> {
-        self.merge_members(&JsonFields::parse(patch, limits)?, now_ms, limits, max_bytes)
+        self.merge_fields(&JsonFields::parse(patch, limits)?, now_ms, limits, max_bytes)
     }
 
     /// Applies the fields of `POST /alarm/alarms/upsert`, but keeps the alarm's time. Returns `None` if nothing
@@ -272,20 +272,20 @@ impl Alarm {
     pub fn upserted(
         &self,
         members: &JsonFields<'_>,
-        is_counted: bool,
+        increment_count: bool,
         now_ms: i64,
         limits: &JsonLimits,
         max_bytes: usize,
     ) -> Result<Option<Self>, InvalidInput> {
-        let after = self.merge_members(&members.without(RULES.fixed), now_ms, limits, max_bytes)?;
-        if !is_counted {
+        let after = self.merge_fields(&members.without(RULES.immutable), now_ms, limits, max_bytes)?;
+        if !increment_count {
             return Ok(after);
         }
         let after = after.unwrap_or_else(|| self.clone());
         Ok(Some(Self { count: self.count.saturating_add(1), updated_ms: now_ms, ..after }))
     }
 
-    fn merge_members(
+    fn merge_fields(
         &self,
         patch: &JsonFields<'_>,
         now_ms: i64,
@@ -296,12 +296,12 @@ impl Alarm {
         let (mut status, mut severity) = (self.status.clone(), self.severity.clone());
         for (name, raw) in &changes {
             match *name {
-                "status" => status = self::status(raw)?.into(),
-                "severity" => severity = self::severity(raw)?.into(),
+                "status" => status = self::parse_status_value(raw)?.into(),
+                "severity" => severity = self::parse_severity(raw)?.into(),
                 _ => {}
             }
         }
-        let body = merge(&self.body, &changes, limits, max_bytes, check_member)?;
+        let body = merge(&self.body, &changes, limits, max_bytes, check_field)?;
         if body == self.body {
             return Ok(None);
         }
@@ -324,7 +324,7 @@ impl Alarm {
     ///
     /// `name` is the device's name. `base_url` has no trailing slash.
     pub fn render(&self, name: Option<&str>, base_url: &str, out: &mut Vec<u8>) {
-        object::open(self.id, base_url, PATH, out);
+        object::push_object_start(self.id, base_url, PATH, out);
         object::push_source(self.source, name, base_url, out);
         object::push_time("creationTime", self.created_ms, out);
         object::push_time("lastUpdated", self.updated_ms, out);
@@ -337,12 +337,12 @@ impl Alarm {
         out.extend_from_slice(b",\"history\":{\"auditRecords\":[],\"self\":\"");
         json::write_escaped(base_url, out);
         out.extend_from_slice(b"/audit/auditRecords\"}");
-        object::close(&self.body, out);
+        object::push_object_end(&self.body, out);
     }
 
     /// The alarm as a row for [`REPLACE`].
     #[must_use]
-    pub fn row(&self, tenant: &str) -> serde_json::Value {
+    pub fn to_row(&self, tenant: &str) -> serde_json::Value {
         serde_json::json!([
             self.id,
             tenant,
@@ -366,7 +366,7 @@ pub const REPLACE: &str = "INSERT OR REPLACE INTO alarm(id, tenant, source, type
      SELECT value->>0, value->>1, value->>2, value->>3, value->>4, value->>5, value->>6, value->>7, value->>8, value->>9,
      value->>10, CAST(value->>11 AS BLOB) FROM json_each(?)";
 
-impl Stored for Alarm {
+impl StoredObject for Alarm {
     const TABLE: &'static str = "alarm";
     const COLUMNS: &'static str = "id, source, type, time, first, count, created, updated, status, severity, body";
     /// As specified by the Cumulocity OpenAPI.
@@ -388,11 +388,11 @@ impl Stored for Alarm {
         })
     }
 
-    fn bytes(&self) -> usize {
+    fn body_len(&self) -> usize {
         self.body.len()
     }
 
-    fn subject(&self) -> (u64, u64, Option<&str>) {
+    fn identity(&self) -> (u64, u64, Option<&str>) {
         (self.id, self.source, Some(&self.kind))
     }
 }
@@ -402,7 +402,7 @@ impl Stored for Alarm {
 ///
 /// # Errors
 /// If the store fails.
-pub async fn open(store: impl SqliteExecutor<'_>, source: u64, kind: &str) -> sqlx::Result<Option<Alarm>> {
+pub async fn find_open(store: impl SqliteExecutor<'_>, source: u64, kind: &str) -> sqlx::Result<Option<Alarm>> {
     let row = sqlx::query(
         "SELECT id, source, type, time, first, count, created, updated, status, severity, body FROM alarm
          WHERE source = ? AND type = ? AND status <> 'CLEARED' ORDER BY status = 'ACTIVE' DESC, id DESC LIMIT 1",
@@ -430,7 +430,7 @@ mod tests {
     }
 
     fn alarm() -> Alarm {
-        Alarm::created(12, new(BODY).unwrap(), 1000)
+        Alarm::new(12, new(BODY).unwrap(), 1000)
     }
 
     fn rendered(alarm: &Alarm) -> Value {
@@ -440,45 +440,45 @@ mod tests {
     }
 
     #[test]
-    fn an_alarm_is_active_unless_the_client_says_otherwise() {
+    fn status_defaults_to_active() {
         let alarm = alarm();
         assert_eq!((&*alarm.status, &*alarm.severity, alarm.count, alarm.is_open()), ("ACTIVE", "MAJOR", 1, true));
-        let shown = rendered(&alarm);
+        let json = rendered(&alarm);
         assert_eq!(
-            (&shown["status"], &shown["count"], shown.get("firstOccurrenceTime")),
+            (&json["status"], &json["count"], json.get("firstOccurrenceTime")),
             (&"ACTIVE".into(), &1.into(), None)
         );
-        assert_eq!(shown["history"]["self"], "http://g/audit/auditRecords");
+        assert_eq!(json["history"]["self"], "http://g/audit/auditRecords");
         let cleared = new(&BODY.replacen('{', r#"{"status":"CLEARED","#, 1)).unwrap();
-        assert!(!Alarm::created(1, cleared, 0).is_open());
+        assert!(!Alarm::new(1, cleared, 0).is_open());
         assert!(new(&BODY.replace("MAJOR", "major")).unwrap_err().to_string().starts_with("severity: must be one of"));
     }
 
     #[test]
-    fn another_occurrence_sets_the_time_and_counts() {
+    fn duplicate_updates_time_and_count() {
         let later = new(&BODY.replace("12:29:01.664Z", "15:00:00+02:00").replace("MAJOR", "MINOR")).unwrap();
-        let twice = alarm().again(&later.object, 2000).unwrap();
-        let shown = rendered(&twice);
-        assert_eq!((&shown["count"], &shown["time"]), (&2.into(), &"2021-09-03T15:00:00.000+02:00".into()));
-        assert_eq!(shown["firstOccurrenceTime"], "2021-09-03T12:29:01.664Z");
-        assert_eq!((&shown["severity"], twice.updated_ms, twice.time_ms), (&"MAJOR".into(), 2000, 1_630_674_000_000));
+        let twice = alarm().with_occurrence(&later.object, 2000).unwrap();
+        let json = rendered(&twice);
+        assert_eq!((&json["count"], &json["time"]), (&2.into(), &"2021-09-03T15:00:00.000+02:00".into()));
+        assert_eq!(json["firstOccurrenceTime"], "2021-09-03T12:29:01.664Z");
+        assert_eq!((&json["severity"], twice.updated_ms, twice.time_ms), (&"MAJOR".into(), 2000, 1_630_674_000_000));
         assert_eq!(&*twice.time(), "2021-09-03T15:00:00.000+02:00");
     }
 
     #[test]
-    fn an_occurrence_that_comes_late_moves_only_the_first_one() {
+    fn late_duplicate_only_moves_first_occurrence() {
         let older = new(&BODY.replace("12:29:01.664Z", "14:00:00+02:00")).unwrap();
-        let twice = alarm().again(&older.object, 2000).unwrap();
-        let shown = rendered(&twice);
-        assert_eq!((&shown["count"], &shown["time"]), (&2.into(), &"2021-09-03T12:29:01.664Z".into()));
+        let twice = alarm().with_occurrence(&older.object, 2000).unwrap();
+        let json = rendered(&twice);
+        assert_eq!((&json["count"], &json["time"]), (&2.into(), &"2021-09-03T12:29:01.664Z".into()));
         assert_eq!(
-            (&shown["firstOccurrenceTime"], twice.time_ms),
+            (&json["firstOccurrenceTime"], twice.time_ms),
             (&"2021-09-03T12:00:00.000Z".into(), alarm().time_ms)
         );
     }
 
     #[test]
-    fn a_put_that_changes_nothing_is_none() {
+    fn put_without_changes_returns_none() {
         let put = |patch: &str| alarm().merge(patch.as_bytes(), 2000, &JsonLimits::default(), 1000);
         for patch in [
             "{}",
@@ -494,10 +494,10 @@ mod tests {
     }
 
     #[test]
-    fn an_upsert_needs_only_a_source_and_a_type() {
+    fn upsert_requires_only_source_and_type() {
         let upsert = |body: &str| {
             let members = JsonFields::parse(body.as_bytes(), &JsonLimits::default()).unwrap();
-            parse_upsert(&members, 1000).map(|new| rendered(&Alarm::created(1, new, 1000)))
+            parse_upsert(&members, 1000).map(|new| rendered(&Alarm::new(1, new, 1000)))
         };
         let raised = upsert(r#"{"source":{"id":7},"type":"t","text":null}"#).unwrap();
         let times = (&raised["time"], &raised["creationTime"]);
@@ -509,11 +509,12 @@ mod tests {
     }
 
     #[test]
-    fn an_upsert_changes_what_is_said_and_counts_if_told_to() {
+    fn upsert_merges_fields_and_optionally_counts() {
         let members = br#"{"source":{"id":7},"type":"t","time":"2020-01-01","count":9,"severity":"MINOR","n":null}"#;
         let members = JsonFields::parse(members, &JsonLimits::default()).unwrap();
-        let upsert =
-            |alarm: &Alarm, is_counted| alarm.upserted(&members, is_counted, 2000, &JsonLimits::default(), 1000);
+        let upsert = |alarm: &Alarm, increment_count| {
+            alarm.upserted(&members, increment_count, 2000, &JsonLimits::default(), 1000)
+        };
         let once = upsert(&alarm(), false).unwrap().unwrap();
         assert_eq!((&*once.severity, once.count, once.time_ms), ("MINOR", 1, alarm().time_ms));
         assert_eq!(upsert(&once, false).unwrap(), None);
@@ -521,8 +522,8 @@ mod tests {
     }
 
     #[test]
-    fn a_put_of_many_reads_only_the_status() {
-        let status = |body: &str| parse_status(body.as_bytes(), &JsonLimits::default());
+    fn bulk_put_reads_only_the_status() {
+        let status = |body: &str| parse_bulk_status(body.as_bytes(), &JsonLimits::default());
         assert_eq!(status(r#"{"status":"CLEARED","text":"x","source":{"id":"7"}}"#), Ok("CLEARED"));
         for body in ["{}", r#"{"status":null,"text":"x"}"#, r#"{"status":"OVER"}"#] {
             assert!(status(body).unwrap_err().to_string().contains("status"), "{body}");

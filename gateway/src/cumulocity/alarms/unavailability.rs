@@ -6,56 +6,57 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 
-use super::requests::Changes;
+use super::requests::AlarmTransaction;
 use crate::cumulocity::App;
 use crate::cumulocity::error::ApiError;
 use crate::http::caller::Caller;
 
-const PERIOD: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval after a failure is longer, because a full store stays full for a while.
-const AFTER_FAILURE: Duration = Duration::from_secs(30);
+const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// Concurrent updates share commits. The limit leaves capacity for producers.
-const AT_ONCE: usize = 32;
-const KIND: &str = "c8y_UnavailabilityAlarm";
-const TEXT: &str = "The device has been silent for longer than its c8y_RequiredAvailability allows.";
+const MAX_CONCURRENT_UPDATES: usize = 32;
+const ALARM_TYPE: &str = "c8y_UnavailabilityAlarm";
+const ALARM_TEXT: &str = "The device has been silent for longer than its c8y_RequiredAvailability allows.";
 
 /// Monitors device availability until the gateway stops. Links in the resulting objects start with `base_url`.
 pub(crate) async fn watch(app: Arc<App>, base_url: String) {
     let stopping = app.stopping.clone();
-    let rounds = async {
-        let mut pause = PERIOD;
+    let checks = async {
+        let mut interval = CHECK_INTERVAL;
         loop {
-            tokio::time::sleep(pause).await;
-            let outdated = stream::iter(app.availability.outdated(&app.clock));
+            tokio::time::sleep(interval).await;
+            let outdated = stream::iter(app.availability.outdated_devices(&app.clock));
             let updates = outdated.map(|(tenant, id)| update(app.clone(), Caller::internal(&tenant, &base_url), id));
-            let failure = updates.buffer_unordered(AT_ONCE).fold(None, async |last, one| one.err().or(last)).await;
-            pause = if failure.is_some() { AFTER_FAILURE } else { PERIOD };
+            let failure =
+                updates.buffer_unordered(MAX_CONCURRENT_UPDATES).fold(None, async |last, one| one.err().or(last)).await;
+            interval = if failure.is_some() { RETRY_INTERVAL } else { CHECK_INTERVAL };
             if let Some(error) = failure {
                 tracing::warn!(?error, "the availability of some devices could not be stored");
             }
         }
     };
-    stopping.run_until_cancelled(rounds).await;
+    stopping.run_until_cancelled(checks).await;
 }
 
 /// Updates the managed object and the alarm of a device to match its availability.
 async fn update(app: Arc<App>, caller: Caller, id: u64) -> Result<(), ApiError> {
-    let _held = app.objects.lock(id).await;
-    if !app.sources.exists(&caller.principal.tenant, id) {
+    let _lock = app.object_locks.lock(id).await;
+    if !app.inventory.exists(&caller.principal.tenant, id) {
         app.availability.forget(id);
         return Ok(());
     }
-    let Some((before, now)) = app.availability.change(id, &app.clock) else { return Ok(()) };
-    let mut changes = Changes::own(&app, &caller);
-    match [before, now].map(|state| state.is_some_and(|state| state.is_silent())) {
-        [false, true] => changes.raise_own(id, KIND, TEXT).await?,
-        [true, false] => changes.clear(id, KIND).await?,
+    let Some((before, after)) = app.availability.pending_change(id, &app.clock) else { return Ok(()) };
+    let mut changes = AlarmTransaction::internal(&app, &caller);
+    match [before, after].map(|state| state.is_some_and(|state| state.is_unavailable())) {
+        [false, true] => changes.raise_internal(id, ALARM_TYPE, ALARM_TEXT).await?,
+        [true, false] => changes.clear(id, ALARM_TYPE).await?,
         _ => {}
     }
-    if let Some(now) = now {
-        changes.set_availability(id, now);
+    if let Some(after) = after {
+        changes.set_availability(id, after);
     }
     changes.submit().await?;
-    app.availability.changed(id, now);
+    app.availability.set_stored_state(id, after);
     Ok(())
 }

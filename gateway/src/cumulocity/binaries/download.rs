@@ -11,65 +11,66 @@ use hyper::header::{
 };
 use hyper::{HeaderMap, StatusCode};
 
-use super::contents::Content;
-use super::header_parameters::attachment;
-use super::upload::UNKNOWN_TYPE;
+use super::blob_store::BlobReader;
+use super::header_parameters::content_disposition;
+use super::upload::DEFAULT_MEDIA_TYPE;
 use crate::cumulocity::error::ApiError;
 use crate::http::response_budget::CHUNK_BYTES;
 
 /// Builds the response to a GET with these headers. `name` and `media_type` may be arbitrary text.
-pub(super) fn download(content: Content, name: &str, media_type: &str, headers: &HeaderMap) -> Response {
+pub(super) fn download(content: BlobReader, name: &str, media_type: &str, headers: &HeaderMap) -> Response {
     let length = content.length;
-    let tag = format!("\"{}\"", content.id());
+    let etag = format!("\"{}\"", content.id());
     // If the file has changed, the client must not append a range of it to the part that it already has.
-    let is_same = headers.get(IF_RANGE).is_none_or(|known| known.as_bytes() == tag.as_bytes());
-    let wanted = headers.get(RANGE).filter(|_| is_same).and_then(|range| part(range.to_str().ok()?, length));
-    let (status, part) = match wanted {
+    let is_unchanged = headers.get(IF_RANGE).is_none_or(|value| value.as_bytes() == etag.as_bytes());
+    let requested =
+        headers.get(RANGE).filter(|_| is_unchanged).and_then(|range| parse_range(range.to_str().ok()?, length));
+    let (status, part) = match requested {
         None => (StatusCode::OK, 0..length),
         Some(part) if part.is_empty() => {
             let message = format!("Range: the file has {length} bytes");
             let error = "general/rangeNotSatisfiable";
-            let refusal = ApiError::new(StatusCode::RANGE_NOT_SATISFIABLE, error, message);
-            return ([(CONTENT_RANGE, format!("bytes */{length}"))], refusal).into_response();
+            let response = ApiError::new(StatusCode::RANGE_NOT_SATISFIABLE, error, message);
+            return ([(CONTENT_RANGE, format!("bytes */{length}"))], response).into_response();
         }
         Some(part) => (StatusCode::PARTIAL_CONTENT, part),
     };
-    let media_type = HeaderValue::from_str(media_type).unwrap_or(HeaderValue::from_static(UNKNOWN_TYPE));
-    let told = [(CONTENT_TYPE, media_type), (CONTENT_DISPOSITION, attachment(name))];
-    let sent =
-        [(CONTENT_LENGTH, (part.end - part.start).to_string()), (ACCEPT_RANGES, "bytes".to_owned()), (ETAG, tag)];
+    let media_type = HeaderValue::from_str(media_type).unwrap_or(HeaderValue::from_static(DEFAULT_MEDIA_TYPE));
+    let file_headers = [(CONTENT_TYPE, media_type), (CONTENT_DISPOSITION, content_disposition(name))];
+    let transfer_headers =
+        [(CONTENT_LENGTH, (part.end - part.start).to_string()), (ACCEPT_RANGES, "bytes".to_owned()), (ETAG, etag)];
     let range = (status == StatusCode::PARTIAL_CONTENT)
         .then(|| [(CONTENT_RANGE, format!("bytes {}-{}/{length}", part.start, part.end - 1))]);
     // The body does not report its length, so it does not count against the memory budget for unread responses.
-    let body = Body::from_stream(stream::try_unfold((content, part, Bytes::new()), next));
+    let body = Body::from_stream(stream::try_unfold((content, part, Bytes::new()), next_chunk));
     match range {
-        Some(range) => (status, told, sent, range, body).into_response(),
-        None => (status, told, sent, body).into_response(),
+        Some(range) => (status, file_headers, transfer_headers, range, body).into_response(),
+        None => (status, file_headers, transfer_headers, body).into_response(),
     }
 }
 
-type State = (Content, Range<u64>, Bytes);
+type DownloadState = (BlobReader, Range<u64>, Bytes);
 
 /// Returns the next bytes of the range and the remaining state.
-async fn next((content, mut part, mut read): State) -> sqlx::Result<Option<(Bytes, State)>> {
+async fn next_chunk((content, mut part, mut buffered): DownloadState) -> sqlx::Result<Option<(Bytes, DownloadState)>> {
     if part.is_empty() {
         return Ok(None);
     }
-    if read.is_empty() {
-        read = content.read(part.start).await?;
+    if buffered.is_empty() {
+        buffered = content.read(part.start).await?;
     }
-    let left = usize::try_from(part.end - part.start).unwrap_or(usize::MAX);
-    let now = read.split_to(read.len().min(CHUNK_BYTES).min(left));
-    if now.is_empty() {
+    let remaining = usize::try_from(part.end - part.start).unwrap_or(usize::MAX);
+    let chunk = buffered.split_to(buffered.len().min(CHUNK_BYTES).min(remaining));
+    if chunk.is_empty() {
         return Err(sqlx::Error::RowNotFound);
     }
-    part.start += now.len() as u64;
-    Ok(Some((now, (content, part, read))))
+    part.start += chunk.len() as u64;
+    Ok(Some((chunk, (content, part, buffered))))
 }
 
 /// Parses a `Range` header. The range is empty if it lies outside the file. `None` means the whole file, which is the
 /// result for multiple ranges and for a malformed header.
-fn part(range: &str, length: u64) -> Option<Range<u64>> {
+fn parse_range(range: &str, length: u64) -> Option<Range<u64>> {
     let (first, last) = range.strip_prefix("bytes=")?.trim().split_once('-')?;
     let number = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse::<u64>().ok())?;
     if first.is_empty() {
@@ -85,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_are_parts_of_the_file() {
+    fn parses_range_headers() {
         for (range, expected) in [
             ("bytes=2-4", Some(2..5)),
             ("bytes=0-", Some(0..6)),
@@ -102,7 +103,7 @@ mod tests {
             ("bytes=", None),
             ("lines=1-2", None),
         ] {
-            assert_eq!(part(range, 6), expected, "{range}");
+            assert_eq!(parse_range(range, 6), expected, "{range}");
         }
     }
 }

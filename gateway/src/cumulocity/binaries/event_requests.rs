@@ -10,20 +10,20 @@ use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode};
 use serde_json::{Value, json};
 
-use super::contents::{removal, removal_if_gone};
+use super::blob_store::{detach_if_event_deleted, detach_statement};
 use super::download::download;
-use super::upload::{Arriving, UNKNOWN_TYPE, read};
+use super::upload::{DEFAULT_MEDIA_TYPE, UploadBody, read};
 use crate::access::Role;
 use crate::base::json::{InvalidInput, JsonFields, MAX_NAME_CHARS, is_too_long};
 use crate::cumulocity::device_data::handlers::ApiObject as _;
-use crate::cumulocity::device_data::object::{braced, member};
+use crate::cumulocity::device_data::object::{raw_field, with_braces};
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::events::event::Event;
-use crate::cumulocity::events::requests::change;
+use crate::cumulocity::events::requests::submit_update;
 use crate::cumulocity::fields::scalar_text;
-use crate::cumulocity::processing_mode::Processing;
-use crate::cumulocity::reply::Reply;
-use crate::cumulocity::request::Id;
+use crate::cumulocity::processing_mode::ProcessingOptions;
+use crate::cumulocity::request::PathId;
+use crate::cumulocity::response::WriteResponse;
 use crate::cumulocity::{App, AppState};
 use crate::engine::writer::Change;
 use crate::http::caller::Caller;
@@ -35,7 +35,7 @@ const FRAGMENT: &str = "c8y_IsBinary";
 pub(crate) async fn create(
     State(app): AppState,
     caller: Caller,
-    Id(id): Id,
+    PathId(id): PathId,
     request: Request,
 ) -> Result<Response, ApiError> {
     store(&app, &caller, id, request, false).await
@@ -45,7 +45,7 @@ pub(crate) async fn create(
 pub(crate) async fn replace(
     State(app): AppState,
     caller: Caller,
-    Id(id): Id,
+    PathId(id): PathId,
     request: Request,
 ) -> Result<Response, ApiError> {
     store(&app, &caller, id, request, true).await
@@ -56,14 +56,14 @@ async fn store(
     caller: &Caller,
     id: Option<u64>,
     request: Request,
-    replaces: bool,
+    may_replace: bool,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.principal.tenant;
     let (Parts { headers, .. }, body) = request.into_parts();
-    let body = Arriving::new(app, &headers, body);
+    let body = UploadBody::new(app, &headers, body);
     body.check(&headers)?;
-    let Event { id, .. } = Event::API.load_allowed(app, caller, Role::EventAdmin, id).await?;
-    refuse_second(app, id, replaces).await?;
+    let Event { id, .. } = Event::API.load_authorized(app, caller, Role::EventAdmin, id).await?;
+    reject_duplicate(app, id, may_replace).await?;
     let mut upload = read(app, &headers, body, "event").await?;
     let (mut name, mut media_type) = (upload.name.take(), upload.media_type.clone());
     let limits = json_limits(&app.config);
@@ -82,23 +82,23 @@ async fn store(
     let length = upload.content.length();
     let patch = json!({FRAGMENT: {"name": name, "length": length, "type": media_type}}).to_string();
 
-    let _held = app.objects.lock(id).await;
+    let _lock = app.object_locks.lock(id).await;
     let before: Event = Event::API.load(app, tenant, Some(id)).await?;
-    refuse_second(app, id, replaces).await?;
+    reject_duplicate(app, id, may_replace).await?;
     let after = before.merge(patch.as_bytes(), app.clock.now_ms(), &limits, app.config.limits.body_bytes)?;
-    let mut statements = upload.content.give_to(id);
-    statements.push(removal_if_gone(id));
-    change(app, caller, Processing::persistent(), &after, Change::growing(statements)).await?;
+    let mut statements = upload.content.attach_to(id);
+    statements.push(detach_if_event_deleted(id));
+    submit_update(app, caller, ProcessingOptions::persistent(), &after, Change::growing(statements)).await?;
     let url = format!("{}/event/events/{id}/binaries", caller.base_url);
-    let shown =
+    let response_body =
         json!({"self": url, "source": id.to_string(), "type": media_type, "name": name, "length": length}).to_string();
-    let reply = Reply { status: StatusCode::CREATED, location: Some(url), media: "event" };
-    Ok(reply.respond(&headers, || shown.into_bytes()))
+    let reply = WriteResponse { status: StatusCode::CREATED, location: Some(url), media: "event" };
+    Ok(reply.respond(&headers, || response_body.into_bytes()))
 }
 
 /// An event has at most one attachment, and only a PUT may replace it.
-async fn refuse_second(app: &App, event: u64, replaces: bool) -> Result<(), ApiError> {
-    if !replaces && app.binaries.exists(event).await? {
+async fn reject_duplicate(app: &App, event: u64, may_replace: bool) -> Result<(), ApiError> {
+    if !may_replace && app.binaries.exists(event).await? {
         let message = "The event has an attachment already; PUT replaces it.";
         return Err(ApiError::new(StatusCode::CONFLICT, "event/Duplicate", message));
     }
@@ -109,30 +109,37 @@ async fn refuse_second(app: &App, event: u64, replaces: bool) -> Result<(), ApiE
 pub(crate) async fn get(
     State(app): AppState,
     caller: Caller,
-    Id(id): Id,
+    PathId(id): PathId,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let event: Event = Event::API.load_allowed(&app, &caller, Role::EventRead, id).await?;
+    let event: Event = Event::API.load_authorized(&app, &caller, Role::EventRead, id).await?;
     let Some(content) = app.binaries.open(event.id).await? else {
         return Err(ApiError::not_found("event", "The event has no attachment."));
     };
-    let object = braced(&event.body);
-    let told = std::str::from_utf8(&object).ok().and_then(|object| member(object, FRAGMENT));
+    let object = with_braces(&event.body);
+    let fragment = std::str::from_utf8(&object).ok().and_then(|object| raw_field(object, FRAGMENT));
     // Clients can overwrite the fragment with any value.
-    let told: Value = told.and_then(|raw| serde_json::from_str(raw).ok()).unwrap_or_default();
-    let name = told["name"].as_str().map_or_else(|| event.id.to_string(), str::to_owned);
-    Ok(download(content, &name, told["type"].as_str().unwrap_or(UNKNOWN_TYPE), &headers))
+    let fragment: Value = fragment.and_then(|raw| serde_json::from_str(raw).ok()).unwrap_or_default();
+    let name = fragment["name"].as_str().map_or_else(|| event.id.to_string(), str::to_owned);
+    Ok(download(content, &name, fragment["type"].as_str().unwrap_or(DEFAULT_MEDIA_TYPE), &headers))
 }
 
 /// DELETE: removes the attachment. Also succeeds if there is none.
-pub(crate) async fn delete(State(app): AppState, caller: Caller, Id(id): Id) -> Result<Response, ApiError> {
-    let _held = app.objects.lock(Event::API.id(id)?).await;
-    let event: Event = Event::API.load_allowed(&app, &caller, Role::EventAdmin, id).await?;
+pub(crate) async fn delete(State(app): AppState, caller: Caller, PathId(id): PathId) -> Result<Response, ApiError> {
+    let _lock = app.object_locks.lock(Event::API.id(id)?).await;
+    let event: Event = Event::API.load_authorized(&app, &caller, Role::EventAdmin, id).await?;
     if app.binaries.exists(event.id).await? {
         let patch = json!({FRAGMENT: null}).to_string();
         let (now_ms, limit) = (app.clock.now_ms(), app.config.limits.body_bytes);
         let after = event.merge(patch.as_bytes(), now_ms, &json_limits(&app.config), limit)?;
-        change(&app, &caller, Processing::persistent(), &after, Change::freeing(vec![removal(event.id)])).await?;
+        submit_update(
+            &app,
+            &caller,
+            ProcessingOptions::persistent(),
+            &after,
+            Change::freeing(vec![detach_statement(event.id)]),
+        )
+        .await?;
     }
     Ok(StatusCode::NO_CONTENT.into_response())
 }

@@ -5,20 +5,20 @@ use hyper::header::HeaderValue;
 use crate::http::request::encode_path_segment;
 
 /// Returns the value of the parameter `key`, such as `boundary` in `multipart/form-data; boundary=x`.
-pub(super) fn parameter(header: &str, wanted: &str) -> Option<String> {
+pub(super) fn parameter(header: &str, key: &str) -> Option<String> {
     let mut rest = header.split_once(';')?.1;
     loop {
         let (name, value) = rest.split_once('=')?;
         let value = value.trim_start();
         let (value, after) = match value.strip_prefix('"') {
-            Some(quoted) => unquoted(quoted),
+            Some(quoted) => unquote(quoted),
             None => {
                 let (value, after) = value.split_at(value.find(';').unwrap_or(value.len()));
                 (value.trim_end().to_owned(), after)
             }
         };
         // Parameters without a value may precede this one.
-        if name.rsplit(';').next().is_some_and(|name| name.trim().eq_ignore_ascii_case(wanted)) {
+        if name.rsplit(';').next().is_some_and(|name| name.trim().eq_ignore_ascii_case(key)) {
             return Some(value);
         }
         rest = after;
@@ -27,11 +27,11 @@ pub(super) fn parameter(header: &str, wanted: &str) -> Option<String> {
 
 /// Splits at the closing quote, and returns the unescaped value and the rest. Only quotes and backslashes are
 /// unescaped, because some clients send Windows paths.
-fn unquoted(text: &str) -> (String, &str) {
+fn unquote(text: &str) -> (String, &str) {
     let (mut value, mut chars) = (String::new(), text.char_indices().peekable());
-    while let Some((at, char)) = chars.next() {
+    while let Some((index, char)) = chars.next() {
         match (char, chars.peek()) {
-            ('"', _) => return (value, &text[at + 1..]),
+            ('"', _) => return (value, &text[index + 1..]),
             ('\\', Some((_, escaped @ ('"' | '\\')))) => {
                 value.push(*escaped);
                 chars.next();
@@ -46,7 +46,7 @@ fn unquoted(text: &str) -> (String, &str) {
 pub(super) fn file_name(header: &str) -> Option<String> {
     let extended = parameter(header, "filename*").and_then(|value| {
         let (charset, rest) = value.split_once('\'')?;
-        let bytes = decoded(rest.split_once('\'')?.1);
+        let bytes = percent_decode(rest.split_once('\'')?.1);
         if charset.eq_ignore_ascii_case("iso-8859-1") {
             return Some(bytes.into_iter().map(char::from).collect());
         }
@@ -59,18 +59,18 @@ pub(super) fn file_name(header: &str) -> Option<String> {
 }
 
 /// Decodes percent escapes. Invalid escapes are kept as they are.
-fn decoded(text: &str) -> Vec<u8> {
-    let digit = |at: usize| Some(char::from(*text.as_bytes().get(at)?).to_digit(16)? as u8);
-    let (mut bytes, mut at) = (Vec::with_capacity(text.len()), 0);
-    while let Some(byte) = text.as_bytes().get(at) {
-        match (byte, digit(at + 1), digit(at + 2)) {
+fn percent_decode(text: &str) -> Vec<u8> {
+    let digit = |index: usize| Some(char::from(*text.as_bytes().get(index)?).to_digit(16)? as u8);
+    let (mut bytes, mut index) = (Vec::with_capacity(text.len()), 0);
+    while let Some(byte) = text.as_bytes().get(index) {
+        match (byte, digit(index + 1), digit(index + 2)) {
             (b'%', Some(high), Some(low)) => {
                 bytes.push((high << 4) | low);
-                at += 3;
+                index += 3;
             }
             _ => {
                 bytes.push(*byte);
-                at += 1;
+                index += 1;
             }
         }
     }
@@ -78,7 +78,7 @@ fn decoded(text: &str) -> Vec<u8> {
 }
 
 /// Builds the `Content-Disposition` of a download. The name is escaped, so it cannot inject headers.
-pub(super) fn attachment(name: &str) -> HeaderValue {
+pub(super) fn content_disposition(name: &str) -> HeaderValue {
     let plain = |char: char| if matches!(char, ' '..='~') && !matches!(char, '"' | '\\') { char } else { '_' };
     let ascii: String = name.chars().map(plain).collect();
     let value = format!("attachment; filename=\"{ascii}\"; filename*=UTF-8''{}", encode_path_segment(name));
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parameters_are_found_behind_others() {
+    fn finds_a_parameter_after_others() {
         for (header, expected) in [
             ("multipart/form-data; boundary=x", Some("x")),
             ("multipart/form-data;charset=\"a;b=\\\"c\" ; Boundary = \"x y\" ; z=1", Some("x y")),
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_files_are_read_as_clients_write_them() {
+    fn parses_file_names() {
         for (header, expected) in [
             ("form-data; name=\"file\"; filename=\"a b.txt\"", Some("a b.txt")),
             ("attachment; filename=a.txt", Some("a.txt")),
@@ -126,8 +126,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_name_comes_back_from_its_header(name in any::<String>()) {
-            let header = attachment(&name);
+        fn file_names_round_trip(name in any::<String>()) {
+            let header = content_disposition(&name);
             let clean: String = name.chars().filter(|char| !char.is_control()).collect();
             let expected = Some(clean.trim()).filter(|name| !name.is_empty()).map(str::to_owned);
             let found = file_name(header.to_str().unwrap());
@@ -136,7 +136,7 @@ mod tests {
         }
 
         #[test]
-        fn any_header_can_be_read(header in "[ -~]{0,40}|.*") {
+        fn arbitrary_headers_do_not_panic(header in "[ -~]{0,40}|.*") {
             let _ = (parameter(&header, "boundary"), file_name(&header));
         }
     }

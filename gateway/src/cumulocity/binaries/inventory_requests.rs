@@ -12,26 +12,26 @@ use serde_json::json;
 use sqlx::{QueryBuilder, Sqlite};
 
 use super::download::download;
-use super::upload::{Arriving, UNKNOWN_TYPE, boundary, media_type, read, read_form};
+use super::upload::{DEFAULT_MEDIA_TYPE, UploadBody, boundary, media_type, read, read_form};
 use crate::access::Role;
 use crate::base::json;
 use crate::base::json::JsonFields;
 use crate::base::message::Action;
 use crate::cumulocity::AppState;
-use crate::cumulocity::device_data::list::Listed;
-use crate::cumulocity::device_data::object::{close, open, push_time};
+use crate::cumulocity::device_data::list::ListResult;
+use crate::cumulocity::device_data::object::{push_object_end, push_object_start, push_time};
 use crate::cumulocity::device_data::stored::id_list;
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::inventory::managed_object::{ManagedObject, parse};
 use crate::cumulocity::inventory::requests::{
-    self, create_object, load, message, missing, render, rendered_page, replacement, submit,
+    self, create_object, load, message, not_found, render, render_page, submit, update_statement,
 };
 use crate::cumulocity::inventory::search::{list as stored, parse_ids};
 use crate::cumulocity::ownership;
-use crate::cumulocity::paging::{Envelope, MAX_BYTES, PageRequest, Query, parameter};
-use crate::cumulocity::processing_mode::Processing;
-use crate::cumulocity::reply::{Reply, found};
-use crate::cumulocity::request::Id;
+use crate::cumulocity::paging::{MAX_PAGE_BYTES, PageEnvelope, PageRequest, QueryParameters, parameter};
+use crate::cumulocity::processing_mode::ProcessingOptions;
+use crate::cumulocity::request::PathId;
+use crate::cumulocity::response::{WriteResponse, read_response};
 use crate::engine::writer::Change;
 use crate::http::caller::Caller;
 use crate::http::problem::{Problem, ProblemKind};
@@ -39,109 +39,109 @@ use crate::http::request::{acquire_list_connection, json_limits, query};
 
 const PATH: &str = "/inventory/binaries";
 /// Fields that the gateway sets.
-const SET_HERE: [&str; 3] = ["c8y_IsBinary", "contentType", "length"];
+const SERVER_FIELDS: [&str; 3] = ["c8y_IsBinary", "contentType", "length"];
 
 /// POST: uploads a multipart form with the parts `file` and `object`.
 pub(crate) async fn create(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
     caller.require(Role::InventoryAdmin).or_else(|_| caller.require(Role::InventoryCreate))?;
     let (Parts { headers, .. }, body) = request.into_parts();
-    let arriving = Arriving::new(&app, &headers, body);
-    arriving.check(&headers)?;
-    let bad = |message: &'static str| ApiError::new(StatusCode::BAD_REQUEST, "inventory/Bad Request", message);
+    let upload_body = UploadBody::new(&app, &headers, body);
+    upload_body.check(&headers)?;
+    let bad_request = |message: &'static str| ApiError::new(StatusCode::BAD_REQUEST, "inventory/Bad Request", message);
     let Some(boundary) = boundary(&headers) else {
         let message = "The body must be multipart/form-data with the parts 'object' and 'file'.";
         let is_json = media_type(&headers).is_none_or(|media_type| media_type.contains("json"));
         return Err(if is_json {
-            bad(message)
+            bad_request(message)
         } else {
             Problem::new(ProblemKind::UnsupportedMediaType, message).into()
         });
     };
-    let mut upload = read_form(&app, &boundary, arriving, "inventory").await?;
-    let object = upload.object.take().ok_or_else(|| bad("The part 'object' is missing."))?;
+    let mut upload = read_form(&app, &boundary, upload_body, "inventory").await?;
+    let object = upload.object.take().ok_or_else(|| bad_request("The part 'object' is missing."))?;
     let members = JsonFields::parse(&object, &json_limits(&app.config)).map_err(|error| error.within("object"))?;
     if members.get("name").is_none() || members.get("type").is_none() {
-        return Err(bad("object: needs the fields 'name' and 'type'."));
+        return Err(bad_request("object: needs the fields 'name' and 'type'."));
     }
     let mut body = Vec::new();
-    for member in &members.without(&SET_HERE) {
+    for member in &members.without(&SERVER_FIELDS) {
         json::push_field(&member.name, member.raw, &mut body);
     }
     json::push_string_field("c8y_IsBinary", "", &mut body);
     json::push_string_field("contentType", &upload.media_type, &mut body);
     json::push_field("length", &upload.content.length().to_string(), &mut body);
     let body = [b"{", &body[..], b"}"].concat();
-    let give = |id| upload.content.give_to(id);
+    let attach = |id| upload.content.attach_to(id);
     let new = parse(&body, &caller.principal.user, &json_limits(&app.config))?;
-    let (object, done) = create_object(&app, &caller, Processing::persistent(), new, give).await?;
-    done.told?;
-    Ok(answer(&caller, &object, &headers))
+    let (object, done) = create_object(&app, &caller, ProcessingOptions::persistent(), new, attach).await?;
+    done.published?;
+    Ok(upload_response(&caller, &object, &headers))
 }
 
-fn answer(caller: &Caller, object: &ManagedObject, headers: &HeaderMap) -> Response {
+fn upload_response(caller: &Caller, object: &ManagedObject, headers: &HeaderMap) -> Response {
     let location = Some(format!("{}{PATH}/{}", caller.base_url, object.id));
-    let reply = Reply { status: StatusCode::CREATED, location, media: "managedobject" };
+    let reply = WriteResponse { status: StatusCode::CREATED, location, media: "managedobject" };
     reply.respond(headers, || {
         let mut body = Vec::new();
-        push(caller, object, &mut body);
+        write_binary(caller, object, &mut body);
         body
     })
 }
 
 /// Appends the object's JSON. This API omits the relations.
-fn push(caller: &Caller, object: &ManagedObject, out: &mut Vec<u8>) {
-    open(object.id, &caller.base_url, "/inventory/binaries/", out);
+fn write_binary(caller: &Caller, object: &ManagedObject, out: &mut Vec<u8>) {
+    push_object_start(object.id, &caller.base_url, "/inventory/binaries/", out);
     push_time("lastUpdated", object.updated_ms, out);
-    close(&object.body, out);
+    push_object_end(&object.body, out);
 }
 
 /// PUT: replaces the content. The body is the file itself, or a multipart form that contains it.
 pub(crate) async fn replace(
     State(app): AppState,
     caller: Caller,
-    Id(id): Id,
+    PathId(id): PathId,
     request: Request,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::InventoryAdmin)?.tenant;
     let (Parts { headers, .. }, body) = request.into_parts();
-    let arriving = Arriving::new(&app, &headers, body);
-    arriving.check(&headers)?;
+    let upload_body = UploadBody::new(&app, &headers, body);
+    upload_body.check(&headers)?;
     let id = load(&app, tenant, id).await?.id;
     if !app.binaries.exists(id).await? {
-        return Err(missing());
+        return Err(not_found());
     }
-    let mut upload = read(&app, &headers, arriving, "inventory").await?;
+    let mut upload = read(&app, &headers, upload_body, "inventory").await?;
     let length = upload.content.length();
     if length == 0 {
         return Err(ApiError::new(StatusCode::BAD_REQUEST, "inventory/Bad Request", "The body must be the file."));
     }
     let patch = json!({"type": upload.media_type, "contentType": upload.media_type, "length": length}).to_string();
 
-    let _held = app.objects.lock(id).await;
+    let _lock = app.object_locks.lock(id).await;
     let before = load(&app, tenant, Some(id)).await?;
     let limits = json_limits(&app.config);
     let after = before.merge(patch.as_bytes(), app.clock.now_ms(), &limits, app.config.limits.body_bytes)?;
     let after = after.unwrap_or(before);
     let messages = vec![message(tenant, &after, Action::Update, render(&after, &caller))];
-    let mut statements = vec![replacement(&after)];
-    statements.extend(upload.content.give_to(id));
-    submit(&app, tenant, Processing::persistent(), messages, Change::growing(statements)).await?.told?;
-    Ok(answer(&caller, &after, &headers))
+    let mut statements = vec![update_statement(&after)];
+    statements.extend(upload.content.attach_to(id));
+    submit(&app, tenant, ProcessingOptions::persistent(), messages, Change::growing(statements)).await?.published?;
+    Ok(upload_response(&caller, &after, &headers))
 }
 
 /// GET: downloads the file.
 pub(crate) async fn get(
     State(app): AppState,
     caller: Caller,
-    Id(id): Id,
+    PathId(id): PathId,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::InventoryRead)?.tenant;
     let object = load(&app, tenant, id).await?;
-    let content = app.binaries.open(object.id).await?.ok_or_else(missing)?;
+    let content = app.binaries.open(object.id).await?.ok_or_else(not_found)?;
     let name = object.name().map_or_else(|| object.id.to_string(), Into::into);
     // Some clients set a custom `type` that is not a media type.
-    let media_type = object.kind.as_deref().filter(|kind| kind.contains('/')).unwrap_or(UNKNOWN_TYPE);
+    let media_type = object.kind.as_deref().filter(|kind| kind.contains('/')).unwrap_or(DEFAULT_MEDIA_TYPE);
     Ok(download(content, &name, media_type, &headers))
 }
 
@@ -149,16 +149,16 @@ pub(crate) async fn get(
 pub(crate) async fn delete(
     State(app): AppState,
     caller: Caller,
-    Id(id): Id,
+    PathId(id): PathId,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     ownership::require(&app, &caller, Role::InventoryAdmin, id).await?;
     let object = load(&app, &caller.principal.tenant, id).await?;
     if !app.binaries.exists(object.id).await? {
-        return Err(missing());
+        return Err(not_found());
     }
-    requests::delete(State(app), caller, Id(id), uri, headers, Extensions::new()).await
+    requests::delete(State(app), caller, PathId(id), uri, headers, Extensions::new()).await
 }
 
 /// GET: lists a page, filtered by `ids`, `type` and `owner`. The response always includes the number of pages.
@@ -179,31 +179,32 @@ pub(crate) async fn list(
     push_where(tenant.as_str(), &query, &mut select)?;
     select.push(" ORDER BY o.id LIMIT ").push_bind(i64::from(page.size));
     select.push(" OFFSET ").push_bind(page.offset().cast_signed());
-    let ids = stored::ids(&mut store, &mut select).await?;
-    let objects = stored::load(&mut store, &ids, MAX_BYTES).await?;
+    let ids = stored::fetch_ids(&mut store, &mut select).await?;
+    let objects = stored::load_objects(&mut store, &ids, MAX_PAGE_BYTES).await?;
     drop(store);
     let total = total.cast_unsigned();
-    let more = page.offset() + (ids.len() as u64) < total;
-    let listed = Listed { objects, more, total: Some(total) };
+    let has_more = page.offset() + (ids.len() as u64) < total;
+    let page_result = ListResult { objects, has_more, total: Some(total) };
     let url = format!("{}{PATH}", caller.base_url);
-    let envelope = Envelope { url: &url, query: &query, name: "managedObjects", page, more, total: listed.total };
-    let body = rendered_page(&envelope, &listed, |object, out| push(&caller, object, out))?;
-    Ok(found(&headers, "managedobjectcollection", body))
+    let envelope =
+        PageEnvelope { url: &url, query: &query, name: "managedObjects", page, has_more, total: page_result.total };
+    let body = render_page(&envelope, &page_result, |object, out| write_binary(&caller, object, out))?;
+    Ok(read_response(&headers, "managedobjectcollection", body))
 }
 
 /// Joins from the blobs to the objects, because most managed objects have no blob.
-fn push_where(tenant: &str, query: &Query<'_>, sql: &mut QueryBuilder<Sqlite>) -> Result<(), ApiError> {
+fn push_where(tenant: &str, query: &QueryParameters<'_>, sql: &mut QueryBuilder<Sqlite>) -> Result<(), ApiError> {
     sql.push(" FROM binary CROSS JOIN managed_object AS o ON o.id = binary.owner WHERE o.tenant = ");
     sql.push_bind(tenant.to_owned());
-    let wanted = |name| parameter(query, name).filter(|value| !value.is_empty());
-    if let Some(ids) = wanted("ids") {
+    let non_empty = |name| parameter(query, name).filter(|value| !value.is_empty());
+    if let Some(ids) = non_empty("ids") {
         let ids: BTreeSet<u64> = parse_ids(ids)?;
         sql.push(" AND binary.owner IN (SELECT value FROM json_each(").push_bind(id_list(&ids)).push("))");
     }
-    if let Some(kind) = wanted("type") {
+    if let Some(kind) = non_empty("type") {
         sql.push(" AND o.type = ").push_bind(kind.to_owned());
     }
-    if let Some(owner) = wanted("owner") {
+    if let Some(owner) = non_empty("owner") {
         sql.push(" AND '{' || o.body || '}' ->> '$.owner' = ").push_bind(owner.to_owned());
     }
     Ok(())

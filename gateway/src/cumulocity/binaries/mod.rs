@@ -4,7 +4,7 @@
 //! request ─▶ upload.rs (multipart.rs) ─▶ blob_store.rs, chunk by chunk ─▶ commit that attaches the blob to its owner
 //! ```
 
-pub mod contents;
+pub mod blob_store;
 mod download;
 pub(crate) mod event_requests;
 mod header_parameters;

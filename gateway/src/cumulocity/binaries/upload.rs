@@ -9,20 +9,20 @@ use hyper::header::{CONTENT_DISPOSITION, CONTENT_TYPE, EXPECT, HeaderName};
 use hyper::{HeaderMap, StatusCode};
 use tokio::time::Instant;
 
-use super::contents::{NewContent, PIECE_BYTES};
+use super::blob_store::{BlobWriter, CHUNK_BYTES};
 use super::header_parameters::{file_name, parameter};
-use super::multipart::{Item, Malformed, Parser};
+use super::multipart::{MultipartError, MultipartEvent, MultipartParser};
 use crate::cumulocity::App;
 use crate::cumulocity::error::ApiError;
 use crate::http::problem::Problem;
 use crate::http::request::{BodyLimit, body_timeout, check_content_length, next_data, too_large};
 
 /// Allowance for the part headers of a form.
-const FORM_BYTES: usize = 4 << 10;
+const FORM_OVERHEAD_BYTES: usize = 4 << 10;
 
 /// An uploaded file. If it is dropped before its blob has an owner, the blob is deleted.
 pub(super) struct Upload {
-    pub(super) content: NewContent,
+    pub(super) content: BlobWriter,
     /// The `object` part of a form, which holds the client's metadata for the file.
     pub(super) object: Option<Vec<u8>>,
     pub(super) name: Option<String>,
@@ -30,20 +30,20 @@ pub(super) struct Upload {
 }
 
 /// The media type of files that specify none.
-pub(super) const UNKNOWN_TYPE: &str = "application/octet-stream";
+pub(super) const DEFAULT_MEDIA_TYPE: &str = "application/octet-stream";
 
 /// The size of a form that contains the largest allowed file.
-fn longest(app: &App) -> usize {
-    app.config.limits.binary_bytes + app.config.limits.body_bytes + FORM_BYTES
+fn max_form_bytes(app: &App) -> usize {
+    app.config.limits.binary_bytes + app.config.limits.body_bytes + FORM_OVERHEAD_BYTES
 }
 
 /// Returns a header as text, replacing invalid UTF-8.
-fn text(headers: &HeaderMap, name: HeaderName) -> Option<String> {
+fn header_text(headers: &HeaderMap, name: HeaderName) -> Option<String> {
     headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned())
 }
 
 pub(super) fn media_type(headers: &HeaderMap) -> Option<String> {
-    text(headers, CONTENT_TYPE).filter(|text| !text.trim().is_empty())
+    header_text(headers, CONTENT_TYPE).filter(|text| !text.trim().is_empty())
 }
 
 /// Returns the multipart boundary, or `None` if the body is not a form.
@@ -57,24 +57,25 @@ pub(super) fn boundary(headers: &HeaderMap) -> Option<String> {
 ///
 /// If it is dropped early, the rest is read and discarded. Otherwise a client that is still sending would not see the
 /// error response.
-pub(super) struct Arriving {
+pub(super) struct UploadBody {
     body: Option<Body>,
-    patience: Duration,
+    timeout: Duration,
     /// The time left for the current chunk.
-    left: Duration,
+    time_left: Duration,
     bytes: usize,
     /// The limit for the whole body.
     limit: BodyLimit,
     /// The client sent `Expect`, so it sends nothing until we start reading.
-    waits: bool,
+    expects_continue: bool,
 }
 
-impl Arriving {
+impl UploadBody {
     pub(super) fn new(app: &App, headers: &HeaderMap, body: Body) -> Self {
-        let patience = Duration::from_secs(app.config.limits.request_seconds);
-        let waits = headers.contains_key(EXPECT);
-        let limit = BodyLimit { bytes: longest(app), setting: Some("limits.binary_bytes, plus room for a form") };
-        Self { body: Some(body), patience, left: patience, bytes: 0, limit, waits }
+        let timeout = Duration::from_secs(app.config.limits.request_seconds);
+        let expects_continue = headers.contains_key(EXPECT);
+        let limit =
+            BodyLimit { bytes: max_form_bytes(app), setting: Some("limits.binary_bytes, plus room for a form") };
+        Self { body: Some(body), timeout, time_left: timeout, bytes: 0, limit, expects_continue }
     }
 
     /// Rejects a compressed body, or one whose declared length is too large. Call this before any other check.
@@ -84,107 +85,102 @@ impl Arriving {
 
     async fn next(&mut self) -> Result<Option<Bytes>, Problem> {
         let Some(body) = &mut self.body else { return Ok(None) };
-        let begun = Instant::now();
-        let data = tokio::time::timeout(self.left, next_data(body)).await.map_err(|_| body_timeout())??;
+        let started = Instant::now();
+        let data = tokio::time::timeout(self.time_left, next_data(body)).await.map_err(|_| body_timeout())??;
         let Some(data) = data else {
             self.body = None;
             return Ok(None);
         };
-        let pieces = self.bytes / PIECE_BYTES;
+        let chunks = self.bytes / CHUNK_BYTES;
         self.bytes += data.len();
         if self.bytes > self.limit.bytes {
             return Err(too_large(self.limit));
         }
-        let is_next = self.bytes / PIECE_BYTES > pieces;
-        self.left = if is_next { self.patience } else { self.left.saturating_sub(begun.elapsed()) };
+        let is_next_chunk = self.bytes / CHUNK_BYTES > chunks;
+        self.time_left = if is_next_chunk { self.timeout } else { self.time_left.saturating_sub(started.elapsed()) };
         Ok(Some(data))
     }
 }
 
-impl Drop for Arriving {
+impl Drop for UploadBody {
     fn drop(&mut self) {
-        if let Some(mut body) = self.body.take().filter(|_| self.bytes > 0 || !self.waits) {
-            let rest = async move { while let Ok(Some(_)) = next_data(&mut body).await {} };
-            tokio::spawn(tokio::time::timeout(self.patience, rest));
+        if let Some(mut body) = self.body.take().filter(|_| self.bytes > 0 || !self.expects_continue) {
+            let drain = async move { while let Ok(Some(_)) = next_data(&mut body).await {} };
+            tokio::spawn(tokio::time::timeout(self.timeout, drain));
         }
     }
 }
 
-async fn begin(app: &App) -> Result<NewContent, ApiError> {
+async fn create_blob(app: &App) -> Result<BlobWriter, ApiError> {
     let id = app.ids.allocate(1, &app.writer).await?;
     Ok(app.binaries.create(id, app.config.limits.binary_bytes).await?)
 }
 
 /// Reads a body that is either the file or a form that contains it. `api` is the prefix of error identifiers.
-pub(super) async fn read(app: &App, headers: &HeaderMap, arriving: Arriving, api: &str) -> Result<Upload, ApiError> {
+pub(super) async fn read(app: &App, headers: &HeaderMap, body: UploadBody, api: &str) -> Result<Upload, ApiError> {
     match boundary(headers) {
-        Some(boundary) => read_form(app, &boundary, arriving, api).await,
-        None => read_raw(app, headers, arriving).await,
+        Some(boundary) => read_form(app, &boundary, body, api).await,
+        None => read_raw(app, headers, body).await,
     }
 }
 
-async fn read_raw(app: &App, headers: &HeaderMap, mut arriving: Arriving) -> Result<Upload, ApiError> {
-    let mut content = begin(app).await?;
-    while let Some(data) = arriving.next().await? {
+async fn read_raw(app: &App, headers: &HeaderMap, mut body: UploadBody) -> Result<Upload, ApiError> {
+    let mut content = create_blob(app).await?;
+    while let Some(data) = body.next().await? {
         content.write(&data).await?;
     }
-    let name = text(headers, CONTENT_DISPOSITION).and_then(|header| file_name(&header));
-    let media_type = media_type(headers).unwrap_or_else(|| UNKNOWN_TYPE.to_owned());
+    let name = header_text(headers, CONTENT_DISPOSITION).and_then(|header| file_name(&header));
+    let media_type = media_type(headers).unwrap_or_else(|| DEFAULT_MEDIA_TYPE.to_owned());
     Ok(Upload { content, object: None, name, media_type })
 }
 
 /// Reads a form with the parts `file` and `object`, in any order. Other parts are ignored. `api` is the prefix of error
 /// identifiers.
-pub(super) async fn read_form(
-    app: &App,
-    boundary: &str,
-    mut arriving: Arriving,
-    api: &str,
-) -> Result<Upload, ApiError> {
-    enum Part {
+pub(super) async fn read_form(app: &App, boundary: &str, mut body: UploadBody, api: &str) -> Result<Upload, ApiError> {
+    enum PartKind {
         File,
         Object,
         Other,
     }
-    let bad = |message: String| ApiError::new(StatusCode::BAD_REQUEST, format!("{api}/Bad Request"), message);
-    let malformed = |error: Malformed| bad(error.to_string());
-    let mut parser = Parser::new(boundary).map_err(malformed)?;
-    let mut content = begin(app).await?;
-    let (mut part, mut object, mut file) = (Part::Other, None::<Vec<u8>>, None);
+    let bad_request = |message: String| ApiError::new(StatusCode::BAD_REQUEST, format!("{api}/Bad Request"), message);
+    let malformed = |error: MultipartError| bad_request(error.to_string());
+    let mut parser = MultipartParser::new(boundary).map_err(malformed)?;
+    let mut content = create_blob(app).await?;
+    let (mut part, mut object, mut file) = (PartKind::Other, None::<Vec<u8>>, None);
     loop {
         match parser.next().map_err(malformed)? {
             None => {
-                let data = arriving.next().await?;
-                parser.push(&data.ok_or_else(|| malformed(Malformed("its last boundary is missing")))?);
+                let data = body.next().await?;
+                parser.push(&data.ok_or_else(|| malformed(MultipartError("its last boundary is missing")))?);
             }
-            Some(Item::End) => break,
-            Some(Item::Part(headers)) => {
+            Some(MultipartEvent::End) => break,
+            Some(MultipartEvent::Part(headers)) => {
                 let name = parameter(&headers.disposition, "name").unwrap_or_default();
-                let is_second = match name.as_str() {
+                let is_duplicate = match name.as_str() {
                     "file" => file.is_some(),
                     "object" => object.is_some(),
                     _ => false,
                 };
-                if is_second {
-                    return Err(bad(format!("The part '{name}' occurs twice.")));
+                if is_duplicate {
+                    return Err(bad_request(format!("The part '{name}' occurs twice.")));
                 }
                 part = match name.as_str() {
                     "file" => {
                         // Browsers encode a quote in a file name this way.
                         let name = file_name(&headers.disposition).map(|name| name.replace("%22", "\""));
                         file = Some((name, headers.media_type));
-                        Part::File
+                        PartKind::File
                     }
                     "object" => {
                         object = Some(Vec::new());
-                        Part::Object
+                        PartKind::Object
                     }
-                    _ => Part::Other,
+                    _ => PartKind::Other,
                 };
             }
-            Some(Item::Data(data)) => match (&part, &mut object) {
-                (Part::File, _) => content.write(&data).await?,
-                (Part::Object, Some(object)) => {
+            Some(MultipartEvent::Data(data)) => match (&part, &mut object) {
+                (PartKind::File, _) => content.write(&data).await?,
+                (PartKind::Object, Some(object)) => {
                     let limit = app.config.limits.body_bytes;
                     if object.len() + data.len() > limit {
                         return Err(Problem::too_large(format!(
@@ -198,6 +194,6 @@ pub(super) async fn read_form(
             },
         }
     }
-    let (name, media_type) = file.ok_or_else(|| bad("The part 'file' is missing.".to_owned()))?;
-    Ok(Upload { content, object, name, media_type: media_type.unwrap_or_else(|| UNKNOWN_TYPE.to_owned()) })
+    let (name, media_type) = file.ok_or_else(|| bad_request("The part 'file' is missing.".to_owned()))?;
+    Ok(Upload { content, object, name, media_type: media_type.unwrap_or_else(|| DEFAULT_MEDIA_TYPE.to_owned()) })
 }

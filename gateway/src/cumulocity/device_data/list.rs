@@ -3,19 +3,19 @@
 use futures_util::TryStreamExt as _;
 use sqlx::{QueryBuilder, Row as _, SqliteConnection, SqliteExecutor};
 
-use super::filter::Filter;
-use crate::cumulocity::device_data::stored::{Stored, id_column, id_list};
+use super::filter::ObjectFilter;
+use crate::cumulocity::device_data::stored::{StoredObject, id_column, id_list};
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::paging::PageRequest;
 use crate::store::StoreError;
 
 /// One page of a collection.
 #[derive(Clone, Debug)]
-pub struct Listed<T> {
+pub struct ListResult<T> {
     /// The objects on the page. Empty for a page past the end.
     pub objects: Vec<T>,
     /// Whether there is a next page.
-    pub more: bool,
+    pub has_more: bool,
     /// The total number of matches, if the request asked for it.
     pub total: Option<u64>,
 }
@@ -34,7 +34,7 @@ pub enum ListError {
     },
     /// The query took longer than `store.read_seconds`.
     #[error("the list took too long to read")]
-    TooLong,
+    TimedOut,
 }
 
 impl From<ListError> for ApiError {
@@ -42,7 +42,7 @@ impl From<ListError> for ApiError {
         match error {
             ListError::Store(error) => error.into(),
             ListError::TooLarge { .. } => Self::unprocessable(error.to_string()),
-            ListError::TooLong => StoreError::Interrupted.into(),
+            ListError::TimedOut => StoreError::Interrupted.into(),
         }
     }
 }
@@ -51,9 +51,9 @@ impl From<ListError> for ApiError {
 ///
 /// # Errors
 /// If the store fails.
-pub async fn get<T: Stored>(store: impl SqliteExecutor<'_>, tenant: &str, id: u64) -> sqlx::Result<Option<T>> {
+pub async fn get<T: StoredObject>(store: impl SqliteExecutor<'_>, tenant: &str, id: u64) -> sqlx::Result<Option<T>> {
     let mut sql = QueryBuilder::new(format!("SELECT {} FROM {}", T::COLUMNS, T::TABLE));
-    Filter::default().push_conditions::<T>(tenant, &mut sql);
+    ObjectFilter::default().push_conditions::<T>(tenant, &mut sql);
     sql.push(" AND id = ").push_bind(id.cast_signed());
     let row = sql.build().fetch_optional(store).await?;
     row.as_ref().map(T::from_row).transpose()
@@ -63,43 +63,47 @@ pub async fn get<T: Stored>(store: impl SqliteExecutor<'_>, tenant: &str, id: u6
 ///
 /// # Errors
 /// See [`ListError`].
-pub async fn list<T: Stored>(
+pub async fn list<T: StoredObject>(
     store: &mut SqliteConnection,
     tenant: &str,
-    filter: &Filter,
+    filter: &ObjectFilter,
     page: &PageRequest,
     max_bytes: usize,
-) -> Result<Listed<T>, ListError> {
+) -> Result<ListResult<T>, ListError> {
     let total = if page.wants_total() { Some(count::<T>(&mut *store, tenant, filter).await?) } else { None };
     let mut sql = QueryBuilder::new(format!("SELECT {}", T::COLUMNS));
     filter.push_where::<T>(tenant, &mut sql);
-    sql.push(filter.order::<T>());
+    sql.push(filter.order_by::<T>());
     // One extra row shows whether there is a next page.
     sql.push(" LIMIT ").push_bind(i64::from(page.size) + 1);
     sql.push(" OFFSET ").push_bind(page.offset().cast_signed());
     let mut rows = sql.build().fetch(store);
-    let mut listed = Listed { objects: Vec::new(), more: false, total };
+    let mut result = ListResult { objects: Vec::new(), has_more: false, total };
     let mut bytes = 0;
     while let Some(row) = rows.try_next().await? {
-        if listed.objects.len() == page.size as usize {
-            listed.more = true;
+        if result.objects.len() == page.size as usize {
+            result.has_more = true;
             break;
         }
         let object = T::from_row(&row)?;
-        bytes += object.bytes();
+        bytes += object.body_len();
         if bytes > max_bytes {
             return Err(ListError::TooLarge { max_bytes });
         }
-        listed.objects.push(object);
+        result.objects.push(object);
     }
-    Ok(listed)
+    Ok(result)
 }
 
 /// Counts the objects that match `filter`.
 ///
 /// # Errors
 /// If the store fails.
-pub async fn count<T: Stored>(store: impl SqliteExecutor<'_>, tenant: &str, filter: &Filter) -> sqlx::Result<u64> {
+pub async fn count<T: StoredObject>(
+    store: impl SqliteExecutor<'_>,
+    tenant: &str,
+    filter: &ObjectFilter,
+) -> sqlx::Result<u64> {
     let mut sql = QueryBuilder::new("SELECT count(*)");
     filter.push_where::<T>(tenant, &mut sql);
     let count: i64 = sql.build_query_scalar().fetch_one(store).await?;
@@ -108,44 +112,44 @@ pub async fn count<T: Stored>(store: impl SqliteExecutor<'_>, tenant: &str, filt
 
 /// A cursor over the objects that match a filter, oldest first, for bulk deletes. Each step resumes where the last one
 /// ended, so rows that do not match are scanned only once.
-pub struct Walk {
-    filter: Filter,
-    after: u64,
-    below: u64,
+pub struct DeleteCursor {
+    filter: ObjectFilter,
+    after_id: u64,
+    before_id: u64,
 }
 
-impl Walk {
+impl DeleteCursor {
     /// Creates a cursor over the objects with ids below `before_id`.
     #[must_use]
-    pub fn new<T: Stored>(filter: Filter, below: u64) -> Self {
-        Self { filter: Filter { revert: T::NEWEST_FIRST, ..filter }, after: 0, below }
+    pub fn new<T: StoredObject>(filter: ObjectFilter, before_id: u64) -> Self {
+        Self { filter: ObjectFilter { revert: T::NEWEST_FIRST, ..filter }, after_id: 0, before_id }
     }
 
     /// Returns the next ids, at most `limit`. Delete the previous ones first, or some may be returned again.
     ///
     /// # Errors
     /// If the store fails.
-    pub async fn next<T: Stored>(
+    pub async fn next<T: StoredObject>(
         &mut self,
         store: impl SqliteExecutor<'_>,
         tenant: &str,
-        most: u32,
+        limit: u32,
     ) -> sqlx::Result<Vec<u64>> {
-        let in_order = T::in_order_of_time(&self.filter);
+        let in_order = T::is_ordered_by_time(&self.filter);
         // Follow the order of the index that SQLite uses.
-        let by_time = in_order || (self.filter.source.is_none() && self.filter.time.is_given());
+        let by_time = in_order || (self.filter.source.is_none() && self.filter.time.is_set());
         let mut sql = QueryBuilder::new("SELECT id, time");
         self.filter.push_where::<T>(tenant, &mut sql);
-        sql.push(" AND id < ").push_bind(self.below.cast_signed());
+        sql.push(" AND id < ").push_bind(self.before_id.cast_signed());
         if !by_time {
-            sql.push(" AND id > ").push_bind(self.after.cast_signed());
+            sql.push(" AND id > ").push_bind(self.after_id.cast_signed());
         }
-        sql.push(if by_time && !in_order { " ORDER BY time, id" } else { self.filter.order::<T>() });
-        sql.push(" LIMIT ").push_bind(i64::from(most));
+        sql.push(if by_time && !in_order { " ORDER BY time, id" } else { self.filter.order_by::<T>() });
+        sql.push(" LIMIT ").push_bind(i64::from(limit));
         let rows = sql.build().fetch_all(store).await?;
         let ids: Vec<u64> = rows.iter().map(|row| id_column(row, "id")).collect::<sqlx::Result<_>>()?;
         if let (Some(last), Some(id)) = (rows.last(), ids.last()) {
-            self.after = *id;
+            self.after_id = *id;
             if by_time {
                 self.filter.time.from_ms = Some(last.try_get("time")?);
             }
@@ -158,17 +162,17 @@ impl Walk {
 ///
 /// # Errors
 /// If the store fails.
-pub async fn ids_after<T: Stored>(
+pub async fn ids_after<T: StoredObject>(
     store: impl SqliteExecutor<'_>,
     tenant: &str,
-    filter: &Filter,
-    (after, below): (u64, u64),
-    most: u32,
+    filter: &ObjectFilter,
+    (after_id, before_id): (u64, u64),
+    limit: u32,
 ) -> sqlx::Result<Vec<(u64, u64)>> {
     let mut sql = QueryBuilder::new("SELECT id, source");
     filter.push_where::<T>(tenant, &mut sql);
-    sql.push(" AND id > ").push_bind(after.cast_signed()).push(" AND id < ").push_bind(below.cast_signed());
-    sql.push(" ORDER BY id LIMIT ").push_bind(i64::from(most));
+    sql.push(" AND id > ").push_bind(after_id.cast_signed()).push(" AND id < ").push_bind(before_id.cast_signed());
+    sql.push(" ORDER BY id LIMIT ").push_bind(i64::from(limit));
     let rows = sql.build().fetch_all(store).await?;
     rows.iter().map(|row| Ok((id_column(row, "id")?, id_column(row, "source")?))).collect()
 }
@@ -177,10 +181,10 @@ pub async fn ids_after<T: Stored>(
 ///
 /// # Errors
 /// If the store fails.
-pub async fn still_selected<T: Stored>(
+pub async fn matching_ids<T: StoredObject>(
     store: impl SqliteExecutor<'_>,
     tenant: &str,
-    filter: &Filter,
+    filter: &ObjectFilter,
     ids: &[u64],
 ) -> sqlx::Result<Vec<u64>> {
     let mut sql = QueryBuilder::new("SELECT id");
@@ -194,10 +198,10 @@ pub async fn still_selected<T: Stored>(
 ///
 /// # Errors
 /// If the store fails.
-pub async fn those_of<T: Stored>(
+pub async fn load_matching<T: StoredObject>(
     store: &mut SqliteConnection,
     tenant: &str,
-    filter: &Filter,
+    filter: &ObjectFilter,
     ids: &[u64],
     max_bytes: usize,
 ) -> sqlx::Result<Vec<T>> {
@@ -210,7 +214,7 @@ pub async fn those_of<T: Stored>(
         && let Some(row) = rows.try_next().await?
     {
         let object = T::from_row(&row)?;
-        bytes += object.bytes();
+        bytes += object.body_len();
         objects.push(object);
     }
     Ok(objects)
@@ -224,7 +228,7 @@ mod tests {
 
     use super::*;
     use crate::cumulocity::alarms::alarm::Alarm;
-    use crate::cumulocity::device_data::filter::Range;
+    use crate::cumulocity::device_data::filter::TimeRange;
     use crate::cumulocity::events::event::Event;
     use crate::cumulocity::measurements::measurement::Measurement;
     use crate::cumulocity::operations::operation::Operation;
@@ -261,17 +265,17 @@ mod tests {
     const ALL: PageRequest =
         PageRequest { current: 1, size: 2000, with_total_pages: false, with_total_elements: false };
 
-    async fn listed(
+    async fn list_ids(
         store: &mut SqliteConnection,
-        filter: &Filter,
+        filter: &ObjectFilter,
         page: &PageRequest,
     ) -> (Vec<u64>, bool, Option<u64>) {
-        let listed = list::<Measurement>(store, "a", filter, page, MAX_BYTES).await.unwrap();
-        (listed.objects.iter().map(|m| m.id).collect(), listed.more, listed.total)
+        let result = list::<Measurement>(store, "a", filter, page, MAX_BYTES).await.unwrap();
+        (result.objects.iter().map(|m| m.id).collect(), result.has_more, result.total)
     }
 
     #[tokio::test]
-    async fn one_measurement_is_read_by_its_tenant_only() {
+    async fn get_is_scoped_to_the_tenant() {
         let mut store = store().await;
         let found = get::<Measurement>(&mut store, "a", 1).await.unwrap().unwrap();
         assert_eq!((found.id, found.source, &found.body[..]), (1, 7, ROWS[0].4.as_bytes()));
@@ -283,93 +287,94 @@ mod tests {
     async fn filters_select_and_order() {
         let mut store = store().await;
         let text = |text: &str| Some(Box::from(text));
-        let any = Filter::default;
+        let any = ObjectFilter::default;
         for (filter, ids) in [
             (any(), vec![1, 5, 4, 3, 2]),
-            (Filter { revert: true, ..any() }, vec![2, 3, 4, 5, 1]),
-            (Filter { source: Some(7), ..any() }, vec![1, 5, 4, 2]),
-            (Filter { source: Some(7), revert: true, ..any() }, vec![2, 4, 5, 1]),
-            (Filter { kinds: vec!["t".into()], ..any() }, vec![1, 5, 4, 3]),
-            (Filter { time: Range { from_ms: Some(2000), to_ms: None }, ..any() }, vec![1, 5, 4, 3]),
-            (Filter { time: Range { from_ms: None, to_ms: Some(2000) }, ..any() }, vec![2]),
+            (ObjectFilter { revert: true, ..any() }, vec![2, 3, 4, 5, 1]),
+            (ObjectFilter { source: Some(7), ..any() }, vec![1, 5, 4, 2]),
+            (ObjectFilter { source: Some(7), revert: true, ..any() }, vec![2, 4, 5, 1]),
+            (ObjectFilter { kinds: vec!["t".into()], ..any() }, vec![1, 5, 4, 3]),
+            (ObjectFilter { time: TimeRange { from_ms: Some(2000), to_ms: None }, ..any() }, vec![1, 5, 4, 3]),
+            (ObjectFilter { time: TimeRange { from_ms: None, to_ms: Some(2000) }, ..any() }, vec![2]),
             (
-                Filter { time: Range { from_ms: Some(1000), to_ms: Some(3000) }, revert: true, ..any() },
+                ObjectFilter { time: TimeRange { from_ms: Some(1000), to_ms: Some(3000) }, revert: true, ..any() },
                 vec![2, 3, 4, 5],
             ),
-            (Filter { fragment: text("c8y_T"), ..any() }, vec![1, 3]),
-            (Filter { fragment: text("c8y_S"), ..any() }, vec![2]),
-            (Filter { fragment: text("note"), ..any() }, vec![]),
-            (Filter { fragment: text("c8y_U"), ..any() }, vec![]),
-            (Filter { series: text("S"), ..any() }, vec![3, 2]),
-            (Filter { series: text("T"), ..any() }, vec![1]),
-            (Filter { fragment: text("c8y_T"), series: text("S"), ..any() }, vec![3]),
-            (Filter { fragment: text("odd\"'name"), series: text("x'y"), ..any() }, vec![5]),
-            (Filter { kinds: vec!["' OR 1=1 --".into()], ..any() }, vec![]),
+            (ObjectFilter { fragment: text("c8y_T"), ..any() }, vec![1, 3]),
+            (ObjectFilter { fragment: text("c8y_S"), ..any() }, vec![2]),
+            (ObjectFilter { fragment: text("note"), ..any() }, vec![]),
+            (ObjectFilter { fragment: text("c8y_U"), ..any() }, vec![]),
+            (ObjectFilter { series: text("S"), ..any() }, vec![3, 2]),
+            (ObjectFilter { series: text("T"), ..any() }, vec![1]),
+            (ObjectFilter { fragment: text("c8y_T"), series: text("S"), ..any() }, vec![3]),
+            (ObjectFilter { fragment: text("odd\"'name"), series: text("x'y"), ..any() }, vec![5]),
+            (ObjectFilter { kinds: vec!["' OR 1=1 --".into()], ..any() }, vec![]),
         ] {
-            assert_eq!(listed(&mut store, &filter, &ALL).await.0, ids, "{filter:?}");
+            assert_eq!(list_ids(&mut store, &filter, &ALL).await.0, ids, "{filter:?}");
         }
     }
 
     #[tokio::test]
-    async fn pages_end_and_are_counted() {
+    async fn paging_and_totals() {
         let mut store = store().await;
         let page = |current, size| PageRequest { current, size, ..ALL };
-        let all = Filter::default();
-        assert_eq!(listed(&mut store, &all, &page(1, 2)).await, (vec![1, 5], true, None));
-        assert_eq!(listed(&mut store, &all, &page(3, 2)).await, (vec![2], false, None));
-        assert_eq!(listed(&mut store, &all, &page(1, 5)).await, (vec![1, 5, 4, 3, 2], false, None));
-        assert_eq!(listed(&mut store, &all, &page(4, 2)).await, (vec![], false, None));
-        assert_eq!(listed(&mut store, &all, &page(u32::MAX, 2000)).await, (vec![], false, None));
+        let all = ObjectFilter::default();
+        assert_eq!(list_ids(&mut store, &all, &page(1, 2)).await, (vec![1, 5], true, None));
+        assert_eq!(list_ids(&mut store, &all, &page(3, 2)).await, (vec![2], false, None));
+        assert_eq!(list_ids(&mut store, &all, &page(1, 5)).await, (vec![1, 5, 4, 3, 2], false, None));
+        assert_eq!(list_ids(&mut store, &all, &page(4, 2)).await, (vec![], false, None));
+        assert_eq!(list_ids(&mut store, &all, &page(u32::MAX, 2000)).await, (vec![], false, None));
         let counted = PageRequest { with_total_pages: true, ..page(1, 1) };
-        let device = Filter { source: Some(7), ..all };
-        assert_eq!(listed(&mut store, &device, &counted).await, (vec![1], true, Some(4)));
+        let device = ObjectFilter { source: Some(7), ..all };
+        assert_eq!(list_ids(&mut store, &device, &counted).await, (vec![1], true, Some(4)));
     }
 
     #[tokio::test]
-    async fn the_bytes_of_a_page_are_limited() {
+    async fn page_size_in_bytes_is_limited() {
         let mut store = store().await;
         let bytes = ROWS[..5].iter().map(|row| row.4.len()).sum::<usize>();
-        assert!(list::<Measurement>(&mut store, "a", &Filter::default(), &ALL, bytes).await.is_ok());
-        let refused = list::<Measurement>(&mut store, "a", &Filter::default(), &ALL, bytes - 1).await;
-        assert!(matches!(refused, Err(ListError::TooLarge { .. })));
+        assert!(list::<Measurement>(&mut store, "a", &ObjectFilter::default(), &ALL, bytes).await.is_ok());
+        let result = list::<Measurement>(&mut store, "a", &ObjectFilter::default(), &ALL, bytes - 1).await;
+        assert!(matches!(result, Err(ListError::TooLarge { .. })));
         let still_usable =
-            list::<Measurement>(&mut store, "a", &Filter::default(), &PageRequest { size: 1, ..ALL }, MAX_BYTES).await;
+            list::<Measurement>(&mut store, "a", &ObjectFilter::default(), &PageRequest { size: 1, ..ALL }, MAX_BYTES)
+                .await;
         assert_eq!(still_usable.unwrap().objects.len(), 1);
     }
 
     #[tokio::test]
-    async fn what_is_left_of_a_managed_object_that_is_gone_is_not_seen() {
+    async fn rows_of_deleted_devices_are_hidden() {
         let mut store = store().await;
         sqlx::raw_sql("INSERT INTO managed_object VALUES (7, 'a', NULL, 0, 0, x''); DELETE FROM managed_object")
             .execute(&mut store)
             .await
             .unwrap();
-        assert_eq!(listed(&mut store, &Filter::default(), &ALL).await.0, [3]);
+        assert_eq!(list_ids(&mut store, &ObjectFilter::default(), &ALL).await.0, [3]);
         assert_eq!(get::<Measurement>(&mut store, "a", 1).await.unwrap(), None);
-        assert_eq!(count::<Measurement>(&mut store, "a", &Filter::default()).await.unwrap(), 1);
+        assert_eq!(count::<Measurement>(&mut store, "a", &ObjectFilter::default()).await.unwrap(), 1);
     }
 
     #[tokio::test]
-    async fn ids_come_in_chunks() {
+    async fn ids_are_read_in_chunks() {
         let mut store = store().await;
-        let of_7 = Filter { source: Some(7), ..Filter::default() };
-        let next = ids_after::<Measurement>(&mut store, "a", &of_7, (1, 5), 9).await.unwrap();
+        let device_7 = ObjectFilter { source: Some(7), ..ObjectFilter::default() };
+        let next = ids_after::<Measurement>(&mut store, "a", &device_7, (1, 5), 9).await.unwrap();
         assert_eq!(next, [(2, 7), (4, 7)]);
-        assert_eq!(still_selected::<Measurement>(&mut store, "a", &of_7, &[3, 4, 6]).await.unwrap(), [4]);
+        assert_eq!(matching_ids::<Measurement>(&mut store, "a", &device_7, &[3, 4, 6]).await.unwrap(), [4]);
         let ids = async |store: &mut SqliteConnection, max_bytes| -> Vec<u64> {
-            let those = those_of::<Measurement>(store, "a", &of_7, &[1, 3, 4, 5], max_bytes).await.unwrap();
-            those.iter().map(|one| one.id).collect()
+            let objects = load_matching::<Measurement>(store, "a", &device_7, &[1, 3, 4, 5], max_bytes).await.unwrap();
+            objects.iter().map(|one| one.id).collect()
         };
         assert_eq!(ids(&mut store, MAX_BYTES).await, [1, 4, 5]);
         assert_eq!(ids(&mut store, 1).await, [1], "at least one");
     }
 
     #[tokio::test]
-    async fn a_walk_goes_on_behind_what_it_has_seen() {
-        async fn walked<T: Stored>(store: &mut SqliteConnection, filter: Filter) -> Vec<Vec<u64>> {
-            let (mut walk, mut steps) = (Walk::new::<T>(filter, 6), Vec::new());
+    async fn delete_cursor_resumes_after_the_last_step() {
+        async fn delete_in_steps<T: StoredObject>(store: &mut SqliteConnection, filter: ObjectFilter) -> Vec<Vec<u64>> {
+            let (mut cursor, mut steps) = (DeleteCursor::new::<T>(filter, 6), Vec::new());
             loop {
-                let ids = walk.next::<T>(&mut *store, "a", 2).await.unwrap();
+                let ids = cursor.next::<T>(&mut *store, "a", 2).await.unwrap();
                 if ids.is_empty() {
                     return steps;
                 }
@@ -382,40 +387,40 @@ mod tests {
                 steps.push(ids);
             }
         }
-        let of_7 = || Filter { source: Some(7), ..Filter::default() };
-        assert_eq!(walked::<Measurement>(&mut store().await, of_7()).await, [[2, 4], [5, 1]]);
-        let typed = Filter { kinds: vec!["t".into()], ..Filter::default() };
-        assert_eq!(walked::<Measurement>(&mut store().await, typed).await, [[3, 4], [5, 1]]);
+        let device_7 = || ObjectFilter { source: Some(7), ..ObjectFilter::default() };
+        assert_eq!(delete_in_steps::<Measurement>(&mut store().await, device_7()).await, [[2, 4], [5, 1]]);
+        let typed = ObjectFilter { kinds: vec!["t".into()], ..ObjectFilter::default() };
+        assert_eq!(delete_in_steps::<Measurement>(&mut store().await, typed).await, [[3, 4], [5, 1]]);
         let mut store = store().await;
         sqlx::raw_sql("INSERT INTO operation SELECT id, tenant, source, type, time, 'PENDING', body FROM measurement")
             .execute(&mut store)
             .await
             .unwrap();
-        let range = Filter { time: Range { from_ms: None, to_ms: Some(2001) }, ..Filter::default() };
-        assert_eq!(walked::<Operation>(&mut store, range).await, [vec![2, 3], vec![4, 5]]);
-        assert_eq!(walked::<Operation>(&mut store, of_7()).await, [[1]]);
+        let range = ObjectFilter { time: TimeRange { from_ms: None, to_ms: Some(2001) }, ..ObjectFilter::default() };
+        assert_eq!(delete_in_steps::<Operation>(&mut store, range).await, [vec![2, 3], vec![4, 5]]);
+        assert_eq!(delete_in_steps::<Operation>(&mut store, device_7()).await, [[1]]);
     }
 
     /// No list sorts more than its page or scans the rows of another device.
     #[tokio::test]
-    async fn lists_take_the_index_that_helps() {
-        async fn plan<T: Stored>(store: &mut SqliteConnection, filter: &Filter) -> String {
+    async fn lists_use_the_right_index() {
+        async fn plan<T: StoredObject>(store: &mut SqliteConnection, filter: &ObjectFilter) -> String {
             let mut sql = QueryBuilder::new("EXPLAIN QUERY PLAN SELECT id");
             filter.push_where::<T>("a", &mut sql);
-            sql.push(filter.order::<T>()).push(" LIMIT 6");
+            sql.push(filter.order_by::<T>()).push(" LIMIT 6");
             let rows = sql.build().fetch_all(store).await.unwrap();
             let steps: Vec<String> = rows.iter().map(|row| row.try_get("detail").unwrap()).collect();
             steps.join("; ")
         }
         let mut store = store().await;
-        let any = Filter::default;
-        let of_device = Filter { source: Some(7), ..any() };
-        let range = Filter { time: Range { from_ms: Some(1), to_ms: Some(2) }, ..any() };
-        let both = Filter { source: Some(7), ..range.clone() };
-        let open = Filter { resolved: Some(false), ..of_device.clone() };
+        let any = ObjectFilter::default;
+        let by_device = ObjectFilter { source: Some(7), ..any() };
+        let range = ObjectFilter { time: TimeRange { from_ms: Some(1), to_ms: Some(2) }, ..any() };
+        let both = ObjectFilter { source: Some(7), ..range.clone() };
+        let open = ObjectFilter { resolved: Some(false), ..by_device.clone() };
         for (filter, index, access) in [
-            (&of_device, "by_source", "(source=?)"),
-            (&Filter { revert: true, ..both.clone() }, "by_source", "(source=? AND time>? AND time<?)"),
+            (&by_device, "by_source", "(source=?)"),
+            (&ObjectFilter { revert: true, ..both.clone() }, "by_source", "(source=? AND time>? AND time<?)"),
             (&any(), "by_tenant", "(tenant=?)"),
             (&range, "by_tenant", "(tenant=? AND time>? AND time<?)"),
         ] {
@@ -433,12 +438,12 @@ mod tests {
         }
         for (plan, access) in [
             (plan::<Event>(&mut store, &any()).await, "event_tenant_time (tenant=?)"),
-            (plan::<Event>(&mut store, &of_device).await, "event_source_time (source=?)"),
+            (plan::<Event>(&mut store, &by_device).await, "event_source_time (source=?)"),
             (plan::<Alarm>(&mut store, &any()).await, "alarm_tenant_time (tenant=?)"),
             (plan::<Alarm>(&mut store, &both).await, "alarm_source_time (source=? AND time>? AND time<?)"),
             (plan::<Alarm>(&mut store, &open).await, "alarm_source_time (source=?)"),
             (plan::<Operation>(&mut store, &any()).await, "SCAN operation"),
-            (plan::<Operation>(&mut store, &of_device).await, "operation_source (source=?)"),
+            (plan::<Operation>(&mut store, &by_device).await, "operation_source (source=?)"),
         ] {
             assert!(plan.contains(access) && !plan.contains("TEMP B-TREE"), "{access}: {plan}");
         }

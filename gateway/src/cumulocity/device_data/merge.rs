@@ -8,11 +8,11 @@ use bytes::Bytes;
 
 use crate::base::json;
 use crate::base::json::{InvalidInput, JsonField, JsonFields, JsonLimits};
-use crate::cumulocity::device_data::object::braced;
+use crate::cumulocity::device_data::object::with_braces;
 use crate::cumulocity::fields::{check_name, scalar_text};
 
 /// A field that a PUT sets: its name and raw value.
-pub(crate) type Change<'m> = (&'m str, Cow<'m, str>);
+pub(crate) type FieldUpdate<'m> = (&'m str, Cow<'m, str>);
 
 /// Merges `patch` into `stored`, which is one line of JSON fields without the braces. Values are replaced as a whole.
 /// `check` validates every field of the result.
@@ -21,7 +21,7 @@ pub(crate) type Change<'m> = (&'m str, Cow<'m, str>);
 /// If `check` fails, or the object would exceed `limits.members` or `max_bytes`.
 pub(crate) fn merge(
     stored: &[u8],
-    patch: &[Change<'_>],
+    patch: &[FieldUpdate<'_>],
     limits: &JsonLimits,
     max_bytes: usize,
     check: impl Fn(&str, &str) -> Result<(), InvalidInput>,
@@ -37,7 +37,7 @@ pub(crate) fn merge(
         json::push_field(name, raw, &mut merged);
         Ok(())
     };
-    let stored = braced(stored);
+    let stored = with_braces(stored);
     // The stored object met the limits that applied when it was written.
     let unlimited = JsonLimits { depth: usize::MAX, fields: usize::MAX, elements: usize::MAX };
     for JsonField { name, raw } in &JsonFields::parse(&stored, &unlimited)? {
@@ -58,35 +58,36 @@ pub(crate) fn merge(
 }
 
 /// How a PUT treats an object's standard fields (those that are not fragments).
-pub(crate) struct Rules {
+pub(crate) struct UpdateRules {
     /// Fields that are ignored, because clients send back what they have read.
     pub(crate) ignored: &'static [&'static str],
     /// Fields that are rejected unless they are null.
-    pub(crate) fixed: &'static [&'static str],
+    pub(crate) immutable: &'static [&'static str],
     /// Fields that cannot be removed. Null leaves them unchanged.
-    pub(crate) kept: &'static [&'static str],
+    pub(crate) required: &'static [&'static str],
     /// String fields. Numbers and booleans are converted to strings.
-    pub(crate) texts: &'static [&'static str],
+    pub(crate) strings: &'static [&'static str],
 }
 
-impl Rules {
+impl UpdateRules {
     /// Returns the updates that a PUT requests.
     ///
     /// # Errors
     /// Names the first field that is immutable or has an invalid name or value.
-    pub(crate) fn changes<'m>(&self, members: &'m JsonFields<'_>) -> Result<Vec<Change<'m>>, InvalidInput> {
+    pub(crate) fn changes<'m>(&self, members: &'m JsonFields<'_>) -> Result<Vec<FieldUpdate<'m>>, InvalidInput> {
         let mut changes = Vec::new();
         for JsonField { name, raw } in members {
             let is_one_of = |names: &[&str]| names.contains(&&**name);
             let is_null = json::is_null(raw);
-            if is_one_of(self.ignored) || is_null && (is_one_of(self.fixed) || is_one_of(self.kept)) {
+            if is_one_of(self.ignored) || is_null && (is_one_of(self.immutable) || is_one_of(self.required)) {
                 continue;
             }
             check_name(name)?;
-            if is_one_of(self.fixed) {
+            if is_one_of(self.immutable) {
                 return Err(InvalidInput::new(name, "cannot be changed"));
             }
-            let raw = if is_null || !is_one_of(self.texts) { Cow::Borrowed(*raw) } else { text(raw, name)? };
+            let raw =
+                if is_null || !is_one_of(self.strings) { Cow::Borrowed(*raw) } else { to_string_literal(raw, name)? };
             changes.push((&**name, raw));
         }
         Ok(changes)
@@ -94,7 +95,7 @@ impl Rules {
 }
 
 /// Converts a raw scalar to a JSON string literal.
-fn text<'a>(raw: &'a str, field: &str) -> Result<Cow<'a, str>, InvalidInput> {
+fn to_string_literal<'a>(raw: &'a str, field: &str) -> Result<Cow<'a, str>, InvalidInput> {
     let text = scalar_text(raw, field)?;
     Ok(if raw.starts_with('"') { raw.into() } else { format!("\"{text}\"").into() })
 }
@@ -114,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn members_are_replaced_removed_and_appended() {
+    fn fields_are_replaced_removed_and_appended() {
         let stored = r#""a":1,"b":{"x":1},"c":1.50"#;
         assert_eq!(
             merged(stored, r#"{"d":[1], "b":{"y":2}, "a":null}"#, 9, 99).unwrap(),
@@ -125,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_of_it_is_limited_but_what_is_stored_is_not_refused() {
+    fn limits_apply_to_the_result_only() {
         let stored = r#""a":1,"b":2"#;
         assert!(merged(stored, r#"{"a":3}"#, 2, 11).is_ok());
         assert!(merged(stored, r#"{"a":10}"#, 2, 11).unwrap_err().to_string().ends_with("larger than 11 bytes"));
@@ -134,8 +135,9 @@ mod tests {
     }
 
     #[test]
-    fn rules_say_what_becomes_of_a_member() {
-        const RULES: Rules = Rules { ignored: &["id"], fixed: &["time"], kept: &["text"], texts: &["text", "note"] };
+    fn update_rules_are_applied() {
+        const RULES: UpdateRules =
+            UpdateRules { ignored: &["id"], immutable: &["time"], required: &["text"], strings: &["text", "note"] };
         let changes = |patch: &str| {
             let members = JsonFields::parse(patch.as_bytes(), &JsonLimits::default()).unwrap();
             let changes = RULES.changes(&members).map_err(|error| error.to_string())?;

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use super::object::member;
+use super::object::raw_field;
 use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits};
 use crate::base::message::{Action, Message, Tenant};
 use crate::cumulocity::api::Api;
@@ -11,14 +11,19 @@ use crate::cumulocity::api::Api;
 ///
 /// # Errors
 /// If the body is not a JSON object.
-pub(crate) fn message_of(tenant: &Tenant, api: Api, action: Action, body: &[u8]) -> Result<Message, InvalidInput> {
+pub(crate) fn message_from_body(
+    tenant: &Tenant,
+    api: Api,
+    action: Action,
+    body: &[u8],
+) -> Result<Message, InvalidInput> {
     let unlimited = JsonLimits { depth: usize::MAX, fields: usize::MAX, elements: usize::MAX };
     let members = JsonFields::parse(body, &unlimited)?;
     let text = std::str::from_utf8(body).expect("invariant: parsed JSON is valid UTF-8");
-    Ok(message_of_members(tenant, api, action, text, &members))
+    Ok(message_from_fields(tenant, api, action, text, &members))
 }
 
-pub(crate) fn message_of_members(
+pub(crate) fn message_from_fields(
     tenant: &Tenant,
     api: Api,
     action: Action,
@@ -28,26 +33,26 @@ pub(crate) fn message_of_members(
     let text = |name: &str| members.get(name).and_then(|raw| json::string(raw, name).ok());
     let (source, time) = match api {
         Api::Measurements | Api::Events | Api::Alarms => {
-            (members.get("source").and_then(|source| member(source, "id")), "time")
+            (members.get("source").and_then(|source| raw_field(source, "id")), "time")
         }
         Api::ManagedObjects => (members.get("id"), "lastUpdated"),
         Api::Operations => (members.get("deviceId"), "creationTime"),
     };
-    let mut line = Vec::with_capacity(body.len());
-    json::write_one_line(body, &mut line);
+    let mut compact = Vec::with_capacity(body.len());
+    json::write_one_line(body, &mut compact);
     Message {
         tenant: tenant.clone(),
         api: api.into(),
         action,
-        source: (&*source.and_then(id).unwrap_or_default()).into(),
+        source: (&*source.and_then(id_text).unwrap_or_default()).into(),
         kind: text("type").map(Into::into),
         time: text(time).unwrap_or_default().into(),
-        body: line.into(),
+        body: compact.into(),
     }
 }
 
 /// Reads an id, which clients send as a string or as a number.
-pub(crate) fn id(raw: &str) -> Option<Cow<'_, str>> {
+pub(crate) fn id_text(raw: &str) -> Option<Cow<'_, str>> {
     let is_number = raw.bytes().all(|byte| byte.is_ascii_digit());
     if is_number { Some(Cow::Borrowed(raw)) } else { json::string(raw, "").ok() }
 }

@@ -1,10 +1,10 @@
 //! Code shared by measurements, events, alarms and operations.
 
-pub(crate) mod conditions;
 pub mod filter;
+pub(crate) mod filter_sql;
 pub(crate) mod handlers;
+pub(crate) mod ingest;
 pub mod list;
-pub(crate) mod making;
 pub(crate) mod merge;
 pub(crate) mod message;
 pub mod object;

@@ -9,15 +9,15 @@ use crate::base::json::{InvalidInput, JsonField, JsonFields, JsonLimits, MAX_NAM
 use crate::base::timestamps::TimeError;
 use crate::base::{json, timestamps};
 use crate::cumulocity::error::ApiError;
-use crate::cumulocity::fields::{id_value, missing, push_decimal, push_self, push_text, scalar_text};
-use crate::cumulocity::request::elements;
+use crate::cumulocity::fields::{missing_fields, parse_id_value, push_decimal, push_self, push_text, scalar_text};
+use crate::cumulocity::request::parse_elements;
 
 /// Fields that the gateway sets. Values from clients are ignored.
-pub(crate) const SET_HERE: [&str; 4] = ["id", "self", "creationTime", "lastUpdated"];
+pub(crate) const SERVER_FIELDS: [&str; 4] = ["id", "self", "creationTime", "lastUpdated"];
 
 /// The names that an API uses for its objects.
 #[derive(Clone, Copy, Debug)]
-pub struct Names {
+pub struct ApiNames {
     /// The singular name, used in the media type and in errors.
     pub one: &'static str,
     /// The name of the collection in its media type.
@@ -46,14 +46,14 @@ pub struct NewObject {
 
 /// The body of a POST: one object or a collection.
 #[derive(Clone, Debug)]
-pub enum Posted<T> {
+pub enum PostedObjects<T> {
     /// `…measurement+json`
     One(T),
     /// `…measurementcollection+json`
     Many(Vec<T>),
 }
 
-impl<T> Posted<T> {
+impl<T> PostedObjects<T> {
     /// Returns all objects.
     #[must_use]
     pub fn as_slice(&self) -> &[T] {
@@ -71,8 +71,8 @@ impl<T> Posted<T> {
     }
 
     /// Adjusts an error for the client: with a single object, the error does not mention an array index.
-    pub(crate) fn blamed(&self, error: ApiError) -> ApiError {
-        if matches!(self, Self::One(_)) { error.alone() } else { error }
+    pub(crate) fn locate_error(&self, error: ApiError) -> ApiError {
+        if matches!(self, Self::One(_)) { error.without_index() } else { error }
     }
 }
 
@@ -85,19 +85,20 @@ pub fn parse_posted<T>(
     content_type: Option<&str>,
     body: &[u8],
     limits: &JsonLimits,
-    names: &Names,
-    one: impl Fn(&JsonFields<'_>) -> Result<T, InvalidInput>,
-) -> Result<Posted<T>, ApiError> {
+    names: &ApiNames,
+    parse_one: impl Fn(&JsonFields<'_>) -> Result<T, InvalidInput>,
+) -> Result<PostedObjects<T>, ApiError> {
     let members = JsonFields::parse(body, limits)?;
     if !is_bulk(content_type, &members, names) {
-        return Ok(Posted::One(one(&members)?));
+        return Ok(PostedObjects::One(parse_one(&members)?));
     }
-    elements(&members, names.many, limits.elements, limits, |members| one(&members)).map(Posted::Many)
+    parse_elements(&members, names.many, limits.elements, limits, |members| parse_one(&members))
+        .map(PostedObjects::Many)
 }
 
 /// Whether a body is a collection, by its media type or by its structure. The structure matters because clients also
 /// send plain `application/json`.
-fn is_bulk(content_type: Option<&str>, members: &JsonFields<'_>, names: &Names) -> bool {
+fn is_bulk(content_type: Option<&str>, members: &JsonFields<'_>, names: &ApiNames) -> bool {
     let name = names.collection.as_bytes();
     let is_name = |part: &[u8]| part[0].eq_ignore_ascii_case(&name[0]) && part.eq_ignore_ascii_case(name);
     content_type.is_some_and(|media_type| media_type.as_bytes().windows(name.len()).any(is_name))
@@ -115,7 +116,7 @@ pub(crate) fn parse<'a>(
     let mut rest = Vec::with_capacity(members.iter().map(|member| member.name.len() + member.raw.len() + 4).sum());
     for JsonField { name, raw } in members.iter().filter(|member| !json::is_null(member.raw)) {
         match &**name {
-            name if SET_HERE.contains(&name) => continue,
+            name if SERVER_FIELDS.contains(&name) => continue,
             "source" => {
                 source = Some(source_id(raw).map_err(|error| error.within("source"))?);
                 continue;
@@ -131,9 +132,9 @@ pub(crate) fn parse<'a>(
                 continue;
             }
             "time" => {
-                let read = parse_time(raw, "time")?;
-                json::push_string_field("time", &read.0, &mut rest);
-                time = Some(read);
+                let parsed = parse_time(raw, "time")?;
+                json::push_string_field("time", &parsed.0, &mut rest);
+                time = Some(parsed);
                 continue;
             }
             name => check(name, raw)?,
@@ -147,7 +148,7 @@ pub(crate) fn parse<'a>(
             let rest = rest.into_boxed_slice().into();
             Ok(NewObject { source, kind: kind.into(), time, time_ms, rest, series: 0 })
         }
-        _ => Err(missing(&present().collect::<Vec<_>>())),
+        _ => Err(missing_fields(&present().collect::<Vec<_>>())),
     }
 }
 
@@ -155,7 +156,7 @@ pub(crate) fn source_id(raw: &str) -> Result<u64, InvalidInput> {
     let mut id = None;
     json::for_each_field(raw, |name, raw| {
         if name == "id" && !json::is_null(raw) {
-            id = Some(id_value(raw, "id")?);
+            id = Some(parse_id_value(raw, "id")?);
         }
         Ok(())
     })
@@ -174,12 +175,12 @@ fn short_text<'a>(raw: &'a str, field: &str) -> Result<Cow<'a, str>, InvalidInpu
 /// Parses a time, and returns it as text and in milliseconds. A JSON number is read as a year.
 pub(crate) fn parse_time(raw: &str, field: &str) -> Result<(Box<str>, i64), InvalidInput> {
     let text = scalar_text(raw, field)?;
-    let (ms, told) = timestamps::parse_partial(&text).map_err(|error| match error {
+    let (ms, normalized) = timestamps::parse_partial(&text).map_err(|error| match error {
         TimeError::Syntax if text.is_empty() => InvalidInput::new(field, "must not be empty"),
         TimeError::Syntax => InvalidInput::unreadable(field, error.to_string()),
         TimeError::Range => InvalidInput::new(field, error.to_string()),
     })?;
-    Ok((told.into(), ms))
+    Ok((normalized.into(), ms))
 }
 
 /// Returns `time` of a stored object as the client wrote it, or an empty string if it has none.
@@ -188,26 +189,26 @@ pub(crate) fn stored_time(body: &[u8]) -> Box<str> {
 }
 
 /// Returns a string field of a stored object.
-pub(crate) fn stored_text(body: &[u8], wanted: &str) -> Option<Box<str>> {
-    let object = braced(body);
-    let raw = member(std::str::from_utf8(&object).ok()?, wanted)?;
-    json::string(raw, wanted).ok().map(Box::from)
+pub(crate) fn stored_text(body: &[u8], key: &str) -> Option<Box<str>> {
+    let object = with_braces(body);
+    let raw = raw_field(std::str::from_utf8(&object).ok()?, key)?;
+    json::string(raw, key).ok().map(Box::from)
 }
 
 /// Returns the raw value of a field in JSON that was already validated.
-pub(crate) fn member<'a>(object: &'a str, wanted: &str) -> Option<&'a str> {
+pub(crate) fn raw_field<'a>(object: &'a str, key: &str) -> Option<&'a str> {
     let mut found = None;
-    let walked = json::for_each_field(object, |name, raw| {
-        if name == wanted {
+    let result = json::for_each_field(object, |name, raw| {
+        if name == key {
             found = Some(raw);
         }
         Ok(())
     });
-    walked.ok().and(found)
+    result.ok().and(found)
 }
 
 /// Appends `{"id":"…","self":"…"`, the start of every object.
-pub(crate) fn open(id: u64, base_url: &str, path: &str, out: &mut Vec<u8>) {
+pub(crate) fn push_object_start(id: u64, base_url: &str, path: &str, out: &mut Vec<u8>) {
     out.extend_from_slice(b"{\"id\":\"");
     push_decimal(id, out);
     out.extend_from_slice(b"\",");
@@ -238,7 +239,7 @@ pub(crate) fn push_time(name: &str, ms: i64, out: &mut Vec<u8>) {
 }
 
 /// Appends the fields in `rest` and the closing brace.
-pub(crate) fn close(rest: &[u8], out: &mut Vec<u8>) {
+pub(crate) fn push_object_end(rest: &[u8], out: &mut Vec<u8>) {
     if !rest.is_empty() {
         out.push(b',');
         out.extend_from_slice(rest);
@@ -247,6 +248,6 @@ pub(crate) fn close(rest: &[u8], out: &mut Vec<u8>) {
 }
 
 /// Wraps JSON fields in braces.
-pub(crate) fn braced(members: &[u8]) -> Vec<u8> {
+pub(crate) fn with_braces(members: &[u8]) -> Vec<u8> {
     [b"{", members, b"}"].concat()
 }

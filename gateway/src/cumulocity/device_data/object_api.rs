@@ -11,21 +11,21 @@ use hyper::http::Extensions;
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode};
 
-use super::filter::{Filter, none_empty, only_known};
+use super::filter::{ObjectFilter, reject_empty_parameters, reject_unknown_parameters};
 use super::list;
-use super::object::{Names, Posted, parse_posted};
+use super::object::{ApiNames, PostedObjects, parse_posted};
 use crate::access::{Principal, Role};
 use crate::base::json::{InvalidInput, JsonFields};
 use crate::base::message::{Action, Message, Tenant};
 use crate::cumulocity::App;
 use crate::cumulocity::api::Api;
-use crate::cumulocity::device_data::stored::{Stored, id_list};
+use crate::cumulocity::device_data::stored::{StoredObject, id_list};
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::ownership;
-use crate::cumulocity::paging::Query;
-use crate::cumulocity::processing_mode::Processing;
-use crate::cumulocity::reply::Reply;
-use crate::cumulocity::request::{check_one, processing_mode};
+use crate::cumulocity::paging::QueryParameters;
+use crate::cumulocity::processing_mode::ProcessingOptions;
+use crate::cumulocity::request::{check_single_object_size, processing_mode};
+use crate::cumulocity::response::WriteResponse;
 use crate::http::body_budget::BodyReservation;
 use crate::http::caller::Caller;
 use crate::http::request::{json_limits, read_body, read_with_reservation};
@@ -36,45 +36,45 @@ pub(crate) struct ObjectApi {
     pub(crate) api: Api,
     /// The path of the collection.
     pub(crate) path: &'static str,
-    pub(crate) names: Names,
-    pub(crate) read: Role,
-    pub(crate) admin: Role,
+    pub(crate) names: ApiNames,
+    pub(crate) read_role: Role,
+    pub(crate) admin_role: Role,
     /// The first part of this API's error identifiers.
-    pub(crate) error: &'static str,
+    pub(crate) error_prefix: &'static str,
     /// Parses the parameters of a list or delete request.
-    pub(crate) filter: fn(&Query<'_>) -> Result<Filter, ApiError>,
+    pub(crate) parse_filter: fn(&QueryParameters<'_>) -> Result<ObjectFilter, ApiError>,
     /// The parameters that a delete request accepts.
     pub(crate) parameters: &'static [&'static str],
     /// Deletes rows. Its only parameter is a JSON array of ids.
-    pub(crate) delete: &'static str,
+    pub(crate) delete_sql: &'static str,
 }
 
 /// A request that changes data, with its body parsed as `T`.
-pub(crate) struct Received<T> {
+pub(crate) struct WriteRequest<T> {
     pub(crate) headers: HeaderMap,
-    pub(crate) mode: Processing,
+    pub(crate) mode: ProcessingOptions,
     pub(crate) body: T,
 }
 
 impl ObjectApi {
     /// 404 for an object that the tenant does not have.
-    pub(crate) fn missing(&self, id: Option<u64>) -> ApiError {
+    pub(crate) fn not_found(&self, id: Option<u64>) -> ApiError {
         let message = match (self.api, id) {
             (Api::Operations, Some(id)) => {
                 format!("Finding device data from database failed : No operation for gid '{id}'!")
             }
             _ => format!("Finding {} from database failed", self.names.one),
         };
-        ApiError::not_found(self.error, message)
+        ApiError::not_found(self.error_prefix, message)
     }
 
     /// Returns the id from the path, or 404 if it is malformed.
     pub(crate) fn id(&self, id: Option<u64>) -> Result<u64, ApiError> {
-        id.ok_or_else(|| self.missing(None))
+        id.ok_or_else(|| self.not_found(None))
     }
 
     /// Returns the request's processing mode.
-    pub(crate) fn mode(&self, headers: &HeaderMap, extensions: &Extensions) -> Result<Processing, ApiError> {
+    pub(crate) fn mode(&self, headers: &HeaderMap, extensions: &Extensions) -> Result<ProcessingOptions, ApiError> {
         processing_mode(headers, extensions)
     }
 
@@ -83,25 +83,25 @@ impl ObjectApi {
         &self,
         app: &App,
         request: Request,
-        one: impl Fn(&JsonFields<'_>) -> Result<T, InvalidInput>,
-    ) -> Result<(Received<Posted<T>>, BodyReservation), ApiError> {
+        parse_one: impl Fn(&JsonFields<'_>) -> Result<T, InvalidInput>,
+    ) -> Result<(WriteRequest<PostedObjects<T>>, BodyReservation), ApiError> {
         let (Parts { headers, extensions, .. }, body) = request.into_parts();
         let mode = self.mode(&headers, &extensions)?;
-        let (body, room) = read_with_reservation(app, &headers, body, app.bulk_limit()).await?;
+        let (body, reservation) = read_with_reservation(app, &headers, body, app.bulk_limit()).await?;
         let content_type = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
-        let posted = parse_posted(content_type, &body, &json_limits(&app.config), &self.names, one)?;
-        if matches!(posted, Posted::One(_)) {
-            check_one(app, &body)?;
+        let posted = parse_posted(content_type, &body, &json_limits(&app.config), &self.names, parse_one)?;
+        if matches!(posted, PostedObjects::One(_)) {
+            check_single_object_size(app, &body)?;
         }
-        Ok((Received { headers, mode, body: posted }, room))
+        Ok((WriteRequest { headers, mode, body: posted }, reservation))
     }
 
     /// Reads a request that creates or updates one object. The caller must authorize it once the source is known.
-    pub(crate) async fn receive_one(&self, app: &App, request: Request) -> Result<Received<Bytes>, ApiError> {
+    pub(crate) async fn receive_one(&self, app: &App, request: Request) -> Result<WriteRequest<Bytes>, ApiError> {
         let (Parts { headers, extensions, .. }, body) = request.into_parts();
         let mode = self.mode(&headers, &extensions)?;
         let body = read_body(app, &headers, body, app.body_limit()).await?;
-        Ok(Received { headers, mode, body })
+        Ok(WriteRequest { headers, mode, body })
     }
 
     /// Rejects objects whose device does not exist in the tenant. The error names the field.
@@ -111,33 +111,34 @@ impl ObjectApi {
         principal: &Principal,
         sources: impl ExactSizeIterator<Item = u64>,
     ) -> Result<(), ApiError> {
-        let alone = sources.len() == 1;
-        for (at, source) in sources.enumerate() {
-            if !app.sources.exists(&principal.tenant, source) {
-                let field = if alone { "source.id".to_owned() } else { format!("{}[{at}].source.id", self.names.many) };
-                return Err(self.unknown_source(&field, source).of_item(at));
+        let is_single = sources.len() == 1;
+        for (index, source) in sources.enumerate() {
+            if !app.inventory.exists(&principal.tenant, source) {
+                let field =
+                    if is_single { "source.id".to_owned() } else { format!("{}[{index}].source.id", self.names.many) };
+                return Err(self.unknown_source(&field, source).at_index(index));
             }
         }
         Ok(())
     }
 
     /// Builds the response to a POST from the ids and bodies of the created objects.
-    pub(crate) fn created<T>(
+    pub(crate) fn created_response<T>(
         &self,
         caller: &Caller,
         headers: &HeaderMap,
-        posted: &Posted<T>,
-        made: &[(u64, Bytes)],
+        posted: &PostedObjects<T>,
+        objects: &[(u64, Bytes)],
     ) -> Response {
         let status = StatusCode::CREATED;
-        match (posted, made) {
-            (Posted::One(_), [(id, body)]) => {
+        match (posted, objects) {
+            (PostedObjects::One(_), [(id, body)]) => {
                 let location = Some([&caller.base_url, self.path, "/", itoa::Buffer::new().format(*id)].concat());
-                Reply { status, location, media: self.names.one }.respond(headers, || body.clone())
+                WriteResponse { status, location, media: self.names.one }.respond(headers, || body.clone())
             }
             _ => {
-                let reply = Reply { status, location: None, media: self.names.collection };
-                reply.respond(headers, || collection(self.names.many, made))
+                let reply = WriteResponse { status, location: None, media: self.names.collection };
+                reply.respond(headers, || render_collection(self.names.many, objects))
             }
         }
     }
@@ -157,14 +158,19 @@ impl ObjectApi {
     }
 
     /// Loads one object of the tenant, or fails with 404.
-    pub(crate) async fn load<T: Stored>(&self, app: &App, tenant: &Tenant, id: Option<u64>) -> Result<T, ApiError> {
+    pub(crate) async fn load<T: StoredObject>(
+        &self,
+        app: &App,
+        tenant: &Tenant,
+        id: Option<u64>,
+    ) -> Result<T, ApiError> {
         let id = self.id(id)?;
-        list::get(&app.store, tenant.as_str(), id).await?.ok_or_else(|| self.missing(Some(id)))
+        list::get(&app.store, tenant.as_str(), id).await?.ok_or_else(|| self.not_found(Some(id)))
     }
 
     /// Like [`ObjectApi::load`], but the user must have `role` or own the device. Other users cannot tell whether the
     /// object exists.
-    pub(crate) async fn load_allowed<T: Stored>(
+    pub(crate) async fn load_authorized<T: StoredObject>(
         &self,
         app: &App,
         caller: &Caller,
@@ -176,26 +182,26 @@ impl ObjectApi {
         if found.as_ref().is_err_and(ApiError::is_temporary) {
             return found;
         }
-        ownership::require(app, caller, role, found.iter().map(|one| one.subject().1)).await?;
+        ownership::require(app, caller, role, found.iter().map(|one| one.identity().1)).await?;
         found
     }
 
     /// Returns the statement that deletes these ids.
-    pub(crate) fn deletion_of(&self, ids: &[u64]) -> Statement {
-        Statement { sql: self.delete, values: vec![Value::Text(id_list(ids))] }
+    pub(crate) fn delete_statement(&self, ids: &[u64]) -> Statement {
+        Statement { sql: self.delete_sql, values: vec![Value::Text(id_list(ids))] }
     }
 
     /// Parses the filter of a bulk update or delete.
-    pub(crate) fn selection(&self, app: &App, query: &Query<'_>) -> Result<Filter, ApiError> {
-        only_known(query, self.parameters)?;
-        none_empty(query)?;
-        self.followed(app, (self.filter)(query)?)
+    pub(crate) fn update_filter(&self, app: &App, query: &QueryParameters<'_>) -> Result<ObjectFilter, ApiError> {
+        reject_unknown_parameters(query, self.parameters)?;
+        reject_empty_parameters(query)?;
+        self.with_descendants(app, (self.parse_filter)(query)?)
     }
 
     /// Parses the filter of a bulk delete. It must name a device or a time range, so that a forgotten filter cannot
     /// empty the tenant. As in Cumulocity, operations may be deleted without a filter.
-    pub(crate) fn deletion(&self, app: &App, query: &Query<'_>) -> Result<Filter, ApiError> {
-        let filter = self.selection(app, query)?;
+    pub(crate) fn delete_filter(&self, app: &App, query: &QueryParameters<'_>) -> Result<ObjectFilter, ApiError> {
+        let filter = self.update_filter(app, query)?;
         if self.api != Api::Operations && filter.source.is_none() && !filter.has_range() {
             return Err(self.unprocessable(
                 "A source or a range of time is needed to select what to delete; dateFrom=1970-01-01 selects everything.",
@@ -206,21 +212,26 @@ impl ObjectApi {
 
     /// 422 with the identifier of this API.
     fn unprocessable(&self, message: impl Into<Cow<'static, str>>) -> ApiError {
-        ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, format!("{}/Unprocessable Entity", self.error), message)
+        ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, format!("{}/Unprocessable Entity", self.error_prefix), message)
     }
 
     /// Parses the filter of a read request. An unknown device matches nothing, but asking for its descendants is an
     /// error.
-    pub(crate) fn selects(&self, app: &App, tenant: &Tenant, query: &Query<'_>) -> Result<Filter, ApiError> {
-        let filter = (self.filter)(query)?;
-        if !filter.following.is_empty() && filter.source.is_some_and(|source| !app.sources.exists(tenant, source)) {
+    pub(crate) fn read_filter(
+        &self,
+        app: &App,
+        tenant: &Tenant,
+        query: &QueryParameters<'_>,
+    ) -> Result<ObjectFilter, ApiError> {
+        let filter = (self.parse_filter)(query)?;
+        if !filter.child_kinds.is_empty() && filter.source.is_some_and(|source| !app.inventory.exists(tenant, source)) {
             return Err(ApiError::not_found("inventory", "source: there is no such managed object"));
         }
-        self.followed(app, filter)
+        self.with_descendants(app, filter)
     }
 
-    fn followed(&self, app: &App, filter: Filter) -> Result<Filter, ApiError> {
-        Ok(filter.follow(&app.sources, app.config.limits.bulk_count)?)
+    fn with_descendants(&self, app: &App, filter: ObjectFilter) -> Result<ObjectFilter, ApiError> {
+        Ok(filter.resolve_descendants(&app.inventory, app.config.limits.bulk_count)?)
     }
 
     /// The error for an unknown device. Cumulocity uses a different status for alarms than for other objects.
@@ -230,10 +241,10 @@ impl ObjectApi {
     }
 }
 
-fn collection(many: &str, made: &[(u64, Bytes)]) -> Vec<u8> {
+fn render_collection(many: &str, objects: &[(u64, Bytes)]) -> Vec<u8> {
     let mut out = format!("{{\"{many}\":[").into_bytes();
-    for (at, (_, body)) in made.iter().enumerate() {
-        if at > 0 {
+    for (index, (_, body)) in objects.iter().enumerate() {
+        if index > 0 {
             out.push(b',');
         }
         out.extend_from_slice(body);

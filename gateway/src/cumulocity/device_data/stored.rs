@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use sqlx::Row as _;
 use sqlx::sqlite::SqliteRow;
 
-use crate::cumulocity::device_data::filter::Filter;
+use crate::cumulocity::device_data::filter::ObjectFilter;
 
 /// The names of views that have the columns `time` and `id`, plus one column to search by.
 pub struct IndexViews {
@@ -16,7 +16,7 @@ pub struct IndexViews {
 }
 
 /// An object stored in a table with the columns `id`, `tenant`, `source`, `time` and `body`.
-pub trait Stored: Sized + Send + Unpin {
+pub trait StoredObject: Sized + Send + Unpin {
     /// Name of the table.
     const TABLE: &'static str;
     /// The columns that [`StoredObject::from_row`] reads.
@@ -29,7 +29,7 @@ pub trait Stored: Sized + Send + Unpin {
     const INDEX_VIEWS: Option<IndexViews> = None;
 
     /// Whether a list is ordered by time rather than by creation.
-    fn in_order_of_time(_: &Filter) -> bool {
+    fn is_ordered_by_time(_: &ObjectFilter) -> bool {
         true
     }
 
@@ -40,10 +40,10 @@ pub trait Stored: Sized + Send + Unpin {
     fn from_row(row: &SqliteRow) -> sqlx::Result<Self>;
 
     /// The size of the stored body in bytes.
-    fn bytes(&self) -> usize;
+    fn body_len(&self) -> usize;
 
     /// Returns the id, the device and the type, if any.
-    fn subject(&self) -> (u64, u64, Option<&str>);
+    fn identity(&self) -> (u64, u64, Option<&str>);
 }
 
 /// Serializes ids as a JSON array, to bind as one parameter of `json_each`.

@@ -5,17 +5,17 @@ use sqlx::Row as _;
 use sqlx::sqlite::SqliteRow;
 
 use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
-use crate::cumulocity::device_data::filter::{Filter, given};
-use crate::cumulocity::device_data::merge::{Rules, merge};
+use crate::cumulocity::device_data::filter::{ObjectFilter, non_empty_parameter};
+use crate::cumulocity::device_data::merge::{UpdateRules, merge};
 use crate::cumulocity::device_data::object;
-use crate::cumulocity::device_data::object::{Names, NewObject, source_id};
-use crate::cumulocity::device_data::stored::{Stored, body_column, id_column, text_column};
+use crate::cumulocity::device_data::object::{ApiNames, NewObject, source_id};
+use crate::cumulocity::device_data::stored::{StoredObject, body_column, id_column, text_column};
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::fields::check_name;
-use crate::cumulocity::paging::Query;
+use crate::cumulocity::paging::QueryParameters;
 
 /// The names that the API uses for events.
-pub const NAMES: Names = Names { one: "event", collection: "eventcollection", many: "events" };
+pub const NAMES: ApiNames = ApiNames { one: "event", collection: "eventcollection", many: "events" };
 /// The query parameters that filter events.
 pub const PARAMETERS: &[&str] = &[
     "source",
@@ -36,11 +36,11 @@ pub const PARAMETERS: &[&str] = &[
 ];
 const PATH: &str = "/event/events/";
 /// Cumulocity OpenAPI: "Only its text description and custom fragments can be updated".
-const RULES: Rules = Rules {
+const RULES: UpdateRules = UpdateRules {
     ignored: &["id", "self"],
-    fixed: &["source", "type", "time", "creationTime", "lastUpdated"],
-    kept: &["text"],
-    texts: &["text"],
+    immutable: &["source", "type", "time", "creationTime", "lastUpdated"],
+    required: &["text"],
+    strings: &["text"],
 };
 
 /// A stored event.
@@ -74,13 +74,13 @@ pub fn parse(members: &JsonFields<'_>) -> Result<NewObject, InvalidInput> {
 ///
 /// # Errors
 /// Names the parameter with an invalid value.
-pub fn filter(query: &Query<'_>) -> Result<Filter, ApiError> {
-    let text = |name| given(query, name).map(Box::<str>::from);
-    let filter = Filter {
+pub fn parse_filter(query: &QueryParameters<'_>) -> Result<ObjectFilter, ApiError> {
+    let text = |name| non_empty_parameter(query, name).map(Box::<str>::from);
+    let filter = ObjectFilter {
         kinds: text("type").into_iter().collect(),
         fragment: text("fragmentType"),
         fragment_value: text("fragmentValue"),
-        ..Filter::parse_with_children(query)?
+        ..ObjectFilter::parse_with_children(query)?
     };
     if filter.fragment_value.is_some() && filter.fragment.is_none() {
         return Err(InvalidInput::new("fragmentValue", "is only for requests with fragmentType").into());
@@ -91,7 +91,7 @@ pub fn filter(query: &Query<'_>) -> Result<Filter, ApiError> {
 impl Event {
     /// Creates the stored form of a new event.
     #[must_use]
-    pub fn created(id: u64, new: NewObject, now_ms: i64) -> Self {
+    pub fn new(id: u64, new: NewObject, now_ms: i64) -> Self {
         let NewObject { source, kind, time_ms, rest, .. } = new;
         Self { id, source, kind, time_ms, created_ms: now_ms, updated_ms: now_ms, body: rest }
     }
@@ -126,15 +126,15 @@ impl Event {
     ///
     /// `name` is the device's name. `base_url` has no trailing slash.
     pub fn render(&self, name: Option<&str>, base_url: &str, out: &mut Vec<u8>) {
-        object::open(self.id, base_url, PATH, out);
+        object::push_object_start(self.id, base_url, PATH, out);
         object::push_source(self.source, name, base_url, out);
         object::push_time("creationTime", self.created_ms, out);
         object::push_time("lastUpdated", self.updated_ms, out);
-        object::close(&self.body, out);
+        object::push_object_end(&self.body, out);
     }
 }
 
-impl Stored for Event {
+impl StoredObject for Event {
     const TABLE: &'static str = "event";
     const COLUMNS: &'static str = "id, source, type, time, created, updated, body";
     /// The Cumulocity OpenAPI specifies this for range queries. We apply it to all lists.
@@ -152,11 +152,11 @@ impl Stored for Event {
         })
     }
 
-    fn bytes(&self) -> usize {
+    fn body_len(&self) -> usize {
         self.body.len()
     }
 
-    fn subject(&self) -> (u64, u64, Option<&str>) {
+    fn identity(&self) -> (u64, u64, Option<&str>) {
         (self.id, self.source, Some(&self.kind))
     }
 }
@@ -172,11 +172,11 @@ mod tests {
             "time":"2021-09-03T14:29:01.664+02:00", "c8y_P":{"lat":1.50}, "gone":null}"#;
         let new = parse(&JsonFields::parse(body.as_bytes(), &JsonLimits::default()).unwrap()).unwrap();
         assert_eq!((new.source, &*new.kind, new.time_ms), (7, "t", 1_630_672_141_664));
-        Event::created(12, new, 1000)
+        Event::new(12, new, 1000)
     }
 
     #[test]
-    fn an_event_is_rendered_in_the_clients_order() {
+    fn rendering_keeps_the_field_order() {
         let mut out = Vec::new();
         event().render(Some("pump \"1\""), "http://g", &mut out);
         assert_eq!(
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_put_changes_text_and_fragments() {
+    fn put_updates_text_and_fragments() {
         let event = event();
         let put = |patch: &str| event.merge(patch.as_bytes(), 2000, &JsonLimits::default(), 1000);
         let changed = put(r#"{"c8y_P":null,"text":"c","n":1}"#).unwrap();
@@ -199,18 +199,18 @@ mod tests {
             r#""text":"c","type":"t","time":"2021-09-03T14:29:01.664+02:00","n":1"#
         );
         assert_eq!((changed.created_ms, changed.updated_ms), (1000, 2000));
-        for same in ["{}", r#"{"id":"1","self":"x","source":{"id":7,"name":"n"},"type":null,"time":null,"text":null}"#]
+        for noop in ["{}", r#"{"id":"1","self":"x","source":{"id":7,"name":"n"},"type":null,"time":null,"text":null}"#]
         {
-            assert_eq!(put(same).unwrap(), Event { updated_ms: 2000, ..event.clone() }, "{same}");
+            assert_eq!(put(noop).unwrap(), Event { updated_ms: 2000, ..event.clone() }, "{noop}");
         }
         assert!(String::from_utf8_lossy(&put(r#"{"text":1}"#).unwrap().body).starts_with(r#""text":"1","#));
-        for (patch, refusal) in [
+        for (patch, message) in [
             (r#"{"type":"t"}"#, "type: cannot be changed"),
             (r#"{"source":{"id":"8"}}"#, "source: cannot be changed"),
             (r#"{"text":[]}"#, "text: must be a string"),
             ("[]", "must be a JSON object"),
         ] {
-            assert_eq!(put(patch).unwrap_err().to_string(), refusal);
+            assert_eq!(put(patch).unwrap_err().to_string(), message);
         }
     }
 }

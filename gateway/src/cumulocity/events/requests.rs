@@ -12,13 +12,13 @@ use crate::base::json::{InvalidInput, JsonFields};
 use crate::base::message::Action;
 use crate::cumulocity::api::Api;
 use crate::cumulocity::device_data::handlers::ApiObject;
-use crate::cumulocity::device_data::making::Made;
+use crate::cumulocity::device_data::ingest::Ingestible;
 use crate::cumulocity::device_data::object::NewObject;
-use crate::cumulocity::device_data::object_api::{ObjectApi, Received};
+use crate::cumulocity::device_data::object_api::{ObjectApi, WriteRequest};
 use crate::cumulocity::error::ApiError;
-use crate::cumulocity::processing_mode::Processing;
-use crate::cumulocity::reply::Reply;
-use crate::cumulocity::request::Id;
+use crate::cumulocity::processing_mode::ProcessingOptions;
+use crate::cumulocity::request::PathId;
+use crate::cumulocity::response::WriteResponse;
 use crate::cumulocity::{App, AppState};
 use crate::engine::writer::Change;
 use crate::http::caller::Caller;
@@ -29,29 +29,29 @@ const API: &ObjectApi = &ObjectApi {
     api: Api::Events,
     path: "/event/events",
     names: event::NAMES,
-    read: Role::EventRead,
-    admin: Role::EventAdmin,
-    error: "event",
-    filter: event::filter,
+    read_role: Role::EventRead,
+    admin_role: Role::EventAdmin,
+    error_prefix: "event",
+    parse_filter: event::parse_filter,
     parameters: event::PARAMETERS,
-    delete: "DELETE FROM event WHERE id IN (SELECT value FROM json_each(?))",
+    delete_sql: "DELETE FROM event WHERE id IN (SELECT value FROM json_each(?))",
 };
 
 impl ApiObject for Event {
     const API: &'static ObjectApi = API;
 
-    fn write(&self, app: &App, caller: &Caller, out: &mut Vec<u8>) {
-        self.render(app.sources.name(self.source).as_deref(), &caller.base_url, out);
+    fn write_json(&self, app: &App, caller: &Caller, out: &mut Vec<u8>) {
+        self.render(app.inventory.name(self.source).as_deref(), &caller.base_url, out);
     }
 }
 
-impl Made for Event {
-    fn read(object: &JsonFields<'_>) -> Result<NewObject, InvalidInput> {
+impl Ingestible for Event {
+    fn parse(object: &JsonFields<'_>) -> Result<NewObject, InvalidInput> {
         event::parse(object)
     }
 
-    fn made(id: u64, new: NewObject, now_ms: i64) -> Self {
-        Self::created(id, new, now_ms)
+    fn from_new(id: u64, new: NewObject, now_ms: i64) -> Self {
+        Self::new(id, new, now_ms)
     }
 
     fn rows(change: &mut Change) -> &mut Vec<ObjectRow> {
@@ -63,35 +63,35 @@ impl Made for Event {
 pub(crate) async fn update(
     State(app): AppState,
     caller: Caller,
-    Id(id): Id,
+    PathId(id): PathId,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let Received { headers, mode, body: patch } = API.receive_one(&app, request).await?;
+    let WriteRequest { headers, mode, body: patch } = API.receive_one(&app, request).await?;
     let limit = app.config.limits.body_bytes;
-    let _held = app.objects.lock(API.id(id)?).await;
-    let before: Event = API.load_allowed(&app, &caller, API.admin, id).await?;
-    let reply = Reply { status: StatusCode::OK, location: None, media: API.names.one };
+    let _lock = app.object_locks.lock(API.id(id)?).await;
+    let before: Event = API.load_authorized(&app, &caller, API.admin_role, id).await?;
+    let reply = WriteResponse { status: StatusCode::OK, location: None, media: API.names.one };
     let after = before.merge(&patch, app.clock.now_ms(), &json_limits(&app.config), limit)?;
-    let body = change(&app, &caller, mode, &after, Change::default()).await?;
+    let body = submit_update(&app, &caller, mode, &after, Change::default()).await?;
     Ok(reply.respond(&headers, || body.to_vec()))
 }
 
 /// Stores and publishes an updated event according to `mode`, with `extra` in the same commit. Returns the event's
 /// JSON.
-pub(crate) async fn change(
+pub(crate) async fn submit_update(
     app: &App,
     caller: &Caller,
-    mode: Processing,
+    mode: ProcessingOptions,
     after: &Event,
-    more: Change,
+    extra: Change,
 ) -> Result<Bytes, ApiError> {
     let tenant = &caller.principal.tenant;
-    let body = after.text(app, caller);
+    let body = after.to_json(app, caller);
     let mut request = mode.clone().into_request();
     let kind = Some(after.kind.clone());
     request.messages.push(API.message(tenant, Action::Update, after.source, kind, after.time(), body.clone()));
     if mode.stores() {
-        request.change = more;
+        request.change = extra;
         request.change.statements.push(Statement {
             sql: "UPDATE event SET updated = ?, body = ? WHERE id = ?",
             values: vec![

@@ -1,19 +1,21 @@
 //! Links between managed objects: parses requests that add or remove them, and renders them.
 
-use super::hierarchy::{Ancestor, Related, Sources};
-use super::relation::{Relation, Side};
+use super::hierarchy::{Ancestor, InventoryIndex, RelatedObjects};
+use super::relation::{LinkSide, Relation};
 use crate::base::json;
 use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
-use crate::cumulocity::fields::{PATH, id_value, missing, parse_id, push_decimal, push_self};
-use crate::cumulocity::paging::{Query, flag, flag_or};
+use crate::cumulocity::fields::{
+    MANAGED_OBJECT_PATH, missing_fields, parse_id, parse_id_value, push_decimal, push_self,
+};
+use crate::cumulocity::paging::{QueryParameters, flag, flag_or};
 
 /// Maximum number of references of one kind that are inlined in an object. The rest are in the collection that `self`
 /// links to.
-pub const MAX_SHOWN: usize = 1000;
+pub const MAX_INLINE_REFERENCES: usize = 1000;
 
 /// Which references a request asks to include.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Shown {
+pub struct ReferenceOptions {
     /// `withChildren`, which defaults to true.
     pub children: bool,
     /// `withParents`: all ancestors of the object.
@@ -26,16 +28,16 @@ pub struct Shown {
     pub count: bool,
 }
 
-impl Default for Shown {
+impl Default for ReferenceOptions {
     fn default() -> Self {
         Self { children: true, parents: false, groups: false, names: true, count: false }
     }
 }
 
-impl Shown {
+impl ReferenceOptions {
     /// Parses the query parameters.
     #[must_use]
-    pub fn parse(query: &Query<'_>) -> Self {
+    pub fn parse(query: &QueryParameters<'_>) -> Self {
         Self {
             children: flag_or(query, "withChildren", true),
             parents: flag(query, "withParents"),
@@ -47,43 +49,43 @@ impl Shown {
 
     /// Looks up the references of the object `id`.
     #[must_use]
-    pub fn of<'a>(self, sources: &'a Sources, base_url: &'a str, id: u64) -> References<'a> {
-        let above = if self.parents {
-            sources.ancestors(id, MAX_SHOWN)
+    pub fn references_for<'a>(self, inventory: &'a InventoryIndex, base_url: &'a str, id: u64) -> ObjectReferences<'a> {
+        let ancestors = if self.parents {
+            inventory.ancestors(id, MAX_INLINE_REFERENCES)
         } else if self.groups {
-            sources.groups(id, MAX_SHOWN)
+            inventory.parent_groups(id, MAX_INLINE_REFERENCES)
         } else {
             Vec::new()
         };
-        References { shown: self, sources, base_url, id, above }
+        ObjectReferences { options: self, inventory, base_url, id, ancestors }
     }
 }
 
 /// The references to render with one object.
-pub struct References<'a> {
-    shown: Shown,
-    sources: &'a Sources,
+pub struct ObjectReferences<'a> {
+    options: ReferenceOptions,
+    inventory: &'a InventoryIndex,
     base_url: &'a str,
     id: u64,
-    above: Vec<Ancestor>,
+    ancestors: Vec<Ancestor>,
 }
 
-impl References<'_> {
+impl ObjectReferences<'_> {
     /// Appends the fields of a relation that follow `self`.
     pub fn push(&self, relation: Relation, out: &mut Vec<u8>) {
         out.extend_from_slice(b",\"references\":[");
-        if relation.side == Side::Parents {
-            let above = self.above.iter().filter(|ancestor| ancestor.kind == relation.kind);
-            self.push_all(relation, above.map(|ancestor| (ancestor.id, ancestor.name.as_deref())), out);
+        if relation.side == LinkSide::Parents {
+            let ancestors = self.ancestors.iter().filter(|ancestor| ancestor.kind == relation.kind);
+            self.push_all(relation, ancestors.map(|ancestor| (ancestor.id, ancestor.name.as_deref())), out);
             out.push(b']');
             return;
         }
-        let take = if self.shown.children { MAX_SHOWN } else { 0 };
-        let Related { objects, total } = self.sources.related(self.id, relation, 0, take);
-        let named = objects.iter().map(|(id, name)| (*id, name.as_deref().filter(|_| self.shown.names)));
+        let take = if self.options.children { MAX_INLINE_REFERENCES } else { 0 };
+        let RelatedObjects { objects, total } = self.inventory.related(self.id, relation, 0, take);
+        let named = objects.iter().map(|(id, name)| (*id, name.as_deref().filter(|_| self.options.names)));
         self.push_all(relation, named, out);
         out.push(b']');
-        if self.shown.count && total > 0 {
+        if self.options.count && total > 0 {
             out.extend_from_slice(b",\"count\":");
             push_decimal(total as u64, out);
         }
@@ -95,11 +97,11 @@ impl References<'_> {
         others: impl Iterator<Item = (u64, Option<&'o str>)>,
         out: &mut Vec<u8>,
     ) {
-        for (at, (other, name)) in others.enumerate() {
-            if at > 0 {
+        for (index, (other, name)) in others.enumerate() {
+            if index > 0 {
                 out.push(b',');
             }
-            let short = |out: &mut Vec<u8>| {
+            let push_summary = |out: &mut Vec<u8>| {
                 out.extend_from_slice(b"{\"id\":\"");
                 push_decimal(other, out);
                 out.push(b'"');
@@ -108,10 +110,10 @@ impl References<'_> {
                     json::write_string(name, out);
                 }
                 out.push(b',');
-                push_self(self.base_url, PATH, other, "", out);
+                push_self(self.base_url, MANAGED_OBJECT_PATH, other, "", out);
                 out.push(b'}');
             };
-            push_reference(self.base_url, self.id, relation, other, short, out);
+            push_reference(self.base_url, self.id, relation, other, push_summary, out);
         }
     }
 }
@@ -128,13 +130,13 @@ pub fn push_reference(
     out.extend_from_slice(b"{\"managedObject\":");
     push(out);
     out.push(b',');
-    push_self(base_url, PATH, id, &format!("{}/{other}", relation.name()), out);
+    push_self(base_url, MANAGED_OBJECT_PATH, id, &format!("{}/{other}", relation.name()), out);
     out.push(b'}');
 }
 
 /// The body of a POST to a collection of children.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Posted {
+pub enum ChildPost {
     /// `…managedobjectreference+json`: an existing object.
     Reference(u64),
     /// `…managedobjectreferencecollection+json`: several existing objects.
@@ -148,21 +150,21 @@ pub enum Posted {
 ///
 /// # Errors
 /// Names the first invalid or missing field.
-pub fn parse_posted(content_type: Option<&str>, body: &[u8], limits: &JsonLimits) -> Result<Posted, InvalidInput> {
+pub fn parse_posted(content_type: Option<&str>, body: &[u8], limits: &JsonLimits) -> Result<ChildPost, InvalidInput> {
     let members = JsonFields::parse(body, limits)?;
     let media_type = content_type.unwrap_or_default().to_ascii_lowercase();
     if media_type.contains("managedobjectreferencecollection") {
-        references(&members, limits).map(Posted::References)
+        parse_reference_list(&members, limits).map(ChildPost::References)
     } else if media_type.contains("managedobjectreference") {
-        reference(&members).map(Posted::Reference)
+        parse_reference(&members).map(ChildPost::Reference)
     } else if media_type.contains("vnd.com.nsn.cumulocity.managedobject+json") {
-        Ok(Posted::Object)
+        Ok(ChildPost::Object)
     } else if members.get("references").is_some() {
-        references(&members, limits).map(Posted::References)
+        parse_reference_list(&members, limits).map(ChildPost::References)
     } else if members.get("managedObject").is_some() {
-        reference(&members).map(Posted::Reference)
+        parse_reference(&members).map(ChildPost::Reference)
     } else {
-        Ok(Posted::Object)
+        Ok(ChildPost::Object)
     }
 }
 
@@ -172,20 +174,20 @@ pub fn parse_posted(content_type: Option<&str>, body: &[u8], limits: &JsonLimits
 /// # Errors
 /// Names the first invalid or missing field.
 pub fn parse_references(body: &[u8], limits: &JsonLimits) -> Result<Vec<u64>, InvalidInput> {
-    references(&JsonFields::parse(body, limits)?, limits)
+    parse_reference_list(&JsonFields::parse(body, limits)?, limits)
 }
 
-fn references(members: &JsonFields<'_>, limits: &JsonLimits) -> Result<Vec<u64>, InvalidInput> {
+fn parse_reference_list(members: &JsonFields<'_>, limits: &JsonLimits) -> Result<Vec<u64>, InvalidInput> {
     const ARRAY: &str = "references";
-    let array = members.get(ARRAY).ok_or_else(|| missing(&[(ARRAY, false)]))?;
+    let array = members.get(ARRAY).ok_or_else(|| missing_fields(&[(ARRAY, false)]))?;
     let mut ids = Vec::new();
     json::for_each_element(array, |raw| {
-        let at = ids.len();
-        if at == limits.elements {
-            return Err(InvalidInput::new(ARRAY, format!("has more than {at} elements")));
+        let index = ids.len();
+        if index == limits.elements {
+            return Err(InvalidInput::new(ARRAY, format!("has more than {index} elements")));
         }
-        let element = JsonFields::from_validated(raw, limits).and_then(|members| reference(&members));
-        ids.push(element.map_err(|error| error.within(&format!("{ARRAY}[{at}]")))?);
+        let element = JsonFields::from_validated(raw, limits).and_then(|members| parse_reference(&members));
+        ids.push(element.map_err(|error| error.within(&format!("{ARRAY}[{index}]")))?);
         Ok(())
     })
     .map_err(|error| if error.field.is_empty() { error.within(ARRAY) } else { error })?;
@@ -195,13 +197,13 @@ fn references(members: &JsonFields<'_>, limits: &JsonLimits) -> Result<Vec<u64>,
 }
 
 /// Returns the id in a reference, taken from `id` or else from the `self` link.
-fn reference(members: &JsonFields<'_>) -> Result<u64, InvalidInput> {
+fn parse_reference(members: &JsonFields<'_>) -> Result<u64, InvalidInput> {
     let object = members.get("managedObject").ok_or_else(|| InvalidInput::new("managedObject.id", "is missing"))?;
     let (mut id, mut link) = (None, None);
     json::for_each_field(object, |name, raw| {
         match &*name {
             _ if json::is_null(raw) => {}
-            "id" => id = Some(id_value(raw, "id")?),
+            "id" => id = Some(parse_id_value(raw, "id")?),
             "self" => link = Some(raw),
             _ => {}
         }
@@ -209,16 +211,16 @@ fn reference(members: &JsonFields<'_>) -> Result<u64, InvalidInput> {
     })
     .and_then(|()| match (id, link) {
         (Some(id), _) => Ok(id),
-        (None, Some(link)) => linked_id(link),
+        (None, Some(link)) => id_from_link(link),
         (None, None) => Err(InvalidInput::new("id", "is missing")),
     })
     .map_err(|error| error.within("managedObject"))
 }
 
-fn linked_id(link: &str) -> Result<u64, InvalidInput> {
+fn id_from_link(link: &str) -> Result<u64, InvalidInput> {
     let link = json::string(link, "self")?;
-    let id = link.rsplit_once(PATH).and_then(|(_, id)| parse_id(id));
-    id.ok_or_else(|| InvalidInput::new("self", format!("must end in {PATH} and an id")))
+    let id = link.rsplit_once(MANAGED_OBJECT_PATH).and_then(|(_, id)| parse_id(id));
+    id.ok_or_else(|| InvalidInput::new("self", format!("must end in {MANAGED_OBJECT_PATH} and an id")))
 }
 
 #[cfg(test)]
@@ -226,40 +228,40 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
     use super::*;
-    use crate::cumulocity::inventory::relation::Kind;
+    use crate::cumulocity::inventory::relation::LinkKind;
 
-    fn posted(content_type: Option<&str>, body: &str) -> Result<Posted, InvalidInput> {
+    fn parse(content_type: Option<&str>, body: &str) -> Result<ChildPost, InvalidInput> {
         parse_posted(content_type, body.as_bytes(), &JsonLimits::default())
     }
 
     #[test]
-    fn the_media_type_or_the_shape_says_what_is_posted() {
+    fn post_is_classified_by_media_type_or_structure() {
         const VENDOR: &str = "application/vnd.com.nsn.cumulocity.managedobject";
         let vendor = |rest: &str| format!("{VENDOR}{rest}+json;charset=UTF-8;ver=0.9");
         let one = r#"{"managedObject":{"id":"128","name":"x"}}"#;
         let many =
             r#"{"references":[{"managedObject":{"id":"9"}},{"managedObject":{"id":7}},{"managedObject":{"id":9}}]}"#;
         for (content_type, body, expected) in [
-            (None, one, Posted::Reference(128)),
-            (Some("application/json"), many, Posted::References(vec![7, 9])),
-            (Some("application/json"), r#"{"name":"new"}"#, Posted::Object),
-            (None, r#"{"references":null,"managedObject":null}"#, Posted::Object),
+            (None, one, ChildPost::Reference(128)),
+            (Some("application/json"), many, ChildPost::References(vec![7, 9])),
+            (Some("application/json"), r#"{"name":"new"}"#, ChildPost::Object),
+            (None, r#"{"references":null,"managedObject":null}"#, ChildPost::Object),
             (
                 None,
                 r#"{"managedObject":{"self":"https://g/edge1/inventory/managedObjects/128"}}"#,
-                Posted::Reference(128),
+                ChildPost::Reference(128),
             ),
-            (Some(&vendor("Reference")), one, Posted::Reference(128)),
-            (Some(&vendor("ReferenceCollection")), many, Posted::References(vec![7, 9])),
-            (Some(&vendor("")), one, Posted::Object),
-            (Some(&vendor("referencecollection")), r#"{"references":[]}"#, Posted::References(vec![])),
+            (Some(&vendor("Reference")), one, ChildPost::Reference(128)),
+            (Some(&vendor("ReferenceCollection")), many, ChildPost::References(vec![7, 9])),
+            (Some(&vendor("")), one, ChildPost::Object),
+            (Some(&vendor("referencecollection")), r#"{"references":[]}"#, ChildPost::References(vec![])),
         ] {
-            assert_eq!(posted(content_type, body), Ok(expected), "{content_type:?} {body}");
+            assert_eq!(parse(content_type, body), Ok(expected), "{content_type:?} {body}");
         }
     }
 
     #[test]
-    fn wrong_references_are_named() {
+    fn invalid_references_are_named() {
         let collection = Some("application/vnd.com.nsn.cumulocity.managedobjectreferencecollection+json");
         let reference = Some("application/vnd.com.nsn.cumulocity.managedobjectreference+json");
         for (content_type, body, reason) in [
@@ -277,7 +279,7 @@ mod tests {
             (None, r#"{"managedObject":7}"#, "managedObject: must be a JSON object"),
             (None, r#"{"managedObject":{"id":"x"}}"#, "managedObject.id: must be an id of decimal digits"),
         ] {
-            assert_eq!(posted(content_type, body).unwrap_err().to_string(), reason, "{body}");
+            assert_eq!(parse(content_type, body).unwrap_err().to_string(), reason, "{body}");
         }
         let limits = JsonLimits { elements: 1, ..JsonLimits::default() };
         let body = br#"{"references":[{"managedObject":{"id":"1"}},{"managedObject":{"id":"2"}}]}"#;
@@ -285,42 +287,42 @@ mod tests {
     }
 
     #[test]
-    fn references_are_shown_as_asked_for_and_not_without_end() {
-        let sources = Sources::default();
+    fn references_follow_the_options_and_are_limited() {
+        let inventory = InventoryIndex::default();
         for id in 1..=1003 {
-            sources.insert(&"t".into(), id, (id == 2).then_some("a\"b"));
+            inventory.insert(&"t".into(), id, (id == 2).then_some("a\"b"));
         }
-        sources.link(Kind::Devices, 1, 2);
-        sources.link(Kind::Devices, 1, 3);
-        let shown = |shown: Shown, id, relation| {
+        inventory.link(LinkKind::Devices, 1, 2);
+        inventory.link(LinkKind::Devices, 1, 3);
+        let shown = |shown: ReferenceOptions, id, relation| {
             let mut out = Vec::new();
-            shown.of(&sources, "http://g", id).push(relation, &mut out);
+            shown.references_for(&inventory, "http://g", id).push(relation, &mut out);
             let out = String::from_utf8(out).unwrap();
             out.strip_prefix(",\"references\":[").unwrap().to_owned()
         };
-        let both = Shown { parents: true, ..Shown::default() };
+        let both = ReferenceOptions { parents: true, ..ReferenceOptions::default() };
         let three = r#"{"managedObject":{"id":"3","self":"http://g/inventory/managedObjects/3"},"self":"http://g/inventory/managedObjects/1/childDevices/3"}"#;
         let two = three.replace("/3", "/2").replace("\"3\"", "\"2\"");
         let named = two.replace("\"2\"", r#""2","name":"a\"b""#);
         let [devices, assets, _, parents, ..] = Relation::ALL;
         assert_eq!(shown(both, 1, devices), format!("{named},{three}]"));
-        assert_eq!(shown(Shown { names: false, ..both }, 1, devices), format!("{two},{three}]"));
-        assert_eq!(shown(Shown { children: false, ..both }, 1, devices), "]");
-        assert_eq!(shown(Shown { children: false, count: true, ..both }, 1, devices), "],\"count\":2");
-        assert_eq!((&*shown(both, 1, assets), &*shown(Shown::default(), 2, parents)), ("]", "]"));
+        assert_eq!(shown(ReferenceOptions { names: false, ..both }, 1, devices), format!("{two},{three}]"));
+        assert_eq!(shown(ReferenceOptions { children: false, ..both }, 1, devices), "]");
+        assert_eq!(shown(ReferenceOptions { children: false, count: true, ..both }, 1, devices), "],\"count\":2");
+        assert_eq!((&*shown(both, 1, assets), &*shown(ReferenceOptions::default(), 2, parents)), ("]", "]"));
         assert!(shown(both, 2, parents).ends_with("/inventory/managedObjects/2/deviceParents/1\"}]"));
-        assert_eq!(shown(Shown { count: true, ..both }, 1, assets), "]", "a count of zero is omitted");
+        assert_eq!(shown(ReferenceOptions { count: true, ..both }, 1, assets), "]", "a count of zero is omitted");
         for id in 2..=1003 {
-            sources.link(Kind::Assets, 1, id);
+            inventory.link(LinkKind::Assets, 1, id);
         }
-        assert_eq!(shown(both, 1, assets).matches("\"managedObject\"").count(), MAX_SHOWN);
+        assert_eq!(shown(both, 1, assets).matches("\"managedObject\"").count(), MAX_INLINE_REFERENCES);
     }
 
     #[test]
     fn kinds_are_stored_as_numbers() {
-        for kind in Kind::ALL {
-            assert_eq!(Kind::stored(kind as i64), Some(kind));
+        for kind in LinkKind::ALL {
+            assert_eq!(LinkKind::from_stored(kind as i64), Some(kind));
         }
-        assert_eq!(Kind::stored(3), None);
+        assert_eq!(LinkKind::from_stored(3), None);
     }
 }

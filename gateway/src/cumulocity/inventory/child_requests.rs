@@ -13,11 +13,11 @@ use hyper::http::Extensions;
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode, Uri};
 
-use super::child_references::{Posted, Shown, push_reference};
+use super::child_references::{ChildPost, ReferenceOptions, push_reference};
 use super::managed_object::{ManagedObject, parse};
-use super::relation::{Kind, Relation, Side};
-use super::requests::{PATH, create_object, created, invalid_data, load, missing, push_object, rendered_page};
-use super::search::Filter;
+use super::relation::{LinkKind, LinkSide, Relation};
+use super::requests::{PATH, create_object, created_response, invalid_data, load, not_found, push_object, render_page};
+use super::search::InventoryFilter;
 use super::{child_references as children, search};
 use crate::access::Role;
 use crate::base::json::InvalidInput;
@@ -26,56 +26,64 @@ use crate::cumulocity::device_data::stored::id_list;
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::fields::parse_id;
 use crate::cumulocity::ownership;
-use crate::cumulocity::paging::{Envelope, MAX_BYTES, PageRequest};
-use crate::cumulocity::processing_mode::{Processing, ProcessingMode};
-use crate::cumulocity::reply::{Reply, found};
+use crate::cumulocity::paging::{MAX_PAGE_BYTES, PageEnvelope, PageRequest};
+use crate::cumulocity::processing_mode::{ProcessingMode, ProcessingOptions};
 use crate::cumulocity::request::processing_mode;
+use crate::cumulocity::response::{WriteResponse, read_response};
 use crate::cumulocity::{App, AppState};
 use crate::http::caller::Caller;
 use crate::http::request::{json_limits, query, read_body};
 use crate::store::{Statement, Value};
 
 /// The request path of a collection of children, or of one child.
-pub(crate) struct Link {
+pub(crate) struct ChildPath {
     parent: Option<u64>,
-    kind: Kind,
+    kind: LinkKind,
     child: Option<u64>,
 }
 
-impl<S: Sync> FromRequestParts<S> for Link {
+impl<S: Sync> FromRequestParts<S> for ChildPath {
     type Rejection = Infallible;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
         let mut segments = parts.uri.path().split('/').skip(3);
         let parent = segments.next().and_then(parse_id);
         let name = segments.next();
-        let kind = Kind::ALL.into_iter().find(|kind| Some(kind.children()) == name);
+        let kind = LinkKind::ALL.into_iter().find(|kind| Some(kind.collection_name()) == name);
         let kind = kind.expect("invariant: the router only matches known collection names");
         Ok(Self { parent, kind, child: segments.next().and_then(parse_id) })
     }
 }
 
-impl Link {
+impl ChildPath {
     fn relation(&self) -> Relation {
-        Relation { side: Side::Children, kind: self.kind }
+        Relation { side: LinkSide::Children, kind: self.kind }
     }
 
     /// Returns the parent's id, or 404 if the tenant has no such object.
-    fn parent(&self, app: &App, tenant: &Tenant) -> Result<u64, ApiError> {
-        self.parent.filter(|parent| app.sources.exists(tenant, *parent)).ok_or_else(missing)
+    fn require_parent(&self, app: &App, tenant: &Tenant) -> Result<u64, ApiError> {
+        self.parent.filter(|parent| app.inventory.exists(tenant, *parent)).ok_or_else(not_found)
     }
 
     /// Fails with 422, in Cumulocity's wording, if the link does not exist.
-    fn check(&self, app: &App, parent: u64, child: u64) -> Result<(), ApiError> {
-        if app.sources.is_child(self.kind, parent, child) {
+    fn require_child(&self, app: &App, parent: u64, child: u64) -> Result<(), ApiError> {
+        if app.inventory.is_child(self.kind, parent, child) {
             return Ok(());
         }
         let message = format!("managedObject {child} is not a child of {parent}");
         Err(ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, "inventory/Invalid Data", message))
     }
 
-    fn push(&self, app: &App, caller: &Caller, parent: u64, shown: Shown, child: &ManagedObject, out: &mut Vec<u8>) {
-        let push = |out: &mut Vec<u8>| push_object(app, caller, shown, child, out);
+    fn push_child(
+        &self,
+        app: &App,
+        caller: &Caller,
+        parent: u64,
+        options: ReferenceOptions,
+        child: &ManagedObject,
+        out: &mut Vec<u8>,
+    ) {
+        let push = |out: &mut Vec<u8>| push_object(app, caller, options, child, out);
         push_reference(&caller.base_url, parent, self.relation(), child.id, push, out);
     }
 }
@@ -85,55 +93,60 @@ impl Link {
 pub(crate) async fn create(
     State(app): AppState,
     caller: Caller,
-    link: Link,
+    path: ChildPath,
     request: Request,
 ) -> Result<Response, ApiError> {
-    ownership::require(&app, &caller, Role::InventoryAdmin, link.parent).await?;
+    ownership::require(&app, &caller, Role::InventoryAdmin, path.parent).await?;
     let (Parts { headers, extensions, .. }, body) = request.into_parts();
     let mode = processing_mode(&headers, &extensions)?;
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let content_type = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
     let posted = children::parse_posted(content_type, &body, &json_limits(&app.config))?;
     let tenant = &caller.principal.tenant;
-    let parent = link.parent(&app, tenant)?;
+    let parent = path.require_parent(&app, tenant)?;
     match posted {
-        Posted::Object => {
+        ChildPost::Object => {
             caller.require(Role::InventoryAdmin).or_else(|_| caller.require(Role::InventoryCreate))?;
-            let _held = app.objects.lock(parent).await;
-            link.parent(&app, tenant)?;
-            check_room(&app, tenant, parent, 1)?;
+            let _lock = app.object_locks.lock(parent).await;
+            path.require_parent(&app, tenant)?;
+            check_link_limits(&app, tenant, parent, 1)?;
             let new = parse(&body, &caller.principal.user, &json_limits(&app.config))?;
             let now_ms = app.clock.now_ms();
-            let more = |child| vec![insert(link.kind, parent, &BTreeSet::from([child])), touch([&parent], now_ms)];
-            let (child, done) = create_object(&app, &caller, mode, new, more).await?;
-            if done.stored {
-                app.sources.link(link.kind, parent, child.id);
+            let extra = |child| {
+                vec![insert_statement(path.kind, parent, &BTreeSet::from([child])), touch_statement([&parent], now_ms)]
+            };
+            let (child, outcome) = create_object(&app, &caller, mode, new, extra).await?;
+            if outcome.stored {
+                app.inventory.link(path.kind, parent, child.id);
             }
-            done.told?;
-            Ok(created(&caller, &child, &headers))
+            outcome.published?;
+            Ok(created_response(&caller, &child, &headers))
         }
-        Posted::Reference(child) => {
+        ChildPost::Reference(child) => {
             check_mode(&mode)?;
             ownership::require(&app, &caller, Role::InventoryAdmin, [child]).await?;
-            add(&app, tenant, link.kind, parent, BTreeSet::from([child])).await?;
+            add_links(&app, tenant, path.kind, parent, BTreeSet::from([child])).await?;
             let child = load(&app, tenant, Some(child)).await?;
             let base = &caller.base_url;
-            let location = Some(format!("{base}{PATH}/{parent}/{}/{}", link.kind.children(), child.id));
-            let reply = Reply { status: StatusCode::CREATED, location, media: "managedobjectreference" };
+            let location = Some(format!("{base}{PATH}/{parent}/{}/{}", path.kind.collection_name(), child.id));
+            let reply = WriteResponse { status: StatusCode::CREATED, location, media: "managedobjectreference" };
             Ok(reply.respond(&headers, || {
                 let mut body = Vec::new();
-                link.push(&app, &caller, parent, Shown::default(), &child, &mut body);
+                path.push_child(&app, &caller, parent, ReferenceOptions::default(), &child, &mut body);
                 body
             }))
         }
-        Posted::References(children) => {
+        ChildPost::References(children) => {
             check_mode(&mode)?;
             ownership::require(&app, &caller, Role::InventoryAdmin, children.iter().copied()).await?;
-            add(&app, tenant, link.kind, parent, children.iter().copied().collect()).await?;
+            add_links(&app, tenant, path.kind, parent, children.iter().copied().collect()).await?;
             let base = &caller.base_url;
-            let url = format!("{base}{PATH}/{parent}/{}", link.kind.children());
-            let reply =
-                Reply { status: StatusCode::CREATED, location: None, media: "managedobjectreferencecollection" };
+            let url = format!("{base}{PATH}/{parent}/{}", path.kind.collection_name());
+            let reply = WriteResponse {
+                status: StatusCode::CREATED,
+                location: None,
+                media: "managedobjectreferencecollection",
+            };
             Ok(reply.respond(&headers, || {
                 serde_json::json!({"self": url, "references": children.iter().map(|child| serde_json::json!({
                     "managedObject": {"id": child.to_string(), "self": format!("{base}{PATH}/{child}")},
@@ -147,7 +160,7 @@ pub(crate) async fn create(
 }
 
 /// Links produce no notifications, so a processing mode that does not store would have no effect.
-fn check_mode(mode: &Processing) -> Result<(), ApiError> {
+fn check_mode(mode: &ProcessingOptions) -> Result<(), ApiError> {
     if mode.stores() {
         return Ok(());
     }
@@ -156,68 +169,78 @@ fn check_mode(mode: &Processing) -> Result<(), ApiError> {
 }
 
 /// Links existing objects to a parent.
-async fn add(app: &App, tenant: &Tenant, kind: Kind, parent: u64, children: BTreeSet<u64>) -> Result<(), ApiError> {
+async fn add_links(
+    app: &App,
+    tenant: &Tenant,
+    kind: LinkKind,
+    parent: u64,
+    children: BTreeSet<u64>,
+) -> Result<(), ApiError> {
     let mut ends = children.clone();
     if !ends.insert(parent) {
         return Err(ApiError::unprocessable(format!("The managed object '{parent}' cannot be its own child.")));
     }
-    let _held = app.objects.lock_all(ends).await;
-    if !app.sources.exists(tenant, parent) {
-        return Err(missing());
+    let _lock = app.object_locks.lock_all(ends).await;
+    if !app.inventory.exists(tenant, parent) {
+        return Err(not_found());
     }
-    if let Some(unknown) = children.iter().find(|child| !app.sources.exists(tenant, **child)) {
+    if let Some(unknown) = children.iter().find(|child| !app.inventory.exists(tenant, **child)) {
         let message = format!("Finding device data from database failed : there is no managed object '{unknown}'");
         return Err(ApiError::not_found("inventory", message));
     }
-    let new: BTreeSet<u64> = children.into_iter().filter(|child| !app.sources.is_child(kind, parent, *child)).collect();
-    check_room(app, tenant, parent, new.len())?;
+    let new: BTreeSet<u64> =
+        children.into_iter().filter(|child| !app.inventory.is_child(kind, parent, *child)).collect();
+    check_link_limits(app, tenant, parent, new.len())?;
     if !new.is_empty() {
-        let statements = vec![insert(kind, parent, &new), touch(new.iter().chain([&parent]), app.clock.now_ms())];
+        let statements = vec![
+            insert_statement(kind, parent, &new),
+            touch_statement(new.iter().chain([&parent]), app.clock.now_ms()),
+        ];
         app.writer.commit_rows(statements).await?;
     }
     for child in new {
-        app.sources.link(kind, parent, child);
+        app.inventory.link(kind, parent, child);
     }
     Ok(())
 }
 
 /// Checks that the parent can take `additional` children. The caller holds the parent's lock.
-fn check_room(app: &App, tenant: &Tenant, parent: u64, more: usize) -> Result<(), ApiError> {
+fn check_link_limits(app: &App, tenant: &Tenant, parent: u64, additional: usize) -> Result<(), ApiError> {
     let limits = &app.config.limits;
-    if app.sources.children(parent) + more > limits.children_per_object {
+    if app.inventory.child_count(parent) + additional > limits.children_per_object {
         let limit = limits.children_per_object;
         return Err(ApiError::unprocessable(format!("A managed object may have at most {limit} children.")));
     }
-    if app.sources.counts(tenant).links + more > limits.links_per_tenant {
+    if app.inventory.counts(tenant).links + additional > limits.links_per_tenant {
         let limit = limits.links_per_tenant;
         return Err(ApiError::unprocessable(format!(
             "A tenant may have at most {limit} links between managed objects."
         )));
     }
     // The child's ancestors will be the parent's ancestors plus the parent itself.
-    if app.sources.above(parent, limits.ancestors - 1).is_err() {
+    if app.inventory.ancestor_ids(parent, limits.ancestors - 1).is_err() {
         let limit = limits.ancestors;
         return Err(ApiError::unprocessable(format!("A managed object may have at most {limit} ancestors.")));
     }
     Ok(())
 }
 
-fn insert(kind: Kind, parent: u64, children: &BTreeSet<u64>) -> Statement {
+fn insert_statement(kind: LinkKind, parent: u64, children: &BTreeSet<u64>) -> Statement {
     Statement {
         sql: "INSERT INTO link(parent, kind, child) SELECT ?, ?, value FROM json_each(?)",
-        values: ends(kind, parent, children),
+        values: link_values(kind, parent, children),
     }
 }
 
 /// Adding or removing a link updates `lastUpdated` at both ends.
-fn touch<'a>(objects: impl IntoIterator<Item = &'a u64>, now_ms: i64) -> Statement {
+fn touch_statement<'a>(objects: impl IntoIterator<Item = &'a u64>, now_ms: i64) -> Statement {
     Statement {
         sql: "UPDATE managed_object SET updated = ? WHERE id IN (SELECT value FROM json_each(?))",
         values: vec![Value::Int(now_ms), Value::Text(id_list(objects))],
     }
 }
 
-fn ends(kind: Kind, parent: u64, children: &BTreeSet<u64>) -> Vec<Value> {
+fn link_values(kind: LinkKind, parent: u64, children: &BTreeSet<u64>) -> Vec<Value> {
     vec![Value::Int(parent.cast_signed()), Value::Int(kind as i64), Value::Text(id_list(children))]
 }
 
@@ -225,92 +248,103 @@ fn ends(kind: Kind, parent: u64, children: &BTreeSet<u64>) -> Vec<Value> {
 pub(crate) async fn list(
     State(app): AppState,
     caller: Caller,
-    link: Link,
+    path: ChildPath,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::InventoryRead)?.tenant;
-    let parent = link.parent(&app, tenant)?;
+    let parent = path.require_parent(&app, tenant)?;
     let query = query(&uri);
     let page = PageRequest::parse(&query)?;
-    let shown = Shown::parse(&query);
-    let mut filter = Filter::parse_query(&query, &app.sources).map_err(|error| invalid_data(&error))?;
-    let children = app.sources.related(parent, link.relation(), 0, usize::MAX);
-    filter.narrow(children.objects.into_iter().map(|(child, _)| child).collect());
-    let listed = search::list(&app.long_reads, tenant.as_str(), &filter, &page, MAX_BYTES).await?;
-    let url = format!("{}{PATH}/{parent}/{}", caller.base_url, link.kind.children());
-    let envelope =
-        Envelope { url: &url, query: &query, name: "references", page, more: listed.more, total: listed.total };
-    let push = |child: &ManagedObject, out: &mut Vec<u8>| link.push(&app, &caller, parent, shown, child, out);
-    Ok(found(&headers, "managedobjectreferencecollection", rendered_page(&envelope, &listed, push)?))
+    let options = ReferenceOptions::parse(&query);
+    let mut filter = InventoryFilter::parse_query(&query, &app.inventory).map_err(|error| invalid_data(&error))?;
+    let children = app.inventory.related(parent, path.relation(), 0, usize::MAX);
+    filter.restrict_to(children.objects.into_iter().map(|(child, _)| child).collect());
+    let listed = search::list(&app.long_reads, tenant.as_str(), &filter, &page, MAX_PAGE_BYTES).await?;
+    let url = format!("{}{PATH}/{parent}/{}", caller.base_url, path.kind.collection_name());
+    let envelope = PageEnvelope {
+        url: &url,
+        query: &query,
+        name: "references",
+        page,
+        has_more: listed.has_more,
+        total: listed.total,
+    };
+    let push = |child: &ManagedObject, out: &mut Vec<u8>| path.push_child(&app, &caller, parent, options, child, out);
+    Ok(read_response(&headers, "managedobjectreferencecollection", render_page(&envelope, &listed, push)?))
 }
 
 /// GET: returns one child.
 pub(crate) async fn get(
     State(app): AppState,
     caller: Caller,
-    link: Link,
+    path: ChildPath,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::InventoryRead)?.tenant;
-    let parent = link.parent(&app, tenant)?;
-    let child = load(&app, tenant, link.child).await?;
-    link.check(&app, parent, child.id)?;
+    let parent = path.require_parent(&app, tenant)?;
+    let child = load(&app, tenant, path.child).await?;
+    path.require_child(&app, parent, child.id)?;
     let mut body = Vec::new();
-    link.push(&app, &caller, parent, Shown::default(), &child, &mut body);
-    Ok(found(&headers, "managedobjectreference", body))
+    path.push_child(&app, &caller, parent, ReferenceOptions::default(), &child, &mut body);
+    Ok(read_response(&headers, "managedobjectreference", body))
 }
 
 /// DELETE: removes one link but keeps the child. A user who owns both ends needs no role.
 pub(crate) async fn delete(
     State(app): AppState,
     caller: Caller,
-    link: Link,
+    path: ChildPath,
     headers: HeaderMap,
     extensions: Extensions,
 ) -> Result<Response, ApiError> {
-    ownership::require(&app, &caller, Role::InventoryAdmin, link.parent.into_iter().chain(link.child)).await?;
+    ownership::require(&app, &caller, Role::InventoryAdmin, path.parent.into_iter().chain(path.child)).await?;
     check_mode(&processing_mode(&headers, &extensions)?)?;
-    let child = link.child.ok_or_else(missing)?;
-    remove(&app, &caller.principal.tenant, &link, BTreeSet::from([child])).await
+    let child = path.child.ok_or_else(not_found)?;
+    remove_links(&app, &caller.principal.tenant, &path, BTreeSet::from([child])).await
 }
 
 /// DELETE: atomically removes the links listed in the body.
 pub(crate) async fn delete_many(
     State(app): AppState,
     caller: Caller,
-    link: Link,
+    path: ChildPath,
     request: Request,
 ) -> Result<Response, ApiError> {
-    ownership::require(&app, &caller, Role::InventoryAdmin, link.parent).await?;
+    ownership::require(&app, &caller, Role::InventoryAdmin, path.parent).await?;
     let (Parts { headers, extensions, .. }, body) = request.into_parts();
     check_mode(&processing_mode(&headers, &extensions)?)?;
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let children = children::parse_references(&body, &json_limits(&app.config))?;
-    ownership::require(&app, &caller, Role::InventoryAdmin, link.parent.into_iter().chain(children.iter().copied()))
+    ownership::require(&app, &caller, Role::InventoryAdmin, path.parent.into_iter().chain(children.iter().copied()))
         .await?;
-    remove(&app, &caller.principal.tenant, &link, children.into_iter().collect()).await
+    remove_links(&app, &caller.principal.tenant, &path, children.into_iter().collect()).await
 }
 
 /// Removes links, which must all exist.
-async fn remove(app: &App, tenant: &Tenant, link: &Link, children: BTreeSet<u64>) -> Result<Response, ApiError> {
-    let parent = link.parent(app, tenant)?;
-    let _held = app.objects.lock_all(children.iter().copied().chain([parent]).collect()).await;
-    link.parent(app, tenant)?;
+async fn remove_links(
+    app: &App,
+    tenant: &Tenant,
+    path: &ChildPath,
+    children: BTreeSet<u64>,
+) -> Result<Response, ApiError> {
+    let parent = path.require_parent(app, tenant)?;
+    let _lock = app.object_locks.lock_all(children.iter().copied().chain([parent]).collect()).await;
+    path.require_parent(app, tenant)?;
     for child in &children {
-        if !app.sources.exists(tenant, *child) {
-            return Err(missing());
+        if !app.inventory.exists(tenant, *child) {
+            return Err(not_found());
         }
-        link.check(app, parent, *child)?;
+        path.require_child(app, parent, *child)?;
     }
     let statement = Statement {
         sql: "DELETE FROM link WHERE parent = ? AND kind = ? AND child IN (SELECT value FROM json_each(?))",
-        values: ends(link.kind, parent, &children),
+        values: link_values(path.kind, parent, &children),
     };
-    let statements = vec![statement, touch(children.iter().chain([&parent]), app.clock.now_ms())];
+    let statements = vec![statement, touch_statement(children.iter().chain([&parent]), app.clock.now_ms())];
     app.writer.delete_rows(statements).await?;
     for child in children {
-        app.sources.unlink(link.kind, parent, child);
+        app.inventory.unlink(path.kind, parent, child);
     }
     Ok(StatusCode::NO_CONTENT.into_response())
 }

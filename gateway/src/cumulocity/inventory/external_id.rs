@@ -8,10 +8,10 @@ use crate::base::json;
 use crate::base::json::{InvalidInput, JsonFields, JsonLimits, MAX_NAME_CHARS, is_too_long};
 use crate::base::message::Tenant;
 use crate::cumulocity::error::ApiError;
-use crate::cumulocity::fields::{PATH, missing, push_decimal, push_self, scalar_text};
+use crate::cumulocity::fields::{MANAGED_OBJECT_PATH, missing_fields, push_decimal, push_self, scalar_text};
 use crate::store::{Statement, Value};
 
-const EXTERNAL: &str = "/identity/externalIds/";
+const EXTERNAL_IDS_PATH: &str = "/identity/externalIds/";
 
 /// An external name of a managed object.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -27,7 +27,7 @@ pub struct ExternalId {
 /// # Errors
 /// Names the first invalid field, or all missing mandatory fields.
 pub fn parse(body: &[u8], limits: &JsonLimits) -> Result<ExternalId, InvalidInput> {
-    parse_members(&JsonFields::parse(body, limits)?)
+    parse_fields(&JsonFields::parse(body, limits)?)
 }
 
 /// Parses the body of a search, `{"externalIds":[…]}`.
@@ -37,7 +37,7 @@ pub fn parse(body: &[u8], limits: &JsonLimits) -> Result<ExternalId, InvalidInpu
 pub fn parse_search(body: &[u8], limits: &JsonLimits) -> Result<Vec<ExternalId>, InvalidInput> {
     const FIELD: &str = "externalIds";
     let members = JsonFields::parse(body, limits)?;
-    let ids = parse_list(members.get(FIELD).ok_or_else(|| missing(&[(FIELD, false)]))?, FIELD, limits)?;
+    let ids = parse_list(members.get(FIELD).ok_or_else(|| missing_fields(&[(FIELD, false)]))?, FIELD, limits)?;
     if ids.is_empty() { Err(InvalidInput::new(FIELD, "must not be empty")) } else { Ok(ids) }
 }
 
@@ -48,27 +48,28 @@ pub fn parse_search(body: &[u8], limits: &JsonLimits) -> Result<Vec<ExternalId>,
 pub fn parse_list(array: &str, field: &str, limits: &JsonLimits) -> Result<Vec<ExternalId>, InvalidInput> {
     let mut ids = Vec::new();
     json::for_each_element(array, |raw| {
-        let at = ids.len();
-        if at == limits.elements {
-            return Err(InvalidInput::new(field, format!("has more than {at} elements")));
+        let index = ids.len();
+        if index == limits.elements {
+            return Err(InvalidInput::new(field, format!("has more than {index} elements")));
         }
-        let id = JsonFields::from_validated(raw, limits).and_then(|members| parse_members(&members));
-        ids.push(id.map_err(|error| error.within(&format!("{field}[{at}]")))?);
+        let id = JsonFields::from_validated(raw, limits).and_then(|members| parse_fields(&members));
+        ids.push(id.map_err(|error| error.within(&format!("{field}[{index}]")))?);
         Ok(())
     })
     .map_err(|error| if error.field.is_empty() { InvalidInput::unreadable(field, error.reason) } else { error })?;
     Ok(ids)
 }
 
-fn parse_members(members: &JsonFields<'_>) -> Result<ExternalId, InvalidInput> {
-    let [kind, value] = ["type", "externalId"].map(|name| members.get(name).map(|raw| text(raw, name)).transpose());
+fn parse_fields(members: &JsonFields<'_>) -> Result<ExternalId, InvalidInput> {
+    let [kind, value] =
+        ["type", "externalId"].map(|name| members.get(name).map(|raw| parse_text(raw, name)).transpose());
     let (kind, value) = (kind?, value?);
     let fields = [("externalId", value.is_some()), ("type", kind.is_some())];
-    let (Some(kind), Some(value)) = (kind, value) else { return Err(missing(&fields)) };
+    let (Some(kind), Some(value)) = (kind, value) else { return Err(missing_fields(&fields)) };
     Ok(ExternalId { kind, value })
 }
 
-fn text(raw: &str, field: &str) -> Result<Box<str>, InvalidInput> {
+fn parse_text(raw: &str, field: &str) -> Result<Box<str>, InvalidInput> {
     let text = scalar_text(raw, field)?;
     if text.is_empty() {
         Err(InvalidInput::new(field, "must not be empty"))
@@ -83,33 +84,33 @@ fn text(raw: &str, field: &str) -> Result<Box<str>, InvalidInput> {
 }
 
 /// The 422 error for an object that has reached its limit of external ids.
-pub(crate) fn too_many(limit: usize) -> ApiError {
+pub(crate) fn limit_error(limit: usize) -> ApiError {
     ApiError::unprocessable(format!("A managed object may have at most {limit} external ids."))
 }
 
 impl ExternalId {
     /// The 409 error for an external id that is bound to another object.
-    pub(crate) fn taken(&self) -> ApiError {
+    pub(crate) fn conflict_error(&self) -> ApiError {
         let message =
             format!("The external id '{}' of type '{}' is already bound to another object.", self.value, self.kind);
         ApiError::new(StatusCode::CONFLICT, "identity/Duplicate", message)
     }
 
     /// The values of the columns that identify the row.
-    pub(crate) fn key(&self, tenant: &Tenant) -> Vec<Value> {
+    pub(crate) fn key_values(&self, tenant: &Tenant) -> Vec<Value> {
         [tenant.as_str(), &self.kind, &self.value].map(|text| Value::Text(text.to_owned())).into()
     }
 
     /// Returns the statement that binds this id to an object.
-    pub(crate) fn binding(&self, tenant: &Tenant, object: u64) -> Statement {
-        let mut values = self.key(tenant);
+    pub(crate) fn bind_statement(&self, tenant: &Tenant, object: u64) -> Statement {
+        let mut values = self.key_values(tenant);
         values.push(Value::Int(object.cast_signed()));
         Statement { sql: "INSERT INTO external_id(tenant, type, value, object) VALUES (?, ?, ?, ?)", values }
     }
 
     /// Appends the percent-encoded URL path of this id.
     pub fn push_path(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(EXTERNAL.as_bytes());
+        out.extend_from_slice(EXTERNAL_IDS_PATH.as_bytes());
         push_segment(&self.kind, out);
         out.push(b'/');
         push_segment(&self.value, out);
@@ -124,7 +125,7 @@ impl ExternalId {
         out.extend_from_slice(b",\"managedObject\":{\"id\":\"");
         push_decimal(object, out);
         out.extend_from_slice(b"\",");
-        push_self(base_url, PATH, object, "", out);
+        push_self(base_url, MANAGED_OBJECT_PATH, object, "", out);
         out.extend_from_slice(b"},\"self\":\"");
         json::write_escaped(base_url, out);
         self.push_path(out);
@@ -144,8 +145,8 @@ pub fn render_all(ids: &[ExternalId], object: u64, base_url: &str, out: &mut Vec
 /// Appends the `externalIds` field from pairs of external id and object.
 pub(crate) fn push_array<'i>(ids: impl Iterator<Item = (&'i ExternalId, u64)>, base_url: &str, out: &mut Vec<u8>) {
     out.extend_from_slice(b"\"externalIds\":[");
-    for (at, (id, object)) in ids.enumerate() {
-        if at > 0 {
+    for (index, (id, object)) in ids.enumerate() {
+        if index > 0 {
             out.push(b',');
         }
         id.render(object, base_url, out);
@@ -188,25 +189,25 @@ pub async fn find_all(
     tenant: &str,
     ids: &[ExternalId],
 ) -> sqlx::Result<Vec<(usize, u64)>> {
-    let wanted: serde_json::Value = ids.iter().map(|id| serde_json::json!([id.kind, id.value])).collect();
+    let keys: serde_json::Value = ids.iter().map(|id| serde_json::json!([id.kind, id.value])).collect();
     let found: Vec<(i64, i64)> = sqlx::query_as(
         "SELECT wanted.key, external_id.object FROM json_each(?) AS wanted CROSS JOIN external_id
          ON external_id.tenant = ? AND external_id.type = wanted.value ->> 0 AND external_id.value = wanted.value ->> 1
          ORDER BY wanted.key",
     )
-    .bind(wanted.to_string())
+    .bind(keys.to_string())
     .bind(tenant)
     .fetch_all(store)
     .await?;
     let found = found.into_iter();
-    Ok(found.map(|(at, object)| (usize::try_from(at).unwrap_or_default(), object.cast_unsigned())).collect())
+    Ok(found.map(|(index, object)| (usize::try_from(index).unwrap_or_default(), object.cast_unsigned())).collect())
 }
 
 /// Returns all external ids of an object, ordered by type and value. Their number is limited when they are bound.
 ///
 /// # Errors
 /// If the store fails.
-pub async fn of_object(store: impl SqliteExecutor<'_>, object: u64) -> sqlx::Result<Vec<ExternalId>> {
+pub async fn list_for_object(store: impl SqliteExecutor<'_>, object: u64) -> sqlx::Result<Vec<ExternalId>> {
     let rows = sqlx::query("SELECT type, value FROM external_id WHERE object = ? ORDER BY type, value")
         .bind(object.cast_signed())
         .fetch_all(store)
@@ -224,7 +225,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bad_external_ids_are_named() {
+    fn invalid_external_ids_are_named() {
         let long = format!(r#"{{"type":"t","externalId":"{}"}}"#, "x".repeat(257));
         for (body, reason) in [
             ("{}", "Following mandatory fields should be included: externalId,type"),
@@ -240,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_name_the_place_of_what_is_wrong() {
+    fn list_errors_name_the_index() {
         let id = |value: &str| ExternalId { kind: "7".into(), value: value.into() };
         let parse = |array| parse_list(array, "ids", &JsonLimits { elements: 2, ..JsonLimits::default() });
         assert_eq!(

@@ -14,8 +14,8 @@ use crate::access::Role;
 use crate::base::message::Tenant;
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::ownership;
-use crate::cumulocity::reply::{Reply, found};
-use crate::cumulocity::request::Id;
+use crate::cumulocity::request::PathId;
+use crate::cumulocity::response::{WriteResponse, read_response};
 use crate::cumulocity::{App, AppState};
 use crate::http::caller::Caller;
 use crate::http::request::{json_limits, read_body};
@@ -25,7 +25,7 @@ use crate::store::Statement;
 pub(crate) async fn create(
     State(app): AppState,
     caller: Caller,
-    Id(object): Id,
+    PathId(object): PathId,
     request: Request,
 ) -> Result<Response, ApiError> {
     ownership::require(&app, &caller, Role::IdentityAdmin, object).await?;
@@ -37,7 +37,7 @@ pub(crate) async fn create(
     let mut location = caller.base_url.clone().into_bytes();
     id.push_path(&mut location);
     let location = String::from_utf8(location).ok();
-    Ok(Reply { status: StatusCode::CREATED, location, media: "externalid" }.respond(&headers, || {
+    Ok(WriteResponse { status: StatusCode::CREATED, location, media: "externalid" }.respond(&headers, || {
         let mut body = Vec::new();
         id.render(object, &caller.base_url, &mut body);
         body
@@ -46,49 +46,49 @@ pub(crate) async fn create(
 
 /// Binds an external id to an object. Idempotent.
 async fn bind(app: &App, tenant: &Tenant, object: u64, id: &ExternalId) -> Result<(), ApiError> {
-    let _object = app.objects.lock(object).await;
-    let _id = app.external_ids.lock((tenant.clone(), id.clone())).await;
-    if !app.sources.exists(tenant, object) {
+    let _object = app.object_locks.lock(object).await;
+    let _id = app.external_id_locks.lock((tenant.clone(), id.clone())).await;
+    if !app.inventory.exists(tenant, object) {
         let message = format!("Global id not found: there is no managed object '{object}'");
         return Err(ApiError::not_found("identity", message));
     }
     match identity::find(&app.store, tenant.as_str(), id).await? {
         Some(bound) if bound == object => return Ok(()),
-        Some(_) => return Err(id.taken()),
+        Some(_) => return Err(id.conflict_error()),
         None => {}
     }
     let limit = app.config.limits.external_ids_per_object;
-    if identity::of_object(&app.store, object).await?.len() >= limit {
-        return Err(identity::too_many(limit));
+    if identity::list_for_object(&app.store, object).await?.len() >= limit {
+        return Err(identity::limit_error(limit));
     }
-    let statements = vec![id.binding(tenant, object)];
+    let statements = vec![id.bind_statement(tenant, object)];
     app.writer.commit_rows(statements).await?;
     Ok(())
 }
 
 /// Returns the id from the path, or 422 if it is not a number.
 fn global_id(id: Option<u64>) -> Result<u64, ApiError> {
-    let refused = || {
+    let invalid = || {
         let message = "The id of a managed object has to be a number.";
         ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, "identity/Invalid Data", message)
     };
-    id.ok_or_else(refused)
+    id.ok_or_else(invalid)
 }
 
 /// GET: returns all external ids of an object. The list is empty if the object does not exist.
 pub(crate) async fn list(
     State(app): AppState,
     caller: Caller,
-    Id(object): Id,
+    PathId(object): PathId,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let tenant = &ownership::require(&app, &caller, Role::IdentityRead, object).await?.tenant;
     let object = global_id(object)?;
-    let exists = app.sources.exists(tenant, object);
-    let ids = if exists { identity::of_object(&app.store, object).await? } else { Vec::new() };
+    let exists = app.inventory.exists(tenant, object);
+    let ids = if exists { identity::list_for_object(&app.store, object).await? } else { Vec::new() };
     let mut body = Vec::new();
     identity::render_all(&ids, object, &caller.base_url, &mut body);
-    Ok(found(&headers, "externalidcollection", body))
+    Ok(read_response(&headers, "externalidcollection", body))
 }
 
 /// POST: looks up external ids, and returns those that are bound, in order.
@@ -98,65 +98,65 @@ pub(crate) async fn search(State(app): AppState, caller: Caller, request: Reques
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let ids = identity::parse_search(&body, &json_limits(&app.config))?;
     let objects = identity::find_all(&app.store, tenant.as_str(), &ids).await?;
-    until_usable(&app, tenant, objects.iter().map(|(at, object)| (&ids[*at], *object))).await;
+    wait_until_indexed(&app, tenant, objects.iter().map(|(index, object)| (&ids[*index], *object))).await;
     let mut body = b"{".to_vec();
-    identity::push_array(objects.iter().map(|(at, object)| (&ids[*at], *object)), &caller.base_url, &mut body);
+    identity::push_array(objects.iter().map(|(index, object)| (&ids[*index], *object)), &caller.base_url, &mut body);
     body.push(b'}');
-    Ok(found(&headers, "externalidcollection", body))
+    Ok(read_response(&headers, "externalidcollection", body))
 }
 
 /// The type and value in a request path.
-type Named = Result<Path<(Box<str>, Box<str>)>, PathRejection>;
+type ExternalIdPath = Result<Path<(Box<str>, Box<str>)>, PathRejection>;
 
 /// GET: returns one external id.
 pub(crate) async fn get(
     State(app): AppState,
     caller: Caller,
-    named: Named,
+    path: ExternalIdPath,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let id = external_id(named)?;
+    let id = parse_path(path)?;
     // A new device asks whether it is registered, so the 404 comes before the permission check.
     let tenant = &caller.principal.tenant;
-    let object = identity::find(&app.store, tenant.as_str(), &id).await?.ok_or_else(missing)?;
-    until_usable(&app, tenant, [(&id, object)]).await;
+    let object = identity::find(&app.store, tenant.as_str(), &id).await?.ok_or_else(not_found)?;
+    wait_until_indexed(&app, tenant, [(&id, object)]).await;
     ownership::require(&app, &caller, Role::IdentityRead, [object]).await?;
     let mut body = Vec::new();
     id.render(object, &caller.base_url, &mut body);
-    Ok(found(&headers, "externalid", body))
+    Ok(read_response(&headers, "externalid", body))
 }
 
 /// Waits until these objects are in the in-memory index, which other requests consult. A new object reaches the store
 /// slightly earlier, and its creator holds the locks of its external ids until it is indexed.
-async fn until_usable(app: &App, tenant: &Tenant, found: impl IntoIterator<Item = (&ExternalId, u64)>) {
-    let new = found.into_iter().filter(|(_, object)| !app.sources.exists(tenant, *object));
-    let held: BTreeSet<_> = new.map(|(id, _)| (tenant.clone(), id.clone())).collect();
-    for id in held {
-        drop(app.external_ids.lock(id).await);
+async fn wait_until_indexed(app: &App, tenant: &Tenant, found: impl IntoIterator<Item = (&ExternalId, u64)>) {
+    let new = found.into_iter().filter(|(_, object)| !app.inventory.exists(tenant, *object));
+    let pending: BTreeSet<_> = new.map(|(id, _)| (tenant.clone(), id.clone())).collect();
+    for id in pending {
+        drop(app.external_id_locks.lock(id).await);
     }
 }
 
 /// DELETE: unbinds an external id but keeps the object.
-pub(crate) async fn delete(State(app): AppState, caller: Caller, named: Named) -> Result<Response, ApiError> {
+pub(crate) async fn delete(State(app): AppState, caller: Caller, path: ExternalIdPath) -> Result<Response, ApiError> {
     caller.require(Role::IdentityAdmin)?;
-    let id = external_id(named)?;
+    let id = parse_path(path)?;
     let tenant = &caller.principal.tenant;
-    let _id = app.external_ids.lock((tenant.clone(), id.clone())).await;
-    identity::find(&app.store, tenant.as_str(), &id).await?.ok_or_else(missing)?;
+    let _id = app.external_id_locks.lock((tenant.clone(), id.clone())).await;
+    identity::find(&app.store, tenant.as_str(), &id).await?.ok_or_else(not_found)?;
     let statement = Statement {
         sql: "DELETE FROM external_id WHERE tenant = ? AND type = ? AND value = ?",
-        values: id.key(tenant),
+        values: id.key_values(tenant),
     };
     app.writer.delete_rows(vec![statement]).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 /// A path that is not valid UTF-8 results in 404.
-fn external_id(named: Named) -> Result<ExternalId, ApiError> {
-    let Path((kind, value)) = named.map_err(|_| missing())?;
+fn parse_path(path: ExternalIdPath) -> Result<ExternalId, ApiError> {
+    let Path((kind, value)) = path.map_err(|_| not_found())?;
     Ok(ExternalId { kind, value })
 }
 
-fn missing() -> ApiError {
+fn not_found() -> ApiError {
     ApiError::not_found("identity", "External ID not found")
 }

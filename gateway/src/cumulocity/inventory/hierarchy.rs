@@ -7,39 +7,39 @@
 use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use super::relation::{Kind, Relation, Side};
+use super::relation::{LinkKind, LinkSide, Relation};
 use crate::base::fast_hash::FastHashMap;
 use crate::base::message::Tenant;
 
 /// The index of all managed objects. It takes about 100 bytes per object plus its name, and 40 bytes per link.
 #[derive(Debug, Default)]
-pub struct Sources(RwLock<Objects>);
+pub struct InventoryIndex(RwLock<IndexState>);
 
 #[derive(Debug, Default)]
-struct Objects {
-    by_id: FastHashMap<u64, Object>,
-    counts: FastHashMap<Tenant, Counts>,
+struct IndexState {
+    by_id: FastHashMap<u64, IndexEntry>,
+    counts: FastHashMap<Tenant, InventoryCounts>,
 }
 
 #[derive(Debug)]
-struct Object {
+struct IndexEntry {
     tenant: Tenant,
     name: Option<Arc<str>>,
     /// Whether the object has a group type.
     is_group: bool,
     /// Boxed because most objects have no links.
-    links: Option<Box<Links>>,
+    links: Option<Box<ObjectLinks>>,
 }
 
 #[derive(Debug, Default)]
-struct Links {
-    children: BTreeSet<(Kind, u64)>,
-    parents: BTreeSet<(Kind, u64)>,
+struct ObjectLinks {
+    children: BTreeSet<(LinkKind, u64)>,
+    parents: BTreeSet<(LinkKind, u64)>,
 }
 
 /// The size of a tenant's inventory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
+pub struct InventoryCounts {
     /// The number of managed objects.
     pub objects: usize,
     /// The number of links between them.
@@ -48,11 +48,11 @@ pub struct Counts {
 
 /// A traversal reached more objects than its limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TooMany;
+pub struct TraversalLimitExceeded;
 
 /// One page of the objects that are linked to an object.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Related {
+pub struct RelatedObjects {
     /// Ids in ascending order, with names.
     pub objects: Vec<(u64, Option<Arc<str>>)>,
     /// The total number of linked objects.
@@ -63,14 +63,14 @@ pub struct Related {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ancestor {
     /// The kind of the link from the ancestor to its child.
-    pub kind: Kind,
+    pub kind: LinkKind,
     /// The ancestor's id.
     pub id: u64,
     /// The ancestor's name, if any.
     pub name: Option<Arc<str>>,
 }
 
-impl Sources {
+impl InventoryIndex {
     /// Whether the tenant has this object.
     #[must_use]
     pub fn exists(&self, tenant: &Tenant, id: u64) -> bool {
@@ -85,7 +85,7 @@ impl Sources {
 
     /// Returns the number of objects and links of a tenant.
     #[must_use]
-    pub fn counts(&self, tenant: &Tenant) -> Counts {
+    pub fn counts(&self, tenant: &Tenant) -> InventoryCounts {
         self.read().counts.get(tenant).copied().unwrap_or_default()
     }
 
@@ -96,7 +96,7 @@ impl Sources {
         if let Some(object) = objects.by_id.get_mut(&id) {
             object.name = name;
         } else {
-            objects.by_id.insert(id, Object { tenant: tenant.clone(), name, is_group: false, links: None });
+            objects.by_id.insert(id, IndexEntry { tenant: tenant.clone(), name, is_group: false, links: None });
             objects.counts.entry(tenant.clone()).or_default().objects += 1;
         }
     }
@@ -131,12 +131,12 @@ impl Sources {
     }
 
     /// Adds a link, unless it already exists. Both objects must exist and belong to the same tenant.
-    pub fn link(&self, kind: Kind, parent: u64, child: u64) {
+    pub fn link(&self, kind: LinkKind, parent: u64, child: u64) {
         let objects = &mut *self.write();
         if let Some(links) = objects.links_mut(parent)
             && links.children.insert((kind, child))
         {
-            objects.count_links(parent, 1);
+            objects.adjust_link_count(parent, 1);
             if let Some(links) = objects.links_mut(child) {
                 links.parents.insert((kind, parent));
             }
@@ -144,66 +144,66 @@ impl Sources {
     }
 
     /// Removes a link.
-    pub fn unlink(&self, kind: Kind, parent: u64, child: u64) {
+    pub fn unlink(&self, kind: LinkKind, parent: u64, child: u64) {
         self.write().unlink(kind, parent, child);
     }
 
     /// Whether `child` is a child of this kind.
     #[must_use]
-    pub fn is_child(&self, kind: Kind, parent: u64, child: u64) -> bool {
+    pub fn is_child(&self, kind: LinkKind, parent: u64, child: u64) -> bool {
         self.read().links(parent).is_some_and(|links| links.children.contains(&(kind, child)))
     }
 
     /// Returns the number of an object's children of all kinds.
     #[must_use]
-    pub fn children(&self, parent: u64) -> usize {
+    pub fn child_count(&self, parent: u64) -> usize {
         self.read().links(parent).map_or(0, |links| links.children.len())
     }
 
     /// Returns up to `take` objects that have this relation to `id`, after skipping `skip`.
     #[must_use]
-    pub fn related(&self, id: u64, relation: Relation, skip: usize, take: usize) -> Related {
+    pub fn related(&self, id: u64, relation: Relation, skip: usize, take: usize) -> RelatedObjects {
         let objects = self.read();
-        let Some(links) = objects.links(id) else { return Related::default() };
+        let Some(links) = objects.links(id) else { return RelatedObjects::default() };
         let all = match relation.side {
-            Side::Children => &links.children,
-            Side::Parents => &links.parents,
+            LinkSide::Children => &links.children,
+            LinkSide::Parents => &links.parents,
         };
         let ids = || all.range((relation.kind, 0)..=(relation.kind, u64::MAX)).map(|(_, id)| *id);
         let name = |id: u64| objects.by_id.get(&id).and_then(|object| object.name.clone());
-        Related { objects: ids().skip(skip).take(take).map(|id| (id, name(id))).collect(), total: ids().count() }
+        RelatedObjects { objects: ids().skip(skip).take(take).map(|id| (id, name(id))).collect(), total: ids().count() }
     }
 
     /// Returns up to `limit` groups that have `id` as a direct child asset.
     #[must_use]
-    pub fn groups(&self, id: u64, most: usize) -> Vec<Ancestor> {
+    pub fn parent_groups(&self, id: u64, limit: usize) -> Vec<Ancestor> {
         let objects = self.read();
         let parents = objects.links(id).into_iter().flat_map(|links| &links.parents);
         let groups = parents.filter_map(|(kind, id)| {
-            let parent = objects.by_id.get(id).filter(|parent| *kind == Kind::Assets && parent.is_group)?;
+            let parent = objects.by_id.get(id).filter(|parent| *kind == LinkKind::Assets && parent.is_group)?;
             Some(Ancestor { kind: *kind, id: *id, name: parent.name.clone() })
         });
-        groups.take(most).collect()
+        groups.take(limit).collect()
     }
 
     /// Returns up to `limit` ancestors of `id`, nearest first. An ancestor that is reached over several kinds of links
     /// appears once per kind.
     #[must_use]
-    pub fn ancestors(&self, id: u64, most: usize) -> Vec<Ancestor> {
+    pub fn ancestors(&self, id: u64, limit: usize) -> Vec<Ancestor> {
         let objects = self.read();
-        let (mut walked, mut known) = (HashSet::from([id]), HashSet::new());
-        let (mut below, mut found) = (VecDeque::from([id]), Vec::new());
-        while let Some(child) = below.pop_front() {
+        let (mut visited, mut reported) = (HashSet::from([id]), HashSet::new());
+        let (mut queue, mut found) = (VecDeque::from([id]), Vec::new());
+        while let Some(child) = queue.pop_front() {
             for (kind, parent) in objects.links(child).into_iter().flat_map(|links| &links.parents) {
-                if found.len() == most {
+                if found.len() == limit {
                     return found;
                 }
-                if *parent != id && known.insert((*kind, *parent)) {
+                if *parent != id && reported.insert((*kind, *parent)) {
                     let name = objects.by_id.get(parent).and_then(|object| object.name.clone());
                     found.push(Ancestor { kind: *kind, id: *parent, name });
                 }
-                if walked.insert(*parent) {
-                    below.push_back(*parent);
+                if visited.insert(*parent) {
+                    queue.push_back(*parent);
                 }
             }
         }
@@ -214,16 +214,21 @@ impl Sources {
     ///
     /// # Errors
     /// If there are more than `limit`.
-    pub fn above(&self, id: u64, most: usize) -> Result<Vec<u64>, TooMany> {
-        self.read().walk(id, &Kind::ALL, most, &[], |links| &links.parents)
+    pub fn ancestor_ids(&self, id: u64, limit: usize) -> Result<Vec<u64>, TraversalLimitExceeded> {
+        self.read().traverse(id, &LinkKind::ALL, limit, &[], |links| &links.parents)
     }
 
     /// Returns the ids of all descendants over these kinds of links, without duplicates and without `id` itself.
     ///
     /// # Errors
     /// If there are more than `limit`.
-    pub fn below(&self, id: u64, kinds: &[Kind], most: usize) -> Result<Vec<u64>, TooMany> {
-        self.read().walk(id, kinds, most, &[], |links| &links.children)
+    pub fn descendant_ids(
+        &self,
+        id: u64,
+        kinds: &[LinkKind],
+        limit: usize,
+    ) -> Result<Vec<u64>, TraversalLimitExceeded> {
+        self.read().traverse(id, kinds, limit, &[], |links| &links.children)
     }
 
     /// Like [`InventoryIndex::descendant_ids`] for all kinds of links, but skips `excluded` and objects that are only
@@ -231,39 +236,44 @@ impl Sources {
     ///
     /// # Errors
     /// If there are more than `limit`.
-    pub fn below_without(&self, id: u64, left_out: &[u64], most: usize) -> Result<Vec<u64>, TooMany> {
-        self.read().walk(id, &Kind::ALL, most, left_out, |links| &links.children)
+    pub fn descendant_ids_except(
+        &self,
+        id: u64,
+        excluded: &[u64],
+        limit: usize,
+    ) -> Result<Vec<u64>, TraversalLimitExceeded> {
+        self.read().traverse(id, &LinkKind::ALL, limit, excluded, |links| &links.children)
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, Objects> {
+    fn read(&self) -> RwLockReadGuard<'_, IndexState> {
         self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, Objects> {
+    fn write(&self) -> RwLockWriteGuard<'_, IndexState> {
         self.0.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Objects {
-    fn links(&self, id: u64) -> Option<&Links> {
+impl IndexState {
+    fn links(&self, id: u64) -> Option<&ObjectLinks> {
         self.by_id.get(&id)?.links.as_deref()
     }
 
-    fn links_mut(&mut self, id: u64) -> Option<&mut Links> {
+    fn links_mut(&mut self, id: u64) -> Option<&mut ObjectLinks> {
         Some(self.by_id.get_mut(&id)?.links.get_or_insert_default())
     }
 
-    fn count_links(&mut self, of: u64, change: isize) {
-        if let Some(object) = self.by_id.get(&of)
+    fn adjust_link_count(&mut self, id: u64, delta: isize) {
+        if let Some(object) = self.by_id.get(&id)
             && let Some(counts) = self.counts.get_mut(&object.tenant)
         {
-            counts.links = counts.links.saturating_add_signed(change);
+            counts.links = counts.links.saturating_add_signed(delta);
         }
     }
 
-    fn unlink(&mut self, kind: Kind, parent: u64, child: u64) {
+    fn unlink(&mut self, kind: LinkKind, parent: u64, child: u64) {
         if self.links_mut(parent).is_some_and(|links| links.children.remove(&(kind, child))) {
-            self.count_links(parent, -1);
+            self.adjust_link_count(parent, -1);
         }
         if let Some(links) = self.links_mut(child) {
             links.parents.remove(&(kind, parent));
@@ -275,32 +285,32 @@ impl Objects {
         }
     }
 
-    fn walk(
+    fn traverse(
         &self,
         from: u64,
-        kinds: &[Kind],
-        most: usize,
-        left_out: &[u64],
-        next: impl Fn(&Links) -> &BTreeSet<(Kind, u64)>,
-    ) -> Result<Vec<u64>, TooMany> {
+        kinds: &[LinkKind],
+        limit: usize,
+        excluded: &[u64],
+        next: impl Fn(&ObjectLinks) -> &BTreeSet<(LinkKind, u64)>,
+    ) -> Result<Vec<u64>, TraversalLimitExceeded> {
         let Some(links) = self.links(from) else { return Ok(Vec::new()) };
         let mut seen = HashSet::from([from]);
-        seen.extend(left_out);
+        seen.extend(excluded);
         let mut found = Vec::new();
-        let mut at = 0;
+        let mut cursor = 0;
         let mut links = Some(links);
         loop {
             for (kind, id) in links.into_iter().flat_map(&next) {
                 if kinds.contains(kind) && seen.insert(*id) {
-                    if found.len() == most {
-                        return Err(TooMany);
+                    if found.len() == limit {
+                        return Err(TraversalLimitExceeded);
                     }
                     found.push(*id);
                 }
             }
-            let Some(id) = found.get(at) else { return Ok(found) };
+            let Some(id) = found.get(cursor) else { return Ok(found) };
             links = self.links(*id);
-            at += 1;
+            cursor += 1;
         }
     }
 }
@@ -313,12 +323,12 @@ mod tests {
 
     use super::*;
 
-    fn sources(count: u64) -> Sources {
-        let sources = Sources::default();
+    fn build_index(count: u64) -> InventoryIndex {
+        let inventory = InventoryIndex::default();
         for id in 1..=count {
-            sources.insert(&"t".into(), id, Some(&format!("object {id}")));
+            inventory.insert(&"t".into(), id, Some(&format!("object {id}")));
         }
-        sources
+        inventory
     }
 
     fn sorted(mut ids: Vec<u64>) -> Vec<u64> {
@@ -328,88 +338,98 @@ mod tests {
 
     #[test]
     fn objects_belong_to_one_tenant() {
-        let sources = sources(1);
-        sources.insert(&"u".into(), 2, None);
-        assert!(sources.exists(&"t".into(), 1) && !sources.exists(&"u".into(), 1) && sources.exists(&"u".into(), 2));
-        assert_eq!((sources.name(1).as_deref(), sources.name(2), sources.name(3)), (Some("object 1"), None, None));
-        sources.insert(&"t".into(), 1, Some("new"));
-        assert_eq!(sources.name(1).as_deref(), Some("new"));
-        assert_eq!(sources.counts(&"t".into()), Counts { objects: 1, links: 0 });
-        sources.remove(1);
-        assert!(!sources.exists(&"t".into(), 1));
-        assert_eq!(sources.counts(&"t".into()), Counts::default());
+        let inventory = build_index(1);
+        inventory.insert(&"u".into(), 2, None);
+        assert!(
+            inventory.exists(&"t".into(), 1) && !inventory.exists(&"u".into(), 1) && inventory.exists(&"u".into(), 2)
+        );
+        assert_eq!(
+            (inventory.name(1).as_deref(), inventory.name(2), inventory.name(3)),
+            (Some("object 1"), None, None)
+        );
+        inventory.insert(&"t".into(), 1, Some("new"));
+        assert_eq!(inventory.name(1).as_deref(), Some("new"));
+        assert_eq!(inventory.counts(&"t".into()), InventoryCounts { objects: 1, links: 0 });
+        inventory.remove(1);
+        assert!(!inventory.exists(&"t".into(), 1));
+        assert_eq!(inventory.counts(&"t".into()), InventoryCounts::default());
     }
 
     #[test]
-    fn relations_are_listed_by_kind_in_parts() {
-        let sources = sources(5);
-        for (kind, child) in [(Kind::Assets, 5), (Kind::Devices, 3), (Kind::Assets, 4), (Kind::Assets, 2)] {
-            sources.link(kind, 1, child);
-            sources.link(kind, 1, child);
+    fn relations_are_paged_by_kind() {
+        let inventory = build_index(5);
+        for (kind, child) in
+            [(LinkKind::Assets, 5), (LinkKind::Devices, 3), (LinkKind::Assets, 4), (LinkKind::Assets, 2)]
+        {
+            inventory.link(kind, 1, child);
+            inventory.link(kind, 1, child);
         }
         let relation = |side, kind| Relation { side, kind };
         let named = |ids: &[u64]| ids.iter().map(|id| (*id, Some(format!("object {id}").into()))).collect();
-        let assets = relation(Side::Children, Kind::Assets);
-        assert_eq!(sources.related(1, assets, 1, 1), Related { objects: named(&[4]), total: 3 });
-        assert_eq!(sources.related(1, assets, 0, 9), Related { objects: named(&[2, 4, 5]), total: 3 });
-        assert_eq!(sources.related(3, relation(Side::Parents, Kind::Devices), 0, 9).objects, named(&[1]));
-        assert_eq!(sources.related(3, relation(Side::Parents, Kind::Assets), 0, 9), Related::default());
-        assert_eq!((sources.children(1), sources.counts(&"t".into()).links), (4, 4));
-        sources.unlink(Kind::Assets, 1, 4);
-        sources.unlink(Kind::Assets, 1, 3);
-        assert!(!sources.is_child(Kind::Assets, 1, 4) && sources.is_child(Kind::Devices, 1, 3));
-        assert_eq!((sources.children(1), sources.counts(&"t".into()).links), (3, 3));
+        let assets = relation(LinkSide::Children, LinkKind::Assets);
+        assert_eq!(inventory.related(1, assets, 1, 1), RelatedObjects { objects: named(&[4]), total: 3 });
+        assert_eq!(inventory.related(1, assets, 0, 9), RelatedObjects { objects: named(&[2, 4, 5]), total: 3 });
+        assert_eq!(inventory.related(3, relation(LinkSide::Parents, LinkKind::Devices), 0, 9).objects, named(&[1]));
+        assert_eq!(
+            inventory.related(3, relation(LinkSide::Parents, LinkKind::Assets), 0, 9),
+            RelatedObjects::default()
+        );
+        assert_eq!((inventory.child_count(1), inventory.counts(&"t".into()).links), (4, 4));
+        inventory.unlink(LinkKind::Assets, 1, 4);
+        inventory.unlink(LinkKind::Assets, 1, 3);
+        assert!(!inventory.is_child(LinkKind::Assets, 1, 4) && inventory.is_child(LinkKind::Devices, 1, 3));
+        assert_eq!((inventory.child_count(1), inventory.counts(&"t".into()).links), (3, 3));
     }
 
     #[test]
-    fn ancestors_stand_under_the_kind_of_the_link_below_them() {
-        let sources = sources(5);
+    fn ancestors_carry_the_link_kind() {
+        let inventory = build_index(5);
         // 5 > 4 (asset) > 3 (device) > 1 (device). 1 is also an asset of 4, and 2 is an addition of 1.
         for (kind, parent, child) in [
-            (Kind::Assets, 5, 4),
-            (Kind::Devices, 4, 3),
-            (Kind::Devices, 3, 1),
-            (Kind::Assets, 4, 1),
-            (Kind::Additions, 1, 2),
+            (LinkKind::Assets, 5, 4),
+            (LinkKind::Devices, 4, 3),
+            (LinkKind::Devices, 3, 1),
+            (LinkKind::Assets, 4, 1),
+            (LinkKind::Additions, 1, 2),
         ] {
-            sources.link(kind, parent, child);
+            inventory.link(kind, parent, child);
         }
         let ids = |found: Vec<Ancestor>| found.iter().map(|ancestor| (ancestor.kind, ancestor.id)).collect::<Vec<_>>();
-        let all = [(Kind::Devices, 3), (Kind::Assets, 4), (Kind::Devices, 4), (Kind::Assets, 5)];
-        assert_eq!(ids(sources.ancestors(1, 9)), all);
-        assert_eq!(ids(sources.ancestors(1, 2)), all[..2]);
-        assert_eq!(sources.ancestors(1, 1)[0].name.as_deref(), Some("object 3"));
-        sources.link(Kind::Devices, 1, 5);
-        assert_eq!(ids(sources.ancestors(1, 9)), all, "a cycle does not make it its own ancestor");
-        assert_eq!(sources.groups(1, 9), []);
+        let all = [(LinkKind::Devices, 3), (LinkKind::Assets, 4), (LinkKind::Devices, 4), (LinkKind::Assets, 5)];
+        assert_eq!(ids(inventory.ancestors(1, 9)), all);
+        assert_eq!(ids(inventory.ancestors(1, 2)), all[..2]);
+        assert_eq!(inventory.ancestors(1, 1)[0].name.as_deref(), Some("object 3"));
+        inventory.link(LinkKind::Devices, 1, 5);
+        assert_eq!(ids(inventory.ancestors(1, 9)), all, "a cycle does not make it its own ancestor");
+        assert_eq!(inventory.parent_groups(1, 9), []);
         for id in [3, 4] {
-            sources.set_group(id, true);
+            inventory.set_group(id, true);
         }
-        assert_eq!(ids(sources.groups(1, 9)), [(Kind::Assets, 4)], "only asset links count for groups");
+        assert_eq!(ids(inventory.parent_groups(1, 9)), [(LinkKind::Assets, 4)], "only asset links count for groups");
     }
 
     #[test]
-    fn walks_are_bounded() {
-        let sources = sources(1000);
+    fn traversals_are_limited() {
+        let inventory = build_index(1000);
         for id in 1..1000 {
-            sources.link(Kind::Additions, id, id + 1);
+            inventory.link(LinkKind::Additions, id, id + 1);
         }
-        assert_eq!(sources.above(1000, 999).map(|ids| ids.len()), Ok(999));
-        assert_eq!(sources.above(1000, 998), Err(TooMany));
-        assert_eq!(sources.below(1, &Kind::ALL, 999).map(|ids| ids.len()), Ok(999));
-        assert_eq!(sources.below(1, &Kind::ALL, 998), Err(TooMany));
-        assert_eq!(sources.below(1, &[Kind::Devices, Kind::Assets], 998), Ok(vec![]));
-        sources.link(Kind::Devices, 1000, 1);
-        assert_eq!(sources.above(1, 999).map(sorted), Ok((2..=1000).collect()), "a cycle ends where it began");
-        sources.link(Kind::Assets, 3, 9);
+        assert_eq!(inventory.ancestor_ids(1000, 999).map(|ids| ids.len()), Ok(999));
+        assert_eq!(inventory.ancestor_ids(1000, 998), Err(TraversalLimitExceeded));
+        assert_eq!(inventory.descendant_ids(1, &LinkKind::ALL, 999).map(|ids| ids.len()), Ok(999));
+        assert_eq!(inventory.descendant_ids(1, &LinkKind::ALL, 998), Err(TraversalLimitExceeded));
+        assert_eq!(inventory.descendant_ids(1, &[LinkKind::Devices, LinkKind::Assets], 998), Ok(vec![]));
+        inventory.link(LinkKind::Devices, 1000, 1);
+        assert_eq!(inventory.ancestor_ids(1, 999).map(sorted), Ok((2..=1000).collect()), "a cycle ends where it began");
+        inventory.link(LinkKind::Assets, 3, 9);
         assert_eq!(
-            sources.below_without(1, &[5, 7], 999).map(sorted),
+            inventory.descendant_ids_except(1, &[5, 7], 999).map(sorted),
             Ok([&[2, 3, 4][..], &(9..=1000).collect::<Vec<_>>()].concat())
         );
     }
 
     /// Computes the objects reachable from `from` by iterating over all links until a fixed point.
-    fn closure(links: &BTreeSet<(Kind, u64, u64)>, from: u64, up: bool) -> Vec<u64> {
+    fn closure(links: &BTreeSet<(LinkKind, u64, u64)>, from: u64, up: bool) -> Vec<u64> {
         let mut reached = BTreeSet::from([from]);
         loop {
             let before = reached.len();
@@ -429,32 +449,32 @@ mod tests {
 
     proptest! {
         #[test]
-        fn walks_find_what_a_naive_closure_finds(
+        fn traversals_match_a_naive_closure(
             steps in prop::collection::vec((0..4_u8, 0..3_usize, 1..=8_u64, 1..=8_u64), 0..40),
         ) {
-            let sources = sources(8);
+            let inventory = build_index(8);
             let mut links = BTreeSet::new();
             for (step, kind, parent, child) in steps {
-                let kind = Kind::ALL[kind];
+                let kind = LinkKind::ALL[kind];
                 match step {
                     0 => {
-                        sources.unlink(kind, parent, child);
+                        inventory.unlink(kind, parent, child);
                         links.remove(&(kind, parent, child));
                     }
                     1 if parent == child => {
-                        sources.remove(parent);
-                        sources.insert(&"t".into(), parent, None);
+                        inventory.remove(parent);
+                        inventory.insert(&"t".into(), parent, None);
                         links.retain(|(_, a, b)| *a != parent && *b != parent);
                     }
                     _ => {
-                        sources.link(kind, parent, child);
+                        inventory.link(kind, parent, child);
                         links.insert((kind, parent, child));
                     }
                 }
-                prop_assert_eq!(sources.counts(&"t".into()), Counts { objects: 8, links: links.len() });
+                prop_assert_eq!(inventory.counts(&"t".into()), InventoryCounts { objects: 8, links: links.len() });
                 for id in 1..=8 {
-                    prop_assert_eq!(sources.above(id, 8).map(sorted), Ok(closure(&links, id, true)));
-                    prop_assert_eq!(sources.below(id, &Kind::ALL, 8).map(sorted), Ok(closure(&links, id, false)));
+                    prop_assert_eq!(inventory.ancestor_ids(id, 8).map(sorted), Ok(closure(&links, id, true)));
+                    prop_assert_eq!(inventory.descendant_ids(id, &LinkKind::ALL, 8).map(sorted), Ok(closure(&links, id, false)));
                 }
             }
         }

@@ -9,21 +9,21 @@ use sqlx::sqlite::SqliteRow;
 use sqlx::{Row as _, SqliteExecutor, SqlitePool};
 
 use super::external_id::ExternalId;
-use super::hierarchy::Sources;
-use super::relation::{Kind, Relation};
+use super::hierarchy::InventoryIndex;
+use super::relation::{LinkKind, Relation};
 use super::{availability, external_id};
 use crate::base::json;
 use crate::base::json::{InvalidInput, JsonField, JsonFields, JsonLimits};
 use crate::base::message::Tenant;
-use crate::cumulocity::device_data::merge::{Change, merge};
+use crate::cumulocity::device_data::merge::{FieldUpdate, merge};
 use crate::cumulocity::device_data::object;
-use crate::cumulocity::device_data::object::{member, parse_time, stored_text};
+use crate::cumulocity::device_data::object::{parse_time, raw_field, stored_text};
 use crate::cumulocity::device_data::stored::id_list;
-use crate::cumulocity::fields::{PATH, check_name, push_self, scalar_text};
+use crate::cumulocity::fields::{MANAGED_OBJECT_PATH, check_name, push_self, scalar_text};
 use crate::store::{Statement, Value};
 
 /// Standard string fields. Null does not remove them.
-const TEXTS: [&str; 3] = ["name", "type", "owner"];
+const STRING_FIELDS: [&str; 3] = ["name", "type", "owner"];
 /// Maximum length of those fields.
 const MAX_TEXT_CHARS: usize = 1000;
 
@@ -64,21 +64,21 @@ pub struct ManagedObject {
 /// # Errors
 /// Names the first invalid field.
 pub fn parse(body: &[u8], owner: &str, limits: &JsonLimits) -> Result<NewManagedObject, InvalidInput> {
-    parse_members(&JsonFields::parse(body, limits)?, owner, limits)
+    parse_fields(&JsonFields::parse(body, limits)?, owner, limits)
 }
 
 /// Like [`parse`], for fields that are already split, such as those of a collection element.
 ///
 /// # Errors
 /// Names the first invalid field.
-pub fn parse_members(
+pub fn parse_fields(
     members: &JsonFields<'_>,
     owner: &str,
     limits: &JsonLimits,
 ) -> Result<NewManagedObject, InvalidInput> {
     const EXTERNAL_IDS: &str = "externalIds";
     let (mut text, mut kind, mut has_owner) = (Vec::new(), None, false);
-    for (name, raw) in client_members(members)? {
+    for (name, raw) in client_fields(members)? {
         if json::is_null(&raw) || name == EXTERNAL_IDS {
             continue;
         }
@@ -103,25 +103,25 @@ pub fn parse_members(
 
 /// Returns the fields that a client may set, with their raw values. Numbers and booleans in string fields are converted
 /// to strings.
-fn client_members<'m>(members: &'m JsonFields<'_>) -> Result<Vec<Change<'m>>, InvalidInput> {
-    let is_clients = |member: &&JsonField<'_>| match &*member.name {
+fn client_fields<'m>(members: &'m JsonFields<'_>) -> Result<Vec<FieldUpdate<'m>>, InvalidInput> {
+    let is_client_field = |member: &&JsonField<'_>| match &*member.name {
         "id" | "self" | "creationTime" | "lastUpdated" => false,
-        name if TEXTS.contains(&name) => !json::is_null(member.raw),
+        name if STRING_FIELDS.contains(&name) => !json::is_null(member.raw),
         name => !Relation::ALL.iter().any(|relation| relation.name() == name),
     };
-    let members = members.iter().filter(is_clients);
+    let members = members.iter().filter(is_client_field);
     members
         .map(|JsonField { name, raw }| {
-            if &**name == availability::REQUIRED {
-                availability::interval_ms(raw)?;
+            if &**name == availability::REQUIRED_AVAILABILITY {
+                availability::parse_interval_ms(raw)?;
             }
-            Ok((&**name, if TEXTS.contains(&&**name) { text(name, raw)? } else { (*raw).into() }))
+            Ok((&**name, if STRING_FIELDS.contains(&&**name) { string_literal(name, raw)? } else { (*raw).into() }))
         })
         .collect()
 }
 
 /// Validates a string field and returns its JSON literal.
-fn text<'a>(name: &str, raw: &'a str) -> Result<Cow<'a, str>, InvalidInput> {
+fn string_literal<'a>(name: &str, raw: &'a str) -> Result<Cow<'a, str>, InvalidInput> {
     let text = scalar_text(raw, name)?;
     if text.len() > MAX_TEXT_CHARS && text.chars().nth(MAX_TEXT_CHARS).is_some() {
         return Err(InvalidInput::new(name, format!("is longer than {MAX_TEXT_CHARS} characters")));
@@ -132,7 +132,7 @@ fn text<'a>(name: &str, raw: &'a str) -> Result<Cow<'a, str>, InvalidInput> {
 impl NewManagedObject {
     /// Creates the stored form of the object.
     #[must_use]
-    pub fn created(self, id: u64, now_ms: i64) -> ManagedObject {
+    pub fn into_stored(self, id: u64, now_ms: i64) -> ManagedObject {
         let created_ms = self.created_ms.unwrap_or(now_ms);
         ManagedObject { id, kind: self.kind, created_ms, updated_ms: now_ms, body: self.body }
     }
@@ -154,21 +154,21 @@ impl ManagedObject {
         limits: &JsonLimits,
         max_bytes: usize,
     ) -> Result<Option<Self>, InvalidInput> {
-        self.merge_members(&JsonFields::parse(patch, limits)?, now_ms, limits, max_bytes)
+        self.merge_fields(&JsonFields::parse(patch, limits)?, now_ms, limits, max_bytes)
     }
 
     /// Like [`ManagedObject::merge`], for fields that are already split, such as those of a collection element.
     ///
     /// # Errors
     /// See [`ManagedObject::merge`].
-    pub fn merge_members(
+    pub fn merge_fields(
         &self,
         patch: &JsonFields<'_>,
         now_ms: i64,
         limits: &JsonLimits,
         max_bytes: usize,
     ) -> Result<Option<Self>, InvalidInput> {
-        let patch = client_members(patch)?;
+        let patch = client_fields(patch)?;
         if patch.is_empty() {
             return Ok(None);
         }
@@ -190,24 +190,24 @@ impl ManagedObject {
     ///
     /// `base_url` has no trailing slash.
     pub fn render(&self, base_url: &str, out: &mut Vec<u8>) {
-        self.render_with(base_url, no_references, out);
+        self.render_with(base_url, push_empty_references, out);
     }
 
     /// Appends the object for a response. `references` appends the fields of a relation that follow `self`.
     pub fn render_with(&self, base_url: &str, references: impl Fn(Relation, &mut Vec<u8>), out: &mut Vec<u8>) {
-        const FIXED: usize = 800;
-        out.reserve(self.body.len() + 7 * base_url.len() + FIXED);
-        object::open(self.id, base_url, PATH, out);
+        const OVERHEAD_BYTES: usize = 800;
+        out.reserve(self.body.len() + 7 * base_url.len() + OVERHEAD_BYTES);
+        object::push_object_start(self.id, base_url, MANAGED_OBJECT_PATH, out);
         object::push_time("creationTime", self.created_ms, out);
         object::push_time("lastUpdated", self.updated_ms, out);
         self.push_relations(base_url, references, out);
-        object::close(&self.body, out);
+        object::push_object_end(&self.body, out);
     }
 
     /// Appends the response to a PUT that changes nothing, which contains only the id and links.
     pub fn render_unchanged(&self, base_url: &str, out: &mut Vec<u8>) {
-        object::open(self.id, base_url, PATH, out);
-        self.push_relations(base_url, no_references, out);
+        object::push_object_start(self.id, base_url, MANAGED_OBJECT_PATH, out);
+        self.push_relations(base_url, push_empty_references, out);
         out.push(b'}');
     }
 
@@ -216,7 +216,7 @@ impl ManagedObject {
             out.extend_from_slice(b",\"");
             out.extend_from_slice(relation.name().as_bytes());
             out.extend_from_slice(b"\":{");
-            push_self(base_url, PATH, self.id, relation.name(), out);
+            push_self(base_url, MANAGED_OBJECT_PATH, self.id, relation.name(), out);
             references(relation, out);
             out.push(b'}');
         }
@@ -225,7 +225,7 @@ impl ManagedObject {
     /// Whether the object is a group. Deleting a group also deletes its subgroups.
     #[must_use]
     pub fn is_group(&self) -> bool {
-        self.is_group_by_type() || self.has("c8y_IsDeviceGroup")
+        self.is_group_by_type() || self.has_fragment("c8y_IsDeviceGroup")
     }
 
     /// Whether the object has a group type.
@@ -237,15 +237,15 @@ impl ManagedObject {
     /// Whether the object has the fragment `c8y_IsDevice`.
     #[must_use]
     pub fn is_device(&self) -> bool {
-        self.has("c8y_IsDevice")
+        self.has_fragment("c8y_IsDevice")
     }
 
-    fn has(&self, fragment: &str) -> bool {
-        member(&self.text(), fragment).is_some()
+    fn has_fragment(&self, fragment: &str) -> bool {
+        raw_field(&self.to_json(), fragment).is_some()
     }
 
     /// The body as a JSON object.
-    pub(crate) fn text(&self) -> String {
+    pub(crate) fn to_json(&self) -> String {
         format!("{{{}}}", String::from_utf8_lossy(&self.body))
     }
 
@@ -261,7 +261,7 @@ impl ManagedObject {
     }
 }
 
-fn no_references(_: Relation, out: &mut Vec<u8>) {
+fn push_empty_references(_: Relation, out: &mut Vec<u8>) {
     out.extend_from_slice(b",\"references\":[]");
 }
 
@@ -285,7 +285,7 @@ pub async fn get(store: impl SqliteExecutor<'_>, tenant: &str, id: u64) -> sqlx:
 
 /// Returns the statements that delete managed objects along with their subscriptions, links and external ids.
 #[must_use]
-pub fn deletions<'a>(ids: impl IntoIterator<Item = &'a u64>) -> Vec<Statement> {
+pub fn delete_statements<'a>(ids: impl IntoIterator<Item = &'a u64>) -> Vec<Statement> {
     let ids = id_list(ids);
     [
         "DELETE FROM managed_object WHERE id IN (SELECT value FROM json_each(?))",
@@ -302,8 +302,8 @@ pub fn deletions<'a>(ids: impl IntoIterator<Item = &'a u64>) -> Vec<Statement> {
 ///
 /// # Errors
 /// If the store fails.
-pub async fn load(store: &SqlitePool) -> sqlx::Result<Sources> {
-    let sources = Sources::default();
+pub async fn load_index(store: &SqlitePool) -> sqlx::Result<InventoryIndex> {
+    let inventory = InventoryIndex::default();
     let mut rows = sqlx::query("SELECT tenant, id, name, type FROM managed_object_key ORDER BY tenant").fetch(store);
     let mut tenant = Tenant::from("");
     while let Some(row) = rows.try_next().await? {
@@ -313,18 +313,18 @@ pub async fn load(store: &SqlitePool) -> sqlx::Result<Sources> {
             tenant = Tenant::from(name);
         }
         let id = row.try_get::<i64, _>(1)?.cast_unsigned();
-        sources.insert(&tenant, id, row.try_get(2)?);
-        sources.set_group(id, row.try_get::<Option<&str>, _>(3)?.is_some_and(is_group_type));
+        inventory.insert(&tenant, id, row.try_get(2)?);
+        inventory.set_group(id, row.try_get::<Option<&str>, _>(3)?.is_some_and(is_group_type));
     }
     drop(rows);
     let mut links = sqlx::query("SELECT parent, kind, child FROM link").fetch(store);
     while let Some(row) = links.try_next().await? {
-        if let Some(kind) = Kind::stored(row.try_get("kind")?) {
+        if let Some(kind) = LinkKind::from_stored(row.try_get("kind")?) {
             let [parent, child] = ["parent", "child"].map(|end| row.try_get::<i64, _>(end));
-            sources.link(kind, parent?.cast_unsigned(), child?.cast_unsigned());
+            inventory.link(kind, parent?.cast_unsigned(), child?.cast_unsigned());
         }
     }
-    Ok(sources)
+    Ok(inventory)
 }
 
 #[cfg(test)]
@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_object_keeps_what_the_client_may_set() {
+    fn new_object_keeps_only_client_fields() {
         let text = r#"{ "id":"1","self":"x","c8y_IsDevice": { }, "creationTime":null, "lastUpdated":"x", "type":"c8y_Linux",
             "childDevices":{"references":[1]},"childAssets":1,"childAdditions":1,"deviceParents":1,"assetParents":1,
             "additionParents":1, "name": "One", "gone": null }"#;
@@ -379,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_members_are_named() {
+    fn invalid_fields_are_named() {
         let long = "x".repeat(1001);
         for (text, reason) in [
             (r#"{"type":{}}"#, "type: must be a string"),
@@ -397,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_and_booleans_become_texts() {
+    fn numbers_and_booleans_become_strings() {
         let object = new(r#"{"name":5,"type":true,"owner":1.50}"#).unwrap();
         assert_eq!(object.kind.as_deref(), Some("true"));
         assert_eq!(body(&object.body), r#""name":"5","type":"true","owner":"1.50""#);
@@ -406,13 +406,13 @@ mod tests {
     }
 
     #[test]
-    fn external_ids_and_the_time_of_creation_are_read_but_not_stored() {
+    fn external_ids_and_creation_time_are_not_in_the_body() {
         let text = r#"{"creationTime":"2021-09-03T14:29:01.664+02:00","externalIds":[
             {"type":"a","externalId":7}, {"type":"a","externalId":"7"}]}"#;
         let object = new(text).unwrap();
         assert_eq!(object.external_ids, [ExternalId { kind: "a".into(), value: "7".into() }]);
         assert_eq!(body(&object.body), r#""owner":"admin""#);
-        let object = object.created(7, 2000);
+        let object = object.into_stored(7, 2000);
         assert_eq!((object.created_ms, object.updated_ms), (1_630_672_141_664, 2000));
     }
 
@@ -447,8 +447,8 @@ mod tests {
         let stored = object(r#"{"a":"12345"}"#);
         let patched = |max_bytes| stored.merge(br#"{"b":1}"#, 0, &JsonLimits::default(), max_bytes);
         assert!(patched(r#""a":"12345","b":1"#.len()).is_ok());
-        let refused = patched(r#""a":"12345","b":1"#.len() - 1).unwrap_err();
-        assert_eq!(refused.to_string(), "the object would be larger than 16 bytes");
+        let error = patched(r#""a":"12345","b":1"#.len() - 1).unwrap_err();
+        assert_eq!(error.to_string(), "the object would be larger than 16 bytes");
 
         let limits = JsonLimits { fields: 2, ..JsonLimits::default() };
         let patched = |patch: &str| stored.merge(patch.as_bytes(), 0, &limits, MAX_BYTES);
@@ -458,8 +458,8 @@ mod tests {
     }
 
     #[test]
-    fn an_object_is_rendered_with_its_six_references() {
-        let object = new(r#"{"name":"One","c8y_IsDevice":{}}"#).unwrap().created(7, 1_630_672_141_664);
+    fn rendering_includes_all_six_relations() {
+        let object = new(r#"{"name":"One","c8y_IsDevice":{}}"#).unwrap().into_stored(7, 1_630_672_141_664);
         let mut out = Vec::new();
         object.render("http://gate:8080", &mut out);
         let text = body(&out);
@@ -476,7 +476,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_body_and_a_hostile_base_url_still_give_json() {
+    fn empty_body_and_odd_base_url_give_valid_json() {
         let mut out = Vec::new();
         object("{}").render("http://a\"b\\", &mut out);
         let parsed: Value = serde_json::from_slice(&out).unwrap();
@@ -484,9 +484,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_stored_is_read_and_loaded() {
-        let place = tempfile::tempdir().unwrap();
-        let mut store = Store::open(place.path(), &crate::base::config::StoreConfig::default()).await.unwrap();
+    async fn stored_objects_are_read_and_indexed() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut store = Store::open(dir.path(), &crate::base::config::StoreConfig::default()).await.unwrap();
         let first = object(r#"{"type":"t","a":{"name":1},"name":"pump \"1\""}"#);
         assert_eq!(first.name().as_deref(), Some("pump \"1\""));
         let second = object(r#"{"c8y_IsDevice":{}}"#);
@@ -514,16 +514,16 @@ mod tests {
         assert_eq!(get(store, "a", 9).await.unwrap().unwrap().kind, None);
         assert_eq!(get(store, "b", 7).await.unwrap(), None);
         assert_eq!(get(store, "a", 8).await.unwrap(), None);
-        let sources = load(store).await.unwrap();
+        let inventory = load_index(store).await.unwrap();
         let (a, b) = (Tenant::from("a"), Tenant::from("b"));
-        let known = [(&a, 7), (&a, 9), (&b, 3), (&b, 7), (&a, 8)].map(|(tenant, id)| sources.exists(tenant, id));
+        let known = [(&a, 7), (&a, 9), (&b, 3), (&b, 7), (&a, 8)].map(|(tenant, id)| inventory.exists(tenant, id));
         assert_eq!(known, [true, true, true, false, false]);
-        assert_eq!((sources.name(7).as_deref(), sources.name(9)), (Some("pump \"1\""), None));
-        assert!(sources.is_child(Kind::Assets, 7, 9) && !sources.is_child(Kind::Devices, 7, 9));
+        assert_eq!((inventory.name(7).as_deref(), inventory.name(9)), (Some("pump \"1\""), None));
+        assert!(inventory.is_child(LinkKind::Assets, 7, 9) && !inventory.is_child(LinkKind::Devices, 7, 9));
     }
 
     /// Generates objects from few field names, so that patches overlap with them. Stored objects contain no nulls.
-    fn members(with_null: bool) -> impl Strategy<Value = Map<String, Value>> {
+    fn arbitrary_fields(with_null: bool) -> impl Strategy<Value = Map<String, Value>> {
         let value = prop_oneof![
             any::<i32>().prop_map(Value::from),
             any::<String>().prop_map(Value::from),
@@ -536,7 +536,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn merge_does_what_a_merge_of_trees_does(stored in members(false), patch in members(true)) {
+        fn merge_matches_a_json_tree_merge(stored in arbitrary_fields(false), patch in arbitrary_fields(true)) {
             let merged = merged(&serde_json::to_string(&stored).unwrap(), &serde_json::to_string(&patch).unwrap()).unwrap();
             let mut expected = stored;
             prop_assert_eq!(merged.is_none(), patch.is_empty());

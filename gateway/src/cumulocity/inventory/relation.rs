@@ -2,7 +2,7 @@
 
 /// The role of a child for its parent. The discriminants are stored in the database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Kind {
+pub enum LinkKind {
     /// `childDevices`
     Devices = 0,
     /// `childAssets`
@@ -13,7 +13,7 @@ pub enum Kind {
 
 /// One end of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Side {
+pub enum LinkSide {
     /// The children of an object.
     Children,
     /// The parents of an object.
@@ -24,24 +24,24 @@ pub enum Side {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Relation {
     /// The end that is listed.
-    pub side: Side,
+    pub side: LinkSide,
     /// The kind of link.
-    pub kind: Kind,
+    pub kind: LinkKind,
 }
 
-impl Kind {
+impl LinkKind {
     /// Every kind.
     pub const ALL: [Self; 3] = [Self::Devices, Self::Assets, Self::Additions];
 
     /// The name of the field and of the collection, such as `childDevices`.
     #[must_use]
-    pub fn children(self) -> &'static str {
-        Relation { side: Side::Children, kind: self }.name()
+    pub fn collection_name(self) -> &'static str {
+        Relation { side: LinkSide::Children, kind: self }.name()
     }
 
     /// The query parameter that selects the parents of a child, such as `childDeviceId`.
     #[must_use]
-    pub fn parameter(self) -> &'static str {
+    pub fn parent_query_parameter(self) -> &'static str {
         match self {
             Self::Devices => "childDeviceId",
             Self::Assets => "childAssetId",
@@ -51,7 +51,7 @@ impl Kind {
 
     /// Converts a stored discriminant.
     #[must_use]
-    pub fn stored(number: i64) -> Option<Self> {
+    pub fn from_stored(number: i64) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| *kind as i64 == number)
     }
 }
@@ -59,24 +59,24 @@ impl Kind {
 impl Relation {
     /// All relations, in rendering order.
     pub const ALL: [Self; 6] = [
-        Self { side: Side::Children, kind: Kind::Devices },
-        Self { side: Side::Children, kind: Kind::Assets },
-        Self { side: Side::Children, kind: Kind::Additions },
-        Self { side: Side::Parents, kind: Kind::Devices },
-        Self { side: Side::Parents, kind: Kind::Assets },
-        Self { side: Side::Parents, kind: Kind::Additions },
+        Self { side: LinkSide::Children, kind: LinkKind::Devices },
+        Self { side: LinkSide::Children, kind: LinkKind::Assets },
+        Self { side: LinkSide::Children, kind: LinkKind::Additions },
+        Self { side: LinkSide::Parents, kind: LinkKind::Devices },
+        Self { side: LinkSide::Parents, kind: LinkKind::Assets },
+        Self { side: LinkSide::Parents, kind: LinkKind::Additions },
     ];
 
     /// The name of the JSON field.
     #[must_use]
     pub fn name(self) -> &'static str {
         match (self.side, self.kind) {
-            (Side::Children, Kind::Devices) => "childDevices",
-            (Side::Children, Kind::Assets) => "childAssets",
-            (Side::Children, Kind::Additions) => "childAdditions",
-            (Side::Parents, Kind::Devices) => "deviceParents",
-            (Side::Parents, Kind::Assets) => "assetParents",
-            (Side::Parents, Kind::Additions) => "additionParents",
+            (LinkSide::Children, LinkKind::Devices) => "childDevices",
+            (LinkSide::Children, LinkKind::Assets) => "childAssets",
+            (LinkSide::Children, LinkKind::Additions) => "childAdditions",
+            (LinkSide::Parents, LinkKind::Devices) => "deviceParents",
+            (LinkSide::Parents, LinkKind::Assets) => "assetParents",
+            (LinkSide::Parents, LinkKind::Additions) => "additionParents",
         }
     }
 }

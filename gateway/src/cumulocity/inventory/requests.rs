@@ -12,11 +12,11 @@ use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode, Uri};
 use tokio::sync::OwnedMutexGuard;
 
-use super::child_references::Shown;
-use super::hierarchy::TooMany;
+use super::child_references::ReferenceOptions;
+use super::hierarchy::TraversalLimitExceeded;
 use super::managed_object::{ManagedObject, NewManagedObject};
-use super::relation::{Kind, Relation, Side};
-use super::search::Filter;
+use super::relation::{LinkKind, LinkSide, Relation};
+use super::search::InventoryFilter;
 use super::{external_id, managed_object as inventory, search};
 use crate::access::Role;
 use crate::access::accounts::{AccountError, UserTable};
@@ -24,16 +24,16 @@ use crate::base::json::InvalidInput;
 use crate::base::message::{Action, Message, Tenant};
 use crate::base::{fault_points, timestamps};
 use crate::cumulocity::api::Api;
-use crate::cumulocity::device_data::list::Listed;
+use crate::cumulocity::device_data::list::ListResult;
 use crate::cumulocity::device_data::object::stored_text;
 use crate::cumulocity::error::ApiError;
-use crate::cumulocity::fields::deletion;
-use crate::cumulocity::notifications::subscription_requests::forget_sources;
+use crate::cumulocity::fields::deletion_body;
+use crate::cumulocity::notifications::subscription_requests::deactivate_for_sources;
 use crate::cumulocity::ownership;
-use crate::cumulocity::paging::{Envelope, MAX_BYTES, PageRequest, flag};
-use crate::cumulocity::processing_mode::Processing;
-use crate::cumulocity::reply::{Reply, found};
-use crate::cumulocity::request::{Id, processing_mode};
+use crate::cumulocity::paging::{MAX_PAGE_BYTES, PageEnvelope, PageRequest, flag};
+use crate::cumulocity::processing_mode::ProcessingOptions;
+use crate::cumulocity::request::{PathId, processing_mode};
+use crate::cumulocity::response::{WriteResponse, read_response};
 use crate::cumulocity::{App, AppState};
 use crate::engine::pipeline::PipelineRequest;
 use crate::engine::writer::{Change, WriteError};
@@ -44,12 +44,12 @@ use crate::store::{Statement, Value};
 
 pub(crate) const PATH: &str = "/inventory/managedObjects";
 /// How often a delete retries if the hierarchy changes concurrently.
-const LOOKS: usize = 8;
+const MAX_DELETE_ATTEMPTS: usize = 8;
 
 /// Builds the response to the POST of an object, which has no references yet.
-pub(crate) fn created(caller: &Caller, object: &ManagedObject, headers: &HeaderMap) -> Response {
+pub(crate) fn created_response(caller: &Caller, object: &ManagedObject, headers: &HeaderMap) -> Response {
     let location = Some(format!("{}{PATH}/{}", caller.base_url, object.id));
-    Reply { status: StatusCode::CREATED, location, media: "managedobject" }
+    WriteResponse { status: StatusCode::CREATED, location, media: "managedobject" }
         .respond(headers, || render(object, caller).to_vec())
 }
 
@@ -57,12 +57,13 @@ pub(crate) fn created(caller: &Caller, object: &ManagedObject, headers: &HeaderM
 pub(crate) async fn create_object(
     app: &App,
     caller: &Caller,
-    mode: Processing,
+    mode: ProcessingOptions,
     new: NewManagedObject,
-    more: impl FnOnce(u64) -> Vec<Statement>,
-) -> Result<(ManagedObject, Done), ApiError> {
-    let (mut objects, done) = create_objects(app, caller, mode, vec![new], more).await.map_err(ApiError::alone)?;
-    Ok((objects.swap_remove(0), done))
+    extra: impl FnOnce(u64) -> Vec<Statement>,
+) -> Result<(ManagedObject, SubmitOutcome), ApiError> {
+    let (mut objects, outcome) =
+        create_objects(app, caller, mode, vec![new], extra).await.map_err(ApiError::without_index)?;
+    Ok((objects.swap_remove(0), outcome))
 }
 
 /// Atomically stores and publishes new objects and binds their external ids, according to `mode`. `extra` gets the
@@ -70,10 +71,10 @@ pub(crate) async fn create_object(
 pub(crate) async fn create_objects(
     app: &App,
     caller: &Caller,
-    mode: Processing,
+    mode: ProcessingOptions,
     new: Vec<NewManagedObject>,
-    more: impl FnOnce(u64) -> Vec<Statement>,
-) -> Result<(Vec<ManagedObject>, Done), ApiError> {
+    extra: impl FnOnce(u64) -> Vec<Statement>,
+) -> Result<(Vec<ManagedObject>, SubmitOutcome), ApiError> {
     let tenant = &caller.principal.tenant;
     check_object_limit(app, tenant, new.len())?;
     let is_own = |new: &NewManagedObject| stored_text(&new.body, "owner").as_deref() == Some(&*caller.principal.user);
@@ -82,26 +83,26 @@ pub(crate) async fn create_objects(
         caller.require(Role::IdentityAdmin)?;
     }
     let _external_ids = reserve_external_ids(app, tenant, &new).await?;
-    let first = app.ids.allocate(new.len() as u64, &app.writer).await?;
+    let first_id = app.ids.allocate(new.len() as u64, &app.writer).await?;
     let now_ms = app.clock.now_ms();
     let (mut objects, mut messages, mut statements) = (Vec::new(), Vec::new(), Vec::new());
-    for (id, mut new) in (first..).zip(new) {
+    for (id, mut new) in (first_id..).zip(new) {
         let external_ids = std::mem::take(&mut new.external_ids);
-        let mut object = new.created(id, now_ms);
-        object.body = app.availability.complete(id, &object.body, &app.clock);
-        statements.push(insertion(tenant, &object));
-        statements.extend(external_ids.iter().map(|external_id| external_id.binding(tenant, id)));
+        let mut object = new.into_stored(id, now_ms);
+        object.body = app.availability.prepare_for_store(id, &object.body, &app.clock);
+        statements.push(insert_statement(tenant, &object));
+        statements.extend(external_ids.iter().map(|external_id| external_id.bind_statement(tenant, id)));
         messages.push(message(tenant, &object, Action::Create, render(&object, caller)));
         objects.push(object);
     }
-    statements.extend(more(first));
+    statements.extend(extra(first_id));
     fault_points::point("creating-objects");
-    let done = submit(app, tenant, mode, messages, Change::growing(statements)).await?;
+    let outcome = submit(app, tenant, mode, messages, Change::growing(statements)).await?;
     fault_points::point("created-objects");
-    if done.stored {
-        objects.iter().for_each(|object| remember(app, tenant, object));
+    if outcome.stored {
+        objects.iter().for_each(|object| update_index(app, tenant, object));
     }
-    Ok((objects, done))
+    Ok((objects, outcome))
 }
 
 /// Runs the checks of [`create_object`] that do not depend on the caller's roles. Creates nothing.
@@ -110,9 +111,9 @@ pub(crate) async fn check_new_object(app: &App, tenant: &Tenant, new: NewManaged
     reserve_external_ids(app, tenant, &[new]).await.map(drop)
 }
 
-fn check_object_limit(app: &App, tenant: &Tenant, more: usize) -> Result<(), ApiError> {
+fn check_object_limit(app: &App, tenant: &Tenant, additional: usize) -> Result<(), ApiError> {
     let limit = app.config.limits.objects_per_tenant;
-    if app.sources.counts(tenant).objects + more > limit {
+    if app.inventory.counts(tenant).objects + additional > limit {
         return Err(ApiError::unprocessable(format!("A tenant may have at most {limit} managed objects.")));
     }
     Ok(())
@@ -124,30 +125,30 @@ async fn reserve_external_ids(
     tenant: &Tenant,
     new: &[NewManagedObject],
 ) -> Result<Vec<OwnedMutexGuard<()>>, ApiError> {
-    let all = new.iter().enumerate().flat_map(|(at, new)| new.external_ids.iter().map(move |id| (at, id)));
-    let (places, ids): (Vec<_>, Vec<_>) = all.map(|(at, id)| (at, id.clone())).unzip();
+    let all = new.iter().enumerate().flat_map(|(index, new)| new.external_ids.iter().map(move |id| (index, id)));
+    let (object_indexes, ids): (Vec<_>, Vec<_>) = all.map(|(index, id)| (index, id.clone())).unzip();
     if ids.is_empty() {
         return Ok(Vec::new());
     }
     let limit = app.config.limits.external_ids_per_object;
-    if let Some(at) = new.iter().position(|new| new.external_ids.len() > limit) {
-        return Err(external_id::too_many(limit).of_item(at));
+    if let Some(index) = new.iter().position(|new| new.external_ids.len() > limit) {
+        return Err(external_id::limit_error(limit).at_index(index));
     }
     let mut seen = HashSet::new();
-    let held = app.external_ids.lock_all(ids.iter().map(|id| (tenant.clone(), id.clone())).collect()).await;
+    let locks = app.external_id_locks.lock_all(ids.iter().map(|id| (tenant.clone(), id.clone())).collect()).await;
     let found = external_id::find_all(&app.store, tenant.as_str(), &ids).await?;
-    let taken = found.first().map(|(at, _)| *at).or_else(|| ids.iter().position(|id| !seen.insert(id)));
-    match taken {
-        Some(at) => Err(ids[at].taken().of_item(places[at])),
-        None => Ok(held),
+    let conflict = found.first().map(|(index, _)| *index).or_else(|| ids.iter().position(|id| !seen.insert(id)));
+    match conflict {
+        Some(index) => Err(ids[index].conflict_error().at_index(object_indexes[index])),
+        None => Ok(locks),
     }
 }
 
 /// Updates the in-memory index and the availability monitor after an object was stored.
-pub(crate) fn remember(app: &App, tenant: &Tenant, object: &ManagedObject) {
-    app.sources.insert(tenant, object.id, object.name().as_deref());
-    app.sources.set_group(object.id, object.is_group_by_type());
-    app.availability.stored(tenant, object.id, &object.body, &app.clock);
+pub(crate) fn update_index(app: &App, tenant: &Tenant, object: &ManagedObject) {
+    app.inventory.insert(tenant, object.id, object.name().as_deref());
+    app.inventory.set_group(object.id, object.is_group_by_type());
+    app.availability.on_stored(tenant, object.id, &object.body, &app.clock);
 }
 
 /// GET: returns a page of objects, selected by the parameters of [`InventoryFilter`].
@@ -159,29 +160,35 @@ pub(crate) async fn list(
 ) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::InventoryRead)?.tenant;
     let query = query(&uri);
-    let filter = Filter::parse(&query, &app.sources).map_err(|error| invalid_data(&error))?;
+    let filter = InventoryFilter::parse(&query, &app.inventory).map_err(|error| invalid_data(&error))?;
     let page = PageRequest::parse(&query)?;
-    let shown = Shown::parse(&query);
-    let listed = search::list(&app.long_reads, tenant.as_str(), &filter, &page, MAX_BYTES).await?;
+    let options = ReferenceOptions::parse(&query);
+    let listed = search::list(&app.long_reads, tenant.as_str(), &filter, &page, MAX_PAGE_BYTES).await?;
     let url = format!("{}{PATH}", caller.base_url);
-    let envelope =
-        Envelope { url: &url, query: &query, name: "managedObjects", page, more: listed.more, total: listed.total };
-    let push = |object: &ManagedObject, out: &mut Vec<u8>| push_object(&app, &caller, shown, object, out);
-    Ok(found(&headers, "managedobjectcollection", rendered_page(&envelope, &listed, push)?))
+    let envelope = PageEnvelope {
+        url: &url,
+        query: &query,
+        name: "managedObjects",
+        page,
+        has_more: listed.has_more,
+        total: listed.total,
+    };
+    let push = |object: &ManagedObject, out: &mut Vec<u8>| push_object(&app, &caller, options, object, out);
+    Ok(read_response(&headers, "managedobjectcollection", render_page(&envelope, &listed, push)?))
 }
 
 /// GET: counts the objects that match the parameters of [`InventoryFilter`].
 pub(crate) async fn count(State(app): AppState, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::InventoryRead)?.tenant;
-    let filter = Filter::parse(&query(&uri), &app.sources).map_err(|error| invalid_data(&error))?;
+    let filter = InventoryFilter::parse(&query(&uri), &app.inventory).map_err(|error| invalid_data(&error))?;
     let count = search::count(&app.long_reads, tenant.as_str(), &filter).await?;
     Ok(([(CONTENT_TYPE, "text/plain")], count.to_string()).into_response())
 }
 
 /// Renders a list response. The size is checked again, because the stored sizes do not include references.
-pub(crate) fn rendered_page(
-    envelope: &Envelope<'_>,
-    listed: &Listed<ManagedObject>,
+pub(crate) fn render_page(
+    envelope: &PageEnvelope<'_>,
+    listed: &ListResult<ManagedObject>,
     push: impl Fn(&ManagedObject, &mut Vec<u8>),
 ) -> Result<Vec<u8>, ApiError> {
     let mut elements = Vec::new();
@@ -190,7 +197,7 @@ pub(crate) fn rendered_page(
         let mut element = Vec::new();
         push(object, &mut element);
         bytes += element.len();
-        if bytes > 2 * MAX_BYTES {
+        if bytes > 2 * MAX_PAGE_BYTES {
             return Err(ApiError::unprocessable(
                 "pageSize: the page is too large, ask for fewer objects or fewer references",
             ));
@@ -206,23 +213,23 @@ pub(crate) fn rendered_page(
 pub(crate) async fn get(
     State(app): AppState,
     caller: Caller,
-    Id(id): Id,
+    PathId(id): PathId,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let tenant = &ownership::require(&app, &caller, Role::InventoryRead, id).await?.tenant;
-    let shown = Shown::parse(&query(&uri));
+    let options = ReferenceOptions::parse(&query(&uri));
     let object = load(&app, tenant, id).await?;
     let mut body = Vec::new();
-    push_object(&app, &caller, shown, &object, &mut body);
-    Ok(found(&headers, "managedobject", body))
+    push_object(&app, &caller, options, &object, &mut body);
+    Ok(read_response(&headers, "managedobject", body))
 }
 
 /// GET: returns the user who owns an object.
 pub(crate) async fn owner(
     State(app): AppState,
     caller: Caller,
-    Id(id): Id,
+    PathId(id): PathId,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::InventoryRead)?.tenant;
@@ -236,30 +243,30 @@ pub(crate) async fn owner(
     })?;
     let link = format!("{}{PATH}/{}/user", caller.base_url, object.id);
     let user = serde_json::json!({"userName": owner, "enabled": true, "self": link, "customProperties": {}});
-    Ok(found(&headers, "managedobjectuser", user.to_string().into_bytes()))
+    Ok(read_response(&headers, "managedobjectuser", user.to_string().into_bytes()))
 }
 
 /// GET: returns the availability of a monitored device.
 pub(crate) async fn availability(
     State(app): AppState,
     caller: Caller,
-    Id(id): Id,
+    PathId(id): PathId,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let tenant = &ownership::require(&app, &caller, Role::InventoryRead, id).await?.tenant;
-    let id = id.filter(|id| app.sources.exists(tenant, *id)).ok_or_else(missing)?;
-    let external_ids = external_id::of_object(&app.store, id).await?;
-    let told = app.availability.told(id, external_ids.first().map(|id| &*id.value), &app.clock);
+    let id = id.filter(|id| app.inventory.exists(tenant, *id)).ok_or_else(not_found)?;
+    let external_ids = external_id::list_for_object(&app.store, id).await?;
+    let status = app.availability.status_json(id, external_ids.first().map(|id| &*id.value), &app.clock);
     let message = "The managed object has no c8y_RequiredAvailability with a responseInterval.";
-    let told = told.ok_or_else(|| ApiError::not_found("inventory", message))?;
-    Ok(found(&headers, "managedobjectavailability", told.to_string().into_bytes()))
+    let status = status.ok_or_else(|| ApiError::not_found("inventory", message))?;
+    Ok(read_response(&headers, "managedobjectavailability", status.to_string().into_bytes()))
 }
 
 /// PUT: merges the body into the object. Null removes a field.
 pub(crate) async fn update(
     State(app): AppState,
     caller: Caller,
-    Id(id): Id,
+    PathId(id): PathId,
     request: Request,
 ) -> Result<Response, ApiError> {
     ownership::require(&app, &caller, Role::InventoryAdmin, id).await?;
@@ -268,27 +275,27 @@ pub(crate) async fn update(
     let limit = app.config.limits.body_bytes;
     let patch = read_body(&app, &headers, body, app.body_limit()).await?;
     let tenant = &caller.principal.tenant;
-    let _held = app.objects.lock(id.ok_or_else(missing)?).await;
+    let _lock = app.object_locks.lock(id.ok_or_else(not_found)?).await;
     let before = load(&app, tenant, id).await?;
-    let reply = Reply { status: StatusCode::OK, location: None, media: "managedobject" };
+    let reply = WriteResponse { status: StatusCode::OK, location: None, media: "managedobject" };
     let Some(mut after) = before.merge(&patch, app.clock.now_ms(), &json_limits(&app.config), limit)? else {
-        app.availability.heard([before.id], &app.clock);
+        app.availability.record_activity([before.id], &app.clock);
         return Ok(reply.respond(&headers, || {
             let mut body = Vec::new();
             before.render_unchanged(&caller.base_url, &mut body);
             body
         }));
     };
-    after.body = app.availability.complete(after.id, &after.body, &app.clock);
+    after.body = app.availability.prepare_for_store(after.id, &after.body, &app.clock);
     let messages = vec![message(tenant, &after, Action::Update, render(&after, &caller))];
-    let done = submit(&app, tenant, mode, messages, Change::growing(vec![replacement(&after)])).await?;
-    if done.stored {
-        remember(&app, tenant, &after);
+    let outcome = submit(&app, tenant, mode, messages, Change::growing(vec![update_statement(&after)])).await?;
+    if outcome.stored {
+        update_index(&app, tenant, &after);
     }
-    done.told?;
+    outcome.published?;
     Ok(reply.respond(&headers, || {
         let mut body = Vec::new();
-        push_object(&app, &caller, Shown::default(), &after, &mut body);
+        push_object(&app, &caller, ReferenceOptions::default(), &after, &mut body);
         body
     }))
 }
@@ -297,7 +304,7 @@ pub(crate) async fn update(
 pub(crate) async fn delete(
     State(app): AppState,
     caller: Caller,
-    Id(id): Id,
+    PathId(id): PathId,
     uri: Uri,
     headers: HeaderMap,
     extensions: Extensions,
@@ -305,27 +312,27 @@ pub(crate) async fn delete(
     ownership::require(&app, &caller, Role::InventoryAdmin, id).await?;
     let mode = processing_mode(&headers, &extensions)?;
     let query = query(&uri);
-    let wish = Wish { cascade: flag(&query, "cascade"), force: flag(&query, "forceCascade") };
+    let options = CascadeOptions { cascade: flag(&query, "cascade"), force: flag(&query, "forceCascade") };
     let tenant = &caller.principal.tenant;
-    let id = id.ok_or_else(missing)?;
-    let mut seen = BTreeSet::from([id]);
-    for _ in 0..LOOKS {
-        let _held = app.objects.lock_all(seen.clone()).await;
-        let doomed = doomed(&app, tenant, id, wish).await?;
+    let id = id.ok_or_else(not_found)?;
+    let mut locked = BTreeSet::from([id]);
+    for _ in 0..MAX_DELETE_ATTEMPTS {
+        let _lock = app.object_locks.lock_all(locked.clone()).await;
+        let to_delete = collect_deletions(&app, tenant, id, options).await?;
         // Links only change under the locks of both ends, so the hierarchy is stable once all its objects are locked.
-        if doomed.is_subset(&seen) {
-            ownership::require(&app, &caller, Role::InventoryAdmin, doomed.iter().copied()).await?;
-            delete_objects(&app, tenant, mode, id, &doomed).await?;
+        if to_delete.is_subset(&locked) {
+            ownership::require(&app, &caller, Role::InventoryAdmin, to_delete.iter().copied()).await?;
+            delete_objects(&app, tenant, mode, id, &to_delete).await?;
             return Ok(StatusCode::NO_CONTENT.into_response());
         }
-        seen = doomed;
+        locked = to_delete;
     }
     Err(Problem::unavailable("The hierarchy is being changed. Try again in a second.").into())
 }
 
 /// How much of the hierarchy a DELETE covers.
 #[derive(Clone, Copy)]
-struct Wish {
+struct CascadeOptions {
     /// `cascade`: all descendants, if the object is a device or a group.
     cascade: bool,
     /// `forceCascade`: all descendants.
@@ -334,59 +341,66 @@ struct Wish {
 
 /// Returns the objects to delete, as Cumulocity selects them: the object itself, plus all descendants if the delete
 /// cascades. Otherwise a group takes its subgroups with it, but not its other children.
-async fn doomed(app: &App, tenant: &Tenant, id: u64, wish: Wish) -> Result<BTreeSet<u64>, ApiError> {
+async fn collect_deletions(
+    app: &App,
+    tenant: &Tenant,
+    id: u64,
+    options: CascadeOptions,
+) -> Result<BTreeSet<u64>, ApiError> {
     let object = load(app, tenant, Some(id)).await?;
-    let most = app.config.limits.bulk_count;
+    let limit = app.config.limits.bulk_count;
     let too_many =
-        || ApiError::unprocessable(format!("More than {most} objects would be deleted; delete parts first."));
-    let mut doomed = BTreeSet::from([id]);
-    if wish.force || (wish.cascade && (object.is_device() || object.is_group())) {
-        doomed.extend(app.sources.below(id, &Kind::ALL, most).map_err(|TooMany| too_many())?);
+        || ApiError::unprocessable(format!("More than {limit} objects would be deleted; delete parts first."));
+    let mut to_delete = BTreeSet::from([id]);
+    if options.force || (options.cascade && (object.is_device() || object.is_group())) {
+        to_delete.extend(
+            app.inventory.descendant_ids(id, &LinkKind::ALL, limit).map_err(|TraversalLimitExceeded| too_many())?,
+        );
     } else if object.is_group() {
         let mut groups = vec![id];
         while let Some(group) = groups.pop() {
-            let assets = Relation { side: Side::Children, kind: Kind::Assets };
-            for (child, _) in app.sources.related(group, assets, 0, usize::MAX).objects {
+            let assets = Relation { side: LinkSide::Children, kind: LinkKind::Assets };
+            for (child, _) in app.inventory.related(group, assets, 0, usize::MAX).objects {
                 // Skip a child that was deleted in the meantime.
                 let child_object = inventory::get(&app.store, tenant.as_str(), child).await?;
-                if child_object.is_some_and(|object| object.is_group()) && doomed.insert(child) {
+                if child_object.is_some_and(|object| object.is_group()) && to_delete.insert(child) {
                     groups.push(child);
                 }
             }
-            if doomed.len() > most {
+            if to_delete.len() > limit {
                 return Err(too_many());
             }
         }
     }
-    Ok(doomed)
+    Ok(to_delete)
 }
 
 /// Deletes the objects and publishes a notification for each, `root` last.
 async fn delete_objects(
     app: &App,
     tenant: &Tenant,
-    mode: Processing,
+    mode: ProcessingOptions,
     root: u64,
-    doomed: &BTreeSet<u64>,
+    to_delete: &BTreeSet<u64>,
 ) -> Result<(), ApiError> {
-    let mut messages = Vec::with_capacity(doomed.len());
-    for id in doomed.iter().copied().filter(|id| *id != root).chain([root]) {
+    let mut messages = Vec::with_capacity(to_delete.len());
+    for id in to_delete.iter().copied().filter(|id| *id != root).chain([root]) {
         let object = load(app, tenant, Some(id)).await?;
-        messages.push(message(tenant, &object, Action::Delete, deletion(id)));
+        messages.push(message(tenant, &object, Action::Delete, deletion_body(id)));
     }
     let _subscribing = app.subscription_lock.lock().await;
-    let done = submit(app, tenant, mode, messages, Change::freeing(inventory::deletions(doomed))).await?;
-    if done.stored {
-        for id in doomed {
-            app.sources.remove(*id);
+    let outcome = submit(app, tenant, mode, messages, Change::freeing(inventory::delete_statements(to_delete))).await?;
+    if outcome.stored {
+        for id in to_delete {
+            app.inventory.remove(*id);
             app.availability.forget(*id);
         }
-        forget_sources(app, tenant, doomed);
+        deactivate_for_sources(app, tenant, to_delete);
     }
-    done.told
+    outcome.published
 }
 
-pub(crate) fn missing() -> ApiError {
+pub(crate) fn not_found() -> ApiError {
     ApiError::not_found("inventory", "Finding device data from database failed")
 }
 
@@ -397,16 +411,22 @@ pub(crate) fn invalid_data(error: &InvalidInput) -> ApiError {
 }
 
 pub(crate) async fn load(app: &App, tenant: &Tenant, id: Option<u64>) -> Result<ManagedObject, ApiError> {
-    let id = id.ok_or_else(missing)?;
-    inventory::get(&app.store, tenant.as_str(), id).await?.ok_or_else(missing)
+    let id = id.ok_or_else(not_found)?;
+    inventory::get(&app.store, tenant.as_str(), id).await?.ok_or_else(not_found)
 }
 
 /// Appends the object with the requested references.
-pub(crate) fn push_object(app: &App, caller: &Caller, shown: Shown, object: &ManagedObject, out: &mut Vec<u8>) {
-    let present = app.availability.present(object.id, &object.body);
-    let present = present.map(|body| ManagedObject { body, ..object.clone() });
-    let object = present.as_ref().unwrap_or(object);
-    let references = shown.of(&app.sources, &caller.base_url, object.id);
+pub(crate) fn push_object(
+    app: &App,
+    caller: &Caller,
+    options: ReferenceOptions,
+    object: &ManagedObject,
+    out: &mut Vec<u8>,
+) {
+    let refreshed = app.availability.refreshed_body(object.id, &object.body);
+    let refreshed = refreshed.map(|body| ManagedObject { body, ..object.clone() });
+    let object = refreshed.as_ref().unwrap_or(object);
+    let references = options.references_for(&app.inventory, &caller.base_url, object.id);
     object.render_with(&caller.base_url, |relation, out| references.push(relation, out), out);
 }
 
@@ -417,7 +437,7 @@ pub(crate) fn render(object: &ManagedObject, caller: &Caller) -> Bytes {
     body.into()
 }
 
-fn kind(object: &ManagedObject) -> Value {
+fn type_value(object: &ManagedObject) -> Value {
     object.kind.as_deref().map_or(Value::Null, |kind| Value::Text(kind.to_owned()))
 }
 
@@ -434,13 +454,13 @@ pub(crate) fn message(tenant: &Tenant, object: &ManagedObject, action: Action, b
     })
 }
 
-pub(crate) fn insertion(tenant: &Tenant, object: &ManagedObject) -> Statement {
+pub(crate) fn insert_statement(tenant: &Tenant, object: &ManagedObject) -> Statement {
     Statement {
         sql: "INSERT INTO managed_object(id, tenant, type, created, updated, body) VALUES (?, ?, ?, ?, ?, ?)",
         values: vec![
             Value::Int(object.id.cast_signed()),
             Value::Text(tenant.to_string()),
-            kind(object),
+            type_value(object),
             Value::Int(object.created_ms),
             Value::Int(object.updated_ms),
             Value::Blob(object.body.clone()),
@@ -448,11 +468,11 @@ pub(crate) fn insertion(tenant: &Tenant, object: &ManagedObject) -> Statement {
     }
 }
 
-pub(crate) fn replacement(object: &ManagedObject) -> Statement {
+pub(crate) fn update_statement(object: &ManagedObject) -> Statement {
     Statement {
         sql: "UPDATE managed_object SET type = ?, updated = ?, body = ? WHERE id = ?",
         values: vec![
-            kind(object),
+            type_value(object),
             Value::Int(object.updated_ms),
             Value::Blob(object.body.clone()),
             Value::Int(object.id.cast_signed()),
@@ -461,31 +481,31 @@ pub(crate) fn replacement(object: &ManagedObject) -> Statement {
 }
 
 /// The outcome of a request that was not rejected entirely.
-pub(crate) struct Done {
+pub(crate) struct SubmitOutcome {
     /// The change is stored, so the in-memory state must be updated whatever the response is.
     pub(crate) stored: bool,
     /// Whether the messages were published. As in Cumulocity, a full backlog rejects the messages but not the stored
     /// change.
-    pub(crate) told: Result<(), ApiError>,
+    pub(crate) published: Result<(), ApiError>,
 }
 
 /// Stores and publishes changed objects according to `mode`.
 pub(crate) async fn submit(
     app: &App,
     tenant: &Tenant,
-    mode: Processing,
+    mode: ProcessingOptions,
     messages: Vec<Arc<Message>>,
     change: Change,
-) -> Result<Done, ApiError> {
+) -> Result<SubmitOutcome, ApiError> {
     let stored = mode.stores();
     let mut request = PipelineRequest { messages, ..mode.into_request() };
     if stored {
         request.change = change;
     }
     match app.pipeline.submit(tenant, request).await {
-        Ok(()) => Ok(Done { stored, told: Ok(()) }),
-        Err(refused @ WriteError::Rejected(_)) => Ok(Done { stored, told: Err(refused.into()) }),
-        Err(refused) => Err(refused.into()),
+        Ok(()) => Ok(SubmitOutcome { stored, published: Ok(()) }),
+        Err(error @ WriteError::Rejected(_)) => Ok(SubmitOutcome { stored, published: Err(error.into()) }),
+        Err(error) => Err(error.into()),
     }
 }
 
@@ -497,14 +517,14 @@ mod tests {
     use crate::base::json::JsonLimits;
 
     #[test]
-    fn a_page_is_bounded_with_its_references() {
-        let object = inventory::parse(b"{}", "admin", &JsonLimits::default()).unwrap().created(1, 0);
+    fn page_limit_includes_references() {
+        let object = inventory::parse(b"{}", "admin", &JsonLimits::default()).unwrap().into_stored(1, 0);
         let page = PageRequest::parse(&[]).unwrap();
-        let envelope = Envelope { url: "", query: &[], name: "managedObjects", page, more: false, total: None };
+        let envelope = PageEnvelope { url: "", query: &[], name: "managedObjects", page, has_more: false, total: None };
         let mebibyte = |_: &ManagedObject, out: &mut Vec<u8>| out.resize(1 << 20, b'0');
         let rendered = |count| {
-            let listed = Listed { objects: vec![object.clone(); count], more: false, total: None };
-            rendered_page(&envelope, &listed, mebibyte)
+            let listed = ListResult { objects: vec![object.clone(); count], has_more: false, total: None };
+            render_page(&envelope, &listed, mebibyte)
         };
         assert!(rendered(32).unwrap().len() > 32 << 20);
         assert!(format!("{:?}", rendered(33).unwrap_err()).contains("pageSize: the page is too large"));

@@ -4,23 +4,23 @@
 
 use std::collections::HashMap;
 
-use super::interval::Interval;
-use super::series::{Point, each_point};
-use super::statistics::{Function, Statistics};
+use super::interval::AggregationInterval;
+use super::series::{SeriesPoint, for_each_point};
+use super::statistics::{AggregationFunction, RunningStatistics};
 use crate::base::json::InvalidInput;
 use crate::base::{json, timestamps};
 
 /// Maximum number of time buckets. The newest are kept.
-pub(super) const MAX_TIMES: usize = 5000;
+pub(super) const MAX_BUCKETS: usize = 5000;
 /// Maximum number of series, and of non-empty cells, in one chart.
 const MAX_SERIES: usize = 2000;
 const MAX_CELLS: usize = 500_000;
 
 /// The parameters of a chart request.
 #[derive(Clone, Debug)]
-pub(super) struct Wanted {
-    pub(super) interval: Interval,
-    pub(super) functions: Vec<Function>,
+pub(super) struct ChartSpec {
+    pub(super) interval: AggregationInterval,
+    pub(super) functions: Vec<AggregationFunction>,
     /// The requested series, as `fragment.series`. Empty means all.
     pub(super) series: Vec<Box<str>>,
     /// Whether units are taken from the oldest values rather than the newest.
@@ -29,38 +29,39 @@ pub(super) struct Wanted {
 
 /// A chart under construction.
 pub(super) struct Chart<'w> {
-    wanted: &'w Wanted,
+    spec: &'w ChartSpec,
     /// The position of each name in `spec.series`.
-    places: HashMap<&'w str, usize>,
+    series_positions: HashMap<&'w str, usize>,
     /// The start times of the buckets, newest first.
-    starts: Vec<i64>,
-    columns: Vec<Column>,
+    bucket_starts: Vec<i64>,
+    columns: Vec<SeriesColumn>,
     /// Columns by `fragment.series`. Names may contain dots, so a key can have several columns.
     by_name: HashMap<Box<str>, Vec<usize>>,
     cells: usize,
     truncated: bool,
     /// Scratch space for building names.
-    name: String,
+    name_buffer: String,
 }
 
 /// One series.
-struct Column {
+struct SeriesColumn {
     /// The position of the series in the request.
-    place: usize,
+    position: usize,
     fragment: Box<str>,
     series: Box<str>,
     unit: Box<str>,
     /// The bucket that `unit` was taken from.
-    unit_of: usize,
+    unit_bucket: usize,
     /// Bucket index and statistics, in order. Empty buckets are omitted.
-    cells: Vec<(usize, Statistics)>,
+    cells: Vec<(usize, RunningStatistics)>,
 }
 
 impl<'w> Chart<'w> {
-    pub(super) fn new(wanted: &'w Wanted) -> Self {
-        let places = wanted.series.iter().enumerate().map(|(place, name)| (&**name, place)).collect();
-        let (starts, columns, by_name, name) = (Vec::new(), Vec::new(), HashMap::new(), String::new());
-        Self { wanted, places, starts, columns, by_name, cells: 0, truncated: false, name }
+    pub(super) fn new(spec: &'w ChartSpec) -> Self {
+        let series_positions =
+            spec.series.iter().enumerate().map(|(position, name_buffer)| (&**name_buffer, position)).collect();
+        let (bucket_starts, columns, by_name, name_buffer) = (Vec::new(), Vec::new(), HashMap::new(), String::new());
+        Self { spec, series_positions, bucket_starts, columns, by_name, cells: 0, truncated: false, name_buffer }
     }
 
     /// Adds a measurement, which must not be newer than the previous one. Returns `false` once the chart is full.
@@ -68,32 +69,35 @@ impl<'w> Chart<'w> {
     /// # Errors
     /// If the chart would become too large.
     pub(super) fn add(&mut self, time_ms: i64, measurement: &str) -> Result<bool, InvalidInput> {
-        each_point(measurement, |point| {
-            let Some(column) = self.column(&point)? else { return Ok(()) };
-            if self.starts.last().is_none_or(|start| time_ms < *start) {
-                if self.starts.len() == MAX_TIMES {
+        for_each_point(measurement, |point| {
+            let Some(column) = self.find_or_add_column(&point)? else { return Ok(()) };
+            if self.bucket_starts.last().is_none_or(|start| time_ms < *start) {
+                if self.bucket_starts.len() == MAX_BUCKETS {
                     self.truncated = true;
                 }
                 if self.truncated {
                     return Ok(());
                 }
-                self.starts.push(self.wanted.interval.start(time_ms));
+                self.bucket_starts.push(self.spec.interval.bucket_start(time_ms));
             }
-            self.put(column, &point)
+            self.add_value(column, &point)
         })?;
         Ok(!self.truncated)
     }
 
     /// Returns the column of a series, or `None` if the series was not requested.
-    fn column(&mut self, Point { fragment, series, .. }: &Point<'_>) -> Result<Option<usize>, InvalidInput> {
-        self.name.clear();
-        self.name.extend([fragment, ".", &**series]);
-        let known = self.by_name.get(&*self.name).into_iter().flatten();
+    fn find_or_add_column(
+        &mut self,
+        SeriesPoint { fragment, series, .. }: &SeriesPoint<'_>,
+    ) -> Result<Option<usize>, InvalidInput> {
+        self.name_buffer.clear();
+        self.name_buffer.extend([fragment, ".", &**series]);
+        let known = self.by_name.get(&*self.name_buffer).into_iter().flatten();
         if let Some(column) = known.copied().find(|column| *self.columns[*column].fragment == **fragment) {
             return Ok(Some(column));
         }
-        let place = self.places.get(&*self.name).copied();
-        if place.is_none() && !self.places.is_empty() {
+        let position = self.series_positions.get(&*self.name_buffer).copied();
+        if position.is_none() && !self.series_positions.is_empty() {
             return Ok(None);
         }
         if self.columns.len() == MAX_SERIES {
@@ -103,32 +107,32 @@ impl<'w> Chart<'w> {
             ));
         }
         let column = self.columns.len();
-        self.columns.push(Column {
-            place: place.unwrap_or_default(),
+        self.columns.push(SeriesColumn {
+            position: position.unwrap_or_default(),
             fragment: (*fragment).into(),
             series: Box::from(&**series),
             unit: Box::default(),
-            unit_of: usize::MAX,
+            unit_bucket: usize::MAX,
             cells: Vec::new(),
         });
-        self.by_name.entry(self.name.as_str().into()).or_default().push(column);
+        self.by_name.entry(self.name_buffer.as_str().into()).or_default().push(column);
         Ok(Some(column))
     }
 
     /// Adds a value to the current bucket.
-    fn put(&mut self, column: usize, point: &Point<'_>) -> Result<(), InvalidInput> {
-        let piece = self.starts.len() - 1;
+    fn add_value(&mut self, column: usize, point: &SeriesPoint<'_>) -> Result<(), InvalidInput> {
+        let bucket = self.bucket_starts.len() - 1;
         let column = &mut self.columns[column];
-        if column.unit_of == usize::MAX || (self.wanted.oldest_units && column.unit_of != piece) {
-            (column.unit_of, column.unit) = (piece, Box::default());
+        if column.unit_bucket == usize::MAX || (self.spec.oldest_units && column.unit_bucket != bucket) {
+            (column.unit_bucket, column.unit) = (bucket, Box::default());
         }
         // If a bucket has several units, the lexicographically smallest wins.
         let is_first = column.unit.is_empty() || *point.unit < *column.unit;
-        if column.unit_of == piece && !point.unit.is_empty() && is_first {
+        if column.unit_bucket == bucket && !point.unit.is_empty() && is_first {
             column.unit = Box::from(&*point.unit);
         }
         match column.cells.last_mut() {
-            Some((last, statistics)) if *last == piece => statistics.add(point.value),
+            Some((last, statistics)) if *last == bucket => statistics.add(point.value),
             _ if self.cells == MAX_CELLS => {
                 let reason = format!(
                     "the response would have more than {MAX_CELLS} values; ask for fewer series, less time or a longer interval"
@@ -137,7 +141,7 @@ impl<'w> Chart<'w> {
             }
             _ => {
                 self.cells += 1;
-                column.cells.push((piece, Statistics::of(point.value)));
+                column.cells.push((bucket, RunningStatistics::new(point.value)));
             }
         }
         Ok(())
@@ -148,18 +152,18 @@ impl<'w> Chart<'w> {
     /// # Errors
     /// If it would exceed `max_bytes`.
     pub(super) fn render(&mut self, max_bytes: usize) -> Result<Vec<u8>, InvalidInput> {
-        self.columns.sort_by(|a, b| (a.place, &a.fragment, &a.series).cmp(&(b.place, &b.fragment, &b.series)));
+        self.columns.sort_by(|a, b| (a.position, &a.fragment, &a.series).cmp(&(b.position, &b.fragment, &b.series)));
         let mut out = b"{\"values\":{".to_vec();
-        for (piece, start) in self.starts.iter().enumerate().rev() {
+        for (bucket, start) in self.bucket_starts.iter().enumerate().rev() {
             out.push(b'"');
             timestamps::write(*start, &mut out);
             out.extend_from_slice(b"\":[");
             for column in &mut self.columns {
-                let cell = column.cells.pop_if(|(of, _)| *of == piece);
-                push_cell(&self.wanted.functions, cell.map(|(_, statistics)| statistics), &mut out);
+                let cell = column.cells.pop_if(|(cell_bucket, _)| *cell_bucket == bucket);
+                push_cell(&self.spec.functions, cell.map(|(_, statistics)| statistics), &mut out);
                 out.push(b',');
             }
-            end(b']', &mut out);
+            close_list(b']', &mut out);
             out.push(b',');
             if out.len() > max_bytes {
                 let reason = format!(
@@ -168,27 +172,27 @@ impl<'w> Chart<'w> {
                 return Err(InvalidInput::new("", reason));
             }
         }
-        end(b'}', &mut out);
+        close_list(b'}', &mut out);
         out.extend_from_slice(b",\"series\":[");
-        for Column { fragment, series, unit, .. } in &self.columns {
+        for SeriesColumn { fragment, series, unit, .. } in &self.columns {
             for (name, text) in [("{\"type\":", fragment), (",\"name\":", series), (",\"unit\":", unit)] {
                 out.extend_from_slice(name.as_bytes());
                 json::write_string(text, &mut out);
             }
             out.extend_from_slice(b"},");
         }
-        end(b']', &mut out);
+        close_list(b']', &mut out);
         out.extend_from_slice(format!(",\"truncated\":{}}}", self.truncated).as_bytes());
         Ok(out)
     }
 }
 
 /// Appends the results of `functions` for a cell. Undefined results are omitted, and a cell without any result is null.
-fn push_cell(functions: &[Function], cell: Option<Statistics>, out: &mut Vec<u8>) {
+fn push_cell(functions: &[AggregationFunction], cell: Option<RunningStatistics>, out: &mut Vec<u8>) {
     let start = out.len();
     out.push(b'{');
     for function in functions {
-        if let Some(value) = function.of(cell.as_ref()) {
+        if let Some(value) = function.evaluate(cell.as_ref()) {
             json::write_string(function.name(), out);
             out.push(b':');
             push_number(value, out);
@@ -199,20 +203,24 @@ fn push_cell(functions: &[Function], cell: Option<Statistics>, out: &mut Vec<u8>
         out.truncate(start);
         out.extend_from_slice(b"null");
     } else {
-        end(b'}', out);
+        close_list(b'}', out);
     }
 }
 
 /// Closes an array or object, replacing its trailing comma.
-fn end(bracket: u8, out: &mut Vec<u8>) {
+fn close_list(bracket: u8, out: &mut Vec<u8>) {
     out.pop_if(|last| *last == b',');
     out.push(bracket);
 }
 
 /// Writes integers without a fraction, as clients do.
 fn push_number(value: f64, out: &mut Vec<u8>) {
-    const EXACT: f64 = 9_007_199_254_740_992.0;
-    let text = if value.fract() == 0.0 && value.abs() < EXACT { format!("{value:.0}") } else { json_number(value) };
+    const MAX_EXACT_INTEGER: f64 = 9_007_199_254_740_992.0;
+    let text = if value.fract() == 0.0 && value.abs() < MAX_EXACT_INTEGER {
+        format!("{value:.0}")
+    } else {
+        json_number(value)
+    };
     out.extend_from_slice(text.as_bytes());
 }
 
@@ -231,18 +239,18 @@ mod tests {
 
     use super::*;
 
-    const ALL: [Function; 7] = Function::ALL;
+    const ALL: [AggregationFunction; 7] = AggregationFunction::ALL;
     const MAX_BYTES: usize = 16 << 20;
 
-    fn wanted(interval: Interval, functions: &[Function], series: &[&str]) -> Wanted {
+    fn spec(interval: AggregationInterval, functions: &[AggregationFunction], series: &[&str]) -> ChartSpec {
         let series = series.iter().map(|name| Box::from(*name)).collect();
-        Wanted { interval, functions: functions.to_vec(), series, oldest_units: false }
+        ChartSpec { interval, functions: functions.to_vec(), series, oldest_units: false }
     }
 
     /// Builds a chart from measurements in any order.
-    fn chart(wanted: &Wanted, mut measurements: Vec<(i64, Value)>) -> Value {
+    fn chart(spec: &ChartSpec, mut measurements: Vec<(i64, Value)>) -> Value {
         measurements.sort_by_key(|(time, _)| -time);
-        let mut chart = Chart::new(wanted);
+        let mut chart = Chart::new(spec);
         for (time, body) in measurements {
             if !chart.add(time, &body.to_string()).unwrap() {
                 break;
@@ -260,9 +268,9 @@ mod tests {
                 (2000, json!({"f": {"T": {"value": 20}}})),
             ]
         };
-        let plain = [Function::Min, Function::Max];
+        let plain = [AggregationFunction::Min, AggregationFunction::Max];
         assert_eq!(
-            chart(&wanted(Interval::Instant, &plain, &["g.h.H", "f.T", "no.thing"]), measurements()),
+            chart(&spec(AggregationInterval::Instant, &plain, &["g.h.H", "f.T", "no.thing"]), measurements()),
             json!({
                 "values": {
                     "1970-01-01T00:00:01.000Z": [null, {"min": 21.5, "max": 21.5}],
@@ -272,26 +280,32 @@ mod tests {
                 "truncated": false,
             })
         );
-        let second = Interval::parse("1s").unwrap();
-        let counted = chart(&wanted(second, &[Function::Avg, Function::Count, Function::Sum], &[]), measurements());
+        let second = AggregationInterval::parse("1s").unwrap();
+        let counted = chart(
+            &spec(second, &[AggregationFunction::Avg, AggregationFunction::Count, AggregationFunction::Sum], &[]),
+            measurements(),
+        );
         assert_eq!(
             counted["values"]["1970-01-01T00:00:01.000Z"],
             json!([{"avg": 21.5, "count": 1, "sum": 21.5}, {"count": 0, "sum": 0}])
         );
         let nothing = json!({"values": {}, "series": [], "truncated": false});
-        assert_eq!(chart(&wanted(second, &plain, &["f.U"]), measurements()), nothing);
+        assert_eq!(chart(&spec(second, &plain, &["f.U"]), measurements()), nothing);
     }
 
     #[test]
-    fn the_unit_is_that_of_the_newest_piece_or_of_the_oldest() {
+    fn unit_comes_from_the_newest_or_oldest_bucket() {
         let units = |units: [Option<&str>; 4], interval: &str, oldest_units| {
             let point = |unit: Option<&str>| match unit {
                 Some(unit) => json!({"f": {"T": {"value": 1, "unit": unit}}}),
                 None => json!({"f": {"T": {"value": 1}}}),
             };
             let all = (0..).zip(units).map(|(minute, unit)| (60_000 * minute, point(unit))).collect();
-            let wanted = Wanted { oldest_units, ..wanted(Interval::parse(interval).unwrap(), &[Function::Min], &[]) };
-            chart(&wanted, all)["series"][0]["unit"].as_str().unwrap().to_owned()
+            let spec = ChartSpec {
+                oldest_units,
+                ..spec(AggregationInterval::parse(interval).unwrap(), &[AggregationFunction::Min], &[])
+            };
+            chart(&spec, all)["series"][0]["unit"].as_str().unwrap().to_owned()
         };
         let four = [Some("A"), Some("B"), Some("Z"), Some("Y")];
         for (interval, oldest, unit) in
@@ -304,36 +318,36 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_times_are_shown_and_older_ones_are_not_read() {
-        let wanted = wanted(Interval::Instant, &[Function::Min], &["f.T"]);
-        let mut chart = Chart::new(&wanted);
+    fn only_the_newest_buckets_are_kept() {
+        let spec = spec(AggregationInterval::Instant, &[AggregationFunction::Min], &["f.T"]);
+        let mut chart = Chart::new(&spec);
         let body = r#"{"f":{"T":{"value":1},"U":{"value":2}}}"#;
-        let last = MAX_TIMES as i64;
+        let last = MAX_BUCKETS as i64;
         for time in (1..=last).rev() {
             assert!(chart.add(time, body).unwrap());
         }
         assert!(chart.add(0, r#"{"f":{"U":{"value":2}}}"#).unwrap(), "the series was not requested");
         assert!(!chart.add(0, body).unwrap());
-        let shown: Value = serde_json::from_slice(&chart.render(MAX_BYTES).unwrap()).unwrap();
-        assert_eq!(shown["truncated"], true);
-        assert_eq!(shown["values"].as_object().unwrap().len(), MAX_TIMES);
-        assert!(shown["values"].get("1970-01-01T00:00:00.000Z").is_none());
+        let actual: Value = serde_json::from_slice(&chart.render(MAX_BYTES).unwrap()).unwrap();
+        assert_eq!(actual["truncated"], true);
+        assert_eq!(actual["values"].as_object().unwrap().len(), MAX_BUCKETS);
+        assert!(actual["values"].get("1970-01-01T00:00:00.000Z").is_none());
     }
 
     #[test]
-    fn a_chart_that_is_too_large_is_refused() {
-        let wanted = wanted(Interval::Instant, &[Function::Min], &[]);
+    fn oversized_chart_is_rejected() {
+        let spec = spec(AggregationInterval::Instant, &[AggregationFunction::Min], &[]);
         let body = |series: std::ops::Range<usize>| {
             let all: serde_json::Map<_, _> = series.map(|number| (number.to_string(), json!({"value": 1}))).collect();
             json!({"f": all}).to_string()
         };
-        let refusal = |refused: Result<bool, InvalidInput>| refused.unwrap_err().to_string();
-        assert!(refusal(Chart::new(&wanted).add(0, &body(0..MAX_SERIES + 1))).contains("name those that you want"));
-        let (mut chart, most) = (Chart::new(&wanted), body(0..MAX_SERIES));
+        let error_text = |result: Result<bool, InvalidInput>| result.unwrap_err().to_string();
+        assert!(error_text(Chart::new(&spec).add(0, &body(0..MAX_SERIES + 1))).contains("name those that you want"));
+        let (mut chart, all_series) = (Chart::new(&spec), body(0..MAX_SERIES));
         for time in 0..MAX_CELLS / MAX_SERIES {
-            assert!(chart.add(-(time as i64), &most).unwrap());
+            assert!(chart.add(-(time as i64), &all_series).unwrap());
         }
-        assert!(refusal(chart.add(-1_000_000, &body(0..1))).contains("a longer interval"));
+        assert!(error_text(chart.add(-1_000_000, &body(0..1))).contains("a longer interval"));
         assert!(chart.render(1 << 20).unwrap_err().to_string().contains("1048576 bytes"));
     }
 
@@ -346,48 +360,48 @@ mod tests {
     proptest! {
         /// The reference model keeps all values and aggregates them directly.
         #[test]
-        fn it_shows_what_a_simple_model_says(
+        fn chart_matches_a_reference_model(
             points in points(), interval in 0..4_usize, named in proptest::collection::btree_set(0..6_usize, 0..3),
         ) {
             const FRAGMENTS: [&str; 3] = ["a", "a.b", "c"];
             const SERIES: [&str; 2] = ["b.c", "c"];
-            let interval = [Interval::Instant, Interval::parse("1s").unwrap(), Interval::parse("7s").unwrap(), Interval::parse("1m").unwrap()][interval];
+            let interval = [AggregationInterval::Instant, AggregationInterval::parse("1s").unwrap(), AggregationInterval::parse("7s").unwrap(), AggregationInterval::parse("1m").unwrap()][interval];
             let name = |f: usize, s: usize| format!("{}.{}", FRAGMENTS[f], SERIES[s]);
             let names: Vec<String> = named.iter().map(|number| name(number / 2, number % 2)).collect();
-            let wanted = wanted(interval, &ALL, &names.iter().map(String::as_str).collect::<Vec<_>>());
+            let spec = spec(interval, &ALL, &names.iter().map(String::as_str).collect::<Vec<_>>());
             let bodies = points.iter().map(|(time, f, s, value)| (*time, json!({FRAGMENTS[*f]: {SERIES[*s]: {"value": value}}})));
-            let shown = chart(&wanted, bodies.collect());
+            let actual = chart(&spec, bodies.collect());
 
             let mut cells: BTreeMap<(i64, usize, usize), Vec<f64>> = BTreeMap::new();
             for (time, f, s, value) in points.iter().filter(|(_, f, s, _)| names.is_empty() || names.contains(&name(*f, *s))) {
-                cells.entry((interval.start(*time), *f, *s)).or_default().push(*value);
+                cells.entry((interval.bucket_start(*time), *f, *s)).or_default().push(*value);
             }
             let times: BTreeSet<_> = cells.keys().map(|(time, ..)| timestamps::format_ms(*time)).collect();
-            let shown_times: BTreeSet<_> = shown["values"].as_object().unwrap().keys().cloned().collect();
-            prop_assert_eq!(&times, &shown_times);
-            let columns = shown["series"].as_array().unwrap();
+            let actual_times: BTreeSet<_> = actual["values"].as_object().unwrap().keys().cloned().collect();
+            prop_assert_eq!(&times, &actual_times);
+            let columns = actual["series"].as_array().unwrap();
             let found: BTreeSet<_> = cells.keys().map(|(_, f, s)| (*f, *s)).collect();
             prop_assert_eq!(columns.len(), found.len());
             for (time, f, s) in cells.keys().flat_map(|(time, ..)| found.iter().map(move |(f, s)| (*time, *f, *s))) {
                 let column = columns.iter().position(|one| one["type"] == FRAGMENTS[f] && one["name"] == SERIES[s]).unwrap();
-                let cell = &shown["values"][timestamps::format_ms(time)][column];
+                let cell = &actual["values"][timestamps::format_ms(time)][column];
                 let values = cells.get(&(time, f, s)).map_or(&[][..], Vec::as_slice);
                 let (count, sum) = (values.len() as f64, values.iter().sum::<f64>());
                 let mean = sum / count;
                 let squares: f64 = values.iter().map(|value| (value - mean).powi(2)).sum();
-                let of = |value: f64| (!values.is_empty()).then_some(value);
+                let if_any = |value: f64| (!values.is_empty()).then_some(value);
                 for (name, expected) in [
-                    ("min", of(values.iter().copied().fold(f64::INFINITY, f64::min))),
-                    ("max", of(values.iter().copied().fold(f64::NEG_INFINITY, f64::max))),
-                    ("avg", of(mean)),
+                    ("min", if_any(values.iter().copied().fold(f64::INFINITY, f64::min))),
+                    ("max", if_any(values.iter().copied().fold(f64::NEG_INFINITY, f64::max))),
+                    ("avg", if_any(mean)),
                     ("sum", Some(sum)),
                     ("count", Some(count)),
-                    ("stdDevPop", of((squares / count).sqrt())),
-                    ("stdDevSamp", of((squares / (count - 1.0)).sqrt()).filter(|_| count > 1.0)),
+                    ("stdDevPop", if_any((squares / count).sqrt())),
+                    ("stdDevSamp", if_any((squares / (count - 1.0)).sqrt()).filter(|_| count > 1.0)),
                 ] {
                     match (cell[name].as_f64(), expected) {
-                        (Some(shown), Some(expected)) => prop_assert!((shown - expected).abs() < 1e-9, "{name}: {shown} {expected}"),
-                        (shown, expected) => prop_assert_eq!(shown, expected, "{}", name),
+                        (Some(actual), Some(expected)) => prop_assert!((actual - expected).abs() < 1e-9, "{name}: {actual} {expected}"),
+                        (actual, expected) => prop_assert_eq!(actual, expected, "{}", name),
                     }
                 }
             }

@@ -9,11 +9,11 @@ const DAY_MS: i64 = 86_400 * SECOND_MS;
 const ORIGIN_MS: i64 = 946_684_800_000;
 const ORIGIN_YEAR: i64 = 2000;
 const FIRST_SUNDAY_MS: i64 = ORIGIN_MS + DAY_MS;
-const MOST_DIGITS: usize = 3;
+const MAX_DIGITS: usize = 3;
 
 /// The length of a bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Interval {
+pub(super) enum AggregationInterval {
     /// One bucket per timestamp.
     Instant,
     /// A fixed number of milliseconds, counted from an origin.
@@ -22,14 +22,14 @@ pub(super) enum Interval {
     Months(i64),
 }
 
-impl Interval {
+impl AggregationInterval {
     /// Parses an interval such as `15m`: a number from 1 to 999, followed by `s`, `m`, `h`, `d`, `w`, or by `M`, `q`,
     /// `y` for months, quarters and years.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let unit = text.chars().next_back()?;
         let digits = &text[..text.len() - unit.len_utf8()];
         let count: i64 = digits.parse().ok().filter(|count| *count > 0)?;
-        if digits.len() > MOST_DIGITS || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
+        if digits.len() > MAX_DIGITS || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
             return None;
         }
         let fixed = |ms: i64, origin_ms| Some(Self::Fixed { ms: count * ms, origin_ms });
@@ -47,7 +47,7 @@ impl Interval {
     }
 
     /// Parses an `aggregationType` such as `HOURLY`, case-insensitively.
-    pub(super) fn of_type(name: &str) -> Option<Self> {
+    pub(super) fn from_aggregation_type(name: &str) -> Option<Self> {
         match &*name.to_ascii_uppercase() {
             "MINUTELY" => Self::parse("1m"),
             "HOURLY" => Self::parse("1h"),
@@ -57,7 +57,7 @@ impl Interval {
     }
 
     /// Returns the start of the bucket that contains `time_ms`.
-    pub(super) fn start(self, time_ms: i64) -> i64 {
+    pub(super) fn bucket_start(self, time_ms: i64) -> i64 {
         match self {
             Self::Instant => time_ms,
             Self::Fixed { ms, origin_ms } => time_ms - (time_ms - origin_ms).rem_euclid(ms),
@@ -87,8 +87,8 @@ mod tests {
     const UNITS: [&str; 8] = ["s", "m", "h", "d", "w", "M", "q", "y"];
 
     #[test]
-    fn pieces_begin_where_the_calendar_says() {
-        for (interval, at, start) in [
+    fn buckets_are_aligned_to_the_calendar() {
+        for (interval, instant, start) in [
             ("1s", "2026-04-22T05:06:07.890Z", "2026-04-22T05:06:07.000Z"),
             ("5m", "2026-04-22T05:06:07.890Z", "2026-04-22T05:05:00.000Z"),
             ("1h", "2026-04-22T05:06:07.890Z", "2026-04-22T05:00:00.000Z"),
@@ -103,34 +103,34 @@ mod tests {
             ("1q", "2026-06-30T12:00:00.000Z", "2026-04-01T00:00:00.000Z"),
             ("1y", "1999-12-31T12:00:00.000Z", "1999-01-01T00:00:00.000Z"),
         ] {
-            let found = Interval::parse(interval).unwrap().start(timestamps::parse(at).unwrap());
-            assert_eq!(timestamps::format_ms(found), start, "{interval} {at}");
+            let found = AggregationInterval::parse(interval).unwrap().bucket_start(timestamps::parse(instant).unwrap());
+            assert_eq!(timestamps::format_ms(found), start, "{interval} {instant}");
         }
-        assert_eq!(Interval::of_type("hourly"), Interval::parse("1h"));
-        assert_eq!(Interval::of_type("WEEKLY"), None);
-        assert_eq!(Interval::Instant.start(7), 7);
+        assert_eq!(AggregationInterval::from_aggregation_type("hourly"), AggregationInterval::parse("1h"));
+        assert_eq!(AggregationInterval::from_aggregation_type("WEEKLY"), None);
+        assert_eq!(AggregationInterval::Instant.bucket_start(7), 7);
     }
 
     #[test]
-    fn what_is_no_interval_is_none() {
+    fn invalid_intervals_are_rejected() {
         for text in ["", "m", "0m", "1000m", "0001m", "1H", "1D", "1ms", "5x", "+5m", "-5m", "5 m", "PT1H", "5é", "٥m"]
         {
-            assert_eq!(Interval::parse(text), None, "{text}");
+            assert_eq!(AggregationInterval::parse(text), None, "{text}");
         }
-        assert!(UNITS.iter().all(|unit| Interval::parse(&format!("999{unit}")).is_some()));
+        assert!(UNITS.iter().all(|unit| AggregationInterval::parse(&format!("999{unit}")).is_some()));
     }
 
     proptest! {
         #[test]
-        fn each_time_lies_in_the_piece_that_it_is_said_to(
+        fn every_time_lies_in_its_bucket(
             count in 1..=999_i64, unit in 0..UNITS.len(), time_ms in 0..9_214_646_400_000_i64,
         ) {
-            let interval = Interval::parse(&format!("{count}{}", UNITS[unit])).unwrap();
-            let start = interval.start(time_ms);
+            let interval = AggregationInterval::parse(&format!("{count}{}", UNITS[unit])).unwrap();
+            let start = interval.bucket_start(time_ms);
             prop_assert!(start <= time_ms);
-            prop_assert_eq!(interval.start(start), start);
+            prop_assert_eq!(interval.bucket_start(start), start);
             if start < time_ms {
-                prop_assert_eq!(interval.start(start + 1), start, "no bucket starts in between");
+                prop_assert_eq!(interval.bucket_start(start + 1), start, "no bucket starts in between");
             }
         }
     }

@@ -11,16 +11,16 @@ use sqlx::sqlite::SqliteRow;
 
 use crate::base::json;
 use crate::base::json::{InvalidInput, JsonField, JsonFields};
-use crate::cumulocity::device_data::filter::{Filter, Range, given};
+use crate::cumulocity::device_data::filter::{ObjectFilter, TimeRange, non_empty_parameter};
 use crate::cumulocity::device_data::object;
-use crate::cumulocity::device_data::object::{Names, NewObject};
-use crate::cumulocity::device_data::stored::{IndexViews, Stored, body_column, id_column, text_column};
+use crate::cumulocity::device_data::object::{ApiNames, NewObject};
+use crate::cumulocity::device_data::stored::{IndexViews, StoredObject, body_column, id_column, text_column};
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::fields::{check_name, parse_id};
-use crate::cumulocity::paging::{Query, flag_or, parameter};
+use crate::cumulocity::paging::{QueryParameters, flag_or, parameter};
 
 /// The names that the API uses for measurements.
-pub const NAMES: Names = Names { one: "measurement", collection: "measurementcollection", many: "measurements" };
+pub const NAMES: ApiNames = ApiNames { one: "measurement", collection: "measurementcollection", many: "measurements" };
 /// The query parameters that a bulk delete accepts.
 pub const PARAMETERS: &[&str] =
     &["source", "type", "dateFrom", "dateTo", "fragmentType", "valueFragmentType", "valueFragmentSeries", "revert"];
@@ -31,20 +31,20 @@ const PATH: &str = "/measurement/measurements/";
 /// # Errors
 /// Names the first invalid field, or all missing mandatory fields.
 pub fn parse(members: &JsonFields<'_>) -> Result<NewObject, InvalidInput> {
-    let mut names = foldhash::quality::FixedState::default().build_hasher();
+    let mut hasher = foldhash::quality::FixedState::default().build_hasher();
     let mut has_series = false;
     let check = |fragment: &str, raw: &_| {
         check_fragment(fragment, raw, |series| {
             has_series = true;
-            (fragment, series).hash(&mut names);
+            (fragment, series).hash(&mut hasher);
         })
     };
     let new = object::parse(members, &["source", "type", "time"], check)?;
-    Ok(NewObject { series: if has_series { names.finish().max(1) } else { 0 }, ..new })
+    Ok(NewObject { series: if has_series { hasher.finish().max(1) } else { 0 }, ..new })
 }
 
 /// Validates a fragment, and calls `on_series` with the name of each series.
-fn check_fragment(name: &str, raw: &str, mut found: impl FnMut(&str)) -> Result<(), InvalidInput> {
+fn check_fragment(name: &str, raw: &str, mut on_series: impl FnMut(&str)) -> Result<(), InvalidInput> {
     check_name(name)?;
     if !is_object(raw) {
         return Ok(());
@@ -58,7 +58,7 @@ fn check_fragment(name: &str, raw: &str, mut found: impl FnMut(&str)) -> Result<
             }
         }
         if is_series {
-            found(&series);
+            on_series(&series);
         }
         Ok(())
     })
@@ -85,24 +85,26 @@ fn is_object(raw: &str) -> bool {
 ///
 /// # Errors
 /// Names the parameter with an invalid value.
-pub fn filter(query: &Query<'_>) -> Result<Filter, ApiError> {
-    let time = Range::parse(query, "dateFrom", "dateTo")?;
-    Ok(Filter {
-        source: source(query),
+pub fn parse_filter(query: &QueryParameters<'_>) -> Result<ObjectFilter, ApiError> {
+    let time = TimeRange::parse(query, "dateFrom", "dateTo")?;
+    Ok(ObjectFilter {
+        source: source_parameter(query),
         kinds: parameter(query, "type").map(Box::from).into_iter().collect(),
-        fragment: given(query, "valueFragmentType").or_else(|| given(query, "fragmentType")).map(Box::from),
-        series: given(query, "valueFragmentSeries").map(Box::from),
+        fragment: non_empty_parameter(query, "valueFragmentType")
+            .or_else(|| non_empty_parameter(query, "fragmentType"))
+            .map(Box::from),
+        series: non_empty_parameter(query, "valueFragmentSeries").map(Box::from),
         // The newest come first, unless a query with a time range sets `revert=false`.
-        revert: time.is_given() && !flag_or(query, "revert", true),
+        revert: time.is_set() && !flag_or(query, "revert", true),
         time,
-        ..Filter::default()
+        ..ObjectFilter::default()
     })
 }
 
 /// Parses the parameter `source`. A malformed id matches no device.
-pub(super) fn source(query: &Query<'_>) -> Option<u64> {
-    const NONE: u64 = 0;
-    parameter(query, "source").map(|text| parse_id(text).unwrap_or(NONE))
+pub(super) fn source_parameter(query: &QueryParameters<'_>) -> Option<u64> {
+    const NO_OBJECT: u64 = 0;
+    parameter(query, "source").map(|text| parse_id(text).unwrap_or(NO_OBJECT))
 }
 
 /// A stored measurement.
@@ -121,7 +123,7 @@ pub struct Measurement {
 impl Measurement {
     /// Creates the stored form of a new measurement.
     #[must_use]
-    pub fn created(id: u64, new: NewObject) -> Self {
+    pub fn new(id: u64, new: NewObject) -> Self {
         Self { id, source: new.source, kind: new.kind, body: new.rest }
     }
 
@@ -129,15 +131,15 @@ impl Measurement {
     ///
     /// `base_url` has no trailing slash.
     pub fn render(&self, base_url: &str, out: &mut Vec<u8>) {
-        const FIXED: usize = 160;
-        out.reserve(self.body.len() + 2 * base_url.len() + FIXED);
-        object::open(self.id, base_url, PATH, out);
+        const OVERHEAD_BYTES: usize = 160;
+        out.reserve(self.body.len() + 2 * base_url.len() + OVERHEAD_BYTES);
+        object::push_object_start(self.id, base_url, PATH, out);
         object::push_source(self.source, None, base_url, out);
-        object::close(&self.body, out);
+        object::push_object_end(&self.body, out);
     }
 }
 
-impl Stored for Measurement {
+impl StoredObject for Measurement {
     const TABLE: &'static str = "measurement";
     const COLUMNS: &'static str = "id, source, type, body";
     const NEWEST_FIRST: bool = true;
@@ -154,11 +156,11 @@ impl Stored for Measurement {
         })
     }
 
-    fn bytes(&self) -> usize {
+    fn body_len(&self) -> usize {
         self.body.len()
     }
 
-    fn subject(&self) -> (u64, u64, Option<&str>) {
+    fn identity(&self) -> (u64, u64, Option<&str>) {
         (self.id, self.source, Some(&self.kind))
     }
 }
@@ -173,15 +175,19 @@ mod tests {
 
     use super::*;
     use crate::base::json::JsonLimits;
-    use crate::cumulocity::device_data::object::{Posted, parse_posted};
+    use crate::cumulocity::device_data::object::{PostedObjects, parse_posted};
 
     const TIME_MS: i64 = 1_630_672_141_664;
 
-    fn with(member: &str) -> String {
-        format!(r#"{{"source":{{"id":"7"}},"type":"t","time":"2021-09-03T12:29:01.664Z",{member}}}"#)
+    fn body_with(field: &str) -> String {
+        format!(r#"{{"source":{{"id":"7"}},"type":"t","time":"2021-09-03T12:29:01.664Z",{field}}}"#)
     }
 
-    fn posted(content_type: Option<&str>, body: &str, limits: &JsonLimits) -> Result<Posted<NewObject>, ApiError> {
+    fn posted(
+        content_type: Option<&str>,
+        body: &str,
+        limits: &JsonLimits,
+    ) -> Result<PostedObjects<NewObject>, ApiError> {
         parse_posted(content_type, body.as_bytes(), limits, &NAMES, parse)
     }
 
@@ -194,7 +200,7 @@ mod tests {
             .map(|posted| posted.as_slice().to_vec())
     }
 
-    fn refusal(body: &str) -> String {
+    fn error_text(body: &str) -> String {
         single(body).unwrap_err().to_string()
     }
 
@@ -203,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_measurement_is_taken_apart() {
+    fn parses_a_measurement() {
         let body = r#" { "id": "9", "c8y_T" : {"T":{"value": 1.50, "unit":"°C"}}, "self":"x",
             "time": "2021-09-03T14:29:01.664+02:00", "source": {"name":"n","id": 7}, "type":"c8y_T" } "#;
         let measurement = single(body).unwrap();
@@ -222,7 +228,7 @@ mod tests {
             (r#"{"source":null,"type":"t","time":null}"#, "source,time"),
             (r#"{"source":{"id":"1"},"time":"2021-09-03T12:29:01Z","c":{}}"#, "type"),
         ] {
-            assert_eq!(refusal(body), format!("Following mandatory fields should be included: {missing}"));
+            assert_eq!(error_text(body), format!("Following mandatory fields should be included: {missing}"));
         }
     }
 
@@ -237,31 +243,31 @@ mod tests {
             (r#"{"time":[]}"#, "time: must be a string"),
             (r#"{"time":"1969-01-01T00:00:00Z"}"#, "time: must lie in the years 1970 to 2261"),
         ] {
-            assert_eq!(refusal(body), text);
+            assert_eq!(error_text(body), text);
         }
         for time in ["1630672141664", "1.5", "\"now\""] {
-            let refused = refusal(&format!(r#"{{"time":{time}}}"#));
-            assert!(refused.starts_with("time: must be a date and time"), "{refused}");
+            let error = error_text(&format!(r#"{{"time":{time}}}"#));
+            assert!(error.starts_with("time: must be a date and time"), "{error}");
         }
         let kind = format!(r#"{{"type":"{}"}}"#, "x".repeat(257));
-        assert_eq!(refusal(&kind), "type: is longer than 256 characters");
+        assert_eq!(error_text(&kind), "type: is longer than 256 characters");
     }
 
     #[test]
-    fn a_value_is_no_text_and_no_number_that_is_too_large() {
-        for (member, text) in [
+    fn string_and_overflowing_values_are_rejected() {
+        for (field, text) in [
             (r#""c8y_Temp":{"T":{"value":"1"}}"#, "c8y_Temp.T.value: must be a number, not a string"),
             (r#""c8y_Temp":{"T":{"value":1e999}}"#, "c8y_Temp.T.value: is out of range"),
             (r#""c8y_Temp":{"":{"value":1}}"#, "c8y_Temp: the name of a fragment or series is empty"),
         ] {
-            assert_eq!(refusal(&with(member)), text);
+            assert_eq!(error_text(&body_with(field)), text);
         }
-        assert!(refusal(&with(&format!("\"{}\":1", "x".repeat(257)))).ends_with("longer than 256 characters"));
+        assert!(error_text(&body_with(&format!("\"{}\":1", "x".repeat(257)))).ends_with("longer than 256 characters"));
     }
 
     #[test]
-    fn everything_else_passes_as_it_is() {
-        for member in [
+    fn other_fields_are_kept_unchanged() {
+        for field in [
             r#""note":"a b","count":3,"list":[{"value":"x"}],"flag":true"#,
             r#""A+:1":{"A-:1":{"value":-2e3,"unit":"kWh"},"é":{"value":0,"unit":null}}"#,
             r#""c8y_T":{"T":{"value":1,"extra":{"deep":[1]}},"comment":"x","a b":1}"#,
@@ -271,13 +277,13 @@ mod tests {
             r#""a ,*[]()@$/~\"b":{"c ,*[]()@$/~\"d":{"value":1}}"#,
             r#""empty":{}"#,
         ] {
-            assert!(rest(&with(member)).ends_with(member), "{member}");
+            assert!(rest(&body_with(field)).ends_with(field), "{field}");
         }
     }
 
     #[test]
-    fn the_names_of_series_have_a_number() {
-        let series = |member: &str| single(&with(member)).unwrap().series;
+    fn series_names_are_hashed() {
+        let series = |field: &str| single(&body_with(field)).unwrap().series;
         let one = series(r#""c":{"T":{"value":1,"unit":"C"}}"#);
         assert_eq!(series(r#""note":1,"c":{"x":"y","T":{"value":2.5}},"d":{"T":{"value":null}}"#), one);
         for other in
@@ -290,12 +296,12 @@ mod tests {
 
     #[test]
     fn null_is_absent() {
-        assert_eq!(rest(&with(r#""a":null,"bad name":null"#)), r#""type":"t","time":"2021-09-03T12:29:01.664Z""#);
+        assert_eq!(rest(&body_with(r#""a":null,"bad name":null"#)), r#""type":"t","time":"2021-09-03T12:29:01.664Z""#);
     }
 
     #[test]
-    fn bulk_errors_tell_the_element() {
-        let good = with("\"c\":{}");
+    fn bulk_errors_name_the_element() {
+        let good = body_with("\"c\":{}");
         let bulk = |body: &str| bulk(body, &JsonLimits::default());
         assert_eq!(bulk(&format!(r#"{{"measurements":[{good}, {good}]}}"#)).unwrap().len(), 2);
         assert!(bulk(r#"{"measurements":[]}"#).unwrap().is_empty());
@@ -316,17 +322,17 @@ mod tests {
     #[test]
     fn the_number_of_elements_is_limited() {
         let limits = JsonLimits { elements: 2, ..JsonLimits::default() };
-        let of = |count| format!("{{\"measurements\":[{}]}}", vec![with("\"c\":{}"); count].join(","));
-        assert_eq!(bulk(&of(2), &limits).unwrap().len(), 2);
-        let refused = bulk(&of(3), &limits).unwrap_err();
-        assert_eq!(refused.to_string(), "measurements: has more than 2 elements");
+        let body_of = |count| format!("{{\"measurements\":[{}]}}", vec![body_with("\"c\":{}"); count].join(","));
+        assert_eq!(bulk(&body_of(2), &limits).unwrap().len(), 2);
+        let error = bulk(&body_of(3), &limits).unwrap_err();
+        assert_eq!(error.to_string(), "measurements: has more than 2 elements");
     }
 
     #[test]
-    fn media_type_or_shape_tells_a_collection() {
+    fn collection_is_detected_by_media_type_or_structure() {
         let single = "application/vnd.com.nsn.cumulocity.measurement+json";
         let collection = "application/vnd.com.nsn.cumulocity.measurementCollection+json;ver=0.9";
-        let one = with("\"measurements\":{}");
+        let one = body_with("\"measurements\":{}");
         for (content_type, body, bulk) in [
             (None, r#"{"measurements":[]}"#, true),
             (Some("application/json"), r#"{"measurements":[]}"#, true),
@@ -335,11 +341,11 @@ mod tests {
             (None, &one, false),
             (Some(single), &one, false),
         ] {
-            let is_bulk = matches!(posted(content_type, body, &JsonLimits::default()).unwrap(), Posted::Many(_));
+            let is_bulk = matches!(posted(content_type, body, &JsonLimits::default()).unwrap(), PostedObjects::Many(_));
             assert_eq!(is_bulk, bulk, "{content_type:?} {body}");
         }
-        let refused = posted(Some(collection), &one, &JsonLimits::default()).unwrap_err();
-        assert_eq!(refused.to_string(), "measurements: must be a JSON array");
+        let error = posted(Some(collection), &one, &JsonLimits::default()).unwrap_err();
+        assert_eq!(error.to_string(), "measurements: must be a JSON array");
     }
 
     fn stored(body: &'static [u8]) -> Measurement {
@@ -365,13 +371,13 @@ mod tests {
         assert_eq!(parsed["self"], "http://a\"b\\/measurement/measurements/12");
     }
 
-    fn filter(pairs: &[(&str, &str)]) -> Result<Filter, ApiError> {
+    fn filter(pairs: &[(&str, &str)]) -> Result<ObjectFilter, ApiError> {
         let query: Vec<_> = pairs.iter().map(|(name, value)| (Cow::Borrowed(*name), Cow::Borrowed(*value))).collect();
-        super::filter(&query)
+        super::parse_filter(&query)
     }
 
     #[test]
-    fn filters_are_read() {
+    fn parses_filters() {
         let read = filter(&[
             ("source", "7"),
             ("source", "x"),
@@ -383,21 +389,21 @@ mod tests {
             ("revert", "False"),
             ("unknown", ""),
         ]);
-        let expected = Filter {
+        let expected = ObjectFilter {
             source: Some(7),
             kinds: vec!["t".into()],
-            time: Range { from_ms: Some(TIME_MS), to_ms: Some(1_630_713_600_000) },
+            time: TimeRange { from_ms: Some(TIME_MS), to_ms: Some(1_630_713_600_000) },
             fragment: Some("c8y_T".into()),
             series: Some("T".into()),
             revert: true,
-            ..Filter::default()
+            ..ObjectFilter::default()
         };
         assert_eq!(read, Ok(expected));
-        assert_eq!(filter(&[]), Ok(Filter::default()));
+        assert_eq!(filter(&[]), Ok(ObjectFilter::default()));
     }
 
     #[test]
-    fn only_a_range_of_time_is_read_from_its_beginning() {
+    fn oldest_first_requires_a_time_range() {
         let oldest_first = |pairs: &[(&str, &str)]| filter(pairs).unwrap().revert;
         let from = ("dateFrom", "2021-09-03");
         assert!(oldest_first(&[from, ("revert", "false")]));
@@ -411,8 +417,8 @@ mod tests {
     #[test]
     fn bad_filters_are_refused_by_name() {
         for name in ["dateFrom", "dateTo"] {
-            let refused = filter(&[(name, "")]).unwrap_err().to_string();
-            assert!(refused.starts_with(&format!("{name}: ")), "{refused}");
+            let error = filter(&[(name, "")]).unwrap_err().to_string();
+            assert!(error.starts_with(&format!("{name}: ")), "{error}");
         }
         assert!(filter(&[("dateTo", "yesterday")]).is_err());
     }

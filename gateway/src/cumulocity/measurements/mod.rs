@@ -1,6 +1,7 @@
 //! `/measurement`: the measurement model, its REST API and aggregation for charts.
 
 mod chart;
+mod csv;
 mod interval;
 pub mod measurement;
 pub(crate) mod requests;
@@ -8,4 +9,3 @@ mod series;
 pub(crate) mod series_requests;
 mod statistics;
 pub(crate) mod supported_series;
-mod table;

@@ -6,7 +6,7 @@ use crate::base::json;
 use crate::base::json::InvalidInput;
 
 /// One value of a series.
-pub(super) struct Point<'a> {
+pub(super) struct SeriesPoint<'a> {
     pub(super) fragment: &'a str,
     pub(super) series: Cow<'a, str>,
     pub(super) value: f64,
@@ -20,16 +20,16 @@ pub(super) struct Point<'a> {
 ///
 /// # Errors
 /// The first error from `visit`.
-pub(super) fn each_point(
+pub(super) fn for_each_point(
     measurement: &str,
-    mut each: impl FnMut(Point<'_>) -> Result<(), InvalidInput>,
+    mut visit: impl FnMut(SeriesPoint<'_>) -> Result<(), InvalidInput>,
 ) -> Result<(), InvalidInput> {
     json::for_each_field(measurement, |fragment, raw| {
         if !raw.starts_with('{') {
             return Ok(());
         }
         json::for_each_field(raw, |series, raw| match value_and_unit(raw) {
-            Some(((value, text), unit)) => each(Point { fragment: &fragment, series, value, text, unit }),
+            Some(((value, text), unit)) => visit(SeriesPoint { fragment: &fragment, series, value, text, unit }),
             None => Ok(()),
         })
     })
@@ -40,7 +40,7 @@ fn value_and_unit(raw: &str) -> Option<((f64, &str), Cow<'_, str>)> {
         return None;
     }
     let (mut value, mut unit) = (None, Cow::default());
-    let walked = json::for_each_field(raw, |name, raw| {
+    let result = json::for_each_field(raw, |name, raw| {
         match &*name {
             "value" => value = json::number(raw, "").ok().map(|value| (value, raw)),
             "unit" => unit = json::string(raw, "").unwrap_or_default(),
@@ -48,7 +48,7 @@ fn value_and_unit(raw: &str) -> Option<((f64, &str), Cow<'_, str>)> {
         }
         Ok(())
     });
-    Some((walked.ok().and(value)?, unit))
+    Some((result.ok().and(value)?, unit))
 }
 
 #[cfg(test)]
@@ -60,10 +60,10 @@ mod tests {
         let body = r#"{"type":"t","c8y_T":{"T":{"value":1.5,"unit":"C"},"note":7,"U":{"value":null},"V":{"unit":"C"}},
             "a.b":{"c d":{"unit":2,"value":-3e2}},"T":{"value":7},"list":[{"value":1}],"deep":{"a":{"b":{"value":1}}}}"#;
         let mut found = Vec::new();
-        let walked = each_point(body, |Point { fragment, series, value, unit, .. }| {
+        let result = for_each_point(body, |SeriesPoint { fragment, series, value, unit, .. }| {
             found.push(format!("{fragment}/{series}={value}{unit}"));
             Ok(())
         });
-        assert_eq!((walked, found), (Ok(()), vec!["c8y_T/T=1.5C".to_owned(), "a.b/c d=-300".to_owned()]));
+        assert_eq!((result, found), (Ok(()), vec!["c8y_T/T=1.5C".to_owned(), "a.b/c d=-300".to_owned()]));
     }
 }

@@ -7,18 +7,18 @@ use hyper::header::CONTENT_TYPE;
 use hyper::{StatusCode, Uri};
 use sqlx::{QueryBuilder, Row as _, SqliteConnection};
 
-use super::chart::{Chart, Wanted};
-use super::interval::Interval;
+use super::chart::{Chart, ChartSpec};
+use super::interval::AggregationInterval;
 use super::measurement;
 use super::measurement::Measurement;
-use super::statistics::Function;
+use super::statistics::AggregationFunction;
 use crate::access::Role;
 use crate::base::json::InvalidInput;
 use crate::cumulocity::AppState;
-use crate::cumulocity::device_data::filter::{Filter, Range};
+use crate::cumulocity::device_data::filter::{ObjectFilter, TimeRange};
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::ownership;
-use crate::cumulocity::paging::{MAX_BYTES, Query, flag_or, parameter};
+use crate::cumulocity::paging::{MAX_PAGE_BYTES, QueryParameters, flag_or, parameter};
 use crate::http::caller::Caller;
 use crate::http::problem::Problem;
 use crate::http::request::{acquire_list_connection, query};
@@ -26,33 +26,33 @@ use crate::http::request::{acquire_list_connection, query};
 /// GET: aggregates a device's series.
 pub(crate) async fn series(State(app): AppState, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
     let query = query(&uri);
-    let filter = filter(&query)?;
+    let filter = parse_filter(&query)?;
     let principal = ownership::require(&app, &caller, Role::MeasurementRead, filter.sources()).await?;
-    let wanted = wanted(&query)?;
-    let mut chart = Chart::new(&wanted);
+    let spec = parse_spec(&query)?;
+    let mut chart = Chart::new(&spec);
     let mut store = acquire_list_connection(&app).await?;
-    read(&mut store, principal.tenant.as_str(), &filter, &mut chart).await?;
+    fill_chart(&mut store, principal.tenant.as_str(), &filter, &mut chart).await?;
     drop(store);
-    let body = chart.render(MAX_BYTES)?;
+    let body = chart.render(MAX_PAGE_BYTES)?;
     Ok(([(CONTENT_TYPE, "application/json")], body).into_response())
 }
 
 /// Adds the device's measurements to the chart, newest first, until the chart is full.
-async fn read(
+async fn fill_chart(
     store: &mut SqliteConnection,
     tenant: &str,
-    filter: &Filter,
+    filter: &ObjectFilter,
     chart: &mut Chart<'_>,
 ) -> Result<(), Problem> {
     let mut sql = QueryBuilder::new("SELECT time, body");
     filter.push_where::<Measurement>(tenant, &mut sql);
-    sql.push(filter.order::<Measurement>());
+    sql.push(filter.order_by::<Measurement>());
     let mut rows = sql.build().fetch(store);
     let mut object = String::new();
     while let Some(row) = rows.try_next().await? {
-        let members = std::str::from_utf8(row.try_get("body")?).map_err(|_| Problem::internal("the store failed"))?;
+        let fields = std::str::from_utf8(row.try_get("body")?).map_err(|_| Problem::internal("the store failed"))?;
         object.clear();
-        object.extend(["{", members, "}"]);
+        object.extend(["{", fields, "}"]);
         if !chart.add(row.try_get("time")?, &object)? {
             break;
         }
@@ -60,54 +60,55 @@ async fn read(
     Ok(())
 }
 
-fn filter(query: &Query<'_>) -> Result<Filter, ApiError> {
+fn parse_filter(query: &QueryParameters<'_>) -> Result<ObjectFilter, ApiError> {
     for name in ["source", "dateFrom", "dateTo"] {
         if parameter(query, name).is_none() {
-            return Err(refusal(StatusCode::BAD_REQUEST, "measurement/Bad Request", name, "is missing"));
+            return Err(parameter_error(StatusCode::BAD_REQUEST, "measurement/Bad Request", name, "is missing"));
         }
     }
-    let time = Range::parse(query, "dateFrom", "dateTo")?;
-    Ok(Filter { source: measurement::source(query), time, ..Filter::default() })
+    let time = TimeRange::parse(query, "dateFrom", "dateTo")?;
+    Ok(ObjectFilter { source: measurement::source_parameter(query), time, ..ObjectFilter::default() })
 }
 
-fn wanted(query: &Query<'_>) -> Result<Wanted, ApiError> {
+fn parse_spec(query: &QueryParameters<'_>) -> Result<ChartSpec, ApiError> {
     const INVALID: &str = "measurements/Invalid Data";
     let (bad, invalid) = (StatusCode::BAD_REQUEST, StatusCode::UNPROCESSABLE_ENTITY);
     let all = |name: &'static str| query.iter().filter(move |(other, _)| other == name).map(|(_, value)| &**value);
     let interval = if let Some(text) = parameter(query, "aggregationInterval") {
         let reason = "must be a number from 1 to 999 and one of the units s, m, h, d, w, M, q and y, as 15m";
-        Interval::parse(text).ok_or_else(|| refusal(invalid, INVALID, "aggregationInterval", reason))?
+        AggregationInterval::parse(text)
+            .ok_or_else(|| parameter_error(invalid, INVALID, "aggregationInterval", reason))?
     } else if let Some(name) = parameter(query, "aggregationType") {
         let reason = "must be one of MINUTELY, HOURLY, DAILY";
-        let refusal = || refusal(bad, "measurements/Bad Request", "aggregationType", reason);
-        Interval::of_type(name).ok_or_else(refusal)?
+        let parameter_error = || parameter_error(bad, "measurements/Bad Request", "aggregationType", reason);
+        AggregationInterval::from_aggregation_type(name).ok_or_else(parameter_error)?
     } else {
-        Interval::Instant
+        AggregationInterval::Instant
     };
     let mut functions = Vec::new();
     for name in all("aggregationFunction") {
-        let reason = format!("must be one of {}", Function::ALL.map(Function::name).join(", "));
-        let refusal = || refusal(bad, "measurements/Bad Request", "aggregationFunction", &reason);
-        let function = Function::named(name).ok_or_else(refusal)?;
+        let reason = format!("must be one of {}", AggregationFunction::ALL.map(AggregationFunction::name).join(", "));
+        let parameter_error = || parameter_error(bad, "measurements/Bad Request", "aggregationFunction", &reason);
+        let function = AggregationFunction::from_name(name).ok_or_else(parameter_error)?;
         if !functions.contains(&function) {
             functions.push(function);
         }
     }
     if functions.is_empty() {
-        functions.extend([Function::Min, Function::Max]);
-    } else if interval == Interval::Instant {
+        functions.extend([AggregationFunction::Min, AggregationFunction::Max]);
+    } else if interval == AggregationInterval::Instant {
         let reason = "needs aggregationInterval or aggregationType";
-        return Err(refusal(invalid, INVALID, "aggregationFunction", reason));
+        return Err(parameter_error(invalid, INVALID, "aggregationFunction", reason));
     }
     let series: Vec<Box<str>> = all("series").map(Box::from).collect();
     // Names may contain dots, so only the measurements themselves show where the fragment name ends.
     if series.iter().any(|name| !name.trim_matches('.').contains('.')) {
         let reason = "must be the names of a fragment and of a series in it, as c8y_Temperature.T";
-        return Err(refusal(invalid, "measurement/Unprocessable Entity", "series", reason));
+        return Err(parameter_error(invalid, "measurement/Unprocessable Entity", "series", reason));
     }
-    Ok(Wanted { interval, functions, series, oldest_units: !flag_or(query, "revert", true) })
+    Ok(ChartSpec { interval, functions, series, oldest_units: !flag_or(query, "revert", true) })
 }
 
-fn refusal(status: StatusCode, error: &'static str, parameter: &str, reason: &str) -> ApiError {
+fn parameter_error(status: StatusCode, error: &'static str, parameter: &str, reason: &str) -> ApiError {
     ApiError::new(status, error, InvalidInput::new(parameter, reason).to_string())
 }

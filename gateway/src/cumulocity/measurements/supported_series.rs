@@ -12,43 +12,43 @@ use hyper::header::CONTENT_TYPE;
 use sqlx::sqlite::SqliteRow;
 use sqlx::{FromRow, Row as _};
 
-use super::series::each_point;
+use super::series::for_each_point;
 use crate::access::Role;
 use crate::cumulocity::error::ApiError;
-use crate::cumulocity::inventory::requests::missing;
+use crate::cumulocity::inventory::requests::not_found;
 use crate::cumulocity::ownership;
-use crate::cumulocity::request::Id;
+use crate::cumulocity::request::PathId;
 use crate::cumulocity::{App, AppState};
 use crate::engine::writer::Change;
 use crate::http::caller::Caller;
 use crate::http::request::acquire_list_connection;
 use crate::store::{Statement, Value, WriteEffect};
 
-const STEP: i64 = 50_000;
+const MAX_SCANNED_PER_REQUEST: i64 = 50_000;
 
 /// A row of `measurement_series`.
-struct Known {
+struct SeriesEntry {
     fragment: String,
     name: String,
     /// The id of a measurement that contains the series. Negative if that measurement was deleted.
     measurement: i64,
     /// The scan cursor: no measurement at or after this time and id contains the series.
-    before: (i64, i64),
+    cursor: (i64, i64),
 }
 
-impl FromRow<'_, SqliteRow> for Known {
+impl FromRow<'_, SqliteRow> for SeriesEntry {
     fn from_row(row: &SqliteRow) -> sqlx::Result<Self> {
         let mut measurement: i64 = row.try_get("measurement")?;
-        let mut before: (i64, i64) = (row.try_get("time")?, row.try_get("id")?);
+        let mut cursor: (i64, i64) = (row.try_get("time")?, row.try_get("id")?);
         if measurement > 0 && !row.try_get::<bool, _>("is_there")? {
-            (measurement, before) = (-measurement, (i64::MAX, i64::MAX));
+            (measurement, cursor) = (-measurement, (i64::MAX, i64::MAX));
         }
-        Ok(Self { fragment: row.try_get("fragment")?, name: row.try_get("name")?, measurement, before })
+        Ok(Self { fragment: row.try_get("fragment")?, name: row.try_get("name")?, measurement, cursor })
     }
 }
 
-impl Known {
-    fn is_gone(&self) -> bool {
+impl SeriesEntry {
+    fn is_stale(&self) -> bool {
         self.measurement < 0
     }
 
@@ -59,106 +59,107 @@ impl Known {
         Statement { sql, values }
     }
 
-    fn moved(&self, source: i64, measurement: i64, (time, id): (i64, i64)) -> Statement {
+    fn update_statement(&self, source: i64, measurement: i64, (time, id): (i64, i64)) -> Statement {
         let sql = "UPDATE measurement_series SET measurement = ?, time = ?, id = ?
                    WHERE source = ? AND fragment = ? AND name = ? AND measurement = ?";
         self.statement(sql, source, [measurement, time, id].map(Value::Int).to_vec())
     }
 
-    fn removed(&self, source: i64) -> Statement {
+    fn delete_statement(&self, source: i64) -> Statement {
         let sql = "DELETE FROM measurement_series WHERE source = ? AND fragment = ? AND name = ? AND measurement = ?";
         self.statement(sql, source, Vec::new())
     }
 }
 
 /// GET: lists the device's series.
-pub(crate) async fn series(State(app): AppState, caller: Caller, Id(id): Id) -> Result<Response, ApiError> {
-    let known = supported(&app, &caller, id).await?;
-    let names: Vec<_> = known.iter().map(|Known { fragment, name, .. }| format!("{fragment}.{name}")).collect();
-    Ok(answer("c8y_SupportedSeries", &names))
+pub(crate) async fn series(State(app): AppState, caller: Caller, PathId(id): PathId) -> Result<Response, ApiError> {
+    let entries = load_series(&app, &caller, id).await?;
+    let names: Vec<_> = entries.iter().map(|SeriesEntry { fragment, name, .. }| format!("{fragment}.{name}")).collect();
+    Ok(names_response("c8y_SupportedSeries", &names))
 }
 
 /// GET: lists the fragments that contain a series.
-pub(crate) async fn fragments(State(app): AppState, caller: Caller, Id(id): Id) -> Result<Response, ApiError> {
-    let mut names: Vec<_> = supported(&app, &caller, id).await?.into_iter().map(|known| known.fragment).collect();
+pub(crate) async fn fragments(State(app): AppState, caller: Caller, PathId(id): PathId) -> Result<Response, ApiError> {
+    let mut names: Vec<_> = load_series(&app, &caller, id).await?.into_iter().map(|entry| entry.fragment).collect();
     names.dedup();
-    Ok(answer("c8y_SupportedMeasurements", &names))
+    Ok(names_response("c8y_SupportedMeasurements", &names))
 }
 
-fn answer(name: &str, names: &[String]) -> Response {
+fn names_response(name: &str, names: &[String]) -> Response {
     let body = serde_json::json!({name: names}).to_string();
     ([(CONTENT_TYPE, "application/json")], body).into_response()
 }
 
 /// Returns the series of a device, ordered by name.
-async fn supported(app: &App, caller: &Caller, id: Option<u64>) -> Result<Vec<Known>, ApiError> {
+async fn load_series(app: &App, caller: &Caller, id: Option<u64>) -> Result<Vec<SeriesEntry>, ApiError> {
     let tenant = &ownership::require(app, caller, Role::InventoryRead, id).await?.tenant;
-    let source = id.filter(|id| app.sources.exists(tenant, *id)).ok_or_else(missing)?.cast_signed();
+    let source = id.filter(|id| app.inventory.exists(tenant, *id)).ok_or_else(not_found)?.cast_signed();
     let sql = "SELECT fragment, name, measurement, time, id,
                  EXISTS (SELECT 1 FROM measurement WHERE id = known.measurement) AS is_there
                FROM measurement_series AS known WHERE source = ? ORDER BY fragment, name";
-    let mut all: Vec<Known> = sqlx::query_as(sql).bind(source).fetch_all(&app.store).await?;
-    if all.iter().any(Known::is_gone) {
-        look(app, source, &mut all).await?;
+    let mut entries: Vec<SeriesEntry> = sqlx::query_as(sql).bind(source).fetch_all(&app.store).await?;
+    if entries.iter().any(SeriesEntry::is_stale) {
+        refresh_stale_entries(app, source, &mut entries).await?;
     }
-    Ok(all)
+    Ok(entries)
 }
 
 /// Scans for other measurements that contain the stale series, and removes the series that have none.
-async fn look(app: &App, source: i64, all: &mut Vec<Known>) -> Result<(), ApiError> {
+async fn refresh_stale_entries(app: &App, source: i64, entries: &mut Vec<SeriesEntry>) -> Result<(), ApiError> {
     // Once an entry is marked, the writer records new measurements of its series, so none can arrive unnoticed during
     // the scan.
-    let doubt =
+    let mark_stale =
         "UPDATE measurement_series SET measurement = -measurement, time = 9223372036854775807, id = 9223372036854775807
                  WHERE source = ? AND measurement > 0
                    AND NOT EXISTS (SELECT 1 FROM measurement WHERE id = measurement_series.measurement)";
-    let statements = vec![Statement { sql: doubt, values: vec![Value::Int(source)] }];
+    let statements = vec![Statement { sql: mark_stale, values: vec![Value::Int(source)] }];
     let change = Change { effect: WriteEffect::Bookkeeping, invalidates_series: true, statements, ..Change::default() };
-    if let Err(refused) = app.writer.commit(change).await {
-        tracing::debug!(%refused, "listing possibly deleted series, because the store rejects writes");
+    if let Err(error) = app.writer.commit(change).await {
+        tracing::debug!(refused = %error, "listing possibly deleted series, because the store rejects writes");
         return Ok(());
     }
-    let gone = || all.iter().filter(|known| known.is_gone());
-    let (mut left, mut last) = (gone().count(), gone().map(|known| known.before).max().unwrap_or_default());
+    let stale = || entries.iter().filter(|entry| entry.is_stale());
+    let (mut remaining, mut last) = (stale().count(), stale().map(|entry| entry.cursor).max().unwrap_or_default());
     let sql = "SELECT placed_time, placed, body FROM (
                  SELECT time AS placed_time, id AS placed FROM measurement_place
                  WHERE source = ?1 AND time <= ?2 AND (time < ?2 OR id < ?3)
                  ORDER BY placed_time DESC, placed DESC LIMIT ?4) CROSS JOIN measurement ON id = placed
                ORDER BY placed_time DESC, placed DESC";
     let mut store = acquire_list_connection(app).await?;
-    let mut rows = sqlx::query(sql).bind(source).bind(last.0).bind(last.1).bind(STEP).fetch(&mut *store);
-    let (mut looked, mut object, mut changes) = (0, String::new(), Vec::new());
-    while left > 0
+    let mut rows =
+        sqlx::query(sql).bind(source).bind(last.0).bind(last.1).bind(MAX_SCANNED_PER_REQUEST).fetch(&mut *store);
+    let (mut scanned, mut object, mut changes) = (0, String::new(), Vec::new());
+    while remaining > 0
         && let Some(row) = rows.try_next().await?
     {
-        looked += 1;
+        scanned += 1;
         last = (row.try_get("placed_time")?, row.try_get("placed")?);
         object.clear();
         object.extend(["{", std::str::from_utf8(row.try_get("body")?).unwrap_or_default(), "}"]);
-        each_point(&object, |point| {
+        for_each_point(&object, |point| {
             let name = (point.fragment, &*point.series);
-            let at = all.binary_search_by(|known| (&*known.fragment, &*known.name).cmp(&name));
-            if let Some(known) = at.ok().map(|at| &mut all[at]).filter(|known| known.is_gone()) {
-                changes.push(known.moved(source, last.1, last));
-                known.measurement = last.1;
-                left -= 1;
+            let index = entries.binary_search_by(|entry| (&*entry.fragment, &*entry.name).cmp(&name));
+            if let Some(entry) = index.ok().map(|index| &mut entries[index]).filter(|entry| entry.is_stale()) {
+                changes.push(entry.update_statement(source, last.1, last));
+                entry.measurement = last.1;
+                remaining -= 1;
             }
             Ok(())
         })?;
     }
     drop(rows);
     drop(store);
-    let was_all = looked < STEP;
-    let gone = all.iter().filter(|known| known.is_gone());
-    changes.extend(gone.map(|known| match was_all {
-        true => known.removed(source),
-        false => known.moved(source, known.measurement, last),
+    let is_exhausted = scanned < MAX_SCANNED_PER_REQUEST;
+    let stale = entries.iter().filter(|entry| entry.is_stale());
+    changes.extend(stale.map(|entry| match is_exhausted {
+        true => entry.delete_statement(source),
+        false => entry.update_statement(source, entry.measurement, last),
     }));
-    if was_all {
-        all.retain(|known| !known.is_gone());
+    if is_exhausted {
+        entries.retain(|entry| !entry.is_stale());
     }
-    if let Err(refused) = app.writer.commit_bookkeeping(changes).await {
-        tracing::debug!(%refused, "failed to save the series scan, the next request will repeat it");
+    if let Err(error) = app.writer.commit_bookkeeping(changes).await {
+        tracing::debug!(refused = %error, "failed to save the series scan, the next request will repeat it");
     }
     Ok(())
 }

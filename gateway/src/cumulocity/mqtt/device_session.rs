@@ -6,39 +6,42 @@ use futures_util::FutureExt as _;
 use futures_util::future::select_all;
 use tokio::select;
 
-use super::identity::Identity;
+use super::device_identity::DeviceIdentity;
 use super::operation_topic::{JSON_TOPICS, OperationTopic};
-use super::publications::{CREDENTIALS, Done, ERRORS, Publications, Reply, TEMPLATES, TOKENS};
-use super::requests::Failure;
-use super::smartrest::{ERRORS as ROW_ERRORS, ROWS};
+use super::publication_queue::{
+    BatchResult, CREDENTIALS_TOPIC, DeviceReply, ERROR_TOPIC, PublicationQueue, TEMPLATE_TOPIC, TOKEN_TOPIC,
+};
+use super::rest_client::RequestFailure;
+use super::smartrest::{DOWNSTREAM_TOPIC, ERROR_TOPIC as ROW_ERRORS};
 use crate::base::telemetry::LogThrottle;
 use crate::cumulocity::App;
 use crate::mqtt::session::{IncomingPublication, OutgoingPublication, SessionEvent};
 
 /// The topics on which devices receive replies.
-const REPLIES: [&str; 6] = [ERRORS, CREDENTIALS, ROWS, ROW_ERRORS, TOKENS, TEMPLATES];
+const REPLY_TOPICS: [&str; 6] =
+    [ERROR_TOPIC, CREDENTIALS_TOPIC, DOWNSTREAM_TOPIC, ROW_ERRORS, TOKEN_TOPIC, TEMPLATE_TOPIC];
 /// The prefix of topics for custom SmartREST templates. Devices subscribe to them, but nothing is ever published there.
-const OWN_TEMPLATES: &str = "s/dc/";
+const CUSTOM_TEMPLATE_PREFIX: &str = "s/dc/";
 /// The placeholder receipt for messages whose acknowledgement is not tracked.
 const NO_RECEIPT: (u32, u64) = (0, 0);
 
 /// Rate-limits the log lines for errors that the device has not subscribed to.
-static UNHEARD: LazyLock<LogThrottle> = LazyLock::new(|| LogThrottle::new(5));
+static UNDELIVERED_ERROR_LOG: LazyLock<LogThrottle> = LazyLock::new(|| LogThrottle::new(5));
 
 pub(super) struct DeviceSession {
     app: Arc<App>,
-    device: Arc<Identity>,
-    publications: Publications,
+    device: Arc<DeviceIdentity>,
+    publications: PublicationQueue,
     operations: Vec<OperationTopic>,
     /// The subscribed topics of [`REPLY_TOPICS`], each with whether the client acknowledges messages.
-    replies: Vec<(&'static str, bool)>,
+    reply_topics: Vec<(&'static str, bool)>,
 }
 
 impl DeviceSession {
-    pub(super) fn new(app: Arc<App>, device: Identity) -> Self {
+    pub(super) fn new(app: Arc<App>, device: DeviceIdentity) -> Self {
         let device = Arc::new(device);
-        let publications = Publications::new(app.clone(), device.clone());
-        Self { app, device, publications, operations: Vec::new(), replies: Vec::new() }
+        let publications = PublicationQueue::new(app.clone(), device.clone());
+        Self { app, device, publications, operations: Vec::new(), reply_topics: Vec::new() }
     }
 
     pub(super) fn publish(&mut self, publication: IncomingPublication) {
@@ -48,23 +51,23 @@ impl DeviceSession {
     /// Subscribes the device to a topic. Returns `false` if devices have no such topic.
     pub(super) async fn subscribe(&mut self, filter: &str, acknowledged: bool) -> bool {
         self.unsubscribe(filter);
-        let reply = REPLIES.into_iter().find(|topic| *topic == filter);
-        self.replies.extend(reply.map(|topic| (topic, acknowledged)));
-        let has_operations = filter == ROWS || JSON_TOPICS.contains(&filter);
+        let reply = REPLY_TOPICS.into_iter().find(|topic| *topic == filter);
+        self.reply_topics.extend(reply.map(|topic| (topic, acknowledged)));
+        let has_operations = filter == DOWNSTREAM_TOPIC || JSON_TOPICS.contains(&filter);
         if has_operations {
             let mut operations = OperationTopic::new(self.app.clone(), self.device.clone(), filter, acknowledged);
-            if filter == ROWS
-                && let Err(failure) = operations.skip().await
+            if filter == DOWNSTREAM_TOPIC
+                && let Err(failure) = operations.skip_pending().await
             {
-                warn(&self.device, &failure);
+                log_read_failure(&self.device, &failure);
             }
             self.operations.push(operations);
         }
-        has_operations || reply.is_some() || filter.starts_with(OWN_TEMPLATES)
+        has_operations || reply.is_some() || filter.starts_with(CUSTOM_TEMPLATE_PREFIX)
     }
 
     pub(super) fn unsubscribe(&mut self, filter: &str) {
-        self.replies.retain(|(topic, _)| *topic != filter);
+        self.reply_topics.retain(|(topic, _)| *topic != filter);
         self.operations.retain(|operations| &*operations.topic != filter);
     }
 
@@ -79,14 +82,14 @@ impl DeviceSession {
         }
     }
 
-    pub(super) async fn take(&mut self) -> Vec<SessionEvent> {
+    pub(super) async fn take_events(&mut self) -> Vec<SessionEvent> {
         if self.publications.has_failed {
             return vec![SessionEvent::End("failed to process a publication".into())];
         }
-        let Done { publications, replies, resend } = self.publications.take();
+        let BatchResult { publications, replies, resend } = self.publications.take_completed();
         let mut events = Vec::with_capacity(publications + replies.len());
-        for Reply { topic, payload } in replies {
-            if let Some((topic, acknowledged)) = self.replies.iter().find(|(wanted, _)| *wanted == topic) {
+        for DeviceReply { topic, payload } in replies {
+            if let Some((topic, acknowledged)) = self.reply_topics.iter().find(|(subscribed, _)| *subscribed == topic) {
                 let (topic, needs_ack) = ((*topic).into(), *acknowledged);
                 events.push(SessionEvent::Message(OutgoingPublication {
                     topic,
@@ -94,8 +97,8 @@ impl DeviceSession {
                     receipt: NO_RECEIPT,
                     needs_ack,
                 }));
-            } else if [ERRORS, ROW_ERRORS].contains(&topic)
-                && let Some(suppressed) = UNHEARD.try_pass(std::time::Instant::now())
+            } else if [ERROR_TOPIC, ROW_ERRORS].contains(&topic)
+                && let Some(suppressed) = UNDELIVERED_ERROR_LOG.try_pass(std::time::Instant::now())
             {
                 let (device, error) = (&self.device.serial, String::from_utf8_lossy(&payload));
                 tracing::warn!(
@@ -112,7 +115,7 @@ impl DeviceSession {
             if let Some(device) = resend {
                 operations.resend(device);
             }
-            match operations.take().await {
+            match operations.take_new().await {
                 Ok(new) => events.extend(new.iter().filter_map(|operation| {
                     Some(SessionEvent::Message(OutgoingPublication {
                         topic: operations.topic.clone(),
@@ -121,13 +124,13 @@ impl DeviceSession {
                         needs_ack: operations.acknowledged,
                     }))
                 })),
-                Err(failure) => warn(&self.device, &failure),
+                Err(failure) => log_read_failure(&self.device, &failure),
             }
         }
         events
     }
 }
 
-fn warn(device: &Identity, failure: &Failure) {
+fn log_read_failure(device: &DeviceIdentity, failure: &RequestFailure) {
     tracing::warn!(device = device.serial, reason = failure.message, "failed to read operations");
 }

@@ -7,72 +7,72 @@ use std::sync::Arc;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, pending, select_all};
 
+use super::device_identity::DeviceIdentity;
 use super::device_session::DeviceSession;
-use super::identity::Identity;
-use super::requests::{PAYLOAD_BYTES, REVOKED, Requests};
+use super::rest_client::{LOGIN_REVOKED, MAX_PAYLOAD_BYTES, RestClient};
 use super::temporary_consumer::{is_name_char, is_temporary, temporary_name};
-use super::topic_consumer::{PREFIX, TopicConsumer};
-use super::topic_names::advice;
+use super::topic_consumer::{NOTIFICATION_TOPIC_PREFIX, TopicConsumer};
+use super::topic_names::topic_hint;
 use crate::access::{ConsumerClaims, Principal, Role};
 use crate::base::message::Tenant;
 use crate::base::telemetry::{RefusalReason, RefusedPublication};
 use crate::cumulocity::App;
-use crate::cumulocity::notifications::consumer_login::connecting;
+use crate::cumulocity::notifications::consumer_login::attach_request;
 use crate::cumulocity::notifications::subscription::check_name;
 use crate::engine::backlog::{AttachRequest, TopicKey};
 use crate::engine::consumer::ConsumerKind;
 use crate::mqtt::refusal::{ConnectRefusal, RefusalCode};
 use crate::mqtt::session::{DeliveryTag, IncomingPublication, MqttLogin, Session, SessionEvent, SubscribeError};
 
-const TOPICS: usize = 100;
-const NAME_CHARS: usize = 255;
+const MAX_TOPICS_PER_CLIENT: usize = 100;
+const MAX_CONSUMER_NAME_CHARS: usize = 255;
 
 pub(super) struct ClientSession {
     app: Arc<App>,
     client_id: Box<str>,
     clean_session: bool,
-    who: Who,
+    role: ClientRole,
     consumers: Vec<TopicConsumer>,
     /// The number of the most recently attached consumer.
-    number: u32,
+    last_consumer_number: u32,
     /// Set when the connection must be closed.
-    end: Option<Cow<'static, str>>,
+    close_reason: Option<Cow<'static, str>>,
 }
 
-enum Who {
+enum ClientRole {
     /// A client with a token, which names the topic and the consumer.
     Consumer(ConsumerClaims),
     /// A user, which is also a device if it has set a client id.
-    User(Requests, Option<Box<DeviceSession>>),
+    User(RestClient, Option<Box<DeviceSession>>),
 }
 
 impl ClientSession {
     /// An exclusive consumer is attached at once, so that a second client is refused at CONNECT. A shared consumer is
     /// attached at SUBSCRIBE, because its share of messages would be stuck if the client never subscribed.
-    pub(super) async fn of_token(
+    pub(super) async fn for_token(
         app: Arc<App>,
         login: &MqttLogin,
         claims: ConsumerClaims,
     ) -> Result<Self, ConnectRefusal> {
-        let who = connecting(&app, &claims, login.client_id.as_str().into())
+        let request = attach_request(&app, &claims, login.client_id.as_str().into())
             .map_err(|reason| ConnectRefusal::new(RefusalCode::Credentials, reason))?;
-        let mut session = Self::new(app, login, Who::Consumer(claims));
-        if who.kind == ConsumerKind::Exclusive {
-            let refused = |reason| ConnectRefusal::new(RefusalCode::NotAuthorized, reason);
-            session.attach(who).await.map_err(refused)?;
+        let mut session = Self::new(app, login, ClientRole::Consumer(claims));
+        if request.kind == ConsumerKind::Exclusive {
+            let refuse = |reason| ConnectRefusal::new(RefusalCode::NotAuthorized, reason);
+            session.attach(request).await.map_err(refuse)?;
         }
         Ok(session)
     }
 
-    pub(super) fn of_user(app: Arc<App>, login: &MqttLogin, tenant: Tenant, requests: Requests) -> Self {
-        let identity = || Identity::new(app.clone(), tenant, requests.clone(), &login.client_id);
+    pub(super) fn for_user(app: Arc<App>, login: &MqttLogin, tenant: Tenant, requests: RestClient) -> Self {
+        let identity = || DeviceIdentity::new(app.clone(), tenant, requests.clone(), &login.client_id);
         let device = login.has_client_id.then(|| Box::new(DeviceSession::new(app.clone(), identity())));
-        Self::new(app, login, Who::User(requests, device))
+        Self::new(app, login, ClientRole::User(requests, device))
     }
 
-    fn new(app: Arc<App>, login: &MqttLogin, who: Who) -> Self {
+    fn new(app: Arc<App>, login: &MqttLogin, role: ClientRole) -> Self {
         let (client_id, clean_session) = (login.client_id.as_str().into(), login.clean_session);
-        Self { app, client_id, clean_session, who, consumers: Vec::new(), number: 0, end: None }
+        Self { app, client_id, clean_session, role, consumers: Vec::new(), last_consumer_number: 0, close_reason: None }
     }
 
     /// Returns the name of a user's consumer. A client id of letters and digits, like the consumer names in tokens, is
@@ -82,11 +82,11 @@ impl ClientSession {
         let id = &self.client_id;
         if self.clean_session && check_name("subscriber", id).is_err() {
             Ok(temporary_name(id))
-        } else if id.len() <= NAME_CHARS && id.chars().all(is_name_char) {
+        } else if id.len() <= MAX_CONSUMER_NAME_CHARS && id.chars().all(is_name_char) {
             Ok(id.clone())
         } else {
             Err(format!(
-                "without a clean session the client id names the consumer, so it can have at most {NAME_CHARS} letters, \
+                "without a clean session the client id names the consumer, so it can have at most {MAX_CONSUMER_NAME_CHARS} letters, \
                  digits and - _ . : @"
             )
             .into())
@@ -102,22 +102,26 @@ impl ClientSession {
         Ok(())
     }
 
-    async fn attach(&mut self, who: AttachRequest) -> Result<&mut TopicConsumer, Cow<'static, str>> {
-        self.number += 1;
-        let consumer = TopicConsumer::attach(&self.app, who, self.number).await.map_err(|error| error.to_string())?;
+    async fn attach(&mut self, request: AttachRequest) -> Result<&mut TopicConsumer, Cow<'static, str>> {
+        self.last_consumer_number += 1;
+        let consumer = TopicConsumer::attach(&self.app, request, self.last_consumer_number)
+            .await
+            .map_err(|error| error.to_string())?;
         self.consumers.push(consumer);
         Ok(self.consumers.last_mut().expect("invariant: just pushed"))
     }
 
     /// Returns the request to attach to a topic, if the client is allowed to consume it.
-    fn wanted(&self, name: &str) -> Result<AttachRequest, Cow<'static, str>> {
-        match &self.who {
-            Who::Consumer(claims) if claims.subscription == name => {
-                connecting(&self.app, claims, self.client_id.clone()).map_err(Into::into)
+    fn consumer_request(&self, name: &str) -> Result<AttachRequest, Cow<'static, str>> {
+        match &self.role {
+            ClientRole::Consumer(claims) if claims.subscription == name => {
+                attach_request(&self.app, claims, self.client_id.clone()).map_err(Into::into)
             }
-            Who::Consumer(claims) => Err(format!("the token is only valid for {PREFIX}{}", claims.subscription).into()),
-            Who::User(requests, _) => {
-                let principal = consuming(requests)?;
+            ClientRole::Consumer(claims) => {
+                Err(format!("the token is only valid for {NOTIFICATION_TOPIC_PREFIX}{}", claims.subscription).into())
+            }
+            ClientRole::User(requests, _) => {
+                let principal = authorize_consumer(requests)?;
                 check_name("subscription", name).map_err(|error| error.to_string())?;
                 let topic = |non_persistent| {
                     Arc::new(TopicKey { tenant: principal.tenant.clone(), name: name.into(), non_persistent })
@@ -134,32 +138,32 @@ impl ClientSession {
 }
 
 /// Returns the user, if it currently has the role to consume.
-fn consuming(requests: &Requests) -> Result<Principal, Cow<'static, str>> {
-    let principal = requests.login.principal().ok_or(REVOKED)?;
+fn authorize_consumer(requests: &RestClient) -> Result<Principal, Cow<'static, str>> {
+    let principal = requests.login.principal().ok_or(LOGIN_REVOKED)?;
     principal.require(Role::Notification2Admin).map_err(|error| error.to_string())?;
     Ok(principal)
 }
 
 impl Session for ClientSession {
     fn max_payload_bytes(&self) -> usize {
-        match &self.who {
+        match &self.role {
             // Consumers cannot publish, so their payloads are discarded.
-            Who::Consumer(_) => 0,
-            Who::User(..) => PAYLOAD_BYTES,
+            ClientRole::Consumer(_) => 0,
+            ClientRole::User(..) => MAX_PAYLOAD_BYTES,
         }
     }
 
     fn publish(&mut self, publication: IncomingPublication) -> Result<(), Cow<'static, str>> {
-        let (tenant, explanation) = match &mut self.who {
-            Who::User(_, Some(device)) => {
+        let (tenant, explanation) = match &mut self.role {
+            ClientRole::User(_, Some(device)) => {
                 device.publish(publication);
                 return Ok(());
             }
-            Who::User(requests, None) => (
+            ClientRole::User(requests, None) => (
                 requests.tenant.as_ref(),
                 "the client id names the device, so set one, as with mosquitto_pub -i d:pump1",
             ),
-            Who::Consumer(claims) => {
+            ClientRole::Consumer(claims) => {
                 (Some(&claims.tenant), "the client has published a message, which consumers cannot do")
             }
         };
@@ -171,36 +175,36 @@ impl Session for ClientSession {
     }
 
     fn supports_will(&self) -> bool {
-        matches!(self.who, Who::User(_, Some(_)))
+        matches!(self.role, ClientRole::User(_, Some(_)))
     }
 
     fn subscribe<'a>(&'a mut self, filter: &'a str, acknowledged: bool) -> BoxFuture<'a, Result<bool, SubscribeError>> {
         async move {
-            if let Who::User(_, Some(device)) = &mut self.who
+            if let ClientRole::User(_, Some(device)) = &mut self.role
                 && device.subscribe(filter, acknowledged).await
             {
                 return Ok(acknowledged);
             }
-            let Some(name) = filter.strip_prefix(PREFIX) else {
+            let Some(name) = filter.strip_prefix(NOTIFICATION_TOPIC_PREFIX) else {
                 let devices = "s/ds, s/e, error or another topic for devices";
                 return Err(format!(
-                    "it has to be {PREFIX}SUBSCRIPTION, {devices}, without wildcards.{}",
-                    advice(filter)
+                    "it has to be {NOTIFICATION_TOPIC_PREFIX}SUBSCRIPTION, {devices}, without wildcards.{}",
+                    topic_hint(filter)
                 )
                 .into());
             };
-            let at = self.consumers.iter().position(|consumer| &*consumer.topic == filter);
-            let consumer = match at {
-                Some(at) => &mut self.consumers[at],
-                None if self.consumers.len() >= TOPICS => {
-                    return Err(format!("a client can have at most {TOPICS} topics").into());
+            let index = self.consumers.iter().position(|consumer| &*consumer.topic == filter);
+            let consumer = match index {
+                Some(index) => &mut self.consumers[index],
+                None if self.consumers.len() >= MAX_TOPICS_PER_CLIENT => {
+                    return Err(format!("a client can have at most {MAX_TOPICS_PER_CLIENT} topics").into());
                 }
                 None => {
-                    let who = self.wanted(name)?;
-                    if is_temporary(&who.consumer) {
-                        self.discard_durable_consumer(&who.topic).await?;
+                    let request = self.consumer_request(name)?;
+                    if is_temporary(&request.consumer) {
+                        self.discard_durable_consumer(&request.topic).await?;
                     }
-                    self.attach(who).await?
+                    self.attach(request).await?
                 }
             };
             (consumer.subscribed, consumer.acknowledged) = (true, acknowledged);
@@ -212,7 +216,7 @@ impl Session for ClientSession {
     fn unsubscribe(&mut self, filter: &str) {
         // A durable consumer stays: what the client has not acknowledged is redelivered when it resubscribes.
         self.consumers.retain(|consumer| &*consumer.topic != filter);
-        if let Who::User(_, Some(device)) = &mut self.who {
+        if let ClientRole::User(_, Some(device)) = &mut self.role {
             device.unsubscribe(filter);
         }
     }
@@ -220,10 +224,10 @@ impl Session for ClientSession {
     fn acknowledge(&mut self, receipts: Vec<DeliveryTag>) -> BoxFuture<'_, ()> {
         async move {
             for consumer in &mut self.consumers {
-                let own = receipts.iter().filter(|(number, _)| *number == consumer.number).map(|(_, id)| *id);
-                let own: Vec<u64> = own.collect();
-                if !own.is_empty() {
-                    consumer.acknowledge(&self.app, own).await;
+                let ids = receipts.iter().filter(|(number, _)| *number == consumer.number).map(|(_, id)| *id);
+                let ids: Vec<u64> = ids.collect();
+                if !ids.is_empty() {
+                    consumer.acknowledge(&self.app, ids).await;
                 }
             }
         }
@@ -231,51 +235,51 @@ impl Session for ClientSession {
     }
 
     fn ready(&mut self) -> BoxFuture<'_, ()> {
-        if self.end.is_some() {
+        if self.close_reason.is_some() {
             return async {}.boxed();
         }
         let consumers = self.consumers.iter_mut().map(|consumer| consumer.ready().boxed());
         // Poll the device first, so that a busy consumer cannot starve its publications.
-        let mut all: Vec<_> = match &mut self.who {
-            Who::User(requests, device) => {
+        let mut sources: Vec<_> = match &mut self.role {
+            ClientRole::User(requests, device) => {
                 let device = device.iter_mut().map(|device| device.ready().boxed());
-                device.chain([requests.until_given_up().boxed()]).chain(consumers).collect()
+                device.chain([requests.aborted().boxed()]).chain(consumers).collect()
             }
-            Who::Consumer(_) => consumers.collect(),
+            ClientRole::Consumer(_) => consumers.collect(),
         };
-        match all.len() {
+        match sources.len() {
             0 => pending().boxed(),
-            1 => all.remove(0),
-            _ => select_all(all).map(drop).boxed(),
+            1 => sources.remove(0),
+            _ => select_all(sources).map(drop).boxed(),
         }
     }
 
     fn take_events(&mut self) -> BoxFuture<'_, Vec<SessionEvent>> {
         async move {
-            if let Who::User(requests, _) = &self.who {
-                let without_role = || self.consumers.first().and_then(|_| consuming(requests).err());
-                if let Some(reason) = requests.given_up().or_else(without_role) {
+            if let ClientRole::User(requests, _) = &self.role {
+                let without_role = || self.consumers.first().and_then(|_| authorize_consumer(requests).err());
+                if let Some(reason) = requests.abort_reason().or_else(without_role) {
                     return vec![SessionEvent::End(reason)];
                 }
             }
             let mut events = Vec::new();
-            if let Some(gone) = self.consumers.extract_if(.., |consumer| consumer.is_gone()).last() {
+            if let Some(unsubscribed) = self.consumers.extract_if(.., |consumer| consumer.is_unsubscribed()).last() {
                 // The client reconnects and starts with new messages.
-                self.end = Some(format!("{} was unsubscribed", gone.topic).into());
+                self.close_reason = Some(format!("{} was unsubscribed", unsubscribed.topic).into());
             }
             for consumer in &mut self.consumers {
-                match consumer.take().await {
+                match consumer.take_messages().await {
                     Ok(messages) => events.extend(messages.into_iter().map(SessionEvent::Message)),
                     Err(error) => {
                         tracing::error!(%error, cause = ?error, "reading the backlog failed");
-                        self.end = Some("the backlog cannot be read".into());
+                        self.close_reason = Some("the backlog cannot be read".into());
                     }
                 }
             }
-            if let Who::User(_, Some(device)) = &mut self.who {
-                events.extend(device.take().await);
+            if let ClientRole::User(_, Some(device)) = &mut self.role {
+                events.extend(device.take_events().await);
             }
-            events.extend(self.end.take().map(SessionEvent::End));
+            events.extend(self.close_reason.take().map(SessionEvent::End));
             events
         }
         .boxed()

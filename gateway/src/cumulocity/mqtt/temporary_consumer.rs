@@ -16,7 +16,7 @@ use crate::engine::writer::{WriteError, Writer};
 
 const MARK: char = '~';
 /// How much of the client id goes into a consumer name.
-const ID_CHARS: usize = 64;
+const MAX_CLIENT_ID_CHARS: usize = 64;
 /// The interval between attempts to remove a consumer while the store is failing.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -48,7 +48,8 @@ pub(super) fn is_name_char(char: char) -> bool {
 
 /// A new name for a temporary consumer. It is unique, so that removing it cannot affect the client's next connection.
 pub(super) fn temporary_name(client_id: &str) -> Box<str> {
-    let id: String = client_id.chars().take(ID_CHARS).map(|char| if is_name_char(char) { char } else { '_' }).collect();
+    let id: String =
+        client_id.chars().take(MAX_CLIENT_ID_CHARS).map(|char| if is_name_char(char) { char } else { '_' }).collect();
     format!("{id}{MARK}{:08x}", u32::from_be_bytes(random())).into()
 }
 

@@ -11,7 +11,7 @@ use crate::mqtt::session::OutgoingPublication;
 use crate::store::StoreError;
 
 /// The MQTT topic of a subscription is this prefix followed by the subscription's name.
-pub(super) const PREFIX: &str = "notification2/";
+pub(super) const NOTIFICATION_TOPIC_PREFIX: &str = "notification2/";
 
 /// A topic that a client has subscribed to.
 pub(super) struct TopicConsumer {
@@ -25,30 +25,38 @@ pub(super) struct TopicConsumer {
     pub(super) subscribed: bool,
     delivery: Delivery,
     /// Whether the topic may have unread messages.
-    more: bool,
+    may_have_messages: bool,
     _temporary: Option<TemporaryConsumer>,
 }
 
 impl TopicConsumer {
-    pub(super) async fn attach(app: &App, who: AttachRequest, number: u32) -> Result<Self, AttachError> {
-        let topic = format!("{PREFIX}{}", who.topic.name).into();
-        let attached = app.writer.attach(who).await?;
+    pub(super) async fn attach(app: &App, request: AttachRequest, number: u32) -> Result<Self, AttachError> {
+        let topic = format!("{NOTIFICATION_TOPIC_PREFIX}{}", request.topic.name).into();
+        let attached = app.writer.attach(request).await?;
         let (key, name) = (attached.topic().key(), attached.consumer());
         // The consumers of a non-persistent topic end with their connections anyway.
         let temporary =
             (is_temporary(name) && !key.non_persistent).then(|| TemporaryConsumer::new(app, key.clone(), name.into()));
         let delivery = Delivery::new(attached, app.bodies.clone(), &app.epochs);
-        Ok(Self { number, topic, acknowledged: true, subscribed: false, delivery, more: true, _temporary: temporary })
+        Ok(Self {
+            number,
+            topic,
+            acknowledged: true,
+            subscribed: false,
+            delivery,
+            may_have_messages: true,
+            _temporary: temporary,
+        })
     }
 
     /// Whether the consumer was unsubscribed, which deletes it.
-    pub(super) fn is_gone(&self) -> bool {
+    pub(super) fn is_unsubscribed(&self) -> bool {
         self.delivery.connection.unsubscribed().is_cancelled()
     }
 
     /// Waits until there may be messages to take. Cancel-safe.
     pub(super) async fn ready(&mut self) {
-        if self.more && self.subscribed {
+        if self.may_have_messages && self.subscribed {
             return;
         }
         let kicked = self.delivery.connection.unsubscribed().clone();
@@ -57,10 +65,10 @@ impl TopicConsumer {
                 () = kicked.cancelled() => return,
                 changed = self.delivery.connection.changed() => match changed {
                     true if self.subscribed => {
-                        self.more = true;
+                        self.may_have_messages = true;
                         return;
                     }
-                    true => self.more = true,
+                    true => self.may_have_messages = true,
                     // The topic is gone, so its consumers are disconnected too.
                     false => return kicked.cancelled().await,
                 },
@@ -69,12 +77,12 @@ impl TopicConsumer {
     }
 
     /// Returns the next messages, if the client has subscribed.
-    pub(super) async fn take(&mut self) -> Result<Vec<OutgoingPublication>, StoreError> {
-        if !self.more || !self.subscribed {
+    pub(super) async fn take_messages(&mut self) -> Result<Vec<OutgoingPublication>, StoreError> {
+        if !self.may_have_messages || !self.subscribed {
             return Ok(Vec::new());
         }
         let messages = self.delivery.next_messages().await?;
-        self.more = !messages.is_empty();
+        self.may_have_messages = !messages.is_empty();
         let message = |(id, payload): (u64, String)| OutgoingPublication {
             topic: self.topic.clone(),
             payload: payload.into_bytes(),
@@ -88,7 +96,7 @@ impl TopicConsumer {
     pub(super) async fn acknowledge(&mut self, app: &App, ids: Vec<u64>) {
         let settled = self.delivery.acknowledge(ids);
         if !settled.is_empty() {
-            self.more = true;
+            self.may_have_messages = true;
             let attached = &self.delivery.connection;
             app.writer.acknowledge(attached.topic().clone(), attached.consumer().into(), settled).await;
         }

@@ -9,27 +9,31 @@ use crate::engine::consumer::ConsumerKind;
 
 /// Builds the request to attach a client to the token's consumer under the name `member`, or returns why it may not
 /// connect.
-pub(crate) fn connecting(app: &App, claims: &ConsumerClaims, member: Box<str>) -> Result<AttachRequest, &'static str> {
-    let who = AttachRequest {
-        topic: topic(claims),
+pub(crate) fn attach_request(
+    app: &App,
+    claims: &ConsumerClaims,
+    member: Box<str>,
+) -> Result<AttachRequest, &'static str> {
+    let request = AttachRequest {
+        topic: token_topic(claims),
         consumer: claims.subscriber.as_str().into(),
         kind: if claims.shared { ConsumerKind::Shared } else { ConsumerKind::Exclusive },
         member,
     };
-    if !app.auth.has_tenant(&claims.tenant) && !is_known(app, &who) {
+    if !app.auth.has_tenant(&claims.tenant) && !consumer_exists(app, &request) {
         return Err("The token's tenant was removed; only existing consumers may connect.");
     }
-    Ok(who)
+    Ok(request)
 }
 
 /// The topic that a token is for.
-pub(crate) fn topic(claims: &ConsumerClaims) -> Arc<TopicKey> {
+pub(crate) fn token_topic(claims: &ConsumerClaims) -> Arc<TopicKey> {
     let ConsumerClaims { tenant, subscription, non_persistent, .. } = claims;
     Arc::new(TopicKey { tenant: tenant.clone(), name: subscription.as_str().into(), non_persistent: *non_persistent })
 }
 
 /// Whether the consumer has connected before and has not been unsubscribed.
-fn is_known(app: &App, who: &AttachRequest) -> bool {
-    let figures = app.topics.topic_statistics(&who.topic);
-    figures.is_some_and(|topic| topic.consumers.iter().any(|consumer| consumer.name == who.consumer))
+fn consumer_exists(app: &App, request: &AttachRequest) -> bool {
+    let stats = app.topics.topic_statistics(&request.topic);
+    stats.is_some_and(|topic| topic.consumers.iter().any(|consumer| consumer.name == request.consumer))
 }

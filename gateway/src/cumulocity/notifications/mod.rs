@@ -1,9 +1,9 @@
 //! `/notification2`: subscriptions, tokens and the consumer WebSocket.
 
 pub(crate) mod consumer_login;
-mod selection_reasons;
-pub(crate) mod stored_messages;
-pub(crate) mod stored_subscriptions;
+mod mismatch_reasons;
+pub(crate) mod sample_messages;
+pub(crate) mod startup;
 pub mod subscription;
 pub mod subscription_index;
 pub(crate) mod subscription_plugins;

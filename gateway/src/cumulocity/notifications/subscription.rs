@@ -12,12 +12,12 @@ use crate::cumulocity::fields::parse_id;
 use crate::engine::subscription_extension::SubscriptionExtension;
 
 /// Maximum length of a topic or consumer name.
-const NAME_CHARS: usize = 255;
+const MAX_NAME_LEN: usize = 255;
 
 /// `context`: what kind of messages a subscription may forward.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Context {
+pub enum SubscriptionContext {
     /// Messages of one managed object.
     Mo,
     /// Messages of the whole tenant.
@@ -31,7 +31,7 @@ pub struct Subscription {
     /// The subscription id.
     pub id: u64,
     /// Whether it covers one managed object or the whole tenant.
-    pub context: Context,
+    pub context: SubscriptionContext,
     /// Id of the managed object; set if and only if the context is `mo`.
     pub source: Option<u64>,
     /// Name of the topic.
@@ -56,23 +56,24 @@ impl Subscription {
     /// fields are rejected by name.
     pub fn parse(body: &[u8]) -> Result<(Self, SubscriptionExtension), InvalidInput> {
         let value: Value = serde_json::from_slice(body).map_err(|error| InvalidInput::new("", error.to_string()))?;
-        let mut members = object("", value)?;
+        let mut members = into_object("", value)?;
         for set_by_server in ["id", "self"] {
             members.remove(set_by_server);
         }
-        let context = match text(&mut members, "context", "context")?.as_deref() {
-            Some("mo") => Context::Mo,
-            Some("tenant") => Context::Tenant,
+        let context = match take_string(&mut members, "context", "context")?.as_deref() {
+            Some("mo") => SubscriptionContext::Mo,
+            Some("tenant") => SubscriptionContext::Tenant,
             Some(_) => return Err(InvalidInput::new("context", "must be 'mo' or 'tenant'")),
-            None => return Err(missing("context")),
+            None => return Err(missing_field("context")),
         };
         let subscription =
-            text(&mut members, "subscription", "subscription")?.ok_or_else(|| missing("subscription"))?;
+            take_string(&mut members, "subscription", "subscription")?.ok_or_else(|| missing_field("subscription"))?;
         check_name("subscription", &subscription)?;
         let source = parse_source(&mut members, context)?;
-        let non_persistent = boolean(&mut members, "nonPersistent", "nonPersistent")?.unwrap_or(false);
+        let non_persistent = take_bool(&mut members, "nonPersistent", "nonPersistent")?.unwrap_or(false);
         let (apis, type_filter) = parse_filter(&mut members, context)?;
-        let fragments_to_copy = texts(&mut members, "fragmentsToCopy", "fragmentsToCopy")?.filter(|f| !f.is_empty());
+        let fragments_to_copy =
+            take_strings(&mut members, "fragmentsToCopy", "fragmentsToCopy")?.filter(|f| !f.is_empty());
         members.remove("tidegate");
         let extension = SubscriptionExtension::from_request(body)?;
         if extension.metadata.is_some() {
@@ -92,14 +93,15 @@ impl Subscription {
     /// Serializes the subscription and its plugin settings for the database.
     #[must_use]
     pub fn to_row(&self, extension: &SubscriptionExtension) -> String {
-        serde_json::to_string(&Row { subscription: self, extension }).expect("invariant: a subscription serializes")
+        serde_json::to_string(&SubscriptionRow { subscription: self, extension })
+            .expect("invariant: a subscription serializes")
     }
 
     /// Parses a row written by [`Subscription::to_row`] or by an earlier release.
     ///
     /// # Errors
     /// If the row is corrupt.
-    pub fn of_row(text: &str) -> serde_json::Result<(Self, SubscriptionExtension)> {
+    pub fn from_row(text: &str) -> serde_json::Result<(Self, SubscriptionExtension)> {
         Ok((serde_json::from_str(text)?, serde_json::from_str(text)?))
     }
 
@@ -109,40 +111,40 @@ impl Subscription {
     ///
     /// The `mo` context never forwards the creation of a managed object, and the `tenant` context forwards only the
     /// creation. Tenant-wide measurements must be named explicitly, because `*` does not include them.
-    pub fn types(&self, api: Api, action: Action, own: bool) -> impl Iterator<Item = &'static str> {
-        let wildcard = self.takes_all();
+    pub fn frame_types(&self, api: Api, action: Action, is_own_source: bool) -> impl Iterator<Item = &'static str> {
+        let wildcard = self.includes_all_apis();
         let possible = match (self.context, api, action) {
-            (Context::Mo, Api::ManagedObjects, Action::Create) => false,
-            (Context::Tenant, Api::ManagedObjects, action) => action == Action::Create,
-            (Context::Tenant, Api::Measurements, _) => !wildcard,
+            (SubscriptionContext::Mo, Api::ManagedObjects, Action::Create) => false,
+            (SubscriptionContext::Tenant, Api::ManagedObjects, action) => action == Action::Create,
+            (SubscriptionContext::Tenant, Api::Measurements, _) => !wildcard,
             _ => true,
         };
-        let plain = Some(api.as_str()).filter(|_| possible && own);
-        let with_children = api.with_children().filter(|_| self.context == Context::Mo);
-        let wanted = |name: &&str| self.takes(name);
-        [plain.filter(wanted), with_children.filter(wanted)].into_iter().flatten()
+        let plain = Some(api.as_str()).filter(|_| possible && is_own_source);
+        let with_children = api.name_with_children().filter(|_| self.context == SubscriptionContext::Mo);
+        let is_selected = |name: &&str| self.includes_type(name);
+        [plain.filter(is_selected), with_children.filter(is_selected)].into_iter().flatten()
     }
 
     /// Whether the filter includes this type (line 2 of a frame).
     #[must_use]
-    pub fn takes(&self, kind: &str) -> bool {
-        self.takes_all() || self.apis.iter().flatten().any(|name| name == kind)
+    pub fn includes_type(&self, kind: &str) -> bool {
+        self.includes_all_apis() || self.apis.iter().flatten().any(|name| name == kind)
     }
 
-    fn takes_all(&self) -> bool {
+    fn includes_all_apis(&self) -> bool {
         self.apis.as_ref().is_none_or(|apis| apis.is_empty() || apis.iter().any(|name| name == "*"))
     }
 
     /// Whether the subscription can also match messages from descendants of its source.
     #[must_use]
     pub fn follows_children(&self) -> bool {
-        let names_one = || self.apis.iter().flatten().any(|name| name.ends_with("WithChildren"));
-        self.context == Context::Mo && (self.takes_all() || names_one())
+        let names_with_children = || self.apis.iter().flatten().any(|name| name.ends_with("WithChildren"));
+        self.context == SubscriptionContext::Mo && (self.includes_all_apis() || names_with_children())
     }
 
     /// Whether both have the same context, source and topic. Filters are not compared.
     #[must_use]
-    pub fn duplicates(&self, other: &Self) -> bool {
+    pub fn is_duplicate_of(&self, other: &Self) -> bool {
         let key = |one: &Self| (one.context, one.source, one.non_persistent);
         key(self) == key(other) && self.subscription == other.subscription
     }
@@ -170,7 +172,7 @@ impl Subscription {
         } else {
             set("source", serde_json::json!({"id": tenant}));
         }
-        set("context", if self.context == Context::Mo { "mo" } else { "tenant" }.into());
+        set("context", if self.context == SubscriptionContext::Mo { "mo" } else { "tenant" }.into());
         set("subscription", self.subscription.clone().into());
         if self.apis.is_some() || self.type_filter.is_some() {
             let apis = self.apis.clone().unwrap_or_default();
@@ -184,14 +186,14 @@ impl Subscription {
             set("fragmentsToCopy", fragments.clone().into());
         }
         set("nonPersistent", self.non_persistent.into());
-        let rendered = Rendered { members: out, tidegate: extension.to_json() };
+        let rendered = SubscriptionJson { members: out, tidegate: extension.to_json() };
         serde_json::to_string(&rendered).expect("invariant: strings and JSON values serialize")
     }
 }
 
 /// The stored form of a subscription and its extension.
 #[derive(Serialize)]
-struct Row<'a> {
+struct SubscriptionRow<'a> {
     #[serde(flatten)]
     subscription: &'a Subscription,
     #[serde(flatten)]
@@ -200,7 +202,7 @@ struct Row<'a> {
 
 /// The form of a subscription in responses.
 #[derive(Serialize)]
-struct Rendered<T> {
+struct SubscriptionJson<T> {
     #[serde(flatten)]
     members: Map<String, Value>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -212,8 +214,8 @@ struct Rendered<T> {
 pub fn check_name(field: &str, name: &str) -> Result<(), InvalidInput> {
     if name.is_empty() {
         Err(InvalidInput::new(field, "must not be empty"))
-    } else if name.len() > NAME_CHARS {
-        Err(InvalidInput::new(field, format!("must have at most {NAME_CHARS} characters")))
+    } else if name.len() > MAX_NAME_LEN {
+        Err(InvalidInput::new(field, format!("must have at most {MAX_NAME_LEN} characters")))
     } else if !name.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
         Err(InvalidInput::new(field, "must consist of the letters a-z and A-Z and digits"))
     } else {
@@ -221,18 +223,20 @@ pub fn check_name(field: &str, name: &str) -> Result<(), InvalidInput> {
     }
 }
 
-fn parse_source(members: &mut Map<String, Value>, context: Context) -> Result<Option<u64>, InvalidInput> {
-    let source = match (take(members, "source"), context) {
-        (None, Context::Tenant) => return Ok(None),
-        (None, Context::Mo) => return Err(missing("source.id")),
-        (Some(_), Context::Tenant) => return Err(InvalidInput::new("source", "is only for the context 'mo'")),
-        (Some(source), Context::Mo) => source,
+fn parse_source(members: &mut Map<String, Value>, context: SubscriptionContext) -> Result<Option<u64>, InvalidInput> {
+    let source = match (take_field(members, "source"), context) {
+        (None, SubscriptionContext::Tenant) => return Ok(None),
+        (None, SubscriptionContext::Mo) => return Err(missing_field("source.id")),
+        (Some(_), SubscriptionContext::Tenant) => {
+            return Err(InvalidInput::new("source", "is only for the context 'mo'"));
+        }
+        (Some(source), SubscriptionContext::Mo) => source,
     };
-    let mut source = object("source", source)?;
+    let mut source = into_object("source", source)?;
     source.remove("name");
     source.remove("self");
-    let id = match take(&mut source, "id") {
-        None => return Err(missing("source.id")),
+    let id = match take_field(&mut source, "id") {
+        None => return Err(missing_field("source.id")),
         Some(Value::String(text)) => parse_id(&text),
         Some(Value::Number(number)) => parse_id(&number.to_string()),
         Some(_) => None,
@@ -243,34 +247,34 @@ fn parse_source(members: &mut Map<String, Value>, context: Context) -> Result<Op
     id.map(Some).ok_or_else(|| InvalidInput::new("source.id", "must be the id of a managed object"))
 }
 
-type Filter = (Option<Vec<String>>, Option<String>);
+type ParsedFilter = (Option<Vec<String>>, Option<String>);
 
-fn parse_filter(members: &mut Map<String, Value>, context: Context) -> Result<Filter, InvalidInput> {
-    let (name, filter) = match (take(members, "subscriptionFilter"), take(members, "filter")) {
+fn parse_filter(members: &mut Map<String, Value>, context: SubscriptionContext) -> Result<ParsedFilter, InvalidInput> {
+    let (name, filter) = match (take_field(members, "subscriptionFilter"), take_field(members, "filter")) {
         (None, None) => return Ok((None, None)),
         (Some(filter), None) => ("subscriptionFilter", filter),
         (None, Some(filter)) => ("filter", filter),
         (Some(_), Some(_)) => return Err(InvalidInput::new("filter", "cannot be combined with 'subscriptionFilter'")),
     };
-    let mut filter = object(name, filter)?;
-    let mut apis = texts(&mut filter, "apis", &format!("{name}.apis"))?;
+    let mut filter = into_object(name, filter)?;
+    let mut apis = take_strings(&mut filter, "apis", &format!("{name}.apis"))?;
     if let Some(apis) = &mut apis {
         // Remove duplicates to keep the list short.
         let mut seen = HashSet::new();
         apis.retain(|api| seen.insert(api.clone()));
         check_apis(apis, context).map_err(|reason| InvalidInput::new(&format!("{name}.apis"), reason))?;
     }
-    let long = text(&mut filter, "typeFilter", &format!("{name}.typeFilter"))?;
-    let short = text(&mut filter, "type", &format!("{name}.type"))?;
+    let long = take_string(&mut filter, "typeFilter", &format!("{name}.typeFilter"))?;
+    let short = take_string(&mut filter, "type", &format!("{name}.type"))?;
     if long.is_some() && short.is_some() {
         return Err(InvalidInput::new(&format!("{name}.type"), "cannot be combined with 'typeFilter'"));
     }
     if let Some(unknown) = filter.keys().next() {
         return Err(InvalidInput::new(&format!("{name}.{unknown}"), "is not a known field of a filter"));
     }
-    let (member, type_filter) = if long.is_some() { ("typeFilter", long) } else { ("type", short) };
+    let (key, type_filter) = if long.is_some() { ("typeFilter", long) } else { ("type", short) };
     if let Some(text) = &type_filter {
-        check_quotes(text).map_err(|reason| InvalidInput::new(&format!("{name}.{member}"), reason))?;
+        check_quotes(text).map_err(|reason| InvalidInput::new(&format!("{name}.{key}"), reason))?;
     }
     Ok((apis, type_filter))
 }
@@ -290,12 +294,12 @@ fn check_quotes(type_filter: &str) -> Result<(), String> {
     Err(format!("has {kind}: put types in straight single quotes, as in 'temperature' or 'pressure'"))
 }
 
-fn check_apis(apis: &[String], context: Context) -> Result<(), String> {
+fn check_apis(apis: &[String], context: SubscriptionContext) -> Result<(), String> {
     for api in apis {
         match api.as_str() {
             "*" if apis.len() > 1 => return Err("'*' cannot be combined with other APIs".to_owned()),
             "*" | "measurements" | "managedobjects" | "alarms" | "events" | "operations" => {}
-            "alarmsWithChildren" | "eventsWithChildren" if context == Context::Mo => {}
+            "alarmsWithChildren" | "eventsWithChildren" if context == SubscriptionContext::Mo => {}
             "alarmsWithChildren" | "eventsWithChildren" => return Err(format!("'{api}' is only for the context 'mo'")),
             _ => {
                 let known = Api::ALL.map(Api::as_str).join(", ");
@@ -306,37 +310,41 @@ fn check_apis(apis: &[String], context: Context) -> Result<(), String> {
     Ok(())
 }
 
-fn missing(field: &str) -> InvalidInput {
+fn missing_field(field: &str) -> InvalidInput {
     InvalidInput::new("", format!("Following mandatory fields should be included: {field}"))
 }
 
 /// Removes and returns a field. JSON null counts as absent.
-fn take(members: &mut Map<String, Value>, name: &str) -> Option<Value> {
+fn take_field(members: &mut Map<String, Value>, name: &str) -> Option<Value> {
     members.remove(name).filter(|value| !value.is_null())
 }
 
-fn object(field: &str, value: Value) -> Result<Map<String, Value>, InvalidInput> {
+fn into_object(field: &str, value: Value) -> Result<Map<String, Value>, InvalidInput> {
     match value {
         Value::Object(members) => Ok(members),
         _ => Err(InvalidInput::new(field, "must be an object")),
     }
 }
 
-fn text(members: &mut Map<String, Value>, name: &str, field: &str) -> Result<Option<String>, InvalidInput> {
-    match take(members, name) {
+fn take_string(members: &mut Map<String, Value>, name: &str, field: &str) -> Result<Option<String>, InvalidInput> {
+    match take_field(members, name) {
         None => Ok(None),
         Some(Value::String(text)) => Ok(Some(text)),
         Some(_) => Err(InvalidInput::new(field, "must be a string")),
     }
 }
 
-fn texts(members: &mut Map<String, Value>, name: &str, field: &str) -> Result<Option<Vec<String>>, InvalidInput> {
-    let Some(value) = take(members, name) else { return Ok(None) };
+fn take_strings(
+    members: &mut Map<String, Value>,
+    name: &str,
+    field: &str,
+) -> Result<Option<Vec<String>>, InvalidInput> {
+    let Some(value) = take_field(members, name) else { return Ok(None) };
     serde_json::from_value(value).map(Some).map_err(|_| InvalidInput::new(field, "must be an array of strings"))
 }
 
-fn boolean(members: &mut Map<String, Value>, name: &str, field: &str) -> Result<Option<bool>, InvalidInput> {
-    match take(members, name) {
+fn take_bool(members: &mut Map<String, Value>, name: &str, field: &str) -> Result<Option<bool>, InvalidInput> {
+    match take_field(members, name) {
         None => Ok(None),
         Some(Value::Bool(value)) => Ok(Some(value)),
         Some(_) => Err(InvalidInput::new(field, "must be true or false")),
@@ -352,21 +360,21 @@ mod tests {
     };
     use crate::plugin::World;
 
-    fn refused(body: &str) -> String {
+    fn parse_error(body: &str) -> String {
         Subscription::parse(body.as_bytes()).unwrap_err().to_string()
     }
 
     #[test]
-    fn both_spellings_of_the_filter_mean_the_same() {
+    fn both_filter_spellings_are_equivalent() {
         let platform = r#"{"context":"mo","subscription":"s","source":{"id":"2468"},
             "subscriptionFilter":{"apis":["measurements"],"typeFilter":"'a'"}}"#;
-        let seed = r#"{"context":"mo","subscription":"s","source":{"id":2468,"name":"x","self":"y"},
+        let legacy = r#"{"context":"mo","subscription":"s","source":{"id":2468,"name":"x","self":"y"},
             "filter":{"apis":["measurements"],"type":"'a'"},"id":"1","self":"z","fragmentsToCopy":null}"#;
-        assert_eq!(Subscription::parse(platform.as_bytes()).unwrap(), Subscription::parse(seed.as_bytes()).unwrap());
+        assert_eq!(Subscription::parse(platform.as_bytes()).unwrap(), Subscription::parse(legacy.as_bytes()).unwrap());
     }
 
     #[test]
-    fn plugins_are_named_in_the_extension() {
+    fn extension_lists_the_plugins() {
         let body = r#"{"context":"tenant","subscription":"s","tidegate":{"onFault":"pass","filters":[
             {"plugin":"threshold","version":2,"settings":{"limit": 1.50}},{"plugin":"sampling","version":"latest"}],
             "transforms":[{"plugin":"fragments-to-copy","settings":null}]}}"#;
@@ -378,9 +386,9 @@ mod tests {
         let rendered = subscription.render("edge", &parsed, "", None);
         assert!(rendered.ends_with(extension), "{rendered}");
         let row = subscription.to_row(&parsed);
-        assert_eq!(Subscription::of_row(&row).unwrap(), (subscription, parsed));
+        assert_eq!(Subscription::from_row(&row).unwrap(), (subscription, parsed));
         let extension =
-            |text: &str| refused(&format!(r#"{{"context":"tenant","subscription":"s","tidegate":{text}}}"#));
+            |text: &str| parse_error(&format!(r#"{{"context":"tenant","subscription":"s","tidegate":{text}}}"#));
         for (text, expected) in [
             (r#"{"filters":{}}"#, "tidegate.filters: must be a JSON array"),
             (r#"{"filters":[{}]}"#, "tidegate.filters[0].plugin: must name a plugin"),
@@ -403,29 +411,29 @@ mod tests {
     }
 
     #[test]
-    fn a_canary_is_kept_and_takes_its_place_when_it_is_promoted() {
+    fn canary_is_stored_and_can_be_promoted() {
         let body = r#"{"context":"tenant","subscription":"s","tidegate":{"filters":[
             {"plugin":"a","version":1},{"plugin":"a","version":2}]}}"#;
         let (subscription, mut extension) = Subscription::parse(body.as_bytes()).unwrap();
         let before = subscription.to_row(&extension);
-        let place = PluginPosition { world: World::Filter, at: 1 };
+        let slot = PluginPosition { world: World::Filter, at: 1 };
         let settings = PluginSettings::new("1.50").unwrap();
         let named = PluginRef { plugin: "b".into(), version: Some(3), settings };
-        extension.canary = Some(CanarySpec { place, named: named.clone(), share: 0.1, since_ms: 7 });
+        extension.canary = Some(CanarySpec { place: slot, named: named.clone(), share: 0.1, since_ms: 7 });
         assert!(extension.plugins().any(|plugin| *plugin == named));
-        let (_, kept) = Subscription::of_row(&subscription.to_row(&extension)).unwrap();
-        assert_eq!(kept, extension);
+        let (_, restored) = Subscription::from_row(&subscription.to_row(&extension)).unwrap();
+        assert_eq!(restored, extension);
         extension.promote();
-        assert_eq!((extension.filters.len(), extension.plugin_at(place)), (2, Some(&named)));
-        assert!(extension.canary.is_none() && extension.plugin_at(PluginPosition { at: 2, ..place }).is_none());
+        assert_eq!((extension.filters.len(), extension.plugin_at(slot)), (2, Some(&named)));
+        assert!(extension.canary.is_none() && extension.plugin_at(PluginPosition { at: 2, ..slot }).is_none());
         // The row format of earlier releases.
         let without = before.replace(r#","canary":null,"rolled_back":null"#, "");
         assert_ne!(without, before);
-        assert_eq!(Subscription::of_row(&without).unwrap().1.canary, None);
+        assert_eq!(Subscription::from_row(&without).unwrap().1.canary, None);
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
+    fn invalid_fields_are_named() {
         for (body, expected) in [
             ("[]", "must be an object"),
             (r#"{"subscription":"s"}"#, "mandatory fields should be included: context"),
@@ -477,15 +485,15 @@ mod tests {
                 "tidegate.gapMessages: is only for persistent subscriptions",
             ),
         ] {
-            let text = refused(body);
+            let text = parse_error(body);
             assert!(text.contains(expected), "{body}: {text}");
         }
-        let long = format!(r#"{{"context":"tenant","subscription":"{}"}}"#, "a".repeat(NAME_CHARS + 1));
-        assert!(refused(&long).contains("at most 255 characters"));
+        let long = format!(r#"{{"context":"tenant","subscription":"{}"}}"#, "a".repeat(MAX_NAME_LEN + 1));
+        assert!(parse_error(&long).contains("at most 255 characters"));
     }
 
     #[test]
-    fn the_table_of_contexts_and_apis() {
+    fn frame_types_by_context_and_api() {
         let all = [
             (Api::ManagedObjects, Action::Create),
             (Api::ManagedObjects, Action::Update),
@@ -496,7 +504,7 @@ mod tests {
             (Api::Operations, Action::Create),
         ];
         let everything = "- managedobjects managedobjects measurements events+eventsWithChildren alarms+alarmsWithChildren operations";
-        for (context, apis, own, expected) in [
+        for (context, apis, is_own_source, expected) in [
             ("mo", r#"["*"]"#, true, everything),
             ("mo", "null", true, everything),
             ("mo", r#"["*"]"#, false, "- - - - eventsWithChildren alarmsWithChildren -"),
@@ -521,10 +529,10 @@ mod tests {
             );
             let (subscription, _) = Subscription::parse(body.as_bytes()).unwrap();
             let types = all.map(|(api, action)| {
-                let types: Vec<_> = subscription.types(api, action, own).collect();
+                let types: Vec<_> = subscription.frame_types(api, action, is_own_source).collect();
                 if types.is_empty() { "-".to_owned() } else { types.join("+") }
             });
-            assert_eq!(types.join(" "), expected, "{context} {apis} {own}");
+            assert_eq!(types.join(" "), expected, "{context} {apis} {is_own_source}");
         }
     }
 }

@@ -14,34 +14,34 @@ use crate::base::fast_hash::FastHashMap;
 use crate::base::message::{Action, Message, SourceId, Tenant};
 use crate::cumulocity::api::Api;
 use crate::cumulocity::fields::parse_id;
-use crate::cumulocity::inventory::hierarchy::{Sources, TooMany};
+use crate::cumulocity::inventory::hierarchy::{InventoryIndex, TraversalLimitExceeded};
 use crate::engine::pipeline::SubscriptionSelector;
 use crate::engine::writer::WriteError;
 
 /// All subscriptions of all tenants.
 #[derive(Default)]
-pub struct Index(RwLock<FastHashMap<Tenant, OfTenant>>);
+pub struct SubscriptionIndex(RwLock<FastHashMap<Tenant, TenantSubscriptions>>);
 
 #[derive(Default)]
-struct OfTenant {
+struct TenantSubscriptions {
     by_id: BTreeMap<u64, Arc<Subscription>>,
     by_source: FastHashMap<SourceId, Vec<Arc<Subscription>>>,
     /// The subscriptions in `by_source` that also match descendants of their source, by source id.
-    following: FastHashMap<u64, Vec<Arc<Subscription>>>,
+    with_children: FastHashMap<u64, Vec<Arc<Subscription>>>,
     /// Tenant-wide subscriptions, by API and type filter.
-    tenant_wide: FastHashMap<Api, BTreeMap<Option<String>, Alike>>,
+    tenant_wide: FastHashMap<Api, BTreeMap<Option<String>, TypeFilterGroup>>,
 }
 
 /// Tenant-wide subscriptions with the same API and type filter.
 #[derive(Default)]
-struct Alike {
+struct TypeFilterGroup {
     /// Each subscription, with the value of `dropped` when it was added.
-    all: Vec<(Arc<Subscription>, u64)>,
+    members: Vec<(Arc<Subscription>, u64)>,
     /// The number of messages that were dropped for the whole group.
     dropped: AtomicU64,
 }
 
-impl Index {
+impl SubscriptionIndex {
     /// Returns the id and frame type of each subscription that matches `message`, before filters run.
     ///
     /// `drops` gets one subscription of a group and the group's size, and returns whether its type filter is known to
@@ -56,24 +56,29 @@ impl Index {
         &self,
         message: &Message,
         drops: impl Fn(&Subscription, usize) -> bool,
-        above: impl FnOnce() -> Result<Vec<u64>, E>,
+        ancestors: impl FnOnce() -> Result<Vec<u64>, E>,
     ) -> Result<Vec<(u64, &'static str)>, E> {
         let tenants = self.read();
-        let (Some(subscriptions), Some(api)) = (tenants.get(&message.tenant), Api::of(&message.api)) else {
+        let (Some(subscriptions), Some(api)) = (tenants.get(&message.tenant), Api::from_name(&message.api)) else {
             return Ok(Vec::new());
         };
-        let asks = !subscriptions.following.is_empty() && api.with_children().is_some();
-        let above = if asks { above()? } else { Vec::new() };
-        let of_source = subscriptions.by_source.get(&message.source).into_iter().flatten();
+        let needs_ancestors = !subscriptions.with_children.is_empty() && api.name_with_children().is_some();
+        let ancestors = if needs_ancestors { ancestors()? } else { Vec::new() };
+        let by_source = subscriptions.by_source.get(&message.source).into_iter().flatten();
         let tenant_wide = subscriptions.tenant_wide.get(&api).into_iter().flat_map(BTreeMap::values);
-        let tenant_wide = tenant_wide.filter(|alike| !alike.drop_all(api, message.action, &drops));
-        let tenant_wide = tenant_wide.flat_map(|alike| alike.all.iter().map(|(one, _)| one));
-        let own = of_source.chain(tenant_wide).map(|one| (one, true));
-        let of_children =
-            above.iter().filter_map(|id| subscriptions.following.get(id)).flatten().map(|one| (one, false));
+        let tenant_wide = tenant_wide.filter(|group| !group.try_drop_for_all(api, message.action, &drops));
+        let tenant_wide = tenant_wide.flat_map(|group| group.members.iter().map(|(subscription, _)| subscription));
+        let own = by_source.chain(tenant_wide).map(|subscription| (subscription, true));
+        let by_ancestor = ancestors
+            .iter()
+            .filter_map(|id| subscriptions.with_children.get(id))
+            .flatten()
+            .map(|subscription| (subscription, false));
         Ok(own
-            .chain(of_children)
-            .flat_map(|(one, own)| one.types(api, message.action, own).map(|kind| (one.id, kind)))
+            .chain(by_ancestor)
+            .flat_map(|(subscription, own)| {
+                subscription.frame_types(api, message.action, own).map(|kind| (subscription.id, kind))
+            })
             .collect())
     }
 
@@ -100,12 +105,12 @@ impl Index {
         let tenants = self.read();
         let Some(subscriptions) = tenants.get(tenant) else { return 0 };
         let Some(subscription) = subscriptions.by_id.get(&id) else { return 0 };
-        let alike = subscriptions.tenant_wide.values().filter_map(|alike| alike.get(&subscription.type_filter));
-        let dropped = |alike: &Alike| {
-            let (_, before) = alike.all.iter().find(|(one, _)| one.id == id)?;
-            Some(alike.dropped.load(Relaxed) - before)
+        let groups = subscriptions.tenant_wide.values().filter_map(|groups| groups.get(&subscription.type_filter));
+        let dropped = |group: &TypeFilterGroup| {
+            let (_, before) = group.members.iter().find(|(subscription, _)| subscription.id == id)?;
+            Some(group.dropped.load(Relaxed) - before)
         };
-        alike.filter_map(dropped).sum()
+        groups.filter_map(dropped).sum()
     }
 
     /// How many subscriptions the tenant has.
@@ -121,32 +126,32 @@ impl Index {
         subscriptions.filter(|one| keep(one)).cloned().collect()
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, FastHashMap<Tenant, OfTenant>> {
+    fn read(&self) -> RwLockReadGuard<'_, FastHashMap<Tenant, TenantSubscriptions>> {
         self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, FastHashMap<Tenant, OfTenant>> {
+    fn write(&self) -> RwLockWriteGuard<'_, FastHashMap<Tenant, TenantSubscriptions>> {
         self.0.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl OfTenant {
+impl TenantSubscriptions {
     fn insert(&mut self, subscription: Arc<Subscription>) {
         self.by_id.insert(subscription.id, subscription.clone());
         match subscription.source {
             Some(id) => {
                 if subscription.follows_children() {
-                    self.following.entry(id).or_default().push(subscription.clone());
+                    self.with_children.entry(id).or_default().push(subscription.clone());
                 }
                 self.by_source.entry(source_id(id)).or_default().push(subscription);
             }
             None => {
                 // If a tenant-wide subscription matches any action of an API, it matches CREATE.
-                let takes = |api: &Api| subscription.types(*api, Action::Create, true).next().is_some();
-                for api in Api::ALL.into_iter().filter(takes) {
+                let matches = |api: &Api| subscription.frame_types(*api, Action::Create, true).next().is_some();
+                for api in Api::ALL.into_iter().filter(matches) {
                     let by_filter = self.tenant_wide.entry(api).or_default();
-                    let alike = by_filter.entry(subscription.type_filter.clone()).or_default();
-                    alike.all.push((subscription.clone(), alike.dropped.load(Relaxed)));
+                    let group = by_filter.entry(subscription.type_filter.clone()).or_default();
+                    group.members.push((subscription.clone(), group.dropped.load(Relaxed)));
                 }
             }
         }
@@ -154,44 +159,49 @@ impl OfTenant {
 
     fn remove(&mut self, id: u64) -> bool {
         let Some(subscription) = self.by_id.remove(&id) else { return false };
-        let others = |other: &Arc<Subscription>| !Arc::ptr_eq(other, &subscription);
+        let is_other = |other: &Arc<Subscription>| !Arc::ptr_eq(other, &subscription);
         match subscription.source {
             None => {
                 for by_filter in self.tenant_wide.values_mut() {
-                    if let Some(alike) = by_filter.get_mut(&subscription.type_filter) {
-                        alike.all.retain(|(other, _)| others(other));
-                        if alike.all.is_empty() {
+                    if let Some(group) = by_filter.get_mut(&subscription.type_filter) {
+                        group.members.retain(|(other, _)| is_other(other));
+                        if group.members.is_empty() {
                             by_filter.remove(&subscription.type_filter);
                         }
                     }
                 }
             }
             Some(source) => {
-                retain(&mut self.by_source, &source_id(source), others);
-                retain(&mut self.following, &source, others);
+                retain(&mut self.by_source, &source_id(source), is_other);
+                retain(&mut self.with_children, &source, is_other);
             }
         }
         true
     }
 }
 
-impl Alike {
+impl TypeFilterGroup {
     /// Returns whether the whole group drops the message, and counts it if so.
-    fn drop_all(&self, api: Api, action: Action, drops: impl Fn(&Subscription, usize) -> bool) -> bool {
-        let Some((one, _)) = self.all.first() else { return true };
-        let dropped =
-            one.type_filter.is_some() && one.types(api, action, true).next().is_some() && drops(one, self.all.len());
+    fn try_drop_for_all(&self, api: Api, action: Action, drops: impl Fn(&Subscription, usize) -> bool) -> bool {
+        let Some((one, _)) = self.members.first() else { return true };
+        let dropped = one.type_filter.is_some()
+            && one.frame_types(api, action, true).next().is_some()
+            && drops(one, self.members.len());
         self.dropped.fetch_add(dropped.into(), Relaxed);
         dropped
     }
 }
 
 /// Builds the pipeline's subscription lookup. `max_ancestors` limits the search for subscriptions that follow children.
-pub(crate) fn select(index: Arc<Index>, sources: Arc<Sources>, ancestors: usize) -> SubscriptionSelector {
+pub(crate) fn selector(
+    index: Arc<SubscriptionIndex>,
+    inventory: Arc<InventoryIndex>,
+    max_ancestors: usize,
+) -> SubscriptionSelector {
     Box::new(move |message, drops| {
         // The `typeFilter` is the subscription's first filter.
         let drops = |one: &Subscription, count| drops(one.id, count);
-        index.matching(message, drops, || above(&sources, message, ancestors))
+        index.matching(message, drops, || source_ancestors(&inventory, message, max_ancestors))
     })
 }
 
@@ -199,9 +209,9 @@ pub(crate) fn select(index: Arc<Index>, sources: Arc<Sources>, ancestors: usize)
 ///
 /// # Errors
 /// If there are more than `limit`, because the matching subscriptions are then unknown.
-pub fn above(sources: &Sources, message: &Message, limit: usize) -> Result<Vec<u64>, WriteError> {
+pub fn source_ancestors(inventory: &InventoryIndex, message: &Message, limit: usize) -> Result<Vec<u64>, WriteError> {
     let Some(object) = parse_id(message.source.as_str()) else { return Ok(Vec::new()) };
-    sources.above(object, limit).map_err(|TooMany| {
+    inventory.ancestor_ids(object, limit).map_err(|TraversalLimitExceeded| {
         let text = format!("the managed object '{object}' has more than {limit} ancestors").into();
         WriteError::SelectionFailed { reason: "ancestors", text }
     })
@@ -253,15 +263,15 @@ mod tests {
     }
 
     /// Returns the matching subscription ids and their frame types, sorted.
-    fn found(index: &Index, message: &Message, above: &[u64]) -> Vec<(u64, &'static str)> {
-        let mut found = index.matching(message, |_, _| false, || Ok::<_, Infallible>(above.to_vec())).unwrap();
-        found.sort_unstable();
-        found
+    fn matches(index: &SubscriptionIndex, message: &Message, ancestors: &[u64]) -> Vec<(u64, &'static str)> {
+        let mut matches = index.matching(message, |_, _| false, || Ok::<_, Infallible>(ancestors.to_vec())).unwrap();
+        matches.sort_unstable();
+        matches
     }
 
     #[test]
-    fn messages_go_up_to_those_who_follow_children() {
-        let index = Index::default();
+    fn messages_reach_subscriptions_of_ancestors() {
+        let index = SubscriptionIndex::default();
         for (id, source, apis) in [
             (1, Some(10), &["eventsWithChildren"][..]),
             (2, Some(10), &["events"]),
@@ -274,22 +284,22 @@ mod tests {
         }
         let event = message("t", Api::Events, 12);
         let own = [(5, "events"), (6, "events"), (6, "eventsWithChildren")];
-        assert_eq!(found(&index, &event, &[]), own);
+        assert_eq!(matches(&index, &event, &[]), own);
         let all = [(1, "eventsWithChildren"), (3, "eventsWithChildren"), own[0], own[1], own[2]];
-        assert_eq!(found(&index, &event, &[11, 10]), all);
+        assert_eq!(matches(&index, &event, &[11, 10]), all);
         assert_eq!(
-            found(&index, &message("t", Api::Alarms, 12), &[11, 10]),
+            matches(&index, &message("t", Api::Alarms, 12), &[11, 10]),
             [(3, "alarmsWithChildren"), (4, "alarmsWithChildren")]
         );
         for id in [1, 3, 6] {
             assert!(index.remove(&"t".into(), id));
         }
-        assert_eq!(found(&index, &event, &[11, 10]), [(5, "events")]);
+        assert_eq!(matches(&index, &event, &[11, 10]), [(5, "events")]);
     }
 
     #[test]
-    fn nobody_else_pays_for_the_walk() {
-        let index = Index::default();
+    fn ancestors_are_only_looked_up_when_needed() {
+        let index = SubscriptionIndex::default();
         index.insert(&"t".into(), subscription(1, Some(10), &["events", "measurements"]));
         let asked = |tenant, api| index.matching(&message(tenant, api, 12), |_, _| false, || Err("asked")).is_err();
         assert!(!asked("t", Api::Events), "no subscription follows children");
@@ -302,8 +312,8 @@ mod tests {
     }
 
     #[test]
-    fn those_with_the_same_type_filter_are_asked_as_one() {
-        let (index, tenant) = (Index::default(), "t".into());
+    fn equal_type_filters_are_evaluated_once() {
+        let (index, tenant) = (SubscriptionIndex::default(), "t".into());
         let insert = |id, apis: &[&str], type_filter: Option<&str>| {
             let type_filter = type_filter.map(str::to_owned);
             index.insert(&tenant, Subscription { type_filter, ..subscription(id, None, apis) });
@@ -320,47 +330,47 @@ mod tests {
             asked.sort_unstable();
             (found.into_iter().map(|(id, _)| id).collect::<Vec<_>>(), asked)
         };
-        let of = |name: &str, count| (name.to_owned(), count);
+        let entry = |name: &str, count| (name.to_owned(), count);
         for (id, filter) in [(1, Some("a")), (2, None), (3, Some("b")), (4, Some("a"))] {
             insert(id, &["events", "managedobjects"], filter);
         }
-        assert_eq!(found(Api::Events, Action::Create), (vec![2, 3], vec![of("a", 2), of("b", 1)]));
+        assert_eq!(found(Api::Events, Action::Create), (vec![2, 3], vec![entry("a", 2), entry("b", 1)]));
         assert_eq!(found(Api::ManagedObjects, Action::Update), (vec![], vec![]), "no subscription matches");
         insert(5, &["*"], Some("a"));
-        assert_eq!(found(Api::Events, Action::Delete), (vec![2, 3], vec![of("a", 3), of("b", 1)]));
-        assert_eq!(found(Api::ManagedObjects, Action::Create), (vec![2, 3], vec![of("a", 3), of("b", 1)]));
+        assert_eq!(found(Api::Events, Action::Delete), (vec![2, 3], vec![entry("a", 3), entry("b", 1)]));
+        assert_eq!(found(Api::ManagedObjects, Action::Create), (vec![2, 3], vec![entry("a", 3), entry("b", 1)]));
         assert_eq!(found(Api::Measurements, Action::Create), (vec![], vec![]), "measurements must be named explicitly");
         assert_eq!([1, 2, 3, 4, 5, 6].map(|id| index.dropped(&tenant, id)), [3, 0, 0, 3, 2, 0]);
         for id in [1, 4, 5] {
             index.remove(&tenant, id);
         }
-        assert_eq!(found(Api::Events, Action::Create), (vec![2, 3], vec![of("b", 1)]));
+        assert_eq!(found(Api::Events, Action::Create), (vec![2, 3], vec![entry("b", 1)]));
     }
 
     proptest! {
         /// The result equals that of checking each subscription's source against the message's source and its
         /// ancestors.
         #[test]
-        fn the_index_finds_what_a_look_at_every_subscription_finds(
+        fn index_matches_a_linear_scan(
             subscriptions in prop::collection::vec((prop::option::of(0..6_u64), 0..5_usize), 0..12),
             removed in prop::collection::btree_set(0..12_u64, 0..4),
-            above in prop::collection::btree_set(0..6_u64, 0..6),
+            ancestors in prop::collection::btree_set(0..6_u64, 0..6),
             source in 0..6_u64,
             api in prop::sample::select(vec![Api::Events, Api::Alarms, Api::Measurements]),
         ) {
             const APIS: [&[&str]; 5] =
                 [&["*"], &["events"], &["eventsWithChildren"], &["alarmsWithChildren", "alarms"], &["measurements"]];
-            let above: BTreeSet<u64> = above.into_iter().filter(|id| *id != source).collect();
-            let index = Index::default();
+            let ancestors: BTreeSet<u64> = ancestors.into_iter().filter(|id| *id != source).collect();
+            let index = SubscriptionIndex::default();
             let mut expected = Vec::new();
             let message = message("t", api, source);
-            for (id, (of, apis)) in (0..).zip(subscriptions) {
+            for (id, (subscribed_source, apis)) in (0..).zip(subscriptions) {
                 // The tenant context does not allow `…WithChildren`.
-                let apis = if of.is_none() && matches!(apis, 2 | 3) { APIS[1] } else { APIS[apis] };
-                let subscription = subscription(id, of, apis);
-                let own = of.is_none_or(|of| of == source);
-                if !removed.contains(&id) && (own || of.is_some_and(|of| above.contains(&of))) {
-                    expected.extend(subscription.types(api, Action::Create, own).map(|kind| (id, kind)));
+                let apis = if subscribed_source.is_none() && matches!(apis, 2 | 3) { APIS[1] } else { APIS[apis] };
+                let subscription = subscription(id, subscribed_source, apis);
+                let own = subscribed_source.is_none_or(|subscribed_source| subscribed_source == source);
+                if !removed.contains(&id) && (own || subscribed_source.is_some_and(|subscribed_source| ancestors.contains(&subscribed_source))) {
+                    expected.extend(subscription.frame_types(api, Action::Create, own).map(|kind| (id, kind)));
                 }
                 index.insert(&"t".into(), subscription);
             }
@@ -368,8 +378,8 @@ mod tests {
                 index.remove(&"t".into(), id);
             }
             expected.sort_unstable();
-            let above: Vec<_> = above.into_iter().collect();
-            prop_assert_eq!(found(&index, &message, &above), expected);
+            let ancestors: Vec<_> = ancestors.into_iter().collect();
+            prop_assert_eq!(matches(&index, &message, &ancestors), expected);
         }
     }
 }

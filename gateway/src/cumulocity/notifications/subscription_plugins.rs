@@ -12,7 +12,7 @@ use crate::engine::subscription_extension::{PluginSettings, SubscriptionExtensio
 use crate::plugin::{BuiltInPlugin, PluginInstance, World};
 
 /// Builds the engine's route for a subscription, with all plugins configured. Unspecified plugin versions are resolved.
-pub(crate) async fn route(
+pub(crate) async fn build_route(
     loading: SubscriptionPluginLoader<'_>,
     subscription: &Subscription,
     mut extension: SubscriptionExtension,
@@ -26,7 +26,7 @@ pub(crate) async fn route(
     let implicit_filters = filters.len();
     filters
         .extend(loading.load_list(World::Filter, &mut extension.filters, subscription.id, "tidegate.filters").await?);
-    let transforms = transforms(loading, subscription, &mut extension).await?;
+    let transforms = load_transforms(loading, subscription, &mut extension).await?;
     let topic = Arc::new(TopicKey {
         tenant: loading.tenant.clone(),
         name: subscription.subscription.as_str().into(),
@@ -49,7 +49,7 @@ pub(crate) async fn route(
 }
 
 /// `fragments-to-copy` runs last, unless the subscription lists it at another position.
-async fn transforms(
+async fn load_transforms(
     loading: SubscriptionPluginLoader<'_>,
     subscription: &Subscription,
     extension: &mut SubscriptionExtension,
@@ -63,11 +63,11 @@ async fn transforms(
         None => None,
     };
     let mut transforms = Vec::new();
-    for (at, named) in extension.transforms.iter_mut().enumerate() {
-        let field = format!("tidegate.transforms[{at}]");
-        transforms.push(if named.plugin == BuiltInPlugin::FragmentsToCopy.name() {
+    for (index, plugin_use) in extension.transforms.iter_mut().enumerate() {
+        let field = format!("tidegate.transforms[{index}]");
+        transforms.push(if plugin_use.plugin == BuiltInPlugin::FragmentsToCopy.name() {
             if loading.mode == LoadMode::Strict
-                && (named.version.is_some() || named.settings != PluginSettings::default())
+                && (plugin_use.version.is_some() || plugin_use.settings != PluginSettings::default())
             {
                 let text = "stands for 'fragmentsToCopy', and has neither version nor settings of its own";
                 return Err(InvalidInput::new(&field, text).into());
@@ -76,7 +76,7 @@ async fn transforms(
                 .take()
                 .ok_or_else(|| InvalidInput::new(&field, "needs fragmentsToCopy, and can be named only once"))?
         } else {
-            loading.load(World::Transform, named, subscription.id, &field).await?
+            loading.load(World::Transform, plugin_use, subscription.id, &field).await?
         });
     }
     transforms.extend(fragments);

@@ -9,16 +9,16 @@ use axum::response::{IntoResponse, Response};
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode, Uri};
 
-use super::subscription::{Context, Subscription};
-use super::subscription_plugins::route;
+use super::subscription::{Subscription, SubscriptionContext};
+use super::subscription_plugins::build_route;
 use crate::access::{AuthError, Role};
 use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
 use crate::base::message::Tenant;
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::fields::parse_id;
-use crate::cumulocity::paging::{Envelope, PageRequest};
-use crate::cumulocity::reply::{Reply, found};
-use crate::cumulocity::request::Id;
+use crate::cumulocity::paging::{PageEnvelope, PageRequest};
+use crate::cumulocity::request::PathId;
+use crate::cumulocity::response::{WriteResponse, read_response};
 use crate::cumulocity::{App, AppState};
 use crate::engine::plugin_loading::{LoadMode, SubscriptionPluginLoader};
 use crate::engine::subscription_extension::SubscriptionExtension;
@@ -40,7 +40,7 @@ pub(crate) async fn resource(caller: Caller, headers: HeaderMap) -> Result<Respo
         "notificationSubscriptionsBySourceAndContext": format!("{base}{PATH}?source={{source}}&context={{context}}"),
         "notificationSubscriptionsByContext": format!("{base}{PATH}?context={{context}}"),
     });
-    Ok(found(&headers, "notificationapi", body.to_string().into_bytes()))
+    Ok(read_response(&headers, "notificationapi", body.to_string().into_bytes()))
 }
 
 /// POST: creates a subscription.
@@ -48,13 +48,13 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
     caller.require(ROLE)?;
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
-    each_name_once(&body, &json_limits(&app.config))?;
+    reject_duplicate_fields(&body, &json_limits(&app.config))?;
     let (subscription, extension) = Subscription::parse(&body)?;
-    make(&app, &caller, &headers, subscription, extension).await
+    create_subscription(&app, &caller, &headers, subscription, extension).await
 }
 
 /// Rejects duplicate fields, which could silently replace a filter.
-fn each_name_once(body: &[u8], limits: &JsonLimits) -> Result<(), InvalidInput> {
+fn reject_duplicate_fields(body: &[u8], limits: &JsonLimits) -> Result<(), InvalidInput> {
     let members = JsonFields::parse(body, limits)?;
     for member in members.iter().filter(|member| member.raw.starts_with('{')) {
         JsonFields::from_validated(member.raw, limits).map_err(|error| error.within(&member.name))?;
@@ -62,7 +62,7 @@ fn each_name_once(body: &[u8], limits: &JsonLimits) -> Result<(), InvalidInput> 
     Ok(())
 }
 
-async fn make(
+async fn create_subscription(
     app: &App,
     caller: &Caller,
     headers: &HeaderMap,
@@ -70,13 +70,13 @@ async fn make(
     extension: SubscriptionExtension,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.principal.tenant;
-    check(app, tenant, &subscription)?;
+    check_can_create(app, tenant, &subscription)?;
     subscription.id = app.ids.allocate(1, &app.writer).await?;
     // Load the plugins before taking the lock, so that other requests do not wait for them.
     let loading = SubscriptionPluginLoader { registry: &app.registry, tenant, mode: LoadMode::Strict };
-    let route = route(loading, &subscription, extension).await?;
+    let route = build_route(loading, &subscription, extension).await?;
     let _subscribing = app.subscription_lock.lock().await;
-    check(app, tenant, &subscription)?;
+    check_can_create(app, tenant, &subscription)?;
     loading.ensure_not_deleted(route.extension.plugins()).await?;
     let statement = Statement {
         sql: "INSERT INTO subscription(id, tenant, source, body) VALUES (?, ?, ?, ?)",
@@ -90,8 +90,8 @@ async fn make(
     app.writer.commit_rows(vec![statement]).await?;
     let rendered = render(app, caller, &subscription, &route.extension);
     let location = Some(format!("{}{PATH}/{}", caller.base_url, subscription.id));
-    app.put_in_force(subscription, route);
-    let reply = Reply { status: StatusCode::CREATED, location, media: "subscription" };
+    app.activate_subscription(subscription, route);
+    let reply = WriteResponse { status: StatusCode::CREATED, location, media: "subscription" };
     Ok(reply.respond(headers, || rendered.into_bytes()))
 }
 
@@ -104,10 +104,10 @@ pub(crate) async fn list(
 ) -> Result<Response, ApiError> {
     let tenant = &caller.require(ROLE)?.tenant;
     let query = query(&uri);
-    let selection = Selection::parse(&query)?;
+    let selector = SubscriptionSelector::parse(&query)?;
     let (name, type_filter) = (parameter(&query, "subscription"), parameter(&query, "typeFilter"));
-    let subscriptions = app.index.list(tenant, |subscription| {
-        selection.selects(subscription)
+    let subscriptions = app.subscription_index.list(tenant, |subscription| {
+        selector.matches(subscription)
             && name.is_none_or(|name| name == subscription.subscription)
             && type_filter.is_none_or(|filter| subscription.type_filter.as_deref() == Some(filter))
     });
@@ -115,90 +115,92 @@ pub(crate) async fn list(
     let page = PageRequest { with_total_pages: true, ..PageRequest::parse(&query)? };
     let total = subscriptions.len() as u64;
     let offset = usize::try_from(page.offset()).unwrap_or(usize::MAX);
-    let shown: Vec<_> = subscriptions.iter().skip(offset).take(page.size as usize).collect();
+    let on_page: Vec<_> = subscriptions.iter().skip(offset).take(page.size as usize).collect();
     let url = format!("{}{PATH}", caller.base_url);
-    let more = page.offset() + (shown.len() as u64) < total;
-    let envelope = Envelope { url: &url, query: &query, name: "subscriptions", page, more, total: Some(total) };
+    let has_more = page.offset() + (on_page.len() as u64) < total;
+    let envelope = PageEnvelope { url: &url, query: &query, name: "subscriptions", page, has_more, total: Some(total) };
     let mut body = Vec::new();
     let push = |one: &Arc<Subscription>, out: &mut Vec<u8>| {
-        out.extend_from_slice(render_in_force(&app, &caller, one).as_bytes());
+        out.extend_from_slice(render_active(&app, &caller, one).as_bytes());
     };
-    envelope.render(shown, push, &mut body);
-    Ok(found(&headers, "subscriptioncollection", body))
+    envelope.render(on_page, push, &mut body);
+    Ok(read_response(&headers, "subscriptioncollection", body))
 }
 
 /// GET: returns one subscription.
 pub(crate) async fn get(
     State(app): AppState,
     caller: Caller,
-    Id(id): Id,
+    PathId(id): PathId,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.require(ROLE)?.tenant;
-    let subscription = id.and_then(|id| app.index.get(tenant, id)).ok_or_else(missing)?;
-    let body = render_in_force(&app, &caller, &subscription).into_bytes();
-    Ok(found(&headers, "subscription", body))
+    let subscription = id.and_then(|id| app.subscription_index.get(tenant, id)).ok_or_else(not_found)?;
+    let body = render_active(&app, &caller, &subscription).into_bytes();
+    Ok(read_response(&headers, "subscription", body))
 }
 
 /// DELETE: deletes one subscription. Its topic and consumers remain.
-pub(crate) async fn delete(State(app): AppState, caller: Caller, Id(id): Id) -> Result<Response, ApiError> {
+pub(crate) async fn delete(State(app): AppState, caller: Caller, PathId(id): PathId) -> Result<Response, ApiError> {
     caller.require(ROLE)?;
     let tenant = &caller.principal.tenant;
     let _subscribing = app.subscription_lock.lock().await;
-    let subscription = id.and_then(|id| app.index.get(tenant, id)).ok_or_else(missing)?;
+    let subscription = id.and_then(|id| app.subscription_index.get(tenant, id)).ok_or_else(not_found)?;
     remove(&app, tenant, &[subscription]).await
 }
 
 /// DELETE: deletes all subscriptions of a source, or all in the tenant context.
 pub(crate) async fn delete_by_query(State(app): AppState, caller: Caller, uri: Uri) -> Result<Response, ApiError> {
     caller.require(ROLE)?;
-    let mut selection = Selection::parse(&query(&uri))?;
+    let mut selector = SubscriptionSelector::parse(&query(&uri))?;
     // The context defaults to `mo`.
-    let context = *selection.context.get_or_insert(Context::Mo);
-    match (context, selection.source) {
-        (Context::Mo, None) => Err(ApiError::unprocessable("source: is needed unless 'context' is 'tenant'")),
-        (Context::Tenant, Some(_)) => Err(ApiError::unprocessable("source: is only for the context 'mo'")),
+    let context = *selector.context.get_or_insert(SubscriptionContext::Mo);
+    match (context, selector.source) {
+        (SubscriptionContext::Mo, None) => {
+            Err(ApiError::unprocessable("source: is needed unless 'context' is 'tenant'"))
+        }
+        (SubscriptionContext::Tenant, Some(_)) => Err(ApiError::unprocessable("source: is only for the context 'mo'")),
         _ => {
             let tenant = &caller.principal.tenant;
             let _subscribing = app.subscription_lock.lock().await;
-            let subscriptions = app.index.list(tenant, |subscription| selection.selects(subscription));
+            let subscriptions = app.subscription_index.list(tenant, |subscription| selector.matches(subscription));
             remove(&app, tenant, &subscriptions).await
         }
     }
 }
 
 /// Deactivates the subscriptions of deleted objects. Their rows were deleted along with the objects.
-pub(crate) fn forget_sources(app: &App, tenant: &Tenant, sources: &BTreeSet<u64>) {
-    let of_deleted = |subscription: &Subscription| subscription.source.is_some_and(|id| sources.contains(&id));
-    for subscription in app.index.list(tenant, of_deleted) {
-        app.put_out_of_force(tenant, subscription.id);
+pub(crate) fn deactivate_for_sources(app: &App, tenant: &Tenant, sources: &BTreeSet<u64>) {
+    let has_deleted_source = |subscription: &Subscription| subscription.source.is_some_and(|id| sources.contains(&id));
+    for subscription in app.subscription_index.list(tenant, has_deleted_source) {
+        app.deactivate_subscription(tenant, subscription.id);
     }
 }
 
 fn render(app: &App, caller: &Caller, subscription: &Subscription, extension: &SubscriptionExtension) -> String {
-    let name = subscription.source.and_then(|source| app.sources.name(source));
+    let name = subscription.source.and_then(|source| app.inventory.name(source));
     subscription.render(caller.principal.tenant.as_str(), extension, &caller.base_url, name.as_deref())
 }
 
-fn render_in_force(app: &App, caller: &Caller, subscription: &Subscription) -> String {
+fn render_active(app: &App, caller: &Caller, subscription: &Subscription) -> String {
     let route = app.routes.get(&caller.principal.tenant, subscription.id);
     let extension = route.map(|route| route.extension.clone()).unwrap_or_default();
     render(app, caller, subscription, &extension)
 }
 
 /// Checks that the subscription can be created. The tenant may have been removed since the caller authenticated.
-fn check(app: &App, tenant: &Tenant, new: &Subscription) -> Result<(), ApiError> {
+fn check_can_create(app: &App, tenant: &Tenant, new: &Subscription) -> Result<(), ApiError> {
     if !app.auth.has_tenant(tenant) {
         return Err(AuthError::BadCredentials.into());
     }
     if let Some(source) = new.source
-        && !app.sources.exists(tenant, source)
+        && !app.inventory.exists(tenant, source)
     {
         return Err(ApiError::not_found("reliable-notification", format!("There is no managed object '{source}'.")));
     }
-    if !app.index.list(tenant, |existing| existing.duplicates(new)).is_empty() {
+    if !app.subscription_index.list(tenant, |existing| existing.is_duplicate_of(new)).is_empty() {
         let source = new.source.map_or_else(String::new, |source| format!("source <'{source}'>, "));
-        let context = if new.context == Context::Mo { "mo" } else { "tenant" };
+        let context = if new.context == SubscriptionContext::Mo { "mo" } else { "tenant" };
         let message = format!(
             "Subscription with {source}context <'{context}'> & subscription <'{}'> already exists!",
             new.subscription
@@ -206,7 +208,7 @@ fn check(app: &App, tenant: &Tenant, new: &Subscription) -> Result<(), ApiError>
         return Err(ApiError::new(StatusCode::CONFLICT, "reliable-notification/Duplicate", message));
     }
     let limit = app.config.limits.subscriptions_per_tenant;
-    if app.index.count(tenant) >= limit {
+    if app.subscription_index.count(tenant) >= limit {
         return Err(ApiError::unprocessable(format!("A tenant may have at most {limit} subscriptions.")));
     }
     Ok(())
@@ -220,27 +222,27 @@ async fn remove(app: &App, tenant: &Tenant, subscriptions: &[Arc<Subscription>])
     let statements = subscriptions.iter().map(deletion).collect();
     app.writer.delete_rows(statements).await?;
     for subscription in subscriptions {
-        app.put_out_of_force(tenant, subscription.id);
+        app.deactivate_subscription(tenant, subscription.id);
     }
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-pub(crate) fn missing() -> ApiError {
+pub(crate) fn not_found() -> ApiError {
     ApiError::not_found("reliable-notification", "Finding subscription from database failed")
 }
 
 /// `context` and `source` of a query.
-struct Selection {
-    context: Option<Context>,
+struct SubscriptionSelector {
+    context: Option<SubscriptionContext>,
     source: Option<u64>,
 }
 
-impl Selection {
+impl SubscriptionSelector {
     fn parse(query: &[(Cow<'_, str>, Cow<'_, str>)]) -> Result<Self, ApiError> {
         let context = match parameter(query, "context") {
             None => None,
-            Some("mo") => Some(Context::Mo),
-            Some("tenant") => Some(Context::Tenant),
+            Some("mo") => Some(SubscriptionContext::Mo),
+            Some("tenant") => Some(SubscriptionContext::Tenant),
             Some(_) => return Err(ApiError::unprocessable("context: must be 'mo' or 'tenant'")),
         };
         let source = parameter(query, "source")
@@ -249,7 +251,7 @@ impl Selection {
         Ok(Self { context, source })
     }
 
-    fn selects(&self, subscription: &Subscription) -> bool {
+    fn matches(&self, subscription: &Subscription) -> bool {
         self.context.is_none_or(|context| context == subscription.context)
             && self.source.is_none_or(|source| Some(source) == subscription.source)
     }

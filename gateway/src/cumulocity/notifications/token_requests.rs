@@ -6,7 +6,7 @@ use hyper::header::CONTENT_TYPE;
 use hyper::http::request::Parts;
 use hyper::{StatusCode, Uri};
 
-use super::consumer_login::topic;
+use super::consumer_login::token_topic;
 use super::subscription::check_name;
 use crate::access::{AuthError, ClientConnection, ConsumerClaims, ConsumerTokenError, Role};
 use crate::base::json;
@@ -18,14 +18,14 @@ use crate::http::caller::{Caller, client_connection};
 use crate::http::request::{json_limits, parameter, query, read_body};
 
 /// The lifetime of a token if the request specifies none.
-const DEFAULT_MINUTES: u64 = 1440;
+const DEFAULT_LIFETIME_MINUTES: u64 = 1440;
 
 /// POST `/notification2/token`: issues a token.
 pub(crate) async fn create(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::Notification2Admin)?.tenant;
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
-    let (claims, minutes) = read(&JsonFields::parse(&body, &json_limits(&app.config))?, tenant)?;
+    let (claims, minutes) = parse_request(&JsonFields::parse(&body, &json_limits(&app.config))?, tenant)?;
     let token = app.tokens.mint(&claims, minutes, app.clock.now_ms()).map_err(|error| {
         tracing::error!(%error, "failed to issue a token");
         ApiError::from(error)
@@ -35,18 +35,18 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
 }
 
 /// Parses a token request. JSON null counts as absent. `signed` is accepted but ignored, because every token is signed.
-fn read(wanted: &JsonFields<'_>, tenant: &Tenant) -> Result<(ConsumerClaims, u64), InvalidInput> {
+fn parse_request(fields: &JsonFields<'_>, tenant: &Tenant) -> Result<(ConsumerClaims, u64), InvalidInput> {
     const KNOWN: [&str; 7] =
         ["subscriber", "subscription", "expiresInMinutes", "shared", "nonPersistent", "signed", "type"];
-    if let Some(unknown) = wanted.iter().find(|member| !KNOWN.contains(&&*member.name)) {
+    if let Some(unknown) = fields.iter().find(|member| !KNOWN.contains(&&*member.name)) {
         return Err(InvalidInput::new(&unknown.name, "is not a known field of a token request"));
     }
     let name = |field: &str| {
         let missing = || InvalidInput::new("", format!("Following mandatory fields should be included: {field}"));
-        let name = json::string(wanted.get(field).ok_or_else(missing)?, field)?;
+        let name = json::string(fields.get(field).ok_or_else(missing)?, field)?;
         check_name(field, &name).map(|()| name.into_owned())
     };
-    let flag = |field: &str| wanted.get(field).map_or(Ok(false), |raw| json::boolean(raw, field));
+    let flag = |field: &str| fields.get(field).map_or(Ok(false), |raw| json::boolean(raw, field));
     let claims = ConsumerClaims {
         tenant: tenant.clone(),
         subscription: name("subscription")?,
@@ -54,13 +54,13 @@ fn read(wanted: &JsonFields<'_>, tenant: &Tenant) -> Result<(ConsumerClaims, u64
         shared: flag("shared")?,
         non_persistent: flag("nonPersistent")?,
     };
-    let minutes = match wanted.get("expiresInMinutes") {
-        None | Some("0") => DEFAULT_MINUTES,
+    let minutes = match fields.get("expiresInMinutes") {
+        None | Some("0") => DEFAULT_LIFETIME_MINUTES,
         Some(raw) => {
             raw.parse().map_err(|_| InvalidInput::new("expiresInMinutes", "must be a whole number of minutes"))?
         }
     };
-    if wanted.get("type").is_some_and(|kind| kind != "\"notification\"") {
+    if fields.get("type").is_some_and(|kind| kind != "\"notification\"") {
         return Err(InvalidInput::new("type", "must be 'notification'"));
     }
     Ok((claims, minutes))
@@ -79,11 +79,11 @@ pub(crate) async fn get(State(app): AppState, caller: Caller, uri: Uri) -> Resul
 pub(crate) async fn unsubscribe(State(app): AppState, request: Parts) -> Result<Response, ApiError> {
     let claims = match verify(&app, &request.uri) {
         Ok(claims) => claims,
-        Err(Unverified::Token(ConsumerTokenError::Expired { claims, .. })) => claims,
-        Err(Unverified::Missing) => return Err(ApiError::unprocessable("token: is missing")),
+        Err(VerificationError::Token(ConsumerTokenError::Expired { claims, .. })) => claims,
+        Err(VerificationError::Missing) => return Err(ApiError::unprocessable("token: is missing")),
         Err(error) => return Err(error.refuse(&app, client_connection(&request.extensions)?).await),
     };
-    let topic = topic(&claims);
+    let topic = token_topic(&claims);
     if app.writer.unsubscribe(topic, &claims.subscriber).await? {
         Ok(([(CONTENT_TYPE, "application/json")], r#"{"result":"DONE"}"#).into_response())
     } else {
@@ -94,14 +94,14 @@ pub(crate) async fn unsubscribe(State(app): AppState, request: Parts) -> Result<
 }
 
 /// Why a request has no valid consumer token.
-pub(crate) enum Unverified {
+pub(crate) enum VerificationError {
     /// There is no `token` parameter.
     Missing,
     /// See [`ConsumerTokenError`].
     Token(ConsumerTokenError),
 }
 
-impl Unverified {
+impl VerificationError {
     /// Counts the failed login and returns the error response.
     pub(crate) async fn refuse(self, app: &App, peer: &ClientConnection) -> ApiError {
         match self {
@@ -126,8 +126,8 @@ pub(crate) async fn count_refused(app: &App, peer: &ClientConnection, error: &Co
 }
 
 /// Verifies the `token` parameter and returns its claims.
-pub(crate) fn verify(app: &App, uri: &Uri) -> Result<ConsumerClaims, Unverified> {
+pub(crate) fn verify(app: &App, uri: &Uri) -> Result<ConsumerClaims, VerificationError> {
     let query = query(uri);
-    let token = parameter(&query, "token").ok_or(Unverified::Missing)?;
-    app.tokens.verify(token, app.clock.now_ms()).map_err(Unverified::Token)
+    let token = parameter(&query, "token").ok_or(VerificationError::Missing)?;
+    app.tokens.verify(token, app.clock.now_ms()).map_err(VerificationError::Token)
 }

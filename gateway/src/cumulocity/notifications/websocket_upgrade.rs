@@ -9,7 +9,7 @@ use hyper_util::rt::TokioIo;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::protocol::Role;
 
-use super::consumer_login::connecting;
+use super::consumer_login::attach_request;
 use super::token_requests as tokens;
 use crate::base::notification_frame::MAX_DELIVERY_HEADER_BYTES;
 use crate::base::random::random;
@@ -25,7 +25,7 @@ use crate::http::request::query;
 use crate::http::websocket_upgrade;
 
 /// Maximum length of the `consumer` parameter.
-const NAME_CHARS: usize = 255;
+const MAX_MEMBER_NAME_CHARS: usize = 255;
 
 /// GET with an upgrade. Clients that may not connect get an HTTP error before the upgrade.
 pub(crate) async fn connect(State(app): AppState, mut request: Request) -> Result<Response, ApiError> {
@@ -33,12 +33,12 @@ pub(crate) async fn connect(State(app): AppState, mut request: Request) -> Resul
     let peer = client_connection(request.extensions())?.clone();
     let claims = match tokens::verify(&app, request.uri()) {
         Ok(claims) => claims,
-        Err(unverified) => return Err(unverified.refuse(&app, &peer).await),
+        Err(error) => return Err(error.refuse(&app, &peer).await),
     };
-    let refused = |reason| ApiError::new(StatusCode::UNAUTHORIZED, "security/Unauthorized", reason);
-    let who = connecting(&app, &claims, member_name(request.uri())?).map_err(refused)?;
-    let answer = websocket_upgrade::handshake_response(&request, None)?;
-    let attached = app.writer.attach(who).await?;
+    let unauthorized = |reason| ApiError::new(StatusCode::UNAUTHORIZED, "security/Unauthorized", reason);
+    let attach = attach_request(&app, &claims, member_name(request.uri())?).map_err(unauthorized)?;
+    let response = websocket_upgrade::handshake_response(&request, None)?;
+    let attached = app.writer.attach(attach).await?;
     let idle_timeout = Duration::from_secs(app.config.consumer.idle_seconds);
     let conditions = WebSocketOptions { idle_timeout, stopping: app.stopping.clone() };
     // Queued messages may exceed the current limit.
@@ -55,7 +55,7 @@ pub(crate) async fn connect(State(app): AppState, mut request: Request) -> Resul
         let socket = WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, config).await;
         websocket::serve(socket, delivery, writer, conditions).await;
     });
-    Ok(answer)
+    Ok(response)
 }
 
 /// Returns the `consumer` parameter, which keeps sources assigned to the same client of a shared consumer. Defaults to
@@ -67,7 +67,7 @@ fn member_name(uri: &Uri) -> Result<Box<str>, ApiError> {
     };
     if name.trim().is_empty() {
         Err(Problem::bad_request("consumer: must not be blank").into())
-    } else if name.chars().count() > NAME_CHARS {
+    } else if name.chars().count() > MAX_MEMBER_NAME_CHARS {
         Err(Problem::bad_request("consumer: must have at most 255 characters").into())
     } else if name.chars().any(char::is_control) {
         Err(Problem::bad_request("consumer: must not contain control characters").into())

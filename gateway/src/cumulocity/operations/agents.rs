@@ -5,35 +5,40 @@ use std::collections::hash_map::Entry;
 
 use super::operation::Operation;
 use crate::cumulocity::App;
-use crate::cumulocity::device_data::filter::{Filter, id_parameter};
+use crate::cumulocity::device_data::filter::{ObjectFilter, id_parameter};
 use crate::cumulocity::device_data::list::ListError;
 use crate::cumulocity::device_data::stored::id_list;
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::inventory::external_id;
-use crate::cumulocity::inventory::relation::Kind;
-use crate::cumulocity::paging::{MAX_BYTES, Query};
+use crate::cumulocity::inventory::relation::LinkKind;
+use crate::cumulocity::paging::{MAX_PAGE_BYTES, QueryParameters};
 use crate::http::caller::Caller;
 use crate::http::request::acquire_list_connection;
 
 /// The parameter that names an agent.
-pub(crate) const PARAMETER: &str = "agentId";
+pub(crate) const AGENT_PARAMETER: &str = "agentId";
 
 /// Restricts `filter` to the operations of the agent in the query, if any: its own, and those of descendants that have
 /// no nearer agent.
-pub(crate) async fn narrowed(app: &App, query: &Query<'_>, filter: Filter) -> Result<Filter, ApiError> {
-    let Some(agent) = id_parameter(query, PARAMETER) else { return Ok(filter) };
-    let of_agent = Filter { source: Some(agent), following: Kind::ALL.to_vec(), ..filter.clone() };
-    let most = app.config.limits.bulk_count;
-    let mut of_agent = of_agent.follow(&app.sources, most)?;
-    let others = agents_among(app, &of_agent.below).await?;
-    if !others.is_empty() {
+pub(crate) async fn restrict_to_agent(
+    app: &App,
+    query: &QueryParameters<'_>,
+    filter: ObjectFilter,
+) -> Result<ObjectFilter, ApiError> {
+    let Some(agent) = id_parameter(query, AGENT_PARAMETER) else { return Ok(filter) };
+    let agent_filter = ObjectFilter { source: Some(agent), child_kinds: LinkKind::ALL.to_vec(), ..filter.clone() };
+    let limit = app.config.limits.bulk_count;
+    let mut agent_filter = agent_filter.resolve_descendants(&app.inventory, limit)?;
+    let nested_agents = agents_among(app, &agent_filter.descendants).await?;
+    if !nested_agents.is_empty() {
         // Cannot exceed the limit, because the larger set did not.
-        of_agent.below = app.sources.below_without(agent, &others, most).unwrap_or_default();
+        agent_filter.descendants =
+            app.inventory.descendant_ids_except(agent, &nested_agents, limit).unwrap_or_default();
     }
     Ok(match filter.source {
-        Some(device) if device == agent || of_agent.below.contains(&device) => filter,
-        Some(_) => Filter::nothing(),
-        None => of_agent,
+        Some(device) if device == agent || agent_filter.descendants.contains(&device) => filter,
+        Some(_) => ObjectFilter::match_nothing(),
+        None => agent_filter,
     })
 }
 
@@ -62,21 +67,21 @@ pub(crate) async fn external_ids(
     operations: &[Operation],
 ) -> Result<HashMap<u64, Vec<u8>>, ApiError> {
     let mut store = acquire_list_connection(app).await?;
-    let (mut of_devices, mut bytes) = (HashMap::new(), 0);
+    let (mut by_device, mut bytes) = (HashMap::new(), 0);
     for device in operations.iter().map(|operation| operation.device) {
-        let text = match of_devices.entry(device) {
+        let text = match by_device.entry(device) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(vacant) => {
-                let ids = external_id::of_object(&mut *store, device).await?;
+                let ids = external_id::list_for_object(&mut *store, device).await?;
                 let mut text = Vec::new();
                 external_id::render_all(&ids, device, &caller.base_url, &mut text);
                 vacant.insert(text)
             }
         };
         bytes += text.len();
-        if bytes > MAX_BYTES {
-            return Err(ListError::TooLarge { max_bytes: MAX_BYTES }.into());
+        if bytes > MAX_PAGE_BYTES {
+            return Err(ListError::TooLarge { max_bytes: MAX_PAGE_BYTES }.into());
         }
     }
-    Ok(of_devices)
+    Ok(by_device)
 }

@@ -7,18 +7,18 @@ use sqlx::sqlite::SqliteRow;
 
 use crate::base::json;
 use crate::base::json::{InvalidInput, JsonField, JsonFields, JsonLimits};
-use crate::cumulocity::alarms::alarm::word;
-use crate::cumulocity::device_data::filter::{Filter, given, texts_parameter};
-use crate::cumulocity::device_data::merge::{Rules, merge};
+use crate::cumulocity::alarms::alarm::parse_enum;
+use crate::cumulocity::device_data::filter::{ObjectFilter, list_parameter, non_empty_parameter};
+use crate::cumulocity::device_data::merge::{UpdateRules, merge};
 use crate::cumulocity::device_data::object;
-use crate::cumulocity::device_data::object::Names;
-use crate::cumulocity::device_data::stored::{Stored, body_column, id_column};
+use crate::cumulocity::device_data::object::ApiNames;
+use crate::cumulocity::device_data::stored::{StoredObject, body_column, id_column};
 use crate::cumulocity::error::ApiError;
-use crate::cumulocity::fields::{check_name, id_value, missing, push_decimal, push_text, scalar_text};
-use crate::cumulocity::paging::Query;
+use crate::cumulocity::fields::{check_name, missing_fields, parse_id_value, push_decimal, push_text, scalar_text};
+use crate::cumulocity::paging::QueryParameters;
 
 /// The names that the API uses for operations.
-pub const NAMES: Names = Names { one: "operation", collection: "operationcollection", many: "operations" };
+pub const NAMES: ApiNames = ApiNames { one: "operation", collection: "operationcollection", many: "operations" };
 /// The query parameters that filter operations.
 pub const PARAMETERS: &[&str] = &["deviceId", "agentId", "status", "fragmentType", "dateFrom", "dateTo", "revert"];
 /// All statuses. New operations have the first.
@@ -26,12 +26,12 @@ const STATUSES: [&str; 4] = ["PENDING", "EXECUTING", "SUCCESSFUL", FAILED];
 const FAILED: &str = "FAILED";
 const PATH: &str = "/devicecontrol/operations/";
 /// Fields that the gateway sets on creation. Values from clients are ignored.
-const SET_HERE: [&str; 7] = ["id", "self", "deviceId", "deviceName", "creationTime", "status", "failureReason"];
-const RULES: Rules = Rules {
+const SERVER_FIELDS: [&str; 7] = ["id", "self", "deviceId", "deviceName", "creationTime", "status", "failureReason"];
+const RULES: UpdateRules = UpdateRules {
     ignored: &["id", "self", "deviceName"],
-    fixed: &["deviceId", "creationTime"],
-    kept: &[],
-    texts: &["description", "failureReason"],
+    immutable: &["deviceId", "creationTime"],
+    required: &[],
+    strings: &["description", "failureReason"],
 };
 
 /// A stored operation.
@@ -57,10 +57,10 @@ pub struct Operation {
 /// Names the first invalid field, or the missing `deviceId`.
 pub fn parse(body: &[u8], id: u64, now_ms: i64, limits: &JsonLimits) -> Result<Operation, InvalidInput> {
     let members = JsonFields::parse(body, limits)?;
-    let device = members.get("deviceId").ok_or_else(|| missing(&[("deviceId", false)]))?;
-    let device = id_value(device, "deviceId")?;
+    let device = members.get("deviceId").ok_or_else(|| missing_fields(&[("deviceId", false)]))?;
+    let device = parse_id_value(device, "deviceId")?;
     let mut rest = Vec::with_capacity(body.len());
-    for JsonField { name, raw } in members.without(&SET_HERE).iter().filter(|member| !json::is_null(member.raw)) {
+    for JsonField { name, raw } in members.without(&SERVER_FIELDS).iter().filter(|member| !json::is_null(member.raw)) {
         check_name(name)?;
         match &**name {
             "description" => push_text(name, raw, &scalar_text(raw, name)?, &mut rest),
@@ -68,13 +68,13 @@ pub fn parse(body: &[u8], id: u64, now_ms: i64, limits: &JsonLimits) -> Result<O
         }
     }
     json::push_string_field("status", STATUSES[0], &mut rest);
-    let kind = kind(members.get("type"));
+    let kind = parse_type(members.get("type"));
     Ok(Operation { id, device, kind, created_ms: now_ms, status: STATUSES[0].into(), body: rest.into() })
 }
 
 /// Returns the type that filters match. It is optional for operations, so a `type` that is not a string counts as a
 /// fragment.
-fn kind(raw: Option<&str>) -> Option<Box<str>> {
+fn parse_type(raw: Option<&str>) -> Option<Box<str>> {
     json::string(raw?, "type").ok().map(Box::from)
 }
 
@@ -83,16 +83,16 @@ fn kind(raw: Option<&str>) -> Option<Box<str>> {
 ///
 /// # Errors
 /// Names the parameter with an invalid value.
-pub fn filter(query: &Query<'_>) -> Result<Filter, ApiError> {
-    if given(query, "bulkOperationId").is_some() {
+pub fn parse_filter(query: &QueryParameters<'_>) -> Result<ObjectFilter, ApiError> {
+    if non_empty_parameter(query, "bulkOperationId").is_some() {
         return Err(InvalidInput::new("bulkOperationId", "this gateway has no bulk operations").into());
     }
-    let statuses = texts_parameter(query, "status");
+    let statuses = list_parameter(query, "status");
     if statuses.iter().any(|status| !STATUSES.contains(&&**status)) {
         return Err(InvalidInput::new("status", format!("must be one of {}", STATUSES.join(", "))).into());
     }
-    let fragment = given(query, "fragmentType").map(Box::from);
-    Ok(Filter { statuses, fragment, ..Filter::parse(query, "deviceId")? })
+    let fragment = non_empty_parameter(query, "fragmentType").map(Box::from);
+    Ok(ObjectFilter { statuses, fragment, ..ObjectFilter::parse(query, "deviceId")? })
 }
 
 impl Operation {
@@ -105,15 +105,18 @@ impl Operation {
     pub fn merge(&self, patch: &[u8], limits: &JsonLimits, max_bytes: usize) -> Result<Self, InvalidInput> {
         const REASON: &str = "failureReason";
         let patch = JsonFields::parse(patch, limits)?;
-        let raw = patch.get("status").ok_or_else(|| missing(&[("status", false)]))?;
-        let status = word(raw, "status", &STATUSES)?;
+        let raw = patch.get("status").ok_or_else(|| missing_fields(&[("status", false)]))?;
+        let status = parse_enum(raw, "status", &STATUSES)?;
         let mut changes = RULES.changes(&patch)?;
         if status != FAILED && !changes.iter().any(|(name, _)| *name == REASON) {
             changes.push((REASON, "null".into()));
         }
         let body = merge(&self.body, &changes, limits, max_bytes, |name, _| check_name(name))?;
-        let kind =
-            if patch.iter().any(|member| member.name == "type") { kind(patch.get("type")) } else { self.kind.clone() };
+        let kind = if patch.iter().any(|member| member.name == "type") {
+            parse_type(patch.get("type"))
+        } else {
+            self.kind.clone()
+        };
         Ok(Self { kind, status: status.into(), body, ..*self })
     }
 
@@ -121,7 +124,7 @@ impl Operation {
     ///
     /// `name` is the device's name. `base_url` has no trailing slash.
     pub fn render(&self, name: Option<&str>, base_url: &str, out: &mut Vec<u8>) {
-        object::open(self.id, base_url, PATH, out);
+        object::push_object_start(self.id, base_url, PATH, out);
         out.extend_from_slice(b",\"deviceId\":\"");
         push_decimal(self.device, out);
         out.push(b'"');
@@ -130,17 +133,17 @@ impl Operation {
             json::write_string(name, out);
         }
         object::push_time("creationTime", self.created_ms, out);
-        object::close(&self.body, out);
+        object::push_object_end(&self.body, out);
     }
 }
 
-impl Stored for Operation {
+impl StoredObject for Operation {
     const TABLE: &'static str = "operation";
     const COLUMNS: &'static str = "id, source, type, time, status, body";
     const NEWEST_FIRST: bool = false;
 
     /// Cumulocity OpenAPI: "in the order of their ascending IDs".
-    fn in_order_of_time(_: &Filter) -> bool {
+    fn is_ordered_by_time(_: &ObjectFilter) -> bool {
         false
     }
 
@@ -155,11 +158,11 @@ impl Stored for Operation {
         })
     }
 
-    fn bytes(&self) -> usize {
+    fn body_len(&self) -> usize {
         self.body.len()
     }
 
-    fn subject(&self) -> (u64, u64, Option<&str>) {
+    fn identity(&self) -> (u64, u64, Option<&str>) {
         (self.id, self.device, self.kind.as_deref())
     }
 }
@@ -175,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_operation_is_pending_whatever_the_client_says() {
+    fn new_operations_are_always_pending() {
         let operation = new(
             r#"{"status":"FAILED","failureReason":"x","deviceName":"y","id":"1","deviceId":"7","c8y_Restart":{ }}"#,
         );
@@ -192,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_put_needs_a_status_and_may_tell_more() {
+    fn put_requires_a_status_and_merges_fragments() {
         let operation = new(r#"{"deviceId":7,"type":"t","c8y_Command":{"text":"ls"}}"#).unwrap();
         assert_eq!(operation.kind.as_deref(), Some("t"));
         let put = |patch: &str| operation.merge(patch.as_bytes(), &JsonLimits::default(), 1000);
@@ -211,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_failed_has_a_reason() {
+    fn failure_reason_is_removed_with_other_statuses() {
         let operation = new(r#"{"deviceId":7,"description":5}"#).unwrap();
         let put = |operation: &Operation, patch: &str| {
             let changed = operation.merge(patch.as_bytes(), &JsonLimits::default(), 1000).unwrap();

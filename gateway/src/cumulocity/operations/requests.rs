@@ -14,14 +14,14 @@ use crate::access::Role;
 use crate::base::message::{Action, Tenant};
 use crate::base::timestamps;
 use crate::cumulocity::api::Api;
-use crate::cumulocity::device_data::filter::given;
-use crate::cumulocity::device_data::handlers::{ApiObject, Page, delete_selected};
-use crate::cumulocity::device_data::object_api::{ObjectApi, Received};
+use crate::cumulocity::device_data::filter::non_empty_parameter;
+use crate::cumulocity::device_data::handlers::{ApiObject, ObjectPage, delete_matching};
+use crate::cumulocity::device_data::object_api::{ObjectApi, WriteRequest};
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::ownership;
-use crate::cumulocity::processing_mode::Processing;
-use crate::cumulocity::reply::Reply;
-use crate::cumulocity::request::Id;
+use crate::cumulocity::processing_mode::ProcessingOptions;
+use crate::cumulocity::request::PathId;
+use crate::cumulocity::response::WriteResponse;
 use crate::cumulocity::{App, AppState};
 use crate::http::caller::Caller;
 use crate::http::request::{json_limits, query};
@@ -31,19 +31,19 @@ const API: &ObjectApi = &ObjectApi {
     api: Api::Operations,
     path: "/devicecontrol/operations",
     names: operation::NAMES,
-    read: Role::DeviceControlRead,
-    admin: Role::DeviceControlAdmin,
-    error: "devicecontrol",
-    filter: operation::filter,
+    read_role: Role::DeviceControlRead,
+    admin_role: Role::DeviceControlAdmin,
+    error_prefix: "devicecontrol",
+    parse_filter: operation::parse_filter,
     parameters: operation::PARAMETERS,
-    delete: "DELETE FROM operation WHERE id IN (SELECT value FROM json_each(?))",
+    delete_sql: "DELETE FROM operation WHERE id IN (SELECT value FROM json_each(?))",
 };
 
 impl ApiObject for Operation {
     const API: &'static ObjectApi = API;
 
-    fn write(&self, app: &App, caller: &Caller, out: &mut Vec<u8>) {
-        self.render(app.sources.name(self.device).as_deref(), &caller.base_url, out);
+    fn write_json(&self, app: &App, caller: &Caller, out: &mut Vec<u8>) {
+        self.render(app.inventory.name(self.device).as_deref(), &caller.base_url, out);
     }
 }
 
@@ -56,15 +56,15 @@ pub(crate) async fn list(
 ) -> Result<Response, ApiError> {
     let tenant = &caller.principal.tenant;
     let query = query(&uri);
-    let filter = agents::narrowed(&app, &query, API.selects(&app, tenant, &query)?).await?;
-    ownership::require(&app, &caller, API.read, filter.sources()).await?;
-    let page = Page::<Operation>::read(&app, &caller, &query, &filter).await?;
-    let external_ids = match given(&query, agents::PARAMETER) {
+    let filter = agents::restrict_to_agent(&app, &query, API.read_filter(&app, tenant, &query)?).await?;
+    ownership::require(&app, &caller, API.read_role, filter.sources()).await?;
+    let page = ObjectPage::<Operation>::read(&app, &caller, &query, &filter).await?;
+    let external_ids = match non_empty_parameter(&query, agents::AGENT_PARAMETER) {
         Some(_) => agents::external_ids(&app, &caller, page.objects()).await?,
         None => HashMap::new(),
     };
     Ok(page.respond(&headers, |operation, out| {
-        operation.write(&app, &caller, out);
+        operation.write_json(&app, &caller, out);
         if let Some(ids) = external_ids.get(&operation.device) {
             out.pop();
             out.extend_from_slice(b",\"deviceExternalIDs\":");
@@ -82,28 +82,33 @@ pub(crate) async fn delete_all(
     headers: HeaderMap,
     extensions: Extensions,
 ) -> Result<Response, ApiError> {
-    let tenant = &caller.require(API.admin)?.tenant;
+    let tenant = &caller.require(API.admin_role)?.tenant;
     let mode = API.mode(&headers, &extensions)?;
     let query = query(&uri);
-    let filter = agents::narrowed(&app, &query, API.deletion(&app, &query)?).await?;
-    delete_selected::<Operation>(&app, tenant, mode, filter).await
+    let filter = agents::restrict_to_agent(&app, &query, API.delete_filter(&app, &query)?).await?;
+    delete_matching::<Operation>(&app, tenant, mode, filter).await
 }
 
 /// POST: creates an operation.
 pub(crate) async fn create(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
-    let Received { headers, mode, body } = API.receive_one(&app, request).await?;
-    let (id, body) = store(&app, &caller, mode, &body).await?;
+    let WriteRequest { headers, mode, body } = API.receive_one(&app, request).await?;
+    let (id, body) = create_operation(&app, &caller, mode, &body).await?;
     let location = Some(format!("{}{}/{id}", caller.base_url, API.path));
-    let reply = Reply { status: StatusCode::CREATED, location, media: API.names.one };
+    let reply = WriteResponse { status: StatusCode::CREATED, location, media: API.names.one };
     Ok(reply.respond(&headers, || body.to_vec()))
 }
 
 /// Stores and forwards a new operation, for any protocol. Returns its id and body.
-pub(crate) async fn store(app: &App, caller: &Caller, mode: Processing, body: &[u8]) -> Result<(u64, Bytes), ApiError> {
+pub(crate) async fn create_operation(
+    app: &App,
+    caller: &Caller,
+    mode: ProcessingOptions,
+    body: &[u8],
+) -> Result<(u64, Bytes), ApiError> {
     let tenant = &caller.principal.tenant;
     let id = app.ids.allocate(1, &app.writer).await?;
     let operation = operation::parse(body, id, app.clock.now_ms(), &json_limits(&app.config))?;
-    ownership::require(app, caller, API.admin, [operation.device]).await?;
+    ownership::require(app, caller, API.admin_role, [operation.device]).await?;
     check_device(app, tenant, operation.device)?;
     let statement = Statement {
         sql: "INSERT INTO operation(id, tenant, source, type, time, status, body) VALUES (?, ?, ?, ?, ?, ?, ?)",
@@ -111,65 +116,65 @@ pub(crate) async fn store(app: &App, caller: &Caller, mode: Processing, body: &[
             Value::Int(id.cast_signed()),
             Value::Text(tenant.to_string()),
             Value::Int(operation.device.cast_signed()),
-            kind(&operation),
+            type_value(&operation),
             Value::Int(operation.created_ms),
             Value::Text(operation.status.to_string()),
             Value::Blob(operation.body.clone()),
         ],
     };
-    let body = operation.text(app, caller);
+    let body = operation.to_json(app, caller);
     submit(app, tenant, mode, &operation, Action::Create, body.clone(), statement).await?;
     Ok((id, body))
 }
 
 /// Rejects an operation whose device does not exist in the tenant.
 pub(crate) fn check_device(app: &App, tenant: &Tenant, device: u64) -> Result<(), ApiError> {
-    if app.sources.exists(tenant, device) { Ok(()) } else { Err(API.unknown_source("deviceId", device)) }
+    if app.inventory.exists(tenant, device) { Ok(()) } else { Err(API.unknown_source("deviceId", device)) }
 }
 
 /// PUT: updates the status and any results that the device reports.
 pub(crate) async fn update(
     State(app): AppState,
     caller: Caller,
-    Id(id): Id,
+    PathId(id): PathId,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let Received { headers, mode, body: patch } = API.receive_one(&app, request).await?;
+    let WriteRequest { headers, mode, body: patch } = API.receive_one(&app, request).await?;
     let (tenant, limit) = (&caller.principal.tenant, app.config.limits.body_bytes);
-    let _held = app.objects.lock(API.id(id)?).await;
-    let before: Operation = API.load_allowed(&app, &caller, API.admin, id).await?;
+    let _lock = app.object_locks.lock(API.id(id)?).await;
+    let before: Operation = API.load_authorized(&app, &caller, API.admin_role, id).await?;
     let after = before.merge(&patch, &json_limits(&app.config), limit)?;
     let statement = Statement {
         sql: "UPDATE operation SET type = ?, status = ?, body = ? WHERE id = ?",
         values: vec![
-            kind(&after),
+            type_value(&after),
             Value::Text(after.status.to_string()),
             Value::Blob(after.body.clone()),
             Value::Int(after.id.cast_signed()),
         ],
     };
-    let body = after.text(&app, &caller);
+    let body = after.to_json(&app, &caller);
     submit(&app, tenant, mode, &after, Action::Update, body.clone(), statement).await?;
-    let reply = Reply { status: StatusCode::OK, location: None, media: API.names.one };
+    let reply = WriteResponse { status: StatusCode::OK, location: None, media: API.names.one };
     Ok(reply.respond(&headers, || body.to_vec()))
 }
 
 async fn submit(
     app: &App,
     tenant: &Tenant,
-    mode: Processing,
+    mode: ProcessingOptions,
     operation: &Operation,
     action: Action,
     body: Bytes,
     statement: Statement,
 ) -> Result<(), ApiError> {
-    let mut line = mode.clone().into_request();
+    let mut request = mode.clone().into_request();
     if mode.stores() {
-        line.change.statements.push(statement);
+        request.change.statements.push(statement);
     }
     let time = timestamps::format_ms(operation.created_ms).into();
-    line.messages.push(API.message(tenant, action, operation.device, operation.kind.clone(), time, body));
-    app.pipeline.submit(tenant, line).await?;
+    request.messages.push(API.message(tenant, action, operation.device, operation.kind.clone(), time, body));
+    app.pipeline.submit(tenant, request).await?;
     if action == Action::Create {
         // Sending fails if no device is connected, which is fine.
         let _ = app.new_operations.send(operation.device);
@@ -177,6 +182,6 @@ async fn submit(
     Ok(())
 }
 
-fn kind(operation: &Operation) -> Value {
+fn type_value(operation: &Operation) -> Value {
     operation.kind.as_deref().map_or(Value::Null, |kind| Value::Text(kind.to_owned()))
 }

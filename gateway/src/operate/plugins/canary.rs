@@ -20,7 +20,7 @@ use crate::base::telemetry::canaries_rolled_back;
 use crate::base::{fault_points, timestamps};
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::fields::parse_id;
-use crate::cumulocity::notifications::subscription_requests::{ROLE, missing};
+use crate::cumulocity::notifications::subscription_requests::{ROLE, not_found};
 use crate::engine::canary::{CanaryLimits, CanaryStatistics, StartCanaryRequest, VersionStatistics};
 use crate::engine::plugin_loading::{LoadMode, SubscriptionPluginLoader};
 use crate::engine::routing_table::SubscriptionRoute;
@@ -144,7 +144,7 @@ async fn roll_back(app: &App, failing: &Arc<SubscriptionRoute>, reason: String) 
 /// Checks for `ROLE` and looks up the subscription's route in the caller's tenant.
 fn find(app: &App, caller: &Caller, id: &str) -> Result<Arc<SubscriptionRoute>, ApiError> {
     let tenant = &caller.require(ROLE)?.tenant;
-    parse_id(id).and_then(|id| app.routes.get(tenant, id)).ok_or_else(missing)
+    parse_id(id).and_then(|id| app.routes.get(tenant, id)).ok_or_else(not_found)
 }
 
 fn no_canary() -> ApiError {
@@ -157,7 +157,7 @@ async fn put_in_force(
     tenant: &Tenant,
     route: SubscriptionRoute,
 ) -> Result<Arc<SubscriptionRoute>, ApiError> {
-    let subscription = app.index.get(tenant, route.id).ok_or_else(missing)?;
+    let subscription = app.subscription_index.get(tenant, route.id).ok_or_else(not_found)?;
     let route = Arc::new(route);
     let statement = Statement {
         sql: "UPDATE subscription SET body = ? WHERE id = ? AND tenant = ?",
@@ -171,7 +171,7 @@ async fn put_in_force(
     app.writer.commit_rows(vec![statement]).await?;
     fault_points::point("canary-changed");
     // The subscription may have been deleted with its source.
-    if app.routes.replace(route.clone()) { Ok(route) } else { Err(missing()) }
+    if app.routes.replace(route.clone()) { Ok(route) } else { Err(not_found()) }
 }
 
 fn rendered(app: &App, caller: &Caller, route: &SubscriptionRoute, replaced: Option<&CanarySpec>) -> Response {

@@ -22,8 +22,8 @@ use crate::base::message::Message;
 use crate::base::notification_frame::{MAX_DELIVERY_HEADER_BYTES, encode_message};
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::fields::parse_id;
-use crate::cumulocity::notifications::subscription_index::above;
-use crate::cumulocity::notifications::subscription_requests::missing;
+use crate::cumulocity::notifications::subscription_index::source_ancestors;
+use crate::cumulocity::notifications::subscription_requests::not_found;
 use crate::engine::consumer::slot_of;
 use crate::engine::routing_table::SubscriptionRoute;
 use crate::engine::subscription_extension::OnFault;
@@ -107,7 +107,7 @@ pub(crate) async fn explain(
     let tenant = &caller.require(Role::Notification2Admin)?.tenant;
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
-    let route = parse_id(&id).and_then(|id| app.routes.get(tenant, id)).ok_or_else(missing)?;
+    let route = parse_id(&id).and_then(|id| app.routes.get(tenant, id)).ok_or_else(not_found)?;
     let _permit = take_permit(&app, tenant)?;
     let limits = json_limits(&app.config);
     let sample = JsonFields::parse(&body, &limits)?;
@@ -158,11 +158,11 @@ pub(crate) async fn explain(
 /// Matches the message against the subscription, and explains a mismatch.
 fn hit(app: &App, route: &SubscriptionRoute, message: &Message) -> Result<Hit, ApiError> {
     let tenant = &route.topic.tenant;
-    let subscription = app.index.get(tenant, route.id).ok_or_else(missing)?;
-    let above = above(&app.sources, message, app.config.limits.ancestors)?;
-    let Ok(matching) = app.index.matching(message, |_, _| false, || Ok::<_, Infallible>(above.clone()));
+    let subscription = app.subscription_index.get(tenant, route.id).ok_or_else(not_found)?;
+    let above = source_ancestors(&app.inventory, message, app.config.limits.ancestors)?;
+    let Ok(matching) = app.subscription_index.matching(message, |_, _| false, || Ok::<_, Infallible>(above.clone()));
     let types = matching.into_iter().filter(|(id, _)| *id == route.id).map(|(_, kind)| kind).collect();
-    Ok(Hit { types, reason: subscription.why_not(message, &above) })
+    Ok(Hit { types, reason: subscription.mismatch_reason(message, &above) })
 }
 
 const FORWARDED: &str = "forwarded";

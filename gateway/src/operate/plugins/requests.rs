@@ -15,13 +15,13 @@ use crate::access::Role;
 use crate::base::json::InvalidInput;
 use crate::base::message::Tenant;
 use crate::base::timestamps;
-use crate::cumulocity::device_data::filter::only_known;
+use crate::cumulocity::device_data::filter::reject_unknown_parameters;
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::fields::parse_id;
-use crate::cumulocity::notifications::subscription_requests::missing;
+use crate::cumulocity::notifications::subscription_requests::not_found;
 use crate::cumulocity::paging::PageRequest;
-use crate::cumulocity::reply::found;
-use crate::cumulocity::request::listed;
+use crate::cumulocity::request::render_json_page;
+use crate::cumulocity::response::read_response;
 use crate::engine::pipeline::ReleaseSummary;
 use crate::engine::plugin_registry::{PluginLanguage, PluginUpload, PluginVersion, RegistryError, UploadResult};
 use crate::engine::routing_table::SubscriptionRoute;
@@ -43,7 +43,7 @@ pub(crate) async fn upload(State(app): AppState, caller: Caller, request: Reques
     let (Parts { headers, uri, .. }, body) = request.into_parts();
     let language = language(&headers)?;
     let query = query(&uri);
-    only_known(&query, &["name", "settings", "world"])?;
+    reject_unknown_parameters(&query, &["name", "settings", "world"])?;
     let text = |name: &str| parameter(&query, name).map(str::to_owned);
     let name = text("name").ok_or_else(|| InvalidInput::new("name", "must name the plugin"))?;
     let world = match parameter(&query, "world") {
@@ -84,8 +84,8 @@ pub(crate) async fn list(
     plugins.sort_by(|one, other| one["name"].as_str().cmp(&other["name"].as_str()));
     let total = plugins.len() as u64;
     let url = format!("{}{PATH}", caller.base_url);
-    let body = listed(&url, &query, "plugins", page, part(plugins, page).collect(), total);
-    Ok(found(&headers, "plugincollection", body))
+    let body = render_json_page(&url, &query, "plugins", page, part(plugins, page).collect(), total);
+    Ok(read_response(&headers, "plugincollection", body))
 }
 
 /// GET: returns one plugin with its versions.
@@ -103,7 +103,7 @@ pub(crate) async fn get(
         Some(render(&app, &caller, &name, &versions))
     };
     let body = body.ok_or(RegistryError::Missing { name, version: None })?;
-    Ok(found(&headers, "plugin", body.to_string().into_bytes()))
+    Ok(read_response(&headers, "plugin", body.to_string().into_bytes()))
 }
 
 /// GET: returns one version.
@@ -114,7 +114,7 @@ pub(crate) async fn get_version(
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let version = find(&app, reader(&caller)?, names).await?;
-    Ok(found(&headers, "pluginversion", render_version(&app, &caller, &version).to_string().into_bytes()))
+    Ok(read_response(&headers, "pluginversion", render_version(&app, &caller, &version).to_string().into_bytes()))
 }
 
 /// GET: downloads the component or script as it was uploaded.
@@ -225,12 +225,12 @@ pub(crate) async fn usage_of_subscription(
     PathParams(id): PathParams<String>,
 ) -> Result<Response, ApiError> {
     let tenant = reader(&caller)?;
-    let route = parse_id(&id).and_then(|id| app.routes.get(tenant, id)).ok_or_else(missing)?;
+    let route = parse_id(&id).and_then(|id| app.routes.get(tenant, id)).ok_or_else(not_found)?;
     let of_types = route.filters[..route.implicit_filters].first();
     let share = |instance: &PluginInstance| {
         let mut usage = instance.own_usage();
         if of_types.is_some_and(|own| ptr::eq(own, instance)) {
-            let dropped = app.index.dropped(tenant, route.id);
+            let dropped = app.subscription_index.dropped(tenant, route.id);
             usage.messages += dropped;
             usage.dropped += dropped;
         }

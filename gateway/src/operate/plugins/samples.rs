@@ -18,8 +18,8 @@ use crate::base::json;
 use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
 use crate::base::message::{Action, Message, Tenant};
 use crate::cumulocity::api::Api;
-use crate::cumulocity::device_data::message::{id, message_of_members};
-use crate::cumulocity::device_data::object::member;
+use crate::cumulocity::device_data::message::{id_text, message_from_fields};
+use crate::cumulocity::device_data::object::raw_field;
 use crate::cumulocity::fields::parse_id;
 use crate::plugin::{LogLine, PluginError, PluginFault, TrialResult, Verdict, World};
 
@@ -37,9 +37,9 @@ pub fn message(tenant: &Tenant, sample: &JsonFields<'_>, limits: &JsonLimits) ->
     let action = word(sample, "action", &Action::ALL, Action::as_str)?.unwrap_or(Action::Create);
     let body = sample.get("body").ok_or_else(|| InvalidInput::new("body", "is missing"))?;
     let members = JsonFields::from_validated(body, limits).map_err(|error| error.within("body"))?;
-    let mut message = message_of_members(tenant, api, action, body, &members);
+    let mut message = message_from_fields(tenant, api, action, body, &members);
     if let Some(raw) = sample.get("source") {
-        let id = id(raw).filter(|id| parse_id(id).is_some());
+        let id = id_text(raw).filter(|id| parse_id(id).is_some());
         message.source = (&*id.ok_or_else(|| InvalidInput::new("source", "must be an id"))?).into();
     }
     if let Some(raw) = sample.get("type") {
@@ -61,7 +61,7 @@ pub fn message_or_body(tenant: &Tenant, text: &[u8], limits: &JsonLimits) -> Res
         return message(tenant, &members, limits);
     }
     let text = std::str::from_utf8(text).expect("invariant: parsed JSON is valid UTF-8");
-    Ok(message_of_members(tenant, Api::Measurements, Action::Create, text, &members))
+    Ok(message_from_fields(tenant, Api::Measurements, Action::Create, text, &members))
 }
 
 /// Wraps a bare measurement body in a sample. A sample is returned unchanged.
@@ -117,7 +117,7 @@ impl<'a> Meta<'a> {
     #[must_use]
     pub fn of(message: &'a Message) -> Self {
         let Message { api, action, source, kind, time, body, .. } = message;
-        let id = std::str::from_utf8(body).ok().and_then(|body| member(body, "id")).and_then(id);
+        let id = std::str::from_utf8(body).ok().and_then(|body| raw_field(body, "id")).and_then(id_text);
         Self { id, api: api.as_str(), action: action.as_str(), source: source.as_str(), kind: kind.as_deref(), time }
     }
 }
@@ -265,7 +265,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::cumulocity::device_data::message::message_of;
+    use crate::cumulocity::device_data::message::message_from_body;
 
     fn read(text: &str) -> Result<Message, InvalidInput> {
         message_or_body(&"t".into(), text.as_bytes(), &JsonLimits::default())
@@ -375,7 +375,7 @@ mod tests {
     #[test]
     fn a_message_is_told_with_the_id_of_its_object() {
         let message =
-            message_of(&"t".into(), Api::Events, Action::Create, br#"{"id":"12","source":{"id":"7"}}"#).unwrap();
+            message_from_body(&"t".into(), Api::Events, Action::Create, br#"{"id":"12","source":{"id":"7"}}"#).unwrap();
         let meta = serde_json::to_value(Meta::of(&message)).unwrap();
         assert_eq!(meta, json!({"id": "12", "api": "events", "action": "CREATE", "source": "7"}));
     }

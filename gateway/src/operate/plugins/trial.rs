@@ -21,10 +21,10 @@ use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
 use crate::base::locks::{KeyedPermit, KeyedSemaphore};
 use crate::base::message::{Message, Tenant};
 use crate::cumulocity::error::ApiError;
-use crate::cumulocity::fields::id_value;
-use crate::cumulocity::notifications::stored_messages::newest;
-use crate::cumulocity::notifications::subscription_requests::missing;
-use crate::cumulocity::paging::MAX_BYTES;
+use crate::cumulocity::fields::parse_id_value;
+use crate::cumulocity::notifications::sample_messages::newest_matching;
+use crate::cumulocity::notifications::subscription_requests::not_found;
+use crate::cumulocity::paging::MAX_PAGE_BYTES;
 use crate::engine::plugin_registry::{EMPTY_SETTINGS, RegistryError};
 use crate::http::caller::Caller;
 use crate::http::problem::Problem;
@@ -38,7 +38,7 @@ const MESSAGES: u32 = 1000;
 const LAST: u32 = 100;
 /// Wall-clock limit for one request. At least one message is always tried.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Limits on concurrent requests. Each holds up to about [`MAX_BYTES`] of messages in memory, and as much again for its
+/// Limits on concurrent requests. Each holds up to about [`MAX_PAGE_BYTES`] of messages in memory, and as much again for its
 /// response.
 const REQUESTS: usize = 4;
 const REQUESTS_OF_TENANT: usize = 2;
@@ -135,10 +135,10 @@ async fn messages(app: &App, caller: &Caller, members: &JsonFields<'_>) -> Resul
         (None, Some(id)) => {
             // A user who may create subscriptions may also see what they forward.
             let tenant = &caller.require(Role::Notification2Admin)?.tenant;
-            let id = id_value(id, "subscription")?;
-            let subscription = app.index.get(tenant, id).ok_or_else(missing)?;
+            let id = parse_id_value(id, "subscription")?;
+            let subscription = app.subscription_index.get(tenant, id).ok_or_else(not_found)?;
             let last = members.get("last").map_or(Ok(LAST), last)?;
-            newest(app, caller, &subscription, last).await
+            newest_matching(app, caller, &subscription, last).await
         }
     }
 }
@@ -201,7 +201,7 @@ async fn run(
         report.truncated = match messages.is_empty() {
             true => None,
             false if started.elapsed() >= PATIENCE => Some(format!("it took {} s", PATIENCE.as_secs())),
-            false if bytes >= MAX_BYTES => Some(format!("the results have {MAX_BYTES} bytes")),
+            false if bytes >= MAX_PAGE_BYTES => Some(format!("the results have {MAX_PAGE_BYTES} bytes")),
             false => None,
         };
         if report.truncated.is_some() {

@@ -10,7 +10,7 @@ use crate::cumulocity::App;
 use crate::cumulocity::alarms::alarm::{self, Alarm};
 use crate::cumulocity::api::Api;
 use crate::cumulocity::device_data::handlers::ApiObject;
-use crate::cumulocity::device_data::making::Made;
+use crate::cumulocity::device_data::ingest::Ingestible;
 use crate::cumulocity::device_data::object::parse_posted;
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::events::event::Event;
@@ -68,9 +68,9 @@ async fn validate(app: &App, caller: &Caller, api: Api, body: &[u8]) -> Result<(
     let (principal, limits) = (&caller.principal, json_limits(&app.config));
     match api {
         Api::Measurements => {
-            of_source::<Measurement>(app, caller, body, |one| Ok(<Measurement as Made>::read(one)?.source))
+            of_source::<Measurement>(app, caller, body, |one| Ok(<Measurement as Ingestible>::parse(one)?.source))
         }
-        Api::Events => of_source::<Event>(app, caller, body, |one| Ok(<Event as Made>::read(one)?.source)),
+        Api::Events => of_source::<Event>(app, caller, body, |one| Ok(<Event as Ingestible>::parse(one)?.source)),
         Api::Alarms => of_source::<Alarm>(app, caller, body, |one| Ok(alarm::parse(one)?.object.source)),
         Api::Operations => check_device(app, &principal.tenant, operation::parse(body, 0, 0, &limits)?.device),
         Api::ManagedObjects => {

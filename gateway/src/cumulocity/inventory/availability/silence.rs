@@ -13,13 +13,13 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::Availability;
+use super::AvailabilityMonitor;
 use crate::cumulocity::App;
 use crate::engine::writer::WriteError;
 use crate::store::{Statement, Value};
 
 /// How often devices that have sent a message are removed from the record.
-const PERIOD: Duration = Duration::from_secs(1);
+const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 /// A device is recorded after an eighth of its interval, or after this time. One that sends sooner causes no write.
 const MAX_RECORD_DELAY_MS: i64 = 60_000;
 
@@ -47,7 +47,7 @@ pub(crate) fn track_across_restarts(app: Arc<App>) -> impl Future<Output = ()> {
         };
         let mut is_stopping = false;
         while !is_stopping {
-            is_stopping = app.stopping.run_until_cancelled(tokio::time::sleep(PERIOD)).await.is_none();
+            is_stopping = app.stopping.run_until_cancelled(tokio::time::sleep(SAVE_INTERVAL)).await.is_none();
             let silent = app.availability.silent_since(started_ms);
             match state.save(&app, &silent, is_stopping).await {
                 Ok(()) if silent.is_empty() => return,
@@ -104,23 +104,23 @@ impl SilenceState {
     }
 }
 
-impl Availability {
+impl AvailabilityMonitor {
     /// The intervals of the devices that have no alarm yet and have sent nothing since `started_ms`.
     fn silent_since(&self, started_ms: i64) -> HashMap<u64, i64> {
         let devices = self.read();
         let silent = devices
             .iter()
-            .filter(|(_, device)| !device.has_alarm() && device.heard_ms.load(Ordering::Relaxed) <= started_ms);
+            .filter(|(_, device)| !device.has_alarm() && device.last_seen_ms.load(Ordering::Relaxed) <= started_ms);
         silent.filter_map(|(id, device)| Some((*id, device.interval_ms.filter(|ms| *ms > 0)?))).collect()
     }
 
     /// Moves a device's last message back by `earlier_ms`, unless one has arrived since `started_ms`.
     fn extend_silence(&self, id: u64, earlier_ms: i64, started_ms: i64) {
         if let Some(device) = self.read().get(&id) {
-            let earlier = |heard_ms: i64| {
-                (heard_ms <= started_ms).then(|| heard_ms.saturating_sub(earlier_ms).max(super::LONG_AGO_MS))
+            let earlier = |last_seen_ms: i64| {
+                (last_seen_ms <= started_ms).then(|| last_seen_ms.saturating_sub(earlier_ms).max(super::LONG_AGO_MS))
             };
-            let _ = device.heard_ms.fetch_update(Ordering::Relaxed, Ordering::Relaxed, earlier);
+            let _ = device.last_seen_ms.fetch_update(Ordering::Relaxed, Ordering::Relaxed, earlier);
         }
     }
 }

@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::property::{Property, Value};
-use super::query_language::{Comparison, Expression, Order, Query};
-use super::text::Words;
+use super::full_text::SearchTerms;
+use super::property::{Property, PropertyValue};
+use super::query_language::{Comparison, Expression, InventoryQuery, SortOrder};
 use crate::base::json::InvalidInput;
 use crate::cumulocity::device_data::filter::text_parameter;
 use crate::cumulocity::fields::parse_id;
-use crate::cumulocity::inventory::hierarchy::Sources;
-use crate::cumulocity::inventory::relation::{Kind, Relation, Side};
+use crate::cumulocity::inventory::hierarchy::InventoryIndex;
+use crate::cumulocity::inventory::relation::{LinkKind, LinkSide, Relation};
 use crate::cumulocity::paging as page;
 use crate::cumulocity::paging::{flag, parameter};
 
@@ -19,20 +19,20 @@ const MAX_IDS: usize = 2000;
 
 /// Selects and orders managed objects of a tenant.
 #[derive(Clone, Debug, Default)]
-pub struct Filter {
+pub struct InventoryFilter {
     /// The conditions that must all hold.
-    pub all: Vec<Expression>,
+    pub conditions: Vec<Expression>,
     /// `onlyRoots`: only objects without a parent.
     pub only_roots: bool,
     /// The sort keys. Ties are broken by id.
-    pub order: Vec<Order>,
+    pub order: Vec<SortOrder>,
 }
 
-impl Filter {
+impl InventoryFilter {
     /// Selects all objects, newest first.
     #[must_use]
     pub fn newest_first() -> Self {
-        Self { order: vec![Order { by: Property::Id, descending: true }], ..Self::default() }
+        Self { order: vec![SortOrder { by: Property::Id, descending: true }], ..Self::default() }
     }
 
     /// Parses the parameters. The first of a repeated parameter wins, and unknown parameters are ignored. As in
@@ -40,31 +40,35 @@ impl Filter {
     ///
     /// # Errors
     /// Names the parameter with an invalid value.
-    pub fn parse(query: &page::Query<'_>, sources: &Sources) -> Result<Self, InvalidInput> {
-        let mut filter = Self::parse_query(query, sources)?;
-        let words = text_parameter(query, "text")?.map(|text| Words::parse(&text)).transpose()?;
-        filter.all.extend(words.map(Expression::Contains));
+    pub fn parse(query: &page::QueryParameters<'_>, inventory: &InventoryIndex) -> Result<Self, InvalidInput> {
+        let mut filter = Self::parse_query(query, inventory)?;
+        let words = text_parameter(query, "text")?.map(|text| SearchTerms::parse(&text)).transpose()?;
+        filter.conditions.extend(words.map(Expression::TextSearch));
         filter.only_roots = flag(query, "onlyRoots");
         if parameter(query, "query").or(parameter(query, "q")).is_some() {
             return Ok(filter);
         }
         for name in ["type", "owner"] {
-            let is = |text: Box<str>| {
-                Expression::Is(Property::named(name), Comparison::Equal, Value::Text(text.into_string().into()))
+            let equals = |text: Box<str>| {
+                Expression::Compare(
+                    Property::from_path(name),
+                    Comparison::Equal,
+                    PropertyValue::Text(text.into_string().into()),
+                )
             };
-            filter.all.extend(text_parameter(query, name)?.map(is));
+            filter.conditions.extend(text_parameter(query, name)?.map(equals));
         }
-        filter.all.extend(text_parameter(query, "fragmentType")?.map(Expression::Has));
+        filter.conditions.extend(text_parameter(query, "fragmentType")?.map(Expression::Has));
         if let Some(ids) = text_parameter(query, "ids")? {
-            filter.narrow(parse_ids(&ids)?);
+            filter.restrict_to(parse_ids(&ids)?);
         }
-        for kind in Kind::ALL {
-            let name = kind.parameter();
+        for kind in LinkKind::ALL {
+            let name = kind.parent_query_parameter();
             if let Some(child) = text_parameter(query, name)? {
                 let child =
                     parse_id(&child).ok_or_else(|| InvalidInput::new(name, "must be an id of decimal digits"))?;
-                let parents = sources.related(child, Relation { side: Side::Parents, kind }, 0, usize::MAX);
-                filter.narrow(parents.objects.into_iter().map(|(id, _)| id).collect());
+                let parents = inventory.related(child, Relation { side: LinkSide::Parents, kind }, 0, usize::MAX);
+                filter.restrict_to(parents.objects.into_iter().map(|(id, _)| id).collect());
             }
         }
         Ok(filter)
@@ -74,20 +78,20 @@ impl Filter {
     ///
     /// # Errors
     /// Describes the syntax error and its position.
-    pub fn parse_query(query: &page::Query<'_>, sources: &Sources) -> Result<Self, InvalidInput> {
+    pub fn parse_query(query: &page::QueryParameters<'_>, inventory: &InventoryIndex) -> Result<Self, InvalidInput> {
         let (text, devices) = match (parameter(query, "query"), parameter(query, "q")) {
             (Some(text), _) => (text, false),
             (None, Some(text)) => (text, true),
             (None, None) => return Ok(Self::default()),
         };
-        let Query { filter, order } = Query::parse(text, sources)?;
+        let InventoryQuery { filter, order } = InventoryQuery::parse(text, inventory)?;
         let devices = devices.then(|| Expression::Has("c8y_IsDevice".into()));
-        Ok(Self { all: devices.into_iter().chain(filter).collect(), order, ..Self::default() })
+        Ok(Self { conditions: devices.into_iter().chain(filter).collect(), order, ..Self::default() })
     }
 
     /// Restricts the result to these ids.
-    pub fn narrow(&mut self, ids: BTreeSet<u64>) {
-        self.all.push(Expression::Among(Arc::new(ids)));
+    pub fn restrict_to(&mut self, ids: BTreeSet<u64>) {
+        self.conditions.push(Expression::IdIn(Arc::new(ids)));
     }
 }
 
@@ -113,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bad_parameters_are_named() {
+    fn invalid_parameters_are_named() {
         let ids = (0..=MAX_IDS).map(|id| id.to_string()).collect::<Vec<_>>().join(",");
         for (query, reason) in [
             ("ids=1,x", "ids: must be ids of decimal digits, separated by commas"),
@@ -124,8 +128,8 @@ mod tests {
             ("query=name", "query: 'eq', 'gt', 'ge', 'lt' or 'le' is expected at character 5"),
         ] {
             let pairs: Vec<_> = form_urlencoded::parse(query.as_bytes()).collect();
-            let refused = Filter::parse(&pairs, &Sources::default()).unwrap_err();
-            assert_eq!(refused.to_string(), reason, "{query}");
+            let error = InventoryFilter::parse(&pairs, &InventoryIndex::default()).unwrap_err();
+            assert_eq!(error.to_string(), reason, "{query}");
         }
     }
 }

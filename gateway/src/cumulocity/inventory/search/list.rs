@@ -12,18 +12,18 @@ use futures_util::TryStreamExt as _;
 use sqlx::{QueryBuilder, Row as _, Sqlite, SqliteConnection};
 use tokio::time::Instant;
 
-use super::conditions::{column, push_condition, push_order, split};
-use super::filter::Filter;
-use super::property::{Seen, Value};
-use super::query_language::{Expression, Order};
-use crate::cumulocity::device_data::list::{ListError, Listed};
+use super::filter::InventoryFilter;
+use super::property::{ObjectView, PropertyValue};
+use super::query_language::{Expression, SortOrder};
+use super::query_sql::{column, push_condition, push_order, split};
+use crate::cumulocity::device_data::list::{ListError, ListResult};
 use crate::cumulocity::device_data::stored::{id_column, id_list};
 use crate::cumulocity::inventory::managed_object::ManagedObject;
 use crate::cumulocity::paging::PageRequest;
 use crate::store::LongReads;
 
 /// Objects per step, which is a few milliseconds of work.
-const CHUNK: usize = 200;
+const CHUNK_OBJECTS: usize = 200;
 
 /// Reads a page whose stored bodies total at most `max_bytes`.
 ///
@@ -32,82 +32,87 @@ const CHUNK: usize = 200;
 pub async fn list(
     store: &LongReads,
     tenant: &str,
-    filter: &Filter,
+    filter: &InventoryFilter,
     page: &PageRequest,
     max_bytes: usize,
-) -> Result<Listed<ManagedObject>, ListError> {
-    let found = find(store, tenant, filter, page).await?;
-    let objects = load(&mut *store.begin_step().await?, &found.objects, max_bytes).await?;
-    Ok(Listed { objects, more: found.more, total: found.total })
+) -> Result<ListResult<ManagedObject>, ListError> {
+    let found = find_page_ids(store, tenant, filter, page).await?;
+    let objects = load_objects(&mut *store.begin_step().await?, &found.objects, max_bytes).await?;
+    Ok(ListResult { objects, has_more: found.has_more, total: found.total })
 }
 
 /// Counts the objects that match `filter`.
 ///
 /// # Errors
 /// See [`ListError`].
-pub async fn count(store: &LongReads, tenant: &str, filter: &Filter) -> Result<u64, ListError> {
+pub async fn count(store: &LongReads, tenant: &str, filter: &InventoryFilter) -> Result<u64, ListError> {
     let page = PageRequest { with_total_elements: true, ..PageRequest::first(1) };
-    Ok(find(store, tenant, filter, &page).await?.total.unwrap_or_default())
+    Ok(find_page_ids(store, tenant, filter, &page).await?.total.unwrap_or_default())
 }
 
-async fn find(store: &LongReads, tenant: &str, filter: &Filter, page: &PageRequest) -> Result<Listed<u64>, ListError> {
+async fn find_page_ids(
+    store: &LongReads,
+    tenant: &str,
+    filter: &InventoryFilter,
+    page: &PageRequest,
+) -> Result<ListResult<u64>, ListError> {
     let deadline = Instant::now() + store.limit();
-    let mut split = split(&Expression::And(filter.all.clone()));
+    let mut split = split(&Expression::And(filter.conditions.clone()));
     let mut connection = store.begin_step().await?;
     let mut sql = QueryBuilder::new("SELECT key.id");
-    push_where(tenant, filter, split.stored.as_ref(), &mut sql);
+    push_where(tenant, filter, split.pushdown.as_ref(), &mut sql);
     let is_sorted = filter.order.iter().all(|order| column(&order.by).is_some());
     push_order(if is_sorted { &filter.order } else { &[] }, &mut sql);
-    if is_sorted && split.rest.is_none() {
+    if is_sorted && split.residual.is_none() {
         // One extra row shows whether there is a next page.
         sql.push(" LIMIT ").push_bind(i64::from(page.size) + 1);
         sql.push(" OFFSET ").push_bind(page.offset().cast_signed());
-        let mut objects = ids(&mut connection, &mut sql).await?;
-        let more = objects.len() > page.size as usize;
+        let mut objects = fetch_ids(&mut connection, &mut sql).await?;
+        let has_more = objects.len() > page.size as usize;
         objects.truncate(page.size as usize);
         let total = if page.wants_total() {
             let mut sql = QueryBuilder::new("SELECT count(*)");
-            push_where(tenant, filter, split.stored.as_ref(), &mut sql);
+            push_where(tenant, filter, split.pushdown.as_ref(), &mut sql);
             let count: i64 = sql.build_query_scalar().fetch_one(&mut *connection).await?;
             Some(count.cast_unsigned())
         } else {
             None
         };
-        return Ok(Listed { objects, more, total });
+        return Ok(ListResult { objects, has_more, total });
     }
-    let candidates = ids(&mut connection, &mut sql).await?;
-    for search in split.rest.iter_mut().flat_map(Expression::searches) {
+    let candidates = fetch_ids(&mut connection, &mut sql).await?;
+    for search in split.residual.iter_mut().flat_map(Expression::text_searches) {
         let mut sql = QueryBuilder::new("SELECT key.id");
-        push_where(tenant, &Filter::default(), Some(search), &mut sql);
-        *search = Expression::Among(Arc::new(ids(&mut connection, &mut sql).await?.into_iter().collect()));
+        push_where(tenant, &InventoryFilter::default(), Some(search), &mut sql);
+        *search = Expression::IdIn(Arc::new(fetch_ids(&mut connection, &mut sql).await?.into_iter().collect()));
     }
     drop(connection);
     let order = if is_sorted { &[][..] } else { &filter.order[..] };
-    let mut selection = Selection::new(order, page);
-    for chunk in candidates.chunks(CHUNK) {
+    let mut collector = PageCollector::new(order, page);
+    for chunk in candidates.chunks(CHUNK_OBJECTS) {
         if Instant::now() > deadline {
-            return Err(ListError::TooLong);
+            return Err(ListError::TimedOut);
         }
-        let looks = look(&mut *store.begin_step().await?, chunk, split.rest.as_ref(), order).await?;
+        let sort_keys = evaluate_chunk(&mut *store.begin_step().await?, chunk, split.residual.as_ref(), order).await?;
         chunk
             .iter()
-            .filter_map(|id| looks.get(id).map(|keys| (keys, id)))
-            .for_each(|(keys, id)| selection.take(keys, *id));
-        if selection.is_enough() {
+            .filter_map(|id| sort_keys.get(id).map(|keys| (keys, id)))
+            .for_each(|(keys, id)| collector.push(keys, *id));
+        if collector.is_complete() {
             break;
         }
         // Many chunks in a row may complete without ever yielding.
         tokio::task::yield_now().await;
     }
-    Ok(selection.page())
+    Ok(collector.into_page())
 }
 
 /// Appends the FROM and WHERE clauses.
-fn push_where(tenant: &str, filter: &Filter, stored: Option<&Expression>, sql: &mut QueryBuilder<Sqlite>) {
+fn push_where(tenant: &str, filter: &InventoryFilter, pushdown: Option<&Expression>, sql: &mut QueryBuilder<Sqlite>) {
     sql.push(" FROM managed_object_key AS key WHERE key.tenant = ").push_bind(tenant.to_owned());
-    if let Some(stored) = stored {
+    if let Some(pushdown) = pushdown {
         sql.push(" AND (");
-        push_condition(stored, tenant, sql);
+        push_condition(pushdown, tenant, sql);
         sql.push(")");
     }
     if filter.only_roots {
@@ -116,35 +121,35 @@ fn push_where(tenant: &str, filter: &Filter, stored: Option<&Expression>, sql: &
 }
 
 /// Runs a statement that selects ids.
-pub(crate) async fn ids(store: &mut SqliteConnection, sql: &mut QueryBuilder<Sqlite>) -> sqlx::Result<Vec<u64>> {
+pub(crate) async fn fetch_ids(store: &mut SqliteConnection, sql: &mut QueryBuilder<Sqlite>) -> sqlx::Result<Vec<u64>> {
     let ids: Vec<i64> = sql.build_query_scalar().fetch_all(store).await?;
     Ok(ids.into_iter().map(i64::cast_unsigned).collect())
 }
 
 /// Returns the sort keys of the objects in `ids` that match `residual`.
-async fn look(
+async fn evaluate_chunk(
     store: &mut SqliteConnection,
     ids: &[u64],
-    rest: Option<&Expression>,
-    order: &[Order],
-) -> sqlx::Result<HashMap<u64, Vec<Value<'static>>>> {
+    residual: Option<&Expression>,
+    order: &[SortOrder],
+) -> sqlx::Result<HashMap<u64, Vec<PropertyValue<'static>>>> {
     let mut sql = QueryBuilder::new("SELECT id, created, updated, '{' || body || '}' AS text FROM managed_object");
     sql.push(" WHERE id IN (SELECT value FROM json_each(").push_bind(id_list(ids)).push("))");
     let mut rows = sql.build().fetch(store);
-    let mut looks = HashMap::with_capacity(ids.len());
+    let mut sort_keys = HashMap::with_capacity(ids.len());
     while let Some(row) = rows.try_next().await? {
         let (created_ms, updated_ms) = (row.try_get("created")?, row.try_get("updated")?);
-        let object = Seen { id: id_column(&row, "id")?, created_ms, updated_ms, text: row.try_get("text")? };
-        if rest.is_none_or(|rest| rest.holds(&object)) {
-            let keys = order.iter().map(|order| order.by.sorted(&object, order.descending)).collect();
-            looks.insert(object.id, keys);
+        let object = ObjectView { id: id_column(&row, "id")?, created_ms, updated_ms, text: row.try_get("text")? };
+        if residual.is_none_or(|residual| residual.matches(&object)) {
+            let keys = order.iter().map(|order| order.by.sort_key(&object, order.descending)).collect();
+            sort_keys.insert(object.id, keys);
         }
     }
-    Ok(looks)
+    Ok(sort_keys)
 }
 
 /// Loads the objects in the order of `ids`, skipping any that were deleted in the meantime.
-pub(crate) async fn load(
+pub(crate) async fn load_objects(
     store: &mut SqliteConnection,
     ids: &[u64],
     max_bytes: usize,
@@ -166,40 +171,40 @@ pub(crate) async fn load(
 
 /// Collects one page from the matching objects. It keeps only ids and sort keys, and only up to the end of the
 /// requested page.
-struct Selection<'a> {
-    order: &'a [Order],
+struct PageCollector<'a> {
+    order: &'a [SortOrder],
     page: &'a PageRequest,
     /// The leading matches. Without sort keys, matches arrive in order, and those before the page are only counted.
-    kept: Vec<(Vec<Value<'static>>, u64)>,
-    found: u64,
+    entries: Vec<(Vec<PropertyValue<'static>>, u64)>,
+    matched: u64,
 }
 
-impl<'a> Selection<'a> {
-    fn new(order: &'a [Order], page: &'a PageRequest) -> Self {
-        Self { order, page, kept: Vec::new(), found: 0 }
+impl<'a> PageCollector<'a> {
+    fn new(order: &'a [SortOrder], page: &'a PageRequest) -> Self {
+        Self { order, page, entries: Vec::new(), matched: 0 }
     }
 
-    fn take(&mut self, keys: &[Value<'static>], id: u64) {
-        self.found += 1;
+    fn push(&mut self, keys: &[PropertyValue<'static>], id: u64) {
+        self.matched += 1;
         let end = self.page.offset() + u64::from(self.page.size);
         if self.order.is_empty() {
-            if self.found > self.page.offset() && self.found <= end {
-                self.kept.push((Vec::new(), id));
+            if self.matched > self.page.offset() && self.matched <= end {
+                self.entries.push((Vec::new(), id));
             }
             return;
         }
-        self.kept.push((keys.to_vec(), id));
-        if self.kept.len() as u64 >= 2 * end + CHUNK as u64 {
+        self.entries.push((keys.to_vec(), id));
+        if self.entries.len() as u64 >= 2 * end + CHUNK_OBJECTS as u64 {
             self.sort();
-            self.kept.truncate(end as usize);
+            self.entries.truncate(end as usize);
         }
     }
 
     fn sort(&mut self) {
         let order = self.order;
         // The sort is stable, so ties stay in id order.
-        self.kept.sort_by(|(left, _), (right, _)| {
-            let compare = |((order, left), right): ((&Order, &Value<'static>), &Value<'static>)| {
+        self.entries.sort_by(|(left, _), (right, _)| {
+            let compare = |((order, left), right): ((&SortOrder, &PropertyValue<'static>), &PropertyValue<'static>)| {
                 if order.descending { right.cmp(left) } else { left.cmp(right) }
             };
             order.iter().zip(left).zip(right).map(compare).find(|one| one.is_ne()).unwrap_or(Ordering::Equal)
@@ -207,18 +212,20 @@ impl<'a> Selection<'a> {
     }
 
     /// Whether the scan can stop: the page is full, a next page is known to exist, and no total is requested.
-    fn is_enough(&self) -> bool {
-        self.order.is_empty() && !self.page.wants_total() && self.found > self.page.offset() + u64::from(self.page.size)
+    fn is_complete(&self) -> bool {
+        self.order.is_empty()
+            && !self.page.wants_total()
+            && self.matched > self.page.offset() + u64::from(self.page.size)
     }
 
-    fn page(mut self) -> Listed<u64> {
+    fn into_page(mut self) -> ListResult<u64> {
         let skipped = if self.order.is_empty() { 0 } else { self.page.offset() };
         self.sort();
-        let objects = self.kept.iter().map(|(_, id)| *id).skip(skipped.try_into().unwrap_or(usize::MAX));
-        Listed {
+        let objects = self.entries.iter().map(|(_, id)| *id).skip(skipped.try_into().unwrap_or(usize::MAX));
+        ListResult {
             objects: objects.take(self.page.size as usize).collect(),
-            more: self.found > self.page.offset() + u64::from(self.page.size),
-            total: self.page.wants_total().then_some(self.found),
+            has_more: self.matched > self.page.offset() + u64::from(self.page.size),
+            total: self.page.wants_total().then_some(self.matched),
         }
     }
 }
@@ -233,31 +240,35 @@ mod tests {
 
     use super::*;
     use crate::base::config;
-    use crate::cumulocity::inventory::hierarchy::Sources;
-    use crate::cumulocity::inventory::relation::Kind;
-    use crate::cumulocity::inventory::search::query_language::Query;
+    use crate::cumulocity::inventory::hierarchy::InventoryIndex;
+    use crate::cumulocity::inventory::relation::LinkKind;
+    use crate::cumulocity::inventory::search::query_language::InventoryQuery;
     use crate::store::Store;
 
     const MAX_BYTES: usize = 1 << 20;
 
     /// Creates a store with these objects, with ids from 1 and creation times one second apart.
-    async fn filled(bodies: &[String]) -> (tempfile::TempDir, Store) {
-        let place = tempfile::tempdir().unwrap();
-        let mut store = Store::open(place.path(), &config::StoreConfig::default()).await.unwrap();
+    async fn store_with(bodies: &[String]) -> (tempfile::TempDir, Store) {
+        let dir = tempfile::tempdir().unwrap();
+        let mut store = Store::open(dir.path(), &config::StoreConfig::default()).await.unwrap();
         let mut insert = QueryBuilder::new("INSERT INTO managed_object(id, tenant, type, created, updated, body) ");
-        insert.push_values(bodies.iter().enumerate(), |mut row, (at, body)| {
+        insert.push_values(bodies.iter().enumerate(), |mut row, (index, body)| {
             let kind: serde_json::Value = serde_json::from_str(body).unwrap();
             let kind = kind["type"].as_str().map(str::to_owned);
-            row.push_bind(at as i64 + 1).push_bind("t").push_bind(kind).push_bind(1000 * at as i64);
+            row.push_bind(index as i64 + 1).push_bind("t").push_bind(kind).push_bind(1000 * index as i64);
             row.push_bind(0).push_bind(body.as_bytes()[1..body.len() - 1].to_vec());
         });
         insert.build().execute(store.writer.connection()).await.unwrap();
-        (place, store)
+        (dir, store)
     }
 
-    async fn asked(store: &Store, sources: &Sources, query: &str) -> Result<Listed<ManagedObject>, ListError> {
+    async fn run_query(
+        store: &Store,
+        inventory: &InventoryIndex,
+        query: &str,
+    ) -> Result<ListResult<ManagedObject>, ListError> {
         let query: Vec<_> = form_urlencoded::parse(query.as_bytes()).collect();
-        let (filter, page) = (Filter::parse(&query, sources).unwrap(), PageRequest::parse(&query).unwrap());
+        let (filter, page) = (InventoryFilter::parse(&query, inventory).unwrap(), PageRequest::parse(&query).unwrap());
         let listed = list(&store.long_reads, "t", &filter, &page, MAX_BYTES).await?;
         if let Some(total) = listed.total {
             assert_eq!(count(&store.long_reads, "t", &filter).await.unwrap(), total);
@@ -273,17 +284,19 @@ mod tests {
             r#"{"name":"hall","type":"room","note":"P1","size":5}"#,
             r#"{"c8y_IsDevice":{},"size":10}"#,
         ];
-        let (_place, mut store) = filled(&bodies.map(str::to_owned)).await;
+        let (_dir, mut store) = store_with(&bodies.map(str::to_owned)).await;
         sqlx::raw_sql("INSERT INTO link VALUES (3, 0, 1), (2, 0, 1), (4, 1, 1), (1, 2, 1)")
             .execute(store.writer.connection())
             .await
             .unwrap();
-        let sources = Sources::default();
+        let inventory = InventoryIndex::default();
         for id in 1..=4 {
-            sources.insert(&"t".into(), id, None);
+            inventory.insert(&"t".into(), id, None);
         }
-        for (kind, parent) in [(Kind::Devices, 3), (Kind::Devices, 2), (Kind::Assets, 4), (Kind::Additions, 1)] {
-            sources.link(kind, parent, 1);
+        for (kind, parent) in
+            [(LinkKind::Devices, 3), (LinkKind::Devices, 2), (LinkKind::Assets, 4), (LinkKind::Additions, 1)]
+        {
+            inventory.link(kind, parent, 1);
         }
         for (query, expected) in [
             ("", &[1, 2, 3, 4][..]),
@@ -326,11 +339,11 @@ mod tests {
                 let mut seen = Vec::new();
                 for current in 1.. {
                     let query = format!("{query}&pageSize={size}&currentPage={current}&withTotalElements={total}");
-                    let listed = asked(&store, &sources, &query).await.unwrap();
+                    let listed = run_query(&store, &inventory, &query).await.unwrap();
                     assert_eq!(listed.total, (total == "true").then_some(expected.len() as u64), "{query}");
                     let empty = listed.objects.is_empty();
                     seen.extend(listed.objects.into_iter().map(|object| object.id));
-                    assert_eq!(listed.more, seen.len() < expected.len(), "{query}");
+                    assert_eq!(listed.has_more, seen.len() < expected.len(), "{query}");
                     if empty {
                         break;
                     }
@@ -339,14 +352,20 @@ mod tests {
             }
         }
         let page = PageRequest::first(5);
-        assert!(list(&store.long_reads, "u", &Filter::default(), &page, MAX_BYTES).await.unwrap().objects.is_empty());
+        assert!(
+            list(&store.long_reads, "u", &InventoryFilter::default(), &page, MAX_BYTES)
+                .await
+                .unwrap()
+                .objects
+                .is_empty()
+        );
     }
 
     #[tokio::test]
-    async fn pages_go_over_chunks() {
+    async fn pages_span_chunks() {
         let body = |n: usize| format!(r#"{{"name":"n{}","a":{{"b":{}}}}}"#, n % 2, (n * 7) % 1203);
-        let (_place, store) = filled(&(1..=1203).map(body).collect::<Vec<_>>()).await;
-        let sources = Sources::default();
+        let (_dir, store) = store_with(&(1..=1203).map(body).collect::<Vec<_>>()).await;
+        let inventory = InventoryIndex::default();
         let last = "query=$orderby=a.b+desc&pageSize=100";
         for (query, first, count, more, total) in [
             ("pageSize=2000&withTotalElements=true", 1, 1203, false, Some(1203)),
@@ -360,28 +379,28 @@ mod tests {
             (last, 1031, 100, true, None),
             (&format!("{last}&currentPage=13"), 344, 3, false, None),
         ] {
-            let listed = asked(&store, &sources, query).await.unwrap();
+            let listed = run_query(&store, &inventory, query).await.unwrap();
             let ids: Vec<_> = listed.objects.iter().map(|object| object.id).collect();
             assert_eq!((ids.first().copied().unwrap_or(0), ids.len()), (first, count), "{query}");
-            assert_eq!((listed.more, listed.total), (more, total), "{query}");
+            assert_eq!((listed.has_more, listed.total), (more, total), "{query}");
         }
     }
 
     #[tokio::test]
-    async fn a_page_is_bounded_and_a_long_list_ends() {
+    async fn page_size_and_query_time_are_limited() {
         let bodies = vec![r#"{"owner":"1234567"}"#.to_owned(); 20];
-        let (place, store) = filled(&bodies).await;
+        let (dir, store) = store_with(&bodies).await;
         let bytes = r#""owner":"1234567""#.len();
-        let (all, page) = (Filter::default(), PageRequest::first(10));
+        let (all, page) = (InventoryFilter::default(), PageRequest::first(10));
         assert!(list(&store.long_reads, "t", &all, &page, 10 * bytes).await.is_ok());
-        let refused = list(&store.long_reads, "t", &all, &page, 10 * bytes - 1).await.unwrap_err();
-        assert!(matches!(refused, ListError::TooLarge { .. }), "{refused}");
+        let error = list(&store.long_reads, "t", &all, &page, 10 * bytes - 1).await.unwrap_err();
+        assert!(matches!(error, ListError::TooLarge { .. }), "{error}");
         store.close().await.unwrap();
 
-        let hasty = config::StoreConfig { read_seconds: 0, ..config::StoreConfig::default() };
-        let store = Store::open(place.path(), &hasty).await.unwrap();
-        let refused = asked(&store, &Sources::default(), "query=a.b+eq+1").await.unwrap_err();
-        assert!(matches!(refused, ListError::TooLong), "{refused}");
+        let no_time = config::StoreConfig { read_seconds: 0, ..config::StoreConfig::default() };
+        let store = Store::open(dir.path(), &no_time).await.unwrap();
+        let error = run_query(&store, &InventoryIndex::default(), "query=a.b+eq+1").await.unwrap_err();
+        assert!(matches!(error, ListError::TimedOut), "{error}");
     }
 
     /// Generates queries.
@@ -420,7 +439,8 @@ mod tests {
             };
             prop_oneof![join(" and "), join(" or "), inner.prop_map(|part| format!("not ({part})"))]
         });
-        let order = (path(), prop::sample::select(vec!["", " desc"])).prop_map(|(path, way)| format!("{path}{way}"));
+        let order = (path(), prop::sample::select(vec!["", " desc"]))
+            .prop_map(|(path, direction)| format!("{path}{direction}"));
         (filter, prop::collection::vec(order, 0..3)).prop_map(|(filter, order)| match order.join(",") {
             order if order.is_empty() => filter,
             order => format!("$filter={filter} $orderby={order}"),
@@ -429,7 +449,7 @@ mod tests {
 
     /// Whichever part of a query is pushed down to SQL, the result equals that of evaluating it on every object.
     #[tokio::test]
-    async fn the_store_finds_what_a_look_at_every_object_finds() {
+    async fn pushdown_matches_a_full_scan() {
         let mut runner = TestRunner::deterministic();
         let texts = || prop::sample::select(vec!["a", "B1", "b", "É1", "aé", "a%", "12", "\u{212a}"]);
         let body = (
@@ -452,37 +472,38 @@ mod tests {
             format!("{{{}}}", members.into_iter().flatten().collect::<Vec<_>>().join(","))
         });
         let bodies: Vec<_> = (0..60).map(|_| body.new_tree(&mut runner).unwrap().current()).collect();
-        let (_place, store) = filled(&bodies).await;
+        let (_dir, store) = store_with(&bodies).await;
         let objects: Vec<_> = bodies
             .iter()
             .zip(1..)
-            .map(|(text, id)| Seen { id, created_ms: 1000 * (id as i64 - 1), updated_ms: 0, text })
+            .map(|(text, id)| ObjectView { id, created_ms: 1000 * (id as i64 - 1), updated_ms: 0, text })
             .collect();
-        let sources = Sources::default();
+        let inventory = InventoryIndex::default();
         for id in 1..=60 {
-            sources.insert(&"t".into(), id, None);
-            sources.link(Kind::Assets, id / 2, id);
+            inventory.insert(&"t".into(), id, None);
+            inventory.link(LinkKind::Assets, id / 2, id);
         }
         for _ in 0..400 {
             let text = queries().new_tree(&mut runner).unwrap().current();
-            let Query { filter, order } = Query::parse(&text, &sources).unwrap();
+            let InventoryQuery { filter, order } = InventoryQuery::parse(&text, &inventory).unwrap();
             let mut expected: Vec<_> =
-                objects.iter().filter(|object| filter.as_ref().is_none_or(|filter| filter.holds(object))).collect();
-            for Order { by, descending } in order.iter().rev() {
-                let key = |object: &&Seen<'_>| by.sorted(object, *descending);
+                objects.iter().filter(|object| filter.as_ref().is_none_or(|filter| filter.matches(object))).collect();
+            for SortOrder { by, descending } in order.iter().rev() {
+                let key = |object: &&ObjectView<'_>| by.sort_key(object, *descending);
                 expected.sort_by(|a, b| if *descending { key(b).cmp(&key(a)) } else { key(a).cmp(&key(b)) });
             }
             let expected: Vec<_> = expected.into_iter().map(|object| object.id).collect();
-            let filter = Filter { all: filter.into_iter().collect(), order, ..Filter::default() };
-            let found = find(&store.long_reads, "t", &filter, &PageRequest::first(100)).await.unwrap();
+            let filter =
+                InventoryFilter { conditions: filter.into_iter().collect(), order, ..InventoryFilter::default() };
+            let found = find_page_ids(&store.long_reads, "t", &filter, &PageRequest::first(100)).await.unwrap();
             assert_eq!(found.objects, expected, "{text}");
         }
     }
 
     /// The most common queries read only the rows that they return, or at least no bodies.
     #[tokio::test]
-    async fn lists_take_the_index_that_helps() {
-        let (_place, store) = filled(&["{}".to_owned()]).await;
+    async fn lists_use_the_right_index() {
+        let (_dir, store) = store_with(&["{}".to_owned()]).await;
         for (query, access) in [
             ("", "PRIMARY KEY (tenant=?)"),
             ("query=$orderby=id+desc", "PRIMARY KEY (tenant=?)"),
@@ -497,11 +518,11 @@ mod tests {
             ("query=text+eq+x", "PRIMARY KEY (tenant=? AND id=?)"),
         ] {
             let query: Vec<_> = form_urlencoded::parse(query.as_bytes()).collect();
-            let filter = Filter::parse(&query, &Sources::default()).unwrap();
-            let split = split(&Expression::And(filter.all.clone()));
-            assert_eq!(split.rest, None, "{query:?}");
+            let filter = InventoryFilter::parse(&query, &InventoryIndex::default()).unwrap();
+            let split = split(&Expression::And(filter.conditions.clone()));
+            assert_eq!(split.residual, None, "{query:?}");
             let mut sql = QueryBuilder::new("EXPLAIN QUERY PLAN SELECT key.id");
-            push_where("t", &filter, split.stored.as_ref(), &mut sql);
+            push_where("t", &filter, split.pushdown.as_ref(), &mut sql);
             push_order(&filter.order, &mut sql);
             let rows = sql.push(" LIMIT 6").build().fetch_all(&store.readers).await.unwrap();
             let plan = rows.iter().map(|row| row.get("detail")).collect::<Vec<String>>().join("; ");

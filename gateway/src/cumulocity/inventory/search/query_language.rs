@@ -15,15 +15,15 @@ use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::property::{Property, Seen, Value, has};
-use super::text::Words;
+use super::full_text::SearchTerms;
+use super::property::{ObjectView, Property, PropertyValue, has_path};
 use super::wildcard::Wildcard;
 use crate::base::json::InvalidInput;
 use crate::cumulocity::fields::parse_id;
-use crate::cumulocity::inventory::hierarchy::Sources;
-use crate::cumulocity::inventory::relation::{Kind, Relation, Side};
+use crate::cumulocity::inventory::hierarchy::InventoryIndex;
+use crate::cumulocity::inventory::relation::{LinkKind, LinkSide, Relation};
 
-const MAX_BYTES: usize = 8192;
+const MAX_QUERY_BYTES: usize = 8192;
 /// Maximum number of comparisons and sort keys in a query.
 const MAX_TERMS: usize = 100;
 /// Maximum nesting of parentheses and negations.
@@ -33,16 +33,16 @@ const PARAMETER: &str = "query";
 
 /// A parsed query.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Query {
+pub struct InventoryQuery {
     /// The condition that objects must meet. `None` matches all objects.
     pub filter: Option<Expression>,
     /// The sort keys. Ties are broken by id.
-    pub order: Vec<Order>,
+    pub order: Vec<SortOrder>,
 }
 
 /// One sort key and its direction.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Order {
+pub struct SortOrder {
     /// The property to sort by.
     pub by: Property,
     /// Whether the largest value comes first.
@@ -59,15 +59,15 @@ pub enum Expression {
     /// The condition does not hold.
     Not(Box<Expression>),
     /// A value of the property has the literal's type and satisfies the comparison.
-    Is(Property, Comparison, Value<'static>),
+    Compare(Property, Comparison, PropertyValue<'static>),
     /// A string value of the property matches the pattern.
     Matches(Property, Wildcard),
     /// The object has a value at this path.
     Has(Box<str>),
     /// The full-text search finds the object. Only SQL can evaluate this, see [`Self::text_searches`].
-    Contains(Words),
+    TextSearch(SearchTerms),
     /// The object's id is in this set.
-    Among(Arc<BTreeSet<u64>>),
+    IdIn(Arc<BTreeSet<u64>>),
 }
 
 /// A comparison operator.
@@ -95,7 +95,7 @@ impl Comparison {
         ("le", Self::LessOrEqual),
     ];
 
-    fn allows(self, ordering: Ordering) -> bool {
+    fn accepts(self, ordering: Ordering) -> bool {
         match self {
             Self::Equal => ordering.is_eq(),
             Self::Greater => ordering.is_gt(),
@@ -109,59 +109,59 @@ impl Comparison {
 impl Expression {
     /// Evaluates the condition on `object`.
     #[must_use]
-    pub fn holds(&self, object: &Seen<'_>) -> bool {
-        let any = |property: &Property, matches: &dyn Fn(&Value<'_>) -> bool| {
+    pub fn matches(&self, object: &ObjectView<'_>) -> bool {
+        let any = |property: &Property, predicate: &dyn Fn(&PropertyValue<'_>) -> bool| {
             let mut found = false;
-            property.each_value(object, &mut |value| found = found || matches(&value));
+            property.for_each_value(object, &mut |value| found = found || predicate(&value));
             found
         };
         match self {
-            Self::And(all) => all.iter().all(|one| one.holds(object)),
-            Self::Or(any) => any.iter().any(|one| one.holds(object)),
-            Self::Not(one) => !one.holds(object),
-            Self::Is(property, comparison, wanted) => {
-                any(property, &|value| value.is_like(wanted) && comparison.allows(value.cmp(wanted)))
+            Self::And(all) => all.iter().all(|inner| inner.matches(object)),
+            Self::Or(any) => any.iter().any(|inner| inner.matches(object)),
+            Self::Not(inner) => !inner.matches(object),
+            Self::Compare(property, comparison, literal) => {
+                any(property, &|value| value.has_same_type(literal) && comparison.accepts(value.cmp(literal)))
             }
             Self::Matches(Property::Id, wildcard) => wildcard.matches(&object.id.to_string()),
             Self::Matches(property, wildcard) => {
-                any(property, &|value| matches!(value, Value::Text(text) if wildcard.matches(text)))
+                any(property, &|value| matches!(value, PropertyValue::Text(text) if wildcard.matches(text)))
             }
-            Self::Has(path) => has(object, path),
-            Self::Among(ids) => ids.contains(&object.id),
-            Self::Contains(_) => false,
+            Self::Has(path) => has_path(object, path),
+            Self::IdIn(ids) => ids.contains(&object.id),
+            Self::TextSearch(_) => false,
         }
     }
 
     /// Returns the full-text searches in the expression. Replace them with their results before calling
     /// [`Self::matches`].
-    pub(super) fn searches(&mut self) -> Vec<&mut Self> {
+    pub(super) fn text_searches(&mut self) -> Vec<&mut Self> {
         match self {
-            Self::And(parts) | Self::Or(parts) => parts.iter_mut().flat_map(Self::searches).collect(),
-            Self::Not(one) => one.searches(),
-            Self::Contains(_) => vec![self],
+            Self::And(parts) | Self::Or(parts) => parts.iter_mut().flat_map(Self::text_searches).collect(),
+            Self::Not(inner) => inner.text_searches(),
+            Self::TextSearch(_) => vec![self],
             _ => Vec::new(),
         }
     }
 }
 
-impl Query {
-    /// Parses a query. `sources` resolves the members of groups and hierarchies.
+impl InventoryQuery {
+    /// Parses a query. `inventory` resolves the members of groups and hierarchies.
     ///
     /// # Errors
     /// Says what was expected and where, such as `query: a value is expected at character 8`.
-    pub fn parse(text: &str, sources: &Sources) -> Result<Self, InvalidInput> {
-        if text.len() > MAX_BYTES {
-            return Err(InvalidInput::new(PARAMETER, format!("is longer than {MAX_BYTES} bytes")));
+    pub fn parse(text: &str, inventory: &InventoryIndex) -> Result<Self, InvalidInput> {
+        if text.len() > MAX_QUERY_BYTES {
+            return Err(InvalidInput::new(PARAMETER, format!("is longer than {MAX_QUERY_BYTES} bytes")));
         }
-        let mut parser = Parser { text, at: 0, terms: 0, sources };
+        let mut parser = InventoryQueryParser { text, position: 0, terms: 0, inventory };
         let (mut filter, mut order) = (None, None);
         while parser.peek_part().is_some() {
             if order.is_none() && parser.skip("$orderby=") {
-                order = Some(parser.order()?);
+                order = Some(parser.parse_order()?);
             } else if filter.is_none() {
                 parser.skip("$filter=");
                 let is_empty = matches!(parser.peek_part(), None | Some('$'));
-                filter = Some(if is_empty { None } else { Some(parser.or(0)?) });
+                filter = Some(if is_empty { None } else { Some(parser.parse_or(0)?) });
             } else {
                 return Err(parser.expected("'and', 'or' or the end"));
             }
@@ -170,44 +170,44 @@ impl Query {
     }
 }
 
-struct Parser<'a> {
+struct InventoryQueryParser<'a> {
     text: &'a str,
-    at: usize,
+    position: usize,
     terms: usize,
-    sources: &'a Sources,
+    inventory: &'a InventoryIndex,
 }
 
-impl<'a> Parser<'a> {
-    fn order(&mut self) -> Result<Vec<Order>, InvalidInput> {
+impl<'a> InventoryQueryParser<'a> {
+    fn parse_order(&mut self) -> Result<Vec<SortOrder>, InvalidInput> {
         let mut order = Vec::new();
         loop {
             self.count_term()?;
-            let by = match &*self.path()? {
+            let by = match &*self.parse_path()? {
                 // Only comparisons need the `.date` suffix.
                 "creationTime" => Property::Created,
                 "lastUpdated" => Property::Updated,
-                path => Property::named(path),
+                path => Property::from_path(path),
             };
             let descending = self.skip_word("desc");
             if !descending {
                 self.skip_word("asc");
             }
-            order.push(Order { by, descending });
+            order.push(SortOrder { by, descending });
             if !self.skip(",") {
                 return Ok(order);
             }
         }
     }
 
-    fn or(&mut self, depth: usize) -> Result<Expression, InvalidInput> {
-        self.chain("or", depth, Self::and, Expression::Or)
+    fn parse_or(&mut self, depth: usize) -> Result<Expression, InvalidInput> {
+        self.parse_chain("or", depth, Self::parse_and, Expression::Or)
     }
 
-    fn and(&mut self, depth: usize) -> Result<Expression, InvalidInput> {
-        self.chain("and", depth, Self::unary, Expression::And)
+    fn parse_and(&mut self, depth: usize) -> Result<Expression, InvalidInput> {
+        self.parse_chain("and", depth, Self::parse_unary, Expression::And)
     }
 
-    fn chain(
+    fn parse_chain(
         &mut self,
         word: &str,
         depth: usize,
@@ -225,18 +225,18 @@ impl<'a> Parser<'a> {
         Ok(join(all))
     }
 
-    fn unary(&mut self, depth: usize) -> Result<Expression, InvalidInput> {
+    fn parse_unary(&mut self, depth: usize) -> Result<Expression, InvalidInput> {
         if depth == MAX_DEPTH {
             return Err(InvalidInput::new(PARAMETER, format!("is nested deeper than {MAX_DEPTH} levels")));
         }
         if self.skip("(") {
             // Clients send `()` when they have no filter.
-            let inner = if self.peek() == Some(')') { Expression::And(Vec::new()) } else { self.or(depth + 1)? };
+            let inner = if self.peek() == Some(')') { Expression::And(Vec::new()) } else { self.parse_or(depth + 1)? };
             self.expect(")")?;
             return Ok(inner);
         }
         if self.skip_word("not") {
-            return Ok(Expression::Not(Box::new(self.unary(depth + 1)?)));
+            return Ok(Expression::Not(Box::new(self.parse_unary(depth + 1)?)));
         }
         self.count_term()?;
         for (name, function) in functions() {
@@ -247,45 +247,48 @@ impl<'a> Parser<'a> {
                 return Ok(expression);
             }
         }
-        let path = self.path()?;
-        let property = Property::named(&path);
+        let path = self.parse_path()?;
+        let property = Property::from_path(&path);
         let Some((_, comparison)) = Comparison::ALL.into_iter().find(|(word, _)| self.skip_word(word)) else {
             return Err(self.expected("'eq', 'gt', 'ge', 'lt' or 'le'"));
         };
-        let (text, is_quoted) = self.value()?;
+        let (text, is_quoted) = self.parse_value()?;
         if path == "text" && comparison == Comparison::Equal {
-            return Words::parse(&text).map(Expression::Contains);
+            return SearchTerms::parse(&text).map(Expression::TextSearch);
         }
         match Wildcard::parse(&text).filter(|_| comparison == Comparison::Equal) {
             Some(wildcard) => Ok(Expression::Matches(property, wildcard)),
-            None => property.literal(text, is_quoted).map(|value| Expression::Is(property, comparison, value)),
+            None => {
+                property.parse_literal(text, is_quoted).map(|value| Expression::Compare(property, comparison, value))
+            }
         }
     }
 
-    fn has_any(&mut self) -> Result<Expression, InvalidInput> {
-        let mut any = vec![self.has()?];
+    fn parse_has_any(&mut self) -> Result<Expression, InvalidInput> {
+        let mut any = vec![self.parse_has()?];
         while self.skip(",") {
             self.count_term()?;
-            any.push(self.has()?);
+            any.push(self.parse_has()?);
         }
         Ok(Expression::Or(any))
     }
 
-    fn has(&mut self) -> Result<Expression, InvalidInput> {
-        Ok(Expression::Has(self.path()?.into()))
+    fn parse_has(&mut self) -> Result<Expression, InvalidInput> {
+        Ok(Expression::Has(self.parse_path()?.into()))
     }
 
-    fn by_group_id(&mut self) -> Result<Expression, InvalidInput> {
-        let group = self.path()?;
-        let assets = Relation { side: Side::Children, kind: Kind::Assets };
-        let members = |group| self.sources.related(group, assets, 0, usize::MAX).objects.into_iter().map(|(id, _)| id);
-        Ok(Expression::Among(Arc::new(parse_id(&group).into_iter().flat_map(members).collect())))
+    fn parse_by_group_id(&mut self) -> Result<Expression, InvalidInput> {
+        let group = self.parse_path()?;
+        let assets = Relation { side: LinkSide::Children, kind: LinkKind::Assets };
+        let members =
+            |group| self.inventory.related(group, assets, 0, usize::MAX).objects.into_iter().map(|(id, _)| id);
+        Ok(Expression::IdIn(Arc::new(parse_id(&group).into_iter().flat_map(members).collect())))
     }
 
-    fn is_in_hierarchy_of(&mut self) -> Result<Expression, InvalidInput> {
-        let Some(top) = parse_id(&self.path()?) else { return Ok(Expression::Among(Arc::default())) };
-        let below = self.sources.below(top, &Kind::ALL, usize::MAX).unwrap_or_default();
-        Ok(Expression::Among(Arc::new(below.into_iter().chain([top]).collect())))
+    fn parse_is_in_hierarchy_of(&mut self) -> Result<Expression, InvalidInput> {
+        let Some(root) = parse_id(&self.parse_path()?) else { return Ok(Expression::IdIn(Arc::default())) };
+        let descendants = self.inventory.descendant_ids(root, &LinkKind::ALL, usize::MAX).unwrap_or_default();
+        Ok(Expression::IdIn(Arc::new(descendants.into_iter().chain([root]).collect())))
     }
 
     fn count_term(&mut self) -> Result<(), InvalidInput> {
@@ -297,39 +300,39 @@ impl<'a> Parser<'a> {
     }
 
     /// Parses a property path or a fragment name, with or without quotes.
-    fn path(&mut self) -> Result<String, InvalidInput> {
+    fn parse_path(&mut self) -> Result<String, InvalidInput> {
         if self.peek() == Some('\'') {
-            return self.quoted();
+            return self.parse_quoted();
         }
-        let before = self.at;
-        match self.word(",").filter(|word| !word.contains(['*', '"', '/', '[', '='])) {
+        let before = self.position;
+        match self.next_word(",").filter(|word| !word.contains(['*', '"', '/', '[', '='])) {
             Some(word) => Ok(word.to_owned()),
             None => {
-                self.at = before;
+                self.position = before;
                 Err(self.expected("the name of a property"))
             }
         }
     }
 
     /// Parses a value, and returns whether it was quoted.
-    fn value(&mut self) -> Result<(String, bool), InvalidInput> {
+    fn parse_value(&mut self) -> Result<(String, bool), InvalidInput> {
         if self.peek() != Some('\'') {
-            return self.word("").map(|word| (word.to_owned(), false)).ok_or_else(|| self.expected("a value"));
+            return self.next_word("").map(|word| (word.to_owned(), false)).ok_or_else(|| self.expected("a value"));
         }
-        let quoted = self.quoted()?;
+        let quoted = self.parse_quoted()?;
         // Clients escape brackets and backslashes with `\`.
         let mut text = String::with_capacity(quoted.len());
         let mut rest = &*quoted;
-        while let Some((before, behind)) = rest.split_once('\\') {
+        while let Some((before, after)) = rest.split_once('\\') {
             text.push_str(before);
-            match behind.chars().next().filter(|next| r"\()[]{}".contains(*next)) {
+            match after.chars().next().filter(|next| r"\()[]{}".contains(*next)) {
                 Some(next) => {
                     text.push(next);
-                    rest = &behind[1..];
+                    rest = &after[1..];
                 }
                 None => {
                     text.push('\\');
-                    rest = behind;
+                    rest = after;
                 }
             }
         }
@@ -337,63 +340,63 @@ impl<'a> Parser<'a> {
         Ok((text, true))
     }
 
-    fn quoted(&mut self) -> Result<String, InvalidInput> {
+    fn parse_quoted(&mut self) -> Result<String, InvalidInput> {
         self.expect("'")?;
         let mut text = String::new();
         loop {
-            let rest = &self.text[self.at..];
+            let rest = &self.text[self.position..];
             let Some(quote) = rest.find('\'') else {
-                self.at = self.text.len();
+                self.position = self.text.len();
                 return Err(self.expected("a closing quote"));
             };
             text.push_str(&rest[..quote]);
-            self.at += quote + 1;
-            if !self.text[self.at..].starts_with('\'') {
+            self.position += quote + 1;
+            if !self.text[self.position..].starts_with('\'') {
                 return Ok(text);
             }
             text.push('\'');
-            self.at += 1;
+            self.position += 1;
         }
     }
 
     /// Consumes the characters up to the next space, quote, parenthesis or one of `delimiters`.
-    fn word(&mut self, others: &str) -> Option<&'a str> {
+    fn next_word(&mut self, delimiters: &str) -> Option<&'a str> {
         self.peek();
-        let rest = &self.text[self.at..];
-        let ends = |char: char| char.is_whitespace() || "()'$".contains(char) || others.contains(char);
+        let rest = &self.text[self.position..];
+        let ends = |char: char| char.is_whitespace() || "()'$".contains(char) || delimiters.contains(char);
         let end = rest.find(ends).unwrap_or(rest.len());
-        self.at += end;
+        self.position += end;
         Some(&rest[..end]).filter(|word| !word.is_empty())
     }
 
     fn peek(&mut self) -> Option<char> {
-        let rest = &self.text[self.at..];
-        self.at += rest.len() - rest.trim_start().len();
-        self.text[self.at..].chars().next()
+        let rest = &self.text[self.position..];
+        self.position += rest.len() - rest.trim_start().len();
+        self.text[self.position..].chars().next()
     }
 
     /// Returns the first character of the next part. Skips `+`, because some clients percent-encode the `+` that stands
     /// for a space.
     fn peek_part(&mut self) -> Option<char> {
         while self.peek() == Some('+') {
-            self.at += 1;
+            self.position += 1;
         }
         self.peek()
     }
 
     fn skip(&mut self, token: &str) -> bool {
         self.peek();
-        let found = self.text[self.at..].starts_with(token);
-        self.at += if found { token.len() } else { 0 };
+        let found = self.text[self.position..].starts_with(token);
+        self.position += if found { token.len() } else { 0 };
         found
     }
 
     /// Skips a whole word: `or` matches, but the start of `order` does not.
     fn skip_word(&mut self, word: &str) -> bool {
-        let before = self.at;
-        let found = self.word(",") == Some(word);
+        let before = self.position;
+        let found = self.next_word(",") == Some(word);
         if !found {
-            self.at = before;
+            self.position = before;
         }
         found
     }
@@ -404,19 +407,19 @@ impl<'a> Parser<'a> {
 
     fn expected(&mut self, what: &str) -> InvalidInput {
         self.peek();
-        let place = self.text[..self.at].chars().count() + 1;
-        InvalidInput::new(PARAMETER, format!("{what} is expected at character {place}"))
+        let column = self.text[..self.position].chars().count() + 1;
+        InvalidInput::new(PARAMETER, format!("{what} is expected at character {column}"))
     }
 }
 
-type Function<'a> = fn(&mut Parser<'a>) -> Result<Expression, InvalidInput>;
+type FunctionParser<'a> = fn(&mut InventoryQueryParser<'a>) -> Result<Expression, InvalidInput>;
 
-fn functions<'a>() -> [(&'static str, Function<'a>); 4] {
+fn functions<'a>() -> [(&'static str, FunctionParser<'a>); 4] {
     [
-        ("has", Parser::has),
-        ("hasany", Parser::has_any),
-        ("bygroupid", Parser::by_group_id),
-        ("isinhierarchyof", Parser::is_in_hierarchy_of),
+        ("has", InventoryQueryParser::parse_has),
+        ("hasany", InventoryQueryParser::parse_has_any),
+        ("bygroupid", InventoryQueryParser::parse_by_group_id),
+        ("isinhierarchyof", InventoryQueryParser::parse_is_in_hierarchy_of),
     ]
 }
 
@@ -428,7 +431,7 @@ mod tests {
 
     use super::*;
 
-    const PUMP: Seen<'_> = Seen {
+    const PUMP: ObjectView<'_> = ObjectView {
         id: 17,
         created_ms: 1_000,
         updated_ms: 1_000,
@@ -437,22 +440,22 @@ mod tests {
             "c8y_Availability":{"lastMessage":"2026-01-01T00:00:00.000Z"}}"#,
     };
 
-    fn sources() -> Sources {
-        let sources = Sources::default();
+    fn inventory() -> InventoryIndex {
+        let inventory = InventoryIndex::default();
         for id in [1, 2, 17] {
-            sources.insert(&"t".into(), id, None);
+            inventory.insert(&"t".into(), id, None);
         }
-        sources.link(Kind::Assets, 1, 2);
-        sources.link(Kind::Devices, 2, 17);
-        sources
+        inventory.link(LinkKind::Assets, 1, 2);
+        inventory.link(LinkKind::Devices, 2, 17);
+        inventory
     }
 
-    fn parse(text: &str) -> Result<Query, InvalidInput> {
-        Query::parse(text, &sources())
+    fn parse(text: &str) -> Result<InventoryQuery, InvalidInput> {
+        InventoryQuery::parse(text, &inventory())
     }
 
     #[test]
-    fn queries_select() {
+    fn filters_match_as_expected() {
         for (query, expected) in [
             ("name eq 'pump 1'", true),
             ("$filter=(name eq 'PUMP*') $orderby=id", true),
@@ -500,15 +503,15 @@ mod tests {
             ("isinhierarchyof(99)", false),
         ] {
             let filter = parse(query).unwrap().filter.unwrap();
-            assert_eq!(filter.holds(&PUMP), expected, "{query}");
+            assert_eq!(filter.matches(&PUMP), expected, "{query}");
         }
         let group = parse("bygroupid(1)").unwrap().filter.unwrap();
-        assert!(group.holds(&Seen { id: 2, ..PUMP }));
+        assert!(group.matches(&ObjectView { id: 2, ..PUMP }));
     }
 
     #[test]
-    fn parts_come_in_any_order() {
-        let order = |by: &str, descending| Order { by: Property::named(by), descending };
+    fn filter_and_order_may_come_in_any_order() {
+        let order = |by: &str, descending| SortOrder { by: Property::from_path(by), descending };
         for (query, filtered, expected) in [
             ("", false, vec![]),
             ("$filter=", false, vec![]),
@@ -532,7 +535,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_understood_is_refused_with_its_place() {
+    fn syntax_errors_report_their_position() {
         let operator = "'eq', 'gt', 'ge', 'lt' or 'le' is expected at character";
         let property = "the name of a property is expected at character";
         for (query, reason) in [
@@ -558,8 +561,8 @@ mod tests {
         ] {
             assert_eq!(parse(query).unwrap_err().to_string(), format!("query: {reason}"), "{query}");
         }
-        let refused = parse("creationTime.date gt '2026-13-01T00:00:00Z'").unwrap_err().to_string();
-        assert!(refused.starts_with("query: 2026-13-01T00:00:00Z: "), "{refused}");
+        let error = parse("creationTime.date gt '2026-13-01T00:00:00Z'").unwrap_err().to_string();
+        assert!(error.starts_with("query: 2026-13-01T00:00:00Z: "), "{error}");
     }
 
     #[test]
@@ -573,7 +576,7 @@ mod tests {
         assert!(parse(&wide(MAX_TERMS)).is_ok());
         assert_eq!(parse(&wide(MAX_TERMS + 1)).unwrap_err().to_string(), "query: has more than 100 comparisons");
         assert!(parse(&format!("$orderby={}", vec!["a"; MAX_TERMS + 1].join(","))).is_err());
-        let long = format!("name eq '{}'", "x".repeat(MAX_BYTES));
+        let long = format!("name eq '{}'", "x".repeat(MAX_QUERY_BYTES));
         assert_eq!(parse(&long).unwrap_err().to_string(), "query: is longer than 8192 bytes");
     }
 
@@ -599,12 +602,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn and_or_and_not_mean_what_they_say((text, holds) in expressions()) {
-            prop_assert_eq!(parse(&text).unwrap().filter.unwrap().holds(&PUMP), holds, "{}", text);
+        fn boolean_operators_follow_boolean_logic((text, holds) in expressions()) {
+            prop_assert_eq!(parse(&text).unwrap().filter.unwrap().matches(&PUMP), holds, "{}", text);
         }
 
         #[test]
-        fn any_text_is_parsed_or_refused(text in "[()'$a-z =é]{0,40}|(\\(|not |and |or |id eq 1|has\\(x\\)|\\)|'|\\$orderby=a| ){0,12}") {
+        fn arbitrary_input_does_not_panic(text in "[()'$a-z =é]{0,40}|(\\(|not |and |or |id eq 1|has\\(x\\)|\\)|'|\\$orderby=a| ){0,12}") {
             let _ = parse(&text);
         }
     }

@@ -6,8 +6,8 @@
 pub struct Wildcard {
     /// The literal parts between the stars, after [`fold_case`].
     parts: Vec<Box<str>>,
-    at_start: bool,
-    at_end: bool,
+    anchored_at_start: bool,
+    anchored_at_end: bool,
 }
 
 impl Wildcard {
@@ -17,9 +17,9 @@ impl Wildcard {
         text.contains('*').then(|| {
             let (star_first, star_last) = (text.starts_with('*'), text.ends_with('*'));
             Self {
-                parts: text.split('*').filter(|part| !part.is_empty()).map(|part| fold(part).into()).collect(),
-                at_start: star_last && !star_first,
-                at_end: star_first && !star_last,
+                parts: text.split('*').filter(|part| !part.is_empty()).map(|part| fold_case(part).into()).collect(),
+                anchored_at_start: star_last && !star_first,
+                anchored_at_end: star_first && !star_last,
             }
         })
     }
@@ -27,25 +27,25 @@ impl Wildcard {
     /// Whether `text` matches.
     #[must_use]
     pub fn matches(&self, text: &str) -> bool {
-        let text = fold(text);
+        let text = fold_case(text);
         let mut rest = &*text;
         let mut parts = &*self.parts;
-        if self.at_start
+        if self.anchored_at_start
             && let Some((first, others)) = parts.split_first()
         {
-            let Some(behind) = rest.strip_prefix(&**first) else { return false };
-            (rest, parts) = (behind, others);
+            let Some(after) = rest.strip_prefix(&**first) else { return false };
+            (rest, parts) = (after, others);
         }
         let mut last = None;
-        if self.at_end
+        if self.anchored_at_end
             && let Some((end, others)) = parts.split_last()
         {
             (last, parts) = (Some(end), others);
         }
         // Matching each part as early as possible leaves the most text for the remaining parts.
         for part in parts {
-            let Some(at) = rest.find(&**part) else { return false };
-            rest = &rest[at + part.len()..];
+            let Some(index) = rest.find(&**part) else { return false };
+            rest = &rest[index + part.len()..];
         }
         last.is_none_or(|last| rest.ends_with(&**last))
     }
@@ -53,10 +53,10 @@ impl Wildcard {
     /// Returns the pattern for SQLite's LIKE, with `\` as the escape character. LIKE only folds the case of ASCII
     /// letters, so every other character becomes `_`.
     #[must_use]
-    pub fn like(&self) -> String {
-        let mut pattern = String::from(if self.at_start { "" } else { "%" });
-        for (at, part) in self.parts.iter().enumerate() {
-            pattern.push_str(if at > 0 { "%" } else { "" });
+    pub fn to_like_pattern(&self) -> String {
+        let mut pattern = String::from(if self.anchored_at_start { "" } else { "%" });
+        for (index, part) in self.parts.iter().enumerate() {
+            pattern.push_str(if index > 0 { "%" } else { "" });
             for char in part.chars() {
                 match char {
                     '%' | '_' | '\\' => pattern.extend(['\\', char]),
@@ -65,28 +65,28 @@ impl Wildcard {
                 }
             }
         }
-        pattern.push_str(if self.at_end { "" } else { "%" });
+        pattern.push_str(if self.anchored_at_end { "" } else { "%" });
         pattern
     }
 
     /// Whether the LIKE pattern matches exactly the same texts, rather than a superset.
     #[must_use]
-    pub fn is_like(&self) -> bool {
+    pub fn is_like_exact(&self) -> bool {
         self.parts.iter().all(|part| part.is_ascii())
     }
 }
 
 /// Converts to lower case, character by character. Non-ASCII characters, such as the Kelvin sign, are never mapped to
 /// ASCII.
-fn fold(text: &str) -> String {
-    let fold = |char: char| {
+fn fold_case(text: &str) -> String {
+    let fold_case = |char: char| {
         let mut lower = char.to_lowercase();
         match (lower.next(), lower.next()) {
             (Some(one), None) if char.is_ascii() || !one.is_ascii() => one,
             _ => char,
         }
     };
-    text.chars().map(fold).collect()
+    text.chars().map(fold_case).collect()
 }
 
 #[cfg(test)]
@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stars_stand_for_any_characters() {
+    fn stars_match_any_characters() {
         for (pattern, matching, others) in [
             ("pump*", &["pump", "Pump 1"][..], &["a pump", "pum"][..]),
             ("*pump", &["pump", "a PUMP"], &["pump 1"]),
@@ -116,21 +116,21 @@ mod tests {
         }
         assert_eq!(Wildcard::parse("pump"), None);
         let odd = Wildcard::parse(r"50%_\ö*").unwrap();
-        assert_eq!((odd.like(), odd.is_like()), (r"50\%\_\\_%".to_owned(), false));
+        assert_eq!((odd.to_like_pattern(), odd.is_like_exact()), (r"50\%\_\\_%".to_owned(), false));
     }
 
     /// A reference implementation of `*`.
     fn naive(pattern: &[char], text: &[char]) -> bool {
         match pattern.split_first() {
             None => text.is_empty(),
-            Some(('*', rest)) => (0..=text.len()).any(|at| naive(rest, &text[at..])),
+            Some(('*', rest)) => (0..=text.len()).any(|index| naive(rest, &text[index..])),
             Some((char, rest)) => text.first() == Some(char) && naive(rest, &text[1..]),
         }
     }
 
     proptest! {
         #[test]
-        fn texts_match_as_a_naive_matcher_says(pattern in "[ab*é]{0,3}\\*[ab*é]{0,3}", text in "[abé]{0,7}") {
+        fn agrees_with_a_naive_matcher(pattern in "[ab*é]{0,3}\\*[ab*é]{0,3}", text in "[abé]{0,7}") {
             let chars = |text: &str| text.chars().collect::<Vec<_>>();
             let inside = !pattern.starts_with('*') && !pattern.ends_with('*');
             let whole = if inside { format!("*{pattern}*") } else { pattern.clone() };

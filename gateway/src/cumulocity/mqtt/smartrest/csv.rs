@@ -5,10 +5,10 @@ use std::borrow::Cow;
 use memchr::memchr3;
 
 /// A field of a row. It is borrowed from the payload unless it was quoted.
-pub(super) type Field<'a> = Cow<'a, str>;
+pub(super) type CsvField<'a> = Cow<'a, str>;
 
 #[allow(clippy::ptr_arg, reason = "the result depends on the Cow variant")]
-pub(super) fn is_quoted(field: &Field<'_>) -> bool {
+pub(super) fn is_quoted(field: &CsvField<'_>) -> bool {
     matches!(field, Cow::Owned(_))
 }
 
@@ -18,25 +18,25 @@ const TRAILING_NUL: &str =
 
 /// A non-empty row.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Row<'a> {
+pub(super) struct CsvRow<'a> {
     /// Trailing empty fields are removed.
-    pub(super) fields: Vec<Field<'a>>,
+    pub(super) fields: Vec<CsvField<'a>>,
     /// Why the row is invalid. If set, the fields only serve to identify the row.
-    pub(super) fault: Option<&'static str>,
+    pub(super) error: Option<&'static str>,
 }
 
 /// Parses the rows of a payload. Stops after an unclosed quote, because the rest may belong to the quoted text.
-pub(super) fn rows(payload: &[u8]) -> impl Iterator<Item = Row<'_>> {
+pub(super) fn rows(payload: &[u8]) -> impl Iterator<Item = CsvRow<'_>> {
     rows_with_text(payload).map(|(row, _)| row)
 }
 
 /// Like [`rows`], but also returns the source bytes of each row.
-pub(super) fn rows_with_text(mut payload: &[u8]) -> impl Iterator<Item = (Row<'_>, &[u8])> {
+pub(super) fn rows_with_text(mut payload: &[u8]) -> impl Iterator<Item = (CsvRow<'_>, &[u8])> {
     std::iter::from_fn(move || {
         while !payload.is_empty() {
             let start = payload;
             let row = take_row(&mut payload);
-            if row.fault.is_some() || !row.fields.is_empty() {
+            if row.error.is_some() || !row.fields.is_empty() {
                 return Some((row, start[..start.len() - payload.len()].trim_ascii_end()));
             }
         }
@@ -44,17 +44,17 @@ pub(super) fn rows_with_text(mut payload: &[u8]) -> impl Iterator<Item = (Row<'_
     })
 }
 
-fn take_row<'a>(rest: &mut &'a [u8]) -> Row<'a> {
-    let mut row = Row::default();
+fn take_row<'a>(rest: &mut &'a [u8]) -> CsvRow<'a> {
+    let mut row = CsvRow::default();
     loop {
         let Some(field) = take_field(rest) else {
-            row.fault = Some("a quote is not closed, so this row and all after it are ignored");
+            row.error = Some("a quote is not closed, so this row and all after it are ignored");
             *rest = &[];
             break;
         };
         let ends_row = !rest.starts_with(b",");
         if rest.starts_with(b"\0") || ends_row && matches!(field, Cow::Borrowed([.., 0])) {
-            row.fault = Some(TRAILING_NUL);
+            row.error = Some(TRAILING_NUL);
             *rest = &rest[rest.iter().take_while(|byte| **byte == 0).count()..];
         }
         let text = match field {
@@ -62,7 +62,7 @@ fn take_row<'a>(rest: &mut &'a [u8]) -> Row<'a> {
             Cow::Owned(bytes) => String::from_utf8(bytes).map(Cow::Owned).ok(),
         };
         if text.is_none() {
-            row.fault = Some("is not UTF-8");
+            row.error = Some("is not UTF-8");
         }
         row.fields.push(text.unwrap_or_default());
         match rest.split_first() {
@@ -80,9 +80,9 @@ fn take_row<'a>(rest: &mut &'a [u8]) -> Row<'a> {
 /// Consumes a field up to the next comma or the end of the row, trimming whitespace. Returns `None` if its quote is not
 /// closed.
 fn take_field<'a>(rest: &mut &'a [u8]) -> Option<Cow<'a, [u8]>> {
-    *rest = without_blanks(rest);
+    *rest = trim_leading_blanks(rest);
     let (field, after) = if let Some(quoted) = rest.strip_prefix(b"\"") {
-        let (text, after) = [Quoting::Backslash, Quoting::Doubled, Quoting::Careless]
+        let (text, after) = [Quoting::Backslash, Quoting::Doubled, Quoting::Lenient]
             .into_iter()
             .find_map(|quoting| take_quoted(quoted, quoting))?;
         (Cow::Owned(text), after)
@@ -102,7 +102,7 @@ enum Quoting {
     /// RFC 4180, as thin-edge.io writes it: `""` is a quote, and backslashes are ordinary characters.
     Doubled,
     /// Both forms, and quotes that are not escaped at all.
-    Careless,
+    Lenient,
 }
 
 /// Reads up to the closing quote, which is followed by a comma or the end of the row. `None` if the field is not quoted this way.
@@ -122,9 +122,9 @@ fn take_quoted(quoted: &[u8], quoting: Quoting) -> Option<(Vec<u8>, &[u8])> {
         if !is_escaped {
             if let Some(after) = rest.strip_prefix(b"\"").filter(|_| quoting != Quoting::Backslash) {
                 rest = after;
-            } else if let after @ ([] | [b',' | b'\n' | b'\r' | 0, ..]) = without_blanks(rest) {
+            } else if let after @ ([] | [b',' | b'\n' | b'\r' | 0, ..]) = trim_leading_blanks(rest) {
                 return Some((text, after));
-            } else if quoting != Quoting::Careless {
+            } else if quoting != Quoting::Lenient {
                 return None;
             }
         }
@@ -132,7 +132,7 @@ fn take_quoted(quoted: &[u8], quoting: Quoting) -> Option<(Vec<u8>, &[u8])> {
     }
 }
 
-fn without_blanks(text: &[u8]) -> &[u8] {
+fn trim_leading_blanks(text: &[u8]) -> &[u8] {
     let blanks = text.iter().take_while(|byte| matches!(byte, b' ' | b'\t' | b'\x0c')).count();
     &text[blanks..]
 }
@@ -175,15 +175,15 @@ mod tests {
 
     /// Returns the fields of each row, followed by the error if the row is invalid.
     fn read(payload: &[u8]) -> Vec<Vec<String>> {
-        let texts = |row: Row<'_>| {
+        let texts = |row: CsvRow<'_>| {
             let fields = row.fields.into_iter().map(Cow::into_owned);
-            fields.chain(row.fault.map(|fault| format!("! {fault}"))).collect()
+            fields.chain(row.error.map(|error| format!("! {error}"))).collect()
         };
         rows(payload).map(texts).collect()
     }
 
     #[test]
-    fn rows_are_read_as_devices_write_them() {
+    fn parses_rows_from_devices() {
         let cases: [(&[u8], &[&[&str]]); 24] = [
             (b"", &[]),
             (b"\n\r\n,,\n", &[]),
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_are_quoted_where_they_have_to_be() {
+    fn fields_are_quoted_only_when_necessary() {
         for (text, expected) in [
             ("echo \"a\"\necho \"b, c\"", r#"511,"echo \"a\"LFecho \"b, c\"""#),
             ("C:\\new", "511,C:\\new"),
@@ -238,24 +238,24 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read_again(fields in prop::collection::vec("[ab\"\\\\, \n\r\t\u{e4}]{0,8}", 1..5)) {
+        fn written_rows_round_trip(fields in prop::collection::vec("[ab\"\\\\, \n\r\t\u{e4}]{0,8}", 1..5)) {
             let written = write_row("511", &fields);
-            let again = format!("{written}\n{written}");
+            let twice = format!("{written}\n{written}");
             let mut row = vec!["511".to_owned()];
             row.extend(fields);
             while row.pop_if(|field| field.is_empty()).is_some() {}
-            prop_assert_eq!(read(again.as_bytes()), [row.clone(), row], "{}", written);
+            prop_assert_eq!(read(twice.as_bytes()), [row.clone(), row], "{}", written);
         }
 
         #[test]
-        fn plain_csv_with_json_is_read_again(value in "[ab\"\\\\, \n]{0,8}") {
+        fn json_in_standard_csv_round_trips(value in "[ab\"\\\\, \n]{0,8}") {
             let text = serde_json::json!({"p": value}).to_string();
             let row = format!("400,\"{}\",x", text.replace('"', "\"\""));
             prop_assert_eq!(read(row.as_bytes()), [["400", &*text, "x"]]);
         }
 
         #[test]
-        fn any_payload_is_read(payload in prop::collection::vec(byte(), 0..200)) {
+        fn arbitrary_payloads_do_not_panic(payload in prop::collection::vec(byte(), 0..200)) {
             let bytes: usize = rows(&payload).flat_map(|row| row.fields).map(|field| field.len()).sum();
             prop_assert!(bytes <= payload.len());
         }

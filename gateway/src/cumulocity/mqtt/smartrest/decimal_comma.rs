@@ -1,6 +1,6 @@
 //! Recognises numbers with a decimal comma, which splits them into two fields and shifts the rest of the row.
 
-use super::csv::{Field, is_quoted};
+use super::csv::{CsvField, is_quoted};
 use super::excerpt::quoted_excerpt;
 use crate::base::timestamps;
 
@@ -13,7 +13,7 @@ pub(super) struct SplitNumber<'r> {
 
 impl<'r> SplitNumber<'r> {
     /// Finds `21,5`, `1,5e-3`, `1.234,5` and `1,234.5`. Quotes show that the fields are meant to be separate.
-    pub(super) fn of(whole: &'r Field<'r>, fraction: &'r Field<'r>) -> Option<Self> {
+    pub(super) fn detect(whole: &'r CsvField<'r>, fraction: &'r CsvField<'r>) -> Option<Self> {
         let has_thousands = |text: &str| text.split_once('.').is_some_and(|(a, b)| is_first_group(a) && is_group(b));
         let ends_thousands = |text: &str| text.split_once('.').is_some_and(|(a, b)| is_group(a) && is_digits(b));
         let is_split = (is_integer(whole) || has_thousands(whole)) && is_fraction(fraction)
@@ -23,13 +23,15 @@ impl<'r> SplitNumber<'r> {
 
     /// Finds a decimal comma in the fields `lat,lng,alt,accuracy`. They are all numbers, so only an implausible
     /// position reveals one.
-    pub(super) fn in_position(fields: &'r [Field<'r>]) -> Option<Self> {
-        let pair = |at: usize| Self::of(fields.get(at)?, fields.get(at + 1)?).filter(|pair| is_integer(pair.whole));
+    pub(super) fn in_position(fields: &'r [CsvField<'r>]) -> Option<Self> {
+        let pair = |index: usize| {
+            Self::detect(fields.get(index)?, fields.get(index + 1)?).filter(|pair| is_integer(pair.whole))
+        };
         let first = pair(0).filter(|pair| unsigned(pair.whole).parse().is_ok_and(|degrees: u8| degrees <= 90))?;
-        let is_no_longitude = first.fraction.parse::<f64>().is_ok_and(|degrees| degrees > 360.0);
+        let is_invalid_longitude = first.fraction.parse::<f64>().is_ok_and(|degrees| degrees > 360.0);
         // No receiver reports whole degrees together with an altitude and an accuracy, except zeros for "unknown".
         let is_known = |pair: Self| pair.whole != "0" || pair.fraction != "0";
-        (is_no_longitude || is_known(first) && pair(2).is_some_and(is_known)).then_some(first)
+        (is_invalid_longitude || is_known(first) && pair(2).is_some_and(is_known)).then_some(first)
     }
 
     /// Whether the second field is more likely a time: Unix time in seconds to nanoseconds, `20260101` or

@@ -7,15 +7,15 @@ use serde_json::Value;
 
 use super::decimal_comma::not_a_number;
 use super::excerpt::quoted_excerpt;
-use super::object::{Object, number};
-use super::parameters::Parameters;
-use super::task::{Call, Collection, Task};
-use super::telemetry::{data, with_later_events};
+use super::json_builder::{JsonBuilder, to_json_number};
+use super::parameters::RowParameters;
+use super::task::{ApiCall, IngestCollection, RowTask};
+use super::telemetry::{base_object, with_later_events};
 use crate::base::json::{self, compare_numbers};
 
-const KIND: &str = "c8y_ParameterUpdate";
+const EVENT_TYPE: &str = "c8y_ParameterUpdate";
 /// How many later events are searched for a newer value of a setting.
-const LATER_EVENTS: usize = 100;
+const MAX_LATER_EVENTS: usize = 100;
 
 struct Setting {
     path: Vec<String>,
@@ -24,57 +24,58 @@ struct Setting {
 }
 
 /// With change detection enabled, settings that equal the stored ones are ignored.
-pub(super) fn update(row: &mut Parameters<'_>) -> Result<Task, String> {
+pub(super) fn update(row: &mut RowParameters<'_>) -> Result<RowTask, String> {
     let text = row.text().map(str::to_owned);
     let time = row.time();
     let only_changes = row.text() == Some("true");
     let mut settings = Vec::new();
     while !row.is_at_end() {
-        settings.push(setting(row)?);
+        settings.push(parse_setting(row)?);
     }
     let Some(first) = settings.first() else { return Err("the parameter 'path' is missing".to_owned()) };
     let text = text.unwrap_or_else(|| format!("Parameter '{}' was updated", first.path[0]));
-    let event = data(row, KIND, time).text("text", &text);
+    let event = base_object(row, EVENT_TYPE, time).text("text", &text);
     let path = row.device.path();
     let store = move |device: String, later: &[Value]| {
         if only_changes {
             let mut current = LazyJson::Text(device.clone());
-            settings.retain(|setting| !current.at(&setting.path).equals(&setting.value));
+            settings.retain(|setting| !current.entry(&setting.path).equals(&setting.value));
         }
         if settings.is_empty() {
-            return Task::Done;
+            return RowTask::Done;
         }
         let (mut reported, mut stored, mut device) = (LazyJson::default(), LazyJson::default(), LazyJson::Text(device));
         for Setting { path, value } in settings {
             if !later.iter().any(|event| path.iter().try_fold(event, |value, name| value.get(name)).is_some()) {
                 // A PUT replaces whole fragments, so the rest of this one has to be sent along.
-                stored.fields().entry(path[0].clone()).or_insert_with(|| std::mem::take(device.at(&path[..1])));
-                *stored.at(&path) = LazyJson::Text(value.clone());
+                stored.fields().entry(path[0].clone()).or_insert_with(|| std::mem::take(device.entry(&path[..1])));
+                *stored.entry(&path) = LazyJson::Text(value.clone());
             }
-            *reported.at(&path) = LazyJson::Text(value);
+            *reported.entry(&path) = LazyJson::Text(value);
         }
-        let [reported, stored] = [reported, stored].map(|mut tree| object(tree.fields()));
-        let mut calls = vec![Call::post(Collection::Events.path(), &event.with(&reported))];
-        calls.extend((!stored.is_empty()).then(|| Call::put(path, &stored)));
-        Task::Send(calls)
+        let [reported, stored] = [reported, stored].map(|mut tree| to_object(tree.fields()));
+        let mut calls = vec![ApiCall::post(IngestCollection::Events.path(), &event.merge(&reported))];
+        calls.extend((!stored.is_empty()).then(|| ApiCall::put(path, &stored)));
+        RowTask::Send(calls)
     };
-    let read = Call::get(&row.device.path(), &[]);
-    Ok(with_later_events(row, KIND, time, LATER_EVENTS, |later| {
-        Task::Read(read, Box::new(move |device| store(device, &later)))
+    let read = ApiCall::get(&row.device.path(), &[]);
+    Ok(with_later_events(row, EVENT_TYPE, time, MAX_LATER_EVENTS, |later| {
+        RowTask::Read(read, Box::new(move |device| store(device, &later)))
     }))
 }
 
 /// Reads `path,type,value`.
-fn setting(row: &mut Parameters<'_>) -> Result<Setting, String> {
+fn parse_setting(row: &mut RowParameters<'_>) -> Result<Setting, String> {
     let [path, kind, text] = std::array::from_fn(|_| row.text().unwrap_or_default());
-    let names = names(path)?;
+    let names = split_path(path)?;
     let type_mismatch = || format!("{path}: {} does not fit the type {}", quoted_excerpt(text), quoted_excerpt(kind));
     let value = match (kind.to_ascii_uppercase().as_str(), text) {
         (_, "") => "null".to_owned(),
         ("BOOLEAN", _) => text.parse::<bool>().map_err(|_| type_mismatch())?.to_string(),
         ("NUMBER" | "INTEGER" | "UNSIGNED", _) => {
             row.refuse_decimal_comma(path)?;
-            number(text).ok_or_else(|| if text.contains(',') { not_a_number(path, text) } else { type_mismatch() })?
+            to_json_number(text)
+                .ok_or_else(|| if text.contains(',') { not_a_number(path, text) } else { type_mismatch() })?
         }
         _ => Value::from(text).to_string(),
     };
@@ -82,7 +83,7 @@ fn setting(row: &mut Parameters<'_>) -> Result<Setting, String> {
 }
 
 /// Splits a path at its dots.
-fn names(path: &str) -> Result<Vec<String>, String> {
+fn split_path(path: &str) -> Result<Vec<String>, String> {
     const MAX: usize = 10;
     let names: Vec<String> = path.split('.').map(str::to_owned).collect();
     if names.len() > MAX || names.iter().any(String::is_empty) {
@@ -120,7 +121,7 @@ impl LazyJson {
     }
 
     /// The value at a path, which is created if necessary.
-    fn at(&mut self, path: &[String]) -> &mut Self {
+    fn entry(&mut self, path: &[String]) -> &mut Self {
         path.iter().fold(self, |tree, name| tree.fields().entry(name.clone()).or_default())
     }
 
@@ -139,11 +140,11 @@ impl fmt::Display for LazyJson {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Text(text) => f.write_str(text),
-            Self::Object(fields) => object(fields).fmt(f),
+            Self::Object(fields) => to_object(fields).fmt(f),
         }
     }
 }
 
-fn object(fields: &BTreeMap<String, LazyJson>) -> Object {
-    fields.iter().fold(Object::default(), |object, (name, value)| object.value(name, value))
+fn to_object(fields: &BTreeMap<String, LazyJson>) -> JsonBuilder {
+    fields.iter().fold(JsonBuilder::default(), |object, (name, value)| object.value(name, value))
 }

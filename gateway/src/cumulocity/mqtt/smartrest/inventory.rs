@@ -6,188 +6,203 @@ use serde_json::Value;
 
 use super::csv::write_row;
 use super::excerpt::quoted_excerpt;
-use super::object::Object;
-use super::parameters::Parameters;
-use super::task::{Call, Task};
-use super::telemetry::later_than;
-use super::{Device, object_path};
+use super::json_builder::JsonBuilder;
+use super::parameters::RowParameters;
+use super::task::{ApiCall, RowTask};
+use super::telemetry::superseding_times;
+use super::{TargetDevice, object_path};
 use crate::base::timestamps;
 use crate::cumulocity::inventory::external_id::ExternalId;
-use crate::cumulocity::mqtt::identity::{SERIAL, default_name};
-use crate::cumulocity::mqtt::requests::PAGE;
+use crate::cumulocity::mqtt::device_identity::{SERIAL_TYPE, default_name};
+use crate::cumulocity::mqtt::rest_client::MAX_PAGE_SIZE;
 
-const SOFTWARE: &str = "c8y_SoftwareList";
+const SOFTWARE_LIST: &str = "c8y_SoftwareList";
 
-pub(super) fn child(row: &mut Parameters<'_>) -> Result<Task, String> {
+pub(super) fn create_child(row: &mut RowParameters<'_>) -> Result<RowTask, String> {
     let serial = row.required("childId")?;
     let name = row.text().map_or_else(|| default_name(serial), str::to_owned);
-    let child = Object::default().text("name", &name).text("type", row.text().unwrap_or("c8y_MQTTChildDevice"));
+    let child = JsonBuilder::default().text("name", &name).text("type", row.text().unwrap_or("c8y_MQTTChildDevice"));
     let is_device = row.text() != Some("false");
     let child = if is_device { child.value("c8y_IsDevice", "{}") } else { child };
-    Ok(link(row.device, "childDevices", serial, child, false))
+    Ok(create_or_link(row.device, "childDevices", serial, child, false))
 }
 
-pub(super) fn service(row: &mut Parameters<'_>) -> Result<Task, String> {
+pub(super) fn create_service(row: &mut RowParameters<'_>) -> Result<RowTask, String> {
     let (serial, kind) = (row.required("externalId")?, row.required("serviceType")?);
-    let service = Object::default().text("name", row.required("name")?).text("type", "c8y_Service");
+    let service = JsonBuilder::default().text("name", row.required("name")?).text("type", "c8y_Service");
     let service = service.text("serviceType", kind).text("status", row.required("status")?);
-    Ok(link(row.device, "childAdditions", serial, service, true))
+    Ok(create_or_link(row.device, "childAdditions", serial, service, true))
 }
 
 /// Creates a child. If its external id is already bound, links that object instead, and updates it if `update_existing`
 /// is set. Devices send these rows at every start.
-fn link(device: &Device, collection: &str, serial: &str, child: Object, is_changed: bool) -> Task {
+fn create_or_link(
+    device: &TargetDevice,
+    collection: &str,
+    serial: &str,
+    child: JsonBuilder,
+    update_existing: bool,
+) -> RowTask {
     let (parent, path) = (device.id.clone(), format!("{}/{collection}", device.path()));
-    let external_id = Object::default().text("type", SERIAL).text("externalId", serial);
-    let mut known = Vec::new();
-    ExternalId { kind: SERIAL.into(), value: serial.into() }.push_path(&mut known);
-    let look_up = Call::get(&String::from_utf8_lossy(&known), &[]);
-    let make = Call::post(path.clone(), &child.clone().list("externalIds", [external_id]));
-    let link_known = move |known: &Value| {
-        let id = known["managedObject"]["id"].as_str()?;
-        let mut calls = if is_changed { vec![Call::put(object_path(id), &child)] } else { Vec::new() };
+    let external_id = JsonBuilder::default().text("type", SERIAL_TYPE).text("externalId", serial);
+    let mut path_bytes = Vec::new();
+    ExternalId { kind: SERIAL_TYPE.into(), value: serial.into() }.push_path(&mut path_bytes);
+    let look_up = ApiCall::get(&String::from_utf8_lossy(&path_bytes), &[]);
+    let create = ApiCall::post(path.clone(), &child.clone().list("externalIds", [external_id]));
+    let link_known = move |found: &Value| {
+        let id = found["managedObject"]["id"].as_str()?;
+        let mut calls = if update_existing { vec![ApiCall::put(object_path(id), &child)] } else { Vec::new() };
         // Some devices send the row to the topic of the service itself.
         if id != parent {
-            let reference = Object::default().value("managedObject", Object::default().text("id", id));
-            calls.push(Call::post(&*path, &reference));
+            let reference = JsonBuilder::default().value("managedObject", JsonBuilder::default().text("id", id));
+            calls.push(ApiCall::post(&*path, &reference));
         }
-        Some(Task::Send(calls))
+        Some(RowTask::Send(calls))
     };
-    Task::ask_one(look_up.clone(), move |known| {
-        if let Some(link) = link_known(&known) {
+    RowTask::query_one(look_up.clone(), move |found| {
+        if let Some(link) = link_known(&found) {
             return Ok(link);
         }
         // The child may be registering itself concurrently.
-        let again = make.clone();
-        let if_taken =
-            Task::ask_one(look_up, move |known| Ok(link_known(&known).unwrap_or_else(|| Task::Send(vec![again]))));
-        Ok(Task::Make(make, Box::new(if_taken)))
+        let retry = create.clone();
+        let on_conflict = RowTask::query_one(look_up, move |found| {
+            Ok(link_known(&found).unwrap_or_else(|| RowTask::Send(vec![retry])))
+        });
+        Ok(RowTask::CreateOrElse(create, Box::new(on_conflict)))
     })
 }
 
 /// Replies with the serials of the device's children. `found` holds those from the pages before `page`.
-pub(super) fn children(device: String, page: usize, mut found: Vec<String>) -> Task {
-    let (size, number) = (PAGE.to_string(), page.to_string());
+pub(super) fn list_children(device: String, page: usize, mut found: Vec<String>) -> RowTask {
+    let (size, number) = (MAX_PAGE_SIZE.to_string(), page.to_string());
     let parameters = [("pageSize", &*size), ("currentPage", &*number)];
-    let list = Call::get(&format!("{}/childDevices", object_path(&device)), &parameters);
-    Task::ask_one(list, move |answer| {
-        let listed = answer["references"].as_array().map_or(&[][..], |children| children);
+    let list = ApiCall::get(&format!("{}/childDevices", object_path(&device)), &parameters);
+    RowTask::query_one(list, move |response| {
+        let listed = response["references"].as_array().map_or(&[][..], |children| children);
         let ids = listed.iter().filter_map(|child| child["managedObject"]["id"].as_str());
-        let ids = ids.map(|id| Call::get(&format!("/identity/globalIds/{id}/externalIds"), &[])).collect();
-        let is_last = listed.len() < PAGE;
-        Ok(Task::ask(ids, move |answers| {
-            found.extend(answers.iter().filter_map(serial));
-            Ok(if is_last { Task::Reply(vec![write_row("106", found)]) } else { children(device, page + 1, found) })
+        let ids = ids.map(|id| ApiCall::get(&format!("/identity/globalIds/{id}/externalIds"), &[])).collect();
+        let is_last = listed.len() < MAX_PAGE_SIZE;
+        Ok(RowTask::query(ids, move |responses| {
+            found.extend(responses.iter().filter_map(find_serial));
+            Ok(if is_last {
+                RowTask::Reply(vec![write_row("106", found)])
+            } else {
+                list_children(device, page + 1, found)
+            })
         }))
     })
 }
 
 /// Returns the serial in a response that lists external ids.
-pub(super) fn serial(answer: &Value) -> Option<String> {
-    let ids = answer["externalIds"].as_array()?;
-    ids.iter().find(|id| id["type"] == SERIAL)?["externalId"].as_str().map(str::to_owned)
+pub(super) fn find_serial(response: &Value) -> Option<String> {
+    let ids = response["externalIds"].as_array()?;
+    ids.iter().find(|id| id["type"] == SERIAL_TYPE)?["externalId"].as_str().map(str::to_owned)
 }
 
 /// Replaces a fragment with the fields in the row.
-pub(super) fn fragment(row: &mut Parameters<'_>, name: &str, members: &[&str]) -> Result<Task, String> {
-    let fragment = row.texts(members);
-    Ok(row.update(&Object::default().value(name, fragment)))
+pub(super) fn set_fragment(row: &mut RowParameters<'_>, name: &str, field_names: &[&str]) -> Result<RowTask, String> {
+    let fragment = row.texts(field_names);
+    Ok(row.update_device(&JsonBuilder::default().value(name, fragment)))
 }
 
 /// Replaces a list of strings.
-pub(super) fn list(row: &mut Parameters<'_>, name: &str) -> Result<Task, String> {
-    let list = Object::default().texts(name, row.rest());
-    Ok(row.update(&list))
+pub(super) fn set_list(row: &mut RowParameters<'_>, name: &str) -> Result<RowTask, String> {
+    let list = JsonBuilder::default().texts(name, row.rest());
+    Ok(row.update_device(&list))
 }
 
 /// Like [`set_list`], but removes the fragment if the list is empty.
-pub(super) fn list_or_nothing(
-    row: &mut Parameters<'_>,
+pub(super) fn set_or_remove_list(
+    row: &mut RowParameters<'_>,
     name: &str,
-    form: impl Fn(&str) -> String,
-) -> Result<Task, String> {
-    let values: Vec<String> = row.rest().map(form).collect();
-    let change = Object::default();
+    normalize: impl Fn(&str) -> String,
+) -> Result<RowTask, String> {
+    let values: Vec<String> = row.rest().map(normalize).collect();
+    let change = JsonBuilder::default();
     let change = match &*values {
         [] => change.value(name, "null"),
         _ => change.texts(name, values.iter().map(|value| &**value)),
     };
-    Ok(row.update(&change))
+    Ok(row.update_device(&change))
 }
 
 /// Replaces the list of software.
-pub(super) fn software<const N: usize>(row: &mut Parameters<'_>, members: [&str; N]) -> Result<Task, String> {
-    let software = packages(row, members);
-    Ok(row.update(&Object::default().list(SOFTWARE, software)))
+pub(super) fn set_software<const N: usize>(
+    row: &mut RowParameters<'_>,
+    field_names: [&str; N],
+) -> Result<RowTask, String> {
+    let software = packages(row, field_names);
+    Ok(row.update_device(&JsonBuilder::default().list(SOFTWARE_LIST, software)))
 }
 
-fn packages<const N: usize>(row: &mut Parameters<'_>, members: [&str; N]) -> Vec<Object> {
+fn packages<const N: usize>(row: &mut RowParameters<'_>, field_names: [&str; N]) -> Vec<JsonBuilder> {
     let package = |fields: [&str; N]| {
-        members.iter().zip(fields).fold(Object::default(), |package, (name, field)| package.text(name, field))
+        field_names.iter().zip(fields).fold(JsonBuilder::default(), |package, (name, field)| package.text(name, field))
     };
     row.groups().into_iter().map(package).collect()
 }
 
-pub(super) fn add_software(row: &mut Parameters<'_>) -> Result<Task, String> {
+pub(super) fn add_software(row: &mut RowParameters<'_>) -> Result<RowTask, String> {
     let added = packages(row, ["name", "version", "softwareType", "url"]);
     let added: Vec<Value> = added.iter().filter_map(|package| package.to_string().parse().ok()).collect();
-    Ok(change_software(row.device, added.iter().map(key).collect(), added))
+    Ok(change_software(row.device, added.iter().map(package_key).collect(), added))
 }
 
-pub(super) fn remove_software(row: &mut Parameters<'_>) -> Result<Task, String> {
+pub(super) fn remove_software(row: &mut RowParameters<'_>) -> Result<RowTask, String> {
     let removed = row.groups().into_iter().map(|key: [&str; 2]| key.map(str::to_owned)).collect();
     Ok(change_software(row.device, removed, Vec::new()))
 }
 
 /// Removes packages from the software list and adds others. Packages are identified by name and version.
-fn change_software(device: &Device, removed: HashSet<[String; 2]>, added: Vec<Value>) -> Task {
+fn change_software(device: &TargetDevice, removed: HashSet<[String; 2]>, added: Vec<Value>) -> RowTask {
     let path = device.path();
-    Task::ask_one(Call::get(&path, &[]), move |device| {
-        let before = device[SOFTWARE].as_array().map_or(&[][..], |software| software);
-        let software = before.iter().filter(|package| !removed.contains(&key(package))).chain(&added);
-        Ok(Task::Send(vec![Call::put(path, &Object::default().list(SOFTWARE, software))]))
+    RowTask::query_one(ApiCall::get(&path, &[]), move |device| {
+        let before = device[SOFTWARE_LIST].as_array().map_or(&[][..], |software| software);
+        let software = before.iter().filter(|package| !removed.contains(&package_key(package))).chain(&added);
+        Ok(RowTask::Send(vec![ApiCall::put(path, &JsonBuilder::default().list(SOFTWARE_LIST, software))]))
     })
 }
 
-fn key(package: &Value) -> [String; 2] {
-    ["name", "version"].map(|member| package[member].as_str().unwrap_or_default().to_owned())
+fn package_key(package: &Value) -> [String; 2] {
+    ["name", "version"].map(|field| package[field].as_str().unwrap_or_default().to_owned())
 }
 
 /// Sets the device's required interval, unless it is already set, because a user may have changed it.
-pub(super) fn required_interval(row: &mut Parameters<'_>) -> Result<Task, String> {
+pub(super) fn set_required_interval(row: &mut RowParameters<'_>) -> Result<RowTask, String> {
     const FRAGMENT: &str = "c8y_RequiredAvailability";
     let minutes = row.required("interval")?;
     row.refuse_decimal_comma("interval")?;
     let minutes: i64 =
         minutes.parse().map_err(|_| format!("interval: {} is not an integer", quoted_excerpt(minutes)))?;
     let path = row.device.path();
-    Ok(Task::ask_one(Call::get(&path, &[]), move |device| {
+    Ok(RowTask::query_one(ApiCall::get(&path, &[]), move |device| {
         if !device[FRAGMENT].is_null() {
-            return Ok(Task::Done);
+            return Ok(RowTask::Done);
         }
-        let interval = Object::default().value("responseInterval", minutes);
-        Ok(Task::Send(vec![Call::put(path, &Object::default().value(FRAGMENT, interval))]))
+        let interval = JsonBuilder::default().value("responseInterval", minutes);
+        Ok(RowTask::Send(vec![ApiCall::put(path, &JsonBuilder::default().value(FRAGMENT, interval))]))
     }))
 }
 
-pub(super) fn configuration(row: &mut Parameters<'_>) -> Result<Task, String> {
+pub(super) fn set_configuration(row: &mut RowParameters<'_>) -> Result<RowTask, String> {
     let (kind, url) = (row.required("type")?, row.required("url")?);
-    let configuration = Object::default().text("name", row.text().unwrap_or(kind)).text("type", kind);
+    let configuration = JsonBuilder::default().text("name", row.text().unwrap_or(kind)).text("type", kind);
     let (name, time) = (format!("c8y_Configuration_{kind}"), row.time());
-    let update = row.update(&Object::default().value(&name, configuration.text("url", url).text("time", time)));
-    let Some(later) = later_than(row, time) else { return Ok(update) };
-    Ok(Task::ask_one(Call::get(&row.device.path(), &[]).optional(), move |device| {
+    let update =
+        row.update_device(&JsonBuilder::default().value(&name, configuration.text("url", url).text("time", time)));
+    let Some(later) = superseding_times(row, time) else { return Ok(update) };
+    Ok(RowTask::query_one(ApiCall::get(&row.device.path(), &[]).optional(), move |device| {
         let stored = device[&name]["time"].as_str().and_then(|time| timestamps::parse_partial(time).ok());
-        Ok(if stored.is_some_and(|(ms, _)| later.contains(&ms)) { Task::Done } else { update })
+        Ok(if stored.is_some_and(|(ms, _)| later.contains(&ms)) { RowTask::Done } else { update })
     }))
 }
 
-pub(super) fn agent(row: &mut Parameters<'_>) -> Result<Task, String> {
-    let agent = Object::default().text("name", row.required("name")?).text("version", row.required("version")?);
+pub(super) fn set_agent(row: &mut RowParameters<'_>) -> Result<RowTask, String> {
+    let agent = JsonBuilder::default().text("name", row.required("name")?).text("version", row.required("version")?);
     let agent = match row.text() {
         Some(url) => agent.text("url", url),
         None => agent,
     };
     let agent = agent.text("maintainer", row.required("maintainer")?);
-    Ok(row.update(&Object::default().value("c8y_Agent", agent)))
+    Ok(row.update_device(&JsonBuilder::default().value("c8y_Agent", agent)))
 }

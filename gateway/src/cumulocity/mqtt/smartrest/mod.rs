@@ -9,7 +9,7 @@ mod decimal_comma;
 mod device_parameters;
 mod excerpt;
 mod inventory;
-mod object;
+mod json_builder;
 mod operation_rows;
 mod operations;
 mod parameters;
@@ -25,52 +25,52 @@ use std::future::Future;
 use hyper::{Method, StatusCode};
 use serde_json::Value;
 
-use self::csv::Row;
+use self::csv::CsvRow;
 pub(in crate::cumulocity::mqtt) use self::csv::write_row;
 use self::excerpt::excerpt;
-use self::object::Object;
+use self::json_builder::JsonBuilder;
 pub(in crate::cumulocity::mqtt) use self::operation_rows::operation_row;
-use self::parameters::Parameters;
-use self::task::{Call, Collection, Task};
-use super::identity::{DEVICE_TYPE, Identity, default_name};
-use super::new_objects::NewObjects;
-use super::requests::{Example, Failure, PAYLOAD_BYTES};
+use self::parameters::RowParameters;
+use self::task::{ApiCall, IngestCollection, RowTask};
+use super::device_identity::{DEFAULT_DEVICE_TYPE, DeviceIdentity, default_name};
+use super::object_batch::ObjectBatch;
+use super::rest_client::{MAX_PAYLOAD_BYTES, RefusalExample, RequestFailure};
 use crate::base::json::JsonFields;
 use crate::base::telemetry::RefusalReason;
 use crate::base::timestamps;
-use crate::cumulocity::fields::PATH;
+use crate::cumulocity::fields::MANAGED_OBJECT_PATH;
 use crate::http::problem::ProblemKind;
 
 /// The topic on which devices receive operations and replies as rows.
-pub(in crate::cumulocity::mqtt) const ROWS: &str = "s/ds";
-pub(in crate::cumulocity::mqtt) const ERRORS: &str = "s/e";
+pub(in crate::cumulocity::mqtt) const DOWNSTREAM_TOPIC: &str = "s/ds";
+pub(in crate::cumulocity::mqtt) const ERROR_TOPIC: &str = "s/e";
 /// Maximum number of error rows for one batch. A batch with more publications than this gets one per publication.
-const MOST_ERRORS: usize = 100;
+const MAX_ERRORS: usize = 100;
 /// Maximum number and total size of reply rows for one batch of publications.
-const MOST_REPLIES: usize = 4_096;
-const MOST_REPLY_BYTES: usize = 1 << 20;
+const MAX_REPLIES: usize = 4_096;
+const MAX_REPLY_BYTES: usize = 1 << 20;
 
 /// The client that published rows, and the topic that it used.
 #[derive(Clone, Copy)]
-pub(in crate::cumulocity::mqtt) struct Publisher<'a> {
-    pub(in crate::cumulocity::mqtt) client: &'a Identity,
+pub(in crate::cumulocity::mqtt) struct RowPublisher<'a> {
+    pub(in crate::cumulocity::mqtt) client: &'a DeviceIdentity,
     pub(in crate::cumulocity::mqtt) topic: &'a str,
 }
 
-impl<'a> Publisher<'a> {
+impl<'a> RowPublisher<'a> {
     /// Counts refused rows or payloads. Never returns if the failure may be the gateway's fault.
-    pub(in crate::cumulocity::mqtt) async fn refuse(self, failure: &Failure, text: &'a [u8], count: usize) {
+    pub(in crate::cumulocity::mqtt) async fn refuse(self, failure: &RequestFailure, text: &'a [u8], count: usize) {
         self.client.requests.refuse(failure, RefusalReason::InvalidRow, self.example(text), count).await;
     }
 
-    fn example(self, payload: &'a [u8]) -> Example<'a> {
-        Example { client: &self.client.serial, topic: self.topic, payload }
+    fn example(self, payload: &'a [u8]) -> RefusalExample<'a> {
+        RefusalExample { client: &self.client.serial, topic: self.topic, payload }
     }
 }
 
 /// The device, child or service that a publication applies to.
 #[derive(Clone)]
-pub(in crate::cumulocity::mqtt) struct Device {
+pub(in crate::cumulocity::mqtt) struct TargetDevice {
     /// The managed object's id.
     pub(in crate::cumulocity::mqtt) id: String,
     /// The external id of type `c8y_Serial`.
@@ -80,123 +80,128 @@ pub(in crate::cumulocity::mqtt) struct Device {
     pub(in crate::cumulocity::mqtt) is_new: bool,
 }
 
-impl Device {
+impl TargetDevice {
     fn path(&self) -> String {
         object_path(&self.id)
     }
 }
 
 fn object_path(id: &str) -> String {
-    format!("{PATH}{id}")
+    format!("{MANAGED_OBJECT_PATH}{id}")
 }
 
 /// A row to send to the device.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::cumulocity::mqtt) struct Reply {
+pub(in crate::cumulocity::mqtt) struct RowReply {
     pub(in crate::cumulocity::mqtt) topic: &'static str,
     pub(in crate::cumulocity::mqtt) text: String,
 }
 
 /// The result of executing a batch of rows.
 #[derive(Debug, Default)]
-pub(in crate::cumulocity::mqtt) struct Response {
-    pub(in crate::cumulocity::mqtt) replies: Vec<Reply>,
+pub(in crate::cumulocity::mqtt) struct RowResults {
+    pub(in crate::cumulocity::mqtt) replies: Vec<RowReply>,
     /// The device whose pending operations must be sent again as JSON, with those of its children.
     pub(in crate::cumulocity::mqtt) resend: Option<u64>,
 }
 
 /// Returns the name and type that a device declares, if its first publication starts with template 100.
-pub(in crate::cumulocity::mqtt) fn new_device(serial: &str, payload: &[u8]) -> Option<(String, String)> {
-    let first = csv::rows(payload).next().filter(|row| row.fault.is_none())?;
+pub(in crate::cumulocity::mqtt) fn declared_name_and_type(serial: &str, payload: &[u8]) -> Option<(String, String)> {
+    let first = csv::rows(payload).next().filter(|row| row.error.is_none())?;
     control_characters::check(&first.fields).ok()?;
-    let field = |at: usize| first.fields.get(at).filter(|field| !field.is_empty()).map(ToString::to_string);
+    let field = |index: usize| first.fields.get(index).filter(|field| !field.is_empty()).map(ToString::to_string);
     let is_creation = first.fields.first().is_some_and(|template| template == "100");
     let name = || field(1).unwrap_or_else(|| default_name(serial));
-    is_creation.then(|| (name(), field(2).unwrap_or_else(|| DEVICE_TYPE.to_owned())))
+    is_creation.then(|| (name(), field(2).unwrap_or_else(|| DEFAULT_DEVICE_TYPE.to_owned())))
 }
 
 /// Builds the row that creates a child with this name and type.
 pub(in crate::cumulocity::mqtt) fn child_row(serial: &str, name_and_type: Option<(String, String)>) -> String {
-    let described = name_and_type.into_iter().flat_map(|(name, kind)| [name, kind]);
-    write_row("101", std::iter::once(serial.to_owned()).chain(described))
+    let fields = name_and_type.into_iter().flat_map(|(name, kind)| [name, kind]);
+    write_row("101", std::iter::once(serial.to_owned()).chain(fields))
 }
 
 /// Builds an error row that does not refer to a template.
-pub(in crate::cumulocity::mqtt) fn error(text: &str) -> Reply {
-    Reply { topic: ERRORS, text: write_row("41", ["", text]) }
+pub(in crate::cumulocity::mqtt) fn error_reply(text: &str) -> RowReply {
+    RowReply { topic: ERROR_TOPIC, text: write_row("41", ["", text]) }
 }
 
 /// Executes the rows of `payloads` in order, and returns the replies for the device. A payload that was too large is
 /// `None`. `mode` is the value of `X-Cumulocity-Processing-Mode`. A refused row does not stop the others.
-pub(in crate::cumulocity::mqtt) async fn carry_out(
-    publisher: Publisher<'_>,
-    device: &Device,
+pub(in crate::cumulocity::mqtt) async fn execute(
+    publisher: RowPublisher<'_>,
+    device: &TargetDevice,
     mode: &str,
     payloads: &[Option<Vec<u8>>],
-) -> Response {
+) -> RowResults {
     let now = timestamps::format_ms(publisher.client.app.clock.now_ms());
-    Publication::new(&publisher, mode).carry_out(device, &now, payloads).await
+    RowExecutor::new(&publisher, mode).execute(device, &now, payloads).await
 }
 
 /// Executes the requests of rows: the REST API, or a mock in tests.
-trait Api: Sync {
+trait RowBackend: Sync {
     /// Ingests objects independently of each other.
-    fn make(
+    fn ingest(
         &self,
         mode: &str,
-        collection: Collection,
-        new: &[Object],
-    ) -> impl Future<Output = Vec<Result<(), Failure>>> + Send;
+        collection: IngestCollection,
+        new: &[JsonBuilder],
+    ) -> impl Future<Output = Vec<Result<(), RequestFailure>>> + Send;
 
-    fn send(&self, mode: &str, call: Call) -> impl Future<Output = Result<Value, Failure>> + Send;
+    fn send(&self, mode: &str, call: ApiCall) -> impl Future<Output = Result<Value, RequestFailure>> + Send;
 
     /// Sends a GET and returns the response as JSON text.
-    fn read(&self, mode: &str, call: Call) -> impl Future<Output = Result<String, Failure>> + Send;
+    fn get_text(&self, mode: &str, call: ApiCall) -> impl Future<Output = Result<String, RequestFailure>> + Send;
 
     /// Returns the failure to report if full topics have missed messages since the last call.
-    fn take_missed(&self) -> Option<Failure>;
+    fn take_missed(&self) -> Option<RequestFailure>;
 
     /// Counts a refused row. Never returns if the failure may be the gateway's fault.
-    fn refuse_row(&self, failure: &Failure, row: &[u8]) -> impl Future<Output = ()> + Send;
+    fn refuse_row(&self, failure: &RequestFailure, row: &[u8]) -> impl Future<Output = ()> + Send;
 
     /// Counts a row that was executed, but probably not as the device intended.
     fn warn(&self, warning: &str, row: &[u8]);
 }
 
-impl Api for Publisher<'_> {
-    async fn make(&self, mode: &str, collection: Collection, new: &[Object]) -> Vec<Result<(), Failure>> {
+impl RowBackend for RowPublisher<'_> {
+    async fn ingest(
+        &self,
+        mode: &str,
+        collection: IngestCollection,
+        new: &[JsonBuilder],
+    ) -> Vec<Result<(), RequestFailure>> {
         let requests = &self.client.requests;
-        let mut read =
-            NewObjects::of(collection.name()).expect("invariant: measurements and events can be ingested directly");
-        let parse = |object: &Object| {
+        let mut batch = ObjectBatch::for_collection(collection.name())
+            .expect("invariant: measurements and events can be ingested directly");
+        let parse = |object: &JsonBuilder| {
             let text = object.to_string();
-            Ok(read.read(&JsonFields::parse(text.as_bytes(), &requests.limits())?)?)
+            Ok(batch.parse_and_push(&JsonFields::parse(text.as_bytes(), &requests.limits())?)?)
         };
-        let mut outcomes: Vec<Result<(), Failure>> = new.iter().map(parse).collect();
-        let made = requests.queue_each(mode, read).await.await;
-        for (outcome, made) in outcomes.iter_mut().filter(|outcome| outcome.is_ok()).zip(made) {
-            *outcome = made;
+        let mut outcomes: Vec<Result<(), RequestFailure>> = new.iter().map(parse).collect();
+        let stored = requests.queue_each(mode, batch).await.await;
+        for (outcome, stored) in outcomes.iter_mut().filter(|outcome| outcome.is_ok()).zip(stored) {
+            *outcome = stored;
         }
         outcomes
     }
 
-    async fn send(&self, mode: &str, call: Call) -> Result<Value, Failure> {
-        let Call { method, path, body, .. } = call;
+    async fn send(&self, mode: &str, call: ApiCall) -> Result<Value, RequestFailure> {
+        let ApiCall { method, path, body, .. } = call;
         if method == Method::GET {
             return self.client.requests.send(mode, method, &path, body.into_bytes()).await;
         }
-        self.client.requests.change(mode, method, &path, body.into_bytes()).await.map(|()| Value::Null)
+        self.client.requests.send_ignoring_body(mode, method, &path, body.into_bytes()).await.map(|()| Value::Null)
     }
 
-    async fn read(&self, mode: &str, call: Call) -> Result<String, Failure> {
-        self.client.requests.read(mode, &call.path).await
+    async fn get_text(&self, mode: &str, call: ApiCall) -> Result<String, RequestFailure> {
+        self.client.requests.get_text(mode, &call.path).await
     }
 
-    fn take_missed(&self) -> Option<Failure> {
+    fn take_missed(&self) -> Option<RequestFailure> {
         self.client.requests.take_missed()
     }
 
-    async fn refuse_row(&self, failure: &Failure, row: &[u8]) {
+    async fn refuse_row(&self, failure: &RequestFailure, row: &[u8]) {
         self.refuse(failure, row, 1).await;
     }
 
@@ -205,181 +210,191 @@ impl Api for Publisher<'_> {
     }
 }
 
-struct Publication<'a, A> {
+struct RowExecutor<'a, A> {
     api: &'a A,
     mode: &'a str,
     /// New objects that have not been ingested yet, with their rows.
-    new: Vec<(Place<'a>, Object)>,
-    new_in: Collection,
-    replies: Vec<Reply>,
+    pending: Vec<(RowLocation<'a>, JsonBuilder)>,
+    pending_collection: IngestCollection,
+    replies: Vec<RowReply>,
     reply_bytes: usize,
     errors: usize,
-    most_errors: usize,
+    max_errors: usize,
     resend: bool,
 }
 
 /// Identifies a row in error messages.
 #[derive(Clone, Debug, Default)]
-struct Place<'a> {
+struct RowLocation<'a> {
     /// Starts at 1. `None` if the payload has only one row.
     number: Option<usize>,
     template: String,
     text: &'a [u8],
 }
 
-impl<'a, A: Api> Publication<'a, A> {
+impl<'a, A: RowBackend> RowExecutor<'a, A> {
     fn new(api: &'a A, mode: &'a str) -> Self {
-        let (new, replies, new_in) = (Vec::new(), Vec::new(), Collection::Measurements);
-        Self { api, mode, new, new_in, replies, reply_bytes: 0, errors: 0, most_errors: MOST_ERRORS, resend: false }
+        let (pending, replies, pending_collection) = (Vec::new(), Vec::new(), IngestCollection::Measurements);
+        Self {
+            api,
+            mode,
+            pending,
+            pending_collection,
+            replies,
+            reply_bytes: 0,
+            errors: 0,
+            max_errors: MAX_ERRORS,
+            resend: false,
+        }
     }
 
-    async fn carry_out(mut self, device: &Device, now: &str, payloads: &'a [Option<Vec<u8>>]) -> Response {
-        self.most_errors = MOST_ERRORS.max(payloads.len());
+    async fn execute(mut self, device: &TargetDevice, now: &str, payloads: &'a [Option<Vec<u8>>]) -> RowResults {
+        self.max_errors = MAX_ERRORS.max(payloads.len());
         // The device may just have been created.
         if let Some(missed) = self.api.take_missed() {
             let text = payloads.first().and_then(Option::as_deref).unwrap_or_default();
-            self.fail(&Place { text, ..Place::default() }, &missed).await;
+            self.fail(&RowLocation { text, ..RowLocation::default() }, &missed).await;
         }
         // Only the first row can have created the device.
-        let known = Device { is_new: false, ..device.clone() };
+        let known = TargetDevice { is_new: false, ..device.clone() };
         let mut device = device;
         for payload in payloads {
             let Some(payload) = payload else {
-                let failure = Failure::of_kind(
+                let failure = RequestFailure::from_kind(
                     ProblemKind::TooLarge,
-                    format!("the payload is longer than {PAYLOAD_BYTES} bytes; send fewer rows at a time"),
+                    format!("the payload is longer than {MAX_PAYLOAD_BYTES} bytes; send fewer rows at a time"),
                 );
-                self.fail(&Place::default(), &failure).await;
+                self.fail(&RowLocation::default(), &failure).await;
                 device = &known;
                 continue;
             };
             let has_several = csv::rows(payload).nth(1).is_some();
-            for (at, (row, text)) in csv::rows_with_text(payload).enumerate() {
-                self.row(has_several.then_some(at + 1), &row, text, device, now).await;
+            for (index, (row, text)) in csv::rows_with_text(payload).enumerate() {
+                self.row(has_several.then_some(index + 1), &row, text, device, now).await;
                 device = &known;
             }
             device = &known;
         }
-        self.create().await;
-        if self.errors > self.most_errors {
-            let text = format!("{} more errors are not shown", self.errors - self.most_errors);
-            self.replies.push(error(&text));
+        self.flush_pending().await;
+        if self.errors > self.max_errors {
+            let text = format!("{} more errors are not shown", self.errors - self.max_errors);
+            self.replies.push(error_reply(&text));
         }
-        Response { replies: self.replies, resend: device.id.parse().ok().filter(|_| self.resend) }
+        RowResults { replies: self.replies, resend: device.id.parse().ok().filter(|_| self.resend) }
     }
 
-    async fn row(&mut self, number: Option<usize>, row: &Row<'_>, text: &'a [u8], device: &Device, now: &str) {
+    async fn row(&mut self, number: Option<usize>, row: &CsvRow<'_>, text: &'a [u8], device: &TargetDevice, now: &str) {
         let (template, fields) =
             row.fields.split_first().map_or(("", &[][..]), |(template, fields)| (&**template, fields));
-        let place = Place { number, template: excerpt(template), text };
-        if let Some(fault) = row.fault {
-            return self.fail(&place, &Failure::invalid(fault)).await;
+        let location = RowLocation { number, template: excerpt(template), text };
+        if let Some(error) = row.error {
+            return self.fail(&location, &RequestFailure::invalid(error)).await;
         }
         if let Err(error) = control_characters::check(&row.fields) {
-            return self.fail(&place, &Failure::invalid(error)).await;
+            return self.fail(&location, &RequestFailure::invalid(error)).await;
         }
-        let mut parameters = Parameters::new(fields, device, now);
-        let task = match templates::task(template, &mut parameters) {
+        let mut parameters = RowParameters::new(fields, device, now);
+        let task = match templates::build_task(template, &mut parameters) {
             Ok(task) => task,
-            Err(error) if error == templates::DEVICE_EXISTS => return self.reply(&place, &error),
-            Err(error) => return self.fail(&place, &Failure::invalid(parameters.explain(error))).await,
+            Err(error) if error == templates::DEVICE_EXISTS => return self.reply_error(&location, &error),
+            Err(error) => return self.fail(&location, &RequestFailure::invalid(parameters.explain(error))).await,
         };
-        for note in parameters.notes() {
+        for note in parameters.warnings() {
             self.api.warn(&note, text);
-            self.reply(&place, &note);
+            self.reply_error(&location, &note);
         }
-        if let Task::Create(collection, object) = task {
-            if self.new_in != collection {
-                self.create().await;
+        if let RowTask::Create(collection, object) = task {
+            if self.pending_collection != collection {
+                self.flush_pending().await;
             }
-            self.new_in = collection;
-            self.new.push((place, object));
+            self.pending_collection = collection;
+            self.pending.push((location, object));
             return;
         }
-        self.create().await;
+        self.flush_pending().await;
         let failure = self.run(task).await.err();
         for failure in [self.api.take_missed(), failure].into_iter().flatten() {
-            self.fail(&place, &failure).await;
+            self.fail(&location, &failure).await;
         }
     }
 
-    async fn run(&mut self, mut task: Task) -> Result<(), Failure> {
+    async fn run(&mut self, mut task: RowTask) -> Result<(), RequestFailure> {
         loop {
             task = match task {
-                Task::Done => return Ok(()),
-                Task::Create(collection, object) => Task::Send(vec![Call::post(collection.path(), &object)]),
-                Task::Make(call, if_taken) => match self.api.send(self.mode, call).await {
-                    Err(failure) if failure.status == StatusCode::CONFLICT => *if_taken,
-                    made => return made.map(drop),
+                RowTask::Done => return Ok(()),
+                RowTask::Create(collection, object) => RowTask::Send(vec![ApiCall::post(collection.path(), &object)]),
+                RowTask::CreateOrElse(call, on_conflict) => match self.api.send(self.mode, call).await {
+                    Err(failure) if failure.status == StatusCode::CONFLICT => *on_conflict,
+                    result => return result.map(drop),
                 },
-                Task::Send(calls) => Task::ask(calls, |_| Ok(Task::Done)),
-                Task::Ask(calls, then) => {
-                    let mut answers = Vec::with_capacity(calls.len());
+                RowTask::Send(calls) => RowTask::query(calls, |_| Ok(RowTask::Done)),
+                RowTask::Query(calls, then) => {
+                    let mut responses = Vec::with_capacity(calls.len());
                     for call in calls {
-                        answers.push(self.ask(call).await?);
+                        responses.push(self.call_api(call).await?);
                     }
-                    then(answers).map_err(Failure::invalid)?
+                    then(responses).map_err(RequestFailure::invalid)?
                 }
-                Task::Read(call, then) => then(self.api.read(self.mode, call).await?),
-                Task::Resend(rows) => {
+                RowTask::Read(call, then) => then(self.api.get_text(self.mode, call).await?),
+                RowTask::Resend(rows) => {
                     self.resend = true;
-                    Task::Reply(rows)
+                    RowTask::Reply(rows)
                 }
-                Task::Reply(_) if self.replies.len() >= MOST_REPLIES || self.reply_bytes >= MOST_REPLY_BYTES => {
-                    return Err(Failure::invalid(
+                RowTask::Reply(_) if self.replies.len() >= MAX_REPLIES || self.reply_bytes >= MAX_REPLY_BYTES => {
+                    return Err(RequestFailure::invalid(
                         "too many replies were requested at once; retry after the earlier replies have arrived",
                     ));
                 }
-                Task::Reply(rows) => {
+                RowTask::Reply(rows) => {
                     self.reply_bytes += rows.iter().map(String::len).sum::<usize>();
-                    self.replies.extend(rows.into_iter().map(|text| Reply { topic: ROWS, text }));
+                    self.replies.extend(rows.into_iter().map(|text| RowReply { topic: DOWNSTREAM_TOPIC, text }));
                     return Ok(());
                 }
             };
         }
     }
 
-    async fn ask(&self, call: Call) -> Result<Value, Failure> {
-        let (is_question, is_optional) = (call.method == Method::GET, call.is_optional);
+    async fn call_api(&self, call: ApiCall) -> Result<Value, RequestFailure> {
+        let (is_get, is_optional) = (call.method == Method::GET, call.is_optional);
         match self.api.send(self.mode, call).await {
-            Err(failure) if is_question && failure.status == StatusCode::NOT_FOUND => Ok(Value::Null),
+            Err(failure) if is_get && failure.status == StatusCode::NOT_FOUND => Ok(Value::Null),
             Err(failure) if is_optional && failure.status == StatusCode::FORBIDDEN => Ok(Value::Null),
-            answer => answer,
+            response => response,
         }
     }
 
     /// Ingests the pending objects of earlier rows.
-    async fn create(&mut self) {
-        let (places, new): (Vec<_>, Vec<_>) = std::mem::take(&mut self.new).into_iter().unzip();
-        if new.is_empty() {
+    async fn flush_pending(&mut self) {
+        let (locations, objects): (Vec<_>, Vec<_>) = std::mem::take(&mut self.pending).into_iter().unzip();
+        if objects.is_empty() {
             return;
         }
-        let outcomes = self.api.make(self.mode, self.new_in, &new).await;
-        for (place, outcome) in places.iter().zip(outcomes) {
+        let outcomes = self.api.ingest(self.mode, self.pending_collection, &objects).await;
+        for (location, outcome) in locations.iter().zip(outcomes) {
             if let Err(failure) = outcome {
-                self.fail(place, &failure).await;
+                self.fail(location, &failure).await;
             }
         }
     }
 
     /// Counts a refused row and reports it to the device. Never returns if the failure may be the gateway's fault.
-    async fn fail(&mut self, place: &Place<'_>, failure: &Failure) {
-        self.api.refuse_row(failure, place.text).await;
-        self.reply(place, &reason(failure));
+    async fn fail(&mut self, location: &RowLocation<'_>, failure: &RequestFailure) {
+        self.api.refuse_row(failure, location.text).await;
+        self.reply_error(location, &failure_text(failure));
     }
 
     /// Queues an error row for the device.
-    fn reply(&mut self, place: &Place<'_>, error: &str) {
+    fn reply_error(&mut self, location: &RowLocation<'_>, error: &str) {
         self.errors += 1;
-        if self.errors > self.most_errors {
+        if self.errors > self.max_errors {
             return;
         }
-        let error = place.number.map_or(Cow::Borrowed(error), |number| format!("{error} (row {number})").into());
-        self.replies.push(Reply { topic: ERRORS, text: write_row("41", [&*place.template, &*error]) });
+        let error = location.number.map_or(Cow::Borrowed(error), |number| format!("{error} (row {number})").into());
+        self.replies.push(RowReply { topic: ERROR_TOPIC, text: write_row("41", [&*location.template, &*error]) });
     }
 }
 
-fn reason(failure: &Failure) -> String {
-    let told = [&failure.message, &failure.error].into_iter().find(|text| !text.is_empty());
-    told.cloned().unwrap_or_else(|| failure.status.to_string())
+fn failure_text(failure: &RequestFailure) -> String {
+    let text = [&failure.message, &failure.error].into_iter().find(|text| !text.is_empty());
+    text.cloned().unwrap_or_else(|| failure.status.to_string())
 }

@@ -5,10 +5,10 @@ use serde_json::Value;
 use super::csv::write_row;
 
 /// Returns the fields that follow the serial, or `None` if the template does not match the fragment.
-type Fields = fn(&Value) -> Option<Vec<String>>;
+type FieldExtractor = fn(&Value) -> Option<Vec<String>>;
 
 /// Each template's number, fragment and fields. The first match wins.
-const TEMPLATES: &[(u16, &str, Fields)] = &[
+const TEMPLATES: &[(u16, &str, FieldExtractor)] = &[
     (510, "c8y_Restart", |_| Some(Vec::new())),
     (511, "c8y_Command", |command| Some(texts(command, &["text"]))),
     (513, "c8y_Configuration", |configuration| Some(texts(configuration, &["config"]))),
@@ -30,36 +30,36 @@ const TEMPLATES: &[(u16, &str, Fields)] = &[
     }),
     (523, "c8y_CommunicationMode", |mode| Some(texts(mode, &["mode"]))),
     (527, "c8y_DeviceProfile", |profile| Some(profile_fields(profile, &["name", "version", "url", "action"]))),
-    (529, "c8y_SoftwareUpdate", |software| has_types(software).then(|| all_texts(software, &TYPED))),
+    (529, "c8y_SoftwareUpdate", |software| has_types(software).then(|| all_texts(software, &TYPED_SOFTWARE_FIELDS))),
     (528, "c8y_SoftwareUpdate", |software| Some(all_texts(software, &["name", "version", "url", "action"]))),
     (530, "c8y_RemoteAccessConnect", |remote| Some(texts(remote, &["hostname", "port", "connectionKey"]))),
 ];
 /// The additional template for a device profile whose software has types.
 const PROFILE_WITH_TYPES: u16 = 531;
 /// The template for parameter updates, and the maximum number of parameters in it.
-const PARAMETERS: u16 = 532;
-const MOST_PARAMETERS: usize = 100;
+const PARAMETER_UPDATE: u16 = 532;
+const MAX_PARAMETERS: usize = 100;
 /// The fields of a software package that has a type.
-const TYPED: [&str; 5] = ["name", "version", "softwareType", "url", "action"];
+const TYPED_SOFTWARE_FIELDS: [&str; 5] = ["name", "version", "softwareType", "url", "action"];
 
-pub(super) fn numbers() -> impl Iterator<Item = u16> {
-    TEMPLATES.iter().map(|(number, ..)| *number).chain([PROFILE_WITH_TYPES, PARAMETERS])
+pub(super) fn template_numbers() -> impl Iterator<Item = u16> {
+    TEMPLATES.iter().map(|(number, ..)| *number).chain([PROFILE_WITH_TYPES, PARAMETER_UPDATE])
 }
 
 /// Formats an operation for the device `serial`, or returns `None` if no template matches. The result may be two rows
 /// separated by a line feed.
 pub(in crate::cumulocity::mqtt) fn operation_row(operation: &Value, serial: &str) -> Option<String> {
-    let fitting = TEMPLATES.iter().find_map(|(number, fragment, fields)| {
+    let matching = TEMPLATES.iter().find_map(|(number, fragment, fields)| {
         let fragment = operation.get(fragment)?;
         Some((*number, fragment, fields(fragment)?))
     });
     let (number, fragment, fields) =
-        fitting.or_else(|| Some((PARAMETERS, operation, changed_parameters(operation)?)))?;
+        matching.or_else(|| Some((PARAMETER_UPDATE, operation, changed_parameters(operation)?)))?;
     let write = |number: u16, fields| write_row(&number.to_string(), std::iter::once(serial.to_owned()).chain(fields));
     let mut row = write(number, fields);
     if number == 527 && has_types(&fragment["software"]) {
         row.push('\n');
-        row.push_str(&write(PROFILE_WITH_TYPES, profile_fields(fragment, &TYPED)));
+        row.push_str(&write(PROFILE_WITH_TYPES, profile_fields(fragment, &TYPED_SOFTWARE_FIELDS)));
     }
     Some(row)
 }
@@ -72,7 +72,7 @@ fn changed_parameters(operation: &Value) -> Option<Vec<String>> {
     for name in operation.as_object()?.keys().filter_map(|marker| marker.strip_prefix("c8y_ParameterUpdate_")) {
         push_parameters(name, operation.get(name)?, &mut fields);
     }
-    (1..=3 * MOST_PARAMETERS).contains(&fields.len()).then_some(fields)
+    (1..=3 * MAX_PARAMETERS).contains(&fields.len()).then_some(fields)
 }
 
 fn push_parameters(path: &str, value: &Value, fields: &mut Vec<String>) {
@@ -97,8 +97,8 @@ fn profile_fields(profile: &Value, software: &[&str]) -> Vec<String> {
         fields.push(firmware.get("isPatch").map_or_else(|| "false".to_owned(), text));
         fields.push(text(firmware.get("patchDependency").unwrap_or(&firmware["dependency"])));
     }
-    for (marker, name, members) in [("$SW", "software", software), ("$CONF", "configuration", &["url", "type"])] {
-        let listed = all_texts(&profile[name], members);
+    for (marker, name, names) in [("$SW", "software", software), ("$CONF", "configuration", &["url", "type"])] {
+        let listed = all_texts(&profile[name], names);
         if !listed.is_empty() {
             fields.push(marker.to_owned());
             fields.extend(listed);
@@ -115,12 +115,12 @@ fn elements(list: &Value) -> &[Value] {
     list.as_array().map_or(&[], |elements| elements)
 }
 
-fn all_texts(list: &Value, members: &[&str]) -> Vec<String> {
-    elements(list).iter().flat_map(|element| texts(element, members)).collect()
+fn all_texts(list: &Value, names: &[&str]) -> Vec<String> {
+    elements(list).iter().flat_map(|element| texts(element, names)).collect()
 }
 
-fn texts(object: &Value, members: &[&str]) -> Vec<String> {
-    members.iter().map(|member| text(&object[member])).collect()
+fn texts(object: &Value, names: &[&str]) -> Vec<String> {
+    names.iter().map(|name| text(&object[name])).collect()
 }
 
 /// Converts a value to a CSV field. Null becomes an empty field.

@@ -2,84 +2,88 @@
 
 use serde_json::Value;
 
-use super::Device;
+use super::TargetDevice;
 use super::excerpt::quoted_excerpt;
-use super::inventory::serial;
-use super::object::Object;
+use super::inventory::find_serial;
+use super::json_builder::JsonBuilder;
 use super::operation_rows::operation_row;
-use super::parameters::Parameters;
-use super::task::{Call, Task};
+use super::parameters::RowParameters;
+use super::task::{ApiCall, RowTask};
 use crate::cumulocity::fields::parse_id;
-use crate::cumulocity::mqtt::requests::PAGE;
+use crate::cumulocity::mqtt::rest_client::MAX_PAGE_SIZE;
 
 const PATH: &str = "/devicecontrol/operations";
 
 /// The status that a device reports for an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Outcome {
+pub(super) enum ReportedStatus {
     Executing,
     Failed,
     Successful,
 }
 
 /// Sends the pending operations of the device and its descendants, oldest first.
-pub(super) fn pending(device: &Device) -> Task {
-    let (own_id, own_serial, size) = (device.id.clone(), device.serial.clone(), PAGE.to_string());
-    let list = Call::get(PATH, &[("agentId", &device.id), ("status", "PENDING"), ("pageSize", &size)]);
-    Task::ask_one(list, move |answer| {
-        let rows = listed(&answer).iter().filter_map(|operation| {
+pub(super) fn send_pending(device: &TargetDevice) -> RowTask {
+    let (own_id, own_serial, size) = (device.id.clone(), device.serial.clone(), MAX_PAGE_SIZE.to_string());
+    let list = ApiCall::get(PATH, &[("agentId", &device.id), ("status", "PENDING"), ("pageSize", &size)]);
+    RowTask::query_one(list, move |response| {
+        let rows = operations_in(&response).iter().filter_map(|operation| {
             let is_own = operation["deviceId"] == *own_id;
-            let serial = if is_own { Some(own_serial.clone()) } else { serial(&operation["deviceExternalIDs"]) };
+            let serial = if is_own { Some(own_serial.clone()) } else { find_serial(&operation["deviceExternalIDs"]) };
             operation_row(operation, &serial?)
         });
-        Ok(Task::Resend(rows.collect()))
+        Ok(RowTask::Resend(rows.collect()))
     })
 }
 
-fn listed(answer: &Value) -> &[Value] {
-    answer["operations"].as_array().map_or(&[], |operations| operations)
+fn operations_in(response: &Value) -> &[Value] {
+    response["operations"].as_array().map_or(&[], |operations| operations)
 }
 
 /// Builds the request for the oldest operation with this status and fragment.
-fn oldest_with(device: &str, status: &str, fragment: &str) -> Call {
-    Call::get(PATH, &[("deviceId", device), ("status", status), ("fragmentType", fragment), ("pageSize", "1")])
+fn oldest_with(device: &str, status: &str, fragment: &str) -> ApiCall {
+    ApiCall::get(PATH, &[("deviceId", device), ("status", status), ("fragmentType", fragment), ("pageSize", "1")])
 }
 
 /// Updates the oldest operation that has this status and the fragment named in the row.
-pub(super) fn oldest(row: &mut Parameters<'_>, status: &'static str, outcome: Outcome) -> Result<Task, String> {
+pub(super) fn update_oldest(
+    row: &mut RowParameters<'_>,
+    status: &'static str,
+    reported: ReportedStatus,
+) -> Result<RowTask, String> {
     let fragment = row.required("fragment")?;
     let missing = format!("the device has no {status} operation with the fragment {}", quoted_excerpt(fragment));
-    let report = Report::new(row, outcome);
-    Ok(Task::ask_one(oldest_with(&row.device.id, status, fragment), move |answer| {
-        listed(&answer).first().map(|operation| report.about(operation)).ok_or(missing)
+    let report = StatusReport::new(row, reported);
+    Ok(RowTask::query_one(oldest_with(&row.device.id, status, fragment), move |response| {
+        operations_in(&response).first().map(|operation| report.apply_to(operation)).ok_or(missing)
     }))
 }
 
 /// Updates the operation whose id is in the row.
-pub(super) fn with_id(row: &mut Parameters<'_>, outcome: Outcome) -> Result<Task, String> {
+pub(super) fn update_by_id(row: &mut RowParameters<'_>, reported: ReportedStatus) -> Result<RowTask, String> {
     let id = row.required("operationId")?;
     let missing = format!("the device has no operation {}", quoted_excerpt(id));
     let Some(id) = parse_id(id) else { return Err(missing) };
-    let (device, report) = (row.device.id.clone(), Report::new(row, outcome));
-    Ok(Task::ask_one(Call::get(&format!("{PATH}/{id}"), &[]), move |operation| {
-        if operation["deviceId"] == *device { Ok(report.about(&operation)) } else { Err(missing) }
+    let (device, report) = (row.device.id.clone(), StatusReport::new(row, reported));
+    Ok(RowTask::query_one(ApiCall::get(&format!("{PATH}/{id}"), &[]), move |operation| {
+        if operation["deviceId"] == *device { Ok(report.apply_to(&operation)) } else { Err(missing) }
     }))
 }
 
 /// Marks executing operations as failed after a device restart: all of them, or those with a given fragment.
-pub(super) fn fail_executing(row: &mut Parameters<'_>) -> Result<Task, String> {
-    let (fragment, size) = (row.text().unwrap_or_default(), PAGE.to_string());
+pub(super) fn fail_executing(row: &mut RowParameters<'_>) -> Result<RowTask, String> {
+    let (fragment, size) = (row.text().unwrap_or_default(), MAX_PAGE_SIZE.to_string());
     let parameters =
         [("deviceId", &*row.device.id), ("status", "EXECUTING"), ("fragmentType", fragment), ("pageSize", &size)];
-    let (list, report) = (Call::get(PATH, &parameters), Report::new(row, Outcome::Failed));
-    Ok(Task::ask_one(list, move |answer| {
-        let executing = listed(&answer).iter();
-        Ok(Task::Send(executing.map(|operation| report.status(operation, Object::default())).collect()))
+    let (list, report) = (ApiCall::get(PATH, &parameters), StatusReport::new(row, ReportedStatus::Failed));
+    Ok(RowTask::query_one(list, move |response| {
+        let executing = operations_in(&response).iter();
+        Ok(RowTask::Send(executing.map(|operation| report.status_call(operation, JsonBuilder::default())).collect()))
     }))
 }
 
 /// Records which device profile is applied. Unless the row names one, it is the profile of the executing operation.
-pub(super) fn profile(row: &mut Parameters<'_>) -> Result<Task, String> {
+pub(super) fn set_profile(row: &mut RowParameters<'_>) -> Result<RowTask, String> {
     let is_executed = match row.required("profileExecuted")? {
         "true" => true,
         "false" => false,
@@ -87,8 +91,8 @@ pub(super) fn profile(row: &mut Parameters<'_>) -> Result<Task, String> {
     };
     let (given, path) = (row.text().map(str::to_owned), row.device.path());
     let operation = oldest_with(&row.device.id, "EXECUTING", "c8y_DeviceProfile");
-    Ok(Task::ask_one(operation, move |answer| {
-        let operation = &answer["operations"][0];
+    Ok(RowTask::query_one(operation, move |response| {
+        let operation = &response["operations"][0];
         let current = operation["profileId"].as_str();
         let id = given.as_deref().or(current);
         if id.is_none() && operation.is_null() {
@@ -97,29 +101,29 @@ pub(super) fn profile(row: &mut Parameters<'_>) -> Result<Task, String> {
         // Not every operation names the profile that it was created from.
         let name = operation["profileName"].as_str().filter(|_| current == id);
         let known =
-            [("profileId", id), ("profileName", name)].into_iter().filter_map(|(member, text)| Some((member, text?)));
-        let profile = known.fold(Object::default(), |profile, (member, text)| profile.text(member, text));
+            [("profileId", id), ("profileName", name)].into_iter().filter_map(|(field, text)| Some((field, text?)));
+        let profile = known.fold(JsonBuilder::default(), |profile, (field, text)| profile.text(field, text));
         let profile = profile.value("profileExecuted", is_executed);
-        Ok(Task::Send(vec![Call::put(path, &Object::default().value("c8y_Profile", profile))]))
+        Ok(RowTask::Send(vec![ApiCall::put(path, &JsonBuilder::default().value("c8y_Profile", profile))]))
     }))
 }
 
 /// A device's report on an operation.
-struct Report {
-    outcome: Outcome,
+struct StatusReport {
+    reported: ReportedStatus,
     /// The failure reason, or the results.
     fields: Vec<String>,
-    device: String,
+    device_path: String,
     now: String,
 }
 
-impl Report {
-    fn new(row: &mut Parameters<'_>, outcome: Outcome) -> Self {
-        let fields = match outcome {
-            Outcome::Executing => Vec::new(),
+impl StatusReport {
+    fn new(row: &mut RowParameters<'_>, reported: ReportedStatus) -> Self {
+        let fields = match reported {
+            ReportedStatus::Executing => Vec::new(),
             _ => row.groups().into_iter().map(|[field]| field.to_owned()).collect(),
         };
-        Self { outcome, fields, device: row.device.path(), now: row.now.to_owned() }
+        Self { reported, fields, device_path: row.device.path(), now: row.now.to_owned() }
     }
 
     /// Joins the fields into one text, so that unquoted commas are kept.
@@ -127,24 +131,25 @@ impl Report {
         Some(self.fields.join(",")).filter(|text| !text.is_empty())
     }
 
-    fn about(&self, operation: &Value) -> Task {
-        if self.outcome != Outcome::Successful {
-            return Task::Send(vec![self.status(operation, Object::default())]);
+    fn apply_to(&self, operation: &Value) -> RowTask {
+        if self.reported != ReportedStatus::Successful {
+            return RowTask::Send(vec![self.status_call(operation, JsonBuilder::default())]);
         }
-        let mut result = Object::default();
-        for (fragment, member) in [("c8y_Command", "result"), ("c8y_LogfileRequest", "file")] {
+        let mut result = JsonBuilder::default();
+        for (fragment, field) in [("c8y_Command", "result"), ("c8y_LogfileRequest", "file")] {
             if let (Some(before), Some(text)) = (operation.get(fragment), self.text()) {
-                result = result.value(fragment, with(before, member, text));
+                result = result.value(fragment, with_field(before, field, text));
             }
         }
-        let mut calls: Vec<Call> = self.state(operation).iter().map(|state| Call::put(&*self.device, state)).collect();
-        calls.push(self.status(operation, result));
-        Task::Send(calls)
+        let mut calls: Vec<ApiCall> =
+            self.device_update(operation).iter().map(|state| ApiCall::put(&*self.device_path, state)).collect();
+        calls.push(self.status_call(operation, result));
+        RowTask::Send(calls)
     }
 
     /// Returns the update to the managed object that follows from a successful operation.
-    fn state(&self, operation: &Value) -> Option<Object> {
-        let state = Object::default();
+    fn device_update(&self, operation: &Value) -> Option<JsonBuilder> {
+        let state = JsonBuilder::default();
         if operation.get("c8y_RelayArray").is_some() && !self.fields.is_empty() {
             Some(state.texts("c8y_RelayArray", self.fields.iter().map(|field| &**field)))
         } else if let Some(mode) = operation.get("c8y_CommunicationMode") {
@@ -152,29 +157,29 @@ impl Report {
         } else {
             let dump = operation.get("c8y_DownloadConfigFile")?.get("c8y_ConfigurationDump")?;
             let time = self.text().unwrap_or_else(|| self.now.clone());
-            Some(state.value("c8y_ConfigurationDump", with(dump, "time", time)))
+            Some(state.value("c8y_ConfigurationDump", with_field(dump, "time", time)))
         }
     }
 
     /// Builds the request that sets the operation's status along with the fields in `change`.
-    fn status(&self, operation: &Value, change: Object) -> Call {
-        let status = match self.outcome {
-            Outcome::Executing => "EXECUTING",
-            Outcome::Failed => "FAILED",
-            Outcome::Successful => "SUCCESSFUL",
+    fn status_call(&self, operation: &Value, change: JsonBuilder) -> ApiCall {
+        let status = match self.reported {
+            ReportedStatus::Executing => "EXECUTING",
+            ReportedStatus::Failed => "FAILED",
+            ReportedStatus::Successful => "SUCCESSFUL",
         };
         let change = change.text("status", status);
-        let change = match self.text().filter(|_| self.outcome == Outcome::Failed) {
+        let change = match self.text().filter(|_| self.reported == ReportedStatus::Failed) {
             Some(reason) => change.text("failureReason", &reason),
             None => change,
         };
-        Call::put(format!("{PATH}/{}", operation["id"].as_str().unwrap_or_default()), &change)
+        ApiCall::put(format!("{PATH}/{}", operation["id"].as_str().unwrap_or_default()), &change)
     }
 }
 
 /// Returns a copy of the fragment with one field added.
-fn with(fragment: &Value, member: &str, text: String) -> Value {
-    let mut members = fragment.as_object().cloned().unwrap_or_default();
-    members.insert(member.to_owned(), text.into());
-    members.into()
+fn with_field(fragment: &Value, field: &str, text: String) -> Value {
+    let mut fields = fragment.as_object().cloned().unwrap_or_default();
+    fields.insert(field.to_owned(), text.into());
+    fields.into()
 }

@@ -2,32 +2,32 @@
 
 use std::slice::Iter;
 
-use super::Device;
-use super::csv::Field;
+use super::TargetDevice;
+use super::csv::CsvField;
 use super::decimal_comma::{SplitNumber, not_a_number};
 use super::excerpt::quoted_excerpt;
-use super::object::{Object, number};
-use super::task::{Call, Task};
+use super::json_builder::{JsonBuilder, to_json_number};
+use super::task::{ApiCall, RowTask};
 use crate::base::timestamps;
 
 /// The fields that follow a row's template number, read from left to right.
-pub(super) struct Parameters<'r> {
-    fields: Iter<'r, Field<'r>>,
+pub(super) struct RowParameters<'r> {
+    fields: Iter<'r, CsvField<'r>>,
     /// The field that was read last.
-    last: Option<&'r Field<'r>>,
+    last: Option<&'r CsvField<'r>>,
     /// The device that the row applies to.
-    pub(super) device: &'r Device,
+    pub(super) device: &'r TargetDevice,
     /// The time at which the row arrived.
     pub(super) now: &'r str,
     /// The text in the position of the time, if it was not a valid time.
-    no_time: Option<&'r str>,
+    invalid_time: Option<&'r str>,
     /// A value with the unit `1`, which may also be a number with a decimal comma.
     ambiguous_unit: Option<SplitNumber<'r>>,
 }
 
-impl<'r> Parameters<'r> {
-    pub(super) fn new(fields: &'r [Field<'r>], device: &'r Device, now: &'r str) -> Self {
-        Self { fields: fields.iter(), last: None, device, now, no_time: None, ambiguous_unit: None }
+impl<'r> RowParameters<'r> {
+    pub(super) fn new(fields: &'r [CsvField<'r>], device: &'r TargetDevice, now: &'r str) -> Self {
+        Self { fields: fields.iter(), last: None, device, now, invalid_time: None, ambiguous_unit: None }
     }
 
     /// Returns the next field, or `None` if it is empty.
@@ -37,7 +37,7 @@ impl<'r> Parameters<'r> {
     }
 
     /// The fields that have not been read yet.
-    pub(super) fn unread(&self) -> &'r [Field<'r>] {
+    pub(super) fn unread(&self) -> &'r [CsvField<'r>] {
         self.fields.as_slice()
     }
 
@@ -50,7 +50,7 @@ impl<'r> Parameters<'r> {
     }
 
     pub(super) fn number(&mut self, name: &str) -> Result<Option<String>, String> {
-        let number = |text| number(text).ok_or_else(|| not_a_number(name, text));
+        let number = |text| to_json_number(text).ok_or_else(|| not_a_number(name, text));
         self.text().map(number).transpose()
     }
 
@@ -64,7 +64,7 @@ impl<'r> Parameters<'r> {
         if timestamps::parse_partial(text).is_ok() {
             return text;
         }
-        self.no_time = Some(text);
+        self.invalid_time = Some(text);
         self.now
     }
 
@@ -89,7 +89,7 @@ impl<'r> Parameters<'r> {
 
     /// Refuses a row such as `200,f,s,21,1,C`, in which the real unit has moved to the position of the time.
     pub(super) fn refuse_shifted_unit(&self, name: &str) -> Result<(), String> {
-        let is_unit = self.no_time.is_some_and(|text| !text.starts_with(|first: char| first.is_ascii_digit()));
+        let is_unit = self.invalid_time.is_some_and(|text| !text.starts_with(|first: char| first.is_ascii_digit()));
         self.ambiguous_unit.filter(|_| is_unit).map_or(Ok(()), |split| Err(split.error(name)))
     }
 
@@ -99,7 +99,7 @@ impl<'r> Parameters<'r> {
     }
 
     fn split_number(&self) -> Option<SplitNumber<'r>> {
-        SplitNumber::of(self.last?, self.unread().first()?)
+        SplitNumber::detect(self.last?, self.unread().first()?)
     }
 
     /// Consumes the remaining fields, skipping empty ones.
@@ -110,49 +110,50 @@ impl<'r> Parameters<'r> {
     /// Consumes the remaining fields in groups of `N`. The last group is padded with empty strings.
     pub(super) fn groups<const N: usize>(&mut self) -> Vec<[&'r str; N]> {
         let fields = std::mem::take(&mut self.fields);
-        let group = |group: &'r [Field<'r>]| std::array::from_fn(|at| group.get(at).map_or("", |field| &**field));
+        let group =
+            |group: &'r [CsvField<'r>]| std::array::from_fn(|index| group.get(index).map_or("", |field| &**field));
         fields.as_slice().chunks(N).map(group).collect()
     }
 
     /// Reads the next fields into an object with these field names, omitting empty ones.
-    pub(super) fn texts(&mut self, names: &[&str]) -> Object {
-        names.iter().fold(Object::default(), |object, name| match self.text() {
+    pub(super) fn texts(&mut self, names: &[&str]) -> JsonBuilder {
+        names.iter().fold(JsonBuilder::default(), |object, name| match self.text() {
             Some(text) => object.text(name, text),
             None => object,
         })
     }
 
     /// Builds a patch that removes the fragments named by the remaining fields.
-    pub(super) fn removed(&mut self) -> Result<Object, String> {
-        let removed = self.rest().fold(Object::default(), |object, name| object.value(name, "null"));
-        if removed.is_empty() { Err("the parameter 'fragment' is missing".to_owned()) } else { Ok(removed) }
+    pub(super) fn removal_patch(&mut self) -> Result<JsonBuilder, String> {
+        let patch = self.rest().fold(JsonBuilder::default(), |object, name| object.value(name, "null"));
+        if patch.is_empty() { Err("the parameter 'fragment' is missing".to_owned()) } else { Ok(patch) }
     }
 
     /// Returns the warnings for a row that is executed nevertheless.
-    pub(super) fn notes(mut self) -> Vec<String> {
-        let no_time = self
-            .no_time
+    pub(super) fn warnings(mut self) -> Vec<String> {
+        let invalid_time = self
+            .invalid_time
             .map(|text| format!("{} is not an ISO 8601 time, so the time of arrival was stored", quoted_excerpt(text)));
-        let unread = self.rest().next().map(|more| {
-            format!("the template has no parameter for {}; a text with a comma needs quotes", quoted_excerpt(more))
+        let unread = self.rest().next().map(|extra| {
+            format!("the template has no parameter for {}; a text with a comma needs quotes", quoted_excerpt(extra))
         });
         let unit = self.ambiguous_unit.map(|_| {
             "'1' was stored as the unit; if it is one, put it in quotes; a value needs a decimal point, not a comma"
                 .to_owned()
         });
-        unit.into_iter().chain(no_time).chain(unread).collect()
+        unit.into_iter().chain(invalid_time).chain(unread).collect()
     }
 
     /// Adds a hint to an error if the time was invalid, because omitting the time shifts all later fields.
     pub(super) fn explain(&self, error: String) -> String {
-        match self.no_time {
+        match self.invalid_time {
             Some(text) => format!("{error}; expected a time or an empty field instead of {}", quoted_excerpt(text)),
             None => error,
         }
     }
 
     /// Returns the task that applies `change` to the device.
-    pub(super) fn update(&self, change: &Object) -> Task {
-        Task::Send(vec![Call::put(self.device.path(), change)])
+    pub(super) fn update_device(&self, change: &JsonBuilder) -> RowTask {
+        RowTask::Send(vec![ApiCall::put(self.device.path(), change)])
     }
 }

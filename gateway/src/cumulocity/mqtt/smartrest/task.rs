@@ -4,11 +4,11 @@ use form_urlencoded::Serializer;
 use hyper::Method;
 use serde_json::Value;
 
-use super::object::Object;
+use super::json_builder::JsonBuilder;
 
 /// A request to the REST API.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Call {
+pub(super) struct ApiCall {
     pub(super) method: Method,
     pub(super) path: String,
     /// Empty if the request has no body.
@@ -17,7 +17,7 @@ pub(super) struct Call {
     pub(super) is_optional: bool,
 }
 
-impl Call {
+impl ApiCall {
     /// `parameters` are the query parameters.
     pub(super) fn get(path: &str, parameters: &[(&str, &str)]) -> Self {
         let mut path = path.to_owned();
@@ -33,23 +33,23 @@ impl Call {
         Self { is_optional: true, ..self }
     }
 
-    pub(super) fn post(path: impl Into<String>, body: &Object) -> Self {
+    pub(super) fn post(path: impl Into<String>, body: &JsonBuilder) -> Self {
         Self { method: Method::POST, path: path.into(), body: body.to_string(), is_optional: false }
     }
 
-    pub(super) fn put(path: impl Into<String>, body: &Object) -> Self {
+    pub(super) fn put(path: impl Into<String>, body: &JsonBuilder) -> Self {
         Self { method: Method::PUT, path: path.into(), body: body.to_string(), is_optional: false }
     }
 }
 
 /// The object types that are ingested in batches, without REST requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Collection {
+pub(super) enum IngestCollection {
     Measurements,
     Events,
 }
 
-impl Collection {
+impl IngestCollection {
     pub(super) fn path(self) -> &'static str {
         match self {
             Self::Measurements => "/measurement/measurements",
@@ -67,38 +67,38 @@ impl Collection {
 }
 
 /// Computes the next task from the responses. A GET that found nothing yields null.
-pub(super) type Then = Box<dyn FnOnce(Vec<Value>) -> Result<Task, String> + Send>;
+pub(super) type Continuation = Box<dyn FnOnce(Vec<Value>) -> Result<RowTask, String> + Send>;
 
 /// The work to do for a row.
-pub(super) enum Task {
+pub(super) enum RowTask {
     /// Nothing is left to do.
     Done,
     /// Creates an object. Objects from adjacent rows share a commit.
-    Create(Collection, Object),
+    Create(IngestCollection, JsonBuilder),
     /// Creates an object, or runs the other task if its external id is already bound.
-    Make(Call, Box<Task>),
+    CreateOrElse(ApiCall, Box<RowTask>),
     /// Sends requests, one after another.
-    Send(Vec<Call>),
+    Send(Vec<ApiCall>),
     /// Sends requests whose responses determine the next task.
-    Ask(Vec<Call>, Then),
+    Query(Vec<ApiCall>, Continuation),
     /// Sends a GET whose response, as JSON text, determines the next task. A [`Value`] would round long numbers.
-    Read(Call, Box<dyn FnOnce(String) -> Task + Send>),
+    Read(ApiCall, Box<dyn FnOnce(String) -> RowTask + Send>),
     /// Sends rows to the device.
     Reply(Vec<String>),
     /// Sends the pending operations again: these rows, and all of them as JSON.
     Resend(Vec<String>),
 }
 
-impl Task {
-    pub(super) fn ask(
-        calls: Vec<Call>,
+impl RowTask {
+    pub(super) fn query(
+        calls: Vec<ApiCall>,
         then: impl FnOnce(Vec<Value>) -> Result<Self, String> + Send + 'static,
     ) -> Self {
-        Self::Ask(calls, Box::new(then))
+        Self::Query(calls, Box::new(then))
     }
 
     /// Like [`RowTask::query`], for one request.
-    pub(super) fn ask_one(call: Call, then: impl FnOnce(Value) -> Result<Self, String> + Send + 'static) -> Self {
-        Self::ask(vec![call], |answers| then(answers.into_iter().next().unwrap_or_default()))
+    pub(super) fn query_one(call: ApiCall, then: impl FnOnce(Value) -> Result<Self, String> + Send + 'static) -> Self {
+        Self::query(vec![call], |responses| then(responses.into_iter().next().unwrap_or_default()))
     }
 }

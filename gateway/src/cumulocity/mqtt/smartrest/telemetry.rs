@@ -6,24 +6,24 @@ use serde_json::Value;
 
 use super::decimal_comma::{SplitNumber, not_a_number};
 use super::excerpt::quoted_excerpt;
-use super::object::{Object, number};
-use super::parameters::Parameters;
-use super::task::{Call, Collection, Task};
+use super::json_builder::{JsonBuilder, to_json_number};
+use super::parameters::RowParameters;
+use super::task::{ApiCall, IngestCollection, RowTask};
 use crate::base::json::JsonLimits;
 use crate::base::timestamps;
-use crate::cumulocity::device_data::object::SET_HERE;
+use crate::cumulocity::device_data::object::SERVER_FIELDS;
 
 /// A time further in the future comes from a wrong clock, and must not keep later reports from being stored.
 const MAX_CLOCK_LEAD_MS: i64 = 3_600_000;
 
 /// Starts a measurement, event or alarm with its source, type and time.
-pub(super) fn data(row: &Parameters<'_>, kind: &str, time: &str) -> Object {
-    let source = Object::default().text("id", &row.device.id);
-    Object::default().value("source", source).text("type", kind).text("time", time)
+pub(super) fn base_object(row: &RowParameters<'_>, kind: &str, time: &str) -> JsonBuilder {
+    let source = JsonBuilder::default().text("id", &row.device.id);
+    JsonBuilder::default().value("source", source).text("type", kind).text("time", time)
 }
 
-fn value(value: String, unit: Option<&str>) -> Object {
-    let object = Object::default().value("value", value);
+fn value(value: String, unit: Option<&str>) -> JsonBuilder {
+    let object = JsonBuilder::default().value("value", value);
     match unit {
         Some(unit) => object.text("unit", unit),
         None => object,
@@ -31,39 +31,42 @@ fn value(value: String, unit: Option<&str>) -> Object {
 }
 
 /// Rejects a fragment name that the REST API would silently drop along with its value.
-fn own_name(fragment: &str) -> Result<&str, String> {
-    if SET_HERE.contains(&fragment) {
+fn check_fragment_name(fragment: &str) -> Result<&str, String> {
+    if SERVER_FIELDS.contains(&fragment) {
         return Err(format!("fragment: {} is set by the gateway; choose another name", quoted_excerpt(fragment)));
     }
     Ok(fragment)
 }
 
-pub(super) fn measurement(row: &mut Parameters<'_>) -> Result<Task, String> {
-    let (fragment, series) = (own_name(row.required("fragment")?)?, row.required("series")?);
+pub(super) fn measurement(row: &mut RowParameters<'_>) -> Result<RowTask, String> {
+    let (fragment, series) = (check_fragment_name(row.required("fragment")?)?, row.required("series")?);
     let value = value(row.required_number("value")?, row.unit_after("value")?);
     let time = row.time();
     row.refuse_shifted_unit("value")?;
-    let fragment_value = Object::default().value(series, value);
-    Ok(Task::Create(Collection::Measurements, data(row, fragment, time).value(fragment, fragment_value)))
+    let fragment_value = JsonBuilder::default().value(series, value);
+    Ok(RowTask::Create(
+        IngestCollection::Measurements,
+        base_object(row, fragment, time).value(fragment, fragment_value),
+    ))
 }
 
-pub(super) fn measurements(row: &mut Parameters<'_>) -> Result<Task, String> {
+pub(super) fn multi_series_measurement(row: &mut RowParameters<'_>) -> Result<RowTask, String> {
     let (kind, time) = (row.required("type")?, row.time());
-    let mut fragments: Vec<(&str, Object)> = Vec::new();
+    let mut fragments: Vec<(&str, JsonBuilder)> = Vec::new();
     while !row.is_at_end() {
         let [fragment, series, text] = std::array::from_fn(|_| row.text().unwrap_or_default());
         if fragment.is_empty() || series.is_empty() {
             return Err("each value needs a fragment and a series".to_owned());
         }
-        let fragment = own_name(fragment)?;
-        let number = number(text).ok_or_else(|| not_a_number(series, text))?;
+        let fragment = check_fragment_name(fragment)?;
+        let number = to_json_number(text).ok_or_else(|| not_a_number(series, text))?;
         let value = value(number, row.unit_after(series)?);
         let known = fragments.iter().position(|(name, _)| *name == fragment);
-        let at = known.unwrap_or_else(|| {
-            fragments.push((fragment, Object::default()));
+        let index = known.unwrap_or_else(|| {
+            fragments.push((fragment, JsonBuilder::default()));
             fragments.len() - 1
         });
-        fragments[at].1 = std::mem::take(&mut fragments[at].1).value(series, value);
+        fragments[index].1 = std::mem::take(&mut fragments[index].1).value(series, value);
         // The search above is quadratic, so stop as soon as the measurement is too large.
         if fragments.len() > JsonLimits::default().fields {
             return Err(format!("a measurement can have at most {} fragments", JsonLimits::default().fields));
@@ -72,13 +75,14 @@ pub(super) fn measurements(row: &mut Parameters<'_>) -> Result<Task, String> {
     if fragments.is_empty() {
         return Err("the parameter 'fragment' is missing".to_owned());
     }
-    let measurement = fragments.iter().fold(data(row, kind, time), |object, (name, series)| object.value(name, series));
-    Ok(Task::Create(Collection::Measurements, measurement))
+    let measurement =
+        fragments.iter().fold(base_object(row, kind, time), |object, (name, series)| object.value(name, series));
+    Ok(RowTask::Create(IngestCollection::Measurements, measurement))
 }
 
-pub(super) fn signal_strength(row: &mut Parameters<'_>) -> Result<Task, String> {
+pub(super) fn signal_strength(row: &mut RowParameters<'_>) -> Result<RowTask, String> {
     const NAME: &str = "c8y_SignalStrength";
-    let mut series = Object::default();
+    let mut series = JsonBuilder::default();
     for (name, unit) in [("rssi", "dBm"), ("ber", "%")] {
         if let Some(number) = row.number(name)? {
             series = series.value(name, value(number, Some(unit)));
@@ -88,55 +92,55 @@ pub(super) fn signal_strength(row: &mut Parameters<'_>) -> Result<Task, String> 
         return Err("one of the parameters 'rssi' and 'ber' is needed".to_owned());
     }
     let time = row.time_after("ber")?;
-    Ok(Task::Create(Collection::Measurements, data(row, NAME, time).value(NAME, series)))
+    Ok(RowTask::Create(IngestCollection::Measurements, base_object(row, NAME, time).value(NAME, series)))
 }
 
 /// A measurement with one series, whose fragment and series names are fixed by the template.
 pub(super) fn sensor(
-    row: &mut Parameters<'_>,
+    row: &mut RowParameters<'_>,
     parameter: &str,
     name: &str,
     series: &str,
     unit: &str,
-) -> Result<Task, String> {
-    let series = Object::default().value(series, value(row.required_number(parameter)?, Some(unit)));
+) -> Result<RowTask, String> {
+    let series = JsonBuilder::default().value(series, value(row.required_number(parameter)?, Some(unit)));
     let time = row.time_after(parameter)?;
-    Ok(Task::Create(Collection::Measurements, data(row, name, time).value(name, series)))
+    Ok(RowTask::Create(IngestCollection::Measurements, base_object(row, name, time).value(name, series)))
 }
 
-pub(super) fn alarm(row: &mut Parameters<'_>, severity: &str) -> Result<Task, String> {
+pub(super) fn alarm(row: &mut RowParameters<'_>, severity: &str) -> Result<RowTask, String> {
     let kind = row.required("type")?;
     let text = row.text().map_or_else(|| format!("Alarm of type {kind} raised"), str::to_owned);
     let time = row.time();
-    let alarm = data(row, kind, time).text("text", &text).text("severity", severity).text("status", "ACTIVE");
-    Ok(Task::Send(vec![Call::post("/alarm/alarms", &alarm)]))
+    let alarm = base_object(row, kind, time).text("text", &text).text("severity", severity).text("status", "ACTIVE");
+    Ok(RowTask::Send(vec![ApiCall::post("/alarm/alarms", &alarm)]))
 }
 
 /// Updates the open alarm of a type, preferring an active one.
-pub(super) fn change_alarm(row: &Parameters<'_>, kind: &str, change: Object) -> Task {
+pub(super) fn change_alarm(row: &RowParameters<'_>, kind: &str, change: JsonBuilder) -> RowTask {
     let missing = format!("the device has no open alarm of type {}", quoted_excerpt(kind));
     let list = |status| {
         let parameters = [("source", &*row.device.id), ("exactType", kind), ("status", status), ("pageSize", "1")];
-        Call::get("/alarm/alarms", &parameters)
+        ApiCall::get("/alarm/alarms", &parameters)
     };
-    Task::ask(vec![list("ACTIVE"), list("ACKNOWLEDGED")], move |answers| {
-        let id = answers.iter().find_map(|answer| answer["alarms"][0]["id"].as_str()).ok_or(missing)?;
-        Ok(Task::Send(vec![Call::put(format!("/alarm/alarms/{id}"), &change)]))
+    RowTask::query(vec![list("ACTIVE"), list("ACKNOWLEDGED")], move |responses| {
+        let id = responses.iter().find_map(|response| response["alarms"][0]["id"].as_str()).ok_or(missing)?;
+        Ok(RowTask::Send(vec![ApiCall::put(format!("/alarm/alarms/{id}"), &change)]))
     })
 }
 
 /// Builds an event whose time is the next field of the row.
-pub(super) fn event(row: &mut Parameters<'_>, kind: &str, text: &str) -> Object {
+pub(super) fn event(row: &mut RowParameters<'_>, kind: &str, text: &str) -> JsonBuilder {
     let time = row.time();
-    data(row, kind, time).text("text", text)
+    base_object(row, kind, time).text("text", text)
 }
 
 /// `c8y_Position`
-pub(super) fn position(row: &mut Parameters<'_>) -> Result<Object, String> {
+pub(super) fn position(row: &mut RowParameters<'_>) -> Result<JsonBuilder, String> {
     if let Some(split) = SplitNumber::in_position(row.unread()) {
         return Err(split.error("lat"));
     }
-    let mut position = Object::default();
+    let mut position = JsonBuilder::default();
     for name in ["lat", "lng", "alt", "accuracy"] {
         if let Some(number) = row.number(name)? {
             position = position.value(name, number);
@@ -147,23 +151,24 @@ pub(super) fn position(row: &mut Parameters<'_>) -> Result<Object, String> {
 
 /// A location event. With `update_device`, the position is also stored in the device, unless it has reported a later
 /// one.
-pub(super) fn location(row: &mut Parameters<'_>, is_shown: bool) -> Result<Task, String> {
+pub(super) fn location(row: &mut RowParameters<'_>, update_device: bool) -> Result<RowTask, String> {
     const KIND: &str = "c8y_LocationUpdate";
-    let position = Object::default().value("c8y_Position", position(row)?);
+    let position = JsonBuilder::default().value("c8y_Position", position(row)?);
     let time = row.time();
-    let event = data(row, KIND, time).text("text", "Location updated").with(&position);
-    if !is_shown {
-        return Ok(Task::Create(Collection::Events, event));
+    let event = base_object(row, KIND, time).text("text", "Location updated").merge(&position);
+    if !update_device {
+        return Ok(RowTask::Create(IngestCollection::Events, event));
     }
-    let (event, update) = (Call::post(Collection::Events.path(), &event), Call::put(row.device.path(), &position));
+    let (event, update) =
+        (ApiCall::post(IngestCollection::Events.path(), &event), ApiCall::put(row.device.path(), &position));
     Ok(with_later_events(row, KIND, time, 1, |later| {
-        Task::Send(if later.is_empty() { vec![event, update] } else { vec![event] })
+        RowTask::Send(if later.is_empty() { vec![event, update] } else { vec![event] })
     }))
 }
 
 /// Returns the time range, in milliseconds, of reports that supersede one at `time`. `None` if the row has no time of
 /// its own.
-pub(super) fn later_than(row: &Parameters<'_>, time: &str) -> Option<Range<i64>> {
+pub(super) fn superseding_times(row: &RowParameters<'_>, time: &str) -> Option<Range<i64>> {
     if time == row.now {
         return None;
     }
@@ -174,28 +179,28 @@ pub(super) fn later_than(row: &Parameters<'_>, time: &str) -> Option<Range<i64>>
 /// Calls `then` with up to `count` events of this type that supersede a row at `time`. Devices buffer what they cannot
 /// send at once, so rows can arrive late. The list is empty for a user who may not read events.
 pub(super) fn with_later_events(
-    row: &Parameters<'_>,
+    row: &RowParameters<'_>,
     kind: &str,
     time: &str,
     count: usize,
-    then: impl FnOnce(Vec<Value>) -> Task + Send + 'static,
-) -> Task {
-    let Some(later) = later_than(row, time) else { return then(Vec::new()) };
+    then: impl FnOnce(Vec<Value>) -> RowTask + Send + 'static,
+) -> RowTask {
+    let Some(later) = superseding_times(row, time) else { return then(Vec::new()) };
     let (from, to, count) = (timestamps::format_ms(later.start), timestamps::format_ms(later.end), count.to_string());
     let parameters =
         [("source", &*row.device.id), ("type", kind), ("dateFrom", &from), ("dateTo", &to), ("pageSize", &count)];
-    Task::ask_one(Call::get(Collection::Events.path(), &parameters).optional(), |answer| {
-        Ok(then(answer["events"].as_array().cloned().unwrap_or_default()))
+    RowTask::query_one(ApiCall::get(IngestCollection::Events.path(), &parameters).optional(), |response| {
+        Ok(then(response["events"].as_array().cloned().unwrap_or_default()))
     })
 }
 
 /// Removes fragments from the newest event of a type.
-pub(super) fn change_event(row: &mut Parameters<'_>) -> Result<Task, String> {
-    let (kind, removed) = (row.required("type")?, row.removed()?);
+pub(super) fn change_event(row: &mut RowParameters<'_>) -> Result<RowTask, String> {
+    let (kind, removed) = (row.required("type")?, row.removal_patch()?);
     let missing = format!("the device has no event of type {}", quoted_excerpt(kind));
-    let list = Call::get("/event/events", &[("source", &row.device.id), ("type", kind), ("pageSize", "1")]);
-    Ok(Task::ask_one(list, move |answer| {
-        let id = answer["events"][0]["id"].as_str().ok_or(missing)?;
-        Ok(Task::Send(vec![Call::put(format!("/event/events/{id}"), &removed)]))
+    let list = ApiCall::get("/event/events", &[("source", &row.device.id), ("type", kind), ("pageSize", "1")]);
+    Ok(RowTask::query_one(list, move |response| {
+        let id = response["events"][0]["id"].as_str().ok_or(missing)?;
+        Ok(RowTask::Send(vec![ApiCall::put(format!("/event/events/{id}"), &removed)]))
     }))
 }

@@ -11,51 +11,55 @@ const NOW: &str = "2026-05-01T10:00:00.000Z";
 
 /// Records requests, and responds to those that start with a given prefix.
 #[derive(Default)]
-struct Script {
-    answers: Vec<(&'static str, Result<Value, StatusCode>)>,
+struct MockApi {
+    responses: Vec<(&'static str, Result<Value, StatusCode>)>,
     seen: Mutex<Vec<String>>,
 }
 
-impl Api for Script {
-    async fn read(&self, mode: &str, call: Call) -> Result<String, Failure> {
-        self.send(mode, call).await.map(|answer| answer.to_string())
+impl RowBackend for MockApi {
+    async fn get_text(&self, mode: &str, call: ApiCall) -> Result<String, RequestFailure> {
+        self.send(mode, call).await.map(|response| response.to_string())
     }
 
-    fn take_missed(&self) -> Option<Failure> {
+    fn take_missed(&self) -> Option<RequestFailure> {
         None
     }
 
-    async fn refuse_row(&self, _: &Failure, _: &[u8]) {}
+    async fn refuse_row(&self, _: &RequestFailure, _: &[u8]) {}
 
     fn warn(&self, _: &str, _: &[u8]) {}
 
-    async fn make(&self, mode: &str, collection: Collection, new: &[Object]) -> Vec<Result<(), Failure>> {
+    async fn ingest(
+        &self,
+        mode: &str,
+        collection: IngestCollection,
+        new: &[JsonBuilder],
+    ) -> Vec<Result<(), RequestFailure>> {
         let mut outcomes = Vec::new();
         for object in new {
-            outcomes.push(self.send(mode, Call::post(collection.path(), object)).await.map(drop));
+            outcomes.push(self.send(mode, ApiCall::post(collection.path(), object)).await.map(drop));
         }
         outcomes
     }
 
-    async fn send(&self, mode: &str, call: Call) -> Result<Value, Failure> {
+    async fn send(&self, mode: &str, call: ApiCall) -> Result<Value, RequestFailure> {
         assert_eq!(mode, "PERSISTENT");
         let text = format!("{} {} {}", call.method, call.path, call.body);
         if !call.body.is_empty() {
             serde_json::from_str::<Value>(&call.body).unwrap_or_else(|error| panic!("{text}: {error}"));
         }
-        let answer = self.answers.iter().find(|(beginning, _)| text.starts_with(beginning));
-        let answer = answer.map_or(Ok(Value::Null), |(_, answer)| answer.clone());
+        let response = self.responses.iter().find(|(prefix, _)| text.starts_with(prefix));
+        let response = response.map_or(Ok(Value::Null), |(_, response)| response.clone());
         self.seen.lock().unwrap().push(text);
-        answer.map_err(|status| Failure { status, error: "x/Refused".to_owned(), message: "no".to_owned() })
+        response.map_err(|status| RequestFailure { status, error: "x/Refused".to_owned(), message: "no".to_owned() })
     }
 }
 
-impl Script {
+impl MockApi {
     /// Returns the requests that a payload causes, followed by the replies.
     async fn publish(&self, payload: &str) -> Vec<String> {
-        let device = Device { id: "7".to_owned(), serial: "dev1".to_owned(), is_new: false };
-        let replies =
-            Publication::new(self, "PERSISTENT").carry_out(&device, NOW, &[Some(payload.into())]).await.replies;
+        let device = TargetDevice { id: "7".to_owned(), serial: "dev1".to_owned(), is_new: false };
+        let replies = RowExecutor::new(self, "PERSISTENT").execute(&device, NOW, &[Some(payload.into())]).await.replies;
         let mut all: Vec<String> = std::mem::take(&mut *self.seen.lock().unwrap());
         all.extend(replies.into_iter().map(|reply| format!("{}: {}", reply.topic, reply.text)));
         all
@@ -64,21 +68,21 @@ impl Script {
 
 /// Publishes each row and compares the result. `@` stands for the device's path, and `$` for the common start of its
 /// objects.
-async fn check(script: &Script, cases: &[(&str, &[&str])]) {
+async fn check(api: &MockApi, cases: &[(&str, &[&str])]) {
     for (row, expected) in cases {
         let expected: Vec<String> = expected
             .iter()
             .map(|text| text.replace('@', "/inventory/managedObjects/7").replace('$', r#""source":{"id":"7"},"type""#))
             .map(|text| text.replace(r#""NOW""#, &format!("\"{NOW}\"")))
             .collect();
-        assert_eq!(script.publish(row).await, expected, "{row}");
+        assert_eq!(api.publish(row).await, expected, "{row}");
     }
 }
 
 #[tokio::test]
-async fn a_device_tells_of_itself() {
+async fn inventory_templates_update_the_device() {
     check(
-        &Script::default(),
+        &MockApi::default(),
         &[
             ("100,a,b", &["s/e: 41,100,Device already existing"]),
             ("104,up", &[r#"PUT @ {"status":"up"}"#]),
@@ -122,15 +126,15 @@ async fn a_device_tells_of_itself() {
 }
 
 #[tokio::test]
-async fn a_device_changes_what_it_has() {
+async fn read_modify_write_templates() {
     let device = json!({
         "c8y_RequiredAvailability": {"responseInterval": 5},
         "c8y_SoftwareList": [{"name": "a", "version": "1"}, {"name": "b", "version": "2"}],
         "c8y_Relay": {"left": true, "note": "n"},
     });
-    let script = Script { answers: vec![("GET /inventory/managedObjects/7", Ok(device))], ..Script::default() };
+    let api = MockApi { responses: vec![("GET /inventory/managedObjects/7", Ok(device))], ..MockApi::default() };
     check(
-        &script,
+        &api,
         &[
             ("117,60", &["GET @ "]),
             ("141,b,2,apt,u", &["GET @ ", concat!(
@@ -153,7 +157,7 @@ async fn a_device_changes_what_it_has() {
     )
     .await;
     check(
-        &Script::default(),
+        &MockApi::default(),
         &[
             ("117,60", &["GET @ ", r#"PUT @ {"c8y_RequiredAvailability":{"responseInterval":60}}"#]),
             ("117,1.5", &["s/e: 41,117,interval: '1.5' is not an integer"]),
@@ -163,8 +167,8 @@ async fn a_device_changes_what_it_has() {
 }
 
 #[tokio::test]
-async fn a_device_has_children_and_services() {
-    let unknown = Script { answers: vec![("GET", Err(StatusCode::NOT_FOUND))], ..Script::default() };
+async fn child_and_service_templates() {
+    let unknown = MockApi { responses: vec![("GET", Err(StatusCode::NOT_FOUND))], ..MockApi::default() };
     check(
         &unknown,
         &[
@@ -186,7 +190,7 @@ async fn a_device_has_children_and_services() {
     .await;
     let external_id = |id: &str| json!({"type": "c8y_Serial", "externalId": id, "managedObject": {"id": "8"}});
     let references = json!({"references": [{"managedObject": {"id": "8"}}, {"managedObject": {"id": "9"}}]});
-    let answers = vec![
+    let responses = vec![
         ("GET /identity/externalIds", Ok(external_id("c1"))),
         ("GET /inventory/managedObjects/7/childDevices", Ok(references)),
         (
@@ -196,7 +200,7 @@ async fn a_device_has_children_and_services() {
         ("GET /identity/globalIds/9/", Ok(json!({"externalIds": []}))),
     ];
     check(
-        &Script { answers, ..Script::default() },
+        &MockApi { responses, ..MockApi::default() },
         &[
             ("101,c1", &[
                 "GET /identity/externalIds/c8y_Serial/c1 ",
@@ -219,43 +223,48 @@ async fn a_device_has_children_and_services() {
 }
 
 /// Uses the first mock until it has received a write, and then the second.
-struct Changing(Script, Script);
+struct SwitchingApi(MockApi, MockApi);
 
-impl Api for Changing {
-    async fn read(&self, mode: &str, call: Call) -> Result<String, Failure> {
-        self.send(mode, call).await.map(|answer| answer.to_string())
+impl RowBackend for SwitchingApi {
+    async fn get_text(&self, mode: &str, call: ApiCall) -> Result<String, RequestFailure> {
+        self.send(mode, call).await.map(|response| response.to_string())
     }
 
-    fn take_missed(&self) -> Option<Failure> {
+    fn take_missed(&self) -> Option<RequestFailure> {
         None
     }
 
-    async fn refuse_row(&self, _: &Failure, _: &[u8]) {}
+    async fn refuse_row(&self, _: &RequestFailure, _: &[u8]) {}
 
     fn warn(&self, _: &str, _: &[u8]) {}
 
-    async fn send(&self, mode: &str, call: Call) -> Result<Value, Failure> {
-        let is_over = self.0.seen.lock().unwrap().iter().any(|call| !call.starts_with("GET"));
-        if is_over { &self.1 } else { &self.0 }.send(mode, call).await
+    async fn send(&self, mode: &str, call: ApiCall) -> Result<Value, RequestFailure> {
+        let has_switched = self.0.seen.lock().unwrap().iter().any(|call| !call.starts_with("GET"));
+        if has_switched { &self.1 } else { &self.0 }.send(mode, call).await
     }
 
-    async fn make(&self, mode: &str, collection: Collection, new: &[Object]) -> Vec<Result<(), Failure>> {
-        self.1.make(mode, collection, new).await
+    async fn ingest(
+        &self,
+        mode: &str,
+        collection: IngestCollection,
+        new: &[JsonBuilder],
+    ) -> Vec<Result<(), RequestFailure>> {
+        self.1.ingest(mode, collection, new).await
     }
 }
 
 #[tokio::test]
-async fn a_child_that_is_made_at_the_same_time_is_linked() {
-    let before = || Script {
-        answers: vec![("GET", Err(StatusCode::NOT_FOUND)), ("POST", Err(StatusCode::CONFLICT))],
-        ..Script::default()
+async fn concurrently_created_child_is_linked() {
+    let before = || MockApi {
+        responses: vec![("GET", Err(StatusCode::NOT_FOUND)), ("POST", Err(StatusCode::CONFLICT))],
+        ..MockApi::default()
     };
-    let made = vec![("GET", Ok(json!({"managedObject": {"id": "8"}})))];
-    let device = Device { id: "7".to_owned(), serial: "dev1".to_owned(), is_new: false };
+    let created = vec![("GET", Ok(json!({"managedObject": {"id": "8"}})))];
+    let device = TargetDevice { id: "7".to_owned(), serial: "dev1".to_owned(), is_new: false };
     let look_up = "GET /identity/externalIds/c8y_Serial/c1 ";
     let link = r#"POST /inventory/managedObjects/7/childDevices {"managedObject":{"id":"8"}}"#;
-    let api = Changing(before(), Script { answers: made, ..Script::default() });
-    let replies = Publication::new(&api, "PERSISTENT").carry_out(&device, NOW, &[Some("101,c1".into())]).await.replies;
+    let api = SwitchingApi(before(), MockApi { responses: created, ..MockApi::default() });
+    let replies = RowExecutor::new(&api, "PERSISTENT").execute(&device, NOW, &[Some("101,c1".into())]).await.replies;
     assert_eq!(replies, []);
     assert_eq!(*api.1.seen.lock().unwrap(), [look_up, link]);
 
@@ -265,9 +274,9 @@ async fn a_child_that_is_made_at_the_same_time_is_linked() {
 }
 
 #[tokio::test]
-async fn a_device_measures() {
+async fn measurement_templates() {
     check(
-        &Script::default(),
+        &MockApi::default(),
         &[
             ("200,c8y_Temperature,T,25", &[
                 r#"POST /measurement/measurements {$:"c8y_Temperature","time":"NOW","c8y_Temperature":{"T":{"value":25}}}"#,
@@ -307,8 +316,8 @@ async fn a_device_measures() {
 }
 
 #[tokio::test]
-async fn a_device_raises_alarms_and_events() {
-    let answers = vec![
+async fn alarm_and_event_templates() {
+    let responses = vec![
         ("GET /alarm/alarms?source=7&exactType=t&status=ACTIVE", Ok(json!({"alarms": []}))),
         ("GET /alarm/alarms?source=7&exactType=t&status=ACKNOWLEDGED", Ok(json!({"alarms": [{"id": "5"}]}))),
         ("GET /event/events?source=7&type=t", Ok(json!({"events": [{"id": "6"}]}))),
@@ -316,7 +325,7 @@ async fn a_device_raises_alarms_and_events() {
     let active = "GET /alarm/alarms?source=7&exactType=t&status=ACTIVE&pageSize=1 ";
     let acknowledged = "GET /alarm/alarms?source=7&exactType=t&status=ACKNOWLEDGED&pageSize=1 ";
     check(
-        &Script { answers, ..Script::default() },
+        &MockApi { responses, ..MockApi::default() },
         &[
             (
                 "301,t",
@@ -358,23 +367,23 @@ async fn a_device_raises_alarms_and_events() {
         ],
     )
     .await;
-    let none = Script::default().publish("306,t").await;
+    let none = MockApi::default().publish("306,t").await;
     assert_eq!(none.last().unwrap(), "s/e: 41,306,the device has no open alarm of type 't'");
 }
 
 #[tokio::test]
-async fn a_device_carries_out_operations() {
+async fn operation_templates() {
     let operation = |id: &str, fragment: &str, value: Value| json!({"id": id, "deviceId": "7", fragment: value});
     let list = |operation: Value| Ok(json!({"operations": [operation]}));
     let dump = json!({"url": "u", "c8y_ConfigurationDump": {"id": "9"}});
-    let mut of_child = operation("5", "c8y_Restart", json!({}));
-    of_child["deviceId"] = "8".into();
-    of_child["deviceExternalIDs"] = json!({"externalIds": [{"type": "c8y_Serial", "externalId": "c1"}]});
-    let answers = vec![
+    let mut child_operation = operation("5", "c8y_Restart", json!({}));
+    child_operation["deviceId"] = "8".into();
+    child_operation["deviceExternalIDs"] = json!({"externalIds": [{"type": "c8y_Serial", "externalId": "c1"}]});
+    let responses = vec![
         (
             "GET /devicecontrol/operations?agentId=7",
             Ok(
-                json!({"operations": [operation("3", "c8y_Command", json!({"text": "ls"})), of_child, {"id": "6", "x": {}}]}),
+                json!({"operations": [operation("3", "c8y_Command", json!({"text": "ls"})), child_operation, {"id": "6", "x": {}}]}),
             ),
         ),
         (
@@ -408,7 +417,7 @@ async fn a_device_carries_out_operations() {
     let (restart, command) = (oldest("PENDING", "c8y_Restart"), oldest("EXECUTING", "c8y_Command"));
     let (relays, profile) = (oldest("EXECUTING", "c8y_RelayArray"), oldest("EXECUTING", "c8y_DeviceProfile"));
     check(
-        &Script { answers, ..Script::default() },
+        &MockApi { responses, ..MockApi::default() },
         &[
             ("500", &[
                 "GET /devicecontrol/operations?agentId=7&status=PENDING&pageSize=2000 ",
@@ -474,10 +483,10 @@ async fn a_device_carries_out_operations() {
 }
 
 #[tokio::test]
-async fn rows_fail_alone_and_say_which_they_are() {
-    let script = Script::default();
+async fn rows_fail_independently_and_errors_name_the_row() {
+    let api = MockApi::default();
     check(
-        &script,
+        &api,
         &[
             ("", &[]),
             ("999,x", &["s/e: 41,999,there is no such template"]),
@@ -497,25 +506,25 @@ async fn rows_fail_alone_and_say_which_they_are() {
         ],
     )
     .await;
-    let errors = script.publish(&"104\n".repeat(150)).await;
+    let errors = api.publish(&"104\n".repeat(150)).await;
     assert_eq!((errors.len(), &**errors.last().unwrap()), (101, "s/e: 41,,50 more errors are not shown"));
 }
 
 #[tokio::test]
-async fn each_row_hears_what_is_wrong_with_it() {
-    let refusing = Script {
-        answers: vec![("POST /measurement/measurements", Err(StatusCode::INTERNAL_SERVER_ERROR))],
-        ..Script::default()
+async fn each_failed_row_gets_its_own_error() {
+    let refusing = MockApi {
+        responses: vec![("POST /measurement/measurements", Err(StatusCode::INTERNAL_SERVER_ERROR))],
+        ..MockApi::default()
     };
-    let told = refusing.publish("211,1\n400,t,x\n211,2").await;
+    let output = refusing.publish("211,1\n400,t,x\n211,2").await;
     assert_eq!(
-        (told.len(), &told[3..]),
+        (output.len(), &output[3..]),
         (5, &["s/e: 41,211,no (row 1)", "s/e: 41,211,no (row 3)"].map(str::to_owned)[..])
     );
 }
 
 #[test]
-fn a_new_device_names_itself() {
+fn template_100_sets_name_and_type() {
     for (payload, expected) in [
         ("100,pump,t\n211,5", Some(("pump", "t"))),
         ("100,,t", Some(("MQTT Device dev1", "t"))),
@@ -524,14 +533,14 @@ fn a_new_device_names_itself() {
         ("", None),
     ] {
         let expected = expected.map(|(name, kind)| (name.to_owned(), kind.to_owned()));
-        assert_eq!(new_device("dev1", payload.as_bytes()), expected, "{payload}");
+        assert_eq!(declared_name_and_type("dev1", payload.as_bytes()), expected, "{payload}");
     }
     assert_eq!(child_row("a,b", None), "101,\"a,b\"");
 }
 
 #[tokio::test]
 async fn all_templates_are_listed() {
-    let listed = Script::default().publish("602").await;
+    let listed = MockApi::default().publish("602").await;
     let numbers: Vec<&str> = listed[0].strip_prefix("s/ds: 603,").unwrap().split(',').collect();
     assert!(numbers.is_sorted() && numbers.len() > 60, "{numbers:?}");
     for number in ["100", "106", "201", "408", "507", "510", "532", "603"] {
@@ -540,7 +549,7 @@ async fn all_templates_are_listed() {
 }
 
 #[test]
-fn new_parameters_become_a_row() {
+fn parameter_updates_become_a_row() {
     let update = |parameters: Value| {
         let mut operation = json!({"id": "1", "c8y_ParameterUpdate": {}, "c8y_ParameterUpdate_P": {}});
         operation["P"] = parameters;

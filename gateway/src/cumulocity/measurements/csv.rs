@@ -4,11 +4,11 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 
 use super::measurement::Measurement;
-use super::series::each_point;
+use super::series::for_each_point;
 use crate::base::json;
 use crate::base::json::InvalidInput;
 
-const HEAD: &str = "time,source,device_name,fragment.series,value,unit\n";
+const HEADER_ROW: &str = "time,source,device_name,fragment.series,value,unit\n";
 
 /// Renders the CSV table. `name` looks up the name of a device.
 ///
@@ -19,28 +19,28 @@ pub(super) fn render(
     name: impl Fn(u64) -> Option<Arc<str>>,
     max_bytes: usize,
 ) -> Result<String, InvalidInput> {
-    let mut table = HEAD.to_owned();
+    let mut csv = HEADER_ROW.to_owned();
     for measurement in measurements {
-        let members = format!("{{{}}}", String::from_utf8_lossy(&measurement.body));
+        let json_text = format!("{{{}}}", String::from_utf8_lossy(&measurement.body));
         let mut time = String::new();
-        json::for_each_field(&members, |name, raw| {
+        json::for_each_field(&json_text, |name, raw| {
             if name == "time" {
                 time = json::string(raw, "time")?.into_owned();
             }
             Ok(())
         })?;
         let name = name(measurement.source).unwrap_or_default();
-        each_point(&members, |point| {
-            let _ = write!(table, "{time},{},", measurement.source);
-            push_field(&name, &mut table);
-            table.push(',');
-            push_field(&format!("{}.{}", point.fragment, point.series), &mut table);
+        for_each_point(&json_text, |point| {
+            let _ = write!(csv, "{time},{},", measurement.source);
+            push_field(&name, &mut csv);
+            csv.push(',');
+            push_field(&format!("{}.{}", point.fragment, point.series), &mut csv);
             let rounded = point.value.to_string();
             let is_exact = json::compare_numbers(&rounded, point.text).is_eq();
-            let _ = write!(table, ",{},", if is_exact { &rounded } else { point.text });
-            push_field(&point.unit, &mut table);
-            table.push('\n');
-            if table.len() > max_bytes {
+            let _ = write!(csv, ",{},", if is_exact { &rounded } else { point.text });
+            push_field(&point.unit, &mut csv);
+            csv.push('\n');
+            if csv.len() > max_bytes {
                 return Err(InvalidInput::new(
                     "pageSize",
                     format!("the table is larger than {max_bytes} bytes, ask for a smaller page"),
@@ -49,14 +49,14 @@ pub(super) fn render(
             Ok(())
         })?;
     }
-    Ok(table)
+    Ok(csv)
 }
 
-fn push_field(text: &str, table: &mut String) {
+fn push_field(text: &str, csv: &mut String) {
     if text.contains([',', '"', '\n', '\r']) {
-        let _ = write!(table, "\"{}\"", text.replace('"', "\"\""));
+        let _ = write!(csv, "\"{}\"", text.replace('"', "\"\""));
     } else {
-        table.push_str(text);
+        csv.push_str(text);
     }
 }
 
@@ -75,8 +75,8 @@ mod tests {
             2026-03-01T12:00:00.000Z,7,\"hall, pump\",c8y_T.U,-2,\n\
             2026-03-01T12:00:00.000Z,7,\"hall, pump\",\"a,b.c\",7,\"\"\"\n\"\n";
         assert_eq!(render(std::slice::from_ref(&one), name, 1000).as_deref(), Ok(expected));
-        assert_eq!(render(&[], name, 0).as_deref(), Ok(HEAD));
-        let refused = render(&[one], name, 100).map_err(|error| error.to_string());
-        assert_eq!(refused, Err("pageSize: the table is larger than 100 bytes, ask for a smaller page".into()));
+        assert_eq!(render(&[], name, 0).as_deref(), Ok(HEADER_ROW));
+        let result = render(&[one], name, 100).map_err(|error| error.to_string());
+        assert_eq!(result, Err("pageSize: the table is larger than 100 bytes, ask for a smaller page".into()));
     }
 }

@@ -8,81 +8,89 @@ use bytes::Bytes;
 
 use super::handlers::ApiObject;
 use super::object::NewObject;
-use super::object_api::Received;
+use super::object_api::WriteRequest;
 use crate::base::json::{InvalidInput, JsonFields};
 use crate::base::message::{Action, Message};
 use crate::cumulocity::error::ApiError;
-use crate::cumulocity::processing_mode::Processing;
+use crate::cumulocity::processing_mode::ProcessingOptions;
 use crate::cumulocity::{App, AppState, ownership};
-use crate::engine::pipeline::PipelineRequest as LineRequest;
+use crate::engine::pipeline::PipelineRequest;
 use crate::engine::writer::Change;
 use crate::http::caller::Caller;
 use crate::store::ObjectRow;
 
 /// An object type that is stored as it arrives and changes no other object.
-pub(crate) trait Made: ApiObject {
+pub(crate) trait Ingestible: ApiObject {
     /// Parses one object.
-    fn read(object: &JsonFields<'_>) -> Result<NewObject, InvalidInput>;
+    fn parse(object: &JsonFields<'_>) -> Result<NewObject, InvalidInput>;
 
     /// Creates the stored form of a new object.
-    fn made(id: u64, new: NewObject, now_ms: i64) -> Self;
+    fn from_new(id: u64, new: NewObject, now_ms: i64) -> Self;
 
     /// Returns the list in `change` that takes rows of this type.
     fn rows(change: &mut Change) -> &mut Vec<ObjectRow>;
 }
 
 /// POST: creates one object or many.
-pub(crate) async fn create<T: Made>(
+pub(crate) async fn create<T: Ingestible>(
     State(app): AppState,
     caller: Caller,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let (Received { headers, mode, body: mut new }, _room) = T::API.receive(&app, request, T::read).await?;
+    let (WriteRequest { headers, mode, body: mut new }, _reservation) = T::API.receive(&app, request, T::parse).await?;
     let prepared = prepare::<T>(&app, &caller, mode, new.as_mut_slice()).await;
-    let (line, made) = prepared.map_err(|error| new.blamed(error))?;
+    let (engine_request, objects) = prepared.map_err(|error| new.locate_error(error))?;
     // Build the response now, while the data is in the CPU cache. After the commit, the task may resume on another CPU.
-    let created = T::API.created(&caller, &headers, &new, &made);
-    drop((headers, new, made));
-    app.pipeline.submit(&caller.principal.tenant, line).await?;
+    let created = T::API.created_response(&caller, &headers, &new, &objects);
+    drop((headers, new, objects));
+    app.pipeline.submit(&caller.principal.tenant, engine_request).await?;
     Ok(created)
 }
 
 /// Atomically stores and forwards new objects, according to the processing mode. Returns their ids and bodies.
-pub(crate) async fn make<T: Made>(
+pub(crate) async fn ingest<T: Ingestible>(
     app: &App,
     caller: &Caller,
-    mode: Processing,
+    mode: ProcessingOptions,
     new: &[NewObject],
 ) -> Result<Vec<(u64, Bytes)>, ApiError> {
-    let (line, made) = prepare::<T>(app, caller, mode, &mut new.to_vec()).await?;
-    app.pipeline.submit(&caller.principal.tenant, line).await?;
-    Ok(made)
+    let (engine_request, objects) = prepare::<T>(app, caller, mode, &mut new.to_vec()).await?;
+    app.pipeline.submit(&caller.principal.tenant, engine_request).await?;
+    Ok(objects)
 }
 
 /// Like [`ingest`], but objects succeed or fail independently: an invalid object or a problem with its topics does not
 /// affect the others. Their order is fixed when this function returns. The returned future resolves once they are
 /// stored.
-pub(crate) async fn queue_each<T: Made>(
+pub(crate) async fn queue_each<T: Ingestible>(
     app: &App,
     caller: &Caller,
-    mode: Processing,
+    mode: ProcessingOptions,
     new: Vec<NewObject>,
 ) -> impl Future<Output = Vec<Result<(), ApiError>>> + Send + use<T> {
     // Check all at once first. They usually all pass, and for a device without a role each check queries the database.
-    let all_pass = check::<T>(app, caller, &new).await.is_ok();
-    let first = app.ids.allocate(new.len() as u64, &app.writer).await;
+    let all_valid = authorize::<T>(app, caller, &new).await.is_ok();
+    let first_id = app.ids.allocate(new.len() as u64, &app.writer).await;
     let now_ms = app.clock.now_ms();
-    let (mut lines, mut outcomes) = (Vec::with_capacity(new.len()), Vec::with_capacity(new.len()));
-    for (at, one) in new.into_iter().enumerate() {
-        let checked = if all_pass { Ok(()) } else { check::<T>(app, caller, slice::from_ref(&one)).await };
+    let (mut requests, mut outcomes) = (Vec::with_capacity(new.len()), Vec::with_capacity(new.len()));
+    for (index, object) in new.into_iter().enumerate() {
+        let checked = if all_valid { Ok(()) } else { authorize::<T>(app, caller, slice::from_ref(&object)).await };
         outcomes.push(checked.and_then(|()| {
-            let mut line = LineRequest { messages: Vec::with_capacity(1), ..mode.for_object(at).into_request() };
-            add::<T>(app, caller, &mode, (first.clone()? + at as u64, now_ms), one, &mut line);
-            lines.push(line);
+            let mut engine_request =
+                PipelineRequest { messages: Vec::with_capacity(1), ..mode.for_object(index).into_request() };
+            add_to_request::<T>(
+                app,
+                caller,
+                &mode,
+                (first_id.clone()? + index as u64, now_ms),
+                object,
+                &mut engine_request,
+            );
+            requests.push(engine_request);
             Ok(())
         }));
     }
-    let receipts = app.pipeline.queue_all(&caller.principal.tenant, lines).await;
+    let receipts = app.pipeline.queue_all(&caller.principal.tenant, requests).await;
     async move {
         let stored = receipts.outcomes().await;
         for (outcome, stored) in outcomes.iter_mut().filter(|outcome| outcome.is_ok()).zip(stored) {
@@ -93,48 +101,48 @@ pub(crate) async fn queue_each<T: Made>(
 }
 
 /// Builds the engine request for new objects, and returns it with their ids and bodies. Leaves default values in `new`.
-async fn prepare<T: Made>(
+async fn prepare<T: Ingestible>(
     app: &App,
     caller: &Caller,
-    mode: Processing,
+    mode: ProcessingOptions,
     new: &mut [NewObject],
-) -> Result<(LineRequest, Vec<(u64, Bytes)>), ApiError> {
-    check::<T>(app, caller, new).await?;
-    let first = app.ids.allocate(new.len() as u64, &app.writer).await?;
+) -> Result<(PipelineRequest, Vec<(u64, Bytes)>), ApiError> {
+    authorize::<T>(app, caller, new).await?;
+    let first_id = app.ids.allocate(new.len() as u64, &app.writer).await?;
     let now_ms = app.clock.now_ms();
-    let mut line = LineRequest { messages: Vec::with_capacity(new.len()), ..mode.clone().into_request() };
-    let made = (first..).zip(new).map(|(id, one)| {
-        let message = add::<T>(app, caller, &mode, (id, now_ms), mem::take(one), &mut line);
+    let mut engine_request = PipelineRequest { messages: Vec::with_capacity(new.len()), ..mode.clone().into_request() };
+    let objects = (first_id..).zip(new).map(|(id, object)| {
+        let message = add_to_request::<T>(app, caller, &mode, (id, now_ms), mem::take(object), &mut engine_request);
         (id, message.body.clone())
     });
-    let made = made.collect();
-    Ok((line, made))
+    let objects = objects.collect();
+    Ok((engine_request, objects))
 }
 
 /// Checks that the caller may create these objects and that their devices exist. If so, records activity for the
 /// devices, even if the messages are later rejected for lack of space.
-async fn check<T: Made>(app: &App, caller: &Caller, new: &[NewObject]) -> Result<(), ApiError> {
-    let sources = || new.iter().map(|one| one.source);
-    let principal = ownership::require(app, caller, T::API.admin, sources()).await?;
+async fn authorize<T: Ingestible>(app: &App, caller: &Caller, new: &[NewObject]) -> Result<(), ApiError> {
+    let sources = || new.iter().map(|object| object.source);
+    let principal = ownership::require(app, caller, T::API.admin_role, sources()).await?;
     T::API.check_sources(app, principal, sources())?;
-    app.availability.heard(sources(), &app.clock);
+    app.availability.record_activity(sources(), &app.clock);
     Ok(())
 }
 
 /// Adds a new object's message to a request, and its row if the processing mode stores it.
-fn add<'a, T: Made>(
+fn add_to_request<'a, T: Ingestible>(
     app: &App,
     caller: &Caller,
-    mode: &Processing,
+    mode: &ProcessingOptions,
     (id, now_ms): (u64, i64),
     mut new: NewObject,
-    line: &'a mut LineRequest,
+    engine_request: &'a mut PipelineRequest,
 ) -> &'a Message {
     // These can be moved out, because the body also contains the type and the time.
     let (kind, time) = (mem::take(&mut new.kind), mem::take(&mut new.time));
     let (tenant, source) = (&caller.principal.tenant, new.source);
     if mode.stores() {
-        T::rows(&mut line.change).push(ObjectRow {
+        T::rows(&mut engine_request.change).push(ObjectRow {
             id,
             tenant: tenant.clone(),
             source,
@@ -145,6 +153,6 @@ fn add<'a, T: Made>(
             series: new.series,
         });
     }
-    let body = T::made(id, new, now_ms).text(app, caller);
-    line.messages.push_mut(T::API.message(tenant, Action::Create, source, Some(kind), time, body))
+    let body = T::from_new(id, new, now_ms).to_json(app, caller);
+    engine_request.messages.push_mut(T::API.message(tenant, Action::Create, source, Some(kind), time, body))
 }

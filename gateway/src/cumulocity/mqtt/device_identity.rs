@@ -6,7 +6,7 @@ use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
 
-use super::requests::{Failure, Requests};
+use super::rest_client::{RequestFailure, RestClient};
 use super::topic_names::PERSISTENT;
 use crate::access::accounts::device_user;
 use crate::base::message::Tenant;
@@ -14,15 +14,15 @@ use crate::cumulocity::App;
 use crate::cumulocity::inventory::external_id::ExternalId;
 
 /// The external id type of devices.
-pub(super) const SERIAL: &str = "c8y_Serial";
+pub(super) const SERIAL_TYPE: &str = "c8y_Serial";
 /// The type of a device that specifies none.
-pub(super) const DEVICE_TYPE: &str = "c8y_MQTTDevice";
+pub(super) const DEFAULT_DEVICE_TYPE: &str = "c8y_MQTTDevice";
 
 /// A connected device, which may not have a managed object yet.
-pub(super) struct Identity {
+pub(super) struct DeviceIdentity {
     pub(super) app: Arc<App>,
     tenant: Tenant,
-    pub(super) requests: Requests,
+    pub(super) requests: RestClient,
     pub(super) serial: String,
     /// The cached id of its managed object.
     id: Mutex<Option<u64>>,
@@ -30,7 +30,7 @@ pub(super) struct Identity {
 
 /// Extracts the device identifier from a client id: `[connectionType:]deviceIdentifier[:defaultTemplate]`. A client id
 /// with more colons, such as a MAC address, is used whole.
-pub(super) fn serial(client_id: &str) -> &str {
+pub(super) fn serial_from_client_id(client_id: &str) -> &str {
     match client_id.split(':').collect::<Vec<_>>()[..] {
         [_, serial] | [_, serial, _] => serial,
         _ => client_id,
@@ -42,81 +42,85 @@ pub(super) fn default_name(serial: &str) -> String {
     format!("MQTT Device {serial}")
 }
 
-impl Identity {
-    pub(super) fn new(app: Arc<App>, tenant: Tenant, requests: Requests, client_id: &str) -> Self {
-        Self { app, tenant, requests, serial: serial(client_id).to_owned(), id: Mutex::default() }
+impl DeviceIdentity {
+    pub(super) fn new(app: Arc<App>, tenant: Tenant, requests: RestClient, client_id: &str) -> Self {
+        Self { app, tenant, requests, serial: serial_from_client_id(client_id).to_owned(), id: Mutex::default() }
     }
 
     /// The id of the managed object, if there is one.
-    pub(super) async fn find(&self) -> Result<Option<u64>, Failure> {
+    pub(super) async fn find(&self) -> Result<Option<u64>, RequestFailure> {
         let mut id = self.id.lock().await;
         // The cached object may have been deleted.
         if id.is_none_or(|id| !self.exists(id)) {
-            *id = self.look_up(SERIAL, &self.serial).await.map_err(|failure| self.explain(failure))?;
+            *id = self.look_up(SERIAL_TYPE, &self.serial).await.map_err(|failure| self.explain_forbidden(failure))?;
         }
         Ok(*id)
     }
 
     /// Whether the tenant has this managed object.
     pub(super) fn exists(&self, id: u64) -> bool {
-        self.app.sources.exists(&self.tenant, id)
+        self.app.inventory.exists(&self.tenant, id)
     }
 
     /// Adds advice to a 403. A user without a role can only use its own devices.
-    fn explain(&self, mut failure: Failure) -> Failure {
+    fn explain_forbidden(&self, mut failure: RequestFailure) -> RequestFailure {
         if failure.status == StatusCode::FORBIDDEN {
             let user = self.requests.login.principal().map_or_else(String::new, |principal| principal.user.to_string());
             let serial = &self.serial;
-            let way_out = if user == device_user(serial) {
+            let advice = if user == device_user(serial) {
                 format!("An administrator can transfer it with: tidegate device register {serial} --owner-only")
             } else {
                 format!("Make '{user}' the owner of its managed object, or give that user roles.")
             };
-            failure.message = format!("The device '{serial}' belongs to another user. {way_out}");
+            failure.message = format!("The device '{serial}' belongs to another user. {advice}");
         }
         failure
     }
 
     /// Returns the id of the managed object, creating it if necessary, and whether it was created.
-    pub(super) async fn find_or_create(&self, name_and_type: Option<(String, String)>) -> Result<(u64, bool), Failure> {
+    pub(super) async fn find_or_create(
+        &self,
+        name_and_type: Option<(String, String)>,
+    ) -> Result<(u64, bool), RequestFailure> {
         if let Some(id) = self.find().await? {
             return Ok((id, false));
         }
-        let described = || (default_name(&self.serial), DEVICE_TYPE.to_owned());
-        let (name, kind) = name_and_type.unwrap_or_else(described);
+        let defaults = || (default_name(&self.serial), DEFAULT_DEVICE_TYPE.to_owned());
+        let (name, kind) = name_and_type.unwrap_or_else(defaults);
         let device = json!({
             "name": name, "type": kind, "c8y_IsDevice": {}, "com_cumulocity_model_Agent": {},
-            "externalIds": [{"type": SERIAL, "externalId": self.serial}],
+            "externalIds": [{"type": SERIAL_TYPE, "externalId": self.serial}],
         });
-        let made = self.requests.send(PERSISTENT, Method::POST, "/inventory/managedObjects", device.to_string().into());
-        match made.await {
-            Ok(made) => {
-                let id = id_of(&made);
+        let created =
+            self.requests.send(PERSISTENT, Method::POST, "/inventory/managedObjects", device.to_string().into());
+        match created.await {
+            Ok(created) => {
+                let id = object_id(&created);
                 *self.id.lock().await = id;
-                id.map(|id| (id, true)).ok_or_else(Failure::unexpected)
+                id.map(|id| (id, true)).ok_or_else(RequestFailure::unexpected)
             }
             // Another connection created it first.
-            Err(Failure { status: StatusCode::CONFLICT, .. }) => {
-                self.find().await?.map(|id| (id, false)).ok_or_else(Failure::unexpected)
+            Err(RequestFailure { status: StatusCode::CONFLICT, .. }) => {
+                self.find().await?.map(|id| (id, false)).ok_or_else(RequestFailure::unexpected)
             }
             Err(failure) => Err(failure),
         }
     }
 
     /// Finds the managed object with this external id.
-    pub(super) async fn look_up(&self, kind: &str, value: &str) -> Result<Option<u64>, Failure> {
+    pub(super) async fn look_up(&self, kind: &str, value: &str) -> Result<Option<u64>, RequestFailure> {
         let mut path = Vec::new();
         ExternalId { kind: kind.into(), value: value.into() }.push_path(&mut path);
-        let path = String::from_utf8(path).map_err(|_| Failure::unexpected())?;
+        let path = String::from_utf8(path).map_err(|_| RequestFailure::unexpected())?;
         match self.requests.send(PERSISTENT, Method::GET, &path, Vec::new()).await {
-            Ok(found) => Ok(id_of(&found["managedObject"])),
-            Err(Failure { status: StatusCode::NOT_FOUND, .. }) => Ok(None),
+            Ok(found) => Ok(object_id(&found["managedObject"])),
+            Err(RequestFailure { status: StatusCode::NOT_FOUND, .. }) => Ok(None),
             Err(failure) => Err(failure),
         }
     }
 }
 
-fn id_of(object: &Value) -> Option<u64> {
+fn object_id(object: &Value) -> Option<u64> {
     object["id"].as_str()?.parse().ok()
 }
 
@@ -125,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_client_id_names_the_device() {
+    fn serial_is_taken_from_the_client_id() {
         for (client_id, expected) in [
             ("pump1", "pump1"),
             ("d:pump1", "pump1"),
@@ -133,7 +137,7 @@ mod tests {
             ("d:", ""),
             ("24:6f:28:aa:00:01", "24:6f:28:aa:00:01"),
         ] {
-            assert_eq!(serial(client_id), expected, "{client_id}");
+            assert_eq!(serial_from_client_id(client_id), expected, "{client_id}");
         }
     }
 }

@@ -20,64 +20,64 @@ use crate::store::{Statement, Value};
 
 /// Each chunk is a separate commit, interleaved with those of producers. Writing this much takes less time than the
 /// flush that every commit needs.
-pub(super) const PIECE_BYTES: usize = 64 << 10;
+pub(super) const CHUNK_BYTES: usize = 64 << 10;
 /// Maximum number of concurrent uploads and downloads. Each holds one or two chunks in memory.
-const TRANSFERS: usize = 256;
+const MAX_TRANSFERS: usize = 256;
 /// How long a further transfer waits for a permit.
-const PLACE_WAIT: Duration = Duration::from_secs(10);
+const PERMIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between two scans for blobs without an owner.
-const PERIOD: Duration = Duration::from_secs(5);
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(5);
 /// Delay between two commits that delete chunks.
-const PAUSE: Duration = Duration::from_millis(50);
-const ROUND: u32 = 100;
-const CHUNK: i64 = 16;
+const DELETE_INTERVAL: Duration = Duration::from_millis(50);
+const ORPHANS_PER_QUERY: u32 = 100;
+const CHUNKS_PER_DELETE: i64 = 16;
 
 /// The contents of all files.
-pub struct Contents {
+pub struct BlobStore {
     store: SqlitePool,
     writer: Writer,
     /// The number of readers and writers of each blob.
     in_use: Mutex<HashMap<u64, usize>>,
-    places: Arc<Semaphore>,
+    transfer_permits: Arc<Semaphore>,
     /// Ensures that a commit contains at most one chunk, however many uploads are running.
-    writing: tokio::sync::Mutex<()>,
+    write_lock: tokio::sync::Mutex<()>,
 }
 
 /// Keeps a blob from being deleted.
-struct Use {
-    contents: Arc<Contents>,
+struct BlobLease {
+    blobs: Arc<BlobStore>,
     id: u64,
-    _place: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 /// A blob that is being written.
-pub(super) struct NewContent {
-    held: Use,
+pub(super) struct BlobWriter {
+    lease: BlobLease,
     /// Buffered bytes that are not stored yet.
-    piece: Vec<u8>,
-    pieces: i64,
+    chunk: Vec<u8>,
+    stored_chunks: i64,
     length: u64,
     limit: usize,
 }
 
 /// A complete blob, open for reading.
-pub(super) struct Content {
-    held: Use,
+pub(super) struct BlobReader {
+    lease: BlobLease,
     /// Size in bytes.
     pub(super) length: u64,
 }
 
-impl Contents {
+impl BlobStore {
     /// Creates the store. Nothing is deleted until [`BlobStore::run_cleanup`] runs.
     #[must_use]
     pub fn new(store: SqlitePool, writer: Writer) -> Self {
-        let places = Arc::new(Semaphore::new(TRANSFERS));
-        Self { store, writer, in_use: Mutex::default(), places, writing: tokio::sync::Mutex::default() }
+        let transfer_permits = Arc::new(Semaphore::new(MAX_TRANSFERS));
+        Self { store, writer, in_use: Mutex::default(), transfer_permits, write_lock: tokio::sync::Mutex::default() }
     }
 
     /// Starts a blob of at most `limit` bytes. `id` must not be the id of any object.
-    pub(super) async fn create(self: &Arc<Self>, id: u64, limit: usize) -> Result<NewContent, Problem> {
-        Ok(NewContent { held: self.hold(id).await?, piece: Vec::new(), pieces: 0, length: 0, limit })
+    pub(super) async fn create(self: &Arc<Self>, id: u64, limit: usize) -> Result<BlobWriter, Problem> {
+        Ok(BlobWriter { lease: self.acquire(id).await?, chunk: Vec::new(), stored_chunks: 0, length: 0, limit })
     }
 
     /// Whether the object has a blob.
@@ -86,12 +86,12 @@ impl Contents {
     }
 
     /// Opens the blob of an object, if it has one.
-    pub(super) async fn open(self: &Arc<Self>, owner: u64) -> Result<Option<Content>, Problem> {
+    pub(super) async fn open(self: &Arc<Self>, owner: u64) -> Result<Option<BlobReader>, Problem> {
         while let Some(found @ (id, length)) = self.find(owner).await? {
-            let held = self.hold(id.cast_unsigned()).await?;
+            let lease = self.acquire(id.cast_unsigned()).await?;
             // The blob may have been replaced and deleted before we got the lease.
             if self.find(owner).await? == Some(found) {
-                return Ok(Some(Content { held, length: length.cast_unsigned() }));
+                return Ok(Some(BlobReader { lease, length: length.cast_unsigned() }));
             }
         }
         Ok(None)
@@ -102,11 +102,13 @@ impl Contents {
         find.bind(owner.cast_signed()).fetch_optional(&self.store).await
     }
 
-    async fn hold(self: &Arc<Self>, id: u64) -> Result<Use, Problem> {
-        let place = tokio::time::timeout(PLACE_WAIT, self.places.clone().acquire_owned()).await;
-        let Ok(Ok(place)) = place else { return Err(Problem::unavailable("Too many file transfers are in progress.")) };
+    async fn acquire(self: &Arc<Self>, id: u64) -> Result<BlobLease, Problem> {
+        let permit = tokio::time::timeout(PERMIT_TIMEOUT, self.transfer_permits.clone().acquire_owned()).await;
+        let Ok(Ok(permit)) = permit else {
+            return Err(Problem::unavailable("Too many file transfers are in progress."));
+        };
         *self.in_use().entry(id).or_default() += 1;
-        Ok(Use { contents: self.clone(), id, _place: place })
+        Ok(BlobLease { blobs: self.clone(), id, _permit: permit })
     }
 
     fn in_use(&self) -> MutexGuard<'_, HashMap<u64, usize>> {
@@ -114,24 +116,24 @@ impl Contents {
     }
 
     /// Periodically deletes blobs without an owner, until `stop` is cancelled.
-    pub async fn tidy(self: Arc<Self>, stop: CancellationToken) {
+    pub async fn run_cleanup(self: Arc<Self>, stop: CancellationToken) {
         loop {
-            if let Some(Err(error)) = stop.run_until_cancelled(self.round()).await {
+            if let Some(Err(error)) = stop.run_until_cancelled(self.delete_orphans()).await {
                 tracing::warn!(%error, cause = ?error, "failed to delete unused file contents, trying again later");
             }
-            if stop.run_until_cancelled(tokio::time::sleep(PERIOD)).await.is_none() {
+            if stop.run_until_cancelled(tokio::time::sleep(CLEANUP_INTERVAL)).await.is_none() {
                 return;
             }
         }
     }
 
-    async fn round(&self) -> anyhow::Result<()> {
+    async fn delete_orphans(&self) -> anyhow::Result<()> {
         let mut after = 0;
         loop {
             let ids: Vec<i64> =
                 sqlx::query_scalar("SELECT id FROM binary WHERE owner IS NULL AND id > ? ORDER BY id LIMIT ?")
                     .bind(after)
-                    .bind(ROUND)
+                    .bind(ORPHANS_PER_QUERY)
                     .fetch_all(&self.store)
                     .await?;
             let Some(last) = ids.last() else { return Ok(()) };
@@ -146,15 +148,17 @@ impl Contents {
 
     /// Deletes an unused blob, last chunks first, unless it was attached to an owner before its lease ended.
     async fn delete(&self, id: i64) -> anyhow::Result<()> {
-        let left = "SELECT (SELECT max(number) FROM binary_piece WHERE binary = id) FROM binary WHERE id = ? AND owner IS NULL";
-        while let Some(last) = sqlx::query_scalar::<_, Option<i64>>(left).bind(id).fetch_optional(&self.store).await? {
+        let last_chunk_sql = "SELECT (SELECT max(number) FROM binary_piece WHERE binary = id) FROM binary WHERE id = ? AND owner IS NULL";
+        while let Some(last) =
+            sqlx::query_scalar::<_, Option<i64>>(last_chunk_sql).bind(id).fetch_optional(&self.store).await?
+        {
             let Some(last) = last else {
                 self.delete_rows("DELETE FROM binary WHERE id = ?", vec![Value::Int(id)]).await?;
                 break;
             };
-            let values = vec![Value::Int(id), Value::Int(last - CHUNK)];
+            let values = vec![Value::Int(id), Value::Int(last - CHUNKS_PER_DELETE)];
             self.delete_rows("DELETE FROM binary_piece WHERE binary = ? AND number > ?", values).await?;
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(DELETE_INTERVAL).await;
         }
         Ok(())
     }
@@ -164,9 +168,9 @@ impl Contents {
     }
 }
 
-impl Drop for Use {
+impl Drop for BlobLease {
     fn drop(&mut self) {
-        let mut in_use = self.contents.in_use();
+        let mut in_use = self.blobs.in_use();
         if let Some(uses) = in_use.get_mut(&self.id) {
             *uses -= 1;
             if *uses == 0 {
@@ -176,7 +180,7 @@ impl Drop for Use {
     }
 }
 
-impl NewContent {
+impl BlobWriter {
     /// The number of bytes written so far.
     pub(super) fn length(&self) -> u64 {
         self.length
@@ -189,39 +193,39 @@ impl NewContent {
             return Err(too_large(BodyLimit { bytes: self.limit, setting: Some("limits.binary_bytes") }));
         }
         while !data.is_empty() {
-            let (now, later) = data.split_at(data.len().min(PIECE_BYTES - self.piece.len()));
-            self.piece.extend_from_slice(now);
-            data = later;
-            if self.piece.len() == PIECE_BYTES {
-                self.store_piece().await?;
+            let (head, tail) = data.split_at(data.len().min(CHUNK_BYTES - self.chunk.len()));
+            self.chunk.extend_from_slice(head);
+            data = tail;
+            if self.chunk.len() == CHUNK_BYTES {
+                self.store_chunk().await?;
             }
         }
         Ok(())
     }
 
-    async fn store_piece(&mut self) -> Result<(), WriteError> {
+    async fn store_chunk(&mut self) -> Result<(), WriteError> {
         let mut statements = Vec::new();
-        if self.pieces == 0 {
-            let values = vec![Value::Int(self.held.id.cast_signed())];
+        if self.stored_chunks == 0 {
+            let values = vec![Value::Int(self.lease.id.cast_signed())];
             statements.push(Statement { sql: "INSERT INTO binary(id, length) VALUES (?, 0)", values });
         }
-        statements.push(self.next_piece());
-        let contents = &self.held.contents;
-        let _turn = contents.writing.lock().await;
-        contents.writer.commit_rows(statements).await
+        statements.push(self.take_chunk());
+        let blobs = &self.lease.blobs;
+        let _guard = blobs.write_lock.lock().await;
+        blobs.writer.commit_rows(statements).await
     }
 
-    fn next_piece(&mut self) -> Statement {
-        let piece = Bytes::from(std::mem::take(&mut self.piece));
-        let values = vec![Value::Int(self.held.id.cast_signed()), Value::Int(self.pieces), Value::Blob(piece)];
-        self.pieces += 1;
+    fn take_chunk(&mut self) -> Statement {
+        let chunk = Bytes::from(std::mem::take(&mut self.chunk));
+        let values = vec![Value::Int(self.lease.id.cast_signed()), Value::Int(self.stored_chunks), Value::Blob(chunk)];
+        self.stored_chunks += 1;
         Statement { sql: "INSERT INTO binary_piece(binary, number, bytes) VALUES (?, ?, ?)", values }
     }
 
     /// Returns the statements that store the last chunk and attach the blob to `owner`, replacing any previous blob.
     /// The writer must not be dropped before they are committed.
-    pub(super) fn give_to(&mut self, owner: u64) -> Vec<Statement> {
-        let [id, owner, length] = [self.held.id, owner, self.length].map(|number| Value::Int(number.cast_signed()));
+    pub(super) fn attach_to(&mut self, owner: u64) -> Vec<Statement> {
+        let [id, owner, length] = [self.lease.id, owner, self.length].map(|number| Value::Int(number.cast_signed()));
         let mut statements = vec![
             Statement { sql: "UPDATE binary SET owner = NULL WHERE owner = ?", values: vec![owner.clone()] },
             Statement {
@@ -230,40 +234,40 @@ impl NewContent {
                 values: vec![id, owner, length],
             },
         ];
-        if !self.piece.is_empty() {
-            statements.push(self.next_piece());
+        if !self.chunk.is_empty() {
+            statements.push(self.take_chunk());
         }
         statements
     }
 }
 
 /// Returns the statement that removes an object's blob.
-pub(super) fn removal(owner: u64) -> Statement {
+pub(super) fn detach_statement(owner: u64) -> Statement {
     Statement { sql: "DELETE FROM binary WHERE owner = ?", values: vec![Value::Int(owner.cast_signed())] }
 }
 
 /// Returns the statement that detaches an event's blob if the event no longer exists. Retention and bulk deletes do not
 /// wait for uploads.
-pub(super) fn removal_if_gone(event: u64) -> Statement {
+pub(super) fn detach_if_event_deleted(event: u64) -> Statement {
     let sql = "UPDATE binary SET owner = NULL WHERE owner = ?1 AND NOT EXISTS (SELECT 1 FROM event WHERE id = ?1)";
     Statement { sql, values: vec![Value::Int(event.cast_signed())] }
 }
 
-impl Content {
+impl BlobReader {
     /// A unique id that is never reused.
     pub(super) fn id(&self) -> u64 {
-        self.held.id
+        self.lease.id
     }
 
     /// Reads from `offset` to the end of its chunk.
-    pub(super) async fn read(&self, at: u64) -> sqlx::Result<Bytes> {
-        let piece: Vec<u8> = sqlx::query_scalar("SELECT bytes FROM binary_piece WHERE binary = ? AND number = ?")
-            .bind(self.held.id.cast_signed())
-            .bind((at / PIECE_BYTES as u64).cast_signed())
-            .fetch_one(&self.held.contents.store)
+    pub(super) async fn read(&self, offset: u64) -> sqlx::Result<Bytes> {
+        let chunk: Vec<u8> = sqlx::query_scalar("SELECT bytes FROM binary_piece WHERE binary = ? AND number = ?")
+            .bind(self.lease.id.cast_signed())
+            .bind((offset / CHUNK_BYTES as u64).cast_signed())
+            .fetch_one(&self.lease.blobs.store)
             .await?;
-        let mut piece = Bytes::from(piece);
-        let before = usize::try_from(at % PIECE_BYTES as u64).unwrap_or_default().min(piece.len());
-        Ok(piece.split_off(before))
+        let mut chunk = Bytes::from(chunk);
+        let skip = usize::try_from(offset % CHUNK_BYTES as u64).unwrap_or_default().min(chunk.len());
+        Ok(chunk.split_off(skip))
     }
 }

@@ -11,24 +11,24 @@ use crate::base::json::{InvalidInput, JsonFields};
 use crate::cumulocity::App;
 use crate::cumulocity::alarms::alarm::{self, NewAlarm};
 use crate::cumulocity::alarms::requests as alarms;
-use crate::cumulocity::device_data::making::{self, Made as _};
+use crate::cumulocity::device_data::ingest::{self, Ingestible as _};
 use crate::cumulocity::device_data::object::NewObject;
 use crate::cumulocity::error::ApiError;
 use crate::cumulocity::events::event::Event;
 use crate::cumulocity::measurements::measurement::Measurement;
-use crate::cumulocity::processing_mode::Processing;
+use crate::cumulocity::processing_mode::ProcessingOptions;
 use crate::http::caller::Caller;
 
 /// Parsed objects of one API that have not been ingested yet.
-pub(super) enum NewObjects {
+pub(super) enum ObjectBatch {
     Measurements(Vec<NewObject>),
     Events(Vec<NewObject>),
     Alarms(Vec<NewAlarm>),
 }
 
-impl NewObjects {
+impl ObjectBatch {
     /// Returns an empty batch for the API with this collection name.
-    pub(super) fn of(collection: &str) -> Option<Self> {
+    pub(super) fn for_collection(collection: &str) -> Option<Self> {
         match collection {
             "measurements" => Some(Self::Measurements(Vec::new())),
             "events" => Some(Self::Events(Vec::new())),
@@ -38,10 +38,10 @@ impl NewObjects {
     }
 
     /// Parses an object as the REST API does, and adds it.
-    pub(super) fn read(&mut self, object: &JsonFields<'_>) -> Result<(), InvalidInput> {
+    pub(super) fn parse_and_push(&mut self, object: &JsonFields<'_>) -> Result<(), InvalidInput> {
         match self {
-            Self::Measurements(new) => new.push(Measurement::read(object)?),
-            Self::Events(new) => new.push(Event::read(object)?),
+            Self::Measurements(new) => new.push(Measurement::parse(object)?),
+            Self::Events(new) => new.push(Event::parse(object)?),
             Self::Alarms(new) => new.push(alarm::parse(object)?),
         }
         Ok(())
@@ -54,15 +54,15 @@ impl NewObjects {
         self,
         app: &Arc<App>,
         caller: &Caller,
-        mode: Processing,
+        mode: ProcessingOptions,
     ) -> BoxFuture<'static, Vec<Result<(), ApiError>>> {
         match self {
-            Self::Measurements(new) => making::queue_each::<Measurement>(app, caller, mode, new).await.boxed(),
-            Self::Events(new) => making::queue_each::<Event>(app, caller, mode, new).await.boxed(),
+            Self::Measurements(new) => ingest::queue_each::<Measurement>(app, caller, mode, new).await.boxed(),
+            Self::Events(new) => ingest::queue_each::<Event>(app, caller, mode, new).await.boxed(),
             Self::Alarms(new) => {
                 let mut outcomes = Vec::with_capacity(new.len());
                 for (index, one) in new.chunks(1).enumerate() {
-                    outcomes.push(alarms::make(app, caller, mode.for_object(index), one).await.map(drop));
+                    outcomes.push(alarms::raise_all(app, caller, mode.for_object(index), one).await.map(drop));
                 }
                 ready(outcomes).boxed()
             }
@@ -70,12 +70,17 @@ impl NewObjects {
     }
 
     /// Ingests all objects atomically.
-    pub(super) async fn make(&self, app: &Arc<App>, caller: &Caller, mode: Processing) -> Result<(), ApiError> {
-        let made = match self {
-            Self::Measurements(new) => making::make::<Measurement>(app, caller, mode, new).await,
-            Self::Events(new) => making::make::<Event>(app, caller, mode, new).await,
-            Self::Alarms(new) => alarms::make(app, caller, mode, new).await,
+    pub(super) async fn ingest(
+        &self,
+        app: &Arc<App>,
+        caller: &Caller,
+        mode: ProcessingOptions,
+    ) -> Result<(), ApiError> {
+        let created = match self {
+            Self::Measurements(new) => ingest::ingest::<Measurement>(app, caller, mode, new).await,
+            Self::Events(new) => ingest::ingest::<Event>(app, caller, mode, new).await,
+            Self::Alarms(new) => alarms::raise_all(app, caller, mode, new).await,
         };
-        made.map(drop)
+        created.map(drop)
     }
 }

@@ -6,7 +6,7 @@ use crate::base::json::InvalidInput;
 
 const MAX_WORDS: usize = 100;
 /// The table's columns. Multiple phrases must all match in the same column.
-const FIELDS: [&str; 5] = ["id", "type", "name", "owner", "external_ids"];
+const COLUMNS: [&str; 5] = ["id", "type", "name", "owner", "external_ids"];
 /// English stop words, which the search ignores.
 const STOP_WORDS: &str = "\
     a about above after again against all am an and any are as at be because been before being below between both \
@@ -18,16 +18,16 @@ const STOP_WORDS: &str = "\
 
 /// The terms of a full-text search.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Words {
+pub struct SearchTerms {
     /// At least one of these words must occur. Ignored if there are phrases.
     any: BTreeSet<String>,
     /// All of these phrases must occur.
     phrases: BTreeSet<String>,
     /// None of these words and phrases may occur.
-    none: BTreeSet<String>,
+    excluded: BTreeSet<String>,
 }
 
-impl Words {
+impl SearchTerms {
     /// Parses the parameter `text`, such as `pump "hall 2" -broken`.
     ///
     /// # Errors
@@ -38,8 +38,8 @@ impl Words {
         while !rest.is_empty() {
             let excluded = rest.strip_prefix('-');
             let term = excluded.unwrap_or(rest);
-            let (term, behind, is_phrase) = match term.strip_prefix('"').and_then(|phrase| phrase.split_once('"')) {
-                Some((phrase, behind)) => (phrase, behind, true),
+            let (term, after, is_phrase) = match term.strip_prefix('"').and_then(|phrase| phrase.split_once('"')) {
+                Some((phrase, after)) => (phrase, after, true),
                 None => {
                     let end = term.find(|char: char| char.is_whitespace() || char == '"').unwrap_or(term.len());
                     // Consume at least one character, to get past an unmatched quote.
@@ -47,50 +47,50 @@ impl Words {
                     (&term[..end], &term[end..], false)
                 }
             };
-            words.take(term, excluded.is_some(), is_phrase);
-            if words.any.len() + words.phrases.len() + words.none.len() > MAX_WORDS {
+            words.add_term(term, excluded.is_some(), is_phrase);
+            if words.any.len() + words.phrases.len() + words.excluded.len() > MAX_WORDS {
                 return Err(InvalidInput::new("text", format!("has more than {MAX_WORDS} words")));
             }
-            rest = behind;
+            rest = after;
         }
         Ok(words)
     }
 
-    fn take(&mut self, term: &str, is_excluded: bool, is_phrase: bool) {
+    fn add_term(&mut self, term: &str, is_excluded: bool, is_phrase: bool) {
         let split = |char: char| !char.is_alphanumeric() && char != '_';
         let words = term.split(split).filter(|word| !word.is_empty());
         if is_phrase {
             let phrase = words.collect::<Vec<_>>().join(" ");
-            let phrases = if is_excluded { &mut self.none } else { &mut self.phrases };
+            let phrases = if is_excluded { &mut self.excluded } else { &mut self.phrases };
             if !phrase.is_empty() {
                 phrases.insert(phrase);
             }
             return;
         }
         let is_stop_word = |word: &str| STOP_WORDS.split(' ').any(|stop| stop.eq_ignore_ascii_case(word));
-        let taken = if is_excluded { &mut self.none } else { &mut self.any };
-        taken.extend(words.filter(|word| !is_stop_word(word)).map(str::to_owned));
+        let target = if is_excluded { &mut self.excluded } else { &mut self.any };
+        target.extend(words.filter(|word| !is_stop_word(word)).map(str::to_owned));
     }
 
     /// Returns the query for SQLite's full-text search, or `None` if nothing can match.
     #[must_use]
-    pub fn query(&self) -> Option<String> {
+    pub fn to_fts_query(&self) -> Option<String> {
         // Terms contain only letters, digits, `_` and spaces, so they need no escaping.
-        let join = |terms: &BTreeSet<String>, word: &str| {
-            terms.iter().map(|term| format!("\"{term}\"")).collect::<Vec<_>>().join(word)
+        let join = |terms: &BTreeSet<String>, operator: &str| {
+            terms.iter().map(|term| format!("\"{term}\"")).collect::<Vec<_>>().join(operator)
         };
-        let wanted = match (self.phrases.is_empty(), self.any.is_empty()) {
+        let included = match (self.phrases.is_empty(), self.any.is_empty()) {
             (true, true) => return None,
             (true, false) => join(&self.any, " OR "),
             (false, _) => {
                 let phrases = join(&self.phrases, " AND ");
-                FIELDS.map(|field| format!("{field} : ({phrases})")).join(" OR ")
+                COLUMNS.map(|field| format!("{field} : ({phrases})")).join(" OR ")
             }
         };
-        if self.none.is_empty() {
-            return Some(wanted);
+        if self.excluded.is_empty() {
+            return Some(included);
         }
-        Some(format!("({wanted}) NOT ({})", join(&self.none, " OR ")))
+        Some(format!("({included}) NOT ({})", join(&self.excluded, " OR ")))
     }
 }
 
@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_become_a_query() {
+    fn terms_translate_to_an_fts_query() {
         for (text, query) in [
             ("pump", Some(r#""pump""#)),
             ("the pump-2 of c8y_Hall!", Some(r#""2" OR "c8y_Hall" OR "pump""#)),
@@ -114,12 +114,12 @@ mod tests {
             ("\"\" -", None),
             ("a\" b", Some(r#""b""#)),
         ] {
-            assert_eq!(Words::parse(text).unwrap().query().as_deref(), query, "{text}");
+            assert_eq!(SearchTerms::parse(text).unwrap().to_fts_query().as_deref(), query, "{text}");
         }
-        let phrases = Words::parse(r#"x "hall 2" "pump (1)""#).unwrap().query().unwrap();
+        let phrases = SearchTerms::parse(r#"x "hall 2" "pump (1)""#).unwrap().to_fts_query().unwrap();
         assert!(phrases.starts_with(r#"id : ("hall 2" AND "pump 1") OR type : ("#), "{phrases}");
         let many = |count: usize| (0..count).map(|word| format!("w{word} ")).collect::<String>();
-        assert!(Words::parse(&many(MAX_WORDS)).is_ok());
-        assert_eq!(Words::parse(&many(MAX_WORDS + 1)).unwrap_err().to_string(), "text: has more than 100 words");
+        assert!(SearchTerms::parse(&many(MAX_WORDS)).is_ok());
+        assert_eq!(SearchTerms::parse(&many(MAX_WORDS + 1)).unwrap_err().to_string(), "text: has more than 100 words");
     }
 }

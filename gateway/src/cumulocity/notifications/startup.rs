@@ -8,8 +8,8 @@ use futures_util::{StreamExt as _, stream};
 use sqlx::Row as _;
 
 use super::subscription::Subscription;
-use super::subscription_index::Index;
-use super::subscription_plugins::route;
+use super::subscription_index::SubscriptionIndex;
+use super::subscription_plugins::build_route;
 use crate::base::message::Tenant;
 use crate::cumulocity::App;
 use crate::engine::plugin_loading::{LoadMode, PluginLoadError, SubscriptionPluginLoader};
@@ -18,63 +18,64 @@ use crate::engine::routing_table::RoutingTable;
 
 /// Plugins of this many subscriptions per tenant load concurrently, so precompiled ones do not wait for those that need
 /// compiling.
-const LOADS: usize = 64;
+const MAX_CONCURRENT_LOADS: usize = 64;
 
 /// Activates all stored subscriptions. Returns those whose plugins still have to be loaded.
-pub(crate) async fn load(
+pub(crate) async fn activate_stored(
     store: &sqlx::SqlitePool,
     registry: &PluginRegistry,
-    index: &Index,
+    index: &SubscriptionIndex,
     routes: &RoutingTable,
 ) -> anyhow::Result<Vec<(Tenant, u64)>> {
     let rows = sqlx::query("SELECT tenant, body FROM subscription ORDER BY id").fetch_all(store).await?;
-    let mut waiting = Vec::new();
+    let mut pending = Vec::new();
     for row in rows {
         let tenant = Tenant::from(row.try_get::<&str, _>(0)?);
-        let (subscription, extension) = Subscription::of_row(row.try_get(1)?)?;
+        let (subscription, extension) = Subscription::from_row(row.try_get(1)?)?;
         if extension.plugins().next().is_some() {
-            waiting.push((tenant.clone(), subscription.id));
+            pending.push((tenant.clone(), subscription.id));
         }
         let loading = SubscriptionPluginLoader { registry, tenant: &tenant, mode: LoadMode::Placeholder };
-        routes.insert(route(loading, &subscription, extension).await?);
+        routes.insert(build_route(loading, &subscription, extension).await?);
         index.insert(&tenant, subscription);
     }
-    Ok(waiting)
+    Ok(pending)
 }
 
 /// Loads the plugins of these subscriptions, which is slow if they have to be compiled, and then processes the messages
 /// that were held in the meantime. A plugin that is no longer available faults on every message.
-pub(crate) async fn load_plugins(app: Arc<App>, waiting: Vec<(Tenant, u64)>) {
+pub(crate) async fn load_plugins(app: Arc<App>, pending: Vec<(Tenant, u64)>) {
     let mut tenants: HashMap<Tenant, Vec<u64>> = HashMap::new();
-    for (tenant, id) in waiting {
+    for (tenant, id) in pending {
         tenants.entry(tenant).or_default().push(id);
     }
-    let loads = tenants.into_iter().map(|(tenant, ids)| load_plugins_of(&app, tenant, ids));
+    let loads = tenants.into_iter().map(|(tenant, ids)| load_tenant_plugins(&app, tenant, ids));
     if app.stopping.run_until_cancelled(join_all(loads)).await.is_some() {
         app.plugins.warn_if_over_stateful_limit();
     }
 }
 
-async fn load_plugins_of(app: &App, tenant: Tenant, subscriptions: Vec<u64>) {
-    let load = async |id| match equip(app, &tenant, id).await {
+async fn load_tenant_plugins(app: &App, tenant: Tenant, subscriptions: Vec<u64>) {
+    let load = async |id| match attach_plugins(app, &tenant, id).await {
         Ok(()) => {
             let (pipeline, tenant) = (app.pipeline.clone(), tenant.clone());
             tokio::spawn(async move { pipeline.release(&tenant, [id]).await });
         }
         Err(error) => tracing::error!(%tenant, subscription = id, %error, "failed to load the subscription's plugins"),
     };
-    stream::iter(subscriptions).for_each_concurrent(LOADS, load).await;
+    stream::iter(subscriptions).for_each_concurrent(MAX_CONCURRENT_LOADS, load).await;
 }
 
 /// Replaces a subscription's route with one that has its plugins, between two messages.
-async fn equip(app: &App, tenant: &Tenant, id: u64) -> Result<(), PluginLoadError> {
-    while let (Some(subscription), Some(waiting)) = (app.index.get(tenant, id), app.routes.get(tenant, id)) {
+async fn attach_plugins(app: &App, tenant: &Tenant, id: u64) -> Result<(), PluginLoadError> {
+    while let (Some(subscription), Some(pending)) = (app.subscription_index.get(tenant, id), app.routes.get(tenant, id))
+    {
         let loading = SubscriptionPluginLoader { registry: &app.registry, tenant, mode: LoadMode::Lenient };
-        let equipped = route(loading, &subscription, waiting.extension.clone()).await?;
+        let loaded = build_route(loading, &subscription, pending.extension.clone()).await?;
         let _subscribing = app.subscription_lock.lock().await;
         // If the route has changed in the meantime, build it again.
-        if app.routes.get(tenant, id).is_some_and(|now| Arc::ptr_eq(&now, &waiting)) {
-            app.routes.replace(Arc::new(equipped));
+        if app.routes.get(tenant, id).is_some_and(|current| Arc::ptr_eq(&current, &pending)) {
+            app.routes.replace(Arc::new(loaded));
             return Ok(());
         }
     }

@@ -14,14 +14,14 @@ use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 use tower_service::Service as _;
 
-use super::new_objects::NewObjects;
+use super::object_batch::ObjectBatch;
 use crate::access::SessionLogin;
 use crate::base::json::{InvalidInput, JsonLimits};
 use crate::base::message::Tenant;
 use crate::base::telemetry::{RefusalReason, RefusedPublication, requests_refused};
 use crate::cumulocity::App;
 use crate::cumulocity::error::ApiError;
-use crate::cumulocity::processing_mode::{Processing, ProcessingMode};
+use crate::cumulocity::processing_mode::{ProcessingMode, ProcessingOptions};
 use crate::engine::backlog::{MissedTopics, QuotaExceeded};
 use crate::engine::writer::WriteError;
 use crate::http::caller::Caller;
@@ -30,27 +30,27 @@ use crate::http::request::json_limits;
 
 /// The largest payload that a device can publish. Cumulocity's limit is 16,184 bytes, but MQTT 3.1.1 cannot refuse a
 /// publication, so a file with a few hundred rows would be lost unnoticed. Each connection may buffer this much.
-pub(super) const PAYLOAD_BYTES: usize = 128 << 10;
-pub(super) const PAGE: usize = 2_000;
+pub(super) const MAX_PAYLOAD_BYTES: usize = 128 << 10;
+pub(super) const MAX_PAGE_SIZE: usize = 2_000;
 /// The largest response is a page of operations.
-const ANSWER_BYTES: usize = 64 << 20;
+const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
 /// The reason for closing the connection of a user whose login is no longer valid.
-pub(super) const REVOKED: &str = "the user was removed, or its password was changed";
+pub(super) const LOGIN_REVOKED: &str = "the user was removed, or its password was changed";
 
 /// The error identifier for a topic that devices cannot publish to.
 pub(super) const UNKNOWN_TOPIC: &str = "mqtt/Not Found";
 
 /// Calls the REST API on behalf of one user.
 #[derive(Clone)]
-pub(super) struct Requests {
+pub(super) struct RestClient {
     app: Arc<App>,
     api: Router,
     pub(super) login: SessionLogin,
     /// The user's tenant, which stays known after the user is removed.
     pub(super) tenant: Option<Tenant>,
     base_url: String,
-    given_up: Arc<GivenUp>,
+    abort_signal: Arc<AbortSignal>,
     /// The full topics that missed messages since the last call of [`RestClient::take_missed`].
     missed: MissedTopics,
 }
@@ -58,14 +58,14 @@ pub(super) struct Requests {
 /// Signals that the connection must close, because a publication cannot be processed now and the client has to resend
 /// it.
 #[derive(Default)]
-struct GivenUp {
+struct AbortSignal {
     reason: OnceLock<Cow<'static, str>>,
-    told: CancellationToken,
+    cancelled: CancellationToken,
 }
 
 /// The sample of a refused publication that the status report shows.
 #[derive(Clone, Copy)]
-pub(super) struct Example<'a> {
+pub(super) struct RefusalExample<'a> {
     pub(super) client: &'a str,
     pub(super) topic: &'a str,
     pub(super) payload: &'a [u8],
@@ -73,14 +73,14 @@ pub(super) struct Example<'a> {
 
 /// An error response from the API.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Failure {
+pub(super) struct RequestFailure {
     pub(super) status: StatusCode,
     /// The error identifier, such as `inventory/Not Found`.
     pub(super) error: String,
     pub(super) message: String,
 }
 
-impl Failure {
+impl RequestFailure {
     /// The API returned a response that it never should.
     pub(super) fn unexpected() -> Self {
         let message = "The request failed.".to_owned();
@@ -89,10 +89,10 @@ impl Failure {
 
     /// The client's input is invalid.
     pub(super) fn invalid(message: impl Into<String>) -> Self {
-        Self::of_kind(ProblemKind::Invalid, message)
+        Self::from_kind(ProblemKind::Invalid, message)
     }
 
-    pub(super) fn of_kind(kind: ProblemKind, message: impl Into<String>) -> Self {
+    pub(super) fn from_kind(kind: ProblemKind, message: impl Into<String>) -> Self {
         Self { status: kind.status(), error: kind.identifier().to_owned(), message: message.into() }
     }
 
@@ -114,13 +114,13 @@ impl Failure {
     }
 }
 
-impl From<InvalidInput> for Failure {
+impl From<InvalidInput> for RequestFailure {
     fn from(invalid: InvalidInput) -> Self {
         Self::invalid(invalid.to_string())
     }
 }
 
-impl From<ApiError> for Failure {
+impl From<ApiError> for RequestFailure {
     fn from(error: ApiError) -> Self {
         let ApiError { status, error, message, .. } = error;
         Self { status, error: error.into_owned(), message: message.into_owned() }
@@ -128,50 +128,63 @@ impl From<ApiError> for Failure {
 }
 
 /// `mode` is the processing mode from the publication's topic.
-fn processing(mode: &str, missed: &MissedTopics) -> Processing {
-    let mode = ProcessingMode::of(Some(mode.as_bytes())).expect("invariant: topics only name valid processing modes");
-    Processing { mode, missed: Some(missed.clone()) }
+fn processing(mode: &str, missed: &MissedTopics) -> ProcessingOptions {
+    let mode =
+        ProcessingMode::from_header(Some(mode.as_bytes())).expect("invariant: topics only name valid processing modes");
+    ProcessingOptions { mode, missed: Some(missed.clone()) }
 }
 
 /// Counts a request whose messages were missed by full topics, and triggers the alarms for those topics.
-fn report_missed(app: &App, topics: &[(usize, QuotaExceeded)]) -> Option<Failure> {
+fn report_missed(app: &App, topics: &[(usize, QuotaExceeded)]) -> Option<RequestFailure> {
     let refused = WriteError::Rejected(topics.first()?.1.clone());
     requests_refused(refused.reason()).increment(1);
     topics.iter().for_each(|(_, rejected)| app.writer.full_topics().record(rejected));
     Some(ApiError::from(refused).into())
 }
 
-impl Requests {
+impl RestClient {
     /// `base_url` is the prefix of links in created objects.
     pub(super) fn new(app: Arc<App>, api: Router, login: SessionLogin, base_url: String) -> Self {
         let tenant = login.principal().map(|principal| principal.tenant);
-        Self { app, api, login, tenant, base_url, given_up: Arc::default(), missed: MissedTopics::default() }
+        Self { app, api, login, tenant, base_url, abort_signal: Arc::default(), missed: MissedTopics::default() }
     }
 
     /// Sends a request. `mode` is the value of `X-Cumulocity-Processing-Mode`. An empty response is returned as `null`.
     ///
     /// Never returns if the user was removed. The connection is then closed, see [`RestClient::abort_reason`]. A full
     /// topic does not fail the request, see [`RestClient::take_missed`].
-    pub(super) async fn send(&self, mode: &str, method: Method, path: &str, body: Vec<u8>) -> Result<Value, Failure> {
+    pub(super) async fn send(
+        &self,
+        mode: &str,
+        method: Method,
+        path: &str,
+        body: Vec<u8>,
+    ) -> Result<Value, RequestFailure> {
         let request = Request::builder().method(method).uri(path).header(ACCEPT, "application/json");
         Ok(serde_json::from_slice(&self.exchange(mode, request, body).await?).unwrap_or_default())
     }
 
     /// Like [`RestClient::send`] for a GET, but returns the JSON text, in which numbers keep all their digits.
-    pub(super) async fn read(&self, mode: &str, path: &str) -> Result<String, Failure> {
-        let answer = self.exchange(mode, Request::get(path).header(ACCEPT, "application/json"), Vec::new()).await?;
-        String::from_utf8(answer.into()).map_err(|_| Failure::unexpected())
+    pub(super) async fn get_text(&self, mode: &str, path: &str) -> Result<String, RequestFailure> {
+        let response = self.exchange(mode, Request::get(path).header(ACCEPT, "application/json"), Vec::new()).await?;
+        String::from_utf8(response.into()).map_err(|_| RequestFailure::unexpected())
     }
 
     /// Like [`RestClient::send`], but does not ask for a response body.
-    pub(super) async fn change(&self, mode: &str, method: Method, path: &str, body: Vec<u8>) -> Result<(), Failure> {
+    pub(super) async fn send_ignoring_body(
+        &self,
+        mode: &str,
+        method: Method,
+        path: &str,
+        body: Vec<u8>,
+    ) -> Result<(), RequestFailure> {
         self.exchange(mode, Request::builder().method(method).uri(path), body).await.map(drop)
     }
 
     /// Ingests objects atomically, as one request would.
-    pub(super) async fn make(&self, mode: &str, new: &NewObjects) -> Result<(), Failure> {
+    pub(super) async fn ingest(&self, mode: &str, new: &ObjectBatch) -> Result<(), RequestFailure> {
         let caller = self.caller().await;
-        Ok(new.make(&self.app, &caller, processing(mode, &self.missed)).await?)
+        Ok(new.ingest(&self.app, &caller, processing(mode, &self.missed)).await?)
     }
 
     /// Ingests objects independently, as separate requests would. Their order is fixed when this function returns, and
@@ -180,14 +193,15 @@ impl Requests {
     pub(super) async fn queue_each(
         &self,
         mode: &str,
-        new: NewObjects,
-    ) -> impl Future<Output = Vec<Result<(), Failure>>> + Send + use<> {
+        new: ObjectBatch,
+    ) -> impl Future<Output = Vec<Result<(), RequestFailure>>> + Send + use<> {
         let caller = self.caller().await;
         // Several batches are in flight at a time, so each has its own list.
         let (app, missed) = (self.app.clone(), MissedTopics::default());
         let stored = new.queue_each(&self.app, &caller, processing(mode, &missed)).await;
         async move {
-            let mut outcomes: Vec<_> = stored.await.into_iter().map(|stored| stored.map_err(Failure::from)).collect();
+            let mut outcomes: Vec<_> =
+                stored.await.into_iter().map(|stored| stored.map_err(RequestFailure::from)).collect();
             for topics in missed.take().chunk_by(|one, next| one.0 == next.0) {
                 outcomes[topics[0].0] = report_missed(&app, topics).map_or(Ok(()), Err);
             }
@@ -196,7 +210,7 @@ impl Requests {
     }
 
     /// Returns the failure to report if full topics have missed messages since the last call.
-    pub(super) fn take_missed(&self) -> Option<Failure> {
+    pub(super) fn take_missed(&self) -> Option<RequestFailure> {
         report_missed(&self.app, &self.missed.take())
     }
 
@@ -208,29 +222,30 @@ impl Requests {
     async fn caller(&self) -> Caller {
         match self.login.principal() {
             Some(principal) => Caller { principal, base_url: self.base_url.clone() },
-            None => self.give_up(REVOKED).await,
+            None => self.abort(LOGIN_REVOKED).await,
         }
     }
 
-    async fn exchange(&self, mode: &str, mut request: Builder, body: Vec<u8>) -> Result<Bytes, Failure> {
+    async fn exchange(&self, mode: &str, mut request: Builder, body: Vec<u8>) -> Result<Bytes, RequestFailure> {
         let caller = self.caller().await;
-        let failed = |message: String| Failure { message, ..Failure::unexpected() };
+        let failed = |message: String| RequestFailure { message, ..RequestFailure::unexpected() };
         if !body.is_empty() {
             request = request.header(CONTENT_TYPE, "application/json");
         }
         let request =
             request.header("X-Cumulocity-Processing-Mode", mode).extension(caller).extension(self.missed.clone());
         // Only the path can be invalid, and the client chose the ids in it.
-        let request = request.body(Body::from(body)).map_err(|error| Failure::invalid(error.to_string()))?;
-        let Ok(answer) = self.api.clone().call(request).await;
-        let status = answer.status();
-        let body = to_bytes(answer.into_body(), ANSWER_BYTES).await.map_err(|error| failed(error.to_string()))?;
+        let request = request.body(Body::from(body)).map_err(|error| RequestFailure::invalid(error.to_string()))?;
+        let Ok(response) = self.api.clone().call(request).await;
+        let status = response.status();
+        let body =
+            to_bytes(response.into_body(), MAX_RESPONSE_BYTES).await.map_err(|error| failed(error.to_string()))?;
         if status.is_success() {
             return Ok(body);
         }
-        let answer: Value = serde_json::from_slice(&body).unwrap_or_default();
-        let text = |member: &str| answer[member].as_str().unwrap_or_default().to_owned();
-        Err(Failure { status, error: text("error"), message: text("message") })
+        let response: Value = serde_json::from_slice(&body).unwrap_or_default();
+        let text = |field: &str| response[field].as_str().unwrap_or_default().to_owned();
+        Err(RequestFailure { status, error: text("error"), message: text("message") })
     }
 
     /// Records a failure as the refusal of `count` publications or rows, which can then be acknowledged. `invalid` is
@@ -238,16 +253,22 @@ impl Requests {
     ///
     /// Every failed publication passes through here before the client gets a reply. Unless the failure is known to be
     /// the client's fault or a full topic, this closes the connection and never returns.
-    pub(super) async fn refuse(&self, failure: &Failure, invalid: RefusalReason, example: Example<'_>, count: usize) {
+    pub(super) async fn refuse(
+        &self,
+        failure: &RequestFailure,
+        invalid: RefusalReason,
+        example: RefusalExample<'_>,
+        count: usize,
+    ) {
         match failure.refusal_reason(invalid) {
             Some(reason) => self.count(reason, &failure.message, example, count),
-            None => self.give_up(failure.message.clone()).await,
+            None => self.abort(failure.message.clone()).await,
         }
     }
 
     /// Records refused publications or rows in the metrics and the status report.
-    pub(super) fn count(&self, reason: RefusalReason, explanation: &str, example: Example<'_>, count: usize) {
-        let Example { client, topic, payload } = example;
+    pub(super) fn count(&self, reason: RefusalReason, explanation: &str, example: RefusalExample<'_>, count: usize) {
+        let RefusalExample { client, topic, payload } = example;
         RefusedPublication { reason, tenant: self.tenant.as_ref(), client, topic, payload, explanation }
             .record(count as u64);
     }
@@ -260,21 +281,21 @@ impl Requests {
     }
 
     /// Ends the connection without any further acknowledgement. Never returns, so later publications cannot overtake this one.
-    async fn give_up<T>(&self, reason: impl Into<Cow<'static, str>>) -> T {
-        let _ = self.given_up.reason.set(reason.into());
-        self.given_up.told.cancel();
+    async fn abort<T>(&self, reason: impl Into<Cow<'static, str>>) -> T {
+        let _ = self.abort_signal.reason.set(reason.into());
+        self.abort_signal.cancelled.cancel();
         pending().await
     }
 
     /// Waits until a request aborts the connection.
-    pub(super) async fn until_given_up(&self) {
-        self.given_up.told.cancelled().await;
+    pub(super) async fn aborted(&self) {
+        self.abort_signal.cancelled.cancelled().await;
     }
 
     /// Returns the reason if the connection must be closed.
-    pub(super) fn given_up(&self) -> Option<Cow<'static, str>> {
-        let reason = self.given_up.reason.get().cloned();
-        reason.or_else(|| self.login.principal().is_none().then_some(REVOKED.into()))
+    pub(super) fn abort_reason(&self) -> Option<Cow<'static, str>> {
+        let reason = self.abort_signal.reason.get().cloned();
+        reason.or_else(|| self.login.principal().is_none().then_some(LOGIN_REVOKED.into()))
     }
 }
 
@@ -283,8 +304,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_failure_of_the_gateway_can_be_acknowledged() {
-        let reason = |failure: Failure| failure.refusal_reason(RefusalReason::InvalidRow);
+    fn gateway_failures_are_never_acknowledged() {
+        let reason = |failure: RequestFailure| failure.refusal_reason(RefusalReason::InvalidRow);
         for refused in [
             WriteError::StoreFull,
             WriteError::Unwritable,
@@ -295,8 +316,8 @@ mod tests {
             assert_eq!(reason(ApiError::from(refused).into()), None);
         }
         for status in [401, 408, 429].into_iter().chain(500..600).flat_map(StatusCode::from_u16) {
-            assert_eq!(reason(Failure { status, ..Failure::unexpected() }), None, "{status}");
+            assert_eq!(reason(RequestFailure { status, ..RequestFailure::unexpected() }), None, "{status}");
         }
-        assert_eq!(reason(Failure::invalid("no")), Some(RefusalReason::InvalidRow));
+        assert_eq!(reason(RequestFailure::invalid("no")), Some(RefusalReason::InvalidRow));
     }
 }

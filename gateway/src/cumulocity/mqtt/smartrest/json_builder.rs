@@ -6,9 +6,9 @@ use crate::base::json;
 
 /// A JSON object under construction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Object(Vec<u8>);
+pub(super) struct JsonBuilder(Vec<u8>);
 
-impl Object {
+impl JsonBuilder {
     pub(super) fn text(mut self, name: &str, text: &str) -> Self {
         json::push_string_field(name, text, &mut self.0);
         self
@@ -32,7 +32,7 @@ impl Object {
     }
 
     /// Appends the fields of another object.
-    pub(super) fn with(mut self, other: &Self) -> Self {
+    pub(super) fn merge(mut self, other: &Self) -> Self {
         if !self.is_empty() && !other.is_empty() {
             self.0.push(b',');
         }
@@ -45,7 +45,7 @@ impl Object {
     }
 }
 
-impl fmt::Display for Object {
+impl fmt::Display for JsonBuilder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{{{}}}", String::from_utf8_lossy(&self.0))
     }
@@ -53,7 +53,7 @@ impl fmt::Display for Object {
 
 /// Converts a number to JSON syntax, or returns `None` if the text is not a number. Devices also send `+5`, `05` and
 /// `.5`.
-pub(super) fn number(text: &str) -> Option<String> {
+pub(super) fn to_json_number(text: &str) -> Option<String> {
     let is_number = text.bytes().all(|byte| byte.is_ascii_digit() || b"+-.eE".contains(&byte))
         && text.parse::<f64>().is_ok_and(f64::is_finite);
     if !is_number {
@@ -87,20 +87,20 @@ mod tests {
             ("1.5e3", "1.5e3"),
             ("1E+3", "1E+3"),
         ] {
-            let number = number(text).unwrap();
+            let number = to_json_number(text).unwrap();
             assert_eq!(number, expected);
             serde_json::from_str::<serde_json::Number>(&number).unwrap();
         }
         for text in ["", "-", ".", "e5", "x", "5 C", "1,5", "NaN", "inf", "1e999", "--5", "0x10", "1_0"] {
-            assert_eq!(number(text), None, "{text}");
+            assert_eq!(to_json_number(text), None, "{text}");
         }
     }
 
     #[test]
-    fn members_follow_in_order() {
-        let inner = Object::default().value("value", "21.50").text("unit", "\u{b0}C\"");
-        let object = Object::default().value("T", inner).texts("list", ["a", "b"]).list("none", [0; 0]);
+    fn fields_keep_their_order() {
+        let inner = JsonBuilder::default().value("value", "21.50").text("unit", "\u{b0}C\"");
+        let object = JsonBuilder::default().value("T", inner).texts("list", ["a", "b"]).list("none", [0; 0]);
         assert_eq!(object.to_string(), r#"{"T":{"value":21.50,"unit":"°C\""},"list":["a","b"],"none":[]}"#);
-        assert!(Object::default().is_empty() && !object.is_empty());
+        assert!(JsonBuilder::default().is_empty() && !object.is_empty());
     }
 }

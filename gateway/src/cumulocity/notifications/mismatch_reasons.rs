@@ -1,6 +1,6 @@
 //! Explains why a subscription does not match a message, for `explain`.
 
-use super::subscription::{Context, Subscription};
+use super::subscription::{Subscription, SubscriptionContext};
 use crate::base::message::{Action, Message};
 use crate::cumulocity::api::Api;
 
@@ -8,36 +8,36 @@ impl Subscription {
     /// Returns why the subscription does not forward `message`, ignoring plugins, or `None` if it does. `ancestors` are
     /// the ids of the ancestors of the message's source.
     #[must_use]
-    pub fn why_not(&self, message: &Message, above: &[u64]) -> Option<String> {
+    pub fn mismatch_reason(&self, message: &Message, ancestors: &[u64]) -> Option<String> {
         let Message { action, source, .. } = message;
-        let Some(api) = Api::of(&message.api) else {
+        let Some(api) = Api::from_name(&message.api) else {
             return Some(format!("messages of the API '{}' are never forwarded", message.api.as_str()));
         };
-        let own = self.source.is_none_or(|id| id.to_string() == source.as_str());
-        let below = self.source.is_some_and(|id| above.contains(&id));
-        let takes = |own: bool| self.types(api, *action, own).next().is_some();
-        if own && takes(true) || below && takes(false) {
+        let is_own_source = self.source.is_none_or(|id| id.to_string() == source.as_str());
+        let is_descendant = self.source.is_some_and(|id| ancestors.contains(&id));
+        let matches = |is_own_source: bool| self.frame_types(api, *action, is_own_source).next().is_some();
+        if is_own_source && matches(true) || is_descendant && matches(false) {
             return None;
         }
         let name = api.as_str();
-        Some(match (self.context, api, action, api.with_children()) {
-            _ if !own && !below => {
+        Some(match (self.context, api, action, api.name_with_children()) {
+            _ if !is_own_source && !is_descendant => {
                 let id = self.source.unwrap_or_default();
                 format!("its source '{source}' is neither the subscription's source '{id}' nor a descendant of it")
             }
-            (_, _, _, Some(children)) if !own => {
+            (_, _, _, Some(children)) if !is_own_source => {
                 format!(
                     "its source is a descendant of the subscription's source, and the filter does not name '{children}'"
                 )
             }
-            _ if !own => format!("{name} of descendants of a subscription's source are never forwarded"),
-            (Context::Mo, Api::ManagedObjects, Action::Create, _) => {
+            _ if !is_own_source => format!("{name} of descendants of a subscription's source are never forwarded"),
+            (SubscriptionContext::Mo, Api::ManagedObjects, Action::Create, _) => {
                 "in the context 'mo' the creation of a managed object is never forwarded".to_owned()
             }
-            (Context::Tenant, Api::ManagedObjects, Action::Update | Action::Delete, _) => {
+            (SubscriptionContext::Tenant, Api::ManagedObjects, Action::Update | Action::Delete, _) => {
                 "in the context 'tenant' only the creation of a managed object is forwarded".to_owned()
             }
-            (Context::Tenant, Api::Measurements, ..) => {
+            (SubscriptionContext::Tenant, Api::Measurements, ..) => {
                 "in the context 'tenant' measurements are forwarded only where the filter names them".to_owned()
             }
             _ => format!("the subscription's filter does not name '{name}'"),
@@ -66,9 +66,9 @@ mod tests {
     }
 
     #[test]
-    fn the_first_thing_that_is_in_the_way_is_named() {
+    fn names_the_first_mismatch() {
         let (create, update) = (Action::Create, Action::Update);
-        for (source, apis, api, action, above, reason) in [
+        for (source, apis, api, action, ancestors, reason) in [
             (Some("7"), &["*"][..], Api::Events, create, &[][..], ""),
             (Some("9"), &["*"], Api::Events, create, &[5, 9], ""),
             (None, &["events"], Api::Events, create, &[], ""),
@@ -88,8 +88,12 @@ mod tests {
             (None, &["events"], Api::Alarms, create, &[], "does not name 'alarms'"),
             (Some("7"), &["events"], Api::ManagedObjects, update, &[], "does not name 'managedobjects'"),
         ] {
-            let why = subscription(source, apis).why_not(&message(api, action, "7"), above).unwrap_or_default();
-            assert!(why.contains(reason) && why.is_empty() == reason.is_empty(), "{source:?} {apis:?} {api:?}: {why}");
+            let actual =
+                subscription(source, apis).mismatch_reason(&message(api, action, "7"), ancestors).unwrap_or_default();
+            assert!(
+                actual.contains(reason) && actual.is_empty() == reason.is_empty(),
+                "{source:?} {apis:?} {api:?}: {actual}"
+            );
         }
     }
 }

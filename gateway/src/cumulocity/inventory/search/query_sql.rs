@@ -4,50 +4,54 @@
 
 use sqlx::{QueryBuilder, Sqlite};
 
-use super::property::{Property, Value};
-use super::query_language::{Comparison, Expression, Order};
+use super::property::{Property, PropertyValue};
+use super::query_language::{Comparison, Expression, SortOrder};
 use crate::cumulocity::device_data::stored::id_list;
 
 /// An expression split into two parts whose conjunction is equivalent to it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Split {
+pub struct SplitExpression {
     /// The part that SQL evaluates.
-    pub stored: Option<Expression>,
+    pub pushdown: Option<Expression>,
     /// The part to evaluate on each object that SQL returns. It may overlap with `pushdown`.
-    pub rest: Option<Expression>,
+    pub residual: Option<Expression>,
 }
 
 /// Splits an expression into the part for SQL and the rest.
 #[must_use]
-pub fn split(expression: &Expression) -> Split {
+pub fn split(expression: &Expression) -> SplitExpression {
     let whole = || Some(expression.clone());
-    let stored = |is_stored| {
-        if is_stored { Split { stored: whole(), rest: None } } else { Split { stored: None, rest: whole() } }
+    let pushdown = |is_in_sql| {
+        if is_in_sql {
+            SplitExpression { pushdown: whole(), residual: None }
+        } else {
+            SplitExpression { pushdown: None, residual: whole() }
+        }
     };
     let parts = |parts: &[Expression]| -> (Vec<Option<Expression>>, Vec<Option<Expression>>) {
-        parts.iter().map(split).map(|part| (part.stored, part.rest)).unzip()
+        parts.iter().map(split).map(|part| (part.pushdown, part.residual)).unzip()
     };
     match expression {
         Expression::And(all) => {
-            let (stored, rest) = parts(all);
-            let rest: Vec<_> = rest.into_iter().flatten().collect();
-            let stored = Some(Expression::And(stored.into_iter().flatten().collect()));
-            Split { stored, rest: (!rest.is_empty()).then_some(Expression::And(rest)) }
+            let (pushdown, residual) = parts(all);
+            let residual: Vec<_> = residual.into_iter().flatten().collect();
+            let pushdown = Some(Expression::And(pushdown.into_iter().flatten().collect()));
+            SplitExpression { pushdown, residual: (!residual.is_empty()).then_some(Expression::And(residual)) }
         }
         Expression::Or(any) => {
-            let (stored, rest) = parts(any);
-            let is_whole = rest.iter().all(Option::is_none);
-            let stored = stored.into_iter().collect::<Option<_>>().map(Expression::Or);
-            Split { stored, rest: if is_whole { None } else { whole() } }
+            let (pushdown, residual) = parts(any);
+            let is_all_in_sql = residual.iter().all(Option::is_none);
+            let pushdown = pushdown.into_iter().collect::<Option<_>>().map(Expression::Or);
+            SplitExpression { pushdown, residual: if is_all_in_sql { None } else { whole() } }
         }
-        Expression::Not(one) => stored(split(one).rest.is_none()),
-        Expression::Is(property, ..) => stored(column(property).is_some()),
+        Expression::Not(inner) => pushdown(split(inner).residual.is_none()),
+        Expression::Compare(property, ..) => pushdown(column(property).is_some()),
         Expression::Matches(property, wildcard) => match column(property) {
-            Some(_) if !wildcard.is_like() => Split { stored: whole(), rest: whole() },
-            column => stored(column.is_some()),
+            Some(_) if !wildcard.is_like_exact() => SplitExpression { pushdown: whole(), residual: whole() },
+            column => pushdown(column.is_some()),
         },
-        Expression::Has(path) => stored(!path.contains('.')),
-        Expression::Contains(_) | Expression::Among(_) => stored(true),
+        Expression::Has(path) => pushdown(!path.contains('.')),
+        Expression::TextSearch(_) | Expression::IdIn(_) => pushdown(true),
     }
 }
 
@@ -58,7 +62,7 @@ pub fn column(property: &Property) -> Option<&'static str> {
         Property::Id => Some("key.id"),
         Property::Created => Some("(SELECT created FROM managed_object WHERE id = key.id)"),
         Property::Updated => Some("(SELECT updated FROM managed_object WHERE id = key.id)"),
-        Property::At(path) => match &**path {
+        Property::Path(path) => match &**path {
             "name" => Some("key.name"),
             "type" => Some("key.type"),
             "owner" => Some("key.owner"),
@@ -72,16 +76,16 @@ pub fn push_condition(expression: &Expression, tenant: &str, sql: &mut QueryBuil
     match expression {
         Expression::And(all) => push_chain(all, (" AND ", "1"), tenant, sql),
         Expression::Or(any) => push_chain(any, (" OR ", "0"), tenant, sql),
-        Expression::Not(one) => {
+        Expression::Not(inner) => {
             sql.push("(");
-            push_condition(one, tenant, sql);
+            push_condition(inner, tenant, sql);
             // A comparison with a missing property is NULL, which a plain NOT would leave NULL.
             sql.push(") IS NOT TRUE");
         }
-        Expression::Is(property, comparison, value) => push_comparison(property, *comparison, value, sql),
+        Expression::Compare(property, comparison, value) => push_comparison(property, *comparison, value, sql),
         Expression::Matches(property, wildcard) => match (property, column(property)) {
-            (Property::Id | Property::At(_), Some(column)) => {
-                sql.push(column).push(" LIKE ").push_bind(wildcard.like()).push(r" ESCAPE '\'");
+            (Property::Id | Property::Path(_), Some(column)) => {
+                sql.push(column).push(" LIKE ").push_bind(wildcard.to_like_pattern()).push(r" ESCAPE '\'");
             }
             _ => _ = sql.push("0"),
         },
@@ -89,29 +93,34 @@ pub fn push_condition(expression: &Expression, tenant: &str, sql: &mut QueryBuil
             sql.push("key.shape IN (SELECT id FROM managed_object_shape WHERE tenant = ").push_bind(tenant.to_owned());
             sql.push(" AND instr(names, json_quote(").push_bind(name.to_string()).push(")) > 0)");
         }
-        Expression::Contains(words) => match words.query() {
+        Expression::TextSearch(words) => match words.to_fts_query() {
             None => _ = sql.push("0"),
             Some(query) => {
                 sql.push("key.id IN (SELECT rowid FROM managed_object_text WHERE managed_object_text MATCH ");
                 sql.push_bind(query).push(")");
             }
         },
-        Expression::Among(ids) => {
+        Expression::IdIn(ids) => {
             sql.push("key.id IN (SELECT value FROM json_each(").push_bind(id_list(&**ids)).push("))");
         }
     }
 }
 
-fn push_chain(parts: &[Expression], (word, none): (&str, &str), tenant: &str, sql: &mut QueryBuilder<Sqlite>) {
-    sql.push(if parts.is_empty() { none } else { "" });
-    for (at, part) in parts.iter().enumerate() {
-        sql.push(if at > 0 { word } else { "" }).push("(");
+fn push_chain(parts: &[Expression], (separator, if_empty): (&str, &str), tenant: &str, sql: &mut QueryBuilder<Sqlite>) {
+    sql.push(if parts.is_empty() { if_empty } else { "" });
+    for (index, part) in parts.iter().enumerate() {
+        sql.push(if index > 0 { separator } else { "" }).push("(");
         push_condition(part, tenant, sql);
         sql.push(")");
     }
 }
 
-fn push_comparison(property: &Property, comparison: Comparison, value: &Value<'_>, sql: &mut QueryBuilder<Sqlite>) {
+fn push_comparison(
+    property: &Property,
+    comparison: Comparison,
+    value: &PropertyValue<'_>,
+    sql: &mut QueryBuilder<Sqlite>,
+) {
     let operator = match comparison {
         Comparison::Equal => " = ",
         Comparison::Greater => " > ",
@@ -121,13 +130,13 @@ fn push_comparison(property: &Property, comparison: Comparison, value: &Value<'_
     };
     let column = column(property).unwrap_or("NULL");
     match (property, value) {
-        (Property::Id, Value::Number(id)) => {
-            sql.push(column).push(operator).push_bind(id.id());
+        (Property::Id, PropertyValue::JsonNumber(id)) => {
+            sql.push(column).push(operator).push_bind(id.to_id());
         }
-        (Property::Created | Property::Updated, Value::Time(ms)) => {
+        (Property::Created | Property::Updated, PropertyValue::Time(ms)) => {
             sql.push(column).push(operator).push_bind(*ms);
         }
-        (Property::At(_), Value::Text(text)) => {
+        (Property::Path(_), PropertyValue::Text(text)) => {
             sql.push(column).push(operator).push_bind(text.to_string());
         }
         // The types differ.
@@ -136,9 +145,9 @@ fn push_comparison(property: &Property, comparison: Comparison, value: &Value<'_
 }
 
 /// Appends ORDER BY. All properties must be available in SQL.
-pub fn push_order(order: &[Order], sql: &mut QueryBuilder<Sqlite>) {
+pub fn push_order(order: &[SortOrder], sql: &mut QueryBuilder<Sqlite>) {
     sql.push(" ORDER BY ");
-    for Order { by, descending } in order {
+    for SortOrder { by, descending } in order {
         sql.push(column(by).unwrap_or("NULL")).push(if *descending { " DESC" } else { "" });
         if *by == Property::Id {
             return;

@@ -2,11 +2,11 @@
 
 use sqlx::{QueryBuilder, Sqlite};
 
-use super::filter::{Filter, Range};
-use super::stored::{Stored, id_list};
+use super::filter::{ObjectFilter, TimeRange};
+use super::stored::{StoredObject, id_list};
 
-impl Range {
-    pub(crate) fn push(self, column: &str, sql: &mut QueryBuilder<Sqlite>) {
+impl TimeRange {
+    pub(crate) fn push_condition(self, column: &str, sql: &mut QueryBuilder<Sqlite>) {
         let until = if self.from_ms == self.to_ms { " <= " } else { " < " };
         for (comparison, ms) in [(" >= ", self.from_ms), (until, self.to_ms)] {
             if let Some(ms) = ms {
@@ -16,12 +16,12 @@ impl Range {
     }
 }
 
-impl Filter {
-    pub(crate) fn order<T: Stored>(&self) -> &'static str {
-        let is_placed = T::INDEX_VIEWS.is_some();
-        match (T::in_order_of_time(self), T::NEWEST_FIRST != self.revert) {
-            (true, false) if is_placed => " ORDER BY placed_time, placed",
-            (true, true) if is_placed => " ORDER BY placed_time DESC, placed DESC",
+impl ObjectFilter {
+    pub(crate) fn order_by<T: StoredObject>(&self) -> &'static str {
+        let uses_index_views = T::INDEX_VIEWS.is_some();
+        match (T::is_ordered_by_time(self), T::NEWEST_FIRST != self.revert) {
+            (true, false) if uses_index_views => " ORDER BY placed_time, placed",
+            (true, true) if uses_index_views => " ORDER BY placed_time DESC, placed DESC",
             (true, false) => " ORDER BY time, id",
             (true, true) => " ORDER BY time DESC, id DESC",
             (false, false) => " ORDER BY id",
@@ -30,7 +30,7 @@ impl Filter {
     }
 
     /// Appends the FROM and WHERE clauses.
-    pub(crate) fn push_where<T: Stored>(&self, tenant: &str, sql: &mut QueryBuilder<Sqlite>) {
+    pub(crate) fn push_where<T: StoredObject>(&self, tenant: &str, sql: &mut QueryBuilder<Sqlite>) {
         sql.push(" FROM ");
         if let Some(views) = T::INDEX_VIEWS {
             sql.push("(SELECT time AS placed_time, id AS placed FROM ");
@@ -40,10 +40,10 @@ impl Filter {
             } else {
                 sql.push(views.by_tenant).push(" WHERE tenant = ").push_bind(tenant.to_owned());
             }
-            self.time.push("time", sql);
+            self.time.push_condition("time", sql);
             // Without a LIMIT, SQLite would leave the ordering to the outer statement, which would sort all rows of the
             // device.
-            sql.push(self.order::<T>()).push(" LIMIT -1) CROSS JOIN ").push(T::TABLE).push(" ON id = placed");
+            sql.push(self.order_by::<T>()).push(" LIMIT -1) CROSS JOIN ").push(T::TABLE).push(" ON id = placed");
         } else {
             sql.push(T::TABLE);
         }
@@ -51,10 +51,10 @@ impl Filter {
     }
 
     /// Appends only the WHERE clause. For a table with index views, it omits the condition on the source.
-    pub(crate) fn push_conditions<T: Stored>(&self, tenant: &str, sql: &mut QueryBuilder<Sqlite>) {
+    pub(crate) fn push_conditions<T: StoredObject>(&self, tenant: &str, sql: &mut QueryBuilder<Sqlite>) {
         // The unary plus stops SQLite from using the index on tenant and time where it does not help. There are better
         // indexes for the rows of one device and for ordering by id.
-        let by_time = T::in_order_of_time(self) || self.time.is_given();
+        let by_time = T::is_ordered_by_time(self) || self.time.is_set();
         let tenant_column = if by_time && self.source.is_none() { "tenant" } else { "+tenant" };
         sql.push(" WHERE ").push(tenant_column).push(" = ").push_bind(tenant.to_owned());
         sql.push(" AND NOT EXISTS (SELECT 1 FROM gone WHERE gone.source = ").push(T::TABLE).push(".source)");
@@ -69,25 +69,25 @@ impl Filter {
             sql.push(if resolved { " AND +status = 'CLEARED'" } else { " AND +status <> 'CLEARED'" });
         }
         for (column, range) in [("time", self.time), ("created", self.created), ("updated", self.updated)] {
-            range.push(column, sql);
+            range.push_condition(column, sql);
         }
         self.push_fragment::<T>(sql);
     }
 
     pub(crate) fn push_source(&self, sql: &mut QueryBuilder<Sqlite>) {
         match self.source {
-            Some(source) if self.below.is_empty() => {
+            Some(source) if self.descendants.is_empty() => {
                 sql.push(" AND source = ").push_bind(source.cast_signed());
             }
             Some(source) => {
-                let all = [&[source], &*self.below].concat();
+                let all = [&[source], &*self.descendants].concat();
                 sql.push(" AND source IN (SELECT value FROM json_each(").push_bind(id_list(&all)).push("))");
             }
             None => {}
         }
     }
 
-    pub(crate) fn push_fragment<T: Stored>(&self, sql: &mut QueryBuilder<Sqlite>) {
+    pub(crate) fn push_fragment<T: StoredObject>(&self, sql: &mut QueryBuilder<Sqlite>) {
         if self.fragment.is_none() && self.series.is_none() {
             return;
         }

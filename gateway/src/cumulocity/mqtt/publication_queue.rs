@@ -1,0 +1,361 @@
+//! Processes a device's publications in order. Queued publications are batched where they can share one request, and
+//! therefore one commit.
+
+use std::collections::VecDeque;
+use std::future::{pending, ready};
+use std::string::FromUtf8Error;
+use std::sync::Arc;
+
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, OptionFuture};
+use hyper::{Method, StatusCode};
+use serde_json::json;
+use tokio::select;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::device_identity::DeviceIdentity;
+use super::json_topics::{self, CachedSource};
+use super::object_batch::ObjectBatch;
+use super::rest_client::{MAX_PAYLOAD_BYTES, RefusalExample, RequestFailure, UNKNOWN_TOPIC};
+use super::smartrest::{RowPublisher, RowResults, write_row};
+use super::topic_names::{JsonTopic, PERSISTENT, RowTopic, topic_hint};
+use crate::base::telemetry::{EXAMPLE_BYTES, RefusalReason};
+use crate::base::text_encoding::decode;
+use crate::cumulocity::App;
+use crate::mqtt::session::IncomingPublication;
+
+const MAX_BATCH_PUBLICATIONS: usize = 256;
+/// Batches of new objects are small, because one is parsed while others are being stored, and each is acknowledged as a
+/// whole.
+const MAX_BATCH_OBJECTS: usize = 32;
+/// Maximum number of batches that are waiting for their commit.
+const MAX_BATCHES_IN_FLIGHT: usize = 16;
+
+/// The prefix of topics on which devices ask for custom SmartREST templates.
+const CUSTOM_TEMPLATE_PREFIX: &str = "s/ut/";
+/// The topics on which devices receive JSON errors, credentials, a token for the REST API, and replies about custom
+/// templates.
+pub(super) const ERROR_TOPIC: &str = "error";
+pub(super) const CREDENTIALS_TOPIC: &str = "s/dcr";
+pub(super) const TOKEN_TOPIC: &str = "s/dat";
+pub(super) const TEMPLATE_TOPIC: &str = "s/dt";
+
+/// A message for the device, if it has subscribed to the topic.
+pub(super) struct DeviceReply {
+    pub(super) topic: &'static str,
+    pub(super) payload: Vec<u8>,
+}
+
+/// The result of the oldest publications.
+#[derive(Default)]
+pub(super) struct BatchResult {
+    /// The number of completed publications.
+    pub(super) publications: usize,
+    pub(super) replies: Vec<DeviceReply>,
+    /// The device whose pending operations must be sent again as JSON, with those of its children.
+    pub(super) resend: Option<u64>,
+}
+
+/// The second phase of a batch, which waits until the batch is stored.
+struct PendingCommit(BoxFuture<'static, BatchResult>);
+
+/// Batches run in their own tasks, because the session may meanwhile need a lock that one of them holds.
+pub(super) struct PublicationQueue {
+    app: Arc<App>,
+    device: Arc<DeviceIdentity>,
+    queued: VecDeque<IncomingPublication>,
+    /// The batch that is being parsed and queued in the engine, which fixes its order.
+    starting: Option<AbortOnDropHandle<PendingCommit>>,
+    /// The batches that are waiting for their commit, oldest first.
+    in_flight: VecDeque<AbortOnDropHandle<BatchResult>>,
+    completed: BatchResult,
+    /// For each publication that has not been reported as complete, whether it has QoS 0.
+    unfinished: VecDeque<bool>,
+    /// Whether the connection must be closed.
+    pub(super) has_failed: bool,
+}
+
+impl PublicationQueue {
+    pub(super) fn new(app: Arc<App>, device: Arc<DeviceIdentity>) -> Self {
+        let (queued, in_flight) = (VecDeque::new(), VecDeque::new());
+        let (completed, unfinished) = (BatchResult::default(), VecDeque::new());
+        Self { app, device, queued, starting: None, in_flight, completed, unfinished, has_failed: false }
+    }
+
+    pub(super) fn push(&mut self, mut publication: IncomingPublication) {
+        // Files that users publish may be UTF-16 or start with a byte order mark. Payloads that are not text are
+        // rejected later.
+        let text = |payload| decode(payload).map_or_else(FromUtf8Error::into_bytes, String::into_bytes);
+        publication.payload = publication.payload.map(text);
+        self.unfinished.push_back(publication.qos == 0);
+        self.queued.push_back(publication);
+    }
+
+    /// Processes publications until at least one is complete. Cancel-safe.
+    pub(super) async fn ready(&mut self) {
+        while self.completed.publications == 0 && !self.has_failed {
+            if self.starting.is_none()
+                && let Some(first) = self.queued.pop_front_if(|next| may_start(next, self.in_flight.len()))
+            {
+                self.starting = Some(AbortOnDropHandle::new(tokio::spawn(self.start_batch(first))));
+            }
+            let outcome = select! {
+                started = OptionFuture::from(self.starting.as_mut()), if self.starting.is_some() => {
+                    self.starting = None;
+                    started.expect("invariant: the branch is only enabled if there is a task").map(|commit| {
+                        self.in_flight.push_back(AbortOnDropHandle::new(tokio::spawn(commit.0)));
+                    })
+                }
+                completed = OptionFuture::from(self.in_flight.front_mut()), if !self.in_flight.is_empty() => {
+                    self.in_flight.pop_front();
+                    completed.expect("invariant: the branch is only enabled if there is a task").map(|completed| self.completed = completed)
+                }
+                else => return pending().await,
+            };
+            // The task panicked. The client will resend what was not acknowledged.
+            if let Err(error) = outcome {
+                tracing::error!(%error, "failed to process a publication");
+                self.has_failed = true;
+            }
+        }
+    }
+
+    /// Returns the results since the last call.
+    pub(super) fn take_completed(&mut self) -> BatchResult {
+        self.unfinished.drain(..self.completed.publications);
+        std::mem::take(&mut self.completed)
+    }
+
+    /// Starts a batch with the oldest publication and those that can be batched with it.
+    fn start_batch(&mut self, first: IncomingPublication) -> BoxFuture<'static, PendingCommit> {
+        let (app, device) = (self.app.clone(), self.device.clone());
+        let (json_topic, rows) = (JsonTopic::parse(&first.topic), RowTopic::parse(&first.topic));
+        let can_be_batched = rows.is_some() || json_topic.as_ref().is_some_and(JsonTopic::can_be_batched);
+        let is_direct_create = json_topic.as_ref().is_some_and(JsonTopic::is_direct_create);
+        let max_len = if is_direct_create { MAX_BATCH_OBJECTS } else { MAX_BATCH_PUBLICATIONS };
+        let mut batch = vec![first];
+        while can_be_batched
+            && batch.len() < max_len
+            && let Some(next) = self.queued.pop_front_if(|next| next.topic == batch[0].topic)
+        {
+            batch.push(next);
+        }
+        async move {
+            let completed = match (json_topic, rows) {
+                (Some(json_topic), _) => return process_json_batch(app, device, json_topic, batch).await,
+                (None, Some(topic)) => {
+                    let name = std::mem::take(&mut batch[0].topic);
+                    let payloads: Vec<_> = batch.into_iter().map(|publication| publication.payload).collect();
+                    let RowResults { replies, resend } =
+                        topic.execute(RowPublisher { client: &device, topic: &name }, &payloads).await;
+                    let replies =
+                        replies.into_iter().map(|reply| DeviceReply { topic: reply.topic, payload: reply.text.into() });
+                    BatchResult { publications: payloads.len(), replies: replies.collect(), resend }
+                }
+                (None, None) => process_other_topic(device, batch.remove(0)).await,
+            };
+            PendingCommit(ready(completed).boxed())
+        }
+        .boxed()
+    }
+}
+
+impl Drop for PublicationQueue {
+    /// Counts unfinished QoS 0 publications as lost. Clients resend the others.
+    fn drop(&mut self) {
+        let lost = self.unfinished.iter().skip(self.completed.publications).filter(|is_qos0| **is_qos0).count();
+        if lost > 0 {
+            let reason = self.device.requests.abort_reason().unwrap_or("the connection ended first".into());
+            let example = self.queued.iter().rfind(|publication| publication.qos == 0);
+            let (topic, payload) = example.map_or(("", &[][..]), |one| (&*one.topic, payload_of(one)));
+            let example = RefusalExample { client: &self.device.serial, topic, payload };
+            self.device.requests.count(RefusalReason::Interrupted, &reason, example, lost);
+        }
+    }
+}
+
+fn payload_of(publication: &IncomingPublication) -> &[u8] {
+    publication.payload.as_deref().unwrap_or_default()
+}
+
+/// Whether a publication can start while earlier batches are in flight. Only new objects can, because the engine
+/// preserves their order.
+fn may_start(next: &IncomingPublication, in_flight: usize) -> bool {
+    in_flight == 0
+        || in_flight < MAX_BATCHES_IN_FLIGHT
+            && JsonTopic::parse(&next.topic).is_some_and(|json_topic| json_topic.is_direct_create())
+}
+
+/// Processes publications to one JSON topic. One failure does not affect the others.
+async fn process_json_batch(
+    app: Arc<App>,
+    device: Arc<DeviceIdentity>,
+    json_topic: JsonTopic,
+    batch: Vec<IncomingPublication>,
+) -> PendingCommit {
+    if json_topic.can_be_batched()
+        && let Some(new) = json_topic.new_batch()
+    {
+        return ingest_batch(app, device, json_topic, new, batch).await;
+    }
+    let mut replies = Vec::new();
+    for publication in &batch {
+        replies.extend(process_one(&app, &device, &json_topic, publication).await);
+    }
+    PendingCommit(ready(BatchResult { publications: batch.len(), replies, resend: None }).boxed())
+}
+
+/// Processes one publication, and returns the error reply, if any.
+async fn process_one(
+    app: &Arc<App>,
+    device: &DeviceIdentity,
+    json_topic: &JsonTopic,
+    publication: &IncomingPublication,
+) -> Option<DeviceReply> {
+    let outcome = match &publication.payload {
+        Some(payload) => json_topic.execute(app, device, payload).await,
+        None => Err(payload_too_large()),
+    };
+    let missed = device.requests.take_missed();
+    Some(refuse(device, &outcome.err().or(missed)?, publication).await)
+}
+
+/// Ingests a batch of publications that each create one object.
+async fn ingest_batch(
+    app: Arc<App>,
+    device: Arc<DeviceIdentity>,
+    json_topic: JsonTopic,
+    mut new: ObjectBatch,
+    batch: Vec<IncomingPublication>,
+) -> PendingCommit {
+    let (publications, mut replies) = (batch.len(), Vec::new());
+    // The publications of the objects in `new`.
+    let mut valid = Vec::with_capacity(publications);
+    let mut cached = CachedSource::default();
+    for publication in batch {
+        let parsed = match &publication.payload {
+            Some(payload) => json_topic.parse_into(&app, &device, &mut cached, payload, &mut new).await,
+            None => Err(payload_too_large()),
+        };
+        match parsed {
+            Ok(()) => valid.push(publication),
+            Err(failure) => replies.push(refuse(&device, &failure, &publication).await),
+        }
+    }
+    // Parsing may have created the device.
+    if let Some(first) = valid.first()
+        && let Some(missed) = device.requests.take_missed()
+    {
+        replies.push(refuse(&device, &missed, first).await);
+    }
+    let stored = device.requests.queue_each(json_topic.mode, new).await;
+    if cached.is_stale(&device) {
+        // The device was deleted while it was sending. Retrying the late publications creates it again, and nothing may
+        // overtake them.
+        for (publication, outcome) in valid.iter().zip(stored.await) {
+            replies.extend(match outcome {
+                Ok(()) => None,
+                Err(failure) if failure.status == StatusCode::UNPROCESSABLE_ENTITY => {
+                    process_one(&app, &device, &json_topic, publication).await
+                }
+                Err(failure) => Some(refuse(&device, &failure, publication).await),
+            });
+        }
+        return PendingCommit(ready(BatchResult { publications, replies, resend: None }).boxed());
+    }
+    // Keep only prefixes, so that the next payloads can reuse this memory while it is in the CPU cache.
+    let topic = valid.first_mut().map(|first| std::mem::take(&mut first.topic)).unwrap_or_default();
+    let prefixes: Vec<_> = valid.iter().map(|one| (one.packet_id, PayloadPrefix::new(payload_of(one)))).collect();
+    let commit = async move {
+        for (outcome, (packet_id, prefix)) in stored.await.into_iter().zip(prefixes) {
+            if let Err(failure) = outcome {
+                replies.push(refuse_payload(&device, &failure, &topic, prefix.bytes(), packet_id).await);
+            }
+        }
+        BatchResult { publications, replies, resend: None }
+    };
+    PendingCommit(commit.boxed())
+}
+
+/// The start of a payload, long enough for the example in a refusal. Needs no allocation.
+struct PayloadPrefix([u8; EXAMPLE_BYTES], usize);
+
+impl PayloadPrefix {
+    fn new(payload: &[u8]) -> Self {
+        let (mut bytes, length) = ([0; EXAMPLE_BYTES], payload.len().min(EXAMPLE_BYTES));
+        bytes[..length].copy_from_slice(&payload[..length]);
+        Self(bytes, length)
+    }
+
+    fn bytes(&self) -> &[u8] {
+        &self.0[..self.1]
+    }
+}
+
+async fn refuse(device: &DeviceIdentity, failure: &RequestFailure, publication: &IncomingPublication) -> DeviceReply {
+    refuse_payload(device, failure, &publication.topic, payload_of(publication), publication.packet_id).await
+}
+
+/// Counts a refusal and returns the error for the device. Never returns if the failure may be the gateway's fault.
+async fn refuse_payload(
+    device: &DeviceIdentity,
+    failure: &RequestFailure,
+    topic: &str,
+    payload: &[u8],
+    packet_id: Option<u16>,
+) -> DeviceReply {
+    let example = RefusalExample { client: &device.serial, topic, payload };
+    device.requests.refuse(failure, RefusalReason::InvalidJson, example, 1).await;
+    DeviceReply { topic: ERROR_TOPIC, payload: json_topics::error_payload(failure, packet_id).to_string().into() }
+}
+
+/// Processes a publication on any other topic.
+async fn process_other_topic(device: Arc<DeviceIdentity>, publication: IncomingPublication) -> BatchResult {
+    let is_empty = publication.payload.as_ref().is_some_and(Vec::is_empty);
+    let outcome = match &*publication.topic {
+        "s/ucr" => request_credentials(&device).await,
+        // Without a token, the user has been deleted and the connection is about to close.
+        "s/uat" => Ok(device.requests.token().into_iter().map(|token| row_reply(TOKEN_TOPIC, "71", [token])).collect()),
+        // The device asks whether a custom template collection exists. None ever does.
+        topic if topic.starts_with(CUSTOM_TEMPLATE_PREFIX) && is_empty => {
+            Ok(vec![row_reply(TEMPLATE_TOPIC, "41", [&topic[CUSTOM_TEMPLATE_PREFIX.len()..]])])
+        }
+        topic => {
+            let message = format!(
+                "Devices cannot publish to '{topic}'. Use s/us, or a topic such as measurement/measurements/create.{}",
+                topic_hint(topic)
+            );
+            Err(RequestFailure { status: StatusCode::NOT_FOUND, error: UNKNOWN_TOPIC.to_owned(), message })
+        }
+    };
+    let replies = match outcome {
+        Ok(replies) => replies,
+        Err(failure) => vec![refuse(&device, &failure, &publication).await],
+    };
+    BatchResult { publications: 1, replies, resend: None }
+}
+
+/// Returns the credentials of a new device once it has been accepted. Until then, the device has to poll.
+async fn request_credentials(device: &DeviceIdentity) -> Result<Vec<DeviceReply>, RequestFailure> {
+    let request = json!({"id": device.serial}).to_string().into();
+    match device.requests.send(PERSISTENT, Method::POST, "/devicecontrol/deviceCredentials", request).await {
+        Ok(response) => {
+            let text = |field: &str| response[field].as_str().unwrap_or_default().to_owned();
+            Ok(vec![row_reply(CREDENTIALS_TOPIC, "70", ["tenantId", "username", "password"].map(text))])
+        }
+        Err(RequestFailure { status: StatusCode::NOT_FOUND, .. }) => Ok(Vec::new()),
+        Err(failure) => Err(failure),
+    }
+}
+
+fn row_reply<T: AsRef<str>>(topic: &'static str, template: &str, fields: impl IntoIterator<Item = T>) -> DeviceReply {
+    DeviceReply { topic, payload: write_row(template, fields).into() }
+}
+
+fn payload_too_large() -> RequestFailure {
+    RequestFailure {
+        status: StatusCode::PAYLOAD_TOO_LARGE,
+        error: "general/payloadTooLarge".to_owned(),
+        message: format!("The payload is longer than {MAX_PAYLOAD_BYTES} bytes."),
+    }
+}

@@ -1,0 +1,74 @@
+//! SmartREST via MQTT. The topic selects the device that the rows apply to: `s/us` is the client's own device, and
+//! `s/us/SERIAL` is a child.
+
+use super::device_identity::SERIAL_TYPE;
+use super::rest_client::RequestFailure;
+use super::smartrest::{
+    RowPublisher, RowReply, RowResults, TargetDevice, child_row, declared_name_and_type, error_reply, execute,
+};
+use super::topic_names::{PERSISTENT, RowTopic};
+
+impl RowTopic {
+    /// Executes the rows of a batch of publications. A payload that was too large is `None`.
+    pub(super) async fn execute(&self, publisher: RowPublisher<'_>, payloads: &[Option<Vec<u8>>]) -> RowResults {
+        let first = payloads.first().and_then(Option::as_deref).unwrap_or_default();
+        match self.resolve_device(publisher, first).await {
+            Ok(device) => execute(publisher, &device, self.mode, payloads).await,
+            Err(DeviceResolutionError { failure, reply }) => {
+                publisher.refuse(&failure, first, payloads.len()).await;
+                RowResults { replies: vec![reply], resend: None }
+            }
+        }
+    }
+
+    /// Finds the device that the rows apply to. Unknown devices are created, using the name and type in the first
+    /// payload.
+    async fn resolve_device(
+        &self,
+        publisher: RowPublisher<'_>,
+        payload: &[u8],
+    ) -> Result<TargetDevice, DeviceResolutionError> {
+        let client = publisher.client;
+        let Some(serial) = self.children.last() else {
+            let (id, is_new) = client.find_or_create(declared_name_and_type(&client.serial, payload)).await?;
+            return Ok(TargetDevice { id: id.to_string(), serial: client.serial.clone(), is_new });
+        };
+        let known =
+            |id: u64, serial: &str| TargetDevice { id: id.to_string(), serial: serial.to_owned(), is_new: false };
+        if let Some(id) = client.look_up(SERIAL_TYPE, serial).await? {
+            return Ok(known(id, serial));
+        }
+        let mut device = known(client.find_or_create(None).await?.0, &client.serial);
+        for (index, serial) in self.children.iter().enumerate() {
+            let mut found = client.look_up(SERIAL_TYPE, serial).await?;
+            let is_new = found.is_none();
+            if is_new {
+                let name_and_type =
+                    if index + 1 == self.children.len() { declared_name_and_type(serial, payload) } else { None };
+                let row = Some(child_row(serial, name_and_type).into_bytes());
+                let response = execute(publisher, &device, PERSISTENT, &[row]).await;
+                found = client.look_up(SERIAL_TYPE, serial).await?;
+                if let (None, Some(reply)) = (found, response.replies.into_iter().next_back()) {
+                    return Err(DeviceResolutionError {
+                        failure: RequestFailure::invalid(format!("the child '{serial}' cannot be created")),
+                        reply,
+                    });
+                }
+            }
+            device = TargetDevice { is_new, ..known(found.ok_or_else(RequestFailure::unexpected)?, serial) };
+        }
+        Ok(device)
+    }
+}
+
+/// Why a topic's device could be neither found nor created, with the error row for the client.
+struct DeviceResolutionError {
+    failure: RequestFailure,
+    reply: RowReply,
+}
+
+impl From<RequestFailure> for DeviceResolutionError {
+    fn from(failure: RequestFailure) -> Self {
+        Self { reply: error_reply(&failure.message), failure }
+    }
+}
