@@ -2,7 +2,7 @@
 //! services use directly.
 
 pub mod access;
-mod data;
+mod data_api;
 pub mod error;
 pub mod live;
 pub mod log;
@@ -17,33 +17,33 @@ use std::sync::Arc;
 use axum::extract::State;
 use tokio_util::sync::CancellationToken;
 
-use self::access::Access;
+use self::access::AccessControl;
 use self::error::Error;
-use self::streams::{Stream, Streams};
+use self::streams::{Stream, StreamRegistry};
 use crate::http::shared_state::{HandlerState, SharedState};
 
 /// Shared state of the DSH handlers.
-pub struct App {
+pub struct DshState {
     /// State shared by all protocol families.
     pub core: Arc<SharedState>,
     /// The streams of this gateway.
-    pub streams: Arc<Streams>,
+    pub streams: Arc<StreamRegistry>,
     /// Access control for external clients.
-    pub access: Access,
+    pub access: AccessControl,
     /// Cancelled when the listeners stop, to end streaming responses.
     pub closing: CancellationToken,
 }
 
-impl App {
+impl DshState {
     /// Looks up a stream by name, or returns 404.
     fn stream(&self, name: &str) -> Result<Arc<Stream>, Error> {
         self.streams.get(name).ok_or_else(|| Error::not_found("There is no such stream."))
     }
 }
 
-pub(crate) type AppState = State<Arc<App>>;
+pub(crate) type DshStateExtractor = State<Arc<DshState>>;
 
-impl Deref for App {
+impl Deref for DshState {
     type Target = SharedState;
 
     fn deref(&self) -> &SharedState {
@@ -51,7 +51,7 @@ impl Deref for App {
     }
 }
 
-impl HandlerState for Arc<App> {
+impl HandlerState for Arc<DshState> {
     type Error = Error;
 
     fn shared(&self) -> &SharedState {

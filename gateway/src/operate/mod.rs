@@ -41,7 +41,7 @@ pub struct App {
     /// The Cumulocity APIs and the shared core.
     pub cumulocity: Arc<cumulocity::App>,
     /// Streams and the Messaging API.
-    pub dsh: Arc<dsh::App>,
+    pub dsh: Arc<dsh::DshState>,
     /// The NGSI-LD API.
     pub ngsi: Arc<ngsi::App>,
     /// Per-tenant locks for changes to users and settings. The default tenant's lock also guards the set of tenants.

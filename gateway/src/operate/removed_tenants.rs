@@ -15,7 +15,7 @@ use crate::access::accounts::RemovedTenant;
 use crate::base::clock::Clock;
 use crate::cumulocity::inventory::hierarchy::InventoryIndex;
 use crate::cumulocity::inventory::managed_object as inventory;
-use crate::dsh::streams::Streams;
+use crate::dsh::streams::StreamRegistry;
 use crate::engine::backlog::{TopicRegistry, TopicSettings};
 use crate::engine::writer::{BackgroundJobError, Writer};
 use crate::ngsi::subscriptions::is_notification_queue;
@@ -43,7 +43,7 @@ pub struct Removal {
     /// The in-memory index of managed objects.
     pub sources: Arc<InventoryIndex>,
     /// The streams of the gateway.
-    pub streams: Arc<Streams>,
+    pub streams: Arc<StreamRegistry>,
     /// NGSI-LD entities and subscriptions.
     pub ngsi: Arc<OfTenants>,
     /// The gateway's clock.
@@ -91,7 +91,7 @@ impl Removal {
             while self.delete_objects(tenant).await? {
                 tokio::time::sleep(PAUSE).await;
             }
-            self.streams.purge(tenant.name.as_str()).await?;
+            self.streams.purge_tenant(tenant.name.as_str()).await?;
             self.ngsi.purge(&tenant.name).await?;
         }
         if topics.is_empty() && is_past(REQUEST_MS) {
@@ -130,7 +130,7 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
 
     use super::*;
-    use crate::dsh::log::sqlite::Logs;
+    use crate::dsh::log::sqlite::SqliteLogs;
     use crate::engine::backlog::{BacklogLimits, Ledger, TopicKey};
     use crate::engine::consumer::GroupLimits;
     use crate::engine::writer::ConsumerLimits;
@@ -152,8 +152,8 @@ mod tests {
         let (writer, _) = Writer::spawn(writer, ledger, clock.clone(), limits);
         let sources = Arc::new(InventoryIndex::default());
         let stop = CancellationToken::new();
-        let logs = Logs::open(readers.clone(), writer.clone(), clock.clone(), 1 << 20, stop).await.unwrap();
-        let streams = Arc::new(Streams::load(&readers, writer.clone(), logs, 1 << 20).await.unwrap());
+        let logs = SqliteLogs::open(readers.clone(), writer.clone(), clock.clone(), 1 << 20, stop).await.unwrap();
+        let streams = Arc::new(StreamRegistry::load(&readers, writer.clone(), logs, 1 << 20).await.unwrap());
         let ngsi = Arc::new(OfTenants::new(readers.clone(), writer.clone()));
         let removal = Removal { store: readers, writer, topics, sources, streams, ngsi, clock };
         removal.sql("INSERT INTO tenant(name, created, removed) VALUES ('gone', 0, 1000000)").await;

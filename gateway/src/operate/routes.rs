@@ -51,7 +51,7 @@ pub(super) fn families() -> [Family; 4] {
         Family::new(cumulocity::routes::stateful_routes(), cumulocity::routes::stateless_routes(), |app| {
             app.cumulocity.clone()
         }),
-        Family::new(dsh::routes::changing(), dsh::routes::others(), |app| app.dsh.clone()),
+        Family::new(dsh::routes::stateful_routes(), dsh::routes::stateless_routes(), |app| app.dsh.clone()),
         Family::new(ngsi::routes::changing(), std::iter::empty(), |app| app.ngsi.clone()),
     ]
 }

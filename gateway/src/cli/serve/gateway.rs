@@ -26,10 +26,10 @@ use crate::cumulocity::inventory::managed_object;
 use crate::cumulocity::notifications::subscription_index::{SubscriptionIndex, selector};
 use crate::cumulocity::{self, notifications};
 use crate::dsh;
-use crate::dsh::access::Access;
+use crate::dsh::access::AccessControl;
 use crate::dsh::access::endpoint::TlsPorts;
-use crate::dsh::log::sqlite::Logs;
-use crate::dsh::streams::Streams;
+use crate::dsh::log::sqlite::SqliteLogs;
+use crate::dsh::streams::StreamRegistry;
 use crate::engine::backlog::{BacklogLimits, Ledger};
 use crate::engine::consumer::GroupLimits;
 use crate::engine::delivery::ConnectionEpochs;
@@ -138,8 +138,8 @@ pub(super) async fn build(
         quarantine_storage::persist_changes(plugins.clone(), writer.clone(), stopping.clone()),
     ));
     let record_bytes = config.dsh.record_bytes;
-    let logs = Logs::open(readers.clone(), writer.clone(), clock.clone(), record_bytes, stopping.clone()).await?;
-    let streams = Arc::new(Streams::load(&readers, writer.clone(), logs, config.dsh.latest_bytes).await?);
+    let logs = SqliteLogs::open(readers.clone(), writer.clone(), clock.clone(), record_bytes, stopping.clone()).await?;
+    let streams = Arc::new(StreamRegistry::load(&readers, writer.clone(), logs, config.dsh.latest_bytes).await?);
     let ngsi = Arc::new(OfTenants::new(readers.clone(), writer.clone()));
     let removal = Removal {
         store: readers.clone(),
@@ -208,8 +208,8 @@ pub(super) async fn build(
         config,
     };
     let core = Arc::new(core);
-    let access = Access::load(&core.config.dsh, &core.store, messaging_keys, ports, clock.clone()).await?;
-    let dsh = dsh::App { core: core.clone(), streams, access, closing: CancellationToken::new() };
+    let access = AccessControl::load(&core.config.dsh, &core.store, messaging_keys, ports, clock.clone()).await?;
+    let dsh = dsh::DshState { core: core.clone(), streams, access, closing: CancellationToken::new() };
     let ngsi = ngsi::App::load(core.clone(), &ngsi).await?;
     let cumulocity = cumulocity::App {
         core,

@@ -146,7 +146,7 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     remove_temporary_consumers(&app.cumulocity).await;
     let clients = CumulocitySessionFactory::new(app.cumulocity.clone(), app.clone(), router.clone(), base_url);
     let mqtt = mqtt::MqttServer::new(
-        vec![Box::new(dsh::mqtt::Clients(app.dsh.clone())), Box::new(clients)],
+        vec![Box::new(dsh::mqtt::DshSessionFactory(app.dsh.clone())), Box::new(clients)],
         limits.head_timeout,
     );
     let router = router.merge(mqtt::websocket::router(mqtt.clone(), ApiError::from));
@@ -206,7 +206,7 @@ async fn shut_down(
     tokio::join!(serving, mqtt.stop()).0?;
     app.ngsi.settle().await;
     app.pipeline.drain().await;
-    app.dsh.streams.settle().await;
+    app.dsh.streams.flush().await;
     app.stopping.cancel();
     app.consumers.close();
     if tokio::time::timeout(CONSUMERS_WAIT, app.consumers.wait()).await.is_err() {

@@ -15,10 +15,10 @@ use crate::base::random::random;
 use crate::engine::writer::{WriteError, Writer};
 use crate::store::{Statement, Value};
 
-const ID_CHARS: usize = 64;
+const MAX_ID_CHARS: usize = 64;
 /// Size limit of an API client's permissions when serialized as claims. After base64 encoding they still fit into a
 /// token.
-const ACL_BYTES: usize = 32 << 10;
+const MAX_ACL_BYTES: usize = 32 << 10;
 
 /// An API client. The protocol calls its id a tenant.
 #[derive(Clone, Debug)]
@@ -38,9 +38,9 @@ pub struct ApiClient {
 /// The registry of API clients.
 #[derive(Default)]
 pub struct ApiClients {
-    known: RwLock<BTreeMap<Arc<str>, Arc<ApiClient>>>,
+    by_id: RwLock<BTreeMap<Arc<str>, Arc<ApiClient>>>,
     /// Serializes changes. Held from reading the old state until the new state is stored and visible.
-    changing: Mutex<()>,
+    change_lock: Mutex<()>,
 }
 
 /// An error from creating, updating or deleting an API client.
@@ -51,7 +51,7 @@ pub enum ApiClientError {
     Invalid(#[from] InvalidInput),
     /// No API client has this id.
     #[error("There is no such API client.")]
-    Missing,
+    NotFound,
     /// The limit `dsh.api_clients` has been reached.
     #[error("There may be at most {0} API clients (dsh.api_clients).")]
     TooMany(usize),
@@ -63,8 +63,8 @@ pub enum ApiClientError {
 impl ApiClients {
     /// Creates a registry that contains `clients`.
     pub fn new(clients: impl IntoIterator<Item = ApiClient>) -> Self {
-        let known = clients.into_iter().map(|client| (client.id.clone(), client.into())).collect();
-        Self { known: RwLock::new(known), changing: Mutex::default() }
+        let by_id = clients.into_iter().map(|client| (client.id.clone(), client.into())).collect();
+        Self { by_id: RwLock::new(by_id), change_lock: Mutex::default() }
     }
 
     /// Loads all API clients from the database.
@@ -94,13 +94,13 @@ impl ApiClients {
 
     /// Looks up the API client that a token was issued to. Returns `None` if it has since been deleted.
     #[must_use]
-    pub fn current(&self, id: &str, generation: u32) -> Option<Arc<ApiClient>> {
+    pub fn get_generation(&self, id: &str, generation: u32) -> Option<Arc<ApiClient>> {
         self.get(id).filter(|client| client.generation == generation)
     }
 
     /// Returns the API client `id` if `key` is its API key.
     #[must_use]
-    pub fn with_key(&self, id: &str, key: &[u8]) -> Option<Arc<ApiClient>> {
+    pub fn authenticate(&self, id: &str, key: &[u8]) -> Option<Arc<ApiClient>> {
         self.get(id).filter(|client| {
             let hash = client.key_hash.as_deref();
             hash.is_some_and(|hash| constant_time::verify_slices_are_equal(hash, &hash_key(key)).is_ok())
@@ -126,18 +126,18 @@ impl ApiClients {
         now_ms: i64,
     ) -> Result<(Arc<ApiClient>, bool), ApiClientError> {
         check_id(id)?;
-        if serde_json::to_string(&acl).map_or(usize::MAX, |claims| claims.len()) > ACL_BYTES {
+        if serde_json::to_string(&acl).map_or(usize::MAX, |claims| claims.len()) > MAX_ACL_BYTES {
             let reason = "is too long for a token to fit into a request; use fewer, wider patterns";
             return Err(InvalidInput::new("acl", reason).into());
         }
-        let _held = self.changing.lock().await;
-        let known = self.get(id);
-        let is_new = known.is_none();
+        let _guard = self.change_lock.lock().await;
+        let existing = self.get(id);
+        let is_new = existing.is_none();
         if is_new && self.read().len() >= limit {
             return Err(ApiClientError::TooMany(limit));
         }
-        let client = match known.as_deref() {
-            Some(known) => ApiClient { acl, ..known.clone() },
+        let client = match existing.as_deref() {
+            Some(existing) => ApiClient { acl, ..existing.clone() },
             None => ApiClient {
                 id: id.into(),
                 // Some clients parse the generation as a signed 32-bit integer.
@@ -155,12 +155,12 @@ impl ApiClients {
     ///
     /// # Errors
     /// Fails if the client does not exist or the write fails.
-    pub async fn new_key(&self, writer: &Writer, id: &str) -> Result<String, ApiClientError> {
-        let _held = self.changing.lock().await;
-        let known = self.get(id).ok_or(ApiClientError::Missing)?;
+    pub async fn rotate_key(&self, writer: &Writer, id: &str) -> Result<String, ApiClientError> {
+        let _guard = self.change_lock.lock().await;
+        let existing = self.get(id).ok_or(ApiClientError::NotFound)?;
         let key = generate_password();
         let key_hash = Some(hash_key(key.as_bytes()));
-        self.store(writer, ApiClient { key_hash, ..(*known).clone() }).await?;
+        self.store(writer, ApiClient { key_hash, ..(*existing).clone() }).await?;
         Ok(key)
     }
 
@@ -169,11 +169,11 @@ impl ApiClients {
     /// # Errors
     /// Fails if the client does not exist or the write fails.
     pub async fn remove(&self, writer: &Writer, id: &str) -> Result<(), ApiClientError> {
-        let _held = self.changing.lock().await;
-        let known = self.get(id).ok_or(ApiClientError::Missing)?;
+        let _guard = self.change_lock.lock().await;
+        let client = self.get(id).ok_or(ApiClientError::NotFound)?;
         let values = vec![Value::Text(id.to_owned())];
         writer.delete_rows(vec![Statement { sql: "DELETE FROM api_client WHERE id = ?", values }]).await?;
-        self.write().remove(&known.id);
+        self.write().remove(&client.id);
         Ok(())
     }
 
@@ -181,7 +181,7 @@ impl ApiClients {
         let values = vec![
             Value::Text(client.id.to_string()),
             Value::Int(client.generation.into()),
-            Value::Text(client.acl.entries().to_string()),
+            Value::Text(client.acl.to_entries().to_string()),
             client.key_hash.as_deref().map_or(Value::Null, |hash| Value::Blob(Bytes::copy_from_slice(hash))),
             Value::Int(client.created_ms),
         ];
@@ -193,11 +193,11 @@ impl ApiClients {
     }
 
     fn read(&self) -> RwLockReadGuard<'_, BTreeMap<Arc<str>, Arc<ApiClient>>> {
-        self.known.read().unwrap_or_else(PoisonError::into_inner)
+        self.by_id.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, BTreeMap<Arc<str>, Arc<ApiClient>>> {
-        self.known.write().unwrap_or_else(PoisonError::into_inner)
+        self.by_id.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -207,8 +207,8 @@ fn hash_key(key: &[u8]) -> Box<[u8]> {
 
 fn check_id(id: &str) -> Result<(), InvalidInput> {
     let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-_.".contains(&byte);
-    let begins_well = id.starts_with(|first: char| first.is_ascii_lowercase() || first.is_ascii_digit());
-    if begins_well && id.len() <= ID_CHARS && id.bytes().all(is_allowed) {
+    let has_valid_start = id.starts_with(|first: char| first.is_ascii_lowercase() || first.is_ascii_digit());
+    if has_valid_start && id.len() <= MAX_ID_CHARS && id.bytes().all(is_allowed) {
         return Ok(());
     }
     Err(InvalidInput::new(
@@ -223,7 +223,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_are_small_letters_and_digits() {
+    fn ids_are_lowercase_letters_and_digits() {
         for good in ["a", "tenant-a", "1.b_c", &"x".repeat(64)] {
             assert!(check_id(good).is_ok(), "{good}");
         }
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_key_of_an_api_client_leads_to_it() {
+    fn authentication_requires_the_clients_own_key() {
         let client = |id: &str, key: Option<&[u8]>| ApiClient {
             id: id.into(),
             generation: 1,
@@ -242,9 +242,9 @@ mod tests {
             created_ms: 0,
         };
         let clients = ApiClients::new([client("a", Some(b"ka")), client("b", Some(b"kb")), client("c", None)]);
-        assert_eq!(&*clients.with_key("a", b"ka").unwrap().id, "a");
+        assert_eq!(&*clients.authenticate("a", b"ka").unwrap().id, "a");
         for (id, key) in [("a", "kb"), ("a", ""), ("c", ""), ("d", "ka")] {
-            assert!(clients.with_key(id, key.as_bytes()).is_none(), "{id} {key}");
+            assert!(clients.authenticate(id, key.as_bytes()).is_none(), "{id} {key}");
         }
     }
 }

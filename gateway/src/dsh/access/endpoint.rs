@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_ports_are_those_of_tls_wherever_the_request_came_in() {
+    fn tls_ports_are_advertised_even_for_plain_requests() {
         let both = TlsPorts { https: Some(8443), mqtts: Some(8883) };
         for (base_url, ports, api, mqtt, mqttwss) in [
             ("http://box:8080", both, "box:8443", "box", Some(8443)),

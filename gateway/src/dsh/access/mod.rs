@@ -1,14 +1,14 @@
 //! Access control for the Messaging API: API clients, tokens, topic permissions and rate limits.
 
+pub(crate) mod api_client_handlers;
 pub mod api_clients;
 pub mod endpoint;
-pub mod pattern;
 pub mod permissions;
-pub mod rates;
-pub(crate) mod requests;
-pub mod restriction;
-pub(crate) mod token_requests;
+pub mod rate_limiter;
+pub(crate) mod token_handlers;
+pub mod token_restriction;
 pub mod tokens;
+pub mod topic_pattern;
 
 use std::sync::Arc;
 
@@ -16,28 +16,28 @@ use sqlx::SqlitePool;
 
 use self::api_clients::ApiClients;
 use self::endpoint::{Endpoint, TlsPorts};
-use self::rates::Rates;
-use self::tokens::Tokens;
+use self::rate_limiter::PublishRateLimiter;
+use self::tokens::TokenIssuer;
 use crate::access::SigningKey;
 use crate::base::clock::Clock;
 use crate::base::config;
 use crate::base::locks::KeyedLocks;
 
 /// Shared state for authentication, authorization and rate limiting.
-pub struct Access {
+pub struct AccessControl {
     /// The API clients that may request tokens.
     pub clients: Arc<ApiClients>,
     /// Issues and verifies tokens.
-    pub tokens: Tokens,
+    pub tokens: TokenIssuer,
     /// Limits each client's publish rate.
-    pub rates: Rates,
+    pub rate_limiter: PublishRateLimiter,
     /// One lock per client, which keeps publications in order across reconnects. The oldest connection with pending
     /// publications holds it.
-    pub publishers: KeyedLocks<String>,
+    pub publish_locks: KeyedLocks<String>,
     ports: TlsPorts,
 }
 
-impl Access {
+impl AccessControl {
     /// Loads the API clients. `rest_key` and `mqtt_key` sign the two kinds of token.
     ///
     /// # Errors
@@ -51,10 +51,10 @@ impl Access {
     ) -> anyhow::Result<Self> {
         let clients = Arc::new(ApiClients::load(store).await?);
         Ok(Self {
-            tokens: Tokens::new(&rest_key, &mqtt_key, clients.clone(), clock),
+            tokens: TokenIssuer::new(&rest_key, &mqtt_key, clients.clone(), clock),
             clients,
-            rates: Rates::new(settings.messages_per_second),
-            publishers: KeyedLocks::new(),
+            rate_limiter: PublishRateLimiter::new(settings.messages_per_second),
+            publish_locks: KeyedLocks::new(),
             ports,
         })
     }

@@ -3,16 +3,16 @@
 use serde::ser::{Serialize, Serializer};
 use serde_json::{Value, json};
 
-use super::pattern::Pattern;
+use super::topic_pattern::AclTopicPattern;
 use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits, for_each_element};
 
 /// The prefix of every topic: `/tt/<stream>/...`.
-pub const PREFIX: &str = "/tt";
-const STREAM_BYTES: usize = 143;
+pub const TOPIC_PREFIX: &str = "/tt";
+const MAX_STREAM_NAME_BYTES: usize = 143;
 
 /// An operation on a topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Action {
+pub enum AclAction {
     /// Write to a topic.
     Publish,
     /// Read from a topic.
@@ -23,11 +23,11 @@ pub enum Action {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Permission {
     /// The permitted operation.
-    pub action: Action,
+    pub action: AclAction,
     /// The stream's name.
     pub stream: Box<str>,
     /// The permitted topics, relative to the stream.
-    pub pattern: Pattern,
+    pub pattern: AclTopicPattern,
 }
 
 /// An allowlist: an operation is permitted if any entry permits it.
@@ -37,10 +37,10 @@ pub struct Permissions(pub Box<[Permission]>);
 /// Splits a topic or filter such as `/tt/weather/a/#` into the stream name and the remainder.
 #[must_use]
 pub fn split_topic(topic: &str) -> Option<(&str, &str)> {
-    topic.strip_prefix(PREFIX)?.strip_prefix('/')?.split_once('/')
+    topic.strip_prefix(TOPIC_PREFIX)?.strip_prefix('/')?.split_once('/')
 }
 
-impl Action {
+impl AclAction {
     fn as_str(self) -> &'static str {
         match self {
             Self::Publish => "publish",
@@ -60,49 +60,53 @@ impl Action {
 
 impl Permission {
     fn new(action: &str, stream: &str, topic: &str) -> Result<Self, InvalidInput> {
-        let action = Action::parse(action)?;
+        let action = AclAction::parse(action)?;
         let stream = json::string(stream, "stream")?;
-        let is_odd = |char: char| char.is_control() || ['/', '+', '#'].contains(&char);
-        if stream.is_empty() || stream.len() > STREAM_BYTES || stream.contains(is_odd) {
+        let is_forbidden = |char: char| char.is_control() || ['/', '+', '#'].contains(&char);
+        if stream.is_empty() || stream.len() > MAX_STREAM_NAME_BYTES || stream.contains(is_forbidden) {
             return Err(InvalidInput::new("stream", "must be the name of one stream, without / + and #"));
         }
         let topic = json::string(topic, "topic")?;
         if topic.starts_with("/tt/") {
             return Err(InvalidInput::new("topic", "must be relative to the stream: start as in z/+/#, not with /tt"));
         }
-        let pattern = Pattern::parse(&topic).map_err(|reason| InvalidInput::new("topic", reason))?;
+        let pattern = AclTopicPattern::parse(&topic).map_err(|reason| InvalidInput::new("topic", reason))?;
         Ok(Self { action, stream: (*stream).into(), pattern })
     }
 
     /// Parses an ACL entry: `{"action","stream","topic"}`.
     fn parse_entry(raw: &str, limits: &JsonLimits) -> Result<Self, InvalidInput> {
-        let members = JsonFields::from_validated(raw, limits)?;
-        members.reject_unknown(&["action", "stream", "topic"])?;
-        Self::new(required(&members, "action")?, required(&members, "stream")?, required(&members, "topic")?)
+        let fields = JsonFields::from_validated(raw, limits)?;
+        fields.reject_unknown(&["action", "stream", "topic"])?;
+        Self::new(
+            required_field(&fields, "action")?,
+            required_field(&fields, "stream")?,
+            required_field(&fields, "topic")?,
+        )
     }
 
     /// Parses a token claim: `{"action","resource":{"type","stream","prefix","topic"}}`.
     fn parse_claim(raw: &str, limits: &JsonLimits) -> Result<Self, InvalidInput> {
-        let members = JsonFields::from_validated(raw, limits)?;
-        members.reject_unknown(&["action", "resource"])?;
-        let resource = JsonFields::from_validated(required(&members, "resource")?, limits)
+        let fields = JsonFields::from_validated(raw, limits)?;
+        fields.reject_unknown(&["action", "resource"])?;
+        let resource = JsonFields::from_validated(required_field(&fields, "resource")?, limits)
             .map_err(|error| error.within("resource"))?;
         let read = || {
             resource.reject_unknown(&["type", "stream", "prefix", "topic"])?;
-            for (name, only) in [("type", "topic"), ("prefix", PREFIX)] {
-                if resource.get(name).is_some_and(|raw| !json::string(raw, name).is_ok_and(|text| text == only)) {
-                    return Err(InvalidInput::new(name, format!("must be {only}")));
+            for (name, expected) in [("type", "topic"), ("prefix", TOPIC_PREFIX)] {
+                if resource.get(name).is_some_and(|raw| !json::string(raw, name).is_ok_and(|text| text == expected)) {
+                    return Err(InvalidInput::new(name, format!("must be {expected}")));
                 }
             }
-            Ok((required(&resource, "stream")?, required(&resource, "topic")?))
+            Ok((required_field(&resource, "stream")?, required_field(&resource, "topic")?))
         };
         let (stream, topic) = read().map_err(|error: InvalidInput| error.within("resource"))?;
-        Self::new(required(&members, "action")?, stream, topic)
+        Self::new(required_field(&fields, "action")?, stream, topic)
             .map_err(|error| if error.field == "action" { error } else { error.within("resource") })
     }
 
-    fn is_within(&self, limit: &Self) -> bool {
-        self.action == limit.action && self.stream == limit.stream && self.pattern.is_within(&limit.pattern)
+    fn is_subset_of(&self, limit: &Self) -> bool {
+        self.action == limit.action && self.stream == limit.stream && self.pattern.is_subset_of(&limit.pattern)
     }
 }
 
@@ -139,44 +143,45 @@ impl Permissions {
 
     /// Serializes to the format that [`Permissions::parse_entries`] accepts.
     #[must_use]
-    pub fn entries(&self) -> Value {
-        let entry = |one: &Permission| json!({"action": one.action.as_str(), "stream": one.stream, "topic": one.pattern.as_str()});
+    pub fn to_entries(&self) -> Value {
+        let entry = |permission: &Permission| json!({"action": permission.action.as_str(), "stream": permission.stream, "topic": permission.pattern.as_str()});
         self.0.iter().map(entry).collect()
     }
 
     /// Whether publishing to a topic such as `/tt/weather/a` is permitted.
     #[must_use]
     pub fn may_publish(&self, topic: &str) -> bool {
-        self.allow(Action::Publish, topic, Pattern::may_publish)
+        self.allows(AclAction::Publish, topic, AclTopicPattern::may_publish)
     }
 
     /// Whether subscribing to a filter such as `/tt/weather/a/#` is permitted.
     #[must_use]
     pub fn may_subscribe(&self, filter: &str) -> bool {
-        self.allow(Action::Subscribe, filter, Pattern::may_subscribe)
+        self.allows(AclAction::Subscribe, filter, AclTopicPattern::may_subscribe)
     }
 
-    fn allow(&self, action: Action, topic: &str, matches: impl Fn(&Pattern, &str) -> bool) -> bool {
+    fn allows(&self, action: AclAction, topic: &str, matches: impl Fn(&AclTopicPattern, &str) -> bool) -> bool {
         split_topic(topic).is_some_and(|(stream, rest)| {
-            let mut those = self.0.iter().filter(|one| one.action == action && *one.stream == *stream);
-            those.any(|one| matches(&one.pattern, rest))
+            let mut candidates =
+                self.0.iter().filter(|permission| permission.action == action && *permission.stream == *stream);
+            candidates.any(|permission| matches(&permission.pattern, rest))
         })
     }
 
     /// Returns the index of the first permission that no single entry of `limits` covers.
     #[must_use]
-    pub fn first_beyond(&self, limits: &Self) -> Option<usize> {
-        self.0.iter().position(|one| !limits.allow_all_of(one))
+    pub fn first_exceeding(&self, limits: &Self) -> Option<usize> {
+        self.0.iter().position(|permission| !limits.covers(permission))
     }
 
     /// Returns the permissions that are covered by an entry of `limits`.
     #[must_use]
-    pub fn within(&self, limits: &Self) -> Self {
-        Self(self.0.iter().filter(|one| limits.allow_all_of(one)).cloned().collect())
+    pub fn restricted_to(&self, limits: &Self) -> Self {
+        Self(self.0.iter().filter(|permission| limits.covers(permission)).cloned().collect())
     }
 
-    fn allow_all_of(&self, one: &Permission) -> bool {
-        self.0.iter().any(|limit| one.is_within(limit))
+    fn covers(&self, permission: &Permission) -> bool {
+        self.0.iter().any(|limit| permission.is_subset_of(limit))
     }
 }
 
@@ -184,14 +189,15 @@ impl Permissions {
 impl Serialize for Permissions {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_seq(self.0.iter().map(|Permission { action, stream, pattern }| {
-            let resource = json!({"type": "topic", "stream": stream, "prefix": PREFIX, "topic": pattern.as_str()});
+            let resource =
+                json!({"type": "topic", "stream": stream, "prefix": TOPIC_PREFIX, "topic": pattern.as_str()});
             json!({"action": action.as_str(), "resource": resource})
         }))
     }
 }
 
-fn required<'a>(members: &JsonFields<'a>, name: &str) -> Result<&'a str, InvalidInput> {
-    members.get(name).ok_or_else(|| InvalidInput::new(name, "is required"))
+fn required_field<'a>(fields: &JsonFields<'a>, name: &str) -> Result<&'a str, InvalidInput> {
+    fields.get(name).ok_or_else(|| InvalidInput::new(name, "is required"))
 }
 
 #[cfg(test)]
@@ -208,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn topics_and_filters_are_allowed_as_the_vectors_say() {
+    fn access_matches_the_test_vectors() {
         let cases = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/vectors/topic-access.json");
         let cases: Vec<Value> = serde_json::from_slice(&std::fs::read(cases).unwrap()).unwrap();
         assert!(cases.len() > 10);
@@ -222,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn each_action_needs_a_permission_of_its_own() {
+    fn each_action_needs_its_own_permission() {
         let reader = permissions(&json!([claim("Subscribe", "s", "#")])).unwrap();
         assert!(reader.may_subscribe("/tt/s/a") && !reader.may_publish("/tt/s/a"));
         assert!(!reader.may_subscribe("/tt/t/a") && !reader.may_subscribe("/tt/s") && !reader.may_subscribe("/tt/+/a"));
@@ -230,22 +236,22 @@ mod tests {
     }
 
     #[test]
-    fn both_forms_are_read_as_they_are_written() {
+    fn claims_and_entries_round_trip() {
         let claims = json!([claim("publish", "s", "a/+"), claim("subscribe", "s", "a/#")]);
         let read = permissions(&claims).unwrap();
         assert_eq!(serde_json::to_value(&read).unwrap(), claims);
         let entries = json!([
             {"action": "publish", "stream": "s", "topic": "a/+"}, {"action": "subscribe", "stream": "s", "topic": "a/#"},
         ]);
-        assert_eq!(read.entries(), entries);
+        assert_eq!(read.to_entries(), entries);
         assert_eq!(Permissions::parse_entries(&entries.to_string(), "acl").unwrap(), read);
     }
 
     #[test]
-    fn a_wrong_claim_is_named() {
+    fn errors_name_the_invalid_claim() {
         let mut other_prefix = claim("publish", "s", "#");
         other_prefix["resource"]["prefix"] = json!("/xx");
-        for (wrong, said) in [
+        for (invalid, expected) in [
             (json!({}), "claims: must be an array"),
             (json!([1]), "claims[0]"),
             (json!([{"action": "publish"}]), "claims[0].resource: is required"),
@@ -255,22 +261,22 @@ mod tests {
             (json!([claim("publish", "s", "/tt/s/a")]), "not with /tt"),
             (json!([other_prefix]), "claims[0].resource.prefix: must be /tt"),
         ] {
-            let error = permissions(&wrong).unwrap_err().to_string();
-            assert!(error.contains(said), "{wrong}: {error}");
+            let error = permissions(&invalid).unwrap_err().to_string();
+            assert!(error.contains(expected), "{invalid}: {error}");
         }
     }
 
     #[test]
-    fn what_goes_beyond_the_limits_is_found() {
+    fn permissions_exceeding_the_limits_are_found() {
         let limits = permissions(&json!([claim("publish", "s", "a/#"), claim("subscribe", "s", "b/+")])).unwrap();
-        let asked = permissions(&json!([
+        let requested = permissions(&json!([
             claim("publish", "s", "a/b"),
             claim("subscribe", "s", "a/b"),
             claim("subscribe", "s", "b/x"),
         ]))
         .unwrap();
-        assert_eq!(asked.first_beyond(&limits), Some(1));
-        let rest = asked.within(&limits);
-        assert_eq!((rest.0.len(), rest.first_beyond(&limits)), (2, None));
+        assert_eq!(requested.first_exceeding(&limits), Some(1));
+        let rest = requested.restricted_to(&limits);
+        assert_eq!((rest.0.len(), rest.first_exceeding(&limits)), (2, None));
     }
 }

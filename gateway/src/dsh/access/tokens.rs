@@ -11,16 +11,16 @@ use serde_json::value::RawValue;
 use super::api_clients::{ApiClient, ApiClients};
 use super::endpoint::Endpoint;
 use super::permissions::Permissions;
-use super::restriction::{Granted, OwnClaims, Restriction};
+use super::token_restriction::{CustomClaims, MqttTokenGrant, TokenRestriction};
 use crate::access::{JwtCodec, SigningKey, is_unexpired};
 use crate::base::clock::Clock;
 
 /// A token must fit into the headers of an HTTP request.
-pub const TOKEN_BYTES: usize = 48 << 10;
+pub const MAX_TOKEN_BYTES: usize = 48 << 10;
 const ISSUER: &str = "tidegate";
 
 /// Issues and verifies tokens. REST and MQTT tokens are signed with separate keys.
-pub struct Tokens {
+pub struct TokenIssuer {
     rest: JwtCodec,
     mqtt: JwtCodec,
     clients: Arc<ApiClients>,
@@ -35,7 +35,7 @@ pub struct RestClaims {
     /// The expiry time, in seconds since the epoch.
     pub exp: i64,
     /// Limits on the MQTT tokens requested with this token.
-    pub restriction: Restriction,
+    pub restriction: TokenRestriction,
 }
 
 /// The owner and the permissions of an MQTT token.
@@ -53,16 +53,16 @@ pub struct MqttClaims {
 
 /// The reason why a token was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refused {
+pub enum MessagingTokenError {
     /// The token was issued by another gateway or for another API.
     #[error("This is not a token of the Messaging API, or another gateway has issued it.")]
-    Foreign,
+    Unrecognized,
     /// A REST token was sent where an MQTT token is required.
     #[error("This is a REST token. Get an MQTT token with it: POST /datastreams/v0/mqtt/token.")]
-    IsRest,
+    ExpectedMqttToken,
     /// An MQTT token was sent where a REST token is required.
     #[error("This is an MQTT token. Get a REST token with the API key: POST /auth/v0/token.")]
-    IsMqtt,
+    ExpectedRestToken,
     /// The token has expired.
     #[error("The token has expired.")]
     Expired,
@@ -98,7 +98,7 @@ struct MqttPayload {
     #[serde(rename = "gen")]
     generation: u32,
     endpoint: String,
-    ports: Ports,
+    ports: AdvertisedPorts,
     iss: String,
     exp: i64,
     iat: i64,
@@ -107,23 +107,23 @@ struct MqttPayload {
     /// [`Permissions`].
     claims: Box<RawValue>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    dshclc: Option<OwnClaims>,
+    dshclc: Option<CustomClaims>,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Ports {
+struct AdvertisedPorts {
     mqtts: Vec<u16>,
     mqttwss: Vec<u16>,
 }
 
-impl Tokens {
+impl TokenIssuer {
     /// Uses the keys of [`crate::access::KeyKind::MessagingRest`] and [`crate::access::KeyKind::MessagingMqtt`].
     /// Setting `clock` forward does not shorten the lifetime of a token.
     #[must_use]
     pub fn new(rest: &SigningKey, mqtt: &SigningKey, clients: Arc<ApiClients>, clock: Clock) -> Self {
         Self {
-            rest: JwtCodec::with_typ_header(rest, TOKEN_BYTES),
-            mqtt: JwtCodec::with_typ_header(mqtt, TOKEN_BYTES),
+            rest: JwtCodec::with_typ_header(rest, MAX_TOKEN_BYTES),
+            mqtt: JwtCodec::with_typ_header(mqtt, MAX_TOKEN_BYTES),
             clients,
             clock,
         }
@@ -137,7 +137,7 @@ impl Tokens {
             generation: client.generation,
             endpoint: endpoint.api.clone(),
             iss: ISSUER.to_owned(),
-            claims: RestScopes { mqtt_tokens: raw(&restriction) },
+            claims: RestScopes { mqtt_tokens: to_escaped_json(&restriction) },
             exp,
             iat: Some(now),
             tenant_id: (*client.id).into(),
@@ -149,9 +149,13 @@ impl Tokens {
     ///
     /// # Errors
     /// Returns the reason why the token is rejected.
-    pub fn verify_rest(&self, token: &str, now: i64) -> Result<RestClaims, Refused> {
-        let payload: RestPayload = self.rest.verify(token).map_err(|_| mistaken(token, &self.mqtt, Refused::IsMqtt))?;
-        let mut restriction = Restriction::parse(payload.claims.mqtt_tokens.get()).map_err(|_| Refused::Foreign)?;
+    pub fn verify_rest(&self, token: &str, now: i64) -> Result<RestClaims, MessagingTokenError> {
+        let payload: RestPayload = self
+            .rest
+            .verify(token)
+            .map_err(|_| classify_bad_token(token, &self.mqtt, MessagingTokenError::ExpectedRestToken))?;
+        let mut restriction =
+            TokenRestriction::parse(payload.claims.mqtt_tokens.get()).map_err(|_| MessagingTokenError::Unrecognized)?;
         self.check_expiry(payload.iat.unwrap_or(payload.exp), payload.exp, now.saturating_mul(1_000))?;
         let client = self.client(&payload.tenant_id, payload.generation)?;
         // These deadlines bound new MQTT tokens, so they have to move with the clock.
@@ -166,20 +170,20 @@ impl Tokens {
         &self,
         client: &ApiClient,
         client_id: &str,
-        granted: Granted,
+        granted: MqttTokenGrant,
         endpoint: &Endpoint,
         now: i64,
     ) -> Option<String> {
         let payload = MqttPayload {
             generation: client.generation,
             endpoint: endpoint.mqtt.clone(),
-            ports: Ports { mqtts: endpoint.mqtts.clone(), mqttwss: endpoint.mqttwss.clone() },
+            ports: AdvertisedPorts { mqtts: endpoint.mqtts.clone(), mqttwss: endpoint.mqttwss.clone() },
             iss: ISSUER.to_owned(),
             exp: granted.exp,
             iat: now,
             tenant_id: (*client.id).into(),
             client_id: client_id.into(),
-            claims: raw(&granted.claims),
+            claims: to_escaped_json(&granted.claims),
             dshclc: granted.dshclc,
         };
         sign(&self.mqtt, &payload)
@@ -189,48 +193,52 @@ impl Tokens {
     ///
     /// # Errors
     /// Returns the reason why the token is rejected.
-    pub fn verify_mqtt(&self, token: &str, now_ms: i64) -> Result<MqttClaims, Refused> {
-        let payload: MqttPayload = self.mqtt.verify(token).map_err(|_| mistaken(token, &self.rest, Refused::IsRest))?;
-        let permissions = Permissions::parse_claims(payload.claims.get(), "claims").map_err(|_| Refused::Foreign)?;
+    pub fn verify_mqtt(&self, token: &str, now_ms: i64) -> Result<MqttClaims, MessagingTokenError> {
+        let payload: MqttPayload = self
+            .mqtt
+            .verify(token)
+            .map_err(|_| classify_bad_token(token, &self.rest, MessagingTokenError::ExpectedMqttToken))?;
+        let permissions =
+            Permissions::parse_claims(payload.claims.get(), "claims").map_err(|_| MessagingTokenError::Unrecognized)?;
         self.check_expiry(payload.iat, payload.exp, now_ms)?;
         self.client(&payload.tenant_id, payload.generation)?;
         let MqttPayload { tenant_id: tenant, generation, client_id, .. } = payload;
         Ok(MqttClaims { tenant, generation, client_id, permissions })
     }
 
-    fn check_expiry(&self, iat: i64, exp: i64, now_ms: i64) -> Result<(), Refused> {
-        if is_unexpired(iat, exp, now_ms, &self.clock) { Ok(()) } else { Err(Refused::Expired) }
+    fn check_expiry(&self, iat: i64, exp: i64, now_ms: i64) -> Result<(), MessagingTokenError> {
+        if is_unexpired(iat, exp, now_ms, &self.clock) { Ok(()) } else { Err(MessagingTokenError::Expired) }
     }
 
     /// Looks up the API client that a token was issued to.
-    fn client(&self, id: &str, generation: u32) -> Result<Arc<ApiClient>, Refused> {
-        self.clients.current(id, generation).ok_or(Refused::Revoked)
+    fn client(&self, id: &str, generation: u32) -> Result<Arc<ApiClient>, MessagingTokenError> {
+        self.clients.get_generation(id, generation).ok_or(MessagingTokenError::Revoked)
     }
 }
 
 /// Returns `wrong_kind` if the token is of the other kind, since users often confuse REST and MQTT tokens.
-fn mistaken(token: &str, other_kind: &JwtCodec, if_so: Refused) -> Refused {
-    if other_kind.verify::<IgnoredAny>(token).is_ok() { if_so } else { Refused::Foreign }
+fn classify_bad_token(token: &str, other_kind: &JwtCodec, wrong_kind: MessagingTokenError) -> MessagingTokenError {
+    if other_kind.verify::<IgnoredAny>(token).is_ok() { wrong_kind } else { MessagingTokenError::Unrecognized }
 }
 
 fn sign(jwts: &JwtCodec, payload: &impl Serialize) -> Option<String> {
-    Some(jwts.sign(&raw(payload))).filter(|token| token.len() <= TOKEN_BYTES)
+    Some(jwts.sign(&to_escaped_json(payload))).filter(|token| token.len() <= MAX_TOKEN_BYTES)
 }
 
 /// Serializes to JSON whose base64url encoding contains neither `-` nor `_`, because clients decode tokens with the
 /// standard alphabet. In ASCII text, only `>`, `?`, `~` and DEL produce those characters. They occur only inside
 /// strings, so they can be escaped.
-fn raw(value: &impl Serialize) -> Box<RawValue> {
+fn to_escaped_json(value: &impl Serialize) -> Box<RawValue> {
     let text = serde_json::to_string(value).expect("invariant: claims have string keys");
-    let mut plain = String::with_capacity(text.len());
+    let mut escaped = String::with_capacity(text.len());
     for char in text.chars() {
         if char.is_ascii() && !matches!(char, '>' | '?' | '~' | '\x7f') {
-            plain.push(char);
+            escaped.push(char);
         } else {
-            char.encode_utf16(&mut [0; 2]).iter().for_each(|unit| plain.push_str(&format!("\\u{unit:04x}")));
+            char.encode_utf16(&mut [0; 2]).iter().for_each(|unit| escaped.push_str(&format!("\\u{unit:04x}")));
         }
     }
-    RawValue::from_string(plain).expect("invariant: only characters inside strings are escaped")
+    RawValue::from_string(escaped).expect("invariant: only characters inside strings are escaped")
 }
 
 #[cfg(test)]
@@ -250,9 +258,9 @@ mod tests {
         ApiClient { id: "plant".into(), generation, acl, key_hash: None, created_ms: 0 }
     }
 
-    fn tokens() -> Tokens {
+    fn tokens() -> TokenIssuer {
         let clients = Arc::new(ApiClients::new([client(7)]));
-        Tokens::new(&SigningKey::ephemeral(), &SigningKey::ephemeral(), clients, Clock::manual(NOW * 1_000))
+        TokenIssuer::new(&SigningKey::ephemeral(), &SigningKey::ephemeral(), clients, Clock::manual(NOW * 1_000))
     }
 
     fn endpoint() -> Endpoint {
@@ -260,13 +268,13 @@ mod tests {
     }
 
     fn rest(client: ApiClient, restriction: &Value) -> RestClaims {
-        let restriction = Restriction::parse(&restriction.to_string()).unwrap();
+        let restriction = TokenRestriction::parse(&restriction.to_string()).unwrap();
         RestClaims { client: client.into(), exp: NOW + 60, restriction }
     }
 
-    fn mqtt(tokens: &Tokens, client: &ApiClient, dshclc: &Value) -> String {
+    fn mqtt(tokens: &TokenIssuer, client: &ApiClient, dshclc: &Value) -> String {
         let dshclc = serde_json::from_value(dshclc.clone()).unwrap();
-        let granted = Granted { exp: NOW + 60, claims: client.acl.clone(), dshclc };
+        let granted = MqttTokenGrant { exp: NOW + 60, claims: client.acl.clone(), dshclc };
         tokens.issue_mqtt(client, "d1", granted, &endpoint(), NOW).unwrap()
     }
 
@@ -276,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rest_token_has_the_claims_that_clients_read() {
+    fn rest_token_has_the_dsh_claims() {
         let tokens = tokens();
         let token = tokens.issue_rest(rest(client(7), &json!({"id": "d1", "relexp": 60})), &endpoint(), NOW).unwrap();
         assert_eq!(
@@ -288,19 +296,19 @@ mod tests {
         );
         let claims = tokens.verify_rest(&token, NOW + 59).unwrap();
         assert_eq!((&*claims.client.id, claims.restriction.id.as_deref()), ("plant", Some("d1")));
-        assert_eq!(tokens.verify_rest(&token, NOW + 60).unwrap_err(), Refused::Expired);
+        assert_eq!(tokens.verify_rest(&token, NOW + 60).unwrap_err(), MessagingTokenError::Expired);
     }
 
     #[test]
-    fn an_mqtt_token_has_the_claims_that_clients_read() {
+    fn mqtt_token_has_the_dsh_claims() {
         let tokens = tokens();
-        let own = json!({"\u{e4}?~>": "\u{7f}\u{1f600}"});
-        let token = mqtt(&tokens, &client(7), &own);
+        let custom = json!({"\u{e4}?~>": "\u{7f}\u{1f600}"});
+        let token = mqtt(&tokens, &client(7), &custom);
         assert_eq!(
             payload(&token),
             json!({
                 "gen": 7, "endpoint": "box", "ports": {"mqtts": [8883], "mqttwss": [8443]}, "iss": "tidegate",
-                "exp": NOW + 60, "iat": NOW, "tenant-id": "plant", "client-id": "d1", "dshclc": own,
+                "exp": NOW + 60, "iat": NOW, "tenant-id": "plant", "client-id": "d1", "dshclc": custom,
                 "claims": [{
                     "action": "subscribe",
                     "resource": {"type": "topic", "stream": "s", "prefix": "/tt", "topic": "\u{1f4a7}~?>/#"},
@@ -310,25 +318,25 @@ mod tests {
         let claims = tokens.verify_mqtt(&token, NOW * 1_000).unwrap();
         assert_eq!((&*claims.tenant, &*claims.client_id), ("plant", "d1"));
         assert!(claims.permissions.may_subscribe("/tt/s/\u{1f4a7}~?>/a"));
-        assert_eq!(tokens.verify_mqtt(&token, (NOW + 60) * 1_000), Err(Refused::Expired));
+        assert_eq!(tokens.verify_mqtt(&token, (NOW + 60) * 1_000), Err(MessagingTokenError::Expired));
     }
 
     #[test]
-    fn a_token_counts_for_its_kind_its_gateway_and_its_api_client() {
+    fn token_is_bound_to_its_kind_gateway_and_api_client() {
         let tokens = tokens();
         let token = tokens.issue_rest(rest(client(7), &json!({})), &endpoint(), NOW).unwrap();
-        assert_eq!(tokens.verify_mqtt(&token, NOW * 1_000), Err(Refused::IsRest));
+        assert_eq!(tokens.verify_mqtt(&token, NOW * 1_000), Err(MessagingTokenError::ExpectedMqttToken));
         let access = mqtt(&tokens, &client(7), &Value::Null);
-        assert_eq!(tokens.verify_rest(&access, NOW).unwrap_err(), Refused::IsMqtt);
-        assert_eq!(self::tokens().verify_mqtt(&access, NOW * 1_000), Err(Refused::Foreign));
+        assert_eq!(tokens.verify_rest(&access, NOW).unwrap_err(), MessagingTokenError::ExpectedRestToken);
+        assert_eq!(self::tokens().verify_mqtt(&access, NOW * 1_000), Err(MessagingTokenError::Unrecognized));
         // The API client was deleted and recreated with the same id.
         let old = mqtt(&tokens, &client(6), &Value::Null);
-        assert_eq!(tokens.verify_mqtt(&old, NOW * 1_000), Err(Refused::Revoked));
+        assert_eq!(tokens.verify_mqtt(&old, NOW * 1_000), Err(MessagingTokenError::Revoked));
     }
 
     #[test]
-    fn what_does_not_fit_into_a_request_is_not_issued() {
-        let long = json!({"dshclc": {"x": "x".repeat(TOKEN_BYTES)}});
+    fn oversized_token_is_not_issued() {
+        let long = json!({"dshclc": {"x": "x".repeat(MAX_TOKEN_BYTES)}});
         assert!(tokens().issue_rest(rest(client(7), &long), &endpoint(), NOW).is_none());
     }
 }

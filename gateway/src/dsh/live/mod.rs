@@ -1,9 +1,9 @@
 //! The in-memory side of a stream: its latest values and the fan-out of publications to subscribers.
 
-mod inbox;
-mod latest;
-mod tree;
-mod values;
+mod latest_values;
+mod subscriber_inbox;
+mod topic_tree;
+mod value_set;
 mod wildcards;
 
 use std::collections::BTreeMap;
@@ -11,25 +11,27 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 
-pub use self::inbox::{Inbox, Item, LatestValues, Missed, Partition, may_be_dropped};
-pub use self::latest::Cursor;
-use self::latest::{Latest, Match};
-pub use self::tree::{Tree, most_bytes};
-pub use self::values::LatestValue;
-use self::values::compare_keys;
-use self::wildcards::Filter;
-pub use self::wildcards::{Key, check_filter, check_key, reached};
-use super::access::permissions::PREFIX;
-use super::log::Publication;
+pub use self::latest_values::ScanCursor;
+use self::latest_values::{LatestMatch, LatestValueStore};
+pub use self::subscriber_inbox::{
+    InboxItem, MissedRanges, PartitionKey, PendingLatestValues, SubscriberInbox, may_be_dropped,
+};
+pub use self::topic_tree::{TopicTree, estimated_bytes};
+pub use self::value_set::LatestValue;
+use self::value_set::compare_keys;
+use self::wildcards::TopicFilter;
+pub use self::wildcards::{PublicationKey, check_filter, check_key, for_each_match};
+use super::access::permissions::TOPIC_PREFIX;
+use super::log::StreamPublication;
 use crate::base::telemetry::messages_dropped;
 use crate::mqtt::publish_packet;
 
 /// Keys examined per lock acquisition. A scan blocks all other activity on the stream.
-const AT_A_TIME: usize = 256;
+const KEYS_PER_LOCK: usize = 256;
 /// Keys examined per page, so that a filter with few matches does not scan all values in one request.
-const PAGE_STEPS: usize = 20_000;
+const MAX_PAGE_KEYS: usize = 20_000;
 /// A page ends once its topics and payloads reach this size.
-const PAGE_BYTES: usize = 4 << 20;
+const MAX_PAGE_BYTES: usize = 4 << 20;
 
 /// A latest value and the full topic on which it is delivered.
 pub type TopicValue = (String, Arc<LatestValue>);
@@ -46,49 +48,49 @@ pub struct LatestUsage {
 }
 
 /// The latest values and subscribers of one stream.
-pub struct Live {
+pub struct LiveStream {
     stream: Arc<str>,
     /// `dsh.latest_bytes`
-    latest_bytes: usize,
-    state: Mutex<State>,
+    max_latest_bytes: usize,
+    state: Mutex<LiveState>,
 }
 
 #[derive(Default)]
-struct State {
-    latest: Latest,
+struct LiveState {
+    latest: LatestValueStore,
     /// Subscribers by filter.
-    subscribers: Tree<Vec<Arc<Inbox>>>,
+    subscribers: TopicTree<Vec<Arc<SubscriberInbox>>>,
     /// The number of publications forwarded so far.
     changes: u64,
     is_deleted: bool,
 }
 
-impl Live {
+impl LiveStream {
     /// Creates the empty state for the stream named `stream`.
     #[must_use]
-    pub fn new(stream: &str, latest_bytes: usize) -> Self {
-        Self { stream: stream.into(), latest_bytes, state: Mutex::default() }
+    pub fn new(stream: &str, max_latest_bytes: usize) -> Self {
+        Self { stream: stream.into(), max_latest_bytes, state: Mutex::default() }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, LiveState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Delivers a publication to its subscribers and updates the latest value. Never blocks.
     ///
     /// Must be called once per publication, in partition order. The key must have passed [`check_key`].
-    pub fn forward(&self, publication: Publication) {
-        let Ok(key) = Key::parse(&publication.key) else { return };
+    pub fn forward(&self, publication: StreamPublication) {
+        let Ok(key) = PublicationKey::parse(&publication.key) else { return };
         let mut state = self.state();
         let mut dropped = 0;
-        receivers(&state.subscribers, &key, |topic, mut inboxes| {
-            let packet = self.packet(topic, &publication);
+        for_each_delivery(&state.subscribers, &key, |topic, mut inboxes| {
+            let packet = self.encode_packet(topic, &publication);
             if inboxes.len() > 1 {
                 // A client may match the topic through several filters.
                 inboxes.sort_unstable_by_key(|inbox| Arc::as_ptr(inbox));
                 inboxes.dedup_by_key(|inbox| Arc::as_ptr(inbox));
             }
-            dropped += inboxes.iter().filter(|inbox| !inbox.take(&self.stream, &publication, &packet)).count();
+            dropped += inboxes.iter().filter(|inbox| !inbox.push(&self.stream, &publication, &packet)).count();
         });
         state.changes += 1;
         let change = state.changes;
@@ -106,13 +108,13 @@ impl Live {
     /// Returns the index of the first change that would exceed `dsh.latest_bytes`. A change is a key with the length of
     /// its payload, or with `None` if it clears the value. Uncommitted records are not counted.
     pub fn first_over_limit(&self, changes: &[(&str, Option<usize>)]) -> Option<usize> {
-        self.state().latest.first_over_limit(changes, self.latest_bytes)
+        self.state().latest.first_over_limit(changes, self.max_latest_bytes)
     }
 
     /// Returns the memory usage of the latest values.
     pub fn latest_usage(&self) -> LatestUsage {
         let latest = &self.state().latest;
-        LatestUsage { values: latest.count(), bytes: latest.bytes(), limit_bytes: self.latest_bytes }
+        LatestUsage { values: latest.count(), bytes: latest.bytes(), limit_bytes: self.max_latest_bytes }
     }
 
     /// Whether `origin` wrote the latest value of exactly this key.
@@ -121,26 +123,26 @@ impl Live {
     }
 
     /// Marks the stream as deleted and notifies all subscribers.
-    pub fn delete(&self) {
+    pub fn mark_deleted(&self) {
         let mut state = self.state();
         state.is_deleted = true;
-        state.subscribers.each(&mut |inboxes| inboxes.iter().for_each(|inbox| inbox.lose_stream()));
+        state.subscribers.for_each(&mut |inboxes| inboxes.iter().for_each(|inbox| inbox.notify_stream_deleted()));
     }
 
     /// Encodes a publication as a PUBLISH packet without the retain flag.
-    pub fn packet(&self, topic: &[&str], publication: &Publication) -> Bytes {
+    pub fn encode_packet(&self, topic: &[&str], publication: &StreamPublication) -> Bytes {
         publish_packet(&self.topic(topic), publication.payload.as_deref().unwrap_or_default(), false)
     }
 
-    fn with_topic(&self, Match { value, expanded }: Match) -> TopicValue {
+    fn with_topic(&self, LatestMatch { value, expanded }: LatestMatch) -> TopicValue {
         (expanded.map_or_else(|| self.topic(&[&value.key]), |expanded| self.topic(&[]) + &expanded), value)
     }
 
     /// Builds the full topic, `/tt/<stream>/<levels>`.
     fn topic(&self, levels: &[&str]) -> String {
-        let below: usize = levels.iter().map(|level| 1 + level.len()).sum();
-        let mut topic = String::with_capacity(PREFIX.len() + 1 + self.stream.len() + below);
-        topic.extend([PREFIX, "/", &self.stream]);
+        let levels_len: usize = levels.iter().map(|level| 1 + level.len()).sum();
+        let mut topic = String::with_capacity(TOPIC_PREFIX.len() + 1 + self.stream.len() + levels_len);
+        topic.extend([TOPIC_PREFIX, "/", &self.stream]);
         for level in levels {
             topic.push('/');
             topic.push_str(level);
@@ -150,21 +152,21 @@ impl Live {
 
     /// Subscribes a client: it gets the matching latest values first, then live messages. Returns the subscription's
     /// sequence number.
-    pub fn subscribe(&self, filter: &str, inbox: &Arc<Inbox>) -> u64 {
+    pub fn subscribe(&self, filter: &str, inbox: &Arc<SubscriberInbox>) -> u64 {
         let mut state = self.state();
-        let subscribers = state.subscribers.place(filter).get_or_insert_default();
+        let subscribers = state.subscribers.entry(filter).get_or_insert_default();
         if !subscribers.iter().any(|subscriber| Arc::ptr_eq(subscriber, inbox)) {
             subscribers.push(inbox.clone());
         }
         if state.is_deleted {
-            inbox.lose_stream();
+            inbox.notify_stream_deleted();
         }
-        inbox.subscribed(&self.stream, filter, state.changes)
+        inbox.push_subscription(&self.stream, filter, state.changes)
     }
 
     /// Removes a subscription.
-    pub fn unsubscribe(&self, filter: &str, inbox: &Arc<Inbox>) {
-        self.state().subscribers.change(filter, |subscribers| {
+    pub fn unsubscribe(&self, filter: &str, inbox: &Arc<SubscriberInbox>) {
+        self.state().subscribers.update(filter, |subscribers| {
             if let Some(all) = subscribers {
                 all.retain(|subscriber| !Arc::ptr_eq(subscriber, inbox));
                 if all.is_empty() {
@@ -175,16 +177,16 @@ impl Live {
     }
 
     /// Appends packets for the next few pending latest values. Returns `false` when there are no more.
-    pub fn next_latest(&self, wanted: &mut LatestValues, packets: &mut Vec<Bytes>) -> bool {
-        let LatestValues { filters, until, filter: number, cursor, done, expanded, .. } = wanted;
+    pub fn next_latest(&self, pending: &mut PendingLatestValues, packets: &mut Vec<Bytes>) -> bool {
+        let PendingLatestValues { filters, until, filter: number, cursor, finished_filters, expanded, .. } = pending;
         let Some(name) = filters.get(*number) else { return false };
-        let Ok(filter) = Filter::parse(name) else { return false };
+        let Ok(filter) = TopicFilter::parse(name) else { return false };
         let mut matches = Vec::new();
-        *cursor = self.state().latest.scan(&filter, cursor.as_ref(), *until, AT_A_TIME, &mut matches);
+        *cursor = self.state().latest.scan(&filter, cursor.as_ref(), *until, KEYS_PER_LOCK, &mut matches);
         for found in matches {
             let is_new = match &found.expanded {
                 Some(topic) => expanded.insert(topic.clone()),
-                None => *number == 0 || !finds(done, &found.value.key),
+                None => *number == 0 || !matches_any(finished_filters, &found.value.key),
             };
             if is_new {
                 let (topic, value) = self.with_topic(found);
@@ -192,7 +194,7 @@ impl Live {
             }
         }
         if cursor.is_none() {
-            *done.place(name) = Some(());
+            *finished_filters.entry(name) = Some(());
             *number += 1;
         }
         true
@@ -202,10 +204,10 @@ impl Live {
     /// publications come first, and each group is sorted by topic.
     #[must_use]
     pub fn latest(&self, filter: &str) -> Vec<TopicValue> {
-        let Ok(filter) = Filter::parse(filter) else { return Vec::new() };
+        let Ok(filter) = TopicFilter::parse(filter) else { return Vec::new() };
         let (mut matches, mut cursor) = (Vec::new(), None);
         loop {
-            cursor = self.state().latest.scan(&filter, cursor.as_ref(), u64::MAX, AT_A_TIME, &mut matches);
+            cursor = self.state().latest.scan(&filter, cursor.as_ref(), u64::MAX, KEYS_PER_LOCK, &mut matches);
             if cursor.is_none() {
                 break;
             }
@@ -224,16 +226,16 @@ impl Live {
     pub fn latest_page(
         &self,
         filter: &str,
-        mut cursor: Option<Cursor>,
+        mut cursor: Option<ScanCursor>,
         max: usize,
-    ) -> (Vec<TopicValue>, Option<Cursor>) {
-        let Ok(filter) = Filter::parse(filter) else { return (Vec::new(), None) };
+    ) -> (Vec<TopicValue>, Option<ScanCursor>) {
+        let Ok(filter) = TopicFilter::parse(filter) else { return (Vec::new(), None) };
         let (mut page, mut bytes, mut matches) = (Vec::<TopicValue>::new(), 0, Vec::new());
-        for _ in 0..PAGE_STEPS / AT_A_TIME {
-            cursor = self.state().latest.scan(&filter, cursor.as_ref(), u64::MAX, AT_A_TIME, &mut matches);
+        for _ in 0..MAX_PAGE_KEYS / KEYS_PER_LOCK {
+            cursor = self.state().latest.scan(&filter, cursor.as_ref(), u64::MAX, KEYS_PER_LOCK, &mut matches);
             for found in matches.drain(..) {
-                if page.len() == max || bytes >= PAGE_BYTES {
-                    let cursor = page.last().map(|(_, last)| Cursor::after(last));
+                if page.len() == max || bytes >= MAX_PAGE_BYTES {
+                    let cursor = page.last().map(|(_, last)| ScanCursor::after(last));
                     return (page, cursor);
                 }
                 let (topic, value) = self.with_topic(found);
@@ -249,30 +251,30 @@ impl Live {
 }
 
 /// Calls `deliver` with each topic on which a publication with this key is delivered, and that topic's subscribers.
-fn receivers<'a>(
-    subscribers: &'a Tree<Vec<Arc<Inbox>>>,
-    key: &Key<'a>,
-    mut each: impl FnMut(&[&str], Vec<&Arc<Inbox>>),
+fn for_each_delivery<'a>(
+    subscribers: &'a TopicTree<Vec<Arc<SubscriberInbox>>>,
+    key: &PublicationKey<'a>,
+    mut deliver: impl FnMut(&[&str], Vec<&Arc<SubscriberInbox>>),
 ) {
-    if let Key::Topic(topic) = key {
+    if let PublicationKey::Topic(topic) = key {
         let mut all = Vec::new();
-        reached(subscribers, key, &mut |_, inboxes| all.extend(inboxes));
+        for_each_match(subscribers, key, &mut |_, inboxes| all.extend(inboxes));
         if !all.is_empty() {
-            each(topic, all);
+            deliver(topic, all);
         }
         return;
     }
-    let mut receivers: BTreeMap<Vec<&str>, Vec<_>> = BTreeMap::new();
-    reached(subscribers, key, &mut |topic, inboxes| match receivers.get_mut(topic) {
+    let mut by_topic: BTreeMap<Vec<&str>, Vec<_>> = BTreeMap::new();
+    for_each_match(subscribers, key, &mut |topic, inboxes| match by_topic.get_mut(topic) {
         Some(all) => all.extend(inboxes),
-        None => drop(receivers.insert(topic.to_vec(), inboxes.iter().collect())),
+        None => drop(by_topic.insert(topic.to_vec(), inboxes.iter().collect())),
     });
-    receivers.into_iter().for_each(|(topic, inboxes)| each(&topic, inboxes));
+    by_topic.into_iter().for_each(|(topic, inboxes)| deliver(&topic, inboxes));
 }
 
-fn finds(filters: &Tree<()>, topic: &str) -> bool {
+fn matches_any(filters: &TopicTree<()>, topic: &str) -> bool {
     let mut found = false;
-    reached(filters, &Key::Topic(topic.split('/').collect()), &mut |_, ()| found = true);
+    for_each_match(filters, &PublicationKey::Topic(topic.split('/').collect()), &mut |_, ()| found = true);
     found
 }
 

@@ -1,16 +1,16 @@
 //! Wildcard publications: which filters a key like `a/#` matches, and on which topic it is delivered. Wildcards in
 //! filters follow the ordinary MQTT rules.
 
-use super::tree::Tree;
+use super::topic_tree::TopicTree;
 
 /// Applies to keys and filters.
-const LEVELS: usize = 128;
+const MAX_LEVELS: usize = 128;
 /// Applies to keys and filters, so that a topic combined from both still fits MQTT's length limit.
-const BYTES: usize = 16 << 10;
+const MAX_NAME_BYTES: usize = 16 << 10;
 
 /// The key of a publication.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Key<'a> {
+pub enum PublicationKey<'a> {
     /// An ordinary topic.
     Topic(Vec<&'a str>),
     /// `prefix/#`, or `prefix/#/suffix`.
@@ -24,10 +24,10 @@ pub enum Key<'a> {
 
 /// A parsed subscription filter.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Filter<'a> {
+pub(super) struct TopicFilter<'a> {
     pub(super) levels: Vec<&'a str>,
     /// Whether a `#` follows `levels`.
-    pub(super) is_open: bool,
+    pub(super) ends_with_hash: bool,
 }
 
 /// Validates the key of an ordinary or wildcard publication.
@@ -35,12 +35,12 @@ pub(super) struct Filter<'a> {
 /// # Errors
 /// Returns the reason why the key is invalid.
 pub fn check_key(key: &str) -> Result<(), &'static str> {
-    if is_plain(key) { Ok(()) } else { Key::parse(key).map(|_| ()) }
+    if is_plain(key) { Ok(()) } else { PublicationKey::parse(key).map(|_| ()) }
 }
 
 /// Fast path: most keys are too short to exceed a limit and have no special characters.
 fn is_plain(key: &str) -> bool {
-    key.len() < LEVELS && key.bytes().all(|byte| matches!(byte, b' '..=b'~') && !matches!(byte, b'#' | b'+'))
+    key.len() < MAX_LEVELS && key.bytes().all(|byte| matches!(byte, b' '..=b'~') && !matches!(byte, b'#' | b'+'))
 }
 
 /// Validates a subscription filter.
@@ -48,27 +48,27 @@ fn is_plain(key: &str) -> bool {
 /// # Errors
 /// Returns the reason why the filter is invalid.
 pub fn check_filter(filter: &str) -> Result<(), &'static str> {
-    Filter::parse(filter).map(|_| ())
+    TopicFilter::parse(filter).map(|_| ())
 }
 
 /// Clients may disconnect when a topic contains such a character (MQTT 3.1.1, 1.5.3), and Mosquitto's do. A latest
 /// value with one would lock them out.
-fn ends_connections(char: char) -> bool {
+fn is_forbidden_char(char: char) -> bool {
     char.is_control() || matches!(char, '\u{fdd0}'..='\u{fdef}') || u32::from(char) & 0xfffe == 0xfffe
 }
 
-fn levels(name: &str) -> Result<Vec<&str>, &'static str> {
-    if name.len() > BYTES {
+fn split_levels(name: &str) -> Result<Vec<&str>, &'static str> {
+    if name.len() > MAX_NAME_BYTES {
         return Err("it is longer than 16 KiB");
     }
-    if name.contains(ends_connections) {
+    if name.contains(is_forbidden_char) {
         return Err("it contains a control character or a Unicode noncharacter");
     }
-    let levels: Vec<_> = name.split('/').take(LEVELS + 1).collect();
-    if levels.len() > LEVELS { Err("it has more than 128 levels") } else { Ok(levels) }
+    let levels: Vec<_> = name.split('/').take(MAX_LEVELS + 1).collect();
+    if levels.len() > MAX_LEVELS { Err("it has more than 128 levels") } else { Ok(levels) }
 }
 
-impl<'a> Key<'a> {
+impl<'a> PublicationKey<'a> {
     /// Parses a key.
     ///
     /// # Errors
@@ -77,7 +77,7 @@ impl<'a> Key<'a> {
         if is_plain(key) {
             return Ok(Self::Topic(key.split('/').collect()));
         }
-        let mut levels = levels(key)?;
+        let mut levels = split_levels(key)?;
         let wildcard = levels.iter().position(|level| *level == "#");
         if levels.iter().enumerate().any(|(at, level)| Some(at) != wildcard && level.contains(['+', '#'])) {
             return Err("it must not contain +, and may contain only one #, as a whole level");
@@ -93,34 +93,42 @@ impl<'a> Key<'a> {
     }
 }
 
-impl<'a> Filter<'a> {
+impl<'a> TopicFilter<'a> {
     pub(super) fn parse(filter: &'a str) -> Result<Self, &'static str> {
-        let mut levels = levels(filter)?;
-        let is_open = levels.last() == Some(&"#");
-        if is_open {
+        let mut levels = split_levels(filter)?;
+        let ends_with_hash = levels.last() == Some(&"#");
+        if ends_with_hash {
             levels.pop();
         }
         if levels.iter().any(|level| level.contains('#') || (level.contains('+') && *level != "+")) {
             return Err("a + has to be a whole level, and a # the last one");
         }
-        Ok(Self { levels, is_open })
+        Ok(Self { levels, ends_with_hash })
     }
 }
 
 /// Returns the levels of the topic on which `filter` receives a wildcard publication, or `None` if it does not match.
-pub(super) fn expand<'a>(prefix: &[&'a str], suffix: Option<&'a str>, filter: &Filter<'a>) -> Option<Vec<&'a str>> {
-    let beyond = filter.levels.get(prefix.len()..)?;
-    if !prefix.iter().zip(&filter.levels).all(|(own, wanted)| *wanted == "+" || own == wanted) {
+pub(super) fn expand<'a>(
+    prefix: &[&'a str],
+    suffix: Option<&'a str>,
+    filter: &TopicFilter<'a>,
+) -> Option<Vec<&'a str>> {
+    let after_prefix = filter.levels.get(prefix.len()..)?;
+    if !prefix
+        .iter()
+        .zip(&filter.levels)
+        .all(|(key_level, filter_level)| *filter_level == "+" || key_level == filter_level)
+    {
         return None;
     }
     let mut topic = prefix.to_vec();
-    topic.extend(beyond.iter().map(|level| if *level == "+" { "" } else { *level }));
+    topic.extend(after_prefix.iter().map(|level| if *level == "+" { "" } else { *level }));
     match suffix {
         None => {}
-        Some(suffix) if filter.is_open => topic.push(suffix),
+        Some(suffix) if filter.ends_with_hash => topic.push(suffix),
         Some(suffix) => {
             // The filter's last level must match the suffix and must not be part of the prefix.
-            let last = beyond.last().filter(|last| **last == "+" || **last == suffix)?;
+            let last = after_prefix.last().filter(|last| **last == "+" || **last == suffix)?;
             if *last == "+" {
                 topic.pop();
                 topic.push(suffix);
@@ -131,31 +139,35 @@ pub(super) fn expand<'a>(prefix: &[&'a str], suffix: Option<&'a str>, filter: &F
 }
 
 /// Calls `visit` for each filter that matches `key`, with the levels of the topic to deliver on.
-pub fn reached<'a, T>(filters: &'a Tree<T>, key: &Key<'a>, found: &mut impl FnMut(&[&'a str], &'a T)) {
+pub fn for_each_match<'a, T>(
+    filters: &'a TopicTree<T>,
+    key: &PublicationKey<'a>,
+    visit: &mut impl FnMut(&[&'a str], &'a T),
+) {
     match key {
-        Key::Topic(levels) => matching(filters, levels, &mut |value| found(levels, value)),
-        Key::Wildcard { prefix, suffix } => {
+        PublicationKey::Topic(levels) => match_topic(filters, levels, &mut |value| visit(levels, value)),
+        PublicationKey::Wildcard { prefix, suffix } => {
             let mut nodes = vec![filters];
             for level in prefix {
-                nodes = nodes.iter().flat_map(|node| [node.at(level), node.at("+")]).flatten().collect();
+                nodes = nodes.iter().flat_map(|node| [node.child(level), node.child("+")]).flatten().collect();
             }
             for node in nodes {
-                below(node, None, *suffix, &mut prefix.clone(), found);
+                match_wildcard(node, None, *suffix, &mut prefix.clone(), visit);
             }
         }
     }
 }
 
 /// Visits the filters that match an ordinary topic under the MQTT rules.
-fn matching<'a, T>(node: &'a Tree<T>, levels: &[&str], found: &mut impl FnMut(&'a T)) {
-    if let Some(value) = node.at("#").and_then(|open| open.value.as_ref()) {
-        found(value);
+fn match_topic<'a, T>(node: &'a TopicTree<T>, levels: &[&str], visit: &mut impl FnMut(&'a T)) {
+    if let Some(value) = node.child("#").and_then(|open| open.value.as_ref()) {
+        visit(value);
     }
     match levels.split_first() {
-        None => node.value.iter().for_each(found),
+        None => node.value.iter().for_each(visit),
         Some((level, rest)) => {
-            for next in [node.at(level), node.at("+")].into_iter().flatten() {
-                matching(next, rest, found);
+            for next in [node.child(level), node.child("+")].into_iter().flatten() {
+                match_topic(next, rest, visit);
             }
         }
     }
@@ -163,36 +175,36 @@ fn matching<'a, T>(node: &'a Tree<T>, levels: &[&str], found: &mut impl FnMut(&'
 
 /// Visits the filters at or below `node`, which matches the key's prefix, following the rules of [`expand`]. `last` is
 /// the level of `node` if it is deeper than the prefix.
-fn below<'a, T>(
-    node: &'a Tree<T>,
+fn match_wildcard<'a, T>(
+    node: &'a TopicTree<T>,
     last: Option<&str>,
     suffix: Option<&'a str>,
     topic: &mut Vec<&'a str>,
-    found: &mut impl FnMut(&[&'a str], &'a T),
+    visit: &mut impl FnMut(&[&'a str], &'a T),
 ) {
     if let Some(value) = &node.value {
         match (suffix, last) {
-            (None, _) => found(topic, value),
+            (None, _) => visit(topic, value),
             (Some(suffix), Some("+")) => {
                 let empty = topic.pop();
                 topic.push(suffix);
-                found(topic, value);
+                visit(topic, value);
                 topic.pop();
                 topic.extend(empty);
             }
-            (Some(suffix), Some(last)) if last == suffix => found(topic, value),
+            (Some(suffix), Some(last)) if last == suffix => visit(topic, value),
             _ => {}
         }
     }
-    for (level, node) in &node.below {
+    for (level, node) in &node.children {
         if &**level == "#" {
             let length = topic.len();
             topic.extend(suffix);
-            node.value.iter().for_each(|value| found(topic, value));
+            node.value.iter().for_each(|value| visit(topic, value));
             topic.truncate(length);
         } else {
             topic.push(if &**level == "+" { "" } else { level });
-            below(node, Some(level), suffix, topic, found);
+            match_wildcard(node, Some(level), suffix, topic, visit);
             topic.pop();
         }
     }
@@ -209,26 +221,32 @@ mod tests {
     use super::*;
 
     /// The full topic in stream `s`.
-    fn seen(topic: &[&str]) -> String {
+    fn full_topic(topic: &[&str]) -> String {
         topic.iter().fold("/tt/s".to_owned(), |topic, level| topic + "/" + level)
     }
 
     fn delivered_as(key: &str, filter: &str) -> Option<String> {
-        let filter = Filter::parse(filter).unwrap();
-        match Key::parse(key).unwrap() {
-            Key::Topic(levels) => matches(&filter, &levels).then(|| seen(&levels)),
-            Key::Wildcard { prefix, suffix } => expand(&prefix, suffix, &filter).map(|topic| seen(&topic)),
+        let filter = TopicFilter::parse(filter).unwrap();
+        match PublicationKey::parse(key).unwrap() {
+            PublicationKey::Topic(levels) => matches(&filter, &levels).then(|| full_topic(&levels)),
+            PublicationKey::Wildcard { prefix, suffix } => {
+                expand(&prefix, suffix, &filter).map(|topic| full_topic(&topic))
+            }
         }
     }
 
     /// Reference implementation of MQTT matching.
-    fn matches(filter: &Filter<'_>, topic: &[&str]) -> bool {
-        (topic.len() == filter.levels.len() || (filter.is_open && topic.len() > filter.levels.len()))
-            && filter.levels.iter().zip(topic).all(|(wanted, level)| *wanted == "+" || wanted == level)
+    fn matches(filter: &TopicFilter<'_>, topic: &[&str]) -> bool {
+        (topic.len() == filter.levels.len() || (filter.ends_with_hash && topic.len() > filter.levels.len()))
+            && filter
+                .levels
+                .iter()
+                .zip(topic)
+                .all(|(filter_level, level)| *filter_level == "+" || filter_level == level)
     }
 
     #[test]
-    fn each_case_is_delivered_as_it_says() {
+    fn delivery_matches_the_test_vectors() {
         let cases = include_str!("../../../../tests/vectors/wildcard-publications.json");
         let cases: Value = serde_json::from_str(cases).unwrap();
         let text = |row: &Value, name: &str| row[name].as_str().map(str::to_owned);
@@ -238,10 +256,12 @@ mod tests {
             let (key, filter) = (text(row, "key").unwrap(), text(row, "filter").unwrap());
             let expected = text(row, "delivered_as");
             assert_eq!(delivered_as(&key, &filter), expected, "{key} to {filter}");
-            let mut tree = Tree::default();
-            *tree.place(&filter) = Some(());
+            let mut tree = TopicTree::default();
+            *tree.entry(&filter) = Some(());
             let mut found = Vec::new();
-            reached(&tree, &Key::parse(&key).unwrap(), &mut |topic, ()| found.push(seen(topic)));
+            for_each_match(&tree, &PublicationKey::parse(&key).unwrap(), &mut |topic, ()| {
+                found.push(full_topic(topic))
+            });
             assert_eq!(found, Vec::from_iter(expected), "{key} to {filter} in a tree");
         }
         for key in cases["invalid_keys"].as_array().unwrap() {
@@ -250,13 +270,13 @@ mod tests {
     }
 
     #[test]
-    fn names_have_limits() {
+    fn keys_and_filters_are_validated() {
         let deep = |levels: usize| vec!["a"; levels].join("/");
         assert_eq!((check_key(&deep(128)), check_filter(&deep(128))), (Ok(()), Ok(())));
         assert_eq!(check_key(&deep(129)), Err("it has more than 128 levels"));
-        assert_eq!(check_filter(&"x".repeat(BYTES + 1)), Err("it is longer than 16 KiB"));
-        for wrong in ["a/b#", "a/#b", "a/b+", "a\0"] {
-            assert!(check_key(wrong).is_err() && check_filter(wrong).is_err(), "{wrong:?}");
+        assert_eq!(check_filter(&"x".repeat(MAX_NAME_BYTES + 1)), Err("it is longer than 16 KiB"));
+        for invalid in ["a/b#", "a/#b", "a/b+", "a\0"] {
+            assert!(check_key(invalid).is_err() && check_filter(invalid).is_err(), "{invalid:?}");
         }
         assert!(check_filter("a/#/b").is_err() && check_filter("+/+/#").is_ok() && check_filter("").is_ok());
     }
@@ -271,13 +291,13 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(4_000))]
 
         #[test]
-        fn what_is_delivered_fits_key_and_filter(
+        fn expanded_topic_matches_key_and_filter(
             prefix in name(PLAIN),
             suffix in prop::option::of(prop::sample::select(PLAIN)),
             levels in name(&["a", "b", "s", "", "+"]),
-            is_open in any::<bool>(),
+            ends_with_hash in any::<bool>(),
         ) {
-            let filter = Filter { levels, is_open };
+            let filter = TopicFilter { levels, ends_with_hash };
             let topic = expand(&prefix, suffix, &filter);
             // The key matches any topic with its prefix and suffix.
             let stands_for = |topic: &[&str]| match suffix {
@@ -288,7 +308,7 @@ mod tests {
                 prop_assert!(topic.iter().all(|level| !level.contains(['+', '#'])));
                 prop_assert!(matches(&filter, topic));
                 prop_assert!(stands_for(topic));
-                prop_assert_eq!(topic.len(), filter.levels.len() + usize::from(suffix.is_some() && filter.is_open));
+                prop_assert_eq!(topic.len(), filter.levels.len() + usize::from(suffix.is_some() && filter.ends_with_hash));
                 if suffix.is_none() {
                     for shorter in 0..prefix.len() {
                         prop_assert!(expand(&prefix[..shorter], None, &filter).is_some());
@@ -298,40 +318,40 @@ mod tests {
             if filter.levels.len() < prefix.len() {
                 prop_assert_eq!(&topic, &None);
             }
-            if !filter.is_open && !filter.levels.contains(&"+") {
+            if !filter.ends_with_hash && !filter.levels.contains(&"+") {
                 prop_assert_eq!(topic, Some(filter.levels.clone()).filter(|levels| stands_for(levels)));
             }
         }
 
         #[test]
-        fn the_tree_finds_what_each_filter_would_get(
+        fn tree_matching_agrees_with_expand(
             filters in prop::collection::btree_set((name(&["a", "b", "s", "", "+"]), any::<bool>()), 1..12),
             key in name(PLAIN),
             wildcard in prop::option::of(prop::option::of(prop::sample::select(PLAIN))),
         ) {
-            let mut tree = Tree::default();
+            let mut tree = TopicTree::default();
             let mut expected = BTreeSet::new();
             let key = match wildcard {
-                None if key.is_empty() => Key::Topic(vec![""]),
-                None => Key::Topic(key),
-                Some(suffix) => Key::Wildcard { prefix: key, suffix },
+                None if key.is_empty() => PublicationKey::Topic(vec![""]),
+                None => PublicationKey::Topic(key),
+                Some(suffix) => PublicationKey::Wildcard { prefix: key, suffix },
             };
-            for (mut levels, is_open) in filters {
-                if levels.is_empty() && !is_open {
+            for (mut levels, ends_with_hash) in filters {
+                if levels.is_empty() && !ends_with_hash {
                     continue;
                 }
-                let filter = Filter { levels: levels.clone(), is_open };
-                levels.extend(is_open.then_some("#"));
+                let filter = TopicFilter { levels: levels.clone(), ends_with_hash };
+                levels.extend(ends_with_hash.then_some("#"));
                 let name = levels.join("/");
-                *tree.place(&name) = Some(name.clone());
+                *tree.entry(&name) = Some(name.clone());
                 let topic = match &key {
-                    Key::Topic(key) => matches(&filter, key).then(|| key.clone()),
-                    Key::Wildcard { prefix, suffix } => expand(prefix, *suffix, &filter),
+                    PublicationKey::Topic(key) => matches(&filter, key).then(|| key.clone()),
+                    PublicationKey::Wildcard { prefix, suffix } => expand(prefix, *suffix, &filter),
                 };
-                expected.extend(topic.map(|topic| (name, seen(&topic))));
+                expected.extend(topic.map(|topic| (name, full_topic(&topic))));
             }
             let mut found = BTreeMap::new();
-            reached(&tree, &key, &mut |topic, name| assert!(found.insert(name.clone(), seen(topic)).is_none(), "found twice"));
+            for_each_match(&tree, &key, &mut |topic, name| assert!(found.insert(name.clone(), full_topic(topic)).is_none(), "found twice"));
             prop_assert_eq!(found.into_iter().collect::<BTreeSet<_>>(), expected);
         }
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message;
 
-use super::record::{EXTERNAL, Envelopes, Place, Publication, Qos, Record};
+use super::record::{EXTERNAL_ORIGIN, Envelopes, LogRecord, Qos, RecordLocation, StreamPublication};
 use crate::dsh::live::check_key;
 
 /// Wraps the key of a record.
@@ -22,7 +22,7 @@ pub(crate) struct KeyEnvelope {
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct KeyHeader {
     #[prost(message, optional, tag = "1")]
-    pub(crate) identifier: Option<Identity>,
+    pub(crate) identifier: Option<PublisherIdentity>,
     #[prost(bool, tag = "2")]
     pub(crate) retained: bool,
     #[prost(int32, tag = "3")]
@@ -31,7 +31,7 @@ pub(crate) struct KeyHeader {
 
 /// The writer of a record. Some producers indicate the kind of publisher by which name field they set.
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct Identity {
+pub(crate) struct PublisherIdentity {
     #[prost(string, tag = "1")]
     pub(crate) tenant: String,
     #[prost(string, tag = "2")]
@@ -44,7 +44,7 @@ pub(crate) struct Identity {
     pub(crate) application: String,
 }
 
-impl Identity {
+impl PublisherIdentity {
     pub(crate) fn name(&self) -> &str {
         let names = [&self.publisher, &self.user, &self.client, &self.application];
         names.into_iter().find(|name| !name.is_empty()).map_or("", String::as_str)
@@ -65,25 +65,25 @@ pub(crate) struct DataEnvelope {
 /// The reason why a record is invalid. Services can still read it from the log, but it is not delivered to clients and
 /// does not become a latest value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Fault {
+pub enum RecordFault {
     /// The key does not decode as a `KeyEnvelope`.
     #[error("the key is not a KeyEnvelope")]
-    Key,
+    InvalidKeyEnvelope,
     /// The data does not decode as a `DataEnvelope`.
     #[error("the data is not a DataEnvelope")]
-    Data,
+    InvalidDataEnvelope,
     /// The header is missing or has no tenant.
     #[error("the key envelope does not name a tenant")]
-    Anonymous,
+    MissingTenant,
     /// The header's tenant differs from the record's origin.
     #[error("the key envelope names a tenant other than the one that wrote the record")]
-    Foreign,
+    WrongTenant,
     /// The key has misplaced wildcards or is too long.
     #[error("the key within the key envelope is neither a valid topic nor a valid wildcard key")]
-    Topic,
+    InvalidTopic,
 }
 
-impl Fault {
+impl RecordFault {
     /// Metric label values, in variant order.
     pub(crate) const REASONS: [&'static str; 5] = ["key", "data", "anonymous", "foreign", "topic"];
 
@@ -93,52 +93,63 @@ impl Fault {
 }
 
 /// The contents of a valid record, without its location in the log.
-pub(super) struct Said {
+pub(super) struct DecodedRecord {
     pub(super) key: Arc<str>,
     pub(super) payload: Option<Bytes>,
     pub(super) retained: bool,
     pub(super) qos: Qos,
 }
 
-impl Said {
-    pub(super) fn at(self, place: Place, time_ms: i64) -> Publication {
+impl DecodedRecord {
+    pub(super) fn into_publication(self, location: RecordLocation, time_ms: i64) -> StreamPublication {
         let Self { key, payload, retained, qos } = self;
-        Publication { key, payload, retained, qos, place, time_ms }
+        StreamPublication { key, payload, retained, qos, location, time_ms }
     }
 }
 
 /// A record to append: its envelopes and the result of decoding them.
-pub struct Entry {
+pub struct RecordEntry {
     pub(super) envelopes: Envelopes,
-    pub(super) said: Result<Said, Fault>,
+    pub(super) decoded: Result<DecodedRecord, RecordFault>,
 }
 
-impl Entry {
+impl RecordEntry {
     /// Creates an entry from envelopes that `origin` encoded.
-    pub(crate) fn read(origin: &str, envelopes: Envelopes) -> Self {
-        Self { said: read(origin, &envelopes), envelopes }
+    pub(crate) fn decode(origin: &str, envelopes: Envelopes) -> Self {
+        Self { decoded: decode_envelopes(origin, &envelopes), envelopes }
     }
 
     /// Creates an entry by encoding new envelopes.
-    pub(crate) fn encode(headers: &Headers, key: String, retained: bool, qos: Qos, data: DataEnvelope) -> Self {
+    pub(crate) fn encode(
+        headers: &EncodedKeyHeaders,
+        key: String,
+        retained: bool,
+        qos: Qos,
+        data: DataEnvelope,
+    ) -> Self {
         // In Protocol Buffers, concatenating two messages merges their fields.
         let (header, rest) = (&headers.0[usize::from(retained)][qos as usize], KeyEnvelope { header: None, key });
         let mut key = Vec::with_capacity(header.len() + rest.encoded_len());
         key.extend_from_slice(header);
         rest.encode(&mut key).expect("invariant: a Vec grows as needed");
         let envelopes = Envelopes { key: key.into(), data: data.encode_to_vec().into() };
-        let said = check_key(&rest.key).map(|()| Said { key: rest.key.into(), payload: data.payload, retained, qos });
-        Self { said: said.map_err(|_| Fault::Topic), envelopes }
+        let decoded =
+            check_key(&rest.key).map(|()| DecodedRecord { key: rest.key.into(), payload: data.payload, retained, qos });
+        Self { decoded: decoded.map_err(|_| RecordFault::InvalidTopic), envelopes }
     }
 }
 
 /// One publisher's pre-encoded key headers, indexed by retain flag and then by QoS.
-pub(crate) struct Headers([[Vec<u8>; 2]; 2]);
+pub(crate) struct EncodedKeyHeaders([[Vec<u8>; 2]; 2]);
 
-impl Headers {
+impl EncodedKeyHeaders {
     pub(crate) fn new(tenant: &str, publisher: &str) -> Self {
         let encode = |retained, qos| {
-            let identifier = Identity { tenant: tenant.into(), publisher: publisher.into(), ..Identity::default() };
+            let identifier = PublisherIdentity {
+                tenant: tenant.into(),
+                publisher: publisher.into(),
+                ..PublisherIdentity::default()
+            };
             let header = KeyHeader { identifier: Some(identifier), retained, qos };
             KeyEnvelope { header: Some(header), key: String::new() }.encode_to_vec()
         };
@@ -147,38 +158,39 @@ impl Headers {
 }
 
 /// Decodes and validates the envelopes of a record written by `origin`. The payload is not copied.
-pub(super) fn read(origin: &str, envelopes: &Envelopes) -> Result<Said, Fault> {
-    let KeyEnvelope { header, key } = KeyEnvelope::decode(&*envelopes.key).map_err(|_| Fault::Key)?;
+pub(super) fn decode_envelopes(origin: &str, envelopes: &Envelopes) -> Result<DecodedRecord, RecordFault> {
+    let KeyEnvelope { header, key } =
+        KeyEnvelope::decode(&*envelopes.key).map_err(|_| RecordFault::InvalidKeyEnvelope)?;
     let header = header.unwrap_or_default();
     let tenant = header.identifier.unwrap_or_default().tenant;
     if tenant.is_empty() {
-        return Err(Fault::Anonymous);
+        return Err(RecordFault::MissingTenant);
     }
-    if origin != EXTERNAL && origin != tenant {
-        return Err(Fault::Foreign);
+    if origin != EXTERNAL_ORIGIN && origin != tenant {
+        return Err(RecordFault::WrongTenant);
     }
-    check_key(&key).map_err(|_| Fault::Topic)?;
-    let data = DataEnvelope::decode(envelopes.data.clone()).map_err(|_| Fault::Data)?;
+    check_key(&key).map_err(|_| RecordFault::InvalidTopic)?;
+    let data = DataEnvelope::decode(envelopes.data.clone()).map_err(|_| RecordFault::InvalidDataEnvelope)?;
     let qos = if header.qos > 0 { Qos::Reliable } else { Qos::BestEffort };
-    Ok(Said { key: key.into(), payload: data.payload, retained: header.retained, qos })
+    Ok(DecodedRecord { key: key.into(), payload: data.payload, retained: header.retained, qos })
 }
 
-impl Record {
+impl LogRecord {
     /// Decodes the record into a publication.
     ///
     /// # Errors
     /// Fails if the record is invalid and must not be delivered to clients.
-    pub fn publication(&self) -> Result<Publication, Fault> {
+    pub fn publication(&self) -> Result<StreamPublication, RecordFault> {
         let envelopes = Envelopes { key: self.key_envelope.clone(), data: self.data_envelope.clone() };
-        Ok(read(&self.place.origin, &envelopes)?.at(self.place.clone(), self.time_ms))
+        Ok(decode_envelopes(&self.location.origin, &envelopes)?.into_publication(self.location.clone(), self.time_ms))
     }
 }
 
 impl Envelopes {
     /// Returns the reason why these envelopes are invalid when written by `origin`, if they are.
     #[must_use]
-    pub fn fault(&self, origin: &str) -> Option<Fault> {
-        read(origin, self).err()
+    pub fn fault(&self, origin: &str) -> Option<RecordFault> {
+        decode_envelopes(origin, self).err()
     }
 }
 
@@ -188,7 +200,7 @@ pub(crate) fn inner_key(envelope: &Bytes) -> String {
 }
 
 /// Returns the key inside a key envelope, without the cost of decoding and checking the header.
-pub(super) fn key_only(envelope: &[u8]) -> Option<String> {
+pub(super) fn decode_key_only(envelope: &[u8]) -> Option<String> {
     #[derive(Message)]
     struct KeyOnly {
         #[prost(string, tag = "2")]
@@ -218,20 +230,24 @@ mod tests {
         bytes(vector.unwrap()["hex"].as_str().unwrap())
     }
 
-    fn said(origin: &str, key: &Bytes, data: &Bytes) -> Result<(String, Option<Bytes>, bool, Qos), Fault> {
-        let said = read(origin, &Envelopes { key: key.clone(), data: data.clone() })?;
-        Ok((said.key.to_string(), said.payload, said.retained, said.qos))
+    fn decode_fields(
+        origin: &str,
+        key: &Bytes,
+        data: &Bytes,
+    ) -> Result<(String, Option<Bytes>, bool, Qos), RecordFault> {
+        let decoded = decode_envelopes(origin, &Envelopes { key: key.clone(), data: data.clone() })?;
+        Ok((decoded.key.to_string(), decoded.payload, decoded.retained, decoded.qos))
     }
 
     #[test]
-    fn records_of_other_producers_are_read() {
+    fn decodes_records_from_other_producers() {
         let hi = vector("data envelope, payload 'hi'");
-        let simple = said("tenant", &vector("key envelope: key 'key'"), &hi);
+        let simple = decode_fields("tenant", &vector("key envelope: key 'key'"), &hi);
         assert_eq!(simple, Ok(("key".into(), Some("hi".into()), false, Qos::BestEffort)));
         let retained = vector("key a/b/c, tenant foo");
-        assert_eq!(said("dsh", &retained, &hi), Ok(("a/b/c".into(), Some("hi".into()), true, Qos::Reliable)));
+        assert_eq!(decode_fields("dsh", &retained, &hi), Ok(("a/b/c".into(), Some("hi".into()), true, Qos::Reliable)));
         let other_field = vector("same with the publisher in field 4");
-        assert_eq!(said("foo", &other_field, &hi), said("foo", &retained, &hi));
+        assert_eq!(decode_fields("foo", &other_field, &hi), decode_fields("foo", &retained, &hi));
         for envelope in [&retained, &other_field] {
             let header = KeyEnvelope::decode(envelope.clone()).unwrap().header.unwrap();
             assert_eq!(header.identifier.unwrap().name(), "bar");
@@ -239,25 +255,26 @@ mod tests {
     }
 
     #[test]
-    fn only_a_payload_that_is_not_there_is_a_deletion() {
+    fn only_an_absent_payload_is_a_deletion() {
         let key = vector("key a/b/c, tenant foo");
-        let payload = |data: &Bytes| said("foo", &key, data).unwrap().1;
+        let payload = |data: &Bytes| decode_fields("foo", &key, data).unwrap().1;
         assert_eq!(payload(&vector("data envelope, payload present but empty")), Some(Bytes::new()));
         assert_eq!(payload(&vector("data envelope without kind")), None);
         let traced = vector("DELETE with a span context");
         assert_eq!(payload(&traced), None);
         assert_eq!(DataEnvelope::decode(traced).unwrap().tracing, BTreeMap::from([("k".into(), "v".into())]));
-        assert_eq!(said("foo", &key, &bytes("ff")), Err(Fault::Data));
+        assert_eq!(decode_fields("foo", &key, &bytes("ff")), Err(RecordFault::InvalidDataEnvelope));
     }
 
     #[test]
-    fn what_is_written_is_what_others_write() {
-        let headers = Headers::new("foo", "bar");
-        let encode = |retained, qos| Entry::encode(&headers, "a/b/c".into(), retained, qos, DataEnvelope::default());
+    fn encoding_matches_other_producers() {
+        let headers = EncodedKeyHeaders::new("foo", "bar");
+        let encode =
+            |retained, qos| RecordEntry::encode(&headers, "a/b/c".into(), retained, qos, DataEnvelope::default());
         assert_eq!(encode(true, Qos::Reliable).envelopes.key, vector("key a/b/c, tenant foo"));
         for (retained, qos) in [(false, Qos::BestEffort), (false, Qos::Reliable), (true, Qos::BestEffort)] {
             let Envelopes { key, data } = encode(retained, qos).envelopes;
-            assert_eq!(said("foo", &key, &data), Ok(("a/b/c".into(), None, retained, qos)));
+            assert_eq!(decode_fields("foo", &key, &data), Ok(("a/b/c".into(), None, retained, qos)));
         }
         assert_eq!(DataEnvelope::default().encode_to_vec(), vector("data envelope without kind"));
         let empty = DataEnvelope { payload: Some(Bytes::new()), ..DataEnvelope::default() };
@@ -265,27 +282,27 @@ mod tests {
     }
 
     #[test]
-    fn what_says_nothing_to_clients_is_told_apart() {
+    fn invalid_records_report_their_fault() {
         let hi = vector("data envelope, payload 'hi'");
-        let with = |tenant: &str, key: &str| {
-            let identifier = Identity { tenant: tenant.into(), ..Identity::default() };
+        let key_envelope = |tenant: &str, key: &str| {
+            let identifier = PublisherIdentity { tenant: tenant.into(), ..PublisherIdentity::default() };
             let header = KeyHeader { identifier: Some(identifier), ..KeyHeader::default() };
             Bytes::from(KeyEnvelope { header: Some(header), key: key.into() }.encode_to_vec())
         };
         for (key, fault) in [
-            (bytes("ff"), Fault::Key),
+            (bytes("ff"), RecordFault::InvalidKeyEnvelope),
             // Invalid UTF-8.
-            (bytes("1201ff"), Fault::Key),
-            (bytes("120161"), Fault::Anonymous),
-            (with("", "a"), Fault::Anonymous),
-            (with("plant2", "a"), Fault::Foreign),
-            (with("plant1", "a/+"), Fault::Topic),
-            (with("plant1", "a/#/b/c"), Fault::Topic),
+            (bytes("1201ff"), RecordFault::InvalidKeyEnvelope),
+            (bytes("120161"), RecordFault::MissingTenant),
+            (key_envelope("", "a"), RecordFault::MissingTenant),
+            (key_envelope("plant2", "a"), RecordFault::WrongTenant),
+            (key_envelope("plant1", "a/+"), RecordFault::InvalidTopic),
+            (key_envelope("plant1", "a/#/b/c"), RecordFault::InvalidTopic),
         ] {
-            assert_eq!(said("plant1", &key, &hi), Err(fault), "{fault}");
+            assert_eq!(decode_fields("plant1", &key, &hi), Err(fault), "{fault}");
         }
         for key in ["a/#", "a/#/b", "#", "/a/", ""] {
-            assert_eq!(said("plant1", &with("plant1", key), &hi).unwrap().0, key);
+            assert_eq!(decode_fields("plant1", &key_envelope("plant1", key), &hi).unwrap().0, key);
         }
     }
 }

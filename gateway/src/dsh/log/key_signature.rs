@@ -11,8 +11,8 @@
 
 use super::partitioner::murmur2;
 
-const LEVELS: usize = 6;
-const WHOLE_KEY_SHIFT: usize = 8 * LEVELS;
+const HASHED_LEVELS: usize = 6;
+const WHOLE_KEY_SHIFT: usize = 8 * HASHED_LEVELS;
 
 /// Placeholder for a missing record or one without a key. It causes no more false positives than any other signature.
 pub(super) const NO_KEY: u64 = u64::MAX;
@@ -30,7 +30,7 @@ fn hash_key(key: &str) -> u64 {
 /// Hashes each level before a `#` into one byte. A `+` yields 0.
 fn hash_levels(name: &str) -> u64 {
     let mut bits = 0;
-    for (position, level) in name.split('/').take(LEVELS).enumerate() {
+    for (position, level) in name.split('/').take(HASHED_LEVELS).enumerate() {
         match level {
             "#" => break,
             "+" => {}
@@ -42,7 +42,7 @@ fn hash_levels(name: &str) -> u64 {
 
 /// 0xff for each level that has a hash.
 fn level_mask(bits: u64) -> u64 {
-    (0..LEVELS).map(|position| 0xff << (8 * position)).filter(|byte| bits & byte != 0).sum()
+    (0..HASHED_LEVELS).map(|position| 0xff << (8 * position)).filter(|byte| bits & byte != 0).sum()
 }
 
 /// The signature bits shared by all keys that match a filter.
@@ -54,7 +54,7 @@ pub(super) struct KeyPattern {
 
 impl KeyPattern {
     /// `None` if signatures cannot rule out any key for this filter.
-    pub(super) fn of_filter(filter: &str) -> Option<Self> {
+    pub(super) fn from_filter(filter: &str) -> Option<Self> {
         if !filter.contains(['+', '#']) {
             return Some(Self { bits: signature(filter), mask: u64::MAX });
         }
@@ -75,19 +75,19 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::dsh::live::{Key, Tree, reached};
+    use crate::dsh::live::{PublicationKey, TopicTree, for_each_match};
 
     #[test]
-    fn the_stored_format_does_not_change() {
+    fn stored_format_is_stable() {
         assert_eq!(signature("site5/dev0/temp"), 0xc2c7_0000_0005_2f94);
         assert_eq!(signature("site5/#/temp"), 0x94);
     }
 
     #[test]
-    fn few_other_keys_pass() {
+    fn false_positives_are_rare() {
         let signatures: Vec<_> = (0..100_000).map(|number| signature(&format!("site5/dev{number}/temp"))).collect();
         for (filter, max) in [("site5/dev7/temp", 1), ("site5/dev7/#", 500), ("+/dev7/+", 500), ("site6/#", 0)] {
-            let pattern = KeyPattern::of_filter(filter).unwrap();
+            let pattern = KeyPattern::from_filter(filter).unwrap();
             let passed = signatures.iter().filter(|signature| pattern.may_match(**signature)).count();
             assert!(passed <= max, "{filter}: {passed}");
         }
@@ -98,10 +98,10 @@ mod tests {
 
         #[test]
         fn no_matching_key_is_ruled_out(key in "(a?/){0,7}(a?|#|#/a?)", filter in "([a+]?/){0,7}[a+#]?") {
-            let (mut tree, mut matches) = (Tree::default(), false);
-            *tree.place(&filter) = Some(());
-            reached(&tree, &Key::parse(&key).unwrap(), &mut |_, ()| matches = true);
-            let passes = KeyPattern::of_filter(&filter).is_none_or(|pattern| pattern.may_match(signature(&key)));
+            let (mut tree, mut matches) = (TopicTree::default(), false);
+            *tree.entry(&filter) = Some(());
+            for_each_match(&tree, &PublicationKey::parse(&key).unwrap(), &mut |_, ()| matches = true);
+            let passes = KeyPattern::from_filter(&filter).is_none_or(|pattern| pattern.may_match(signature(&key)));
             prop_assert!(passes || !matches);
         }
     }

@@ -14,24 +14,24 @@ use std::task::{Context, Poll, ready};
 use futures_util::future::{BoxFuture, Either, Ready};
 use tokio::sync::{Notify, oneshot, watch};
 
-pub use self::envelope::{Entry, Fault};
-pub use self::record::{EXTERNAL, Envelopes, Mark, Place, Publication, Qos, Record};
+pub use self::envelope::{RecordEntry, RecordFault};
+pub use self::record::{EXTERNAL_ORIGIN, Envelopes, LogMark, LogRecord, Qos, RecordLocation, StreamPublication};
 use crate::engine::writer::{self, BackgroundJobError};
 use crate::http::problem::{Problem, ProblemKind};
 use crate::store::StoreError;
 
 /// The log of one stream, independent of the storage backend.
-pub trait Log: Send + Sync {
+pub trait RecordLog: Send + Sync {
     /// Appends a record. When the returned future resolves, the record's order in its partition is fixed. The receipt
     /// then resolves once the record is committed.
-    fn append(&self, origin: &Arc<str>, partition: u32, record: Entry) -> Placing;
+    fn append(&self, origin: &Arc<str>, partition: u32, record: RecordEntry) -> PendingAppend;
 
     /// Appends pairs of partition number and record atomically, in one commit.
     fn append_all<'a>(
         &'a self,
         origin: &'a Arc<str>,
-        records: Vec<(u32, Entry)>,
-    ) -> BoxFuture<'a, Result<Vec<Place>, BatchError>>;
+        records: Vec<(u32, RecordEntry)>,
+    ) -> BoxFuture<'a, Result<Vec<RecordLocation>, BatchAppendError>>;
 
     /// Appends a gateway-generated record if `condition` holds after all earlier records have reached the sink. Other
     /// appends wait in the meantime.
@@ -39,22 +39,22 @@ pub trait Log: Send + Sync {
         &'a self,
         origin: &'a Arc<str>,
         partition: u32,
-        record: Entry,
+        record: RecordEntry,
         condition: &'a (dyn Fn() -> bool + Sync),
-    ) -> BoxFuture<'a, Option<Receipt>>;
+    ) -> BoxFuture<'a, Option<AppendReceipt>>;
 
     /// Reads up to `max` records of one partition, starting at `from`, or fewer if they are large. An empty result
     /// means the end of the partition.
-    fn read<'a>(&'a self, from: &'a Place, most: usize) -> BoxFuture<'a, Result<Vec<Record>, StoreError>>;
+    fn read<'a>(&'a self, from: &'a RecordLocation, max: usize) -> BoxFuture<'a, Result<Vec<LogRecord>, StoreError>>;
 
     /// Returns the next records that may match `query`, in arrival order, with the same limits as [`RecordLog::read`].
-    fn search<'a>(&'a self, query: Query<'a>, max: usize) -> BoxFuture<'a, Result<SearchResult, StoreError>>;
+    fn search<'a>(&'a self, query: SearchQuery<'a>, max: usize) -> BoxFuture<'a, Result<SearchResult, StoreError>>;
 
     /// Watches the mark of the newest committed record in any partition.
-    fn newest(&self) -> watch::Receiver<Mark>;
+    fn watch_newest(&self) -> watch::Receiver<LogMark>;
 
     /// Returns the keys whose latest values were written by `origin`.
-    fn latest_of<'a>(&'a self, origin: &'a str) -> BoxFuture<'a, Result<Vec<Arc<str>>, BackgroundJobError>>;
+    fn latest_keys_from<'a>(&'a self, origin: &'a str) -> BoxFuture<'a, Result<Vec<Arc<str>>, BackgroundJobError>>;
 
     /// Deletes all records written by `origin`.
     fn purge<'a>(&'a self, origin: &'a str) -> BoxFuture<'a, Result<(), BackgroundJobError>>;
@@ -65,18 +65,18 @@ pub trait Log: Send + Sync {
 
 /// Where a read starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Position {
+pub enum ReadPosition {
     /// In one partition, at this offset.
-    Place(Place),
+    Offset(RecordLocation),
     /// In all partitions, after this mark.
-    Mark(Mark),
+    Mark(LogMark),
 }
 
 /// The parameters of a search.
 #[derive(Clone, Copy, Debug)]
-pub struct Query<'a> {
+pub struct SearchQuery<'a> {
     /// Where to begin.
-    pub from: &'a Position,
+    pub from: &'a ReadPosition,
     /// If set, search only this origin's partitions.
     pub origin: Option<&'a str>,
     /// An MQTT filter, used as a hint. The log may skip records that do not match it, but the caller must check the
@@ -88,36 +88,36 @@ pub struct Query<'a> {
 #[derive(Debug)]
 pub struct SearchResult {
     /// The records that were found.
-    pub records: Vec<Record>,
+    pub records: Vec<LogRecord>,
     /// Where the next step begins. It can be far beyond the last record.
-    pub next: Position,
+    pub next: ReadPosition,
     /// Whether the search stopped before the end of the log.
-    pub more: bool,
+    pub has_more: bool,
 }
 
 /// An error from appending a batch. None of its records were stored.
 #[derive(Debug)]
-pub struct BatchError {
+pub struct BatchAppendError {
     /// The index of the offending record, if a single record caused the error.
     pub record: Option<usize>,
     /// The reason.
-    pub refused: Refused,
+    pub error: RecordAppendError,
 }
 
-impl From<Refused> for BatchError {
-    fn from(refused: Refused) -> Self {
-        Self { record: None, refused }
+impl From<RecordAppendError> for BatchAppendError {
+    fn from(error: RecordAppendError) -> Self {
+        Self { record: None, error }
     }
 }
 
 /// Resolves once a record is queued, which is immediate except under backpressure.
-pub type Placing = Either<Ready<Receipt>, BoxFuture<'static, Receipt>>;
+pub type PendingAppend = Either<Ready<AppendReceipt>, BoxFuture<'static, AppendReceipt>>;
 
 /// Receives the publications of a stream.
-pub trait Follower: Send + Sync {
+pub trait PublicationSink: Send + Sync {
     /// Called once per publication, in partition order. Changes to latest values are also ordered across partitions.
     /// Must not block.
-    fn forward(&self, publication: Publication);
+    fn forward(&self, publication: StreamPublication);
 
     /// Returns the index of the first change that would exceed the memory limit for latest values. A change is a key
     /// with the length of its payload, or with `None` if it clears the value.
@@ -126,62 +126,62 @@ pub trait Follower: Send + Sync {
 
 /// Resolves to the record's location once it is committed.
 #[derive(Debug)]
-pub struct Receipt {
-    outcome: oneshot::Receiver<Result<Place, Refused>>,
+pub struct AppendReceipt {
+    outcome: oneshot::Receiver<Result<RecordLocation, RecordAppendError>>,
     /// Used on the first poll to request an immediate commit.
-    awaited: Option<Arc<Awaited>>,
+    commit_signal: Option<Arc<CommitSignal>>,
 }
 
 /// Tells the commit task that a caller is waiting, so it should commit without lingering.
 #[derive(Debug, Default)]
-struct Awaited {
-    is_so: AtomicBool,
-    told: Notify,
+struct CommitSignal {
+    is_requested: AtomicBool,
+    wakeup: Notify,
 }
 
-impl Awaited {
-    fn tell(&self) {
-        self.is_so.store(true, Ordering::Release);
-        self.told.notify_one();
+impl CommitSignal {
+    fn request(&self) {
+        self.is_requested.store(true, Ordering::Release);
+        self.wakeup.notify_one();
     }
 }
 
 /// The sending half of an [`AppendReceipt`].
-type Answer = oneshot::Sender<Result<Place, Refused>>;
+type ReceiptSender = oneshot::Sender<Result<RecordLocation, RecordAppendError>>;
 
-impl Receipt {
-    fn new() -> (Answer, Self) {
-        let (answer, receipt) = oneshot::channel();
-        (answer, Self { outcome: receipt, awaited: None })
+impl AppendReceipt {
+    fn new() -> (ReceiptSender, Self) {
+        let (sender, receipt) = oneshot::channel();
+        (sender, Self { outcome: receipt, commit_signal: None })
     }
 
-    fn refused(refused: Refused) -> Self {
-        let (answer, receipt) = Self::new();
-        let _ = answer.send(Err(refused));
+    fn failure(failure: RecordAppendError) -> Self {
+        let (sender, receipt) = Self::new();
+        let _ = sender.send(Err(failure));
         receipt
     }
 
     /// Whether the result is already available.
-    pub(crate) fn is_known(&self) -> bool {
+    pub(crate) fn is_ready(&self) -> bool {
         !self.outcome.is_empty()
     }
 }
 
-impl Future for Receipt {
-    type Output = Result<Place, Refused>;
+impl Future for AppendReceipt {
+    type Output = Result<RecordLocation, RecordAppendError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        if let Some(awaited) = self.awaited.take() {
-            awaited.tell();
+        if let Some(commit_signal) = self.commit_signal.take() {
+            commit_signal.request();
         }
-        let answer = ready!(Pin::new(&mut self.outcome).poll(context));
-        Poll::Ready(answer.unwrap_or_else(|_| Err(writer::WriteError::Stopping.into())))
+        let result = ready!(Pin::new(&mut self.outcome).poll(context));
+        Poll::Ready(result.unwrap_or_else(|_| Err(writer::WriteError::Stopping.into())))
     }
 }
 
 /// An error from appending a record.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refused {
+pub enum RecordAppendError {
     /// The stream was deleted.
     #[error("the stream was deleted")]
     Deleted,
@@ -201,13 +201,13 @@ pub enum Refused {
     Store(#[from] writer::WriteError),
 }
 
-impl From<Refused> for Problem {
-    fn from(refused: Refused) -> Self {
+impl From<RecordAppendError> for Problem {
+    fn from(refused: RecordAppendError) -> Self {
         match refused {
-            Refused::Deleted => Self::unavailable(refused.to_string()),
-            Refused::TooLarge { .. } => Self::too_large(refused.to_string()),
-            Refused::LatestFull => Self::new(ProblemKind::StoreFull, refused.to_string()),
-            Refused::Store(refused) => refused.into(),
+            RecordAppendError::Deleted => Self::unavailable(refused.to_string()),
+            RecordAppendError::TooLarge { .. } => Self::too_large(refused.to_string()),
+            RecordAppendError::LatestFull => Self::new(ProblemKind::StoreFull, refused.to_string()),
+            RecordAppendError::Store(refused) => refused.into(),
         }
     }
 }

@@ -15,13 +15,13 @@ impl Partitioner {
     pub fn partition(self, key: &str, partitions: u32) -> u32 {
         let key = match self {
             Self::WholeKey => key,
-            Self::TopicLevel(levels) => beginning(key, levels),
+            Self::TopicLevel(levels) => key_prefix(key, levels),
         };
         (murmur2(key.as_bytes()) & 0x7fff_ffff) % partitions.max(1)
     }
 }
 
-fn beginning(key: &str, levels: u32) -> &str {
+fn key_prefix(key: &str, levels: u32) -> &str {
     let end = key.match_indices('/').nth((levels.max(1) - 1) as usize);
     end.map_or(key, |(end, _)| &key[..end])
 }
@@ -55,7 +55,7 @@ mod tests {
     const VECTORS: &str = include_str!("../../../../tests/vectors/partitions.json");
 
     #[test]
-    fn keys_lie_where_other_clients_look_for_them() {
+    fn partitions_match_kafka_and_dsh_clients() {
         let vectors: Value = serde_json::from_str(VECTORS).unwrap();
         for (text, hash) in vectors["murmur2_signed"].as_object().unwrap() {
             assert_eq!(i64::from(murmur2(text.as_bytes()).cast_signed()), hash.as_i64().unwrap(), "{text}");
@@ -78,7 +78,7 @@ mod tests {
         for (key, levels, expected) in
             [("a/b//", 3, "a/b/"), ("/a", 1, ""), ("a//b", 2, "a/"), ("a", 5, "a"), ("", 1, "")]
         {
-            assert_eq!(beginning(key, levels), expected, "{key}");
+            assert_eq!(key_prefix(key, levels), expected, "{key}");
         }
     }
 }

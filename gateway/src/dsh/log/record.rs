@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 /// The origin of records published by external clients. Every other origin is a tenant.
-pub const EXTERNAL: &str = "dsh";
+pub const EXTERNAL_ORIGIN: &str = "dsh";
 
 /// The delivery guarantee of a record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub enum Qos {
 
 /// The location of a record, independent of the storage backend.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Place {
+pub struct RecordLocation {
     /// The writer of the partition: `dsh` for external clients, or a tenant's name for its services.
     pub origin: Arc<str>,
     /// The zero-based partition number.
@@ -30,7 +30,7 @@ pub struct Place {
 
 /// A sequence number in the arrival order of records across all partitions. 0 precedes the first record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Mark(pub u64);
+pub struct LogMark(pub u64);
 
 /// The encoded key and data of a record to append.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -51,11 +51,11 @@ impl Envelopes {
 
 /// A stored record, with its envelopes exactly as they were appended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Record {
+pub struct LogRecord {
     /// The partition and offset.
-    pub place: Place,
+    pub location: RecordLocation,
     /// The sequence number across all partitions.
-    pub mark: Mark,
+    pub mark: LogMark,
     /// Arrival time, in milliseconds since the epoch.
     pub time_ms: i64,
     /// An encoded `KeyEnvelope`.
@@ -64,7 +64,7 @@ pub struct Record {
     pub data_envelope: Bytes,
 }
 
-impl Record {
+impl LogRecord {
     /// The combined size of both envelopes.
     #[must_use]
     pub fn bytes(&self) -> usize {
@@ -74,7 +74,7 @@ impl Record {
 
 /// A valid record, decoded for delivery to MQTT and HTTP clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Publication {
+pub struct StreamPublication {
     /// The topic relative to the stream. In a wildcard publication it contains a `#`, as in `a/#/b`.
     pub key: Arc<str>,
     /// `None` for a DELETE record, which clears the latest value.
@@ -84,7 +84,7 @@ pub struct Publication {
     /// The delivery guarantee.
     pub qos: Qos,
     /// The location of the record in the log.
-    pub place: Place,
+    pub location: RecordLocation,
     /// Arrival time, in milliseconds since the epoch.
     pub time_ms: i64,
 }

@@ -1,7 +1,7 @@
 //! The Messaging API over MQTT. Clients authenticate with an MQTT token as their password.
 
 mod deliveries;
-mod publications;
+mod publish_queue;
 mod session;
 
 use std::sync::Arc;
@@ -9,18 +9,18 @@ use std::sync::Arc;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 
-use self::session::ClientSession;
-use super::App;
-use super::access::token_requests::count_refused_token;
-use super::access::tokens::Refused;
+use self::session::DshSession;
+use super::DshState;
+use super::access::token_handlers::count_refused_token;
+use super::access::tokens::MessagingTokenError;
 use crate::mqtt::client_ids::ClientIds;
 use crate::mqtt::refusal::{ConnectRefusal, RefusalCode};
 use crate::mqtt::session::{MqttLogin, OpenedSession, Session, SessionFactory};
 
 /// Opens sessions for clients with an MQTT token, ignoring their user name and client id.
-pub struct Clients(pub Arc<App>);
+pub struct DshSessionFactory(pub Arc<DshState>);
 
-impl SessionFactory for Clients {
+impl SessionFactory for DshSessionFactory {
     fn open<'a>(
         &'a self,
         login: &'a MqttLogin,
@@ -33,9 +33,13 @@ impl SessionFactory for Clients {
             };
             let claims = match app.access.tokens.verify_mqtt(token, app.clock.now_ms()) {
                 Ok(claims) => claims,
-                Err(error @ (Refused::Expired | Refused::Revoked | Refused::IsRest)) => {
+                Err(
+                    error @ (MessagingTokenError::Expired
+                    | MessagingTokenError::Revoked
+                    | MessagingTokenError::ExpectedMqttToken),
+                ) => {
                     count_refused_token(app, &login.peer, &error).await;
-                    let is_wrong_kind = matches!(error, Refused::IsRest);
+                    let is_wrong_kind = matches!(error, MessagingTokenError::ExpectedMqttToken);
                     let code = if is_wrong_kind { RefusalCode::Credentials } else { RefusalCode::NotAuthorized };
                     return Err(ConnectRefusal::new(code, error.to_string()));
                 }
@@ -43,9 +47,9 @@ impl SessionFactory for Clients {
                 Err(_) => return Ok(None),
             };
             // The key is unambiguous, since neither name can contain a slash.
-            let place = clients.acquire(&format!("dsh/{}/{}", claims.tenant, claims.client_id)).await?;
-            let session: Box<dyn Session> = Box::new(ClientSession::new(app.clone(), claims));
-            Ok(Some((session, place)))
+            let lease = clients.acquire(&format!("dsh/{}/{}", claims.tenant, claims.client_id)).await?;
+            let session: Box<dyn Session> = Box::new(DshSession::new(app.clone(), claims));
+            Ok(Some((session, lease)))
         }
         .boxed()
     }

@@ -10,9 +10,9 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 
-use super::deliveries::Deliveries;
-use super::publications::{New, Publications};
-use crate::dsh::App;
+use super::deliveries::ClientSubscriptions;
+use super::publish_queue::{PublishQueue, RoutedPublication};
+use crate::dsh::DshState;
 use crate::dsh::access::permissions::split_topic;
 use crate::dsh::access::tokens::MqttClaims;
 use crate::dsh::live::{check_filter, check_key};
@@ -20,30 +20,30 @@ use crate::dsh::log::Qos;
 use crate::dsh::streams::NewPublication;
 use crate::mqtt::session::{DeliveryTag, DrainContext, IncomingPublication, Session, SessionEvent, SubscribeError};
 
-const PAYLOAD_BYTES: usize = 128 << 10;
+const MAX_PAYLOAD_BYTES: usize = 128 << 10;
 
-pub(super) struct ClientSession {
-    app: Arc<App>,
+pub(super) struct DshSession {
+    app: Arc<DshState>,
     claims: Arc<MqttClaims>,
-    publications: Publications,
-    deliveries: Deliveries,
+    publications: PublishQueue,
+    deliveries: ClientSubscriptions,
 }
 
-impl ClientSession {
-    pub(super) fn new(app: Arc<App>, claims: MqttClaims) -> Self {
+impl DshSession {
+    pub(super) fn new(app: Arc<DshState>, claims: MqttClaims) -> Self {
         let claims = Arc::new(claims);
-        let publications = Publications::new(app.clone(), claims.clone());
-        let deliveries = Deliveries::new(app.streams.clone());
+        let publications = PublishQueue::new(app.clone(), claims.clone());
+        let deliveries = ClientSubscriptions::new(app.streams.clone());
         Self { app, claims, publications, deliveries }
     }
 
     /// A connection stays open after its token expires, but not after its API client is deleted.
     fn check_client(&self) -> Result<(), Cow<'static, str>> {
-        let client = self.app.access.clients.current(&self.claims.tenant, self.claims.generation);
+        let client = self.app.access.clients.get_generation(&self.claims.tenant, self.claims.generation);
         client.map(drop).ok_or("its API client was deleted".into())
     }
 
-    fn read(&self, publication: IncomingPublication) -> Result<New, Cow<'static, str>> {
+    fn validate_publication(&self, publication: IncomingPublication) -> Result<RoutedPublication, Cow<'static, str>> {
         let IncomingPublication { mut topic, payload, qos, retained, .. } = publication;
         if qos > 1 {
             return Err("it has published with quality of service 2, which the Messaging API does not support".into());
@@ -52,7 +52,7 @@ impl ClientSession {
             return Err(format!("its token does not allow it to publish to {topic:?}").into());
         }
         let Some(payload) = payload else {
-            return Err(format!("it has published a message of more than {PAYLOAD_BYTES} bytes").into());
+            return Err(format!("it has published a message of more than {MAX_PAYLOAD_BYTES} bytes").into());
         };
         let found = split_topic(&topic).and_then(|(stream, key)| Some((self.app.streams.get(stream)?, key)));
         let Some((stream, key)) = found else { return Err(format!("there is no stream for {topic:?}").into()) };
@@ -65,39 +65,39 @@ impl ClientSession {
     }
 }
 
-impl Session for ClientSession {
+impl Session for DshSession {
     fn client_id(&self) -> Option<&str> {
         Some(&self.claims.client_id)
     }
 
     fn max_payload_bytes(&self) -> usize {
-        PAYLOAD_BYTES
+        MAX_PAYLOAD_BYTES
     }
 
     fn publish(&mut self, publication: IncomingPublication) -> Result<(), Cow<'static, str>> {
         self.check_client()?;
-        let new = self.read(publication)?;
-        self.publications.push(new);
+        let routed = self.validate_publication(publication)?;
+        self.publications.push(routed);
         Ok(())
     }
 
     fn is_busy(&self) -> bool {
-        self.deliveries.is_held_up()
+        self.deliveries.is_backlogged()
     }
 
     fn is_throttled(&self) -> bool {
         self.publications.is_throttled()
     }
 
-    fn drain(&mut self, DrainContext { lease: place, stopping, has_unread }: DrainContext) -> BoxFuture<'_, ()> {
+    fn drain(&mut self, DrainContext { lease, stopping, has_unread }: DrainContext) -> BoxFuture<'_, ()> {
         async move {
             // Dropping the old value unsubscribes from everything.
-            self.deliveries = Deliveries::new(self.app.streams.clone());
+            self.deliveries = ClientSubscriptions::new(self.app.streams.clone());
             self.publications.discard_unacknowledged();
             if has_unread {
                 self.publications.count_unread();
             }
-            let (mut place, mut stopping) = (Some(place), pin!(stopping.cancelled().fuse()));
+            let (mut lease, mut stopping) = (Some(lease), pin!(stopping.cancelled().fuse()));
             poll_fn(|context| {
                 if self.check_client().is_err() {
                     return Poll::Ready(());
@@ -108,7 +108,7 @@ impl Session for ClientSession {
                 let drained = self.publications.poll_drained(context);
                 // Release the client id only once no earlier connection is draining, so that a client has at most two
                 // queues.
-                place.take_if(|_| self.publications.is_first());
+                lease.take_if(|_| self.publications.holds_lock());
                 drained
             })
             .await;
@@ -126,24 +126,20 @@ impl Session for ClientSession {
     }
 
     fn on_write_timeout(&mut self) {
-        self.deliveries.give_up();
+        self.deliveries.count_undelivered();
     }
 
-    fn subscribe<'a>(
-        &'a mut self,
-        filter: &'a str,
-        _acknowledged: bool,
-    ) -> BoxFuture<'a, Result<bool, SubscribeError>> {
+    fn subscribe<'a>(&'a mut self, filter: &'a str, _needs_ack: bool) -> BoxFuture<'a, Result<bool, SubscribeError>> {
         async move {
             self.check_client().map_err(SubscribeError::Connection)?;
             if !self.claims.permissions.may_subscribe(filter) {
                 let reason = format!("its token does not allow it to subscribe to {filter:?}");
                 return Err(SubscribeError::Connection(reason.into()));
             }
-            let (stream, below) = split_topic(filter).ok_or("the filter does not name a stream")?;
-            check_filter(below)?;
+            let (stream, relative_filter) = split_topic(filter).ok_or("the filter does not name a stream")?;
+            check_filter(relative_filter)?;
             let stream = self.app.streams.get(stream).ok_or("there is no such stream")?;
-            self.deliveries.subscribe(stream, below)?;
+            self.deliveries.subscribe(stream, relative_filter)?;
             // Always grant QoS 0, regardless of the requested level.
             Ok(false)
         }
@@ -151,8 +147,8 @@ impl Session for ClientSession {
     }
 
     fn unsubscribe(&mut self, filter: &str) {
-        if let Some((stream, below)) = split_topic(filter) {
-            self.deliveries.unsubscribe(stream, below);
+        if let Some((stream, relative_filter)) = split_topic(filter) {
+            self.deliveries.unsubscribe(stream, relative_filter);
         }
     }
 
@@ -163,7 +159,7 @@ impl Session for ClientSession {
     fn ready(&mut self) -> BoxFuture<'_, ()> {
         poll_fn(move |context| {
             let published = self.publications.poll_ready(context);
-            if published.is_ready() { published } else { self.deliveries.poll_filled(context) }
+            if published.is_ready() { published } else { self.deliveries.poll_ready(context) }
         })
         .boxed()
     }
@@ -173,13 +169,13 @@ impl Session for ClientSession {
             if let Err(reason) = self.check_client() {
                 return vec![SessionEvent::End(reason)];
             }
-            let (done, mut end) = self.publications.take();
-            let mut events: Vec<_> = std::iter::repeat_with(|| SessionEvent::Published).take(done).collect();
-            match self.deliveries.take().await {
+            let (completed, mut end) = self.publications.take_completed();
+            let mut events: Vec<_> = std::iter::repeat_with(|| SessionEvent::Published).take(completed).collect();
+            match self.deliveries.next_packets().await {
                 Ok(packets) => events.extend(packets.into_iter().map(SessionEvent::Packets)),
                 Err(error) => end = Some(format!("missed messages could not be read from the log: {error}").into()),
             }
-            if self.deliveries.take_lost_stream() {
+            if self.deliveries.take_stream_deleted() {
                 // When the client resubscribes, it finds out which streams still exist.
                 end = Some("a stream that it has subscribed to was deleted".into());
             }

@@ -16,15 +16,15 @@ const LINES_MEDIA_TYPES: [&str; 4] =
     ["application/x-ndjson", "application/ndjson", "application/jsonl", "application/x-jsonlines"];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Format {
+pub(super) enum BulkFormat {
     Array,
     /// Any whitespace may separate the objects, or none: `curl -d @FILE` removes line breaks, and `jq` adds some.
     Lines,
 }
 
-impl Format {
+impl BulkFormat {
     /// `None` for a single record. Detects the format from the body where possible, because tools often send a default `Content-Type`.
-    pub(super) fn of(headers: &HeaderMap, body: &[u8]) -> Option<Self> {
+    pub(super) fn detect(headers: &HeaderMap, body: &[u8]) -> Option<Self> {
         if body.trim_ascii_start().first()? == &b'[' {
             return Some(Self::Array);
         }
@@ -39,14 +39,14 @@ impl Format {
 
 /// The position of a record in the request body, for error messages.
 #[derive(Clone, Copy)]
-pub(super) enum Location {
+pub(super) enum BodyLocation {
     /// A zero-based array index.
     Index(usize),
     /// The line number and the record number, both one-based. They differ unless each line holds exactly one record.
     Line(usize, usize),
 }
 
-impl fmt::Display for Location {
+impl fmt::Display for BodyLocation {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Index(index) => write!(formatter, "records[{index}]"),
@@ -56,7 +56,7 @@ impl fmt::Display for Location {
     }
 }
 
-impl Location {
+impl BodyLocation {
     fn annotate(self, error: InvalidInput) -> InvalidInput {
         match self {
             Self::Index(_) => error.within(&self.to_string()),
@@ -65,26 +65,26 @@ impl Location {
     }
 }
 
-pub(super) struct Bulk {
-    pub(super) format: Format,
+pub(super) struct BulkRequest {
+    pub(super) format: BulkFormat,
     pub(super) records: Vec<NewRecord>,
     /// One for each record.
-    pub(super) locations: Vec<Location>,
+    pub(super) locations: Vec<BodyLocation>,
 }
 
-impl Bulk {
-    pub(super) fn parse(format: Format, body: &[u8], limits: &JsonLimits) -> Result<Self, InvalidInput> {
+impl BulkRequest {
+    pub(super) fn parse(format: BulkFormat, body: &[u8], limits: &JsonLimits) -> Result<Self, InvalidInput> {
         let text = str::from_utf8(body).map_err(|error| {
-            let line = 1 + line_breaks(&body[..error.valid_up_to()]);
+            let line = 1 + count_line_breaks(&body[..error.valid_up_to()]);
             InvalidInput::unreadable(&format!("line {line}"), "is not UTF-8; convert the text to that encoding")
         })?;
         let mut bulk = Self { format, records: Vec::new(), locations: Vec::new() };
         match format {
-            Format::Array => {
+            BulkFormat::Array => {
                 serde_json::from_str::<IgnoredAny>(text).map_err(|error| explain_syntax_error(text, &error))?;
-                for_each_element(text, |raw| bulk.push(raw, Location::Index(bulk.records.len()), limits))?;
+                for_each_element(text, |raw| bulk.push(raw, BodyLocation::Index(bulk.records.len()), limits))?;
             }
-            Format::Lines => bulk.push_lines(text, limits)?,
+            BulkFormat::Lines => bulk.push_lines(text, limits)?,
         }
         Ok(bulk)
     }
@@ -94,16 +94,16 @@ impl Bulk {
         let (mut line, mut counted) = (1, 0);
         loop {
             let start = text.len() - text[values.byte_offset()..].trim_ascii_start().len();
-            line += line_breaks(&text.as_bytes()[counted..start]);
+            line += count_line_breaks(&text.as_bytes()[counted..start]);
             counted = start;
-            let location = Location::Line(line, self.records.len() + 1);
+            let location = BodyLocation::Line(line, self.records.len() + 1);
             let Some(value) = values.next() else { return Ok(()) };
             let raw = value.map_err(|error| location.annotate(explain_syntax_error(text, &error)))?;
             self.push(raw.get(), location, limits)?;
         }
     }
 
-    fn push(&mut self, raw: &str, location: Location, limits: &JsonLimits) -> Result<(), InvalidInput> {
+    fn push(&mut self, raw: &str, location: BodyLocation, limits: &JsonLimits) -> Result<(), InvalidInput> {
         if self.records.len() == limits.elements {
             let limit = limits.elements;
             let reason = format!("a request can have at most {limit} records (limits.bulk_count); split it up");
@@ -115,6 +115,6 @@ impl Bulk {
     }
 }
 
-fn line_breaks(bytes: &[u8]) -> usize {
+fn count_line_breaks(bytes: &[u8]) -> usize {
     memchr::memchr_iter(b'\n', bytes).count()
 }

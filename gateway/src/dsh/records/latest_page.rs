@@ -5,13 +5,13 @@ use std::borrow::Cow;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
-use super::selection::{check_names, page_size};
+use super::selection::{check_parameter_names, page_size};
 use crate::base::json::InvalidInput;
-use crate::dsh::live::{Cursor, check_key};
+use crate::dsh::live::{ScanCursor, check_key};
 use crate::http::request::parameter;
 
 pub(super) struct LatestPageRequest {
-    pub(super) after: Option<Cursor>,
+    pub(super) after: Option<ScanCursor>,
     pub(super) max: usize,
 }
 
@@ -22,30 +22,30 @@ impl LatestPageRequest {
         if after.is_none() && parameter(query, "max").is_none() {
             return Ok(None);
         }
-        check_names(query, &["key", "after", "max"])?;
+        check_parameter_names(query, &["key", "after", "max"])?;
         let invalid =
             || InvalidInput::new("after", "is not a cursor; follow the address in `next` of the previous page");
-        let after = after.map(|text| decode(text).ok_or_else(invalid)).transpose()?;
+        let after = after.map(|text| decode_cursor(text).ok_or_else(invalid)).transpose()?;
         Ok(Some(Self { after, max: page_size(query)? }))
     }
 
-    pub(super) fn query(&self, filter: &str) -> String {
+    pub(super) fn to_query_string(&self, filter: &str) -> String {
         let mut query = form_urlencoded::Serializer::new(String::new());
         query.append_pair("key", filter).append_pair("max", &self.max.to_string());
-        query.extend_pairs(self.after.as_ref().map(|cursor| ("after", encode(cursor)))).finish()
+        query.extend_pairs(self.after.as_ref().map(|cursor| ("after", encode_cursor(cursor)))).finish()
     }
 }
 
 /// Uses base64 so that clients treat the cursor as opaque, and so that the longest key fits into a request line.
-fn encode(Cursor { wildcard_level, key }: &Cursor) -> String {
+fn encode_cursor(ScanCursor { wildcard_level, key }: &ScanCursor) -> String {
     let level = wildcard_level.map(|level| level.to_string()).unwrap_or_default();
     URL_SAFE_NO_PAD.encode(format!("{level}:{key}"))
 }
 
-fn decode(text: &str) -> Option<Cursor> {
+fn decode_cursor(text: &str) -> Option<ScanCursor> {
     let text = String::from_utf8(URL_SAFE_NO_PAD.decode(text).ok()?).ok()?;
     let (level, key) = text.split_once(':')?;
     check_key(key).ok()?;
     let wildcard_level = if level.is_empty() { None } else { Some(level.parse().ok()?) };
-    Some(Cursor { wildcard_level, key: key.into() })
+    Some(ScanCursor { wildcard_level, key: key.into() })
 }

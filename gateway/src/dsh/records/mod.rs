@@ -1,9 +1,9 @@
 //! The HTTP API through which local services write and read stream records.
 
 mod bulk;
-mod keys;
+pub(crate) mod handlers;
+mod key_validation;
 mod latest_page;
 mod new_record;
 mod rendering;
-pub(crate) mod requests;
 mod selection;

@@ -8,7 +8,7 @@ use base64::engine::general_purpose::GeneralPurpose;
 use base64::engine::{DecodePaddingMode, GeneralPurposeConfig};
 use bytes::Bytes;
 
-use super::keys;
+use super::key_validation;
 use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits};
 use crate::dsh::log::{Envelopes, Qos};
 use crate::dsh::streams::{NewPublication, NewRecord};
@@ -18,51 +18,51 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
     &STANDARD,
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
-const PUBLISHER_BYTES: usize = 1024;
+const MAX_PUBLISHER_BYTES: usize = 1024;
 
 /// Parses one JSON object.
 pub(super) fn parse(body: &[u8], limits: &JsonLimits) -> Result<NewRecord, InvalidInput> {
-    let members = JsonFields::parse(body, limits)?;
-    if members.get("keyEnvelope").is_none() && members.get("dataEnvelope").is_none() {
-        return plain(&members, limits);
+    let fields = JsonFields::parse(body, limits)?;
+    if fields.get("keyEnvelope").is_none() && fields.get("dataEnvelope").is_none() {
+        return parse_plain(&fields, limits);
     }
-    members.reject_unknown(&["keyEnvelope", "dataEnvelope"])?;
+    fields.reject_unknown(&["keyEnvelope", "dataEnvelope"])?;
     let envelope = |name| {
         let raw =
-            members.get(name).ok_or_else(|| InvalidInput::new(name, "is missing; a record needs both envelopes"))?;
-        decode(&json::string(raw, name)?, name)
+            fields.get(name).ok_or_else(|| InvalidInput::new(name, "is missing; a record needs both envelopes"))?;
+        decode_base64(&json::string(raw, name)?, name)
     };
     Ok(NewRecord::Enveloped(Envelopes { key: envelope("keyEnvelope")?, data: envelope("dataEnvelope")? }))
 }
 
-fn plain(members: &JsonFields<'_>, limits: &JsonLimits) -> Result<NewRecord, InvalidInput> {
-    members.reject_unknown(&["key", "payload", "encoding", "retained", "qos", "publisher", "tracing"])?;
-    let text = |name: &str| members.get(name).map(|raw| json::string(raw, name)).transpose();
+fn parse_plain(fields: &JsonFields<'_>, limits: &JsonLimits) -> Result<NewRecord, InvalidInput> {
+    fields.reject_unknown(&["key", "payload", "encoding", "retained", "qos", "publisher", "tracing"])?;
+    let text = |name: &str| fields.get(name).map(|raw| json::string(raw, name)).transpose();
     let key = text("key")?
         .ok_or_else(|| InvalidInput::new("key", "is missing; set it to the topic, relative to the stream"))?;
-    keys::topic(&key)?;
+    key_validation::check_record_key(&key)?;
     let payload = text("payload")?;
     let payload = match text("encoding")?.as_deref() {
         None | Some("text") => payload.map(|payload| Bytes::from(payload.into_owned())),
-        Some("base64") => payload.map(|payload| decode(&payload, "payload")).transpose()?,
+        Some("base64") => payload.map(|payload| decode_base64(&payload, "payload")).transpose()?,
         Some(_) => return Err(InvalidInput::new("encoding", "must be text or base64")),
     };
-    let retained = members.get("retained").map(|raw| json::boolean(raw, "retained")).transpose()?;
-    let qos = match members.get("qos") {
+    let retained = fields.get("retained").map(|raw| json::boolean(raw, "retained")).transpose()?;
+    let qos = match fields.get("qos") {
         // Data frame libraries write integers with a decimal point if a column has missing values.
         None | Some("0" | "0.0") => Qos::BestEffort,
         Some("1" | "1.0") => Qos::Reliable,
         Some(_) => return Err(InvalidInput::new("qos", "must be 0 or 1")),
     };
     let publisher = text("publisher")?;
-    if publisher.as_ref().is_some_and(|name| name.len() > PUBLISHER_BYTES) {
-        return Err(InvalidInput::new("publisher", format!("is longer than {PUBLISHER_BYTES} bytes")));
+    if publisher.as_ref().is_some_and(|name| name.len() > MAX_PUBLISHER_BYTES) {
+        return Err(InvalidInput::new("publisher", format!("is longer than {MAX_PUBLISHER_BYTES} bytes")));
     }
     let mut tracing = BTreeMap::new();
-    if let Some(raw) = members.get("tracing") {
-        for member in &JsonFields::from_validated(raw, limits).map_err(|error| error.within("tracing"))? {
-            let value = json::string(member.raw, &member.name).map_err(|error| error.within("tracing"))?;
-            tracing.insert(member.name.to_string(), value.into_owned());
+    if let Some(raw) = fields.get("tracing") {
+        for field in &JsonFields::from_validated(raw, limits).map_err(|error| error.within("tracing"))? {
+            let value = json::string(field.raw, &field.name).map_err(|error| error.within("tracing"))?;
+            tracing.insert(field.name.to_string(), value.into_owned());
         }
     }
     let publication =
@@ -70,7 +70,7 @@ fn plain(members: &JsonFields<'_>, limits: &JsonLimits) -> Result<NewRecord, Inv
     Ok(NewRecord::Plain(publisher.map(std::borrow::Cow::into_owned), publication))
 }
 
-fn decode(text: &str, name: &str) -> Result<Bytes, InvalidInput> {
+fn decode_base64(text: &str, name: &str) -> Result<Bytes, InvalidInput> {
     BASE64.decode(text).map(Into::into).map_err(|_| InvalidInput::new(name, "must be base64"))
 }
 
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_payload_is_a_deletion_and_an_empty_one_is_not() {
+    fn missing_payload_is_a_deletion_but_empty_is_not() {
         let payload = |body: &str| match parse(body).unwrap() {
             NewRecord::Plain(_, publication) => publication.payload,
             NewRecord::Enveloped(envelopes) => panic!("{envelopes:?}"),
@@ -103,8 +103,8 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_the_member() {
-        for (body, said) in [
+    fn errors_name_the_invalid_field() {
+        for (body, expected) in [
             ("{}", "key: is missing"),
             (r#"{"key":"a/+"}"#, "key: cannot be a topic"),
             (r#"{"key":"/tt/s/a"}"#, "key: must be relative to the stream: leave out /tt/s/"),
@@ -120,7 +120,7 @@ mod tests {
             (r#"{"keyEnvelope":"","dataEnvelope":"","key":"a"}"#, "key: is not a known field"),
         ] {
             let error = parse(body).unwrap_err().to_string();
-            assert!(error.starts_with(said), "{body}: {error}");
+            assert!(error.starts_with(expected), "{body}: {error}");
         }
     }
 }

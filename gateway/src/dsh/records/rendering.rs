@@ -8,20 +8,20 @@ use serde_json::{Value, json};
 use crate::base::timestamps;
 use crate::dsh::live::TopicValue;
 use crate::dsh::log::envelope::{DataEnvelope, KeyEnvelope};
-use crate::dsh::log::{Fault, Place, Qos, Record};
+use crate::dsh::log::{LogRecord, Qos, RecordFault, RecordLocation};
 
 /// Renders a record with its raw envelopes, plus their decoded fields in the format that services send.
-pub(super) fn record(record: &Record) -> Value {
+pub(super) fn record_json(record_json: &LogRecord) -> Value {
     let mut body = json!({
-        "origin": &*record.place.origin,
-        "partition": record.place.partition,
-        "offset": record.place.offset,
-        "mark": record.mark.0,
-        "time": timestamps::format_ms(record.time_ms),
-        "keyEnvelope": STANDARD.encode(&record.key_envelope),
-        "dataEnvelope": STANDARD.encode(&record.data_envelope),
+        "origin": &*record_json.location.origin,
+        "partition": record_json.location.partition,
+        "offset": record_json.location.offset,
+        "mark": record_json.mark.0,
+        "time": timestamps::format_ms(record_json.time_ms),
+        "keyEnvelope": STANDARD.encode(&record_json.key_envelope),
+        "dataEnvelope": STANDARD.encode(&record_json.data_envelope),
     });
-    if let Ok(KeyEnvelope { header, key }) = KeyEnvelope::decode(record.key_envelope.clone()) {
+    if let Ok(KeyEnvelope { header, key }) = KeyEnvelope::decode(record_json.key_envelope.clone()) {
         let header = header.unwrap_or_default();
         let identity = header.identifier.unwrap_or_default();
         body["key"] = key.into();
@@ -30,20 +30,23 @@ pub(super) fn record(record: &Record) -> Value {
         body["retained"] = header.retained.into();
         body["qos"] = i32::from(header.qos > 0).into();
     }
-    if let Ok(DataEnvelope { payload, tracing }) = DataEnvelope::decode(record.data_envelope.clone()) {
-        put_payload(&mut body, payload.as_deref());
+    if let Ok(DataEnvelope { payload, tracing }) = DataEnvelope::decode(record_json.data_envelope.clone()) {
+        set_payload(&mut body, payload.as_deref());
         if !tracing.is_empty() {
             body["tracing"] = json!(tracing);
         }
     }
-    if let Err(fault) = record.publication() {
+    if let Err(fault) = record_json.publication() {
         body["fault"] = fault.to_string().into();
     }
     body
 }
 
 /// Renders the location of a new record, and the fault if it is invalid.
-pub(super) fn receipt(Place { origin, partition, offset }: &Place, fault: Option<Fault>) -> Value {
+pub(super) fn receipt_json(
+    RecordLocation { origin, partition, offset }: &RecordLocation,
+    fault: Option<RecordFault>,
+) -> Value {
     let mut body = json!({"origin": &**origin, "partition": partition, "offset": offset});
     if let Some(fault) = fault {
         body["fault"] = fault.to_string().into();
@@ -51,7 +54,7 @@ pub(super) fn receipt(Place { origin, partition, offset }: &Place, fault: Option
     body
 }
 
-pub(super) fn latest((topic, value): &TopicValue) -> Value {
+pub(super) fn latest_value_json((topic, value): &TopicValue) -> Value {
     let mut body = json!({
         "topic": topic,
         "key": &*value.key,
@@ -61,12 +64,12 @@ pub(super) fn latest((topic, value): &TopicValue) -> Value {
         "offset": value.offset,
         "time": timestamps::format_ms(value.time_ms),
     });
-    put_payload(&mut body, Some(&value.payload));
+    set_payload(&mut body, Some(&value.payload));
     body
 }
 
 /// Sets the payload as text if it is valid UTF-8, and as base64 otherwise.
-fn put_payload(body: &mut Value, payload: Option<&[u8]>) {
+fn set_payload(body: &mut Value, payload: Option<&[u8]>) {
     let Some(payload) = payload else { return };
     let (text, encoding) = match std::str::from_utf8(payload) {
         Ok(text) => (text.to_owned(), "text"),

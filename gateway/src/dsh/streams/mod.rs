@@ -1,9 +1,9 @@
 //! The registry of streams. Each stream has a name, settings, a log and in-memory state.
 
-mod definition;
 mod forwarding;
-mod publications;
-pub(crate) mod requests;
+pub(crate) mod handlers;
+mod publishing;
+mod settings;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -11,11 +11,13 @@ use std::sync::{Arc, PoisonError, RwLock};
 use sqlx::{Row as _, SqlitePool};
 use tokio_util::sync::CancellationToken;
 
-pub use self::definition::{Definition, Retention};
-pub use self::publications::{NewPublication, NewRecord, Publisher};
-use super::live::Live;
-use super::log::sqlite::Logs;
-use super::log::{self, Follower, Log, Mark, Place, Publication, Query, Record, SearchResult};
+pub use self::publishing::{NewPublication, NewRecord, StreamPublisher};
+pub use self::settings::{StreamRetention, StreamSettings};
+use super::live::LiveStream;
+use super::log::sqlite::SqliteLogs;
+use super::log::{
+    self, LogMark, LogRecord, PublicationSink, RecordLocation, RecordLog, SearchQuery, SearchResult, StreamPublication,
+};
 use crate::access::DEFAULT_TENANT;
 use crate::base::json::JsonLimits;
 use crate::base::message::Tenant;
@@ -24,14 +26,14 @@ use crate::http::problem::{Problem, ProblemKind};
 use crate::store::{Statement, StoreError, Value};
 
 /// The streams of the gateway, by name.
-pub struct Streams {
+pub struct StreamRegistry {
     by_name: RwLock<BTreeMap<Arc<str>, Arc<Stream>>>,
     /// The row id for the next stream. Its lock also serializes changes to streams.
-    next: tokio::sync::Mutex<i64>,
-    logs: Logs,
+    next_row: tokio::sync::Mutex<i64>,
+    logs: SqliteLogs,
     writer: Writer,
     /// `dsh.latest_bytes`
-    latest_bytes: usize,
+    max_latest_bytes: usize,
 }
 
 /// A stream: a partitioned log with latest values and subscribers.
@@ -39,13 +41,13 @@ pub struct Stream {
     /// The name, as in `/tt/NAME/...`.
     pub name: Arc<str>,
     /// The latest values and subscribers.
-    pub live: Arc<Live>,
+    pub live: Arc<LiveStream>,
     /// Cancelled when the stream is deleted.
     pub deleted: CancellationToken,
-    log: Box<dyn Log>,
+    log: Box<dyn RecordLog>,
     row: i64,
     created_ms: i64,
-    definition: RwLock<Definition>,
+    settings: RwLock<StreamSettings>,
 }
 
 /// The caller's tenant is not in the stream's list of tenants.
@@ -65,8 +67,8 @@ impl From<TenantNotListed> for Problem {
     }
 }
 
-impl Follower for Live {
-    fn forward(&self, publication: Publication) {
+impl PublicationSink for LiveStream {
+    fn forward(&self, publication: StreamPublication) {
         self.forward(publication);
     }
 
@@ -78,8 +80,8 @@ impl Follower for Live {
 impl Stream {
     /// Returns the current settings.
     #[must_use]
-    pub fn definition(&self) -> Definition {
-        self.definition.read().unwrap_or_else(PoisonError::into_inner).clone()
+    pub fn settings(&self) -> StreamSettings {
+        self.settings.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Checks that the services of `tenant` may read and write this stream.
@@ -87,7 +89,7 @@ impl Stream {
     /// # Errors
     /// Fails if the stream has a list of tenants and `tenant` is not in it.
     pub fn check_tenant(&self, tenant: &Tenant) -> Result<(), TenantNotListed> {
-        match self.definition().tenants {
+        match self.settings().tenants {
             Some(tenants) if !tenants.contains(tenant.as_str()) => {
                 Err(TenantNotListed { stream: self.name.clone(), tenant: tenant.clone() })
             }
@@ -100,46 +102,51 @@ impl Stream {
     ///
     /// # Errors
     /// Fails if the database cannot be read.
-    pub async fn read(&self, from: &Place, most: usize) -> Result<Vec<Record>, StoreError> {
-        self.log.read(from, most).await
+    pub async fn read(&self, from: &RecordLocation, max: usize) -> Result<Vec<LogRecord>, StoreError> {
+        self.log.read(from, max).await
     }
 
     /// Returns the next records that may match `query`, in arrival order, with the same limits as [`Stream::read`].
     ///
     /// # Errors
     /// Fails if the database cannot be read.
-    pub async fn search(&self, query: Query<'_>, max: usize) -> Result<SearchResult, StoreError> {
+    pub async fn search(&self, query: SearchQuery<'_>, max: usize) -> Result<SearchResult, StoreError> {
         self.log.search(query, max).await
     }
 
     /// Watches the mark of the newest committed record.
     #[must_use]
-    pub fn newest(&self) -> tokio::sync::watch::Receiver<Mark> {
-        self.log.newest()
+    pub fn watch_newest(&self) -> tokio::sync::watch::Receiver<LogMark> {
+        self.log.watch_newest()
     }
 }
 
-impl Streams {
+impl StreamRegistry {
     /// Loads all streams from the database.
     ///
     /// # Errors
     /// Fails if the database cannot be read or holds invalid settings.
-    pub async fn load(store: &SqlitePool, writer: Writer, logs: Logs, latest_bytes: usize) -> Result<Self, StoreError> {
-        let next: i64 = sqlx::query_scalar("SELECT ifnull(max(id), 0) + 1 FROM stream").fetch_one(store).await?;
+    pub async fn load(
+        store: &SqlitePool,
+        writer: Writer,
+        logs: SqliteLogs,
+        max_latest_bytes: usize,
+    ) -> Result<Self, StoreError> {
+        let next_row: i64 = sqlx::query_scalar("SELECT ifnull(max(id), 0) + 1 FROM stream").fetch_one(store).await?;
         let rows = sqlx::query("SELECT id, name, created, body FROM stream WHERE name IS NOT NULL");
-        let streams = Self { by_name: RwLock::default(), next: next.into(), logs, writer, latest_bytes };
+        let streams = Self { by_name: RwLock::default(), next_row: next_row.into(), logs, writer, max_latest_bytes };
         for row in rows.fetch_all(store).await? {
             let (name, body): (&str, &str) = (row.try_get(1)?, row.try_get(3)?);
-            let definition = Definition::default().with(body.as_bytes(), &JsonLimits::default());
-            let definition = definition.map_err(|error| StoreError::Damaged(format!("stream {name}: {error}")))?;
-            streams.open(row.try_get(0)?, name, row.try_get(2)?, definition).await?;
+            let settings = StreamSettings::default().merge_json(body.as_bytes(), &JsonLimits::default());
+            let settings = settings.map_err(|error| StoreError::Damaged(format!("stream {name}: {error}")))?;
+            streams.open(row.try_get(0)?, name, row.try_get(2)?, settings).await?;
         }
         Ok(streams)
     }
 
     /// Waits until all earlier publications have been committed or have failed.
-    pub async fn settle(&self) {
-        self.logs.settle().await;
+    pub async fn flush(&self) {
+        self.logs.flush().await;
     }
 
     /// Looks up a stream by name.
@@ -157,7 +164,7 @@ impl Streams {
     /// The names of the streams that have no list of tenants, and so are open to the services of all tenants.
     #[must_use]
     pub fn open_to_all_tenants(&self) -> Vec<Arc<str>> {
-        let open = self.list().into_iter().filter(|stream| stream.definition().tenants.is_none());
+        let open = self.list().into_iter().filter(|stream| stream.settings().tenants.is_none());
         open.map(|stream| stream.name.clone()).collect()
     }
 
@@ -167,10 +174,10 @@ impl Streams {
         row: i64,
         name: &str,
         created_ms: i64,
-        definition: Definition,
+        settings: StreamSettings,
     ) -> Result<Arc<Stream>, StoreError> {
-        let (name, live): (Arc<str>, _) = (name.into(), Arc::new(Live::new(name, self.latest_bytes)));
-        let log = self.logs.of_stream(row, definition.can_retain, live.clone()).await?;
+        let (name, live): (Arc<str>, _) = (name.into(), Arc::new(LiveStream::new(name, self.max_latest_bytes)));
+        let log = self.logs.open_stream(row, settings.can_retain, live.clone()).await?;
         let stream = Stream {
             name: name.clone(),
             live,
@@ -178,24 +185,30 @@ impl Streams {
             log: Box::new(log),
             row,
             created_ms,
-            definition: definition.into(),
+            settings: settings.into(),
         };
         let stream = Arc::new(stream);
         self.by_name.write().unwrap_or_else(PoisonError::into_inner).insert(name, stream.clone());
         Ok(stream)
     }
 
-    async fn store(&self, row: i64, name: &str, created_ms: i64, definition: &Definition) -> Result<(), WriteError> {
-        let body = definition.to_json().to_string();
+    async fn insert_row(
+        &self,
+        row: i64,
+        name: &str,
+        created_ms: i64,
+        settings: &StreamSettings,
+    ) -> Result<(), WriteError> {
+        let body = settings.to_json().to_string();
         let values = vec![Value::Int(row), Value::Text(name.to_owned()), Value::Int(created_ms), Value::Text(body)];
         let sql = "INSERT INTO stream(id, name, created, body) VALUES (?, ?, ?, ?)";
         self.writer.commit_rows(vec![Statement { sql, values }]).await
     }
 
-    async fn change(&self, stream: &Stream, definition: Definition) -> Result<(), WriteError> {
-        let values = vec![Value::Text(definition.to_json().to_string()), Value::Int(stream.row)];
+    async fn update_settings(&self, stream: &Stream, settings: StreamSettings) -> Result<(), WriteError> {
+        let values = vec![Value::Text(settings.to_json().to_string()), Value::Int(stream.row)];
         self.writer.commit_rows(vec![Statement { sql: "UPDATE stream SET body = ? WHERE id = ?", values }]).await?;
-        *stream.definition.write().unwrap_or_else(PoisonError::into_inner) = definition;
+        *stream.settings.write().unwrap_or_else(PoisonError::into_inner) = settings;
         Ok(())
     }
 
@@ -206,7 +219,7 @@ impl Streams {
         self.writer.delete_rows(vec![Statement { sql: "UPDATE stream SET name = NULL WHERE id = ?", values }]).await?;
         self.by_name.write().unwrap_or_else(PoisonError::into_inner).remove(&stream.name);
         stream.deleted.cancel();
-        stream.live.delete();
+        stream.live.mark_deleted();
         Ok(())
     }
 
@@ -215,14 +228,14 @@ impl Streams {
     ///
     /// # Errors
     /// Fails if the purge is incomplete. It is safe to retry.
-    pub async fn purge(&self, tenant: &str) -> Result<(), BackgroundJobError> {
-        let gateway = Publisher::client(DEFAULT_TENANT, "tidegate");
+    pub async fn purge_tenant(&self, tenant: &str) -> Result<(), BackgroundJobError> {
+        let gateway = StreamPublisher::client(DEFAULT_TENANT, "tidegate");
         for stream in self.list() {
-            for key in stream.log.latest_of(tenant).await? {
+            for key in stream.log.latest_keys_from(tenant).await? {
                 if let Some(receipt) = stream.delete_latest(&gateway, &key, tenant).await
-                    && let Err(log::Refused::Store(refused)) = receipt.await
+                    && let Err(log::RecordAppendError::Store(error)) = receipt.await
                 {
-                    return Err(refused.into());
+                    return Err(error.into());
                 }
             }
             stream.log.purge(tenant).await?;

@@ -19,29 +19,29 @@ use std::time::Duration;
 use sqlx::Row as _;
 use tokio_util::sync::CancellationToken;
 
-use super::{OFFSET_BITS, Shared, record_id};
-use crate::dsh::log::envelope::key_only;
+use super::{OFFSET_BITS, SharedLogState, record_id};
+use crate::dsh::log::envelope::decode_key_only;
 use crate::dsh::log::key_signature::{KeyPattern, NO_KEY, signature};
 use crate::engine::writer::{BackgroundJobError, Change, WriteError};
 use crate::store::{Statement, StoreError, Value};
 
 /// A search reads up to this many unindexed records of each partition from the log.
-const BLOCK_IDS: i64 = 1024;
+const IDS_PER_BLOCK: i64 = 1024;
 /// Blocks written per commit, and read per search step.
-const BATCH_BLOCKS: usize = 32;
+const BLOCKS_PER_BATCH: usize = 32;
 /// Longer key envelopes are read one by one, so that reading a block takes bounded memory.
-const SHORT_KEY_BYTES: usize = 2048;
+const MAX_INLINE_KEY_BYTES: usize = 2048;
 const SIGNATURE_BYTES: usize = size_of::<u64>();
 /// Interval between two checks for new records.
-const INTERVAL: Duration = Duration::from_secs(2);
+const INDEX_INTERVAL: Duration = Duration::from_secs(2);
 
-struct Block {
+struct SignatureBlock {
     last: i64,
     /// Little-endian.
     signatures: Vec<u8>,
 }
 
-impl Block {
+impl SignatureBlock {
     fn first(&self) -> i64 {
         self.last + 1 - (self.signatures.len() / SIGNATURE_BYTES) as i64
     }
@@ -49,8 +49,8 @@ impl Block {
 
 /// Indexes new records for as long as the gateway runs. After a failure it does not retry until more records arrive,
 /// because a full or damaged store would fail again.
-pub(super) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
-    while stop.run_until_cancelled(tokio::time::sleep(INTERVAL)).await.is_some() {
+pub(super) async fn run(shared: Arc<SharedLogState>, stop: CancellationToken) {
+    while stop.run_until_cancelled(tokio::time::sleep(INDEX_INTERVAL)).await.is_some() {
         if !shared.has_new_records.swap(false, Ordering::AcqRel) {
             continue;
         }
@@ -63,16 +63,16 @@ pub(super) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
     }
 }
 
-impl Shared {
+impl SharedLogState {
     /// Adds all blocks that are complete.
     pub(super) async fn index_new_records(&self) -> Result<(), BackgroundJobError> {
-        while self.index_batch().await? == BATCH_BLOCKS {}
+        while self.index_batch().await? == BLOCKS_PER_BATCH {}
         Ok(())
     }
 
     /// Returns the number of blocks added.
     async fn index_batch(&self) -> Result<usize, BackgroundJobError> {
-        let _deleting = self.deleting.lock().await;
+        let _deleting = self.delete_lock.lock().await;
         // The first and the last unindexed record of each partition that has enough of them for a block.
         let unindexed = sqlx::query_as(
             "SELECT first, last FROM (
@@ -83,11 +83,11 @@ impl Shared {
                      WHERE stream IN (SELECT id FROM stream WHERE name IS NOT NULL)))
              WHERE last - first + 1 >= ?2",
         );
-        let unindexed: Vec<(i64, i64)> = unindexed.bind(OFFSET_BITS).bind(BLOCK_IDS).fetch_all(&self.store).await?;
+        let unindexed: Vec<(i64, i64)> = unindexed.bind(OFFSET_BITS).bind(IDS_PER_BLOCK).fetch_all(&self.store).await?;
         let mut statements = Vec::new();
         for (mut next, last) in unindexed {
             let end = record_id((last >> OFFSET_BITS) + 1, 0);
-            while statements.len() < BATCH_BLOCKS && last - next + 1 >= BLOCK_IDS {
+            while statements.len() < BLOCKS_PER_BATCH && last - next + 1 >= IDS_PER_BLOCK {
                 let Some(block) = self.compute_block(next..end).await? else { break };
                 next = block.last + 1;
                 statements.push(Statement {
@@ -113,8 +113,9 @@ impl Shared {
     ) -> Result<Option<(Vec<i64>, i64)>, StoreError> {
         let stored =
             sqlx::query_as("SELECT id, signatures FROM stream_key_index WHERE id >= ? AND id < ? ORDER BY id LIMIT ?");
-        let stored = stored.bind(ids.start).bind(ids.end).bind(BATCH_BLOCKS as i64).fetch_all(&self.store).await?;
-        let mut blocks: Vec<_> = stored.into_iter().map(|(last, signatures)| Block { last, signatures }).collect();
+        let stored = stored.bind(ids.start).bind(ids.end).bind(BLOCKS_PER_BATCH as i64).fetch_all(&self.store).await?;
+        let mut blocks: Vec<_> =
+            stored.into_iter().map(|(last, signatures)| SignatureBlock { last, signatures }).collect();
         if blocks.is_empty() {
             blocks.extend(self.compute_block(ids.clone()).await?);
         }
@@ -133,7 +134,7 @@ impl Shared {
     }
 
     /// Computes the block that begins with the first record in a range of ids; `None` if there is no record.
-    async fn compute_block(&self, ids: Range<i64>) -> Result<Option<Block>, StoreError> {
+    async fn compute_block(&self, ids: Range<i64>) -> Result<Option<SignatureBlock>, StoreError> {
         // Fetch all keys in one row, because a row per key would cost more than writing the records did.
         let row = sqlx::query(
             "SELECT first, group_concat(id - first), group_concat(length(key)),
@@ -141,7 +142,7 @@ impl Shared {
              FROM (SELECT min(id) AS first FROM stream_record WHERE id >= ?1 AND id < ?2)
              CROSS JOIN stream_record ON id >= first AND id < min(first + ?3, ?2)",
         );
-        let row = row.bind(ids.start).bind(ids.end).bind(BLOCK_IDS).bind(SHORT_KEY_BYTES as i64);
+        let row = row.bind(ids.start).bind(ids.end).bind(IDS_PER_BLOCK).bind(MAX_INLINE_KEY_BYTES as i64);
         let row = row.fetch_one(&self.store).await?;
         let (Some(first), Some(positions), Some(lengths)) =
             (row.try_get::<Option<i64>, _>(0)?, row.try_get::<Option<&str>, _>(1)?, row.try_get::<Option<&str>, _>(2)?)
@@ -149,16 +150,16 @@ impl Shared {
             return Ok(None);
         };
         let mut short_keys = row.try_get::<Option<&[u8]>, _>(3)?.unwrap_or_default();
-        let of_envelope = |envelope: &[u8]| key_only(envelope).map_or(NO_KEY, |key| signature(&key));
-        let mut signatures = vec![NO_KEY; BLOCK_IDS as usize];
+        let envelope_signature = |envelope: &[u8]| decode_key_only(envelope).map_or(NO_KEY, |key| signature(&key));
+        let mut signatures = vec![NO_KEY; IDS_PER_BLOCK as usize];
         let mut count = 0;
-        for (position, length) in numbers(positions).into_iter().zip(numbers(lengths)) {
-            let found = if length > SHORT_KEY_BYTES {
+        for (position, length) in parse_numbers(positions).into_iter().zip(parse_numbers(lengths)) {
+            let found = if length > MAX_INLINE_KEY_BYTES {
                 let key =
                     sqlx::query_scalar("SELECT key FROM stream_record WHERE id = ?").bind(first + position as i64);
-                key.fetch_optional(&self.store).await?.map(|key: Vec<u8>| of_envelope(&key))
+                key.fetch_optional(&self.store).await?.map(|key: Vec<u8>| envelope_signature(&key))
             } else {
-                short_keys.split_off(..length).map(of_envelope)
+                short_keys.split_off(..length).map(envelope_signature)
             };
             // Only a damaged table returns an id outside of the range.
             if let Some(signature) = signatures.get_mut(position) {
@@ -167,10 +168,10 @@ impl Shared {
             }
         }
         let signatures = signatures[..count].iter().flat_map(|signature| signature.to_le_bytes()).collect();
-        Ok((count > 0).then(|| Block { last: first + count as i64 - 1, signatures }))
+        Ok((count > 0).then(|| SignatureBlock { last: first + count as i64 - 1, signatures }))
     }
 }
 
-fn numbers(list: &str) -> Vec<usize> {
+fn parse_numbers(list: &str) -> Vec<usize> {
     list.split(',').map(|number| number.parse().unwrap_or(usize::MAX)).collect()
 }

@@ -34,14 +34,14 @@
 //! of records and before deletions (`maintenance.rs`). Startup loads the checkpoint and replays each partition from
 //! `saved`. The key index is written in the background, and searches compute missing blocks from the log.
 
-mod commits;
+mod checkpoint;
+mod group_commit;
 mod key_index;
-mod loading;
+mod maintenance;
 mod reading;
+mod startup;
 #[cfg(test)]
 mod tests;
-mod unsaved;
-mod upkeep;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -52,10 +52,13 @@ use futures_util::future::{BoxFuture, ready};
 use sqlx::SqlitePool;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
-use self::unsaved::Unsaved;
-use super::envelope::{Entry, Said};
-use super::record::{Envelopes, Mark, Place, Publication, Qos, Record};
-use super::{Answer, Awaited, BatchError, Follower, Log, Placing, Query, Receipt, Refused, SearchResult};
+use self::checkpoint::PendingCheckpoint;
+use super::envelope::{DecodedRecord, RecordEntry};
+use super::record::{Envelopes, LogMark, LogRecord, Qos, RecordLocation, StreamPublication};
+use super::{
+    AppendReceipt, BatchAppendError, CommitSignal, PendingAppend, PublicationSink, ReceiptSender, RecordAppendError,
+    RecordLog, SearchQuery, SearchResult,
+};
 use crate::base::clock::Clock;
 use crate::base::fast_hash::FastHashMap;
 use crate::base::telemetry::invalid_records;
@@ -65,42 +68,42 @@ use crate::store::StoreError;
 /// The number of low bits of a record id that hold the offset.
 const OFFSET_BITS: u32 = 40;
 /// Limit on the size of uncommitted records. When it is reached, appends wait before they get an offset (backpressure).
-const ROOM_KIB: usize = 32 << 10;
+const QUEUE_CAPACITY_KIB: usize = 32 << 10;
 
 /// The logs of all streams.
-pub struct Logs(Arc<Shared>);
+pub struct SqliteLogs(Arc<SharedLogState>);
 
 /// State shared by the logs of all streams.
-struct Shared {
+struct SharedLogState {
     store: SqlitePool,
     writer: Writer,
     clock: Clock,
     /// `dsh.record_bytes`
-    record_bytes: usize,
-    queue: Mutex<Queue>,
+    max_record_bytes: usize,
+    queue: Mutex<CommitQueue>,
     /// Also woken when the queue becomes non-empty.
-    awaited: Arc<Awaited>,
-    room: Arc<Semaphore>,
-    unsaved: Mutex<Unsaved>,
+    commit_signal: Arc<CommitSignal>,
+    queue_capacity: Arc<Semaphore>,
+    unsaved: Mutex<PendingCheckpoint>,
     next_partition: AtomicI64,
     /// The first offset of new partitions. It is above 0 after a data loss, which may have destroyed a whole partition.
     first_offset: u64,
     /// Held during a checkpoint.
-    saving: tokio::sync::Mutex<()>,
+    checkpoint_lock: tokio::sync::Mutex<()>,
     /// Held while deleting records, to keep the partitions' byte counts right, and while indexing, so that no index
     /// block outlives its records.
-    deleting: tokio::sync::Mutex<()>,
+    delete_lock: tokio::sync::Mutex<()>,
     /// Whether the key index may have a block to add.
     has_new_records: AtomicBool,
 }
 
-struct Queue {
+struct CommitQueue {
     next_seq: i64,
-    records: Vec<Waiting>,
+    records: Vec<QueuedRecord>,
 }
 
 /// A record that is waiting for its commit.
-struct Waiting {
+struct QueuedRecord {
     log: Arc<StreamLog>,
     partition: Arc<Partition>,
     offset: u64,
@@ -108,8 +111,8 @@ struct Waiting {
     time_ms: i64,
     envelopes: Envelopes,
     /// Forwarded after the commit. `None` if it was forwarded early or the record is invalid.
-    publication: Option<Box<Publication>>,
-    answer: Answer,
+    publication: Option<Box<StreamPublication>>,
+    reply: ReceiptSender,
     /// Whether this record must be in the same commit as the previous one.
     joins_previous: bool,
     /// The last record of a batch holds the permit for all of them.
@@ -118,15 +121,15 @@ struct Waiting {
 
 /// The log of one stream.
 struct StreamLog {
-    shared: Arc<Shared>,
+    shared: Arc<SharedLogState>,
     /// The stream's row id.
     row: i64,
     keeps_latest: bool,
     is_closed: AtomicBool,
     partitions: RwLock<Partitions>,
-    follower: Arc<dyn Follower>,
+    sink: Arc<dyn PublicationSink>,
     /// All records up to this mark are committed and reflected in their partitions' `newest`.
-    newest: watch::Sender<Mark>,
+    newest: watch::Sender<LogMark>,
 }
 
 /// By origin and number.
@@ -140,29 +143,29 @@ struct Partition {
     is_stored: AtomicBool,
     /// The mark of the partition's last committed record.
     newest: AtomicI64,
-    order: Mutex<Order>,
+    order: Mutex<PartitionOrder>,
 }
 
-struct Order {
+struct PartitionOrder {
     next_offset: u64,
     /// The number of publications held back until their commit. While it is above 0, no record may be forwarded early.
-    held: usize,
+    held_back: usize,
 }
 
 /// A handle to the log of one stream.
 #[derive(Clone)]
-pub struct Handle(Arc<StreamLog>);
+pub struct SqliteLog(Arc<StreamLog>);
 
-impl Log for Handle {
-    fn append(&self, origin: &Arc<str>, partition: u32, record: Entry) -> Placing {
+impl RecordLog for SqliteLog {
+    fn append(&self, origin: &Arc<str>, partition: u32, record: RecordEntry) -> PendingAppend {
         self.0.append(origin, partition, record)
     }
 
     fn append_all<'a>(
         &'a self,
         origin: &'a Arc<str>,
-        records: Vec<(u32, Entry)>,
-    ) -> BoxFuture<'a, Result<Vec<Place>, BatchError>> {
+        records: Vec<(u32, RecordEntry)>,
+    ) -> BoxFuture<'a, Result<Vec<RecordLocation>, BatchAppendError>> {
         self.0.append_all(origin, records).boxed()
     }
 
@@ -170,103 +173,109 @@ impl Log for Handle {
         &'a self,
         origin: &'a Arc<str>,
         partition: u32,
-        record: Entry,
+        record: RecordEntry,
         condition: &'a (dyn Fn() -> bool + Sync),
-    ) -> BoxFuture<'a, Option<Receipt>> {
+    ) -> BoxFuture<'a, Option<AppendReceipt>> {
         async move {
-            let mut room = self.0.shared.settle().await?;
-            let own = room.split(1).filter(|_| condition())?;
-            Some(self.0.enqueue(origin, partition, record, own))
+            let mut permit = self.0.shared.flush().await?;
+            let record_permit = permit.split(1).filter(|_| condition())?;
+            Some(self.0.enqueue(origin, partition, record, record_permit))
         }
         .boxed()
     }
 
-    fn read<'a>(&'a self, from: &'a Place, most: usize) -> BoxFuture<'a, Result<Vec<Record>, StoreError>> {
-        self.0.read(from, most).boxed()
+    fn read<'a>(&'a self, from: &'a RecordLocation, max: usize) -> BoxFuture<'a, Result<Vec<LogRecord>, StoreError>> {
+        self.0.read(from, max).boxed()
     }
 
-    fn search<'a>(&'a self, query: Query<'a>, max: usize) -> BoxFuture<'a, Result<SearchResult, StoreError>> {
+    fn search<'a>(&'a self, query: SearchQuery<'a>, max: usize) -> BoxFuture<'a, Result<SearchResult, StoreError>> {
         self.0.search(query, max).boxed()
     }
 
-    fn newest(&self) -> watch::Receiver<Mark> {
+    fn watch_newest(&self) -> watch::Receiver<LogMark> {
         self.0.newest.subscribe()
     }
 
-    fn latest_of<'a>(&'a self, origin: &'a str) -> BoxFuture<'a, Result<Vec<Arc<str>>, BackgroundJobError>> {
-        async move { self.0.shared.latest_of(self.0.row, &self.0.rows_of(origin)).await }.boxed()
+    fn latest_keys_from<'a>(&'a self, origin: &'a str) -> BoxFuture<'a, Result<Vec<Arc<str>>, BackgroundJobError>> {
+        async move { self.0.shared.latest_keys_in(self.0.row, &self.0.partition_rows(origin)).await }.boxed()
     }
 
     fn purge<'a>(&'a self, origin: &'a str) -> BoxFuture<'a, Result<(), BackgroundJobError>> {
-        async move { self.0.shared.purge(&self.0.rows_of(origin)).await }.boxed()
+        async move { self.0.shared.purge(&self.0.partition_rows(origin)).await }.boxed()
     }
 
     fn close(&self) -> BoxFuture<'_, ()> {
         self.0.is_closed.store(true, Ordering::Release);
-        self.0.shared.settle().map(drop).boxed()
+        self.0.shared.flush().map(drop).boxed()
     }
 }
 
 impl StreamLog {
-    fn append(self: &Arc<Self>, origin: &Arc<str>, number: u32, entry: Entry) -> Placing {
-        if let Err(refused) = self.check(&entry) {
-            return ready(Receipt::refused(refused)).left_future();
+    fn append(self: &Arc<Self>, origin: &Arc<str>, number: u32, entry: RecordEntry) -> PendingAppend {
+        if let Err(error) = self.check(&entry) {
+            return ready(AppendReceipt::failure(error)).left_future();
         }
-        let kib = queue_kib(&entry).min(ROOM_KIB) as u32;
-        if let Ok(room) = self.shared.room.clone().try_acquire_many_owned(kib) {
-            return ready(self.enqueue(origin, number, entry, room)).left_future();
+        let kib = queue_kib(&entry).min(QUEUE_CAPACITY_KIB) as u32;
+        if let Ok(permit) = self.shared.queue_capacity.clone().try_acquire_many_owned(kib) {
+            return ready(self.enqueue(origin, number, entry, permit)).left_future();
         }
         let (log, origin) = (self.clone(), origin.clone());
-        let enqueue = move |room| match room {
-            Ok(room) => log.enqueue(&origin, number, entry, room),
-            Err(_) => Receipt::refused(Refused::Deleted),
+        let enqueue = move |permit| match permit {
+            Ok(permit) => log.enqueue(&origin, number, entry, permit),
+            Err(_) => AppendReceipt::failure(RecordAppendError::Deleted),
         };
-        self.shared.room.clone().acquire_many_owned(kib).map(enqueue).boxed().right_future()
+        self.shared.queue_capacity.clone().acquire_many_owned(kib).map(enqueue).boxed().right_future()
     }
 
     async fn append_all(
         self: &Arc<Self>,
         origin: &Arc<str>,
-        records: Vec<(u32, Entry)>,
-    ) -> Result<Vec<Place>, BatchError> {
+        records: Vec<(u32, RecordEntry)>,
+    ) -> Result<Vec<RecordLocation>, BatchAppendError> {
         let (mut changes, mut positions) = (Vec::new(), Vec::new());
         for (position, (_, entry)) in records.iter().enumerate() {
-            self.check_size(entry).map_err(|refused| BatchError { record: Some(position), refused })?;
-            if let Some(change) = self.change_of_latest(entry) {
+            self.check_size(entry).map_err(|error| BatchAppendError { record: Some(position), error })?;
+            if let Some(change) = self.latest_value_change(entry) {
                 changes.push(change);
                 positions.push(position);
             }
         }
-        if let Some(change) = self.follower.first_over_limit(&changes) {
-            return Err(BatchError { record: Some(positions[change]), refused: Refused::LatestFull });
+        if let Some(change) = self.sink.first_over_limit(&changes) {
+            return Err(BatchAppendError { record: Some(positions[change]), error: RecordAppendError::LatestFull });
         }
         records.iter().for_each(|(_, entry)| count_fault(entry));
-        let kib = records.iter().map(|(_, entry)| queue_kib(entry)).sum::<usize>().min(ROOM_KIB);
-        let room = self.shared.room.clone().acquire_many_owned(kib as u32).await.map_err(|_| Refused::Deleted)?;
-        let mut places = Vec::with_capacity(records.len());
-        for receipt in self.enqueue_all(origin, records, room)? {
-            places.push(receipt.await?);
+        let kib = records.iter().map(|(_, entry)| queue_kib(entry)).sum::<usize>().min(QUEUE_CAPACITY_KIB);
+        let permit = self
+            .shared
+            .queue_capacity
+            .clone()
+            .acquire_many_owned(kib as u32)
+            .await
+            .map_err(|_| RecordAppendError::Deleted)?;
+        let mut locations = Vec::with_capacity(records.len());
+        for receipt in self.enqueue_all(origin, records, permit)? {
+            locations.push(receipt.await?);
         }
-        Ok(places)
+        Ok(locations)
     }
 
-    fn check(&self, entry: &Entry) -> Result<(), Refused> {
+    fn check(&self, entry: &RecordEntry) -> Result<(), RecordAppendError> {
         self.check_size(entry)?;
         count_fault(entry);
-        match self.change_of_latest(entry) {
-            Some(change) if self.follower.first_over_limit(&[change]).is_some() => Err(Refused::LatestFull),
+        match self.latest_value_change(entry) {
+            Some(change) if self.sink.first_over_limit(&[change]).is_some() => Err(RecordAppendError::LatestFull),
             _ => Ok(()),
         }
     }
 
-    fn check_size(&self, entry: &Entry) -> Result<(), Refused> {
-        let (bytes, limit) = (entry.envelopes.bytes(), self.shared.record_bytes);
-        if bytes > limit { Err(Refused::TooLarge { bytes, limit }) } else { Ok(()) }
+    fn check_size(&self, entry: &RecordEntry) -> Result<(), RecordAppendError> {
+        let (bytes, limit) = (entry.envelopes.bytes(), self.shared.max_record_bytes);
+        if bytes > limit { Err(RecordAppendError::TooLarge { bytes, limit }) } else { Ok(()) }
     }
 
     /// The key whose latest value a record sets or clears, and the length of the new payload.
-    fn change_of_latest<'a>(&self, entry: &'a Entry) -> Option<(&'a str, Option<usize>)> {
-        let Said { key, payload, retained, .. } = entry.said.as_ref().ok().filter(|_| self.keeps_latest)?;
+    fn latest_value_change<'a>(&self, entry: &'a RecordEntry) -> Option<(&'a str, Option<usize>)> {
+        let DecodedRecord { key, payload, retained, .. } = entry.decoded.as_ref().ok().filter(|_| self.keeps_latest)?;
         (*retained || payload.is_none()).then(|| (&**key, payload.as_ref().map(bytes::Bytes::len)))
     }
 
@@ -274,31 +283,33 @@ impl StreamLog {
     fn enqueue_all(
         self: &Arc<Self>,
         origin: &Arc<str>,
-        records: Vec<(u32, Entry)>,
-        room: OwnedSemaphorePermit,
-    ) -> Result<Vec<Receipt>, Refused> {
+        records: Vec<(u32, RecordEntry)>,
+        permit: OwnedSemaphorePermit,
+    ) -> Result<Vec<AppendReceipt>, RecordAppendError> {
         let mut partitions = BTreeMap::new();
         for (number, _) in &records {
             partitions.entry(*number).or_insert_with(|| self.partition(origin, *number));
         }
         // Lock the partitions in ascending order, so that two batches cannot deadlock.
-        let mut orders: BTreeMap<_, _> = partitions.iter().map(|(number, one)| (*number, (one, one.order()))).collect();
+        let mut orders: BTreeMap<_, _> =
+            partitions.iter().map(|(number, partition)| (*number, (partition, partition.order()))).collect();
         if self.is_closed.load(Ordering::Acquire) {
-            return Err(Refused::Deleted);
+            return Err(RecordAppendError::Deleted);
         }
-        let (count, time_ms, mut room) = (records.len(), self.shared.clock.now_ms(), Some(room));
+        let (count, time_ms, mut permit) = (records.len(), self.shared.clock.now_ms(), Some(permit));
         let mut receipts = Vec::with_capacity(count);
         let mut queue = self.shared.queue();
-        for (position, (number, Entry { envelopes, said })) in records.into_iter().enumerate() {
+        for (position, (number, RecordEntry { envelopes, decoded })) in records.into_iter().enumerate() {
             let (partition, order) = orders.get_mut(&number).expect("invariant: each partition was locked above");
             let (offset, seq) = (order.next_offset, queue.next_seq);
-            let publication = said.ok().map(|said| self.publication(said, partition.place(offset), time_ms));
+            let publication =
+                decoded.ok().map(|decoded| self.publication(decoded, partition.location(offset), time_ms));
             order.next_offset += 1;
-            order.held += usize::from(publication.is_some());
+            order.held_back += usize::from(publication.is_some());
             queue.next_seq += 1;
-            let (answer, receipt) = Receipt::new();
+            let (reply, receipt) = AppendReceipt::new();
             receipts.push(receipt);
-            queue.records.push(Waiting {
+            queue.records.push(QueuedRecord {
                 log: self.clone(),
                 partition: Arc::clone(partition),
                 offset,
@@ -306,39 +317,46 @@ impl StreamLog {
                 time_ms,
                 envelopes,
                 publication: publication.map(Box::new),
-                answer,
+                reply,
                 joins_previous: position > 0,
-                _permit: room.take_if(|_| position + 1 == count),
+                _permit: permit.take_if(|_| position + 1 == count),
             });
         }
         drop((queue, orders));
-        self.shared.awaited.tell();
+        self.shared.commit_signal.request();
         Ok(receipts)
     }
 
-    fn enqueue(self: &Arc<Self>, origin: &Arc<str>, number: u32, entry: Entry, room: OwnedSemaphorePermit) -> Receipt {
-        let (shared, Entry { envelopes, said }) = (&self.shared, entry);
-        let (answer, mut receipt) = Receipt::new();
+    fn enqueue(
+        self: &Arc<Self>,
+        origin: &Arc<str>,
+        number: u32,
+        entry: RecordEntry,
+        permit: OwnedSemaphorePermit,
+    ) -> AppendReceipt {
+        let (shared, RecordEntry { envelopes, decoded }) = (&self.shared, entry);
+        let (reply, mut receipt) = AppendReceipt::new();
         let partition = self.partition(origin, number);
         let mut order = partition.order();
         // `close` waits for every permit, so a record that passes this check is committed before `close` returns.
         if self.is_closed.load(Ordering::Acquire) {
-            return Receipt::refused(Refused::Deleted);
+            return AppendReceipt::failure(RecordAppendError::Deleted);
         }
         let offset = order.next_offset;
         order.next_offset += 1;
         let time_ms = shared.clock.now_ms();
-        let mut publication = said.ok().map(|said| self.publication(said, partition.place(offset), time_ms));
-        let early = publication.take_if(|publication| order.held == 0 && may_be_lost(publication));
+        let mut publication =
+            decoded.ok().map(|decoded| self.publication(decoded, partition.location(offset), time_ms));
+        let early = publication.take_if(|publication| order.held_back == 0 && can_forward_early(publication));
         let is_forwarded = early.is_some();
         match early {
-            Some(early) => self.follower.forward(early),
-            None => order.held += usize::from(publication.is_some()),
+            Some(early) => self.sink.forward(early),
+            None => order.held_back += usize::from(publication.is_some()),
         }
         let mut queue = shared.queue();
         let seq = queue.next_seq;
         queue.next_seq += 1;
-        queue.records.push(Waiting {
+        queue.records.push(QueuedRecord {
             log: self.clone(),
             partition: partition.clone(),
             offset,
@@ -346,27 +364,27 @@ impl StreamLog {
             time_ms,
             envelopes,
             publication: publication.map(Box::new),
-            answer,
+            reply,
             joins_previous: false,
-            _permit: Some(room),
+            _permit: Some(permit),
         });
-        let (is_first, is_full) = (queue.records.len() == 1, queue.records.len() >= commits::RECORDS);
+        let (is_first, is_full) = (queue.records.len() == 1, queue.records.len() >= group_commit::MAX_COMMIT_RECORDS);
         drop((queue, order));
         if !is_forwarded || is_full {
-            shared.awaited.tell();
+            shared.commit_signal.request();
         } else {
-            receipt.awaited = Some(shared.awaited.clone());
+            receipt.commit_signal = Some(shared.commit_signal.clone());
             if is_first {
-                shared.awaited.told.notify_one();
+                shared.commit_signal.wakeup.notify_one();
             }
         }
         receipt
     }
 
-    fn publication(&self, said: Said, place: Place, time_ms: i64) -> Publication {
-        let publication = said.at(place, time_ms);
+    fn publication(&self, decoded: DecodedRecord, location: RecordLocation, time_ms: i64) -> StreamPublication {
+        let publication = decoded.into_publication(location, time_ms);
         let retained = publication.retained && self.keeps_latest;
-        Publication { retained, ..publication }
+        StreamPublication { retained, ..publication }
     }
 
     /// Returns a partition, creating it on first use.
@@ -376,15 +394,15 @@ impl StreamLog {
             return partition.clone();
         }
         let mut partitions = self.partitions.write().unwrap_or_else(PoisonError::into_inner);
-        let made = partitions.entry(key).or_insert_with(|| {
+        let partition = partitions.entry(key).or_insert_with(|| {
             let row = self.shared.next_partition.fetch_add(1, Ordering::Relaxed);
             Arc::new(Partition::new(row, origin.clone(), number, self.shared.first_offset, false))
         });
-        made.clone()
+        partition.clone()
     }
 
     /// Returns the row ids of an origin's partitions.
-    fn rows_of(&self, origin: &str) -> Vec<i64> {
+    fn partition_rows(&self, origin: &str) -> Vec<i64> {
         let partitions = self.partitions();
         partitions.iter().filter(|partition| *partition.origin == *origin).map(|partition| partition.row).collect()
     }
@@ -395,47 +413,47 @@ impl StreamLog {
 }
 
 /// The number of permits that a record takes from [`QUEUE_CAPACITY_KIB`].
-fn queue_kib(entry: &Entry) -> usize {
+fn queue_kib(entry: &RecordEntry) -> usize {
     entry.envelopes.bytes() / 1024 + 1
 }
 
-fn count_fault(entry: &Entry) {
-    if let Err(fault) = &entry.said {
+fn count_fault(entry: &RecordEntry) {
+    if let Err(fault) = &entry.decoded {
         invalid_records(fault.reason()).increment(1);
     }
 }
 
 /// Whether subscribers may receive the publication before it is committed.
-fn may_be_lost(publication: &Publication) -> bool {
+fn can_forward_early(publication: &StreamPublication) -> bool {
     publication.qos == Qos::BestEffort && !changes_latest(publication)
 }
 
-fn changes_latest(publication: &Publication) -> bool {
+fn changes_latest(publication: &StreamPublication) -> bool {
     publication.retained || publication.payload.is_none()
 }
 
 impl Partition {
     fn new(row: i64, origin: Arc<str>, number: u32, next_offset: u64, is_stored: bool) -> Self {
-        let order = Mutex::new(Order { next_offset, held: 0 });
+        let order = Mutex::new(PartitionOrder { next_offset, held_back: 0 });
         Self { row, origin, number, is_stored: is_stored.into(), newest: 0.into(), order }
     }
 
-    fn order(&self) -> MutexGuard<'_, Order> {
+    fn order(&self) -> MutexGuard<'_, PartitionOrder> {
         self.order.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn place(&self, offset: u64) -> Place {
-        Place { origin: self.origin.clone(), partition: self.number, offset }
+    fn location(&self, offset: u64) -> RecordLocation {
+        RecordLocation { origin: self.origin.clone(), partition: self.number, offset }
     }
 
     /// The exclusive upper bound of this partition's record ids.
-    fn end(&self) -> i64 {
+    fn end_id(&self) -> i64 {
         record_id(self.row + 1, 0)
     }
 
     /// The id of the record at `offset`. Readers can pass any offset, so it is clamped to stay out of other partitions.
     fn id(&self, offset: u64) -> i64 {
-        if offset >> OFFSET_BITS == 0 { record_id(self.row, offset) } else { self.end() }
+        if offset >> OFFSET_BITS == 0 { record_id(self.row, offset) } else { self.end_id() }
     }
 }
 
@@ -448,20 +466,20 @@ fn offset_of(id: i64) -> u64 {
     id.cast_unsigned() & ((1 << OFFSET_BITS) - 1)
 }
 
-impl Shared {
+impl SharedLogState {
     /// Waits until all earlier appends have been committed or have failed. New appends wait until the result is
     /// dropped.
-    async fn settle(&self) -> Option<OwnedSemaphorePermit> {
-        self.awaited.tell();
+    async fn flush(&self) -> Option<OwnedSemaphorePermit> {
+        self.commit_signal.request();
         // Queued records hold permits until their commit ends.
-        self.room.clone().acquire_many_owned(ROOM_KIB as u32).await.ok()
+        self.queue_capacity.clone().acquire_many_owned(QUEUE_CAPACITY_KIB as u32).await.ok()
     }
 
-    fn queue(&self) -> MutexGuard<'_, Queue> {
+    fn queue(&self) -> MutexGuard<'_, CommitQueue> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn unsaved(&self) -> MutexGuard<'_, Unsaved> {
+    fn unsaved(&self) -> MutexGuard<'_, PendingCheckpoint> {
         self.unsaved.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

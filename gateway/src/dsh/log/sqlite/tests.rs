@@ -11,8 +11,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::*;
 use crate::base::config;
-use crate::dsh::log::Position;
-use crate::dsh::log::envelope::{DataEnvelope, Identity, KeyEnvelope, KeyHeader};
+use crate::dsh::log::ReadPosition;
+use crate::dsh::log::envelope::{DataEnvelope, KeyEnvelope, KeyHeader, PublisherIdentity};
 use crate::engine::backlog::{BacklogLimits, Ledger};
 use crate::engine::consumer::GroupLimits;
 use crate::engine::writer::ConsumerLimits;
@@ -22,10 +22,10 @@ const HOUR_MS: i64 = 3_600_000;
 
 /// Records the forwarded publications in order.
 #[derive(Default)]
-struct Client(Mutex<Vec<Publication>>);
+struct RecordingSink(Mutex<Vec<StreamPublication>>);
 
-impl Follower for Client {
-    fn forward(&self, publication: Publication) {
+impl PublicationSink for RecordingSink {
+    fn forward(&self, publication: StreamPublication) {
         self.0.lock().unwrap().push(publication);
     }
 
@@ -34,23 +34,23 @@ impl Follower for Client {
     }
 }
 
-impl Client {
+impl RecordingSink {
     fn keys(&self) -> Vec<String> {
         self.0.lock().unwrap().iter().map(|publication| publication.key.to_string()).collect()
     }
 }
 
 /// The log of one stream with its database.
-struct Run {
-    logs: Logs,
-    log: Handle,
-    client: Arc<Client>,
-    latest: Vec<Publication>,
-    writing: tokio::task::JoinHandle<Result<(), StoreError>>,
+struct TestLog {
+    logs: SqliteLogs,
+    log: SqliteLog,
+    client: Arc<RecordingSink>,
+    latest: Vec<StreamPublication>,
+    writer_task: tokio::task::JoinHandle<Result<(), StoreError>>,
     clock: Clock,
 }
 
-impl Run {
+impl TestLog {
     async fn start(dir: &Path, retention: &'static str) -> Self {
         Self::start_with(dir, retention, &config::StoreConfig::default()).await
     }
@@ -62,49 +62,53 @@ impl Run {
         let ledger = Ledger::load(&mut writer, readers.clone(), limits, clock.clone()).await.unwrap();
         let limits =
             ConsumerLimits { max_topics: 1, max_consumers: 1, group: GroupLimits { window: 1, max_members: 1 } };
-        let (writer, writing) = Writer::spawn(writer, ledger, clock.clone(), limits);
+        let (writer, writer_task) = Writer::spawn(writer, ledger, clock.clone(), limits);
         let sql = "INSERT OR IGNORE INTO stream(id, name, created, body) VALUES (1, 's', 0, ?)";
         writer.commit_rows(vec![Statement { sql, values: vec![Value::Text(retention.into())] }]).await.unwrap();
         let stop = CancellationToken::new();
         // The tests run maintenance explicitly.
         stop.cancel();
-        let logs = Logs::open(readers, writer, clock.clone(), 1 << 20, stop).await.unwrap();
-        let client = Arc::<Client>::default();
-        let log = logs.of_stream(1, true, client.clone()).await.unwrap();
+        let logs = SqliteLogs::open(readers, writer, clock.clone(), 1 << 20, stop).await.unwrap();
+        let client = Arc::<RecordingSink>::default();
+        let log = logs.open_stream(1, true, client.clone()).await.unwrap();
         let loaded = std::mem::take(&mut *client.0.lock().unwrap());
         let latest: BTreeMap<_, _> = loaded.into_iter().map(|one| (one.key.clone(), one)).collect();
         let latest = latest.into_values().filter(|one| one.payload.is_some()).collect();
-        Self { logs, log, client, latest, writing, clock }
+        Self { logs, log, client, latest, writer_task, clock }
     }
 
     async fn stop(self) {
         self.logs.0.writer.stop().await;
         self.logs.0.store.close().await;
-        self.writing.await.unwrap().unwrap();
+        self.writer_task.await.unwrap().unwrap();
     }
 
-    async fn append(&self, origin: &str, partition: u32, record: Envelopes) -> Receipt {
-        self.log.append(&origin.into(), partition, Entry::read(origin, record)).await
+    async fn append(&self, origin: &str, partition: u32, record: Envelopes) -> AppendReceipt {
+        self.log.append(&origin.into(), partition, RecordEntry::decode(origin, record)).await
     }
 
-    async fn read_all(&self, after: Mark, max: usize) -> Vec<Record> {
-        self.log.search(Query { from: &Position::Mark(after), origin: None, filter: None }, max).await.unwrap().records
+    async fn read_all(&self, after: LogMark, max: usize) -> Vec<LogRecord> {
+        self.log
+            .search(SearchQuery { from: &ReadPosition::Mark(after), origin: None, filter: None }, max)
+            .await
+            .unwrap()
+            .records
     }
 
     /// Returns the key and payload of every record, in arrival order.
     async fn all(&self) -> Vec<(String, Option<Bytes>)> {
-        let records = self.read_all(Mark(0), 10_000).await;
+        let records = self.read_all(LogMark(0), 10_000).await;
         assert!(records.is_sorted_by(|one, next| one.mark < next.mark));
-        records.iter().map(|record| said(&record.publication().unwrap())).collect()
+        records.iter().map(|record| key_and_payload(&record.publication().unwrap())).collect()
     }
 }
 
-fn said(publication: &Publication) -> (String, Option<Bytes>) {
+fn key_and_payload(publication: &StreamPublication) -> (String, Option<Bytes>) {
     (publication.key.to_string(), publication.payload.clone())
 }
 
 fn record(key: &str, payload: Option<&[u8]>, retained: bool, qos: i32) -> Envelopes {
-    let identifier = Identity { tenant: "plant1".into(), ..Identity::default() };
+    let identifier = PublisherIdentity { tenant: "plant1".into(), ..PublisherIdentity::default() };
     let header = KeyHeader { identifier: Some(identifier), retained, qos };
     let key = KeyEnvelope { header: Some(header), key: key.into() };
     let payload = payload.map(Bytes::copy_from_slice);
@@ -112,77 +116,77 @@ fn record(key: &str, payload: Option<&[u8]>, retained: bool, qos: i32) -> Envelo
     Envelopes { key: key.encode_to_vec().into(), data: data.encode_to_vec().into() }
 }
 
-const FOR_EVER: &str = r#"{"retention":{"seconds":1000000000,"bytes":1000000000}}"#;
+const UNLIMITED_RETENTION: &str = r#"{"retention":{"seconds":1000000000,"bytes":1000000000}}"#;
 
 #[tokio::test]
-async fn saving_that_nobody_waits_for_any_more_loses_no_latest_value() {
+async fn cancelled_checkpoint_loses_no_latest_value() {
     const MORE_THAN_A_COMMIT: usize = 600;
     let dir = TempDir::new().unwrap();
-    let run = Run::start(dir.path(), FOR_EVER).await;
+    let run = TestLog::start(dir.path(), UNLIMITED_RETENTION).await;
     for number in 0..MORE_THAN_A_COMMIT {
         drop(run.append("dsh", 0, record(&number.to_string(), Some(b"x"), true, 1)).await);
     }
-    run.logs.settle().await;
-    drop(run.logs.0.save().now_or_never());
+    run.logs.flush().await;
+    drop(run.logs.0.checkpoint().now_or_never());
     run.append("dsh", 0, record("later", Some(b"x"), true, 1)).await.await.unwrap();
-    run.logs.0.save().await.unwrap();
+    run.logs.0.checkpoint().await.unwrap();
     run.stop().await;
-    let run = Run::start(dir.path(), FOR_EVER).await;
+    let run = TestLog::start(dir.path(), UNLIMITED_RETENTION).await;
     assert_eq!(run.latest.len(), MORE_THAN_A_COMMIT + 1);
     run.stop().await;
 }
 
 #[tokio::test]
-async fn records_get_their_offsets_in_order_and_go_on_after_a_restart() {
+async fn offsets_are_sequential_across_restarts() {
     let dir = TempDir::new().unwrap();
-    let run = Run::start(dir.path(), FOR_EVER).await;
+    let run = TestLog::start(dir.path(), UNLIMITED_RETENTION).await;
     let mut receipts = Vec::new();
     for number in 0..10_u32 {
         let record = record(&number.to_string(), Some(b"x"), false, 1);
         receipts.push((number, run.append("dsh", number % 2, record).await));
     }
     for (number, receipt) in receipts {
-        let place = receipt.await.unwrap();
-        assert_eq!((place.partition, place.offset), (number % 2, u64::from(number / 2)));
+        let location = receipt.await.unwrap();
+        assert_eq!((location.partition, location.offset), (number % 2, u64::from(number / 2)));
     }
     let in_order: Vec<_> = (0..10).map(|number| number.to_string()).collect();
     assert_eq!(run.client.keys(), in_order);
     run.stop().await;
-    let run = Run::start(dir.path(), FOR_EVER).await;
+    let run = TestLog::start(dir.path(), UNLIMITED_RETENTION).await;
     assert_eq!(run.all().await.into_iter().map(|(key, _)| key).collect::<Vec<_>>(), in_order);
-    let place = run.append("dsh", 0, record("a", None, false, 1)).await.await.unwrap();
-    assert_eq!(place.offset, 5);
-    let from = Place { offset: 3, ..place };
+    let location = run.append("dsh", 0, record("a", None, false, 1)).await.await.unwrap();
+    assert_eq!(location.offset, 5);
+    let from = RecordLocation { offset: 3, ..location };
     let read = run.log.read(&from, 2).await.unwrap();
-    assert_eq!(read.iter().map(|record| record.place.offset).collect::<Vec<_>>(), [3, 4]);
-    assert_eq!(run.log.read(&Place { offset: 6, ..from.clone() }, 2).await.unwrap(), []);
-    assert_eq!(run.log.read(&Place { partition: 7, ..from }, 2).await.unwrap(), []);
+    assert_eq!(read.iter().map(|record| record.location.offset).collect::<Vec<_>>(), [3, 4]);
+    assert_eq!(run.log.read(&RecordLocation { offset: 6, ..from.clone() }, 2).await.unwrap(), []);
+    assert_eq!(run.log.read(&RecordLocation { partition: 7, ..from }, 2).await.unwrap(), []);
     run.stop().await;
 }
 
 #[tokio::test]
-async fn readers_find_what_came_after_a_mark_wherever_it_lies() {
+async fn search_after_a_mark_merges_all_partitions() {
     let dir = TempDir::new().unwrap();
-    let run = Run::start(dir.path(), FOR_EVER).await;
+    let run = TestLog::start(dir.path(), UNLIMITED_RETENTION).await;
     let mut last = None;
     for number in 0..200_u32 {
         let origin = if number % 50 == 7 { "plant1" } else { "dsh" };
         last = Some(run.append(origin, number % 3, record(&number.to_string(), Some(b"x"), false, 1)).await);
     }
     last.unwrap().await.unwrap();
-    let all = run.read_all(Mark(0), 1000).await;
+    let all = run.read_all(LogMark(0), 1000).await;
     assert_eq!(all.len(), 200);
     for (at, record) in all.iter().enumerate() {
         assert_eq!(run.read_all(record.mark, 5).await, all[at + 1..].iter().take(5).cloned().collect::<Vec<_>>());
     }
-    assert_eq!(*run.log.newest().borrow(), all[199].mark);
+    assert_eq!(*run.log.watch_newest().borrow(), all[199].mark);
     run.stop().await;
 }
 
 #[tokio::test]
-async fn best_effort_comes_at_once_but_never_before_an_older_record() {
+async fn best_effort_is_forwarded_early_but_in_order() {
     let dir = TempDir::new().unwrap();
-    let run = Run::start(dir.path(), FOR_EVER).await;
+    let run = TestLog::start(dir.path(), UNLIMITED_RETENTION).await;
     // A best-effort record is forwarded before its commit.
     let first = run.append("dsh", 0, record("early", Some(b"x"), false, 0)).await;
     assert_eq!(run.client.keys(), ["early"]);
@@ -193,35 +197,35 @@ async fn best_effort_comes_at_once_but_never_before_an_older_record() {
         receipt.await.unwrap();
     }
     let keys = run.client.keys();
-    let place = |key: &str| keys.iter().position(|other| other == key).unwrap();
-    assert!(place("reliable") < place("late"), "{keys:?}");
+    let index_of = |key: &str| keys.iter().position(|other| other == key).unwrap();
+    assert!(index_of("reliable") < index_of("late"), "{keys:?}");
     assert_eq!(keys.len(), 4, "each record is forwarded once: {keys:?}");
     run.stop().await;
 }
 
 #[tokio::test]
-async fn a_retention_that_is_raised_counts_from_the_next_commit_on() {
+async fn raised_retention_applies_to_the_next_delete() {
     let dir = TempDir::new().unwrap();
-    let run = Run::start(dir.path(), r#"{"retention":{"seconds":1,"bytes":1000000000}}"#).await;
+    let run = TestLog::start(dir.path(), r#"{"retention":{"seconds":1,"bytes":1000000000}}"#).await;
     for _ in 0..1500 {
         drop(run.append("dsh", 0, record("k", Some(b"x"), false, 1)).await);
     }
-    run.logs.settle().await;
+    run.logs.flush().await;
     let sql = "CREATE TRIGGER meanwhile AFTER DELETE ON stream_record
                BEGIN UPDATE stream SET body = json_set(body, '$.retention.seconds', 7200); END";
     run.logs.0.writer.commit_rows(vec![Statement { sql, values: Vec::new() }]).await.unwrap();
     run.clock.advance(HOUR_MS);
-    run.logs.0.round().await.unwrap();
+    run.logs.0.run_maintenance().await.unwrap();
     assert_eq!(run.all().await.len(), 500);
     run.stop().await;
 }
 
 #[tokio::test]
-async fn a_condition_sees_all_that_was_appended_before() {
+async fn append_condition_sees_all_earlier_records() {
     let dir = TempDir::new().unwrap();
-    let run = Run::start(dir.path(), FOR_EVER).await;
+    let run = TestLog::start(dir.path(), UNLIMITED_RETENTION).await;
     let append_if_there_are = async |count| {
-        let deletion = Entry::read("dsh", record("k", None, false, 1));
+        let deletion = RecordEntry::decode("dsh", record("k", None, false, 1));
         run.log.append_if(&"dsh".into(), 0, deletion, &|| run.client.keys().len() == count).await
     };
     drop(run.append("plant1", 0, record("k", Some(b"new"), true, 1)).await);
@@ -232,19 +236,19 @@ async fn a_condition_sees_all_that_was_appended_before() {
 }
 
 #[tokio::test]
-async fn a_deleted_stream_takes_no_records_and_leaves_nothing() {
+async fn deleted_stream_rejects_records_and_leaves_no_rows() {
     let dir = TempDir::new().unwrap();
-    let run = Run::start(dir.path(), FOR_EVER).await;
+    let run = TestLog::start(dir.path(), UNLIMITED_RETENTION).await;
     for number in 0..2500 {
         drop(run.append("dsh", 0, record(&format!("k{number}"), Some(b"x"), true, 1)).await);
     }
-    run.logs.0.save().await.unwrap();
+    run.logs.0.checkpoint().await.unwrap();
     run.log.close().await;
-    assert_eq!(run.append("dsh", 0, record("a", Some(b"x"), true, 1)).await.await, Err(Refused::Deleted));
+    assert_eq!(run.append("dsh", 0, record("a", Some(b"x"), true, 1)).await.await, Err(RecordAppendError::Deleted));
     let sql = "UPDATE stream SET name = NULL WHERE id = 1";
     run.logs.0.writer.commit_rows(vec![Statement { sql, values: Vec::new() }]).await.unwrap();
-    run.logs.0.round().await.unwrap();
-    run.logs.0.save().await.unwrap();
+    run.logs.0.run_maintenance().await.unwrap();
+    run.logs.0.checkpoint().await.unwrap();
     for count in [
         "SELECT count(*) FROM stream_record",
         "SELECT count(*) FROM stream_latest",
@@ -258,50 +262,50 @@ async fn a_deleted_stream_takes_no_records_and_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn old_records_go_and_offsets_and_latest_values_stay() {
+async fn retention_keeps_offsets_and_latest_values() {
     let dir = TempDir::new().unwrap();
-    let run = Run::start(dir.path(), r#"{"retention":{"seconds":3600,"bytes":100000}}"#).await;
+    let run = TestLog::start(dir.path(), r#"{"retention":{"seconds":3600,"bytes":100000}}"#).await;
     for number in 0..100 {
         run.append("dsh", 0, record(&format!("old/{number}"), Some(b"x"), number == 5, 1)).await.await.unwrap();
     }
     run.clock.advance(HOUR_MS + HOUR_MS / 32);
     run.append("dsh", 0, record("new", Some(b"x"), false, 1)).await.await.unwrap();
-    run.logs.0.round().await.unwrap();
+    run.logs.0.run_maintenance().await.unwrap();
     assert_eq!(run.all().await.len(), 101, "expired records are kept until the slack has passed");
     run.clock.advance(HOUR_MS / 32 + 1);
-    run.logs.0.round().await.unwrap();
+    run.logs.0.run_maintenance().await.unwrap();
     assert_eq!(run.all().await, [("new".to_owned(), Some("x".into()))]);
     // Records over the size limit are deleted, oldest first.
     for number in 0..300 {
         let partition = number % 3;
         run.append("dsh", partition, record(&number.to_string(), Some(&[0; 1000]), false, 1)).await.await.unwrap();
     }
-    run.logs.0.round().await.unwrap();
+    run.logs.0.run_maintenance().await.unwrap();
     let left = run.all().await;
     assert!((80..100).contains(&left.len()), "{}", left.len());
     assert_eq!(left.last().unwrap().0, "299");
     assert!(left.iter().all(|(key, _)| key.parse::<u32>().unwrap() > 140), "{left:?}");
     run.clock.advance(3 * HOUR_MS);
-    run.logs.0.round().await.unwrap();
+    run.logs.0.run_maintenance().await.unwrap();
     assert_eq!(run.all().await, []);
     let bytes: i64 =
         sqlx::query_scalar("SELECT sum(bytes) FROM stream_partition").fetch_one(&run.logs.0.store).await.unwrap();
     assert_eq!(bytes, 0);
     run.stop().await;
 
-    let run = Run::start(dir.path(), FOR_EVER).await;
-    assert_eq!(run.latest.iter().map(said).collect::<Vec<_>>(), [("old/5".to_owned(), Some("x".into()))]);
-    let place = run.append("dsh", 0, record("a", Some(b"x"), false, 1)).await.await.unwrap();
-    assert_eq!(place.offset, 201, "offsets are never reused");
+    let run = TestLog::start(dir.path(), UNLIMITED_RETENTION).await;
+    assert_eq!(run.latest.iter().map(key_and_payload).collect::<Vec<_>>(), [("old/5".to_owned(), Some("x".into()))]);
+    let location = run.append("dsh", 0, record("a", Some(b"x"), false, 1)).await.await.unwrap();
+    assert_eq!(location.offset, 201, "offsets are never reused");
     assert_eq!(run.all().await.len(), 1);
     run.stop().await;
 }
 
 #[tokio::test]
-async fn a_full_store_gets_room_again_when_records_are_old() {
+async fn retention_frees_space_in_a_full_store() {
     let dir = TempDir::new().unwrap();
     let config = config::StoreConfig { max_bytes: 3 << 20, ..config::StoreConfig::default() };
-    let run = Run::start_with(dir.path(), r#"{"retention":{"seconds":3600,"bytes":1000000000}}"#, &config).await;
+    let run = TestLog::start_with(dir.path(), r#"{"retention":{"seconds":3600,"bytes":1000000000}}"#, &config).await;
     let mut number = 0;
     let write = async |number: u32| {
         let retained = number.is_multiple_of(50);
@@ -313,7 +317,7 @@ async fn a_full_store_gets_room_again_when_records_are_old() {
     assert!(number > 100, "{number}");
     assert_eq!(write(number).await, Err(crate::engine::writer::WriteError::StoreFull.into()));
     run.clock.advance(2 * HOUR_MS);
-    run.logs.0.round().await.unwrap();
+    run.logs.0.run_maintenance().await.unwrap();
     assert_eq!(run.all().await, []);
     write(number).await.unwrap();
     run.stop().await;
@@ -321,32 +325,35 @@ async fn a_full_store_gets_room_again_when_records_are_old() {
 
 /// One step of a random history: a publication (retained or not, empty, or a deletion), a checkpoint or a restart.
 #[derive(Clone, Debug)]
-enum Step {
+enum TestStep {
     Publish { origin: bool, topic: u8, payload: Option<Vec<u8>>, retained: bool },
     Save,
     Restart,
 }
 
-fn steps() -> impl Strategy<Value = Vec<Step>> {
+fn steps() -> impl Strategy<Value = Vec<TestStep>> {
     let payload = proptest::option::weighted(0.8, proptest::collection::vec(any::<u8>(), 0..3));
     let publish = (any::<bool>(), 0..4_u8, payload, proptest::bool::weighted(0.7))
-        .prop_map(|(origin, topic, payload, retained)| Step::Publish { origin, topic, payload, retained });
-    proptest::collection::vec(prop_oneof![10 => publish, 1 => Just(Step::Save), 1 => Just(Step::Restart)], 1..30)
+        .prop_map(|(origin, topic, payload, retained)| TestStep::Publish { origin, topic, payload, retained });
+    proptest::collection::vec(
+        prop_oneof![10 => publish, 1 => Just(TestStep::Save), 1 => Just(TestStep::Restart)],
+        1..30,
+    )
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
     #[test]
-    fn latest_values_are_what_the_log_says(steps in steps()) {
+    fn latest_values_survive_checkpoints_and_restarts(steps in steps()) {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         runtime.block_on(async {
             let dir = TempDir::new().unwrap();
-            let mut run = Run::start(dir.path(), FOR_EVER).await;
+            let mut run = TestLog::start(dir.path(), UNLIMITED_RETENTION).await;
             let mut expected = std::collections::BTreeMap::new();
             for step in steps {
                 match step {
-                    Step::Publish { origin, topic, payload, retained } => {
+                    TestStep::Publish { origin, topic, payload, retained } => {
                         let topic = topic.to_string();
                         let record = record(&topic, payload.as_deref(), retained, 0);
                         run.append(if origin { "dsh" } else { "plant1" }, 0, record).await.await.unwrap();
@@ -356,17 +363,17 @@ proptest! {
                             Some(_) => {}
                         }
                     }
-                    Step::Save => run.logs.0.save().await.unwrap(),
-                    Step::Restart => {
+                    TestStep::Save => run.logs.0.checkpoint().await.unwrap(),
+                    TestStep::Restart => {
                         run.stop().await;
-                        run = Run::start(dir.path(), FOR_EVER).await;
-                        assert_eq!(run.latest.iter().map(said).collect::<std::collections::BTreeMap<_, _>>(), expected);
+                        run = TestLog::start(dir.path(), UNLIMITED_RETENTION).await;
+                        assert_eq!(run.latest.iter().map(key_and_payload).collect::<std::collections::BTreeMap<_, _>>(), expected);
                     }
                 }
             }
             run.stop().await;
-            let run = Run::start(dir.path(), FOR_EVER).await;
-            assert_eq!(run.latest.iter().map(said).collect::<std::collections::BTreeMap<_, _>>(), expected);
+            let run = TestLog::start(dir.path(), UNLIMITED_RETENTION).await;
+            assert_eq!(run.latest.iter().map(key_and_payload).collect::<std::collections::BTreeMap<_, _>>(), expected);
             run.stop().await;
         });
     }

@@ -6,19 +6,19 @@ use std::sync::Arc;
 
 use super::{OFFSET_BITS, changes_latest, offset_of};
 use crate::base::fast_hash::FastHashMap;
-use crate::dsh::log::record::Publication;
+use crate::dsh::log::record::StreamPublication;
 use crate::store::{Statement, Value};
 
 /// Limits on the number and size of the latest values saved in one commit.
-const VALUES: usize = 500;
-const BYTES: usize = 1 << 20;
+const MAX_COMMIT_VALUES: usize = 500;
+const MAX_COMMIT_BYTES: usize = 1 << 20;
 
 #[derive(Default)]
-pub(super) struct Unsaved {
+pub(super) struct PendingCheckpoint {
     /// The size of the records that a restart would have to replay.
     pub(super) bytes: usize,
     /// Keyed by stream and topic. `None` means that the value was cleared.
-    latest: HashMap<(i64, Arc<str>), Option<Latest>>,
+    latest: HashMap<(i64, Arc<str>), Option<LatestRecordRef>>,
     /// For each partition, the offset after its last record and the size of its new records.
     partitions: FastHashMap<i64, (u64, usize)>,
     next_seq: i64,
@@ -26,13 +26,13 @@ pub(super) struct Unsaved {
 
 /// A reference to the record that holds a latest value. Retention keeps the record until the checkpoint, so its
 /// contents need not be held in memory.
-struct Latest {
+struct LatestRecordRef {
     record: i64,
     bytes: usize,
 }
 
-impl Unsaved {
-    pub(super) fn note_record(&mut self, id: i64, seq: i64, bytes: usize) {
+impl PendingCheckpoint {
+    pub(super) fn track_record(&mut self, id: i64, seq: i64, bytes: usize) {
         self.bytes += bytes;
         self.next_seq = self.next_seq.max(seq + 1);
         let partition = self.partitions.entry(id >> OFFSET_BITS).or_default();
@@ -41,25 +41,25 @@ impl Unsaved {
     }
 
     /// Must be called in mark order.
-    pub(super) fn note_latest(&mut self, stream: i64, record: i64, bytes: usize, publication: &Publication) {
+    pub(super) fn track_latest(&mut self, stream: i64, record: i64, bytes: usize, publication: &StreamPublication) {
         if changes_latest(publication) {
-            let latest = Latest { record, bytes };
+            let latest = LatestRecordRef { record, bytes };
             self.latest.insert((stream, publication.key.clone()), publication.payload.is_some().then_some(latest));
         }
     }
 
     /// The size of a partition's records since the last checkpoint.
-    pub(super) fn bytes_of(&self, partition: i64) -> usize {
+    pub(super) fn partition_bytes(&self, partition: i64) -> usize {
         self.partitions.get(&partition).map_or(0, |(_, bytes)| *bytes)
     }
 
     /// Discards the pending latest values of a stream.
-    pub(super) fn forget(&mut self, stream: i64) {
+    pub(super) fn forget_stream(&mut self, stream: i64) {
         self.latest.retain(|(other, _), _| *other != stream);
     }
 
     /// Merges a failed checkpoint back in. Changes tracked since then take precedence.
-    pub(super) fn put_back(&mut self, earlier: Self) {
+    pub(super) fn restore(&mut self, earlier: Self) {
         self.bytes += earlier.bytes;
         self.next_seq = self.next_seq.max(earlier.next_seq);
         for (key, value) in earlier.latest {
@@ -68,8 +68,8 @@ impl Unsaved {
             }
         }
         for (partition, (next, bytes)) in earlier.partitions {
-            let known = self.partitions.entry(partition).or_default();
-            *known = (known.0.max(next), known.1 + bytes);
+            let progress = self.partitions.entry(partition).or_default();
+            *progress = (progress.0.max(next), progress.1 + bytes);
         }
     }
 
@@ -85,9 +85,9 @@ impl Unsaved {
         std::iter::from_fn(move || {
             let (mut commit, mut bytes) = (Vec::new(), 0);
             for ((stream, topic), latest) in sorted.by_ref() {
-                commit.push(save(*stream, topic, latest.as_ref()));
+                commit.push(latest_value_statement(*stream, topic, latest.as_ref()));
                 bytes += latest.as_ref().map_or(0, |latest| latest.bytes);
-                if commit.len() == VALUES || bytes >= BYTES {
+                if commit.len() == MAX_COMMIT_VALUES || bytes >= MAX_COMMIT_BYTES {
                     return Some(commit);
                 }
             }
@@ -107,9 +107,9 @@ impl Unsaved {
     }
 }
 
-fn save(stream: i64, topic: &str, latest: Option<&Latest>) -> Statement {
+fn latest_value_statement(stream: i64, topic: &str, latest: Option<&LatestRecordRef>) -> Statement {
     let mut values = vec![Value::Int(stream), Value::Text(topic.to_owned())];
-    let Some(Latest { record, .. }) = latest else {
+    let Some(LatestRecordRef { record, .. }) = latest else {
         return Statement { sql: "DELETE FROM stream_latest WHERE stream = ? AND topic = ?", values };
     };
     values.push(Value::Int(*record));

@@ -11,9 +11,9 @@ use hyper::HeaderMap;
 use hyper::header::HeaderName;
 use hyper::http::request::Parts;
 
-use super::App;
+use super::DshState;
 use super::access::permissions::split_topic;
-use super::access::token_requests::{bearer, refuse_missing, refuse_token};
+use super::access::token_handlers::{bearer_token, refuse_missing_credentials, refuse_token};
 use super::access::tokens::MqttClaims;
 use super::error::Error;
 use super::streams::Stream;
@@ -21,15 +21,19 @@ use crate::http::caller::client_connection;
 use crate::http::problem::{Problem, ProblemKind};
 
 /// Extractor that verifies the request's MQTT token.
-pub(crate) struct Client(MqttClaims);
+pub(crate) struct AuthenticatedClient(MqttClaims);
 
-impl FromRequestParts<Arc<App>> for Client {
+impl FromRequestParts<Arc<DshState>> for AuthenticatedClient {
     type Rejection = Error;
 
-    async fn from_request_parts(parts: &mut Parts, app: &Arc<App>) -> Result<Self, Error> {
+    async fn from_request_parts(parts: &mut Parts, app: &Arc<DshState>) -> Result<Self, Error> {
         let peer = client_connection(&parts.extensions)?;
-        let Some(token) = bearer(&parts.headers) else {
-            return Err(refuse_missing(app, peer, "An MQTT token is required. Send it as Authorization: Bearer."));
+        let Some(token) = bearer_token(&parts.headers) else {
+            return Err(refuse_missing_credentials(
+                app,
+                peer,
+                "An MQTT token is required. Send it as Authorization: Bearer.",
+            ));
         };
         match app.access.tokens.verify_mqtt(token, app.clock.now_ms()) {
             Ok(claims) => Ok(Self(claims)),
@@ -39,19 +43,19 @@ impl FromRequestParts<Arc<App>> for Client {
 }
 
 /// Resolves a topic or filter such as `/tt/weather/a/#` to its stream and the part after the stream name.
-fn find<'t>(app: &App, topic: &'t str) -> Result<(Arc<Stream>, &'t str), Error> {
-    let (stream, rest) = split_topic(topic).ok_or_else(|| no_topic(topic))?;
+fn find_stream<'t>(app: &DshState, topic: &'t str) -> Result<(Arc<Stream>, &'t str), Error> {
+    let (stream, rest) = split_topic(topic).ok_or_else(|| invalid_topic(topic))?;
     let found = app.streams.get(stream).ok_or_else(|| Error::not_found(format!("There is no stream '{stream}'.")))?;
     Ok((found, rest))
 }
 
-fn text<'h>(headers: &'h HeaderMap, name: &HeaderName) -> Option<&'h str> {
+fn header_text<'h>(headers: &'h HeaderMap, name: &HeaderName) -> Option<&'h str> {
     headers.get(name)?.to_str().ok()
 }
 
-fn no_topic(topic: &str) -> Error {
-    let shown: String = topic.chars().take(100).collect();
-    Error::not_found(format!("'{shown}' is not a valid topic; use the form /tt/STREAM/a/b."))
+fn invalid_topic(topic: &str) -> Error {
+    let truncated: String = topic.chars().take(100).collect();
+    Error::not_found(format!("'{truncated}' is not a valid topic; use the form /tt/STREAM/a/b."))
 }
 
 fn forbidden(action: &str, topic: &str) -> Error {

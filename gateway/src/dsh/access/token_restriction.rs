@@ -10,17 +10,17 @@ use super::permissions::Permissions;
 use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits, for_each_field};
 
 /// Maximum lifetime of a REST token.
-pub const REST_SECONDS: i64 = 30 * 86_400;
+pub const MAX_REST_TOKEN_SECONDS: i64 = 30 * 86_400;
 /// Maximum lifetime of an MQTT token.
-pub const MQTT_SECONDS: i64 = 7 * 86_400;
-const CLIENT_ID_CHARS: usize = 64;
+pub const MAX_MQTT_TOKEN_SECONDS: i64 = 7 * 86_400;
+const MAX_CLIENT_ID_CHARS: usize = 64;
 
 /// Client-defined claims (`dshclc`). The gateway does not interpret their values.
-pub type OwnClaims = BTreeMap<String, Box<RawValue>>;
+pub type CustomClaims = BTreeMap<String, Box<RawValue>>;
 
 /// Limits that a REST token places on the MQTT tokens requested with it. An absent field imposes no limit.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct Restriction {
+pub struct TokenRestriction {
     /// The id of the API client.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tenant: Option<String>,
@@ -38,12 +38,12 @@ pub struct Restriction {
     pub claims: Option<Permissions>,
     /// Custom claims added to every token. They override requested claims of the same name.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub dshclc: Option<OwnClaims>,
+    pub dshclc: Option<CustomClaims>,
 }
 
 /// The body of a request for an MQTT token.
 #[derive(Clone, Debug)]
-pub struct Wanted {
+pub struct MqttTokenRequest {
     /// The id of the API client, if given.
     pub tenant: Option<String>,
     /// The client id.
@@ -53,45 +53,45 @@ pub struct Wanted {
     /// The requested permissions. If absent, all available permissions are granted.
     pub claims: Option<Permissions>,
     /// Custom claims to include.
-    pub dshclc: Option<OwnClaims>,
+    pub dshclc: Option<CustomClaims>,
 }
 
 /// The contents of an MQTT token after restrictions are applied.
 #[derive(Debug)]
-pub struct Granted {
+pub struct MqttTokenGrant {
     /// The expiry time, in seconds since the epoch.
     pub exp: i64,
     /// The granted permissions.
     pub claims: Permissions,
     /// The merged custom claims.
-    pub dshclc: Option<OwnClaims>,
+    pub dshclc: Option<CustomClaims>,
 }
 
 /// The request exceeds what the REST token allows. The message names the offending field.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct Beyond(String);
+pub struct RestrictionViolation(String);
 
-impl Restriction {
+impl TokenRestriction {
     /// Parses a restriction. `raw` must be part of already validated JSON.
     ///
     /// # Errors
     /// The error names the invalid field. Unknown fields are rejected, because a misspelt restriction would have no
     /// effect.
     pub fn parse(raw: &str) -> Result<Self, InvalidInput> {
-        let members = JsonFields::from_validated(raw, &JsonLimits::default())?;
-        members.reject_unknown(&["tenant", "id", "exp", "relexp", "claims", "dshclc"])?;
-        let relexp = seconds(&members, "relexp")?;
+        let fields = JsonFields::from_validated(raw, &JsonLimits::default())?;
+        fields.reject_unknown(&["tenant", "id", "exp", "relexp", "claims", "dshclc"])?;
+        let relexp = seconds_field(&fields, "relexp")?;
         if relexp.is_some_and(|seconds| seconds < 1) {
             return Err(InvalidInput::new("relexp", "must be at least 1 second"));
         }
         Ok(Self {
-            tenant: text(&members, "tenant")?,
-            id: text(&members, "id")?.map(client_id).transpose()?,
-            exp: seconds(&members, "exp")?,
+            tenant: text_field(&fields, "tenant")?,
+            id: text_field(&fields, "id")?.map(validate_client_id).transpose()?,
+            exp: seconds_field(&fields, "exp")?,
             relexp,
-            claims: claims(&members)?,
-            dshclc: own_claims(&members)?,
+            claims: parse_claims(&fields)?,
+            dshclc: parse_custom_claims(&fields)?,
         })
     }
 
@@ -100,93 +100,99 @@ impl Restriction {
     ///
     /// # Errors
     /// The error names the field that exceeds the restriction or the ACL.
-    pub fn grant(&self, wanted: Wanted, acl: &Permissions, rest_exp: i64, now: i64) -> Result<Granted, Beyond> {
-        if let Some(id) = self.id.as_ref().filter(|id| **id != wanted.id) {
-            return Err(Beyond(format!("id: the REST token is only for the client id '{id}'")));
+    pub fn grant(
+        &self,
+        requested: MqttTokenRequest,
+        acl: &Permissions,
+        rest_exp: i64,
+        now: i64,
+    ) -> Result<MqttTokenGrant, RestrictionViolation> {
+        if let Some(id) = self.id.as_ref().filter(|id| **id != requested.id) {
+            return Err(RestrictionViolation(format!("id: the REST token is only for the client id '{id}'")));
         }
-        let claims = match (wanted.claims, &self.claims) {
-            (Some(wanted), limits) => {
+        let claims = match (requested.claims, &self.claims) {
+            (Some(requested), limits) => {
                 for limits in limits.iter().chain([acl]) {
-                    if let Some(place) = wanted.first_beyond(limits) {
-                        return Err(Beyond(format!(
-                            "claims[{place}]: is more than the REST token or its API client allows"
+                    if let Some(index) = requested.first_exceeding(limits) {
+                        return Err(RestrictionViolation(format!(
+                            "claims[{index}]: is more than the REST token or its API client allows"
                         )));
                     }
                 }
-                wanted
+                requested
             }
             // The ACL may have been narrowed since the REST token was issued.
-            (None, Some(limits)) => limits.within(acl),
+            (None, Some(limits)) => limits.restricted_to(acl),
             (None, None) => acl.clone(),
         };
-        let exp = expiry(now, rest_exp, self, wanted.exp);
+        let exp = expiry(now, rest_exp, self, requested.exp);
         if exp <= now {
-            return Err(Beyond("exp: the token would already be expired".to_owned()));
+            return Err(RestrictionViolation("exp: the token would already be expired".to_owned()));
         }
-        let dshclc = match (wanted.dshclc, self.dshclc.clone()) {
-            (Some(mut wanted), Some(fixed)) => {
-                wanted.extend(fixed);
-                Some(wanted)
+        let dshclc = match (requested.dshclc, self.dshclc.clone()) {
+            (Some(mut requested), Some(fixed)) => {
+                requested.extend(fixed);
+                Some(requested)
             }
-            (wanted, fixed) => wanted.or(fixed),
+            (requested, fixed) => requested.or(fixed),
         };
-        Ok(Granted { exp, claims, dshclc })
+        Ok(MqttTokenGrant { exp, claims, dshclc })
     }
 }
 
-impl Wanted {
+impl MqttTokenRequest {
     /// Parses a request body.
     ///
     /// # Errors
     /// The error names the invalid field.
     pub fn parse(body: &[u8]) -> Result<Self, InvalidInput> {
-        let members = JsonFields::parse(body, &JsonLimits::default())?;
-        no_relexp(&members)?;
-        let id =
-            text(&members, "id")?.ok_or_else(|| InvalidInput::new("id", "is required: the id of the MQTT client"))?;
+        let fields = JsonFields::parse(body, &JsonLimits::default())?;
+        reject_relexp(&fields)?;
+        let id = text_field(&fields, "id")?
+            .ok_or_else(|| InvalidInput::new("id", "is required: the id of the MQTT client"))?;
         Ok(Self {
-            tenant: text(&members, "tenant")?,
-            id: client_id(id)?,
-            exp: seconds(&members, "exp")?,
-            claims: claims(&members)?,
-            dshclc: own_claims(&members)?,
+            tenant: text_field(&fields, "tenant")?,
+            id: validate_client_id(id)?,
+            exp: seconds_field(&fields, "exp")?,
+            claims: parse_claims(&fields)?,
+            dshclc: parse_custom_claims(&fields)?,
         })
     }
 }
 
 /// Returns an MQTT token's expiry time: the earliest of its five upper bounds.
-fn expiry(now: i64, rest_exp: i64, restriction: &Restriction, wanted: Option<i64>) -> i64 {
+fn expiry(now: i64, rest_exp: i64, restriction: &TokenRestriction, requested: Option<i64>) -> i64 {
     let relative = restriction.relexp.map(|seconds| now.saturating_add(seconds));
-    let others = [restriction.exp, relative, wanted].into_iter().flatten();
-    others.fold(rest_exp.min(now + MQTT_SECONDS), i64::min)
+    let others = [restriction.exp, relative, requested].into_iter().flatten();
+    others.fold(rest_exp.min(now + MAX_MQTT_TOKEN_SECONDS), i64::min)
 }
 
 /// Rejects `relexp` outside a restriction. Ignoring it would give a long-lived token to a caller that wants a
 /// short-lived one.
-pub(super) fn no_relexp(members: &JsonFields<'_>) -> Result<(), InvalidInput> {
-    match members.get("relexp") {
+pub(super) fn reject_relexp(fields: &JsonFields<'_>) -> Result<(), InvalidInput> {
+    match fields.get("relexp") {
         Some(_) => Err(InvalidInput::new("relexp", "belongs in the restriction of a REST token; use exp here")),
         None => Ok(()),
     }
 }
 
-pub(super) fn text(members: &JsonFields<'_>, name: &str) -> Result<Option<String>, InvalidInput> {
-    members.get(name).map(|raw| json::string(raw, name).map(Cow::into_owned)).transpose()
+pub(super) fn text_field(fields: &JsonFields<'_>, name: &str) -> Result<Option<String>, InvalidInput> {
+    fields.get(name).map(|raw| json::string(raw, name).map(Cow::into_owned)).transpose()
 }
 
 /// Reads a number of seconds, rounded down. Some languages produce fractional timestamps.
 #[allow(clippy::cast_possible_truncation, reason = "out-of-range values saturate")]
-pub(super) fn seconds(members: &JsonFields<'_>, name: &str) -> Result<Option<i64>, InvalidInput> {
-    members.get(name).map(|raw| json::number(raw, name).map(|seconds| seconds.floor() as i64)).transpose()
+pub(super) fn seconds_field(fields: &JsonFields<'_>, name: &str) -> Result<Option<i64>, InvalidInput> {
+    fields.get(name).map(|raw| json::number(raw, name).map(|seconds| seconds.floor() as i64)).transpose()
 }
 
-fn claims(members: &JsonFields<'_>) -> Result<Option<Permissions>, InvalidInput> {
-    members.get("claims").map(|raw| Permissions::parse_claims(raw, "claims")).transpose()
+fn parse_claims(fields: &JsonFields<'_>) -> Result<Option<Permissions>, InvalidInput> {
+    fields.get("claims").map(|raw| Permissions::parse_claims(raw, "claims")).transpose()
 }
 
-fn own_claims(members: &JsonFields<'_>) -> Result<Option<OwnClaims>, InvalidInput> {
-    let Some(raw) = members.get("dshclc") else { return Ok(None) };
-    let mut all = OwnClaims::new();
+fn parse_custom_claims(fields: &JsonFields<'_>) -> Result<Option<CustomClaims>, InvalidInput> {
+    let Some(raw) = fields.get("dshclc") else { return Ok(None) };
+    let mut all = CustomClaims::new();
     for_each_field(raw, |name, raw| {
         let raw = RawValue::from_string(raw.to_owned()).map_err(|_| InvalidInput::new(&name, "cannot be read"))?;
         all.insert(name.into_owned(), raw);
@@ -197,9 +203,9 @@ fn own_claims(members: &JsonFields<'_>) -> Result<Option<OwnClaims>, InvalidInpu
 }
 
 /// Checks a client id against the rules of the Messaging API.
-fn client_id(id: String) -> Result<String, InvalidInput> {
+fn validate_client_id(id: String) -> Result<String, InvalidInput> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"@-_.:".contains(&byte);
-    if id.is_empty() || id.len() > CLIENT_ID_CHARS || !id.bytes().all(is_allowed) {
+    if id.is_empty() || id.len() > MAX_CLIENT_ID_CHARS || !id.bytes().all(is_allowed) {
         return Err(InvalidInput::new("id", "must have 1 to 64 letters, digits and @ - _ . :"));
     }
     Ok(id)
@@ -215,12 +221,12 @@ mod tests {
 
     const NOW: i64 = 1_796_000_000;
 
-    fn restriction(body: &Value) -> Restriction {
-        Restriction::parse(&body.to_string()).unwrap()
+    fn restriction(body: &Value) -> TokenRestriction {
+        TokenRestriction::parse(&body.to_string()).unwrap()
     }
 
-    fn wanted(body: &Value) -> Wanted {
-        Wanted::parse(body.to_string().as_bytes()).unwrap()
+    fn request(body: &Value) -> MqttTokenRequest {
+        MqttTokenRequest::parse(body.to_string().as_bytes()).unwrap()
     }
 
     fn claims(topics: &[&str]) -> Value {
@@ -231,46 +237,46 @@ mod tests {
         Permissions::parse_claims(&claims(topics).to_string(), "claims").unwrap()
     }
 
-    fn grant(restricted: &Value, asked: &Value) -> Result<Granted, Beyond> {
-        restriction(restricted).grant(wanted(asked), &permissions(&["a/#", "b"]), NOW + REST_SECONDS, NOW)
+    fn grant(restricted: &Value, asked: &Value) -> Result<MqttTokenGrant, RestrictionViolation> {
+        restriction(restricted).grant(request(asked), &permissions(&["a/#", "b"]), NOW + MAX_REST_TOKEN_SECONDS, NOW)
     }
 
     #[test]
-    fn without_restrictions_a_token_gets_all_for_a_week() {
+    fn unrestricted_token_gets_all_permissions_for_a_week() {
         let granted = grant(&json!({}), &json!({"id": "x"})).unwrap();
-        assert_eq!((granted.exp, granted.claims), (NOW + MQTT_SECONDS, permissions(&["a/#", "b"])));
+        assert_eq!((granted.exp, granted.claims), (NOW + MAX_MQTT_TOKEN_SECONDS, permissions(&["a/#", "b"])));
         assert!(granted.dshclc.is_none());
     }
 
     proptest! {
         #[test]
-        fn a_token_ends_at_the_earliest_of_the_bounds(
-            rest in 1..2 * MQTT_SECONDS,
-            absolute in prop::option::of(1..2 * MQTT_SECONDS),
-            relative in prop::option::of(1..2 * MQTT_SECONDS),
-            asked in prop::option::of(1..2 * MQTT_SECONDS),
+        fn token_expires_at_the_earliest_bound(
+            rest in 1..2 * MAX_MQTT_TOKEN_SECONDS,
+            absolute in prop::option::of(1..2 * MAX_MQTT_TOKEN_SECONDS),
+            relative in prop::option::of(1..2 * MAX_MQTT_TOKEN_SECONDS),
+            asked in prop::option::of(1..2 * MAX_MQTT_TOKEN_SECONDS),
         ) {
             let restricted = restriction(&json!({"exp": absolute.map(|exp| exp + NOW), "relexp": relative}));
-            let asked_for = wanted(&json!({"id": "x", "exp": asked.map(|exp| exp + NOW)}));
-            let granted = restricted.grant(asked_for, &Permissions::default(), NOW + rest, NOW).unwrap().exp - NOW;
-            let bounds = [Some(rest), absolute, relative, asked, Some(MQTT_SECONDS)];
+            let token_request = request(&json!({"id": "x", "exp": asked.map(|exp| exp + NOW)}));
+            let granted = restricted.grant(token_request, &Permissions::default(), NOW + rest, NOW).unwrap().exp - NOW;
+            let bounds = [Some(rest), absolute, relative, asked, Some(MAX_MQTT_TOKEN_SECONDS)];
             prop_assert!(bounds.iter().flatten().all(|bound| granted <= *bound));
             prop_assert!(bounds.contains(&Some(granted)));
         }
     }
 
     #[test]
-    fn what_goes_beyond_the_restriction_is_refused() {
+    fn requests_exceeding_the_restriction_are_refused() {
         let only = json!({"id": "x", "claims": claims(&["a/+"])});
-        for (restricted, asked, said) in [
+        for (restricted, asked, expected) in [
             (&only, json!({"id": "y"}), "id: "),
             (&only, json!({"id": "x", "claims": claims(&["a/b", "a/b/c"])}), "claims[1]"),
             (&json!({}), json!({"id": "x", "claims": claims(&["#"])}), "claims[0]"),
             (&json!({}), json!({"id": "x", "exp": NOW}), "exp: "),
             (&json!({"exp": NOW - 1}), json!({"id": "x"}), "exp: "),
         ] {
-            let Beyond(message) = grant(restricted, &asked).unwrap_err();
-            assert!(message.starts_with(said), "{message}");
+            let RestrictionViolation(message) = grant(restricted, &asked).unwrap_err();
+            assert!(message.starts_with(expected), "{message}");
         }
         assert_eq!(grant(&only, &json!({"id": "x"})).unwrap().claims, permissions(&["a/+"]));
         let asked = json!({"id": "x", "claims": claims(&["a/b"])});
@@ -281,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn own_claims_are_merged_and_the_restriction_wins() {
+    fn custom_claims_are_merged_and_the_restriction_wins() {
         let fixed = json!({"dshclc": {"role": "reader", "n": [1]}});
         let granted = grant(&fixed, &json!({"id": "x", "dshclc": {"role": "admin", "more": 1.50}})).unwrap();
         let merged = serde_json::to_value(granted.dshclc).unwrap();
@@ -289,8 +295,8 @@ mod tests {
     }
 
     #[test]
-    fn wrong_members_are_named() {
-        for (body, said) in [
+    fn errors_name_the_invalid_field() {
+        for (body, expected) in [
             (json!({}), "id: is required"),
             (json!({"id": ""}), "id: must have 1 to 64"),
             (json!({"id": "a/b"}), "id: must have"),
@@ -301,15 +307,15 @@ mod tests {
             (json!({"id": "x", "dshclc": 1}), "dshclc"),
             (json!({"id": "x", "claims": {}}), "claims: must be an array"),
         ] {
-            let error = Wanted::parse(body.to_string().as_bytes()).unwrap_err().to_string();
-            assert!(error.starts_with(said), "{body}: {error}");
+            let error = MqttTokenRequest::parse(body.to_string().as_bytes()).unwrap_err().to_string();
+            assert!(error.starts_with(expected), "{body}: {error}");
         }
-        for (body, said) in
+        for (body, expected) in
             [(json!({"relExp": 60}), "relExp"), (json!({"relexp": 0}), "relexp"), (json!({"id": "ä"}), "id")]
         {
-            let error = Restriction::parse(&body.to_string()).unwrap_err().to_string();
-            assert!(error.starts_with(said), "{body}: {error}");
+            let error = TokenRestriction::parse(&body.to_string()).unwrap_err().to_string();
+            assert!(error.starts_with(expected), "{body}: {error}");
         }
-        assert_eq!(wanted(&json!({"id": "x".repeat(64), "exp": 12.9, "unknown": 1})).exp, Some(12));
+        assert_eq!(request(&json!({"id": "x".repeat(64), "exp": 12.9, "unknown": 1})).exp, Some(12));
     }
 }

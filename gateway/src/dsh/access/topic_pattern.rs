@@ -3,13 +3,13 @@
 //! Patterns are not MQTT filters. `+` matches one level that the client must spell out, and only the levels matched by
 //! `#` may contain wildcards. So `a/+` allows subscribing to `a/b`, but not to `a/+`.
 
-const PATTERN_BYTES: usize = 1_024;
+const MAX_PATTERN_BYTES: usize = 1_024;
 
 /// A pattern for the part of a topic after the stream name, such as `z/+/#`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Pattern(Box<str>);
+pub struct AclTopicPattern(Box<str>);
 
-impl Pattern {
+impl AclTopicPattern {
     /// Parses a pattern.
     ///
     /// # Errors
@@ -18,15 +18,15 @@ impl Pattern {
         if text.is_empty() {
             return Err("is empty; use # to match all topics");
         }
-        if text.len() > PATTERN_BYTES {
+        if text.len() > MAX_PATTERN_BYTES {
             return Err("is longer than 1024 bytes");
         }
         if text.contains(char::is_control) {
             return Err("has a control character");
         }
         let (rest, last) = text.rsplit_once('/').map_or((None, text), |(rest, last)| (Some(rest), last));
-        let is_sound = |level| is_concrete(level) || level == "+";
-        if !(is_sound(last) || last == "#") || !rest.is_none_or(|rest| rest.split('/').all(is_sound)) {
+        let is_valid = |level| is_concrete(level) || level == "+";
+        if !(is_valid(last) || last == "#") || !rest.is_none_or(|rest| rest.split('/').all(is_valid)) {
             return Err("has a + or # that is not a whole level, or a # that is not the last level");
         }
         Ok(Self(text.into()))
@@ -41,24 +41,24 @@ impl Pattern {
     /// Whether the pattern allows publishing to `topic`, given relative to the stream.
     #[must_use]
     pub fn may_publish(&self, topic: &str) -> bool {
-        self.allows(topic, |mut open| open.all(is_concrete))
+        self.allows(topic, |mut tail| tail.all(is_concrete))
     }
 
     /// Whether the pattern allows subscribing to `filter`, given relative to the stream.
     #[must_use]
     pub fn may_subscribe(&self, filter: &str) -> bool {
-        self.allows(filter, |mut open| {
-            let ends = open.by_ref().find(|level| !is_concrete(level) && *level != "+");
-            ends.is_none_or(|last| last == "#" && open.next().is_none())
+        self.allows(filter, |mut tail| {
+            let terminator = tail.by_ref().find(|level| !is_concrete(level) && *level != "+");
+            terminator.is_none_or(|last| last == "#" && tail.next().is_none())
         })
     }
 
     /// Compares level by level. `check_tail` validates the levels matched by `#`.
-    fn allows<'t>(&self, topic: &'t str, open: impl FnOnce(std::str::Split<'t, char>) -> bool) -> bool {
+    fn allows<'t>(&self, topic: &'t str, check_tail: impl FnOnce(std::str::Split<'t, char>) -> bool) -> bool {
         let mut levels = topic.split('/');
         for part in self.0.split('/') {
             if part == "#" {
-                return open(levels);
+                return check_tail(levels);
             }
             let matches = |level| if part == "+" { is_concrete(level) } else { level == part };
             if !levels.next().is_some_and(matches) {
@@ -70,7 +70,7 @@ impl Pattern {
 
     /// Whether `limit` allows everything that this pattern allows.
     #[must_use]
-    pub fn is_within(&self, limit: &Self) -> bool {
+    pub fn is_subset_of(&self, limit: &Self) -> bool {
         let mut levels = self.0.split('/');
         for part in limit.0.split('/') {
             if part == "#" {
@@ -95,22 +95,22 @@ mod tests {
 
     use super::*;
 
-    fn pattern(text: &str) -> Pattern {
-        Pattern::parse(text).unwrap()
+    fn pattern(text: &str) -> AclTopicPattern {
+        AclTopicPattern::parse(text).unwrap()
     }
 
     #[test]
-    fn wildcards_are_levels_of_their_own() {
+    fn wildcards_must_be_whole_levels() {
         for good in ["#", "+", "a", "a/b", "+/#", "a/+/b/#", "a//b", "/a", "a/", "\u{e4}/#"] {
             assert_eq!(pattern(good).as_str(), good);
         }
         for bad in ["", "#/a", "a/#/b", "a#", "a+/b", "+a", "##", "a/++", "a\nb", "a\0", &"a".repeat(1_025)] {
-            assert!(Pattern::parse(bad).is_err(), "{bad}");
+            assert!(AclTopicPattern::parse(bad).is_err(), "{bad}");
         }
     }
 
     #[test]
-    fn an_empty_level_is_named_and_a_wildcard_is_not() {
+    fn plus_matches_an_empty_level_but_not_a_wildcard() {
         let limit = pattern("z/+/+/+/#");
         assert!(limit.may_publish("z//b/c") && limit.may_subscribe("z//b/c"));
         assert!(!limit.may_subscribe("z/+/b/c") && !limit.may_publish("z/+/b/c"));
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn filters_below_an_open_pattern_must_be_sound() {
+    fn hash_matches_only_valid_filters() {
         let all = pattern("#");
         for good in ["#", "+", "+/#", "a/+/b/#", "", "a//"] {
             assert!(all.may_subscribe(good), "{good}");
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn a_narrower_pattern_names_more() {
+    fn narrower_patterns_are_subsets() {
         for (narrow, wide) in [
             ("a/b", "a/b"),
             ("a/b", "a/+"),
@@ -139,7 +139,7 @@ mod tests {
             ("#", "#"),
             ("+/x/#", "+/+/#"),
         ] {
-            assert!(pattern(narrow).is_within(&pattern(wide)), "{narrow} {wide}");
+            assert!(pattern(narrow).is_subset_of(&pattern(wide)), "{narrow} {wide}");
         }
         for (other, limit) in [
             ("#", "a/#"),
@@ -151,7 +151,7 @@ mod tests {
             ("a", "a/+/#"),
             ("b", "a"),
         ] {
-            assert!(!pattern(other).is_within(&pattern(limit)), "{other} {limit}");
+            assert!(!pattern(other).is_subset_of(&pattern(limit)), "{other} {limit}");
         }
     }
 
@@ -167,20 +167,20 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(4_096))]
 
         #[test]
-        fn what_is_within_a_limit_allows_no_more(
+        fn a_subset_never_allows_more(
             narrow in levels(&["a", "b", "+", "#"]),
             limit in levels(&["a", "+", "#"]),
             topic in levels(&["a", "b", "+", "#"]),
         ) {
             let (narrow, limit) = (pattern(&narrow), pattern(&limit));
-            if narrow.is_within(&limit) {
+            if narrow.is_subset_of(&limit) {
                 prop_assert!(!narrow.may_publish(&topic) || limit.may_publish(&topic));
                 prop_assert!(!narrow.may_subscribe(&topic) || limit.may_subscribe(&topic));
             }
             // A topic that may be published to has no wildcards, so the same pattern allows subscribing to it.
             prop_assert!(!limit.may_publish(&topic) || limit.may_subscribe(&topic));
             prop_assert!(!limit.may_publish(&topic) || is_concrete(&topic));
-            prop_assert!(limit.is_within(&limit) && limit.is_within(&pattern("#")));
+            prop_assert!(limit.is_subset_of(&limit) && limit.is_subset_of(&pattern("#")));
         }
     }
 }

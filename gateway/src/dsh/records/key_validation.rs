@@ -5,14 +5,14 @@ use crate::dsh::access::permissions::split_topic;
 use crate::dsh::live::{check_filter, check_key};
 
 /// Checks the key of a new record.
-pub(super) fn topic(key: &str) -> Result<(), InvalidInput> {
-    below_stream(key)?;
+pub(super) fn check_record_key(key: &str) -> Result<(), InvalidInput> {
+    check_relative(key)?;
     check_key(key).map_err(|reason| InvalidInput::new("key", format!("cannot be a topic: {reason}")))
 }
 
 /// Checks a filter that selects records or latest values.
-pub(super) fn filter(key: &str) -> Result<(), InvalidInput> {
-    below_stream(key)?;
+pub(super) fn check_key_filter(key: &str) -> Result<(), InvalidInput> {
+    check_relative(key)?;
     if key.split('/').any(|level| level == " ") {
         return Err(InvalidInput::new("key", "has a space as a level, which is what + means in a URL; write + as %2B"));
     }
@@ -20,7 +20,7 @@ pub(super) fn filter(key: &str) -> Result<(), InvalidInput> {
 }
 
 /// Rejects a full MQTT topic such as `/tt/s/a`. It would be a valid key, but no subscriber would expect it.
-fn below_stream(key: &str) -> Result<(), InvalidInput> {
+fn check_relative(key: &str) -> Result<(), InvalidInput> {
     match split_topic(key) {
         Some((stream, _)) => {
             Err(InvalidInput::new("key", format!("must be relative to the stream: leave out /tt/{stream}/")))

@@ -8,44 +8,44 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use futures_util::task::AtomicWaker;
 
-use super::latest::Cursor;
-use super::tree::Tree;
-use crate::dsh::log::{Publication, Qos};
+use super::latest_values::ScanCursor;
+use super::topic_tree::TopicTree;
+use crate::dsh::log::{Qos, StreamPublication};
 
 /// Limits on the number and total size of queued packets.
-const PACKETS: usize = 4_096;
-const BYTES: usize = 1 << 20;
+const MAX_PACKETS: usize = 4_096;
+const MAX_BYTES: usize = 1 << 20;
 
 /// The ordered queue of everything still to be sent to one client.
 #[derive(Default)]
-pub struct Inbox {
-    queue: Mutex<Queue>,
-    filled: AtomicWaker,
+pub struct SubscriberInbox {
+    queue: Mutex<InboxQueue>,
+    waker: AtomicWaker,
 }
 
 #[derive(Default)]
-struct Queue {
-    items: VecDeque<Item>,
+struct InboxQueue {
+    items: VecDeque<InboxItem>,
     packets: usize,
     bytes: usize,
     /// The number of subscriptions made so far.
     subscriptions: u64,
     /// Set when a stream that the client subscribes to is deleted.
-    has_lost_stream: bool,
+    stream_deleted: bool,
 }
 
 /// An entry in the queue.
-pub enum Item {
+pub enum InboxItem {
     /// An encoded PUBLISH packet.
     Packet(Bytes),
     /// The latest values for new subscriptions.
-    Latest(LatestValues),
+    Latest(PendingLatestValues),
     /// Messages to replay from the log.
-    Missed(Missed),
+    Missed(MissedRanges),
 }
 
 /// The state of sending latest values for one or more new subscriptions.
-pub struct LatestValues {
+pub struct PendingLatestValues {
     /// The name of the stream.
     pub stream: Arc<str>,
     /// Filters relative to the stream. A value that matches several of them is sent once.
@@ -54,13 +54,13 @@ pub struct LatestValues {
     pub(super) until: u64,
     /// Progress so far: the index of the current filter and the cursor within its scan.
     pub(super) filter: usize,
-    pub(super) cursor: Option<Cursor>,
+    pub(super) cursor: Option<ScanCursor>,
     /// For deduplication: the filters already scanned, and the topics already sent for wildcard publications.
-    pub(super) done: Tree<()>,
+    pub(super) finished_filters: TopicTree<()>,
     pub(super) expanded: BTreeSet<String>,
 }
 
-impl LatestValues {
+impl PendingLatestValues {
     /// Returns the filters of the new subscriptions.
     pub fn filters(&self) -> impl Iterator<Item = &str> {
         self.filters.iter().map(|filter| &**filter)
@@ -68,110 +68,110 @@ impl LatestValues {
 }
 
 /// Stream name, origin and partition number.
-pub type Partition = (Arc<str>, Arc<str>, u32);
+pub type PartitionKey = (Arc<str>, Arc<str>, u32);
 
 /// Messages that did not fit into the queue and must be replayed from the log.
-pub struct Missed {
+pub struct MissedRanges {
     /// The first and last missed offset in each partition.
-    pub ranges: BTreeMap<Partition, (u64, u64)>,
+    pub ranges: BTreeMap<PartitionKey, (u64, u64)>,
     /// The client's subscription count at the time. Later subscriptions do not get these messages.
     pub subscriptions: u64,
 }
 
 /// Whether this message may be dropped for a slow client.
-pub fn may_be_dropped(publication: &Publication) -> bool {
+pub fn may_be_dropped(publication: &StreamPublication) -> bool {
     publication.qos == Qos::BestEffort && !publication.retained && publication.payload.is_some()
 }
 
-impl Inbox {
-    fn queue(&self) -> MutexGuard<'_, Queue> {
+impl SubscriberInbox {
+    fn queue(&self) -> MutexGuard<'_, InboxQueue> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Queues a message. Returns `false` if it is dropped.
-    pub(super) fn take(&self, stream: &Arc<str>, publication: &Publication, packet: &Bytes) -> bool {
+    pub(super) fn push(&self, stream: &Arc<str>, publication: &StreamPublication, packet: &Bytes) -> bool {
         let mut queue = self.queue();
         let was_empty = queue.items.is_empty();
         // After an overflow, wait until the queue is half empty, so that we do not read the log for single messages.
-        let part = if matches!(queue.items.back(), Some(Item::Missed(_))) { 2 } else { 1 };
-        let fits = queue.packets < PACKETS / part && queue.bytes + packet.len() <= BYTES / part;
+        let divisor = if matches!(queue.items.back(), Some(InboxItem::Missed(_))) { 2 } else { 1 };
+        let fits = queue.packets < MAX_PACKETS / divisor && queue.bytes + packet.len() <= MAX_BYTES / divisor;
         if fits || queue.packets == 0 {
             queue.packets += 1;
             queue.bytes += packet.len();
-            queue.items.push_back(Item::Packet(packet.clone()));
+            queue.items.push_back(InboxItem::Packet(packet.clone()));
         } else if may_be_dropped(publication) {
             return false;
         } else {
-            let place = &publication.place;
-            let partition = (stream.clone(), place.origin.clone(), place.partition);
-            if !matches!(queue.items.back(), Some(Item::Missed(_))) {
+            let location = &publication.location;
+            let partition = (stream.clone(), location.origin.clone(), location.partition);
+            if !matches!(queue.items.back(), Some(InboxItem::Missed(_))) {
                 let subscriptions = queue.subscriptions;
-                queue.items.push_back(Item::Missed(Missed { ranges: BTreeMap::new(), subscriptions }));
+                queue.items.push_back(InboxItem::Missed(MissedRanges { ranges: BTreeMap::new(), subscriptions }));
             }
-            if let Some(Item::Missed(missed)) = queue.items.back_mut() {
-                missed.ranges.entry(partition).or_insert((place.offset, place.offset)).1 = place.offset;
+            if let Some(InboxItem::Missed(missed)) = queue.items.back_mut() {
+                missed.ranges.entry(partition).or_insert((location.offset, location.offset)).1 = location.offset;
             }
         }
         drop(queue);
         if was_empty {
-            self.filled.wake();
+            self.waker.wake();
         }
         true
     }
 
     /// Queues the latest values for a new subscription, up to change number `until`. Returns the subscription's
     /// sequence number.
-    pub(super) fn subscribed(&self, stream: &Arc<str>, filter: &str, until: u64) -> u64 {
+    pub(super) fn push_subscription(&self, stream: &Arc<str>, filter: &str, until: u64) -> u64 {
         let mut queue = self.queue();
         queue.subscriptions += 1;
         match queue.items.back_mut() {
             // Nothing was queued since the previous subscription, so merge the two.
-            Some(Item::Latest(latest)) if latest.stream == *stream => {
+            Some(InboxItem::Latest(latest)) if latest.stream == *stream => {
                 latest.filters.push(filter.into());
                 latest.until = until;
             }
             _ => {
                 let filters = vec![filter.into()];
-                queue.items.push_back(Item::Latest(LatestValues {
+                queue.items.push_back(InboxItem::Latest(PendingLatestValues {
                     stream: stream.clone(),
                     filters,
                     until,
                     filter: 0,
                     cursor: None,
-                    done: Tree::default(),
+                    finished_filters: TopicTree::default(),
                     expanded: BTreeSet::new(),
                 }));
             }
         }
-        self.filled.wake();
+        self.waker.wake();
         queue.subscriptions
     }
 
     /// Signals that a subscribed stream was deleted.
-    pub(super) fn lose_stream(&self) {
-        self.queue().has_lost_stream = true;
-        self.filled.wake();
+    pub(super) fn notify_stream_deleted(&self) {
+        self.queue().stream_deleted = true;
+        self.waker.wake();
     }
 
     /// Whether a subscribed stream was deleted since the last call.
-    pub fn take_lost_stream(&self) -> bool {
-        std::mem::take(&mut self.queue().has_lost_stream)
+    pub fn take_stream_deleted(&self) -> bool {
+        std::mem::take(&mut self.queue().stream_deleted)
     }
 
     /// Ready when the queue is non-empty or a stream was deleted. Only one task may poll this.
-    pub fn poll_filled(&self, context: &Context<'_>) -> Poll<()> {
-        self.filled.register(context.waker());
+    pub fn poll_ready(&self, context: &Context<'_>) -> Poll<()> {
+        self.waker.register(context.waker());
         let queue = self.queue();
-        if queue.items.is_empty() && !queue.has_lost_stream { Poll::Pending } else { Poll::Ready(()) }
+        if queue.items.is_empty() && !queue.stream_deleted { Poll::Pending } else { Poll::Ready(()) }
     }
 
     /// Moves packets into `packets` until they reach `max_bytes`. Stops at the first item that is not a packet and
     /// returns it.
-    pub fn next(&self, bytes: usize, packets: &mut Vec<Bytes>) -> Option<Item> {
+    pub fn pop_batch(&self, max_bytes: usize, packets: &mut Vec<Bytes>) -> Option<InboxItem> {
         let (mut queue, mut taken) = (self.queue(), 0);
-        while taken < bytes {
+        while taken < max_bytes {
             match queue.items.pop_front()? {
-                Item::Packet(packet) => {
+                InboxItem::Packet(packet) => {
                     queue.packets -= 1;
                     queue.bytes -= packet.len();
                     taken += packet.len();
@@ -184,8 +184,8 @@ impl Inbox {
     }
 
     /// A lower bound on the undelivered messages: the queued packets, plus one for each missed range.
-    pub fn waiting(&self) -> usize {
-        let missed = |item: &Item| if let Item::Missed(missed) = item { missed.ranges.len() } else { 0 };
+    pub fn pending_count(&self) -> usize {
+        let missed = |item: &InboxItem| if let InboxItem::Missed(missed) = item { missed.ranges.len() } else { 0 };
         let queue = self.queue();
         queue.packets + queue.items.iter().map(missed).sum::<usize>()
     }
@@ -195,40 +195,48 @@ impl Inbox {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
-    use crate::dsh::log::Place;
+    use crate::dsh::log::RecordLocation;
 
-    fn take(inbox: &Inbox, partition: u32, offset: u64, qos: Qos) -> bool {
-        let place = Place { origin: "dsh".into(), partition, offset };
-        let publication =
-            Publication { key: "a".into(), payload: Some(Bytes::new()), retained: false, qos, place, time_ms: 0 };
-        inbox.take(&"s".into(), &publication, &Bytes::from(offset.to_string()))
+    fn push(inbox: &SubscriberInbox, partition: u32, offset: u64, qos: Qos) -> bool {
+        let location = RecordLocation { origin: "dsh".into(), partition, offset };
+        let publication = StreamPublication {
+            key: "a".into(),
+            payload: Some(Bytes::new()),
+            retained: false,
+            qos,
+            location,
+            time_ms: 0,
+        };
+        inbox.push(&"s".into(), &publication, &Bytes::from(offset.to_string()))
     }
 
     #[test]
-    fn what_finds_no_room_is_dropped_or_read_later_and_order_stays() {
-        let inbox = Inbox::default();
-        let packets = PACKETS as u64;
-        assert!((0..packets).all(|offset| take(&inbox, 1, offset, Qos::BestEffort)));
-        assert!(!take(&inbox, 1, packets, Qos::BestEffort));
-        assert!(take(&inbox, 1, packets + 1, Qos::Reliable));
-        assert!(take(&inbox, 2, 7, Qos::Reliable));
-        assert!(take(&inbox, 1, packets + 5, Qos::Reliable));
-        assert_eq!(inbox.waiting(), PACKETS + 2);
+    fn overflow_is_dropped_or_replayed_in_order() {
+        let inbox = SubscriberInbox::default();
+        let packets = MAX_PACKETS as u64;
+        assert!((0..packets).all(|offset| push(&inbox, 1, offset, Qos::BestEffort)));
+        assert!(!push(&inbox, 1, packets, Qos::BestEffort));
+        assert!(push(&inbox, 1, packets + 1, Qos::Reliable));
+        assert!(push(&inbox, 2, 7, Qos::Reliable));
+        assert!(push(&inbox, 1, packets + 5, Qos::Reliable));
+        assert_eq!(inbox.pending_count(), MAX_PACKETS + 2);
 
         let mut taken = Vec::new();
-        assert!(inbox.next(1, &mut taken).is_none());
+        assert!(inbox.pop_batch(1, &mut taken).is_none());
         assert_eq!(taken, [Bytes::from_static(b"0")]);
         assert!(
-            take(&inbox, 1, packets + 6, Qos::Reliable),
+            push(&inbox, 1, packets + 6, Qos::Reliable),
             "the queue is still over half full, so the message is replayed from the log"
         );
         taken.clear();
-        let Some(Item::Missed(missed)) = inbox.next(usize::MAX, &mut taken) else { panic!("expected missed ranges") };
-        assert_eq!(taken.len(), PACKETS - 1);
+        let Some(InboxItem::Missed(missed)) = inbox.pop_batch(usize::MAX, &mut taken) else {
+            panic!("expected missed ranges")
+        };
+        assert_eq!(taken.len(), MAX_PACKETS - 1);
         let ranges: Vec<_> = missed.ranges.iter().map(|((_, _, partition), range)| (*partition, *range)).collect();
         assert_eq!(ranges, [(1, (packets + 1, packets + 6)), (2, (7, 7))]);
-        assert!(take(&inbox, 1, packets + 7, Qos::BestEffort), "the client has caught up");
-        assert!(inbox.next(usize::MAX, &mut taken).is_none());
+        assert!(push(&inbox, 1, packets + 7, Qos::BestEffort), "the client has caught up");
+        assert!(inbox.pop_batch(usize::MAX, &mut taken).is_none());
         assert_eq!(taken.last(), Some(&Bytes::from((packets + 7).to_string())));
     }
 }

@@ -12,7 +12,7 @@ use super::permissions::Permissions;
 use crate::access::Role;
 use crate::base::json::{InvalidInput, JsonFields};
 use crate::base::timestamps;
-use crate::dsh::AppState;
+use crate::dsh::DshStateExtractor;
 use crate::dsh::error::Error;
 use crate::http::caller::Caller;
 use crate::http::json_response::{created, ok};
@@ -23,7 +23,7 @@ const PATH: &str = "/tidegate/v1/api-clients";
 const ROLE: Role = Role::TidegateStreamAdmin;
 
 /// GET: lists all API clients.
-pub(crate) async fn list(State(app): AppState, caller: Caller) -> Result<Response, Error> {
+pub(crate) async fn list(State(app): DshStateExtractor, caller: Caller) -> Result<Response, Error> {
     caller.require(ROLE)?;
     let clients: Vec<_> = app.access.clients.list().iter().map(|client| render(&caller, client)).collect();
     Ok(ok(&json!({"self": format!("{}{PATH}", caller.base_url), "apiClients": clients})))
@@ -31,18 +31,18 @@ pub(crate) async fn list(State(app): AppState, caller: Caller) -> Result<Respons
 
 /// GET: returns one API client.
 pub(crate) async fn get(
-    State(app): AppState,
+    State(app): DshStateExtractor,
     caller: Caller,
     PathParams(id): PathParams<String>,
 ) -> Result<Response, Error> {
     caller.require(ROLE)?;
-    let client = app.access.clients.get(&id).ok_or(ApiClientError::Missing)?;
+    let client = app.access.clients.get(&id).ok_or(ApiClientError::NotFound)?;
     Ok(ok(&render(&caller, &client)))
 }
 
 /// PUT: creates an API client or replaces its ACL.
 pub(crate) async fn put(
-    State(app): AppState,
+    State(app): DshStateExtractor,
     caller: Caller,
     PathParams(id): PathParams<String>,
     request: Request,
@@ -52,10 +52,10 @@ pub(crate) async fn put(
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let limits = json_limits(&app.config);
     // Ignore read-only fields, so that a GET response can be sent back.
-    let members = JsonFields::parse(&body, &limits)?.without(&["id", "self", "creationTime", "hasKey"]);
-    members.reject_unknown(&["acl"])?;
+    let fields = JsonFields::parse(&body, &limits)?.without(&["id", "self", "creationTime", "hasKey"]);
+    fields.reject_unknown(&["acl"])?;
     let missing = || InvalidInput::new("acl", "is required; [] allows nothing");
-    let acl = Permissions::parse_entries(members.get("acl").ok_or_else(missing)?, "acl")?;
+    let acl = Permissions::parse_entries(fields.get("acl").ok_or_else(missing)?, "acl")?;
     let (limit, now_ms) = (app.config.dsh.api_clients, app.clock.now_ms());
     let (client, is_new) = app.access.clients.put(&app.writer, &id, acl, limit, now_ms).await?;
     let body = render(&caller, &client);
@@ -67,7 +67,7 @@ pub(crate) async fn put(
 
 /// DELETE: removes the API client and revokes all of its tokens.
 pub(crate) async fn delete(
-    State(app): AppState,
+    State(app): DshStateExtractor,
     caller: Caller,
     PathParams(id): PathParams<String>,
 ) -> Result<Response, Error> {
@@ -77,13 +77,13 @@ pub(crate) async fn delete(
 }
 
 /// POST `…/key`: replaces the API key.
-pub(crate) async fn new_key(
-    State(app): AppState,
+pub(crate) async fn rotate_key(
+    State(app): DshStateExtractor,
     caller: Caller,
     PathParams(id): PathParams<String>,
 ) -> Result<Response, Error> {
     caller.require(ROLE)?;
-    let key = app.access.clients.new_key(&app.writer, &id).await?;
+    let key = app.access.clients.rotate_key(&app.writer, &id).await?;
     Ok(([(CACHE_CONTROL, "no-store")], ok(&json!({"apikey": key}))).into_response())
 }
 
@@ -93,14 +93,14 @@ fn render(caller: &Caller, client: &ApiClient) -> Value {
         "self": format!("{}{PATH}/{}", caller.base_url, client.id),
         "creationTime": timestamps::format_ms(client.created_ms),
         "hasKey": client.key_hash.is_some(),
-        "acl": client.acl.entries(),
+        "acl": client.acl.to_entries(),
     })
 }
 
 impl From<ApiClientError> for Error {
     fn from(error: ApiClientError) -> Self {
         match error {
-            ApiClientError::Missing => Self::not_found(error.to_string()),
+            ApiClientError::NotFound => Self::not_found(error.to_string()),
             ApiClientError::TooMany(_) => Problem::new(ProblemKind::Invalid, error.to_string()).into(),
             ApiClientError::Invalid(invalid) => invalid.into(),
             ApiClientError::Refused(refused) => refused.into(),

@@ -11,17 +11,17 @@ use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Handle, Logs, OFFSET_BITS, Partition, Queue, ROOM_KIB, Shared, StreamLog, changes_latest, commits, key_index,
-    offset_of, upkeep,
+    CommitQueue, OFFSET_BITS, Partition, QUEUE_CAPACITY_KIB, SharedLogState, SqliteLog, SqliteLogs, StreamLog,
+    changes_latest, group_commit, key_index, maintenance, offset_of,
 };
 use crate::base::clock::Clock;
 use crate::base::supervisor::supervised;
-use crate::dsh::log::Follower;
-use crate::dsh::log::record::{Mark, Record};
+use crate::dsh::log::PublicationSink;
+use crate::dsh::log::record::{LogMark, LogRecord};
 use crate::engine::writer::Writer;
 use crate::store::StoreError;
 
-impl Logs {
+impl SqliteLogs {
     /// Opens the logs in `store` and spawns their background tasks. Cancelling `stop` ends indexing and retention, and
     /// leaves unfinished work as it is.
     ///
@@ -31,7 +31,7 @@ impl Logs {
         store: SqlitePool,
         writer: Writer,
         clock: Clock,
-        record_bytes: usize,
+        max_record_bytes: usize,
         stop: CancellationToken,
     ) -> Result<Self, StoreError> {
         let next_seq = sqlx::query_scalar("SELECT v FROM meta WHERE k = 'record_seq'").fetch_one(&store).await?;
@@ -39,24 +39,24 @@ impl Logs {
             sqlx::query_scalar("SELECT ifnull(max(id), 0) + 1 FROM stream_partition").fetch_one(&store).await?;
         let first_offset: Option<i64> =
             sqlx::query_scalar("SELECT v FROM meta WHERE k = 'first_offset'").fetch_optional(&store).await?;
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(SharedLogState {
             store,
             writer,
             clock,
-            record_bytes,
-            queue: Mutex::new(Queue { next_seq, records: Vec::new() }),
-            awaited: Arc::default(),
-            room: Arc::new(Semaphore::new(ROOM_KIB)),
+            max_record_bytes,
+            queue: Mutex::new(CommitQueue { next_seq, records: Vec::new() }),
+            commit_signal: Arc::default(),
+            queue_capacity: Arc::new(Semaphore::new(QUEUE_CAPACITY_KIB)),
             unsaved: Mutex::default(),
             next_partition: next_partition.into(),
             first_offset: first_offset.unwrap_or(0).cast_unsigned(),
-            saving: tokio::sync::Mutex::default(),
-            deleting: tokio::sync::Mutex::default(),
+            checkpoint_lock: tokio::sync::Mutex::default(),
+            delete_lock: tokio::sync::Mutex::default(),
             has_new_records: true.into(),
         });
-        tokio::spawn(supervised("stream commits", commits::run(shared.clone())));
+        tokio::spawn(supervised("stream commits", group_commit::run(shared.clone())));
         tokio::spawn(supervised("stream key index", key_index::run(shared.clone(), stop.clone())));
-        tokio::spawn(supervised("stream retention", upkeep::run(shared.clone(), stop)));
+        tokio::spawn(supervised("stream retention", maintenance::run(shared.clone(), stop)));
         Ok(Self(shared))
     }
 
@@ -65,41 +65,43 @@ impl Logs {
     ///
     /// # Errors
     /// Fails if the database cannot be read.
-    pub async fn of_stream(
+    pub async fn open_stream(
         &self,
         row: i64,
         keeps_latest: bool,
-        follower: Arc<dyn Follower>,
-    ) -> Result<Handle, StoreError> {
-        let partitions = self.0.partitions(row).await?;
+        sink: Arc<dyn PublicationSink>,
+    ) -> Result<SqliteLog, StoreError> {
+        let partitions = self.0.load_partitions(row).await?;
         if keeps_latest {
-            self.0.load_latest(row, &partitions, &*follower).await?;
+            self.0.load_latest(row, &partitions, &*sink).await?;
         }
-        let newest = self.0.catch_up(row, keeps_latest, &partitions, &*follower).await?;
+        let newest = self.0.replay_unsaved(row, keeps_latest, &partitions, &*sink).await?;
         let partitions = partitions.into_values();
         let log = StreamLog {
             shared: self.0.clone(),
             row,
             keeps_latest,
             is_closed: false.into(),
-            partitions: RwLock::new(partitions.map(|one| ((one.origin.clone(), one.number), one)).collect()),
-            follower,
+            partitions: RwLock::new(
+                partitions.map(|partition| ((partition.origin.clone(), partition.number), partition)).collect(),
+            ),
+            sink,
             newest: watch::Sender::new(newest),
         };
-        Ok(Handle(Arc::new(log)))
+        Ok(SqliteLog(Arc::new(log)))
     }
 }
 
-impl Logs {
+impl SqliteLogs {
     /// Waits until all earlier appends have been committed or have failed.
-    pub async fn settle(&self) {
-        self.0.settle().await;
+    pub async fn flush(&self) {
+        self.0.flush().await;
     }
 }
 
-impl Shared {
+impl SharedLogState {
     /// Loads a stream's partitions, keyed by row id.
-    async fn partitions(&self, stream: i64) -> Result<HashMap<i64, Arc<Partition>>, StoreError> {
+    async fn load_partitions(&self, stream: i64) -> Result<HashMap<i64, Arc<Partition>>, StoreError> {
         let rows = sqlx::query(
             "SELECT id, origin, number, max(next, saved),
                     (SELECT seq FROM stream_record AS record
@@ -120,30 +122,30 @@ impl Shared {
         &self,
         stream: i64,
         partitions: &HashMap<i64, Arc<Partition>>,
-        follower: &dyn Follower,
+        sink: &dyn PublicationSink,
     ) -> Result<(), StoreError> {
         let mut rows = sqlx::query("SELECT record, 0, time, key, data FROM stream_latest WHERE stream = ?")
             .bind(stream)
             .fetch(&self.store);
         while let Some(row) = rows.try_next().await? {
             // Only valid records are saved in this table.
-            if let Some(publication) = record(&row, partitions)?.and_then(|record| record.publication().ok()) {
-                follower.forward(publication);
+            if let Some(publication) = record_from_row(&row, partitions)?.and_then(|record| record.publication().ok()) {
+                sink.forward(publication);
             }
         }
         Ok(())
     }
 
     /// Replays the records written since the last checkpoint. Returns the mark of the newest record.
-    async fn catch_up(
+    async fn replay_unsaved(
         &self,
         stream: i64,
         keeps_latest: bool,
         partitions: &HashMap<i64, Arc<Partition>>,
-        follower: &dyn Follower,
-    ) -> Result<Mark, StoreError> {
+        sink: &dyn PublicationSink,
+    ) -> Result<LogMark, StoreError> {
         let mut changes = Vec::new();
-        let mut newest = Mark(self.queue().next_seq.cast_unsigned() - 1);
+        let mut newest = LogMark(self.queue().next_seq.cast_unsigned() - 1);
         let mut rows = sqlx::query(
             "SELECT record.id, record.seq, record.time, record.key, record.data
              FROM stream_partition AS partition CROSS JOIN stream_record AS record
@@ -154,15 +156,15 @@ impl Shared {
         .bind(stream)
         .fetch(&self.store);
         while let Some(row) = rows.try_next().await? {
-            let Some(found) = record(&row, partitions)? else { continue };
+            let Some(found) = record_from_row(&row, partitions)? else { continue };
             let id: i64 = row.try_get(0)?;
             let seq = found.mark.0.cast_signed();
             if let Some(partition) = partitions.get(&(id >> OFFSET_BITS)) {
                 let mut order = partition.order();
-                order.next_offset = order.next_offset.max(found.place.offset + 1);
+                order.next_offset = order.next_offset.max(found.location.offset + 1);
             }
             newest = newest.max(found.mark);
-            self.unsaved().note_record(id, seq, found.bytes());
+            self.unsaved().track_record(id, seq, found.bytes());
             if keeps_latest && let Some(publication) = found.publication().ok().filter(changes_latest) {
                 changes.push((found.mark, id, found.bytes(), publication));
             }
@@ -170,8 +172,8 @@ impl Shared {
         drop(rows);
         changes.sort_unstable_by_key(|(mark, ..)| *mark);
         for (_, id, bytes, publication) in changes {
-            self.unsaved().note_latest(stream, id, bytes, &publication);
-            follower.forward(publication);
+            self.unsaved().track_latest(stream, id, bytes, &publication);
+            sink.forward(publication);
         }
         let mut queue = self.queue();
         queue.next_seq = queue.next_seq.max(newest.0.cast_signed() + 1);
@@ -180,17 +182,20 @@ impl Shared {
 }
 
 /// Parses a row of `id, seq, time, key, data`. Returns `None` if its partition no longer exists.
-pub(super) fn record(row: &SqliteRow, partitions: &HashMap<i64, Arc<Partition>>) -> Result<Option<Record>, StoreError> {
+pub(super) fn record_from_row(
+    row: &SqliteRow,
+    partitions: &HashMap<i64, Arc<Partition>>,
+) -> Result<Option<LogRecord>, StoreError> {
     let id: i64 = row.try_get(0)?;
     let Some(partition) = partitions.get(&(id >> OFFSET_BITS)) else { return Ok(None) };
-    record_of(row, partition).map(Some)
+    record_in_partition(row, partition).map(Some)
 }
 
 /// Parses a row of `id, seq, time, key, data` that belongs to `partition`.
-pub(super) fn record_of(row: &SqliteRow, partition: &Partition) -> Result<Record, StoreError> {
-    Ok(Record {
-        place: partition.place(offset_of(row.try_get(0)?)),
-        mark: Mark(row.try_get::<i64, _>(1)?.cast_unsigned()),
+pub(super) fn record_in_partition(row: &SqliteRow, partition: &Partition) -> Result<LogRecord, StoreError> {
+    Ok(LogRecord {
+        location: partition.location(offset_of(row.try_get(0)?)),
+        mark: LogMark(row.try_get::<i64, _>(1)?.cast_unsigned()),
         time_ms: row.try_get(2)?,
         key_envelope: row.try_get::<Vec<u8>, _>(3)?.into(),
         data_envelope: row.try_get::<Vec<u8>, _>(4)?.into(),

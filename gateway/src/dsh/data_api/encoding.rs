@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 /// The encoding of a payload. `base64` is specific to the Messaging API and is not a media type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Encoding {
+pub(super) enum PayloadEncoding {
     /// `text/plain`
     Text,
     /// `application/json`. Only used in responses, where the payload is sent unchanged.
@@ -21,7 +21,7 @@ pub(super) enum Encoding {
 const ANY_PADDING: GeneralPurposeConfig =
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent);
 
-impl Encoding {
+impl PayloadEncoding {
     /// The name used in `Content-Type` and `Accept`.
     pub(super) fn as_str(self) -> &'static str {
         match self {
@@ -33,29 +33,29 @@ impl Encoding {
     }
 
     /// Parses a header value, ignoring its parameters.
-    fn named(value: &str) -> Option<Self> {
+    fn from_name(value: &str) -> Option<Self> {
         let name = value.split(';').next().unwrap_or_default().trim();
         [Self::Text, Self::Json, Self::Binary, Self::Base64]
             .into_iter()
-            .find(|one| name.eq_ignore_ascii_case(one.as_str()))
+            .find(|encoding| name.eq_ignore_ascii_case(encoding.as_str()))
     }
 
     /// Returns the encoding of a request body. A missing or unknown Content-Type, such as curl's default, means raw
     /// bytes. Returns `None` for JSON, which the Messaging API does not accept.
-    pub(super) fn of_body(content_type: Option<&str>) -> Option<Self> {
-        match content_type.map_or(Some(Self::Binary), Self::named) {
+    pub(super) fn from_content_type(content_type: Option<&str>) -> Option<Self> {
+        match content_type.map_or(Some(Self::Binary), Self::from_name) {
             Some(Self::Json) => None,
-            named => Some(named.unwrap_or(Self::Binary)),
+            known => Some(known.unwrap_or(Self::Binary)),
         }
     }
 
     /// Returns the first supported encoding in an `Accept` header, or `None` if it lists none.
-    pub(super) fn accepted(accept: Option<&str>) -> Option<Self> {
+    pub(super) fn from_accept(accept: Option<&str>) -> Option<Self> {
         let Some(accept) = accept.filter(|accept| !accept.trim().is_empty()) else { return Some(Self::Binary) };
         accept.split(',').find_map(|range| match range.split(';').next().unwrap_or_default().trim() {
             "*/*" | "application/*" => Some(Self::Binary),
             "text/*" => Some(Self::Text),
-            name => Self::named(name),
+            name => Self::from_name(name),
         })
     }
 
@@ -84,41 +84,41 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_body_is_bytes_unless_its_type_says_more() {
+    fn unknown_content_type_means_binary() {
         for (content_type, expected) in [
-            (None, Some(Encoding::Binary)),
-            (Some("application/x-www-form-urlencoded"), Some(Encoding::Binary)),
-            (Some("text/plain; charset=utf-8"), Some(Encoding::Text)),
-            (Some("BASE64"), Some(Encoding::Base64)),
+            (None, Some(PayloadEncoding::Binary)),
+            (Some("application/x-www-form-urlencoded"), Some(PayloadEncoding::Binary)),
+            (Some("text/plain; charset=utf-8"), Some(PayloadEncoding::Text)),
+            (Some("BASE64"), Some(PayloadEncoding::Base64)),
             (Some("application/json"), None),
         ] {
-            assert_eq!(Encoding::of_body(content_type), expected, "{content_type:?}");
+            assert_eq!(PayloadEncoding::from_content_type(content_type), expected, "{content_type:?}");
         }
     }
 
     #[test]
-    fn an_answer_has_the_first_form_that_is_known() {
+    fn first_supported_accept_entry_wins() {
         for (accept, expected) in [
-            (None, Some(Encoding::Binary)),
-            (Some("*/*"), Some(Encoding::Binary)),
-            (Some("image/png, text/plain;q=0.5, */*"), Some(Encoding::Text)),
-            (Some("application/json"), Some(Encoding::Json)),
-            (Some("base64"), Some(Encoding::Base64)),
+            (None, Some(PayloadEncoding::Binary)),
+            (Some("*/*"), Some(PayloadEncoding::Binary)),
+            (Some("image/png, text/plain;q=0.5, */*"), Some(PayloadEncoding::Text)),
+            (Some("application/json"), Some(PayloadEncoding::Json)),
+            (Some("base64"), Some(PayloadEncoding::Base64)),
             (Some("image/png"), None),
         ] {
-            assert_eq!(Encoding::accepted(accept), expected, "{accept:?}");
+            assert_eq!(PayloadEncoding::from_accept(accept), expected, "{accept:?}");
         }
     }
 
     #[test]
-    fn base64_is_read_in_both_alphabets_and_written_in_the_common_one() {
+    fn base64_decodes_both_alphabets_and_encodes_the_standard_one() {
         let payload = Bytes::from_static(&[0xfb, 0xff, 0]);
         for text in ["+/8A", "-_8A", " +/8A\n"] {
-            assert_eq!(Encoding::Base64.decode(text.into()), Some(payload.clone()), "{text}");
+            assert_eq!(PayloadEncoding::Base64.decode(text.into()), Some(payload.clone()), "{text}");
         }
-        assert_eq!(Encoding::Base64.decode("aGk".into()), Some("hi".into()), "padding is optional");
-        assert_eq!(Encoding::Base64.decode("a$b".into()), None);
-        assert_eq!(Encoding::Base64.encode(&payload), Some("+/8A".into()));
-        assert_eq!(Encoding::Text.encode(&payload), None);
+        assert_eq!(PayloadEncoding::Base64.decode("aGk".into()), Some("hi".into()), "padding is optional");
+        assert_eq!(PayloadEncoding::Base64.decode("a$b".into()), None);
+        assert_eq!(PayloadEncoding::Base64.encode(&payload), Some("+/8A".into()));
+        assert_eq!(PayloadEncoding::Text.encode(&payload), None);
     }
 }

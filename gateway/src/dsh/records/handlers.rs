@@ -16,15 +16,15 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::bulk::{Bulk, Format};
+use super::bulk::{BulkFormat, BulkRequest};
 use super::latest_page::LatestPageRequest;
-use super::selection::{Page, Selection};
-use super::{keys, new_record, rendering};
+use super::selection::{RecordPage, RecordSelection};
+use super::{key_validation, new_record, rendering};
 use crate::access::{Principal, Role, SessionLogin};
 use crate::dsh::error::Error;
-use crate::dsh::log::{BatchError, EXTERNAL, Fault, Mark};
+use crate::dsh::log::{BatchAppendError, EXTERNAL_ORIGIN, LogMark, RecordFault};
 use crate::dsh::streams::{NewRecord, Stream};
-use crate::dsh::{App, AppState};
+use crate::dsh::{DshState, DshStateExtractor};
 use crate::http::caller::Caller;
 use crate::http::json_response::ok;
 use crate::http::keep_alive::EndlessResponse;
@@ -34,11 +34,11 @@ use crate::store::StoreError;
 
 const ROLE: Role = Role::TidegateStreamData;
 /// An idle streaming response sends an empty line this often, so that each end notices a dead peer.
-const SIGN_OF_LIFE: Duration = Duration::from_secs(20);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(20);
 
 /// POST: appends one or more records, and responds after the commit.
 pub(crate) async fn create(
-    State(app): AppState,
+    State(app): DshStateExtractor,
     caller: Caller,
     PathParams(name): PathParams<String>,
     request: Request,
@@ -50,41 +50,45 @@ pub(crate) async fn create(
     let limit = if bulk_limit.bytes > single_limit.bytes { bulk_limit } else { single_limit };
     let body = read_body(&app, &headers, body, limit).await?;
     let stream = permitted_stream(&app, &caller, &name)?;
-    let (origin, limits) = (origin(principal)?, json_limits(&app.config));
-    let answer = match Format::of(&headers, &body) {
+    let (origin, limits) = (origin_of(principal)?, json_limits(&app.config));
+    let response_body = match BulkFormat::detect(&headers, &body) {
         Some(_) if body.len() > bulk_limit.bytes => return Err(too_large(bulk_limit).into()),
-        Some(format) => append_bulk(&stream, origin, &principal.user, Bulk::parse(format, &body, &limits)?).await?,
+        Some(format) => {
+            append_bulk(&stream, origin, &principal.user, BulkRequest::parse(format, &body, &limits)?).await?
+        }
         None if body.len() > single_limit.bytes => return Err(too_large(single_limit).into()),
         None => {
             let record = new_record::parse(&body, &limits)?;
-            let fault = fault_of(&record, origin);
-            rendering::receipt(&stream.append(origin, &principal.user, record).await.await?, fault)
+            let fault = record_fault(&record, origin);
+            rendering::receipt_json(&stream.append(origin, &principal.user, record).await.await?, fault)
         }
     };
-    Ok((StatusCode::CREATED, ok(&answer)).into_response())
+    Ok((StatusCode::CREATED, ok(&response_body)).into_response())
 }
 
-async fn append_bulk(stream: &Stream, origin: &str, user: &str, bulk: Bulk) -> Result<Value, Problem> {
-    let Bulk { format, records, locations } = bulk;
-    let faults: Vec<_> = records.iter().map(|record| fault_of(record, origin)).collect();
-    let places = stream.append_all(origin, user, records).await.map_err(|BatchError { record, refused }| {
-        let mut problem = Problem::from(refused);
-        if let Some(record) = record {
-            problem.message = format!("{}: {}", locations[record], problem.message).into();
-        }
-        problem
-    })?;
-    let receipts: Vec<_> = places.iter().zip(faults).map(|(place, fault)| rendering::receipt(place, fault)).collect();
-    let mut answer = match &receipts[..] {
+async fn append_bulk(stream: &Stream, origin: &str, user: &str, bulk: BulkRequest) -> Result<Value, Problem> {
+    let BulkRequest { format, records, locations } = bulk;
+    let faults: Vec<_> = records.iter().map(|record| record_fault(record, origin)).collect();
+    let locations_in_log =
+        stream.append_all(origin, user, records).await.map_err(|BatchAppendError { record, error }| {
+            let mut problem = Problem::from(error);
+            if let Some(record) = record {
+                problem.message = format!("{}: {}", locations[record], problem.message).into();
+            }
+            problem
+        })?;
+    let receipts: Vec<_> =
+        locations_in_log.iter().zip(faults).map(|(location, fault)| rendering::receipt_json(location, fault)).collect();
+    let mut response_body = match &receipts[..] {
         // One JSON line is also a valid single-record request, so include the fields of that response.
-        [only] if format == Format::Lines => only.clone(),
+        [single] if format == BulkFormat::Lines => single.clone(),
         _ => json!({}),
     };
-    answer["records"] = receipts.into();
-    Ok(answer)
+    response_body["records"] = receipts.into();
+    Ok(response_body)
 }
 
-fn fault_of(record: &NewRecord, origin: &str) -> Option<Fault> {
+fn record_fault(record: &NewRecord, origin: &str) -> Option<RecordFault> {
     match record {
         NewRecord::Plain(..) => None,
         NewRecord::Enveloped(envelopes) => envelopes.fault(origin),
@@ -93,27 +97,27 @@ fn fault_of(record: &NewRecord, origin: &str) -> Option<Fault> {
 
 /// GET: returns a page of records, or streams them with `follow=true`.
 pub(crate) async fn list(
-    State(app): AppState,
+    State(app): DshStateExtractor,
     caller: Caller,
     PathParams(name): PathParams<String>,
     uri: Uri,
 ) -> Result<Response, Error> {
     caller.require(ROLE)?;
     let stream = permitted_stream(&app, &caller, &name)?;
-    let mut selection = Selection::parse(&query(&uri))?;
+    let mut selection = RecordSelection::parse(&query(&uri))?;
     if selection.follows {
         let login = SessionLogin::new(&app.auth, caller.principal);
         return Ok(follow(app, login, stream, selection));
     }
-    let Page { records, more } = selection.next(&stream).await?;
-    let next = format!("{}/tidegate/v1/streams/{name}/records?{}", caller.base_url, selection.query());
-    let records: Vec<Value> = records.iter().map(rendering::record).collect();
+    let RecordPage { records, more } = selection.next_page(&stream).await?;
+    let next = format!("{}/tidegate/v1/streams/{name}/records?{}", caller.base_url, selection.to_query_string());
+    let records: Vec<Value> = records.iter().map(rendering::record_json).collect();
     Ok(ok(&json!({"records": records, "more": more, "next": next})))
 }
 
 /// GET: returns all latest values, or one page of them.
 pub(crate) async fn latest(
-    State(app): AppState,
+    State(app): DshStateExtractor,
     caller: Caller,
     PathParams(name): PathParams<String>,
     uri: Uri,
@@ -122,31 +126,31 @@ pub(crate) async fn latest(
     let stream = permitted_stream(&app, &caller, &name)?;
     let query = query(&uri);
     let filter = parameter(&query, "key").unwrap_or("#");
-    keys::filter(filter)?;
+    key_validation::check_key_filter(filter)?;
     let Some(LatestPageRequest { after, max }) = LatestPageRequest::parse(&query)? else {
-        let values: Vec<_> = stream.live.latest(filter).iter().map(rendering::latest).collect();
+        let values: Vec<_> = stream.live.latest(filter).iter().map(rendering::latest_value_json).collect();
         return Ok(ok(&json!({"values": values})));
     };
     let (values, after) = stream.live.latest_page(filter, after, max);
     let mut page = json!({"more": after.is_some()});
-    page["values"] = values.iter().map(rendering::latest).collect();
+    page["values"] = values.iter().map(rendering::latest_value_json).collect();
     if after.is_some() {
-        let query = LatestPageRequest { after, max }.query(filter);
+        let query = LatestPageRequest { after, max }.to_query_string(filter);
         page["next"] = format!("{}/tidegate/v1/streams/{name}/latest?{query}", caller.base_url).into();
     }
     Ok(ok(&page))
 }
 
 /// Looks up the stream and checks that the caller's tenant may use it.
-fn permitted_stream(app: &App, caller: &Caller, name: &str) -> Result<Arc<Stream>, Error> {
+fn permitted_stream(app: &DshState, caller: &Caller, name: &str) -> Result<Arc<Stream>, Error> {
     let stream = app.stream(name)?;
     stream.check_tenant(&caller.principal.tenant)?;
     Ok(stream)
 }
 
 /// A service's records have its tenant as their origin.
-fn origin(principal: &Principal) -> Result<&str, Problem> {
-    if principal.tenant.as_str() == EXTERNAL {
+fn origin_of(principal: &Principal) -> Result<&str, Problem> {
+    if principal.tenant.as_str() == EXTERNAL_ORIGIN {
         let message = "The tenant 'dsh' cannot write records, because that name is reserved for external clients.";
         return Err(Problem::new(ProblemKind::Forbidden, message));
     }
@@ -154,13 +158,18 @@ fn origin(principal: &Principal) -> Result<&str, Problem> {
 }
 
 /// Streams one JSON line per record until the client disconnects or loses access.
-fn follow(app: Arc<App>, login: Option<SessionLogin>, stream: Arc<Stream>, mut selection: Selection) -> Response {
-    let newest = stream.newest();
-    selection.begin(*newest.borrow());
-    let state = Following { app, login, stream, selection, newest };
-    let lines = stream::unfold(state, async |mut following| {
-        let lines = following.next().await?;
-        Some((Ok::<_, Infallible>(lines), following))
+fn follow(
+    app: Arc<DshState>,
+    login: Option<SessionLogin>,
+    stream: Arc<Stream>,
+    mut selection: RecordSelection,
+) -> Response {
+    let newest = stream.watch_newest();
+    selection.default_start_to(*newest.borrow());
+    let state = RecordFollower { app, login, stream, selection, newest };
+    let lines = stream::unfold(state, async |mut follower| {
+        let lines = follower.next_lines().await?;
+        Some((Ok::<_, Infallible>(lines), follower))
     });
     let mut response = ([(CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(lines)).into_response();
     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
@@ -168,28 +177,29 @@ fn follow(app: Arc<App>, login: Option<SessionLogin>, stream: Arc<Stream>, mut s
     response
 }
 
-struct Following {
-    app: Arc<App>,
+struct RecordFollower {
+    app: Arc<DshState>,
     login: Option<SessionLogin>,
     stream: Arc<Stream>,
-    selection: Selection,
-    newest: watch::Receiver<Mark>,
+    selection: RecordSelection,
+    newest: watch::Receiver<LogMark>,
 }
 
-impl Following {
+impl RecordFollower {
     /// Returns the next lines, an empty line as a heartbeat, or `None` to end the response.
-    async fn next(&mut self) -> Option<Bytes> {
+    async fn next_lines(&mut self) -> Option<Bytes> {
         loop {
             self.newest.mark_unchanged();
-            let Page { records, more } = match self.selection.next(&self.stream).await {
+            let RecordPage { records, more } = match self.selection.next_page(&self.stream).await {
                 Ok(page) => page,
-                Err(error) => return self.give_up(&error),
+                Err(error) => return self.log_read_error(&error),
             };
             let principal = self.login.as_ref()?.principal()?;
             principal.require(ROLE).ok()?;
             self.stream.check_tenant(&principal.tenant).ok()?;
             if !records.is_empty() {
-                let lines: String = records.iter().map(|record| format!("{}\n", rendering::record(record))).collect();
+                let lines: String =
+                    records.iter().map(|record| format!("{}\n", rendering::record_json(record))).collect();
                 return Some(lines.into());
             }
             if more {
@@ -199,12 +209,12 @@ impl Following {
                 () = self.app.closing.cancelled() => return None,
                 () = self.stream.deleted.cancelled() => return None,
                 changed = self.newest.changed() => changed.ok()?,
-                () = sleep(SIGN_OF_LIFE) => return Some("\n".into()),
+                () = sleep(HEARTBEAT_INTERVAL) => return Some("\n".into()),
             }
         }
     }
 
-    fn give_up(&self, error: &StoreError) -> Option<Bytes> {
+    fn log_read_error(&self, error: &StoreError) -> Option<Bytes> {
         tracing::warn!(%error, cause = ?error, stream = &*self.stream.name, "records could not be read");
         None
     }

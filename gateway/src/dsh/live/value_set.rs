@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use crate::dsh::log::{Publication, Qos};
+use crate::dsh::log::{Qos, StreamPublication};
 
 /// The reference counts in front of the contents of an `Arc`.
 const ARC_BYTES: usize = 2 * size_of::<usize>();
@@ -40,26 +40,29 @@ pub struct LatestValue {
 }
 
 impl LatestValue {
-    pub(super) fn new(Publication { key, payload, qos, place, time_ms, .. }: Publication, change: u64) -> Self {
+    pub(super) fn new(
+        StreamPublication { key, payload, qos, location, time_ms, .. }: StreamPublication,
+        change: u64,
+    ) -> Self {
         let payload = payload.as_deref().unwrap_or_default().into();
-        let (origin, partition, offset) = (place.origin, place.partition, place.offset);
+        let (origin, partition, offset) = (location.origin, location.partition, location.offset);
         Self { key, payload, qos, origin, partition, offset, time_ms, change }
     }
 
-    pub(super) fn memory(&self) -> usize {
-        memory(&self.key, self.payload.len())
+    pub(super) fn memory_bytes(&self) -> usize {
+        memory_bytes(&self.key, self.payload.len())
     }
 }
 
 /// Estimates the memory used by a value with this key and payload length.
-pub(super) fn memory(key: &str, payload_bytes: usize) -> usize {
+pub(super) fn memory_bytes(key: &str, payload_bytes: usize) -> usize {
     let blocks = [ARC_BYTES + size_of::<LatestValue>(), ARC_BYTES + key.len(), payload_bytes];
-    SLOT_BYTES + blocks.into_iter().map(allocated).sum::<usize>()
+    SLOT_BYTES + blocks.into_iter().map(resident_bytes).sum::<usize>()
 }
 
 /// The resident size of an allocation. mimalloc has four size classes for each power of two; of a large block, only the
 /// pages that were written are resident.
-fn allocated(bytes: usize) -> usize {
+fn resident_bytes(bytes: usize) -> usize {
     bytes.next_multiple_of((bytes.next_power_of_two() / 8).clamp(16, 4096))
 }
 
@@ -95,17 +98,17 @@ impl PartialEq for dyn Keyed + '_ {
 impl Eq for dyn Keyed + '_ {}
 
 /// Compares level by level, which is the same as sorting `/` before all other characters.
-pub(super) fn compare_keys(one: &str, other: &str) -> Ordering {
+pub(super) fn compare_keys(left: &str, right: &str) -> Ordering {
     let rank = |byte: u8| if byte == b'/' { 0 } else { byte };
-    let (one, other) = (one.as_bytes(), other.as_bytes());
-    let mut at = 0;
-    while at < one.len() && at < other.len() {
-        if one[at] != other[at] {
-            return rank(one[at]).cmp(&rank(other[at]));
+    let (left, right) = (left.as_bytes(), right.as_bytes());
+    let mut index = 0;
+    while index < left.len() && index < right.len() {
+        if left[index] != right[index] {
+            return rank(left[index]).cmp(&rank(right[index]));
         }
-        at += 1;
+        index += 1;
     }
-    one.len().cmp(&other.len())
+    left.len().cmp(&right.len())
 }
 
 struct Slot(Arc<LatestValue>);
@@ -176,15 +179,16 @@ impl ValueSet {
         steps: &mut usize,
         mut visit: impl FnMut(&'a Arc<LatestValue>),
     ) -> Option<Arc<str>> {
-        let from = |start: Bound<&dyn Keyed>| self.0.range::<dyn Keyed, _>((start, Bound::Unbounded));
-        let mut slots = from(after.as_ref().map_or(Bound::Unbounded, |after| Bound::Excluded(after as &dyn Keyed)));
+        let range_from = |start: Bound<&dyn Keyed>| self.0.range::<dyn Keyed, _>((start, Bound::Unbounded));
+        let mut slots =
+            range_from(after.as_ref().map_or(Bound::Unbounded, |after| Bound::Excluded(after as &dyn Keyed)));
         loop {
             let Slot(value) = slots.next()?;
-            match examine(levels, ends_with_hash, &value.key) {
-                Step::Visit => visit(value),
-                Step::Next => {}
-                Step::Seek(key) => slots = from(Bound::Included(&key.as_str())),
-                Step::End => return None,
+            match scan_action(levels, ends_with_hash, &value.key) {
+                KeyScanAction::Visit => visit(value),
+                KeyScanAction::Next => {}
+                KeyScanAction::Seek(key) => slots = range_from(Bound::Included(&key.as_str())),
+                KeyScanAction::End => return None,
             }
             *steps -= 1;
             if *steps == 0 {
@@ -195,7 +199,7 @@ impl ValueSet {
 }
 
 /// The action that a scan takes at a key.
-enum Step {
+enum KeyScanAction {
     Visit,
     Next,
     /// Skip ahead to this key, since nothing before it can match.
@@ -204,20 +208,20 @@ enum Step {
     End,
 }
 
-fn examine(filter: &[&str], ends_with_hash: bool, key: &str) -> Step {
+fn scan_action(filter: &[&str], ends_with_hash: bool, key: &str) -> KeyScanAction {
     // `start` is where the next level begins, so the levels that have matched end one byte before it.
     let skip_matched = |start: usize| match start.checked_sub(1) {
-        Some(end) => Step::Seek(format!("{}{AFTER_SEPARATOR}", &key[..end])),
-        None => Step::End,
+        Some(end) => KeyScanAction::Seek(format!("{}{AFTER_SEPARATOR}", &key[..end])),
+        None => KeyScanAction::End,
     };
     let (mut levels, mut start) = (key.split('/'), 0);
-    for &wanted in filter {
-        let Some(level) = levels.next() else { return Step::Next };
-        match if wanted == "+" { Ordering::Equal } else { level.cmp(wanted) } {
-            Ordering::Less => return Step::Seek(format!("{}{wanted}", &key[..start])),
+    for &filter_level in filter {
+        let Some(level) = levels.next() else { return KeyScanAction::Next };
+        match if filter_level == "+" { Ordering::Equal } else { level.cmp(filter_level) } {
+            Ordering::Less => return KeyScanAction::Seek(format!("{}{filter_level}", &key[..start])),
             Ordering::Greater => return skip_matched(start),
             Ordering::Equal => start += level.len() + 1,
         }
     }
-    if ends_with_hash || levels.next().is_none() { Step::Visit } else { skip_matched(start) }
+    if ends_with_hash || levels.next().is_none() { KeyScanAction::Visit } else { skip_matched(start) }
 }

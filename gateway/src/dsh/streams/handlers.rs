@@ -6,11 +6,11 @@ use hyper::StatusCode;
 use hyper::http::request::Parts;
 use serde_json::{Value, json};
 
-use super::{Definition, Stream};
+use super::{Stream, StreamSettings};
 use crate::access::Role;
 use crate::base::json::InvalidInput;
 use crate::base::timestamps;
-use crate::dsh::AppState;
+use crate::dsh::DshStateExtractor;
 use crate::dsh::error::Error;
 use crate::dsh::live::LatestUsage;
 use crate::http::caller::Caller;
@@ -21,10 +21,10 @@ use crate::http::request::{PathParams, json_limits, read_body};
 const PATH: &str = "/tidegate/v1/streams";
 const ROLE: Role = Role::TidegateStreamAdmin;
 /// Matches DSH's limit for streams with several owners.
-const NAME_BYTES: usize = 143;
+const MAX_NAME_BYTES: usize = 143;
 
 /// GET: lists all streams.
-pub(crate) async fn list(State(app): AppState, caller: Caller) -> Result<Response, Error> {
+pub(crate) async fn list(State(app): DshStateExtractor, caller: Caller) -> Result<Response, Error> {
     caller.require(ROLE)?;
     let streams: Vec<_> = app.streams.list().iter().map(|stream| render(&caller, stream)).collect();
     Ok(ok(&json!({"self": format!("{}{PATH}", caller.base_url), "streams": streams})))
@@ -32,7 +32,7 @@ pub(crate) async fn list(State(app): AppState, caller: Caller) -> Result<Respons
 
 /// GET: returns one stream.
 pub(crate) async fn get(
-    State(app): AppState,
+    State(app): DshStateExtractor,
     caller: Caller,
     PathParams(name): PathParams<String>,
 ) -> Result<Response, Error> {
@@ -43,7 +43,7 @@ pub(crate) async fn get(
 
 /// PUT: creates a stream, or changes its retention and tenants. Omitted fields keep their current or default values.
 pub(crate) async fn put(
-    State(app): AppState,
+    State(app): DshStateExtractor,
     caller: Caller,
     PathParams(name): PathParams<String>,
     request: Request,
@@ -52,35 +52,35 @@ pub(crate) async fn put(
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     check_name(&name)?;
-    let mut next = app.streams.next.lock().await;
+    let mut next_row = app.streams.next_row.lock().await;
     if let Some(stream) = app.streams.get(&name) {
-        let earlier = stream.definition();
-        let definition = earlier.clone().with(&body, &json_limits(&app.config))?;
-        earlier.may_become(&definition)?;
-        app.streams.change(&stream, definition).await?;
+        let current = stream.settings();
+        let settings = current.clone().merge_json(&body, &json_limits(&app.config))?;
+        current.check_update(&settings)?;
+        app.streams.update_settings(&stream, settings).await?;
         return Ok(ok(&render(&caller, &stream)));
     }
-    let definition = Definition::default().with(&body, &json_limits(&app.config))?;
+    let settings = StreamSettings::default().merge_json(&body, &json_limits(&app.config))?;
     let limit = app.config.dsh.streams;
     if app.streams.list().len() >= limit {
         let message = format!("There may be at most {limit} streams (dsh.streams); delete one that is not needed.");
         return Err(Problem::new(ProblemKind::Invalid, message).into());
     }
     let now_ms = app.clock.now_ms();
-    app.streams.store(*next, &name, now_ms, &definition).await?;
-    let stream = app.streams.open(*next, &name, now_ms, definition).await?;
-    *next += 1;
+    app.streams.insert_row(*next_row, &name, now_ms, &settings).await?;
+    let stream = app.streams.open(*next_row, &name, now_ms, settings).await?;
+    *next_row += 1;
     Ok(created(&render(&caller, &stream)))
 }
 
 /// DELETE: removes the stream with all its records and latest values.
 pub(crate) async fn delete(
-    State(app): AppState,
+    State(app): DshStateExtractor,
     caller: Caller,
     PathParams(name): PathParams<String>,
 ) -> Result<Response, Error> {
     caller.require(ROLE)?;
-    let _changing = app.streams.next.lock().await;
+    let _guard = app.streams.next_row.lock().await;
     let stream = app.stream(&name)?;
     app.streams.remove(&stream).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
@@ -88,13 +88,15 @@ pub(crate) async fn delete(
 
 /// The name must be valid both as an MQTT topic level and as part of a Kafka topic name.
 fn check_name(name: &str) -> Result<(), InvalidInput> {
-    let belongs = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || matches!(byte, b'-' | b'_');
-    let begins = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
-    if name.len() <= NAME_BYTES && name.bytes().next().is_some_and(begins) && name.bytes().all(belongs) {
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || matches!(byte, b'-' | b'_');
+    let is_allowed_first = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
+    if name.len() <= MAX_NAME_BYTES && name.bytes().next().is_some_and(is_allowed_first) && name.bytes().all(is_allowed)
+    {
         return Ok(());
     }
-    let rule =
-        format!("must have 1 to {NAME_BYTES} lowercase letters, digits, '-' and '_', and begin with a letter or digit");
+    let rule = format!(
+        "must have 1 to {MAX_NAME_BYTES} lowercase letters, digits, '-' and '_', and begin with a letter or digit"
+    );
     Err(InvalidInput::new("name", rule))
 }
 
@@ -106,8 +108,8 @@ fn render(caller: &Caller, stream: &Stream) -> Value {
         "creationTime": timestamps::format_ms(stream.created_ms),
         "latest": {"values": values, "bytes": bytes, "limitBytes": limit_bytes},
     });
-    if let (Value::Object(body), Value::Object(definition)) = (&mut body, stream.definition().to_json()) {
-        body.extend(definition);
+    if let (Value::Object(body), Value::Object(settings)) = (&mut body, stream.settings().to_json()) {
+        body.extend(settings);
     }
     body
 }

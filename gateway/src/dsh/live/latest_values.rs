@@ -3,12 +3,12 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use super::values::{LatestValue, ValueSet, memory};
-use super::wildcards::{Filter, Key, expand};
-use crate::dsh::log::Publication;
+use super::value_set::{LatestValue, ValueSet, memory_bytes};
+use super::wildcards::{PublicationKey, TopicFilter, expand};
+use crate::dsh::log::StreamPublication;
 
 #[derive(Default)]
-pub(super) struct Latest {
+pub(super) struct LatestValueStore {
     topics: ValueSet,
     /// Retained wildcard publications. They apply to topics that have no value of their own.
     wildcards: ValueSet,
@@ -17,7 +17,7 @@ pub(super) struct Latest {
 }
 
 /// A latest value that matches a filter.
-pub(super) struct Match {
+pub(super) struct LatestMatch {
     pub(super) value: Arc<LatestValue>,
     /// For a wildcard publication, the expanded topic relative to the stream. Each level has a leading `/`, so that
     /// zero levels can be represented.
@@ -26,14 +26,14 @@ pub(super) struct Match {
 
 /// Where a scan resumes. It holds a key instead of an index, so it stays valid across inserts and removals.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Cursor {
+pub struct ScanCursor {
     /// During a pass over wildcard publications, the level of their `#`.
     pub wildcard_level: Option<usize>,
     /// The last key that was examined.
     pub key: Arc<str>,
 }
 
-impl Cursor {
+impl ScanCursor {
     pub(super) fn after(value: &LatestValue) -> Self {
         Self { wildcard_level: value.key.split('/').position(|level| level == "#"), key: value.key.clone() }
     }
@@ -48,7 +48,7 @@ fn fits(used: usize, old: Option<usize>, new: usize, limit: usize) -> bool {
     }
 }
 
-impl Latest {
+impl LatestValueStore {
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -57,15 +57,15 @@ impl Latest {
         self.topics.len() + self.wildcards.len()
     }
 
-    pub(super) fn put(&mut self, publication: Publication, change: u64) {
+    pub(super) fn put(&mut self, publication: StreamPublication, change: u64) {
         let value = LatestValue::new(publication, change);
-        self.bytes += value.memory();
+        self.bytes += value.memory_bytes();
         let replaced = self.set_mut(&value.key).insert(value);
-        self.bytes -= replaced.map_or(0, |replaced| replaced.memory());
+        self.bytes -= replaced.map_or(0, |replaced| replaced.memory_bytes());
     }
 
     pub(super) fn clear(&mut self, key: &str) {
-        self.bytes -= self.set_mut(key).remove(key).map_or(0, |removed| removed.memory());
+        self.bytes -= self.set_mut(key).remove(key).map_or(0, |removed| removed.memory_bytes());
     }
 
     /// The position of the first change that would exceed `limit` if all were applied in order. A change is a key with
@@ -73,8 +73,8 @@ impl Latest {
     pub(super) fn first_over_limit(&self, changes: &[(&str, Option<usize>)], limit: usize) -> Option<usize> {
         let (mut used, mut changed) = (self.bytes, HashMap::new());
         for (position, &(key, payload_bytes)) in changes.iter().enumerate() {
-            let old = changed.get(key).copied().unwrap_or_else(|| self.get(key).map(LatestValue::memory));
-            let new = payload_bytes.map(|bytes| memory(key, bytes));
+            let old = changed.get(key).copied().unwrap_or_else(|| self.get(key).map(LatestValue::memory_bytes));
+            let new = payload_bytes.map(|bytes| memory_bytes(key, bytes));
             if new.is_some_and(|new| !fits(used, old, new, limit)) {
                 return Some(position);
             }
@@ -101,12 +101,12 @@ impl Latest {
     /// ordinary topics. It examines at most `steps` keys. Returns where to resume, or `None` at the end.
     pub(super) fn scan(
         &self,
-        filter: &Filter<'_>,
-        cursor: Option<&Cursor>,
+        filter: &TopicFilter<'_>,
+        cursor: Option<&ScanCursor>,
         until: u64,
         mut steps: usize,
-        found: &mut Vec<Match>,
-    ) -> Option<Cursor> {
+        found: &mut Vec<LatestMatch>,
+    ) -> Option<ScanCursor> {
         let mut after = cursor.map(|cursor| &*cursor.key);
         if let Some(first) = cursor.map_or(Some(0), |cursor| cursor.wildcard_level) {
             let mut after = after.take();
@@ -114,44 +114,48 @@ impl Latest {
                 let levels = [&filter.levels[..level], &["#"]].concat();
                 let visit = |value| found.extend(self.expansion(value, filter, until));
                 if let Some(key) = self.wildcards.scan((&levels, true), after.take(), &mut steps, visit) {
-                    return Some(Cursor { wildcard_level: Some(level), key });
+                    return Some(ScanCursor { wildcard_level: Some(level), key });
                 }
             }
         }
-        let last = self.topics.scan((&filter.levels, filter.is_open), after, &mut steps, |value| {
+        let last = self.topics.scan((&filter.levels, filter.ends_with_hash), after, &mut steps, |value| {
             if value.change <= until {
-                found.push(Match { value: value.clone(), expanded: None });
+                found.push(LatestMatch { value: value.clone(), expanded: None });
             }
         });
-        last.map(|key| Cursor { wildcard_level: None, key })
+        last.map(|key| ScanCursor { wildcard_level: None, key })
     }
 
     /// Expands a wildcard publication for `filter`. If several expand to the same topic, the longest prefix wins, then
     /// the newest. Returns `None` if this one loses or the topic has its own value.
-    fn expansion(&self, value: &Arc<LatestValue>, filter: &Filter<'_>, until: u64) -> Option<Match> {
+    fn expansion(&self, value: &Arc<LatestValue>, filter: &TopicFilter<'_>, until: u64) -> Option<LatestMatch> {
         let (topic, rank) = expand_value(value, filter).filter(|_| value.change <= until)?;
         if !topic.is_empty() && self.topics.get(&topic.join("/")).is_some() {
             return None;
         }
-        let is_better = |key: &str| {
+        let has_better_rival = |key: &str| {
             let rival = self.wildcards.get(key).filter(|rival| rival.change <= until);
             let expanded = rival.and_then(|rival| expand_value(rival, filter));
             expanded.is_some_and(|(rival_topic, rival_rank)| rival_topic == topic && rival_rank > rank)
         };
         for length in rank.0..=topic.len() {
             let key = [&topic[..length], &["#"]].concat().join("/");
-            if is_better(&key) || topic.last().is_some_and(|suffix| is_better(&format!("{key}/{suffix}"))) {
+            if has_better_rival(&key) || topic.last().is_some_and(|suffix| has_better_rival(&format!("{key}/{suffix}")))
+            {
                 return None;
             }
         }
-        Some(Match { value: value.clone(), expanded: Some(topic.iter().flat_map(|level| ["/", level]).collect()) })
+        Some(LatestMatch {
+            value: value.clone(),
+            expanded: Some(topic.iter().flat_map(|level| ["/", level]).collect()),
+        })
     }
 }
 
 /// Returns the topic levels that a wildcard publication expands to for `filter`, and its rank among those for that
 /// topic.
-fn expand_value<'a>(value: &'a LatestValue, filter: &Filter<'a>) -> Option<(Vec<&'a str>, (usize, u64))> {
-    let Ok(Key::Wildcard { prefix, suffix }) = Key::parse(&value.key) else { return None };
+fn expand_value<'a>(value: &'a LatestValue, filter: &TopicFilter<'a>) -> Option<(Vec<&'a str>, (usize, u64))> {
+    let Ok(PublicationKey::Wildcard { prefix, suffix }) = PublicationKey::parse(&value.key) else { return None };
     Some((expand(&prefix, suffix, filter)?, (prefix.len(), value.change)))
 }
 
@@ -163,29 +167,29 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::dsh::log::{Place, Qos};
+    use crate::dsh::log::{Qos, RecordLocation};
 
-    fn value(key: &str) -> Publication {
-        Publication {
+    fn value(key: &str) -> StreamPublication {
+        StreamPublication {
             key: key.into(),
             payload: Some(key.to_owned().into()),
             retained: true,
             qos: Qos::Reliable,
-            place: Place { origin: "dsh".into(), partition: 0, offset: 0 },
+            location: RecordLocation { origin: "dsh".into(), partition: 0, offset: 0 },
             time_ms: 0,
         }
     }
 
-    fn stored(keys: &[&str]) -> Latest {
-        let mut latest = Latest::default();
+    fn store_with(keys: &[&str]) -> LatestValueStore {
+        let mut latest = LatestValueStore::default();
         for (change, key) in keys.iter().enumerate() {
             latest.put(value(key), change as u64);
         }
         latest
     }
 
-    fn scan(latest: &Latest, filter: &str, until: u64, steps: usize) -> Vec<Match> {
-        let filter = Filter::parse(filter).unwrap();
+    fn scan(latest: &LatestValueStore, filter: &str, until: u64, steps: usize) -> Vec<LatestMatch> {
+        let filter = TopicFilter::parse(filter).unwrap();
         let (mut found, mut cursor) = (Vec::new(), None);
         loop {
             let before = found.len();
@@ -197,23 +201,23 @@ mod tests {
         }
     }
 
-    fn all(latest: &Latest, filter: &str, steps: usize) -> Vec<String> {
+    fn all(latest: &LatestValueStore, filter: &str, steps: usize) -> Vec<String> {
         scan(latest, filter, u64::MAX, steps).iter().map(|found| found.value.key.to_string()).collect()
     }
 
     /// Returns sorted pairs of expanded topic and wildcard key.
-    fn wildcards(latest: &Latest, filter: &str) -> Vec<(String, String)> {
-        let pair = |found: Match| Some((found.expanded?.get(1..)?.to_owned(), found.value.key.to_string()));
+    fn wildcards(latest: &LatestValueStore, filter: &str) -> Vec<(String, String)> {
+        let pair = |found: LatestMatch| Some((found.expanded?.get(1..)?.to_owned(), found.value.key.to_string()));
         let mut pairs: Vec<_> = scan(latest, filter, u64::MAX, 1).into_iter().filter_map(pair).collect();
         pairs.sort();
         pairs
     }
 
     #[test]
-    fn a_filter_finds_its_values_also_by_and_by() {
-        let latest = stored(&["a", "a/b", "a/b/c", "a-b", "a/", "b/b", "b", "", "/x"]);
-        for at_a_time in [1, 2, 100] {
-            let all = |filter| all(&latest, filter, at_a_time);
+    fn scan_results_do_not_depend_on_step_size() {
+        let latest = store_with(&["a", "a/b", "a/b/c", "a-b", "a/", "b/b", "b", "", "/x"]);
+        for steps in [1, 2, 100] {
+            let all = |filter| all(&latest, filter, steps);
             assert_eq!(all("a/#"), ["a", "a/", "a/b", "a/b/c"]);
             assert_eq!(all("+/b"), ["a/b", "b/b"]);
             assert_eq!(all("a/+/c"), ["a/b/c"]);
@@ -225,19 +229,19 @@ mod tests {
     }
 
     #[test]
-    fn a_scan_skips_levels_that_cannot_match() {
-        let mut latest = Latest::default();
+    fn scan_skips_levels_that_cannot_match() {
+        let mut latest = LatestValueStore::default();
         (0..3_000).for_each(|number| latest.put(value(&format!("site{}/dev{number}/temp", number % 3)), 0));
         for (filter, count) in [("site1/dev1000/temp", 1), ("+/dev1000/#", 1), ("+", 0), ("site9/#", 0)] {
             let mut found = Vec::new();
-            assert_eq!(latest.scan(&Filter::parse(filter).unwrap(), None, 0, 10, &mut found), None, "{filter}");
+            assert_eq!(latest.scan(&TopicFilter::parse(filter).unwrap(), None, 0, 10, &mut found), None, "{filter}");
             assert_eq!(found.len(), count, "{filter}");
         }
     }
 
     #[test]
-    fn a_wildcard_publication_is_the_value_of_topics_that_have_none() {
-        let mut latest = stored(&["a/#", "a/b/#", "a/#/s", "a/b/x", "#/s"]);
+    fn wildcard_value_applies_to_topics_without_their_own() {
+        let mut latest = store_with(&["a/#", "a/b/#", "a/#/s", "a/b/x", "#/s"]);
         assert_eq!(wildcards(&latest, "a/b/x"), []);
         let pair = |topic: &str, key: &str| (topic.to_owned(), key.to_owned());
         assert_eq!(wildcards(&latest, "a/b/y"), [pair("a/b/y", "a/b/#")], "the longest prefix wins");
@@ -252,10 +256,11 @@ mod tests {
     }
 
     #[test]
-    fn new_values_need_room_and_others_never_do() {
-        let is_accepted =
-            |latest: &Latest, key, bytes, limit| latest.first_over_limit(&[(key, Some(bytes))], limit).is_none();
-        let mut latest = stored(&["a/b", "a/#"]);
+    fn replacements_may_use_twice_the_limit() {
+        let is_accepted = |latest: &LatestValueStore, key, bytes, limit| {
+            latest.first_over_limit(&[(key, Some(bytes))], limit).is_none()
+        };
+        let mut latest = store_with(&["a/b", "a/#"]);
         let limit = latest.bytes + 1_100;
         assert!(is_accepted(&latest, "a/c", 100, limit));
         assert!(!is_accepted(&latest, "a/c", 1_000, limit));
@@ -269,8 +274,8 @@ mod tests {
     }
 
     #[test]
-    fn several_changes_count_together() {
-        let (latest, limit) = (Latest::default(), 2 * memory("a", 100));
+    fn batched_changes_share_the_limit() {
+        let (latest, limit) = (LatestValueStore::default(), 2 * memory_bytes("a", 100));
         let [a, b, c] = ["a", "b", "c"].map(|key| (key, Some(100)));
         assert_eq!(latest.first_over_limit(&[a, b, c], limit), Some(2));
         assert_eq!(latest.first_over_limit(&[a, a, a, b], limit), None);
@@ -281,8 +286,8 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(500))]
 
         #[test]
-        fn nothing_is_counted_of_values_that_are_gone(keys in prop::collection::vec("[ab/]{0,6}(/#)?", 1..20)) {
-            let mut latest = Latest::default();
+        fn clearing_all_values_frees_all_bytes(keys in prop::collection::vec("[ab/]{0,6}(/#)?", 1..20)) {
+            let mut latest = LatestValueStore::default();
             for key in &keys {
                 latest.put(value(key), 0);
                 latest.clear("a/a");
@@ -299,7 +304,7 @@ mod tests {
             steps in 1usize..5,
         ) {
             let keys: Vec<_> = keys.iter().map(String::as_str).collect();
-            let (latest, parsed) = (stored(&keys), Filter::parse(&filter).unwrap());
+            let (latest, parsed) = (store_with(&keys), TopicFilter::parse(&filter).unwrap());
             let mut best = BTreeMap::new();
             for key in &keys {
                 if let Some((topic, rank)) = expand_value(latest.get(key).unwrap(), &parsed)
@@ -318,21 +323,21 @@ mod tests {
         }
 
         #[test]
-        fn in_pieces_as_at_once(
+        fn incremental_scan_finds_all_matches(
             keys in prop::collection::btree_set("[ab /]{0,6}", 1..20),
             filter in "([ab+]/){0,3}[ab+#]",
-            at_a_time in 1usize..5,
+            steps in 1usize..5,
         ) {
-            let mut latest = Latest::default();
+            let mut latest = LatestValueStore::default();
             keys.iter().for_each(|key| latest.put(value(key), 0));
-            let parsed = Filter::parse(&filter).unwrap();
+            let parsed = TopicFilter::parse(&filter).unwrap();
             let matches = |key: &&String| {
                 let levels: Vec<_> = key.split('/').collect();
-                (levels.len() == parsed.levels.len() || (parsed.is_open && levels.len() > parsed.levels.len()))
-                    && parsed.levels.iter().zip(&levels).all(|(wanted, level)| *wanted == "+" || wanted == level)
+                (levels.len() == parsed.levels.len() || (parsed.ends_with_hash && levels.len() > parsed.levels.len()))
+                    && parsed.levels.iter().zip(&levels).all(|(expected, level)| *expected == "+" || expected == level)
             };
             let expected: BTreeSet<_> = keys.iter().filter(matches).cloned().collect();
-            let found = all(&latest, &filter, at_a_time);
+            let found = all(&latest, &filter, steps);
             prop_assert_eq!(found.len(), expected.len());
             prop_assert_eq!(found.into_iter().collect::<BTreeSet<_>>(), expected);
         }

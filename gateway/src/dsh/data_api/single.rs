@@ -7,43 +7,44 @@ use hyper::header::{ACCEPT, CONTENT_TYPE};
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode, Uri};
 
-use super::encoding::Encoding;
-use super::{Client, bad_request, find, forbidden, no_topic, text};
+use super::encoding::PayloadEncoding;
+use super::{AuthenticatedClient, bad_request, find_stream, forbidden, header_text, invalid_topic};
 use crate::dsh::access::permissions::split_topic;
 use crate::dsh::error::Error;
 use crate::dsh::live::check_key;
 use crate::dsh::log::Qos;
-use crate::dsh::streams::{NewPublication, Publisher};
-use crate::dsh::{App, AppState};
+use crate::dsh::streams::{NewPublication, StreamPublisher};
+use crate::dsh::{DshState, DshStateExtractor};
 use crate::http::problem::{Problem, ProblemKind};
 use crate::http::request::{PathParams, query, read_bytes};
 
 /// Matches the limit of the Data Services Hub.
-const PAYLOAD_BYTES: usize = 128 << 10;
+const MAX_PAYLOAD_BYTES: usize = 128 << 10;
 
 /// POST: publishes a value, which becomes the latest one unless `retained` is false.
 pub(crate) async fn publish(
-    State(app): AppState,
-    client: Client,
+    State(app): DshStateExtractor,
+    client: AuthenticatedClient,
     PathParams(path): PathParams<String>,
     request: Request,
 ) -> Result<Response, Error> {
-    let topic = topic(&path)?;
+    let topic = topic_from_path(&path)?;
     if !client.0.permissions.may_publish(&topic) {
         return Err(forbidden("publish to", &topic));
     }
     let (Parts { headers, uri, .. }, body) = request.into_parts();
-    let (qos, retained) = options(&uri)?;
-    let Some(encoding) = Encoding::of_body(text(&headers, &CONTENT_TYPE)) else {
+    let (qos, retained) = parse_options(&uri)?;
+    let Some(encoding) = PayloadEncoding::from_content_type(header_text(&headers, &CONTENT_TYPE)) else {
         let message = "Send JSON as text/plain. The other supported types are application/octet-stream and base64.";
         return Err(Problem::new(ProblemKind::UnsupportedMediaType, message).into());
     };
     // Base64 uses four characters for three bytes.
-    let limit = if encoding == Encoding::Base64 { PAYLOAD_BYTES.div_ceil(3) * 4 + 2 } else { PAYLOAD_BYTES };
+    let limit =
+        if encoding == PayloadEncoding::Base64 { MAX_PAYLOAD_BYTES.div_ceil(3) * 4 + 2 } else { MAX_PAYLOAD_BYTES };
     let body = read_bytes(&app, &headers, body, limit.into()).await?;
     let payload = encoding.decode(body).ok_or_else(|| bad_request("The body is not base64."))?;
-    if payload.len() > PAYLOAD_BYTES {
-        return Err(Problem::too_large(format!("The payload must have at most {PAYLOAD_BYTES} bytes.")).into());
+    if payload.len() > MAX_PAYLOAD_BYTES {
+        return Err(Problem::too_large(format!("The payload must have at most {MAX_PAYLOAD_BYTES} bytes.")).into());
     }
     // As in MQTT, an empty retained payload clears the latest value.
     let payload = Some(payload).filter(|payload| !(retained && payload.is_empty()));
@@ -52,11 +53,11 @@ pub(crate) async fn publish(
 
 /// DELETE: clears the latest value.
 pub(crate) async fn clear(
-    State(app): AppState,
-    client: Client,
+    State(app): DshStateExtractor,
+    client: AuthenticatedClient,
     PathParams(path): PathParams<String>,
 ) -> Result<Response, Error> {
-    let topic = topic(&path)?;
+    let topic = topic_from_path(&path)?;
     if !client.0.permissions.may_publish(&topic) {
         return Err(forbidden("publish to", &topic));
     }
@@ -65,19 +66,19 @@ pub(crate) async fn clear(
 
 /// GET: the latest value.
 pub(crate) async fn get(
-    State(app): AppState,
-    client: Client,
+    State(app): DshStateExtractor,
+    client: AuthenticatedClient,
     PathParams(path): PathParams<String>,
     headers: HeaderMap,
 ) -> Result<Response, Error> {
-    let topic = topic(&path)?;
+    let topic = topic_from_path(&path)?;
     if !client.0.permissions.may_subscribe(&topic) {
         return Err(forbidden("subscribe to", &topic));
     }
-    let encoding = Encoding::accepted(text(&headers, &ACCEPT)).ok_or_else(|| {
+    let encoding = PayloadEncoding::from_accept(header_text(&headers, &ACCEPT)).ok_or_else(|| {
         not_acceptable("Accept must name one of text/plain, application/json, application/octet-stream and base64.")
     })?;
-    let (stream, key) = find(&app, &topic)?;
+    let (stream, key) = find_stream(&app, &topic)?;
     let latest = stream.live.latest(key).into_iter().next().map(|(_, latest)| Bytes::copy_from_slice(&latest.payload));
     let payload = latest.ok_or_else(|| Error::not_found(format!("{topic} has no latest value.")))?;
     let body = encoding.encode(&payload);
@@ -87,15 +88,15 @@ pub(crate) async fn get(
 }
 
 async fn write(
-    app: &App,
-    Client(client): &Client,
+    app: &DshState,
+    AuthenticatedClient(client): &AuthenticatedClient,
     topic: &str,
     payload: Option<Bytes>,
     retained: bool,
     qos: Qos,
 ) -> Result<Response, Error> {
-    let (stream, key) = find(app, topic)?;
-    if app.access.rates.take(client).is_err() {
+    let (stream, key) = find_stream(app, topic)?;
+    if app.access.rate_limiter.try_acquire(client).is_err() {
         let limit = app.config.dsh.messages_per_second;
         let message = format!("A client publishes at most {limit} messages a second (dsh.messages_per_second).");
         return Err(Problem {
@@ -104,17 +105,17 @@ async fn write(
         }
         .into());
     }
-    let publisher = Publisher::client(&client.tenant, &client.client_id);
+    let publisher = StreamPublisher::client(&client.tenant, &client.client_id);
     let message = NewPublication { key: key.into(), payload, retained, qos, ..NewPublication::default() };
     stream.publish(&publisher, message).await.await?;
     Ok(StatusCode::OK.into_response())
 }
 
 /// Converts a path parameter to a topic by restoring the leading slash, and validates it.
-fn topic(path: &str) -> Result<String, Error> {
+fn topic_from_path(path: &str) -> Result<String, Error> {
     let topic = format!("/{path}");
     let Some((_, key)) = split_topic(&topic).filter(|(stream, key)| !stream.is_empty() && !key.is_empty()) else {
-        return Err(no_topic(&topic));
+        return Err(invalid_topic(&topic));
     };
     if topic.contains(['+', '#']) {
         return Err(bad_request("A single topic cannot contain + or #. Use /data/v0/multi for filters."));
@@ -123,7 +124,7 @@ fn topic(path: &str) -> Result<String, Error> {
     Ok(topic)
 }
 
-fn options(uri: &Uri) -> Result<(Qos, bool), Error> {
+fn parse_options(uri: &Uri) -> Result<(Qos, bool), Error> {
     let (mut qos, mut retained) = (Qos::Reliable, true);
     for (name, value) in query(uri) {
         match (&*name, &*value) {

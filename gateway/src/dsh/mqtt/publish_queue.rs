@@ -13,17 +13,17 @@ use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Sleep, sleep};
 
 use crate::base::telemetry::{RefusalReason, RefusedPublication};
-use crate::dsh::App;
-use crate::dsh::access::permissions::PREFIX;
+use crate::dsh::DshState;
+use crate::dsh::access::permissions::TOPIC_PREFIX;
 use crate::dsh::access::tokens::MqttClaims;
-use crate::dsh::log::{Placing, Qos, Receipt, Refused};
-use crate::dsh::streams::{NewPublication, Publisher, Stream};
+use crate::dsh::log::{AppendReceipt, PendingAppend, Qos, RecordAppendError};
+use crate::dsh::streams::{NewPublication, Stream, StreamPublisher};
 
 /// A publication and its target stream.
-pub(super) type New = (Arc<Stream>, NewPublication);
+pub(super) type RoutedPublication = (Arc<Stream>, NewPublication);
 
 /// The details of an unfinished publication, kept for reporting in case it is refused.
-struct Sent {
+struct InFlightPublication {
     stream: Arc<Stream>,
     key: String,
     payload: Option<Bytes>,
@@ -31,10 +31,10 @@ struct Sent {
 }
 
 /// One connection's publications. They are appended and completed in arrival order.
-pub(super) struct Publications {
-    app: Arc<App>,
+pub(super) struct PublishQueue {
+    app: Arc<DshState>,
     claims: Arc<MqttClaims>,
-    publisher: Publisher,
+    publisher: StreamPublisher,
     /// The API client and the client id.
     client: String,
     /// The per-client lock. An earlier connection holds it until its publications are complete, so that ours cannot
@@ -42,56 +42,56 @@ pub(super) struct Publications {
     lock: MaybeDone<BoxFuture<'static, OwnedMutexGuard<()>>>,
     /// Publications waiting for the lock or the rate limit, oldest first. The connection bounds this queue by pausing
     /// reads.
-    waiting: VecDeque<New>,
+    throttled: VecDeque<RoutedPublication>,
     /// Fires when the rate limit allows the next publication.
     delay: Option<Pin<Box<Sleep>>>,
     is_rate_limited: bool,
     /// Publications that have passed the rate limit but are not yet appended, oldest first.
-    new: VecDeque<New>,
+    admitted: VecDeque<RoutedPublication>,
     /// The append in progress.
-    placing: Option<(Sent, Placing)>,
+    appending: Option<(InFlightPublication, PendingAppend)>,
     /// Appended publications, each with its receipt if the outcome has to be awaited.
-    placed: VecDeque<(Sent, Option<Receipt>)>,
+    appended: VecDeque<(InFlightPublication, Option<AppendReceipt>)>,
     /// Completions not yet reported to the connection.
-    done: usize,
+    completed: usize,
     failure: Option<Cow<'static, str>>,
 }
 
-impl Publications {
-    pub(super) fn new(app: Arc<App>, claims: Arc<MqttClaims>) -> Self {
+impl PublishQueue {
+    pub(super) fn new(app: Arc<DshState>, claims: Arc<MqttClaims>) -> Self {
         let client = format!("{}/{}", claims.tenant, claims.client_id);
-        let (locks, key) = (app.clone(), client.clone());
+        let (lock_owner, key) = (app.clone(), client.clone());
         Self {
-            publisher: Publisher::client(&claims.tenant, &claims.client_id),
+            publisher: StreamPublisher::client(&claims.tenant, &claims.client_id),
             app,
             claims,
             client,
-            lock: maybe_done(async move { locks.access.publishers.lock(key).await }.boxed()),
-            waiting: VecDeque::new(),
+            lock: maybe_done(async move { lock_owner.access.publish_locks.lock(key).await }.boxed()),
+            throttled: VecDeque::new(),
             delay: None,
             is_rate_limited: true,
-            new: VecDeque::new(),
-            placing: None,
-            placed: VecDeque::new(),
-            done: 0,
+            admitted: VecDeque::new(),
+            appending: None,
+            appended: VecDeque::new(),
+            completed: 0,
             failure: None,
         }
     }
 
     /// Queues a publication, which counts against the client's rate limit.
-    pub(super) fn push(&mut self, new: New) {
-        self.waiting.push_back(new);
+    pub(super) fn push(&mut self, publication: RoutedPublication) {
+        self.throttled.push_back(publication);
         // No waker is needed: the connection calls `poll_ready` next.
         self.admit(&mut Context::from_waker(Waker::noop()));
     }
 
     /// Whether any publication is waiting for the rate limit or for an earlier connection.
     pub(super) fn is_throttled(&self) -> bool {
-        !self.waiting.is_empty()
+        !self.throttled.is_empty()
     }
 
     /// Whether we hold the per-client lock, which means that no earlier connection has publications left.
-    pub(super) fn is_first(&self) -> bool {
+    pub(super) fn holds_lock(&self) -> bool {
         matches!(self.lock, MaybeDone::Done(_))
     }
 
@@ -104,31 +104,35 @@ impl Publications {
     pub(super) fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<()> {
         self.admit(context);
         // Append as many as possible before returning, so that they share a commit.
-        while self.step(context).is_ready() {}
-        if self.done > 0 || self.failure.is_some() { Poll::Ready(()) } else { Poll::Pending }
+        while self.poll_step(context).is_ready() {}
+        if self.completed > 0 || self.failure.is_some() { Poll::Ready(()) } else { Poll::Pending }
     }
 
     /// Ready when all publications have completed, or one has failed.
     pub(super) fn poll_drained(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let _ = self.poll_ready(context);
-        let is_empty =
-            self.waiting.is_empty() && self.new.is_empty() && self.placing.is_none() && self.placed.is_empty();
+        let is_empty = self.throttled.is_empty()
+            && self.admitted.is_empty()
+            && self.appending.is_none()
+            && self.appended.is_empty();
         if is_empty || self.failure.is_some() { Poll::Ready(()) } else { Poll::Pending }
     }
 
     /// Drops the throttled QoS 1 publications, which the client will resend. Otherwise they would use up the rate limit
     /// ahead of their duplicates, and a client that reconnects often would never get an acknowledgement.
     pub(super) fn discard_unacknowledged(&mut self) {
-        self.waiting.retain(|(_, new)| new.qos == Qos::BestEffort);
+        self.throttled.retain(|(_, publication)| publication.qos == Qos::BestEffort);
     }
 
     /// Drops the remaining throttled publications and counts them as lost, since the client will not resend them.
     pub(super) fn discard_waiting(&mut self) {
         let explanation = self.failure.as_deref().unwrap_or("its API client was deleted");
-        let mut lost = self.waiting.drain(..);
-        let Some((stream, new)) = lost.next() else { return };
-        let (topic, payload) =
-            (&format!("{PREFIX}/{}/{}", stream.name, new.key), new.payload.as_deref().unwrap_or_default());
+        let mut lost = self.throttled.drain(..);
+        let Some((stream, publication)) = lost.next() else { return };
+        let (topic, payload) = (
+            &format!("{TOPIC_PREFIX}/{}/{}", stream.name, publication.key),
+            publication.payload.as_deref().unwrap_or_default(),
+        );
         RefusedPublication {
             reason: RefusalReason::Interrupted,
             tenant: None,
@@ -150,9 +154,9 @@ impl Publications {
     }
 
     /// Returns the number of completions since the last call, and the failure that stopped the queue, if any.
-    pub(super) fn take(&mut self) -> (usize, Option<Cow<'static, str>>) {
+    pub(super) fn take_completed(&mut self) -> (usize, Option<Cow<'static, str>>) {
         // The failure is sticky. Otherwise a later completion would acknowledge the refused publication.
-        (std::mem::take(&mut self.done), self.failure.clone())
+        (std::mem::take(&mut self.completed), self.failure.clone())
     }
 
     /// Admits as many throttled publications as the rate limit allows.
@@ -160,47 +164,48 @@ impl Publications {
         if self.failure.is_some() || self.lock.poll_unpin(context).is_pending() {
             return;
         }
-        while !self.waiting.is_empty() {
+        while !self.throttled.is_empty() {
             if self.delay.as_mut().is_some_and(|delay| delay.poll_unpin(context).is_pending()) {
                 return;
             }
-            let delay = if self.is_rate_limited { self.app.access.rates.take(&self.claims).err() } else { None };
+            let delay =
+                if self.is_rate_limited { self.app.access.rate_limiter.try_acquire(&self.claims).err() } else { None };
             self.delay = delay.map(|delay| Box::pin(sleep(delay)));
             if self.delay.is_none() {
-                self.new.extend(self.waiting.pop_front());
+                self.admitted.extend(self.throttled.pop_front());
             }
         }
     }
 
-    fn step(&mut self, context: &mut Context<'_>) -> Poll<()> {
+    fn poll_step(&mut self, context: &mut Context<'_>) -> Poll<()> {
         if self.failure.is_some() {
             return Poll::Pending;
         }
-        if let Some((_, placing)) = &mut self.placing {
-            if let Poll::Ready(receipt) = placing.poll_unpin(context)
-                && let Some((sent, _)) = self.placing.take()
+        if let Some((_, appending)) = &mut self.appending {
+            if let Poll::Ready(receipt) = appending.poll_unpin(context)
+                && let Some((in_flight, _)) = self.appending.take()
             {
                 // Keep the receipt of a QoS 0 publication only if it is already resolved, to report immediate refusals.
-                let receipt = (sent.qos == Qos::Reliable || receipt.is_known()).then_some(receipt);
-                self.placed.push_back((sent, receipt));
+                let receipt = (in_flight.qos == Qos::Reliable || receipt.is_ready()).then_some(receipt);
+                self.appended.push_back((in_flight, receipt));
                 return Poll::Ready(());
             }
-        } else if let Some((stream, new)) = self.new.pop_front() {
-            let (key, payload, qos) = (new.key.clone(), new.payload.clone(), new.qos);
-            let placing = stream.publish(&self.publisher, new);
-            self.placing = Some((Sent { stream, key, payload, qos }, placing));
+        } else if let Some((stream, publication)) = self.admitted.pop_front() {
+            let (key, payload, qos) = (publication.key.clone(), publication.payload.clone(), publication.qos);
+            let appending = stream.publish(&self.publisher, publication);
+            self.appending = Some((InFlightPublication { stream, key, payload, qos }, appending));
             return Poll::Ready(());
         }
-        let Some((_, first)) = self.placed.front_mut() else { return Poll::Pending };
+        let Some((_, first)) = self.appended.front_mut() else { return Poll::Pending };
         let outcome = match first {
             Some(receipt) => ready!(receipt.poll_unpin(context)).map(drop),
             None => Ok(()),
         };
-        let Some((sent, _)) = self.placed.pop_front() else { return Poll::Pending };
+        let Some((in_flight, _)) = self.appended.pop_front() else { return Poll::Pending };
         match outcome {
-            Ok(()) => self.done += 1,
+            Ok(()) => self.completed += 1,
             Err(error) => {
-                self.count(&sent, &error);
+                self.record_refusal(&in_flight, &error);
                 // Disconnecting is the only way to reject a message in MQTT 3.1.1.
                 self.failure = Some(format!("a message could not be stored: {error}").into());
             }
@@ -208,17 +213,18 @@ impl Publications {
         Poll::Ready(())
     }
 
-    fn count(&self, sent: &Sent, error: &Refused) {
+    fn record_refusal(&self, in_flight: &InFlightPublication, error: &RecordAppendError) {
         let reason = match error {
-            Refused::Deleted => RefusalReason::UnknownTopic,
-            Refused::TooLarge { .. } => RefusalReason::TooLarge,
-            Refused::LatestFull => RefusalReason::LatestFull,
-            Refused::Store(_) if sent.qos == Qos::BestEffort => RefusalReason::Interrupted,
+            RecordAppendError::Deleted => RefusalReason::UnknownTopic,
+            RecordAppendError::TooLarge { .. } => RefusalReason::TooLarge,
+            RecordAppendError::LatestFull => RefusalReason::LatestFull,
+            RecordAppendError::Store(_) if in_flight.qos == Qos::BestEffort => RefusalReason::Interrupted,
             // Not a loss: the client will resend it.
-            Refused::Store(_) => return,
+            RecordAppendError::Store(_) => return,
         };
-        let (topic, explanation) = (&format!("{PREFIX}/{}/{}", sent.stream.name, sent.key), &error.to_string());
-        let payload = sent.payload.as_deref().unwrap_or_default();
+        let (topic, explanation) =
+            (&format!("{TOPIC_PREFIX}/{}/{}", in_flight.stream.name, in_flight.key), &error.to_string());
+        let payload = in_flight.payload.as_deref().unwrap_or_default();
         RefusedPublication { reason, tenant: None, client: &self.client, topic, payload, explanation }.record(1);
     }
 }

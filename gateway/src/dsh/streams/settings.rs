@@ -12,15 +12,15 @@ use crate::dsh::log::partitioner::Partitioner;
 
 const PARTITIONS: RangeInclusive<u64> = 1..=128;
 const TOPIC_LEVELS: RangeInclusive<u64> = 1..=128;
-const SECONDS: RangeInclusive<u64> = 1..=1_000_000_000;
-const BYTES: RangeInclusive<u64> = 65_536..=1 << 40;
+const RETENTION_SECONDS: RangeInclusive<u64> = 1..=1_000_000_000;
+const RETENTION_BYTES: RangeInclusive<u64> = 65_536..=1 << 40;
 const MAX_TENANTS: usize = 1_000;
 /// Ignored in requests, so that a GET response can be sent back.
-const SHOWN: [&str; 4] = ["name", "self", "creationTime", "latest"];
+const READ_ONLY_FIELDS: [&str; 4] = ["name", "self", "creationTime", "latest"];
 
 /// The settings of a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Definition {
+pub struct StreamSettings {
     /// Whether the stream keeps the latest value of each topic.
     pub can_retain: bool,
     /// The number of partitions per origin.
@@ -28,55 +28,55 @@ pub struct Definition {
     /// Which part of a key determines its partition.
     pub partitioner: Partitioner,
     /// How long records are kept.
-    pub retention: Retention,
+    pub retention: StreamRetention,
     /// The tenants whose services may read and write it; `None` for all tenants.
     pub tenants: Option<Arc<BTreeSet<String>>>,
 }
 
 /// Limits on the age and total size of a stream's records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Retention {
+pub struct StreamRetention {
     /// Records older than this are deleted.
     pub seconds: u64,
     /// The oldest records are deleted while the total size exceeds this.
     pub bytes: u64,
 }
 
-impl Default for Definition {
+impl Default for StreamSettings {
     fn default() -> Self {
         Self {
             can_retain: true,
             partitions: 4,
             partitioner: Partitioner::TopicLevel(1),
-            retention: Retention { seconds: 24 * 60 * 60, bytes: 100 << 20 },
+            retention: StreamRetention { seconds: 24 * 60 * 60, bytes: 100 << 20 },
             tenants: None,
         }
     }
 }
 
-impl Definition {
+impl StreamSettings {
     /// Applies the settings in a JSON body. Omitted fields keep their values.
     ///
     /// # Errors
     /// The error names the invalid field.
-    pub fn with(mut self, body: &[u8], limits: &JsonLimits) -> Result<Self, InvalidInput> {
-        let members = JsonFields::parse(body, limits)?.without(&SHOWN);
-        members.reject_unknown(&["canRetain", "partitions", "partitioner", "retention", "tenants"])?;
-        if let Some(raw) = members.get("canRetain") {
+    pub fn merge_json(mut self, body: &[u8], limits: &JsonLimits) -> Result<Self, InvalidInput> {
+        let fields = JsonFields::parse(body, limits)?.without(&READ_ONLY_FIELDS);
+        fields.reject_unknown(&["canRetain", "partitions", "partitioner", "retention", "tenants"])?;
+        if let Some(raw) = fields.get("canRetain") {
             self.can_retain = json::boolean(raw, "canRetain")?;
         }
-        if let Some(raw) = members.get("partitions") {
-            self.partitions = whole(raw, "partitions", PARTITIONS)? as u32;
+        if let Some(raw) = fields.get("partitions") {
+            self.partitions = parse_in_range(raw, "partitions", PARTITIONS)? as u32;
         }
-        if let Some(raw) = members.get("partitioner") {
-            self.partitioner = partitioner(raw, limits).map_err(|error| error.within("partitioner"))?;
+        if let Some(raw) = fields.get("partitioner") {
+            self.partitioner = parse_partitioner(raw, limits).map_err(|error| error.within("partitioner"))?;
         }
-        if let Some(raw) = members.get("retention") {
-            self.retention = self.retention.with(raw, limits).map_err(|error| error.within("retention"))?;
+        if let Some(raw) = fields.get("retention") {
+            self.retention = self.retention.merge_json(raw, limits).map_err(|error| error.within("retention"))?;
         }
         // Unlike in the other fields, null is not the same as absent: it removes the list.
-        if members.iter().any(|member| member.name == "tenants") {
-            self.tenants = members.get("tenants").map(tenants).transpose()?.map(Arc::new);
+        if fields.iter().any(|field| field.name == "tenants") {
+            self.tenants = fields.get("tenants").map(parse_tenants).transpose()?.map(Arc::new);
         }
         Ok(self)
     }
@@ -85,7 +85,7 @@ impl Definition {
     ///
     /// # Errors
     /// The error names the immutable field.
-    pub fn may_become(&self, new: &Self) -> Result<(), InvalidInput> {
+    pub fn check_update(&self, new: &Self) -> Result<(), InvalidInput> {
         let changed = [
             ("canRetain", self.can_retain != new.can_retain),
             ("partitions", self.partitions != new.partitions),
@@ -120,22 +120,22 @@ impl Definition {
     }
 }
 
-impl Retention {
-    fn with(mut self, raw: &str, limits: &JsonLimits) -> Result<Self, InvalidInput> {
-        let members = JsonFields::from_validated(raw, limits)?;
-        members.reject_unknown(&["seconds", "bytes"])?;
-        if let Some(raw) = members.get("seconds") {
-            self.seconds = whole(raw, "seconds", SECONDS)?;
+impl StreamRetention {
+    fn merge_json(mut self, raw: &str, limits: &JsonLimits) -> Result<Self, InvalidInput> {
+        let fields = JsonFields::from_validated(raw, limits)?;
+        fields.reject_unknown(&["seconds", "bytes"])?;
+        if let Some(raw) = fields.get("seconds") {
+            self.seconds = parse_in_range(raw, "seconds", RETENTION_SECONDS)?;
         }
-        if let Some(raw) = members.get("bytes") {
-            self.bytes = whole(raw, "bytes", BYTES)?;
+        if let Some(raw) = fields.get("bytes") {
+            self.bytes = parse_in_range(raw, "bytes", RETENTION_BYTES)?;
         }
         Ok(self)
     }
 }
 
 /// The tenants need not exist yet, so that streams and tenants can be set up in any order.
-fn tenants(raw: &str) -> Result<BTreeSet<String>, InvalidInput> {
+fn parse_tenants(raw: &str) -> Result<BTreeSet<String>, InvalidInput> {
     let names = serde_json::from_str::<Vec<String>>(raw).ok().filter(|names| names.len() <= MAX_TENANTS);
     let names = names.ok_or_else(|| {
         InvalidInput::new("tenants", format!("must be an array of at most {MAX_TENANTS} tenant names, or null for all"))
@@ -148,24 +148,25 @@ fn tenants(raw: &str) -> Result<BTreeSet<String>, InvalidInput> {
     }
 }
 
-fn partitioner(raw: &str, limits: &JsonLimits) -> Result<Partitioner, InvalidInput> {
-    let members = JsonFields::from_validated(raw, limits)?;
-    let kind = members.get("kind").map(|raw| json::string(raw, "kind")).transpose()?;
+fn parse_partitioner(raw: &str, limits: &JsonLimits) -> Result<Partitioner, InvalidInput> {
+    let fields = JsonFields::from_validated(raw, limits)?;
+    let kind = fields.get("kind").map(|raw| json::string(raw, "kind")).transpose()?;
     match kind.as_deref() {
         Some("kafkaDefault") => {
-            members.reject_unknown(&["kind"])?;
+            fields.reject_unknown(&["kind"])?;
             Ok(Partitioner::WholeKey)
         }
         Some("topicLevel") => {
-            members.reject_unknown(&["kind", "topicLevel"])?;
-            let levels = members.get("topicLevel").map(|raw| whole(raw, "topicLevel", TOPIC_LEVELS)).transpose()?;
+            fields.reject_unknown(&["kind", "topicLevel"])?;
+            let levels =
+                fields.get("topicLevel").map(|raw| parse_in_range(raw, "topicLevel", TOPIC_LEVELS)).transpose()?;
             Ok(Partitioner::TopicLevel(levels.unwrap_or(1) as u32))
         }
         _ => Err(InvalidInput::new("kind", "must be topicLevel or kafkaDefault")),
     }
 }
 
-fn whole(raw: &str, name: &str, range: RangeInclusive<u64>) -> Result<u64, InvalidInput> {
+fn parse_in_range(raw: &str, name: &str, range: RangeInclusive<u64>) -> Result<u64, InvalidInput> {
     let number = raw.parse().ok().filter(|number| range.contains(number));
     number.ok_or_else(|| {
         InvalidInput::new(name, format!("must be a whole number from {} to {}", range.start(), range.end()))
@@ -178,24 +179,24 @@ mod tests {
 
     use super::*;
 
-    fn with(body: &str) -> Result<Definition, InvalidInput> {
-        Definition::default().with(body.as_bytes(), &JsonLimits::default())
+    fn parse(body: &str) -> Result<StreamSettings, InvalidInput> {
+        StreamSettings::default().merge_json(body.as_bytes(), &JsonLimits::default())
     }
 
     #[test]
-    fn what_is_written_is_read_again() {
+    fn settings_round_trip_through_json() {
         for partitioner in [Partitioner::WholeKey, Partitioner::TopicLevel(3)] {
-            let retention = Retention { seconds: 60, bytes: 1 << 20 };
+            let retention = StreamRetention { seconds: 60, bytes: 1 << 20 };
             let tenants = Some(Arc::new(["edge".to_owned()].into()));
-            let definition = Definition { can_retain: false, partitions: 7, partitioner, retention, tenants };
-            assert_eq!(with(&definition.to_json().to_string()), Ok(definition));
+            let settings = StreamSettings { can_retain: false, partitions: 7, partitioner, retention, tenants };
+            assert_eq!(parse(&settings.to_json().to_string()), Ok(settings));
         }
-        assert_eq!(with("{}"), Ok(Definition::default()));
+        assert_eq!(parse("{}"), Ok(StreamSettings::default()));
     }
 
     #[test]
-    fn errors_name_the_member() {
-        for (body, said) in [
+    fn errors_name_the_invalid_field() {
+        for (body, expected) in [
             (r#"{"partitions":0}"#, "partitions: must be a whole number from 1 to 128"),
             (r#"{"partitions":129}"#, "partitions: "),
             (r#"{"partitions":"4"}"#, "partitions: "),
@@ -207,8 +208,8 @@ mod tests {
             (r#"{"retention":{"bytes":1}}"#, "retention.bytes: "),
             (r#"{"replicas":3}"#, "replicas: is not a known field"),
         ] {
-            let error = with(body).unwrap_err().to_string();
-            assert!(error.starts_with(said), "{body}: {error}");
+            let error = parse(body).unwrap_err().to_string();
+            assert!(error.starts_with(expected), "{body}: {error}");
         }
     }
 }

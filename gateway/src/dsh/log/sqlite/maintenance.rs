@@ -6,39 +6,39 @@ use std::time::Duration;
 use sqlx::Row as _;
 use tokio_util::sync::CancellationToken;
 
-use super::{OFFSET_BITS, Shared, record_id};
+use super::{OFFSET_BITS, SharedLogState, record_id};
 use crate::engine::writer::{BackgroundJobError, WriteError};
 use crate::store::{Statement, StoreError, Value};
 
-const PERIOD: Duration = Duration::from_secs(2);
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(2);
 /// Delay after a failed maintenance run.
-const RETRY: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// Delay between two commits that delete rows.
-const PAUSE: Duration = Duration::from_millis(20);
+const DELETE_INTERVAL: Duration = Duration::from_millis(20);
 /// Checkpoint after this many bytes of new records. This roughly bounds the replay at startup.
-const UNSAVED_BYTES: usize = 8 << 20;
+const CHECKPOINT_BYTES: usize = 8 << 20;
 /// Limits on the records deleted in one commit.
-const RECORDS: i64 = 1000;
-const BYTES: i64 = 4 << 20;
+const MAX_DELETE_RECORDS: i64 = 1000;
+const MAX_DELETE_BYTES: i64 = 4 << 20;
 /// Records may outlive their retention by 1/16, and a full stream shrinks to 1/16 below its size limit. Each commit
 /// then deletes many records, which reduces disk wear.
-const SLACK: i64 = 16;
+const SLACK_DIVISOR: i64 = 16;
 
-pub(super) async fn run(shared: Arc<Shared>, stop: CancellationToken) {
-    let mut pause = PERIOD;
-    while stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
-        pause = match stop.run_until_cancelled(shared.round()).await {
+pub(super) async fn run(shared: Arc<SharedLogState>, stop: CancellationToken) {
+    let mut delay = MAINTENANCE_INTERVAL;
+    while stop.run_until_cancelled(tokio::time::sleep(delay)).await.is_some() {
+        delay = match stop.run_until_cancelled(shared.run_maintenance()).await {
             Some(Err(error)) => {
                 tracing::warn!(%error, cause = ?error, "old records of streams could not be deleted");
-                RETRY
+                RETRY_INTERVAL
             }
-            _ => PERIOD,
+            _ => MAINTENANCE_INTERVAL,
         };
     }
 }
 
 /// A partition's usage and its stream's retention limits.
-struct Kept {
+struct PartitionRetention {
     stream: i64,
     partition: i64,
     saved: i64,
@@ -46,52 +46,59 @@ struct Kept {
     /// `seq` and time of the first record.
     oldest: Option<(i64, i64)>,
     seconds: i64,
-    most_bytes: i64,
+    max_bytes: i64,
 }
 
-impl Shared {
-    pub(super) async fn round(self: &Arc<Self>) -> Result<(), BackgroundJobError> {
+impl SharedLogState {
+    pub(super) async fn run_maintenance(self: &Arc<Self>) -> Result<(), BackgroundJobError> {
         let deleted: Vec<i64> =
             sqlx::query_scalar("SELECT id FROM stream WHERE name IS NULL").fetch_all(&self.store).await?;
         for stream in deleted {
             self.delete_stream(stream).await?;
         }
-        let too_old = |kept: &Kept, slack: i64| {
+        let is_expired = |kept: &PartitionRetention, slack: i64| {
             kept.oldest.is_some_and(|(_, time)| time < self.clock.expiry_cutoff_ms(kept.seconds * 1000) - slack)
         };
-        let kept = self.kept().await?;
+        let kept = self.load_retention().await?;
         let is_full = |stream: i64| {
-            let of_stream = kept.iter().filter(|kept| kept.stream == stream);
-            let (bytes, most) = of_stream.fold((0, 0), |(bytes, _), kept| (bytes + kept.bytes, kept.most_bytes));
-            bytes > most
+            let in_stream = kept.iter().filter(|kept| kept.stream == stream);
+            let (bytes, max) = in_stream.fold((0, 0), |(bytes, _), kept| (bytes + kept.bytes, kept.max_bytes));
+            bytes > max
         };
-        let due: Vec<_> =
-            kept.iter().filter(|kept| too_old(kept, kept.seconds * 1000 / SLACK) || is_full(kept.stream)).collect();
+        let due: Vec<_> = kept
+            .iter()
+            .filter(|kept| is_expired(kept, kept.seconds * 1000 / SLACK_DIVISOR) || is_full(kept.stream))
+            .collect();
         // If the checkpoint fails because the store is full, records covered by earlier checkpoints can still be
         // deleted.
-        let saved = if !due.is_empty() || self.unsaved().bytes >= UNSAVED_BYTES { self.save().await } else { Ok(()) };
+        let saved =
+            if !due.is_empty() || self.unsaved().bytes >= CHECKPOINT_BYTES { self.checkpoint().await } else { Ok(()) };
         let mut full: Vec<_> = due.iter().map(|kept| kept.stream).filter(|stream| is_full(*stream)).collect();
         full.dedup();
-        for kept in due.iter().filter(|kept| too_old(kept, 0)) {
-            while self.delete_some(kept.partition, self.kept_from(kept.stream).await?, BYTES).await? > 0 {
-                tokio::time::sleep(PAUSE).await;
+        for kept in due.iter().filter(|kept| is_expired(kept, 0)) {
+            while self
+                .delete_oldest(kept.partition, self.retention_cutoff_ms(kept.stream).await?, MAX_DELETE_BYTES)
+                .await?
+                > 0
+            {
+                tokio::time::sleep(DELETE_INTERVAL).await;
             }
         }
         for stream in full {
-            self.shrink(stream).await?;
+            self.enforce_size_limit(stream).await?;
         }
         saved
     }
 
     /// Saves latest values and partition offsets, after which the covered records may be deleted.
-    pub(super) async fn save(self: &Arc<Self>) -> Result<(), BackgroundJobError> {
+    pub(super) async fn checkpoint(self: &Arc<Self>) -> Result<(), BackgroundJobError> {
         // Spawned for cancellation safety. If dropped halfway, it would lose the changes it took, and the next
         // checkpoint would advance `saved` past them.
-        tokio::spawn(self.clone().save_all()).await.unwrap_or(Err(WriteError::Stopping.into()))
+        tokio::spawn(self.clone().write_checkpoint()).await.unwrap_or(Err(WriteError::Stopping.into()))
     }
 
-    async fn save_all(self: Arc<Self>) -> Result<(), BackgroundJobError> {
-        let _saving = self.saving.lock().await;
+    async fn write_checkpoint(self: Arc<Self>) -> Result<(), BackgroundJobError> {
+        let _saving = self.checkpoint_lock.lock().await;
         let unsaved = std::mem::take(&mut *self.unsaved());
         let mut outcome = Ok(());
         for statements in unsaved.statements() {
@@ -101,20 +108,20 @@ impl Shared {
             }
         }
         if outcome.is_err() {
-            self.unsaved().put_back(unsaved);
+            self.unsaved().restore(unsaved);
         }
         Ok(outcome?)
     }
 
     /// Returns the time before which records are expired. Read for each commit, since retention may be raised during a
     /// deletion.
-    async fn kept_from(&self, stream: i64) -> sqlx::Result<i64> {
+    async fn retention_cutoff_ms(&self, stream: i64) -> sqlx::Result<i64> {
         let seconds = sqlx::query_scalar("SELECT body ->> '$.retention.seconds' FROM stream WHERE id = ?");
         let seconds: i64 = seconds.bind(stream).fetch_one(&self.store).await?;
         Ok(self.clock.expiry_cutoff_ms(seconds * 1000))
     }
 
-    async fn kept(&self) -> Result<Vec<Kept>, StoreError> {
+    async fn load_retention(&self) -> Result<Vec<PartitionRetention>, StoreError> {
         let rows = sqlx::query(
             "SELECT stream.id, partition.id, partition.saved, partition.bytes, record.seq, record.time,
                     stream.body ->> '$.retention.seconds', stream.body ->> '$.retention.bytes'
@@ -125,47 +132,47 @@ impl Shared {
         );
         let rows = rows.bind(OFFSET_BITS).fetch_all(&self.store).await?;
         let unsaved = self.unsaved();
-        let kept = |row: &sqlx::sqlite::SqliteRow| {
+        let parse_row = |row: &sqlx::sqlite::SqliteRow| {
             let partition = row.try_get(1)?;
             let (seq, time): (Option<i64>, Option<i64>) = (row.try_get(4)?, row.try_get(5)?);
-            Ok(Kept {
+            Ok(PartitionRetention {
                 stream: row.try_get(0)?,
                 partition,
                 saved: row.try_get(2)?,
-                bytes: row.try_get::<i64, _>(3)? + unsaved.bytes_of(partition) as i64,
+                bytes: row.try_get::<i64, _>(3)? + unsaved.partition_bytes(partition) as i64,
                 oldest: seq.zip(time),
                 seconds: row.try_get(6)?,
-                most_bytes: row.try_get(7)?,
+                max_bytes: row.try_get(7)?,
             })
         };
-        rows.iter().map(kept).collect()
+        rows.iter().map(parse_row).collect()
     }
 
     /// Deletes a stream's oldest records until it fits its size limit. Each step deletes a slice from the partition
     /// with the oldest record.
-    async fn shrink(&self, stream: i64) -> Result<(), BackgroundJobError> {
+    async fn enforce_size_limit(&self, stream: i64) -> Result<(), BackgroundJobError> {
         let mut slice = None;
         loop {
-            let mut kept = self.kept().await?;
+            let mut kept = self.load_retention().await?;
             kept.retain(|kept| kept.stream == stream);
             let bytes: i64 = kept.iter().map(|kept| kept.bytes).sum();
-            let begun = kept.iter().filter(|kept| kept.saved > 0);
-            let Some(oldest) = begun.min_by_key(|kept| kept.oldest.map_or(i64::MAX, |(seq, _)| seq)) else {
+            let checkpointed = kept.iter().filter(|kept| kept.saved > 0);
+            let Some(oldest) = checkpointed.min_by_key(|kept| kept.oldest.map_or(i64::MAX, |(seq, _)| seq)) else {
                 return Ok(());
             };
-            let too_many = bytes - oldest.most_bytes + oldest.most_bytes / SLACK;
-            let slice = *slice.get_or_insert((too_many / (4 * kept.len() as i64)).clamp(1, BYTES));
-            if too_many <= 0 || self.delete_some(oldest.partition, i64::MAX, slice).await? == 0 {
+            let excess = bytes - oldest.max_bytes + oldest.max_bytes / SLACK_DIVISOR;
+            let slice = *slice.get_or_insert((excess / (4 * kept.len() as i64)).clamp(1, MAX_DELETE_BYTES));
+            if excess <= 0 || self.delete_oldest(oldest.partition, i64::MAX, slice).await? == 0 {
                 return Ok(());
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(DELETE_INTERVAL).await;
         }
     }
 
     /// Deletes up to about `max_bytes` of a partition's records from before `before_ms`, oldest first. Returns how many
     /// were deleted.
-    async fn delete_some(&self, partition: i64, before_ms: i64, most_bytes: i64) -> Result<usize, BackgroundJobError> {
-        let _deleting = self.deleting.lock().await;
+    async fn delete_oldest(&self, partition: i64, before_ms: i64, max_bytes: i64) -> Result<usize, BackgroundJobError> {
+        let _deleting = self.delete_lock.lock().await;
         // Never delete records that are not covered by a checkpoint.
         let rows: Vec<(i64, i64, i64)> = sqlx::query_as(
             "SELECT id, time, length(key) + length(data) FROM stream_record
@@ -173,14 +180,14 @@ impl Shared {
         )
         .bind(record_id(partition, 0))
         .bind(partition)
-        .bind(RECORDS)
+        .bind(MAX_DELETE_RECORDS)
         .fetch_all(&self.store)
         .await?;
         // The clock may have gone back, so treat every record before an expired one as expired.
         let old = rows.iter().rposition(|(_, time, _)| *time < before_ms).map_or(0, |last| last + 1);
         let mut bytes = 0;
         let count = rows[..old].iter().take_while(|(_, _, more)| {
-            let fits = bytes < most_bytes;
+            let fits = bytes < max_bytes;
             bytes += if fits { *more } else { 0 };
             fits
         });
@@ -193,12 +200,12 @@ impl Shared {
         let range = vec![Value::Int(*first), Value::Int(*last)];
         // An index block has the id of its last record, so it is deleted with that record.
         let blocks = range.clone();
-        let less = vec![Value::Int(bytes), Value::Int(partition)];
+        let freed = vec![Value::Int(bytes), Value::Int(partition)];
         self.writer
             .delete_rows(vec![
                 Statement { sql: "DELETE FROM stream_record WHERE id BETWEEN ? AND ?", values: range },
                 Statement { sql: "DELETE FROM stream_key_index WHERE id BETWEEN ? AND ?", values: blocks },
-                Statement { sql: "UPDATE stream_partition SET bytes = bytes - ? WHERE id = ?", values: less },
+                Statement { sql: "UPDATE stream_partition SET bytes = bytes - ? WHERE id = ?", values: freed },
             ])
             .await?;
         Ok(count)
@@ -207,8 +214,8 @@ impl Shared {
     /// Deletes the remaining rows of a deleted stream, ending with its `stream` row.
     async fn delete_stream(&self, stream: i64) -> Result<(), BackgroundJobError> {
         {
-            let _saving = self.saving.lock().await;
-            self.unsaved().forget(stream);
+            let _saving = self.checkpoint_lock.lock().await;
+            self.unsaved().forget_stream(stream);
         }
         let saved = "UPDATE stream_partition SET saved = 1 << 40 WHERE stream = ?";
         self.writer.commit_bookkeeping(vec![Statement { sql: saved, values: vec![Value::Int(stream)] }]).await?;
@@ -217,8 +224,8 @@ impl Shared {
             .fetch_all(&self.store)
             .await?;
         for partition in partitions {
-            while self.delete_some(partition, i64::MAX, BYTES).await? > 0 {
-                tokio::time::sleep(PAUSE).await;
+            while self.delete_oldest(partition, i64::MAX, MAX_DELETE_BYTES).await? > 0 {
+                tokio::time::sleep(DELETE_INTERVAL).await;
             }
         }
         loop {
@@ -226,21 +233,21 @@ impl Shared {
                 .bind(stream)
                 .fetch_optional(&self.store)
                 .await?;
-            let of_stream = || vec![Value::Int(stream)];
+            let stream_param = || vec![Value::Int(stream)];
             if latest.is_none() {
-                let statement = |sql| Statement { sql, values: of_stream() };
+                let statement = |sql| Statement { sql, values: stream_param() };
                 let rest = ["DELETE FROM stream_partition WHERE stream = ?", "DELETE FROM stream WHERE id = ?"];
                 return Ok(self.writer.delete_rows(rest.map(statement).into()).await?);
             }
-            let some =
+            let delete_latest =
                 "DELETE FROM stream_latest WHERE rowid IN (SELECT rowid FROM stream_latest WHERE stream = ? LIMIT 100)";
-            self.writer.delete_rows(vec![Statement { sql: some, values: of_stream() }]).await?;
-            tokio::time::sleep(PAUSE).await;
+            self.writer.delete_rows(vec![Statement { sql: delete_latest, values: stream_param() }]).await?;
+            tokio::time::sleep(DELETE_INTERVAL).await;
         }
     }
 
     /// Returns the topics whose latest values are in one of `partitions`.
-    pub(super) async fn latest_of(
+    pub(super) async fn latest_keys_in(
         self: &Arc<Self>,
         stream: i64,
         partitions: &[i64],
@@ -248,7 +255,7 @@ impl Shared {
         if partitions.is_empty() {
             return Ok(Vec::new());
         }
-        self.save().await?;
+        self.checkpoint().await?;
         let topics: Vec<String> = sqlx::query_scalar(
             "SELECT topic FROM stream_latest WHERE stream = ?1 AND record >> ?2 IN (SELECT value FROM json_each(?3))",
         )
@@ -263,11 +270,11 @@ impl Shared {
     /// Deletes all records that are currently in `partitions`.
     pub(super) async fn purge(self: &Arc<Self>, partitions: &[i64]) -> Result<(), BackgroundJobError> {
         if !partitions.is_empty() {
-            self.save().await?;
+            self.checkpoint().await?;
         }
         for partition in partitions {
-            while self.delete_some(*partition, i64::MAX, BYTES).await? > 0 {
-                tokio::time::sleep(PAUSE).await;
+            while self.delete_oldest(*partition, i64::MAX, MAX_DELETE_BYTES).await? > 0 {
+                tokio::time::sleep(DELETE_INTERVAL).await;
             }
         }
         Ok(())
