@@ -13,7 +13,7 @@ use serde_json::Value;
 use super::client::{Client, ClientArgs};
 use crate::cli::output::{cell, print, table};
 use crate::http::request::encode_path_segment;
-use crate::ngsi::tenants::HEADER as TENANT_HEADER;
+use crate::ngsi::tenants::TENANT_HEADER;
 
 const PATH: &str = "/ngsi-ld/v1/jsonldContexts";
 

@@ -10,11 +10,11 @@ use serde_json::{Value, json};
 use crate::base::json::InvalidInput;
 use crate::http::problem::{Problem, ProblemKind as Common};
 
-const TYPES: &str = "https://uri.etsi.org/ngsi-ld/errors/";
+const ERROR_TYPE_PREFIX: &str = "https://uri.etsi.org/ngsi-ld/errors/";
 
 /// The error types of NGSI-LD. The variant names appear in responses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum ErrorKind {
     /// The request is malformed.
     InvalidRequest,
     /// The request is well-formed, but its data is invalid.
@@ -35,7 +35,7 @@ pub enum Kind {
     LdContextNotAvailable,
 }
 
-impl Kind {
+impl ErrorKind {
     fn status(self) -> StatusCode {
         match self {
             Self::InvalidRequest | Self::BadRequestData => StatusCode::BAD_REQUEST,
@@ -66,7 +66,7 @@ impl Kind {
 /// An error response of the NGSI-LD API.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Error {
-    kind: Kind,
+    kind: ErrorKind,
     /// Differs from the status of `kind` where HTTP has a more specific one.
     status: StatusCode,
     detail: Cow<'static, str>,
@@ -75,24 +75,24 @@ pub struct Error {
 
 impl Error {
     /// `detail` should name the cause and the fix.
-    pub(crate) fn new(kind: Kind, detail: impl Into<Cow<'static, str>>) -> Self {
+    pub(crate) fn new(kind: ErrorKind, detail: impl Into<Cow<'static, str>>) -> Self {
         Self { kind, status: kind.status(), detail: detail.into(), header: None }
     }
 
     /// Creates an [`ErrorKind::BadRequestData`] error.
-    pub(crate) fn bad(detail: impl Into<Cow<'static, str>>) -> Self {
-        Self::new(Kind::BadRequestData, detail)
+    pub(crate) fn bad_request(detail: impl Into<Cow<'static, str>>) -> Self {
+        Self::new(ErrorKind::BadRequestData, detail)
     }
 
     /// Creates an [`ErrorKind::ResourceNotFound`] error.
     pub(crate) fn not_found(detail: impl Into<Cow<'static, str>>) -> Self {
-        Self::new(Kind::ResourceNotFound, detail)
+        Self::new(ErrorKind::ResourceNotFound, detail)
     }
 
     /// The problem details, for a response body or an entry of a batch result.
-    pub(crate) fn details(&self) -> Value {
+    pub(crate) fn to_json(&self) -> Value {
         json!({
-            "type": format!("{TYPES}{}", self.name()),
+            "type": format!("{ERROR_TYPE_PREFIX}{}", self.name()),
             "title": self.kind.title(),
             "detail": self.detail,
             "status": self.status.as_u16(),
@@ -111,25 +111,25 @@ impl Error {
 
 impl From<InvalidInput> for Error {
     fn from(invalid: InvalidInput) -> Self {
-        let kind = if invalid.is_unreadable { Kind::InvalidRequest } else { Kind::BadRequestData };
+        let kind = if invalid.is_unreadable { ErrorKind::InvalidRequest } else { ErrorKind::BadRequestData };
         Self::new(kind, invalid.to_string())
     }
 }
 
 impl From<Problem> for Error {
     fn from(Problem { kind, message, header }: Problem) -> Self {
-        let (own, status) = match kind {
-            Common::Invalid => (Kind::BadRequestData, StatusCode::BAD_REQUEST),
-            _ if kind.status().is_server_error() => (Kind::InternalError, kind.status()),
-            _ => (Kind::InvalidRequest, kind.status()),
+        let (ngsi_kind, status) = match kind {
+            Common::Invalid => (ErrorKind::BadRequestData, StatusCode::BAD_REQUEST),
+            _ if kind.status().is_server_error() => (ErrorKind::InternalError, kind.status()),
+            _ => (ErrorKind::InvalidRequest, kind.status()),
         };
-        Self { kind: own, status, detail: message, header }
+        Self { kind: ngsi_kind, status, detail: message, header }
     }
 }
 
 impl IntoResponse for Error {
     fn into_response(self) -> Response {
-        let body = self.details().to_string();
+        let body = self.to_json().to_string();
         let mut response = (self.status, [(CONTENT_TYPE, "application/json")], body).into_response();
         if let Some((name, value)) = self.header {
             response.headers_mut().insert(name, HeaderValue::from_static(value));

@@ -6,13 +6,13 @@ use axum::response::{IntoResponse, Response};
 use hyper::header::{ALLOW, HeaderValue};
 use hyper::{Method, StatusCode};
 
-use super::tenants::HEADER;
+use super::tenants::TENANT_HEADER;
 
 const PATCH_TYPES: &str = "application/json, application/ld+json, application/merge-patch+json";
 
 /// Runs the handler and completes its response.
 pub(super) async fn complete_response(request: Request, next: Next) -> Response {
-    let (is_options, tenant) = (request.method() == Method::OPTIONS, request.headers().get(HEADER).cloned());
+    let (is_options, tenant) = (request.method() == Method::OPTIONS, request.headers().get(TENANT_HEADER).cloned());
     let mut response = next.run(request).await;
     // No route has a handler for OPTIONS, and the router's 405 already lists the methods of the path.
     if is_options && let Some(allowed) = response.headers().get(ALLOW).and_then(|allowed| allowed.to_str().ok()) {
@@ -25,7 +25,7 @@ pub(super) async fn complete_response(request: Request, next: Next) -> Response 
 /// Repeats the tenant of the request on an error (GS CIM 009, 6.3.14). Handlers set it on their other responses.
 pub(super) fn echo_tenant(tenant: Option<HeaderValue>, mut response: Response) -> Response {
     if let Some(tenant) = tenant.filter(|_| !response.status().is_success()) {
-        response.headers_mut().insert(HEADER, tenant);
+        response.headers_mut().insert(TENANT_HEADER, tenant);
     }
     response
 }

@@ -4,13 +4,13 @@ pub(crate) mod context;
 pub(crate) mod entities;
 pub(crate) mod entity;
 pub mod error;
-mod identity;
 mod middleware;
 mod mirror;
 pub(crate) mod names;
 pub(crate) mod query;
 pub(crate) mod request;
 pub mod routes;
+mod source_identity;
 pub(crate) mod subscriptions;
 pub mod tenants;
 pub(crate) mod unsupported;
@@ -22,63 +22,63 @@ use std::sync::Arc;
 use axum::extract::State;
 use tokio::sync::Notify;
 
-use self::context::library::Library;
-use self::entities::Entities;
+use self::context::registry::ContextRegistry;
+use self::entities::EntityStore;
 use self::error::Error;
-use self::subscriptions::index::Index;
-use self::tenants::{OfTenants, Tenants};
+use self::subscriptions::index::NgsiSubscriptionIndex;
+use self::tenants::{HeaderTenants, NgsiTenantData};
 use crate::base::supervisor::supervised;
 use crate::http::shared_state::{HandlerState, SharedState};
 
 /// The shared state of the NGSI-LD handlers.
-pub struct App {
+pub struct NgsiApp {
     /// The state that all protocol families share.
     pub core: Arc<SharedState>,
-    pub(crate) contexts: Library,
-    pub(crate) tenants: Tenants,
-    pub(crate) entities: Arc<Entities>,
-    pub(crate) subscriptions: Arc<Index>,
+    pub(crate) contexts: ContextRegistry,
+    pub(crate) tenants: HeaderTenants,
+    pub(crate) entities: Arc<EntityStore>,
+    pub(crate) subscriptions: Arc<NgsiSubscriptionIndex>,
     /// Notified when a periodic or throttled notification may have become due earlier.
-    pub(crate) timing: Notify,
+    pub(crate) timer_wakeup: Notify,
 }
 
-impl App {
+impl NgsiApp {
     /// Loads the stored state, and resumes subscriptions and the mirror. [`NgsiApp::start`] starts the timers.
     ///
     /// # Errors
     /// If the stored state or the preloaded contexts cannot be read.
-    pub async fn load(core: Arc<SharedState>, of_tenants: &OfTenants) -> anyhow::Result<Arc<Self>> {
+    pub async fn load(core: Arc<SharedState>, tenant_data: &NgsiTenantData) -> anyhow::Result<Arc<Self>> {
         let config = &core.config.ngsi;
         let fetcher = config.fetch_contexts.then(|| core.pushes.clone());
         let (store, writer, clock) = (&core.store, core.writer.clone(), core.clock.clone());
         let app = Self {
-            contexts: Library::load(store, writer.clone(), clock, fetcher, config.contexts.as_deref()).await?,
-            tenants: Tenants::load(store, writer, config.tenants).await?,
-            entities: of_tenants.entities.clone(),
-            subscriptions: of_tenants.subscriptions.clone(),
-            timing: Notify::new(),
+            contexts: ContextRegistry::load(store, writer.clone(), clock, fetcher, config.contexts.as_deref()).await?,
+            tenants: HeaderTenants::load(store, writer, config.tenants).await?,
+            entities: tenant_data.entities.clone(),
+            subscriptions: tenant_data.subscriptions.clone(),
+            timer_wakeup: Notify::new(),
             core,
         };
         let app = Arc::new(app);
-        subscriptions::requests::resume(&app).await?;
-        mirror::begin(&app).await?;
+        subscriptions::handlers::resume(&app).await?;
+        mirror::start(&app).await?;
         Ok(app)
     }
 
     /// Persists state that is only in memory. Call it at shutdown, after the last request.
-    pub async fn settle(&self) {
-        subscriptions::timing::settle(self).await;
+    pub async fn flush(&self) {
+        subscriptions::timers::flush(self).await;
     }
 
     /// Starts the task that sends periodic and throttled notifications.
     pub fn start(self: &Arc<Self>) {
-        self.consumers.spawn(supervised("NGSI-LD timers", subscriptions::timing::run(self.clone())));
+        self.consumers.spawn(supervised("NGSI-LD timers", subscriptions::timers::run(self.clone())));
     }
 }
 
-pub(crate) type AppState = State<Arc<App>>;
+pub(crate) type AppState = State<Arc<NgsiApp>>;
 
-impl Deref for App {
+impl Deref for NgsiApp {
     type Target = SharedState;
 
     fn deref(&self) -> &SharedState {
@@ -86,7 +86,7 @@ impl Deref for App {
     }
 }
 
-impl HandlerState for Arc<App> {
+impl HandlerState for Arc<NgsiApp> {
     type Error = Error;
 
     fn shared(&self) -> &SharedState {

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use super::context::Context;
+use super::context::JsonLdContext;
 use crate::base::json::InvalidInput;
 
 /// Hangul fillers, which count as letters but are invisible.
@@ -11,14 +11,14 @@ const INVISIBLE: [char; 4] = ['\u{115f}', '\u{1160}', '\u{3164}', '\u{ffa0}'];
 /// Whether `text` is a URI. Non-ASCII letters and digits are allowed (RFC 3987), but invisible characters are not.
 pub(crate) fn is_uri(text: &str) -> bool {
     let Some((scheme, rest)) = text.split_once(':') else { return false };
-    let belongs = |char: char| match char {
+    let is_allowed = |char: char| match char {
         _ if char.is_ascii() => char.is_ascii_alphanumeric() || "-._~:/?#[]@!$&'()*+,;=%".contains(char),
         _ => char.is_alphanumeric() && !INVISIBLE.contains(&char),
     };
     scheme.starts_with(|char: char| char.is_ascii_alphabetic())
         && scheme.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte))
         && !rest.is_empty()
-        && rest.chars().all(belongs)
+        && rest.chars().all(is_allowed)
 }
 
 /// Whether `text` is a valid type or attribute name: a term, a prefixed name, or a URI.
@@ -26,8 +26,8 @@ pub(crate) fn is_name(text: &str) -> bool {
     if text.contains(':') {
         return is_uri(text);
     }
-    let belongs = |char: char| char.is_alphanumeric() || matches!(char, '_' | '-');
-    text.starts_with(char::is_alphabetic) && text.chars().all(belongs)
+    let is_allowed = |char: char| char.is_alphanumeric() || matches!(char, '_' | '-');
+    text.starts_with(char::is_alphabetic) && text.chars().all(is_allowed)
 }
 
 /// Whether `name` is a field of every entity rather than an attribute.
@@ -39,7 +39,11 @@ pub(crate) fn is_system_name(name: &str) -> bool {
 ///
 /// # Errors
 /// If the name is invalid. The error refers to `field`.
-pub(crate) fn expanded<'a>(context: &'a Context, name: &'a str, field: &str) -> Result<Cow<'a, str>, InvalidInput> {
+pub(crate) fn expand_name<'a>(
+    context: &'a JsonLdContext,
+    name: &'a str,
+    field: &str,
+) -> Result<Cow<'a, str>, InvalidInput> {
     if is_name(name) {
         Ok(context.expand(name))
     } else {
@@ -52,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_uri_can_be_read_by_people() {
+    fn uris_allow_only_visible_characters() {
         for uri in ["urn:ngsi-ld:Room:1", "http://a.example/b?c=d#e", "urn:ngsi-ld:Ciudad:París", "a+b:c%20d"] {
             assert!(is_uri(uri), "{uri}");
         }
@@ -64,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_begins_with_a_letter() {
+    fn names_start_with_a_letter() {
         assert!(["Room", "výška_1", "c8y_Temperature", "ex:a", "https://a.example/b"].into_iter().all(is_name));
         assert!(!["", "9a", "my attr", "@a", "a.b", "a/b", "_a"].into_iter().any(is_name));
     }

@@ -11,13 +11,13 @@ use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode};
 use serde_json::Value;
 
-use super::App;
-use super::context::Context;
-use super::error::{Error, Kind};
-use super::subscriptions::endpoint::Accept;
-use super::subscriptions::notifier::link;
-use super::tenants::{self, HEADER, named};
-use super::visibility::Visibility;
+use super::NgsiApp;
+use super::context::JsonLdContext;
+use super::error::{Error, ErrorKind};
+use super::subscriptions::endpoint::MediaType;
+use super::subscriptions::notifier::context_link;
+use super::tenants::{self, TENANT_HEADER, header_value};
+use super::visibility::EntityVisibility;
 use crate::access::{DEFAULT_TENANT, Principal, Role};
 use crate::base::config::NgsiAuth;
 use crate::base::json::{JsonFields, JsonLimits};
@@ -27,12 +27,12 @@ use crate::http::problem::{Problem, ProblemKind as Common};
 use crate::http::request::{json_limits, read_body};
 
 /// The relation type of a `Link` header that names a context.
-const RELATION: &str = "http://www.w3.org/ns/json-ld#context";
+const CONTEXT_LINK_REL: &str = "http://www.w3.org/ns/json-ld#context";
 
 const WRITE_ROLE: Role = Role::InventoryAdmin;
 
 /// The user and tenant of a request.
-pub(crate) struct Asker {
+pub(crate) struct NgsiCaller {
     pub(crate) tenant: Tenant,
     /// The gateway's URL as the caller sees it.
     pub(crate) base_url: String,
@@ -42,40 +42,41 @@ pub(crate) struct Asker {
 
 /// A caller who may read. Each handler takes this or [`WriteAccess`], so the route and method decide which role is
 /// needed.
-pub(crate) struct ReadAccess(pub(crate) Asker);
+pub(crate) struct ReadAccess(pub(crate) NgsiCaller);
 
 /// A caller who may create, change and delete.
-pub(crate) struct WriteAccess(pub(crate) Asker);
+pub(crate) struct WriteAccess(pub(crate) NgsiCaller);
 
-impl FromRequestParts<Arc<App>> for ReadAccess {
+impl FromRequestParts<Arc<NgsiApp>> for ReadAccess {
     type Rejection = Error;
 
-    async fn from_request_parts(parts: &mut Parts, app: &Arc<App>) -> Result<Self, Error> {
-        Asker::authorize(parts, app, Role::InventoryRead).await.map(Self)
+    async fn from_request_parts(parts: &mut Parts, app: &Arc<NgsiApp>) -> Result<Self, Error> {
+        NgsiCaller::authorize(parts, app, Role::InventoryRead).await.map(Self)
     }
 }
 
-impl FromRequestParts<Arc<App>> for WriteAccess {
+impl FromRequestParts<Arc<NgsiApp>> for WriteAccess {
     type Rejection = Error;
 
-    async fn from_request_parts(parts: &mut Parts, app: &Arc<App>) -> Result<Self, Error> {
-        Asker::authorize(parts, app, WRITE_ROLE).await.map(Self)
+    async fn from_request_parts(parts: &mut Parts, app: &Arc<NgsiApp>) -> Result<Self, Error> {
+        NgsiCaller::authorize(parts, app, WRITE_ROLE).await.map(Self)
     }
 }
 
-impl Asker {
-    async fn authorize(parts: &mut Parts, app: &Arc<App>, role: Role) -> Result<Self, Error> {
-        let header = parts.headers.get(HEADER).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
+impl NgsiCaller {
+    async fn authorize(parts: &mut Parts, app: &Arc<NgsiApp>, role: Role) -> Result<Self, Error> {
+        let header =
+            parts.headers.get(TENANT_HEADER).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
         if app.config.ngsi.auth == NgsiAuth::None {
             let BaseUrl(base_url) = BaseUrl::from_request_parts(parts, app).await?;
-            let tenant = header.map_or_else(|| Ok(DEFAULT_TENANT.into()), |name| tenants::of_header(&name))?;
+            let tenant = header.map_or_else(|| Ok(DEFAULT_TENANT.into()), |name| tenants::tenant_from_header(&name))?;
             return Ok(Self { tenant, base_url, principal: None });
         }
         let Caller { principal, base_url } = Caller::from_request_parts(parts, app).await?;
         principal.require(role)?;
         if let Some(name) = header.filter(|name| name != principal.tenant.as_str()) {
-            let reason = format!("{HEADER}: '{name}' is not the tenant of this user");
-            return Err(Error::new(Kind::NonexistentTenant, reason));
+            let reason = format!("{TENANT_HEADER}: '{name}' is not the tenant of this user");
+            return Err(Error::new(ErrorKind::NonexistentTenant, reason));
         }
         Ok(Self { tenant: principal.tenant.clone(), base_url, principal: Some(principal) })
     }
@@ -86,107 +87,122 @@ impl Asker {
     }
 
     /// Which entities the caller may read.
-    pub(crate) fn visibility(&self) -> Visibility {
-        self.principal.as_ref().map_or(Visibility::All, Visibility::of)
+    pub(crate) fn visibility(&self) -> EntityVisibility {
+        self.principal.as_ref().map_or(EntityVisibility::All, EntityVisibility::for_principal)
     }
 
     /// Returns the tenant, or an error if it does not exist.
-    pub(crate) fn existing(&self, app: &App) -> Result<&Tenant, Error> {
-        if app.tenants.has(&self.tenant) {
+    pub(crate) fn existing_tenant(&self, app: &NgsiApp) -> Result<&Tenant, Error> {
+        if app.tenants.exists(&self.tenant) {
             return Ok(&self.tenant);
         }
-        let name = named(&self.tenant).unwrap_or_default();
-        Err(Error::new(Kind::NonexistentTenant, format!("{HEADER}: there is no tenant '{name}' yet")))
+        let name = header_value(&self.tenant).unwrap_or_default();
+        Err(Error::new(ErrorKind::NonexistentTenant, format!("{TENANT_HEADER}: there is no tenant '{name}' yet")))
     }
 
     /// Adds the tenant header to a response.
-    pub(crate) fn answer(&self, answer: impl IntoResponse) -> Response {
-        let mut answer = answer.into_response();
-        if let Some(name) = named(&self.tenant).and_then(|name| HeaderValue::from_bytes(name.as_bytes()).ok()) {
-            answer.headers_mut().insert(HEADER, name);
+    pub(crate) fn respond(&self, respond: impl IntoResponse) -> Response {
+        let mut response = respond.into_response();
+        if let Some(name) = header_value(&self.tenant).and_then(|name| HeaderValue::from_bytes(name.as_bytes()).ok()) {
+            response.headers_mut().insert(TENANT_HEADER, name);
         }
-        answer
+        response
     }
 }
 
 /// A request body with its JSON-LD context.
-pub(crate) struct Document {
+pub(crate) struct JsonLdBody {
     pub(crate) text: Bytes,
-    pub(crate) context: Arc<Context>,
+    pub(crate) context: Arc<JsonLdContext>,
     /// The context as given in the body or the `Link` header. Null if there is none.
-    pub(crate) written: Value,
+    pub(crate) context_json: Value,
     pub(crate) limits: JsonLimits,
 }
 
-impl Document {
+impl JsonLdBody {
     /// Reads a JSON object, and resolves the context from the body or the `Link` header.
-    pub(crate) async fn read(app: &App, asker: &Asker, headers: &HeaderMap, body: Body) -> Result<Self, Error> {
-        let (text, is_linked_data) = read(app, headers, body).await?;
+    pub(crate) async fn read(
+        app: &NgsiApp,
+        caller: &NgsiCaller,
+        headers: &HeaderMap,
+        body: Body,
+    ) -> Result<Self, Error> {
+        let (text, is_json_ld) = read_json_body(app, headers, body).await?;
         let limits = json_limits(&app.config);
-        let inside = JsonFields::parse(&text, &limits)?.get("@context").map(str::to_owned);
-        let written = written(headers, inside.as_deref(), is_linked_data)?;
-        let context = app.contexts.context(&asker.tenant, &written).await?;
-        Ok(Self { text, context, written, limits })
+        let body_context = JsonFields::parse(&text, &limits)?.get("@context").map(str::to_owned);
+        let context_json = context_for_body(headers, body_context.as_deref(), is_json_ld)?;
+        let context = app.contexts.resolve(&caller.tenant, &context_json).await?;
+        Ok(Self { text, context, context_json, limits })
     }
 
-    pub(crate) fn members(&self) -> Result<JsonFields<'_>, Error> {
+    pub(crate) fn fields(&self) -> Result<JsonFields<'_>, Error> {
         Ok(JsonFields::parse(&self.text, &self.limits)?)
     }
 }
 
 /// Reads a body, and also returns whether it is JSON-LD.
-pub(crate) async fn read(app: &App, headers: &HeaderMap, body: Body) -> Result<(Bytes, bool), Error> {
+pub(crate) async fn read_json_body(app: &NgsiApp, headers: &HeaderMap, body: Body) -> Result<(Bytes, bool), Error> {
     let media_type =
         headers.get(CONTENT_TYPE).map(|value| String::from_utf8_lossy(value.as_bytes()).to_ascii_lowercase());
     let name = media_type.as_deref().map(|name| name.split(';').next().unwrap_or_default().trim());
-    let is_linked_data = match name {
+    let is_json_ld = match name {
         Some("application/ld+json") => true,
         Some("application/json" | "application/merge-patch+json") => false,
         None if headers.get(CONTENT_LENGTH).is_none_or(|length| length == "0") => {
-            return Err(Error::new(Kind::InvalidRequest, "the request has no body"));
+            return Err(Error::new(ErrorKind::InvalidRequest, "the request has no body"));
         }
         _ => {
             let reason = "Content-Type must be application/json or application/ld+json.";
             return Err(Problem::new(Common::UnsupportedMediaType, reason).into());
         }
     };
-    Ok((read_body(app, headers, body, app.bulk_limit()).await?, is_linked_data))
+    Ok((read_body(app, headers, body, app.bulk_limit()).await?, is_json_ld))
 }
 
 /// Returns the context of a body: its `@context` for JSON-LD, and the `Link` header for plain JSON.
-pub(crate) fn written(headers: &HeaderMap, inside: Option<&str>, is_linked_data: bool) -> Result<Value, Error> {
-    match (linked(headers)?, inside) {
-        (Some(_), _) if is_linked_data => {
-            Err(Error::bad("Link: JSON-LD has its context in the body; leave the link out, or send application/json"))
+pub(crate) fn context_for_body(
+    headers: &HeaderMap,
+    body_context: Option<&str>,
+    is_json_ld: bool,
+) -> Result<Value, Error> {
+    match (context_link_url(headers)?, body_context) {
+        (Some(_), _) if is_json_ld => Err(Error::bad_request(
+            "Link: JSON-LD has its context in the body; leave the link out, or send application/json",
+        )),
+        (None, Some(body_context)) if is_json_ld => {
+            serde_json::from_str(body_context).map_err(|error| Error::new(ErrorKind::InvalidRequest, error.to_string()))
         }
-        (None, Some(inside)) if is_linked_data => {
-            serde_json::from_str(inside).map_err(|error| Error::new(Kind::InvalidRequest, error.to_string()))
+        (None, None) if is_json_ld => {
+            Err(Error::bad_request("@context: is missing, but application/ld+json requires it"))
         }
-        (None, None) if is_linked_data => Err(Error::bad("@context: is missing, but application/ld+json requires it")),
-        (_, Some(_)) => Err(Error::bad("@context: is for application/ld+json only; send a Link header instead")),
+        (_, Some(_)) => {
+            Err(Error::bad_request("@context: is for application/ld+json only; send a Link header instead"))
+        }
         (url, None) => Ok(url.map_or(Value::Null, Value::String)),
     }
 }
 
 /// Returns the context URL from the `Link` headers.
-fn linked(headers: &HeaderMap) -> Result<Option<String>, Error> {
+fn context_link_url(headers: &HeaderMap) -> Result<Option<String>, Error> {
     let mut found = None;
     for value in headers.get_all(LINK) {
         let value = String::from_utf8_lossy(value.as_bytes());
         for part in value.split(",<").flat_map(|part| part.split(", <")) {
             let part = part.trim().trim_start_matches('<');
             let Some((url, parameters)) = part.split_once('>') else {
-                return Err(Error::bad("Link: must be like <URL>; rel=\"...\""));
+                return Err(Error::bad_request("Link: must be like <URL>; rel=\"...\""));
             };
             let relation = parameters.split(';').find_map(|parameter| {
                 let (name, value) = parameter.split_once('=')?;
                 name.trim().eq_ignore_ascii_case("rel").then(|| value.trim().trim_matches('"'))
             });
             match relation {
-                Some(RELATION) if found.is_some() => return Err(Error::bad("Link: names more than one context")),
-                Some(RELATION) => found = Some(url.to_owned()),
+                Some(CONTEXT_LINK_REL) if found.is_some() => {
+                    return Err(Error::bad_request("Link: names more than one context"));
+                }
+                Some(CONTEXT_LINK_REL) => found = Some(url.to_owned()),
                 Some(_) => {}
-                None => return Err(Error::bad(format!("Link: needs rel=\"{RELATION}\""))),
+                None => return Err(Error::bad_request(format!("Link: needs rel=\"{CONTEXT_LINK_REL}\""))),
             }
         }
     }
@@ -194,13 +210,17 @@ fn linked(headers: &HeaderMap) -> Result<Option<String>, Error> {
 }
 
 /// Resolves the context of a request without a body.
-pub(crate) async fn context(app: &App, asker: &Asker, headers: &HeaderMap) -> Result<Arc<Context>, Error> {
-    let written = linked(headers)?.map_or(Value::Null, Value::String);
-    app.contexts.context(&asker.tenant, &written).await
+pub(crate) async fn context_from_headers(
+    app: &NgsiApp,
+    caller: &NgsiCaller,
+    headers: &HeaderMap,
+) -> Result<Arc<JsonLdContext>, Error> {
+    let context_json = context_link_url(headers)?.map_or(Value::Null, Value::String);
+    app.contexts.resolve(&caller.tenant, &context_json).await
 }
 
 /// The media type that the client prefers for the response (RFC 9110, 12.5.1).
-pub(crate) fn accepted(headers: &HeaderMap, has_places: bool) -> Result<Accept, Error> {
+pub(crate) fn negotiate_media_type(headers: &HeaderMap, allow_geojson: bool) -> Result<MediaType, Error> {
     let mut ranges: Vec<(String, f32)> = Vec::new();
     for value in headers.get_all(ACCEPT) {
         for range in String::from_utf8_lossy(value.as_bytes()).to_ascii_lowercase().split(',') {
@@ -210,15 +230,15 @@ pub(crate) fn accepted(headers: &HeaderMap, has_places: bool) -> Result<Accept, 
         }
     }
     if ranges.is_empty() {
-        return Ok(Accept::Json);
+        return Ok(MediaType::Json);
     }
     // The most specific range decides, so a wildcard does not re-enable a type that has `q=0`.
     let weight = |media_type: &str| {
-        [media_type, "application/*", "*/*"].into_iter().find_map(|wanted| {
-            ranges.iter().filter(|(name, _)| name == wanted).map(|(_, weight)| *weight).max_by(f32::total_cmp)
+        [media_type, "application/*", "*/*"].into_iter().find_map(|range| {
+            ranges.iter().filter(|(name, _)| name == range).map(|(_, weight)| *weight).max_by(f32::total_cmp)
         })
     };
-    let available = Accept::ALL.into_iter().filter(|(_, accept)| has_places || *accept != Accept::GeoJson);
+    let available = MediaType::ALL.into_iter().filter(|(_, accept)| allow_geojson || *accept != MediaType::GeoJson);
     let acceptable =
         available.filter_map(|(name, accept)| Some((accept, weight(name).filter(|weight| *weight > 0.0)?)));
     // `max_by` returns the last of equal weights, and the standard prefers the first.
@@ -228,12 +248,12 @@ pub(crate) fn accepted(headers: &HeaderMap, has_places: bool) -> Result<Accept, 
 }
 
 /// Builds a 200 response. Plain JSON gets a `Link` header that names the context.
-pub(crate) fn found(accept: Accept, context: &Context, body: String) -> Response {
-    let mut answer = (StatusCode::OK, [(CONTENT_TYPE, accept.media_type())], body).into_response();
-    if accept == Accept::Json
-        && let Ok(link) = HeaderValue::from_str(&link(context.reference()))
+pub(crate) fn ok_response(accept: MediaType, context: &JsonLdContext, body: String) -> Response {
+    let mut response = (StatusCode::OK, [(CONTENT_TYPE, accept.media_type())], body).into_response();
+    if accept == MediaType::Json
+        && let Ok(link) = HeaderValue::from_str(&context_link(context.reference()))
     {
-        answer.headers_mut().append(LINK, link);
+        response.headers_mut().append(LINK, link);
     }
-    answer
+    response
 }

@@ -7,24 +7,24 @@ use std::time::Duration;
 
 use sqlx::SqlitePool;
 
-use super::entities::Entities;
-use super::error::{Error, Kind};
-use super::subscriptions::index::Index;
+use super::entities::EntityStore;
+use super::error::{Error, ErrorKind};
+use super::subscriptions::index::NgsiSubscriptionIndex;
 use crate::access::DEFAULT_TENANT;
 use crate::base::message::Tenant;
 use crate::engine::writer::{BackgroundJobError, Writer};
 use crate::store::{Statement, Value};
 
 /// Names the tenant in requests, responses and notifications.
-pub(crate) const HEADER: &str = "NGSILD-Tenant";
+pub(crate) const TENANT_HEADER: &str = "NGSILD-Tenant";
 /// Separates tenants created by the header from the gateway's own, whose names have no colon.
-const PREFIX: &str = "ngsi-ld:";
+const TENANT_PREFIX: &str = "ngsi-ld:";
 /// The delay between two commits that delete entities.
-const PAUSE: Duration = Duration::from_millis(50);
-const NAME_BYTES: usize = 256;
+const DELETE_BATCH_DELAY: Duration = Duration::from_millis(50);
+const MAX_NAME_BYTES: usize = 256;
 
 /// The tenants that were created through the tenant header.
-pub(crate) struct Tenants {
+pub(crate) struct HeaderTenants {
     known: RwLock<HashSet<Tenant>>,
     /// Held while a tenant is created, so that concurrent requests cannot exceed the limit.
     creating: tokio::sync::Mutex<()>,
@@ -33,24 +33,25 @@ pub(crate) struct Tenants {
     limit: usize,
 }
 
-impl Tenants {
+impl HeaderTenants {
     pub(crate) async fn load(store: &SqlitePool, writer: Writer, limit: usize) -> Result<Self, sqlx::Error> {
         let names: Vec<String> = sqlx::query_scalar("SELECT name FROM ngsi_tenant").fetch_all(store).await?;
-        let known = names.iter().map(|name| of_name(name)).collect();
+        let known = names.iter().map(|name| prefixed_tenant(name)).collect();
         Ok(Self { known: RwLock::new(known), creating: tokio::sync::Mutex::default(), writer, limit })
     }
 
-    pub(crate) fn has(&self, tenant: &Tenant) -> bool {
-        named_by_header(tenant).is_none() || self.known.read().unwrap_or_else(PoisonError::into_inner).contains(tenant)
+    pub(crate) fn exists(&self, tenant: &Tenant) -> bool {
+        header_tenant_name(tenant).is_none()
+            || self.known.read().unwrap_or_else(PoisonError::into_inner).contains(tenant)
     }
 
     /// Creates the tenant unless it exists. Called for its first entity, subscription or context.
     pub(crate) async fn create(&self, tenant: &Tenant) -> Result<(), Error> {
-        let Some(name) = named_by_header(tenant).filter(|_| !self.has(tenant)) else { return Ok(()) };
+        let Some(name) = header_tenant_name(tenant).filter(|_| !self.exists(tenant)) else { return Ok(()) };
         let _creating = self.creating.lock().await;
-        if !self.has(tenant) && self.known.read().unwrap_or_else(PoisonError::into_inner).len() >= self.limit {
+        if !self.exists(tenant) && self.known.read().unwrap_or_else(PoisonError::into_inner).len() >= self.limit {
             let reason = format!("there are {} tenants, and no more are allowed (ngsi.tenants)", self.limit);
-            return Err(Error::new(Kind::OperationNotSupported, reason));
+            return Err(Error::new(ErrorKind::OperationNotSupported, reason));
         }
         let sql = "INSERT OR IGNORE INTO ngsi_tenant(name) VALUES (?)";
         self.writer.commit_rows(vec![Statement { sql, values: vec![Value::Text(name.to_owned())] }]).await?;
@@ -60,18 +61,18 @@ impl Tenants {
 }
 
 /// The NGSI-LD data of all tenants, so that it can be deleted when a tenant is removed.
-pub struct OfTenants {
-    pub(super) entities: Arc<Entities>,
-    pub(super) subscriptions: Arc<Index>,
+pub struct NgsiTenantData {
+    pub(super) entities: Arc<EntityStore>,
+    pub(super) subscriptions: Arc<NgsiSubscriptionIndex>,
     store: SqlitePool,
     writer: Writer,
 }
 
-impl OfTenants {
+impl NgsiTenantData {
     /// Creates an empty entity cache and subscription index.
     #[must_use]
     pub fn new(store: SqlitePool, writer: Writer) -> Self {
-        let entities = Arc::new(Entities::new(store.clone()));
+        let entities = Arc::new(EntityStore::new(store.clone()));
         Self { entities, subscriptions: Arc::default(), store, writer }
     }
 
@@ -88,8 +89,8 @@ impl OfTenants {
             return Ok(());
         }
         self.subscriptions.remove_all(tenant);
-        while self.entities.delete_some(tenant, &self.writer).await? {
-            tokio::time::sleep(PAUSE).await;
+        while self.entities.delete_batch(tenant, &self.writer).await? {
+            tokio::time::sleep(DELETE_BATCH_DELAY).await;
         }
         let sql = [
             "DELETE FROM ngsi_subscription WHERE tenant = ?",
@@ -102,23 +103,23 @@ impl OfTenants {
 }
 
 /// Returns the tenant that a header names when authentication is off.
-pub(crate) fn of_header(name: &str) -> Result<Tenant, Error> {
-    if name.is_empty() || name.len() > NAME_BYTES || name.chars().any(char::is_control) {
-        return Err(Error::bad(format!("{HEADER}: must have 1 to {NAME_BYTES} bytes")));
+pub(crate) fn tenant_from_header(name: &str) -> Result<Tenant, Error> {
+    if name.is_empty() || name.len() > MAX_NAME_BYTES || name.chars().any(char::is_control) {
+        return Err(Error::bad_request(format!("{TENANT_HEADER}: must have 1 to {MAX_NAME_BYTES} bytes")));
     }
-    Ok(if name == DEFAULT_TENANT { DEFAULT_TENANT.into() } else { of_name(name) })
+    Ok(if name == DEFAULT_TENANT { DEFAULT_TENANT.into() } else { prefixed_tenant(name) })
 }
 
-fn of_name(name: &str) -> Tenant {
-    format!("{PREFIX}{name}").as_str().into()
+fn prefixed_tenant(name: &str) -> Tenant {
+    format!("{TENANT_PREFIX}{name}").as_str().into()
 }
 
-pub(super) fn named_by_header(tenant: &Tenant) -> Option<&str> {
-    tenant.as_str().strip_prefix(PREFIX)
+pub(super) fn header_tenant_name(tenant: &Tenant) -> Option<&str> {
+    tenant.as_str().strip_prefix(TENANT_PREFIX)
 }
 
 /// The value of the tenant header for a tenant. `None` for the default tenant.
-pub(crate) fn named(tenant: &Tenant) -> Option<&str> {
-    let name = named_by_header(tenant).unwrap_or(tenant.as_str());
+pub(crate) fn header_value(tenant: &Tenant) -> Option<&str> {
+    let name = header_tenant_name(tenant).unwrap_or(tenant.as_str());
     (name != DEFAULT_TENANT).then_some(name)
 }

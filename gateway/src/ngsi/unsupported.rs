@@ -3,9 +3,9 @@
 use axum::response::{IntoResponse, Response};
 use hyper::HeaderMap;
 
-use super::error::{Error, Kind};
+use super::error::{Error, ErrorKind};
 use super::middleware::echo_tenant;
-use super::tenants::HEADER;
+use super::tenants::TENANT_HEADER;
 
 const REGISTRATIONS: &str = "context source registrations are not supported: the gateway does not forward requests. \
     Send the attributes to /ngsi-ld/v1/entities instead; provision IoT Agent devices without commands and lazy \
@@ -35,8 +35,8 @@ pub(crate) fn response(path: &str, headers: &HeaderMap) -> Option<Response> {
     let rest = path.strip_prefix("/ngsi-ld").filter(|rest| rest.is_empty() || rest.starts_with('/'))?;
     let resource = rest.strip_prefix("/v1/").and_then(|rest| rest.split('/').next());
     let error = match UNSUPPORTED.into_iter().find(|(name, _)| Some(*name) == resource) {
-        Some((_, detail)) => Error::new(Kind::OperationNotSupported, detail),
+        Some((_, detail)) => Error::new(ErrorKind::OperationNotSupported, detail),
         None => Error::not_found("there is nothing at this path; /openapi.json lists the paths below /ngsi-ld/v1"),
     };
-    Some(echo_tenant(headers.get(HEADER).cloned(), error.into_response()))
+    Some(echo_tenant(headers.get(TENANT_HEADER).cloned(), error.into_response()))
 }

@@ -13,17 +13,17 @@ use crate::base::message::Tenant;
 use crate::store::StoreError;
 
 /// The id of a mirrored entity is this prefix and the id of its managed object.
-pub(super) const MIRRORED_ID: &str = "urn:ngsi-ld:ManagedObject:";
+pub(super) const MIRRORED_ID_PREFIX: &str = "urn:ngsi-ld:ManagedObject:";
 
 /// The error message for an entity that the caller may not read.
-pub(super) const HIDDEN: &str = "Access is denied. The entity of a device is shown to its owner, and to users with \
+pub(super) const ACCESS_DENIED_MESSAGE: &str = "Access is denied. The entity of a device is shown to its owner, and to users with \
                                  ROLE_MEASUREMENT_READ, ROLE_EVENT_READ and ROLE_ALARM_READ.";
 
-const ROLES: [Role; 4] = [Role::InventoryRead, Role::MeasurementRead, Role::EventRead, Role::AlarmRead];
+const DEVICE_READ_ROLES: [Role; 4] = [Role::InventoryRead, Role::MeasurementRead, Role::EventRead, Role::AlarmRead];
 
 /// The mirrored entities that a user may read. Other entities are always included.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Visibility {
+pub(crate) enum EntityVisibility {
     All,
     /// Only entities whose managed object belongs to this user.
     OwnedBy(Arc<str>),
@@ -31,14 +31,18 @@ pub(crate) enum Visibility {
     NoDevices,
 }
 
-impl Visibility {
-    pub(crate) fn of(principal: &Principal) -> Self {
-        if ROLES.iter().all(|role| principal.allows(*role)) { Self::All } else { Self::OwnedBy(principal.user.clone()) }
+impl EntityVisibility {
+    pub(crate) fn for_principal(principal: &Principal) -> Self {
+        if DEVICE_READ_ROLES.iter().all(|role| principal.allows(*role)) {
+            Self::All
+        } else {
+            Self::OwnedBy(principal.user.clone())
+        }
     }
 
     /// Whether the entity `id` may be read. It need not exist.
     pub(crate) async fn includes(&self, store: &SqlitePool, tenant: &Tenant, id: &str) -> Result<bool, StoreError> {
-        if *self == Self::All || !id.starts_with(MIRRORED_ID) {
+        if *self == Self::All || !id.starts_with(MIRRORED_ID_PREFIX) {
             return Ok(true);
         }
         let mut query = QueryBuilder::new("SELECT ");
@@ -59,9 +63,9 @@ impl Visibility {
             query.push("TRUE");
             return;
         }
-        query.push(format!("(ngsi_entity.name NOT GLOB '{MIRRORED_ID}[0-9]*'"));
+        query.push(format!("(ngsi_entity.name NOT GLOB '{MIRRORED_ID_PREFIX}[0-9]*'"));
         if let Self::OwnedBy(user) = self {
-            let start = MIRRORED_ID.len() + 1;
+            let start = MIRRORED_ID_PREFIX.len() + 1;
             query.push(format!(
                 " OR EXISTS (SELECT 1 FROM managed_object AS object
                    WHERE object.id = CAST(substr(ngsi_entity.name, {start}) AS INTEGER)
@@ -77,5 +81,5 @@ impl Visibility {
 pub(crate) async fn has_mirrored_entities(store: &SqlitePool, tenant: &Tenant) -> Result<bool, StoreError> {
     // An index range scan: `:` is the character after the digits.
     let sql = "SELECT EXISTS (SELECT 1 FROM ngsi_entity WHERE tenant = ?1 AND name >= ?2 || '0' AND name < ?2 || ':')";
-    Ok(sqlx::query_scalar(sql).bind(tenant.as_str()).bind(MIRRORED_ID).fetch_one(store).await?)
+    Ok(sqlx::query_scalar(sql).bind(tenant.as_str()).bind(MIRRORED_ID_PREFIX).fetch_one(store).await?)
 }

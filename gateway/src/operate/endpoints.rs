@@ -10,14 +10,14 @@ use crate::base::message::Tenant;
 use crate::base::timestamps;
 use crate::engine::backlog::{TopicKey, TopicStatistics};
 use crate::engine::push::PushConsumer;
-use crate::ngsi::subscriptions::{CONSUMER, Subscription};
+use crate::ngsi::subscriptions::{CONSUMER, NgsiSubscription};
 
 /// A snapshot of the delivery state of external destinations.
 pub(super) struct Endpoints {
     /// The number of push consumers.
     pub(super) pushes: usize,
     /// NGSI-LD subscriptions, by topic.
-    pub(super) subscriptions: HashMap<Arc<TopicKey>, Arc<Subscription>>,
+    pub(super) subscriptions: HashMap<Arc<TopicKey>, Arc<NgsiSubscription>>,
     /// The destinations whose last delivery attempt failed.
     pub(super) failing: Vec<Failing>,
 }
@@ -69,15 +69,15 @@ fn place(uri: &str) -> String {
     format!("{scheme}://{host}")
 }
 
-fn failing_subscription(subscription: &Subscription, now_ms: i64) -> Option<Failing> {
-    let terms = subscription.terms();
+fn failing_subscription(subscription: &NgsiSubscription, now_ms: i64) -> Option<Failing> {
+    let terms = subscription.settings();
     let mut told = Map::new();
-    subscription.status().tell(&mut told);
-    let fails = told.get("status").is_some_and(|status| status == "failed") && terms.meaning.is_in_force(now_ms);
+    subscription.status().write_fields(&mut told);
+    let fails = told.get("status").is_some_and(|status| status == "failed") && terms.spec.is_active_at(now_ms);
     let last = told.get("lastFailure").and_then(|time| time.as_str()).unwrap_or_default();
     let about = format!(
         "{}, last tried at {last}; the log says why, under {}",
-        terms.meaning.endpoint.place(),
+        terms.spec.endpoint.push_endpoint(),
         subscription.topic.name
     );
     fails.then(|| Failing { topic: subscription.topic.clone(), consumer: CONSUMER.into(), about })

@@ -43,7 +43,7 @@ pub struct App {
     /// Streams and the Messaging API.
     pub dsh: Arc<dsh::DshState>,
     /// The NGSI-LD API.
-    pub ngsi: Arc<ngsi::App>,
+    pub ngsi: Arc<ngsi::NgsiApp>,
     /// Per-tenant locks for changes to users and settings. The default tenant's lock also guards the set of tenants.
     pub accounts: KeyedLocks<Tenant>,
     /// Limits concurrent plugin trials.

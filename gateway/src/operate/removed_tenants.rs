@@ -19,7 +19,7 @@ use crate::dsh::streams::StreamRegistry;
 use crate::engine::backlog::{TopicRegistry, TopicSettings};
 use crate::engine::writer::{BackgroundJobError, Writer};
 use crate::ngsi::subscriptions::is_notification_queue;
-use crate::ngsi::tenants::OfTenants;
+use crate::ngsi::tenants::NgsiTenantData;
 
 const PERIOD: Duration = Duration::from_secs(1);
 /// Delay after a failed run.
@@ -45,7 +45,7 @@ pub struct Removal {
     /// The streams of the gateway.
     pub streams: Arc<StreamRegistry>,
     /// NGSI-LD entities and subscriptions.
-    pub ngsi: Arc<OfTenants>,
+    pub ngsi: Arc<NgsiTenantData>,
     /// The gateway's clock.
     pub clock: Clock,
 }
@@ -154,7 +154,7 @@ mod tests {
         let stop = CancellationToken::new();
         let logs = SqliteLogs::open(readers.clone(), writer.clone(), clock.clone(), 1 << 20, stop).await.unwrap();
         let streams = Arc::new(StreamRegistry::load(&readers, writer.clone(), logs, 1 << 20).await.unwrap());
-        let ngsi = Arc::new(OfTenants::new(readers.clone(), writer.clone()));
+        let ngsi = Arc::new(NgsiTenantData::new(readers.clone(), writer.clone()));
         let removal = Removal { store: readers, writer, topics, sources, streams, ngsi, clock };
         removal.sql("INSERT INTO tenant(name, created, removed) VALUES ('gone', 0, 1000000)").await;
         removal.sql(rest).await;

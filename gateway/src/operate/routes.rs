@@ -52,7 +52,7 @@ pub(super) fn families() -> [Family; 4] {
             app.cumulocity.clone()
         }),
         Family::new(dsh::routes::stateful_routes(), dsh::routes::stateless_routes(), |app| app.dsh.clone()),
-        Family::new(ngsi::routes::changing(), std::iter::empty(), |app| app.ngsi.clone()),
+        Family::new(ngsi::routes::stateful_routes(), std::iter::empty(), |app| app.ngsi.clone()),
     ]
 }
 

@@ -27,7 +27,7 @@ use crate::engine::backlog::{ConsumerStatistics, OnFull, TopicKey, TopicStatisti
 use crate::http::caller::Caller;
 use crate::http::json_response::ok;
 use crate::http::problem::Problem;
-use crate::ngsi::subscriptions::Subscription;
+use crate::ngsi::subscriptions::NgsiSubscription;
 use crate::plugin::{PluginId, QuarantineEntry};
 
 /// The number of problems listed per section. The rest are only counted, so that the report fits on a screen.
@@ -124,7 +124,7 @@ fn part(part: &'static str, (summary, mut troubles): (String, Troubles)) -> Vec<
 struct Names<'a> {
     /// The caller's tenant, which is omitted from names.
     own: &'a Tenant,
-    subscriptions: &'a HashMap<Arc<TopicKey>, Arc<Subscription>>,
+    subscriptions: &'a HashMap<Arc<TopicKey>, Arc<NgsiSubscription>>,
 }
 
 impl Names<'_> {
@@ -478,7 +478,7 @@ mod tests {
 
     fn names() -> Names<'static> {
         static TENANT: std::sync::LazyLock<Tenant> = std::sync::LazyLock::new(|| "edge".into());
-        static NONE: std::sync::LazyLock<HashMap<Arc<TopicKey>, Arc<Subscription>>> =
+        static NONE: std::sync::LazyLock<HashMap<Arc<TopicKey>, Arc<NgsiSubscription>>> =
             std::sync::LazyLock::new(HashMap::new);
         Names { own: &TENANT, subscriptions: &NONE }
     }

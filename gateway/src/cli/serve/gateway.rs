@@ -45,7 +45,7 @@ use crate::http::body_budget::BodyBudget;
 use crate::http::refused_logins::RefusedLogins;
 use crate::http::shared_state::SharedState;
 use crate::ngsi;
-use crate::ngsi::tenants::OfTenants;
+use crate::ngsi::tenants::NgsiTenantData;
 use crate::operate::App;
 use crate::operate::eviction::Eviction;
 use crate::operate::plugins::trial;
@@ -140,7 +140,7 @@ pub(super) async fn build(
     let record_bytes = config.dsh.record_bytes;
     let logs = SqliteLogs::open(readers.clone(), writer.clone(), clock.clone(), record_bytes, stopping.clone()).await?;
     let streams = Arc::new(StreamRegistry::load(&readers, writer.clone(), logs, config.dsh.latest_bytes).await?);
-    let ngsi = Arc::new(OfTenants::new(readers.clone(), writer.clone()));
+    let ngsi = Arc::new(NgsiTenantData::new(readers.clone(), writer.clone()));
     let removal = Removal {
         store: readers.clone(),
         writer: writer.clone(),
@@ -210,7 +210,7 @@ pub(super) async fn build(
     let core = Arc::new(core);
     let access = AccessControl::load(&core.config.dsh, &core.store, messaging_keys, ports, clock.clone()).await?;
     let dsh = dsh::DshState { core: core.clone(), streams, access, closing: CancellationToken::new() };
-    let ngsi = ngsi::App::load(core.clone(), &ngsi).await?;
+    let ngsi = ngsi::NgsiApp::load(core.clone(), &ngsi).await?;
     let cumulocity = cumulocity::App {
         core,
         inventory,

@@ -204,7 +204,7 @@ async fn shut_down(
     // Do this first, because some requests are waiting for a release of held messages.
     app.pipeline.stop_releases();
     tokio::join!(serving, mqtt.stop()).0?;
-    app.ngsi.settle().await;
+    app.ngsi.flush().await;
     app.pipeline.drain().await;
     app.dsh.streams.flush().await;
     app.stopping.cancel();

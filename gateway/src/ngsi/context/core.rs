@@ -16,7 +16,7 @@ const GEOJSON: &str = "https://purl.org/geojson/vocab#";
 pub(super) const PREFIXES: [(&str, &str); 2] = [(NGSI_LD, "ngsi-ld"), (GEOJSON, "geojson")];
 
 /// The URL of the core context is this stem, one of `VERSIONS`, and `.jsonld`.
-const URL: &str = "https://uri.etsi.org/ngsi-ld/v1/ngsi-ld-core-context";
+const URL_STEM: &str = "https://uri.etsi.org/ngsi-ld/v1/ngsi-ld-core-context";
 const VERSIONS: [&str; 8] = ["", "-v1.3", "-v1.4", "-v1.5", "-v1.6", "-v1.7", "-v1.8", "-v1.9"];
 /// The URL that responses link to if the client named no context.
 pub(crate) const DEFAULT_URL: &str = "https://uri.etsi.org/ngsi-ld/v1/ngsi-ld-core-context-v1.8.jsonld";
@@ -25,7 +25,7 @@ pub(crate) const DEFAULT_URL: &str = "https://uri.etsi.org/ngsi-ld/v1/ngsi-ld-co
 pub(super) const LISTED_URL: &str = "https://uri.etsi.org/ngsi-ld/v1/ngsi-ld-core-context.jsonld";
 
 /// Terms whose IRI is the NGSI-LD namespace followed by the term.
-const OWN: &str = "Attribute AttributeList ContextSourceIdentity ContextSourceNotification ContextSourceRegistration Date DateTime \
+const NGSI_LD_TERMS: &str = "Attribute AttributeList ContextSourceIdentity ContextSourceNotification ContextSourceRegistration Date DateTime \
     EntityType EntityTypeInfo EntityTypeList ExecutionResultDetails GeoProperty JsonProperty LanguageProperty ListProperty \
     ListRelationship Notification Property Relationship Snapshot SnapshotNotification Subscription TemporalProperty Time VocabProperty \
     accept aggrMethods aggrParams aggrPeriodDuration attributeList attributeName attributeNames attributeTypes attributes attrs avg \
@@ -41,7 +41,7 @@ const OWN: &str = "Attribute AttributeList ContextSourceIdentity ContextSourceNo
     timerel timesFailed timesSent totalCount triggerReason typeList typeName typeNames unchanged unitCode updated uri watchedAttributes";
 
 /// Terms that have a different name in the NGSI-LD namespace.
-const RENAMED: &[(&str, &str)] = &[
+const RENAMED_TERMS: &[(&str, &str)] = &[
     ("containedBy", "isContainedBy"),
     ("dataset", "hasDataset"),
     ("entityMap", "hasEntityMap"),
@@ -71,58 +71,58 @@ const RENAMED: &[(&str, &str)] = &[
     ("vocabs", "hasVocabs"),
 ];
 
-const OF_GEOJSON: &str = "Feature FeatureCollection GeometryCollection LineString MultiLineString MultiPoint MultiPolygon Point Polygon \
+const GEOJSON_TERMS: &str = "Feature FeatureCollection GeometryCollection LineString MultiLineString MultiPoint MultiPolygon Point Polygon \
     bbox coordinates features geometry properties";
 
-const OF_OTHERS: &[(&str, &str)] = &[
+const EXTERNAL_TERMS: &[(&str, &str)] = &[
     ("description", "http://purl.org/dc/terms/description"),
     ("title", "http://purl.org/dc/terms/title"),
     ("langString", "http://www.w3.org/1999/02/22-rdf-syntax-ns#langString"),
 ];
 
-static TERMS: LazyLock<HashMap<&str, String>> = LazyLock::new(|| {
-    let own = OWN.split_whitespace().map(|term| (term, format!("{NGSI_LD}{term}")));
-    let renamed = RENAMED.iter().map(|(term, name)| (*term, format!("{NGSI_LD}{name}")));
-    let geojson = OF_GEOJSON.split_whitespace().map(|term| (term, format!("{GEOJSON}{term}")));
-    let others = OF_OTHERS.iter().map(|(term, iri)| (*term, (*iri).to_owned()));
-    own.chain(renamed).chain(geojson).chain(others).collect()
+static IRIS_BY_TERM: LazyLock<HashMap<&str, String>> = LazyLock::new(|| {
+    let ngsi_ld = NGSI_LD_TERMS.split_whitespace().map(|term| (term, format!("{NGSI_LD}{term}")));
+    let renamed = RENAMED_TERMS.iter().map(|(term, name)| (*term, format!("{NGSI_LD}{name}")));
+    let geojson = GEOJSON_TERMS.split_whitespace().map(|term| (term, format!("{GEOJSON}{term}")));
+    let others = EXTERNAL_TERMS.iter().map(|(term, iri)| (*term, (*iri).to_owned()));
+    ngsi_ld.chain(renamed).chain(geojson).chain(others).collect()
 });
 
-static NAMES: LazyLock<HashMap<&str, &str>> =
-    LazyLock::new(|| TERMS.iter().map(|(term, iri)| (iri.as_str(), *term)).collect());
+static TERMS_BY_IRI: LazyLock<HashMap<&str, &str>> =
+    LazyLock::new(|| IRIS_BY_TERM.iter().map(|(term, iri)| (iri.as_str(), *term)).collect());
 
 /// The terms as a JSON-LD context. Unlike ETSI's file, it has no type coercions: the gateway does not use them.
 pub(super) fn document() -> Value {
     let keywords = [("@vocab", DEFAULT_VOCABULARY), ("id", "@id"), ("type", "@type")];
     let prefixes = PREFIXES.map(|(iri, prefix)| (prefix, iri));
-    let mut terms: Vec<_> = TERMS.iter().map(|(term, iri)| (*term, iri.as_str())).collect();
+    let mut terms: Vec<_> = IRIS_BY_TERM.iter().map(|(term, iri)| (*term, iri.as_str())).collect();
     terms.sort_unstable();
     keywords.into_iter().chain(prefixes).chain(terms).collect()
 }
 
 /// Returns the IRI of a core term.
 pub(super) fn expand(term: &str) -> Option<&'static str> {
-    TERMS.get(term).map(String::as_str)
+    IRIS_BY_TERM.get(term).map(String::as_str)
 }
 
 /// Returns the core term for an IRI, if there is one.
 pub(super) fn compact(iri: &str) -> Option<&'static str> {
-    NAMES.get(iri).copied()
+    TERMS_BY_IRI.get(iri).copied()
 }
 
 /// Returns the namespace IRI of a core prefix.
-pub(super) fn prefix(name: &str) -> Option<&'static str> {
-    PREFIXES.into_iter().find(|(_, prefix)| *prefix == name).map(|(begins, _)| begins)
+pub(super) fn expand_prefix(name: &str) -> Option<&'static str> {
+    PREFIXES.into_iter().find(|(_, prefix)| *prefix == name).map(|(iri, _)| iri)
 }
 
 /// Whether `url` is one of the URLs of the core context.
 pub(super) fn is_url(url: &str) -> bool {
-    let version = url.strip_prefix(URL).and_then(|rest| rest.strip_suffix(".jsonld"));
+    let version = url.strip_prefix(URL_STEM).and_then(|rest| rest.strip_suffix(".jsonld"));
     version.is_some_and(|version| VERSIONS.contains(&version))
 }
 
 /// Returns the short name of an IRI in the default vocabulary.
-pub(super) fn unknown(iri: &str) -> Option<Cow<'_, str>> {
+pub(super) fn strip_default_vocabulary(iri: &str) -> Option<Cow<'_, str>> {
     let name =
         iri.strip_prefix(DEFAULT_VOCABULARY).filter(|name| !name.is_empty() && !name.contains([':', '/', '#']))?;
     // A name that equals a core term would expand to a different IRI.
@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn terms_are_found_both_ways() {
+    fn terms_expand_and_compact() {
         for (term, iri) in [
             ("location", "https://uri.etsi.org/ngsi-ld/location"),
             ("value", "https://uri.etsi.org/ngsi-ld/hasValue"),
@@ -143,14 +143,14 @@ mod tests {
         ] {
             assert_eq!((expand(term), compact(iri)), (Some(iri), Some(term)));
         }
-        assert_eq!(TERMS.len(), NAMES.len(), "no two terms share an IRI");
+        assert_eq!(IRIS_BY_TERM.len(), TERMS_BY_IRI.len(), "no two terms share an IRI");
     }
 
     #[test]
-    fn the_core_context_lies_at_the_known_urls_only() {
+    fn only_known_urls_are_the_core_context() {
         assert!(is_url(DEFAULT_URL) && is_url("https://uri.etsi.org/ngsi-ld/v1/ngsi-ld-core-context.jsonld"));
         for other in ["-non-existing.jsonld", "-v1.10.jsonld", "-v1.8"] {
-            assert!(!is_url(&format!("{URL}{other}")), "{other}");
+            assert!(!is_url(&format!("{URL_STEM}{other}")), "{other}");
         }
     }
 }

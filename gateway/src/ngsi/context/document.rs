@@ -7,13 +7,13 @@ use serde_json::{Map, Value};
 use super::core;
 use crate::ngsi::error::Error;
 
-const TERMS: usize = 20_000;
+const MAX_TERMS: usize = 20_000;
 /// How long a chain of terms defined by other terms may be.
-const STEPS: usize = 8;
+const MAX_EXPANSION_DEPTH: usize = 8;
 
 /// One element of a context.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Part<'a> {
+pub(super) enum ContextPart<'a> {
     /// A reference to another document.
     Url(&'a str),
     /// Inline term definitions.
@@ -21,59 +21,64 @@ pub(super) enum Part<'a> {
 }
 
 /// Returns the parts of a context in order, without the core context.
-pub(super) fn parts(context: &Value) -> Result<Vec<Part<'_>>, Error> {
-    let all = context.as_array().map_or(std::slice::from_ref(context), Vec::as_slice);
+pub(super) fn split_parts(context: &Value) -> Result<Vec<ContextPart<'_>>, Error> {
+    let elements = context.as_array().map_or(std::slice::from_ref(context), Vec::as_slice);
     let mut parts = Vec::new();
-    for part in all {
+    for part in elements {
         match part {
             Value::String(url) if core::is_url(url) => {}
-            Value::String(url) => parts.push(Part::Url(url)),
+            Value::String(url) => parts.push(ContextPart::Url(url)),
             Value::Object(terms) => {
                 match terms.get("@import") {
-                    Some(Value::String(url)) if !core::is_url(url) => parts.push(Part::Url(url)),
+                    Some(Value::String(url)) if !core::is_url(url) => parts.push(ContextPart::Url(url)),
                     None | Some(Value::String(_)) => {}
-                    Some(_) => return Err(Error::bad("@context: @import must be a URL")),
+                    Some(_) => return Err(Error::bad_request("@context: @import must be a URL")),
                 }
-                parts.push(Part::Terms(terms));
+                parts.push(ContextPart::Terms(terms));
             }
             Value::Null => {}
-            _ => return Err(Error::bad("@context: must be a URL, an object of terms, or an array of both")),
+            _ => return Err(Error::bad_request("@context: must be a URL, an object of terms, or an array of both")),
         }
     }
     Ok(parts)
 }
 
 /// Adds `definitions` to `terms`. Later definitions override earlier ones.
-pub(super) fn define(terms: &mut HashMap<Box<str>, Box<str>>, definitions: &Map<String, Value>) -> Result<(), Error> {
-    let mut named: HashMap<&str, &str> = HashMap::new();
+pub(super) fn define_terms(
+    terms: &mut HashMap<Box<str>, Box<str>>,
+    definitions: &Map<String, Value>,
+) -> Result<(), Error> {
+    let mut new_terms: HashMap<&str, &str> = HashMap::new();
     for (term, definition) in definitions.iter().filter(|(term, _)| !term.starts_with('@')) {
-        let wrong = |reason: &str| Error::bad(format!("@context: the term '{term}' {reason}"));
+        let invalid = |reason: &str| Error::bad_request(format!("@context: the term '{term}' {reason}"));
         let name = match definition {
             Value::Null => None,
             Value::String(name) => Some(name.as_str()),
-            Value::Object(more) if more.contains_key("@context") => {
-                return Err(wrong("has a context of its own, which NGSI-LD does not allow"));
+            Value::Object(definition_object) if definition_object.contains_key("@context") => {
+                return Err(invalid("has a context of its own, which NGSI-LD does not allow"));
             }
-            Value::Object(more) => match more.get("@id") {
+            Value::Object(definition_object) => match definition_object.get("@id") {
                 Some(Value::String(name)) => Some(name.as_str()),
                 Some(Value::Null) => None,
                 None => Some(term.as_str()),
-                Some(_) => return Err(wrong("must have a string as @id")),
+                Some(_) => return Err(invalid("must have a string as @id")),
             },
-            _ => return Err(wrong("must be defined by a string or an object")),
+            _ => return Err(invalid("must be defined by a string or an object")),
         };
         match name {
             // A keyword alias. NGSI-LD already defines the ones it needs.
             Some(name) if name.starts_with('@') => {}
-            Some(name) => drop(named.insert(term, name)),
+            Some(name) => drop(new_terms.insert(term, name)),
             None => drop(terms.remove(term.as_str())),
         }
     }
-    if terms.len() + named.len() > TERMS {
-        return Err(Error::bad(format!("@context: has more than {TERMS} terms")));
+    if terms.len() + new_terms.len() > MAX_TERMS {
+        return Err(Error::bad_request(format!("@context: has more than {MAX_TERMS} terms")));
     }
-    let expanded: Vec<(Box<str>, Box<str>)> =
-        named.iter().map(|(term, name)| ((*term).into(), expand(name, term, &named, terms, STEPS).into())).collect();
+    let expanded: Vec<(Box<str>, Box<str>)> = new_terms
+        .iter()
+        .map(|(term, name)| ((*term).into(), expand(name, term, &new_terms, terms, MAX_EXPANSION_DEPTH).into()))
+        .collect();
     terms.extend(expanded);
     Ok(())
 }
@@ -81,23 +86,23 @@ pub(super) fn define(terms: &mut HashMap<Box<str>, Box<str>>, definitions: &Map<
 /// Expands the right-hand side of a definition to an IRI, resolving other terms and prefixes recursively.
 fn expand(
     name: &str,
-    of: &str,
-    named: &HashMap<&str, &str>,
-    known: &HashMap<Box<str>, Box<str>>,
-    steps: usize,
+    defined_term: &str,
+    new_terms: &HashMap<&str, &str>,
+    known_terms: &HashMap<Box<str>, Box<str>>,
+    depth: usize,
 ) -> String {
     let term = |term: &str| {
-        if let Some(iri) = core::prefix(term).or_else(|| core::expand(term)) {
+        if let Some(iri) = core::expand_prefix(term).or_else(|| core::expand(term)) {
             return Some(iri.to_owned());
         }
-        match named.get(term).filter(|_| term != of && steps > 0) {
-            Some(name) => Some(expand(name, term, named, known, steps - 1)),
-            None => known.get(term).map(ToString::to_string),
+        match new_terms.get(term).filter(|_| term != defined_term && depth > 0) {
+            Some(name) => Some(expand(name, term, new_terms, known_terms, depth - 1)),
+            None => known_terms.get(term).map(ToString::to_string),
         }
     };
     match name.split_once(':') {
         Some((_, rest)) if rest.starts_with("//") => name.to_owned(),
-        Some((prefix, rest)) => term(prefix).map_or_else(|| name.to_owned(), |begins| begins + rest),
+        Some((prefix, rest)) => term(prefix).map_or_else(|| name.to_owned(), |namespace| namespace + rest),
         None => term(name).unwrap_or_else(|| format!("{}{name}", core::DEFAULT_VOCABULARY)),
     }
 }
@@ -109,15 +114,16 @@ mod tests {
 
     use super::*;
 
-    fn defined(definitions: &Value) -> Result<HashMap<Box<str>, Box<str>>, String> {
+    fn define_from_json(definitions: &Value) -> Result<HashMap<Box<str>, Box<str>>, String> {
         let mut terms = HashMap::from([("gone".into(), "urn:gone".into())]);
-        define(&mut terms, definitions.as_object().unwrap()).map_err(|error| error.details()["detail"].to_string())?;
+        define_terms(&mut terms, definitions.as_object().unwrap())
+            .map_err(|error| error.to_json()["detail"].to_string())?;
         Ok(terms)
     }
 
     #[test]
-    fn terms_can_be_explained_by_others() {
-        let terms = defined(&json!({
+    fn terms_can_refer_to_other_terms() {
+        let terms = define_from_json(&json!({
             "@version": 1.1, "@vocab": "https://not.used/", "id": "@id",
             "ex": "https://ex.org/", "Room": "ex:Room", "temp": {"@id": "Room", "@type": "@id"},
             "ex:door": {"@type": "@id"}, "plain": "word", "gone": null, "a": "b", "b": "a",
@@ -135,16 +141,16 @@ mod tests {
     }
 
     #[test]
-    fn what_ngsi_ld_does_not_allow_is_refused() {
+    fn invalid_definitions_are_rejected() {
         for (definitions, cause) in [
             (json!({"a": {"@id": "urn:a", "@context": {}}}), "context of its own"),
             (json!({"a": 1}), "a string or an object"),
             (json!({"a": {"@id": 1}}), "a string as @id"),
         ] {
-            assert!(defined(&definitions).unwrap_err().contains(cause), "{definitions}");
+            assert!(define_from_json(&definitions).unwrap_err().contains(cause), "{definitions}");
         }
-        assert!(parts(&json!([1])).is_err());
+        assert!(split_parts(&json!([1])).is_err());
         let core = json!([core::DEFAULT_URL, "http://a.example/c.jsonld", null]);
-        assert_eq!(parts(&core).unwrap(), [Part::Url("http://a.example/c.jsonld")]);
+        assert_eq!(split_parts(&core).unwrap(), [ContextPart::Url("http://a.example/c.jsonld")]);
     }
 }

@@ -4,8 +4,8 @@
 
 pub(crate) mod core;
 mod document;
-pub(crate) mod library;
-pub(crate) mod requests;
+pub(crate) mod handlers;
+pub(crate) mod registry;
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
@@ -14,50 +14,50 @@ use aws_lc_rs::digest::{SHA256, digest};
 
 /// A compiled context. Terms of the core context take precedence over its own.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Context {
+pub(crate) struct JsonLdContext {
     /// Empty for the plain core context and for inline contexts.
     pub(crate) url: Box<str>,
     terms: HashMap<Box<str>, Box<str>>,
-    names: HashMap<Box<str>, Box<str>>,
+    terms_by_iri: HashMap<Box<str>, Box<str>>,
     /// Pairs of a namespace IRI and the term that serves as its prefix, longest IRI first.
     prefixes: Vec<(Box<str>, Box<str>)>,
 }
 
-impl Context {
+impl JsonLdContext {
     /// Builds the lookup tables for `terms`.
     fn new(url: &str, terms: HashMap<Box<str>, Box<str>>) -> Self {
         let mut sorted: Vec<_> = terms.iter().collect();
         sorted.sort_unstable();
-        let mut names = HashMap::with_capacity(terms.len());
+        let mut terms_by_iri = HashMap::with_capacity(terms.len());
         // Never compact to a core term or keyword, since it would expand to a different IRI.
-        let is_free =
+        let is_unreserved =
             |term: &str| core::expand(term).is_none() && !["id", "type"].contains(&term) && !term.starts_with('@');
-        for (term, iri) in sorted.iter().filter(|(term, _)| is_free(term)) {
-            names.entry((*iri).clone()).or_insert_with(|| (*term).clone());
+        for (term, iri) in sorted.iter().filter(|(term, _)| is_unreserved(term)) {
+            terms_by_iri.entry((*iri).clone()).or_insert_with(|| (*term).clone());
         }
-        let may_begin = |iri: &str| iri.ends_with(['/', '#', ':', '?', '=']);
+        let is_namespace = |iri: &str| iri.ends_with(['/', '#', ':', '?', '=']);
         let mut prefixes: Vec<_> = sorted
             .iter()
-            .filter(|(_, iri)| may_begin(iri))
+            .filter(|(_, iri)| is_namespace(iri))
             .map(|(term, iri)| ((*iri).clone(), (*term).clone()))
             .collect();
         prefixes.sort_by_key(|(iri, _)| std::cmp::Reverse(iri.len()));
-        Self { url: url.into(), terms, names, prefixes }
+        Self { url: url.into(), terms, terms_by_iri, prefixes }
     }
 
-    pub(crate) fn at(&self, url: &str) -> Self {
+    pub(crate) fn with_url(&self, url: &str) -> Self {
         Self { url: url.into(), ..self.clone() }
     }
 
     /// Returns a content hash, and the terms as JSON.
-    pub(crate) fn stored(&self) -> (String, String) {
+    pub(crate) fn to_stored(&self) -> (String, String) {
         let terms: BTreeMap<_, _> = self.terms.iter().collect();
         let body = serde_json::to_string(&terms).expect("invariant: strings serialize");
-        (id_of(&body), body)
+        (hash_id(&body), body)
     }
 
     /// The inverse of [`JsonLdContext::to_stored`].
-    pub(crate) fn restored(url: &str, body: &str) -> serde_json::Result<Self> {
+    pub(crate) fn from_stored(url: &str, body: &str) -> serde_json::Result<Self> {
         Ok(Self::new(url, serde_json::from_str(body)?))
     }
 
@@ -68,30 +68,30 @@ impl Context {
 
     /// Expands a term or a prefixed name to an IRI.
     pub(crate) fn expand<'a>(&'a self, name: &'a str) -> Cow<'a, str> {
-        if let Some(known) = core::expand(name).or_else(|| self.terms.get(name).map(|iri| &**iri)) {
-            return known.into();
+        if let Some(iri) = core::expand(name).or_else(|| self.terms.get(name).map(|iri| &**iri)) {
+            return iri.into();
         }
         let Some((prefix, rest)) = name.split_once(':') else {
             return format!("{}{name}", core::DEFAULT_VOCABULARY).into();
         };
-        match core::prefix(prefix).or_else(|| self.terms.get(prefix).map(|iri| &**iri)) {
-            Some(begins) if !rest.starts_with("//") => format!("{begins}{rest}").into(),
+        match core::expand_prefix(prefix).or_else(|| self.terms.get(prefix).map(|iri| &**iri)) {
+            Some(namespace) if !rest.starts_with("//") => format!("{namespace}{rest}").into(),
             _ => name.into(),
         }
     }
 
     /// Returns the shortest name that expands to `iri`.
     pub(crate) fn compact<'a>(&'a self, iri: &'a str) -> Cow<'a, str> {
-        if let Some(term) = core::compact(iri).or_else(|| self.names.get(iri).map(|term| &**term)) {
+        if let Some(term) = core::compact(iri).or_else(|| self.terms_by_iri.get(iri).map(|term| &**term)) {
             return term.into();
         }
         // A name that this context defines would expand to a different IRI.
-        if let Some(name) = core::unknown(iri).filter(|name| !self.terms.contains_key(&**name)) {
+        if let Some(name) = core::strip_default_vocabulary(iri).filter(|name| !self.terms.contains_key(&**name)) {
             return name;
         }
-        let own = self.prefixes.iter().map(|(begins, prefix)| (&**begins, &**prefix));
-        let prefixed = own.chain(core::PREFIXES).find_map(|(begins, prefix)| {
-            let rest = iri.strip_prefix(begins).filter(|rest| !rest.is_empty() && !rest.starts_with("//"))?;
+        let own = self.prefixes.iter().map(|(namespace, prefix)| (&**namespace, &**prefix));
+        let prefixed = own.chain(core::PREFIXES).find_map(|(namespace, prefix)| {
+            let rest = iri.strip_prefix(namespace).filter(|rest| !rest.is_empty() && !rest.starts_with("//"))?;
             Some(format!("{prefix}:{rest}"))
         });
         prefixed.map_or(iri.into(), Cow::Owned)
@@ -99,7 +99,7 @@ impl Context {
 }
 
 /// The first 128 bits of the SHA-256 hash, in hex.
-pub(super) fn id_of(text: &str) -> String {
+pub(super) fn hash_id(text: &str) -> String {
     digest(&SHA256, text.as_bytes()).as_ref()[..16].iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
@@ -107,15 +107,15 @@ pub(super) fn id_of(text: &str) -> String {
 pub(crate) mod tests {
     use super::*;
 
-    pub(crate) fn context(terms: &[(&str, &str)]) -> Context {
-        Context::new(
+    pub(crate) fn context(terms: &[(&str, &str)]) -> JsonLdContext {
+        JsonLdContext::new(
             "http://c.example/a.jsonld",
             terms.iter().map(|(term, iri)| ((*term).into(), (*iri).into())).collect(),
         )
     }
 
     #[test]
-    fn names_are_expanded_and_come_back() {
+    fn names_round_trip() {
         let context =
             context(&[("Room", "https://ex.org/Room"), ("ex", "https://ex.org/"), ("value", "https://ex.org/v")]);
         for (name, iri) in [
@@ -132,6 +132,6 @@ pub(crate) mod tests {
         // The context defines `Room` differently, so the short name cannot be used.
         let hidden = "https://uri.etsi.org/ngsi-ld/default-context/Room";
         assert_eq!(context.compact(hidden), "ngsi-ld:default-context/Room");
-        assert_eq!(Context::default().compact(hidden), "Room");
+        assert_eq!(JsonLdContext::default().compact(hidden), "Room");
     }
 }

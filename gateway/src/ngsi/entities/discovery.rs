@@ -8,17 +8,17 @@ use axum::response::Response;
 use hyper::{HeaderMap, Uri};
 use serde_json::{Value, json};
 
-use super::index;
-use super::parameters::Parameters;
-use super::scan::{Candidates, Scan, Search};
+use super::parameters::QueryParameters;
+use super::scan::{Candidates, EntityScan, EntitySearch};
+use super::type_index;
 use crate::http::request::PathParams;
-use crate::ngsi::context::Context;
+use crate::ngsi::context::JsonLdContext;
 use crate::ngsi::entity::Entity;
-use crate::ngsi::error::{Error, Kind};
-use crate::ngsi::names::expanded;
-use crate::ngsi::request::{Asker, ReadAccess, accepted, context, found};
-use crate::ngsi::subscriptions::endpoint::Accept;
-use crate::ngsi::{App, AppState};
+use crate::ngsi::error::{Error, ErrorKind};
+use crate::ngsi::names::expand_name;
+use crate::ngsi::request::{NgsiCaller, ReadAccess, context_from_headers, negotiate_media_type, ok_response};
+use crate::ngsi::subscriptions::endpoint::MediaType;
+use crate::ngsi::{AppState, NgsiApp};
 
 /// The limit on distinct (type, attribute) pairs in one summary.
 const MAX_PAIRS: usize = 100_000;
@@ -30,14 +30,14 @@ pub(crate) async fn list_types(
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Error> {
-    let request = Discovery::new(&app, caller, &headers).await?;
-    let details = Parameters::of(&uri, &["details", "local"])?.flag("details")?;
+    let request = DiscoveryRequest::new(&app, caller, &headers).await?;
+    let details = QueryParameters::parse(&uri, &["details", "local"])?.flag("details")?;
     let search = request.search(None);
     let types = if !details && search.visibility.includes_all(&app.store, &search.tenant).await? {
-        let names = index::types(&mut *app.long_reads.begin_step().await?, &search.tenant).await?;
+        let names = type_index::types(&mut *app.long_reads.begin_step().await?, &search.tenant).await?;
         names.into_iter().map(|name| (name.into(), TypeSummary::default())).collect()
     } else {
-        Summary::of(&app, &search).await?.types
+        EntitySummary::scan(&app, &search).await?.types
     };
     let describe = |name: &str, summary: &TypeSummary| {
         json!({
@@ -57,16 +57,16 @@ pub(crate) async fn list_types(
 pub(crate) async fn get_type(
     State(app): AppState,
     ReadAccess(caller): ReadAccess,
-    PathParams(written): PathParams<String>,
+    PathParams(raw_name): PathParams<String>,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Error> {
-    let request = Discovery::new(&app, caller, &headers).await?;
-    Parameters::of(&uri, &["local"])?;
-    let name = expanded(&request.context, &written, "type")?;
-    let summary = Summary::of(&app, &request.search(Some(&[&name]))).await?;
+    let request = DiscoveryRequest::new(&app, caller, &headers).await?;
+    QueryParameters::parse(&uri, &["local"])?;
+    let name = expand_name(&request.context, &raw_name, "type")?;
+    let summary = EntitySummary::scan(&app, &request.search(Some(&[&name]))).await?;
     let summary = summary.types.get(&*name);
-    let summary = summary.ok_or_else(|| Error::not_found(format!("no entity has the type {written}")))?;
+    let summary = summary.ok_or_else(|| Error::not_found(format!("no entity has the type {raw_name}")))?;
     let details = summary.attributes.iter().map(|(name, kinds)| {
         json!({"id": name, "type": "Attribute", "attributeName": request.context.compact(name), "attributeTypes": kinds})
     });
@@ -83,9 +83,9 @@ pub(crate) async fn list_attributes(
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Error> {
-    let request = Discovery::new(&app, caller, &headers).await?;
-    let details = Parameters::of(&uri, &["details", "local"])?.flag("details")?;
-    let attributes = Summary::of(&app, &request.search(None)).await?.attributes;
+    let request = DiscoveryRequest::new(&app, caller, &headers).await?;
+    let details = QueryParameters::parse(&uri, &["details", "local"])?.flag("details")?;
+    let attributes = EntitySummary::scan(&app, &request.search(None)).await?.attributes;
     Ok(request.respond(if details {
         attributes.iter().map(|(name, summary)| request.attribute(name, summary)).collect()
     } else {
@@ -98,16 +98,16 @@ pub(crate) async fn list_attributes(
 pub(crate) async fn get_attribute(
     State(app): AppState,
     ReadAccess(caller): ReadAccess,
-    PathParams(written): PathParams<String>,
+    PathParams(raw_name): PathParams<String>,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Error> {
-    let request = Discovery::new(&app, caller, &headers).await?;
-    Parameters::of(&uri, &["local"])?;
-    let name = expanded(&request.context, &written, "attribute")?;
-    let summary = Summary::of(&app, &request.search(None)).await?;
+    let request = DiscoveryRequest::new(&app, caller, &headers).await?;
+    QueryParameters::parse(&uri, &["local"])?;
+    let name = expand_name(&request.context, &raw_name, "attribute")?;
+    let summary = EntitySummary::scan(&app, &request.search(None)).await?;
     let summary = summary.attributes.get(&*name);
-    let summary = summary.ok_or_else(|| Error::not_found(format!("no entity has the attribute {written}")))?;
+    let summary = summary.ok_or_else(|| Error::not_found(format!("no entity has the attribute {raw_name}")))?;
     let mut body = request.attribute(&name, summary);
     body["attributeCount"] = summary.instances.into();
     body["attributeTypes"] = json!(summary.kinds);
@@ -115,22 +115,22 @@ pub(crate) async fn get_attribute(
 }
 
 /// The caller, media type and context, which all four handlers need.
-struct Discovery {
-    caller: Asker,
-    accept: Accept,
-    context: Arc<Context>,
+struct DiscoveryRequest {
+    caller: NgsiCaller,
+    accept: MediaType,
+    context: Arc<JsonLdContext>,
 }
 
-impl Discovery {
-    async fn new(app: &App, caller: Asker, headers: &HeaderMap) -> Result<Self, Error> {
-        let accept = accepted(headers, false)?;
-        caller.existing(app)?;
-        Ok(Self { accept, context: context(app, &caller, headers).await?, caller })
+impl DiscoveryRequest {
+    async fn new(app: &NgsiApp, caller: NgsiCaller, headers: &HeaderMap) -> Result<Self, Error> {
+        let accept = negotiate_media_type(headers, false)?;
+        caller.existing_tenant(app)?;
+        Ok(Self { accept, context: context_from_headers(app, &caller, headers).await?, caller })
     }
 
-    fn search(&self, types: Option<&[&str]>) -> Search {
+    fn search(&self, types: Option<&[&str]>) -> EntitySearch {
         let (tenant, visibility) = (self.caller.tenant.clone(), self.caller.visibility());
-        Search { tenant, visibility, candidates: Candidates::of_types(types), filter: None }
+        EntitySearch { tenant, visibility, candidates: Candidates::from_types(types), filter: None }
     }
 
     fn compact_all<'n>(&self, names: impl IntoIterator<Item = &'n Box<str>>) -> Value {
@@ -145,20 +145,20 @@ impl Discovery {
     }
 
     fn respond(&self, mut body: Value) -> Response {
-        if self.accept == Accept::JsonLd {
+        if self.accept == MediaType::JsonLd {
             let objects = match &mut body {
                 Value::Array(objects) => &mut objects[..],
                 object => std::slice::from_mut(object),
             };
             objects.iter_mut().for_each(|object| object["@context"] = self.context.reference().into());
         }
-        self.caller.answer(found(self.accept, &self.context, body.to_string()))
+        self.caller.respond(ok_response(self.accept, &self.context, body.to_string()))
     }
 }
 
 /// Types and attributes by their expanded names.
 #[derive(Default)]
-struct Summary {
+struct EntitySummary {
     types: BTreeMap<Box<str>, TypeSummary>,
     attributes: BTreeMap<Box<str>, AttributeSummary>,
     pairs: usize,
@@ -178,9 +178,9 @@ struct AttributeSummary {
     types: BTreeSet<Box<str>>,
 }
 
-impl Summary {
-    async fn of(app: &App, search: &Search) -> Result<Self, Error> {
-        let (mut scan, mut summary) = (Scan::new(app, search), Self::default());
+impl EntitySummary {
+    async fn scan(app: &NgsiApp, search: &EntitySearch) -> Result<Self, Error> {
+        let (mut scan, mut summary) = (EntityScan::new(app, search), Self::default());
         while let Some(matches) = scan.next().await? {
             matches.iter().try_for_each(|found| summary.add(&found.stored.entity))?;
         }
@@ -208,7 +208,7 @@ impl Summary {
                 let reason = format!(
                     "the entities have more than {MAX_PAIRS} combinations of a type and an attribute; ask for types/{{type}}"
                 );
-                return Err(Error::new(Kind::TooManyResults, reason));
+                return Err(Error::new(ErrorKind::TooManyResults, reason));
             }
         }
         Ok(())

@@ -1,40 +1,41 @@
 //! Pages of entities, in the order of their creation.
 
-use super::scan::{Candidates, Match, Scan, Search};
-use super::{Stored, index};
-use crate::ngsi::App;
-use crate::ngsi::error::{Error, Kind};
+use super::scan::{Candidates, EntityScan, EntitySearch, ScanMatch};
+use super::{StoredEntity, type_index};
+use crate::ngsi::NgsiApp;
+use crate::ngsi::error::{Error, ErrorKind};
 
 /// The limit on the total stored size of the entities in one response.
-const MAX_BYTES: usize = 32 << 20;
+const MAX_RESPONSE_BYTES: usize = 32 << 20;
 
 /// The part of a list that a client asks for.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Page {
+pub(crate) struct EntityPageRequest {
     pub(crate) offset: usize,
     pub(crate) limit: usize,
     /// Whether to count the whole list.
-    pub(crate) counts: bool,
+    pub(crate) with_count: bool,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Found {
-    pub(crate) entities: Vec<Stored>,
+pub(crate) struct EntityPage {
+    pub(crate) entities: Vec<StoredEntity>,
     /// The length of the whole list. Unless [`EntityPageRequest::with_count`] is set, it only shows whether there is a next
     /// page.
     pub(crate) total: usize,
     bytes: usize,
 }
 
-impl Found {
+impl EntityPage {
     /// Adds the next entity of the list.
-    fn push(&mut self, found: Match, page: Page) -> Result<(), Error> {
+    fn push(&mut self, found: ScanMatch, page: EntityPageRequest) -> Result<(), Error> {
         self.total += 1;
         if self.total > page.offset && self.entities.len() < page.limit {
             self.bytes += found.bytes;
-            if self.bytes > MAX_BYTES {
-                let reason = format!("the entities have more than {MAX_BYTES} bytes; ask for fewer with limit");
-                return Err(Error::new(Kind::TooManyResults, reason));
+            if self.bytes > MAX_RESPONSE_BYTES {
+                let reason =
+                    format!("the entities have more than {MAX_RESPONSE_BYTES} bytes; ask for fewer with limit");
+                return Err(Error::new(ErrorKind::TooManyResults, reason));
             }
             self.entities.push(found.stored);
         }
@@ -46,38 +47,43 @@ impl Found {
 ///
 /// # Errors
 /// When the entities cannot be read in time, or are too large.
-pub(crate) async fn find(app: &App, search: &Search, page: Page) -> Result<Found, Error> {
+pub(crate) async fn find(app: &NgsiApp, search: &EntitySearch, page: EntityPageRequest) -> Result<EntityPage, Error> {
     if let (Candidates::Types(types), None) = (&search.candidates, &search.filter)
         && search.visibility.includes_all(&app.store, &search.tenant).await?
     {
         return find_in_index(app, search, types, page).await;
     }
-    let (mut scan, mut found) = (Scan::new(app, search), Found::default());
-    while (page.counts || found.total <= page.offset + page.limit)
+    let (mut scan, mut found) = (EntityScan::new(app, search), EntityPage::default());
+    while (page.with_count || found.total <= page.offset + page.limit)
         && let Some(matches) = scan.next().await?
     {
-        matches.into_iter().try_for_each(|one| found.push(one, page))?;
+        matches.into_iter().try_for_each(|entity_match| found.push(entity_match, page))?;
     }
     Ok(found)
 }
 
 /// The fast path for a search that matches every entity of `types`: reads only the entities on the page.
-async fn find_in_index(app: &App, search: &Search, types: &[Box<str>], page: Page) -> Result<Found, Error> {
+async fn find_in_index(
+    app: &NgsiApp,
+    search: &EntitySearch,
+    types: &[Box<str>],
+    page: EntityPageRequest,
+) -> Result<EntityPage, Error> {
     let mut store = app.long_reads.begin_step().await?;
-    let count = if page.counts { Some(index::count(&mut store, &search.tenant, types).await?) } else { None };
+    let count = if page.with_count { Some(type_index::count(&mut store, &search.tenant, types).await?) } else { None };
     let first = match (page.limit, page.offset) {
         (0, _) => None,
         (_, 0) => Some(0),
-        (_, offset) => index::row_at(&mut store, &search.tenant, types, offset).await?,
+        (_, offset) => type_index::row_at(&mut store, &search.tenant, types, offset).await?,
     };
     drop(store);
-    let mut found = Found { total: page.offset, ..Found::default() };
+    let mut found = EntityPage { total: page.offset, ..EntityPage::default() };
     if let Some(first) = first {
         // One entity past the page shows whether there is a next page.
-        let mut scan = Scan::new(app, search).range(first, page.limit + 1);
+        let mut scan = EntityScan::new(app, search).range(first, page.limit + 1);
         while let Some(matches) = scan.next().await? {
-            matches.into_iter().try_for_each(|one| found.push(one, page))?;
+            matches.into_iter().try_for_each(|entity_match| found.push(entity_match, page))?;
         }
     }
-    Ok(Found { total: count.unwrap_or(found.total), ..found })
+    Ok(EntityPage { total: count.unwrap_or(found.total), ..found })
 }

@@ -6,16 +6,16 @@ use hyper::header::{CONTENT_TYPE, LINK};
 use hyper::{HeaderMap, Uri};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-use super::listing::Page;
+use super::listing::EntityPageRequest;
 use crate::http::request::{parameter, query};
-use crate::ngsi::error::{Error, Kind};
+use crate::ngsi::error::{Error, ErrorKind};
 
 const DEFAULT_LIMIT: usize = 20;
 const MAX_LIMIT: usize = 1_000;
 const COUNT_HEADER: &str = "NGSILD-Results-Count";
 
 /// Parameters with comma-separated values. Many HTTP libraries repeat a parameter to send a list.
-const LISTS: [&str; 11] =
+const LIST_PARAMETERS: [&str; 11] =
     ["id", "type", "attrs", "pick", "omit", "options", "datasetId", "drop", "keep", "expandValues", "jsonKeys"];
 
 /// Parameters of the standard that Tidegate does not have. They can also be fields of a query's body.
@@ -42,31 +42,31 @@ pub(super) const UNSUPPORTED: [&str; 16] = [
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'*').remove(b':');
 
 /// The query parameters of a request, with repeated ones merged.
-pub(crate) struct Parameters<'a>(Vec<(Cow<'a, str>, Cow<'a, str>)>);
+pub(crate) struct QueryParameters<'a>(Vec<(Cow<'a, str>, Cow<'a, str>)>);
 
-impl<'a> Parameters<'a> {
+impl<'a> QueryParameters<'a> {
     pub(crate) const PAGING: [&'static str; 3] = ["limit", "offset", "count"];
 
     /// # Errors
     /// If a parameter is not in `known`, or has two different values and is not a list.
-    pub(crate) fn of(uri: &'a Uri, known: &[&str]) -> Result<Self, Error> {
-        let mut all: Vec<(Cow<'a, str>, Cow<'a, str>)> = Vec::new();
+    pub(crate) fn parse(uri: &'a Uri, known: &[&str]) -> Result<Self, Error> {
+        let mut pairs: Vec<(Cow<'a, str>, Cow<'a, str>)> = Vec::new();
         for (name, value) in query(uri) {
             if !known.contains(&&*name) {
                 return Err(if UNSUPPORTED.contains(&&*name) {
-                    Error::bad(format!("{name}: is not supported"))
+                    Error::bad_request(format!("{name}: is not supported"))
                 } else {
-                    Error::new(Kind::InvalidRequest, format!("'{name}' is not a parameter of this request"))
+                    Error::new(ErrorKind::InvalidRequest, format!("'{name}' is not a parameter of this request"))
                 });
             }
-            match all.iter_mut().find(|(known, _)| *known == name) {
-                None => all.push((name, value)),
+            match pairs.iter_mut().find(|(known, _)| *known == name) {
+                None => pairs.push((name, value)),
                 Some((_, first)) if *first == value => {}
-                Some((_, list)) if LISTS.contains(&&*name) => list.to_mut().extend([",", &value]),
-                Some(_) => return Err(Error::new(Kind::InvalidRequest, format!("{name}: is given twice"))),
+                Some((_, list)) if LIST_PARAMETERS.contains(&&*name) => list.to_mut().extend([",", &value]),
+                Some(_) => return Err(Error::new(ErrorKind::InvalidRequest, format!("{name}: is given twice"))),
             }
         }
-        let parameters = Self(all);
+        let parameters = Self(pairs);
         parameters.flag("local")?;
         Ok(parameters)
     }
@@ -86,14 +86,14 @@ impl<'a> Parameters<'a> {
         match self.get(name).map(str::to_ascii_lowercase).as_deref() {
             None | Some("false") => Ok(false),
             Some("true") => Ok(true),
-            Some(_) => Err(Error::bad(format!("{name}: must be true or false"))),
+            Some(_) => Err(Error::bad_request(format!("{name}: must be true or false"))),
         }
     }
 
     /// Refuses empty values, such as those of unset shell variables, which would widen the selection.
     pub(super) fn refuse_empty(&self, names: &[&str]) -> Result<(), Error> {
         match self.0.iter().find(|(name, value)| value.is_empty() && names.contains(&&**name)) {
-            Some((name, _)) => Err(Error::bad(format!("{name}: is empty; give it a value"))),
+            Some((name, _)) => Err(Error::bad_request(format!("{name}: is empty; give it a value"))),
             None => Ok(()),
         }
     }
@@ -101,9 +101,10 @@ impl<'a> Parameters<'a> {
     /// Rejects values of `options` that are not in `known`.
     pub(crate) fn check_options(&self, known: &[&str]) -> Result<(), Error> {
         match self.list("options").into_iter().flatten().find(|option| !known.contains(option)) {
-            Some(option) => {
-                Err(Error::new(Kind::InvalidRequest, format!("options: '{option}' is not an option of this request")))
-            }
+            Some(option) => Err(Error::new(
+                ErrorKind::InvalidRequest,
+                format!("options: '{option}' is not an option of this request"),
+            )),
             None => Ok(()),
         }
     }
@@ -114,23 +115,29 @@ impl<'a> Parameters<'a> {
     }
 
     /// Parses `limit`, `offset` and `count`.
-    pub(crate) fn page(&self) -> Result<Page, Error> {
+    pub(crate) fn page(&self) -> Result<EntityPageRequest, Error> {
         let number = |name: &str, default: usize| match self.get(name).map(str::parse) {
             None => Ok(default),
             Some(Ok(number)) => Ok(number),
-            Some(Err(_)) => Err(Error::bad(format!("{name}: must be a number"))),
+            Some(Err(_)) => Err(Error::bad_request(format!("{name}: must be a number"))),
         };
-        let (limit, counts) = (number("limit", DEFAULT_LIMIT)?, self.flag("count")?);
-        if limit > MAX_LIMIT || limit == 0 && !counts {
-            return Err(Error::bad(format!("limit: must be 1 to {MAX_LIMIT}, or 0 with count=true")));
+        let (limit, with_count) = (number("limit", DEFAULT_LIMIT)?, self.flag("count")?);
+        if limit > MAX_LIMIT || limit == 0 && !with_count {
+            return Err(Error::bad_request(format!("limit: must be 1 to {MAX_LIMIT}, or 0 with count=true")));
         }
         // Clamp the offset so that adding the limit cannot overflow on 32-bit targets. No list is that long.
         let offset = number("offset", 0)?.min(i32::MAX as usize);
-        Ok(Page { offset, limit, counts })
+        Ok(EntityPageRequest { offset, limit, with_count })
     }
 
     /// Adds the links to the previous and the next page, and the count, to the headers of a response.
-    pub(crate) fn add_paging_headers(&self, path: &str, page: Page, total: usize, headers: &mut HeaderMap) {
+    pub(crate) fn add_paging_headers(
+        &self,
+        path: &str,
+        page: EntityPageRequest,
+        total: usize,
+        headers: &mut HeaderMap,
+    ) {
         let media_type = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
         let media_type = media_type.unwrap_or("application/json").to_owned();
         let mut link = |offset: usize, relation: &str| {
@@ -149,7 +156,7 @@ impl<'a> Parameters<'a> {
         if page.limit > 0 && total > page.offset + page.limit {
             link(page.offset + page.limit, "next");
         }
-        if page.counts {
+        if page.with_count {
             headers.insert(COUNT_HEADER, total.into());
         }
     }

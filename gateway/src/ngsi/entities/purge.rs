@@ -4,19 +4,19 @@ use axum::extract::State;
 use axum::response::Response;
 use hyper::{HeaderMap, StatusCode, Uri};
 
-use super::parameters::Parameters;
-use super::scan::Scan;
-use super::selection::Selection;
-use super::{Changed, store};
+use super::parameters::QueryParameters;
+use super::scan::EntityScan;
+use super::selection::EntitySelection;
+use super::{EntityChange, commit_changes};
 use crate::ngsi::AppState;
-use crate::ngsi::context::Context;
+use crate::ngsi::context::JsonLdContext;
 use crate::ngsi::entity::Entity;
 use crate::ngsi::error::Error;
-use crate::ngsi::names::{expanded, is_system_name};
-use crate::ngsi::request::{WriteAccess, context};
+use crate::ngsi::names::{expand_name, is_system_name};
+use crate::ngsi::request::{WriteAccess, context_from_headers};
 
 /// The part of each entity that a purge deletes.
-enum Target {
+enum PurgeTarget {
     Entity,
     /// The attributes listed in `drop`.
     Attributes(Vec<Box<str>>),
@@ -24,14 +24,16 @@ enum Target {
     OtherAttributes(Vec<Box<str>>),
 }
 
-impl Target {
-    fn of(parameters: &Parameters<'_>, context: &Context) -> Result<Self, Error> {
+impl PurgeTarget {
+    fn from_parameters(parameters: &QueryParameters<'_>, context: &JsonLdContext) -> Result<Self, Error> {
         let names = |parameter: &str, list: Vec<&str>| {
             let expand = |name: &str| {
                 if is_system_name(name) {
-                    return Err(Error::bad(format!("{parameter}: '{name}' is not an attribute and is never deleted")));
+                    return Err(Error::bad_request(format!(
+                        "{parameter}: '{name}' is not an attribute and is never deleted"
+                    )));
                 }
-                Ok(expanded(context, name, parameter)?.into())
+                Ok(expand_name(context, name, parameter)?.into())
             };
             list.into_iter().map(expand).collect::<Result<_, _>>()
         };
@@ -39,19 +41,19 @@ impl Target {
             (None, None) => Ok(Self::Entity),
             (Some(drop), None) => names("drop", drop).map(Self::Attributes),
             (None, Some(keep)) => names("keep", keep).map(Self::OtherAttributes),
-            (Some(_), Some(_)) => Err(Error::bad("drop and keep cannot be combined")),
+            (Some(_), Some(_)) => Err(Error::bad_request("drop and keep cannot be combined")),
         }
     }
 
     /// Returns the purged entity, or `None` if the whole entity is deleted.
-    fn remainder(&self, entity: &Entity) -> Option<Entity> {
-        let (names, stay) = match self {
+    fn apply(&self, entity: &Entity) -> Option<Entity> {
+        let (names, keep_listed) = match self {
             Self::Entity => return None,
             Self::Attributes(names) => (names, false),
             Self::OtherAttributes(names) => (names, true),
         };
         let mut entity = entity.clone();
-        entity.attributes.retain(|attribute| names.contains(&attribute.name) == stay);
+        entity.attributes.retain(|attribute| names.contains(&attribute.name) == keep_listed);
         Some(entity)
     }
 }
@@ -63,15 +65,15 @@ pub(crate) async fn purge(
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Error> {
-    let context = context(&app, &caller, &headers).await?;
-    let known = [Selection::PARAMETERS, &["attrs", "drop", "keep"]].concat();
-    let parameters = Parameters::of(&uri, &known)?;
+    let context = context_from_headers(&app, &caller, &headers).await?;
+    let known = [EntitySelection::PARAMETERS, &["attrs", "drop", "keep"]].concat();
+    let parameters = QueryParameters::parse(&uri, &known)?;
     parameters.refuse_empty(&known)?;
-    let selection = Selection::of(&parameters, &context)?;
-    let target = Target::of(&parameters, &context)?;
-    let tenant = caller.existing(&app)?;
-    let search = selection.clone().search(&caller);
-    let mut scan = Scan::new(&app, &search).without_deadline();
+    let selection = EntitySelection::from_parameters(&parameters, &context)?;
+    let target = PurgeTarget::from_parameters(&parameters, &context)?;
+    let tenant = caller.existing_tenant(&app)?;
+    let search = selection.clone().into_search(&caller);
+    let mut scan = EntityScan::new(&app, &search).without_deadline();
     while let Some(matches) = scan.next().await? {
         let ids = || matches.iter().map(|found| &*found.stored.entity.id);
         let _locks = app.entities.lock(tenant, ids()).await;
@@ -79,16 +81,16 @@ pub(crate) async fn purge(
         for id in ids() {
             // The entity may have changed between the scan and the lock.
             let current = app.entities.get(tenant, id).await?;
-            let Some(before) = current.filter(|stored| selection.selects(&stored.entity)) else { continue };
-            let after = target.remainder(&before.entity);
+            let Some(before) = current.filter(|stored| selection.matches(&stored.entity)) else { continue };
+            let after = target.apply(&before.entity);
             if after.as_ref().is_none_or(|after| after.attributes.len() < before.entity.attributes.len()) {
                 let after = after.map(|after| Entity { modified_ms: now_ms, ..after });
-                changes.push(Changed { before: Some(before), after });
+                changes.push(EntityChange { before: Some(before), after });
             }
         }
         if !changes.is_empty() {
-            store(&app, tenant, changes).await?;
+            commit_changes(&app, tenant, changes).await?;
         }
     }
-    Ok(caller.answer(StatusCode::NO_CONTENT))
+    Ok(caller.respond(StatusCode::NO_CONTENT))
 }

@@ -48,8 +48,8 @@ impl QueryBody {
     }
 
     pub(super) fn text(&self, name: &str) -> Result<Option<&str>, InvalidInput> {
-        let refused = || InvalidInput::new(name, "must be a string that is not empty");
-        self.get(name).map(|value| value.as_str().filter(|text| !text.is_empty()).ok_or_else(refused)).transpose()
+        let invalid = || InvalidInput::new(name, "must be a string that is not empty");
+        self.get(name).map(|value| value.as_str().filter(|text| !text.is_empty()).ok_or_else(invalid)).transpose()
     }
 
     pub(super) fn list(&self, name: &str) -> Result<Option<Vec<&str>>, InvalidInput> {

@@ -6,30 +6,30 @@ use axum::response::Response;
 use hyper::HeaderMap;
 use hyper::header::LINK;
 
-use super::Stored;
-use super::parameters::Parameters;
+use super::StoredEntity;
+use super::parameters::QueryParameters;
 use super::query_body::QueryBody;
-use super::selection::attributes;
+use super::selection::expand_attrs;
 use crate::base::json::InvalidInput;
-use crate::ngsi::context::Context;
+use crate::ngsi::context::JsonLdContext;
 use crate::ngsi::entity::Entity;
-use crate::ngsi::entity::geojson::feature;
-use crate::ngsi::entity::reading::NONE;
-use crate::ngsi::entity::rendering::{Format, Members, View};
-use crate::ngsi::error::{Error, Kind};
-use crate::ngsi::names::{expanded, is_uri};
-use crate::ngsi::request::{accepted, found};
-use crate::ngsi::subscriptions::endpoint::Accept;
-use crate::ngsi::subscriptions::notifier::{link, with_context};
+use crate::ngsi::entity::geojson::to_feature;
+use crate::ngsi::entity::parse::NONE;
+use crate::ngsi::entity::render::{EntityFormat, EntityRenderer, Projection};
+use crate::ngsi::error::{Error, ErrorKind};
+use crate::ngsi::names::{expand_name, is_uri};
+use crate::ngsi::request::{negotiate_media_type, ok_response};
+use crate::ngsi::subscriptions::endpoint::MediaType;
+use crate::ngsi::subscriptions::notifier::{context_link, with_context};
 
 pub(super) struct Representation {
-    context: Arc<Context>,
-    accept: Accept,
+    context: Arc<JsonLdContext>,
+    accept: MediaType,
     /// Whether the context goes into the body rather than into a `Link` header.
     embeds_context: bool,
-    format: Format,
-    system: bool,
-    pub(super) members: Members,
+    format: EntityFormat,
+    with_system_times: bool,
+    pub(super) projection: Projection,
     datasets: Vec<Box<str>>,
     language: Option<Box<str>>,
     /// The compacted name of the attribute that becomes the geometry of a GeoJSON feature.
@@ -42,41 +42,42 @@ impl Representation {
 
     /// # Errors
     /// If a parameter, body field or header is invalid.
-    pub(super) fn of(
-        parameters: &Parameters<'_>,
+    pub(super) fn from_request(
+        parameters: &QueryParameters<'_>,
         body: Option<&QueryBody>,
         headers: &HeaderMap,
-        context: Arc<Context>,
+        context: Arc<JsonLdContext>,
     ) -> Result<Self, Error> {
-        let accept = accepted(headers, true)?;
+        let accept = negotiate_media_type(headers, true)?;
         let list = |name: &str| from_url_or_body(name, parameters.list(name), body.map(|body| body.list(name)));
-        let projection = |name: &str| {
+        let projected_names = |name: &str| {
             let names = list(name)?.map(|list| list.into_iter().flat_map(|names| names.split('|')));
-            names.map(|names| Members::names(names, &context, name)).transpose()
+            names.map(|names| Projection::expand_names(names, &context, name)).transpose()
         };
-        let members = match (attributes(list("attrs")?, &context)?, projection("pick")?, projection("omit")?) {
-            (Some(attributes), None, None) => Members::Attributes(attributes),
-            (None, Some(pick), None) => Members::Pick(pick),
-            (None, None, Some(omit)) => Members::Omit(omit),
-            (None, None, None) => Members::All,
-            _ => return Err(Error::bad("attrs, pick and omit cannot be combined")),
-        };
+        let projection =
+            match (expand_attrs(list("attrs")?, &context)?, projected_names("pick")?, projected_names("omit")?) {
+                (Some(attributes), None, None) => Projection::Attributes(attributes),
+                (None, Some(pick), None) => Projection::Pick(pick),
+                (None, None, Some(omit)) => Projection::Omit(omit),
+                (None, None, None) => Projection::All,
+                _ => return Err(Error::bad_request("attrs, pick and omit cannot be combined")),
+            };
         let datasets = list("datasetId")?.unwrap_or_default();
         if let Some(dataset) = datasets.iter().find(|dataset| **dataset != NONE && !is_uri(dataset)) {
-            return Err(Error::bad(format!("datasetId: '{dataset}' must be a URI, or {NONE}")));
+            return Err(Error::bad_request(format!("datasetId: '{dataset}' must be a URI, or {NONE}")));
         }
         let geometry_property = parameters.get("geometryProperty");
-        if geometry_property.is_some() && accept != Accept::GeoJson {
-            return Err(Error::bad("geometryProperty: needs the header Accept: application/geo+json"));
+        if geometry_property.is_some() && accept != MediaType::GeoJson {
+            return Err(Error::bad_request("geometryProperty: needs the header Accept: application/geo+json"));
         }
-        let geometry_property = expanded(&context, geometry_property.unwrap_or("location"), "geometryProperty")?;
-        parameters.check_options(&[&Format::NAMES[..], &["sysAttrs"]].concat())?;
+        let geometry_property = expand_name(&context, geometry_property.unwrap_or("location"), "geometryProperty")?;
+        parameters.check_options(&[&EntityFormat::NAMES[..], &["sysAttrs"]].concat())?;
         Ok(Self {
             accept,
-            embeds_context: accept == Accept::JsonLd || accept == Accept::GeoJson && !prefers_plain_json(headers),
-            format: format(parameters)?,
-            system: parameters.has_option("sysAttrs") || parameters.flag("sysAttrs")?,
-            members,
+            embeds_context: accept == MediaType::JsonLd || accept == MediaType::GeoJson && !prefers_plain_json(headers),
+            format: requested_format(parameters)?,
+            with_system_times: parameters.has_option("sysAttrs") || parameters.flag("sysAttrs")?,
+            projection,
             datasets: datasets.into_iter().map(Box::from).collect(),
             language: from_url_or_body("lang", parameters.get("lang"), body.map(|body| body.text("lang")))?
                 .map(Box::from),
@@ -85,13 +86,13 @@ impl Representation {
         })
     }
 
-    pub(super) fn one(&self, entity: &Entity) -> Response {
-        self.response(self.with_context(self.render(entity)))
+    pub(super) fn entity_response(&self, entity: &Entity) -> Response {
+        self.build_response(self.with_context(self.render(entity)))
     }
 
-    pub(super) fn list(&self, entities: &[Stored]) -> Response {
+    pub(super) fn list_response(&self, entities: &[StoredEntity]) -> Response {
         let entities = entities.iter().map(|stored| self.render(&stored.entity));
-        self.response(if self.accept == Accept::GeoJson {
+        self.build_response(if self.accept == MediaType::GeoJson {
             let features = entities.collect::<Vec<_>>().join(",");
             self.with_context(format!("{{\"type\":\"FeatureCollection\",\"features\":[{features}]}}"))
         } else {
@@ -100,27 +101,27 @@ impl Representation {
     }
 
     fn render(&self, entity: &Entity) -> String {
-        let view = View {
+        let view = EntityRenderer {
             context: &self.context,
             format: self.format,
-            system: self.system,
-            members: &self.members,
+            with_system_times: self.with_system_times,
+            projection: &self.projection,
             datasets: &self.datasets,
             language: self.language.as_deref(),
             related: None,
         };
-        let entity = view.entity(entity).finish();
-        if self.accept == Accept::GeoJson { feature(&entity, &self.geometry_property) } else { entity }
+        let entity = view.render_entity(entity).finish();
+        if self.accept == MediaType::GeoJson { to_feature(&entity, &self.geometry_property) } else { entity }
     }
 
     fn with_context(&self, object: String) -> String {
         if self.embeds_context { with_context(&object, self.context.reference()) } else { object }
     }
 
-    fn response(&self, body: String) -> Response {
-        let mut response = found(self.accept, &self.context, body);
-        if self.accept == Accept::GeoJson && !self.embeds_context {
-            response.headers_mut().extend(link(self.context.reference()).parse().ok().map(|link| (LINK, link)));
+    fn build_response(&self, body: String) -> Response {
+        let mut response = ok_response(self.accept, &self.context, body);
+        if self.accept == MediaType::GeoJson && !self.embeds_context {
+            response.headers_mut().extend(context_link(self.context.reference()).parse().ok().map(|link| (LINK, link)));
         }
         response
     }
@@ -130,12 +131,21 @@ impl Representation {
 ///
 /// # Errors
 /// If `format` has an unknown value.
-pub(super) fn format(parameters: &Parameters<'_>) -> Result<Format, Error> {
+pub(super) fn requested_format(parameters: &QueryParameters<'_>) -> Result<EntityFormat, Error> {
     let Some(name) = parameters.get("format") else {
-        return Ok(parameters.list("options").into_iter().flatten().rev().find_map(Format::named).unwrap_or_default());
+        return Ok(parameters
+            .list("options")
+            .into_iter()
+            .flatten()
+            .rev()
+            .find_map(EntityFormat::from_name)
+            .unwrap_or_default());
     };
-    Format::named(name).ok_or_else(|| {
-        Error::new(Kind::InvalidRequest, format!("format: '{name}' is not one of {}", Format::NAMES.join(", ")))
+    EntityFormat::from_name(name).ok_or_else(|| {
+        Error::new(
+            ErrorKind::InvalidRequest,
+            format!("format: '{name}' is not one of {}", EntityFormat::NAMES.join(", ")),
+        )
     })
 }
 

@@ -10,20 +10,20 @@ use std::time::{Duration, Instant};
 use futures_util::TryStreamExt as _;
 use sqlx::{QueryBuilder, Row as _};
 
-use super::index::{self, ANY_TYPE};
-use super::{Stored, read};
+use super::type_index::{self, ANY_TYPE};
+use super::{StoredEntity, parse_row};
 use crate::base::message::Tenant;
 use crate::http::problem::Problem;
-use crate::ngsi::App;
+use crate::ngsi::NgsiApp;
 use crate::ngsi::entity::Entity;
 use crate::ngsi::error::Error;
-use crate::ngsi::visibility::Visibility;
+use crate::ngsi::visibility::EntityVisibility;
 use crate::store::StoreError;
 
 /// A step ends at the first of these limits, after at least one entity.
-const STEP_ROWS: usize = 256;
-const STEP_BYTES: usize = 1 << 20;
-const STEP_TIME: Duration = Duration::from_millis(50);
+const MAX_STEP_ROWS: usize = 256;
+const MAX_STEP_BYTES: usize = 1 << 20;
+const MAX_STEP_TIME: Duration = Duration::from_millis(50);
 /// A scan may take this many times `store.read_seconds`, since it keeps no transaction open.
 const TIMEOUT_FACTOR: u32 = 6;
 
@@ -37,7 +37,7 @@ pub(crate) enum Candidates {
 
 impl Candidates {
     /// Entities that have one of `types`, or all entities if `types` is `None`.
-    pub(crate) fn of_types(types: Option<&[&str]>) -> Self {
+    pub(crate) fn from_types(types: Option<&[&str]>) -> Self {
         let mut types: Vec<Box<str>> = types.unwrap_or(&[ANY_TYPE]).iter().copied().map(Box::from).collect();
         types.sort_unstable();
         types.dedup();
@@ -46,26 +46,26 @@ impl Candidates {
 }
 
 /// A condition that the indexes cannot evaluate.
-pub(crate) type Filter = Arc<dyn Fn(&Entity) -> bool + Send + Sync>;
+pub(crate) type EntityFilter = Arc<dyn Fn(&Entity) -> bool + Send + Sync>;
 
 /// Selects the candidates that the user may read and that pass the filter.
 #[derive(Clone)]
-pub(crate) struct Search {
+pub(crate) struct EntitySearch {
     pub(crate) tenant: Tenant,
-    pub(crate) visibility: Visibility,
+    pub(crate) visibility: EntityVisibility,
     pub(crate) candidates: Candidates,
-    pub(crate) filter: Option<Filter>,
+    pub(crate) filter: Option<EntityFilter>,
 }
 
-pub(super) struct Match {
-    pub(super) stored: Stored,
+pub(super) struct ScanMatch {
+    pub(super) stored: StoredEntity,
     /// The stored size of the entity.
     pub(super) bytes: usize,
 }
 
-pub(super) struct Scan<'a> {
-    app: &'a App,
-    search: &'a Search,
+pub(super) struct EntityScan<'a> {
+    app: &'a NgsiApp,
+    search: &'a EntitySearch,
     /// The last row that was examined.
     after: i64,
     /// The rows of [`Candidates::Ids`], once they are looked up.
@@ -75,8 +75,8 @@ pub(super) struct Scan<'a> {
     deadline: Option<Instant>,
 }
 
-impl<'a> Scan<'a> {
-    pub(super) fn new(app: &'a App, search: &'a Search) -> Self {
+impl<'a> EntityScan<'a> {
+    pub(super) fn new(app: &'a NgsiApp, search: &'a EntitySearch) -> Self {
         let remaining = match &search.candidates {
             Candidates::Ids(ids) => Some(ids.len()),
             Candidates::Types(_) => None,
@@ -96,7 +96,7 @@ impl<'a> Scan<'a> {
     }
 
     /// Runs one step and returns its matches, which may be empty. Returns `None` at the end of the scan.
-    pub(super) async fn next(&mut self) -> Result<Option<Vec<Match>>, Error> {
+    pub(super) async fn next(&mut self) -> Result<Option<Vec<ScanMatch>>, Error> {
         if self.deadline.is_some_and(|deadline| Instant::now() > deadline) {
             let reason = "The query took too long. Narrow it by type or id, or raise store.read_seconds.";
             return Err(Problem::unavailable(reason).into());
@@ -113,7 +113,7 @@ impl<'a> Scan<'a> {
         let filter = self.search.filter.clone();
         let step = tokio::task::spawn_blocking(move || {
             let _permit = permit;
-            examine(&rows, filter.as_ref())
+            filter_rows(&rows, filter.as_ref())
         });
         let step = step.await.map_err(|_| Problem::internal("the query failed"))??;
         self.after = step.last_row;
@@ -121,19 +121,19 @@ impl<'a> Scan<'a> {
         Ok(Some(step.matches))
     }
 
-    async fn read_rows(&mut self) -> Result<Vec<Row>, Error> {
-        let Search { tenant, visibility, candidates, .. } = self.search;
-        let limit = self.remaining.map_or(STEP_ROWS, |remaining| remaining.min(STEP_ROWS));
+    async fn read_rows(&mut self) -> Result<Vec<RawEntityRow>, Error> {
+        let EntitySearch { tenant, visibility, candidates, .. } = self.search;
+        let limit = self.remaining.map_or(MAX_STEP_ROWS, |remaining| remaining.min(MAX_STEP_ROWS));
         if limit == 0 {
             return Ok(Vec::new());
         }
         let mut store = self.app.long_reads.begin_step().await?;
         let ids = match candidates {
-            Candidates::Types(types) => index::rows_after(&mut store, tenant, types, self.after, limit).await?,
+            Candidates::Types(types) => type_index::rows_after(&mut store, tenant, types, self.after, limit).await?,
             Candidates::Ids(ids) => {
                 let rows = match &mut self.rows_of_ids {
                     Some(rows) => rows,
-                    unknown => unknown.insert(index::rows_of(&mut store, tenant, ids).await?),
+                    unknown => unknown.insert(type_index::rows_by_id(&mut store, tenant, ids).await?),
                 };
                 rows[rows.partition_point(|row| *row <= self.after)..].iter().take(limit).copied().collect()
             }
@@ -141,14 +141,14 @@ impl<'a> Scan<'a> {
         // A hidden or deleted entity still yields a row, so that the scan moves past it.
         let mut query = QueryBuilder::new("SELECT wanted.value, CASE WHEN ");
         visibility.push_condition(&mut query);
-        query.push(" THEN body END FROM json_each(").push_bind(index::json_list(&ids));
+        query.push(" THEN body END FROM json_each(").push_bind(type_index::json_list(&ids));
         query.push(") AS wanted LEFT JOIN ngsi_entity ON ngsi_entity.id = wanted.value");
         let mut found = query.build().fetch(&mut *store);
         let (mut rows, mut bytes) = (Vec::with_capacity(ids.len()), 0);
-        while bytes < STEP_BYTES
+        while bytes < MAX_STEP_BYTES
             && let Some(row) = found.try_next().await?
         {
-            let row = Row { id: row.try_get(0)?, body: row.try_get(1)? };
+            let row = RawEntityRow { id: row.try_get(0)?, body: row.try_get(1)? };
             bytes += row.body.as_ref().map_or(0, String::len);
             rows.push(row);
         }
@@ -156,29 +156,29 @@ impl<'a> Scan<'a> {
     }
 }
 
-struct Row {
+struct RawEntityRow {
     id: i64,
     body: Option<String>,
 }
 
 #[derive(Default)]
-struct Step {
-    matches: Vec<Match>,
+struct ScanStep {
+    matches: Vec<ScanMatch>,
     examined: usize,
     last_row: i64,
 }
 
-fn examine(rows: &[Row], filter: Option<&Filter>) -> Result<Step, StoreError> {
-    let (started, mut step) = (Instant::now(), Step::default());
-    for Row { id, body } in rows {
+fn filter_rows(rows: &[RawEntityRow], filter: Option<&EntityFilter>) -> Result<ScanStep, StoreError> {
+    let (started, mut step) = (Instant::now(), ScanStep::default());
+    for RawEntityRow { id, body } in rows {
         if let Some(body) = body {
-            let stored = read(*id, body)?;
+            let stored = parse_row(*id, body)?;
             if filter.is_none_or(|filter| filter(&stored.entity)) {
-                step.matches.push(Match { stored, bytes: body.len() });
+                step.matches.push(ScanMatch { stored, bytes: body.len() });
             }
         }
         (step.examined, step.last_row) = (step.examined + 1, *id);
-        if started.elapsed() > STEP_TIME {
+        if started.elapsed() > MAX_STEP_TIME {
             break;
         }
     }

@@ -4,37 +4,37 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use super::parameters::Parameters;
+use super::parameters::QueryParameters;
 use super::query_body::QueryBody;
-use super::scan::{Candidates, Filter, Search};
+use super::scan::{Candidates, EntityFilter, EntitySearch};
 use crate::base::json::InvalidInput;
-use crate::ngsi::context::Context;
+use crate::ngsi::context::JsonLdContext;
 use crate::ngsi::entity::Entity;
-use crate::ngsi::entity::rendering::Members;
+use crate::ngsi::entity::render::Projection;
 use crate::ngsi::error::Error;
-use crate::ngsi::names::{expanded, is_system_name, is_uri};
+use crate::ngsi::names::{expand_name, is_system_name, is_uri};
 use crate::ngsi::query::geometry::{GeoQuery, check_fields};
 use crate::ngsi::query::scopes::ScopeQuery;
 use crate::ngsi::query::types::TypeSelection;
-use crate::ngsi::query::values::{ValueQuery, refuse_double_repetition, regex};
-use crate::ngsi::request::Asker;
-use crate::ngsi::subscriptions::subscription::{Selector, place, selectors};
+use crate::ngsi::query::values::{ValueQuery, compile_regex, refuse_double_repetition};
+use crate::ngsi::request::NgsiCaller;
+use crate::ngsi::subscriptions::spec::{EntitySelector, parse_geo_query, parse_selectors};
 
 const MAX_IDS: usize = 10_000;
 
 /// Conditions that must all hold.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Selection {
+pub(crate) struct EntitySelection {
     /// At least one must match. Never empty.
-    selectors: Vec<Selector>,
+    selectors: Vec<EntitySelector>,
     /// The entity must have at least one attribute from each list.
     attributes: Vec<Vec<Box<str>>>,
     values: Option<ValueQuery>,
-    place: Option<GeoQuery>,
+    geo_query: Option<GeoQuery>,
     scopes: Option<ScopeQuery>,
 }
 
-impl Selection {
+impl EntitySelection {
     /// [`EntitySelection::from_parameters`] also reads `attrs`.
     pub(super) const PARAMETERS: &'static [&'static str] = &[
         "type",
@@ -54,31 +54,33 @@ impl Selection {
 
     /// # Errors
     /// If a parameter is invalid, or the query is too wide.
-    pub(super) fn of(parameters: &Parameters<'_>, context: &Context) -> Result<Self, Error> {
+    pub(super) fn from_parameters(parameters: &QueryParameters<'_>, context: &JsonLdContext) -> Result<Self, Error> {
         parameters.refuse_empty(Self::PARAMETERS)?;
         let ids = parameters.list("id").unwrap_or_default();
         if let Some(id) = ids.iter().find(|id| !is_uri(id)) {
-            return Err(Error::bad(format!("id: '{id}' is not a URI")));
+            return Err(Error::bad_request(format!("id: '{id}' is not a URI")));
         }
         let (types, is_local) = (parameters.get("type"), parameters.flag("local")?);
         if types == Some("*") && parameters.get("local").is_some() && !is_local {
-            return Err(Error::bad("type=* selects local entities only, so it cannot be combined with local=false"));
+            return Err(Error::bad_request(
+                "type=* selects local entities only, so it cannot be combined with local=false",
+            ));
         }
-        let pattern = parameters.get("idPattern").map(regex).transpose();
-        let selector = Selector {
+        let pattern = parameters.get("idPattern").map(compile_regex).transpose();
+        let selector = EntitySelector {
             types: TypeSelection::parse(types.unwrap_or("*"), context)?,
             ids: ids.into_iter().map(Box::from).collect(),
             pattern: pattern.map_err(|error| error.within("idPattern"))?,
         };
         let selection = Self {
             selectors: vec![selector],
-            attributes: attributes(parameters.list("attrs"), context)?.into_iter().collect(),
+            attributes: expand_attrs(parameters.list("attrs"), context)?.into_iter().collect(),
             values: parameters.get("q").map(|query| ValueQuery::parse(query, context)).transpose()?,
-            place: geo_query(parameters, context)?,
+            geo_query: parse_geo_parameters(parameters, context)?,
             scopes: parameters.get("scopeQ").map(ScopeQuery::parse).transpose()?,
         };
-        if types.is_none() && !is_local && !selection.narrows() {
-            return Err(Error::bad(
+        if types.is_none() && !is_local && !selection.is_narrow_enough() {
+            return Err(Error::bad_request(
                 "the request needs one of type, attrs, q, georel and local=true; a q on system attributes alone does not count",
             ));
         }
@@ -89,21 +91,22 @@ impl Selection {
     ///
     /// # Errors
     /// If a field is invalid, or the query is too wide.
-    pub(super) fn of_body(body: &QueryBody, is_local: bool, context: &Context) -> Result<Self, Error> {
-        let any = || TypeSelection::parse("*", context).map(|types| Selector { types, ids: Vec::new(), pattern: None });
-        let geo_query = body.get("geoQ").map(|query| {
+    pub(super) fn from_body(body: &QueryBody, is_local: bool, context: &JsonLdContext) -> Result<Self, Error> {
+        let any =
+            || TypeSelection::parse("*", context).map(|types| EntitySelector { types, ids: Vec::new(), pattern: None });
+        let parsed_geo_query = body.get("geoQ").map(|query| {
             check_fields(query)?;
-            place(query, context)?.strict()
+            parse_geo_query(query, context)?.check_strict()
         });
         let selection = Self {
-            selectors: body.get("entities").map_or_else(|| Ok(vec![any()?]), |list| selectors(list, context))?,
-            attributes: attributes(body.list("attrs")?, context)?.into_iter().collect(),
+            selectors: body.get("entities").map_or_else(|| Ok(vec![any()?]), |list| parse_selectors(list, context))?,
+            attributes: expand_attrs(body.list("attrs")?, context)?.into_iter().collect(),
             values: body.text("q")?.map(|query| ValueQuery::parse_encoded(query, context)).transpose()?,
-            place: geo_query.transpose().map_err(|error| error.within("geoQ"))?,
+            geo_query: parsed_geo_query.transpose().map_err(|error| error.within("geoQ"))?,
             scopes: body.text("scopeQ")?.map(ScopeQuery::parse).transpose()?,
         };
-        if body.get("entities").is_none() && !is_local && !selection.narrows() {
-            return Err(Error::bad(
+        if body.get("entities").is_none() && !is_local && !selection.is_narrow_enough() {
+            return Err(Error::bad_request(
                 "the query needs one of entities, attrs, q and geoQ; a q on system attributes alone does not count",
             ));
         }
@@ -114,10 +117,12 @@ impl Selection {
     fn finish<'t>(
         mut self,
         text: impl Fn(&str) -> Result<Option<&'t str>, InvalidInput>,
-        context: &Context,
+        context: &JsonLdContext,
     ) -> Result<Self, Error> {
         if self.selectors.iter().map(|selector| selector.ids.len()).sum::<usize>() > MAX_IDS {
-            return Err(Error::bad(format!("id: a query can name at most {MAX_IDS} entities; send several queries")));
+            return Err(Error::bad_request(format!(
+                "id: a query can name at most {MAX_IDS} entities; send several queries"
+            )));
         }
         for pattern in self.selectors.iter().filter_map(|selector| selector.pattern.as_ref()) {
             refuse_double_repetition(pattern.as_str()).map_err(|error| error.within("idPattern"))?;
@@ -134,54 +139,58 @@ impl Selection {
     }
 
     /// Whether the conditions other than types and ids satisfy the standard's rule against queries that are too wide.
-    fn narrows(&self) -> bool {
+    fn is_narrow_enough(&self) -> bool {
         !self.attributes.is_empty()
-            || self.place.is_some()
-            || self.values.as_ref().is_some_and(ValueQuery::names_an_attribute)
+            || self.geo_query.is_some()
+            || self.values.as_ref().is_some_and(ValueQuery::references_attribute)
     }
 
     /// Excludes entities for which `projection` would show nothing.
-    pub(super) fn showing(mut self, members: &Members) -> Self {
-        self.attributes.extend(members.required().map(<[_]>::to_vec));
+    pub(super) fn with_projection(mut self, projection: &Projection) -> Self {
+        self.attributes.extend(projection.required_attributes().map(<[_]>::to_vec));
         self
     }
 
-    pub(super) fn selects(&self, entity: &Entity) -> bool {
-        self.selectors.iter().any(|selector| selector.selects(entity))
+    pub(super) fn matches(&self, entity: &Entity) -> bool {
+        self.selectors.iter().any(|selector| selector.matches(entity))
             && self.attributes.iter().all(|names| names.iter().any(|name| entity.attribute(name).is_some()))
-            && self.values.as_ref().is_none_or(|query| query.selects(entity))
-            && self.place.as_ref().is_none_or(|query| query.selects(entity))
-            && self.scopes.as_ref().is_none_or(|query| query.selects(&entity.scopes))
+            && self.values.as_ref().is_none_or(|query| query.matches(entity))
+            && self.geo_query.as_ref().is_none_or(|query| query.matches(entity))
+            && self.scopes.as_ref().is_none_or(|query| query.matches(&entity.scopes))
     }
 
     /// Splits the conditions into an index lookup and a filter.
-    pub(super) fn search(self, caller: &Asker) -> Search {
+    pub(super) fn into_search(self, caller: &NgsiCaller) -> EntitySearch {
         let candidates = candidates(&self.selectors);
-        let by_type_alone =
-            |selector: &Selector| selector.ids.is_empty() && selector.pattern.is_none() && selector.types.is_union();
+        let by_type_alone = |selector: &EntitySelector| {
+            selector.ids.is_empty() && selector.pattern.is_none() && selector.types.is_union()
+        };
         let needs_filter = !self.selectors.iter().all(by_type_alone)
             || !self.attributes.is_empty()
             || self.values.is_some()
-            || self.place.is_some()
+            || self.geo_query.is_some()
             || self.scopes.is_some();
-        let filter = needs_filter.then(|| Arc::new(move |entity: &Entity| self.selects(entity)) as Filter);
-        Search { tenant: caller.tenant.clone(), visibility: caller.visibility(), candidates, filter }
+        let filter = needs_filter.then(|| Arc::new(move |entity: &Entity| self.matches(entity)) as EntityFilter);
+        EntitySearch { tenant: caller.tenant.clone(), visibility: caller.visibility(), candidates, filter }
     }
 }
 
 /// The narrowest index lookup that includes everything that `selectors` match. An empty list matches all entities.
-pub(crate) fn candidates(selectors: &[Selector]) -> Candidates {
+pub(crate) fn candidates(selectors: &[EntitySelector]) -> Candidates {
     if selectors.is_empty() {
-        return Candidates::of_types(None);
+        return Candidates::from_types(None);
     }
     if selectors.iter().all(|selector| !selector.ids.is_empty()) {
         return Candidates::Ids(selectors.iter().flat_map(|selector| selector.ids.iter().cloned()).collect());
     }
-    let types: Option<Vec<_>> = selectors.iter().map(|selector| selector.types.necessary()).collect();
-    Candidates::of_types(types.map(|types| types.concat()).as_deref())
+    let types: Option<Vec<_>> = selectors.iter().map(|selector| selector.types.required_types()).collect();
+    Candidates::from_types(types.map(|types| types.concat()).as_deref())
 }
 
-pub(super) fn attributes(names: Option<Vec<&str>>, context: &Context) -> Result<Option<Vec<Box<str>>>, InvalidInput> {
+pub(super) fn expand_attrs(
+    names: Option<Vec<&str>>,
+    context: &JsonLdContext,
+) -> Result<Option<Vec<Box<str>>>, InvalidInput> {
     let Some(names) = names else { return Ok(None) };
     if names.iter().all(|name| is_system_name(name)) {
         return Err(InvalidInput::new(
@@ -189,16 +198,19 @@ pub(super) fn attributes(names: Option<Vec<&str>>, context: &Context) -> Result<
             "must name an attribute; use pick for id and type, and sysAttrs for times",
         ));
     }
-    Members::names(names, context, "attrs").map(Some)
+    Projection::expand_names(names, context, "attrs").map(Some)
 }
 
-fn geo_query(parameters: &Parameters<'_>, context: &Context) -> Result<Option<GeoQuery>, InvalidInput> {
+fn parse_geo_parameters(
+    parameters: &QueryParameters<'_>,
+    context: &JsonLdContext,
+) -> Result<Option<GeoQuery>, InvalidInput> {
     let Some(georel) = parameters.get("georel") else {
         let stray = ["geometry", "coordinates", "geoproperty"].into_iter().find(|name| parameters.get(name).is_some());
         return stray.map_or(Ok(None), |name| Err(InvalidInput::new(name, "needs georel")));
     };
     let required = |name| parameters.get(name).ok_or_else(|| InvalidInput::new(name, "is required with georel"));
     let coordinates = Value::String(required("coordinates")?.to_owned());
-    let property = expanded(context, parameters.get("geoproperty").unwrap_or("location"), "geoproperty")?;
-    GeoQuery::parse(georel, required("geometry")?, &coordinates, &property)?.strict().map(Some)
+    let property = expand_name(context, parameters.get("geoproperty").unwrap_or("location"), "geoproperty")?;
+    GeoQuery::parse(georel, required("geometry")?, &coordinates, &property)?.check_strict().map(Some)
 }

@@ -1,15 +1,15 @@
 //! Entities as GeoJSON features.
 
 use super::json::{elements, field, fields};
-use super::reading::NONE;
-use super::rendering::Object;
+use super::parse::NONE;
+use super::render::ObjectBuilder;
 
 /// Turns a rendered entity into a feature whose geometry is the attribute `property`.
-pub(crate) fn feature(entity: &str, property: &str) -> String {
-    let (mut feature, mut properties, mut geometry) = (Object::default(), Object::default(), None);
+pub(crate) fn to_feature(entity: &str, property: &str) -> String {
+    let (mut feature, mut properties, mut geometry) = (ObjectBuilder::default(), ObjectBuilder::default(), None);
     for (name, value) in fields(entity) {
         if name == property {
-            geometry = geometry_of(value);
+            geometry = extract_geometry(value);
         }
         if name == "id" { feature.push("id", value) } else { properties.push(&name, value) }
     }
@@ -20,7 +20,7 @@ pub(crate) fn feature(entity: &str, property: &str) -> String {
 }
 
 /// Returns the geometry of a rendered attribute in any format. If there are several instances, uses the default one.
-fn geometry_of(attribute: &str) -> Option<&str> {
+fn extract_geometry(attribute: &str) -> Option<&str> {
     let instance = if attribute.starts_with('[') {
         elements(attribute).into_iter().find(|instance| field(instance, "datasetId").is_none())?
     } else if let Some(by_dataset) = field(attribute, "dataset") {

@@ -15,9 +15,9 @@ pub(crate) const NULL: &str = "urn:ngsi-ld:null";
 /// A JSON value as text. Equality compares values, not their spelling.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
-pub(crate) struct Json(Box<RawValue>);
+pub(crate) struct RawJson(Box<RawValue>);
 
-impl Json {
+impl RawJson {
     /// `raw` must be valid JSON, such as part of a body that was already parsed.
     pub(crate) fn new(raw: &str) -> Self {
         let mut line = Vec::with_capacity(raw.len());
@@ -27,9 +27,9 @@ impl Json {
     }
 
     /// Creates a JSON string.
-    pub(crate) fn text(text: &str) -> Self {
-        let mut literal = Vec::with_capacity(text.len() + 2);
-        write_string(text, &mut literal);
+    pub(crate) fn from_string(from_string: &str) -> Self {
+        let mut literal = Vec::with_capacity(from_string.len() + 2);
+        write_string(from_string, &mut literal);
         let literal = String::from_utf8(literal).expect("invariant: the input was UTF-8");
         Self(RawValue::from_string(literal).expect("invariant: an escaped string is valid JSON"))
     }
@@ -39,39 +39,39 @@ impl Json {
     }
 
     /// Parses the text, rounding numbers to 64 bits. Returns null if a number is out of range.
-    pub(crate) fn value(&self) -> Value {
+    pub(crate) fn to_value(&self) -> Value {
         serde_json::from_str(self.as_str()).unwrap_or_default()
     }
 
     /// Returns the value if it is a string, or its string elements if it is an array.
-    pub(crate) fn texts(&self) -> Vec<String> {
-        match self.value() {
+    pub(crate) fn strings(&self) -> Vec<String> {
+        match self.to_value() {
             Value::String(text) => vec![text],
-            Value::Array(all) => all.iter().filter_map(Value::as_str).map(str::to_owned).collect(),
+            Value::Array(items) => items.iter().filter_map(Value::as_str).map(str::to_owned).collect(),
             _ => Vec::new(),
         }
     }
 
     /// Whether the value is [`NULL`].
-    pub(crate) fn is_null(&self) -> bool {
+    pub(crate) fn is_null_marker(&self) -> bool {
         self.as_str().strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) == Some(NULL)
     }
 }
 
-impl From<&Value> for Json {
+impl From<&Value> for RawJson {
     fn from(value: &Value) -> Self {
         Self::new(&value.to_string())
     }
 }
 
-impl PartialEq for Json {
+impl PartialEq for RawJson {
     fn eq(&self, other: &Self) -> bool {
-        is_same(self.as_str(), other.as_str())
+        is_equivalent(self.as_str(), other.as_str())
     }
 }
 
 /// Whether two JSON texts have the same value: 1 equals 1.0, and field order is ignored.
-fn is_same(one: &str, other: &str) -> bool {
+fn is_equivalent(one: &str, other: &str) -> bool {
     if one == other {
         return true;
     }
@@ -79,11 +79,12 @@ fn is_same(one: &str, other: &str) -> bool {
         (Some(b'"'), Some(b'"')) => string(one, "") == string(other, ""),
         (Some(b'['), Some(b'[')) => {
             let (one, other) = (elements(one), elements(other));
-            one.len() == other.len() && one.iter().zip(other).all(|(one, other)| is_same(one, other))
+            one.len() == other.len() && one.iter().zip(other).all(|(one, other)| is_equivalent(one, other))
         }
         (Some(b'{'), Some(b'{')) => {
             let [one, other] = [one, other].map(|object| BTreeMap::from_iter(fields(object)));
-            one.keys().eq(other.keys()) && one.values().zip(other.values()).all(|(one, other)| is_same(one, other))
+            one.keys().eq(other.keys())
+                && one.values().zip(other.values()).all(|(one, other)| is_equivalent(one, other))
         }
         _ => is_number(one) && is_number(other) && compare_numbers(one, other).is_eq(),
     }
@@ -96,14 +97,14 @@ pub(crate) fn is_number(text: &str) -> bool {
 
 /// The fields of a valid JSON text, with their values as text. Empty unless it is an object.
 pub(crate) fn fields(text: &str) -> Vec<(Cow<'_, str>, &str)> {
-    let mut all = Vec::new();
+    let mut items = Vec::new();
     if text.starts_with('{') {
         let _ = for_each_field(text, |name, value| {
-            all.push((name, value));
+            items.push((name, value));
             Ok(())
         });
     }
-    all
+    items
 }
 
 /// Returns the text of one field of an object.
@@ -113,14 +114,14 @@ pub(crate) fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
 
 /// The elements of a valid JSON text, as text. Empty unless it is an array.
 pub(crate) fn elements(text: &str) -> Vec<&str> {
-    let mut all = Vec::new();
+    let mut items = Vec::new();
     if text.starts_with('[') {
         let _ = for_each_element(text, |element| {
-            all.push(element);
+            items.push(element);
             Ok(())
         });
     }
-    all
+    items
 }
 
 #[cfg(test)]
@@ -128,14 +129,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_means_the_same_is_equal() {
+    fn equivalent_json_is_equal() {
         for (one, other) in
             [("1", "1.0"), (r#"{"a":1,"b":[2]}"#, r#"{ "b": [2.0], "a": 1 }"#), (r#""a""#, r#""\u0061""#)]
         {
-            assert_eq!(Json::new(one), Json::new(other));
+            assert_eq!(RawJson::new(one), RawJson::new(other));
         }
-        assert_ne!(Json::new("[1,2]"), Json::new("[2,1]"));
-        assert_eq!(Json::new("{ \"a\" : 1.50 }").as_str(), r#"{"a":1.50}"#);
-        assert!(Json::text(NULL).is_null() && !Json::text("a").is_null());
+        assert_ne!(RawJson::new("[1,2]"), RawJson::new("[2,1]"));
+        assert_eq!(RawJson::new("{ \"a\" : 1.50 }").as_str(), r#"{"a":1.50}"#);
+        assert!(RawJson::from_string(NULL).is_null_marker() && !RawJson::from_string("a").is_null_marker());
     }
 }

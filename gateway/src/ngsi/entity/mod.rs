@@ -1,15 +1,15 @@
 //! The entity model as it is stored: names are expanded, and values are JSON text.
 
-pub(crate) mod changing;
 pub(crate) mod geojson;
 pub(crate) mod json;
 mod language;
-pub(crate) mod reading;
-pub(crate) mod rendering;
+pub(crate) mod parse;
+pub(crate) mod render;
+pub(crate) mod update;
 
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::json::{Json, NULL};
+pub(crate) use self::json::{NULL, RawJson};
 
 /// An NGSI-LD entity.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -37,21 +37,21 @@ pub(crate) struct Attribute {
     /// The expanded name.
     pub(crate) name: Box<str>,
     /// One for each dataset.
-    pub(crate) instances: Vec<Instance>,
+    pub(crate) instances: Vec<AttributeInstance>,
 }
 
 /// The value and metadata of an attribute for one dataset.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Instance {
+pub(crate) struct AttributeInstance {
     #[serde(rename = "type")]
-    pub(crate) kind: Kind,
-    pub(crate) value: Json,
+    pub(crate) kind: AttributeKind,
+    pub(crate) value: RawJson,
     /// The `datasetId`, or `None` for the default instance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) dataset: Option<Box<str>>,
     /// Fields that are not sub-attributes, such as `observedAt`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) details: Vec<(Box<str>, Json)>,
+    pub(crate) details: Vec<(Box<str>, RawJson)>,
     /// Sub-attributes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) attributes: Vec<Attribute>,
@@ -64,7 +64,7 @@ pub(crate) struct Instance {
 
 /// The attribute types of NGSI-LD.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Kind {
+pub(crate) enum AttributeKind {
     Property,
     GeoProperty,
     Relationship,
@@ -75,7 +75,7 @@ pub(crate) enum Kind {
     ListRelationship,
 }
 
-impl Kind {
+impl AttributeKind {
     const ALL: [Self; 8] = [
         Self::Property,
         Self::GeoProperty,
@@ -102,7 +102,7 @@ impl Kind {
     }
 
     /// The names of the JSON fields that hold the value and the previous value.
-    pub(crate) fn members(self) -> (&'static str, &'static str) {
+    pub(crate) fn value_fields(self) -> (&'static str, &'static str) {
         match self {
             Self::Property | Self::GeoProperty => ("value", "previousValue"),
             Self::Relationship => ("object", "previousObject"),
@@ -114,7 +114,7 @@ impl Kind {
         }
     }
 
-    pub(crate) fn named(name: &str) -> Option<Self> {
+    pub(crate) fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| kind.name() == name)
     }
 }
@@ -122,42 +122,43 @@ impl Kind {
 impl Entity {
     /// Finds an attribute by its expanded name.
     pub(crate) fn attribute(&self, name: &str) -> Option<&Attribute> {
-        find(&self.attributes, name)
+        find_attribute(&self.attributes, name)
     }
 }
 
 impl Attribute {
     /// Finds the instance for a dataset, or the default instance for `None`.
-    pub(crate) fn instance(&self, dataset: Option<&str>) -> Option<&Instance> {
+    pub(crate) fn instance(&self, dataset: Option<&str>) -> Option<&AttributeInstance> {
         self.instances.iter().find(|instance| instance.dataset.as_deref() == dataset)
     }
 }
 
-impl Instance {
+impl AttributeInstance {
     /// Returns a field that is not a sub-attribute, such as `observedAt`.
-    pub(crate) fn detail(&self, name: &str) -> Option<&Json> {
+    pub(crate) fn detail(&self, name: &str) -> Option<&RawJson> {
         self.details.iter().find(|(known, _)| &**known == name).map(|(_, value)| value)
     }
 
     /// Compares two instances, ignoring their creation and modification times.
-    pub(crate) fn says_the_same(&self, other: &Self) -> bool {
+    pub(crate) fn has_same_content(&self, other: &Self) -> bool {
         (self.kind, &self.dataset, &self.value) == (other.kind, &other.dataset, &other.value)
             && self.details == other.details
-            && say_the_same(&self.attributes, &other.attributes)
+            && have_same_content(&self.attributes, &other.attributes)
     }
 }
 
 /// Finds an attribute by its expanded name.
-pub(crate) fn find<'a>(attributes: &'a [Attribute], name: &str) -> Option<&'a Attribute> {
+pub(crate) fn find_attribute<'a>(attributes: &'a [Attribute], name: &str) -> Option<&'a Attribute> {
     attributes.iter().find(|attribute| &*attribute.name == name)
 }
 
-fn say_the_same(one: &[Attribute], other: &[Attribute]) -> bool {
+fn have_same_content(one: &[Attribute], other: &[Attribute]) -> bool {
     let same = |one: &Attribute, other: &Attribute| {
         one.instances.len() == other.instances.len()
             && one.instances.iter().all(|instance| {
-                other.instance(instance.dataset.as_deref()).is_some_and(|other| instance.says_the_same(other))
+                other.instance(instance.dataset.as_deref()).is_some_and(|other| instance.has_same_content(other))
             })
     };
-    one.len() == other.len() && one.iter().all(|one| find(other, &one.name).is_some_and(|other| same(one, other)))
+    one.len() == other.len()
+        && one.iter().all(|one| find_attribute(other, &one.name).is_some_and(|other| same(one, other)))
 }

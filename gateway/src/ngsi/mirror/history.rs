@@ -10,13 +10,13 @@ use aws_lc_rs::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use sqlx::SqlitePool;
 
-use crate::ngsi::entity::Json;
+use crate::ngsi::entity::RawJson;
 use crate::store::{Statement, Value};
 
 /// The history of one managed object. It is stored in the same commit as the entity.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct History {
+pub(super) struct FieldHistory {
     /// `lastUpdated` of the last version that changed a field.
     updated_ms: i64,
     /// Keyed by attribute name.
@@ -27,7 +27,7 @@ pub(super) struct History {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct TimedDigest(u64, i64);
 
-impl History {
+impl FieldHistory {
     pub(super) async fn load(store: &SqlitePool, object: i64) -> sqlx::Result<Self> {
         let query = sqlx::query_scalar("SELECT body FROM ngsi_mirror WHERE object = ?").bind(object);
         let body: Option<String> = query.fetch_optional(store).await?;
@@ -37,7 +37,7 @@ impl History {
 
     /// The statement that stores the history. It does nothing if the object has been deleted in the meantime, since a
     /// trigger deletes the history with the object.
-    pub(super) fn statement(&self, object: i64) -> Statement {
+    pub(super) fn upsert_statement(&self, object: i64) -> Statement {
         let body = serde_json::to_string(self).expect("invariant: a history serializes");
         Statement {
             sql: "INSERT OR REPLACE INTO ngsi_mirror(object, body) SELECT id, ? FROM managed_object WHERE id = ?",
@@ -48,7 +48,7 @@ impl History {
     /// Records a version of the object, and returns the names of the fields that it changes.
     pub(super) fn record_version<'a>(
         &mut self,
-        fields: impl Iterator<Item = (&'a str, &'a Json)>,
+        fields: impl Iterator<Item = (&'a str, &'a RawJson)>,
         updated_ms: i64,
         now_ms: i64,
     ) -> Vec<&'a str> {
@@ -58,7 +58,7 @@ impl History {
         }
         let (mut current, mut changed) = (BTreeMap::new(), Vec::new());
         for (name, value) in fields {
-            let digest = digest_of(value);
+            let digest = value_digest(value);
             let unchanged = self.fields.get(name).copied().filter(|TimedDigest(known, _)| *known == digest);
             let recorded = unchanged.unwrap_or_else(|| {
                 changed.push(name);
@@ -78,7 +78,7 @@ impl History {
     }
 }
 
-fn digest_of(value: &Json) -> u64 {
+fn value_digest(value: &RawJson) -> u64 {
     let digest = digest(&SHA256, value.as_str().as_bytes());
     u64::from_be_bytes(*digest.as_ref().first_chunk().expect("invariant: SHA-256 has 32 bytes"))
 }
@@ -87,13 +87,13 @@ fn digest_of(value: &Json) -> u64 {
 mod tests {
     use super::*;
 
-    fn changes(history: &mut History, value: &str, updated_ms: i64, now_ms: i64) -> bool {
-        !history.record_version([("a", &Json::new(value))].into_iter(), updated_ms, now_ms).is_empty()
+    fn changes(history: &mut FieldHistory, value: &str, updated_ms: i64, now_ms: i64) -> bool {
+        !history.record_version([("a", &RawJson::new(value))].into_iter(), updated_ms, now_ms).is_empty()
     }
 
     #[test]
-    fn a_redelivered_version_is_skipped_unless_the_clock_was_set_back() {
-        let mut history = History::default();
+    fn skips_redelivered_version_unless_clock_went_back() {
+        let mut history = FieldHistory::default();
         assert!(changes(&mut history, "1", 10, 30) && changes(&mut history, "2", 20, 30));
         assert!(!changes(&mut history, "1", 10, 40) && !changes(&mut history, "2", 20, 40));
         assert!(changes(&mut history, "3", 5, 6));

@@ -2,7 +2,7 @@
 //! and its transport writes to the entity store.
 
 mod history;
-mod reports;
+mod mapping;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,12 +13,12 @@ use futures_util::future::BoxFuture;
 use sqlx::Row as _;
 use tokio::sync::{mpsc, oneshot};
 
-use self::history::History;
-use self::reports::{Report, of_object, read};
-use super::App;
-use super::entities::{Changed, Stored, prepare, settle};
+use self::history::FieldHistory;
+use self::mapping::{DeviceReport, from_managed_object, parse_notification};
+use super::NgsiApp;
+use super::entities::{EntityChange, StoredEntity, prepare_changes, settle_throttled};
 use super::error::Error;
-use super::visibility::MIRRORED_ID as ID;
+use super::visibility::MIRRORED_ID_PREFIX as ID;
 use crate::access::DEFAULT_TENANT;
 use crate::base::supervisor::supervised;
 use crate::engine::backlog::TopicKey;
@@ -31,15 +31,15 @@ use crate::engine::push::transport::{
 const TOPIC: &str = "ngsi-ld:mirror";
 const CONSUMER: &str = "entities";
 /// The number of reports applied per batch.
-const BATCH: usize = 256;
+const MAX_BATCH_SIZE: usize = 256;
 
-type Sent = (Bytes, oneshot::Sender<Result<(), PushFailure>>);
+type QueuedMessage = (Bytes, oneshot::Sender<Result<(), PushFailure>>);
 
 /// Starts the mirror if `ngsi.mirror` is on, and otherwise removes its consumer.
 ///
 /// # Errors
 /// If the consumer cannot be created or removed.
-pub(super) async fn begin(app: &Arc<App>) -> anyhow::Result<()> {
+pub(super) async fn start(app: &Arc<NgsiApp>) -> anyhow::Result<()> {
     let topic = TopicKey { tenant: DEFAULT_TENANT.into(), name: TOPIC.into(), non_persistent: false };
     let topic = Arc::new(topic);
     if !app.config.ngsi.mirror {
@@ -50,16 +50,18 @@ pub(super) async fn begin(app: &Arc<App>) -> anyhow::Result<()> {
     }
     // Without a consumer, changes were missed while the mirror was off, so all objects must be backfilled.
     let is_new = !app.topics.contains(&topic);
-    let (sender, waiting) = mpsc::unbounded_channel();
-    app.pushes.spawn_with_notifier(&topic, CONSUMER, Arc::new(Mirror(Arc::new(ToEntities(sender))))).await?;
+    let (sender, receiver) = mpsc::unbounded_channel();
+    app.pushes
+        .spawn_with_notifier(&topic, CONSUMER, Arc::new(MirrorNotifier(Arc::new(MirrorTransport(sender)))))
+        .await?;
     app.routes.send_everything_to(topic);
-    app.consumers.spawn(supervised("NGSI-LD mirror", run(app.clone(), waiting, is_new)));
+    app.consumers.spawn(supervised("NGSI-LD mirror", run(app.clone(), receiver, is_new)));
     Ok(())
 }
 
-struct Mirror(Arc<ToEntities>);
+struct MirrorNotifier(Arc<MirrorTransport>);
 
-impl PushNotifier for Mirror {
+impl PushNotifier for MirrorNotifier {
     fn options(&self) -> Option<DeliveryOptions> {
         let endpoint = PushEndpoint { scheme: "ngsi-ld", host: CONSUMER.to_owned(), port: 0 };
         Some(DeliveryOptions {
@@ -75,22 +77,22 @@ impl PushNotifier for Mirror {
         _id: u64,
         stored: &'a Bytes,
     ) -> BoxFuture<'a, Result<Option<OutgoingMessage>, PushFailure>> {
-        let parcel = OutgoingMessage { headers: Vec::new(), media_type: "", body: stored.clone() };
-        async { Ok(Some(parcel)) }.boxed()
+        let message = OutgoingMessage { headers: Vec::new(), media_type: "", body: stored.clone() };
+        async { Ok(Some(message)) }.boxed()
     }
 }
 
-struct ToEntities(mpsc::UnboundedSender<Sent>);
+struct MirrorTransport(mpsc::UnboundedSender<QueuedMessage>);
 
-impl PushTransport for ToEntities {
+impl PushTransport for MirrorTransport {
     fn window(&self) -> usize {
-        BATCH
+        MAX_BATCH_SIZE
     }
 
-    fn send(&self, parcel: OutgoingMessage) -> BoxFuture<'static, Result<(), PushFailure>> {
-        let (answer, outcome) = oneshot::channel();
+    fn send(&self, message: OutgoingMessage) -> BoxFuture<'static, Result<(), PushFailure>> {
+        let (reply, outcome) = oneshot::channel();
         // The send fails once the gateway is stopping. The message is then redelivered.
-        let _ = self.0.send((parcel.body, answer));
+        let _ = self.0.send((message.body, reply));
         async {
             outcome
                 .await
@@ -100,28 +102,28 @@ impl PushTransport for ToEntities {
     }
 }
 
-async fn run(app: Arc<App>, mut waiting: mpsc::UnboundedReceiver<Sent>, is_new: bool) {
-    match app.stopping.run_until_cancelled(fill(&app, is_new)).await {
+async fn run(app: Arc<NgsiApp>, mut receiver: mpsc::UnboundedReceiver<QueuedMessage>, is_new: bool) {
+    match app.stopping.run_until_cancelled(backfill(&app, is_new)).await {
         None => return,
         Some(Ok(())) => {}
         Some(Err(error)) => tracing::error!(?error, "could not create entities for managed objects"),
     }
-    let mut sent = Vec::new();
-    while let Some(1..) = app.stopping.run_until_cancelled(waiting.recv_many(&mut sent, BATCH)).await {
-        let (mut reports, mut answers) = (Vec::new(), Vec::new());
-        for (stored, answer) in sent.drain(..) {
-            match read(&stored) {
+    let mut batch = Vec::new();
+    while let Some(1..) = app.stopping.run_until_cancelled(receiver.recv_many(&mut batch, MAX_BATCH_SIZE)).await {
+        let (mut reports, mut replies) = (Vec::new(), Vec::new());
+        for (stored, reply) in batch.drain(..) {
+            match parse_notification(&stored) {
                 Some(report) => {
                     reports.push(report);
-                    answers.push(answer);
+                    replies.push(reply);
                 }
-                None => drop(answer.send(Ok(()))),
+                None => drop(reply.send(Ok(()))),
             }
         }
-        let (mut answers, mut outcome) = (answers.into_iter(), Ok(()));
-        for part in reports.chunk_by(|one, next| one.tenant == next.tenant) {
+        let (mut replies, mut outcome) = (replies.into_iter(), Ok(()));
+        for tenant_reports in reports.chunk_by(|one, next| one.tenant == next.tenant) {
             if outcome.is_ok() {
-                outcome = carry_out(&app, part).await.map_err(|error| {
+                outcome = apply_reports(&app, tenant_reports).await.map_err(|error| {
                     PushFailure::new(
                         PushFailureKind::Unavailable,
                         format!("entities could not be stored: {}", error.detail()),
@@ -129,30 +131,41 @@ async fn run(app: Arc<App>, mut waiting: mpsc::UnboundedReceiver<Sent>, is_new: 
                 });
             }
             // After a failure the messages are redelivered. That is safe, since applying a report is idempotent.
-            answers.by_ref().take(part.len()).for_each(|answer| drop(answer.send(outcome.clone())));
+            replies.by_ref().take(tenant_reports.len()).for_each(|reply| drop(reply.send(outcome.clone())));
         }
     }
 }
 
 /// Creates entities for the managed objects that have none. With `include_existing`, also updates the others.
-async fn fill(app: &App, all: bool) -> Result<(), Error> {
+async fn backfill(app: &NgsiApp, include_existing: bool) -> Result<(), Error> {
     let sql = "SELECT id, tenant, body, updated FROM managed_object WHERE id > ? AND (? OR NOT EXISTS
                  (SELECT 1 FROM ngsi_entity WHERE tenant = managed_object.tenant AND name = ? || managed_object.id))
                ORDER BY id LIMIT ?";
     let (mut after, mut count) = (0_i64, 0);
     loop {
-        let rows = sqlx::query(sql).bind(after).bind(all).bind(ID).bind(BATCH as i64).fetch_all(&app.store).await?;
+        let rows = sqlx::query(sql)
+            .bind(after)
+            .bind(include_existing)
+            .bind(ID)
+            .bind(MAX_BATCH_SIZE as i64)
+            .fetch_all(&app.store)
+            .await?;
         let mut reports = Vec::with_capacity(rows.len());
         for row in &rows {
             after = row.try_get(0)?;
             let body = format!("{{{}}}", String::from_utf8_lossy(row.try_get(2)?));
-            reports.extend(of_object(row.try_get::<&str, _>(1)?, &after.to_string(), &body, Some(row.try_get(3)?)));
+            reports.extend(from_managed_object(
+                row.try_get::<&str, _>(1)?,
+                &after.to_string(),
+                &body,
+                Some(row.try_get(3)?),
+            ));
         }
-        for part in reports.chunk_by(|one, next| one.tenant == next.tenant) {
-            carry_out(app, part).await?;
+        for tenant_reports in reports.chunk_by(|one, next| one.tenant == next.tenant) {
+            apply_reports(app, tenant_reports).await?;
         }
         count += rows.len();
-        if rows.len() < BATCH {
+        if rows.len() < MAX_BATCH_SIZE {
             if count > 0 {
                 tracing::info!(count, "mirrored managed objects as entities");
             }
@@ -162,65 +175,67 @@ async fn fill(app: &App, all: bool) -> Result<(), Error> {
 }
 
 /// Loads the managed object that `report` is about, as a report of its own.
-async fn object(app: &App, report: &Report) -> Result<Option<Report>, Error> {
-    let Some(id) = report.object() else { return Ok(None) };
+async fn load_object_report(app: &NgsiApp, report: &DeviceReport) -> Result<Option<DeviceReport>, Error> {
+    let Some(id) = report.object_id() else { return Ok(None) };
     let sql = "SELECT body, updated FROM managed_object WHERE id = ? AND tenant = ?";
     let query = sqlx::query_as(sql).bind(id).bind(report.tenant.as_str());
     let row: Option<(Vec<u8>, i64)> = query.fetch_optional(&app.store).await?;
     Ok(row.and_then(|(body, updated_ms)| {
         let body = format!("{{{}}}", String::from_utf8_lossy(&body));
-        of_object(report.tenant.as_str(), &id.to_string(), &body, Some(updated_ms))
+        from_managed_object(report.tenant.as_str(), &id.to_string(), &body, Some(updated_ms))
     }))
 }
 
 /// Applies the reports of one tenant in order. Each report causes its own notifications.
-async fn carry_out(app: &App, reports: &[Report]) -> Result<(), Error> {
+async fn apply_reports(app: &NgsiApp, reports: &[DeviceReport]) -> Result<(), Error> {
     let tenant = &reports[0].tenant;
-    let _held = app.entities.lock(tenant, reports.iter().map(|report| &*report.entity)).await;
+    let _locks = app.entities.lock(tenant, reports.iter().map(|report| &*report.entity)).await;
     let mut throttled = Vec::new();
-    let (mut requests, mut stored) = (Vec::new(), HashMap::<&str, (Option<Stored>, usize)>::new());
+    let (mut requests, mut stored) = (Vec::new(), HashMap::<&str, (Option<StoredEntity>, usize)>::new());
     // The histories that this batch has changed, which are not in the database yet.
-    let mut histories = HashMap::<i64, History>::new();
+    let mut histories = HashMap::<i64, FieldHistory>::new();
     for report in reports {
-        let Some(id) = report.object() else { continue };
+        let Some(id) = report.object_id() else { continue };
         let before = match stored.get(&*report.entity) {
             Some((known, _)) => known.clone(),
             None => app.entities.get(tenant, &report.entity).await?,
         };
         let now_ms = app.clock.now_ms();
-        let mut history = History::default();
+        let mut history = FieldHistory::default();
         if before.as_ref().is_some_and(|before| report.needs_history(&before.entity)) {
             history = match histories.get(&id) {
                 Some(history) => history.clone(),
-                None => History::load(&app.store, id).await?,
+                None => FieldHistory::load(&app.store, id).await?,
             };
         }
         let old_history = history.clone();
         // If the first report is not the managed object itself, load the object to get its type and fields.
-        let object = if before.is_none() && !report.is_whole() { object(app, report).await? } else { None };
-        let object = object.and_then(|object| object.applied(None, &mut history, now_ms).transpose()).transpose()?;
+        let object =
+            if before.is_none() && !report.is_managed_object() { load_object_report(app, report).await? } else { None };
+        let object = object.and_then(|object| object.apply(None, &mut history, now_ms).transpose()).transpose()?;
         let old = before.as_ref().map(|stored| &*stored.entity).or(object.as_ref());
-        let after = report.applied(old, &mut history, now_ms)?;
+        let after = report.apply(old, &mut history, now_ms)?;
         let has_new_history = history != old_history;
         if before.as_ref().map(|stored| &*stored.entity) == after.as_ref() && !has_new_history {
             continue;
         }
-        let mut prepared = prepare(app, tenant, vec![Changed { before, after }]).await?;
+        let mut prepared = prepare_changes(app, tenant, vec![EntityChange { before, after }]).await?;
         if has_new_history {
-            prepared.request.change.statements.push(history.statement(id));
+            prepared.request.change.statements.push(history.upsert_statement(id));
             histories.insert(id, history);
         }
         requests.push(prepared.request);
         throttled.push(prepared.throttled);
-        stored.extend(prepared.kept.into_iter().map(|kept| (&*report.entity, (kept.stored, kept.bytes))));
+        stored
+            .extend(prepared.cache_updates.into_iter().map(|update| (&*report.entity, (update.stored, update.bytes))));
     }
     let outcomes = app.pipeline.queue_all(tenant, requests).await.outcomes().await;
-    for (news, outcome) in throttled.into_iter().zip(&outcomes) {
-        settle(app, news, outcome.is_ok());
+    for (notifications, outcome) in throttled.into_iter().zip(&outcomes) {
+        settle_throttled(app, notifications, outcome.is_ok());
     }
     let failed = outcomes.into_iter().find_map(Result::err);
     for (entity, (stored, bytes)) in stored {
-        app.entities.keep(tenant, entity, stored.filter(|_| failed.is_none()), bytes);
+        app.entities.update_cache(tenant, entity, stored.filter(|_| failed.is_none()), bytes);
     }
-    failed.map_or(Ok(()), |refused| Err(refused.into()))
+    failed.map_or(Ok(()), |error| Err(error.into()))
 }

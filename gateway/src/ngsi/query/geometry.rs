@@ -9,29 +9,29 @@ use geo::{
 use serde_json::{Value, json};
 
 use crate::base::json::InvalidInput;
-use crate::ngsi::entity::{Entity, Kind};
+use crate::ngsi::entity::{AttributeKind, Entity};
 
 /// At the mean radius of the earth.
-const DEGREE: f64 = 111_195.08;
+const METRES_PER_DEGREE: f64 = 111_195.08;
 /// The limit for one geometry.
-const POINTS: usize = 10_000;
+const MAX_POINTS: usize = 10_000;
 
 /// A spatial condition on entities.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct GeoQuery {
     /// The expanded name of the GeoProperty to test.
     pub(crate) property: Box<str>,
-    relation: Relation,
+    relation: GeoRelation,
     reference: Geometry<f64>,
 }
 
 /// The spatial relation that `georel` names.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Relation {
+enum GeoRelation {
     /// Distances are in metres.
     Near {
-        most: Option<f64>,
-        least: Option<f64>,
+        max_distance: Option<f64>,
+        min_distance: Option<f64>,
     },
     Within,
     Contains,
@@ -44,7 +44,7 @@ enum Relation {
 impl GeoQuery {
     /// Parses `georel`, `geometry` and `coordinates`. `property` must be expanded.
     pub(crate) fn parse(georel: &str, kind: &str, coordinates: &Value, property: &str) -> Result<Self, InvalidInput> {
-        let relation = Relation::parse(georel)?;
+        let relation = GeoRelation::parse(georel)?;
         let text = coordinates.as_str().map(serde_json::from_str::<Value>);
         let coordinates = match &text {
             Some(parsed) => parsed.as_ref().map_err(|_| InvalidInput::new("coordinates", "must be an array"))?,
@@ -56,12 +56,14 @@ impl GeoQuery {
     }
 
     /// Rejects distances that the standard's grammar does not allow. Stored subscriptions may still use them.
-    pub(crate) fn strict(self) -> Result<Self, InvalidInput> {
+    pub(crate) fn check_strict(self) -> Result<Self, InvalidInput> {
         match self.relation {
-            Relation::Near { most: Some(_), least: Some(_) } => {
+            GeoRelation::Near { max_distance: Some(_), min_distance: Some(_) } => {
                 Err(InvalidInput::new("georel", "near takes either maxDistance or minDistance, not both"))
             }
-            Relation::Near { most, least } if most.or(least).is_some_and(f64::is_infinite) => {
+            GeoRelation::Near { max_distance, min_distance }
+                if max_distance.or(min_distance).is_some_and(f64::is_infinite) =>
+            {
                 Err(InvalidInput::new("georel", "the distance must be a finite number of metres"))
             }
             _ => Ok(self),
@@ -69,12 +71,12 @@ impl GeoQuery {
     }
 
     /// Whether any instance of the entity's GeoProperty satisfies the relation.
-    pub(crate) fn selects(&self, entity: &Entity) -> bool {
+    pub(crate) fn matches(&self, entity: &Entity) -> bool {
         let instances = entity.attribute(&self.property).into_iter().flat_map(|attribute| &attribute.instances);
-        let mut places = instances
-            .filter(|instance| instance.kind == Kind::GeoProperty)
-            .filter_map(|instance| parse(&instance.value.value()).ok());
-        places.any(|place| self.relation.holds(&place, &self.reference))
+        let mut geometries = instances
+            .filter(|instance| instance.kind == AttributeKind::GeoProperty)
+            .filter_map(|instance| parse(&instance.value.to_value()).ok());
+        geometries.any(|geometry| self.relation.holds(&geometry, &self.reference))
     }
 }
 
@@ -87,9 +89,9 @@ pub(crate) fn check_fields(query: &Value) -> Result<(), InvalidInput> {
     }
 }
 
-impl Relation {
+impl GeoRelation {
     fn parse(georel: &str) -> Result<Self, InvalidInput> {
-        let refused = |reason: &str| Err(InvalidInput::new("georel", reason));
+        let invalid = |reason: &str| Err(InvalidInput::new("georel", reason));
         let mut parts = georel.split(';');
         let name = parts.next().unwrap_or_default();
         let mut near = (None, None);
@@ -98,34 +100,35 @@ impl Relation {
             match (distance("maxDistance=="), distance("minDistance==")) {
                 (Some(metres), _) => near.0 = Some(metres),
                 (_, Some(metres)) => near.1 = Some(metres),
-                _ => return refused("must have maxDistance== or minDistance== with more than 0 metres"),
+                _ => return invalid("must have maxDistance== or minDistance== with more than 0 metres"),
             }
         }
         let is_plain = near == (None, None);
         Ok(match name {
-            "near" if is_plain => return refused("near needs maxDistance== or minDistance=="),
-            "near" => Self::Near { most: near.0, least: near.1 },
-            _ if !is_plain => return refused("has a distance, which is for near only"),
+            "near" if is_plain => return invalid("near needs maxDistance== or minDistance=="),
+            "near" => Self::Near { max_distance: near.0, min_distance: near.1 },
+            _ if !is_plain => return invalid("has a distance, which is for near only"),
             "within" => Self::Within,
             "contains" => Self::Contains,
             "overlaps" => Self::Overlaps,
             "intersects" => Self::Intersects,
             "equals" => Self::Equals,
             "disjoint" => Self::Disjoint,
-            _ => return refused("must be near, within, contains, overlaps, intersects, equals or disjoint"),
+            _ => return invalid("must be near, within, contains, overlaps, intersects, equals or disjoint"),
         })
     }
 
-    fn holds(self, place: &Geometry<f64>, reference: &Geometry<f64>) -> bool {
-        if let Self::Near { most, least } = self {
-            let metres = metres(place, reference);
-            return most.is_none_or(|most| metres <= most) && least.is_none_or(|least| metres >= least);
+    fn holds(self, geometry: &Geometry<f64>, reference: &Geometry<f64>) -> bool {
+        if let Self::Near { max_distance, min_distance } = self {
+            let metres = distance_metres(geometry, reference);
+            return max_distance.is_none_or(|max_distance| metres <= max_distance)
+                && min_distance.is_none_or(|min_distance| metres >= min_distance);
         }
         // The topology of a polygon that crosses itself is undefined, but it still equals itself.
-        if place == reference {
+        if geometry == reference {
             return !matches!(self, Self::Overlaps | Self::Disjoint);
         }
-        let matrix = place.relate(reference);
+        let matrix = geometry.relate(reference);
         match self {
             Self::Within => matrix.is_within(),
             Self::Contains => matrix.is_contains(),
@@ -139,52 +142,52 @@ impl Relation {
 
 /// Uses the haversine formula for two points. Other geometries are projected onto a plane, which is accurate enough
 /// over a few hundred kilometres.
-fn metres(one: &Geometry<f64>, other: &Geometry<f64>) -> f64 {
+fn distance_metres(one: &Geometry<f64>, other: &Geometry<f64>) -> f64 {
     if let (Geometry::Point(one), Geometry::Point(other)) = (one, other) {
         return Haversine.distance(*one, *other);
     }
     let latitude = geo::CoordsIter::coords_iter(other).next().map_or(0.0, |coord: Coord<f64>| coord.y);
-    let flat = |place: &Geometry<f64>| {
-        place.map_coords(|Coord { x, y }| Coord { x: x * DEGREE * latitude.to_radians().cos(), y: y * DEGREE })
+    let project = |geometry: &Geometry<f64>| {
+        geometry.map_coords(|Coord { x, y }| Coord {
+            x: x * METRES_PER_DEGREE * latitude.to_radians().cos(),
+            y: y * METRES_PER_DEGREE,
+        })
     };
-    Euclidean.distance(&flat(one), &flat(other))
+    Euclidean.distance(&project(one), &project(other))
 }
 
 /// Parses a GeoJSON geometry.
 pub(crate) fn parse(value: &Value) -> Result<Geometry<f64>, InvalidInput> {
     let coordinates = &value["coordinates"];
-    let mut left = POINTS;
+    let mut points_left = MAX_POINTS;
     let geometry = match value["type"].as_str() {
-        Some("Point") => coord(coordinates, &mut left).map(|at| Point(at).into()),
-        Some("MultiPoint") => {
-            coords(coordinates, &mut left).map(|all| MultiPoint(all.into_iter().map(Point).collect()).into())
-        }
-        Some("LineString") => line(coordinates, 2, &mut left).map(Into::into),
-        Some("MultiLineString") => {
-            each(coordinates, |one| line(one, 2, &mut left)).map(|lines| MultiLineString(lines).into())
-        }
-        Some("Polygon") => polygon(coordinates, &mut left).map(Into::into),
-        Some("MultiPolygon") => {
-            each(coordinates, |one| polygon(one, &mut left)).map(|polygons| MultiPolygon(polygons).into())
-        }
+        Some("Point") => parse_position(coordinates, &mut points_left).map(|at| Point(at).into()),
+        Some("MultiPoint") => parse_positions(coordinates, &mut points_left)
+            .map(|all| MultiPoint(all.into_iter().map(Point).collect()).into()),
+        Some("LineString") => parse_line(coordinates, 2, &mut points_left).map(Into::into),
+        Some("MultiLineString") => parse_each(coordinates, |one| parse_line(one, 2, &mut points_left))
+            .map(|lines| MultiLineString(lines).into()),
+        Some("Polygon") => parse_polygon(coordinates, &mut points_left).map(Into::into),
+        Some("MultiPolygon") => parse_each(coordinates, |one| parse_polygon(one, &mut points_left))
+            .map(|polygons| MultiPolygon(polygons).into()),
         _ => Err("the type must be Point, LineString, Polygon, MultiPoint, MultiLineString or MultiPolygon".into()),
     };
     geometry.map_err(|cause| InvalidInput::new("", format!("must be a GeoJSON geometry: {cause}")))
 }
 
 /// Why coordinates are invalid.
-type Cause = Cow<'static, str>;
+type GeometryError = Cow<'static, str>;
 
-fn each<T>(value: &Value, read: impl FnMut(&Value) -> Result<T, Cause>) -> Result<Vec<T>, Cause> {
+fn parse_each<T>(value: &Value, read: impl FnMut(&Value) -> Result<T, GeometryError>) -> Result<Vec<T>, GeometryError> {
     let list = value.as_array().filter(|list| !list.is_empty());
     list.ok_or("the coordinates are missing, or not nested as the type requires")?.iter().map(read).collect()
 }
 
 /// Parses a longitude and a latitude. An optional altitude is ignored.
-fn coord(value: &Value, left: &mut usize) -> Result<Coord<f64>, Cause> {
+fn parse_position(value: &Value, points_left: &mut usize) -> Result<Coord<f64>, GeometryError> {
     const POSITION: &str = "a position is an array of two or three numbers";
-    *left = left.checked_sub(1).ok_or_else(|| format!("at most {POINTS} points are allowed"))?;
-    match each(value, |number| number.as_f64().ok_or(POSITION.into()))?[..] {
+    *points_left = points_left.checked_sub(1).ok_or_else(|| format!("at most {MAX_POINTS} points are allowed"))?;
+    match parse_each(value, |number| number.as_f64().ok_or(POSITION.into()))?[..] {
         [x, _] | [x, _, _] if x.abs() > 180.0 => Err(format!("the longitude {x} is not between -180 and 180").into()),
         [_, y] | [_, y, _] if y.abs() > 90.0 => {
             Err(format!("the latitude {y} is not between -90 and 90; a position is [longitude, latitude]").into())
@@ -194,20 +197,20 @@ fn coord(value: &Value, left: &mut usize) -> Result<Coord<f64>, Cause> {
     }
 }
 
-fn coords(value: &Value, left: &mut usize) -> Result<Vec<Coord<f64>>, Cause> {
-    each(value, |one| coord(one, left))
+fn parse_positions(value: &Value, points_left: &mut usize) -> Result<Vec<Coord<f64>>, GeometryError> {
+    parse_each(value, |one| parse_position(one, points_left))
 }
 
-fn line(value: &Value, min_points: usize, left: &mut usize) -> Result<LineString<f64>, Cause> {
-    let coords = coords(value, left)?;
+fn parse_line(value: &Value, min_points: usize, points_left: &mut usize) -> Result<LineString<f64>, GeometryError> {
+    let coords = parse_positions(value, points_left)?;
     if coords.len() < min_points {
         return Err("a line needs at least 2 points, and the ring of a polygon 4".into());
     }
     Ok(LineString(coords))
 }
 
-fn polygon(value: &Value, left: &mut usize) -> Result<Polygon<f64>, Cause> {
-    let mut rings = each(value, |one| line(one, 4, left))?;
+fn parse_polygon(value: &Value, points_left: &mut usize) -> Result<Polygon<f64>, GeometryError> {
+    let mut rings = parse_each(value, |one| parse_line(one, 4, points_left))?;
     if !rings.iter().all(LineString::is_closed) {
         return Err("the ring of a polygon must end with its first point".into());
     }
@@ -228,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn places_lie_to_each_other_as_asked() {
+    fn evaluates_spatial_relations() {
         let square = json!([[[0, 0], [2, 0], [2, 2], [0, 2], [0, 0]]]);
         for (georel, kind, coordinates, inside, outside) in [
             ("near;maxDistance==1000", "Point", json!([8.684, 50.115]), (8.69, 50.115), (8.70, 50.115)),
@@ -246,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_place_is_refused() {
+    fn rejects_invalid_geometries_and_relations() {
         for (kind, coordinates) in [
             ("Point", json!([1])),
             ("Point", json!([181, 0])),

@@ -16,22 +16,25 @@ impl ScopeQuery {
         let is_pattern = |pattern: &str| {
             let levels: Vec<_> = levels(pattern).collect();
             let last = levels.len() - 1;
-            levels.iter().enumerate().all(|(at, level)| is_level(level) || *level == "+" || *level == "#" && at == last)
+            levels
+                .iter()
+                .enumerate()
+                .all(|(index, level)| is_level(level) || *level == "+" || *level == "#" && index == last)
         };
-        let all = |part: &str| {
+        let parse_conjunction = |part: &str| {
             let patterns: Vec<Box<str>> = part.trim_matches(['(', ')']).split(';').map(Box::from).collect();
             patterns.iter().all(|pattern| is_pattern(pattern)).then_some(patterns)
         };
-        let parts: Option<_> = text.split([',', '|']).map(all).collect();
+        let parts: Option<_> = text.split([',', '|']).map(parse_conjunction).collect();
         parts
             .map(Self)
             .ok_or_else(|| InvalidInput::new("scopeQ", "must be like /Madrid/Gardens, /Madrid/+ or /Madrid/#"))
     }
 
     /// Whether an entity with these scopes matches.
-    pub(crate) fn selects(&self, scopes: &[Box<str>]) -> bool {
-        let holds = |pattern: &str| scopes.iter().any(|scope| fits(pattern, scope));
-        self.0.iter().any(|all| all.iter().all(|pattern| holds(pattern)))
+    pub(crate) fn matches(&self, scopes: &[Box<str>]) -> bool {
+        let holds = |pattern: &str| scopes.iter().any(|scope| matches_pattern(pattern, scope));
+        self.0.iter().any(|patterns| patterns.iter().all(|pattern| holds(pattern)))
     }
 }
 
@@ -44,13 +47,13 @@ fn is_level(level: &str) -> bool {
     level.starts_with(char::is_alphabetic) && level.chars().all(|char| char.is_alphanumeric() || char == '_')
 }
 
-fn fits(pattern: &str, scope: &str) -> bool {
+fn matches_pattern(pattern: &str, scope: &str) -> bool {
     let mut scope = levels(scope);
-    for wanted in levels(pattern) {
-        if wanted == "#" {
+    for expected in levels(pattern) {
+        if expected == "#" {
             return true;
         }
-        if scope.next().is_none_or(|level| wanted != "+" && wanted != level) {
+        if scope.next().is_none_or(|level| expected != "+" && expected != level) {
             return false;
         }
     }
@@ -64,7 +67,7 @@ mod tests {
 
     #[test]
     fn patterns_select_scopes() {
-        for (query, scopes, selects) in [
+        for (query, scopes, expected) in [
             ("/Madrid", &["Madrid"][..], true),
             ("/Madrid", &["/Madrid/Gardens"], false),
             ("/Madrid/#", &["/Madrid"], true),
@@ -78,12 +81,12 @@ mod tests {
             ("#", &[], false),
         ] {
             let scopes: Vec<Box<str>> = scopes.iter().map(|scope| (*scope).into()).collect();
-            assert_eq!(ScopeQuery::parse(query).unwrap().selects(&scopes), selects, "{query} {scopes:?}");
+            assert_eq!(ScopeQuery::parse(query).unwrap().matches(&scopes), expected, "{query} {scopes:?}");
         }
     }
 
     #[test]
-    fn a_level_begins_with_a_letter() {
+    fn levels_start_with_a_letter() {
         assert!(["/Madrid/Gardens/ParqueNorte", "a", "/a_1"].into_iter().all(is_scope));
         assert!(!["9bad", "/a//b", "a-b", "", "/", "urn:ngsi-ld:null"].into_iter().any(is_scope));
         for query in ["", "/a/#/b", "/a b", "/a;"] {

@@ -1,13 +1,13 @@
 //! Entity type selections, such as `A|B`, `(A;B)|C` and `*`.
 
 use crate::base::json::InvalidInput;
-use crate::ngsi::context::Context;
-use crate::ngsi::names::expanded;
+use crate::ngsi::context::JsonLdContext;
+use crate::ngsi::names::expand_name;
 
 /// The nesting limit for parentheses.
-const DEPTH: usize = 8;
+const MAX_DEPTH: usize = 8;
 /// The limit on alternatives once the parentheses are multiplied out.
-const ALTERNATIVES: usize = 1_000;
+const MAX_ALTERNATIVES: usize = 1_000;
 
 /// A type selection in disjunctive normal form: an entity matches if it has all types of any one list.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -15,18 +15,18 @@ pub(crate) struct TypeSelection(Vec<Vec<Box<str>>>);
 
 impl TypeSelection {
     /// Parses a selection. `;` means AND, and `,` and `|` mean OR.
-    pub(crate) fn parse(text: &str, context: &Context) -> Result<Self, InvalidInput> {
+    pub(crate) fn parse(text: &str, context: &JsonLdContext) -> Result<Self, InvalidInput> {
         if text == "*" {
             return Ok(Self(vec![Vec::new()]));
         }
-        let mut parser = Parser { rest: text, context };
-        let selection = parser.any(0)?;
-        if parser.rest.is_empty() { Ok(Self(selection)) } else { Err(parser.refused()) }
+        let mut parser = TypeSelectionParser { rest: text, context };
+        let selection = parser.parse_or(0)?;
+        if parser.rest.is_empty() { Ok(Self(selection)) } else { Err(parser.syntax_error()) }
     }
 
     /// Whether an entity with these types matches.
-    pub(crate) fn selects(&self, types: &[Box<str>]) -> bool {
-        self.0.iter().any(|all| all.iter().all(|wanted| types.contains(wanted)))
+    pub(crate) fn matches(&self, types: &[Box<str>]) -> bool {
+        self.0.iter().any(|all| all.iter().all(|required| types.contains(required)))
     }
 
     /// Whether each alternative has at most one type, so that [`TypeSelection::required_types`] is exact.
@@ -36,33 +36,33 @@ impl TypeSelection {
 
     /// Returns one type from each alternative; every matching entity has at least one of them. `None` if any type
     /// matches.
-    pub(crate) fn necessary(&self) -> Option<Vec<&str>> {
+    pub(crate) fn required_types(&self) -> Option<Vec<&str>> {
         self.0.iter().map(|all| all.first().map(|name| &**name)).collect()
     }
 }
 
 /// A recursive descent parser that produces disjunctive normal form.
-struct Parser<'a> {
+struct TypeSelectionParser<'a> {
     rest: &'a str,
-    context: &'a Context,
+    context: &'a JsonLdContext,
 }
 
-impl Parser<'_> {
-    fn any(&mut self, depth: usize) -> Result<Vec<Vec<Box<str>>>, InvalidInput> {
-        let mut any = self.all(depth)?;
-        while self.skip('|') || self.skip(',') {
-            any.extend(self.all(depth)?);
+impl TypeSelectionParser<'_> {
+    fn parse_or(&mut self, depth: usize) -> Result<Vec<Vec<Box<str>>>, InvalidInput> {
+        let mut any = self.parse_and(depth)?;
+        while self.consume('|') || self.consume(',') {
+            any.extend(self.parse_and(depth)?);
         }
         Ok(any)
     }
 
-    fn all(&mut self, depth: usize) -> Result<Vec<Vec<Box<str>>>, InvalidInput> {
-        let mut all = self.one(depth)?;
-        while self.skip(';') {
-            let next = self.one(depth)?;
+    fn parse_and(&mut self, depth: usize) -> Result<Vec<Vec<Box<str>>>, InvalidInput> {
+        let mut all = self.parse_operand(depth)?;
+        while self.consume(';') {
+            let next = self.parse_operand(depth)?;
             // Check before multiplying out: a short expression can expand to more than fits in memory.
-            if all.len().saturating_mul(next.len()) > ALTERNATIVES {
-                return Err(InvalidInput::new("type", format!("expands to more than {ALTERNATIVES} alternatives")));
+            if all.len().saturating_mul(next.len()) > MAX_ALTERNATIVES {
+                return Err(InvalidInput::new("type", format!("expands to more than {MAX_ALTERNATIVES} alternatives")));
             }
             let both =
                 |one: &Vec<Box<str>>| next.iter().map(|other| [&one[..], &other[..]].concat()).collect::<Vec<_>>();
@@ -71,24 +71,24 @@ impl Parser<'_> {
         Ok(all)
     }
 
-    fn one(&mut self, depth: usize) -> Result<Vec<Vec<Box<str>>>, InvalidInput> {
-        if self.skip('(') {
-            let inner = if depth < DEPTH { self.any(depth + 1)? } else { Vec::new() };
-            return if self.skip(')') { Ok(inner) } else { Err(self.refused()) };
+    fn parse_operand(&mut self, depth: usize) -> Result<Vec<Vec<Box<str>>>, InvalidInput> {
+        if self.consume('(') {
+            let inner = if depth < MAX_DEPTH { self.parse_or(depth + 1)? } else { Vec::new() };
+            return if self.consume(')') { Ok(inner) } else { Err(self.syntax_error()) };
         }
         let end = self.rest.find(['(', ')', ';', '|', ',']).unwrap_or(self.rest.len());
         let (name, rest) = self.rest.split_at(end);
         self.rest = rest;
-        Ok(vec![vec![expanded(self.context, name, "type")?.into()]])
+        Ok(vec![vec![expand_name(self.context, name, "type")?.into()]])
     }
 
-    fn skip(&mut self, token: char) -> bool {
+    fn consume(&mut self, token: char) -> bool {
         let rest = self.rest.strip_prefix(token);
         self.rest = rest.unwrap_or(self.rest);
         rest.is_some()
     }
 
-    fn refused(&self) -> InvalidInput {
+    fn syntax_error(&self) -> InvalidInput {
         InvalidInput::new("type", format!("has a syntax error at '{}'", self.rest))
     }
 }
@@ -100,8 +100,8 @@ mod tests {
 
     #[test]
     fn types_are_selected() {
-        let context = Context::default();
-        for (selection, types, selects) in [
+        let context = JsonLdContext::default();
+        for (selection, types, expected) in [
             ("A", &["A", "B"][..], true),
             ("A|B", &["B"], true),
             ("A,B", &["C"], false),
@@ -115,11 +115,11 @@ mod tests {
             ("*", &["D"], true),
         ] {
             let types: Vec<Box<str>> = types.iter().map(|name| context.expand(name).into()).collect();
-            assert_eq!(TypeSelection::parse(selection, &context).unwrap().selects(&types), selects, "{selection}");
+            assert_eq!(TypeSelection::parse(selection, &context).unwrap().matches(&types), expected, "{selection}");
         }
-        for wrong in ["", "A|", "9", "A;;B", "A B", "(A", "A)", "(A)B", "()"] {
-            assert!(TypeSelection::parse(wrong, &context).is_err(), "{wrong}");
+        for invalid in ["", "A|", "9", "A;;B", "A B", "(A", "A)", "(A)B", "()"] {
+            assert!(TypeSelection::parse(invalid, &context).is_err(), "{invalid}");
         }
-        assert_eq!(TypeSelection::parse("*", &context).unwrap().necessary(), None);
+        assert_eq!(TypeSelection::parse("*", &context).unwrap().required_types(), None);
     }
 }

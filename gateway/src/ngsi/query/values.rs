@@ -8,49 +8,49 @@ use regex_lite::Regex;
 
 use crate::base::json::{InvalidInput, boolean, compare_numbers, string};
 use crate::base::timestamps;
-use crate::ngsi::context::Context;
+use crate::ngsi::context::JsonLdContext;
 use crate::ngsi::entity::json::{elements, field, fields, is_number};
-use crate::ngsi::entity::{Attribute, Entity, Instance, Json, Kind, find};
-use crate::ngsi::names::{expanded, is_system_name};
+use crate::ngsi::entity::{Attribute, AttributeInstance, AttributeKind, Entity, RawJson, find_attribute};
+use crate::ngsi::names::{expand_name, is_system_name};
 
 /// Limits on the number of terms, and on the nesting of parentheses.
-const TERMS: usize = 200;
-const DEPTH: usize = 16;
+const MAX_TERMS: usize = 200;
+const MAX_DEPTH: usize = 16;
 
 /// A parsed `q` expression.
 #[derive(Clone, Debug)]
-pub(crate) struct ValueQuery(Node);
+pub(crate) struct ValueQuery(QueryNode);
 
 #[derive(Clone, Debug)]
-enum Node {
-    All(Vec<Node>),
-    Any(Vec<Node>),
-    Term(Term),
+enum QueryNode {
+    All(Vec<QueryNode>),
+    Any(Vec<QueryNode>),
+    Term(QueryTerm),
 }
 
 /// A condition on one attribute.
 #[derive(Clone, Debug)]
-struct Term {
+struct QueryTerm {
     /// The attribute, followed by its sub-attributes.
-    path: Vec<Step>,
+    path: Vec<PathSegment>,
     /// The path inside the value, or the language of a LanguageProperty.
-    inner: Vec<Box<str>>,
-    test: Test,
+    value_path: Vec<Box<str>>,
+    predicate: Predicate,
 }
 
 /// A name in a path. The raw form finds fields such as `observedAt`, and the expanded form finds attributes.
 #[derive(Clone, Debug)]
-struct Step {
-    written: Box<str>,
+struct PathSegment {
+    raw: Box<str>,
     expanded: Box<str>,
 }
 
 #[derive(Clone, Debug)]
-enum Test {
+enum Predicate {
     Exists,
     /// `==` or `!=` with a list of values and ranges.
-    Is {
-        wanted: Vec<Wanted>,
+    Equals {
+        expected: Vec<ExpectedValue>,
         negated: bool,
     },
     /// `<`, `<=`, `>` or `>=`.
@@ -58,14 +58,14 @@ enum Test {
         orders: &'static [Ordering],
         than: Operand,
     },
-    Fits {
+    Matches {
         pattern: Regex,
         negated: bool,
     },
 }
 
 #[derive(Clone, Debug)]
-enum Wanted {
+enum ExpectedValue {
     One(Operand),
     /// Both ends are inclusive.
     Range(Operand, Operand),
@@ -74,7 +74,7 @@ enum Wanted {
 /// A literal in a query.
 #[derive(Clone, Debug, PartialEq)]
 enum Operand {
-    Flag(bool),
+    Bool(bool),
     /// Kept as text, so that no digits are lost.
     Number(Box<str>),
     /// `time_ms` is set if the text is a timestamp.
@@ -89,39 +89,39 @@ impl ValueQuery {
     ///
     /// # Errors
     /// Reports the position of a syntax error.
-    pub(crate) fn parse(text: &str, context: &Context) -> Result<Self, InvalidInput> {
-        let mut parser = Parser { text, at: 0, context, paths: Vec::new() };
-        let node = parser.any(DEPTH)?;
-        if parser.at < text.len() {
-            return Err(parser.wrong("has unexpected text"));
+    pub(crate) fn parse(text: &str, context: &JsonLdContext) -> Result<Self, InvalidInput> {
+        let mut parser = ValueQueryParser { text, offset: 0, context, paths: Vec::new() };
+        let node = parser.parse_or(MAX_DEPTH)?;
+        if parser.offset < text.len() {
+            return Err(parser.syntax_error("has unexpected text"));
         }
         Ok(Self(node))
     }
 
     /// Like [`ValueQuery::parse`], for a query in a request body, which some clients percent-encode.
-    pub(crate) fn parse_encoded(text: &str, context: &Context) -> Result<Self, InvalidInput> {
-        Self::parse(&decoded(text), context)
+    pub(crate) fn parse_encoded(text: &str, context: &JsonLdContext) -> Result<Self, InvalidInput> {
+        Self::parse(&percent_decode(text), context)
     }
 
     /// Rewrites the attribute names of a query from a request body into the terms of another context. Returns `None` if
     /// that would put a URI into a path where it is ambiguous. A query that does not parse is returned unchanged.
-    pub(crate) fn translated(written: &str, from: &Context, to: &Context) -> Option<String> {
-        let text = decoded(written);
-        let mut parser = Parser { text: &text, at: 0, context: from, paths: Vec::new() };
-        if parser.any(DEPTH).is_err() {
-            return Some(written.to_owned());
+    pub(crate) fn translate(raw: &str, from: &JsonLdContext, to: &JsonLdContext) -> Option<String> {
+        let text = percent_decode(raw);
+        let mut parser = ValueQueryParser { text: &text, offset: 0, context: from, paths: Vec::new() };
+        if parser.parse_or(MAX_DEPTH).is_err() {
+            return Some(raw.to_owned());
         }
         let mut translated = text.to_string();
-        for (at, path) in parser.paths.into_iter().rev() {
+        for (offset, path) in parser.paths.into_iter().rev() {
             let names: Vec<_> =
-                steps(path.trim()).into_iter().map(|name| to.compact(&from.expand(name)).into_owned()).collect();
+                split_path(path.trim()).into_iter().map(|name| to.compact(&from.expand(name)).into_owned()).collect();
             let new = names.join(".");
-            if steps(&new) != names || new.contains(ends_path) {
+            if split_path(&new) != names || new.contains(ends_path) {
                 return None;
             }
-            translated.replace_range(at..at + path.len(), &new);
+            translated.replace_range(offset..offset + path.len(), &new);
         }
-        Some(if translated == text { written.to_owned() } else { translated.replace('%', "%25") })
+        Some(if translated == text { raw.to_owned() } else { translated.replace('%', "%25") })
     }
 
     /// Applies `expandValues` and `jsonKeys`, each a comma-separated list of attributes. A string that is compared with
@@ -134,11 +134,11 @@ impl ValueQuery {
         &mut self,
         expand_values: Option<&str>,
         json_keys: Option<&str>,
-        context: &Context,
+        context: &JsonLdContext,
     ) -> Result<(), InvalidInput> {
         let names = |list: Option<&str>, parameter: &str| -> Result<Vec<String>, InvalidInput> {
             let names = list.into_iter().flat_map(|list| list.split(','));
-            names.map(|name| Ok(expanded(context, name.trim(), parameter)?.into_owned())).collect()
+            names.map(|name| Ok(expand_name(context, name.trim(), parameter)?.into_owned())).collect()
         };
         let (mut attributes, json_keys) = (names(expand_values, "expandValues")?, names(json_keys, "jsonKeys")?);
         attributes.retain(|name| !json_keys.contains(name));
@@ -147,16 +147,16 @@ impl ValueQuery {
     }
 
     /// Whether at least one term tests an ordinary attribute rather than a system attribute such as `createdAt`.
-    pub(crate) fn names_an_attribute(&self) -> bool {
-        self.0.names_an_attribute()
+    pub(crate) fn references_attribute(&self) -> bool {
+        self.0.references_attribute()
     }
 
-    pub(crate) fn selects(&self, entity: &Entity) -> bool {
-        self.0.holds(entity)
+    pub(crate) fn matches(&self, entity: &Entity) -> bool {
+        self.0.matches(entity)
     }
 }
 
-fn decoded(text: &str) -> Cow<'_, str> {
+fn percent_decode(text: &str) -> Cow<'_, str> {
     percent_decode_str(text).decode_utf8().unwrap_or_else(|_| text.into())
 }
 
@@ -165,94 +165,97 @@ fn ends_path(char: char) -> bool {
 }
 
 /// Splits a path at its dots, unless it is a URL.
-fn steps(path: &str) -> Vec<&str> {
+fn split_path(path: &str) -> Vec<&str> {
     if path.contains("://") { vec![path] } else { path.split('.').collect() }
 }
 
-impl Node {
-    fn holds(&self, entity: &Entity) -> bool {
+impl QueryNode {
+    fn matches(&self, entity: &Entity) -> bool {
         match self {
-            Self::All(all) => all.iter().all(|node| node.holds(entity)),
-            Self::Any(any) => any.iter().any(|node| node.holds(entity)),
-            Self::Term(term) => term.holds(entity),
+            Self::All(all) => all.iter().all(|node| node.matches(entity)),
+            Self::Any(any) => any.iter().any(|node| node.matches(entity)),
+            Self::Term(term) => term.matches(entity),
         }
     }
 
-    fn names_an_attribute(&self) -> bool {
+    fn references_attribute(&self) -> bool {
         match self {
-            Self::All(nodes) | Self::Any(nodes) => nodes.iter().any(Self::names_an_attribute),
-            Self::Term(term) => term.path.first().is_some_and(|step| !is_system_name(&step.written)),
+            Self::All(nodes) | Self::Any(nodes) => nodes.iter().any(Self::references_attribute),
+            Self::Term(term) => term.path.first().is_some_and(|step| !is_system_name(&step.raw)),
         }
     }
 
-    fn expand_values(&mut self, attributes: &[String], context: &Context) {
+    fn expand_values(&mut self, attributes: &[String], context: &JsonLdContext) {
         match self {
             Self::All(nodes) | Self::Any(nodes) => {
                 nodes.iter_mut().for_each(|node| node.expand_values(attributes, context));
             }
-            Self::Term(Term { path, test: Test::Is { wanted, .. }, .. })
+            Self::Term(QueryTerm { path, predicate: Predicate::Equals { expected, .. }, .. })
                 if path.iter().any(|step| attributes.iter().any(|name| **name == *step.expanded)) =>
             {
                 // Keep the short form too, because only VocabProperties are stored expanded.
-                let expanded = wanted.iter().filter_map(|wanted| match wanted {
-                    Wanted::One(Operand::Text { text, .. }) => Some(Wanted::One(Operand::text(&context.expand(text)))),
+                let expanded = expected.iter().filter_map(|expected| match expected {
+                    ExpectedValue::One(Operand::Text { text, .. }) => {
+                        Some(ExpectedValue::One(Operand::text(&context.expand(text))))
+                    }
                     _ => None,
                 });
                 let expanded: Vec<_> = expanded.collect();
-                wanted.extend(expanded);
+                expected.extend(expanded);
             }
             Self::Term(_) => {}
         }
     }
 }
 
-impl Term {
-    fn holds(&self, entity: &Entity) -> bool {
+impl QueryTerm {
+    fn matches(&self, entity: &Entity) -> bool {
         let [first, rest @ ..] = &self.path[..] else { return false };
-        let times = match &*first.written {
+        let times = match &*first.raw {
             "createdAt" => Some(entity.created_ms),
             "modifiedAt" => Some(entity.modified_ms),
             _ => None,
         };
         if let Some(time) = times.filter(|_| rest.is_empty()) {
-            return self.test.holds(&[Json::text(&timestamps::format_ms(time)).as_str()]);
+            return self.predicate.matches(&[RawJson::from_string(&timestamps::format_ms(time)).as_str()]);
         }
-        find(&entity.attributes, &first.expanded).is_some_and(|attribute| self.holds_for(attribute, rest))
+        find_attribute(&entity.attributes, &first.expanded)
+            .is_some_and(|attribute| self.matches_attribute(attribute, rest))
     }
 
-    fn holds_for(&self, attribute: &Attribute, rest: &[Step]) -> bool {
-        attribute.instances.iter().any(|instance| self.holds_within(instance, rest))
+    fn matches_attribute(&self, attribute: &Attribute, rest: &[PathSegment]) -> bool {
+        attribute.instances.iter().any(|instance| self.matches_instance(instance, rest))
     }
 
-    fn holds_within(&self, instance: &Instance, rest: &[Step]) -> bool {
+    fn matches_instance(&self, instance: &AttributeInstance, rest: &[PathSegment]) -> bool {
         let [next, rest @ ..] = rest else {
             // Relationship targets only support equality tests (GS CIM 009, 4.9).
-            if matches!(instance.kind, Kind::Relationship | Kind::ListRelationship)
-                && matches!(self.test, Test::Order { .. } | Test::Fits { .. })
+            if matches!(instance.kind, AttributeKind::Relationship | AttributeKind::ListRelationship)
+                && matches!(self.predicate, Predicate::Order { .. } | Predicate::Matches { .. })
             {
                 return false;
             }
-            let values = targets(instance, &self.inner);
-            return !values.is_empty() && self.test.holds(&values);
+            let values = values_at_path(instance, &self.value_path);
+            return !values.is_empty() && self.predicate.matches(&values);
         };
-        if let Some(attribute) = find(&instance.attributes, &next.expanded) {
-            return self.holds_for(attribute, rest);
+        if let Some(attribute) = find_attribute(&instance.attributes, &next.expanded) {
+            return self.matches_attribute(attribute, rest);
         }
-        let detail = match &*next.written {
-            "createdAt" => Some(Json::text(&timestamps::format_ms(instance.created_ms))),
-            "modifiedAt" => Some(Json::text(&timestamps::format_ms(instance.modified_ms))),
-            "datasetId" => instance.dataset.as_deref().map(Json::text),
+        let detail = match &*next.raw {
+            "createdAt" => Some(RawJson::from_string(&timestamps::format_ms(instance.created_ms))),
+            "modifiedAt" => Some(RawJson::from_string(&timestamps::format_ms(instance.modified_ms))),
+            "datasetId" => instance.dataset.as_deref().map(RawJson::from_string),
             name => instance.detail(name).cloned(),
         };
-        detail.filter(|_| rest.is_empty()).is_some_and(|value| self.test.holds(&[value.as_str()]))
+        detail.filter(|_| rest.is_empty()).is_some_and(|value| self.predicate.matches(&[value.as_str()]))
     }
 }
 
 /// Returns the JSON texts at the path `inner` of an instance's value. Arrays are flattened.
-fn targets<'a>(instance: &'a Instance, inner: &[Box<str>]) -> Vec<&'a str> {
+fn values_at_path<'a>(instance: &'a AttributeInstance, inner: &[Box<str>]) -> Vec<&'a str> {
     let value = instance.value.as_str();
     let flatten = |value: &'a str| if value.starts_with('[') { elements(value) } else { vec![value] };
-    if instance.kind == Kind::LanguageProperty && inner.iter().any(|name| &**name == "*") {
+    if instance.kind == AttributeKind::LanguageProperty && inner.iter().any(|name| &**name == "*") {
         return fields(value).into_iter().flat_map(|(_, texts)| flatten(texts)).collect();
     }
     match inner.iter().try_fold(value, |value, name| field(value, name)) {
@@ -262,17 +265,17 @@ fn targets<'a>(instance: &'a Instance, inner: &[Box<str>]) -> Vec<&'a str> {
     }
 }
 
-impl Test {
-    fn holds(&self, values: &[&str]) -> bool {
+impl Predicate {
+    fn matches(&self, values: &[&str]) -> bool {
         match self {
             Self::Exists => true,
-            Self::Is { wanted, negated } => {
-                values.iter().any(|value| wanted.iter().any(|wanted| wanted.holds(value))) != *negated
+            Self::Equals { expected, negated } => {
+                values.iter().any(|value| expected.iter().any(|expected| expected.matches(value))) != *negated
             }
             Self::Order { orders, than } => {
                 values.iter().any(|value| than.compare(value).is_some_and(|order| orders.contains(&order)))
             }
-            Self::Fits { pattern, negated } => {
+            Self::Matches { pattern, negated } => {
                 let mut texts = values.iter().filter_map(|value| string(value, "").ok()).peekable();
                 texts.peek().is_some() && texts.any(|text| pattern.is_match(&text)) != *negated
             }
@@ -280,8 +283,8 @@ impl Test {
     }
 }
 
-impl Wanted {
-    fn holds(&self, value: &str) -> bool {
+impl ExpectedValue {
+    fn matches(&self, value: &str) -> bool {
         match self {
             Self::One(operand) => operand.compare(value) == Some(Ordering::Equal),
             Self::Range(from, to) => {
@@ -302,133 +305,138 @@ impl Operand {
         // Unwrap typed values such as `{"@type": "DateTime", "@value": ...}`.
         let value = field(value, "@value").unwrap_or(value);
         match self {
-            Self::Flag(flag) => (boolean(value, "").ok()? == *flag).then_some(Ordering::Equal),
+            Self::Bool(flag) => (boolean(value, "").ok()? == *flag).then_some(Ordering::Equal),
             Self::Number(number) => is_number(value).then(|| compare_numbers(value, number)),
             Self::Text { text, time_ms } => {
                 let value = string(value, "").ok()?;
-                let by_time = time_ms.and_then(|wanted| Some(timestamps::parse(&value).ok()?.cmp(&wanted)));
+                let by_time = time_ms.and_then(|expected| Some(timestamps::parse(&value).ok()?.cmp(&expected)));
                 Some(by_time.unwrap_or_else(|| (*value).cmp(text)))
             }
         }
     }
 }
 
-struct Parser<'a> {
+struct ValueQueryParser<'a> {
     text: &'a str,
-    at: usize,
-    context: &'a Context,
+    offset: usize,
+    context: &'a JsonLdContext,
     /// The offset and text of each term's path, for [`ValueQuery::translate`].
     paths: Vec<(usize, &'a str)>,
 }
 
-impl<'a> Parser<'a> {
+impl<'a> ValueQueryParser<'a> {
     /// Parses alternatives separated by `|`. `;` binds more tightly than `|`.
-    fn any(&mut self, depth: usize) -> Result<Node, InvalidInput> {
-        let mut any = vec![self.all(depth)?];
-        while self.skip("|") {
-            any.push(self.all(depth)?);
+    fn parse_or(&mut self, depth: usize) -> Result<QueryNode, InvalidInput> {
+        let mut any = vec![self.parse_and(depth)?];
+        while self.consume("|") {
+            any.push(self.parse_and(depth)?);
         }
-        Ok(if any.len() == 1 { any.remove(0) } else { Node::Any(any) })
+        Ok(if any.len() == 1 { any.remove(0) } else { QueryNode::Any(any) })
     }
 
-    fn all(&mut self, depth: usize) -> Result<Node, InvalidInput> {
-        let mut all = vec![self.item(depth)?];
-        while self.skip(";") {
-            all.push(self.item(depth)?);
+    fn parse_and(&mut self, depth: usize) -> Result<QueryNode, InvalidInput> {
+        let mut all = vec![self.parse_group_or_term(depth)?];
+        while self.consume(";") {
+            all.push(self.parse_group_or_term(depth)?);
         }
-        Ok(if all.len() == 1 { all.remove(0) } else { Node::All(all) })
+        Ok(if all.len() == 1 { all.remove(0) } else { QueryNode::All(all) })
     }
 
-    fn item(&mut self, depth: usize) -> Result<Node, InvalidInput> {
-        if !self.skip("(") {
-            return self.term().map(Node::Term);
+    fn parse_group_or_term(&mut self, depth: usize) -> Result<QueryNode, InvalidInput> {
+        if !self.consume("(") {
+            return self.parse_term().map(QueryNode::Term);
         }
-        let inside = depth.checked_sub(1).ok_or_else(|| self.wrong("has parentheses that are nested too deeply"))?;
-        let node = self.any(inside)?;
-        if self.skip(")") { Ok(node) } else { Err(self.wrong("is missing a closing )")) }
+        let inside =
+            depth.checked_sub(1).ok_or_else(|| self.syntax_error("has parentheses that are nested too deeply"))?;
+        let node = self.parse_or(inside)?;
+        if self.consume(")") { Ok(node) } else { Err(self.syntax_error("is missing a closing )")) }
     }
 
-    fn term(&mut self) -> Result<Term, InvalidInput> {
-        if self.paths.len() == TERMS {
-            return Err(self.wrong(&format!("has more than {TERMS} terms")));
+    fn parse_term(&mut self) -> Result<QueryTerm, InvalidInput> {
+        if self.paths.len() == MAX_TERMS {
+            return Err(self.syntax_error(&format!("has more than {MAX_TERMS} terms")));
         }
-        let (at, path) = (self.at, self.take_until(ends_path));
-        self.paths.push((at, path));
+        let (offset, path) = (self.offset, self.take_until(ends_path));
+        self.paths.push((offset, path));
         if self.rest().starts_with('{') {
-            return Err(self.wrong("asks for linked entities with {}, which is not supported"));
+            return Err(self.syntax_error("asks for linked entities with {}, which is not supported"));
         }
-        let path = self.path(path.trim())?;
-        let inner = if self.skip("[") {
+        let path = self.parse_path(path.trim())?;
+        let value_path = if self.consume("[") {
             let inner = self.take_until(|char| char == ']');
             let names = inner.split('.').map(|name| name.trim_matches('"').into()).collect();
-            if inner.is_empty() || !self.skip("]") {
-                return Err(self.wrong("is missing a name or a closing ]"));
+            if inner.is_empty() || !self.consume("]") {
+                return Err(self.syntax_error("is missing a name or a closing ]"));
             }
             names
         } else {
             Vec::new()
         };
-        Ok(Term { path, inner, test: self.test()? })
+        Ok(QueryTerm { path, value_path, predicate: self.parse_predicate()? })
     }
 
-    fn path(&self, path: &str) -> Result<Vec<Step>, InvalidInput> {
+    fn parse_path(&self, parse_path: &str) -> Result<Vec<PathSegment>, InvalidInput> {
         let step = |name: &str| {
-            let expanded = expanded(self.context, name, "q")?;
-            Ok(Step { written: name.into(), expanded: expanded.into() })
+            let expanded = expand_name(self.context, name, "q")?;
+            Ok(PathSegment { raw: name.into(), expanded: expanded.into() })
         };
-        steps(path).into_iter().map(step).collect()
+        split_path(parse_path).into_iter().map(step).collect()
     }
 
-    fn test(&mut self) -> Result<Test, InvalidInput> {
+    fn parse_predicate(&mut self) -> Result<Predicate, InvalidInput> {
         const AFTER: &[Ordering] = &[Ordering::Greater];
         const FROM: &[Ordering] = &[Ordering::Greater, Ordering::Equal];
         const BEFORE: &[Ordering] = &[Ordering::Less];
         const TO: &[Ordering] = &[Ordering::Less, Ordering::Equal];
-        for (sign, negated) in [("!~=", true), ("~=", false)] {
-            if self.skip(sign) {
-                return Ok(Test::Fits { pattern: self.pattern()?, negated });
+        for (operator, negated) in [("!~=", true), ("~=", false)] {
+            if self.consume(operator) {
+                return Ok(Predicate::Matches { pattern: self.parse_pattern()?, negated });
             }
         }
-        for (sign, negated) in [("==", false), ("!=", true)] {
-            if self.skip(sign) {
-                return Ok(Test::Is { wanted: self.wanted()?, negated });
+        for (operator, negated) in [("==", false), ("!=", true)] {
+            if self.consume(operator) {
+                return Ok(Predicate::Equals { expected: self.parse_value_list()?, negated });
             }
         }
-        for (sign, orders) in [(">=", FROM), ("<=", TO), (">", AFTER), ("<", BEFORE)] {
-            if self.skip(sign) {
-                return Ok(Test::Order { orders, than: self.operand()? });
+        for (operator, orders) in [(">=", FROM), ("<=", TO), (">", AFTER), ("<", BEFORE)] {
+            if self.consume(operator) {
+                return Ok(Predicate::Order { orders, than: self.parse_operand()? });
             }
         }
-        Ok(Test::Exists)
+        Ok(Predicate::Exists)
     }
 
-    fn wanted(&mut self) -> Result<Vec<Wanted>, InvalidInput> {
+    fn parse_value_list(&mut self) -> Result<Vec<ExpectedValue>, InvalidInput> {
         let mut all = Vec::new();
         loop {
-            let one = self.operand()?;
-            all.push(if self.skip("..") { Wanted::Range(one, self.operand()?) } else { Wanted::One(one) });
-            if !self.skip(",") {
+            let one = self.parse_operand()?;
+            all.push(if self.consume("..") {
+                ExpectedValue::Range(one, self.parse_operand()?)
+            } else {
+                ExpectedValue::One(one)
+            });
+            if !self.consume(",") {
                 return Ok(all);
             }
         }
     }
 
-    fn operand(&mut self) -> Result<Operand, InvalidInput> {
+    fn parse_operand(&mut self) -> Result<Operand, InvalidInput> {
         let text = if self.rest().starts_with('"') {
-            self.literal()?
+            self.parse_string()?
         } else {
             let end = |text: &str| {
                 text.char_indices()
-                    .find(|(at, char)| ";|),".contains(*char) || text[*at..].starts_with(".."))
-                    .map(|(at, _)| at)
+                    .find(|(offset, char)| ";|),".contains(*char) || text[*offset..].starts_with(".."))
+                    .map(|(offset, _)| offset)
             };
             let rest = self.rest();
             let word = &rest[..end(rest).unwrap_or(rest.len())];
-            self.at += word.len();
+            self.offset += word.len();
             match word.trim() {
-                "" => return Err(self.wrong("is missing a value")),
-                "true" => return Ok(Operand::Flag(true)),
-                "false" => return Ok(Operand::Flag(false)),
+                "" => return Err(self.syntax_error("is missing a value")),
+                "true" => return Ok(Operand::Bool(true)),
+                "false" => return Ok(Operand::Bool(false)),
                 word if word.parse().is_ok_and(f64::is_finite) => return Ok(Operand::Number(word.into())),
                 word => word.to_owned(),
             }
@@ -437,23 +445,23 @@ impl<'a> Parser<'a> {
     }
 
     /// Parses a JSON string.
-    fn literal(&mut self) -> Result<String, InvalidInput> {
+    fn parse_string(&mut self) -> Result<String, InvalidInput> {
         let rest = self.rest();
         let mut strings = serde_json::Deserializer::from_str(rest).into_iter::<String>();
         match strings.next() {
             Some(Ok(text)) => {
-                self.at += strings.byte_offset();
+                self.offset += strings.byte_offset();
                 Ok(text)
             }
-            _ => Err(self.wrong("has an unterminated string")),
+            _ => Err(self.syntax_error("has an unterminated string")),
         }
     }
 
     /// Parses a regular expression. An unquoted one extends to the end of the term, but may contain any character
     /// inside its own brackets.
-    fn pattern(&mut self) -> Result<Regex, InvalidInput> {
+    fn parse_pattern(&mut self) -> Result<Regex, InvalidInput> {
         let pattern = if self.rest().starts_with('"') {
-            self.literal()?
+            self.parse_string()?
         } else {
             let mut depth = 0;
             let pattern = self.take_until(|char| {
@@ -467,35 +475,35 @@ impl<'a> Parser<'a> {
             });
             pattern.to_owned()
         };
-        regex(&pattern).map_err(|invalid| invalid.within("q"))
+        compile_regex(&pattern).map_err(|invalid| invalid.within("q"))
     }
 
     fn take_until(&mut self, ends: impl FnMut(char) -> bool) -> &'a str {
         let rest = self.rest();
         let taken = &rest[..rest.find(ends).unwrap_or(rest.len())];
-        self.at += taken.len();
+        self.offset += taken.len();
         taken
     }
 
-    fn skip(&mut self, token: &str) -> bool {
+    fn consume(&mut self, token: &str) -> bool {
         let found = self.rest().starts_with(token);
-        self.at += if found { token.len() } else { 0 };
+        self.offset += if found { token.len() } else { 0 };
         found
     }
 
     fn rest(&self) -> &'a str {
-        &self.text[self.at..]
+        &self.text[self.offset..]
     }
 
-    fn wrong(&self, reason: &str) -> InvalidInput {
-        InvalidInput::new("q", format!("{reason} (at character {})", self.text[..self.at].chars().count() + 1))
+    fn syntax_error(&self, reason: &str) -> InvalidInput {
+        InvalidInput::new("q", format!("{reason} (at character {})", self.text[..self.offset].chars().count() + 1))
     }
 }
 
 /// Compiles a client's regular expression with a size limit.
-pub(crate) fn regex(pattern: &str) -> Result<Regex, InvalidInput> {
-    const BYTES: usize = 1 << 20;
-    let regex = regex_lite::RegexBuilder::new(pattern).size_limit(BYTES).build();
+pub(crate) fn compile_regex(pattern: &str) -> Result<Regex, InvalidInput> {
+    const MAX_COMPILED_BYTES: usize = 1 << 20;
+    let regex = regex_lite::RegexBuilder::new(pattern).size_limit(MAX_COMPILED_BYTES).build();
     regex.map_err(|error| InvalidInput::new("", format!("'{pattern}' is not a valid regular expression: {error}")))
 }
 
@@ -524,22 +532,23 @@ mod tests {
 
     use super::*;
     use crate::base::json::{JsonFields, JsonLimits};
-    use crate::ngsi::entity::changing::create;
-    use crate::ngsi::entity::reading::{Nulls, Reader};
+    use crate::ngsi::entity::parse::{EntityParser, NullPolicy};
+    use crate::ngsi::entity::update::create_entity;
 
     fn entity(attributes: &str) -> Entity {
-        let (context, limits) = (Context::default(), JsonLimits::default());
+        let (context, limits) = (JsonLdContext::default(), JsonLimits::default());
         let body = format!(r#"{{"id":"urn:a:1","type":"A",{attributes}}}"#);
-        let reader = Reader::new(&context, &limits, Nulls::Refused);
-        create(&reader.fragment(&JsonFields::parse(body.as_bytes(), &limits).unwrap()).unwrap(), 0).unwrap()
+        let reader = EntityParser::new(&context, &limits, NullPolicy::Reject);
+        create_entity(&reader.parse_fragment(&JsonFields::parse(body.as_bytes(), &limits).unwrap()).unwrap(), 0)
+            .unwrap()
     }
 
     fn holds(query: &str, entity: &Entity) -> bool {
-        ValueQuery::parse(query, &Context::default()).unwrap().selects(entity)
+        ValueQuery::parse(query, &JsonLdContext::default()).unwrap().matches(entity)
     }
 
     #[test]
-    fn each_production_is_understood() {
+    fn supports_each_grammar_rule() {
         let entity = entity(
             r#""temperature":{"type":"Property","value":21.5,"unitCode":"CEL","observedAt":"2026-05-14T04:30:00Z",
                "accuracy":{"type":"Property","value":0.5}},
@@ -609,7 +618,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_tell_where_they_are() {
+    fn errors_report_their_position() {
         for (query, cause) in [
             ("", "is not a valid name"),
             ("a==", "is missing a value (at character 4)"),
@@ -620,27 +629,27 @@ mod tests {
             ("a[", "a closing ]"),
             ("a{b}", "linked entities"),
         ] {
-            let error = ValueQuery::parse(query, &Context::default()).unwrap_err().to_string();
+            let error = ValueQuery::parse(query, &JsonLdContext::default()).unwrap_err().to_string();
             assert!(error.contains(cause), "{query}: {error}");
         }
-        assert!(ValueQuery::parse(&"(".repeat(10_000), &Context::default()).is_err());
-        assert!(ValueQuery::parse(&vec!["a"; 1_000].join(";"), &Context::default()).is_err());
+        assert!(ValueQuery::parse(&"(".repeat(10_000), &JsonLdContext::default()).is_err());
+        assert!(ValueQuery::parse(&vec!["a"; 1_000].join(";"), &JsonLdContext::default()).is_err());
     }
 
     #[test]
-    fn a_body_may_have_it_encoded() {
+    fn accepts_percent_encoded_query() {
         let on = entity(r#""status":"on","a":5"#);
         for query in ["status==%22on%22", "status==\"on\"", "a==5"] {
-            assert!(ValueQuery::parse_encoded(query, &Context::default()).unwrap().selects(&on), "{query}");
+            assert!(ValueQuery::parse_encoded(query, &JsonLdContext::default()).unwrap().matches(&on), "{query}");
         }
     }
 
     proptest! {
         #[test]
-        fn any_text_is_read_or_refused(text in "[a-z\\[\\](){}=!<>~;|,.\"5% ]{0,24}") {
+        fn arbitrary_input_does_not_panic(text in "[a-z\\[\\](){}=!<>~;|,.\"5% ]{0,24}") {
             let entity = entity(r#""a":5,"b":"x""#);
-            if let Ok(query) = ValueQuery::parse(&text, &Context::default()) {
-                query.selects(&entity);
+            if let Ok(query) = ValueQuery::parse(&text, &JsonLdContext::default()) {
+                query.matches(&entity);
             }
         }
     }

@@ -12,16 +12,16 @@ use crate::engine::push::mqtt::broker_uri::{BrokerProtocolVersion, MqttAddress a
 use crate::engine::push::target::parse_uri;
 
 /// Headers that the gateway sets itself.
-const RESERVED: [&str; 8] =
+const RESERVED_HEADERS: [&str; 8] =
     ["connection", "content-length", "date", "host", "keep-alive", "ngsild-tenant", "transfer-encoding", "upgrade"];
 /// An entry of `receiverInfo` or `notifierInfo`.
-type Pair = (Box<str>, Box<str>);
+type KeyValuePair = (Box<str>, Box<str>);
 /// The limit for each of the two lists.
-const PAIRS: usize = 64;
+const MAX_PAIRS: usize = 64;
 
 /// The media type of a notification or response.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Accept {
+pub(crate) enum MediaType {
     /// The context is in a `Link` header.
     #[default]
     Json,
@@ -31,7 +31,7 @@ pub(crate) enum Accept {
     GeoJson,
 }
 
-impl Accept {
+impl MediaType {
     pub(crate) const ALL: [(&'static str, Self); 3] = [
         ("application/json", Self::Json),
         ("application/ld+json", Self::JsonLd),
@@ -44,7 +44,7 @@ impl Accept {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum Address {
+pub(crate) enum EndpointAddress {
     /// Notifications are sent to this URI by POST.
     Http(Uri),
     /// Notifications are published to this broker and topic.
@@ -53,36 +53,34 @@ pub(crate) enum Address {
 
 /// The delivery settings of a subscription.
 #[derive(Clone, Debug)]
-pub(crate) struct Endpoint {
-    pub(crate) address: Address,
-    pub(crate) accept: Accept,
+pub(crate) struct NotificationEndpoint {
+    pub(crate) address: EndpointAddress,
+    pub(crate) accept: MediaType,
     /// Additional headers, or metadata for MQTT.
-    pub(crate) receiver_info: Vec<Pair>,
+    pub(crate) receiver_info: Vec<KeyValuePair>,
     /// The timeout for the receiver's response.
     pub(crate) timeout: Option<Duration>,
     /// How long to wait after a failure before sending again.
     pub(crate) cooldown: Duration,
 }
 
-impl Endpoint {
+impl NotificationEndpoint {
     /// Parses the field `endpoint`.
     ///
     /// # Errors
     /// Reports the first invalid field.
     pub(crate) fn parse(endpoint: &Value) -> Result<Self, InvalidInput> {
-        let Value::Object(members) = endpoint else {
-            return Err(InvalidInput::new("", "must be an object with a uri"));
-        };
+        let Value::Object(fields) = endpoint else { return Err(InvalidInput::new("", "must be an object with a uri")) };
         let known = ["uri", "accept", "receiverInfo", "notifierInfo", "timeout", "cooldown"];
-        if let Some(name) = members.keys().find(|name| !known.contains(&&***name)) {
+        if let Some(name) = fields.keys().find(|name| !known.contains(&&***name)) {
             return Err(InvalidInput::new(name, "is not a field of an endpoint"));
         }
-        let Some(uri) = members.get("uri").and_then(Value::as_str) else {
+        let Some(uri) = fields.get("uri").and_then(Value::as_str) else {
             return Err(InvalidInput::new("uri", "must be a string"));
         };
-        let accept = match members.get("accept") {
-            None => Accept::default(),
-            Some(name) => Accept::ALL
+        let accept = match fields.get("accept") {
+            None => MediaType::default(),
+            Some(name) => MediaType::ALL
                 .into_iter()
                 .find(|(known, _)| name.as_str() == Some(known))
                 .map(|(_, accept)| accept)
@@ -90,18 +88,18 @@ impl Endpoint {
                     InvalidInput::new("accept", "must be application/json, application/ld+json or application/geo+json")
                 })?,
         };
-        let receiver_info = pairs(members, "receiverInfo")?;
+        let receiver_info = parse_pairs(fields, "receiverInfo")?;
         let address = if Broker::matches_scheme(uri) {
-            if accept == Accept::GeoJson {
+            if accept == MediaType::GeoJson {
                 return Err(InvalidInput::new("accept", "cannot be application/geo+json over MQTT"));
             }
-            let (version, qos) = notifier_info(&pairs(members, "notifierInfo")?)?;
-            Address::Mqtt(Broker::parse(uri, version, qos)?)
+            let (version, qos) = parse_notifier_info(&parse_pairs(fields, "notifierInfo")?)?;
+            EndpointAddress::Mqtt(Broker::parse(uri, version, qos)?)
         } else {
-            pairs(members, "notifierInfo")?;
-            let sound = receiver_info.iter().try_for_each(|(name, value)| check_header(name, value));
-            sound.map_err(|reason| InvalidInput::new("receiverInfo", reason))?;
-            Address::Http(parse_uri(uri)?)
+            parse_pairs(fields, "notifierInfo")?;
+            let checked = receiver_info.iter().try_for_each(|(name, value)| check_header(name, value));
+            checked.map_err(|reason| InvalidInput::new("receiverInfo", reason))?;
+            EndpointAddress::Http(parse_uri(uri)?)
         };
         let media_type = receiver_info.iter().find(|(name, _)| name.eq_ignore_ascii_case("content-type"));
         if media_type.is_some_and(|(_, value)| &**value != accept.media_type()) {
@@ -111,51 +109,52 @@ impl Endpoint {
             address,
             accept,
             receiver_info,
-            timeout: milliseconds(members, "timeout")?,
-            cooldown: milliseconds(members, "cooldown")?.unwrap_or_default(),
+            timeout: parse_milliseconds(fields, "timeout")?,
+            cooldown: parse_milliseconds(fields, "cooldown")?.unwrap_or_default(),
         })
     }
 
     /// The scheme, host and port to connect to.
-    pub(crate) fn place(&self) -> endpoint::PushEndpoint {
+    pub(crate) fn push_endpoint(&self) -> endpoint::PushEndpoint {
         match &self.address {
-            Address::Http(uri) => endpoint::PushEndpoint::from_uri(uri),
-            Address::Mqtt(broker) => broker.login.endpoint.clone(),
+            EndpointAddress::Http(uri) => endpoint::PushEndpoint::from_uri(uri),
+            EndpointAddress::Mqtt(broker) => broker.login.endpoint.clone(),
         }
     }
 }
 
-fn milliseconds(members: &Map<String, Value>, name: &str) -> Result<Option<Duration>, InvalidInput> {
-    let Some(value) = members.get(name) else { return Ok(None) };
+fn parse_milliseconds(fields: &Map<String, Value>, name: &str) -> Result<Option<Duration>, InvalidInput> {
+    let Some(value) = fields.get(name) else { return Ok(None) };
     let number = value.as_f64().filter(|number| (1.0..=86_400_000.0).contains(number));
     let duration = number.map(|number| Duration::from_secs_f64(number / 1_000.0));
     duration.map(Some).ok_or_else(|| InvalidInput::new(name, "must be a number of milliseconds from 1 to 86400000"))
 }
 
 /// Parses `[{"key": "...", "value": "..."}]`.
-fn pairs(members: &Map<String, Value>, name: &str) -> Result<Vec<Pair>, InvalidInput> {
-    let Some(list) = members.get(name) else { return Ok(Vec::new()) };
-    let text = |pair: &Value, member: &str| pair.get(member).and_then(Value::as_str).map(str::to_owned);
+fn parse_pairs(fields: &Map<String, Value>, name: &str) -> Result<Vec<KeyValuePair>, InvalidInput> {
+    let Some(list) = fields.get(name) else { return Ok(Vec::new()) };
+    let text = |pair: &Value, field: &str| pair.get(field).and_then(Value::as_str).map(str::to_owned);
     let pair = |pair: &Value| {
         let key = text(pair, "key").filter(|key| !key.is_empty())?;
         Some((key.into(), text(pair, "value")?.into()))
     };
-    let pairs: Option<Vec<Pair>> = list.as_array().and_then(|all| all.iter().map(pair).collect());
-    let pairs = pairs.filter(|pairs| pairs.len() <= PAIRS).ok_or_else(|| {
+    let pairs: Option<Vec<KeyValuePair>> = list.as_array().and_then(|all| all.iter().map(pair).collect());
+    let pairs = pairs.filter(|pairs| pairs.len() <= MAX_PAIRS).ok_or_else(|| {
         InvalidInput::new(
             name,
-            format!("must be an array of at most {PAIRS} objects with the string fields key and value"),
+            format!("must be an array of at most {MAX_PAIRS} objects with the string fields key and value"),
         )
     })?;
-    let twice = pairs.iter().enumerate().find(|(at, (key, _))| pairs[..*at].iter().any(|(known, _)| known == key));
-    match twice {
+    let duplicate =
+        pairs.iter().enumerate().find(|(index, (key, _))| pairs[..*index].iter().any(|(known, _)| known == key));
+    match duplicate {
         Some((_, (key, _))) => Err(InvalidInput::new(name, format!("has '{key}' twice"))),
         None => Ok(pairs),
     }
 }
 
 /// Returns the MQTT version and QoS.
-fn notifier_info(pairs: &[Pair]) -> Result<(BrokerProtocolVersion, u8), InvalidInput> {
+fn parse_notifier_info(pairs: &[KeyValuePair]) -> Result<(BrokerProtocolVersion, u8), InvalidInput> {
     let (mut version, mut qos) = (BrokerProtocolVersion::V5, 0);
     for (key, value) in pairs {
         if key.eq_ignore_ascii_case("MQTT-Version") {
@@ -177,7 +176,7 @@ fn notifier_info(pairs: &[Pair]) -> Result<(BrokerProtocolVersion, u8), InvalidI
 
 /// Rejects headers that are reserved or invalid.
 pub(super) fn check_header(name: &str, value: &str) -> Result<(), String> {
-    if RESERVED.contains(&name.to_ascii_lowercase().as_str()) {
+    if RESERVED_HEADERS.contains(&name.to_ascii_lowercase().as_str()) {
         return Err(format!("has '{name}', a header that the gateway sets itself"));
     }
     if HeaderName::from_bytes(name.as_bytes()).is_err() || HeaderValue::from_bytes(value.as_bytes()).is_err() {
@@ -194,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_cannot_be_sent_to_is_refused() {
+    fn rejects_invalid_endpoints() {
         for uri in [
             "mqtt://h",
             "mqtt://h/",
@@ -209,14 +208,17 @@ mod tests {
             "h/t",
             "",
         ] {
-            assert!(Endpoint::parse(&json!({"uri": uri})).unwrap_err().to_string().starts_with("uri"), "{uri}");
+            assert!(
+                NotificationEndpoint::parse(&json!({"uri": uri})).unwrap_err().to_string().starts_with("uri"),
+                "{uri}"
+            );
         }
-        let refused = |member: &str, value: Value| {
+        let error_for = |field: &str, value: Value| {
             let mut endpoint = json!({"uri": "mqtt://h/t"});
-            endpoint[member] = value;
-            Endpoint::parse(&endpoint).unwrap_err().to_string()
+            endpoint[field] = value;
+            NotificationEndpoint::parse(&endpoint).unwrap_err().to_string()
         };
-        for (member, value) in [
+        for (field, value) in [
             ("notifierInfo", json!([{"key": "MQTT-QoS", "value": "3"}])),
             ("notifierInfo", json!([{"key": "MQTT-QoS", "value": 1}])),
             ("notifierInfo", json!([{"key": "MQTT-Version", "value": "5"}])),
@@ -232,22 +234,30 @@ mod tests {
             ("cooldown", json!("1")),
             ("url", json!("")),
         ] {
-            assert!(refused(member, value.clone()).starts_with(member), "{member} {value}");
+            assert!(error_for(field, value.clone()).starts_with(field), "{field} {value}");
         }
-        let of_http = json!({"uri": "http://h/", "receiverInfo": [{"key": "Host", "value": "x"}]});
-        assert!(Endpoint::parse(&of_http).unwrap_err().to_string().contains("Host"));
-        let alone = json!({"uri": "mqtt://:pw@h/t", "notifierInfo": [{"key": "MQTT-Version", "value": "mqtt3.1.1"}]});
-        assert!(Endpoint::parse(&alone).is_err(), "MQTT 3.1.1 allows no password without a user name");
+        let http_endpoint = json!({"uri": "http://h/", "receiverInfo": [{"key": "Host", "value": "x"}]});
+        assert!(NotificationEndpoint::parse(&http_endpoint).unwrap_err().to_string().contains("Host"));
+        let password_only =
+            json!({"uri": "mqtt://:pw@h/t", "notifierInfo": [{"key": "MQTT-Version", "value": "mqtt3.1.1"}]});
+        assert!(
+            NotificationEndpoint::parse(&password_only).is_err(),
+            "MQTT 3.1.1 allows no password without a user name"
+        );
     }
 
     #[test]
-    fn what_is_not_said_has_its_default() {
-        let endpoint =
-            Endpoint::parse(&json!({"uri": "mqtt://@h/t", "notifierInfo": [{"key": "other", "value": "x"}]}));
-        let Endpoint { address: Address::Mqtt(broker), accept, cooldown, .. } = endpoint.unwrap() else { panic!() };
+    fn missing_fields_have_defaults() {
+        let endpoint = NotificationEndpoint::parse(
+            &json!({"uri": "mqtt://@h/t", "notifierInfo": [{"key": "other", "value": "x"}]}),
+        );
+        let NotificationEndpoint { address: EndpointAddress::Mqtt(broker), accept, cooldown, .. } = endpoint.unwrap()
+        else {
+            panic!()
+        };
         assert_eq!(
             (broker.login.version, broker.qos, accept, cooldown),
-            (BrokerProtocolVersion::V5, 0, Accept::Json, Duration::ZERO)
+            (BrokerProtocolVersion::V5, 0, MediaType::Json, Duration::ZERO)
         );
     }
 }

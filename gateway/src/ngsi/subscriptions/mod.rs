@@ -1,14 +1,14 @@
 //! Active subscriptions, and the rules for which changes trigger a notification.
 
 pub(crate) mod endpoint;
+pub(crate) mod handlers;
 pub(crate) mod index;
-pub(crate) mod notice;
 pub(crate) mod notifier;
-pub(crate) mod requests;
+pub(crate) mod payload;
 mod secrets;
+pub(crate) mod spec;
 pub(crate) mod status;
-pub(crate) mod subscription;
-pub(crate) mod timing;
+pub(crate) mod timers;
 mod unsupported;
 
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, RwLock};
@@ -17,12 +17,12 @@ use std::time::Instant;
 use serde_json::{Map, Value};
 use tokio::sync::Notify;
 
-use self::status::Status;
-use self::subscription::Meaning;
-use self::timing::Waiting;
-use super::context::Context;
+use self::spec::SubscriptionSpec;
+use self::status::DeliveryStatus;
+use self::timers::NotificationSchedule;
+use super::context::JsonLdContext;
 use super::entity::Entity;
-use super::entity::changing::{Change, changes};
+use super::entity::update::{AttributeChange, diff_attributes};
 use crate::base::message::Tenant;
 use crate::base::telemetry::LogThrottle;
 use crate::engine::backlog::TopicKey;
@@ -40,26 +40,26 @@ pub(crate) fn is_notification_queue(topic: &TopicKey) -> bool {
 }
 
 /// Limits log lines about lost notifications per second.
-static LOSSES: LazyLock<LogThrottle> = LazyLock::new(|| LogThrottle::new(20));
+static LOSS_LOG_THROTTLE: LazyLock<LogThrottle> = LazyLock::new(|| LogThrottle::new(20));
 
 /// The part of a subscription that a client can change.
 #[derive(Debug)]
-pub(crate) struct Terms {
+pub(crate) struct SubscriptionSettings {
     /// The JSON as the client wrote it, in the terms of `context`.
-    pub(crate) members: Map<String, Value>,
+    pub(crate) fields: Map<String, Value>,
     /// The context with which the subscription was created.
-    pub(crate) context: Arc<Context>,
+    pub(crate) context: Arc<JsonLdContext>,
     /// The context in which notifications are written.
-    pub(crate) told_in: Arc<Context>,
+    pub(crate) notification_context: Arc<JsonLdContext>,
     /// The parsed form of `fields`.
-    pub(crate) meaning: Meaning,
+    pub(crate) spec: SubscriptionSpec,
     /// The user whose permissions limit the notifications. `None` if the subscription was created without a login, or
     /// before users were recorded.
     pub(crate) subscriber: Option<Arc<str>>,
 }
 
 /// An NGSI-LD subscription with its runtime state.
-pub(crate) struct Subscription {
+pub(crate) struct NgsiSubscription {
     /// A URI.
     pub(crate) id: Box<str>,
     /// The row id, taken from the gateway's object ids.
@@ -68,18 +68,18 @@ pub(crate) struct Subscription {
     pub(crate) topic: Arc<TopicKey>,
     /// Milliseconds since the epoch.
     pub(crate) created_ms: i64,
-    terms: RwLock<Arc<Terms>>,
+    settings: RwLock<Arc<SubscriptionSettings>>,
     /// Notified when the settings change.
     pub(crate) changed: Notify,
     /// Delivery statistics.
-    pub(crate) status: Mutex<Status>,
+    pub(crate) status: Mutex<DeliveryStatus>,
     /// The state of throttled and periodic notifications.
-    pub(crate) waiting: Mutex<Waiting>,
+    pub(crate) schedule: Mutex<NotificationSchedule>,
 }
 
 /// The creation, update or deletion of an entity.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Happened<'a> {
+pub(crate) struct EntityEvent<'a> {
     /// `None` if the entity was created.
     pub(crate) before: Option<&'a Entity>,
     /// `None` if the entity was deleted.
@@ -88,20 +88,27 @@ pub(crate) struct Happened<'a> {
     pub(crate) now_ms: i64,
 }
 
-impl<'a> Happened<'a> {
+impl<'a> EntityEvent<'a> {
     /// The state that subscriptions are matched against: the new one, or the last one for a deletion.
     pub(crate) fn entity(&self) -> Option<&'a Entity> {
         self.after.or(self.before)
     }
 
     /// The changed attributes.
-    pub(crate) fn changes(&self) -> Vec<(&'a str, Change)> {
-        changes(self.before, self.after)
+    pub(crate) fn changes(&self) -> Vec<(&'a str, AttributeChange)> {
+        diff_attributes(self.before, self.after)
     }
 }
 
-impl Subscription {
-    pub(crate) fn new(id: &str, row: u64, tenant: &Tenant, created_ms: i64, terms: Terms, status: Status) -> Self {
+impl NgsiSubscription {
+    pub(crate) fn new(
+        id: &str,
+        row: u64,
+        tenant: &Tenant,
+        created_ms: i64,
+        settings: SubscriptionSettings,
+        status: DeliveryStatus,
+    ) -> Self {
         let topic =
             TopicKey { tenant: tenant.clone(), name: format!("{TOPIC_PREFIX}{row}").into(), non_persistent: false };
         Self {
@@ -109,50 +116,50 @@ impl Subscription {
             row,
             topic: Arc::new(topic),
             created_ms,
-            terms: RwLock::new(Arc::new(terms)),
+            settings: RwLock::new(Arc::new(settings)),
             changed: Notify::new(),
             status: Mutex::new(status),
-            waiting: Mutex::default(),
+            schedule: Mutex::default(),
         }
     }
 
     /// The current settings.
-    pub(crate) fn terms(&self) -> Arc<Terms> {
-        self.terms.read().unwrap_or_else(PoisonError::into_inner).clone()
+    pub(crate) fn settings(&self) -> Arc<SubscriptionSettings> {
+        self.settings.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Replaces the settings. The new ones also apply to the delivery of queued notifications.
-    pub(crate) fn change(&self, terms: Terms) {
-        *self.terms.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(terms);
+    pub(crate) fn set_settings(&self, settings: SubscriptionSettings) {
+        *self.settings.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(settings);
         self.changed.notify_one();
     }
 
-    pub(crate) fn status(&self) -> MutexGuard<'_, Status> {
+    pub(crate) fn status(&self) -> MutexGuard<'_, DeliveryStatus> {
         self.status.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Counts notifications that will never be sent, and logs why.
-    pub(crate) fn lose(&self, count: u64, reason: &str, now_ms: i64) {
-        if let Some(suppressed) = LOSSES.try_pass(Instant::now()) {
+    pub(crate) fn record_loss(&self, count: u64, reason: &str, now_ms: i64) {
+        if let Some(suppressed) = LOSS_LOG_THROTTLE.try_pass(Instant::now()) {
             let (tenant, subscription) = (&self.topic.tenant, &self.id);
             tracing::warn!(%tenant, %subscription, count, reason, suppressed, "notifications are lost");
         }
-        self.status().lose(count, now_ms);
+        self.status().record_loss(count, now_ms);
     }
 
     /// The statement that stores the delivery statistics.
-    pub(crate) fn status_row(&self) -> Statement {
-        self.status().statement(self.row)
+    pub(crate) fn status_statement(&self) -> Statement {
+        self.status().update_statement(self.row)
     }
 
-    pub(crate) fn waiting(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn schedule(&self) -> MutexGuard<'_, NotificationSchedule> {
+        self.schedule.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Meaning {
+impl SubscriptionSpec {
     /// Whether the subscription is neither paused nor expired.
-    pub(crate) fn is_in_force(&self, now_ms: i64) -> bool {
+    pub(crate) fn is_active_at(&self, now_ms: i64) -> bool {
         self.is_active && !self.is_expired(now_ms)
     }
 
@@ -161,20 +168,21 @@ impl Meaning {
     }
 
     /// Whether an event triggers a notification.
-    pub(crate) fn concerns(&self, happened: &Happened<'_>, changes: &[(&str, Change)]) -> bool {
-        let Some(entity) = happened.entity() else { return false };
+    pub(crate) fn should_notify(&self, event: &EntityEvent<'_>, changes: &[(&str, AttributeChange)]) -> bool {
+        let Some(entity) = event.entity() else { return false };
         let triggers = self.triggers;
-        let is_triggered = match (happened.before, happened.after) {
+        let is_triggered = match (event.before, event.after) {
             (None, _) if triggers.entity_created => true,
             (_, None) if triggers.entity_deleted => true,
-            _ => changes.iter().any(|(_, change)| triggers.has(*change)),
+            _ => changes.iter().any(|(_, change)| triggers.includes(*change)),
         };
-        let is_watched = match (happened.before, happened.after) {
-            (Some(_), Some(_)) => changes.iter().any(|(name, change)| triggers.has(*change) && self.watches(name)),
+        let is_watched = match (event.before, event.after) {
+            (Some(_), Some(_)) => changes.iter().any(|(name, change)| triggers.includes(*change) && self.watches(name)),
             _ => self.watched.is_none() || entity.attributes.iter().any(|attribute| self.watches(&attribute.name)),
         };
         // Creating an entity without attributes yields no attribute change, but still counts as `attributeCreated`.
-        let is_bare = entity.attributes.is_empty() && happened.before.is_none() && triggers.has(Change::Created);
-        self.interval.is_none() && (is_triggered || is_bare) && is_watched && self.selects(entity)
+        let is_empty_creation =
+            entity.attributes.is_empty() && event.before.is_none() && triggers.includes(AttributeChange::Created);
+        self.interval.is_none() && (is_triggered || is_empty_creation) && is_watched && self.matches(entity)
     }
 }

@@ -9,7 +9,7 @@ use crate::store::{Statement, Value as Column};
 /// Counts and times of delivery attempts. Times are in milliseconds since the epoch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Status {
+pub(crate) struct DeliveryStatus {
     sent: u64,
     failed: u64,
     last: Option<i64>,
@@ -19,8 +19,8 @@ pub(crate) struct Status {
     fails: bool,
 }
 
-impl Status {
-    pub(crate) fn note(&mut self, has_succeeded: bool, now_ms: i64) {
+impl DeliveryStatus {
+    pub(crate) fn record_attempt(&mut self, has_succeeded: bool, now_ms: i64) {
         self.sent += 1;
         self.last = Some(now_ms);
         self.fails = !has_succeeded;
@@ -33,7 +33,7 @@ impl Status {
     }
 
     /// Records notifications that were dropped without a delivery attempt.
-    pub(crate) fn lose(&mut self, count: u64, now_ms: i64) {
+    pub(crate) fn record_loss(&mut self, count: u64, now_ms: i64) {
         self.sent += count;
         self.failed += count;
         self.fails = true;
@@ -46,7 +46,7 @@ impl Status {
 
     /// The statement that stores this status for the subscription `row`. It does nothing if a newer status is already
     /// stored.
-    pub(crate) fn statement(&self, row: u64) -> Statement {
+    pub(crate) fn update_statement(&self, row: u64) -> Statement {
         let status = serde_json::to_string(self).expect("invariant: numbers serialize");
         Statement {
             sql: "UPDATE ngsi_subscription SET status = ? WHERE id = ? AND coalesce(status ->> 'sent', 0) < ?",
@@ -55,7 +55,7 @@ impl Status {
     }
 
     /// Adds the statistics to the subscription's `notification` object.
-    pub(crate) fn tell(&self, notification: &mut Map<String, Value>) {
+    pub(crate) fn write_fields(&self, notification: &mut Map<String, Value>) {
         let Some(last) = self.last else { return };
         notification.insert("status".to_owned(), if self.fails { "failed" } else { "ok" }.into());
         notification.insert("timesSent".to_owned(), json!(self.sent));
@@ -63,9 +63,9 @@ impl Status {
         if self.failed > 0 {
             notification.insert("timesFailed".to_owned(), json!(self.failed));
         }
-        for (name, at) in [("lastSuccess", self.succeeded), ("lastFailure", self.failed_at)] {
-            if let Some(at) = at {
-                notification.insert(name.to_owned(), timestamps::format_ms(at).into());
+        for (name, time_ms) in [("lastSuccess", self.succeeded), ("lastFailure", self.failed_at)] {
+            if let Some(time_ms) = time_ms {
+                notification.insert(name.to_owned(), timestamps::format_ms(time_ms).into());
             }
         }
     }

@@ -5,7 +5,7 @@
 
 use serde_json::{Map, Value};
 
-use crate::ngsi::error::{Error, Kind};
+use crate::ngsi::error::{Error, ErrorKind};
 use crate::ngsi::names::is_name;
 use crate::ngsi::query::geometry::check_fields;
 
@@ -29,7 +29,7 @@ fn check_field(name: &str, value: &Value) -> Result<(), Error> {
         "ngsildConformance" => check_version(value.as_str().unwrap_or_default()),
         "geoQ" => Ok(check_fields(value).map_err(|error| error.within("geoQ"))?),
         "expandValues" | "jsonKeys" if !value.as_str().unwrap_or_default().split(',').map(str::trim).all(is_name) => {
-            Err(Error::bad(format!("{name}: must be names of attributes, separated by commas")))
+            Err(Error::bad_request(format!("{name}: must be names of attributes, separated by commas")))
         }
         "notification" => check_notification(value),
         _ => Ok(()),
@@ -46,7 +46,7 @@ fn check_version(version: &str) -> Result<(), Error> {
         "ngsildConformance: converting notifications to version {version} is not supported; remove the field to get \
          version {major}.{minor}"
     );
-    Err(Error::new(Kind::OperationNotSupported, detail))
+    Err(Error::new(ErrorKind::OperationNotSupported, detail))
 }
 
 fn check_notification(notification: &Value) -> Result<(), Error> {
@@ -58,7 +58,7 @@ fn check_notification(notification: &Value) -> Result<(), Error> {
     };
     match pairs.filter_map(|pair| pair["key"].as_str()).find(is_misspelt) {
         None => Ok(()),
-        Some(key) => Err(Error::bad(format!(
+        Some(key) => Err(Error::bad_request(format!(
             "notification.endpoint.notifierInfo: '{key}' is not supported; the keys are MQTT-Version and MQTT-QoS"
         ))),
     }

@@ -6,25 +6,25 @@ use hyper::{HeaderMap, Uri};
 use serde_json::json;
 
 use super::AppState;
-use super::context::id_of;
-use super::entities::parameters::Parameters;
+use super::context::hash_id;
+use super::entities::parameters::QueryParameters;
 use super::error::Error;
-use super::request::{ReadAccess, accepted, context, found};
-use super::subscriptions::endpoint::Accept;
+use super::request::{ReadAccess, context_from_headers, negotiate_media_type, ok_response};
+use super::subscriptions::endpoint::MediaType;
 use crate::base::timestamps;
 
 /// GET (GS CIM 009, 5.15.1).
 pub(super) async fn get(
     State(app): AppState,
-    ReadAccess(asker): ReadAccess,
+    ReadAccess(caller): ReadAccess,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Error> {
-    Parameters::of(&uri, &[])?;
-    let accept = accepted(&headers, false)?;
-    let context = context(&app, &asker, &headers).await?;
+    QueryParameters::parse(&uri, &[])?;
+    let accept = negotiate_media_type(&headers, false)?;
+    let context = context_from_headers(&app, &caller, &headers).await?;
     // Derived from the address, not stored: gateways that are cloned from one disk image must still differ.
-    let alias = format!("tidegate-{}", id_of(&format!("{} {}", asker.base_url, asker.tenant)));
+    let alias = format!("tidegate-{}", hash_id(&format!("{} {}", caller.base_url, caller.tenant)));
     let mut identity = json!({
         "id": format!("urn:ngsi-ld:ContextSourceIdentity:{alias}"),
         "type": "ContextSourceIdentity",
@@ -32,8 +32,8 @@ pub(super) async fn get(
         "contextSourceUptime": format!("PT{}S", app.clock.running_ms() / 1_000),
         "contextSourceTimeAt": timestamps::format_ms(app.clock.now_ms()),
     });
-    if accept == Accept::JsonLd {
+    if accept == MediaType::JsonLd {
         identity["@context"] = context.reference().into();
     }
-    Ok(asker.answer(found(accept, &context, identity.to_string())))
+    Ok(caller.respond(ok_response(accept, &context, identity.to_string())))
 }

@@ -3,16 +3,16 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use super::reading::NONE;
-use super::{Entity, Instance, Json, Kind, NULL, language};
+use super::parse::NONE;
+use super::{AttributeInstance, AttributeKind, Entity, NULL, RawJson, language};
 use crate::base::json::{InvalidInput, push_field, push_string_field};
 use crate::base::timestamps;
-use crate::ngsi::context::Context;
-use crate::ngsi::names::expanded;
+use crate::ngsi::context::JsonLdContext;
+use crate::ngsi::names::expand_name;
 
 /// The representations that NGSI-LD defines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Format {
+pub(crate) enum EntityFormat {
     /// Each attribute is an object with an explicit `type`.
     #[default]
     Normalized,
@@ -22,10 +22,10 @@ pub(crate) enum Format {
     Simplified,
 }
 
-impl Format {
+impl EntityFormat {
     pub(crate) const NAMES: [&'static str; 4] = ["normalized", "concise", "simplified", "keyValues"];
 
-    pub(crate) fn named(name: &str) -> Option<Self> {
+    pub(crate) fn from_name(name: &str) -> Option<Self> {
         match name {
             "normalized" => Some(Self::Normalized),
             "concise" => Some(Self::Concise),
@@ -37,27 +37,27 @@ impl Format {
 
 /// Renders entities with the options that a client chose.
 #[derive(Clone, Debug)]
-pub(crate) struct View<'a> {
+pub(crate) struct EntityRenderer<'a> {
     /// Compacts the names in the output.
-    pub(crate) context: &'a Context,
-    pub(crate) format: Format,
+    pub(crate) context: &'a JsonLdContext,
+    pub(crate) format: EntityFormat,
     /// Whether to include `createdAt` and `modifiedAt`.
-    pub(crate) system: bool,
-    pub(crate) members: &'a Members,
+    pub(crate) with_system_times: bool,
+    pub(crate) projection: &'a Projection,
     /// Only instances of these datasets are shown. Empty means all.
     pub(crate) datasets: &'a [Box<str>],
     /// The preferred languages for LanguageProperties.
     pub(crate) language: Option<&'a str>,
     /// Entities to embed in the relationships that point to them, and the maximum depth.
-    pub(crate) related: Option<(&'a Related, usize)>,
+    pub(crate) related: Option<(&'a RelatedEntities, usize)>,
 }
 
 /// The targets of relationships, by URI.
-pub(crate) type Related = HashMap<Box<str>, Arc<Entity>>;
+pub(crate) type RelatedEntities = HashMap<Box<str>, Arc<Entity>>;
 
 /// Which fields of an entity to show.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Members {
+pub(crate) enum Projection {
     #[default]
     All,
     /// These expanded attributes, plus `id`, `type` and `scope`.
@@ -68,47 +68,49 @@ pub(crate) enum Members {
     Omit(Vec<Box<str>>),
 }
 
-const OWN: [&str; 3] = ["id", "type", "scope"];
+const CORE_FIELDS: [&str; 3] = ["id", "type", "scope"];
 
-impl Members {
+impl Projection {
     /// Expands attribute names, and leaves `id`, `type` and `scope` as they are.
-    pub(crate) fn names<'n>(
+    pub(crate) fn expand_names<'n>(
         names: impl IntoIterator<Item = &'n str>,
-        context: &Context,
+        context: &JsonLdContext,
         field: &str,
     ) -> Result<Vec<Box<str>>, InvalidInput> {
         let name = |name: &str| {
-            if OWN.contains(&name) {
+            if CORE_FIELDS.contains(&name) {
                 return Ok(name.into());
             }
-            expanded(context, name, field).map(Box::from)
+            expand_name(context, name, field).map(Box::from)
         };
         let names: Vec<_> = names.into_iter().map(name).collect::<Result<_, _>>()?;
         if names.is_empty() { Err(InvalidInput::new(field, "must not be empty")) } else { Ok(names) }
     }
 
     /// Whether to show a field: `id`, `type`, `scope` or an expanded attribute.
-    fn has(&self, name: &str) -> bool {
+    fn includes(&self, name: &str) -> bool {
         let among = |names: &[Box<str>]| names.iter().any(|known| &**known == name);
         match self {
             Self::All => true,
-            Self::Attributes(names) => OWN.contains(&name) || among(names),
+            Self::Attributes(names) => CORE_FIELDS.contains(&name) || among(names),
             Self::Pick(names) => among(names),
             Self::Omit(names) => !among(names),
         }
     }
 
     /// Whether the entity has any of the requested fields.
-    pub(crate) fn show_any_of(&self, entity: &Entity) -> bool {
-        let has_own = self.has("id") || self.has("type") || self.has("scope") && !entity.scopes.is_empty();
-        has_own && self.required().is_none() || entity.attributes.iter().any(|attribute| self.has(&attribute.name))
+    pub(crate) fn shows_any_of(&self, entity: &Entity) -> bool {
+        let has_core_field =
+            self.includes("id") || self.includes("type") || self.includes("scope") && !entity.scopes.is_empty();
+        has_core_field && self.required_attributes().is_none()
+            || entity.attributes.iter().any(|attribute| self.includes(&attribute.name))
     }
 
     /// An entity is only listed if it has at least one of these attributes.
-    pub(crate) fn required(&self) -> Option<&[Box<str>]> {
+    pub(crate) fn required_attributes(&self) -> Option<&[Box<str>]> {
         match self {
             Self::Attributes(names) => Some(names),
-            Self::Pick(names) if !names.iter().any(|name| OWN.contains(&&**name)) => Some(names),
+            Self::Pick(names) if !names.iter().any(|name| CORE_FIELDS.contains(&&**name)) => Some(names),
             _ => None,
         }
     }
@@ -116,38 +118,38 @@ impl Members {
 
 /// An attribute instance, with the change information that a notification adds.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Shown<'a> {
+pub(crate) struct InstanceView<'a> {
     /// The current instance, or the last one if it was deleted.
-    pub(crate) instance: &'a Instance,
+    pub(crate) instance: &'a AttributeInstance,
     /// The value before the change.
-    pub(crate) previous: Option<&'a Json>,
+    pub(crate) previous: Option<&'a RawJson>,
     pub(crate) deleted_ms: Option<i64>,
 }
 
-impl<'a> From<&'a Instance> for Shown<'a> {
-    fn from(instance: &'a Instance) -> Self {
+impl<'a> From<&'a AttributeInstance> for InstanceView<'a> {
+    fn from(instance: &'a AttributeInstance) -> Self {
         Self { instance, previous: None, deleted_ms: None }
     }
 }
 
 /// Builds the text of a JSON object.
 #[derive(Debug, Default)]
-pub(crate) struct Object {
+pub(crate) struct ObjectBuilder {
     text: Vec<u8>,
-    members: usize,
+    field_count: usize,
 }
 
-impl Object {
+impl ObjectBuilder {
     /// Adds a field whose value is JSON text.
     pub(crate) fn push(&mut self, name: &str, raw: &str) {
         push_field(name, raw, &mut self.text);
-        self.members += 1;
+        self.field_count += 1;
     }
 
     /// Adds a string field.
     pub(crate) fn push_text(&mut self, name: &str, text: &str) {
         push_string_field(name, text, &mut self.text);
-        self.members += 1;
+        self.field_count += 1;
     }
 
     /// Adds a string, or an array if there are several.
@@ -155,7 +157,7 @@ impl Object {
         if let [text] = texts {
             return self.push_text(name, text.as_ref());
         }
-        self.push(name, &array(texts.iter().map(|text| Json::text(text.as_ref()).as_str().to_owned())));
+        self.push(name, &array(texts.iter().map(|text| RawJson::from_string(text.as_ref()).as_str().to_owned())));
     }
 
     pub(crate) fn finish(self) -> String {
@@ -168,36 +170,44 @@ fn array(elements: impl Iterator<Item = String>) -> String {
     format!("[{}]", elements.collect::<Vec<_>>().join(","))
 }
 
-impl<'a> View<'a> {
+impl<'a> EntityRenderer<'a> {
     /// A renderer with default options.
     #[cfg(test)]
-    pub(crate) fn new(context: &'a Context) -> Self {
-        let (format, system, datasets) = (Format::default(), false, &[][..]);
-        Self { context, format, system, members: &Members::All, datasets, language: None, related: None }
+    pub(crate) fn new(context: &'a JsonLdContext) -> Self {
+        let (format, with_system_times, datasets) = (EntityFormat::default(), false, &[][..]);
+        Self {
+            context,
+            format,
+            with_system_times,
+            projection: &Projection::All,
+            datasets,
+            language: None,
+            related: None,
+        }
     }
 
-    pub(crate) fn entity(&self, entity: &Entity) -> Object {
-        let mut object = self.head(entity, None);
-        for attribute in &entity.attributes {
-            self.add(&attribute.name, attribute.instances.iter().map(Shown::from), &mut object);
+    pub(crate) fn render_entity(&self, render_entity: &Entity) -> ObjectBuilder {
+        let mut object = self.render_header(render_entity, None);
+        for attribute in &render_entity.attributes {
+            self.push_attribute(&attribute.name, attribute.instances.iter().map(InstanceView::from), &mut object);
         }
         object
     }
 
     /// Renders `id`, `type`, `scope` and the timestamps of an entity.
-    pub(crate) fn head(&self, entity: &Entity, deleted_ms: Option<i64>) -> Object {
-        let mut object = Object::default();
-        if self.members.has("id") {
+    pub(crate) fn render_header(&self, entity: &Entity, deleted_ms: Option<i64>) -> ObjectBuilder {
+        let mut object = ObjectBuilder::default();
+        if self.projection.includes("id") {
             object.push_text("id", &entity.id);
         }
-        if self.members.has("type") {
+        if self.projection.includes("type") {
             let types: Vec<_> = entity.types.iter().map(|name| self.context.compact(name)).collect();
             object.push_texts("type", &types);
         }
-        if self.members.has("scope") && !entity.scopes.is_empty() && deleted_ms.is_none() {
+        if self.projection.includes("scope") && !entity.scopes.is_empty() && deleted_ms.is_none() {
             object.push_texts("scope", &entity.scopes);
         }
-        self.times(entity.created_ms, entity.modified_ms, &mut object);
+        self.push_system_times(entity.created_ms, entity.modified_ms, &mut object);
         if let Some(deleted_ms) = deleted_ms {
             object.push_text("deletedAt", &timestamps::format_ms(deleted_ms));
         }
@@ -205,86 +215,98 @@ impl<'a> View<'a> {
     }
 
     /// Adds an attribute to `object`, unless the projection or the dataset filter excludes it.
-    pub(crate) fn add<'s>(&self, name: &str, instances: impl Iterator<Item = Shown<'s>>, object: &mut Object) {
-        if !self.members.has(name) {
+    pub(crate) fn push_attribute<'s>(
+        &self,
+        name: &str,
+        instances: impl Iterator<Item = InstanceView<'s>>,
+        object: &mut ObjectBuilder,
+    ) {
+        if !self.projection.includes(name) {
             return;
         }
-        let dataset = |shown: &Shown<'s>| shown.instance.dataset.as_deref().unwrap_or(NONE);
-        let is_wanted = |shown: &Shown<'s>| {
-            self.datasets.is_empty() || self.datasets.iter().any(|wanted| **wanted == *dataset(shown))
+        let dataset = |view: &InstanceView<'s>| view.instance.dataset.as_deref().unwrap_or(NONE);
+        let is_selected = |view: &InstanceView<'s>| {
+            self.datasets.is_empty() || self.datasets.iter().any(|selected| **selected == *dataset(view))
         };
-        let all: Vec<_> = instances.filter(is_wanted).collect();
-        let value = match &all[..] {
+        let views: Vec<_> = instances.filter(is_selected).collect();
+        let value = match &views[..] {
             [] => return,
-            [one] => self.instance(one),
-            _ if self.format == Format::Simplified => {
-                let mut by_dataset = Object::default();
-                all.iter().for_each(|one| by_dataset.push(dataset(one), &self.instance(one)));
-                let mut value = Object::default();
+            [one] => self.render_instance(one),
+            _ if self.format == EntityFormat::Simplified => {
+                let mut by_dataset = ObjectBuilder::default();
+                views.iter().for_each(|one| by_dataset.push(dataset(one), &self.render_instance(one)));
+                let mut value = ObjectBuilder::default();
                 value.push("dataset", &by_dataset.finish());
                 value.finish()
             }
-            _ => array(all.iter().map(|one| self.instance(one))),
+            _ => array(views.iter().map(|one| self.render_instance(one))),
         };
         object.push(&self.context.compact(name), &value);
     }
 
-    fn instance(&self, shown: &Shown<'_>) -> String {
-        let Shown { instance, previous, deleted_ms } = *shown;
+    fn render_instance(&self, view: &InstanceView<'_>) -> String {
+        let InstanceView { instance, previous, deleted_ms } = *view;
         let (kind, is_deleted) = (instance.kind, deleted_ms.is_some());
         let value = match deleted_ms {
-            Some(_) if kind == Kind::LanguageProperty && self.format != Format::Simplified => {
+            Some(_) if kind == AttributeKind::LanguageProperty && self.format != EntityFormat::Simplified => {
                 format!("{{\"{NONE}\":\"{NULL}\"}}")
             }
             Some(_) => format!("\"{NULL}\""),
-            None => self.value(kind, &instance.value),
+            None => self.render_value(kind, &instance.value),
         };
         // With a language, a LanguageProperty is shown as a Property.
-        let ranges = self.language.filter(|_| kind == Kind::LanguageProperty && !is_deleted);
-        let chosen = ranges.and_then(|ranges| language::choose(instance.value.as_str(), ranges));
-        let (kind, value) = chosen.as_ref().map_or((kind, value), |(_, text)| (Kind::Property, (*text).to_owned()));
-        let (member, before) = kind.members();
-        let mut object = Object::default();
-        if self.format == Format::Simplified {
+        let ranges = self.language.filter(|_| kind == AttributeKind::LanguageProperty && !is_deleted);
+        let chosen = ranges.and_then(|ranges| language::choose_language(instance.value.as_str(), ranges));
+        let (kind, value) =
+            chosen.as_ref().map_or((kind, value), |(_, text)| (AttributeKind::Property, (*text).to_owned()));
+        let (value_field, previous_field) = kind.value_fields();
+        let mut object = ObjectBuilder::default();
+        if self.format == EntityFormat::Simplified {
             return match kind {
-                Kind::LanguageProperty | Kind::VocabProperty | Kind::JsonProperty if !is_deleted => {
-                    object.push(member, &value);
+                AttributeKind::LanguageProperty | AttributeKind::VocabProperty | AttributeKind::JsonProperty
+                    if !is_deleted =>
+                {
+                    object.push(value_field, &value);
                     object.finish()
                 }
-                Kind::ListRelationship if !is_deleted => instance.value.as_str().to_owned(),
-                Kind::Relationship if !is_deleted => self.entities_of(&instance.value).unwrap_or(value),
+                AttributeKind::ListRelationship if !is_deleted => instance.value.as_str().to_owned(),
+                AttributeKind::Relationship if !is_deleted => self.render_related(&instance.value).unwrap_or(value),
                 _ => value,
             };
         }
-        if self.format == Format::Normalized {
+        if self.format == EntityFormat::Normalized {
             object.push_text("type", kind.name());
         }
-        object.push(member, &value);
+        object.push(value_field, &value);
         if let Some((language, _)) = &chosen {
             object.push_text("lang", language);
         }
         if let Some(previous) = previous {
-            let text = ranges.and_then(|ranges| language::choose(previous.as_str(), ranges));
-            object.push(before, &text.map_or_else(|| self.value(kind, previous), |(_, text)| text.to_owned()));
+            let text = ranges.and_then(|ranges| language::choose_language(previous.as_str(), ranges));
+            object.push(
+                previous_field,
+                &text.map_or_else(|| self.render_value(kind, previous), |(_, text)| text.to_owned()),
+            );
         }
         if let Some(dataset) = &instance.dataset {
             object.push_text("datasetId", dataset);
         }
         if !is_deleted {
-            if let Some(entities) =
-                Some(&instance.value).filter(|_| kind == Kind::Relationship).and_then(|of| self.entities_of(of))
+            if let Some(entities) = Some(&instance.value)
+                .filter(|_| kind == AttributeKind::Relationship)
+                .and_then(|objects| self.render_related(objects))
             {
                 object.push("entity", &entities);
             }
-            self.rest(instance, chosen.is_some(), &mut object);
+            self.push_metadata(instance, chosen.is_some(), &mut object);
         }
-        self.times(instance.created_ms, instance.modified_ms, &mut object);
-        if let Some(deleted_ms) = deleted_ms.filter(|_| self.system) {
+        self.push_system_times(instance.created_ms, instance.modified_ms, &mut object);
+        if let Some(deleted_ms) = deleted_ms.filter(|_| self.with_system_times) {
             object.push_text("deletedAt", &timestamps::format_ms(deleted_ms));
         }
         // A bare object value could be mistaken for an attribute, so it keeps its wrapper.
-        let goes_without_saying = self.format == Format::Concise && object.members == 1 && member == "value";
-        if goes_without_saying && (kind == Kind::GeoProperty || !value.starts_with('{')) {
+        let has_only_value = self.format == EntityFormat::Concise && object.field_count == 1 && value_field == "value";
+        if has_only_value && (kind == AttributeKind::GeoProperty || !value.starts_with('{')) {
             value
         } else {
             object.finish()
@@ -292,49 +314,57 @@ impl<'a> View<'a> {
     }
 
     /// Renders the targets of a relationship, if they are to be embedded and all of them are available.
-    fn entities_of(&self, objects: &Json) -> Option<String> {
+    fn render_related(&self, objects: &RawJson) -> Option<String> {
         let (related, levels) = self.related.filter(|(_, levels)| *levels > 0)?;
-        let within =
-            View { members: &Members::All, datasets: &[], related: Some((related, levels - 1)), ..self.clone() };
-        let objects = objects.texts();
-        let found = objects.iter().map(|id| Some(within.entity(related.get(&**id)?).finish()));
+        let nested = EntityRenderer {
+            projection: &Projection::All,
+            datasets: &[],
+            related: Some((related, levels - 1)),
+            ..self.clone()
+        };
+        let objects = objects.strings();
+        let found = objects.iter().map(|id| Some(nested.render_entity(related.get(&**id)?).finish()));
         let mut found: Vec<String> = found.collect::<Option<_>>()?;
         Some(if found.len() == 1 { found.remove(0) } else { array(found.into_iter()) })
     }
 
     /// Adds the details and sub-attributes of an instance.
-    fn rest(&self, instance: &Instance, has_language: bool, object: &mut Object) {
+    fn push_metadata(&self, instance: &AttributeInstance, has_language: bool, object: &mut ObjectBuilder) {
         for (name, value) in instance.details.iter().filter(|(name, _)| !has_language || &**name != "lang") {
             if matches!(&**name, "objectType" | "entityTypeSealed") {
-                let names = value.texts();
+                let names = value.strings();
                 object.push_texts(name, &names.iter().map(|name| self.context.compact(name)).collect::<Vec<_>>());
             } else {
                 object.push(name, value.as_str());
             }
         }
-        let within = View { members: &Members::All, datasets: &[], ..self.clone() };
+        let nested = EntityRenderer { projection: &Projection::All, datasets: &[], ..self.clone() };
         for attribute in &instance.attributes {
-            within.add(&attribute.name, attribute.instances.iter().map(Shown::from), object);
+            nested.push_attribute(&attribute.name, attribute.instances.iter().map(InstanceView::from), object);
         }
     }
 
     /// Renders a value, compacting vocabulary names with the client's context.
-    fn value(&self, kind: Kind, value: &Json) -> String {
+    fn render_value(&self, kind: AttributeKind, render_value: &RawJson) -> String {
         match kind {
-            Kind::VocabProperty => {
-                let names: Vec<_> = value.texts();
-                let names = names.iter().map(|name| Json::text(&self.context.compact(name)).as_str().to_owned());
-                if value.as_str().starts_with('[') { array(names) } else { names.collect() }
+            AttributeKind::VocabProperty => {
+                let names: Vec<_> = render_value.strings();
+                let names =
+                    names.iter().map(|name| RawJson::from_string(&self.context.compact(name)).as_str().to_owned());
+                if render_value.as_str().starts_with('[') { array(names) } else { names.collect() }
             }
-            Kind::ListRelationship => {
-                array(value.texts().iter().map(|object| format!("{{\"object\":{}}}", Json::text(object).as_str())))
-            }
-            _ => value.as_str().to_owned(),
+            AttributeKind::ListRelationship => array(
+                render_value
+                    .strings()
+                    .iter()
+                    .map(|object| format!("{{\"object\":{}}}", RawJson::from_string(object).as_str())),
+            ),
+            _ => render_value.as_str().to_owned(),
         }
     }
 
-    fn times(&self, created_ms: i64, modified_ms: i64, object: &mut Object) {
-        if self.system {
+    fn push_system_times(&self, created_ms: i64, modified_ms: i64, object: &mut ObjectBuilder) {
+        if self.with_system_times {
             object.push_text("createdAt", &timestamps::format_ms(created_ms));
             object.push_text("modifiedAt", &timestamps::format_ms(modified_ms));
         }
@@ -347,8 +377,8 @@ mod tests {
     use super::*;
     use crate::base::json::{self, JsonLimits};
     use crate::ngsi::context::tests::context;
-    use crate::ngsi::entity::changing::create;
-    use crate::ngsi::entity::reading::{Nulls, Reader};
+    use crate::ngsi::entity::parse::{EntityParser, NullPolicy};
+    use crate::ngsi::entity::update::create_entity;
 
     const BODY: &str = r#"{"id":"urn:a:1","type":["Room","Hall"],"scope":"/A",
         "temperature":{"type":"Property","value":21.50,"unitCode":"CEL","accuracy":{"value":0.5}},
@@ -357,15 +387,15 @@ mod tests {
         "list":{"valueList":[1,2]},"route":{"objectList":["urn:a:3"]},"address":{"value":{"value":1}},
         "name":[{"value":"a"},{"value":"b","datasetId":"urn:d:1"}]}"#;
 
-    fn shown(view: &View<'_>) -> String {
+    fn render(view: &EntityRenderer<'_>) -> String {
         let (limits, context) = (JsonLimits::default(), view.context);
         let members = json::JsonFields::parse(BODY.as_bytes(), &limits).unwrap();
-        let fragment = Reader::new(context, &limits, Nulls::Refused).fragment(&members).unwrap();
-        view.entity(&create(&fragment, 0).unwrap()).finish()
+        let fragment = EntityParser::new(context, &limits, NullPolicy::Reject).parse_fragment(&members).unwrap();
+        view.render_entity(&create_entity(&fragment, 0).unwrap()).finish()
     }
 
     #[test]
-    fn each_representation_has_its_form() {
+    fn renders_each_format() {
         let context = context(&[("Room", "https://ex.org/Room")]);
         let head = r#"{"id":"urn:a:1","type":["Room","Hall"],"scope":"/A","#;
         let normalized = r#""temperature":{"type":"Property","value":21.50,"unitCode":"CEL","accuracy":{"type":"Property","value":0.5}},
@@ -385,28 +415,34 @@ mod tests {
         let simplified = r#""temperature":21.50,"location":{"type":"Point","coordinates":[8.0,50.0]},"isIn":"urn:a:2",
             "street":{"languageMap":{"fr":"Rue","nl":"Straat"}},"use":{"vocab":"Room"},"raw":{"json":{"b":1,"a":2}},
             "list":[1,2],"route":["urn:a:3"],"address":{"value":1},"name":{"dataset":{"@none":"a","urn:d:1":"b"}}}"#;
-        for (format, rest) in
-            [(Format::Normalized, normalized), (Format::Concise, concise), (Format::Simplified, simplified)]
-        {
-            let wanted = Json::new(&format!("{head}{rest}"));
-            assert_eq!(shown(&View { format, ..View::new(&context) }), wanted.as_str(), "{format:?}");
+        for (format, rest) in [
+            (EntityFormat::Normalized, normalized),
+            (EntityFormat::Concise, concise),
+            (EntityFormat::Simplified, simplified),
+        ] {
+            let expected = RawJson::new(&format!("{head}{rest}"));
+            assert_eq!(
+                render(&EntityRenderer { format, ..EntityRenderer::new(&context) }),
+                expected.as_str(),
+                "{format:?}"
+            );
         }
     }
 
     #[test]
-    fn members_data_sets_and_languages_are_chosen() {
-        let context = Context::default();
-        let view = View { format: Format::Simplified, ..View::new(&context) };
-        let members = |names: &[&str]| Members::names(names.iter().copied(), &context, "pick").unwrap();
-        let pick = Members::Pick(members(&["id", "name"]));
+    fn selects_fields_datasets_and_languages() {
+        let context = JsonLdContext::default();
+        let view = EntityRenderer { format: EntityFormat::Simplified, ..EntityRenderer::new(&context) };
+        let members = |names: &[&str]| Projection::expand_names(names.iter().copied(), &context, "pick").unwrap();
+        let pick = Projection::Pick(members(&["id", "name"]));
         let datasets = [Box::from("urn:d:1")];
         assert_eq!(
-            shown(&View { members: &pick, datasets: &datasets, ..view.clone() }),
+            render(&EntityRenderer { projection: &pick, datasets: &datasets, ..view.clone() }),
             r#"{"id":"urn:a:1","name":"b"}"#
         );
-        let street = Members::Attributes(members(&["street"]));
+        let street = Projection::Attributes(members(&["street"]));
         for (language, text) in [("nl", "Straat"), ("fr-FR,nl;q=0.5", "Rue"), ("de", "Rue")] {
-            let shown = shown(&View { members: &street, language: Some(language), ..view.clone() });
+            let shown = render(&EntityRenderer { projection: &street, language: Some(language), ..view.clone() });
             assert_eq!(shown, format!(r#"{{"id":"urn:a:1","type":["Room","Hall"],"scope":"/A","street":"{text}"}}"#));
         }
     }

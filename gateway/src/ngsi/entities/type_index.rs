@@ -76,7 +76,11 @@ pub(super) async fn rows_after(
 }
 
 /// The rows of the entities with these ids, ascending.
-pub(super) async fn rows_of(store: &mut SqliteConnection, tenant: &Tenant, ids: &[Box<str>]) -> sqlx::Result<Vec<i64>> {
+pub(super) async fn rows_by_id(
+    store: &mut SqliteConnection,
+    tenant: &Tenant,
+    ids: &[Box<str>],
+) -> sqlx::Result<Vec<i64>> {
     let sql = "SELECT id FROM ngsi_entity WHERE tenant = ? AND name IN (SELECT value FROM json_each(?)) ORDER BY id";
     sqlx::query_scalar(sql).bind(tenant.as_str()).bind(json_list(ids)).fetch_all(store).await
 }

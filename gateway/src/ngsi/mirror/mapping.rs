@@ -4,24 +4,24 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 
-use super::history::History;
+use super::history::FieldHistory;
 use crate::base::json::{self, InvalidInput, JsonFields, JsonLimits, string};
 use crate::base::message::{Action, Tenant};
 use crate::base::notification_frame::ParsedNotification;
 use crate::base::timestamps;
-use crate::ngsi::context::Context;
-use crate::ngsi::entity::changing::{Existing, create};
-use crate::ngsi::entity::reading::{Fragment, NewAttribute, NewInstance};
-use crate::ngsi::entity::{Entity, Instance, Json, Kind};
+use crate::ngsi::context::JsonLdContext;
+use crate::ngsi::entity::parse::{EntityFragment, NewAttribute, NewInstance};
+use crate::ngsi::entity::update::{OverwriteMode, create_entity};
+use crate::ngsi::entity::{AttributeInstance, AttributeKind, Entity, RawJson};
 use crate::ngsi::query::geometry;
-use crate::ngsi::visibility::MIRRORED_ID as ID;
+use crate::ngsi::visibility::MIRRORED_ID_PREFIX as ID;
 
 /// The type that every mirrored entity has.
-const TYPE: &str = "ManagedObject";
+const BASE_TYPE: &str = "ManagedObject";
 const POSITION: &str = "c8y_Position";
 /// Fields of a managed object that do not become plain attributes: those that the gateway sets, and those mapped
 /// otherwise.
-const NO_ATTRIBUTES: [&str; 13] = [
+const SKIPPED_FIELDS: [&str; 13] = [
     "id",
     "self",
     "type",
@@ -37,7 +37,7 @@ const NO_ATTRIBUTES: [&str; 13] = [
     POSITION,
 ];
 /// Names with a special meaning in an entity.
-const TAKEN: [&str; 11] = [
+const RESERVED_NAMES: [&str; 11] = [
     "id",
     "type",
     "scope",
@@ -92,62 +92,64 @@ const UNITS: [(&str, &str); 37] = [
 ];
 
 /// How far ahead a device's clock may be.
-const CLOCKS_MS: i64 = 3_600_000;
+const MAX_CLOCK_SKEW_MS: i64 = 3_600_000;
 
 /// An update of one entity, derived from a device message.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Report {
+pub(super) struct DeviceReport {
     pub(super) tenant: Tenant,
     /// The URI of the entity.
     pub(super) entity: Box<str>,
-    is_whole: bool,
+    is_managed_object: bool,
     /// `lastUpdated` of a managed object.
     updated_ms: Option<i64>,
     /// `None` if the managed object was deleted.
-    says: Option<Fragment>,
+    fragment: Option<EntityFragment>,
 }
 
-impl Report {
+impl DeviceReport {
     /// Whether the report is a version or the deletion of the managed object itself.
-    pub(super) fn is_whole(&self) -> bool {
-        self.is_whole
+    pub(super) fn is_managed_object(&self) -> bool {
+        self.is_managed_object
     }
 
     /// The id of the managed object.
-    pub(super) fn object(&self) -> Option<i64> {
+    pub(super) fn object_id(&self) -> Option<i64> {
         self.entity.strip_prefix(ID)?.parse().ok()
     }
 
     /// Whether [`DeviceReport::apply`] needs the object's history. Ordinary measurements do not, which saves a read.
     pub(super) fn needs_history(&self, before: &Entity) -> bool {
-        let has_no_time = |new| known(before, new).is_some_and(|known| observed_ms(known).is_none());
-        let mut attributes = self.says.iter().flat_map(|says| &says.attributes);
-        self.is_whole || attributes.any(has_no_time)
+        let has_no_time = |new| current_instance(before, new).is_some_and(|known| observed_ms(known).is_none());
+        let mut attributes = self.fragment.iter().flat_map(|fragment| &fragment.attributes);
+        self.is_managed_object || attributes.any(has_no_time)
     }
 
     /// Returns the updated entity, or `None` if it is deleted. An older value never replaces a newer one.
-    pub(super) fn applied(
+    pub(super) fn apply(
         &self,
         before: Option<&Entity>,
-        history: &mut History,
+        history: &mut FieldHistory,
         now_ms: i64,
     ) -> Result<Option<Entity>, InvalidInput> {
-        let Some(all) = &self.says else { return Ok(None) };
-        let mut says = all.clone();
-        if self.is_whole {
-            let fields = all.attributes.iter().filter_map(|new| Some((&*new.name, value(new)?)));
+        let Some(full_fragment) = &self.fragment else { return Ok(None) };
+        let mut fragment = full_fragment.clone();
+        if self.is_managed_object {
+            let fields = full_fragment.attributes.iter().filter_map(|new| Some((&*new.name, value(new)?)));
             let changed = history.record_version(fields, self.updated_ms.unwrap_or(now_ms), now_ms);
             // If an event already set the same value, keep its `observedAt`.
             let is_known = |new: &NewAttribute| {
-                before.and_then(|before| known(before, new)).is_some_and(|known| Some(&known.value) == value(new))
+                before
+                    .and_then(|before| current_instance(before, new))
+                    .is_some_and(|known| Some(&known.value) == value(new))
             };
-            says.attributes.retain(|new| changed.contains(&&*new.name) && !is_known(new));
+            fragment.attributes.retain(|new| changed.contains(&&*new.name) && !is_known(new));
         } else if let Some(before) = before {
-            says.attributes.retain(|new| !is_older(new, before, history, now_ms));
+            fragment.attributes.retain(|new| !is_older(new, before, history, now_ms));
         }
-        let Some(before) = before else { return create(all, now_ms).map(Some) };
+        let Some(before) = before else { return create_entity(full_fragment, now_ms).map(Some) };
         let mut entity = before.clone();
-        entity.add(&says, Existing::Replaced, now_ms)?;
+        entity.apply_fragment(&fragment, OverwriteMode::Replace, now_ms)?;
         if entity != *before {
             entity.modified_ms = now_ms;
         }
@@ -157,102 +159,119 @@ impl Report {
 
 /// Whether an observation is older than the entity's value. A stored time far in the future is ignored, since it came
 /// from a wrong clock.
-fn is_older(new: &NewAttribute, entity: &Entity, history: &History, now_ms: i64) -> bool {
+fn is_older(new: &NewAttribute, entity: &Entity, history: &FieldHistory, now_ms: i64) -> bool {
     let observed = |instance: &NewInstance| {
         let (_, value) = instance.details.iter().find(|(name, _)| &**name == "observedAt")?;
         time_ms(value.as_ref()?)
     };
     let new_ms = new.instances.first().and_then(observed);
-    let known_ms = known(entity, new).and_then(|known| observed_ms(known).or_else(|| history.changed_ms(&new.name)));
-    new_ms.zip(known_ms).is_some_and(|(new_ms, known_ms)| new_ms < known_ms && known_ms <= now_ms + CLOCKS_MS)
+    let known_ms =
+        current_instance(entity, new).and_then(|known| observed_ms(known).or_else(|| history.changed_ms(&new.name)));
+    new_ms.zip(known_ms).is_some_and(|(new_ms, known_ms)| new_ms < known_ms && known_ms <= now_ms + MAX_CLOCK_SKEW_MS)
 }
 
 /// The instance of the entity that `new` would replace.
-fn known<'a>(entity: &'a Entity, new: &NewAttribute) -> Option<&'a Instance> {
+fn current_instance<'a>(entity: &'a Entity, new: &NewAttribute) -> Option<&'a AttributeInstance> {
     entity.attribute(&new.name)?.instance(None)
 }
 
-fn value(attribute: &NewAttribute) -> Option<&Json> {
+fn value(attribute: &NewAttribute) -> Option<&RawJson> {
     attribute.instances.first()?.value.as_ref()
 }
 
-fn observed_ms(instance: &Instance) -> Option<i64> {
+fn observed_ms(instance: &AttributeInstance) -> Option<i64> {
     time_ms(instance.detail("observedAt")?)
 }
 
-fn time_ms(value: &Json) -> Option<i64> {
-    timestamps::parse(value.texts().first()?).ok()
+fn time_ms(value: &RawJson) -> Option<i64> {
+    timestamps::parse(value.strings().first()?).ok()
 }
 
-fn time_field(members: &JsonFields<'_>, name: &str) -> Option<i64> {
-    timestamps::parse(&string(members.get(name)?, name).ok()?).ok()
+fn time_field(fields: &JsonFields<'_>, name: &str) -> Option<i64> {
+    timestamps::parse(&string(fields.get(name)?, name).ok()?).ok()
 }
 
 /// Converts a stored notification to a report. Returns `None` if it does not affect an entity.
-pub(super) fn read(stored: &Bytes) -> Option<Report> {
+pub(super) fn parse_notification(stored: &Bytes) -> Option<DeviceReport> {
     let ParsedNotification { description, action, body, .. } = ParsedNotification::parse(stored);
     let mut parts = str::from_utf8(&description).ok()?.split('/').skip(1);
     let (tenant, api, source) = (parts.next()?, parts.next()?, parts.next()?);
     let is_deletion = &*action == Action::Delete.as_str().as_bytes();
     let body = str::from_utf8(&body).ok()?;
     match api {
-        "managedobjects" if is_deletion => {
-            Some(Report { is_whole: true, says: None, ..report(tenant, source, None, Vec::new()) })
-        }
-        "managedobjects" => of_object(tenant, source, body, None),
+        "managedobjects" if is_deletion => Some(DeviceReport {
+            is_managed_object: true,
+            fragment: None,
+            ..new_report(tenant, source, None, Vec::new())
+        }),
+        "managedobjects" => from_managed_object(tenant, source, body, None),
         "measurements" | "events" | "alarms" if !is_deletion => {
-            let members = members(body)?;
-            let observed = Json::text(&timestamps::format_ms(time_field(&members, "time")?));
-            let attributes = if api == "measurements" { series(&members) } else { happening(&members, api) };
-            let observed_at = |attribute: NewAttribute| observed_at(attribute, &observed);
+            let fields = parse_fields(body)?;
+            let observed = RawJson::from_string(&timestamps::format_ms(time_field(&fields, "time")?));
+            let attributes =
+                if api == "measurements" { measurement_attributes(&fields) } else { event_attributes(&fields, api) };
+            let observed_at = |attribute: NewAttribute| with_observed_at(attribute, &observed);
             let attributes: Vec<_> = attributes.into_iter().map(observed_at).collect();
-            (!attributes.is_empty()).then(|| report(tenant, source, None, attributes))
+            (!attributes.is_empty()).then(|| new_report(tenant, source, None, attributes))
         }
         _ => None,
     }
 }
 
 /// Converts a managed object to a report. `updated_ms` is given for database rows, which store it outside the body.
-pub(super) fn of_object(tenant: &str, id: &str, body: &str, updated_ms: Option<i64>) -> Option<Report> {
-    let members = members(body)?;
-    let own = members.iter().filter(|member| !NO_ATTRIBUTES.contains(&&*member.name) && member.raw != "null");
-    let attributes = own.map(|member| attribute(&member.name, Kind::Property, Json::new(member.raw)));
-    let kind = members.get("type").and_then(|raw| string(raw, "type").ok());
-    let report = report(tenant, id, kind.as_deref(), attributes.chain(position(&members)).collect());
-    Some(Report { is_whole: true, updated_ms: updated_ms.or_else(|| time_field(&members, "lastUpdated")), ..report })
+pub(super) fn from_managed_object(tenant: &str, id: &str, body: &str, updated_ms: Option<i64>) -> Option<DeviceReport> {
+    let fields = parse_fields(body)?;
+    let custom_fields = fields.iter().filter(|field| !SKIPPED_FIELDS.contains(&&*field.name) && field.raw != "null");
+    let attributes =
+        custom_fields.map(|field| new_attribute(&field.name, AttributeKind::Property, RawJson::new(field.raw)));
+    let kind = fields.get("type").and_then(|raw| string(raw, "type").ok());
+    let report = new_report(tenant, id, kind.as_deref(), attributes.chain(location_attribute(&fields)).collect());
+    Some(DeviceReport {
+        is_managed_object: true,
+        updated_ms: updated_ms.or_else(|| time_field(&fields, "lastUpdated")),
+        ..report
+    })
 }
 
-fn report(tenant: &str, source: &str, kind: Option<&str>, attributes: Vec<NewAttribute>) -> Report {
+fn new_report(tenant: &str, source: &str, kind: Option<&str>, attributes: Vec<NewAttribute>) -> DeviceReport {
     let id: Box<str> = format!("{ID}{source}").into();
-    let mut types = vec![expanded(TYPE)];
-    types.extend(kind.filter(|kind| !kind.is_empty() && *kind != TYPE).map(|kind| expanded(&name(kind))));
+    let mut types = vec![expand_core(BASE_TYPE)];
+    types.extend(
+        kind.filter(|kind| !kind.is_empty() && *kind != BASE_TYPE).map(|kind| expand_core(&sanitize_name(kind))),
+    );
     // If two names are equal after sanitizing, the last one wins.
     let mut unique: Vec<NewAttribute> = Vec::with_capacity(attributes.len());
     for attribute in attributes {
         unique.retain(|known| known.name != attribute.name);
         unique.push(attribute);
     }
-    let says = Fragment { id: Some(id.clone()), types, scopes: None, attributes: unique };
-    Report { tenant: tenant.into(), entity: id, is_whole: false, updated_ms: None, says: Some(says) }
+    let fragment = EntityFragment { id: Some(id.clone()), types, scopes: None, attributes: unique };
+    DeviceReport {
+        tenant: tenant.into(),
+        entity: id,
+        is_managed_object: false,
+        updated_ms: None,
+        fragment: Some(fragment),
+    }
 }
 
-fn members(body: &str) -> Option<JsonFields<'_>> {
+fn parse_fields(body: &str) -> Option<JsonFields<'_>> {
     JsonFields::from_validated(body, &JsonLimits { fields: usize::MAX, ..JsonLimits::default() }).ok()
 }
 
 /// Maps each series of a measurement to an attribute named `FRAGMENT_SERIES`.
-fn series(measurement: &JsonFields<'_>) -> Vec<NewAttribute> {
+fn measurement_attributes(measurement: &JsonFields<'_>) -> Vec<NewAttribute> {
     let mut attributes = Vec::new();
-    for fragment in measurement.iter().filter(|member| member.name != "source" && member.raw.starts_with('{')) {
-        for series in members(fragment.raw).iter().flatten().filter(|series| series.raw.starts_with('{')) {
-            let Some(members) = members(series.raw) else { continue };
-            let Some(value) = members.get("value").filter(|raw| json::number(raw, "").is_ok()) else { continue };
+    for fragment in measurement.iter().filter(|field| field.name != "source" && field.raw.starts_with('{')) {
+        for series in parse_fields(fragment.raw).iter().flatten().filter(|series| series.raw.starts_with('{')) {
+            let Some(fields) = parse_fields(series.raw) else { continue };
+            let Some(value) = fields.get("value").filter(|raw| json::number(raw, "").is_ok()) else { continue };
             let name = format!("{}_{}", fragment.name, series.name);
-            let mut attribute = attribute(&name, Kind::Property, Json::new(value));
-            let unit = members.get("unit").and_then(|raw| string(raw, "unit").ok()).filter(|unit| !unit.is_empty());
+            let mut attribute = new_attribute(&name, AttributeKind::Property, RawJson::new(value));
+            let unit = fields.get("unit").and_then(|raw| string(raw, "unit").ok()).filter(|unit| !unit.is_empty());
             if let Some(unit) = unit {
                 let code = UNITS.iter().find(|(known, _)| *known == unit).map_or(&*unit, |(_, code)| code);
-                attribute.instances[0].details.push(("unitCode".into(), Some(Json::text(code))));
+                attribute.instances[0].details.push(("unitCode".into(), Some(RawJson::from_string(code))));
             }
             attributes.push(attribute);
         }
@@ -261,53 +280,54 @@ fn series(measurement: &JsonFields<'_>) -> Vec<NewAttribute> {
 }
 
 /// Maps an event or alarm to an attribute that is named after its type and has its text as the value.
-fn happening(members: &JsonFields<'_>, api: &str) -> Vec<NewAttribute> {
-    let text = |name: &str| members.get(name).and_then(|raw| string(raw, name).ok());
-    let (Some(kind), Some(said)) = (text("type"), text("text")) else { return Vec::new() };
-    let mut happened = attribute(&kind, Kind::Property, Json::text(&said));
+fn event_attributes(fields: &JsonFields<'_>, api: &str) -> Vec<NewAttribute> {
+    let text = |name: &str| fields.get(name).and_then(|raw| string(raw, name).ok());
+    let (Some(kind), Some(message)) = (text("type"), text("text")) else { return Vec::new() };
+    let mut event = new_attribute(&kind, AttributeKind::Property, RawJson::from_string(&message));
     if api == "alarms" {
-        let more = ["severity", "status"].into_iter().filter_map(|name| Some((name, text(name)?)));
-        happened.instances[0].attributes =
-            more.map(|(name, value)| attribute(name, Kind::Property, Json::text(&value))).collect();
+        let alarm_fields = ["severity", "status"].into_iter().filter_map(|name| Some((name, text(name)?)));
+        event.instances[0].attributes = alarm_fields
+            .map(|(name, value)| new_attribute(name, AttributeKind::Property, RawJson::from_string(&value)))
+            .collect();
     }
-    [happened].into_iter().chain(position(members)).collect()
+    [event].into_iter().chain(location_attribute(fields)).collect()
 }
 
 /// Maps `c8y_Position` to the GeoProperty `location`.
-fn position(members: &JsonFields<'_>) -> Option<NewAttribute> {
-    let position = self::members(members.get(POSITION)?)?;
+fn location_attribute(fields: &JsonFields<'_>) -> Option<NewAttribute> {
+    let position = self::parse_fields(fields.get(POSITION)?)?;
     let number = |name: &str| position.get(name).filter(|raw| json::number(raw, name).is_ok());
     let (lng, lat) = (number("lng")?, number("lat")?);
     let alt = number("alt").map_or_else(String::new, |alt| format!(",{alt}"));
-    let place = format!("{{\"type\":\"Point\",\"coordinates\":[{lng},{lat}{alt}]}}");
-    let place = Json::new(&place);
-    geometry::parse(&place.value()).ok()?;
-    let mut location = attribute("", Kind::GeoProperty, place);
-    location.name = expanded("location");
+    let point = format!("{{\"type\":\"Point\",\"coordinates\":[{lng},{lat}{alt}]}}");
+    let point = RawJson::new(&point);
+    geometry::parse(&point.to_value()).ok()?;
+    let mut location = new_attribute("", AttributeKind::GeoProperty, point);
+    location.name = expand_core("location");
     Some(location)
 }
 
-fn attribute(called: &str, kind: Kind, value: Json) -> NewAttribute {
+fn new_attribute(raw_name: &str, kind: AttributeKind, value: RawJson) -> NewAttribute {
     let instance = NewInstance { kind: Some(kind), is_typed: true, value: Some(value), ..NewInstance::default() };
-    NewAttribute { name: expanded(&name(called)), instances: vec![instance] }
+    NewAttribute { name: expand_core(&sanitize_name(raw_name)), instances: vec![instance] }
 }
 
-fn observed_at(mut attribute: NewAttribute, time: &Json) -> NewAttribute {
+fn with_observed_at(mut attribute: NewAttribute, time: &RawJson) -> NewAttribute {
     attribute.instances[0].details.push(("observedAt".into(), Some(time.clone())));
     attribute
 }
 
-fn expanded(name: &str) -> Box<str> {
-    static CORE: LazyLock<Context> = LazyLock::new(Context::default);
+fn expand_core(name: &str) -> Box<str> {
+    static CORE: LazyLock<JsonLdContext> = LazyLock::new(JsonLdContext::default);
     CORE.expand(name).into()
 }
 
 /// Converts `text` to a valid name for a type or an attribute.
-fn name(text: &str) -> String {
-    let belongs = |char: char| char.is_alphanumeric() || matches!(char, '_' | '-');
-    let name: String = text.chars().map(|char| if belongs(char) { char } else { '_' }).collect();
-    let is_free = name.starts_with(char::is_alphabetic) && !TAKEN.contains(&&*name);
-    if is_free { name } else { format!("c8y_{name}") }
+fn sanitize_name(text: &str) -> String {
+    let is_allowed = |char: char| char.is_alphanumeric() || matches!(char, '_' | '-');
+    let name: String = text.chars().map(|char| if is_allowed(char) { char } else { '_' }).collect();
+    let is_valid = name.starts_with(char::is_alphabetic) && !RESERVED_NAMES.contains(&&*name);
+    if is_valid { name } else { format!("c8y_{name}") }
 }
 
 #[cfg(test)]
@@ -317,18 +337,18 @@ mod tests {
 
     use super::*;
     use crate::base::notification_frame::encode_frame;
-    use crate::ngsi::entity::rendering::View;
+    use crate::ngsi::entity::render::EntityRenderer;
 
-    fn report(api: &str, action: Action, body: &Value) -> Option<Report> {
-        read(&encode_frame(&"t1".into(), api, "17", action, "", body.to_string().as_bytes()))
+    fn report(api: &str, action: Action, body: &Value) -> Option<DeviceReport> {
+        parse_notification(&encode_frame(&"t1".into(), api, "17", action, "", body.to_string().as_bytes()))
     }
 
-    fn shown(entity: &Entity) -> Value {
-        serde_json::from_str(&View::new(&Context::default()).entity(entity).finish()).unwrap()
+    fn render(entity: &Entity) -> Value {
+        serde_json::from_str(&EntityRenderer::new(&JsonLdContext::default()).render_entity(entity).finish()).unwrap()
     }
 
     #[test]
-    fn each_kind_of_message_says_something_of_the_entity_of_its_source() {
+    fn maps_each_message_kind_to_attributes() {
         let time = "2026-12-01T10:00:00+01:00";
         let object = json!({
             "id": "17", "self": "http://g/17", "type": "thin-edge.io", "name": "Pump", "owner": "a", "childDevices": {"references": []},
@@ -345,10 +365,10 @@ mod tests {
         for (api, body) in [("managedobjects", object), ("measurements", measurement), ("alarms", alarm)] {
             let report = report(api, Action::Create, &body).unwrap();
             assert_eq!(report.tenant.as_str(), "t1");
-            entity = report.applied(entity.as_ref(), &mut History::default(), 1).unwrap();
+            entity = report.apply(entity.as_ref(), &mut FieldHistory::default(), 1).unwrap();
         }
         let at = "2026-12-01T09:00:00.000Z";
-        let wanted = json!({
+        let expected = json!({
             "id": "urn:ngsi-ld:ManagedObject:17",
             "type": ["ManagedObject", "thin-edge_io"],
             "name": {"type": "Property", "value": "Pump"},
@@ -362,42 +382,42 @@ mod tests {
                 "severity": {"type": "Property", "value": "MAJOR"}, "status": {"type": "Property", "value": "ACTIVE"},
             },
         });
-        assert_eq!(shown(&entity.unwrap()), wanted);
+        assert_eq!(render(&entity.unwrap()), expected);
     }
 
     #[test]
-    fn of_names_that_become_one_the_last_counts() {
+    fn last_of_colliding_names_wins() {
         let report = report("managedobjects", Action::Create, &json!({"c8y.Level": 1, "c8y_Level": 2})).unwrap();
-        let shown = shown(&report.applied(None, &mut History::default(), 1).unwrap().unwrap());
-        assert_eq!(shown["c8y_Level"]["value"], 2);
+        let rendered = render(&report.apply(None, &mut FieldHistory::default(), 1).unwrap().unwrap());
+        assert_eq!(rendered["c8y_Level"]["value"], 2);
     }
 
     #[test]
-    fn an_entity_goes_with_its_object_and_the_latest_observation_stays() {
+    fn keeps_latest_observation_and_follows_deletion() {
         let measured = |time: &str, value: u32| {
             let body = json!({"time": time, "c8y_T": {"T": {"value": value}}});
             report("measurements", Action::Create, &body).unwrap()
         };
-        let newer = measured("2026-12-01T10:00:00Z", 2).applied(None, &mut History::default(), 1).unwrap();
+        let newer = measured("2026-12-01T10:00:00Z", 2).apply(None, &mut FieldHistory::default(), 1).unwrap();
         let later_ms = timestamps::parse("2026-12-01T12:00:00Z").unwrap();
         let older =
-            measured("2026-12-01T09:59:59Z", 1).applied(newer.as_ref(), &mut History::default(), later_ms).unwrap();
+            measured("2026-12-01T09:59:59Z", 1).apply(newer.as_ref(), &mut FieldHistory::default(), later_ms).unwrap();
         assert_eq!(older, newer);
         assert_ne!(
-            measured("2026-12-01T10:00:01Z", 2).applied(newer.as_ref(), &mut History::default(), 2).unwrap(),
+            measured("2026-12-01T10:00:01Z", 2).apply(newer.as_ref(), &mut FieldHistory::default(), 2).unwrap(),
             newer
         );
         let now_ms = timestamps::parse("2026-12-01T10:00:00Z").unwrap();
-        let wrong = measured("2030-01-01T00:00:00Z", 3).applied(None, &mut History::default(), now_ms).unwrap();
+        let wrong = measured("2030-01-01T00:00:00Z", 3).apply(None, &mut FieldHistory::default(), now_ms).unwrap();
         assert_ne!(
-            measured("2026-12-01T10:00:00Z", 2).applied(wrong.as_ref(), &mut History::default(), now_ms).unwrap(),
+            measured("2026-12-01T10:00:00Z", 2).apply(wrong.as_ref(), &mut FieldHistory::default(), now_ms).unwrap(),
             wrong,
             "a value from a wrong clock is replaced"
         );
         assert_eq!(
             report("managedobjects", Action::Delete, &json!({}))
                 .unwrap()
-                .applied(newer.as_ref(), &mut History::default(), 3)
+                .apply(newer.as_ref(), &mut FieldHistory::default(), 3)
                 .unwrap(),
             None
         );

@@ -6,26 +6,26 @@ use std::time::Duration;
 use regex_lite::Regex;
 use serde_json::{Map, Value};
 
-use super::endpoint::Endpoint;
+use super::endpoint::NotificationEndpoint;
 use crate::base::json::InvalidInput;
 use crate::base::timestamps;
-use crate::ngsi::context::Context;
+use crate::ngsi::context::JsonLdContext;
 use crate::ngsi::entity::Entity;
-use crate::ngsi::entity::changing::Change;
-use crate::ngsi::entity::reading::NONE;
-use crate::ngsi::entity::rendering::{Format, Members};
-use crate::ngsi::names::{expanded, is_name, is_uri};
+use crate::ngsi::entity::parse::NONE;
+use crate::ngsi::entity::render::{EntityFormat, Projection};
+use crate::ngsi::entity::update::AttributeChange;
+use crate::ngsi::names::{expand_name, is_name, is_uri};
 use crate::ngsi::query::geometry::GeoQuery;
 use crate::ngsi::query::scopes::ScopeQuery;
 use crate::ngsi::query::types::TypeSelection;
-use crate::ngsi::query::values::{ValueQuery, regex};
+use crate::ngsi::query::values::{ValueQuery, compile_regex};
 
 /// Fields that the gateway sets. They are ignored in requests.
-pub(crate) const TOLD: [&str; 3] = ["status", "createdAt", "modifiedAt"];
-pub(crate) const TOLD_OF_NOTIFICATIONS: [&str; 6] =
+pub(crate) const READ_ONLY_FIELDS: [&str; 3] = ["status", "createdAt", "modifiedAt"];
+pub(crate) const READ_ONLY_NOTIFICATION_FIELDS: [&str; 6] =
     ["status", "timesSent", "timesFailed", "lastNotification", "lastSuccess", "lastFailure"];
 /// The fields that a client may send.
-const MEMBERS: [&str; 27] = [
+const SUBSCRIPTION_FIELDS: [&str; 27] = [
     "id",
     "type",
     "subscriptionName",
@@ -54,17 +54,17 @@ const MEMBERS: [&str; 27] = [
     "tidegate",
     "@context",
 ];
-const OF_NOTIFICATIONS: [&str; 10] =
+const NOTIFICATION_FIELDS: [&str; 10] =
     ["endpoint", "format", "attributes", "pick", "omit", "sysAttrs", "showChanges", "join", "joinLevel", "id"];
 /// Field names of early NGSI-LD versions, with their current names.
-const RENAMED: [(&str, &str); 2] = [("name", "subscriptionName"), ("expires", "expiresAt")];
-const JOINED_LEVELS: u64 = 5;
+const RENAMED_FIELDS: [(&str, &str); 2] = [("name", "subscriptionName"), ("expires", "expiresAt")];
+const MAX_JOIN_LEVEL: u64 = 5;
 /// The lower limit for `timeInterval` and `throttling`.
-const SHORTEST: f64 = 0.001;
+const MIN_INTERVAL_SECONDS: f64 = 0.001;
 
 /// The kinds of change that trigger a notification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Triggers {
+pub(crate) struct NotificationTriggers {
     pub(crate) entity_created: bool,
     pub(crate) entity_deleted: bool,
     created: bool,
@@ -72,25 +72,25 @@ pub(crate) struct Triggers {
     deleted: bool,
 }
 
-impl Default for Triggers {
+impl Default for NotificationTriggers {
     fn default() -> Self {
         Self { entity_created: false, entity_deleted: false, created: true, updated: true, deleted: false }
     }
 }
 
-impl Triggers {
-    pub(crate) fn has(self, change: Change) -> bool {
+impl NotificationTriggers {
+    pub(crate) fn includes(self, change: AttributeChange) -> bool {
         match change {
-            Change::Created => self.created,
-            Change::Updated => self.updated,
-            Change::Deleted => self.deleted,
+            AttributeChange::Created => self.created,
+            AttributeChange::Updated => self.updated,
+            AttributeChange::Deleted => self.deleted,
         }
     }
 }
 
 /// One element of `entities`.
 #[derive(Clone, Debug)]
-pub(crate) struct Selector {
+pub(crate) struct EntitySelector {
     pub(crate) types: TypeSelection,
     /// Empty means any id.
     pub(crate) ids: Vec<Box<str>>,
@@ -98,9 +98,9 @@ pub(crate) struct Selector {
     pub(crate) pattern: Option<Regex>,
 }
 
-impl Selector {
-    pub(crate) fn selects(&self, entity: &Entity) -> bool {
-        self.types.selects(&entity.types)
+impl EntitySelector {
+    pub(crate) fn matches(&self, entity: &Entity) -> bool {
+        self.types.matches(&entity.types)
             && (self.ids.is_empty() || self.ids.contains(&entity.id))
             && self.pattern.as_ref().is_none_or(|pattern| pattern.is_match(&entity.id))
     }
@@ -108,49 +108,50 @@ impl Selector {
 
 /// A parsed and validated subscription.
 #[derive(Clone, Debug)]
-pub(crate) struct Meaning {
+pub(crate) struct SubscriptionSpec {
     /// `None` matches entities of any type.
-    pub(crate) selectors: Option<Vec<Selector>>,
+    pub(crate) selectors: Option<Vec<EntitySelector>>,
     /// `None` watches all attributes.
     pub(crate) watched: Option<Vec<Box<str>>>,
-    pub(crate) triggers: Triggers,
+    pub(crate) triggers: NotificationTriggers,
     /// The interval of periodic notifications, which are sent regardless of changes.
     pub(crate) interval: Option<Duration>,
     /// The minimum time between two notifications.
     pub(crate) throttling: Option<Duration>,
     values: Option<ValueQuery>,
-    place: Option<GeoQuery>,
+    geo_query: Option<GeoQuery>,
     scopes: Option<ScopeQuery>,
     pub(crate) language: Option<Box<str>>,
     pub(crate) datasets: Vec<Box<str>>,
     pub(crate) expires_ms: Option<i64>,
     pub(crate) is_active: bool,
-    pub(crate) format: Format,
-    pub(crate) members: Members,
-    pub(crate) system: bool,
+    pub(crate) format: EntityFormat,
+    pub(crate) projection: Projection,
+    pub(crate) with_system_times: bool,
     pub(crate) shows_changes: bool,
     /// How to include related entities, and to what depth.
-    pub(crate) join: Option<(Join, usize)>,
-    pub(crate) endpoint: Endpoint,
+    pub(crate) join: Option<(JoinMode, usize)>,
+    pub(crate) endpoint: NotificationEndpoint,
 }
 
 /// Where related entities appear in a notification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Join {
+pub(crate) enum JoinMode {
     /// Next to the entity that refers to them.
     Flat,
     /// Inside the relationship.
     Inline,
 }
 
-impl Meaning {
+impl SubscriptionSpec {
     /// Whether an entity satisfies the selectors and queries.
-    pub(crate) fn selects(&self, entity: &Entity) -> bool {
-        let of_kind = |selectors: &Vec<Selector>| selectors.iter().any(|selector| selector.selects(entity));
-        self.selectors.as_ref().is_none_or(of_kind)
-            && self.values.as_ref().is_none_or(|query| query.selects(entity))
-            && self.place.as_ref().is_none_or(|query| query.selects(entity))
-            && self.scopes.as_ref().is_none_or(|query| query.selects(&entity.scopes))
+    pub(crate) fn matches(&self, entity: &Entity) -> bool {
+        let any_selector_matches =
+            |selectors: &Vec<EntitySelector>| selectors.iter().any(|selector| selector.matches(entity));
+        self.selectors.as_ref().is_none_or(any_selector_matches)
+            && self.values.as_ref().is_none_or(|query| query.matches(entity))
+            && self.geo_query.as_ref().is_none_or(|query| query.matches(entity))
+            && self.scopes.as_ref().is_none_or(|query| query.matches(&entity.scopes))
     }
 
     pub(crate) fn watches(&self, name: &str) -> bool {
@@ -161,44 +162,45 @@ impl Meaning {
     ///
     /// # Errors
     /// Reports the first invalid field.
-    pub(crate) fn read(members: &Map<String, Value>, context: &Context) -> Result<Self, InvalidInput> {
-        if let Some(name) = members.keys().find(|name| !MEMBERS.contains(&&***name)) {
+    pub(crate) fn parse(fields: &Map<String, Value>, context: &JsonLdContext) -> Result<Self, InvalidInput> {
+        if let Some(name) = fields.keys().find(|name| !SUBSCRIPTION_FIELDS.contains(&&***name)) {
             return Err(InvalidInput::new(name, "is not a field of a subscription"));
         }
-        if members.get("type").and_then(Value::as_str) != Some("Subscription") {
+        if fields.get("type").and_then(Value::as_str) != Some("Subscription") {
             return Err(InvalidInput::new("type", "must be \"Subscription\""));
         }
-        if let Some(name) = ["csf", "temporalQ"].into_iter().find(|name| members.contains_key(*name)) {
+        if let Some(name) = ["csf", "temporalQ"].into_iter().find(|name| fields.contains_key(*name)) {
             return Err(InvalidInput::new(name, "is for subscriptions to context sources, which are not supported"));
         }
-        let text = |name: &str| text(members, name);
+        let text = |name: &str| text(fields, name);
         for name in ["subscriptionName", "description", "expandValues", "jsonKeys"] {
             text(name)?;
         }
-        let (interval, throttling) = (seconds(members, "timeInterval")?, seconds(members, "throttling")?);
-        let selectors = members.get("entities").map(|entities| selectors(entities, context)).transpose()?;
-        let watched = names(members, "watchedAttributes", context)?;
+        let (interval, throttling) = (seconds_field(fields, "timeInterval")?, seconds_field(fields, "throttling")?);
+        let selectors = fields.get("entities").map(|entities| parse_selectors(entities, context)).transpose()?;
+        let watched = names_field(fields, "watchedAttributes", context)?;
         if interval.is_some()
-            && let Some(name) = ["throttling", "watchedAttributes"].into_iter().find(|name| members.contains_key(*name))
+            && let Some(name) = ["throttling", "watchedAttributes"].into_iter().find(|name| fields.contains_key(*name))
         {
             return Err(InvalidInput::new(name, "cannot be combined with timeInterval"));
         }
-        let is_local = flag(members, "localOnly")? == Some(true);
-        flag(members, "splitEntities")?;
+        let is_local = bool_field(fields, "localOnly")? == Some(true);
+        bool_field(fields, "splitEntities")?;
         if selectors.is_none() && (watched.is_none() || interval.is_some()) && !is_local {
             return Err(InvalidInput::new("entities", "is missing; without it, watchedAttributes is needed"));
         }
         if text("ngsildConformance")?.is_some_and(|version| !is_version(version)) {
             return Err(InvalidInput::new("ngsildConformance", "must be a version, such as 1.8"));
         }
-        let notification = match members.get("notification") {
+        let notification = match fields.get("notification") {
             Some(Value::Object(notification)) => notification,
             _ => return Err(InvalidInput::new("notification", "must be an object with an endpoint")),
         };
-        let notification = Notification::read(notification, context).map_err(|error| error.within("notification"))?;
-        let datasets = match members.get("datasetId") {
+        let notification =
+            NotificationOptions::parse(notification, context).map_err(|error| error.within("notification"))?;
+        let datasets = match fields.get("datasetId") {
             None => Vec::new(),
-            Some(value) => texts(value)
+            Some(value) => string_array(value)
                 .filter(|all| !all.is_empty() && all.iter().all(|id| *id == NONE || is_uri(id)))
                 .ok_or_else(|| InvalidInput::new("datasetId", "must be an array of URIs and @none"))?
                 .into_iter()
@@ -215,22 +217,22 @@ impl Meaning {
         Ok(Self {
             selectors,
             watched,
-            triggers: triggers(members)?,
+            triggers: parse_triggers(fields)?,
             interval,
             throttling,
             values,
-            place: members
+            geo_query: fields
                 .get("geoQ")
-                .map(|query| place(query, context).map_err(|error| error.within("geoQ")))
+                .map(|query| parse_geo_query(query, context).map_err(|error| error.within("geoQ")))
                 .transpose()?,
             scopes: text("scopeQ")?.map(ScopeQuery::parse).transpose()?,
             language: text("lang")?.map(Box::from),
             datasets,
             expires_ms: expires.transpose()?,
-            is_active: flag(members, "isActive")?.unwrap_or(true),
+            is_active: bool_field(fields, "isActive")?.unwrap_or(true),
             format: notification.format,
-            members: notification.members,
-            system: notification.system,
+            projection: notification.projection,
+            with_system_times: notification.with_system_times,
             shows_changes: notification.shows_changes,
             join: notification.join,
             endpoint: notification.endpoint,
@@ -239,92 +241,96 @@ impl Meaning {
 }
 
 /// The parsed field `notification`.
-struct Notification {
-    format: Format,
-    members: Members,
-    system: bool,
+struct NotificationOptions {
+    format: EntityFormat,
+    projection: Projection,
+    with_system_times: bool,
     shows_changes: bool,
-    join: Option<(Join, usize)>,
-    endpoint: Endpoint,
+    join: Option<(JoinMode, usize)>,
+    endpoint: NotificationEndpoint,
 }
 
-impl Notification {
-    fn read(members: &Map<String, Value>, context: &Context) -> Result<Self, InvalidInput> {
-        if let Some(name) = members.keys().find(|name| !OF_NOTIFICATIONS.contains(&&***name)) {
+impl NotificationOptions {
+    fn parse(fields: &Map<String, Value>, context: &JsonLdContext) -> Result<Self, InvalidInput> {
+        if let Some(name) = fields.keys().find(|name| !NOTIFICATION_FIELDS.contains(&&***name)) {
             return Err(InvalidInput::new(name, "is not a field of notification"));
         }
-        let endpoint = members.get("endpoint").ok_or_else(|| InvalidInput::new("endpoint", "is missing"))?;
-        let format = match text(members, "format")? {
-            None => Format::default(),
-            Some(name) => Format::named(name)
+        let endpoint = fields.get("endpoint").ok_or_else(|| InvalidInput::new("endpoint", "is missing"))?;
+        let format = match text(fields, "format")? {
+            None => EntityFormat::default(),
+            Some(name) => EntityFormat::from_name(name)
                 .ok_or_else(|| InvalidInput::new("format", "must be normalized, concise, simplified or keyValues"))?,
         };
-        let level = match members.get("joinLevel") {
+        let level = match fields.get("joinLevel") {
             None => 1,
             Some(level) => level
                 .as_u64()
-                .filter(|level| (1..=JOINED_LEVELS).contains(level))
-                .ok_or_else(|| InvalidInput::new("joinLevel", format!("must be 1 to {JOINED_LEVELS}")))?,
+                .filter(|level| (1..=MAX_JOIN_LEVEL).contains(level))
+                .ok_or_else(|| InvalidInput::new("joinLevel", format!("must be 1 to {MAX_JOIN_LEVEL}")))?,
         };
-        let join = match text(members, "join")? {
+        let join = match text(fields, "join")? {
             None | Some(NONE) => None,
-            Some("flat") => Some((Join::Flat, level as usize)),
-            Some("inline") => Some((Join::Inline, level as usize)),
+            Some("flat") => Some((JoinMode::Flat, level as usize)),
+            Some("inline") => Some((JoinMode::Inline, level as usize)),
             Some(_) => return Err(InvalidInput::new("join", "must be flat, inline or @none")),
         };
-        let shows_changes = flag(members, "showChanges")? == Some(true);
-        if shows_changes && format == Format::Simplified {
+        let shows_changes = bool_field(fields, "showChanges")? == Some(true);
+        if shows_changes && format == EntityFormat::Simplified {
             return Err(InvalidInput::new("showChanges", "cannot be combined with the simplified format"));
         }
-        let own = ["id", "type", "scope"];
-        let attributes = names(members, "attributes", context)?;
-        if attributes.as_ref().is_some_and(|names| names.iter().any(|name| own.contains(&&**name))) {
+        let core_fields = ["id", "type", "scope"];
+        let attributes = names_field(fields, "attributes", context)?;
+        if attributes.as_ref().is_some_and(|names| names.iter().any(|name| core_fields.contains(&&**name))) {
             return Err(InvalidInput::new("attributes", "must name attributes; pick takes id, type and scope, too"));
         }
-        let (pick, omit) = (names(members, "pick", context)?, names(members, "omit", context)?);
-        let members_shown = match (attributes, pick, omit) {
-            (Some(attributes), None, None) => Members::Attributes(attributes),
+        let (pick, omit) = (names_field(fields, "pick", context)?, names_field(fields, "omit", context)?);
+        let projection = match (attributes, pick, omit) {
+            (Some(attributes), None, None) => Projection::Attributes(attributes),
             (Some(_), ..) => return Err(InvalidInput::new("attributes", "cannot be combined with pick or omit")),
             (None, Some(pick), Some(omit)) => {
                 if pick.iter().any(|name| omit.contains(name)) {
                     return Err(InvalidInput::new("omit", "lists a field that is also in pick"));
                 }
-                Members::Pick(pick)
+                Projection::Pick(pick)
             }
-            (None, Some(pick), None) => Members::Pick(pick),
-            (None, None, Some(omit)) => Members::Omit(omit),
-            (None, None, None) => Members::All,
+            (None, Some(pick), None) => Projection::Pick(pick),
+            (None, None, Some(omit)) => Projection::Omit(omit),
+            (None, None, None) => Projection::All,
         };
         Ok(Self {
             format,
-            members: members_shown,
-            system: flag(members, "sysAttrs")? == Some(true),
+            projection,
+            with_system_times: bool_field(fields, "sysAttrs")? == Some(true),
             shows_changes,
             join,
-            endpoint: Endpoint::parse(endpoint).map_err(|error| error.within("endpoint"))?,
+            endpoint: NotificationEndpoint::parse(endpoint).map_err(|error| error.within("endpoint"))?,
         })
     }
 }
 
 /// Prepares a subscription for storage: removes read-only fields and updates old field names.
-pub(crate) fn cleaned(mut members: Map<String, Value>) -> Map<String, Value> {
-    for (old, new) in RENAMED {
-        if let Some(value) = members.remove(old) {
-            members.entry(new).or_insert(value);
+pub(crate) fn normalize_fields(mut fields: Map<String, Value>) -> Map<String, Value> {
+    for (old, new) in RENAMED_FIELDS {
+        if let Some(value) = fields.remove(old) {
+            fields.entry(new).or_insert(value);
         }
     }
-    members.retain(|name, _| !TOLD.contains(&&**name) && name != "@context");
-    if let Some(Value::Object(notification)) = members.get_mut("notification") {
-        notification.retain(|name, _| !TOLD_OF_NOTIFICATIONS.contains(&&**name));
+    fields.retain(|name, _| !READ_ONLY_FIELDS.contains(&&**name) && name != "@context");
+    if let Some(Value::Object(notification)) = fields.get_mut("notification") {
+        notification.retain(|name, _| !READ_ONLY_NOTIFICATION_FIELDS.contains(&&**name));
     }
-    members
+    fields
 }
 
 /// Rewrites the type and attribute names of a subscription into the terms of another context.
-pub(crate) fn translated(members: &Map<String, Value>, from: &Context, to: &Arc<Context>) -> Map<String, Value> {
-    let mut members = members.clone();
+pub(crate) fn translate_fields(
+    fields: &Map<String, Value>,
+    from: &JsonLdContext,
+    to: &Arc<JsonLdContext>,
+) -> Map<String, Value> {
+    let mut fields = fields.clone();
     if from == &**to {
-        return members;
+        return fields;
     }
     let name = |name: &str| match name {
         "*" | "id" | "type" | "scope" => name.to_owned(),
@@ -347,75 +353,80 @@ pub(crate) fn translated(members: &Map<String, Value>, from: &Context, to: &Arc<
             }
         }
     };
-    for entity in members.get_mut("entities").and_then(Value::as_array_mut).into_iter().flatten() {
+    for entity in fields.get_mut("entities").and_then(Value::as_array_mut).into_iter().flatten() {
         if let Some(Value::String(types)) = entity.get_mut("type") {
             *types = selection(types);
         }
     }
-    each(members.get_mut("watchedAttributes"), &name);
+    each(fields.get_mut("watchedAttributes"), &name);
     for list in ["expandValues", "jsonKeys"] {
-        if let Some(Value::String(names)) = members.get_mut(list) {
+        if let Some(Value::String(names)) = fields.get_mut(list) {
             let translated = |one: &str| if is_name(one) { name(one) } else { one.to_owned() };
             *names = names.split(',').map(str::trim).map(translated).collect::<Vec<_>>().join(",");
         }
     }
-    if let Some(Value::String(query)) = members.get_mut("q")
-        && let Some(translated) = ValueQuery::translated(query, from, to)
+    if let Some(Value::String(query)) = fields.get_mut("q")
+        && let Some(translated) = ValueQuery::translate(query, from, to)
     {
         *query = translated;
     }
-    if let Some(Value::String(property)) = members.get_mut("geoQ").and_then(|query| query.get_mut("geoproperty")) {
+    if let Some(Value::String(property)) = fields.get_mut("geoQ").and_then(|query| query.get_mut("geoproperty")) {
         *property = name(property);
     }
-    if let Some(notification) = members.get_mut("notification") {
+    if let Some(notification) = fields.get_mut("notification") {
         for list in ["attributes", "pick", "omit"] {
             each(notification.get_mut(list), &name);
         }
     }
-    members
+    fields
 }
 
-pub(crate) fn selectors(entities: &Value, context: &Context) -> Result<Vec<Selector>, InvalidInput> {
+pub(crate) fn parse_selectors(entities: &Value, context: &JsonLdContext) -> Result<Vec<EntitySelector>, InvalidInput> {
     let Some(all) = entities.as_array().filter(|all| !all.is_empty()) else {
         return Err(InvalidInput::new("entities", "must be an array with at least one object"));
     };
-    let selector = |(at, entity): (usize, &Value)| {
+    let selector = |(index, entity): (usize, &Value)| {
         let read = || {
-            let Value::Object(members) = entity else {
+            let Value::Object(fields) = entity else {
                 return Err(InvalidInput::new("", "must be an object with a type"));
             };
-            if let Some(name) = members.keys().find(|name| !["id", "idPattern", "type"].contains(&&***name)) {
+            if let Some(name) = fields.keys().find(|name| !["id", "idPattern", "type"].contains(&&***name)) {
                 return Err(InvalidInput::new(name, "is not a field of an entity selector"));
             }
-            let types = text(members, "type")?.ok_or_else(|| InvalidInput::new("type", "is missing"))?;
-            let ids = match members.get("id") {
+            let types = text(fields, "type")?.ok_or_else(|| InvalidInput::new("type", "is missing"))?;
+            let ids = match fields.get("id") {
                 None => Vec::new(),
                 Some(Value::String(id)) => vec![id.as_str()],
-                Some(list) => texts(list).unwrap_or_default(),
+                Some(list) => string_array(list).unwrap_or_default(),
             };
-            if members.contains_key("id") && (ids.is_empty() || !ids.iter().all(|id| is_uri(id))) {
+            if fields.contains_key("id") && (ids.is_empty() || !ids.iter().all(|id| is_uri(id))) {
                 return Err(InvalidInput::new("id", "must be a URI, or an array of URIs"));
             }
             let pattern =
-                text(members, "idPattern")?.map(regex).transpose().map_err(|error| error.within("idPattern"))?;
-            Ok(Selector {
+                text(fields, "idPattern")?.map(compile_regex).transpose().map_err(|error| error.within("idPattern"))?;
+            Ok(EntitySelector {
                 types: TypeSelection::parse(types, context)?,
                 pattern: pattern.filter(|_| ids.is_empty()),
                 ids: ids.into_iter().map(Box::from).collect(),
             })
         };
-        read().map_err(|error| error.within(&format!("entities[{at}]")))
+        read().map_err(|error| error.within(&format!("entities[{index}]")))
     };
     all.iter().enumerate().map(selector).collect()
 }
 
-fn triggers(members: &Map<String, Value>) -> Result<Triggers, InvalidInput> {
+fn parse_triggers(fields: &Map<String, Value>) -> Result<NotificationTriggers, InvalidInput> {
     const RULE: &str = "must be an array of entityCreated, entityUpdated, entityDeleted, attributeCreated, attributeUpdated and attributeDeleted";
-    let Some(list) = members.get("notificationTrigger") else { return Ok(Triggers::default()) };
-    let refused = || InvalidInput::new("notificationTrigger", RULE);
-    let names = texts(list).filter(|names| !names.is_empty()).ok_or_else(refused)?;
-    let mut triggers =
-        Triggers { entity_created: false, entity_deleted: false, created: false, updated: false, deleted: false };
+    let Some(list) = fields.get("notificationTrigger") else { return Ok(NotificationTriggers::default()) };
+    let invalid = || InvalidInput::new("notificationTrigger", RULE);
+    let names = string_array(list).filter(|names| !names.is_empty()).ok_or_else(invalid)?;
+    let mut triggers = NotificationTriggers {
+        entity_created: false,
+        entity_deleted: false,
+        created: false,
+        updated: false,
+        deleted: false,
+    };
     for name in names {
         match name {
             "entityCreated" => triggers.entity_created = true,
@@ -424,51 +435,55 @@ fn triggers(members: &Map<String, Value>) -> Result<Triggers, InvalidInput> {
             "attributeCreated" => triggers.created = true,
             "attributeUpdated" => triggers.updated = true,
             "attributeDeleted" => triggers.deleted = true,
-            _ => return Err(refused()),
+            _ => return Err(invalid()),
         }
     }
     Ok(triggers)
 }
 
 /// Parses the field `geoQ`.
-pub(crate) fn place(query: &Value, context: &Context) -> Result<GeoQuery, InvalidInput> {
-    let Value::Object(members) = query else {
+pub(crate) fn parse_geo_query(query: &Value, context: &JsonLdContext) -> Result<GeoQuery, InvalidInput> {
+    let Value::Object(fields) = query else {
         return Err(InvalidInput::new("", "must be an object with geometry, coordinates and georel"));
     };
-    let needed = |name: &str| text(members, name)?.ok_or_else(|| InvalidInput::new(name, "is missing"));
-    let coordinates = members.get("coordinates").ok_or_else(|| InvalidInput::new("coordinates", "is missing"))?;
-    let property = expanded(context, text(members, "geoproperty")?.unwrap_or("location"), "geoproperty")?;
-    GeoQuery::parse(needed("georel")?, needed("geometry")?, coordinates, &property)
+    let required = |name: &str| text(fields, name)?.ok_or_else(|| InvalidInput::new(name, "is missing"));
+    let coordinates = fields.get("coordinates").ok_or_else(|| InvalidInput::new("coordinates", "is missing"))?;
+    let property = expand_name(context, text(fields, "geoproperty")?.unwrap_or("location"), "geoproperty")?;
+    GeoQuery::parse(required("georel")?, required("geometry")?, coordinates, &property)
 }
 
-fn text<'a>(members: &'a Map<String, Value>, name: &str) -> Result<Option<&'a str>, InvalidInput> {
-    match members.get(name) {
+fn text<'a>(fields: &'a Map<String, Value>, name: &str) -> Result<Option<&'a str>, InvalidInput> {
+    match fields.get(name) {
         None => Ok(None),
         Some(Value::String(text)) if !text.is_empty() => Ok(Some(text)),
         Some(_) => Err(InvalidInput::new(name, "must be a non-empty string")),
     }
 }
 
-fn flag(members: &Map<String, Value>, name: &str) -> Result<Option<bool>, InvalidInput> {
-    let refused = || InvalidInput::new(name, "must be true or false");
-    members.get(name).map(|value| value.as_bool().ok_or_else(refused)).transpose()
+fn bool_field(fields: &Map<String, Value>, name: &str) -> Result<Option<bool>, InvalidInput> {
+    let invalid = || InvalidInput::new(name, "must be true or false");
+    fields.get(name).map(|value| value.as_bool().ok_or_else(invalid)).transpose()
 }
 
-fn seconds(members: &Map<String, Value>, name: &str) -> Result<Option<Duration>, InvalidInput> {
-    let Some(value) = members.get(name) else { return Ok(None) };
-    let number = value.as_f64().filter(|number| (SHORTEST..=1e9).contains(number));
+fn seconds_field(fields: &Map<String, Value>, name: &str) -> Result<Option<Duration>, InvalidInput> {
+    let Some(value) = fields.get(name) else { return Ok(None) };
+    let number = value.as_f64().filter(|number| (MIN_INTERVAL_SECONDS..=1e9).contains(number));
     let duration = number.map(Duration::from_secs_f64);
     duration.map(Some).ok_or_else(|| InvalidInput::new(name, "must be a number of seconds from 0.001 to 1000000000"))
 }
 
-fn texts(value: &Value) -> Option<Vec<&str>> {
+fn string_array(value: &Value) -> Option<Vec<&str>> {
     value.as_array()?.iter().map(Value::as_str).collect()
 }
 
-fn names(members: &Map<String, Value>, name: &str, context: &Context) -> Result<Option<Vec<Box<str>>>, InvalidInput> {
-    let Some(value) = members.get(name) else { return Ok(None) };
-    let names = texts(value).ok_or_else(|| InvalidInput::new(name, "must be an array of names"))?;
-    Members::names(names, context, name).map(Some)
+fn names_field(
+    fields: &Map<String, Value>,
+    name: &str,
+    context: &JsonLdContext,
+) -> Result<Option<Vec<Box<str>>>, InvalidInput> {
+    let Some(value) = fields.get(name) else { return Ok(None) };
+    let names = string_array(value).ok_or_else(|| InvalidInput::new(name, "must be an array of names"))?;
+    Projection::expand_names(names, context, name).map(Some)
 }
 
 fn is_version(text: &str) -> bool {
@@ -484,7 +499,7 @@ mod tests {
     use super::*;
     use crate::ngsi::context::tests::context;
 
-    fn read(changes: &Value) -> Result<Meaning, String> {
+    fn read(changes: &Value) -> Result<SubscriptionSpec, String> {
         let mut subscription = json!({
             "type": "Subscription", "entities": [{"type": "Room"}], "notification": {"endpoint": {"uri": "mqtt://h/t"}},
         });
@@ -495,12 +510,12 @@ mod tests {
                 (None, value) => subscription[name] = value.clone(),
             }
         }
-        let members = cleaned(subscription.as_object().unwrap().clone());
-        Meaning::read(&members, &Context::default()).map_err(|error| error.to_string())
+        let fields = normalize_fields(subscription.as_object().unwrap().clone());
+        SubscriptionSpec::parse(&fields, &JsonLdContext::default()).map_err(|error| error.to_string())
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
+    fn errors_name_the_invalid_field() {
         for (changes, field) in [
             (json!({"type": "Sub"}), "type"),
             (json!({"entities": []}), "entities"),
@@ -542,19 +557,19 @@ mod tests {
     }
 
     #[test]
-    fn names_are_told_in_the_terms_of_whoever_asks() {
+    fn translates_names_to_the_callers_context() {
         let (from, to) = (
             context(&[("Room", "https://ex.org/Room"), ("t", "https://ex.org/t")]),
             context(&[("Zimmer", "https://ex.org/Room")]),
         );
-        let members = json!({
+        let fields = json!({
             "entities": [{"type": "(Room;Hall)|Door"}], "watchedAttributes": ["t"], "notification": {"pick": ["id", "t"]},
         });
-        let translated = translated(members.as_object().unwrap(), &from, &Arc::new(to));
-        let wanted = json!({
+        let translated = translate_fields(fields.as_object().unwrap(), &from, &Arc::new(to));
+        let expected = json!({
             "entities": [{"type": "(Zimmer;Hall)|Door"}], "watchedAttributes": ["https://ex.org/t"],
             "notification": {"pick": ["id", "https://ex.org/t"]},
         });
-        assert_eq!(Value::Object(translated), wanted);
+        assert_eq!(Value::Object(translated), expected);
     }
 }
