@@ -20,6 +20,7 @@
 //! `gateway/ARCHITECTURE.md` explains the reasons for this structure.
 
 pub mod access;
+pub mod admin;
 pub mod base;
 pub mod cli;
 pub mod cumulocity;
@@ -28,6 +29,5 @@ pub mod engine;
 pub mod http;
 pub mod mqtt;
 pub mod ngsi;
-pub mod operate;
 pub mod plugin;
 pub mod store;

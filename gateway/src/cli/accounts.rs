@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use super::client::{Client, ClientArgs, GATEWAY};
 use crate::access::accounts::{Account, TenantTable, UserFields, UserTable, check_tenant_name};
 use crate::access::{DEFAULT_TENANT, Roles, generate_password, hash_password};
+use crate::admin::tenants::DEFAULT_ADMIN_NAME;
 use crate::base::clock::Clock;
 use crate::base::config::{Config, LimitsConfig};
 use crate::base::current_process::environment;
@@ -21,7 +22,6 @@ use crate::base::json;
 use crate::base::message::Tenant;
 use crate::cli::output::{eprint, print};
 use crate::http::request::encode_path_segment;
-use crate::operate::tenants::ADMIN;
 use crate::store::{FILE_NAME, Statement, Store, Transaction, WriteEffect, has_damaged_log};
 
 /// Options that select either a running gateway or the data directory of a stopped one.
@@ -153,7 +153,7 @@ enum TenantCommand {
         /// Tenant name
         name: String,
         /// User name of the administrator
-        #[arg(long, value_name = "NAME", default_value = ADMIN)]
+        #[arg(long, value_name = "NAME", default_value = DEFAULT_ADMIN_NAME)]
         admin: String,
     },
     /// Remove a tenant with its users and subscriptions; the name cannot be reused

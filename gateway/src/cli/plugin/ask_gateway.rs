@@ -11,14 +11,14 @@ use serde_json::value::RawValue;
 use super::offline::{BenchArgs, TryArgs, sum_up};
 use super::written_samples;
 use super::written_samples::Sample;
+use crate::admin::plugins::samples;
+use crate::admin::plugins::samples::{BatchFault, VerdictCounts};
+use crate::admin::plugins::validation::ValidationFailure;
 use crate::base::json::JsonLimits;
 use crate::cli::client::{Client, ClientArgs};
 use crate::cli::output::{cell, eprint, plugin_name, print, subscription_id, table, text};
 use crate::cli::plugin::arguments::{LATEST, path};
 use crate::http::request::encode_path_segment;
-use crate::operate::plugins::samples;
-use crate::operate::plugins::samples::{Batched, Tally};
-use crate::operate::plugins::validation::ValidationFailure;
 
 #[derive(Serialize)]
 struct NewTrial {
@@ -38,8 +38,8 @@ struct Report {
     messages: usize,
     tried: usize,
     truncated: Option<String>,
-    verdicts: Tally,
-    batch: Option<Batched>,
+    verdicts: VerdictCounts,
+    batch: Option<BatchFault>,
     results: Vec<Box<RawValue>>,
 }
 
@@ -81,7 +81,7 @@ async fn find(gateway: &ClientArgs, name: &str) -> anyhow::Result<Client> {
 /// Reads all samples from standard input.
 fn written() -> anyhow::Result<Vec<Box<RawValue>>> {
     let read = |sample: Sample| {
-        samples::sample(&sample.text, &JsonLimits::default()).map_err(|error| anyhow!("{}: {error}", sample.place()))
+        samples::to_sample(&sample.text, &JsonLimits::default()).map_err(|error| anyhow!("{}: {error}", sample.place()))
     };
     written_samples::samples().map(|sample| sample.and_then(read)).collect()
 }

@@ -17,6 +17,8 @@ use tempfile::TempDir;
 use super::new_project::is_name;
 use super::written_samples;
 use crate::access::DEFAULT_TENANT;
+use crate::admin::plugins::samples;
+use crate::admin::plugins::samples::{BatchFault, TrialOutcome, VerdictCounts};
 use crate::base::config::Config;
 use crate::base::current_process::executable_path;
 use crate::base::message::Tenant;
@@ -24,8 +26,6 @@ use crate::cli::output::{eprint, print, subscription_id};
 use crate::cli::plugin::arguments::{json_text, language, loaded, version};
 use crate::engine::plugin_registry::{EMPTY_SETTINGS, plugin_source};
 use crate::http::request::json_limits;
-use crate::operate::plugins::samples;
-use crate::operate::plugins::samples::{Batched, Outcome, Tally};
 use crate::plugin::compiler::Compiler;
 use crate::plugin::{Plugin, PluginError, PluginId, PluginLimits, Plugins, TrialRunner, World, digest};
 
@@ -89,7 +89,7 @@ pub(super) async fn try_out(args: TryArgs) -> anyhow::Result<()> {
         #[serde(skip_serializing_if = "Option::is_none")]
         element: Option<usize>,
         #[serde(flatten)]
-        outcome: Outcome,
+        outcome: TrialOutcome,
     }
     ensure!(
         args.version.is_none() && args.subscription.is_none(),
@@ -98,32 +98,32 @@ pub(super) async fn try_out(args: TryArgs) -> anyhow::Result<()> {
     let bench = Bench::open(&args.bench).await?;
     let mut trials = bench.configure(args.bench.settings.as_deref().map_or(EMPTY_SETTINGS, RawValue::get)).await?;
     let limits = json_limits(&bench.config);
-    let mut tally = Tally::new(bench.plugin.world());
+    let mut tally = VerdictCounts::new(bench.plugin.world());
     for sample in written_samples::samples() {
         let read = sample.and_then(|sample| {
-            let message = samples::message_or_body(&bench.tenant, sample.text.as_bytes(), &limits);
+            let message = samples::parse_message_or_body(&bench.tenant, sample.text.as_bytes(), &limits);
             message
                 .map(|message| (message, sample.line, sample.element))
                 .map_err(|error| anyhow!("{}: {error}", sample.place()))
         });
         // On an invalid sample, still summarise the earlier ones.
         let (message, line, element) = read.inspect_err(|_| eprint(&tally.to_string()))?;
-        let outcome = Outcome::of(&trials.run(Arc::new(message)).await?);
+        let outcome = TrialOutcome::from_trial(&trials.run(Arc::new(message)).await?);
         tally.count(&outcome);
         print(&[serde_json::to_string(&Tried { line, element, outcome })?])?;
     }
-    sum_up(&tally, trials.finish().await?.map(|fault| Batched { fault }))
+    sum_up(&tally, trials.finish().await?.map(|fault| BatchFault { fault }))
 }
 
 /// Prints the summary on standard error.
 ///
 /// # Errors
 /// Fails if the plugin failed on a message, or on the batch of all messages.
-pub(crate) fn sum_up(tally: &Tally, batch: Option<Batched>) -> anyhow::Result<()> {
+pub(crate) fn sum_up(tally: &VerdictCounts, batch: Option<BatchFault>) -> anyhow::Result<()> {
     eprint(&tally.to_string());
     match (tally.faults(), batch) {
         (0, None) => Ok(()),
-        (0, Some(Batched { fault })) => bail!("the plugin fails on the same messages in a batch: {fault}"),
+        (0, Some(BatchFault { fault })) => bail!("the plugin fails on the same messages in a batch: {fault}"),
         (1, _) => bail!("the plugin failed on 1 message"),
         (faults, _) => bail!("the plugin failed on {faults} messages"),
     }
@@ -201,7 +201,7 @@ impl Bench {
 }
 
 fn refused(error: PluginError) -> anyhow::Error {
-    samples::refusal(error).map_or_else(Into::into, Into::into)
+    samples::to_user_error(error).map_or_else(Into::into, Into::into)
 }
 
 /// The user's cache directory, per the XDG Base Directory Specification. Compiled code is trusted, so the directory

@@ -8,8 +8,8 @@ use anyhow::Context as _;
 
 use crate::access::accounts::Account;
 use crate::access::{DEFAULT_TENANT, Roles, generate_password, hash_password};
-use crate::operate::App;
-use crate::operate::tenants::ADMIN;
+use crate::admin::AdminState;
+use crate::admin::tenants::DEFAULT_ADMIN_NAME;
 
 /// The administrator account created on the first start.
 pub(super) struct FirstAdmin {
@@ -27,12 +27,12 @@ pub(super) async fn first_admin() -> anyhow::Result<FirstAdmin> {
         tokio::task::spawn_blocking(move || hash_password(&password)).await?.context("TIDEGATE_ADMIN_PASSWORD")?;
     let tenant = DEFAULT_TENANT.into();
     Ok(FirstAdmin {
-        account: Account::new(&tenant, ADMIN.into(), hash, Roles::all_for_tenant(&tenant))?,
+        account: Account::new(&tenant, DEFAULT_ADMIN_NAME.into(), hash, Roles::all_for_tenant(&tenant))?,
         password: made,
     })
 }
 
-pub(super) async fn store_admin(app: &App, admin: Account) -> anyhow::Result<()> {
+pub(super) async fn store_admin(app: &AdminState, admin: Account) -> anyhow::Result<()> {
     app.writer.commit_rows(vec![admin.insert()]).await?;
     Ok(app.auth.put(admin.row)?)
 }
@@ -48,7 +48,7 @@ pub(super) fn write_login(file: &Path, url: &str, password: &str) -> anyhow::Res
         let mut unfinished = tempfile::NamedTempFile::new_in(folder)?;
         writeln!(
             unfinished,
-            "TIDEGATE_URL={url}\nTIDEGATE_USER={DEFAULT_TENANT}/{ADMIN}\nTIDEGATE_PASSWORD={password}"
+            "TIDEGATE_URL={url}\nTIDEGATE_USER={DEFAULT_TENANT}/{DEFAULT_ADMIN_NAME}\nTIDEGATE_PASSWORD={password}"
         )?;
         unfinished.as_file().sync_all()?;
         unfinished.persist(file)?;
@@ -72,7 +72,7 @@ pub(super) fn greet(
     writeln!(out, "{mqtt}")?;
     if let (Some(_), Some(file)) = (first_password, login_file) {
         let file = file.display();
-        writeln!(out, "This is the first start. {file} has the password of {DEFAULT_TENANT}/{ADMIN}:")?;
+        writeln!(out, "This is the first start. {file} has the password of {DEFAULT_TENANT}/{DEFAULT_ADMIN_NAME}:")?;
         writeln!(out, "  export $(sudo cat {file})")?;
     } else if let Some(password) = first_password {
         let program = std::env::args().next().unwrap_or_else(|| "tidegate".to_owned());
@@ -89,10 +89,10 @@ fn first_lines(url: &str, password: &str, program: &str) -> String {
     };
     format!(
         r#"
-This is the first start. User {DEFAULT_TENANT}/{ADMIN} has the password {password} (it is not shown again).
+This is the first start. User {DEFAULT_TENANT}/{DEFAULT_ADMIN_NAME} has the password {password} (it is not shown again).
 To send and receive a first message, paste this into a second terminal, in the same directory:
 
-  export TIDEGATE_URL={url} TIDEGATE_USER={DEFAULT_TENANT}/{ADMIN} TIDEGATE_PASSWORD={password}{trust}
+  export TIDEGATE_URL={url} TIDEGATE_USER={DEFAULT_TENANT}/{DEFAULT_ADMIN_NAME} TIDEGATE_PASSWORD={password}{trust}
   {program} listen --subscription pumps --subscriber me --subscribe --apis measurements --count 0
   {program} device send pump1 200,c8y_Temperature,T,21.5,C
   {program} listen --subscription pumps --subscriber me --count 1 --unsubscribe

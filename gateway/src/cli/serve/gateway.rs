@@ -12,6 +12,11 @@ use super::database;
 use super::first_start::{FirstAdmin, first_admin};
 use crate::access::accounts::load_users;
 use crate::access::{Authenticator, ConsumerTokens, KeyKind, LoginTokens, SigningKey};
+use crate::admin::AdminState;
+use crate::admin::eviction::Eviction;
+use crate::admin::plugins::trial;
+use crate::admin::retention::RetentionTask;
+use crate::admin::tenant_cleanup::TenantCleanup;
 use crate::base::clock::Clock;
 use crate::base::config::{self, Config, Durability, FullStorePolicy};
 use crate::base::current_process::executable_path;
@@ -46,11 +51,6 @@ use crate::http::refused_logins::RefusedLogins;
 use crate::http::shared_state::SharedState;
 use crate::ngsi;
 use crate::ngsi::tenants::NgsiTenantData;
-use crate::operate::App;
-use crate::operate::eviction::Eviction;
-use crate::operate::plugins::trial;
-use crate::operate::removed_tenants::Removal;
-use crate::operate::retention::Retention;
 use crate::plugin::compiler::Compiler;
 use crate::plugin::{PluginLimits, Plugins};
 use crate::store::{self, Store, StoreError};
@@ -60,7 +60,7 @@ const QUIET_AFTER_START: Duration = Duration::from_secs(10);
 
 /// The running components, before the listeners start to serve.
 pub(super) struct Gateway {
-    pub(super) app: Arc<App>,
+    pub(super) app: Arc<AdminState>,
     pub(super) writer: tokio::task::JoinHandle<Result<(), StoreError>>,
     pub(super) first_admin: Option<FirstAdmin>,
     /// Subscriptions whose plugins have not been loaded yet.
@@ -126,7 +126,7 @@ pub(super) async fn build(
         "clock",
         clock.clone().run_checkpoints(data.to_owned(), store::wal_path_in(data), stopping.clone()),
     ));
-    let retention = Retention::new(&config.retention, readers.clone(), writer.clone(), clock.clone());
+    let retention = RetentionTask::new(&config.retention, readers.clone(), writer.clone(), clock.clone());
     tokio::spawn(supervised("retention", retention.run(stopping.clone())));
     if config.retention.when_full == FullStorePolicy::DeleteOldest {
         let eviction = Eviction { store: readers.clone(), writer: writer.clone(), limits: config.store.clone() };
@@ -141,7 +141,7 @@ pub(super) async fn build(
     let logs = SqliteLogs::open(readers.clone(), writer.clone(), clock.clone(), record_bytes, stopping.clone()).await?;
     let streams = Arc::new(StreamRegistry::load(&readers, writer.clone(), logs, config.dsh.latest_bytes).await?);
     let ngsi = Arc::new(NgsiTenantData::new(readers.clone(), writer.clone()));
-    let removal = Removal {
+    let removal = TenantCleanup {
         store: readers.clone(),
         writer: writer.clone(),
         topics: topics.clone(),
@@ -222,12 +222,12 @@ pub(super) async fn build(
         new_operations: cumulocity::mqtt::announcement_channel(),
         tokens: ConsumerTokens::new(&consumer_key, clock),
     };
-    let app = App {
+    let app = AdminState {
         cumulocity: Arc::new(cumulocity),
         dsh: Arc::new(dsh),
         ngsi,
-        accounts: KeyedLocks::new(),
-        trials: trial::permits(),
+        account_locks: KeyedLocks::new(),
+        trial_permits: trial::new_permits(),
         metrics,
         listeners,
         data_loss,

@@ -18,6 +18,8 @@ use self::first_start::{greet, store_admin, write_login};
 use self::gateway::{Gateway, build};
 use self::listeners::Listeners;
 use self::service_manager::Starting;
+use crate::admin::plugins::canary;
+use crate::admin::{AdminState, full_topic_alarms, routes, store_usage};
 use crate::base::config::{Config, ListenAddr, NgsiAuth};
 use crate::base::current_process::environment;
 use crate::base::data_dir::{self, describe_data_dir, lock};
@@ -34,8 +36,6 @@ use crate::http::accept::ConnectionLimits;
 use crate::http::response_budget::ResponseBudget;
 use crate::http::router_bypass::HttpHandlers;
 use crate::mqtt;
-use crate::operate::plugins::canary;
-use crate::operate::{App, full_topic_alarms, routes, store_usage};
 use crate::store::StoreError;
 
 /// How long startup waits for plugins to load. This is enough unless one has to be compiled.
@@ -135,11 +135,11 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
         store_admin(&app, admin.account).await?;
     }
 
-    tokio::spawn(supervised("full topic alarms", full_topic_alarms::watch(app.cumulocity.clone(), base_url.clone())));
+    tokio::spawn(supervised("full topic alarms", full_topic_alarms::run(app.cumulocity.clone(), base_url.clone())));
     tokio::spawn(supervised("device availability", unavailability::watch(app.cumulocity.clone(), base_url.clone())));
     app.consumers.spawn(supervised("device silence", silence::track_across_restarts(app.cumulocity.clone())));
     tokio::spawn(supervised("store growth", store_usage::record_growth(app.cumulocity.clone())));
-    tokio::spawn(supervised("canaries", canary::watch(app.clone())));
+    tokio::spawn(supervised("canaries", canary::roll_back_failing_canaries(app.clone())));
     app.ngsi.start();
     let stop = app.dsh.closing.clone();
     let router = routes::router(&app);
@@ -196,7 +196,7 @@ fn check_open(config: &Config) -> anyhow::Result<()> {
 
 /// Shuts down along the message path: producers, in-flight batches, consumers, then the database.
 async fn shut_down(
-    app: &App,
+    app: &AdminState,
     serving: tokio::task::JoinHandle<()>,
     mqtt: mqtt::MqttServer,
     writer: tokio::task::JoinHandle<Result<(), StoreError>>,

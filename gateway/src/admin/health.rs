@@ -3,7 +3,7 @@
 use axum::extract::State;
 use hyper::StatusCode;
 
-use super::{App, AppState};
+use super::{AdminState, AdminStateExtractor};
 use crate::store;
 
 /// Liveness: always responds with 200.
@@ -12,18 +12,18 @@ pub(crate) async fn live() -> &'static str {
 }
 
 /// Readiness: 200 if the gateway can accept requests, and otherwise 503 with the reason.
-pub(crate) async fn ready(State(app): AppState) -> (StatusCode, String) {
-    match trouble(&app) {
+pub(crate) async fn ready(State(app): AdminStateExtractor) -> (StatusCode, String) {
+    match unready_reason(&app) {
         None => (StatusCode::OK, "ok\n".to_owned()),
         Some(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
     }
 }
 
 /// Returns the reason why the gateway is not ready, if any.
-pub(crate) fn trouble(app: &App) -> Option<String> {
+pub(crate) fn unready_reason(app: &AdminState) -> Option<String> {
     if app.stopping.is_cancelled() {
         return Some("the gateway is stopping".to_owned());
     }
-    let write_fault = app.writer.health().err().map(|unwell| unwell.to_string());
+    let write_fault = app.writer.health().err().map(|fault| fault.to_string());
     store::read_fault().map(|fault| fault.to_string()).or(write_fault)
 }

@@ -28,16 +28,16 @@ use crate::plugin::{LogLine, PluginError, PluginFault, TrialResult, Verdict, Wor
 ///
 /// # Errors
 /// The error names the first invalid field.
-pub fn message(tenant: &Tenant, sample: &JsonFields<'_>, limits: &JsonLimits) -> Result<Message, InvalidInput> {
-    const MEMBERS: [&str; 6] = ["api", "action", "source", "type", "time", "body"];
-    if let Some(unknown) = sample.iter().find(|member| !MEMBERS.contains(&&*member.name)) {
+pub fn parse_message(tenant: &Tenant, sample: &JsonFields<'_>, limits: &JsonLimits) -> Result<Message, InvalidInput> {
+    const FIELDS: [&str; 6] = ["api", "action", "source", "type", "time", "body"];
+    if let Some(unknown) = sample.iter().find(|field| !FIELDS.contains(&&*field.name)) {
         return Err(InvalidInput::new(&unknown.name, "is not a known field of a message"));
     }
-    let api = word(sample, "api", &Api::ALL, Api::as_str)?.unwrap_or(Api::Measurements);
-    let action = word(sample, "action", &Action::ALL, Action::as_str)?.unwrap_or(Action::Create);
+    let api = parse_variant(sample, "api", &Api::ALL, Api::as_str)?.unwrap_or(Api::Measurements);
+    let action = parse_variant(sample, "action", &Action::ALL, Action::as_str)?.unwrap_or(Action::Create);
     let body = sample.get("body").ok_or_else(|| InvalidInput::new("body", "is missing"))?;
-    let members = JsonFields::from_validated(body, limits).map_err(|error| error.within("body"))?;
-    let mut message = message_from_fields(tenant, api, action, body, &members);
+    let fields = JsonFields::from_validated(body, limits).map_err(|error| error.within("body"))?;
+    let mut message = message_from_fields(tenant, api, action, body, &fields);
     if let Some(raw) = sample.get("source") {
         let id = id_text(raw).filter(|id| parse_id(id).is_some());
         message.source = (&*id.ok_or_else(|| InvalidInput::new("source", "must be an id"))?).into();
@@ -55,33 +55,33 @@ pub fn message(tenant: &Tenant, sample: &JsonFields<'_>, limits: &JsonLimits) ->
 ///
 /// # Errors
 /// Fails on invalid JSON, and like [`parse_message`].
-pub fn message_or_body(tenant: &Tenant, text: &[u8], limits: &JsonLimits) -> Result<Message, InvalidInput> {
-    let members = JsonFields::parse(text, limits)?;
-    if !is_bare(&members) {
-        return message(tenant, &members, limits);
+pub fn parse_message_or_body(tenant: &Tenant, text: &[u8], limits: &JsonLimits) -> Result<Message, InvalidInput> {
+    let fields = JsonFields::parse(text, limits)?;
+    if !is_bare_body(&fields) {
+        return parse_message(tenant, &fields, limits);
     }
     let text = std::str::from_utf8(text).expect("invariant: parsed JSON is valid UTF-8");
-    Ok(message_from_fields(tenant, Api::Measurements, Action::Create, text, &members))
+    Ok(message_from_fields(tenant, Api::Measurements, Action::Create, text, &fields))
 }
 
 /// Wraps a bare measurement body in a sample. A sample is returned unchanged.
 ///
 /// # Errors
 /// Fails on invalid JSON.
-pub fn sample(text: &str, limits: &JsonLimits) -> Result<Box<RawValue>, InvalidInput> {
-    let bare = is_bare(&JsonFields::parse(text.as_bytes(), limits)?);
+pub fn to_sample(text: &str, limits: &JsonLimits) -> Result<Box<RawValue>, InvalidInput> {
+    let bare = is_bare_body(&JsonFields::parse(text.as_bytes(), limits)?);
     let sample = if bare { format!("{{\"body\":{text}}}") } else { text.to_owned() };
     RawValue::from_string(sample).map_err(|error| InvalidInput::new("", error.to_string()))
 }
 
 /// Whether the object is a bare body instead of a sample. A bare body may have its own `body` fragment, so an
 /// object-valued `source` is checked too.
-fn is_bare(members: &JsonFields<'_>) -> bool {
-    let is_object = |name: &str| members.get(name).is_some_and(|raw| raw.starts_with('{'));
-    members.get("body").is_none() || (is_object("source") && !is_object("body"))
+fn is_bare_body(fields: &JsonFields<'_>) -> bool {
+    let is_object = |name: &str| fields.get(name).is_some_and(|raw| raw.starts_with('{'));
+    fields.get("body").is_none() || (is_object("source") && !is_object("body"))
 }
 
-fn word<T: Copy>(
+fn parse_variant<T: Copy>(
     sample: &JsonFields<'_>,
     name: &str,
     all: &[T],
@@ -89,17 +89,17 @@ fn word<T: Copy>(
 ) -> Result<Option<T>, InvalidInput> {
     let Some(raw) = sample.get(name) else { return Ok(None) };
     let word = json::string(raw, name)?;
-    let found = all.iter().copied().find(|one| text(*one) == word);
-    let refusal = || {
-        let known: Vec<_> = all.iter().map(|one| text(*one)).collect();
+    let found = all.iter().copied().find(|variant| text(*variant) == word);
+    let invalid = || {
+        let known: Vec<_> = all.iter().map(|variant| text(*variant)).collect();
         InvalidInput::new(name, format!("must be one of {}", known.join(", ")))
     };
-    found.map(Some).ok_or_else(refusal)
+    found.map(Some).ok_or_else(invalid)
 }
 
 /// A message's metadata.
 #[derive(Serialize)]
-pub struct Meta<'a> {
+pub struct MessageMeta<'a> {
     /// The id of the object that the message is about, if the body has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     id: Option<Cow<'a, str>>,
@@ -112,10 +112,10 @@ pub struct Meta<'a> {
     time: &'a str,
 }
 
-impl<'a> Meta<'a> {
+impl<'a> MessageMeta<'a> {
     /// Extracts the metadata of `message`.
     #[must_use]
-    pub fn of(message: &'a Message) -> Self {
+    pub fn from_message(message: &'a Message) -> Self {
         let Message { api, action, source, kind, time, body, .. } = message;
         let id = std::str::from_utf8(body).ok().and_then(|body| raw_field(body, "id")).and_then(id_text);
         Self { id, api: api.as_str(), action: action.as_str(), source: source.as_str(), kind: kind.as_deref(), time }
@@ -124,7 +124,7 @@ impl<'a> Meta<'a> {
 
 /// A message body, rendered as `body` if it is JSON, as `text` if it is other UTF-8, and as `base64` otherwise.
 #[derive(Serialize, Default)]
-pub struct Content {
+pub struct RenderedBody {
     #[serde(skip_serializing_if = "Option::is_none")]
     body: Option<Box<RawValue>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -133,10 +133,10 @@ pub struct Content {
     base64: Option<String>,
 }
 
-impl Content {
+impl RenderedBody {
     /// Renders `body` in the first form that fits.
     #[must_use]
-    pub fn of(body: &Bytes) -> Self {
+    pub fn from_bytes(body: &Bytes) -> Self {
         match (serde_json::from_slice(body), std::str::from_utf8(body)) {
             (Ok(json), _) => Self { body: Some(json), ..Self::default() },
             (_, Ok(text)) => Self { text: Some(text.to_owned()), ..Self::default() },
@@ -148,13 +148,13 @@ impl Content {
 /// The result of running a plugin on one message.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Outcome {
+pub struct TrialOutcome {
     /// `pass`, `drop`, `shaped` or `fault`.
     pub verdict: &'static str,
     #[serde(flatten)]
-    content: Content,
+    content: RenderedBody,
     #[serde(skip_serializing_if = "Option::is_none")]
-    fault: Option<Told>,
+    fault: Option<RenderedFault>,
     /// The plugin's log output.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     log: Vec<LogLine>,
@@ -165,22 +165,22 @@ pub struct Outcome {
 }
 
 #[derive(Serialize)]
-struct Told {
+struct RenderedFault {
     kind: &'static str,
     reason: String,
 }
 
-impl Outcome {
+impl TrialOutcome {
     /// Renders the result of `trial`.
     #[must_use]
-    pub fn of(trial: &TrialResult) -> Self {
+    pub fn from_trial(trial: &TrialResult) -> Self {
         let TrialResult { outcome, cpu_time, memory_bytes, log } = trial;
-        let told = |fault: &PluginFault| Told { kind: fault.kind(), reason: fault.to_string() };
+        let render_fault = |fault: &PluginFault| RenderedFault { kind: fault.kind(), reason: fault.to_string() };
         let (verdict, content, fault) = match outcome {
             Ok(Verdict::Pass) => (PASS, None, None),
             Ok(Verdict::Drop) => (DROP, None, None),
-            Ok(Verdict::Body(body)) => (SHAPED, Some(Content::of(body)), None),
-            Err(fault) => (FAULT, None, Some(told(fault))),
+            Ok(Verdict::Body(body)) => (TRANSFORMED, Some(RenderedBody::from_bytes(body)), None),
+            Err(fault) => (FAULT, None, Some(render_fault(fault))),
         };
         let processor_microseconds = u64::try_from(cpu_time.as_micros()).unwrap_or(u64::MAX);
         let content = content.unwrap_or_default();
@@ -196,33 +196,33 @@ impl Outcome {
 
 const PASS: &str = "pass";
 const DROP: &str = "drop";
-const SHAPED: &str = "shaped";
+const TRANSFORMED: &str = "shaped";
 const FAULT: &str = "fault";
 
 /// A fault that occurs only when the plugin gets messages in a batch.
 #[derive(Serialize, Deserialize)]
-pub struct Batched {
+pub struct BatchFault {
     /// How the batch result differed.
     pub fault: String,
 }
 
 /// The number of messages with each verdict.
 #[derive(Serialize, Deserialize)]
-pub struct Tally(BTreeMap<Cow<'static, str>, usize>);
+pub struct VerdictCounts(BTreeMap<Cow<'static, str>, usize>);
 
-impl Tally {
+impl VerdictCounts {
     /// Starts with a zero count for each verdict that a plugin of this world can return.
     #[must_use]
     pub fn new(world: World) -> Self {
         let verdicts: &[_] = match world {
             World::Filter => &[PASS, DROP, FAULT],
-            World::Transform | World::Metadata => &[SHAPED, FAULT],
+            World::Transform | World::Metadata => &[TRANSFORMED, FAULT],
         };
         Self(verdicts.iter().map(|verdict| (Cow::from(*verdict), 0)).collect())
     }
 
     /// Counts one outcome.
-    pub fn count(&mut self, outcome: &Outcome) {
+    pub fn count(&mut self, outcome: &TrialOutcome) {
         *self.0.entry(outcome.verdict.into()).or_default() += 1;
     }
 
@@ -233,7 +233,7 @@ impl Tally {
     }
 }
 
-impl fmt::Display for Tally {
+impl fmt::Display for VerdictCounts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let verdicts: Vec<_> = self.0.iter().map(|(verdict, count)| format!("{count} {verdict}")).collect();
         f.write_str(&verdicts.join(", "))
@@ -244,7 +244,7 @@ impl fmt::Display for Tally {
 ///
 /// # Errors
 /// Returns any other error unchanged.
-pub fn refusal(error: PluginError) -> Result<InvalidInput, PluginError> {
+pub fn to_user_error(error: PluginError) -> Result<InvalidInput, PluginError> {
     match error {
         PluginError::Settings(text) => Ok(InvalidInput::new("settings", text)),
         PluginError::Component { reason, .. } => {
@@ -268,7 +268,7 @@ mod tests {
     use crate::cumulocity::device_data::message::message_from_body;
 
     fn read(text: &str) -> Result<Message, InvalidInput> {
-        message_or_body(&"t".into(), text.as_bytes(), &JsonLimits::default())
+        parse_message_or_body(&"t".into(), text.as_bytes(), &JsonLimits::default())
     }
 
     fn parts(message: &Message) -> (&str, &str, &str, Option<&str>, &str) {
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_sample_leaves_out_is_read_from_its_body() {
+    fn omitted_fields_are_read_from_the_body() {
         for (text, expected) in [
             (
                 r#"{"source":{"id":"7"},"type":"t","time":"2026-11-30T00:00:00Z"}"#,
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_with_a_sample_is_named() {
+    fn errors_name_the_invalid_field() {
         for (text, expected) in [
             ("[]", "must be a JSON object"),
             (
@@ -325,21 +325,21 @@ mod tests {
             assert_eq!(read(text).unwrap_err().to_string(), expected, "{text}");
         }
         let sample = JsonFields::parse(br#"{"api":"events"}"#, &JsonLimits::default()).unwrap();
-        let refused = message(&"t".into(), &sample, &JsonLimits::default()).unwrap_err();
-        assert_eq!(refused.to_string(), "body: is missing");
+        let error = parse_message(&"t".into(), &sample, &JsonLimits::default()).unwrap_err();
+        assert_eq!(error.to_string(), "body: is missing");
     }
 
-    fn told(outcome: Result<Verdict, PluginFault>) -> Value {
+    fn render_outcome(outcome: Result<Verdict, PluginFault>) -> Value {
         let trial =
             TrialResult { outcome, cpu_time: Duration::from_nanos(12_999), memory_bytes: 65_536, log: Vec::new() };
-        serde_json::to_value(Outcome::of(&trial)).unwrap()
+        serde_json::to_value(TrialOutcome::from_trial(&trial)).unwrap()
     }
 
     #[test]
-    fn an_outcome_says_what_kind_of_body_it_has() {
+    fn outcome_field_depends_on_the_body_type() {
         let plain = json!({"verdict": "pass", "processorMicroseconds": 12, "memoryBytes": 65_536});
-        assert_eq!(told(Ok(Verdict::Pass)), plain);
-        let shaped = |body: &'static [u8]| told(Ok(Verdict::Body(Bytes::from_static(body))));
+        assert_eq!(render_outcome(Ok(Verdict::Pass)), plain);
+        let transformed = |body: &'static [u8]| render_outcome(Ok(Verdict::Body(Bytes::from_static(body))));
         for (body, member, expected) in [
             (&br#"{"a":1}"#[..], "body", json!({"a": 1})),
             (b"\"a\"", "body", json!("a")),
@@ -347,36 +347,36 @@ mod tests {
             (b"", "text", json!("")),
             (b"\xff", "base64", json!("/w==")),
         ] {
-            let outcome = shaped(body);
+            let outcome = transformed(body);
             assert_eq!((&outcome["verdict"], &outcome[member]), (&json!("shaped"), &expected));
             assert_eq!(outcome.as_object().unwrap().len(), 4, "{outcome}");
         }
-        let body = Content::of(&Bytes::from_static(br#"{"a":1.50}"#));
+        let body = RenderedBody::from_bytes(&Bytes::from_static(br#"{"a":1.50}"#));
         assert_eq!(
             serde_json::to_string(&body).unwrap(),
             r#"{"body":{"a":1.50}}"#,
             "the plugin's formatting is preserved"
         );
-        let fault = told(Err(PluginFault::Refused("no".into())));
+        let fault = render_outcome(Err(PluginFault::Refused("no".into())));
         assert_eq!(fault["fault"], json!({"kind": "refused", "reason": "the plugin refused: no"}));
     }
 
     #[test]
     fn verdicts_are_counted() {
         let trial = |outcome| TrialResult { outcome, cpu_time: Duration::ZERO, memory_bytes: 0, log: Vec::new() };
-        let mut tally = Tally::new(World::Filter);
+        let mut counts = VerdictCounts::new(World::Filter);
         for outcome in [Ok(Verdict::Pass), Err(PluginFault::Deadline), Ok(Verdict::Pass)] {
-            tally.count(&Outcome::of(&trial(outcome)));
+            counts.count(&TrialOutcome::from_trial(&trial(outcome)));
         }
-        assert_eq!((tally.to_string(), tally.faults()), ("0 drop, 1 fault, 2 pass".to_owned(), 1));
-        assert_eq!(Tally::new(World::Transform).to_string(), "0 fault, 0 shaped");
+        assert_eq!((counts.to_string(), counts.faults()), ("0 drop, 1 fault, 2 pass".to_owned(), 1));
+        assert_eq!(VerdictCounts::new(World::Transform).to_string(), "0 fault, 0 shaped");
     }
 
     #[test]
-    fn a_message_is_told_with_the_id_of_its_object() {
+    fn metadata_includes_the_object_id() {
         let message =
             message_from_body(&"t".into(), Api::Events, Action::Create, br#"{"id":"12","source":{"id":"7"}}"#).unwrap();
-        let meta = serde_json::to_value(Meta::of(&message)).unwrap();
+        let meta = serde_json::to_value(MessageMeta::from_message(&message)).unwrap();
         assert_eq!(meta, json!({"id": "12", "api": "events", "action": "CREATE", "source": "7"}));
     }
 }

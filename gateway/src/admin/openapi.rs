@@ -19,11 +19,11 @@ const DOCUMENT: &str = include_str!("../../../docs/openapi.json");
 /// unsent responses.
 pub(crate) async fn document(BaseUrl(base): BaseUrl) -> Response {
     let servers = serde_json::json!([{"url": base}]);
-    let head = format!("{{\"servers\":{servers},");
+    let prefix = format!("{{\"servers\":{servers},");
     let rest = DOCUMENT.trim_start_matches('{').as_bytes();
-    let length = (head.len() + rest.len()).to_string();
-    let pieces = iter::once(Bytes::from(head)).chain(rest.chunks(CHUNK_BYTES).map(Bytes::from_static));
-    let body = Body::from_stream(stream::iter(pieces.map(Ok::<_, Infallible>)));
+    let length = (prefix.len() + rest.len()).to_string();
+    let chunks = iter::once(Bytes::from(prefix)).chain(rest.chunks(CHUNK_BYTES).map(Bytes::from_static));
+    let body = Body::from_stream(stream::iter(chunks.map(Ok::<_, Infallible>)));
     ([(CONTENT_TYPE, "application/json".to_owned()), (CONTENT_LENGTH, length)], body).into_response()
 }
 
@@ -37,6 +37,7 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
+    use crate::admin::routes::families;
     use crate::base::json;
     use crate::base::json::{JsonFields, JsonLimits};
     use crate::cumulocity::alarms::alarm;
@@ -44,10 +45,9 @@ mod tests {
     use crate::cumulocity::measurements::measurement;
     use crate::cumulocity::operations::operation;
     use crate::mqtt::websocket;
-    use crate::operate::routes::families;
 
     #[tokio::test]
-    async fn it_takes_no_room_of_answers_that_are_not_sent() {
+    async fn document_is_streamed_outside_the_response_budget() {
         let response = document(BaseUrl("http://gate".to_owned())).await;
         assert_eq!(response.body().size_hint().exact(), None);
         let length: usize = response.headers()[CONTENT_LENGTH].to_str().unwrap().parse().unwrap();
@@ -56,13 +56,13 @@ mod tests {
         assert_eq!((body.len(), document["servers"][0]["url"].as_str()), (length, Some("http://gate")));
     }
 
-    fn parsed() -> Value {
+    fn parse_document() -> Value {
         serde_json::from_str(DOCUMENT).unwrap()
     }
 
     /// Resolves a `$ref`. Any other value is returned unchanged.
     #[track_caller]
-    fn followed<'d>(document: &'d Value, value: &'d Value) -> &'d Value {
+    fn resolve_ref<'d>(document: &'d Value, value: &'d Value) -> &'d Value {
         let Some(reference) = value.get("$ref") else { return value };
         let target = document.pointer(reference.as_str().unwrap().strip_prefix('#').unwrap());
         target.unwrap_or_else(|| panic!("{reference} does not resolve"))
@@ -75,13 +75,13 @@ mod tests {
     }
 
     #[test]
-    fn the_document_lists_exactly_the_paths_and_methods_of_the_router() {
-        let document = parsed();
+    fn documented_routes_match_the_router() {
+        let document = parse_document();
         let documented: BTreeMap<_, _> = document["paths"]
             .as_object()
             .unwrap()
             .iter()
-            .map(|(path, item)| (path.clone(), methods(followed(&document, item))))
+            .map(|(path, item)| (path.clone(), methods(resolve_ref(&document, item))))
             .collect();
         let routed: BTreeMap<_, _> = families()
             .into_iter()
@@ -95,7 +95,7 @@ mod tests {
     /// Returns the names of an operation's query parameters.
     fn query_parameters<'d>(document: &'d Value, operation: &'d Value) -> Vec<&'d str> {
         let parameters = operation["parameters"].as_array().into_iter().flatten();
-        let parameters = parameters.map(|parameter| followed(document, parameter));
+        let parameters = parameters.map(|parameter| resolve_ref(document, parameter));
         parameters
             .filter(|parameter| parameter["in"] == "query")
             .map(|parameter| parameter["name"].as_str().unwrap())
@@ -103,8 +103,8 @@ mod tests {
     }
 
     #[test]
-    fn the_document_lists_exactly_the_parameters_that_select() {
-        let document = parsed();
+    fn documented_query_parameters_match_the_filters() {
+        let document = parse_document();
         for (path, known) in [
             ("/measurement/measurements", measurement::PARAMETERS),
             ("/event/events", event::PARAMETERS),
@@ -122,13 +122,13 @@ mod tests {
     }
 
     /// Checks for duplicate field names, which an ordinary parser would silently drop.
-    fn check_names(raw: &str) {
+    fn assert_unique_names(raw: &str) {
         let limits = JsonLimits { fields: usize::MAX, ..JsonLimits::default() };
         if raw.starts_with('{') {
-            JsonFields::from_validated(raw, &limits).unwrap().iter().for_each(|member| check_names(member.raw));
+            JsonFields::from_validated(raw, &limits).unwrap().iter().for_each(|member| assert_unique_names(member.raw));
         } else if raw.starts_with('[') {
             json::for_each_element(raw, |element| {
-                check_names(element);
+                assert_unique_names(element);
                 Ok(())
             })
             .unwrap();
@@ -136,26 +136,26 @@ mod tests {
     }
 
     #[test]
-    fn every_name_stands_once() {
-        check_names(DOCUMENT.trim());
+    fn document_has_no_duplicate_names() {
+        assert_unique_names(DOCUMENT.trim());
     }
 
-    fn references<'d>(value: &'d Value, out: &mut BTreeSet<&'d str>) {
+    fn collect_refs<'d>(value: &'d Value, out: &mut BTreeSet<&'d str>) {
         match value {
-            Value::Array(elements) => elements.iter().for_each(|element| references(element, out)),
+            Value::Array(elements) => elements.iter().for_each(|element| collect_refs(element, out)),
             Value::Object(members) => {
                 out.extend(members.get("$ref").and_then(Value::as_str));
-                members.values().for_each(|member| references(member, out));
+                members.values().for_each(|member| collect_refs(member, out));
             }
             _ => {}
         }
     }
 
     #[test]
-    fn every_reference_leads_somewhere_and_every_component_is_used() {
-        let document = parsed();
+    fn all_references_resolve_and_all_components_are_used() {
+        let document = parse_document();
         let mut used = BTreeSet::new();
-        references(&document, &mut used);
+        collect_refs(&document, &mut used);
         let kinds = document["components"].as_object().unwrap().iter().filter(|(kind, _)| *kind != "securitySchemes");
         let known: BTreeSet<_> = kinds
             .flat_map(|(kind, of_kind)| {
@@ -163,12 +163,12 @@ mod tests {
             })
             .collect();
         let known = known.iter().map(String::as_str).collect();
-        let odd: Vec<_> = used.symmetric_difference(&known).collect();
-        assert!(odd.is_empty(), "{odd:?}");
+        let mismatched: Vec<_> = used.symmetric_difference(&known).collect();
+        assert!(mismatched.is_empty(), "{mismatched:?}");
     }
 
     #[test]
-    fn the_document_has_the_version_of_the_program() {
-        assert_eq!(parsed()["info"]["version"], env!("CARGO_PKG_VERSION"));
+    fn document_version_matches_the_crate() {
+        assert_eq!(parse_document()["info"]["version"], env!("CARGO_PKG_VERSION"));
     }
 }

@@ -2,7 +2,7 @@
 
 pub(crate) mod canary;
 pub(crate) mod explain;
-pub(crate) mod requests;
+pub(crate) mod handlers;
 pub mod samples;
 pub(crate) mod trial;
 pub(crate) mod validation;

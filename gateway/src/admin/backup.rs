@@ -10,30 +10,30 @@ use bytes::Bytes;
 use futures_util::stream;
 use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE};
 
-use super::AppState;
+use super::AdminStateExtractor;
 use crate::access::Role;
 use crate::cumulocity::error::ApiError;
 use crate::http::caller::Caller;
 use crate::store;
 
 /// The backup is streamed in chunks of this size.
-const PIECE_BYTES: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 
 /// POST: returns a backup. The copy is complete before the response starts, so a slow client does not block the
 /// database.
-pub(crate) async fn create(State(app): AppState, caller: Caller) -> Result<Response, ApiError> {
+pub(crate) async fn create(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
     caller.require(Role::TidegateOperator)?;
     let copy = store::back_up_running(&app.long_reads, app.config.store.reserve_bytes).await?;
     let bytes = copy.metadata().map_err(store::BackupError::from)?.len();
-    let pieces = stream::try_unfold(copy, |copy| async {
-        tokio::task::spawn_blocking(move || next_piece(copy)).await.map_err(io::Error::other)?
+    let chunks = stream::try_unfold(copy, |copy| async {
+        tokio::task::spawn_blocking(move || read_chunk(copy)).await.map_err(io::Error::other)?
     });
     let headers = [(CONTENT_TYPE, "application/vnd.sqlite3".to_owned()), (CONTENT_LENGTH, bytes.to_string())];
-    Ok((headers, Body::from_stream(pieces)).into_response())
+    Ok((headers, Body::from_stream(chunks)).into_response())
 }
 
-fn next_piece(mut file: File) -> io::Result<Option<(Bytes, File)>> {
-    let mut piece = Vec::with_capacity(PIECE_BYTES);
-    (&mut file).take(PIECE_BYTES as u64).read_to_end(&mut piece)?;
-    Ok((!piece.is_empty()).then(|| (piece.into(), file)))
+fn read_chunk(mut file: File) -> io::Result<Option<(Bytes, File)>> {
+    let mut chunk = Vec::with_capacity(CHUNK_BYTES);
+    (&mut file).take(CHUNK_BYTES as u64).read_to_end(&mut chunk)?;
+    Ok((!chunk.is_empty()).then(|| (chunk.into(), file)))
 }

@@ -7,9 +7,9 @@ use axum::routing::{delete, get, post, put};
 use axum::{Router, middleware};
 use hyper::{HeaderMap, Uri};
 
-use super::plugins::{canary, explain, requests as plugins, trial};
+use super::plugins::{canary, explain, handlers as plugins, trial};
 use super::{
-    App, backup, device_registration as devices, health, messaging_management as messaging, metrics, openapi,
+    AdminState, backup, device_registration as devices, health, messaging_management as messaging, metrics, openapi,
     push_consumers as push, status, tenants, topics, users,
 };
 use crate::cumulocity::error::ApiError;
@@ -18,48 +18,48 @@ use crate::http::shared_state::HandlerState;
 use crate::http::{cors, routes};
 use crate::{cumulocity, dsh, ngsi};
 
-type RouterFactory = Box<dyn FnOnce(&Arc<App>) -> Router>;
+type RouterFactory = Box<dyn FnOnce(&Arc<AdminState>) -> Router>;
 
 /// The routes of one protocol family.
-pub(super) struct Family {
+pub(super) struct RouteFamily {
     /// Each path with its methods, which a test compares with the OpenAPI document.
     #[cfg(test)]
     pub(super) paths: Vec<(String, &'static str)>,
     router: RouterFactory,
 }
 
-impl Family {
+impl RouteFamily {
     fn new<S: HandlerState>(
-        changing: impl Iterator<Item = HttpRoute<S>>,
-        others: impl Iterator<Item = HttpRoute<S>>,
-        state: fn(&Arc<App>) -> S,
+        stateful: impl Iterator<Item = HttpRoute<S>>,
+        stateless: impl Iterator<Item = HttpRoute<S>>,
+        state: fn(&Arc<AdminState>) -> S,
     ) -> Self {
-        let changing: Vec<_> = changing.collect();
-        let others: Vec<_> = others.collect();
+        let stateful: Vec<_> = stateful.collect();
+        let stateless: Vec<_> = stateless.collect();
         Self {
             #[cfg(test)]
-            paths: changing.iter().chain(&others).map(|route| (route.path.to_string(), route.allowed)).collect(),
-            router: Box::new(move |app| routes::router(changing.into_iter(), others.into_iter(), state(app))),
+            paths: stateful.iter().chain(&stateless).map(|route| (route.path.to_string(), route.allowed)).collect(),
+            router: Box::new(move |app| routes::router(stateful.into_iter(), stateless.into_iter(), state(app))),
         }
     }
 }
 
 /// All routes that [`router`] serves.
-pub(super) fn families() -> [Family; 4] {
+pub(super) fn families() -> [RouteFamily; 4] {
     [
-        Family::new(changing(), others(), Arc::clone),
-        Family::new(cumulocity::routes::stateful_routes(), cumulocity::routes::stateless_routes(), |app| {
+        RouteFamily::new(stateful_routes(), stateless_routes(), Arc::clone),
+        RouteFamily::new(cumulocity::routes::stateful_routes(), cumulocity::routes::stateless_routes(), |app| {
             app.cumulocity.clone()
         }),
-        Family::new(dsh::routes::stateful_routes(), dsh::routes::stateless_routes(), |app| app.dsh.clone()),
-        Family::new(ngsi::routes::stateful_routes(), std::iter::empty(), |app| app.ngsi.clone()),
+        RouteFamily::new(dsh::routes::stateful_routes(), dsh::routes::stateless_routes(), |app| app.dsh.clone()),
+        RouteFamily::new(ngsi::routes::stateful_routes(), std::iter::empty(), |app| app.ngsi.clone()),
     ]
 }
 
 /// Builds the gateway's router. It expects paths without empty segments, which the listener removes.
-pub fn router(app: &Arc<App>) -> Router {
+pub fn router(app: &Arc<AdminState>) -> Router {
     let routers = families().into_iter().map(|family| (family.router)(app));
-    let router = routers.fold(Router::new(), Router::merge).fallback(nothing_here);
+    let router = routers.fold(Router::new(), Router::merge).fallback(not_found);
     if app.config.http.cors_origins.is_none() {
         return router;
     }
@@ -67,7 +67,7 @@ pub fn router(app: &Arc<App>) -> Router {
 }
 
 /// The 404 fallback. Clients check the error identifier to detect whether a microservice is installed.
-async fn nothing_here(uri: Uri, headers: HeaderMap) -> Response {
+async fn not_found(uri: Uri, headers: HeaderMap) -> Response {
     if let Some(response) = ngsi::unsupported::response(uri.path(), &headers) {
         return response;
     }
@@ -76,13 +76,13 @@ async fn nothing_here(uri: Uri, headers: HeaderMap) -> Response {
 }
 
 /// Routes whose handlers take locks or change in-memory state, and so run in their own task.
-fn changing() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
-    let own = route("/tidegate/v1/backup", "POST", post(backup::create));
-    subscription_routes().chain(account_routes()).chain(topic_routes()).chain(plugin_routes()).chain([own])
+fn stateful_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
+    let backup_route = route("/tidegate/v1/backup", "POST", post(backup::create));
+    subscription_routes().chain(account_routes()).chain(topic_routes()).chain(plugin_routes()).chain([backup_route])
 }
 
 /// Tidegate's extensions for subscriptions and consumers.
-fn subscription_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
+fn subscription_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
     [
         route(
             "/tidegate/v1/subscriptions/{id}/canary",
@@ -98,7 +98,7 @@ fn subscription_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
 }
 
 /// Users, tenants and device registration.
-fn account_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
+fn account_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
     [
         route("/user/currentUser", "GET, PUT", get(users::current).put(users::update_current)),
         route("/user/currentUser/password", "PUT", put(users::update_own_password)),
@@ -117,7 +117,7 @@ fn account_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
             "GET, PUT, DELETE",
             get(devices::get).put(devices::accept).delete(devices::delete),
         ),
-        route("/devicecontrol/deviceCredentials", "POST", post(devices::credentials)),
+        route("/devicecontrol/deviceCredentials", "POST", post(devices::request_credentials)),
         route("/tidegate/v1/tenants", "GET, POST", get(tenants::list).post(tenants::create)),
         route("/tidegate/v1/tenants/{id}", "GET, DELETE", get(tenants::get).delete(tenants::delete)),
     ]
@@ -125,7 +125,7 @@ fn account_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
 }
 
 /// Topics and their consumers.
-fn topic_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
+fn topic_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
     const NAMESPACES: &str = "/service/messaging-management/tenants/{tenant}/namespaces";
     const TOPIC: &str = "{namespace}/topics/{topic}/types/{persistence}";
     let messaging = |rest: &str, allowed, methods| route(format!("{NAMESPACES}{rest}"), allowed, methods);
@@ -153,7 +153,7 @@ fn topic_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
 }
 
 /// The plugin registry.
-fn plugin_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
+fn plugin_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
     const VERSION: &str = "/tidegate/v1/plugins/{name}/versions/{version}";
     [
         route("/tidegate/v1/plugins", "GET, POST", get(plugins::list).post(plugins::upload)),
@@ -167,10 +167,10 @@ fn plugin_routes() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
 }
 
 /// Routes whose handlers neither take locks nor change in-memory state, and so need no task of their own.
-fn others() -> impl Iterator<Item = HttpRoute<Arc<App>>> {
+fn stateless_routes() -> impl Iterator<Item = HttpRoute<Arc<AdminState>>> {
     [
         route("/tidegate/v1/subscriptions/{id}/explain", "POST", post(explain::explain)),
-        route("/tidegate/v1/plugins/{name}/versions/{version}/try", "POST", post(trial::try_out)),
+        route("/tidegate/v1/plugins/{name}/versions/{version}/try", "POST", post(trial::try_plugin)),
         route("/user/roles", "GET", get(users::roles)),
         route("/user/roles/{id}", "GET", get(users::role)),
         route("/user/{tenant}/userByName/{id}", "GET", get(users::get)),

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use crate::access::accounts::{Account, AccountError, UserFields, UserTable};
 use crate::access::{AuthError, Principal, Role, Roles};
+use crate::admin::{AdminState, AdminStateExtractor};
 use crate::base::json::{self, InvalidInput, JsonFields};
 use crate::base::message::Tenant;
 use crate::cumulocity::error::ApiError;
@@ -19,20 +20,19 @@ use crate::cumulocity::request::render_json_page;
 use crate::cumulocity::response::{WriteResponse, read_response};
 use crate::http::caller::{Caller, client_connection, require_password_login};
 use crate::http::request::{PathParams, encode_path_segment, json_limits, parameter, query, read_body};
-use crate::operate::{App, AppState};
 use crate::store::Statement;
 
 const ROLE: Role = Role::UserManagementAdmin;
 
 /// POST `/user/{tenant}/users`: creates a user.
 pub(crate) async fn create(
-    State(app): AppState,
+    State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(tenant): PathParams<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let tenant = own(&caller, &tenant)?;
-    let (headers, mut fields) = read(&app, tenant, request).await?;
+    let tenant = require_user_admin(&caller, &tenant)?;
+    let (headers, mut fields) = read_user_fields(&app, tenant, request).await?;
     let missing: Vec<_> = [("userName", fields.name.is_none()), ("password", fields.password.is_none())]
         .into_iter()
         .filter_map(|(name, missing)| missing.then_some(name))
@@ -42,102 +42,106 @@ pub(crate) async fn create(
         return Err(InvalidInput::new("", message).into());
     };
     let account = Account::new(tenant, name, app.auth.hash(password).await?, Roles::NONE)?.with_fields(fields);
-    let _held = app.accounts.lock(tenant.clone()).await;
+    let _guard = app.account_locks.lock(tenant.clone()).await;
     check_login(&app, &caller.principal)?;
-    let statements = users(&app, tenant).add(&account).await?;
-    store(&app, account.clone(), statements).await?;
-    let location = Some(link(&caller, &account));
+    let statements = user_table(&app, tenant).add(&account).await?;
+    store_and_activate(&app, account.clone(), statements).await?;
+    let location = Some(self_link(&caller, &account));
     let reply = WriteResponse { status: StatusCode::CREATED, location, media: "user" };
     Ok(reply.respond(&headers, || render(&caller, &account).to_string().into_bytes()))
 }
 
 /// GET `/user/{tenant}/users`: lists a page of users.
 pub(crate) async fn list(
-    State(app): AppState,
+    State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(tenant): PathParams<String>,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let tenant = own(&caller, &tenant)?;
+    let tenant = require_user_admin(&caller, &tenant)?;
     let query = query(&uri);
     let page = PageRequest::parse(&query)?;
-    let users = users(&app, tenant);
+    let users = user_table(&app, tenant);
     let prefix = parameter(&query, "username").unwrap_or_default();
-    let shown = users.list(prefix, page.offset(), u64::from(page.size)).await?;
-    let shown = shown.iter().map(|account| render(&caller, account)).collect();
+    let accounts = users.list(prefix, page.offset(), u64::from(page.size)).await?;
+    let rendered = accounts.iter().map(|account| render(&caller, account)).collect();
     let url = format!("{}/user/{tenant}/users", caller.base_url);
-    let body = render_json_page(&url, &query, "users", page, shown, users.count(prefix).await?);
+    let body = render_json_page(&url, &query, "users", page, rendered, users.count(prefix).await?);
     Ok(read_response(&headers, "usercollection", body))
 }
 
 /// GET `/user/{tenant}/users/{id}` and `/user/{tenant}/userByName/{id}`. They are equivalent, since a user's id is its
 /// name.
 pub(crate) async fn get(
-    State(app): AppState,
+    State(app): AdminStateExtractor,
     caller: Caller,
     PathParams((tenant, name)): PathParams<(String, String)>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let tenant = own(&caller, &tenant)?;
-    let account = users(&app, tenant).get(&name).await?;
+    let tenant = require_user_admin(&caller, &tenant)?;
+    let account = user_table(&app, tenant).get(&name).await?;
     Ok(read_response(&headers, "user", render(&caller, &account).to_string().into_bytes()))
 }
 
 /// PUT `/user/{tenant}/users/{id}`. Omitted fields are unchanged.
 pub(crate) async fn update(
-    State(app): AppState,
+    State(app): AdminStateExtractor,
     caller: Caller,
     PathParams((tenant, name)): PathParams<(String, String)>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let tenant = own(&caller, &tenant)?;
-    let (headers, fields) = read(&app, tenant, request).await?;
-    let account = change(&app, &caller.principal, &name, fields).await?;
+    let tenant = require_user_admin(&caller, &tenant)?;
+    let (headers, fields) = read_user_fields(&app, tenant, request).await?;
+    let account = update_user(&app, &caller.principal, &name, fields).await?;
     let reply = WriteResponse { status: StatusCode::OK, location: None, media: "user" };
     Ok(reply.respond(&headers, || render(&caller, &account).to_string().into_bytes()))
 }
 
 /// DELETE `/user/{tenant}/users/{id}`.
 pub(crate) async fn delete(
-    State(app): AppState,
+    State(app): AdminStateExtractor,
     caller: Caller,
     PathParams((tenant, name)): PathParams<(String, String)>,
 ) -> Result<Response, ApiError> {
-    let tenant = own(&caller, &tenant)?;
-    let _held = app.accounts.lock(tenant.clone()).await;
-    let statements = users(&app, tenant).remove(&name).await?;
+    let tenant = require_user_admin(&caller, &tenant)?;
+    let _guard = app.account_locks.lock(tenant.clone()).await;
+    let statements = user_table(&app, tenant).remove(&name).await?;
     app.writer.delete_rows(statements).await?;
     app.auth.remove(tenant, &name);
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 /// GET `/user/currentUser`: returns the caller with their effective roles.
-pub(crate) async fn current(State(app): AppState, caller: Caller, headers: HeaderMap) -> Result<Response, ApiError> {
-    let account = users(&app, &caller.principal.tenant).get(&caller.principal.user).await?;
+pub(crate) async fn current(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
+    let account = user_table(&app, &caller.principal.tenant).get(&caller.principal.user).await?;
     let (media, body) = render_current(&caller, &headers, &account);
     Ok(read_response(&headers, media, body))
 }
 
 /// PUT `/user/currentUser`. Any user may change their own password and profile.
 pub(crate) async fn update_current(
-    State(app): AppState,
+    State(app): AdminStateExtractor,
     caller: Caller,
     request: Request,
 ) -> Result<Response, ApiError> {
     let principal = &caller.principal;
-    let (headers, fields) = read(&app, &principal.tenant, request).await?;
+    let (headers, fields) = read_user_fields(&app, &principal.tenant, request).await?;
     if fields.roles.is_some() {
         return Err(InvalidInput::new("roles", "cannot be changed here").into());
     }
-    let account = change(&app, principal, &principal.user, fields).await?;
+    let account = update_user(&app, principal, &principal.user, fields).await?;
     let (media, body) = render_current(&caller, &headers, &account);
     Ok(WriteResponse { status: StatusCode::OK, location: None, media }.respond(&headers, || body))
 }
 
 /// PUT `/user/currentUser/password`.
 pub(crate) async fn update_own_password(
-    State(app): AppState,
+    State(app): AdminStateExtractor,
     caller: Caller,
     request: Request,
 ) -> Result<Response, ApiError> {
@@ -146,35 +150,41 @@ pub(crate) async fn update_own_password(
 
 /// PUT `/user/{tenant}/users/{id}/password`.
 pub(crate) async fn update_password(
-    State(app): AppState,
+    State(app): AdminStateExtractor,
     caller: Caller,
     PathParams((tenant, name)): PathParams<(String, String)>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    own(&caller, &tenant)?;
+    require_user_admin(&caller, &tenant)?;
     change_password(&app, &caller.principal, &name, request).await
 }
 
 /// Sets the password of the user `name`, after verifying the caller's own password.
-async fn change_password(app: &App, caller: &Principal, name: &str, request: Request) -> Result<Response, ApiError> {
+async fn change_password(
+    app: &AdminState,
+    caller: &Principal,
+    name: &str,
+    request: Request,
+) -> Result<Response, ApiError> {
     let Principal { tenant, user, .. } = caller;
     let (Parts { headers, extensions, .. }, body) = request.into_parts();
     let peer = client_connection(&extensions)?;
     let body = read_body(app, &headers, body, app.body_limit()).await?;
     let limits = json_limits(&app.config);
-    let members = JsonFields::parse(&body, &limits)?;
-    let password = |name| json::string(members.get(name).ok_or_else(|| InvalidInput::new(name, "is required"))?, name);
-    let (present, new) = (password("currentUserPassword")?, password("newPassword")?);
-    match app.auth.login(&format!("{tenant}/{user}"), present.as_bytes(), peer).await {
+    let body_fields = JsonFields::parse(&body, &limits)?;
+    let password =
+        |name| json::string(body_fields.get(name).ok_or_else(|| InvalidInput::new(name, "is required"))?, name);
+    let (current_password, new_password) = (password("currentUserPassword")?, password("newPassword")?);
+    match app.auth.login(&format!("{tenant}/{user}"), current_password.as_bytes(), peer).await {
         Err(error @ AuthError::BadCredentials) => {
             app.refused_logins.count_and_delay(peer, error.reason()).await;
             return Err(InvalidInput::new("currentUserPassword", "is not your password").into());
         }
-        known => known?,
+        result => result?,
     };
     let mut fields = UserFields::default();
-    fields.password = Some(new.into_owned());
-    change(app, caller, name, fields).await?;
+    fields.password = Some(new_password.into_owned());
+    update_user(app, caller, name, fields).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
@@ -185,9 +195,9 @@ pub(crate) async fn roles(caller: Caller, uri: Uri, headers: HeaderMap) -> Resul
     let roles = Roles::all_for_tenant(&caller.principal.tenant);
     let roles: Vec<_> = roles.iter().map(|role| render_role(&caller, role)).collect();
     let total = roles.len() as u64;
-    let shown = if page.current == 1 { roles } else { Vec::new() };
+    let page_roles = if page.current == 1 { roles } else { Vec::new() };
     let url = format!("{}/user/roles", caller.base_url);
-    Ok(read_response(&headers, "rolecollection", render_json_page(&url, &query, "roles", page, shown, total)))
+    Ok(read_response(&headers, "rolecollection", render_json_page(&url, &query, "roles", page, page_roles, total)))
 }
 
 /// GET `/user/roles/{id}`.
@@ -201,16 +211,20 @@ pub(crate) async fn role(
 }
 
 /// Checks that `tenant` is the caller's and that the caller may manage its users.
-fn own<'a>(caller: &'a Caller, tenant: &str) -> Result<&'a Tenant, ApiError> {
+fn require_user_admin<'a>(caller: &'a Caller, tenant: &str) -> Result<&'a Tenant, ApiError> {
     let own = &caller.require(ROLE)?.tenant;
     if own.as_str() == tenant { Ok(own) } else { Err(AuthError::OtherTenant.into()) }
 }
 
-pub(super) fn users<'a>(app: &'a App, tenant: &'a Tenant) -> UserTable<'a> {
+pub(super) fn user_table<'a>(app: &'a AdminState, tenant: &'a Tenant) -> UserTable<'a> {
     UserTable { store: &app.store, tenant, limit: app.config.limits.users_per_tenant }
 }
 
-async fn read(app: &App, tenant: &Tenant, request: Request) -> Result<(HeaderMap, UserFields), ApiError> {
+async fn read_user_fields(
+    app: &AdminState,
+    tenant: &Tenant,
+    request: Request,
+) -> Result<(HeaderMap, UserFields), ApiError> {
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(app, &headers, body, app.body_limit()).await?;
     let fields = UserFields::parse(&body, tenant, &json_limits(&app.config))?;
@@ -222,12 +236,17 @@ async fn read(app: &App, tenant: &Tenant, request: Request) -> Result<(HeaderMap
 
 /// Rejects a caller who was removed, or whose password changed, while the request was arriving. Otherwise a client
 /// could delay the body of a request and use it to undo the password change that was meant to lock it out.
-fn check_login(app: &App, caller: &Principal) -> Result<(), AuthError> {
+fn check_login(app: &AdminState, caller: &Principal) -> Result<(), AuthError> {
     app.auth.refresh(caller).map(drop).ok_or(AuthError::BadCredentials)
 }
 
 /// Updates the user `name` and returns the result.
-async fn change(app: &App, caller: &Principal, name: &str, mut fields: UserFields) -> Result<Account, ApiError> {
+async fn update_user(
+    app: &AdminState,
+    caller: &Principal,
+    name: &str,
+    mut fields: UserFields,
+) -> Result<Account, ApiError> {
     let tenant = &caller.tenant;
     if fields.name.as_deref().is_some_and(|new| new != name) {
         return Err(InvalidInput::new("userName", "cannot be changed").into());
@@ -236,30 +255,34 @@ async fn change(app: &App, caller: &Principal, name: &str, mut fields: UserField
         Some(password) => Some(app.auth.hash(password).await?),
         None => None,
     };
-    let _held = app.accounts.lock(tenant.clone()).await;
+    let _guard = app.account_locks.lock(tenant.clone()).await;
     check_login(app, caller)?;
-    let users = users(app, tenant);
+    let users = user_table(app, tenant);
     let mut account = users.get(name).await?.with_fields(fields);
     account.row.hash = hash.unwrap_or(account.row.hash);
     let statements = users.update(&account).await?;
-    store(app, account.clone(), statements).await?;
+    store_and_activate(app, account.clone(), statements).await?;
     Ok(account)
 }
 
 /// Commits `statements`, then updates the user in the authenticator.
-pub(super) async fn store(app: &App, account: Account, statements: Vec<Statement>) -> Result<(), ApiError> {
+pub(super) async fn store_and_activate(
+    app: &AdminState,
+    account: Account,
+    statements: Vec<Statement>,
+) -> Result<(), ApiError> {
     app.writer.commit_rows(statements).await?;
     app.auth.put(account.row).expect("invariant: the name was checked and the hash is fresh or was loaded");
     Ok(())
 }
 
-fn link(caller: &Caller, account: &Account) -> String {
+fn self_link(caller: &Caller, account: &Account) -> String {
     format!("{}/user/{}/users/{}", caller.base_url, account.row.tenant, encode_path_segment(&account.row.name))
 }
 
 fn render(caller: &Caller, account: &Account) -> Value {
     let references: Vec<_> = account.row.roles.iter().map(|role| json!({"role": render_role(caller, role)})).collect();
-    let mut user = render_person(caller, account);
+    let mut user = render_common_fields(caller, account);
     user["roles"] = json!({"references": references});
     user["groups"] = json!({"references": []});
     user
@@ -272,24 +295,24 @@ fn render_current(caller: &Caller, headers: &HeaderMap, account: &Account) -> (&
     if memchr::memmem::find(accept, b"cumulocity.user+json").is_some() {
         return ("user", render(caller, account).to_string().into_bytes());
     }
-    let mut user = render_person(caller, account);
+    let mut user = render_common_fields(caller, account);
     user["self"] = format!("{}/user/currentUser", caller.base_url).into();
     user["effectiveRoles"] = account.row.roles.iter().map(|role| render_role(caller, role)).collect();
     ("currentuser", user.to_string().into_bytes())
 }
 
 /// The fields shared by both representations of a user.
-fn render_person(caller: &Caller, account: &Account) -> Value {
+fn render_common_fields(caller: &Caller, account: &Account) -> Value {
     let name = &account.row.name;
     let mut user = json!({
         "id": name,
-        "self": link(caller, account),
+        "self": self_link(caller, account),
         "userName": name,
         "enabled": true,
         "shouldResetPassword": false,
     });
-    for (member, text) in &account.profile {
-        user[member] = text.as_str().into();
+    for (field, text) in &account.profile {
+        user[field] = text.as_str().into();
     }
     user
 }

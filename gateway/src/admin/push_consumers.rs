@@ -8,8 +8,9 @@ use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode, Uri};
 use serde_json::{Value, json};
 
-use super::reply::part;
+use super::pagination::paginate;
 use crate::access::{AuthError, Role};
+use crate::admin::{AdminState, AdminStateExtractor};
 use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
 use crate::base::message::Tenant;
 use crate::base::{json, timestamps};
@@ -27,18 +28,22 @@ use crate::http::caller::Caller;
 use crate::http::json_response::created;
 use crate::http::problem::Problem;
 use crate::http::request::{PathParams, json_limits, query, read_body};
-use crate::operate::{App, AppState};
 
 const ROLE: Role = Role::Notification2Admin;
 const PATH: &str = "/tidegate/v1/consumers";
 
 /// POST `{"subscription", "subscriber", "nonPersistent", "push"}`: creates a push consumer. See [`PushTarget::parse`] for
 /// `push`. The consumer receives all later messages, and any that are already pending for a consumer of that name.
-pub(crate) async fn create(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn create(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    request: Request,
+) -> Result<Response, ApiError> {
     let tenant = &caller.require(ROLE)?.tenant;
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
-    let Wanted { topic, consumer, target } = Wanted::parse(&body, tenant, &json_limits(&app.config))?;
+    let PushConsumerRequest { topic, consumer, target } =
+        PushConsumerRequest::parse(&body, tenant, &json_limits(&app.config))?;
     if target.is_stream() {
         caller.require(Role::TidegateStreamData)?;
         if let Some(stream) = target_stream(&app, &target) {
@@ -57,7 +62,7 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
 
 /// GET: lists a page of push consumers.
 pub(crate) async fn list(
-    State(app): AppState,
+    State(app): AdminStateExtractor,
     caller: Caller,
     uri: Uri,
     headers: HeaderMap,
@@ -66,15 +71,15 @@ pub(crate) async fn list(
     let query = query(&uri);
     let page = PageRequest::parse(&query)?;
     let pushes = app.pushes.list(tenant);
-    let shown = part(&pushes, page).map(|push| render(&caller, push)).collect();
+    let rendered = paginate(&pushes, page).map(|push| render(&caller, push)).collect();
     let url = format!("{}{PATH}", caller.base_url);
-    let body = render_json_page(&url, &query, "consumers", page, shown, pushes.len() as u64);
+    let body = render_json_page(&url, &query, "consumers", page, rendered, pushes.len() as u64);
     Ok(read_response(&headers, "consumercollection", body))
 }
 
 /// GET: returns one push consumer.
 pub(crate) async fn get(
-    State(app): AppState,
+    State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(id): PathParams<String>,
     headers: HeaderMap,
@@ -85,7 +90,7 @@ pub(crate) async fn get(
 
 /// DELETE: unsubscribes the consumer, deletes its backlog and abandons any request in flight.
 pub(crate) async fn delete(
-    State(app): AppState,
+    State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(id): PathParams<String>,
 ) -> Result<Response, ApiError> {
@@ -95,42 +100,42 @@ pub(crate) async fn delete(
 }
 
 /// The stream that `target` writes to, if it exists.
-fn target_stream(app: &App, target: &PushTarget) -> Option<Arc<Stream>> {
-    let shown = target.to_redacted_json();
-    let (name, _) = shown["uri"].as_str()?.strip_prefix("stream:")?.split_once('/')?;
+fn target_stream(app: &AdminState, target: &PushTarget) -> Option<Arc<Stream>> {
+    let rendered = target.to_redacted_json();
+    let (name, _) = rendered["uri"].as_str()?.strip_prefix("stream:")?.split_once('/')?;
     app.dsh.streams.get(name)
 }
 
-fn find(app: &App, caller: &Caller, id: &str) -> Result<Arc<PushConsumer>, ApiError> {
+fn find(app: &AdminState, caller: &Caller, id: &str) -> Result<Arc<PushConsumer>, ApiError> {
     let tenant = &caller.require(ROLE)?.tenant;
     let push = parse_id(id).and_then(|id| app.pushes.get(tenant, id));
     push.ok_or_else(|| ApiError::not_found("reliable-notification", "There is no such push consumer."))
 }
 
 /// The body of a request to create a push consumer.
-struct Wanted {
+struct PushConsumerRequest {
     topic: Arc<TopicKey>,
     consumer: Box<str>,
     target: PushTarget,
 }
 
-impl Wanted {
+impl PushConsumerRequest {
     fn parse(body: &[u8], tenant: &Tenant, limits: &JsonLimits) -> Result<Self, InvalidInput> {
-        let members = JsonFields::parse(body, limits)?;
-        const KNOWN: [&str; 4] = ["subscription", "subscriber", "nonPersistent", "push"];
-        if let Some(unknown) = members.iter().find(|member| !KNOWN.contains(&&*member.name)) {
+        let fields = JsonFields::parse(body, limits)?;
+        const KNOWN_FIELDS: [&str; 4] = ["subscription", "subscriber", "nonPersistent", "push"];
+        if let Some(unknown) = fields.iter().find(|entry| !KNOWN_FIELDS.contains(&&*entry.name)) {
             return Err(InvalidInput::new(&unknown.name, "is not a known field of a push consumer"));
         }
         let mandatory = |field: &str| {
             let missing = || InvalidInput::new("", format!("Following mandatory fields should be included: {field}"));
-            members.get(field).ok_or_else(missing)
+            fields.get(field).ok_or_else(missing)
         };
         let name = |field: &str| -> Result<Box<str>, InvalidInput> {
             let name = json::string(mandatory(field)?, field)?;
             check_name(field, &name).map(|()| name.into())
         };
         let non_persistent =
-            members.get("nonPersistent").map_or(Ok(false), |raw| json::boolean(raw, "nonPersistent"))?;
+            fields.get("nonPersistent").map_or(Ok(false), |raw| json::boolean(raw, "nonPersistent"))?;
         Ok(Self {
             topic: Arc::new(TopicKey { tenant: tenant.clone(), name: name("subscription")?, non_persistent }),
             consumer: name("subscriber")?,
@@ -140,7 +145,7 @@ impl Wanted {
 }
 
 fn render(caller: &Caller, push: &PushConsumer) -> Value {
-    let trouble = push.status.failures();
+    let failure = push.status.failures();
     let mut body = json!({
         "id": push.id.to_string(),
         "self": format!("{}{PATH}/{}", caller.base_url, push.id),
@@ -149,11 +154,11 @@ fn render(caller: &Caller, push: &PushConsumer) -> Value {
         "nonPersistent": push.topic.non_persistent,
         "creationTime": timestamps::format_ms(push.created_ms),
         "push": push.target.to_redacted_json(),
-        "attempts": trouble.attempts,
+        "attempts": failure.attempts,
     });
-    if let Some(since_ms) = trouble.since_ms {
+    if let Some(since_ms) = failure.since_ms {
         body["failingSince"] = timestamps::format_ms(since_ms).into();
-        body["lastError"] = trouble.last_error.into();
+        body["lastError"] = failure.last_error.into();
     }
     body
 }

@@ -12,10 +12,10 @@ use axum::extract::State;
 use axum::response::Response;
 use serde_json::{Value, json};
 
-use super::endpoints::{Endpoints, Failing};
-use super::metrics::machine_time;
+use super::endpoint_health::{EndpointHealth, FailingEndpoint};
+use super::metrics::system_time;
 use super::store_usage::StoreUsage;
-use super::{App, AppState, health};
+use super::{AdminState, AdminStateExtractor, health};
 use crate::access::{Principal, Role};
 use crate::base::config::{Config, FullStorePolicy};
 use crate::base::message::Tenant;
@@ -31,10 +31,10 @@ use crate::ngsi::subscriptions::NgsiSubscription;
 use crate::plugin::{PluginId, QuarantineEntry};
 
 /// The number of problems listed per section. The rest are only counted, so that the report fits on a screen.
-const TOLD: usize = 5;
-const NEARLY_FULL: u64 = 80;
+const MAX_LISTED: usize = 5;
+const NEARLY_FULL_PERCENT: u64 = 80;
 /// The threshold for a store that evicts from 90 % on. It only gets this full if there is nothing left to delete.
-const EVICTION_FAILS: u64 = 93;
+const EVICTION_FAILING_PERCENT: u64 = 93;
 /// Report a store that will be full within this time, which leaves operators time to react after a weekend.
 const FULL_SOON: Duration = Duration::from_secs(7 * 86_400);
 /// How long a refused publication counts as a problem: long enough for a check that runs every few minutes to see it.
@@ -44,23 +44,23 @@ const BEHIND_MS: u64 = 3_600_000;
 /// How long after startup a data loss counts as a problem. It cannot be repaired, so the warning has to expire.
 const DATA_LOSS_SHOWN_MS: i64 = 24 * 3_600_000;
 /// The start of 2026. No version of the gateway is older, so an earlier time means that the clock was never set.
-const CLOCK: Duration = Duration::from_secs(1_767_225_600);
+const MIN_PLAUSIBLE_TIME: Duration = Duration::from_secs(1_767_225_600);
 
 /// One line of the report.
 #[derive(Debug, PartialEq, Eq)]
-struct Line {
-    part: &'static str,
+struct StatusLine {
+    section: &'static str,
     state: &'static str,
-    about: String,
+    description: String,
 }
 
 const OK: &str = "ok";
 
 /// Pairs of state and description, most severe first.
-type Troubles = Vec<(&'static str, String)>;
+type StatusProblems = Vec<(&'static str, String)>;
 
 /// GET: users who may read the metrics see the whole gateway, and others see only their tenant.
-pub(crate) async fn get(State(app): AppState, caller: Caller) -> Result<Response, ApiError> {
+pub(crate) async fn get(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
     let principal = &caller.principal;
     let sees_all = principal.allows(Role::TidegateMetricsRead) || principal.allows(Role::TidegateOperator);
     if !sees_all {
@@ -68,118 +68,125 @@ pub(crate) async fn get(State(app): AppState, caller: Caller) -> Result<Response
     }
     let usage = if sees_all { StoreUsage::read(&app).await } else { None };
     // With thousands of topics this takes milliseconds, so keep it off the async runtime.
-    let look = move || lines(&app, &caller.principal, sees_all, usage);
-    let lines = tokio::task::spawn_blocking(look).await.map_err(|error| {
+    let collect = move || collect_status(&app, &caller.principal, sees_all, usage);
+    let lines = tokio::task::spawn_blocking(collect).await.map_err(|error| {
         tracing::error!(%error, "the status could not be determined");
         Problem::internal("the status could not be determined")
     })?;
-    let shown = |line: &Line| json!({"part": line.part, "state": line.state, "about": line.about});
+    let render = |line: &StatusLine| json!({"part": line.section, "state": line.state, "about": line.description});
     Ok(ok(&json!({
         "isWell": lines.iter().all(|line| line.state == OK),
-        "parts": lines.iter().map(shown).collect::<Value>(),
+        "parts": lines.iter().map(render).collect::<Value>(),
     })))
 }
 
-fn lines(app: &App, principal: &Principal, sees_all: bool, usage: Option<StoreUsage>) -> Vec<Line> {
-    let own = &principal.tenant;
-    let wanted = (!sees_all).then_some(own);
-    let figures = app.topics.statistics(wanted);
-    let endpoints = Endpoints::of(app, &figures);
-    let names = Names { own, subscriptions: &endpoints.subscriptions };
-    let mut lines = part("gateway", gateway(app, sees_all));
+fn collect_status(
+    app: &AdminState,
+    principal: &Principal,
+    sees_all: bool,
+    usage: Option<StoreUsage>,
+) -> Vec<StatusLine> {
+    let own_tenant = &principal.tenant;
+    let tenant_filter = (!sees_all).then_some(own_tenant);
+    let topic_stats = app.topics.statistics(tenant_filter);
+    let endpoints = EndpointHealth::collect(app, &topic_stats);
+    let names = DisplayNames { own_tenant, subscriptions: &endpoints.subscriptions };
+    let mut lines = section("gateway", check_gateway(app, sees_all));
     let mut refused = refusal_summaries();
-    refused.retain(|summary| sees_all || summary.tenant.as_ref() == Some(own));
-    lines.extend(part("publications", publications(refused, principal, &names, Instant::now())));
-    lines.extend(part("topics", topics(&figures, &names)));
-    lines.extend(part("consumers", consumers(&figures, &endpoints.failing_consumers(), &names)));
-    lines.extend(part("endpoints", outside(&endpoints, &names)));
-    lines.extend(part("plugins", plugins(&app.plugins.quarantine().list(wanted), &names)));
+    refused.retain(|summary| sees_all || summary.tenant.as_ref() == Some(own_tenant));
+    lines.extend(section("publications", check_publications(refused, principal, &names, Instant::now())));
+    lines.extend(section("topics", check_topics(&topic_stats, &names)));
+    lines.extend(section("consumers", check_consumers(&topic_stats, &endpoints.failing_consumers(), &names)));
+    lines.extend(section("endpoints", check_endpoints(&endpoints, &names)));
+    lines.extend(section("plugins", check_plugins(&app.plugins.quarantine().list(tenant_filter), &names)));
     if sees_all {
         let used =
             app.dsh.streams.list().iter().map(|stream| (stream.name.clone(), stream.live.latest_usage())).collect();
-        let (summary, mut troubles) = streams(used, app.config.dsh.latest_bytes as u64);
-        troubles.extend(open_streams(app));
-        lines.extend(part("streams", (summary, troubles)));
-        lines.extend(part("disk", disk(usage, &app.config, objects_evicted())));
+        let (summary, mut problems) = check_streams(used, app.config.dsh.latest_bytes as u64);
+        problems.extend(check_open_streams(app));
+        lines.extend(section("streams", (summary, problems)));
+        lines.extend(section("disk", check_disk(usage, &app.config, objects_evicted())));
     }
     lines
 }
 
 /// Returns a section's problems, or its summary if it has none. A healthy section with an empty summary is omitted.
-fn part(part: &'static str, (summary, mut troubles): (String, Troubles)) -> Vec<Line> {
-    if troubles.is_empty() {
+fn section(section: &'static str, (summary, mut problems): (String, StatusProblems)) -> Vec<StatusLine> {
+    if problems.is_empty() {
         let summary = Some(summary).filter(|summary| !summary.is_empty());
-        return summary.map(|about| Line { part, state: OK, about }).into_iter().collect();
+        return summary.map(|description| StatusLine { section, state: OK, description }).into_iter().collect();
     }
-    let more = troubles.len().saturating_sub(TOLD);
+    let more = problems.len().saturating_sub(MAX_LISTED);
     if more > 0 {
-        let state = troubles[TOLD].0;
-        troubles.truncate(TOLD);
-        troubles.push((state, format!("and {more} more")));
+        let state = problems[MAX_LISTED].0;
+        problems.truncate(MAX_LISTED);
+        problems.push((state, format!("and {more} more")));
     }
-    troubles.into_iter().map(|(state, about)| Line { part, state, about }).collect()
+    problems.into_iter().map(|(state, description)| StatusLine { section, state, description }).collect()
 }
 
 /// Formats the names of topics and consumers for the report.
-struct Names<'a> {
+struct DisplayNames<'a> {
     /// The caller's tenant, which is omitted from names.
-    own: &'a Tenant,
+    own_tenant: &'a Tenant,
     subscriptions: &'a HashMap<Arc<TopicKey>, Arc<NgsiSubscription>>,
 }
 
-impl Names<'_> {
-    fn within(&self, tenant: &Tenant, name: &str) -> String {
-        if tenant == self.own { name.to_owned() } else { format!("{name} of tenant {tenant}") }
+impl DisplayNames<'_> {
+    fn qualify(&self, tenant: &Tenant, name: &str) -> String {
+        if tenant == self.own_tenant { name.to_owned() } else { format!("{name} of tenant {tenant}") }
     }
 
-    fn of_topic(&self, key: &TopicKey) -> String {
-        self.within(&key.tenant, &key.name)
+    fn topic(&self, key: &TopicKey) -> String {
+        self.qualify(&key.tenant, &key.name)
     }
 
     /// NGSI-LD consumers are named after their subscription.
-    fn of_consumer(&self, key: &TopicKey, consumer: &str) -> String {
+    fn consumer(&self, key: &TopicKey, consumer: &str) -> String {
         match self.subscriptions.get(key) {
-            Some(subscription) => self.within(&key.tenant, &subscription.id),
-            None => format!("{consumer} of {}", self.of_topic(key)),
+            Some(subscription) => self.qualify(&key.tenant, &subscription.id),
+            None => format!("{consumer} of {}", self.topic(key)),
         }
     }
 }
 
-fn gateway(app: &App, sees_all: bool) -> (String, Troubles) {
-    let mut troubles: Troubles = health::trouble(app).map(|reason| ("unready", reason)).into_iter().collect();
-    troubles.extend(clock(machine_time()));
+fn check_gateway(app: &AdminState, sees_all: bool) -> (String, StatusProblems) {
+    let mut problems: StatusProblems =
+        health::unready_reason(app).map(|reason| ("unready", reason)).into_iter().collect();
+    problems.extend(check_clock(system_time()));
     if let Some(loss) = app.data_loss.as_ref().filter(|_| app.clock.running_ms() < DATA_LOSS_SHOWN_MS) {
-        troubles.push(("lost", loss.to_string()));
+        problems.push(("lost", loss.to_string()));
     }
     let summary = "takes requests".to_owned();
     if !sees_all {
-        return (summary, troubles);
+        return (summary, problems);
     }
-    let runs = format_duration(app.clock.running_ms().unsigned_abs() / 1000);
+    let uptime = format_duration(app.clock.running_ms().unsigned_abs() / 1000);
     let version = env!("CARGO_PKG_VERSION");
-    (format!("{summary}: {}; version {version}, started {runs} ago", app.listeners), troubles)
+    (format!("{summary}: {}; version {version}, started {uptime} ago", app.listeners), problems)
 }
 
-fn clock(now: Duration) -> Option<(&'static str, String)> {
-    let shown = timestamps::format_ms(i64::try_from(now.as_millis()).unwrap_or(i64::MAX));
-    (now < CLOCK).then(|| ("clock", format!("the system clock says {shown}: set the correct time")))
+fn check_clock(now: Duration) -> Option<(&'static str, String)> {
+    let formatted = timestamps::format_ms(i64::try_from(now.as_millis()).unwrap_or(i64::MAX));
+    (now < MIN_PLAUSIBLE_TIME).then(|| ("clock", format!("the system clock says {formatted}: set the correct time")))
 }
 
 /// Reports refused MQTT publications. Recent refusals are problems, and older ones appear only in the summary.
-fn publications(
+fn check_publications(
     mut all: Vec<RefusalSummary>,
     principal: &Principal,
-    names: &Names<'_>,
+    names: &DisplayNames<'_>,
     now: Instant,
-) -> (String, Troubles) {
+) -> (String, StatusProblems) {
     all.sort_by_key(|summary| Reverse(summary.latest_at));
     let age = |summary: &RefusalSummary| now.saturating_duration_since(summary.latest_at);
     let label = |RefusalSummary { tenant, reason, count, .. }: &RefusalSummary| {
-        names.within(tenant.as_ref().unwrap_or(names.own), &format!("{count} {}", reason.as_str()))
+        names.qualify(tenant.as_ref().unwrap_or(names.own_tenant), &format!("{count} {}", reason.as_str()))
     };
     let latest = |summary: &RefusalSummary| {
         // The example contains message data, which the metrics and statistics roles may not read.
-        let reads_messages = summary.tenant.as_ref() == Some(names.own) && principal.allows(Role::Notification2Admin);
+        let reads_messages =
+            summary.tenant.as_ref() == Some(names.own_tenant) && principal.allows(Role::Notification2Admin);
         let ago = format!("the latest {} ago", format_duration(age(summary).as_secs()));
         if reads_messages || principal.allows(Role::TidegateOperator) {
             format!("{ago}: {}", summary.example)
@@ -188,90 +195,95 @@ fn publications(
         }
     };
     // A warning is not a problem, because its row was stored.
-    let is_trouble =
+    let is_problem =
         |summary: &&RefusalSummary| age(summary) < RECENT_REFUSAL && summary.reason != RefusalReason::RowWarning;
-    let trouble =
+    let to_problem =
         |summary: &RefusalSummary| ("refused", format!("{} since the start; {}", label(summary), latest(summary)));
     let summary = all.first().map(|newest| {
         let counts: Vec<_> = all.iter().map(label).collect();
-        format!("{} since the start; {}", first_few(&counts), latest(newest))
+        format!("{} since the start; {}", abbreviate_list(&counts), latest(newest))
     });
-    (summary.unwrap_or_default(), all.iter().filter(is_trouble).map(trouble).collect())
+    (summary.unwrap_or_default(), all.iter().filter(is_problem).map(to_problem).collect())
 }
 
 /// Reports the memory used by each stream's latest values.
-fn streams(mut used: Vec<(Arc<str>, LatestUsage)>, limit: u64) -> (String, Troubles) {
+fn check_streams(mut used: Vec<(Arc<str>, LatestUsage)>, limit: u64) -> (String, StatusProblems) {
     if used.is_empty() {
         return (String::new(), Vec::new());
     }
     used.sort_by_key(|(_, usage)| Reverse(usage.bytes));
     let share = |usage: &LatestUsage| percent(usage.bytes as u64, limit);
-    let trouble = |(name, usage): &(Arc<str>, LatestUsage)| {
+    let to_problem = |(name, usage): &(Arc<str>, LatestUsage)| {
         let about = format!(
             "the latest values of {name} use {} % of {} for {}; when full, it refuses new topics: clear some, or raise dsh.latest_bytes",
             share(usage),
-            in_units(limit),
-            counted(usage.values, "topic")
+            format_bytes(limit),
+            pluralize(usage.values, "topic")
         );
         ("filling", about)
     };
     let shares: Vec<_> = used.iter().map(|(name, usage)| format!("{name} {} %", share(usage))).collect();
-    let summary = format!("latest values, of {} each: {}", in_units(limit), first_few(&shares));
-    (summary, used.iter().filter(|(_, usage)| share(usage) >= NEARLY_FULL).map(trouble).collect())
+    let summary = format!("latest values, of {} each: {}", format_bytes(limit), abbreviate_list(&shares));
+    (summary, used.iter().filter(|(_, usage)| share(usage) >= NEARLY_FULL_PERCENT).map(to_problem).collect())
 }
 
-fn topics(all: &[TopicStatistics], names: &Names<'_>) -> (String, Troubles) {
-    let mut troubles = Vec::new();
+fn check_topics(all: &[TopicStatistics], names: &DisplayNames<'_>) -> (String, StatusProblems) {
+    let mut problems = Vec::new();
     for topic in all {
         let percent = percent(topic.bytes, topic.policy.quota_bytes);
         // Other topics free space by themselves.
         let refuses = topic.policy.on_full == OnFull::Reject && !topic.key.non_persistent;
-        if percent >= NEARLY_FULL && refuses {
+        if percent >= NEARLY_FULL_PERCENT && refuses {
             let about =
-                format!("{} uses {percent} % of its quota; when full, it refuses messages", names.of_topic(&topic.key));
-            troubles.push((Reverse(percent), "filling", about));
+                format!("{} uses {percent} % of its quota; when full, it refuses messages", names.topic(&topic.key));
+            problems.push((Reverse(percent), "filling", about));
         }
         let held: u64 = topic.held.values().map(|held| held.messages).sum();
         if held > 0 {
-            let about = format!("{}: {} for a plugin that fails", names.of_topic(&topic.key), waiting(held));
-            troubles.push((Reverse(0), "held", about));
+            let about = format!("{}: {} for a plugin that fails", names.topic(&topic.key), format_pending(held));
+            problems.push((Reverse(0), "held", about));
         }
     }
-    troubles.sort();
+    problems.sort();
     let (messages, bytes): (u64, u64) =
-        (all.iter().map(|one| one.messages).sum(), all.iter().map(|one| one.bytes).sum());
+        (all.iter().map(|topic| topic.messages).sum(), all.iter().map(|topic| topic.bytes).sum());
     let consumers: usize = all.iter().map(|topic| topic.consumers.len()).sum();
     let summary = format!(
         "{}, {}, {} ({})",
-        counted(all.len(), "topic"),
-        counted(consumers, "consumer"),
-        waiting(messages),
-        in_units(bytes)
+        pluralize(all.len(), "topic"),
+        pluralize(consumers, "consumer"),
+        format_pending(messages),
+        format_bytes(bytes)
     );
-    (summary, troubles.into_iter().map(|(_, state, about)| (state, about)).collect())
+    (summary, problems.into_iter().map(|(_, state, about)| (state, about)).collect())
 }
 
 /// Reports lagging consumers. Those with a failing endpoint are reported elsewhere, unless their messages are about to
 /// expire.
-fn consumers(all: &[TopicStatistics], failing: &HashSet<(&TopicKey, &str)>, names: &Names<'_>) -> (String, Troubles) {
+fn check_consumers(
+    all: &[TopicStatistics],
+    failing: &HashSet<(&TopicKey, &str)>,
+    names: &DisplayNames<'_>,
+) -> (String, StatusProblems) {
     let mut lagging = Vec::new();
     for TopicStatistics { key, consumers, policy, .. } in all {
-        for one in consumers {
-            let is_told = failing.contains(&(&**key, &*one.name));
-            let lag = lag(one, policy.ttl_ms(), key.non_persistent);
-            lagging.extend(lag.filter(|lag| *lag == Lag::Expiring || !is_told).map(|lag| (lag, key, one)));
+        for consumer in consumers {
+            let is_failing = failing.contains(&(&**key, &*consumer.name));
+            let lag = classify_lag(consumer, policy.ttl_ms(), key.non_persistent);
+            lagging
+                .extend(lag.filter(|lag| *lag == ConsumerLag::Expiring || !is_failing).map(|lag| (lag, key, consumer)));
         }
     }
-    lagging.sort_by_key(|(lag, _, one)| (*lag, one.expires_in_ms));
-    let trouble = |(lag, key, one): (Lag, &Arc<TopicKey>, &ConsumerStatistics)| {
-        (lag.state(), format!("{}: {}", names.of_consumer(key, &one.name), lag.about(one)))
+    lagging.sort_by_key(|(lag, _, consumer)| (*lag, consumer.expires_in_ms));
+    let to_problem = |(lag, key, consumer): (ConsumerLag, &Arc<TopicKey>, &ConsumerStatistics)| {
+        (lag.state(), format!("{}: {}", names.consumer(key, &consumer.name), lag.describe(consumer)))
     };
-    (String::new(), lagging.into_iter().map(trouble).collect())
+    (String::new(), lagging.into_iter().map(to_problem).collect())
 }
 
 /// The kinds of consumer lag, most urgent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Lag {
+enum ConsumerLag {
     /// Its messages will expire soon.
     Expiring,
     /// Its client rejects a message as too large.
@@ -282,7 +294,7 @@ enum Lag {
     Behind,
 }
 
-impl Lag {
+impl ConsumerLag {
     fn state(self) -> &'static str {
         match self {
             Self::Expiring => "expiring",
@@ -292,15 +304,15 @@ impl Lag {
         }
     }
 
-    fn about(self, consumer: &ConsumerStatistics) -> String {
+    fn describe(self, consumer: &ConsumerStatistics) -> String {
         let ConsumerStatistics { clients, backlog_messages, oversized_bytes, .. } = consumer;
-        let in_words = |ms: Option<u64>| format_duration(ms.unwrap_or_default() / 1000);
+        let format_ms = |ms: Option<u64>| format_duration(ms.unwrap_or_default() / 1000);
         match self {
             Self::Expiring | Self::Behind => format!(
                 "{}; the oldest is {} old and expires in {}; {}",
-                waiting(*backlog_messages),
-                in_words(consumer.oldest_age_ms),
-                in_words(consumer.expires_in_ms),
+                format_pending(*backlog_messages),
+                format_ms(consumer.oldest_age_ms),
+                format_ms(consumer.expires_in_ms),
                 if *clients == 0 { "it is not connected" } else { "it is connected" }
             ),
             Self::Refusing => {
@@ -315,62 +327,75 @@ impl Lag {
 }
 
 /// Classifies a consumer's lag, if any. Message age is ignored for non-persistent topics.
-fn lag(consumer: &ConsumerStatistics, ttl_ms: u64, non_persistent: bool) -> Option<Lag> {
+fn classify_lag(consumer: &ConsumerStatistics, ttl_ms: u64, non_persistent: bool) -> Option<ConsumerLag> {
     if consumer.oversized_bytes.is_some() {
-        return Some(Lag::Refusing);
+        return Some(ConsumerLag::Refusing);
     }
     if consumer.parked {
-        return Some(Lag::Parked);
+        return Some(ConsumerLag::Parked);
     }
     let age_ms = consumer.oldest_age_ms.filter(|_| !non_persistent)?;
     match age_ms {
-        _ if age_ms >= ttl_ms / 4 * 3 => Some(Lag::Expiring),
-        _ if age_ms >= BEHIND_MS.min(ttl_ms / 4) => Some(Lag::Behind),
+        _ if age_ms >= ttl_ms / 4 * 3 => Some(ConsumerLag::Expiring),
+        _ if age_ms >= BEHIND_MS.min(ttl_ms / 4) => Some(ConsumerLag::Behind),
         _ => None,
     }
 }
 
-fn outside(endpoints: &Endpoints, names: &Names<'_>) -> (String, Troubles) {
-    let trouble = |Failing { topic, consumer, about }: &Failing| {
-        ("failing", format!("{}: {about}", names.of_consumer(topic, consumer)))
+fn check_endpoints(endpoints: &EndpointHealth, names: &DisplayNames<'_>) -> (String, StatusProblems) {
+    let to_problem = |FailingEndpoint { topic, consumer, description }: &FailingEndpoint| {
+        ("failing", format!("{}: {description}", names.consumer(topic, consumer)))
     };
-    let Endpoints { pushes, subscriptions, failing } = endpoints;
-    let summary =
-        format!("{}, {}", counted(*pushes, "push consumer"), counted(subscriptions.len(), "NGSI-LD subscription"));
-    (summary, failing.iter().map(trouble).collect())
+    let EndpointHealth { push_count, subscriptions, failing } = endpoints;
+    let summary = format!(
+        "{}, {}",
+        pluralize(*push_count, "push consumer"),
+        pluralize(subscriptions.len(), "NGSI-LD subscription")
+    );
+    (summary, failing.iter().map(to_problem).collect())
 }
 
-fn plugins(quarantined: &[(Tenant, PluginId, QuarantineEntry)], names: &Names<'_>) -> (String, Troubles) {
+fn check_plugins(
+    quarantined: &[(Tenant, PluginId, QuarantineEntry)],
+    names: &DisplayNames<'_>,
+) -> (String, StatusProblems) {
     // Omit the reason, which may contain message data.
-    let trouble = |(tenant, plugin, why): &(Tenant, PluginId, QuarantineEntry)| {
+    let to_problem = |(tenant, plugin, quarantine): &(Tenant, PluginId, QuarantineEntry)| {
         (
             "quarantined",
-            format!("{} since {}", names.within(tenant, &plugin.to_string()), timestamps::format_ms(why.since_ms)),
+            format!(
+                "{} since {}",
+                names.qualify(tenant, &plugin.to_string()),
+                timestamps::format_ms(quarantine.since_ms)
+            ),
         )
     };
-    ("none is in quarantine".to_owned(), quarantined.iter().map(trouble).collect())
+    ("none is in quarantine".to_owned(), quarantined.iter().map(to_problem).collect())
 }
 
 /// Once there is a second tenant, its services can use every stream that has no list of tenants.
-fn open_streams(app: &App) -> Option<(&'static str, String)> {
+fn check_open_streams(app: &AdminState) -> Option<(&'static str, String)> {
     let open: Vec<_> = app.dsh.streams.open_to_all_tenants().iter().map(ToString::to_string).collect();
     (!open.is_empty() && app.auth.has_several_tenants()).then(|| {
         (
             "open",
-            format!("services of all tenants can read and write {}: set `tenants` in each stream", first_few(&open)),
+            format!(
+                "services of all tenants can read and write {}: set `tenants` in each stream",
+                abbreviate_list(&open)
+            ),
         )
     })
 }
 
 /// `evicted` is the number of objects deleted early to free space.
-fn disk(usage: Option<StoreUsage>, config: &Config, evicted: u64) -> (String, Troubles) {
+fn check_disk(usage: Option<StoreUsage>, config: &Config, evicted: u64) -> (String, StatusProblems) {
     let Some(StoreUsage { size, used, capacity, full_in }) = usage else {
         return (String::new(), vec![("silent", "the database did not report its size in time".to_owned())]);
     };
     let (limit, percent) = (config.store.max_bytes, percent(used, capacity));
-    let mut about = format!("the database uses {} of {}", in_units(used), in_units(limit));
+    let mut about = format!("the database uses {} of {}", format_bytes(used), format_bytes(limit));
     if let Some(available) = size.available {
-        about += &format!(", the disk has {} free", in_units(available));
+        about += &format!(", the disk has {} free", format_bytes(available));
     }
     about += &format!("; {percent} % full");
     if let Some(time) = full_in {
@@ -380,24 +405,24 @@ fn disk(usage: Option<StoreUsage>, config: &Config, evicted: u64) -> (String, Tr
         about += &format!("; {evicted} of the oldest measurements and events were deleted to make room");
     }
     let add_capacity = if capacity < limit { "free space on the disk" } else { "raise store.max_bytes" };
-    let mut troubles = Vec::new();
+    let mut problems = Vec::new();
     if config.retention.when_full == FullStorePolicy::DeleteOldest {
-        if percent >= EVICTION_FAILS {
-            troubles.push((
+        if percent >= EVICTION_FAILING_PERCENT {
+            problems.push((
                 "filling",
                 format!("{about}: deleting the oldest data does not make enough room; remove forgotten consumers, or {add_capacity}"),
             ));
         }
-        return (about, troubles);
+        return (about, problems);
     }
     if size.available.is_some_and(|available| available < limit.saturating_sub(size.database)) {
-        troubles.push(("scarce", format!("{about}: the disk has less than the database may still grow")));
+        problems.push(("scarce", format!("{about}: the disk has less than the database may still grow")));
     }
-    if percent >= NEARLY_FULL || full_in.is_some_and(|time| time <= FULL_SOON) {
-        let ways_out = "lower retention.measurements_days, or set retention.when_full = \"delete-oldest\"";
-        troubles.push(("filling", format!("{about}: {add_capacity}, {ways_out}")));
+    if percent >= NEARLY_FULL_PERCENT || full_in.is_some_and(|time| time <= FULL_SOON) {
+        let remedies = "lower retention.measurements_days, or set retention.when_full = \"delete-oldest\"";
+        problems.push(("filling", format!("{about}: {add_capacity}, {remedies}")));
     }
-    (about, troubles)
+    (about, problems)
 }
 
 fn percent(part: u64, whole: u64) -> u64 {
@@ -405,15 +430,15 @@ fn percent(part: u64, whole: u64) -> u64 {
 }
 
 /// Joins the first few items and counts the rest.
-fn first_few(items: &[String]) -> String {
-    match items.split_at_checked(TOLD) {
+fn abbreviate_list(items: &[String]) -> String {
+    match items.split_at_checked(MAX_LISTED) {
         Some((first, more)) if !more.is_empty() => format!("{} and {} more", first.join(", "), more.len()),
         _ => items.join(", "),
     }
 }
 
 /// Formats a size with a binary unit.
-fn in_units(bytes: u64) -> String {
+fn format_bytes(bytes: u64) -> String {
     let units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
     let Some((bits, unit)) = units.into_iter().find(|(bits, _)| bytes >> bits > 0) else {
         return format!("{bytes} bytes");
@@ -422,11 +447,11 @@ fn in_units(bytes: u64) -> String {
     if tenths < 100 { format!("{}.{} {unit}", tenths / 10, tenths % 10) } else { format!("{} {unit}", tenths / 10) }
 }
 
-fn counted(count: usize, noun: &str) -> String {
+fn pluralize(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
-fn waiting(messages: u64) -> String {
+fn format_pending(messages: u64) -> String {
     if messages == 1 { "1 message waits".to_owned() } else { format!("{messages} messages wait") }
 }
 
@@ -476,111 +501,112 @@ mod tests {
         }
     }
 
-    fn names() -> Names<'static> {
+    fn names() -> DisplayNames<'static> {
         static TENANT: std::sync::LazyLock<Tenant> = std::sync::LazyLock::new(|| "edge".into());
         static NONE: std::sync::LazyLock<HashMap<Arc<TopicKey>, Arc<NgsiSubscription>>> =
             std::sync::LazyLock::new(HashMap::new);
-        Names { own: &TENANT, subscriptions: &NONE }
+        DisplayNames { own_tenant: &TENANT, subscriptions: &NONE }
     }
 
     #[test]
-    fn consumers_far_behind_are_named_the_next_to_lose_messages_first() {
+    fn lagging_consumers_are_listed_by_urgency() {
         let refusing = ConsumerStatistics { oversized_bytes: Some(70_000), ..consumer("small", 0) };
         let parked = ConsumerStatistics { parked: true, ..consumer("left", 0) };
         let all =
             vec![consumer("new", HOUR - 1), consumer("slow", HOUR), consumer("gone", 27 * HOUR), refusing, parked];
         let topics =
             [topic("pumps", OnFull::Reject, all), topic("Live", OnFull::Reject, vec![consumer("x", 30 * HOUR)])];
-        let told = |failing: &HashSet<_>| {
-            let (_, troubles) = consumers(&topics, failing, &names());
-            troubles
+        let states = |failing: &HashSet<_>| {
+            let (_, problems) = check_consumers(&topics, failing, &names());
+            problems
                 .iter()
                 .map(|(state, about)| format!("{state} {}", about.split(' ').next().unwrap_or_default()))
                 .collect::<Vec<_>>()
         };
-        assert_eq!(told(&HashSet::new()), ["expiring gone", "refusing small", "parked left", "behind slow"]);
+        assert_eq!(states(&HashSet::new()), ["expiring gone", "refusing small", "parked left", "behind slow"]);
         // A failing endpoint is reported elsewhere, but expiring messages are still reported here.
         let failing = [(&*topics[0].key, "gone"), (&*topics[0].key, "slow")].into();
-        assert_eq!(told(&failing), ["expiring gone", "refusing small", "parked left"]);
-        let (_, troubles) = consumers(&topics, &HashSet::new(), &names());
-        let wanted =
+        assert_eq!(states(&failing), ["expiring gone", "refusing small", "parked left"]);
+        let (_, problems) = check_consumers(&topics, &HashSet::new(), &names());
+        let expected =
             "gone of pumps: 5 messages wait; the oldest is 1 d 3 h old and expires in 9 h; it is not connected";
-        assert_eq!(troubles[0].1, wanted);
+        assert_eq!(problems[0].1, expected);
     }
 
     #[test]
-    fn a_topic_that_will_refuse_messages_or_holds_some_needs_a_look() {
+    fn nearly_full_topics_and_held_messages_are_reported() {
         let held = HeldStatistics { messages: 7, ..HeldStatistics::default() };
         let holding =
             TopicStatistics { bytes: 0, held: [(1, held)].into(), ..topic("held", OnFull::Reject, Vec::new()) };
         let less = TopicStatistics { bytes: 799, ..topic("less", OnFull::Reject, Vec::new()) };
         let all =
             [holding, topic("full", OnFull::Reject, Vec::new()), topic("ring", OnFull::EvictOldest, Vec::new()), less];
-        let (summary, troubles) = topics(&all, &names());
+        let (summary, problems) = check_topics(&all, &names());
         assert_eq!(summary, "4 topics, 0 consumers, 20 messages wait (2.3 KiB)");
-        assert!(topics(&all[..1], &names()).0.starts_with("1 topic, "));
-        let wanted = [
+        assert!(check_topics(&all[..1], &names()).0.starts_with("1 topic, "));
+        let expected = [
             ("filling", "full uses 80 % of its quota; when full, it refuses messages".to_owned()),
             ("held", "held: 7 messages wait for a plugin that fails".to_owned()),
         ];
-        assert_eq!(troubles, wanted);
+        assert_eq!(problems, expected);
     }
 
     #[test]
-    fn of_many_troubles_some_are_told_and_the_others_counted() {
-        let troubles = (0..100).map(|at| ("behind", at.to_string())).collect();
-        let lines = part("consumers", (String::new(), troubles));
-        assert_eq!((lines.len(), &*lines[5].about), (6, "and 95 more"));
-        assert_eq!(part("consumers", (String::new(), Vec::new())), []);
+    fn long_problem_lists_are_truncated() {
+        let problems = (0..100).map(|at| ("behind", at.to_string())).collect();
+        let lines = section("consumers", (String::new(), problems));
+        assert_eq!((lines.len(), &*lines[5].description), (6, "and 95 more"));
+        assert_eq!(section("consumers", (String::new(), Vec::new())), []);
     }
 
     #[test]
-    fn a_store_needs_a_look_when_it_is_nearly_full_or_will_be_full_soon() {
+    fn nearly_full_or_fast_growing_store_is_reported() {
         let mut config = Config::default();
         config.store.max_bytes = 1 << 30;
         let usage = |database, available| {
             StoreUsage::new(DatabaseSize { database, free: 100 << 20, wal: 0, available: Some(available) }, &config)
         };
-        let states =
-            |usage, config: &Config| disk(usage, config, 0).1.into_iter().map(|(state, _)| state).collect::<Vec<_>>();
-        let (roomy, nearly_full) = (usage(200 << 20, 5 << 40), usage(1_000 << 20, 1 << 30));
-        assert_eq!(states(Some(roomy), &config), [""; 0]);
+        let states = |usage, config: &Config| {
+            check_disk(usage, config, 0).1.into_iter().map(|(state, _)| state).collect::<Vec<_>>()
+        };
+        let (mostly_free, nearly_full) = (usage(200 << 20, 5 << 40), usage(1_000 << 20, 1 << 30));
+        assert_eq!(states(Some(mostly_free), &config), [""; 0]);
         assert_eq!(states(Some(usage(200 << 20, 800 << 20)), &config), ["scarce"]);
         assert_eq!(states(Some(usage(800 << 20, 20 << 20)), &config), ["scarce", "filling"]);
         assert_eq!(states(Some(nearly_full), &config), ["filling"]);
-        assert_eq!(states(Some(StoreUsage { full_in: Some(FULL_SOON), ..roomy }), &config), ["filling"]);
-        assert_eq!(states(Some(StoreUsage { full_in: Some(FULL_SOON * 2), ..roomy }), &config), [""; 0]);
+        assert_eq!(states(Some(StoreUsage { full_in: Some(FULL_SOON), ..mostly_free }), &config), ["filling"]);
+        assert_eq!(states(Some(StoreUsage { full_in: Some(FULL_SOON * 2), ..mostly_free }), &config), [""; 0]);
         assert_eq!(states(None, &config), ["silent"]);
         let expected = "the database uses 100 MiB of 1.0 GiB, the disk has 5.0 TiB free; 9 % full";
-        assert_eq!(disk(Some(roomy), &config, 0).0, expected);
+        assert_eq!(check_disk(Some(mostly_free), &config, 0).0, expected);
         config.retention.when_full = FullStorePolicy::DeleteOldest;
         assert_eq!(states(Some(nearly_full), &config), [""; 0]);
         assert_eq!(states(Some(StoreUsage { used: 1 << 30, ..nearly_full }), &config), ["filling"]);
-        assert!(disk(Some(nearly_full), &config, 7).0.contains("; 7 of the oldest measurements and events"));
+        assert!(check_disk(Some(nearly_full), &config, 7).0.contains("; 7 of the oldest measurements and events"));
     }
 
     #[test]
-    fn a_refusal_is_a_trouble_for_a_while_and_then_stays_in_the_summary() {
+    fn old_refusals_move_to_the_summary() {
         let (start, tenant) = (Instant::now(), Tenant::from("edge"));
         let principal = Principal { roles: Roles::all_for_tenant(&tenant), ..Caller::internal(&tenant, "").principal };
-        let shown = |reason, after| {
+        let status_after = |reason, after| {
             let (tenant, example) = (Some(tenant.clone()), "example".to_owned());
             let summary = RefusalSummary { tenant, reason, count: 3, latest_at: start, example };
-            publications(vec![summary], &principal, &names(), start + after)
+            check_publications(vec![summary], &principal, &names(), start + after)
         };
         let about = "3 invalid_row since the start; the latest 5 s ago: example".to_owned();
-        assert_eq!(shown(RefusalReason::InvalidRow, Duration::from_secs(5)).1, [("refused", about)]);
-        let (summary, troubles) = shown(RefusalReason::InvalidRow, RECENT_REFUSAL);
+        assert_eq!(status_after(RefusalReason::InvalidRow, Duration::from_secs(5)).1, [("refused", about)]);
+        let (summary, problems) = status_after(RefusalReason::InvalidRow, RECENT_REFUSAL);
         assert!(
-            troubles.is_empty() && summary.starts_with("3 invalid_row") && summary.ends_with("example"),
+            problems.is_empty() && summary.starts_with("3 invalid_row") && summary.ends_with("example"),
             "{summary}"
         );
-        assert_eq!(shown(RefusalReason::RowWarning, Duration::ZERO).1, []);
+        assert_eq!(status_after(RefusalReason::RowWarning, Duration::ZERO).1, []);
     }
 
     #[test]
-    fn a_clock_that_was_never_set_is_noticed() {
-        assert!(clock(Duration::ZERO).is_some_and(|(_, about)| about.contains("1970-01-01")));
-        assert!(clock(CLOCK).is_none());
+    fn unset_clock_is_reported() {
+        assert!(check_clock(Duration::ZERO).is_some_and(|(_, about)| about.contains("1970-01-01")));
+        assert!(check_clock(MIN_PLAUSIBLE_TIME).is_none());
     }
 }

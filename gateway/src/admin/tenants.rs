@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use crate::access::accounts::{Account, TenantRow, TenantTable, check_tenant_name};
 use crate::access::{AuthError, DEFAULT_TENANT, Role, Roles, generate_password};
+use crate::admin::{AdminState, AdminStateExtractor};
 use crate::base::json::{InvalidInput, JsonFields};
 use crate::base::message::Tenant;
 use crate::base::{json, timestamps};
@@ -22,35 +23,38 @@ use crate::cumulocity::response::read_response;
 use crate::http::caller::{Caller, require_password_login};
 use crate::http::json_response::created;
 use crate::http::request::{PathParams, json_limits, query, read_body};
-use crate::operate::{App, AppState};
 
 const ROLE: Role = Role::TenantManagementAdmin;
 const PATH: &str = "/tidegate/v1/tenants";
 
 /// The name of a tenant's first administrator if the request specifies none.
-pub(crate) const ADMIN: &str = "admin";
+pub(crate) const DEFAULT_ADMIN_NAME: &str = "admin";
 
 /// POST `{"id", "adminName", "adminPassword"}`: creates a tenant. Only `id` is required. If there is no password, one
 /// is generated and shown only in this response.
-pub(crate) async fn create(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
-    operator(&caller)?;
+pub(crate) async fn create(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    request: Request,
+) -> Result<Response, ApiError> {
+    require_tenant_manager(&caller)?;
     let (Parts { headers, .. }, body) = request.into_parts();
     require_password_login(&headers)?;
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
-    let Wanted { tenant, admin, password } = Wanted::parse(&body, &json_limits(&app.config))?;
-    let made = if password.is_none() { Some(generate_password()) } else { None };
-    let hash = app.auth.hash(password.or_else(|| made.clone()).unwrap_or_default()).await?;
+    let NewTenantRequest { tenant, admin, password } = NewTenantRequest::parse(&body, &json_limits(&app.config))?;
+    let generated = if password.is_none() { Some(generate_password()) } else { None };
+    let hash = app.auth.hash(password.or_else(|| generated.clone()).unwrap_or_default()).await?;
     let account = Account::new(&tenant, admin, hash, Roles::all_for_tenant(&tenant))?;
     // The default tenant's lock guards the tenant count.
-    let _held = app.accounts.lock(DEFAULT_TENANT.into()).await;
+    let _guard = app.account_locks.lock(DEFAULT_TENANT.into()).await;
     let now_ms = app.clock.now_ms();
-    let statements = tenants(&app).add(&tenant, &account, now_ms).await?;
+    let statements = tenant_table(&app).add(&tenant, &account, now_ms).await?;
     app.writer.commit_rows(statements).await?;
     app.auth.put(account.row.clone()).expect("invariant: the name was checked and the hash is fresh");
     let row = TenantRow { name: tenant, created_ms: now_ms };
     let mut body = render(&caller, &row);
     body["adminName"] = account.row.name.into();
-    if let Some(password) = made {
+    if let Some(password) = generated {
         body["adminPassword"] = password.into();
     }
     Ok(([(CACHE_CONTROL, "no-store")], created(&body)).into_response())
@@ -58,43 +62,43 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
 
 /// GET: lists a page of tenants.
 pub(crate) async fn list(
-    State(app): AppState,
+    State(app): AdminStateExtractor,
     caller: Caller,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    operator(&caller)?;
+    require_tenant_manager(&caller)?;
     let query = query(&uri);
     let page = PageRequest::parse(&query)?;
-    let tenants = tenants(&app);
-    let shown = tenants.list(page.offset(), u64::from(page.size)).await?;
-    let shown = shown.iter().map(|row| render(&caller, row)).collect();
+    let tenants = tenant_table(&app);
+    let rows = tenants.list(page.offset(), u64::from(page.size)).await?;
+    let rendered = rows.iter().map(|row| render(&caller, row)).collect();
     let url = format!("{}{PATH}", caller.base_url);
-    let body = render_json_page(&url, &query, "tenants", page, shown, tenants.count().await?);
+    let body = render_json_page(&url, &query, "tenants", page, rendered, tenants.count().await?);
     Ok(read_response(&headers, "tenantcollection", body))
 }
 
 /// GET: returns one tenant.
 pub(crate) async fn get(
-    State(app): AppState,
+    State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(name): PathParams<String>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    operator(&caller)?;
-    let row = tenants(&app).get(&name.as_str().into()).await?;
+    require_tenant_manager(&caller)?;
+    let row = tenant_table(&app).get(&name.as_str().into()).await?;
     Ok(read_response(&headers, "tenant", render(&caller, &row).to_string().into_bytes()))
 }
 
 /// DELETE: removes the tenant's users and subscriptions, which stops logins and new messages. Consumers that have a
-/// token still receive their backlog. With `purge`, topics and objects are deleted too; see [`super::removed_tenants`].
+/// token still receive their backlog. With `purge`, topics and objects are deleted too; see [`super::tenant_cleanup`].
 pub(crate) async fn delete(
-    State(app): AppState,
+    State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(name): PathParams<String>,
     uri: Uri,
 ) -> Result<Response, ApiError> {
-    operator(&caller)?;
+    require_tenant_manager(&caller)?;
     let query = query(&uri);
     reject_unknown_parameters(&query, &["purge"])?;
     let purge = match parameter(&query, "purge").map(str::to_ascii_lowercase).as_deref() {
@@ -104,9 +108,9 @@ pub(crate) async fn delete(
         Some(_) => return Err(InvalidInput::new("purge", "must be true or false").into()),
     };
     let tenant = Tenant::from(name.as_str());
-    let _held = app.accounts.lock(tenant.clone()).await;
+    let _guard = app.account_locks.lock(tenant.clone()).await;
     let _subscribing = app.subscription_lock.lock().await;
-    let statements = tenants(&app).remove(&tenant, purge, app.clock.now_ms()).await?;
+    let statements = tenant_table(&app).remove(&tenant, purge, app.clock.now_ms()).await?;
     let plugins = app.registry.list(&tenant).await?;
     app.writer.delete_rows(statements).await?;
     app.auth.remove_tenant(&tenant);
@@ -123,38 +127,38 @@ pub(crate) async fn delete(
 }
 
 /// The body of a request to create a tenant.
-struct Wanted {
+struct NewTenantRequest {
     tenant: Tenant,
     admin: String,
     password: Option<String>,
 }
 
-impl Wanted {
+impl NewTenantRequest {
     fn parse(body: &[u8], limits: &json::JsonLimits) -> Result<Self, InvalidInput> {
-        let members = JsonFields::parse(body, limits)?;
-        const KNOWN: [&str; 3] = ["id", "adminName", "adminPassword"];
-        if let Some(unknown) = members.iter().find(|member| !KNOWN.contains(&&*member.name)) {
+        let fields = JsonFields::parse(body, limits)?;
+        const KNOWN_FIELDS: [&str; 3] = ["id", "adminName", "adminPassword"];
+        if let Some(unknown) = fields.iter().find(|field| !KNOWN_FIELDS.contains(&&*field.name)) {
             return Err(InvalidInput::new(&unknown.name, "is not a known field of a tenant"));
         }
-        let text = |name: &str| members.get(name).map(|raw| json::string(raw, name)).transpose();
+        let text = |name: &str| fields.get(name).map(|raw| json::string(raw, name)).transpose();
         let missing = || InvalidInput::new("", "Following mandatory fields should be included: id");
         let tenant = text("id")?.ok_or_else(missing)?;
         check_tenant_name(&tenant)?;
         Ok(Self {
             tenant: Tenant::from(&*tenant),
-            admin: text("adminName")?.map_or_else(|| ADMIN.to_owned(), Cow::into_owned),
+            admin: text("adminName")?.map_or_else(|| DEFAULT_ADMIN_NAME.to_owned(), Cow::into_owned),
             password: text("adminPassword")?.map(Cow::into_owned),
         })
     }
 }
 
 /// Only users of the default tenant may manage tenants.
-fn operator(caller: &Caller) -> Result<(), ApiError> {
+fn require_tenant_manager(caller: &Caller) -> Result<(), ApiError> {
     let principal = caller.require(ROLE)?;
     if principal.tenant.as_str() == DEFAULT_TENANT { Ok(()) } else { Err(AuthError::NotAllowed(ROLE).into()) }
 }
 
-pub(crate) fn tenants(app: &App) -> TenantTable<'_> {
+pub(crate) fn tenant_table(app: &AdminState) -> TenantTable<'_> {
     TenantTable { store: &app.store, limit: app.config.limits.tenants }
 }
 

@@ -14,6 +14,7 @@ use hyper::http::request::Parts;
 use serde::Serialize;
 use tokio::time::sleep;
 
+use crate::admin::{AdminState, AdminStateExtractor};
 use crate::base::json::InvalidInput;
 use crate::base::message::Tenant;
 use crate::base::telemetry::canaries_rolled_back;
@@ -27,27 +28,26 @@ use crate::engine::routing_table::SubscriptionRoute;
 use crate::engine::subscription_extension::{CanaryRollback, CanarySpec, PluginPosition, PluginRef, PluginSettings};
 use crate::http::caller::Caller;
 use crate::http::request::{PathParams, json_limits, read_body};
-use crate::operate::{App, AppState};
 use crate::store::{Statement, Value};
 
-const PERIOD: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// GET: returns the canary and its comparison with the current version, or the last rollback.
 pub(crate) async fn get(
-    State(app): AppState,
+    State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(id): PathParams<String>,
 ) -> Result<Response, ApiError> {
-    let route = find(&app, &caller, &id)?;
+    let route = find_route(&app, &caller, &id)?;
     if route.canary.is_none() && route.extension.rolled_back.is_none() {
         return Err(no_canary());
     }
-    Ok(rendered(&app, &caller, &route, None))
+    Ok(canary_response(&app, &caller, &route, None))
 }
 
 /// PUT: starts a canary, replacing any existing one.
 pub(crate) async fn update(
-    State(app): AppState,
+    State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(id): PathParams<String>,
     request: Request,
@@ -55,7 +55,7 @@ pub(crate) async fn update(
     let tenant = &caller.require(ROLE)?.tenant;
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
-    let before = find(&app, &caller, &id)?;
+    let before = find_route(&app, &caller, &id)?;
     let request = StartCanaryRequest::parse(&body, &json_limits(&app.config))?;
     let mut canary = request.into_canary(&before.extension, app.clock.now_ms())?;
     // Load the plugin before taking the lock, so that other requests do not wait for it.
@@ -66,53 +66,53 @@ pub(crate) async fn update(
         return Err(InvalidInput::new("version", text).into());
     }
     let _subscribing = app.subscription_lock.lock().await;
-    if !Arc::ptr_eq(&find(&app, &caller, &id)?, &before) {
+    if !Arc::ptr_eq(&find_route(&app, &caller, &id)?, &before) {
         let text = "The subscription was changed by another request. Try again.";
         return Err(ApiError::new(StatusCode::CONFLICT, "reliable-notification/Conflict", text));
     }
     loading.ensure_not_deleted([&canary.named]).await?;
-    let route = put_in_force(&app, tenant, before.with_canary(canary, instance)).await?;
-    Ok(rendered(&app, &caller, &route, before.extension.canary.as_ref()))
+    let route = store_and_activate(&app, tenant, before.with_canary(canary, instance)).await?;
+    Ok(canary_response(&app, &caller, &route, before.extension.canary.as_ref()))
 }
 
 /// DELETE: ends the canary and returns all sources to the current version.
 pub(crate) async fn delete(
-    State(app): AppState,
+    State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(id): PathParams<String>,
 ) -> Result<Response, ApiError> {
     let _subscribing = app.subscription_lock.lock().await;
-    let route = find(&app, &caller, &id)?;
+    let route = find_route(&app, &caller, &id)?;
     if route.canary.is_none() {
         return Err(no_canary());
     }
-    put_in_force(&app, &caller.principal.tenant, route.without_canary(None)).await?;
+    store_and_activate(&app, &caller.principal.tenant, route.without_canary(None)).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 /// POST: makes the canary the current version. Messages held by the old version are evaluated again.
 pub(crate) async fn promote(
-    State(app): AppState,
+    State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(id): PathParams<String>,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.principal.tenant;
     let _subscribing = app.subscription_lock.lock().await;
-    let route = find(&app, &caller, &id)?.with_canary_promoted().ok_or_else(no_canary)?;
-    let route = put_in_force(&app, tenant, route).await?;
+    let route = find_route(&app, &caller, &id)?.with_canary_promoted().ok_or_else(no_canary)?;
+    let route = store_and_activate(&app, tenant, route).await?;
     let (pipeline, tenant, id) = (app.pipeline.clone(), tenant.clone(), route.id);
     tokio::spawn(async move { pipeline.release(&tenant, [id]).await });
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 /// Rolls back canaries that fail too often. Runs until the gateway stops.
-pub(crate) async fn watch(app: Arc<App>) {
+pub(crate) async fn roll_back_failing_canaries(app: Arc<AdminState>) {
     let limits = CanaryLimits {
         min_messages: app.config.plugins.canary_messages,
         max_fault_percent: app.config.plugins.canary_fault_percent,
     };
     let stopping = app.stopping.clone();
-    while stopping.run_until_cancelled(sleep(PERIOD)).await.is_some() {
+    while stopping.run_until_cancelled(sleep(CHECK_INTERVAL)).await.is_some() {
         for route in app.routes.with_canaries() {
             if let Some(canary) = &route.canary
                 && let Some(reason) = canary.statistics().rollback_reason(limits)
@@ -123,7 +123,7 @@ pub(crate) async fn watch(app: Arc<App>) {
     }
 }
 
-async fn roll_back(app: &App, failing: &Arc<SubscriptionRoute>, reason: String) {
+async fn roll_back(app: &AdminState, failing: &Arc<SubscriptionRoute>, reason: String) {
     let tenant = &failing.topic.tenant;
     let Some(CanarySpec { named: PluginRef { plugin, version, .. }, .. }) = &failing.extension.canary else { return };
     let _subscribing = app.subscription_lock.lock().await;
@@ -132,7 +132,7 @@ async fn roll_back(app: &App, failing: &Arc<SubscriptionRoute>, reason: String) 
     }
     let rolled_back =
         CanaryRollback { plugin: plugin.clone(), version: *version, at_ms: app.clock.now_ms(), reason: reason.clone() };
-    match put_in_force(app, tenant, failing.without_canary(Some(rolled_back))).await {
+    match store_and_activate(app, tenant, failing.without_canary(Some(rolled_back))).await {
         Ok(_) => {
             canaries_rolled_back().increment(1);
             tracing::error!(%tenant, subscription = failing.id, plugin, version, reason, "canary rolled back");
@@ -142,7 +142,7 @@ async fn roll_back(app: &App, failing: &Arc<SubscriptionRoute>, reason: String) 
 }
 
 /// Checks for `ROLE` and looks up the subscription's route in the caller's tenant.
-fn find(app: &App, caller: &Caller, id: &str) -> Result<Arc<SubscriptionRoute>, ApiError> {
+fn find_route(app: &AdminState, caller: &Caller, id: &str) -> Result<Arc<SubscriptionRoute>, ApiError> {
     let tenant = &caller.require(ROLE)?.tenant;
     parse_id(id).and_then(|id| app.routes.get(tenant, id)).ok_or_else(not_found)
 }
@@ -152,8 +152,8 @@ fn no_canary() -> ApiError {
 }
 
 /// Stores the changed subscription and activates its route. The caller must hold the subscription lock.
-async fn put_in_force(
-    app: &App,
+async fn store_and_activate(
+    app: &AdminState,
     tenant: &Tenant,
     route: SubscriptionRoute,
 ) -> Result<Arc<SubscriptionRoute>, ApiError> {
@@ -174,40 +174,45 @@ async fn put_in_force(
     if app.routes.replace(route.clone()) { Ok(route) } else { Err(not_found()) }
 }
 
-fn rendered(app: &App, caller: &Caller, route: &SubscriptionRoute, replaced: Option<&CanarySpec>) -> Response {
+fn canary_response(
+    app: &AdminState,
+    caller: &Caller,
+    route: &SubscriptionRoute,
+    replaced: Option<&CanarySpec>,
+) -> Response {
     let SubscriptionRoute { extension, canary: active, .. } = route;
     let replaced = replaced.map(|canary| &canary.named);
     let canary = extension.canary.as_ref().map(|canary| {
-        let CanarySpec { place, named: PluginRef { plugin, version, settings }, share, since_ms } = canary;
-        let (version, share, place, since) = (*version, *share, *place, timestamps::format_ms(*since_ms));
-        let current = extension.plugin_at(place);
-        RenderedCanary { plugin, version, settings, share, place, since, current, replaced }
+        let CanarySpec { place: slot, named: PluginRef { plugin, version, settings }, share, since_ms } = canary;
+        let (version, share, slot, since) = (*version, *share, *slot, timestamps::format_ms(*since_ms));
+        let current = extension.plugin_at(slot);
+        RenderedCanary { plugin, version, settings, share, place: slot, since, current, replaced }
     });
     let comparison = active.as_ref().map(|active| {
         let ago = i64::try_from(active.since().elapsed().as_millis()).unwrap_or(i64::MAX);
-        Comparison::new(active.statistics(), timestamps::format_ms(app.clock.now_ms() - ago))
+        CanaryComparison::new(active.statistics(), timestamps::format_ms(app.clock.now_ms() - ago))
     });
     let rolled_back = extension.rolled_back.as_ref().map(|rolled_back| {
         let CanaryRollback { plugin, version, at_ms, reason } = rolled_back;
-        RenderedRolledBack { plugin, version: *version, at: timestamps::format_ms(*at_ms), reason }
+        RenderedRollback { plugin, version: *version, at: timestamps::format_ms(*at_ms), reason }
     });
     let link = format!("{}/tidegate/v1/subscriptions/{}/canary", caller.base_url, route.id);
-    let body = Rendered { link, canary, comparison, rolled_back };
+    let body = CanaryResponse { link, canary, comparison, rolled_back };
     let body = serde_json::to_string(&body).expect("invariant: strings and numbers serialize");
     ([(CONTENT_TYPE, "application/json")], body).into_response()
 }
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Rendered<'a> {
+struct CanaryResponse<'a> {
     #[serde(rename = "self")]
     link: String,
     #[serde(flatten)]
     canary: Option<RenderedCanary<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    comparison: Option<Comparison>,
+    comparison: Option<CanaryComparison>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    rolled_back: Option<RenderedRolledBack<'a>>,
+    rolled_back: Option<RenderedRollback<'a>>,
 }
 
 #[derive(Serialize)]
@@ -228,34 +233,34 @@ struct RenderedCanary<'a> {
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Comparison {
+struct CanaryComparison {
     since: String,
     messages: u64,
     equal: u64,
     passes_more: u64,
     drops_more: u64,
     bodies_differ: u64,
-    current: RenderedSide,
-    canary: RenderedSide,
+    current: RenderedVersionStats,
+    canary: RenderedVersionStats,
     #[serde(skip_serializing_if = "Option::is_none")]
     last_fault: Option<String>,
 }
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct RenderedSide {
+struct RenderedVersionStats {
     faults: u64,
     processor_microseconds: u64,
 }
 
-impl From<VersionStatistics> for RenderedSide {
+impl From<VersionStatistics> for RenderedVersionStats {
     fn from(VersionStatistics { faults, cpu_time }: VersionStatistics) -> Self {
         Self { faults, processor_microseconds: u64::try_from(cpu_time.as_micros()).unwrap_or(u64::MAX) }
     }
 }
 
 #[derive(Serialize)]
-struct RenderedRolledBack<'a> {
+struct RenderedRollback<'a> {
     plugin: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     version: Option<u32>,
@@ -263,9 +268,9 @@ struct RenderedRolledBack<'a> {
     reason: &'a str,
 }
 
-impl Comparison {
-    fn new(figures: CanaryStatistics, since: String) -> Self {
-        let CanaryStatistics { messages, equal, passes_more, drops_more, bodies_differ, .. } = figures;
+impl CanaryComparison {
+    fn new(stats: CanaryStatistics, since: String) -> Self {
+        let CanaryStatistics { messages, equal, passes_more, drops_more, bodies_differ, .. } = stats;
         Self {
             since,
             messages,
@@ -273,9 +278,9 @@ impl Comparison {
             passes_more,
             drops_more,
             bodies_differ,
-            current: figures.current.into(),
-            canary: figures.canary.into(),
-            last_fault: figures.last_fault.map(|fault| fault.to_string()),
+            current: stats.current.into(),
+            canary: stats.canary.into(),
+            last_fault: stats.last_fault.map(|fault| fault.to_string()),
         }
     }
 }

@@ -14,28 +14,28 @@ use crate::cumulocity::device_data::stored::id_list;
 use crate::engine::writer::{BackgroundJobError, WriteError, Writer};
 use crate::store::{Statement, Value};
 
-const PERIOD: Duration = Duration::from_secs(10);
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Delay between two commits that delete rows.
-const PAUSE: Duration = Duration::from_millis(50);
-const CHUNK: u32 = 1000;
+const DELETE_INTERVAL: Duration = Duration::from_millis(50);
+const ROWS_PER_COMMIT: u32 = 1000;
 /// How many rows of `gone`, the tombstones of deleted managed objects, are read at a time.
-const GONE: u32 = 100;
+const TOMBSTONES_PER_READ: u32 = 100;
 /// The minimum lifetime of a tombstone. A request that saw the managed object may still be waiting for its commit.
-const LINGER_SECONDS: i64 = 60;
+const TOMBSTONE_SECONDS: i64 = 60;
 const DAY_MS: i64 = 86_400_000;
 
 /// The queries for one table that is subject to retention.
-struct Table {
+struct RetentionTable {
     /// Lists the table's tenants by skipping through the index on tenant and time.
     tenants: &'static str,
     /// A tenant's objects in a time range, oldest first.
-    expired: Doomed,
+    expired: DeletionQuery,
     /// All objects of one source.
-    of_source: Doomed,
+    orphaned: DeletionQuery,
 }
 
 /// A pair of queries that select and delete objects for one reason.
-struct Doomed {
+struct DeletionQuery {
     /// `table` and `reason` are metric labels.
     table: &'static str,
     reason: &'static str,
@@ -46,9 +46,9 @@ struct Doomed {
     delete: &'static str,
 }
 
-macro_rules! doomed {
+macro_rules! deletion_query {
     ($table:literal, $reason:literal, $index:literal, $condition:expr, $order:literal) => {
-        Doomed {
+        DeletionQuery {
             table: $table,
             reason: $reason,
             select: concat!("SELECT id, time FROM ", $index, " WHERE ", $condition, $order, " LIMIT ?"),
@@ -68,16 +68,16 @@ macro_rules! table {
         table!($name, $name, $name, tenants!($name), $also)
     };
     ($name:literal, $by_source:literal, $by_tenant:literal, $tenants:expr, $also:literal) => {
-        Table {
+        RetentionTable {
             tenants: $tenants,
-            expired: doomed!(
+            expired: deletion_query!(
                 $name,
                 "expired",
                 $by_tenant,
                 concat!("tenant = ? AND time >= ? AND time < ?", $also),
                 " ORDER BY time"
             ),
-            of_source: doomed!($name, "orphaned", $by_source, "source = ?", ""),
+            orphaned: deletion_query!($name, "orphaned", $by_source, "source = ?", ""),
         }
     };
 }
@@ -94,7 +94,7 @@ macro_rules! tenants {
     };
 }
 
-const TABLES: [Table; 4] = [
+const TABLES: [RetentionTable; 4] = [
     table!(
         "measurement",
         "measurement_place",
@@ -109,67 +109,71 @@ const TABLES: [Table; 4] = [
 ];
 
 /// The background task that deletes expired and orphaned objects.
-pub struct Retention {
+pub struct RetentionTask {
     store: SqlitePool,
     writer: Writer,
     clock: Clock,
     /// The retention period of each of [`TABLES`].
-    keep_ms: [i64; TABLES.len()],
+    retention_ms: [i64; TABLES.len()],
 }
 
-impl Retention {
+impl RetentionTask {
     /// Creates the task. Nothing is deleted until [`RetentionTask::run`] is called.
     #[must_use]
     pub fn new(config: &config::RetentionConfig, store: SqlitePool, writer: Writer, clock: Clock) -> Self {
         let days = [config.measurements_days, config.events_days, config.alarms_days, config.operations_days];
-        let keep_ms = days.map(|days| i64::try_from(days).unwrap_or(i64::MAX).saturating_mul(DAY_MS));
-        Self { store, writer, clock, keep_ms }
+        let retention_ms = days.map(|days| i64::try_from(days).unwrap_or(i64::MAX).saturating_mul(DAY_MS));
+        Self { store, writer, clock, retention_ms }
     }
 
     /// Runs until `stop` is cancelled.
     pub async fn run(self, stop: CancellationToken) {
-        let rounds = async {
+        let runs = async {
             loop {
-                if let Err(error) = self.round().await {
+                if let Err(error) = self.run_once().await {
                     tracing::warn!(%error, cause = ?error, "old objects could not be deleted, trying again later");
                 }
-                tokio::time::sleep(PERIOD).await;
+                tokio::time::sleep(CHECK_INTERVAL).await;
             }
         };
         tokio::select! {
-            () = rounds => {}
+            () = runs => {}
             () = stop.cancelled() => {}
         }
     }
 
     /// Deletes everything that is currently due.
-    async fn round(&self) -> Result<(), BackgroundJobError> {
-        for (table, keep_ms) in TABLES.iter().zip(self.keep_ms) {
+    async fn run_once(&self) -> Result<(), BackgroundJobError> {
+        for (table, retention_ms) in TABLES.iter().zip(self.retention_ms) {
             let tenants: Vec<String> = sqlx::query_scalar(table.tenants).fetch_all(&self.store).await?;
             for tenant in tenants {
-                while self.expire_some(table, &tenant, keep_ms).await? {
-                    tokio::time::sleep(PAUSE).await;
+                while self.expire_chunk(table, &tenant, retention_ms).await? {
+                    tokio::time::sleep(DELETE_INTERVAL).await;
                 }
             }
         }
-        self.forget_gone().await
+        self.delete_orphans().await
     }
 
     /// Deletes the objects of deleted managed objects. Their tombstones have hidden them from queries so far.
-    async fn forget_gone(&self) -> Result<(), BackgroundJobError> {
+    async fn delete_orphans(&self) -> Result<(), BackgroundJobError> {
         let mut after = 0;
         loop {
             // `abs`, because SQLite uses the system clock, which may have gone back.
             let page = "SELECT source, abs(unixepoch() - since) > ? FROM gone WHERE source > ? ORDER BY source LIMIT ?";
-            let gone: Vec<(i64, bool)> =
-                sqlx::query_as(page).bind(LINGER_SECONDS).bind(after).bind(GONE).fetch_all(&self.store).await?;
-            let Some((last, _)) = gone.last() else { return Ok(()) };
+            let tombstones: Vec<(i64, bool)> = sqlx::query_as(page)
+                .bind(TOMBSTONE_SECONDS)
+                .bind(after)
+                .bind(TOMBSTONES_PER_READ)
+                .fetch_all(&self.store)
+                .await?;
+            let Some((last, _)) = tombstones.last() else { return Ok(()) };
             after = *last;
             let mut emptied = Vec::new();
-            for (source, is_old) in gone {
+            for (source, is_old) in tombstones {
                 for table in &TABLES {
-                    while self.delete_chunk(&table.of_source, vec![Value::Int(source)]).await? {
-                        tokio::time::sleep(PAUSE).await;
+                    while self.delete_chunk(&table.orphaned, vec![Value::Int(source)]).await? {
+                        tokio::time::sleep(DELETE_INTERVAL).await;
                     }
                 }
                 emptied.extend(is_old.then_some(source.cast_unsigned()));
@@ -182,8 +186,13 @@ impl Retention {
 
     /// Deletes one chunk of expired objects and returns whether there may be more. Reads the clock each time, since it
     /// may be set between chunks.
-    async fn expire_some(&self, table: &Table, tenant: &str, keep_ms: i64) -> Result<bool, BackgroundJobError> {
-        for older in self.clock.expired_ranges(keep_ms) {
+    async fn expire_chunk(
+        &self,
+        table: &RetentionTable,
+        tenant: &str,
+        retention_ms: i64,
+    ) -> Result<bool, BackgroundJobError> {
+        for older in self.clock.expired_ranges(retention_ms) {
             let values = vec![Value::Text(tenant.to_owned()), Value::Int(older.start), Value::Int(older.end)];
             if self.delete_chunk(&table.expired, values).await? {
                 return Ok(true);
@@ -193,8 +202,8 @@ impl Retention {
     }
 
     /// Deletes one chunk and returns whether there may be more.
-    async fn delete_chunk(&self, doomed: &Doomed, values: Vec<Value>) -> Result<bool, BackgroundJobError> {
-        let mut query = sqlx::query_scalar(doomed.select);
+    async fn delete_chunk(&self, deletion: &DeletionQuery, values: Vec<Value>) -> Result<bool, BackgroundJobError> {
+        let mut query = sqlx::query_scalar(deletion.select);
         for value in &values {
             query = match value {
                 Value::Text(text) => query.bind(text),
@@ -202,12 +211,12 @@ impl Retention {
                 Value::Null | Value::Blob(_) => query,
             };
         }
-        let ids: Vec<i64> = query.bind(CHUNK).fetch_all(&self.store).await?;
+        let ids: Vec<i64> = query.bind(ROWS_PER_COMMIT).fetch_all(&self.store).await?;
         let ids: Vec<_> = ids.into_iter().map(i64::cast_unsigned).collect();
-        self.delete(doomed.delete, values, &ids).await?;
-        metrics::counter!("tidegate_objects_deleted_total", "table" => doomed.table, "reason" => doomed.reason)
+        self.delete(deletion.delete, values, &ids).await?;
+        metrics::counter!("tidegate_objects_deleted_total", "table" => deletion.table, "reason" => deletion.reason)
             .increment(ids.len() as u64);
-        Ok(ids.len() == CHUNK as usize)
+        Ok(ids.len() == ROWS_PER_COMMIT as usize)
     }
 
     async fn delete(&self, sql: &'static str, mut values: Vec<Value>, ids: &[u64]) -> Result<(), WriteError> {
@@ -232,13 +241,13 @@ mod tests {
     use crate::store::{ObjectRow, Store};
 
     /// A store, its writer, and a retention task with a manual clock.
-    struct Place {
+    struct Fixture {
         _dir: tempfile::TempDir,
-        retention: Retention,
+        retention: RetentionTask,
     }
 
-    impl Place {
-        async fn at(now_ms: i64) -> Self {
+    impl Fixture {
+        async fn new(now_ms: i64) -> Self {
             let dir = tempfile::tempdir().unwrap();
             let Store { mut writer, readers, .. } =
                 Store::open(dir.path(), &crate::base::config::StoreConfig::default()).await.unwrap();
@@ -255,7 +264,7 @@ mod tests {
                 operations_days: 1,
                 ..Default::default()
             };
-            Self { _dir: dir, retention: Retention::new(&days, readers, writer, clock) }
+            Self { _dir: dir, retention: RetentionTask::new(&days, readers, writer, clock) }
         }
 
         async fn write(&self, change: Change) {
@@ -266,7 +275,7 @@ mod tests {
             self.write(Change { statements: vec![Statement { sql, values: Vec::new() }], ..Change::default() }).await;
         }
 
-        async fn numbers(&self, sql: &'static str) -> Vec<i64> {
+        async fn query_numbers(&self, sql: &'static str) -> Vec<i64> {
             sqlx::query_scalar(sql).fetch_all(&self.retention.store).await.unwrap()
         }
     }
@@ -277,131 +286,133 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_has_had_its_time_goes_for_every_tenant_and_table() {
-        let place = Place::at(3 * DAY_MS).await;
-        let of = |times: [i64; 4]| {
+    async fn expired_objects_are_deleted_in_every_tenant_and_table() {
+        let fixture = Fixture::new(3 * DAY_MS).await;
+        let rows_at = |times: [i64; 4]| {
             let row = |(id, (tenant, days)): (u64, (&str, i64))| row(id, tenant, days * DAY_MS);
             (1..).zip(["a", "a", "b", "c"].into_iter().zip(times)).map(row).collect::<Vec<_>>()
         };
-        place.write(Change { measurements: of([1, 2, 0, 3]), events: of([1, 2, 0, 3]), ..Change::default() }).await;
-        place
+        fixture
+            .write(Change { measurements: rows_at([1, 2, 0, 3]), events: rows_at([1, 2, 0, 3]), ..Change::default() })
+            .await;
+        fixture
             .sql(
                 "INSERT INTO alarm SELECT id, tenant, source, type, time, time, 1, 0, 0,
                  CASE id WHEN 3 THEN 'ACTIVE' ELSE 'CLEARED' END, 'MAJOR', body FROM event",
             )
             .await;
-        place.sql("INSERT INTO operation SELECT id, tenant, source, NULL, time, 'PENDING', body FROM event").await;
-        place.retention.round().await.unwrap();
-        for (sql, left) in [
+        fixture.sql("INSERT INTO operation SELECT id, tenant, source, NULL, time, 'PENDING', body FROM event").await;
+        fixture.retention.run_once().await.unwrap();
+        for (sql, remaining) in [
             ("SELECT id FROM measurement ORDER BY id", &[2, 4][..]),
             ("SELECT id FROM event ORDER BY id", &[1, 2, 4]),
             ("SELECT id FROM alarm ORDER BY id", &[2, 3, 4]),
             ("SELECT id FROM operation ORDER BY id", &[2, 4]),
         ] {
-            assert_eq!(place.numbers(sql).await, left, "{sql}");
+            assert_eq!(fixture.query_numbers(sql).await, remaining, "{sql}");
         }
-        place.retention.clock.advance(1);
-        place.retention.round().await.unwrap();
-        assert_eq!(place.numbers("SELECT id FROM measurement").await, [4], "a moment later");
+        fixture.retention.clock.advance(1);
+        fixture.retention.run_once().await.unwrap();
+        assert_eq!(fixture.query_numbers("SELECT id FROM measurement").await, [4], "a moment later");
     }
 
     #[tokio::test]
-    async fn a_clock_that_jumps_makes_nothing_old_and_time_passes_all_the_same() {
-        let place = Place::at(100 * DAY_MS).await;
-        place.write(Change { measurements: vec![row(1, "a", 100 * DAY_MS)], ..Change::default() }).await;
-        let left = async || {
-            place.retention.round().await.unwrap();
-            place.numbers("SELECT id FROM measurement ORDER BY id").await
+    async fn clock_jumps_do_not_expire_objects() {
+        let fixture = Fixture::new(100 * DAY_MS).await;
+        fixture.write(Change { measurements: vec![row(1, "a", 100 * DAY_MS)], ..Change::default() }).await;
+        let remaining = async || {
+            fixture.retention.run_once().await.unwrap();
+            fixture.query_numbers("SELECT id FROM measurement ORDER BY id").await
         };
-        place.retention.clock.jump(20_000 * DAY_MS);
-        assert_eq!(left().await, [1]);
-        place.write(Change { measurements: vec![row(2, "a", 20_100 * DAY_MS)], ..Change::default() }).await;
-        place.retention.clock.advance(DAY_MS - 1);
-        assert_eq!(left().await, [1, 2]);
-        place.retention.clock.advance(2);
-        assert!(left().await.is_empty(), "both have been stored for a day");
-        place.write(Change { measurements: vec![row(3, "a", 20_101 * DAY_MS)], ..Change::default() }).await;
-        place.retention.clock.jump(-10_000 * DAY_MS);
-        place.write(Change { measurements: vec![row(4, "a", 10_101 * DAY_MS)], ..Change::default() }).await;
-        assert_eq!(left().await, [3, 4]);
+        fixture.retention.clock.jump(20_000 * DAY_MS);
+        assert_eq!(remaining().await, [1]);
+        fixture.write(Change { measurements: vec![row(2, "a", 20_100 * DAY_MS)], ..Change::default() }).await;
+        fixture.retention.clock.advance(DAY_MS - 1);
+        assert_eq!(remaining().await, [1, 2]);
+        fixture.retention.clock.advance(2);
+        assert!(remaining().await.is_empty(), "both have been stored for a day");
+        fixture.write(Change { measurements: vec![row(3, "a", 20_101 * DAY_MS)], ..Change::default() }).await;
+        fixture.retention.clock.jump(-10_000 * DAY_MS);
+        fixture.write(Change { measurements: vec![row(4, "a", 10_101 * DAY_MS)], ..Change::default() }).await;
+        assert_eq!(remaining().await, [3, 4]);
     }
 
     #[tokio::test]
-    async fn a_commit_deletes_no_more_than_a_chunk_and_the_oldest_first() {
-        let place = Place::at(10 * DAY_MS).await;
-        let count = i64::from(CHUNK) + 5;
+    async fn one_commit_deletes_the_oldest_chunk() {
+        let fixture = Fixture::new(10 * DAY_MS).await;
+        let count = i64::from(ROWS_PER_COMMIT) + 5;
         // Lower ids have later times.
         let rows = (1..=count).map(|id| row(id.cast_unsigned(), "a", count - id)).collect();
-        place.write(Change { measurements: rows, ..Change::default() }).await;
-        assert!(place.retention.expire_some(&TABLES[0], "a", DAY_MS).await.unwrap());
-        assert_eq!(place.numbers("SELECT id FROM measurement ORDER BY id").await, [1, 2, 3, 4, 5]);
-        place.retention.round().await.unwrap();
-        assert_eq!(place.numbers("SELECT count(*) FROM measurement").await, [0]);
+        fixture.write(Change { measurements: rows, ..Change::default() }).await;
+        assert!(fixture.retention.expire_chunk(&TABLES[0], "a", DAY_MS).await.unwrap());
+        assert_eq!(fixture.query_numbers("SELECT id FROM measurement ORDER BY id").await, [1, 2, 3, 4, 5]);
+        fixture.retention.run_once().await.unwrap();
+        assert_eq!(fixture.query_numbers("SELECT count(*) FROM measurement").await, [0]);
     }
 
     #[tokio::test]
-    async fn objects_go_with_their_managed_object_which_is_remembered_for_a_while() {
-        let place = Place::at(0).await;
-        place.sql("INSERT INTO managed_object VALUES (7, 'a', NULL, 0, 0, x''), (8, 'a', NULL, 0, 0, x'')").await;
+    async fn orphans_are_deleted_while_the_tombstone_lasts() {
+        let fixture = Fixture::new(0).await;
+        fixture.sql("INSERT INTO managed_object VALUES (7, 'a', NULL, 0, 0, x''), (8, 'a', NULL, 0, 0, x'')").await;
         let other = ObjectRow { source: 8, ..row(2, "a", 0) };
-        place
+        fixture
             .write(Change {
                 measurements: vec![row(1, "a", 0), other],
                 events: vec![row(3, "a", 0)],
                 ..Change::default()
             })
             .await;
-        place.sql("DELETE FROM managed_object WHERE id = 7").await;
-        place.retention.round().await.unwrap();
-        assert_eq!(place.numbers("SELECT id FROM measurement").await, [2]);
-        assert_eq!(place.numbers("SELECT count(*) FROM event").await, [0]);
-        assert_eq!(place.numbers("SELECT source FROM gone").await, [7]);
-        place.write(Change { measurements: vec![row(4, "a", 0)], ..Change::default() }).await;
-        place.sql("UPDATE gone SET since = since - 100").await;
-        place.retention.round().await.unwrap();
-        assert_eq!(place.numbers("SELECT id FROM measurement").await, [2], "a late measurement is deleted too");
-        assert_eq!(place.numbers("SELECT count(*) FROM gone").await, [0]);
+        fixture.sql("DELETE FROM managed_object WHERE id = 7").await;
+        fixture.retention.run_once().await.unwrap();
+        assert_eq!(fixture.query_numbers("SELECT id FROM measurement").await, [2]);
+        assert_eq!(fixture.query_numbers("SELECT count(*) FROM event").await, [0]);
+        assert_eq!(fixture.query_numbers("SELECT source FROM gone").await, [7]);
+        fixture.write(Change { measurements: vec![row(4, "a", 0)], ..Change::default() }).await;
+        fixture.sql("UPDATE gone SET since = since - 100").await;
+        fixture.retention.run_once().await.unwrap();
+        assert_eq!(fixture.query_numbers("SELECT id FROM measurement").await, [2], "a late measurement is deleted too");
+        assert_eq!(fixture.query_numbers("SELECT count(*) FROM gone").await, [0]);
 
-        place.sql("INSERT INTO gone VALUES (9, unixepoch() + 100)").await;
-        place.retention.round().await.unwrap();
-        assert_eq!(place.numbers("SELECT count(*) FROM gone").await, [0], "the clock has gone back since");
+        fixture.sql("INSERT INTO gone VALUES (9, unixepoch() + 100)").await;
+        fixture.retention.run_once().await.unwrap();
+        assert_eq!(fixture.query_numbers("SELECT count(*) FROM gone").await, [0], "the clock has gone back since");
     }
 
     #[tokio::test]
-    async fn a_managed_object_that_goes_during_a_round_is_remembered_until_its_objects_are_gone() {
-        let place = Place::at(0).await;
+    async fn tombstone_added_during_a_run_is_kept() {
+        let fixture = Fixture::new(0).await;
         let events = vec![ObjectRow { source: 3, ..row(2, "a", 0) }];
-        place.write(Change { measurements: vec![row(1, "a", 0)], events, ..Change::default() }).await;
-        place.sql("INSERT INTO gone VALUES (7, unixepoch() - 100)").await;
-        place
+        fixture.write(Change { measurements: vec![row(1, "a", 0)], events, ..Change::default() }).await;
+        fixture.sql("INSERT INTO gone VALUES (7, unixepoch() - 100)").await;
+        fixture
             .sql(
                 "CREATE TRIGGER meanwhile AFTER DELETE ON measurement
                  BEGIN INSERT INTO gone VALUES (3, unixepoch() + 1); END",
             )
             .await;
-        place.retention.round().await.unwrap();
-        assert_eq!(place.numbers("SELECT source FROM gone").await, [3]);
-        place.retention.round().await.unwrap();
-        assert_eq!(place.numbers("SELECT count(*) FROM event").await, [0]);
+        fixture.retention.run_once().await.unwrap();
+        assert_eq!(fixture.query_numbers("SELECT source FROM gone").await, [3]);
+        fixture.retention.run_once().await.unwrap();
+        assert_eq!(fixture.query_numbers("SELECT count(*) FROM event").await, [0]);
     }
 
     #[tokio::test]
-    async fn an_alarm_that_is_reopened_after_it_was_selected_stays() {
-        let place = Place::at(3 * DAY_MS).await;
-        place.sql("INSERT INTO alarm VALUES (1, 'a', 7, 't', 0, 0, 1, 0, 0, 'ACTIVE', 'MAJOR', x'')").await;
-        place.sql("INSERT INTO alarm VALUES (2, 'a', 7, 't', 0, 0, 1, 0, 0, 'CLEARED', 'MAJOR', x'')").await;
+    async fn alarm_reopened_after_selection_is_kept() {
+        let fixture = Fixture::new(3 * DAY_MS).await;
+        fixture.sql("INSERT INTO alarm VALUES (1, 'a', 7, 't', 0, 0, 1, 0, 0, 'ACTIVE', 'MAJOR', x'')").await;
+        fixture.sql("INSERT INTO alarm VALUES (2, 'a', 7, 't', 0, 0, 1, 0, 0, 'CLEARED', 'MAJOR', x'')").await;
         let values = vec![Value::Text("a".to_owned()), Value::Int(0), Value::Int(DAY_MS)];
-        place.retention.delete(TABLES[2].expired.delete, values, &[1, 2]).await.unwrap();
-        assert_eq!(place.numbers("SELECT id FROM alarm").await, [1]);
+        fixture.retention.delete(TABLES[2].expired.delete, values, &[1, 2]).await.unwrap();
+        assert_eq!(fixture.query_numbers("SELECT id FROM alarm").await, [1]);
     }
 
     #[tokio::test]
-    async fn a_deletion_looks_at_no_rows_but_those_that_it_names() {
-        let place = Place::at(0).await;
-        for doomed in TABLES.iter().flat_map(|table| [&table.expired, &table.of_source]) {
-            let plan = sqlx::query_as(sqlx::AssertSqlSafe(format!("EXPLAIN QUERY PLAN {}", doomed.delete)));
-            let (.., first): (i64, i64, i64, String) = plan.fetch_one(&place.retention.store).await.unwrap();
-            assert_eq!(first, format!("SEARCH {} USING INTEGER PRIMARY KEY (rowid=?)", doomed.table));
+    async fn deletions_use_the_primary_key() {
+        let fixture = Fixture::new(0).await;
+        for deletion in TABLES.iter().flat_map(|table| [&table.expired, &table.orphaned]) {
+            let plan = sqlx::query_as(sqlx::AssertSqlSafe(format!("EXPLAIN QUERY PLAN {}", deletion.delete)));
+            let (.., first): (i64, i64, i64, String) = plan.fetch_one(&fixture.retention.store).await.unwrap();
+            assert_eq!(first, format!("SEARCH {} USING INTEGER PRIMARY KEY (rowid=?)", deletion.table));
         }
     }
 }

@@ -21,19 +21,19 @@ use crate::engine::writer::{BackgroundJobError, Writer};
 use crate::ngsi::subscriptions::is_notification_queue;
 use crate::ngsi::tenants::NgsiTenantData;
 
-const PERIOD: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay after a failed run.
-const RETRY: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// Delay between two commits that delete objects.
-const PAUSE: Duration = Duration::from_millis(50);
-const CHUNK: u32 = 1000;
+const DELETE_INTERVAL: Duration = Duration::from_millis(50);
+const OBJECTS_PER_COMMIT: u32 = 1000;
 /// Messages accepted before the removal may still be written for this long.
-const TURN_MS: i64 = 5_000;
+const WRITE_GRACE_MS: i64 = 5_000;
 /// Requests authenticated before the removal may still arrive for this long.
-const REQUEST_MS: i64 = 600_000;
+const REQUEST_GRACE_MS: i64 = 600_000;
 
 /// The background task that deletes the remaining data of removed tenants.
-pub struct Removal {
+pub struct TenantCleanup {
     /// Read connections.
     pub store: SqlitePool,
     /// Commits the deletions.
@@ -50,52 +50,52 @@ pub struct Removal {
     pub clock: Clock,
 }
 
-impl Removal {
+impl TenantCleanup {
     /// Runs until `stop` is cancelled.
     pub async fn run(self, stop: CancellationToken) {
-        let mut pause = PERIOD;
-        while stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
-            pause = match stop.run_until_cancelled(self.round()).await {
+        let mut delay = CHECK_INTERVAL;
+        while stop.run_until_cancelled(tokio::time::sleep(delay)).await.is_some() {
+            delay = match stop.run_until_cancelled(self.clean_up_all()).await {
                 Some(Err(error)) => {
                     tracing::warn!(%error, cause = ?error, "the data of removed tenants could not be deleted");
-                    RETRY
+                    RETRY_INTERVAL
                 }
-                _ => PERIOD,
+                _ => CHECK_INTERVAL,
             };
         }
     }
 
-    async fn round(&self) -> Result<(), BackgroundJobError> {
+    async fn clean_up_all(&self) -> Result<(), BackgroundJobError> {
         for tenant in accounts::pending_tenant_cleanups(&self.store).await? {
-            self.delete(&tenant).await?;
+            self.clean_up_tenant(&tenant).await?;
         }
         Ok(())
     }
 
-    async fn delete(&self, tenant: &RemovedTenant) -> Result<(), BackgroundJobError> {
+    async fn clean_up_tenant(&self, tenant: &RemovedTenant) -> Result<(), BackgroundJobError> {
         let now_ms = self.clock.now_ms();
         // If the clock has gone back past the removal, count from the gateway's start instead.
         let removed_ms = if tenant.removed_ms > now_ms { now_ms - self.clock.running_ms() } else { tenant.removed_ms };
-        let is_past = |ms| removed_ms < self.clock.expiry_cutoff_ms(ms);
+        let has_elapsed = |ms| removed_ms < self.clock.expiry_cutoff_ms(ms);
         let topics = self.topics.statistics(Some(&tenant.name));
         for topic in &topics {
             // The queue of an NGSI-LD subscription is deleted with the subscription.
             let is_obsolete = tenant.purge || is_notification_queue(&topic.key);
             for consumer in &topic.consumers {
-                if is_obsolete || (consumer.backlog_messages == 0 && is_past(TURN_MS)) {
+                if is_obsolete || (consumer.backlog_messages == 0 && has_elapsed(WRITE_GRACE_MS)) {
                     self.writer.unsubscribe(topic.key.clone(), &consumer.name).await?;
                 }
             }
         }
         if tenant.purge {
             while self.delete_objects(tenant).await? {
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(DELETE_INTERVAL).await;
             }
             self.streams.purge_tenant(tenant.name.as_str()).await?;
             self.ngsi.purge(&tenant.name).await?;
         }
-        if topics.is_empty() && is_past(REQUEST_MS) {
-            self.forget(tenant).await?;
+        if topics.is_empty() && has_elapsed(REQUEST_GRACE_MS) {
+            self.finish_removal(tenant).await?;
         }
         Ok(())
     }
@@ -104,7 +104,7 @@ impl Removal {
     async fn delete_objects(&self, tenant: &RemovedTenant) -> Result<bool, BackgroundJobError> {
         let ids: Vec<i64> = sqlx::query_scalar("SELECT id FROM managed_object WHERE tenant = ? LIMIT ?")
             .bind(tenant.name.as_str())
-            .bind(CHUNK)
+            .bind(OBJECTS_PER_COMMIT)
             .fetch_all(&self.store)
             .await?;
         let ids: Vec<u64> = ids.into_iter().map(i64::cast_unsigned).collect();
@@ -116,7 +116,7 @@ impl Removal {
         Ok(true)
     }
 
-    async fn forget(&self, tenant: &RemovedTenant) -> Result<(), BackgroundJobError> {
+    async fn finish_removal(&self, tenant: &RemovedTenant) -> Result<(), BackgroundJobError> {
         for key in self.topics.with_settings(&tenant.name) {
             self.writer.set_topic(key, TopicSettings::default()).await?;
         }
@@ -140,7 +140,7 @@ mod tests {
     const OBJECTS: u64 = 1_500;
 
     /// Sets up a newly removed tenant with objects and settings, and a second tenant.
-    async fn removal(dir: &std::path::Path, rest: &'static str) -> Removal {
+    async fn set_up(dir: &std::path::Path, rest: &'static str) -> TenantCleanup {
         let Store { mut writer, readers, .. } =
             Store::open(dir, &crate::base::config::StoreConfig::default()).await.unwrap();
         let clock = Clock::manual(REMOVED_MS);
@@ -155,73 +155,73 @@ mod tests {
         let logs = SqliteLogs::open(readers.clone(), writer.clone(), clock.clone(), 1 << 20, stop).await.unwrap();
         let streams = Arc::new(StreamRegistry::load(&readers, writer.clone(), logs, 1 << 20).await.unwrap());
         let ngsi = Arc::new(NgsiTenantData::new(readers.clone(), writer.clone()));
-        let removal = Removal { store: readers, writer, topics, sources, streams, ngsi, clock };
-        removal.sql("INSERT INTO tenant(name, created, removed) VALUES ('gone', 0, 1000000)").await;
-        removal.sql(rest).await;
-        removal
+        let cleanup = TenantCleanup { store: readers, writer, topics, sources, streams, ngsi, clock };
+        cleanup.sql("INSERT INTO tenant(name, created, removed) VALUES ('gone', 0, 1000000)").await;
+        cleanup.sql(rest).await;
+        cleanup
             .sql(
                 "WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n WHERE i < 1600)
                  INSERT INTO managed_object SELECT i, iif(i > 1500, 'other', 'gone'), NULL, 0, 0, x'' FROM n",
             )
             .await;
-        (1..=OBJECTS).for_each(|id| removal.sources.insert(&"gone".into(), id, None));
+        (1..=OBJECTS).for_each(|id| cleanup.sources.insert(&"gone".into(), id, None));
         let key = TopicKey { tenant: "gone".into(), name: "s".into(), non_persistent: false };
         let settings = TopicSettings { quota_bytes: Some(7), ..TopicSettings::default() };
-        removal.writer.set_topic(Arc::new(key), settings).await.unwrap();
-        removal.writer.set_tenant("gone".into(), settings).await.unwrap();
-        removal
+        cleanup.writer.set_topic(Arc::new(key), settings).await.unwrap();
+        cleanup.writer.set_tenant("gone".into(), settings).await.unwrap();
+        cleanup
     }
 
-    impl Removal {
+    impl TenantCleanup {
         async fn sql(&self, sql: &'static str) {
             let statements = vec![Statement { sql, values: Vec::new() }];
             self.writer.commit_rows(statements).await.unwrap();
         }
 
-        async fn number(&self, sql: &'static str) -> i64 {
+        async fn query_number(&self, sql: &'static str) -> i64 {
             sqlx::query_scalar(sql).fetch_one(&self.store).await.unwrap()
         }
     }
 
     #[tokio::test]
-    async fn objects_are_purged_a_chunk_at_a_time_and_those_of_others_stay() {
+    async fn purge_deletes_only_the_tenants_objects_in_batches() {
         let dir = tempfile::tempdir().unwrap();
-        let removal = removal(dir.path(), "UPDATE tenant SET rest = 2 WHERE name = 'gone'").await;
-        let tenant = accounts::pending_tenant_cleanups(&removal.store).await.unwrap().remove(0);
-        assert!(removal.delete_objects(&tenant).await.unwrap());
-        assert_eq!(removal.number("SELECT count(*) FROM managed_object WHERE tenant = 'gone'").await, 500);
-        removal.round().await.unwrap();
-        assert_eq!(removal.number("SELECT count(*) FROM managed_object").await, 100);
-        assert_eq!(removal.sources.counts(&"gone".into()).objects, 0);
-        assert_eq!(removal.number("SELECT count(*) FROM gone").await, 1_500, "their data is queued for deletion");
+        let cleanup = set_up(dir.path(), "UPDATE tenant SET rest = 2 WHERE name = 'gone'").await;
+        let tenant = accounts::pending_tenant_cleanups(&cleanup.store).await.unwrap().remove(0);
+        assert!(cleanup.delete_objects(&tenant).await.unwrap());
+        assert_eq!(cleanup.query_number("SELECT count(*) FROM managed_object WHERE tenant = 'gone'").await, 500);
+        cleanup.clean_up_all().await.unwrap();
+        assert_eq!(cleanup.query_number("SELECT count(*) FROM managed_object").await, 100);
+        assert_eq!(cleanup.sources.counts(&"gone".into()).objects, 0);
+        assert_eq!(cleanup.query_number("SELECT count(*) FROM gone").await, 1_500, "their data is queued for deletion");
     }
 
     #[tokio::test]
-    async fn a_tenant_is_settled_when_no_request_can_be_on_its_way() {
+    async fn removal_finishes_after_the_request_grace_period() {
         let dir = tempfile::tempdir().unwrap();
-        let removal = removal(dir.path(), "UPDATE tenant SET rest = 1 WHERE name = 'gone'").await;
-        removal.clock.advance(REQUEST_MS);
-        removal.round().await.unwrap();
-        assert_eq!(removal.topics.with_settings(&"gone".into()).len(), 1);
-        removal.clock.advance(1);
-        removal.round().await.unwrap();
-        assert_eq!(removal.topics.with_settings(&"gone".into()), []);
-        assert_eq!(removal.topics.tenant_settings(&"gone".into()), TopicSettings::default());
-        assert!(accounts::pending_tenant_cleanups(&removal.store).await.unwrap().is_empty());
-        assert_eq!(removal.number("SELECT count(*) FROM managed_object").await, 1_600, "objects stay");
+        let cleanup = set_up(dir.path(), "UPDATE tenant SET rest = 1 WHERE name = 'gone'").await;
+        cleanup.clock.advance(REQUEST_GRACE_MS);
+        cleanup.clean_up_all().await.unwrap();
+        assert_eq!(cleanup.topics.with_settings(&"gone".into()).len(), 1);
+        cleanup.clock.advance(1);
+        cleanup.clean_up_all().await.unwrap();
+        assert_eq!(cleanup.topics.with_settings(&"gone".into()), []);
+        assert_eq!(cleanup.topics.tenant_settings(&"gone".into()), TopicSettings::default());
+        assert!(accounts::pending_tenant_cleanups(&cleanup.store).await.unwrap().is_empty());
+        assert_eq!(cleanup.query_number("SELECT count(*) FROM managed_object").await, 1_600, "objects stay");
     }
 
     #[tokio::test]
-    async fn a_clock_that_goes_back_keeps_no_removed_tenant() {
+    async fn removal_finishes_even_if_the_clock_goes_back() {
         let dir = tempfile::tempdir().unwrap();
-        let removal = removal(dir.path(), "UPDATE tenant SET rest = 1 WHERE name = 'gone'").await;
-        removal.clock.jump(-REMOVED_MS / 2);
-        removal.clock.advance(REQUEST_MS / 2);
-        removal.round().await.unwrap();
-        assert_eq!(accounts::pending_tenant_cleanups(&removal.store).await.unwrap().len(), 1);
-        removal.clock.jump(-REMOVED_MS / 2);
-        removal.clock.advance(REQUEST_MS / 2 + 1);
-        removal.round().await.unwrap();
-        assert!(accounts::pending_tenant_cleanups(&removal.store).await.unwrap().is_empty());
+        let cleanup = set_up(dir.path(), "UPDATE tenant SET rest = 1 WHERE name = 'gone'").await;
+        cleanup.clock.jump(-REMOVED_MS / 2);
+        cleanup.clock.advance(REQUEST_GRACE_MS / 2);
+        cleanup.clean_up_all().await.unwrap();
+        assert_eq!(accounts::pending_tenant_cleanups(&cleanup.store).await.unwrap().len(), 1);
+        cleanup.clock.jump(-REMOVED_MS / 2);
+        cleanup.clock.advance(REQUEST_GRACE_MS / 2 + 1);
+        cleanup.clean_up_all().await.unwrap();
+        assert!(accounts::pending_tenant_cleanups(&cleanup.store).await.unwrap().is_empty());
     }
 }

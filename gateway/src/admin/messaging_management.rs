@@ -9,9 +9,12 @@ use axum::response::{IntoResponse, Response};
 use hyper::{StatusCode, Uri};
 use serde_json::{Value, json};
 
-use super::reply::part;
-use super::topics::{default_of, existing, key, of_tenant, readable, rounded, subscriptions};
+use super::pagination::paginate;
+use super::topics::{
+    authorize_read, defaults_key, list_topics, resolve_tenant, round_to_hundredths, subscriptions_for, topic_key,
+};
 use crate::access::{AuthError, Role};
+use crate::admin::{AdminState, AdminStateExtractor};
 use crate::base::message::Tenant;
 use crate::base::timestamps;
 use crate::cumulocity::error::ApiError;
@@ -20,29 +23,28 @@ use crate::engine::backlog::{ConsumerStatistics, TopicKey, TopicStatistics};
 use crate::http::caller::Caller;
 use crate::http::json_response::ok;
 use crate::http::request::{PathParams, parameter, query};
-use crate::operate::{App, AppState};
 
 /// The namespace of Notifications 2.0.
 const NAMESPACE: &str = "relnotif";
 
 /// GET: lists the namespaces.
 pub(crate) async fn namespaces(
-    State(app): AppState,
+    State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(tenant): PathParams<String>,
 ) -> Result<Response, ApiError> {
-    readable(&app, &caller, Some(&tenant)).await?;
+    authorize_read(&app, &caller, Some(&tenant)).await?;
     Ok(ok(&json!({"namespaces": [{"name": NAMESPACE}]})))
 }
 
 /// GET: returns a namespace's counts. Each topic with subscriptions has one publisher, the gateway.
 pub(crate) async fn namespace(
-    State(app): AppState,
+    State(app): AdminStateExtractor,
     caller: Caller,
     PathParams((tenant, namespace)): PathParams<(String, String)>,
 ) -> Result<Response, ApiError> {
-    let tenant = readable_in(&app, &caller, &tenant, &namespace).await?;
-    let topics = of_tenant(&app, &tenant, "");
+    let tenant = authorize_namespace(&app, &caller, &tenant, &namespace).await?;
+    let topics = list_topics(&app, &tenant, "");
     let subscribers: usize =
         topics.keys().filter_map(|key| app.topics.get(key)).map(|topic| topic.consumer_count()).sum();
     Ok(ok(&json!({
@@ -54,66 +56,73 @@ pub(crate) async fn namespace(
 
 /// GET: returns the default policy for topics without their own settings.
 pub(crate) async fn policies(
-    State(app): AppState,
+    State(app): AdminStateExtractor,
     caller: Caller,
     PathParams((tenant, namespace)): PathParams<(String, String)>,
 ) -> Result<Response, ApiError> {
-    let tenant = readable_in(&app, &caller, &tenant, &namespace).await?;
-    let policy = app.topics.policy(&default_of(&tenant));
+    let tenant = authorize_namespace(&app, &caller, &tenant, &namespace).await?;
+    let policy = app.topics.policy(&defaults_key(&tenant));
     Ok(ok(&json!({"backlogQuota": {"limit": policy.quota_bytes}, "messageTTL": policy.ttl_seconds})))
 }
 
 /// GET: lists a page of the topics whose name contains `name`.
 pub(crate) async fn topics(
-    State(app): AppState,
+    State(app): AdminStateExtractor,
     caller: Caller,
     PathParams((tenant, namespace)): PathParams<(String, String)>,
     uri: Uri,
 ) -> Result<Response, ApiError> {
-    let tenant = readable_in(&app, &caller, &tenant, &namespace).await?;
+    let tenant = authorize_namespace(&app, &caller, &tenant, &namespace).await?;
     let query = query(&uri);
     let page = PageRequest::parse(&query)?;
-    let topics = of_tenant(&app, &tenant, parameter(&query, "name").unwrap_or_default());
-    let shown: Vec<_> = part(topics.keys(), page).map(|key| topic(&app, key)).collect();
-    Ok(ok(&json!({"topics": shown, "pageStatistics": statistics(page, topics.len())})))
+    let topics = list_topics(&app, &tenant, parameter(&query, "name").unwrap_or_default());
+    let rendered: Vec<_> = paginate(topics.keys(), page).map(|key| render_topic(&app, key)).collect();
+    Ok(ok(&json!({"topics": rendered, "pageStatistics": page_statistics(page, topics.len())})))
 }
 
 /// GET: returns one topic.
 pub(crate) async fn get(
-    State(app): AppState,
+    State(app): AdminStateExtractor,
     caller: Caller,
     PathParams((tenant, namespace, name, persistence)): PathParams<(String, String, String, String)>,
 ) -> Result<Response, ApiError> {
-    let tenant = readable_in(&app, &caller, &tenant, &namespace).await?;
-    let key = known(&app, &tenant, &persistence, &name)?;
-    Ok(ok(&topic(&app, &key)))
+    let tenant = authorize_namespace(&app, &caller, &tenant, &namespace).await?;
+    let key = existing_topic(&app, &tenant, &persistence, &name)?;
+    Ok(ok(&render_topic(&app, &key)))
 }
 
 /// GET: lists a page of a topic's subscribers whose name contains `name`.
 pub(crate) async fn subscribers(
-    State(app): AppState,
+    State(app): AdminStateExtractor,
     caller: Caller,
     PathParams((tenant, namespace, topic, persistence)): PathParams<(String, String, String, String)>,
     uri: Uri,
 ) -> Result<Response, ApiError> {
-    let tenant = readable_in(&app, &caller, &tenant, &namespace).await?;
-    let key = known(&app, &tenant, &persistence, &topic)?;
+    let tenant = authorize_namespace(&app, &caller, &tenant, &namespace).await?;
+    let key = existing_topic(&app, &tenant, &persistence, &topic)?;
     let query = query(&uri);
     let page = PageRequest::parse(&query)?;
     let name = parameter(&query, "name").unwrap_or_default();
     let mut consumers = Vec::new();
-    if let Some(figures) = app.topics.topic_statistics(&key) {
-        let quota = figures.policy.quota_bytes;
-        consumers.extend(figures.consumers.into_iter().filter(|one| one.name.contains(name)).map(|one| (one, quota)));
+    if let Some(stats) = app.topics.topic_statistics(&key) {
+        let quota = stats.policy.quota_bytes;
+        consumers.extend(
+            stats
+                .consumers
+                .into_iter()
+                .filter(|consumer| consumer.name.contains(name))
+                .map(|consumer| (consumer, quota)),
+        );
     }
-    let shown: Vec<_> = part(&consumers, page).map(|(consumer, quota)| subscriber(consumer, *quota)).collect();
-    Ok(ok(&json!({"subscribers": shown, "pageStatistics": statistics(page, consumers.len())})))
+    let rendered: Vec<_> =
+        paginate(&consumers, page).map(|(consumer, quota)| render_subscriber(consumer, *quota)).collect();
+    Ok(ok(&json!({"subscribers": rendered, "pageStatistics": page_statistics(page, consumers.len())})))
 }
 
 /// DELETE: removes a subscriber, like `POST /notification2/unsubscribe` but without a token. Allowed for users who
 /// could create that token, and for tenant managers.
 pub(crate) async fn unsubscribe(
-    State(app): AppState,
+    State(app): AdminStateExtractor,
     caller: Caller,
     PathParams((tenant, namespace, topic, persistence, name)): PathParams<(String, String, String, String, String)>,
 ) -> Result<Response, ApiError> {
@@ -124,9 +133,9 @@ pub(crate) async fn unsubscribe(
             return Err(AuthError::NotAllowed(Role::TenantManagementAdmin).into());
         }
     }
-    let tenant = existing(&app, &caller, Some(&tenant)).await?;
+    let tenant = resolve_tenant(&app, &caller, Some(&tenant)).await?;
     check_namespace(&namespace)?;
-    let key = key(&tenant, &persistence, &topic)?;
+    let key = topic_key(&tenant, &persistence, &topic)?;
     if key.is_subscription_owned() && app.topics.get(&key).is_some() {
         let message =
             "This consumer is a part of the gateway: delete its NGSI-LD subscription, or switch ngsi.mirror off.";
@@ -142,8 +151,13 @@ pub(crate) async fn unsubscribe(
     }
 }
 
-async fn readable_in(app: &App, caller: &Caller, tenant: &str, namespace: &str) -> Result<Tenant, ApiError> {
-    let tenant = readable(app, caller, Some(tenant)).await?;
+async fn authorize_namespace(
+    app: &AdminState,
+    caller: &Caller,
+    tenant: &str,
+    namespace: &str,
+) -> Result<Tenant, ApiError> {
+    let tenant = authorize_read(app, caller, Some(tenant)).await?;
     check_namespace(namespace).map(|()| tenant)
 }
 
@@ -155,50 +169,50 @@ fn check_namespace(namespace: &str) -> Result<(), ApiError> {
 }
 
 /// Resolves a path to a topic. Returns 404 unless the topic has subscriptions or consumers.
-fn known(app: &App, tenant: &Tenant, persistence: &str, name: &str) -> Result<Arc<TopicKey>, ApiError> {
-    let key = key(tenant, persistence, name)?;
-    if app.topics.contains(&key) || !subscriptions(app, &key).is_empty() {
+fn existing_topic(app: &AdminState, tenant: &Tenant, persistence: &str, name: &str) -> Result<Arc<TopicKey>, ApiError> {
+    let key = topic_key(tenant, persistence, name)?;
+    if app.topics.contains(&key) || !subscriptions_for(app, &key).is_empty() {
         return Ok(key);
     }
     Err(ApiError::not_found("reliable-notification", format!("There is no {persistence} topic '{name}'.")))
 }
 
-fn topic(app: &App, key: &Arc<TopicKey>) -> Value {
-    let figures = app.topics.topic_statistics(key);
-    let figure = |of: fn(&TopicStatistics) -> f64| figures.as_ref().map_or(0.0, of);
-    let number = |of: fn(&TopicStatistics) -> u64| figures.as_ref().map_or(0, of);
+fn render_topic(app: &AdminState, key: &Arc<TopicKey>) -> Value {
+    let stats = app.topics.topic_statistics(key);
+    let float_stat = |getter: fn(&TopicStatistics) -> f64| stats.as_ref().map_or(0.0, getter);
+    let int_stat = |getter: fn(&TopicStatistics) -> u64| stats.as_ref().map_or(0, getter);
     json!({
         "name": key.name,
-        "msgRateIn": rounded(figure(|topic| topic.rate_in)),
-        "msgRateOut": rounded(figure(|topic| topic.rate_out)),
-        "subscribers": number(|topic| topic.consumers.len() as u64),
-        "activeSubscribers": number(|topic| topic.consumers.iter().filter(|one| one.clients > 0).count() as u64),
-        "backlogSize": number(|topic| topic.bytes),
-        "backlogUsagePercentage": figure(|topic| percentage(topic.bytes, topic.policy.quota_bytes)),
-        "unackMsgBacklog": number(|topic| topic.consumers.iter().map(|one| one.backlog_messages).sum()),
+        "msgRateIn": round_to_hundredths(float_stat(|topic| topic.rate_in)),
+        "msgRateOut": round_to_hundredths(float_stat(|topic| topic.rate_out)),
+        "subscribers": int_stat(|topic| topic.consumers.len() as u64),
+        "activeSubscribers": int_stat(|topic| topic.consumers.iter().filter(|consumer| consumer.clients > 0).count() as u64),
+        "backlogSize": int_stat(|topic| topic.bytes),
+        "backlogUsagePercentage": float_stat(|topic| percentage(topic.bytes, topic.policy.quota_bytes)),
+        "unackMsgBacklog": int_stat(|topic| topic.consumers.iter().map(|consumer| consumer.backlog_messages).sum()),
     })
 }
 
-fn subscriber(consumer: &ConsumerStatistics, quota_bytes: u64) -> Value {
-    let mut shown = json!({
+fn render_subscriber(consumer: &ConsumerStatistics, quota_bytes: u64) -> Value {
+    let mut rendered = json!({
         "name": consumer.name,
         "activeClients": consumer.clients,
-        "messageAckRate": rounded(consumer.ack_rate),
+        "messageAckRate": round_to_hundredths(consumer.ack_rate),
         "unackMsgBacklog": consumer.backlog_messages,
         "backlogUsagePercentage": percentage(consumer.backlog_bytes, quota_bytes),
     });
     if let Some(ms) = consumer.last_ack_ms {
-        shown["lastAcknowledgeTimestamp"] = timestamps::format_ms(ms).into();
+        rendered["lastAcknowledgeTimestamp"] = timestamps::format_ms(ms).into();
     }
-    shown
+    rendered
 }
 
 #[expect(clippy::cast_precision_loss, reason = "the result is rounded to two decimals")]
 fn percentage(bytes: u64, quota_bytes: u64) -> f64 {
-    rounded(bytes as f64 * 100.0 / quota_bytes as f64)
+    round_to_hundredths(bytes as f64 * 100.0 / quota_bytes as f64)
 }
 
-fn statistics(page: PageRequest, total: usize) -> Value {
+fn page_statistics(page: PageRequest, total: usize) -> Value {
     json!({
         "currentPage": page.current,
         "pageSize": page.size,

@@ -44,7 +44,7 @@ pub(super) fn request_body<'a>(sample: &JsonFields<'a>, message: &Message) -> Op
 ///
 /// # Errors
 /// Fails on a temporary gateway error, which says nothing about the message.
-pub(super) async fn refusal(
+pub(super) async fn validate_sample(
     app: &App,
     caller: &Caller,
     message: &Message,
@@ -56,10 +56,10 @@ pub(super) async fn refusal(
         Ok(()) => Ok(None),
         Err(error) if error.is_temporary() => Err(error),
         Err(error) => {
-            let (head, body) = error.into_response().into_parts();
+            let (parts, body) = error.into_response().into_parts();
             let body = to_bytes(body, usize::MAX).await.expect("invariant: the body is in memory");
             let refusal = serde_json::from_slice(&body).expect("invariant: errors have an identifier and a message");
-            Ok(Some(ValidationFailure { status: head.status.as_u16(), ..refusal }))
+            Ok(Some(ValidationFailure { status: parts.status.as_u16(), ..refusal }))
         }
     }
 }
@@ -67,11 +67,15 @@ pub(super) async fn refusal(
 async fn validate(app: &App, caller: &Caller, api: Api, body: &[u8]) -> Result<(), ApiError> {
     let (principal, limits) = (&caller.principal, json_limits(&app.config));
     match api {
-        Api::Measurements => {
-            of_source::<Measurement>(app, caller, body, |one| Ok(<Measurement as Ingestible>::parse(one)?.source))
+        Api::Measurements => validate_with_source::<Measurement>(app, caller, body, |fields| {
+            Ok(<Measurement as Ingestible>::parse(fields)?.source)
+        }),
+        Api::Events => {
+            validate_with_source::<Event>(app, caller, body, |fields| Ok(<Event as Ingestible>::parse(fields)?.source))
         }
-        Api::Events => of_source::<Event>(app, caller, body, |one| Ok(<Event as Ingestible>::parse(one)?.source)),
-        Api::Alarms => of_source::<Alarm>(app, caller, body, |one| Ok(alarm::parse(one)?.object.source)),
+        Api::Alarms => {
+            validate_with_source::<Alarm>(app, caller, body, |fields| Ok(alarm::parse(fields)?.object.source))
+        }
         Api::Operations => check_device(app, &principal.tenant, operation::parse(body, 0, 0, &limits)?.device),
         Api::ManagedObjects => {
             check_new_object(app, &principal.tenant, managed_object::parse(body, &principal.user, &limits)?).await
@@ -80,7 +84,7 @@ async fn validate(app: &App, caller: &Caller, api: Api, body: &[u8]) -> Result<(
 }
 
 /// Validates `body` and checks that its sources exist. `parse` validates one object and returns its source.
-fn of_source<T: ApiObject>(
+fn validate_with_source<T: ApiObject>(
     app: &App,
     caller: &Caller,
     body: &[u8],

@@ -3,21 +3,21 @@
 
 mod backup;
 mod device_registration;
-mod endpoints;
+mod endpoint_health;
 pub mod eviction;
 pub(crate) mod full_topic_alarms;
 mod health;
 mod messaging_management;
 mod metrics;
 mod openapi;
+pub(crate) mod pagination;
 pub mod plugins;
 mod push_consumers;
-pub mod removed_tenants;
-pub(crate) mod reply;
 pub mod retention;
 pub mod routes;
 mod status;
 pub(crate) mod store_usage;
+pub mod tenant_cleanup;
 pub(crate) mod tenants;
 mod topics;
 mod users;
@@ -37,7 +37,7 @@ use crate::store::DataLoss;
 use crate::{dsh, ngsi};
 
 /// Shared state of the admin handlers. Dereferences to the Cumulocity state.
-pub struct App {
+pub struct AdminState {
     /// The Cumulocity APIs and the shared core.
     pub cumulocity: Arc<cumulocity::App>,
     /// Streams and the Messaging API.
@@ -45,9 +45,9 @@ pub struct App {
     /// The NGSI-LD API.
     pub ngsi: Arc<ngsi::NgsiApp>,
     /// Per-tenant locks for changes to users and settings. The default tenant's lock also guards the set of tenants.
-    pub accounts: KeyedLocks<Tenant>,
+    pub account_locks: KeyedLocks<Tenant>,
     /// Limits concurrent plugin trials.
-    pub trials: KeyedSemaphore<Tenant>,
+    pub trial_permits: KeyedSemaphore<Tenant>,
     /// Renders `/metrics`.
     pub metrics: MetricsExporter,
     /// A description of the listeners, for the status report.
@@ -56,9 +56,9 @@ pub struct App {
     pub data_loss: Option<DataLoss>,
 }
 
-pub(crate) type AppState = State<Arc<App>>;
+pub(crate) type AdminStateExtractor = State<Arc<AdminState>>;
 
-impl Deref for App {
+impl Deref for AdminState {
     type Target = cumulocity::App;
 
     fn deref(&self) -> &cumulocity::App {
@@ -66,7 +66,7 @@ impl Deref for App {
     }
 }
 
-impl HandlerState for Arc<App> {
+impl HandlerState for Arc<AdminState> {
     type Error = ApiError;
 
     fn shared(&self) -> &SharedState {

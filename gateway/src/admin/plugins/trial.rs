@@ -12,10 +12,11 @@ use hyper::http::request::Parts;
 use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
 
-use super::requests::version_number;
+use super::handlers::parse_version;
 use super::samples;
-use super::samples::{Batched, Meta, Outcome, Tally};
+use super::samples::{BatchFault, MessageMeta, TrialOutcome, VerdictCounts};
 use crate::access::Role;
+use crate::admin::{AdminState, AdminStateExtractor};
 use crate::base::json;
 use crate::base::json::{InvalidInput, JsonFields, JsonLimits};
 use crate::base::locks::{KeyedPermit, KeyedSemaphore};
@@ -29,29 +30,28 @@ use crate::engine::plugin_registry::{EMPTY_SETTINGS, RegistryError};
 use crate::http::caller::Caller;
 use crate::http::problem::Problem;
 use crate::http::request::{PathParams, json_limits, read_body};
-use crate::operate::{App, AppState};
 use crate::plugin::{Plugin, PluginError};
 
 /// Limit on the messages in one request.
-const MESSAGES: u32 = 1000;
+const MAX_MESSAGES: u32 = 1000;
 /// How many stored objects to try if the request does not specify `last`.
-const LAST: u32 = 100;
+const DEFAULT_LAST: u32 = 100;
 /// Wall-clock limit for one request. At least one message is always tried.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIME_LIMIT: Duration = Duration::from_secs(10);
 /// Limits on concurrent requests. Each holds up to about [`MAX_PAGE_BYTES`] of messages in memory, and as much again for its
 /// response.
-const REQUESTS: usize = 4;
-const REQUESTS_OF_TENANT: usize = 2;
+const MAX_CONCURRENT_TRIALS: usize = 4;
+const MAX_CONCURRENT_TRIALS_PER_TENANT: usize = 2;
 
 /// Creates the permits that limit concurrent trials.
-pub(crate) fn permits() -> KeyedSemaphore<Tenant> {
-    KeyedSemaphore::new(REQUESTS, REQUESTS_OF_TENANT)
+pub(crate) fn new_permits() -> KeyedSemaphore<Tenant> {
+    KeyedSemaphore::new(MAX_CONCURRENT_TRIALS, MAX_CONCURRENT_TRIALS_PER_TENANT)
 }
 
 /// The response body.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Report {
+struct TrialReport {
     plugin: String,
     /// Absent for built-in plugins.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -64,9 +64,9 @@ struct Report {
     /// The reason why the trial stopped early.
     #[serde(skip_serializing_if = "Option::is_none")]
     truncated: Option<String>,
-    verdicts: Tally,
+    verdicts: VerdictCounts,
     #[serde(skip_serializing_if = "Option::is_none")]
-    batch: Option<Batched>,
+    batch: Option<BatchFault>,
     processor_microseconds: u64,
     /// The instance's peak memory.
     memory_bytes: usize,
@@ -75,16 +75,16 @@ struct Report {
 }
 
 #[derive(Serialize)]
-struct Tried<'a> {
-    message: Meta<'a>,
+struct TrialReportEntry<'a> {
+    message: MessageMeta<'a>,
     #[serde(flatten)]
-    outcome: Outcome,
+    outcome: TrialOutcome,
 }
 
 /// POST `{"settings","messages":[…]}` or `{"settings","subscription","last"}`. The version may be `latest`, which also
 /// works for built-in plugins.
-pub(crate) async fn try_out(
-    State(app): AppState,
+pub(crate) async fn try_plugin(
+    State(app): AdminStateExtractor,
     caller: Caller,
     PathParams((name, version)): PathParams<(String, String)>,
     request: Request,
@@ -92,24 +92,24 @@ pub(crate) async fn try_out(
     let tenant = &caller.require(Role::TidegatePluginAdmin)?.tenant;
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.bulk_limit()).await?;
-    let _permit = take_permit(&app, tenant)?;
-    let members = JsonFields::parse(&body, &json_limits(&app.config))?;
-    let messages = messages(&app, &caller, &members).await?;
-    let plugin = plugin(&app, tenant, name, &version).await?;
-    let report = run(&app, tenant, &plugin, members.get("settings").unwrap_or(EMPTY_SETTINGS), messages).await?;
+    let _permit = acquire_permit(&app, tenant)?;
+    let fields = JsonFields::parse(&body, &json_limits(&app.config))?;
+    let messages = load_messages(&app, &caller, &fields).await?;
+    let plugin = find_plugin(&app, tenant, name, &version).await?;
+    let report = run_trials(&app, tenant, &plugin, fields.get("settings").unwrap_or(EMPTY_SETTINGS), messages).await?;
     let report = serde_json::to_vec(&report).expect("invariant: a report serializes");
     Ok(([(CONTENT_TYPE, "application/json")], report).into_response())
 }
 
 /// Acquires a permit for one request that runs plugins.
-pub(crate) fn take_permit<'a>(app: &'a App, tenant: &Tenant) -> Result<KeyedPermit<'a, Tenant>, ApiError> {
-    app.trials
+pub(crate) fn acquire_permit<'a>(app: &'a AdminState, tenant: &Tenant) -> Result<KeyedPermit<'a, Tenant>, ApiError> {
+    app.trial_permits
         .try_acquire(tenant)
         .ok_or_else(|| Problem::unavailable("Too many plugin trials are running. Try again later.").into())
 }
 
-async fn plugin(app: &App, tenant: &Tenant, name: String, version: &str) -> Result<Plugin, ApiError> {
-    match app.registry.get(tenant, &name, version_number(version)?).await {
+async fn find_plugin(app: &AdminState, tenant: &Tenant, name: String, version: &str) -> Result<Plugin, ApiError> {
+    match app.registry.get(tenant, &name, parse_version(version)?).await {
         Err(missing @ RegistryError::Missing { version: None, .. }) => match app.plugins.load_built_in(&name).await {
             Some(built_in) => Ok(built_in?),
             None => Err(missing.into()),
@@ -119,17 +119,21 @@ async fn plugin(app: &App, tenant: &Tenant, name: String, version: &str) -> Resu
 }
 
 /// Returns the messages to try: the request's samples, or the newest stored objects that match a subscription.
-async fn messages(app: &App, caller: &Caller, members: &JsonFields<'_>) -> Result<VecDeque<Arc<Message>>, ApiError> {
-    for member in members {
-        if !["settings", "messages", "subscription", "last"].contains(&&*member.name) {
-            return Err(InvalidInput::new(&member.name, "is not a known field of a trial").into());
+async fn load_messages(
+    app: &AdminState,
+    caller: &Caller,
+    fields: &JsonFields<'_>,
+) -> Result<VecDeque<Arc<Message>>, ApiError> {
+    for field in fields {
+        if !["settings", "messages", "subscription", "last"].contains(&&*field.name) {
+            return Err(InvalidInput::new(&field.name, "is not a known field of a trial").into());
         }
     }
-    match (members.get("messages"), members.get("subscription")) {
+    match (fields.get("messages"), fields.get("subscription")) {
         (Some(_), Some(_)) => Err(InvalidInput::new("messages", "cannot be combined with 'subscription'").into()),
         (None, None) => Err(InvalidInput::new("messages", "is missing, and so is 'subscription'").into()),
-        (Some(array), None) if members.get("last").is_none() => {
-            Ok(written(&caller.principal.tenant, array, &json_limits(&app.config))?)
+        (Some(array), None) if fields.get("last").is_none() => {
+            Ok(parse_samples(&caller.principal.tenant, array, &json_limits(&app.config))?)
         }
         (Some(_), None) => Err(InvalidInput::new("last", "is only for 'subscription'").into()),
         (None, Some(id)) => {
@@ -137,28 +141,28 @@ async fn messages(app: &App, caller: &Caller, members: &JsonFields<'_>) -> Resul
             let tenant = &caller.require(Role::Notification2Admin)?.tenant;
             let id = parse_id_value(id, "subscription")?;
             let subscription = app.subscription_index.get(tenant, id).ok_or_else(not_found)?;
-            let last = members.get("last").map_or(Ok(LAST), last)?;
+            let last = fields.get("last").map_or(Ok(DEFAULT_LAST), parse_last)?;
             newest_matching(app, caller, &subscription, last).await
         }
     }
 }
 
-fn last(raw: &str) -> Result<u32, InvalidInput> {
-    let number = raw.parse().ok().filter(|number| (1..=MESSAGES).contains(number));
-    number.ok_or_else(|| InvalidInput::new("last", format!("must be a number from 1 to {MESSAGES}")))
+fn parse_last(raw: &str) -> Result<u32, InvalidInput> {
+    let number = raw.parse().ok().filter(|number| (1..=MAX_MESSAGES).contains(number));
+    number.ok_or_else(|| InvalidInput::new("last", format!("must be a number from 1 to {MAX_MESSAGES}")))
 }
 
 /// Parses the request's array of samples.
-fn written(tenant: &Tenant, array: &str, limits: &JsonLimits) -> Result<VecDeque<Arc<Message>>, InvalidInput> {
+fn parse_samples(tenant: &Tenant, array: &str, limits: &JsonLimits) -> Result<VecDeque<Arc<Message>>, InvalidInput> {
     let mut messages = VecDeque::new();
     json::for_each_element(array, |raw| {
-        let at = messages.len();
-        if at == MESSAGES as usize {
-            return Err(InvalidInput::new("messages", format!("has more than {MESSAGES} elements")));
+        let index = messages.len();
+        if index == MAX_MESSAGES as usize {
+            return Err(InvalidInput::new("messages", format!("has more than {MAX_MESSAGES} elements")));
         }
         let message =
-            JsonFields::from_validated(raw, limits).and_then(|sample| samples::message(tenant, &sample, limits));
-        messages.push_back(Arc::new(message.map_err(|error| error.within(&format!("messages[{at}]")))?));
+            JsonFields::from_validated(raw, limits).and_then(|sample| samples::parse_message(tenant, &sample, limits));
+        messages.push_back(Arc::new(message.map_err(|error| error.within(&format!("messages[{index}]")))?));
         Ok(())
     })
     .map_err(|error| if error.field.is_empty() { error.within("messages") } else { error })?;
@@ -166,23 +170,23 @@ fn written(tenant: &Tenant, array: &str, limits: &JsonLimits) -> Result<VecDeque
 }
 
 /// Tries the messages in order, until the time limit or the response size limit is reached.
-async fn run(
-    app: &App,
+async fn run_trials(
+    app: &AdminState,
     tenant: &Tenant,
     plugin: &Plugin,
     settings: &str,
     mut messages: VecDeque<Arc<Message>>,
-) -> Result<Report, ApiError> {
-    let mut trials = app.plugins.start_trials(tenant, plugin, settings).await.map_err(refused)?;
+) -> Result<TrialReport, ApiError> {
+    let mut trials = app.plugins.start_trials(tenant, plugin, settings).await.map_err(to_api_error)?;
     let id = plugin.id();
-    let mut report = Report {
+    let mut report = TrialReport {
         plugin: id.name.to_string(),
         version: id.tenant.as_ref().map(|_| id.version),
         world: plugin.world().name(),
         messages: messages.len(),
         tried: 0,
         truncated: None,
-        verdicts: Tally::new(plugin.world()),
+        verdicts: VerdictCounts::new(plugin.world()),
         batch: None,
         processor_microseconds: 0,
         memory_bytes: 0,
@@ -190,17 +194,17 @@ async fn run(
     };
     let (started, mut bytes) = (Instant::now(), 0);
     while let Some(message) = messages.pop_front() {
-        let outcome = Outcome::of(&trials.run(message.clone()).await.map_err(refused)?);
+        let outcome = TrialOutcome::from_trial(&trials.run(message.clone()).await.map_err(to_api_error)?);
         report.tried += 1;
         report.verdicts.count(&outcome);
         report.processor_microseconds += outcome.processor_microseconds;
         report.memory_bytes = report.memory_bytes.max(outcome.memory_bytes);
-        let tried = Tried { message: Meta::of(&message), outcome };
+        let tried = TrialReportEntry { message: MessageMeta::from_message(&message), outcome };
         report.results.push(to_raw_value(&tried).expect("invariant: an outcome serializes"));
         bytes += report.results[report.tried - 1].get().len();
         report.truncated = match messages.is_empty() {
             true => None,
-            false if started.elapsed() >= PATIENCE => Some(format!("it took {} s", PATIENCE.as_secs())),
+            false if started.elapsed() >= TIME_LIMIT => Some(format!("it took {} s", TIME_LIMIT.as_secs())),
             false if bytes >= MAX_PAGE_BYTES => Some(format!("the results have {MAX_PAGE_BYTES} bytes")),
             false => None,
         };
@@ -208,10 +212,10 @@ async fn run(
             break;
         }
     }
-    report.batch = trials.finish().await.map_err(refused)?.map(|fault| Batched { fault });
+    report.batch = trials.finish().await.map_err(to_api_error)?.map(|fault| BatchFault { fault });
     Ok(report)
 }
 
-fn refused(error: PluginError) -> ApiError {
-    samples::refusal(error).map_or_else(Into::into, Into::into)
+fn to_api_error(error: PluginError) -> ApiError {
+    samples::to_user_error(error).map_or_else(Into::into, Into::into)
 }

@@ -13,10 +13,11 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::samples;
-use super::samples::{Content, Meta, Outcome};
-use super::trial::take_permit;
+use super::samples::{MessageMeta, RenderedBody, TrialOutcome};
+use super::trial::acquire_permit;
 use super::validation::{self, ValidationFailure};
 use crate::access::Role;
+use crate::admin::{AdminState, AdminStateExtractor, topics};
 use crate::base::json::JsonFields;
 use crate::base::message::Message;
 use crate::base::notification_frame::{MAX_DELIVERY_HEADER_BYTES, encode_message};
@@ -29,30 +30,29 @@ use crate::engine::routing_table::SubscriptionRoute;
 use crate::engine::subscription_extension::OnFault;
 use crate::http::caller::Caller;
 use crate::http::request::{PathParams, json_limits, read_body};
-use crate::operate::{App, AppState, topics};
 use crate::plugin::{PluginError, PluginFault, PluginInstance, TrialResult, Verdict, World};
 
 /// The response body.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Explained<'a> {
-    message: Meta<'a>,
+struct Explanation<'a> {
+    message: MessageMeta<'a>,
     /// Whether the message was validated like a POST to its API.
     validated: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     refusal: Option<ValidationFailure>,
-    index: Hit,
+    index: SubscriptionMatch,
     /// The result of each plugin that the message reached, in execution order.
-    steps: Vec<Step>,
+    steps: Vec<PluginStep>,
     /// Always `fresh`: the plugins ran on new instances that have seen no other message.
     instances: &'static str,
     on_fault: OnFault,
     outcome: &'static str,
     /// The body that is forwarded.
     #[serde(flatten)]
-    content: Content,
+    content: RenderedBody,
     /// The forwarded frames, one for each entry of `index.types`.
-    frames: Vec<Frame>,
+    frames: Vec<FramePreview>,
     /// Whether the topic has a consumer, and so would store the message.
     wanted: bool,
     /// Whether the message would queue behind a held message from the same source.
@@ -64,7 +64,7 @@ struct Explained<'a> {
 
 /// The result of matching the message against the subscription index.
 #[derive(Serialize)]
-struct Hit {
+struct SubscriptionMatch {
     /// The notification types under which the message matches. Empty if it does not match.
     types: Vec<&'static str>,
     /// The reason why it does not match.
@@ -73,7 +73,7 @@ struct Hit {
 }
 
 #[derive(Serialize)]
-struct Step {
+struct PluginStep {
     plugin: String,
     /// Absent for built-in plugins.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -86,12 +86,12 @@ struct Step {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     canary: bool,
     #[serde(flatten)]
-    outcome: Outcome,
+    outcome: TrialOutcome,
 }
 
 /// A frame's headers, without the acknowledgement id and message id.
 #[derive(Serialize)]
-struct Frame {
+struct FramePreview {
     headers: Vec<String>,
     /// The size of the whole frame.
     bytes: usize,
@@ -99,7 +99,7 @@ struct Frame {
 
 /// POST: explains one message, given in the format of plugin samples.
 pub(crate) async fn explain(
-    State(app): AppState,
+    State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(id): PathParams<String>,
     request: Request,
@@ -108,88 +108,93 @@ pub(crate) async fn explain(
     let (Parts { headers, .. }, body) = request.into_parts();
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
     let route = parse_id(&id).and_then(|id| app.routes.get(tenant, id)).ok_or_else(not_found)?;
-    let _permit = take_permit(&app, tenant)?;
+    let _permit = acquire_permit(&app, tenant)?;
     let limits = json_limits(&app.config);
     let sample = JsonFields::parse(&body, &limits)?;
-    let message = Arc::new(samples::message(tenant, &sample, &limits)?);
+    let message = Arc::new(samples::parse_message(tenant, &sample, &limits)?);
     let request_body = validation::request_body(&sample, &message);
     let refusal = match request_body {
-        Some(body) => validation::refusal(&app.cumulocity, &caller, &message, body).await?,
+        Some(body) => validation::validate_sample(&app.cumulocity, &caller, &message, body).await?,
         None => None,
     };
-    let index = hit(&app, &route, &message)?;
-    let mut walk = Walk { message: message.clone(), steps: Vec::new(), outcome: "not-selected" };
+    let index = match_index(&app, &route, &message)?;
+    let mut dry_run = DryRun { message: message.clone(), steps: Vec::new(), outcome: "not-selected" };
     if refusal.is_some() {
-        walk.outcome = "refused";
+        dry_run.outcome = "refused";
     } else if !index.types.is_empty() {
-        walk.through(&app, &route).await?;
+        dry_run.run_plugins(&app, &route).await?;
     }
-    let forwarded = walk.outcome == FORWARDED;
-    let shaped = &walk.message;
-    let stored: Vec<_> =
-        index.types.iter().filter(|_| forwarded).map(|kind| encode_message(shaped, kind, &shaped.body)).collect();
-    let frames: Vec<_> = stored.iter().map(|form| Frame::of(form)).collect();
+    let forwarded = dry_run.outcome == FORWARDED;
+    let transformed = &dry_run.message;
+    let stored: Vec<_> = index
+        .types
+        .iter()
+        .filter(|_| forwarded)
+        .map(|kind| encode_message(transformed, kind, &transformed.body))
+        .collect();
+    let frames: Vec<_> = stored.iter().map(|form| FramePreview::from_stored(form)).collect();
     if frames.iter().any(|frame| frame.bytes > app.config.limits.frame_bytes) {
-        walk.outcome = "too-large";
+        dry_run.outcome = "too-large";
     }
     let policy = app.topics.policy(&route.topic);
-    let used = app.topics.topic_statistics(&route.topic).map_or(0, |figures| figures.bytes);
-    let more: usize = stored.iter().map(Bytes::len).sum();
-    let explained = Explained {
-        message: Meta::of(&message),
+    let used = app.topics.topic_statistics(&route.topic).map_or(0, |stats| stats.bytes);
+    let added_bytes: usize = stored.iter().map(Bytes::len).sum();
+    let explanation = Explanation {
+        message: MessageMeta::from_message(&message),
         validated: request_body.is_some(),
         refusal,
         index,
-        steps: walk.steps,
+        steps: dry_run.steps,
         instances: "fresh",
         on_fault: route.extension.on_fault.unwrap_or_default(),
-        outcome: walk.outcome,
-        content: if forwarded { Content::of(&shaped.body) } else { Content::default() },
+        outcome: dry_run.outcome,
+        content: if forwarded { RenderedBody::from_bytes(&transformed.body) } else { RenderedBody::default() },
         frames,
         wanted: app.topics.contains(&route.topic),
         waits: app.topics.get(&route.topic).is_some_and(|topic| topic.has_held_messages(slot_of(&message.source))),
-        fits: route.topic.non_persistent || used + more as u64 <= policy.quota_bytes,
-        topic: topics::rendered(&app, &caller, &route.topic),
+        fits: route.topic.non_persistent || used + added_bytes as u64 <= policy.quota_bytes,
+        topic: topics::render_with_consumers(&app, &caller, &route.topic),
     };
-    let explained = serde_json::to_vec(&explained).expect("invariant: an explanation serializes");
-    Ok(([(CONTENT_TYPE, "application/json")], explained).into_response())
+    let explanation = serde_json::to_vec(&explanation).expect("invariant: an explanation serializes");
+    Ok(([(CONTENT_TYPE, "application/json")], explanation).into_response())
 }
 
 /// Matches the message against the subscription, and explains a mismatch.
-fn hit(app: &App, route: &SubscriptionRoute, message: &Message) -> Result<Hit, ApiError> {
+fn match_index(app: &AdminState, route: &SubscriptionRoute, message: &Message) -> Result<SubscriptionMatch, ApiError> {
     let tenant = &route.topic.tenant;
     let subscription = app.subscription_index.get(tenant, route.id).ok_or_else(not_found)?;
-    let above = source_ancestors(&app.inventory, message, app.config.limits.ancestors)?;
-    let Ok(matching) = app.subscription_index.matching(message, |_, _| false, || Ok::<_, Infallible>(above.clone()));
+    let ancestors = source_ancestors(&app.inventory, message, app.config.limits.ancestors)?;
+    let Ok(matching) =
+        app.subscription_index.matching(message, |_, _| false, || Ok::<_, Infallible>(ancestors.clone()));
     let types = matching.into_iter().filter(|(id, _)| *id == route.id).map(|(_, kind)| kind).collect();
-    Ok(Hit { types, reason: subscription.mismatch_reason(message, &above) })
+    Ok(SubscriptionMatch { types, reason: subscription.mismatch_reason(message, &ancestors) })
 }
 
 const FORWARDED: &str = "forwarded";
 
 /// The state of a message during the dry run.
-struct Walk {
+struct DryRun {
     /// The message with the transforms so far applied.
     message: Arc<Message>,
-    steps: Vec<Step>,
+    steps: Vec<PluginStep>,
     outcome: &'static str,
 }
 
-impl Walk {
+impl DryRun {
     /// Runs the plugins in order, until the message is dropped or held.
-    async fn through(&mut self, app: &App, route: &SubscriptionRoute) -> Result<(), ApiError> {
+    async fn run_plugins(&mut self, app: &AdminState, route: &SubscriptionRoute) -> Result<(), ApiError> {
         let all =
             |world| route.instances(world).iter().enumerate().map(move |(step, instance)| (world, step, instance));
         for (world, step, instance) in all(World::Filter).chain(all(World::Transform)) {
-            let of_canary = match route.canary_for(world, step, &self.message.source) {
-                Some(canary) => Some(self.ask(app, &canary.instance, true).await?),
+            let canary_result = match route.canary_for(world, step, &self.message.source) {
+                Some(canary) => Some(self.run_plugin(app, &canary.instance, true).await?),
                 None => None,
             };
-            let answer = match of_canary {
+            let result = match canary_result {
                 Some(Ok(verdict)) => Ok(verdict),
-                Some(Err(_)) | None => self.ask(app, instance, false).await?,
+                Some(Err(_)) | None => self.run_plugin(app, instance, false).await?,
             };
-            self.outcome = match answer {
+            self.outcome = match result {
                 Ok(Verdict::Pass) => FORWARDED,
                 Ok(Verdict::Body(body)) => {
                     self.message = Arc::new(Message { body, ..(*self.message).clone() });
@@ -210,21 +215,21 @@ impl Walk {
         Ok(())
     }
 
-    async fn ask(
+    async fn run_plugin(
         &mut self,
-        app: &App,
+        app: &AdminState,
         instance: &PluginInstance,
         canary: bool,
     ) -> Result<Result<Verdict, PluginFault>, ApiError> {
-        let trial = trial(app, instance, &self.message).await?;
+        let trial = run_trial(app, instance, &self.message).await?;
         let id = instance.plugin().id();
-        self.steps.push(Step {
+        self.steps.push(PluginStep {
             plugin: id.name.to_string(),
             version: id.tenant.as_ref().map(|_| id.version),
             world: instance.plugin().world().name(),
             settings: matches!(trial.outcome, Ok(Verdict::Drop)).then(|| instance.settings().to_owned()),
             canary,
-            outcome: Outcome::of(&trial),
+            outcome: TrialOutcome::from_trial(&trial),
         });
         Ok(trial.outcome)
     }
@@ -232,18 +237,22 @@ impl Walk {
 
 /// Runs the message through a fresh copy of `instance`. A plugin that is quarantined or cannot be instantiated yields a
 /// fault.
-async fn trial(app: &App, instance: &PluginInstance, message: &Arc<Message>) -> Result<TrialResult, ApiError> {
+async fn run_trial(
+    app: &AdminState,
+    instance: &PluginInstance,
+    message: &Arc<Message>,
+) -> Result<TrialResult, ApiError> {
     let failed =
         |fault| TrialResult { outcome: Err(fault), cpu_time: Duration::ZERO, memory_bytes: 0, log: Vec::new() };
     if let Some(quarantined) = app.plugins.quarantine().get(instance.tenant(), instance.plugin().id()) {
         return Ok(failed(PluginFault::Quarantined(quarantined.reason)));
     }
-    let tried = app.plugins.start_trials(instance.tenant(), instance.plugin(), instance.settings()).await;
-    let tried = match tried {
+    let result = app.plugins.start_trials(instance.tenant(), instance.plugin(), instance.settings()).await;
+    let result = match result {
         Ok(mut trials) => trials.run(message.clone()).await,
         Err(error) => Err(error),
     };
-    match tried {
+    match result {
         Ok(trial) => Ok(trial),
         Err(PluginError::Fault { fault, .. }) if fault != PluginFault::Stopped => Ok(failed(fault)),
         Err(PluginError::Settings(text)) => Ok(failed(PluginFault::Refused(text))),
@@ -251,10 +260,13 @@ async fn trial(app: &App, instance: &PluginInstance, message: &Arc<Message>) -> 
     }
 }
 
-impl Frame {
-    fn of(stored: &[u8]) -> Self {
+impl FramePreview {
+    fn from_stored(stored: &[u8]) -> Self {
         let text = String::from_utf8_lossy(stored);
-        let head = text.split("\n\n").next().unwrap_or_default();
-        Self { headers: head.lines().map(str::to_owned).collect(), bytes: stored.len() + MAX_DELIVERY_HEADER_BYTES }
+        let header_text = text.split("\n\n").next().unwrap_or_default();
+        Self {
+            headers: header_text.lines().map(str::to_owned).collect(),
+            bytes: stored.len() + MAX_DELIVERY_HEADER_BYTES,
+        }
     }
 }

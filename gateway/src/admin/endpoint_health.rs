@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde_json::Map;
 
-use super::App;
+use super::AdminState;
 use crate::base::message::Tenant;
 use crate::base::timestamps;
 use crate::engine::backlog::{TopicKey, TopicStatistics};
@@ -13,35 +13,37 @@ use crate::engine::push::PushConsumer;
 use crate::ngsi::subscriptions::{CONSUMER, NgsiSubscription};
 
 /// A snapshot of the delivery state of external destinations.
-pub(super) struct Endpoints {
+pub(super) struct EndpointHealth {
     /// The number of push consumers.
-    pub(super) pushes: usize,
+    pub(super) push_count: usize,
     /// NGSI-LD subscriptions, by topic.
     pub(super) subscriptions: HashMap<Arc<TopicKey>, Arc<NgsiSubscription>>,
     /// The destinations whose last delivery attempt failed.
-    pub(super) failing: Vec<Failing>,
+    pub(super) failing: Vec<FailingEndpoint>,
 }
 
 /// A consumer whose endpoint or broker is not accepting messages.
-pub(super) struct Failing {
+pub(super) struct FailingEndpoint {
     pub(super) topic: Arc<TopicKey>,
     pub(super) consumer: Box<str>,
     /// The address and the details of the failure. Contains no secrets.
-    pub(super) about: String,
+    pub(super) description: String,
 }
 
-impl Endpoints {
+impl EndpointHealth {
     /// Collects the state for the tenants in `topics`, which lists all topics with consumers of one tenant or of all
     /// tenants.
-    pub(super) fn of(app: &App, topics: &[TopicStatistics]) -> Self {
+    pub(super) fn collect(app: &AdminState, topics: &[TopicStatistics]) -> Self {
         let tenants: HashSet<&Tenant> = topics.iter().map(|topic| &topic.key.tenant).collect();
         let pushes: Vec<_> = tenants.iter().flat_map(|tenant| app.pushes.list(tenant)).collect();
         let subscriptions = tenants.iter().flat_map(|tenant| app.ngsi.subscriptions.list(tenant));
-        let subscriptions: HashMap<_, _> = subscriptions.map(|one| (one.topic.clone(), one)).collect();
+        let subscriptions: HashMap<_, _> =
+            subscriptions.map(|subscription| (subscription.topic.clone(), subscription)).collect();
         let now_ms = app.clock.now_ms();
         let failing = pushes.iter().filter_map(|push| failing_push(push));
-        let failing = failing.chain(subscriptions.values().filter_map(|one| failing_subscription(one, now_ms)));
-        Self { failing: failing.collect(), pushes: pushes.len(), subscriptions }
+        let failing =
+            failing.chain(subscriptions.values().filter_map(|subscription| failing_subscription(subscription, now_ms)));
+        Self { failing: failing.collect(), push_count: pushes.len(), subscriptions }
     }
 
     /// Returns the topic and name of each failing consumer.
@@ -50,52 +52,53 @@ impl Endpoints {
     }
 }
 
-fn failing_push(push: &PushConsumer) -> Option<Failing> {
-    let trouble = push.status.failures();
-    let place = place(push.target.to_redacted_json()["uri"].as_str().unwrap_or_default());
-    let about = format!(
-        "{place} since {}: {}",
-        timestamps::format_ms(trouble.since_ms?),
-        trouble.last_error.unwrap_or_default()
+fn failing_push(push: &PushConsumer) -> Option<FailingEndpoint> {
+    let failure = push.status.failures();
+    let address = redact_uri(push.target.to_redacted_json()["uri"].as_str().unwrap_or_default());
+    let description = format!(
+        "{address} since {}: {}",
+        timestamps::format_ms(failure.since_ms?),
+        failure.last_error.unwrap_or_default()
     );
-    Some(Failing { topic: push.topic.clone(), consumer: push.consumer.clone(), about })
+    Some(FailingEndpoint { topic: push.topic.clone(), consumer: push.consumer.clone(), description })
 }
 
 /// Reduces a URI to its scheme, host and port, which contain no secrets: `mqtts://broker:8883`.
-fn place(uri: &str) -> String {
+fn redact_uri(uri: &str) -> String {
     let (scheme, rest) = uri.split_once("://").unwrap_or(("", uri));
     let authority = rest.split(['/', '?']).next().unwrap_or_default();
     let host = authority.rsplit('@').next().unwrap_or_default();
     format!("{scheme}://{host}")
 }
 
-fn failing_subscription(subscription: &NgsiSubscription, now_ms: i64) -> Option<Failing> {
-    let terms = subscription.settings();
-    let mut told = Map::new();
-    subscription.status().write_fields(&mut told);
-    let fails = told.get("status").is_some_and(|status| status == "failed") && terms.spec.is_active_at(now_ms);
-    let last = told.get("lastFailure").and_then(|time| time.as_str()).unwrap_or_default();
-    let about = format!(
+fn failing_subscription(subscription: &NgsiSubscription, now_ms: i64) -> Option<FailingEndpoint> {
+    let settings = subscription.settings();
+    let mut status_fields = Map::new();
+    subscription.status().write_fields(&mut status_fields);
+    let is_failing =
+        status_fields.get("status").is_some_and(|status| status == "failed") && settings.spec.is_active_at(now_ms);
+    let last = status_fields.get("lastFailure").and_then(|time| time.as_str()).unwrap_or_default();
+    let description = format!(
         "{}, last tried at {last}; the log says why, under {}",
-        terms.spec.endpoint.push_endpoint(),
+        settings.spec.endpoint.push_endpoint(),
         subscription.topic.name
     );
-    fails.then(|| Failing { topic: subscription.topic.clone(), consumer: CONSUMER.into(), about })
+    is_failing.then(|| FailingEndpoint { topic: subscription.topic.clone(), consumer: CONSUMER.into(), description })
 }
 
 #[cfg(test)]
 mod tests {
-    use super::place;
+    use super::redact_uri;
 
     #[test]
-    fn only_the_place_is_told_of_a_uri() {
-        for (uri, wanted) in [
+    fn redacted_uri_has_only_scheme_host_and_port() {
+        for (uri, expected) in [
             ("https://hook.example/secret?key=1", "https://hook.example"),
             ("http://ann:pw@[::1]:8080", "http://[::1]:8080"),
             ("mqtts://ann:p@w@broker:8883/plant/1", "mqtts://broker:8883"),
             ("http://hook?key=a@b", "http://hook"),
         ] {
-            assert_eq!(place(uri), wanted);
+            assert_eq!(redact_uri(uri), expected);
         }
     }
 }

@@ -43,7 +43,7 @@ impl Eviction {
         let mut logged_at: Option<Instant> = None;
         let checks = async {
             loop {
-                match self.evict_some().await {
+                match self.evict_batch().await {
                     Ok(true) if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) => {
                         logged_at = Some(Instant::now());
                         tracing::warn!("the store is nearly full; deleting the oldest measurements and events");
@@ -62,7 +62,7 @@ impl Eviction {
     }
 
     /// Deletes one batch if the store is above the watermark. Returns whether it deleted anything.
-    async fn evict_some(&self) -> Result<bool, BackgroundJobError> {
+    async fn evict_batch(&self) -> Result<bool, BackgroundJobError> {
         let size = DatabaseSize::measure(&self.store).await?;
         let capacity = size.capacity(&self.limits);
         // Deleted attachments are removed in the background; their space must not be freed a second time.
@@ -71,7 +71,7 @@ impl Eviction {
         let limit = capacity / 100 * HIGH_WATERMARK_PERCENT + pending.unsigned_abs();
         let Some(excess) = size.used().checked_sub(limit) else { return Ok(false) };
         // One percent more than necessary, so that the next message does not cause the next deletion.
-        let ids = self.oldest((excess + capacity / 100).min(MAX_BYTES)).await?;
+        let ids = self.oldest_ids((excess + capacity / 100).min(MAX_BYTES)).await?;
         let Some(last_id) = ids.last() else { return Ok(false) };
         let delete = |sql| Statement { sql, values: vec![Value::Int(*last_id)] };
         let statements = ["DELETE FROM measurement WHERE id <= ?", "DELETE FROM event WHERE id <= ?"].map(delete);
@@ -81,7 +81,7 @@ impl Eviction {
     }
 
     /// Returns the ids of just enough of the oldest objects to free `bytes`. An event's size includes its attachment.
-    async fn oldest(&self, bytes: u64) -> Result<Vec<i64>, StoreError> {
+    async fn oldest_ids(&self, bytes: u64) -> Result<Vec<i64>, StoreError> {
         let sql = "SELECT id, length(body) FROM measurement
                    UNION ALL
                    SELECT id, length(body) + ifnull((SELECT length FROM binary WHERE owner = event.id), 0) FROM event

@@ -11,9 +11,10 @@ use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode, Uri};
 use serde_json::{Value, json};
 
-use super::reply::part;
-use super::tenants::tenants;
+use super::pagination::paginate;
+use super::tenants::tenant_table;
 use crate::access::{AuthError, Role};
+use crate::admin::{AdminState, AdminStateExtractor};
 use crate::base::json::{InvalidInput, JsonField, JsonFields};
 use crate::base::message::Tenant;
 use crate::base::{config, json, timestamps};
@@ -30,49 +31,49 @@ use crate::engine::routing_table::SubscriptionRoute;
 use crate::http::caller::Caller;
 use crate::http::json_response::ok;
 use crate::http::request::{PathParams, encode_path_segment, json_limits, parameter, query, read_body};
-use crate::operate::{App, AppState};
 
 const PATH: &str = "/tidegate/v1/topics";
 
 /// GET: lists a page of the topics that have subscriptions, consumers or settings, sorted by name.
 pub(crate) async fn list(
-    State(app): AppState,
+    State(app): AdminStateExtractor,
     caller: Caller,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let query = query(&uri);
-    let tenant = readable(&app, &caller, parameter(&query, "tenant")).await?;
+    let tenant = authorize_read(&app, &caller, parameter(&query, "tenant")).await?;
     let page = PageRequest::parse(&query)?;
-    let mut topics = of_tenant(&app, &tenant, parameter(&query, "name").unwrap_or_default());
+    let mut topics = list_topics(&app, &tenant, parameter(&query, "name").unwrap_or_default());
     for key in app.topics.with_settings(&tenant) {
         topics.entry(key).or_default();
     }
-    let shown = part(&topics, page).map(|(key, subscriptions)| render(&app, &caller, key, *subscriptions)).collect();
+    let rendered_topics =
+        paginate(&topics, page).map(|(key, subscriptions)| render(&app, &caller, key, *subscriptions)).collect();
     let url = format!("{}{PATH}", caller.base_url);
     Ok(read_response(
         &headers,
         "topiccollection",
-        render_json_page(&url, &query, "topics", page, shown, topics.len() as u64),
+        render_json_page(&url, &query, "topics", page, rendered_topics, topics.len() as u64),
     ))
 }
 
 /// GET: returns one topic with its consumers.
 pub(crate) async fn get(
-    State(app): AppState,
+    State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(names): PathParams<(String, String)>,
     uri: Uri,
 ) -> Result<Response, ApiError> {
     let query = query(&uri);
-    let tenant = readable(&app, &caller, parameter(&query, "tenant")).await?;
-    let key = key(&tenant, &names.0, &names.1)?;
-    Ok(ok(&rendered(&app, &caller, &key)))
+    let tenant = authorize_read(&app, &caller, parameter(&query, "tenant")).await?;
+    let key = topic_key(&tenant, &names.0, &names.1)?;
+    Ok(ok(&render_with_consumers(&app, &caller, &key)))
 }
 
 /// PUT: changes a topic's settings. Omitted fields are unchanged, and null resets a field.
 pub(crate) async fn update(
-    State(app): AppState,
+    State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(names): PathParams<(String, String)>,
     request: Request,
@@ -80,20 +81,20 @@ pub(crate) async fn update(
     let (Parts { headers, uri, .. }, body) = request.into_parts();
     let query = query(&uri);
     reject_unknown_parameters(&query, &["tenant"])?;
-    let tenant = changeable(&app, &caller, parameter(&query, "tenant")).await?;
+    let tenant = authorize_write(&app, &caller, parameter(&query, "tenant")).await?;
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
-    let key = key(&tenant, &names.0, &names.1)?;
+    let key = topic_key(&tenant, &names.0, &names.1)?;
     if !key.is_subscription_owned() || app.topics.get(&key).is_none() {
         check_name("name", &key.name)?;
     }
-    let members = JsonFields::parse(&body, &json_limits(&app.config))?;
+    let fields = JsonFields::parse(&body, &json_limits(&app.config))?;
     if key.non_persistent
-        && let Some(set) = members.iter().find(|member| !json::is_null(member.raw))
+        && let Some(set) = fields.iter().find(|member| !json::is_null(member.raw))
     {
         return Err(InvalidInput::new(&set.name, "is only for persistent topics").into());
     }
-    let _held = app.accounts.lock(tenant.clone()).await;
-    let settings = changed(app.topics.topic_settings(&key), &members)?;
+    let _guard = app.account_locks.lock(tenant.clone()).await;
+    let settings = apply_settings(app.topics.topic_settings(&key), &fields)?;
     let others = app.topics.with_settings(&tenant).into_iter().filter(|other| *other != key).count();
     let limit = app.config.limits.topics_per_tenant;
     if settings != TopicSettings::default() && others >= limit {
@@ -101,98 +102,106 @@ pub(crate) async fn update(
         return Err(ApiError::unprocessable(message));
     }
     app.writer.set_topic(key.clone(), settings).await?;
-    Ok(ok(&rendered(&app, &caller, &key)))
+    Ok(ok(&render_with_consumers(&app, &caller, &key)))
 }
 
 /// DELETE: resets the topic's settings. The topic itself is deleted with its last consumer.
 pub(crate) async fn delete(
-    State(app): AppState,
+    State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(names): PathParams<(String, String)>,
     uri: Uri,
 ) -> Result<Response, ApiError> {
     let query = query(&uri);
     reject_unknown_parameters(&query, &["tenant"])?;
-    let tenant = changeable(&app, &caller, parameter(&query, "tenant")).await?;
-    let key = key(&tenant, &names.0, &names.1)?;
-    let _held = app.accounts.lock(tenant).await;
+    let tenant = authorize_write(&app, &caller, parameter(&query, "tenant")).await?;
+    let key = topic_key(&tenant, &names.0, &names.1)?;
+    let _guard = app.account_locks.lock(tenant).await;
     app.writer.set_topic(key, TopicSettings::default()).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 /// GET: returns a tenant's default topic settings.
 pub(crate) async fn get_defaults(
-    State(app): AppState,
+    State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(tenant): PathParams<String>,
 ) -> Result<Response, ApiError> {
-    let tenant = readable(&app, &caller, Some(&tenant)).await?;
-    Ok(ok(&rendered_defaults(&app, &caller, &tenant)))
+    let tenant = authorize_read(&app, &caller, Some(&tenant)).await?;
+    Ok(ok(&render_defaults(&app, &caller, &tenant)))
 }
 
 /// PUT: changes a tenant's default settings, with the same body as for a topic.
 pub(crate) async fn update_defaults(
-    State(app): AppState,
+    State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(tenant): PathParams<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
     let (Parts { headers, .. }, body) = request.into_parts();
-    let tenant = changeable(&app, &caller, Some(&tenant)).await?;
+    let tenant = authorize_write(&app, &caller, Some(&tenant)).await?;
     let body = read_body(&app, &headers, body, app.body_limit()).await?;
-    let members = JsonFields::parse(&body, &json_limits(&app.config))?;
-    let _held = app.accounts.lock(tenant.clone()).await;
-    let settings = changed(app.topics.tenant_settings(&tenant), &members)?;
+    let fields = JsonFields::parse(&body, &json_limits(&app.config))?;
+    let _guard = app.account_locks.lock(tenant.clone()).await;
+    let settings = apply_settings(app.topics.tenant_settings(&tenant), &fields)?;
     app.writer.set_tenant(tenant.clone(), settings).await?;
-    Ok(ok(&rendered_defaults(&app, &caller, &tenant)))
+    Ok(ok(&render_defaults(&app, &caller, &tenant)))
 }
 
 /// DELETE: resets a tenant's default settings.
 pub(crate) async fn delete_defaults(
-    State(app): AppState,
+    State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(tenant): PathParams<String>,
 ) -> Result<Response, ApiError> {
-    let tenant = changeable(&app, &caller, Some(&tenant)).await?;
-    let _held = app.accounts.lock(tenant.clone()).await;
+    let tenant = authorize_write(&app, &caller, Some(&tenant)).await?;
+    let _guard = app.account_locks.lock(tenant.clone()).await;
     app.writer.set_tenant(tenant, TopicSettings::default()).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 /// Returns the tenant whose topics to read. Operators and metrics readers may read any tenant, since the metrics cover
 /// all of them. Other users may read only their own.
-pub(crate) async fn readable(app: &App, caller: &Caller, wanted: Option<&str>) -> Result<Tenant, ApiError> {
+pub(crate) async fn authorize_read(
+    app: &AdminState,
+    caller: &Caller,
+    requested: Option<&str>,
+) -> Result<Tenant, ApiError> {
     let principal = &caller.principal;
     if !principal.allows(Role::TidegateOperator) && !principal.allows(Role::TidegateMetricsRead) {
         principal.require(Role::TenantStatisticsRead)?;
-        if wanted.is_some_and(|wanted| wanted != principal.tenant.as_str()) {
+        if requested.is_some_and(|requested| requested != principal.tenant.as_str()) {
             return Err(AuthError::NotAllowed(Role::TidegateOperator).into());
         }
     }
     app.writer.flush_acknowledgements().await;
-    existing(app, caller, wanted).await
+    resolve_tenant(app, caller, requested).await
 }
 
 /// Checks for the operator role and returns the tenant whose topics to change.
-async fn changeable(app: &App, caller: &Caller, wanted: Option<&str>) -> Result<Tenant, ApiError> {
+async fn authorize_write(app: &AdminState, caller: &Caller, requested: Option<&str>) -> Result<Tenant, ApiError> {
     caller.require(Role::TidegateOperator)?;
-    existing(app, caller, wanted).await
+    resolve_tenant(app, caller, requested).await
 }
 
 /// Resolves the requested tenant, defaulting to the caller's. Removed tenants are accepted, since their topics may
 /// still exist.
-pub(crate) async fn existing(app: &App, caller: &Caller, wanted: Option<&str>) -> Result<Tenant, ApiError> {
+pub(crate) async fn resolve_tenant(
+    app: &AdminState,
+    caller: &Caller,
+    requested: Option<&str>,
+) -> Result<Tenant, ApiError> {
     let own = &caller.principal.tenant;
-    match wanted.map(Tenant::from).filter(|wanted| wanted != own) {
+    match requested.map(Tenant::from).filter(|requested| requested != own) {
         None => Ok(own.clone()),
-        Some(other) if tenants(app).ever_existed(&other).await? => Ok(other),
+        Some(other) if tenant_table(app).ever_existed(&other).await? => Ok(other),
         Some(_) => Err(ApiError::not_found("tenant", "There is no such tenant.")),
     }
 }
 
 /// Returns a tenant's topics that have subscriptions or consumers and whose name contains `name`, each with its number
 /// of subscriptions.
-pub(crate) fn of_tenant(app: &App, tenant: &Tenant, name: &str) -> BTreeMap<Arc<TopicKey>, usize> {
+pub(crate) fn list_topics(app: &AdminState, tenant: &Tenant, name: &str) -> BTreeMap<Arc<TopicKey>, usize> {
     let mut topics = BTreeMap::new();
     for route in app.routes.list(tenant) {
         *topics.entry(route.topic.clone()).or_default() += 1;
@@ -205,7 +214,7 @@ pub(crate) fn of_tenant(app: &App, tenant: &Tenant, name: &str) -> BTreeMap<Arc<
 }
 
 /// Builds a topic key from two path segments.
-pub(crate) fn key(tenant: &Tenant, persistence: &str, name: &str) -> Result<Arc<TopicKey>, ApiError> {
+pub(crate) fn topic_key(tenant: &Tenant, persistence: &str, name: &str) -> Result<Arc<TopicKey>, ApiError> {
     let non_persistent = match persistence {
         "persistent" => false,
         "non-persistent" => true,
@@ -215,58 +224,58 @@ pub(crate) fn key(tenant: &Tenant, persistence: &str, name: &str) -> Result<Arc<
 }
 
 /// Applies the body of a PUT to `settings`.
-fn changed(mut settings: TopicSettings, members: &JsonFields<'_>) -> Result<TopicSettings, InvalidInput> {
-    for JsonField { name, raw } in members.iter() {
+fn apply_settings(mut settings: TopicSettings, fields: &JsonFields<'_>) -> Result<TopicSettings, InvalidInput> {
+    for JsonField { name, raw } in fields.iter() {
         match &**name {
-            "quotaBytes" => settings.quota_bytes = whole(name, raw, "backlog.quota_bytes")?,
-            "ttlSeconds" => settings.ttl_seconds = whole(name, raw, "backlog.ttl_seconds")?,
-            "onFull" => settings.on_full = given(raw).map(|raw| on_full(name, raw)).transpose()?,
-            "gapMessages" => settings.gap_messages = given(raw).map(|raw| json::boolean(raw, name)).transpose()?,
+            "quotaBytes" => settings.quota_bytes = parse_in_range(name, raw, "backlog.quota_bytes")?,
+            "ttlSeconds" => settings.ttl_seconds = parse_in_range(name, raw, "backlog.ttl_seconds")?,
+            "onFull" => settings.on_full = non_null(raw).map(|raw| parse_on_full(name, raw)).transpose()?,
+            "gapMessages" => settings.gap_messages = non_null(raw).map(|raw| json::boolean(raw, name)).transpose()?,
             _ => return Err(InvalidInput::new(name, "is not a setting of a topic")),
         }
     }
     Ok(settings)
 }
 
-fn given(raw: &str) -> Option<&str> {
+fn non_null(raw: &str) -> Option<&str> {
     Some(raw).filter(|raw| !json::is_null(raw))
 }
 
 /// Parses an integer within the range of the configuration setting `key`. JSON null yields `None`.
-fn whole(name: &str, raw: &str, key: &str) -> Result<Option<u64>, InvalidInput> {
+fn parse_in_range(name: &str, raw: &str, key: &str) -> Result<Option<u64>, InvalidInput> {
     let range = config::allowed_range(key);
-    let refusal =
+    let invalid =
         || InvalidInput::new(name, format!("must be a whole number from {} to {}", range.start(), range.end()));
-    given(raw).map(|raw| raw.parse().ok().filter(|number| range.contains(number)).ok_or_else(refusal)).transpose()
+    non_null(raw).map(|raw| raw.parse().ok().filter(|number| range.contains(number)).ok_or_else(invalid)).transpose()
 }
 
-fn on_full(name: &str, raw: &str) -> Result<OnFull, InvalidInput> {
+fn parse_on_full(name: &str, raw: &str) -> Result<OnFull, InvalidInput> {
     json::string(raw, name)?.parse().map_err(|_| InvalidInput::new(name, "must be reject, evict-oldest or park"))
 }
 
-fn rendered_defaults(app: &App, caller: &Caller, tenant: &Tenant) -> Value {
+fn render_defaults(app: &AdminState, caller: &Caller, tenant: &Tenant) -> Value {
     let settings = app.topics.tenant_settings(tenant);
-    let policy = app.topics.policy(&default_of(tenant));
+    let policy = app.topics.policy(&defaults_key(tenant));
     let url = format!("{}/tidegate/v1/tenants/{tenant}/backlog", caller.base_url);
     json!({"self": url, "settings": render_settings(settings), "policy": render_policy(policy)})
 }
 
 /// A topic key that can have no settings of its own, so its policy is the tenant's default.
-pub(crate) fn default_of(tenant: &Tenant) -> TopicKey {
+pub(crate) fn defaults_key(tenant: &Tenant) -> TopicKey {
     TopicKey { tenant: tenant.clone(), name: "".into(), non_persistent: false }
 }
 
 /// The subscriptions that feed a topic.
-pub(crate) fn subscriptions(app: &App, key: &TopicKey) -> Vec<Arc<SubscriptionRoute>> {
+pub(crate) fn subscriptions_for(app: &AdminState, key: &TopicKey) -> Vec<Arc<SubscriptionRoute>> {
     let mut routes = app.routes.list(&key.tenant);
     routes.retain(|route| *route.topic == *key);
     routes
 }
 
-pub(crate) fn rendered(app: &App, caller: &Caller, key: &Arc<TopicKey>) -> Value {
-    let mut topic = render(app, caller, key, subscriptions(app, key).len());
+pub(crate) fn render_with_consumers(app: &AdminState, caller: &Caller, key: &Arc<TopicKey>) -> Value {
+    let mut topic = render(app, caller, key, subscriptions_for(app, key).len());
     let (consumers, held) =
-        app.topics.topic_statistics(key).map(|figures| (figures.consumers, figures.held)).unwrap_or_default();
+        app.topics.topic_statistics(key).map(|stats| (stats.consumers, stats.held)).unwrap_or_default();
     let pushes = app.pushes.list(&key.tenant);
     let is_push = |name: &str| {
         key.is_subscription_owned() || pushes.iter().any(|push| push.topic == *key && *push.consumer == *name)
@@ -276,7 +285,7 @@ pub(crate) fn rendered(app: &App, caller: &Caller, key: &Arc<TopicKey>) -> Value
     topic
 }
 
-fn render(app: &App, caller: &Caller, key: &Arc<TopicKey>, subscriptions: usize) -> Value {
+fn render(app: &AdminState, caller: &Caller, key: &Arc<TopicKey>, subscriptions: usize) -> Value {
     let persistence = if key.non_persistent { "non-persistent" } else { "persistent" };
     let mut url = format!("{}{PATH}/{persistence}/{}", caller.base_url, encode_path_segment(&key.name));
     if key.tenant != caller.principal.tenant {
@@ -290,23 +299,23 @@ fn render(app: &App, caller: &Caller, key: &Arc<TopicKey>, subscriptions: usize)
         "settings": render_settings(app.topics.topic_settings(key)),
         "policy": render_policy(app.topics.policy(key)),
     });
-    let figures = app.topics.topic_statistics(key);
-    topic["figures"] = figures.map_or_else(
+    let stats = app.topics.topic_statistics(key);
+    topic["figures"] = stats.map_or_else(
         || json!({"messages": 0, "bytes": 0, "heldMessages": 0, "consumers": 0, "clients": 0}),
-        |figures| render_figures(&figures),
+        |stats| render_stats(&stats),
     );
     topic
 }
 
 fn render_settings(settings: TopicSettings) -> Value {
     let TopicSettings { quota_bytes, ttl_seconds, on_full, gap_messages } = settings;
-    let members = [
+    let fields = [
         ("quotaBytes", quota_bytes.map(Value::from)),
         ("ttlSeconds", ttl_seconds.map(Value::from)),
         ("onFull", on_full.map(|on_full| on_full.as_str().into())),
         ("gapMessages", gap_messages.map(Value::from)),
     ];
-    let set = members.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
+    let set = fields.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
     Value::Object(set.collect())
 }
 
@@ -320,31 +329,31 @@ fn render_policy(policy: TopicPolicy) -> Value {
     })
 }
 
-fn render_figures(figures: &TopicStatistics) -> Value {
-    let mut shown = json!({
-        "messages": figures.messages,
-        "bytes": figures.bytes,
-        "heldMessages": figures.held.values().map(|held| held.messages).sum::<u64>(),
-        "appended": figures.appended,
-        "delivered": figures.delivered,
-        "rateIn": rounded(figures.rate_in),
-        "rateOut": rounded(figures.rate_out),
-        "consumers": figures.consumers.len(),
-        "clients": figures.consumers.iter().map(|consumer| consumer.clients).sum::<usize>(),
+fn render_stats(stats: &TopicStatistics) -> Value {
+    let mut body = json!({
+        "messages": stats.messages,
+        "bytes": stats.bytes,
+        "heldMessages": stats.held.values().map(|held| held.messages).sum::<u64>(),
+        "appended": stats.appended,
+        "delivered": stats.delivered,
+        "rateIn": round_to_hundredths(stats.rate_in),
+        "rateOut": round_to_hundredths(stats.rate_out),
+        "consumers": stats.consumers.len(),
+        "clients": stats.consumers.iter().map(|consumer| consumer.clients).sum::<usize>(),
     });
-    add_ages(&mut shown, figures.oldest_age_ms, figures.expires_in_ms);
-    shown
+    add_ages(&mut body, stats.oldest_age_ms, stats.expires_in_ms);
+    body
 }
 
 /// Renders the messages that a subscription's plugins failed on, and those queued behind them.
 fn render_held(subscription: u64, held: &HeldStatistics) -> Value {
-    let mut shown = json!({"subscription": subscription.to_string(), "messages": held.messages, "bytes": held.bytes});
-    add_ages(&mut shown, held.oldest_age_ms, None);
-    shown
+    let mut body = json!({"subscription": subscription.to_string(), "messages": held.messages, "bytes": held.bytes});
+    add_ages(&mut body, held.oldest_age_ms, None);
+    body
 }
 
 fn render_consumer(consumer: &ConsumerStatistics, push: bool) -> Value {
-    let mut shown = json!({
+    let mut body = json!({
         "name": consumer.name,
         "clients": consumer.clients,
         "messages": consumer.backlog_messages,
@@ -352,30 +361,30 @@ fn render_consumer(consumer: &ConsumerStatistics, push: bool) -> Value {
         "delivered": consumer.delivered,
         "redelivered": consumer.redelivered,
         "acknowledged": consumer.acknowledged,
-        "ackRate": rounded(consumer.ack_rate),
+        "ackRate": round_to_hundredths(consumer.ack_rate),
         "parked": consumer.parked,
         "push": push,
     });
     if let Some(ms) = consumer.last_ack_ms {
-        shown["lastAcknowledged"] = timestamps::format_ms(ms).into();
+        body["lastAcknowledged"] = timestamps::format_ms(ms).into();
     }
     if let Some(bytes) = consumer.oversized_bytes {
-        shown["refusedBytes"] = bytes.into();
+        body["refusedBytes"] = bytes.into();
     }
-    add_ages(&mut shown, consumer.oldest_age_ms, consumer.expires_in_ms);
-    shown
+    add_ages(&mut body, consumer.oldest_age_ms, consumer.expires_in_ms);
+    body
 }
 
 /// Adds the age and expiry of the oldest message, if there is one.
-fn add_ages(shown: &mut Value, age_ms: Option<u64>, expires_ms: Option<u64>) {
+fn add_ages(body: &mut Value, age_ms: Option<u64>, expires_ms: Option<u64>) {
     for (name, ms) in [("oldestAgeSeconds", age_ms), ("expiresInSeconds", expires_ms)] {
         if let Some(ms) = ms {
-            shown[name] = (ms / 1000).into();
+            body[name] = (ms / 1000).into();
         }
     }
 }
 
 /// Rounds a rate or percentage to two decimal places.
-pub(crate) fn rounded(number: f64) -> f64 {
+pub(crate) fn round_to_hundredths(number: f64) -> f64 {
     (number * 100.0).round() / 100.0
 }

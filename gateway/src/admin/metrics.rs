@@ -10,9 +10,9 @@ use axum::response::{IntoResponse, Response};
 use hyper::header::CONTENT_TYPE;
 use metrics::{counter, gauge};
 
-use super::endpoints::Endpoints;
+use super::endpoint_health::EndpointHealth;
 use super::store_usage::StoreUsage;
-use super::{App, AppState, health};
+use super::{AdminState, AdminStateExtractor, health};
 use crate::access::Role;
 use crate::base::config::FullStorePolicy;
 use crate::base::telemetry::escape_label;
@@ -28,7 +28,7 @@ const TEXT_FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";
 type Labels = Vec<(&'static str, String)>;
 
 /// GET: returns all metrics in the Prometheus text format.
-pub(crate) async fn get(State(app): AppState, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn get(State(app): AdminStateExtractor, request: Request) -> Result<Response, ApiError> {
     if !app.config.metrics.public {
         let caller = Caller::from_request_parts(&mut request.into_parts().0, &app).await?;
         if !caller.principal.allows(Role::TidegateOperator) {
@@ -46,8 +46,8 @@ pub(crate) async fn get(State(app): AppState, request: Request) -> Result<Respon
 }
 
 /// Records the current value of each gauge.
-fn observe(app: &App, usage: Option<StoreUsage>) {
-    gauge!("tidegate_ready").set(if health::trouble(app).is_none() { 1.0 } else { 0.0 });
+fn observe(app: &AdminState, usage: Option<StoreUsage>) {
+    gauge!("tidegate_ready").set(if health::unready_reason(app).is_none() { 1.0 } else { 0.0 });
     gauge!("tidegate_writer_queue_commands").set(app.writer.queue_len() as f64);
     observe_plugins(&app.plugins);
     for (tenant, requests) in app.pipeline.queue_lengths() {
@@ -74,20 +74,20 @@ fn observe(app: &App, usage: Option<StoreUsage>) {
             gauge!("tidegate_disk_available_bytes").set(available as f64);
         }
     }
-    gauge!("tidegate_time_seconds").set(machine_time().as_secs_f64());
+    gauge!("tidegate_time_seconds").set(system_time().as_secs_f64());
     if let Some(bytes) = memory_limit() {
         gauge!("tidegate_memory_limit_bytes").set(bytes as f64);
     }
     let topics = app.topics.statistics(None);
-    let endpoints = Endpoints::of(app, &topics);
-    gauge!("tidegate_endpoints").set((endpoints.pushes + endpoints.subscriptions.len()) as f64);
+    let endpoints = EndpointHealth::collect(app, &topics);
+    gauge!("tidegate_endpoints").set((endpoints.push_count + endpoints.subscriptions.len()) as f64);
     gauge!("tidegate_endpoints_failing").set(endpoints.failing.len() as f64);
     let failing = endpoints.failing_consumers();
     observe_backlogs(&topics, &failing, app.config.metrics.topics, app.config.metrics.consumers);
 }
 
 /// The system clock's time since the epoch. The gateway's own clock may differ from it.
-pub(super) fn machine_time() -> Duration {
+pub(super) fn system_time() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
@@ -131,24 +131,24 @@ fn observe_plugins(plugins: &Plugins) {
 fn observe_backlogs(
     topics: &[TopicStatistics],
     failing: &HashSet<(&TopicKey, &str)>,
-    most_topics: usize,
-    most_consumers: usize,
+    max_topics: usize,
+    max_consumers: usize,
 ) {
     let mut consumers: Vec<_> =
         topics.iter().flat_map(|topic| topic.consumers.iter().map(|consumer| (&*topic.key, consumer))).collect();
     gauge!("tidegate_backlog_messages").set(topics.iter().map(|topic| topic.messages).sum::<u64>() as f64);
     gauge!("tidegate_backlog_bytes").set(topics.iter().map(|topic| topic.bytes).sum::<u64>() as f64);
     gauge!("tidegate_topics").set(topics.len() as f64);
-    gauge!("tidegate_topics_left_out").set(topics.len().saturating_sub(most_topics) as f64);
+    gauge!("tidegate_topics_left_out").set(topics.len().saturating_sub(max_topics) as f64);
     gauge!("tidegate_consumers").set(consumers.len() as f64);
-    gauge!("tidegate_consumers_left_out").set(consumers.len().saturating_sub(most_consumers) as f64);
+    gauge!("tidegate_consumers_left_out").set(consumers.len().saturating_sub(max_consumers) as f64);
     // Break ties by name, so that the selection is deterministic.
     let name = |key: &TopicKey| (key.tenant.as_str().to_owned(), key.name.clone(), key.non_persistent);
     let mut topics: Vec<_> = topics.iter().collect();
     topics.sort_by_cached_key(|topic| (Reverse(topic.bytes), name(&topic.key)));
     consumers.sort_by_cached_key(|(key, consumer)| (Reverse(consumer.backlog_bytes), name(key), consumer.name.clone()));
-    topics.into_iter().take(most_topics).for_each(observe_topic);
-    for (key, consumer) in consumers.into_iter().take(most_consumers) {
+    topics.into_iter().take(max_topics).for_each(observe_topic);
+    for (key, consumer) in consumers.into_iter().take(max_consumers) {
         observe_consumer(key, consumer, failing.contains(&(key, &*consumer.name)));
     }
 }
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_backlogs_have_series_and_the_others_are_counted() {
+    fn only_the_largest_backlogs_get_series() {
         let topics = [
             topic("A", 0, &[("a", 0)]),
             topic("B", 20, &[("a", 10), ("b", 20)]),

@@ -19,8 +19,8 @@ use serde_json::{Value, json};
 use sqlx::Row as _;
 use sqlx::sqlite::SqliteRow;
 
-use super::users::{store, users};
-use super::{App, AppState};
+use super::users::{store_and_activate, user_table};
+use super::{AdminState, AdminStateExtractor};
 use crate::access::accounts::{Account, AccountError, LOCKED_OUT, device_user};
 use crate::access::{Role, Roles, check_user_name, generate_password, unusable_password_hash};
 use crate::base::json::{InvalidInput, JsonFields};
@@ -39,7 +39,7 @@ use crate::store::{Statement, Value as Bound};
 
 const PATH: &str = "/devicecontrol/newDeviceRequests";
 /// Keeps the total size of stored requests small.
-const BODY_BYTES: usize = 16 << 10;
+const MAX_BODY_BYTES: usize = 16 << 10;
 /// Besides using the objects it owns, a device may create its own managed object and fetch its firmware.
 const DEVICE_ROLES: [Role; 2] = [Role::InventoryCreate, Role::InventoryRead];
 
@@ -48,7 +48,7 @@ const PENDING: &str = "PENDING_ACCEPTANCE";
 const ACCEPTED: &str = "ACCEPTED";
 
 /// The registration of a device that has no user yet.
-struct NewDevice {
+struct NewDeviceRequest {
     id: String,
     status: String,
     token: Option<String>,
@@ -58,24 +58,28 @@ struct NewDevice {
 }
 
 /// POST: registers a device.
-pub(crate) async fn create(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn create(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    request: Request,
+) -> Result<Response, ApiError> {
     let principal = caller.require(Role::DeviceControlAdmin)?;
     let tenant = &principal.tenant;
-    let (headers, body) = read(&app, request).await?;
+    let (headers, body) = read_request(&app, request).await?;
     let limits = json_limits(&app.config);
-    let members = JsonFields::parse(&body, &limits)?;
-    let id = required(&members, "id")?;
+    let fields = JsonFields::parse(&body, &limits)?;
+    let id = required_field(&fields, "id")?;
     check_id(&id)?;
-    let mut told = Vec::new();
+    let mut stored_body = Vec::new();
     for name in ["type", "groupId"] {
-        if let Some(raw) = members.get(name) {
-            json::push_string_field(name, &scalar_text(raw, name)?, &mut told);
+        if let Some(raw) = fields.get(name) {
+            json::push_string_field(name, &scalar_text(raw, name)?, &mut stored_body);
         }
     }
-    json::push_field("customProperties", members.get("customProperties").unwrap_or("{}"), &mut told);
-    let told = format!("{{{}}}", String::from_utf8_lossy(&told));
+    json::push_field("customProperties", fields.get("customProperties").unwrap_or("{}"), &mut stored_body);
+    let stored_body = format!("{{{}}}", String::from_utf8_lossy(&stored_body));
 
-    let _held = app.accounts.lock(tenant.clone()).await;
+    let _guard = app.account_locks.lock(tenant.clone()).await;
     if find(&app, tenant, &id).await?.is_some() {
         let message = format!("id: there is a request for the device '{id}' already");
         return Err(ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, "devicecontrol/Non Unique Result", message));
@@ -93,22 +97,22 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
         text(WAITING),
         text(&principal.user),
         Bound::Int(created_ms),
-        text(&told),
+        text(&stored_body),
     ];
     // Replaces the row of a locked-out device, if there is one.
     let sql = "INSERT OR REPLACE INTO new_device(tenant, id, status, owner, created, body) VALUES (?, ?, ?, ?, ?, ?)";
     commit(&app, sql, values).await?;
-    let device = NewDevice {
+    let device = NewDeviceRequest {
         id,
         status: WAITING.to_owned(),
         token: None,
         owner: principal.user.to_string(),
         created_ms,
-        body: serde_json::from_str(&told).unwrap_or_default(),
+        body: serde_json::from_str(&stored_body).unwrap_or_default(),
     };
     let reply = WriteResponse {
         status: StatusCode::CREATED,
-        location: Some(link(&caller, &device.id)),
+        location: Some(self_link(&caller, &device.id)),
         media: "newdevicerequest",
     };
     Ok(reply.respond(&headers, || render(&caller, &device).to_string().into_bytes()))
@@ -116,7 +120,7 @@ pub(crate) async fn create(State(app): AppState, caller: Caller, request: Reques
 
 /// GET: lists a page of requests, newest first.
 pub(crate) async fn list(
-    State(app): AppState,
+    State(app): AdminStateExtractor,
     caller: Caller,
     uri: Uri,
     headers: HeaderMap,
@@ -134,43 +138,43 @@ pub(crate) async fn list(
     .bind(page.offset().cast_signed())
     .fetch_all(&app.store)
     .await?;
-    let devices = rows.iter().map(NewDevice::from_row).collect::<sqlx::Result<Vec<_>>>()?;
-    let shown = devices.iter().map(|device| render(&caller, device)).collect();
+    let devices = rows.iter().map(NewDeviceRequest::from_row).collect::<sqlx::Result<Vec<_>>>()?;
+    let rendered = devices.iter().map(|device| render(&caller, device)).collect();
     let url = format!("{}{PATH}", caller.base_url);
-    let body = render_json_page(&url, &query, "newDeviceRequests", page, shown, count(&app, tenant).await?);
+    let body = render_json_page(&url, &query, "newDeviceRequests", page, rendered, count(&app, tenant).await?);
     Ok(read_response(&headers, "newdevicerequestcollection", body))
 }
 
 /// GET: returns one request.
 pub(crate) async fn get(
-    State(app): AppState,
+    State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(id): PathParams<String>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::DeviceControlRead)?.tenant;
-    let device = find(&app, tenant, &id).await?.ok_or_else(missing)?;
+    let device = find(&app, tenant, &id).await?.ok_or_else(request_not_found)?;
     Ok(read_response(&headers, "newdevicerequest", render(&caller, &device).to_string().into_bytes()))
 }
 
 /// PUT: accepts a device that has requested credentials.
 pub(crate) async fn accept(
-    State(app): AppState,
+    State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(id): PathParams<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::DeviceControlAdmin)?.tenant;
-    let (headers, body) = read(&app, request).await?;
+    let (headers, body) = read_request(&app, request).await?;
     let limits = json_limits(&app.config);
-    let members = JsonFields::parse(&body, &limits)?;
-    if required(&members, "status")? != ACCEPTED {
+    let fields = JsonFields::parse(&body, &limits)?;
+    if required_field(&fields, "status")? != ACCEPTED {
         let message = format!("status: can only become {ACCEPTED}");
         return Err(ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, "devicecontrol/Invalid Data", message));
     }
-    let token = optional(&members, "securityToken")?;
-    let _held = app.accounts.lock(tenant.clone()).await;
-    let mut device = find(&app, tenant, &id).await?.ok_or_else(missing)?;
+    let token = optional_field(&fields, "securityToken")?;
+    let _guard = app.account_locks.lock(tenant.clone()).await;
+    let mut device = find(&app, tenant, &id).await?.ok_or_else(request_not_found)?;
     if device.status != PENDING {
         let message = format!("The device cannot be accepted while its status is {}, only {PENDING}.", device.status);
         return Err(ApiError::not_found("devicecontrol", message));
@@ -185,9 +189,9 @@ pub(crate) async fn accept(
 }
 
 /// POST `…/acceptAll`: accepts all pending devices, except those that need a security token.
-pub(crate) async fn accept_all(State(app): AppState, caller: Caller) -> Result<Response, ApiError> {
+pub(crate) async fn accept_all(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::DeviceControlAdmin)?.tenant;
-    let _held = app.accounts.lock(tenant.clone()).await;
+    let _guard = app.account_locks.lock(tenant.clone()).await;
     let pending: Vec<(String, Option<String>)> =
         sqlx::query_as("SELECT id, token FROM new_device WHERE tenant = ? AND status = ? ORDER BY created, id")
             .bind(tenant.as_str())
@@ -204,59 +208,63 @@ pub(crate) async fn accept_all(State(app): AppState, caller: Caller) -> Result<R
 }
 
 /// GET `…/limit`: whether the tenant has reached its user limit.
-pub(crate) async fn limit(State(app): AppState, caller: Caller) -> Result<Response, ApiError> {
+pub(crate) async fn limit(State(app): AdminStateExtractor, caller: Caller) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::DeviceControlRead)?.tenant;
-    let is_reached = users(&app, tenant).count("").await? >= app.config.limits.users_per_tenant as u64;
+    let is_reached = user_table(&app, tenant).count("").await? >= app.config.limits.users_per_tenant as u64;
     Ok(ok(&json!({"isReached": is_reached})))
 }
 
 /// DELETE: removes a request.
 pub(crate) async fn delete(
-    State(app): AppState,
+    State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(id): PathParams<String>,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::DeviceControlAdmin)?.tenant;
-    let _held = app.accounts.lock(tenant.clone()).await;
-    let device = find(&app, tenant, &id).await?.ok_or_else(missing)?;
+    let _guard = app.account_locks.lock(tenant.clone()).await;
+    let device = find(&app, tenant, &id).await?.ok_or_else(request_not_found)?;
     let values = vec![text(tenant.as_str()), text(&device.id)];
-    app.writer.delete_rows(vec![Statement { sql: FORGET, values }]).await?;
+    app.writer.delete_rows(vec![Statement { sql: DELETE_REQUEST_SQL, values }]).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 /// POST: a device polls for its credentials and gets 404 until it is accepted. A poll that changes nothing writes
 /// nothing.
-pub(crate) async fn credentials(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn request_credentials(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    request: Request,
+) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::DeviceBootstrap)?.tenant;
-    let (_, body) = read(&app, request).await?;
+    let (_, body) = read_request(&app, request).await?;
     let limits = json_limits(&app.config);
-    let members = JsonFields::parse(&body, &limits)?;
-    let (id, token) = (required(&members, "id")?, optional(&members, "securityToken")?);
-    let not_yet = || ApiError::not_found("devicecontrol", "There are no credentials for this device yet.");
-    let device = find(&app, tenant, &id).await?.ok_or_else(not_yet)?;
-    let is_accepted = |device: &NewDevice| device.status == ACCEPTED && device.token == token;
+    let fields = JsonFields::parse(&body, &limits)?;
+    let (id, token) = (required_field(&fields, "id")?, optional_field(&fields, "securityToken")?);
+    let no_credentials = || ApiError::not_found("devicecontrol", "There are no credentials for this device yet.");
+    let device = find(&app, tenant, &id).await?.ok_or_else(no_credentials)?;
+    let is_accepted = |device: &NewDeviceRequest| device.status == ACCEPTED && device.token == token;
     if !is_accepted(&device) {
         if device.status == WAITING || device.status == PENDING && device.token != token {
-            let _held = app.accounts.lock(tenant.clone()).await;
+            let _guard = app.account_locks.lock(tenant.clone()).await;
             // The request may have been accepted or deleted before we got the lock.
             if let Some(device) = find(&app, tenant, &id).await?.filter(|device| device.status != ACCEPTED) {
-                set_status(&app, tenant, &NewDevice { status: PENDING.to_owned(), token, ..device }).await?;
+                set_status(&app, tenant, &NewDeviceRequest { status: PENDING.to_owned(), token, ..device }).await?;
             }
         }
-        return Err(not_yet());
+        return Err(no_credentials());
     }
     let password = generate_password();
     let hash = app.auth.hash(password.clone()).await?;
-    let _held = app.accounts.lock(tenant.clone()).await;
-    let device = find(&app, tenant, &id).await?.filter(is_accepted).ok_or_else(not_yet)?;
-    let (users, name) = (users(&app, tenant), device_user(&device.id));
+    let _guard = app.account_locks.lock(tenant.clone()).await;
+    let device = find(&app, tenant, &id).await?.filter(is_accepted).ok_or_else(no_credentials)?;
+    let (users, name) = (user_table(&app, tenant), device_user(&device.id));
     let roles: Roles = DEVICE_ROLES.into_iter().collect();
     let (account, mut statements) = match users.get(&name).await {
         // The device was registered before and has lost its password.
-        Ok(mut known) => {
-            (known.row.hash, known.row.roles) = (hash, roles);
-            let statements = users.update(&known).await?;
-            (known, statements)
+        Ok(mut existing) => {
+            (existing.row.hash, existing.row.roles) = (hash, roles);
+            let statements = users.update(&existing).await?;
+            (existing, statements)
         }
         Err(AccountError::NotFound(_)) => {
             let account = Account::new(tenant, name.clone(), hash, roles)?;
@@ -265,31 +273,31 @@ pub(crate) async fn credentials(State(app): AppState, caller: Caller, request: R
         }
         Err(error) => return Err(error.into()),
     };
-    statements.push(Statement { sql: FORGET, values: vec![text(tenant.as_str()), text(&device.id)] });
-    store(&app, account, statements).await?;
+    statements.push(Statement { sql: DELETE_REQUEST_SQL, values: vec![text(tenant.as_str()), text(&device.id)] });
+    store_and_activate(&app, account, statements).await?;
     let url = format!("{}/devicecontrol/deviceCredentials/{}", caller.base_url, encode_path_segment(&device.id));
-    let told =
+    let credentials =
         json!({"id": device.id, "self": url, "tenantId": tenant.as_str(), "username": name, "password": password});
     // Always send a body, regardless of `Accept`, because the password cannot be requested again.
     let headers = [(CONTENT_TYPE, "application/json"), (CACHE_CONTROL, "no-store")];
-    Ok((StatusCode::CREATED, headers, told.to_string()).into_response())
+    Ok((StatusCode::CREATED, headers, credentials.to_string()).into_response())
 }
 
-const FORGET: &str = "DELETE FROM new_device WHERE tenant = ? AND id = ?";
+const DELETE_REQUEST_SQL: &str = "DELETE FROM new_device WHERE tenant = ? AND id = ?";
 
 fn check_id(id: &str) -> Result<(), InvalidInput> {
-    let is_odd = |char: char| char.is_whitespace() || r"/\+$:".contains(char);
-    if id.is_empty() || id.contains(is_odd) || check_user_name(&device_user(id)).is_err() {
+    let is_forbidden = |char: char| char.is_whitespace() || r"/\+$:".contains(char);
+    if id.is_empty() || id.contains(is_forbidden) || check_user_name(&device_user(id)).is_err() {
         return Err(InvalidInput::new("id", r"must be short, without whitespace and any of / \ + $ :"));
     }
     Ok(())
 }
 
-impl DeviceRegistrar for App {
+impl DeviceRegistrar for AdminState {
     fn register<'a>(&'a self, tenant: &'a Tenant, id: &'a str) -> BoxFuture<'a, Result<(), ApiError>> {
         async move {
             check_id(id)?;
-            let _held = self.accounts.lock(tenant.clone()).await;
+            let _guard = self.account_locks.lock(tenant.clone()).await;
             if find_any(self, tenant, id).await?.is_some_and(|device| device.status == LOCKED_OUT) {
                 let message =
                     format!("The user of the device '{id}' was removed. Announce the device again to let it in.");
@@ -297,33 +305,33 @@ impl DeviceRegistrar for App {
             }
             let account =
                 Account::new(tenant, device_user(id), unusable_password_hash(), DEVICE_ROLES.into_iter().collect())?;
-            let mut statements = match users(self, tenant).add(&account).await {
+            let mut statements = match user_table(self, tenant).add(&account).await {
                 // Another connection created the user first.
                 Err(AccountError::NameTaken(_)) => return Ok(()),
                 added => added?,
             };
-            statements.push(Statement { sql: FORGET, values: vec![text(tenant.as_str()), text(id)] });
-            store(self, account, statements).await
+            statements.push(Statement { sql: DELETE_REQUEST_SQL, values: vec![text(tenant.as_str()), text(id)] });
+            store_and_activate(self, account, statements).await
         }
         .boxed()
     }
 }
 
-async fn read(app: &App, request: Request) -> Result<(HeaderMap, bytes::Bytes), ApiError> {
+async fn read_request(app: &AdminState, request: Request) -> Result<(HeaderMap, bytes::Bytes), ApiError> {
     let (Parts { headers, .. }, body) = request.into_parts();
-    let body = read_body(app, &headers, body, app.config.limits.body_bytes.min(BODY_BYTES).into()).await?;
+    let body = read_body(app, &headers, body, app.config.limits.body_bytes.min(MAX_BODY_BYTES).into()).await?;
     Ok((headers, body))
 }
 
-fn optional(members: &JsonFields<'_>, name: &str) -> Result<Option<String>, InvalidInput> {
-    members.get(name).map(|raw| Ok(scalar_text(raw, name)?.into_owned())).transpose()
+fn optional_field(fields: &JsonFields<'_>, name: &str) -> Result<Option<String>, InvalidInput> {
+    fields.get(name).map(|raw| Ok(scalar_text(raw, name)?.into_owned())).transpose()
 }
 
-fn required(members: &JsonFields<'_>, name: &str) -> Result<String, InvalidInput> {
-    optional(members, name)?.ok_or_else(|| InvalidInput::new(name, "is required"))
+fn required_field(fields: &JsonFields<'_>, name: &str) -> Result<String, InvalidInput> {
+    optional_field(fields, name)?.ok_or_else(|| InvalidInput::new(name, "is required"))
 }
 
-fn missing() -> ApiError {
+fn request_not_found() -> ApiError {
     ApiError::not_found("devicecontrol", "There is no request for this device.")
 }
 
@@ -331,50 +339,50 @@ fn text(text: &str) -> Bound {
     Bound::Text(text.to_owned())
 }
 
-async fn commit(app: &App, sql: &'static str, values: Vec<Bound>) -> Result<(), ApiError> {
+async fn commit(app: &AdminState, sql: &'static str, values: Vec<Bound>) -> Result<(), ApiError> {
     let statements = vec![Statement { sql, values }];
     Ok(app.writer.commit_rows(statements).await?)
 }
 
-async fn set_status(app: &App, tenant: &Tenant, device: &NewDevice) -> Result<(), ApiError> {
+async fn set_status(app: &AdminState, tenant: &Tenant, device: &NewDeviceRequest) -> Result<(), ApiError> {
     let token = device.token.as_deref().map_or(Bound::Null, text);
     let values = vec![text(&device.status), token, text(tenant.as_str()), text(&device.id)];
     commit(app, "UPDATE new_device SET status = ?, token = ? WHERE tenant = ? AND id = ?", values).await
 }
 
-async fn find(app: &App, tenant: &Tenant, id: &str) -> Result<Option<NewDevice>, ApiError> {
+async fn find(app: &AdminState, tenant: &Tenant, id: &str) -> Result<Option<NewDeviceRequest>, ApiError> {
     Ok(find_any(app, tenant, id).await?.filter(|device| device.status != LOCKED_OUT))
 }
 
 /// Like `find`, but includes locked-out devices.
-async fn find_any(app: &App, tenant: &Tenant, id: &str) -> Result<Option<NewDevice>, ApiError> {
+async fn find_any(app: &AdminState, tenant: &Tenant, id: &str) -> Result<Option<NewDeviceRequest>, ApiError> {
     let find =
         sqlx::query("SELECT id, status, token, owner, created, body FROM new_device WHERE tenant = ? AND id = ?");
     let row = find.bind(tenant.as_str()).bind(id).fetch_optional(&app.store).await?;
-    Ok(row.as_ref().map(NewDevice::from_row).transpose()?)
+    Ok(row.as_ref().map(NewDeviceRequest::from_row).transpose()?)
 }
 
-async fn count(app: &App, tenant: &Tenant) -> Result<u64, ApiError> {
+async fn count(app: &AdminState, tenant: &Tenant) -> Result<u64, ApiError> {
     let count = sqlx::query_scalar::<_, i64>("SELECT count(*) FROM new_device WHERE tenant = ? AND status <> ?");
     Ok(count.bind(tenant.as_str()).bind(LOCKED_OUT).fetch_one(&app.store).await?.cast_unsigned())
 }
 
-fn link(caller: &Caller, id: &str) -> String {
+fn self_link(caller: &Caller, id: &str) -> String {
     format!("{}{PATH}/{}", caller.base_url, encode_path_segment(id))
 }
 
-fn render(caller: &Caller, device: &NewDevice) -> Value {
-    let mut shown = device.body.clone();
-    shown["id"] = device.id.as_str().into();
-    shown["self"] = link(caller, &device.id).into();
-    shown["status"] = device.status.as_str().into();
-    shown["tenantId"] = caller.principal.tenant.as_str().into();
-    shown["owner"] = device.owner.as_str().into();
-    shown["creationTime"] = timestamps::format_ms(device.created_ms).into();
-    shown
+fn render(caller: &Caller, device: &NewDeviceRequest) -> Value {
+    let mut rendered = device.body.clone();
+    rendered["id"] = device.id.as_str().into();
+    rendered["self"] = self_link(caller, &device.id).into();
+    rendered["status"] = device.status.as_str().into();
+    rendered["tenantId"] = caller.principal.tenant.as_str().into();
+    rendered["owner"] = device.owner.as_str().into();
+    rendered["creationTime"] = timestamps::format_ms(device.created_ms).into();
+    rendered
 }
 
-impl NewDevice {
+impl NewDeviceRequest {
     fn from_row(row: &SqliteRow) -> sqlx::Result<Self> {
         Ok(Self {
             id: row.try_get("id")?,

@@ -12,6 +12,8 @@ use hyper::{HeaderMap, StatusCode, Uri};
 use serde_json::{Value, json};
 
 use crate::access::Role;
+use crate::admin::pagination::paginate;
+use crate::admin::{AdminState, AdminStateExtractor};
 use crate::base::json::InvalidInput;
 use crate::base::message::Tenant;
 use crate::base::timestamps;
@@ -28,20 +30,22 @@ use crate::engine::routing_table::SubscriptionRoute;
 use crate::http::caller::Caller;
 use crate::http::json_response::{created, ok};
 use crate::http::request::{BodyLimit, PathParams, parameter, query, read_body};
-use crate::operate::reply::part;
-use crate::operate::{App, AppState};
 use crate::plugin::{LastFault, PluginFault, PluginId, PluginInstance, PluginUsage, QuarantineEntry, World, built_ins};
 
 const PATH: &str = "/tidegate/v1/plugins";
 /// How many subscriptions the "in use" error lists.
-const NAMED: usize = 10;
+const MAX_LISTED_SUBSCRIPTIONS: usize = 10;
 
 /// POST: uploads a component or script as the next version of the plugin `name`, even if it is identical to the
 /// previous one. The `settings` parameter is tested against it, and `world` gives a script's role.
-pub(crate) async fn upload(State(app): AppState, caller: Caller, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn upload(
+    State(app): AdminStateExtractor,
+    caller: Caller,
+    request: Request,
+) -> Result<Response, ApiError> {
     let principal = caller.require(Role::TidegatePluginAdmin)?;
     let (Parts { headers, uri, .. }, body) = request.into_parts();
-    let language = language(&headers)?;
+    let language = language_from_headers(&headers)?;
     let query = query(&uri);
     reject_unknown_parameters(&query, &["name", "settings", "world"])?;
     let text = |name: &str| parameter(&query, name).map(str::to_owned);
@@ -68,12 +72,12 @@ pub(crate) async fn upload(State(app): AppState, caller: Caller, request: Reques
 
 /// GET: lists a page of plugins with their versions, sorted by name.
 pub(crate) async fn list(
-    State(app): AppState,
+    State(app): AdminStateExtractor,
     caller: Caller,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let tenant = reader(&caller)?;
+    let tenant = require_read_access(&caller)?;
     let query = query(&uri);
     let page = PageRequest::parse(&query)?;
     let uploaded = app.registry.list(tenant).await?;
@@ -84,18 +88,18 @@ pub(crate) async fn list(
     plugins.sort_by(|one, other| one["name"].as_str().cmp(&other["name"].as_str()));
     let total = plugins.len() as u64;
     let url = format!("{}{PATH}", caller.base_url);
-    let body = render_json_page(&url, &query, "plugins", page, part(plugins, page).collect(), total);
+    let body = render_json_page(&url, &query, "plugins", page, paginate(plugins, page).collect(), total);
     Ok(read_response(&headers, "plugincollection", body))
 }
 
 /// GET: returns one plugin with its versions.
 pub(crate) async fn get(
-    State(app): AppState,
+    State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(name): PathParams<String>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let tenant = reader(&caller)?;
+    let tenant = require_read_access(&caller)?;
     let versions = app.registry.versions_of(tenant, &name).await?;
     let body = if versions.is_empty() {
         built_ins().find(|(known, _)| *known == name).map(render_built_in(&app, &caller))
@@ -108,30 +112,30 @@ pub(crate) async fn get(
 
 /// GET: returns one version.
 pub(crate) async fn get_version(
-    State(app): AppState,
+    State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(names): PathParams<(String, String)>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let version = find(&app, reader(&caller)?, names).await?;
+    let version = find_version(&app, require_read_access(&caller)?, names).await?;
     Ok(read_response(&headers, "pluginversion", render_version(&app, &caller, &version).to_string().into_bytes()))
 }
 
 /// GET: downloads the component or script as it was uploaded.
 pub(crate) async fn download(
-    State(app): AppState,
+    State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(names): PathParams<(String, String)>,
 ) -> Result<Response, ApiError> {
-    let tenant = reader(&caller)?;
-    let version = find(&app, tenant, names).await?;
+    let tenant = require_read_access(&caller)?;
+    let version = find_version(&app, tenant, names).await?;
     let body = app.registry.body(tenant, &version).await?;
     Ok(([(CONTENT_TYPE, version.language.media_type())], body).into_response())
 }
 
 /// DELETE: removes a plugin with all its versions.
 pub(crate) async fn delete(
-    State(app): AppState,
+    State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(name): PathParams<String>,
 ) -> Result<Response, ApiError> {
@@ -141,24 +145,24 @@ pub(crate) async fn delete(
     if versions.is_empty() {
         return Err(RegistryError::Missing { name, version: None }.into());
     }
-    remove(&app, tenant, &versions).await
+    delete_versions(&app, tenant, &versions).await
 }
 
 /// DELETE: removes one version.
 pub(crate) async fn delete_version(
-    State(app): AppState,
+    State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(names): PathParams<(String, String)>,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::TidegatePluginAdmin)?.tenant;
     let _subscribing = app.subscription_lock.lock().await;
-    let version = find(&app, tenant, names).await?;
-    remove(&app, tenant, &[version]).await
+    let version = find_version(&app, tenant, names).await?;
+    delete_versions(&app, tenant, &[version]).await
 }
 
 /// POST: releases all versions of the plugin from quarantine and evaluates their held messages again.
 pub(crate) async fn release(
-    State(app): AppState,
+    State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(name): PathParams<String>,
 ) -> Result<Response, ApiError> {
@@ -170,22 +174,22 @@ pub(crate) async fn release(
     if plugins.is_empty() {
         return Err(RegistryError::Missing { name, version: None }.into());
     }
-    Ok(let_out(&app, tenant, &plugins).await)
+    Ok(lift_quarantine(&app, tenant, &plugins).await)
 }
 
 /// POST: releases one version from quarantine and evaluates its held messages again.
 pub(crate) async fn release_version(
-    State(app): AppState,
+    State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(names): PathParams<(String, String)>,
 ) -> Result<Response, ApiError> {
     let tenant = &caller.require(Role::TidegatePluginAdmin)?.tenant;
-    let version = find(&app, tenant, names).await?;
-    Ok(let_out(&app, tenant, &[version.id(tenant)]).await)
+    let version = find_version(&app, tenant, names).await?;
+    Ok(lift_quarantine(&app, tenant, &[version.id(tenant)]).await)
 }
 
 /// Lifts the tenant's quarantine of `plugins`, and evaluates the held messages of their subscriptions again.
-async fn let_out(app: &App, tenant: &Tenant, plugins: &[PluginId]) -> Response {
+async fn lift_quarantine(app: &AdminState, tenant: &Tenant, plugins: &[PluginId]) -> Response {
     let lifted = plugins.iter().filter(|plugin| app.plugins.quarantine().lift(tenant, plugin)).count();
     let users = plugins.iter().flat_map(|plugin| app.routes.routes_using_plugin(tenant, plugin));
     let users: BTreeSet<u64> = users.map(|route| route.id).collect();
@@ -202,10 +206,10 @@ async fn let_out(app: &App, tenant: &Tenant, plugins: &[PluginId]) -> Response {
         "held": held,
     });
     if let Some((plugin, fault)) = reason {
-        body["lastFault"] = named(&plugin, render_fault(&fault));
+        body["lastFault"] = add_plugin_id(&plugin, render_fault(&fault));
     }
-    if let Some(why) = plugins.iter().find_map(|plugin| app.plugins.quarantine().get(tenant, plugin)) {
-        body["quarantine"] = render_quarantine(&why);
+    if let Some(quarantined) = plugins.iter().find_map(|plugin| app.plugins.quarantine().get(tenant, plugin)) {
+        body["quarantine"] = render_quarantine(&quarantined);
     }
     ok(&body)
 }
@@ -220,31 +224,31 @@ fn last_fault(route: &SubscriptionRoute) -> Option<(PluginId, LastFault)> {
 
 /// GET: returns the usage statistics of a subscription's plugins, in execution order, and of its canary.
 pub(crate) async fn usage_of_subscription(
-    State(app): AppState,
+    State(app): AdminStateExtractor,
     caller: Caller,
     PathParams(id): PathParams<String>,
 ) -> Result<Response, ApiError> {
-    let tenant = reader(&caller)?;
+    let tenant = require_read_access(&caller)?;
     let route = parse_id(&id).and_then(|id| app.routes.get(tenant, id)).ok_or_else(not_found)?;
-    let of_types = route.filters[..route.implicit_filters].first();
-    let share = |instance: &PluginInstance| {
+    let type_filter = route.filters[..route.implicit_filters].first();
+    let render_instance = |instance: &PluginInstance| {
         let mut usage = instance.own_usage();
-        if of_types.is_some_and(|own| ptr::eq(own, instance)) {
+        if type_filter.is_some_and(|own| ptr::eq(own, instance)) {
             let dropped = app.subscription_index.dropped(tenant, route.id);
             usage.messages += dropped;
             usage.dropped += dropped;
         }
-        let mut share = named(instance.plugin().id(), render_usage(&usage));
-        share["world"] = instance.plugin().world().name().into();
-        share
+        let mut rendered = add_plugin_id(instance.plugin().id(), render_usage(&usage));
+        rendered["world"] = instance.plugin().world().name().into();
+        rendered
     };
     let mut body = json!({
         "self": format!("{}/tidegate/v1/subscriptions/{id}/usage", caller.base_url),
         "heldMessages": app.topics.held_statistics(&route.topic, route.id).messages,
-        "plugins": route.filters.iter().chain(&route.transforms).map(share).collect::<Vec<_>>(),
+        "plugins": route.filters.iter().chain(&route.transforms).map(render_instance).collect::<Vec<_>>(),
     });
     if let (Some(active), Some(canary)) = (&route.canary, &route.extension.canary) {
-        body["canary"] = share(&active.instance);
+        body["canary"] = render_instance(&active.instance);
         body["canary"]["place"] = String::from(canary.place).into();
     }
     Ok(ok(&body))
@@ -252,7 +256,7 @@ pub(crate) async fn usage_of_subscription(
 
 /// Returns the caller's tenant if the caller may view plugins, as plugin administrators and subscription administrators
 /// may.
-fn reader(caller: &Caller) -> Result<&Tenant, ApiError> {
+fn require_read_access(caller: &Caller) -> Result<&Tenant, ApiError> {
     let principal = &caller.principal;
     if !principal.allows(Role::Notification2Admin) {
         principal.require(Role::TidegatePluginAdmin)?;
@@ -260,7 +264,7 @@ fn reader(caller: &Caller) -> Result<&Tenant, ApiError> {
     Ok(&principal.tenant)
 }
 
-fn language(headers: &HeaderMap) -> Result<PluginLanguage, ApiError> {
+fn language_from_headers(headers: &HeaderMap) -> Result<PluginLanguage, ApiError> {
     let media_type = headers.get(CONTENT_TYPE).map_or(&b""[..], HeaderValue::as_bytes);
     let media_type = std::str::from_utf8(media_type).unwrap_or_default().split(';').next().unwrap_or_default();
     PluginLanguage::from_media_type(media_type.trim()).ok_or_else(|| {
@@ -269,8 +273,12 @@ fn language(headers: &HeaderMap) -> Result<PluginLanguage, ApiError> {
     })
 }
 
-async fn find(app: &App, tenant: &Tenant, (name, version): (String, String)) -> Result<PluginVersion, ApiError> {
-    match app.registry.version(tenant, &name, version_number(&version)?).await {
+async fn find_version(
+    app: &AdminState,
+    tenant: &Tenant,
+    (name, version): (String, String),
+) -> Result<PluginVersion, ApiError> {
+    match app.registry.version(tenant, &name, parse_version(&version)?).await {
         Err(RegistryError::Missing { version: None, .. }) if built_ins().any(|(known, _)| known == name) => {
             Err(ApiError::not_found("plugin", format!("'{name}' is built in, and has no versions.")))
         }
@@ -279,7 +287,7 @@ async fn find(app: &App, tenant: &Tenant, (name, version): (String, String)) -> 
 }
 
 /// Parses a version from a path. `latest` yields `None`.
-pub(crate) fn version_number(text: &str) -> Result<Option<u32>, ApiError> {
+pub(crate) fn parse_version(text: &str) -> Result<Option<u32>, ApiError> {
     match text {
         "latest" => Ok(None),
         number => match number.parse() {
@@ -290,15 +298,18 @@ pub(crate) fn version_number(text: &str) -> Result<Option<u32>, ApiError> {
 }
 
 /// Deletes versions of one plugin, unless a subscription uses any of them.
-async fn remove(app: &App, tenant: &Tenant, versions: &[PluginVersion]) -> Result<Response, ApiError> {
+async fn delete_versions(app: &AdminState, tenant: &Tenant, versions: &[PluginVersion]) -> Result<Response, ApiError> {
     for row in versions {
         let users = app.routes.routes_using_plugin(tenant, &row.id(tenant));
         if users.is_empty() {
             continue;
         }
-        let named: Vec<_> =
-            users.iter().take(NAMED).map(|route| format!("{} ({})", route.id, route.topic.name)).collect();
-        let more = users.len().saturating_sub(NAMED);
+        let named: Vec<_> = users
+            .iter()
+            .take(MAX_LISTED_SUBSCRIPTIONS)
+            .map(|route| format!("{} ({})", route.id, route.topic.name))
+            .collect();
+        let more = users.len().saturating_sub(MAX_LISTED_SUBSCRIPTIONS);
         let more = if more > 0 { format!(" and {more} more") } else { String::new() };
         let text = format!(
             "Version {} of plugin '{}' is used by subscriptions: {}{more}.",
@@ -312,7 +323,7 @@ async fn remove(app: &App, tenant: &Tenant, versions: &[PluginVersion]) -> Resul
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-fn render(app: &App, caller: &Caller, name: &str, versions: &[PluginVersion]) -> Value {
+fn render(app: &AdminState, caller: &Caller, name: &str, versions: &[PluginVersion]) -> Value {
     let world = versions.first().map(|version| version.world.name());
     json!({
         "name": name,
@@ -323,7 +334,7 @@ fn render(app: &App, caller: &Caller, name: &str, versions: &[PluginVersion]) ->
     })
 }
 
-fn render_built_in(app: &App, caller: &Caller) -> impl Fn((&'static str, World)) -> Value {
+fn render_built_in(app: &AdminState, caller: &Caller) -> impl Fn((&'static str, World)) -> Value {
     |(name, world)| {
         let body = json!({
             "name": name,
@@ -332,11 +343,11 @@ fn render_built_in(app: &App, caller: &Caller) -> impl Fn((&'static str, World))
             "world": world.name(),
             "versions": [],
         });
-        with_state(app, caller, &PluginId::built_in(name), body)
+        add_runtime_state(app, caller, &PluginId::built_in(name), body)
     }
 }
 
-fn render_version(app: &App, caller: &Caller, version: &PluginVersion) -> Value {
+fn render_version(app: &AdminState, caller: &Caller, version: &PluginVersion) -> Value {
     let PluginVersion { name, version: number, world, language, digest, size, author, created_ms } = version;
     let body = json!({
         "name": name,
@@ -349,11 +360,11 @@ fn render_version(app: &App, caller: &Caller, version: &PluginVersion) -> Value 
         "author": author,
         "creationTime": timestamps::format_ms(*created_ms),
     });
-    with_state(app, caller, &version.id(&caller.principal.tenant), body)
+    add_runtime_state(app, caller, &version.id(&caller.principal.tenant), body)
 }
 
 /// Adds the plugin's usage and quarantine state in the caller's tenant to `body`.
-fn with_state(app: &App, caller: &Caller, plugin: &PluginId, mut body: Value) -> Value {
+fn add_runtime_state(app: &AdminState, caller: &Caller, plugin: &PluginId, mut body: Value) -> Value {
     let tenant = &caller.principal.tenant;
     let users = app.routes.routes_using_plugin(tenant, plugin);
     let held = |route: &Arc<SubscriptionRoute>| app.topics.held_statistics(&route.topic, route.id).messages;
@@ -363,14 +374,14 @@ fn with_state(app: &App, caller: &Caller, plugin: &PluginId, mut body: Value) ->
     body["usage"] = render_usage(&usage);
     body["usage"]["calls"] = usage.calls.into();
     body["usage"]["memoryBytes"] = usage.memory_bytes.into();
-    if let Some(why) = app.plugins.quarantine().get(tenant, plugin) {
-        body["quarantine"] = render_quarantine(&why);
+    if let Some(quarantined) = app.plugins.quarantine().get(tenant, plugin) {
+        body["quarantine"] = render_quarantine(&quarantined);
     }
     body
 }
 
 /// Adds the plugin's name to `body`, and its version unless it is built in.
-fn named(PluginId { tenant, name, version }: &PluginId, mut body: Value) -> Value {
+fn add_plugin_id(PluginId { tenant, name, version }: &PluginId, mut body: Value) -> Value {
     body["plugin"] = (&**name).into();
     if tenant.is_some() {
         body["version"] = (*version).into();

@@ -25,117 +25,117 @@ use crate::engine::writer::Change;
 use crate::http::caller::Caller;
 use crate::http::request::json_limits;
 
-const PERIOD: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// An open alarm is repeated at most this often. A refusal older than this no longer prevents clearing.
-const AGAIN: Duration = Duration::from_secs(60);
+const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 /// The alarm is cleared once this percentage of the quota is free.
-const ROOM_PERCENT: u64 = 20;
+const CLEAR_FREE_PERCENT: u64 = 20;
 /// The topic name is appended to this, so that each full topic has its own alarm.
-const KIND: &str = "tidegate_BacklogQuota_";
+const ALARM_TYPE_PREFIX: &str = "tidegate_BacklogQuota_";
 
 /// Runs until the gateway stops. `base_url` is the prefix of links in the objects that it creates.
-pub(crate) async fn watch(app: Arc<App>, base_url: String) {
-    let known = open(&app.store).await.unwrap_or_else(|error| {
+pub(crate) async fn run(app: Arc<App>, base_url: String) {
+    let states = load_open_alarms(&app.store).await.unwrap_or_else(|error| {
         tracing::warn!(%error, "the open alarms of full topics could not be read, and will not be cleared");
         HashMap::new()
     });
     let stopping = app.stopping.clone();
-    let mut alarms = Alarms { app, base_url, known };
-    while stopping.run_until_cancelled(tokio::time::sleep(PERIOD)).await.is_some() {
-        alarms.round().await;
+    let mut monitor = FullTopicMonitor { app, base_url, states };
+    while stopping.run_until_cancelled(tokio::time::sleep(CHECK_INTERVAL)).await.is_some() {
+        monitor.check_topics().await;
     }
 }
 
 /// Tracks the topics that refuse messages or have an open alarm.
-struct Alarms {
+struct FullTopicMonitor {
     app: Arc<App>,
     base_url: String,
-    known: HashMap<Arc<TopicKey>, Known>,
+    states: HashMap<Arc<TopicKey>, TopicAlarmState>,
 }
 
 #[derive(Default)]
-struct Known {
+struct TopicAlarmState {
     /// The time and size of the last refusal. `None` if it happened before the last restart.
-    refused: Option<(Instant, u64)>,
+    last_refusal: Option<(Instant, u64)>,
     /// The latest refusal that the alarm does not report yet.
-    untold: Option<QuotaExceeded>,
+    unreported: Option<QuotaExceeded>,
     /// When the alarm was last raised.
-    raised: Option<Instant>,
+    raised_at: Option<Instant>,
     is_open: bool,
 }
 
-impl Known {
-    fn is_recent(&self) -> bool {
-        self.raised.is_some_and(|raised| raised.elapsed() < AGAIN)
+impl TopicAlarmState {
+    fn was_raised_recently(&self) -> bool {
+        self.raised_at.is_some_and(|raised_at| raised_at.elapsed() < REPEAT_INTERVAL)
     }
 
     /// The free space required to clear the alarm: the size of the last refusal if it is recent, and 0 otherwise.
-    fn need(&self) -> u64 {
-        self.refused.filter(|(at, _)| at.elapsed() < AGAIN).map_or(0, |(_, need)| need)
+    fn needed_bytes(&self) -> u64 {
+        self.last_refusal.filter(|(at, _)| at.elapsed() < REPEAT_INTERVAL).map_or(0, |(_, needed_bytes)| needed_bytes)
     }
 }
 
-impl Alarms {
-    async fn round(&mut self) {
+impl FullTopicMonitor {
+    async fn check_topics(&mut self) {
         for refusal in self.app.writer.full_topics().take() {
-            self.note(refusal);
+            self.record_refusal(refusal);
         }
-        for (topic, mut known) in std::mem::take(&mut self.known) {
-            if self.has_room(&topic, known.need()) {
-                if !known.is_open || went_well(&topic.tenant, "cleared", self.clear(&topic).await) {
+        for (topic, mut state) in std::mem::take(&mut self.states) {
+            if self.has_capacity(&topic, state.needed_bytes()) {
+                if !state.is_open || log_if_failed(&topic.tenant, "cleared", self.clear(&topic).await) {
                     tracing::info!(tenant = %topic.tenant, topic = %topic.name, "a full topic has free space again");
                     continue;
                 }
-            } else if !(known.is_open && known.is_recent())
-                && let Some(refusal) = known.untold.take()
+            } else if !(state.is_open && state.was_raised_recently())
+                && let Some(refusal) = state.unreported.take()
                 // A failure is retried at the topic's next refusal.
-                && went_well(&topic.tenant, "raised", self.raise(&refusal).await)
+                && log_if_failed(&topic.tenant, "raised", self.raise(&refusal).await)
             {
-                (known.raised, known.is_open) = (Some(Instant::now()), true);
+                (state.raised_at, state.is_open) = (Some(Instant::now()), true);
             }
-            self.known.insert(topic, known);
+            self.states.insert(topic, state);
         }
     }
 
-    fn note(&mut self, refusal: QuotaExceeded) {
-        let (topic, need) = (refusal.topic.clone(), refusal.needed);
-        if !self.known.contains_key(&topic) && self.has_room(&topic, need) {
+    fn record_refusal(&mut self, refusal: QuotaExceeded) {
+        let (topic, needed_bytes) = (refusal.topic.clone(), refusal.needed);
+        if !self.states.contains_key(&topic) && self.has_capacity(&topic, needed_bytes) {
             return;
         }
-        let known = self.known.entry(topic.clone()).or_default();
-        if known.refused.replace((Instant::now(), need)).is_none() {
+        let state = self.states.entry(topic.clone()).or_default();
+        if state.last_refusal.replace((Instant::now(), needed_bytes)).is_none() {
             tracing::warn!(tenant = %topic.tenant, topic = %topic.name, reason = %refusal, "a topic refuses messages");
         }
-        known.untold = Some(refusal);
+        state.unreported = Some(refusal);
     }
 
     /// Whether the topic would accept `needed_bytes`, with some headroom for later requests.
-    fn has_room(&self, topic: &TopicKey, need: u64) -> bool {
+    fn has_capacity(&self, topic: &TopicKey, needed_bytes: u64) -> bool {
         let TopicPolicy { quota_bytes, on_full, .. } = self.app.topics.policy(topic);
         let Some(topic) = self.app.topics.get(topic) else { return true };
         match on_full {
-            OnFull::Reject => topic.bytes() + need.max(quota_bytes * ROOM_PERCENT / 100) <= quota_bytes,
-            OnFull::EvictOldest | OnFull::Park => need <= quota_bytes,
+            OnFull::Reject => topic.bytes() + needed_bytes.max(quota_bytes * CLEAR_FREE_PERCENT / 100) <= quota_bytes,
+            OnFull::EvictOldest | OnFull::Park => needed_bytes <= quota_bytes,
         }
     }
 
     async fn raise(&self, refusal: &QuotaExceeded) -> Result<(), ApiError> {
         let topic = &refusal.topic;
         let caller = Caller::internal(&topic.tenant, &self.base_url);
-        let source = self.source(&caller).await?;
-        alarms::raise_internal(&self.app, &caller, source, &kind(topic), &refusal.to_string()).await
+        let source = self.gateway_object_id(&caller).await?;
+        alarms::raise_internal(&self.app, &caller, source, &alarm_type(topic), &refusal.to_string()).await
     }
 
     async fn clear(&self, topic: &TopicKey) -> Result<(), ApiError> {
         let caller = Caller::internal(&topic.tenant, &self.base_url);
         match find(&self.app.store, topic.tenant.as_str(), &external_id()).await? {
-            Some(source) => alarms::clear_internal(&self.app, &caller, source, &kind(topic)).await,
+            Some(source) => alarms::clear_internal(&self.app, &caller, source, &alarm_type(topic)).await,
             None => Ok(()),
         }
     }
 
     /// Returns the id of the managed object that represents the gateway, creating it if necessary.
-    async fn source(&self, caller: &Caller) -> Result<u64, ApiError> {
+    async fn gateway_object_id(&self, caller: &Caller) -> Result<u64, ApiError> {
         let (app, tenant, id) = (&*self.app, &caller.principal.tenant, external_id());
         let _id = app.external_id_locks.lock((tenant.clone(), id.clone())).await;
         if let Some(object) = find(&app.store, tenant.as_str(), &id).await? {
@@ -155,8 +155,8 @@ impl Alarms {
     }
 }
 
-fn went_well(tenant: &Tenant, done: &str, result: Result<(), ApiError>) -> bool {
-    result.map_err(|error| tracing::warn!(%tenant, ?error, "the alarm of a full topic could not be {done}")).is_ok()
+fn log_if_failed(tenant: &Tenant, action: &str, result: Result<(), ApiError>) -> bool {
+    result.map_err(|error| tracing::warn!(%tenant, ?error, "the alarm of a full topic could not be {action}")).is_ok()
 }
 
 /// The external id of the gateway's managed object.
@@ -164,12 +164,12 @@ fn external_id() -> ExternalId {
     ExternalId { kind: "tidegate_Gateway".into(), value: "tidegate".into() }
 }
 
-fn kind(topic: &TopicKey) -> String {
-    format!("{KIND}{}", topic.name)
+fn alarm_type(topic: &TopicKey) -> String {
+    format!("{ALARM_TYPE_PREFIX}{}", topic.name)
 }
 
 /// Loads the topics that have an open alarm.
-async fn open(store: &SqlitePool) -> sqlx::Result<HashMap<Arc<TopicKey>, Known>> {
+async fn load_open_alarms(store: &SqlitePool) -> sqlx::Result<HashMap<Arc<TopicKey>, TopicAlarmState>> {
     let ExternalId { kind, value } = external_id();
     let rows: Vec<(String, String)> = sqlx::query_as(
         "SELECT tenant.name, alarm.type FROM tenant
@@ -181,9 +181,9 @@ async fn open(store: &SqlitePool) -> sqlx::Result<HashMap<Arc<TopicKey>, Known>>
     .fetch_all(store)
     .await?;
     let topic = |(tenant, kind): &(String, String)| {
-        let name = kind.strip_prefix(KIND)?.into();
+        let name = kind.strip_prefix(ALARM_TYPE_PREFIX)?.into();
         Some(Arc::new(TopicKey { tenant: tenant.as_str().into(), name, non_persistent: false }))
     };
-    let known = || Known { is_open: true, ..Known::default() };
-    Ok(rows.iter().filter_map(topic).map(|topic| (topic, known())).collect())
+    let open_state = || TopicAlarmState { is_open: true, ..TopicAlarmState::default() };
+    Ok(rows.iter().filter_map(topic).map(|topic| (topic, open_state())).collect())
 }

@@ -18,7 +18,7 @@ const DAY: Duration = Duration::from_secs(86_400);
 /// The delay after startup before the partial hour is first saved.
 const FIRST_CHECKPOINT: Duration = Duration::from_secs(60);
 /// Several days of history, so that daily patterns average out.
-const KEPT_HOURS: i64 = 72;
+const HISTORY_HOURS: i64 = 72;
 /// The minimum history needed for a forecast.
 const MIN_HOURS: usize = 6;
 /// The number of hours trimmed from each end of the sorted history. A short burst can span two.
@@ -90,8 +90,8 @@ fn trimmed_mean(growth: &[i64]) -> Option<i64> {
     }
     let mut sorted = growth.to_vec();
     sorted.sort_unstable();
-    let usual = &sorted[OUTLIERS..sorted.len() - OUTLIERS];
-    Some(usual.iter().copied().fold(0, i64::saturating_add) / usual.len() as i64)
+    let trimmed = &sorted[OUTLIERS..sorted.len() - OUTLIERS];
+    Some(trimmed.iter().copied().fold(0, i64::saturating_add) / trimmed.len() as i64)
 }
 
 /// Returns pairs of hour number and growth in bytes, oldest first.
@@ -133,13 +133,13 @@ impl PartialHour {
 pub(crate) async fn record_growth(app: Arc<App>) {
     let hours = async {
         let mut partial = PartialHour::load(&app.store).await.unwrap_or_default();
-        let mut before = lasting_bytes(&app).await;
+        let mut before = long_lived_bytes(&app).await;
         let mut uptime = Duration::ZERO;
         loop {
             let interval = partial.next_interval(uptime);
             tokio::time::sleep(interval).await;
             uptime += interval;
-            let now = lasting_bytes(&app).await;
+            let now = long_lived_bytes(&app).await;
             let Some((before, now)) = std::mem::replace(&mut before, now).zip(now) else {
                 // The next interval may be zero, if the hour is already complete.
                 tokio::time::sleep(FIRST_CHECKPOINT).await;
@@ -161,11 +161,11 @@ pub(crate) async fn record_growth(app: Arc<App>) {
 }
 
 /// The bytes in use, excluding backlogs, which are limited by quotas and drained by consumers.
-async fn lasting_bytes(app: &App) -> Option<i64> {
+async fn long_lived_bytes(app: &App) -> Option<i64> {
     let used = DatabaseSize::measure(&app.store).await.ok()?.used();
     let topics = app.topics.statistics(None);
-    let waiting: u64 = topics.iter().filter(|topic| !topic.key.non_persistent).map(|topic| topic.bytes).sum();
-    Some(used.cast_signed() - waiting.cast_signed())
+    let backlog_bytes: u64 = topics.iter().filter(|topic| !topic.key.non_persistent).map(|topic| topic.bytes).sum();
+    Some(used.cast_signed() - backlog_bytes.cast_signed())
 }
 
 async fn store_growth(app: &App, bytes: i64) -> Result<(), BackgroundJobError> {
@@ -176,7 +176,7 @@ async fn store_growth(app: &App, bytes: i64) -> Result<(), BackgroundJobError> {
             sql: "INSERT OR REPLACE INTO meta(k, v) VALUES (?, ?)",
             values: vec![key(hour), Value::Int(bytes)],
         },
-        Statement { sql: "DELETE FROM meta WHERE k = ?", values: vec![key(hour - KEPT_HOURS)] },
+        Statement { sql: "DELETE FROM meta WHERE k = ?", values: vec![key(hour - HISTORY_HOURS)] },
         PartialHour::default().statement(),
     ];
     Ok(app.writer.commit_bookkeeping(statements).await?)
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unfinished_hour_is_saved_at_doubling_intervals() {
+    fn partial_hour_is_saved_at_doubling_intervals() {
         let (mut partial, mut uptime) = (PartialHour::default(), Duration::ZERO);
         let minutes = [(); 9].map(|()| {
             let interval = partial.next_interval(uptime);
@@ -211,13 +211,13 @@ mod tests {
     }
 
     #[test]
-    fn a_burst_or_a_deletion_does_not_change_the_forecast() {
+    fn bursts_and_deletions_are_ignored() {
         assert_eq!(hours_left(&[0, 0, 0, 0, 9_000, 9_000], None), None);
         assert_eq!(hours_left(&[100, 9_000, 9_000, 100, 100, 100, -50_000, 100], None), Some(100));
     }
 
     #[test]
-    fn growth_during_working_hours_counts_and_growth_that_has_ended_does_not() {
+    fn daily_growth_counts_but_past_growth_does_not() {
         let shifts: Vec<i64> = (0..72).map(|hour| if hour % 24 < 8 { 300 } else { 0 }).collect();
         assert_eq!(hours_left(&shifts, None), Some(111));
         assert_eq!(hours_left(&[&[300; 48][..], &[0; 24]].concat(), None), None);
