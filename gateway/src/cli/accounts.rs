@@ -10,7 +10,7 @@ use anyhow::{Context as _, bail};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
-use super::client::{Client, ClientArgs, GATEWAY};
+use super::client::{ClientArgs, GATEWAY_HEADING, GatewayClient};
 use crate::access::accounts::{Account, TenantTable, UserFields, UserTable, check_tenant_name};
 use crate::access::{DEFAULT_TENANT, Roles, generate_password, hash_password};
 use crate::admin::tenants::DEFAULT_ADMIN_NAME;
@@ -26,21 +26,21 @@ use crate::store::{FILE_NAME, Statement, Store, Transaction, WriteEffect, has_da
 
 /// Options that select either a running gateway or the data directory of a stopped one.
 #[derive(Args, Debug)]
-pub(crate) struct Target {
+pub(crate) struct TargetArgs {
     /// Base URL of a running gateway, to use instead of the data directory
-    #[arg(long, global = true, help_heading = GATEWAY, env = "TIDEGATE_URL")]
+    #[arg(long, global = true, help_heading = GATEWAY_HEADING, env = "TIDEGATE_URL")]
     pub(crate) url: Option<String>,
     /// User to log in as when a URL is given; the password is read from TIDEGATE_PASSWORD
-    #[arg(long, global = true, help_heading = GATEWAY, env = "TIDEGATE_USER", value_name = "TENANT/USER")]
+    #[arg(long, global = true, help_heading = GATEWAY_HEADING, env = "TIDEGATE_USER", value_name = "TENANT/USER")]
     pub(crate) user: Option<String>,
     /// PEM file with the CA certificates to trust for https, instead of the system's
-    #[arg(long, global = true, help_heading = GATEWAY, env = "TIDEGATE_CA", value_name = "FILE")]
+    #[arg(long, global = true, help_heading = GATEWAY_HEADING, env = "TIDEGATE_CA", value_name = "FILE")]
     pub(crate) ca: Option<PathBuf>,
     /// Data directory of a stopped gateway (default: tidegate-data); overrides TIDEGATE_URL
-    #[arg(long, global = true, help_heading = GATEWAY, value_name = "DIR")]
+    #[arg(long, global = true, help_heading = GATEWAY_HEADING, value_name = "DIR")]
     pub(crate) data: Option<PathBuf>,
     /// Configuration file to read the limits from when using a data directory
-    #[arg(long, global = true, help_heading = GATEWAY, value_name = "FILE")]
+    #[arg(long, global = true, help_heading = GATEWAY_HEADING, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
 }
 
@@ -48,7 +48,7 @@ pub(crate) struct Target {
 #[derive(Args, Debug)]
 pub(crate) struct UserArgs {
     #[command(flatten)]
-    place: Target,
+    place: TargetArgs,
     /// Tenant to manage (default: the logged-in user's tenant with a URL, otherwise edge)
     #[arg(long, global = true, value_name = "NAME")]
     tenant: Option<String>,
@@ -104,31 +104,31 @@ struct RoleChange {
 
 impl RoleChange {
     /// Applies the change to `roles`, expanding `all`. New roles are validated later, when they are stored.
-    fn of(&self, mut roles: Vec<String>, all: &[String]) -> anyhow::Result<Vec<String>> {
-        let named = |names: &[String]| -> Vec<String> {
+    fn apply(&self, mut roles: Vec<String>, all: &[String]) -> anyhow::Result<Vec<String>> {
+        let expand = |names: &[String]| -> Vec<String> {
             let names = names.iter().filter(|name| !name.is_empty());
             names.flat_map(|name| if name == "all" { all.to_vec() } else { vec![name.clone()] }).collect()
         };
         if let Some(set) = &self.set {
-            return Ok(named(set));
+            return Ok(expand(set));
         }
         if let Some(role) = self.remove.iter().find(|role| !roles.contains(role) && *role != "all") {
-            bail!("the user does not have the role {role:?}; current roles: {}", told(&roles));
+            bail!("the user does not have the role {role:?}; current roles: {}", format_roles(&roles));
         }
-        let removed = named(&self.remove);
+        let removed = expand(&self.remove);
         roles.retain(|role| !removed.contains(role));
-        let added = named(&self.add).into_iter().filter(|role| !roles.contains(role)).collect::<Vec<_>>();
+        let added = expand(&self.add).into_iter().filter(|role| !roles.contains(role)).collect::<Vec<_>>();
         Ok([roles, added].concat())
     }
 }
 
 /// Formats roles for an error message.
-fn told(roles: &[String]) -> String {
+fn format_roles(roles: &[String]) -> String {
     if roles.is_empty() { "none".to_owned() } else { roles.join(",") }
 }
 
 /// Warns that the user has no roles, which is rarely intended.
-fn warn_without_roles(name: &str, roles: &[String]) {
+fn warn_if_no_roles(name: &str, roles: &[String]) {
     if roles.is_empty() {
         eprint(&format!(
             "{name} has no roles, so nearly every request will be refused with 403; grant some with 'tidegate user roles {name} --add ROLE,…'"
@@ -140,7 +140,7 @@ fn warn_without_roles(name: &str, roles: &[String]) {
 #[derive(Args, Debug)]
 pub(crate) struct TenantArgs {
     #[command(flatten)]
-    place: Target,
+    place: TargetArgs,
     #[command(subcommand)]
     command: TenantCommand,
 }
@@ -172,17 +172,17 @@ enum TenantCommand {
 ///
 /// # Errors
 /// Fails if the change is refused, or if the gateway or the data directory is not accessible.
-pub(crate) async fn users(args: UserArgs) -> anyhow::Result<()> {
+pub(crate) async fn run_user(args: UserArgs) -> anyhow::Result<()> {
     match args.place.open().await? {
-        Opened::Gateway(client, asking) => {
-            let tenant = args.tenant.unwrap_or(asking);
+        OpenTarget::Gateway(client, caller_tenant) => {
+            let tenant = args.tenant.unwrap_or(caller_tenant);
             let path = format!("/user/{}/users", encode_path_segment(&tenant));
-            users_by_rest(&client, &path, &args.command).await
+            users_via_rest(&client, &path, &args.command).await
         }
-        Opened::Directory(directory) => {
+        OpenTarget::Directory(directory) => {
             let tenant = Tenant::from(args.tenant.as_deref().unwrap_or(DEFAULT_TENANT));
-            let done = users_on_disk(&directory, &tenant, &args.command).await;
-            directory.close(done).await
+            let change = users_offline(&directory, &tenant, &args.command).await;
+            directory.commit_and_close(change).await
         }
     }
 }
@@ -191,44 +191,44 @@ pub(crate) async fn users(args: UserArgs) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// The same as for [`run_user`].
-pub(crate) async fn tenants(args: TenantArgs) -> anyhow::Result<()> {
+pub(crate) async fn run_tenant(args: TenantArgs) -> anyhow::Result<()> {
     match args.place.open().await? {
-        Opened::Gateway(client, _) => tenants_by_rest(&client, &args.command).await,
-        Opened::Directory(directory) => {
-            let done = tenants_on_disk(&directory, &args.command).await;
-            directory.close(done).await
+        OpenTarget::Gateway(client, _) => tenants_via_rest(&client, &args.command).await,
+        OpenTarget::Directory(directory) => {
+            let change = tenants_offline(&directory, &args.command).await;
+            directory.commit_and_close(change).await
         }
     }
 }
 
-async fn users_by_rest(client: &Client, path: &str, command: &UserCommand) -> anyhow::Result<()> {
-    let one = |name: &str| format!("{path}/{}", encode_path_segment(name));
+async fn users_via_rest(client: &GatewayClient, path: &str, command: &UserCommand) -> anyhow::Result<()> {
+    let user_path = |name: &str| format!("{path}/{}", encode_path_segment(name));
     match command {
         UserCommand::Add { name, roles } => {
-            let password = Password::new();
+            let password = NewPassword::from_env_or_generate();
             let roles = if roles == &["all"] { all_roles(client).await? } else { roles.clone() };
             let body = json!({"userName": name, "password": password.text, "roles": roles});
             client.post(path, &body).await?;
-            warn_without_roles(name, &roles);
-            password.show(name)
+            warn_if_no_roles(name, &roles);
+            password.print_if_generated(name)
         }
         UserCommand::Roles { name, change } => {
-            let before = roles_of(&client.get(&one(name)).await?);
-            let roles = change.of(before.clone(), &all_roles(client).await?)?;
+            let before = roles_of(&client.get(&user_path(name)).await?);
+            let roles = change.apply(before.clone(), &all_roles(client).await?)?;
             if roles != before {
-                client.put(&one(name), &json!({"roles": roles})).await?;
+                client.put(&user_path(name), &json!({"roles": roles})).await?;
             }
-            warn_without_roles(name, &roles);
+            warn_if_no_roles(name, &roles);
             print(&[format!("{name}\t{}", roles.join(","))])
         }
-        UserCommand::Remove { name } => Ok(client.delete(&one(name)).await?),
+        UserCommand::Remove { name } => Ok(client.delete(&user_path(name)).await?),
         UserCommand::Password { name } => {
-            let password = Password::new();
-            client.put(&one(name), &json!({"password": password.text})).await?;
-            password.show(name)
+            let password = NewPassword::from_env_or_generate();
+            client.put(&user_path(name), &json!({"password": password.text})).await?;
+            password.print_if_generated(name)
         }
         UserCommand::List => {
-            let users = client.pages(path, "users").await?;
+            let users = client.get_all_pages(path, "users").await?;
             let line = |user: &Value| {
                 format!("{}\t{}", user["userName"].as_str().unwrap_or_default(), roles_of(user).join(","))
             };
@@ -237,21 +237,21 @@ async fn users_by_rest(client: &Client, path: &str, command: &UserCommand) -> an
     }
 }
 
-async fn tenants_by_rest(client: &Client, command: &TenantCommand) -> anyhow::Result<()> {
+async fn tenants_via_rest(client: &GatewayClient, command: &TenantCommand) -> anyhow::Result<()> {
     const PATH: &str = "/tidegate/v1/tenants";
     match command {
         TenantCommand::Add { name, admin } => {
-            let password = Password::new();
+            let password = NewPassword::from_env_or_generate();
             let body = json!({"id": name, "adminName": admin, "adminPassword": password.text});
             client.post(PATH, &body).await?;
-            password.show(&format!("{name}/{admin}"))
+            password.print_if_generated(&format!("{name}/{admin}"))
         }
         TenantCommand::Remove { name, purge } => {
             let purge = if *purge { "?purge=true" } else { "" };
             Ok(client.delete(&format!("{PATH}/{}{purge}", encode_path_segment(name))).await?)
         }
         TenantCommand::List => {
-            let tenants = client.pages(PATH, "tenants").await?;
+            let tenants = client.get_all_pages(PATH, "tenants").await?;
             print(&tenants.iter().map(|tenant| tenant["id"].as_str().unwrap_or_default()).collect::<Vec<_>>())
         }
     }
@@ -264,126 +264,130 @@ fn roles_of(user: &Value) -> Vec<String> {
 }
 
 /// Fetches all roles available to the caller's tenant.
-async fn all_roles(client: &Client) -> anyhow::Result<Vec<String>> {
+async fn all_roles(client: &GatewayClient) -> anyhow::Result<Vec<String>> {
     let roles = client.get("/user/roles").await?;
     let names = roles["roles"].as_array().into_iter().flatten().filter_map(|role| role["id"].as_str());
     Ok(names.map(str::to_owned).collect())
 }
 
-async fn users_on_disk(directory: &Directory, tenant: &Tenant, command: &UserCommand) -> anyhow::Result<Done> {
+async fn users_offline(
+    directory: &OfflineStore,
+    tenant: &Tenant,
+    command: &UserCommand,
+) -> anyhow::Result<PendingChange> {
     let users = directory.users(tenant);
     match command {
         UserCommand::Add { name, roles } => {
-            let password = Password::new();
+            let password = NewPassword::from_env_or_generate();
             let account = Account::new(tenant, name.clone(), password.hash().await?, Roles::all_for_tenant(tenant))?;
-            let account = if roles == &["all"] { account } else { account.with_fields(with_roles(roles, tenant)?) };
+            let account = if roles == &["all"] { account } else { account.with_fields(role_fields(roles, tenant)?) };
             let statements = users.add(&account).await?;
-            warn_without_roles(name, &names(account.row.roles));
-            Ok(Done::shown(statements, password, name.clone()))
+            warn_if_no_roles(name, &role_names(account.row.roles));
+            Ok(PendingChange::with_password(statements, password, name.clone()))
         }
         UserCommand::Roles { name, change } => {
             let account = users.get(name).await?;
-            let roles = change.of(names(account.row.roles), &names(Roles::all_for_tenant(tenant)))?;
-            let account = account.with_fields(with_roles(&roles, tenant)?);
+            let roles = change.apply(role_names(account.row.roles), &role_names(Roles::all_for_tenant(tenant)))?;
+            let account = account.with_fields(role_fields(&roles, tenant)?);
             let statements = users.update(&account).await?;
-            warn_without_roles(name, &roles);
+            warn_if_no_roles(name, &roles);
             let line = format!("{name}\t{}", account.row.roles);
-            Ok(Done { line: Some(line), ..Done::silent(statements) })
+            Ok(PendingChange { output: Some(line), ..PendingChange::new(statements) })
         }
         UserCommand::Remove { name } => {
-            Ok(Done { effect: WriteEffect::Frees, ..Done::silent(users.remove(name).await?) })
+            Ok(PendingChange { effect: WriteEffect::Frees, ..PendingChange::new(users.remove(name).await?) })
         }
         UserCommand::Password { name } => {
-            let password = Password::new();
+            let password = NewPassword::from_env_or_generate();
             let mut account = users.get(name).await?;
             account.row.hash = password.hash().await?;
-            Ok(Done::shown(users.update(&account).await?, password, name.clone()))
+            Ok(PendingChange::with_password(users.update(&account).await?, password, name.clone()))
         }
         UserCommand::List => {
             let users = users.list("", 0, u64::MAX).await?;
             print(&users.iter().map(|user| format!("{}\t{}", user.row.name, user.row.roles)).collect::<Vec<_>>())?;
-            Ok(Done::silent(Vec::new()))
+            Ok(PendingChange::new(Vec::new()))
         }
     }
 }
 
-fn names(roles: Roles) -> Vec<String> {
+fn role_names(roles: Roles) -> Vec<String> {
     roles.iter().map(|role| role.as_str().to_owned()).collect()
 }
 
-fn with_roles(roles: &[String], tenant: &Tenant) -> anyhow::Result<UserFields> {
+fn role_fields(roles: &[String], tenant: &Tenant) -> anyhow::Result<UserFields> {
     let body = json!({"roles": roles}).to_string();
     Ok(UserFields::parse(body.as_bytes(), tenant, &json::JsonLimits::default())?)
 }
 
-async fn tenants_on_disk(directory: &Directory, command: &TenantCommand) -> anyhow::Result<Done> {
+async fn tenants_offline(directory: &OfflineStore, command: &TenantCommand) -> anyhow::Result<PendingChange> {
     let tenants = TenantTable { store: &directory.store.readers, limit: directory.limits.tenants };
     let now_ms = Clock::system().now_ms();
     match command {
         TenantCommand::Add { name, admin } => {
             check_tenant_name(name)?;
-            let password = Password::new();
+            let password = NewPassword::from_env_or_generate();
             let tenant = Tenant::from(name.as_str());
             let account = Account::new(&tenant, admin.clone(), password.hash().await?, Roles::all_for_tenant(&tenant))?;
             let statements = tenants.add(&tenant, &account, now_ms).await?;
-            Ok(Done::shown(statements, password, format!("{name}/{admin}")))
+            Ok(PendingChange::with_password(statements, password, format!("{name}/{admin}")))
         }
         TenantCommand::Remove { name, purge } => {
             let statements = tenants.remove(&name.as_str().into(), *purge, now_ms).await?;
-            Ok(Done { effect: WriteEffect::Frees, ..Done::silent(statements) })
+            Ok(PendingChange { effect: WriteEffect::Frees, ..PendingChange::new(statements) })
         }
         TenantCommand::List => {
             let rows = tenants.list(0, u64::MAX).await?;
             print(&rows.iter().map(|row| row.name.as_str()).collect::<Vec<_>>())?;
-            Ok(Done::silent(Vec::new()))
+            Ok(PendingChange::new(Vec::new()))
         }
     }
 }
 
 /// The gateway or directory that [`TargetArgs`] selects.
-pub(crate) enum Reached {
+pub(crate) enum ResolvedTarget {
     /// A running gateway, and the caller's tenant.
-    Gateway(Client, String),
+    Gateway(GatewayClient, String),
     /// The data directory of a gateway, which must be stopped.
     Directory(PathBuf),
 }
 
-enum Opened {
+enum OpenTarget {
     /// A running gateway, and the caller's tenant.
-    Gateway(Box<Client>, String),
-    Directory(Box<Directory>),
+    Gateway(Box<GatewayClient>, String),
+    Directory(Box<OfflineStore>),
 }
 
-impl Target {
-    pub(crate) fn reach(&self) -> anyhow::Result<Reached> {
+impl TargetArgs {
+    pub(crate) fn resolve(&self) -> anyhow::Result<ResolvedTarget> {
         let Some(url) = self.url.as_ref().filter(|_| self.data.is_none()) else {
-            return Ok(Reached::Directory(self.data.clone().unwrap_or(data_dir::DEFAULT_DATA_DIR.into())));
+            return Ok(ResolvedTarget::Directory(self.data.clone().unwrap_or(data_dir::DEFAULT_DATA_DIR.into())));
         };
         let gateway = ClientArgs { url: url.clone(), user: self.user.clone(), ca: self.ca.clone() };
-        Ok(Reached::Gateway(gateway.client()?, gateway.tenant().to_owned()))
+        Ok(ResolvedTarget::Gateway(gateway.client()?, gateway.tenant().to_owned()))
     }
 
-    async fn open(&self) -> anyhow::Result<Opened> {
-        Ok(match self.reach()? {
-            Reached::Gateway(client, tenant) => Opened::Gateway(Box::new(client), tenant),
-            Reached::Directory(data) => {
-                Opened::Directory(Box::new(Directory::open(&data, self.config.as_deref()).await?))
+    async fn open(&self) -> anyhow::Result<OpenTarget> {
+        Ok(match self.resolve()? {
+            ResolvedTarget::Gateway(client, tenant) => OpenTarget::Gateway(Box::new(client), tenant),
+            ResolvedTarget::Directory(data) => {
+                OpenTarget::Directory(Box::new(OfflineStore::open(&data, self.config.as_deref()).await?))
             }
         })
     }
 }
 
 /// The database of a stopped gateway, locked until the command ends.
-struct Directory {
+struct OfflineStore {
     store: Store,
     limits: LimitsConfig,
     _lock: File,
 }
 
-impl Directory {
+impl OfflineStore {
     async fn open(data: &Path, config: Option<&Path>) -> anyhow::Result<Self> {
         let Config { limits, store, .. } = Config::load(config, environment())?;
-        let lock = hold_database(data, "the gateway is running, use --url")?;
+        let lock = lock_database(data, "the gateway is running, use --url")?;
         let store = Store::open(data, &store).await.context("cannot open the database")?;
         if let Some(loss) = &store.data_loss {
             crate::cli::output::eprint(&format!("tidegate: {loss}"));
@@ -396,48 +400,48 @@ impl Directory {
     }
 
     /// Commits the change, closes the database and prints the result.
-    async fn close(mut self, done: anyhow::Result<Done>) -> anyhow::Result<()> {
-        let Done { effect, statements, password, line } = done?;
+    async fn commit_and_close(mut self, change: anyhow::Result<PendingChange>) -> anyhow::Result<()> {
+        let PendingChange { effect, statements, password, output } = change?;
         self.store.writer.commit(&Transaction { effect, statements, ..Transaction::default() }).await?;
         self.store.close().await?;
-        print(line.as_slice())?;
+        print(output.as_slice())?;
         match password {
-            Some((password, user)) => password.show(&user),
+            Some((password, user)) => password.print_if_generated(&user),
             None => Ok(()),
         }
     }
 }
 
 /// A validated change that has not been committed yet.
-struct Done {
+struct PendingChange {
     effect: WriteEffect,
     statements: Vec<Statement>,
     /// The password and its user, to print after the commit.
-    password: Option<(Password, String)>,
+    password: Option<(NewPassword, String)>,
     /// A line to print after the commit.
-    line: Option<String>,
+    output: Option<String>,
 }
 
-impl Done {
-    fn silent(statements: Vec<Statement>) -> Self {
-        Self { effect: WriteEffect::Grows, statements, password: None, line: None }
+impl PendingChange {
+    fn new(statements: Vec<Statement>) -> Self {
+        Self { effect: WriteEffect::Grows, statements, password: None, output: None }
     }
 
-    fn shown(statements: Vec<Statement>, password: Password, user: String) -> Self {
-        Self { password: Some((password, user)), ..Self::silent(statements) }
+    fn with_password(statements: Vec<Statement>, password: NewPassword, user: String) -> Self {
+        Self { password: Some((password, user)), ..Self::new(statements) }
     }
 }
 
-struct Password {
+struct NewPassword {
     text: String,
-    made: bool,
+    is_generated: bool,
 }
 
-impl Password {
-    fn new() -> Self {
+impl NewPassword {
+    fn from_env_or_generate() -> Self {
         match std::env::var("TIDEGATE_NEW_PASSWORD") {
-            Ok(text) if !text.is_empty() => Self { text, made: false },
-            _ => Self { text: generate_password(), made: true },
+            Ok(text) if !text.is_empty() => Self { text, is_generated: false },
+            _ => Self { text: generate_password(), is_generated: true },
         }
     }
 
@@ -446,8 +450,8 @@ impl Password {
         Ok(tokio::task::spawn_blocking(move || hash_password(&text)).await??)
     }
 
-    fn show(&self, user: &str) -> anyhow::Result<()> {
-        if self.made {
+    fn print_if_generated(&self, user: &str) -> anyhow::Result<()> {
+        if self.is_generated {
             print(&[format!("The password of {user} is {} (it is not shown again).", self.text)])
         } else {
             Ok(())
@@ -456,7 +460,7 @@ impl Password {
 }
 
 /// Locks the data directory of a stopped gateway. `if_running` is the error message if the gateway is running.
-pub(super) fn hold_database(data: &Path, if_running: &'static str) -> anyhow::Result<File> {
+pub(super) fn lock_database(data: &Path, if_running: &'static str) -> anyhow::Result<File> {
     if !data.join(FILE_NAME).try_exists().with_context(|| format!("{} cannot be read", data.display()))? {
         bail!("{} holds no database: name another directory with --data, or start the gateway once", data.display());
     }

@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use super::client::{Client, ClientArgs};
+use super::client::{ClientArgs, GatewayClient};
 use crate::cli::output::{cell, eprint, print, table, text};
 use crate::http::request::encode_path_segment;
 
@@ -30,14 +30,14 @@ enum ApiClientCommand {
         /// ID of the API client, which it sends as the tenant in token requests
         id: String,
         #[command(flatten)]
-        topics: Topics,
+        topics: PermissionArgs,
     },
     /// Replace an API client's permissions; existing tokens keep theirs
     Allow {
         /// ID of the API client
         id: String,
         #[command(flatten)]
-        topics: Topics,
+        topics: PermissionArgs,
     },
     /// Generate and print a new API key; the previous key stops working
     Key {
@@ -60,41 +60,40 @@ enum ApiClientCommand {
 /// The permissions of an API client.
 #[derive(Args, Debug)]
 #[group(required = true, multiple = true)]
-struct Topics {
+struct PermissionArgs {
     /// Allow publishing to these topics, such as weather/z/+/# (+ is a level that clients must specify, # matches the
     /// rest)
-    #[arg(long, value_name = "STREAM/TOPIC", value_parser = topic)]
-    publish: Vec<Topic>,
+    #[arg(long, value_name = "STREAM/TOPIC", value_parser = parse_topic)]
+    publish: Vec<TopicPattern>,
     /// Allow subscribing to these topics and reading their latest values
-    #[arg(long, value_name = "STREAM/TOPIC", value_parser = topic)]
-    subscribe: Vec<Topic>,
+    #[arg(long, value_name = "STREAM/TOPIC", value_parser = parse_topic)]
+    subscribe: Vec<TopicPattern>,
     /// Allow no topics
     #[arg(long, conflicts_with_all = ["publish", "subscribe"])]
     nothing: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Topic {
+struct TopicPattern {
     stream: String,
     pattern: String,
 }
 
 /// Parses `weather/a/#` or its long form, `/tt/weather/a/#`.
-fn topic(text: &str) -> Result<Topic, &'static str> {
+fn parse_topic(text: &str) -> Result<TopicPattern, &'static str> {
     match text.strip_prefix("/tt/").unwrap_or(text).split_once('/') {
         Some((stream, pattern)) if !stream.is_empty() && !pattern.is_empty() => {
-            Ok(Topic { stream: stream.to_owned(), pattern: pattern.to_owned() })
+            Ok(TopicPattern { stream: stream.to_owned(), pattern: pattern.to_owned() })
         }
         _ => Err("expected a stream name and a topic, such as weather/z/+/#, or weather/# for the whole stream"),
     }
 }
 
-impl Topics {
-    fn body(&self) -> Value {
+impl PermissionArgs {
+    fn to_json(&self) -> Value {
         let publish = self.publish.iter().map(|topic| ("publish", topic));
         let subscribe = self.subscribe.iter().map(|topic| ("subscribe", topic));
-        let entry =
-            |(action, topic): (&str, &Topic)| json!({"action": action, "stream": topic.stream, "topic": topic.pattern});
+        let entry = |(action, topic): (&str, &TopicPattern)| json!({"action": action, "stream": topic.stream, "topic": topic.pattern});
         json!({"acl": publish.chain(subscribe).map(entry).collect::<Value>()})
     }
 }
@@ -112,17 +111,17 @@ pub(crate) async fn run(args: ApiClientArgs) -> anyhow::Result<()> {
                     "{id} exists already: use `api-client allow` to change its permissions, or `api-client key` for a new key"
                 );
             }
-            allow(&client, &id, &topics).await?;
-            new_key(&client, &id).await
+            set_permissions(&client, &id, &topics).await?;
+            rotate_key(&client, &id).await
         }
         ApiClientCommand::Allow { id, topics } => {
             if !exists(&client, &path(&id)).await? {
                 bail!("there is no API client {id}; create it with `api-client add`");
             }
-            allow(&client, &id, &topics).await?;
+            set_permissions(&client, &id, &topics).await?;
             print(&[format!("{id} has new permissions; existing tokens keep the old ones until they expire")])
         }
-        ApiClientCommand::Key { id } => new_key(&client, &id).await,
+        ApiClientCommand::Key { id } => rotate_key(&client, &id).await,
         ApiClientCommand::Remove { id } => {
             client.delete(&path(&id)).await?;
             print(&[format!("removed {id}")])
@@ -132,8 +131,8 @@ pub(crate) async fn run(args: ApiClientArgs) -> anyhow::Result<()> {
 }
 
 /// Warns about unknown streams: they can be created later, but a typo is more likely.
-async fn allow(client: &Client, id: &str, topics: &Topics) -> anyhow::Result<()> {
-    client.put(&path(id), &topics.body()).await?;
+async fn set_permissions(client: &GatewayClient, id: &str, topics: &PermissionArgs) -> anyhow::Result<()> {
+    client.put(&path(id), &topics.to_json()).await?;
     let streams: BTreeSet<_> = topics.publish.iter().chain(&topics.subscribe).map(|topic| &topic.stream).collect();
     for stream in streams {
         let path = format!("/tidegate/v1/streams/{}", encode_path_segment(stream));
@@ -144,7 +143,7 @@ async fn allow(client: &Client, id: &str, topics: &Topics) -> anyhow::Result<()>
     Ok(())
 }
 
-async fn exists(client: &Client, path: &str) -> anyhow::Result<bool> {
+async fn exists(client: &GatewayClient, path: &str) -> anyhow::Result<bool> {
     match client.get(path).await {
         Ok(_) => Ok(true),
         Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(false),
@@ -153,21 +152,21 @@ async fn exists(client: &Client, path: &str) -> anyhow::Result<bool> {
 }
 
 /// Prints only the key to standard output, so that scripts can capture it.
-async fn new_key(client: &Client, id: &str) -> anyhow::Result<()> {
-    let answer = client.post(&format!("{}/key", path(id)), &json!({})).await?;
+async fn rotate_key(client: &GatewayClient, id: &str) -> anyhow::Result<()> {
+    let response = client.post(&format!("{}/key", path(id)), &json!({})).await?;
     eprint(&format!("{id} has a new API key (it is not shown again)"));
-    print(&[text(&answer["apikey"])])
+    print(&[text(&response["apikey"])])
 }
 
-async fn list(client: &Client, json: bool) -> anyhow::Result<()> {
-    // With many permissions, the list can exceed the size limit of `Client::get`.
-    let mut answer = Vec::new();
-    client.download(Method::GET, PATH, Bytes::new(), &mut answer).await?;
-    let answer: Value = serde_json::from_slice(&answer).context("the gateway's response is not JSON")?;
+async fn list(client: &GatewayClient, json: bool) -> anyhow::Result<()> {
+    // With many permissions, the list can exceed the size limit of `GatewayClient::get`.
+    let mut response = Vec::new();
+    client.download(Method::GET, PATH, Bytes::new(), &mut response).await?;
+    let response: Value = serde_json::from_slice(&response).context("the gateway's response is not JSON")?;
     if json {
-        return print(&[answer]);
+        return print(&[response]);
     }
-    let clients = answer["apiClients"].as_array().map_or(&[][..], Vec::as_slice);
+    let clients = response["apiClients"].as_array().map_or(&[][..], Vec::as_slice);
     if clients.is_empty() {
         eprint("there are no API clients; create one with `api-client add`");
         return Ok(());
@@ -195,12 +194,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_topic_may_be_written_as_clients_write_it() {
+    fn topic_may_have_the_tt_prefix() {
         for text in ["weather/z/+/#", "/tt/weather/z/+/#"] {
-            assert_eq!(topic(text).unwrap(), Topic { stream: "weather".into(), pattern: "z/+/#".into() });
+            assert_eq!(parse_topic(text).unwrap(), TopicPattern { stream: "weather".into(), pattern: "z/+/#".into() });
         }
         for text in ["", "weather", "weather/", "/weather/#", "/tt/weather"] {
-            assert!(topic(text).is_err(), "{text}");
+            assert!(parse_topic(text).is_err(), "{text}");
         }
     }
 }

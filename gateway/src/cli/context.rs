@@ -10,7 +10,7 @@ use hyper::Method;
 use hyper::header::{HeaderName, HeaderValue};
 use serde_json::Value;
 
-use super::client::{Client, ClientArgs};
+use super::client::{ClientArgs, GatewayClient};
 use crate::cli::output::{cell, print, table};
 use crate::http::request::encode_path_segment;
 use crate::ngsi::tenants::TENANT_HEADER;
@@ -83,7 +83,7 @@ pub(crate) async fn run(args: ContextArgs) -> anyhow::Result<()> {
     }
 }
 
-async fn add(client: &Client, file: &Path, urls: &[String]) -> anyhow::Result<()> {
+async fn add(client: &GatewayClient, file: &Path, urls: &[String]) -> anyhow::Result<()> {
     let document = read(file).with_context(|| format!("{} cannot be read", file.display()))?;
     let query: Vec<_> = urls.iter().map(|url| format!("url={}", encode_path_segment(url))).collect();
     client.upload(&format!("{PATH}?{}", query.join("&")), "application/json", document.into()).await?;
@@ -101,7 +101,7 @@ fn read(file: &Path) -> anyhow::Result<String> {
     Ok(crate::base::text_encoding::decode(bytes)?)
 }
 
-async fn list(client: &Client, json: bool) -> anyhow::Result<()> {
+async fn list(client: &GatewayClient, json: bool) -> anyhow::Result<()> {
     let contexts = download(client, &format!("{PATH}?details=true")).await?;
     if json {
         return print(&[contexts]);
@@ -113,8 +113,8 @@ async fn list(client: &Client, json: bool) -> anyhow::Result<()> {
     print(&table(&["URL", "KIND", "SOURCE", "USES"], 3, contexts.as_array().into_iter().flatten().map(row)))
 }
 
-/// Contexts and their list can exceed the size limit of [`Client::get`].
-async fn download(client: &Client, path: &str) -> anyhow::Result<Value> {
+/// Contexts and their list can exceed the size limit of [`GatewayClient::get`].
+async fn download(client: &GatewayClient, path: &str) -> anyhow::Result<Value> {
     let mut body = Vec::new();
     client.download(Method::GET, path, Bytes::new(), &mut body).await?;
     serde_json::from_slice(&body).context("the gateway's response is not JSON")

@@ -9,19 +9,19 @@ use clap::Args;
 use hyper::Method;
 use tempfile::NamedTempFile;
 
-use super::accounts::{Reached, Target, hold_database};
+use super::accounts::{ResolvedTarget, TargetArgs, lock_database};
 use crate::base::data_dir::{self, lock};
 use crate::cli::output::{eprint, print};
 use crate::store;
 use crate::store::{FILE_NAME, RecoverError};
 
-const RUNNING: &str = "the gateway is running: stop it, or make a backup with --url";
+const GATEWAY_RUNNING: &str = "the gateway is running: stop it, or make a backup with --url";
 
 /// `tidegate backup`
 #[derive(Args, Debug)]
 pub(crate) struct BackupArgs {
     #[command(flatten)]
-    place: Target,
+    place: TargetArgs,
     /// Backup file to create; it must not exist
     file: PathBuf,
 }
@@ -54,24 +54,24 @@ pub(crate) async fn backup(args: BackupArgs) -> anyhow::Result<()> {
     if file.exists() {
         bail!("{} exists already; choose another file name", file.display());
     }
-    let beside = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let unwritable = || format!("{} cannot be written", file.display());
+    let parent_dir = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let write_error = || format!("{} cannot be written", file.display());
     // Created with mode 0600, and deleted on drop.
-    let mut unfinished = NamedTempFile::new_in(beside).with_context(unwritable)?;
-    match args.place.reach()? {
-        Reached::Gateway(client, _) => {
-            let copy = unfinished.as_file_mut();
+    let mut temp_file = NamedTempFile::new_in(parent_dir).with_context(write_error)?;
+    match args.place.resolve()? {
+        ResolvedTarget::Gateway(client, _) => {
+            let copy = temp_file.as_file_mut();
             client.download(Method::POST, "/tidegate/v1/backup", Bytes::new(), copy).await?;
         }
-        Reached::Directory(data) => {
-            let _lock = hold_database(&data, RUNNING)?;
-            store::back_up_stopped(&data.join(FILE_NAME), unfinished.path()).await?;
+        ResolvedTarget::Directory(data) => {
+            let _lock = lock_database(&data, GATEWAY_RUNNING)?;
+            store::back_up_stopped(&data.join(FILE_NAME), temp_file.path()).await?;
         }
     }
-    unfinished.as_file().sync_all().with_context(unwritable)?;
-    unfinished.persist_noclobber(&file).map_err(|error| error.error).with_context(unwritable)?;
-    File::open(beside).and_then(|directory| directory.sync_all()).with_context(unwritable)?;
-    let bytes = file.metadata().with_context(unwritable)?.len();
+    temp_file.as_file().sync_all().with_context(write_error)?;
+    temp_file.persist_noclobber(&file).map_err(|error| error.error).with_context(write_error)?;
+    File::open(parent_dir).and_then(|directory| directory.sync_all()).with_context(write_error)?;
+    let bytes = file.metadata().with_context(write_error)?.len();
     print(&[format!("wrote the backup to {} ({bytes} bytes)", file.display())])
 }
 
@@ -85,7 +85,7 @@ pub(crate) async fn check(args: CheckArgs) -> anyhow::Result<()> {
         (Some(file), _) => (file, None),
         (None, data) => {
             let data = data.context("specify a backup file or --data")?;
-            let lock = hold_database(&data, RUNNING)?;
+            let lock = lock_database(&data, GATEWAY_RUNNING)?;
             if store::has_missing_log(&data).await {
                 findings.push(
                     "the write-ahead log is missing after an unclean stop, so the last commits may be lost".into(),
@@ -117,12 +117,12 @@ pub(crate) async fn check(args: CheckArgs) -> anyhow::Result<()> {
 /// # Errors
 /// Fails if the gateway is running, or if the database cannot be recovered.
 pub(crate) async fn recover(RecoverArgs { data }: RecoverArgs) -> anyhow::Result<()> {
-    let failed = || format!("the database in {} was not recovered", data.display());
+    let failure_context = || format!("the database in {} was not recovered", data.display());
     // Taking the lock would create the directory.
     if !data.is_dir() {
-        return Err(RecoverError::Missing).with_context(failed);
+        return Err(RecoverError::Missing).with_context(failure_context);
     }
     let _lock = lock(&data)?.context("the gateway is running: stop it first")?;
-    let report = store::recover(&data, |step| eprint(&format!("{step} ..."))).await.with_context(failed)?;
+    let report = store::recover(&data, |step| eprint(&format!("{step} ..."))).await.with_context(failure_context)?;
     print(&[report])
 }

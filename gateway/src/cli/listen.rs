@@ -11,15 +11,15 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use super::client::consumer::{Consumer, Notification, Subscriber, stop_token, unless_stopped};
-use super::client::setback::{LONGEST_PAUSE, Pauses, Setback};
-use super::client::{Client, ClientArgs};
+use super::client::consumer::{Consumer, ConsumerSpec, Notification, stop_token, unless_stopped};
+use super::client::retry::{ClientBackoff, ConnectError, MAX_BACKOFF};
+use super::client::{ClientArgs, GatewayClient};
 use crate::base::random::random;
 use crate::cumulocity::fields::parse_id;
 use crate::http::request::encode_path_segment;
 
 /// How many subscriptions to fetch when checking whether any of them feeds the topic.
-const LOOKED_AT: usize = 100;
+const MAX_SUBSCRIPTIONS_CHECKED: usize = 100;
 
 /// `tidegate listen`
 #[derive(Args, Debug)]
@@ -49,7 +49,7 @@ pub(crate) struct ListenArgs {
     #[arg(long)]
     pub(crate) subscribe: bool,
     /// With --subscribe: subscribe to this managed object instead of the whole tenant
-    #[arg(long, value_name = "ID", requires = "subscribe", value_parser = object_id)]
+    #[arg(long, value_name = "ID", requires = "subscribe", value_parser = parse_object_id)]
     pub(crate) source: Option<u64>,
     /// With --subscribe: APIs to include, such as `measurements,managedobjects` (default: all, except that measurements
     /// need --source)
@@ -82,138 +82,153 @@ pub(crate) async fn run(args: ListenArgs) -> anyhow::Result<()> {
     let client = args.gateway.client()?;
     // The client id is random, or two processes would keep taking the consumer over from each other. It is stable
     // within this process, so that a reconnect replaces the old connection.
-    let mqtt = args.mqtt.then(|| format!("tidegate{:08x}", u32::from_be_bytes(random())));
-    let (pauses, said) = (Pauses::default(), String::new());
-    let mut listener = Listener { client, args, stop, mqtt, looked: false, printed: 0, pauses, said };
+    let mqtt_client_id = args.mqtt.then(|| format!("tidegate{:08x}", u32::from_be_bytes(random())));
+    let (backoff, last_notice) = (ClientBackoff::default(), String::new());
+    let mut listener = TopicListener {
+        client,
+        args,
+        stop,
+        mqtt_client_id,
+        checked_subscriptions: false,
+        printed: 0,
+        backoff,
+        last_notice,
+    };
     listener.listen().await?;
     if listener.args.unsubscribe {
-        listener.subscriber().unsubscribe(&listener.client).await?;
+        listener.consumer_spec().unsubscribe(&listener.client).await?;
     }
     Ok(())
 }
 
-struct Listener {
-    client: Client,
+struct TopicListener {
+    client: GatewayClient,
     args: ListenArgs,
     stop: CancellationToken,
-    mqtt: Option<String>,
+    mqtt_client_id: Option<String>,
     /// Whether we have checked that a subscription feeds the topic.
-    looked: bool,
+    checked_subscriptions: bool,
     /// Messages printed and acknowledged.
     printed: u64,
     /// Reset whenever a message arrives.
-    pauses: Pauses,
+    backoff: ClientBackoff,
     /// The last message written to standard error.
-    said: String,
+    last_notice: String,
 }
 
-impl Listener {
-    fn subscriber(&self) -> Subscriber<'_> {
-        Subscriber {
+impl TopicListener {
+    fn consumer_spec(&self) -> ConsumerSpec<'_> {
+        ConsumerSpec {
             subscription: &self.args.subscription,
             subscriber: &self.args.subscriber,
             shared: self.args.shared,
             non_persistent: self.args.non_persistent,
             consumer: self.args.consumer.as_deref(),
-            mqtt: self.mqtt.as_deref(),
+            mqtt_client_id: self.mqtt_client_id.as_deref(),
         }
     }
 
     async fn listen(&mut self) -> anyhow::Result<()> {
         loop {
             let opened = Instant::now();
-            match self.session().await {
+            match self.run_session().await {
                 Ok(()) => return Ok(()),
-                Err(Setback::Final(error)) => return Err(error),
-                Err(Setback::Passing(reason)) => self.say(format!("{reason}; trying again")),
+                Err(ConnectError::Fatal(error)) => return Err(error),
+                Err(ConnectError::Transient(reason)) => self.notify(format!("{reason}; trying again")),
             }
-            if opened.elapsed() > LONGEST_PAUSE {
-                self.pauses = Pauses::default();
+            if opened.elapsed() > MAX_BACKOFF {
+                self.backoff = ClientBackoff::default();
             }
-            if unless_stopped(&self.stop, sleep(self.pauses.next())).await.is_none() {
+            if unless_stopped(&self.stop, sleep(self.backoff.next_delay())).await.is_none() {
                 return Ok(());
             }
         }
     }
 
     /// Runs one connection, from the token request to the close. `Ok` means that the command is done.
-    async fn session(&mut self) -> Result<(), Setback> {
+    async fn run_session(&mut self) -> Result<(), ConnectError> {
         let stop = self.stop.clone();
         let Some(consumer) = unless_stopped(&stop, self.open()).await else { return Ok(()) };
         let mut consumer = consumer?;
-        self.say(format!("listening to {} as {}", self.args.subscription, self.args.subscriber));
+        self.notify(format!("listening to {} as {}", self.args.subscription, self.args.subscriber));
         self.receive(&mut consumer).await?;
         consumer.close().await;
         Ok(())
     }
 
-    async fn open(&mut self) -> Result<Consumer, Setback> {
+    async fn open(&mut self) -> Result<Consumer, ConnectError> {
         if self.args.subscribe {
             self.subscribe().await?;
             self.args.subscribe = false;
         }
-        let consumer = self.subscriber().open(&self.client).await?;
-        if !self.looked {
-            self.looked = true;
-            self.tell_if_nothing_is_sent().await;
+        let consumer = self.consumer_spec().open(&self.client).await?;
+        if !self.checked_subscriptions {
+            self.checked_subscriptions = true;
+            self.warn_if_no_subscription().await;
         }
         Ok(consumer)
     }
 
     /// Warns if no subscription feeds the topic, since the command would then wait forever. Best effort: lookup errors
     /// are ignored.
-    async fn tell_if_nothing_is_sent(&mut self) {
+    async fn warn_if_no_subscription(&mut self) {
         let ListenArgs { subscription, non_persistent, .. } = &self.args;
         let name = encode_path_segment(subscription);
-        let path = format!("/notification2/subscriptions?subscription={name}&pageSize={LOOKED_AT}");
+        let path = format!("/notification2/subscriptions?subscription={name}&pageSize={MAX_SUBSCRIPTIONS_CHECKED}");
         let Ok(page) = self.client.get(&path).await else { return };
-        let Some(named) = page["subscriptions"].as_array() else { return };
+        let Some(matching) = page["subscriptions"].as_array() else { return };
         // If the page is full, a match may be on a later page.
-        if named.len() < LOOKED_AT && named.iter().all(|one| one["nonPersistent"] != *non_persistent) {
+        if matching.len() < MAX_SUBSCRIPTIONS_CHECKED
+            && matching.iter().all(|entry| entry["nonPersistent"] != *non_persistent)
+        {
             let kind = if *non_persistent { "non-persistent" } else { "persistent" };
             let similar = self.similar_topic().await.map(|name| format!(" (did you mean {name}?)"));
             // An abandoned consumer would accumulate a backlog once the topic gets messages.
-            let left = (!non_persistent && !self.args.unsubscribe).then(|| {
+            let cleanup_hint = (!non_persistent && !self.args.unsubscribe).then(|| {
                 let subscriber = &self.args.subscriber;
                 format!("; 'tidegate consumers remove --topic {subscription} {subscriber}' removes the consumer that now exists")
             });
-            self.say(format!(
+            self.notify(format!(
                 "no subscription of the tenant sends to the {kind} topic {subscription} yet{}{}",
                 similar.unwrap_or_default(),
-                left.unwrap_or_default()
+                cleanup_hint.unwrap_or_default()
             ));
         }
     }
 
     /// Finds the subscribed topic whose name is closest to the requested one, if it is close enough to be a typo.
     async fn similar_topic(&self) -> Option<String> {
-        let wanted = &self.args.subscription;
-        let all = self.client.get(&format!("/notification2/subscriptions?pageSize={LOOKED_AT}")).await.ok()?;
+        let topic = &self.args.subscription;
+        let all = self
+            .client
+            .get(&format!("/notification2/subscriptions?pageSize={MAX_SUBSCRIPTIONS_CHECKED}"))
+            .await
+            .ok()?;
         let known =
-            all["subscriptions"].as_array()?.iter().filter(|one| one["nonPersistent"] == self.args.non_persistent);
-        let distance = |name: &str| strsim::damerau_levenshtein(&name.to_lowercase(), &wanted.to_lowercase());
-        let nearest = known.filter_map(|one| one["subscription"].as_str()).min_by_key(|name| distance(name))?;
-        (distance(nearest) <= wanted.len() / 3).then(|| nearest.to_owned())
+            all["subscriptions"].as_array()?.iter().filter(|entry| entry["nonPersistent"] == self.args.non_persistent);
+        let distance = |name: &str| strsim::damerau_levenshtein(&name.to_lowercase(), &topic.to_lowercase());
+        let nearest = known.filter_map(|entry| entry["subscription"].as_str()).min_by_key(|name| distance(name))?;
+        (distance(nearest) <= topic.len() / 3).then(|| nearest.to_owned())
     }
 
-    async fn subscribe(&mut self) -> Result<(), Setback> {
-        match self.client.post("/notification2/subscriptions", &subscription(&self.args)).await {
-            Ok(made) => {
-                let id = made["id"].as_str().unwrap_or_default();
-                self.say(format!("subscription {} created, with the id {id}", self.args.subscription));
+    async fn subscribe(&mut self) -> Result<(), ConnectError> {
+        match self.client.post("/notification2/subscriptions", &subscription_body(&self.args)).await {
+            Ok(created) => {
+                let id = created["id"].as_str().unwrap_or_default();
+                self.notify(format!("subscription {} created, with the id {id}", self.args.subscription));
                 if self.args.source.is_none() && self.args.apis.iter().all(|api| api == "*") {
-                    let named = "a tenant subscription gets no measurements unless you list them, as in --apis measurements,events";
-                    self.say(named.to_owned());
+                    let warning = "a tenant subscription gets no measurements unless you list them, as in --apis measurements,events";
+                    self.notify(warning.to_owned());
                 }
-                if let Some(one) = self.args.type_filter.as_deref().filter(|filter| looks_like_several(filter)) {
-                    let several = one.replace(" or ", "' or '");
-                    self.say(format!(
-                        "{one} is one type, since it has no quotes; for several types, write '{several}'"
+                if let Some(type_filter) = self.args.type_filter.as_deref().filter(|filter| looks_like_a_list(filter)) {
+                    let quoted = type_filter.replace(" or ", "' or '");
+                    self.notify(format!(
+                        "{type_filter} is one type, since it has no quotes; for several types, write '{quoted}'"
                     ));
                 }
             }
             Err(error) if error.status() == Some(hyper::StatusCode::CONFLICT) => {
-                self.say(format!(
+                self.notify(format!(
                     "subscription {} exists already and is left unchanged; the filter options are ignored",
                     self.args.subscription
                 ));
@@ -224,12 +239,12 @@ impl Listener {
     }
 
     /// Prints and acknowledges messages until the command is done (`Ok`) or the connection is lost.
-    async fn receive(&mut self, consumer: &mut Consumer) -> Result<(), Setback> {
+    async fn receive(&mut self, consumer: &mut Consumer) -> Result<(), ConnectError> {
         let stop = self.stop.clone();
         while self.args.count != Some(self.printed) {
             let Some(notification) = unless_stopped(&stop, consumer.next()).await else { return Ok(()) };
             let notification = notification?;
-            self.pauses = Pauses::default();
+            self.backoff = ClientBackoff::default();
             if !self.print(&notification)? {
                 return Ok(());
             }
@@ -240,37 +255,39 @@ impl Listener {
     }
 
     /// Prints a message. Returns `false` if standard output is closed.
-    fn print(&self, notification: &Notification) -> Result<bool, Setback> {
-        let shown = if self.args.raw { format!("{}\n\n", notification.text) } else { notification.frame().line() };
+    fn print(&self, notification: &Notification) -> Result<bool, ConnectError> {
+        let output = if self.args.raw { format!("{}\n\n", notification.text) } else { notification.frame().to_line() };
         let mut out = io::stdout().lock();
-        match out.write_all(shown.as_bytes()).and_then(|()| out.flush()) {
+        match out.write_all(output.as_bytes()).and_then(|()| out.flush()) {
             Ok(()) => Ok(true),
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(false),
-            Err(error) => Err(Setback::Final(anyhow::Error::new(error).context("standard output cannot be written"))),
+            Err(error) => {
+                Err(ConnectError::Fatal(anyhow::Error::new(error).context("standard output cannot be written")))
+            }
         }
     }
 
     /// Writes `text` to standard error, unless it repeats the previous message.
-    fn say(&mut self, text: String) {
-        if text != self.said {
+    fn notify(&mut self, text: String) {
+        if text != self.last_notice {
             // Keep listening even if standard error is closed.
             let _ = writeln!(io::stderr(), "tidegate listen: {text}");
-            self.said = text;
+            self.last_notice = text;
         }
     }
 }
 
-fn object_id(text: &str) -> Result<u64, &'static str> {
+fn parse_object_id(text: &str) -> Result<u64, &'static str> {
     parse_id(text).ok_or("the id of a managed object is a number; GET /inventory/managedObjects lists them")
 }
 
 /// Whether the filter looks like a list of types with the quotes forgotten. Unquoted text is matched as a single type.
-fn looks_like_several(type_filter: &str) -> bool {
+fn looks_like_a_list(type_filter: &str) -> bool {
     type_filter.contains(" or ") && !type_filter.contains('\'')
 }
 
 /// The subscription that `--subscribe` creates.
-fn subscription(args: &ListenArgs) -> Value {
+fn subscription_body(args: &ListenArgs) -> Value {
     let mut subscription = json!({"context": "tenant", "subscription": args.subscription});
     if args.non_persistent {
         subscription["nonPersistent"] = json!(true);
@@ -305,21 +322,24 @@ mod tests {
     }
 
     fn args(flags: &str) -> Result<ListenArgs, clap::Error> {
-        let always = ["listen", "--user", "edge/admin", "--subscription", "Sub1", "--subscriber", "subA"];
-        Cli::try_parse_from(always.into_iter().chain(flags.split_whitespace())).map(|cli| cli.listen)
+        let required = ["listen", "--user", "edge/admin", "--subscription", "Sub1", "--subscriber", "subA"];
+        Cli::try_parse_from(required.into_iter().chain(flags.split_whitespace())).map(|cli| cli.listen)
     }
 
     #[test]
-    fn subscribe_makes_a_tenant_subscription_or_with_a_source_one_of_an_object() {
-        assert_eq!(subscription(&args("--subscribe").unwrap()), json!({"context": "tenant", "subscription": "Sub1"}));
+    fn subscription_context_depends_on_source() {
         assert_eq!(
-            subscription(&args("--subscribe --non-persistent").unwrap()),
+            subscription_body(&args("--subscribe").unwrap()),
+            json!({"context": "tenant", "subscription": "Sub1"})
+        );
+        assert_eq!(
+            subscription_body(&args("--subscribe --non-persistent").unwrap()),
             json!({"context": "tenant", "subscription": "Sub1", "nonPersistent": true})
         );
         let all =
             args("--subscribe --source 1001 --apis measurements,managedobjects --type-filter c8y_T --fragments a,b");
         assert_eq!(
-            subscription(&all.unwrap()),
+            subscription_body(&all.unwrap()),
             json!({
                 "context": "mo", "source": {"id": "1001"}, "subscription": "Sub1",
                 "subscriptionFilter": {"apis": ["measurements", "managedobjects"], "typeFilter": "c8y_T"},
@@ -329,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn the_filter_needs_subscribe() {
+    fn filter_options_require_subscribe() {
         for flags in ["--source 1", "--apis measurements", "--type-filter x", "--fragments a"] {
             assert!(args(flags).is_err(), "{flags}");
         }

@@ -32,11 +32,11 @@ use self::plugin::{ExplainArgs, PluginArgs};
 use self::serve::ServeArgs;
 use self::status::StatusArgs;
 use self::topics::{ConsumersArgs, SubscriptionsArgs, TopicsArgs};
-use crate::cli::output::NobodyReads;
+use crate::cli::output::StdoutClosed;
 use crate::plugin::compiler;
 
 /// The status that a shell reports for a process killed by SIGPIPE: 128 plus the signal number.
-const ENDED_BY_SIGPIPE: u8 = 141;
+const SIGPIPE_EXIT_CODE: u8 = 141;
 
 /// An edge gateway: receives device data over HTTP and MQTT, filters it with sandboxed plugins, and stores it until
 /// every consumer has acknowledged it.
@@ -113,14 +113,14 @@ pub fn main() -> ExitCode {
         Some(Command::Listen(args)) => run(listen::run(args)),
         Some(Command::Demo(args)) => run(demo::run(args)),
         Some(Command::Device(args)) => run(device::run(args)),
-        Some(Command::User(args)) => run(accounts::users(args)),
-        Some(Command::Tenant(args)) => run(accounts::tenants(args)),
+        Some(Command::User(args)) => run(accounts::run_user(args)),
+        Some(Command::Tenant(args)) => run(accounts::run_tenant(args)),
         Some(Command::ApiClient(args)) => run(api_client::run(args)),
         Some(Command::Context(args)) => run(context::run(args)),
         Some(Command::Status(args)) => run(status::run(args)),
-        Some(Command::Topics(args)) => run(topics::topics(args)),
-        Some(Command::Subscriptions(args)) => run(topics::subscriptions(args)),
-        Some(Command::Consumers(args)) => run(topics::consumers(args)),
+        Some(Command::Topics(args)) => run(topics::run_topics(args)),
+        Some(Command::Subscriptions(args)) => run(topics::run_subscriptions(args)),
+        Some(Command::Consumers(args)) => run(topics::run_consumers(args)),
         Some(Command::Explain(args)) => run(plugin::explain(args)),
         Some(Command::Plugin(args)) => run(plugin::run(args)),
         Some(Command::Backup(args)) => run(database::backup(args)),
@@ -131,13 +131,13 @@ pub fn main() -> ExitCode {
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) if error.is::<NobodyReads>() => ExitCode::from(ENDED_BY_SIGPIPE),
+        Err(error) if error.is::<StdoutClosed>() => ExitCode::from(SIGPIPE_EXIT_CODE),
         Err(error) => {
             use std::io::Write as _;
-            let advice = error.chain().find_map(|cause| cause.downcast_ref::<client::Error>()?.advice());
-            let advice = advice.map(|advice| format!("\n{advice}")).unwrap_or_default();
+            let hint = error.chain().find_map(|cause| cause.downcast_ref::<client::Error>()?.hint());
+            let hint = hint.map(|hint| format!("\n{hint}")).unwrap_or_default();
             // If standard error is closed, the error cannot be reported.
-            let _ = writeln!(std::io::stderr(), "tidegate: {error:#}{advice}");
+            let _ = writeln!(std::io::stderr(), "tidegate: {error:#}{hint}");
             ExitCode::FAILURE
         }
     }

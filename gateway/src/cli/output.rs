@@ -10,7 +10,7 @@ use crate::cumulocity::fields::parse_id;
 /// The reader of standard output has exited, as in `… | head -1`. The command then ends silently.
 #[derive(Debug, thiserror::Error)]
 #[error("standard output is closed")]
-pub(crate) struct NobodyReads;
+pub(crate) struct StdoutClosed;
 
 /// Writes lines to standard output.
 ///
@@ -19,19 +19,19 @@ pub(crate) struct NobodyReads;
 pub(crate) fn print(lines: &[impl std::fmt::Display]) -> anyhow::Result<()> {
     let mut out = io::stdout().lock();
     match lines.iter().try_for_each(|line| writeln!(out, "{line}")) {
-        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(NobodyReads.into()),
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(StdoutClosed.into()),
         written => written.context("standard output cannot be written"),
     }
 }
 
-pub(crate) fn subscription_id(text: &str) -> Result<u64, &'static str> {
+pub(crate) fn parse_subscription_id(text: &str) -> Result<u64, &'static str> {
     parse_id(text).ok_or("the id of a subscription is a number; `tidegate subscriptions` lists them")
 }
 
 /// Formats a plugin's name, followed by its version if it has one.
-pub(crate) fn plugin_name(named: &Value) -> String {
-    let name = text(&named["plugin"]);
-    named["version"].as_u64().map_or_else(|| name.to_owned(), |version| format!("{name} {version}"))
+pub(crate) fn plugin_name(reference: &Value) -> String {
+    let name = text(&reference["plugin"]);
+    reference["version"].as_u64().map_or_else(|| name.to_owned(), |version| format!("{name} {version}"))
 }
 
 pub(crate) fn text(value: &Value) -> &str {
@@ -48,22 +48,21 @@ pub(crate) fn cell(value: &Value) -> String {
 
 /// Formats a table. The first `left_aligned` columns are aligned left and the rest right. Control characters are
 /// replaced, so that user-supplied names cannot inject terminal escapes.
-pub(crate) fn table(head: &[&str], texts: usize, rows: impl Iterator<Item = Vec<String>>) -> Vec<String> {
+pub(crate) fn table(headers: &[&str], left_aligned: usize, rows: impl Iterator<Item = Vec<String>>) -> Vec<String> {
     let rows: Vec<Vec<String>> =
-        std::iter::once(head.iter().map(|&name| name.to_owned()).collect()).chain(rows.map(shown)).collect();
-    let width = |at: usize| rows.iter().map(|row| row[at].chars().count()).max().unwrap_or_default();
-    let widths: Vec<_> = (0..head.len()).map(width).collect();
+        std::iter::once(headers.iter().map(|&name| name.to_owned()).collect()).chain(rows.map(sanitize_row)).collect();
+    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or_default();
+    let widths: Vec<_> = (0..headers.len()).map(width).collect();
     let line = |row: &Vec<String>| {
-        let cells =
-            row.iter().zip(&widths).enumerate().map(|(at, (cell, width))| {
-                if at < texts { format!("{cell:<width$}") } else { format!("{cell:>width$}") }
-            });
+        let cells = row.iter().zip(&widths).enumerate().map(|(column, (cell, width))| {
+            if column < left_aligned { format!("{cell:<width$}") } else { format!("{cell:>width$}") }
+        });
         cells.collect::<Vec<_>>().join("  ").trim_end().to_owned()
     };
     rows.iter().map(line).collect()
 }
 
-fn shown(row: Vec<String>) -> Vec<String> {
+fn sanitize_row(row: Vec<String>) -> Vec<String> {
     row.into_iter().map(|cell| cell.replace(char::is_control, "\u{fffd}")).collect()
 }
 

@@ -23,18 +23,18 @@ pub(crate) struct StatusArgs {
 /// # Errors
 /// Fails if the gateway is unreachable, or if any part of it needs attention.
 pub(crate) async fn run(args: StatusArgs) -> anyhow::Result<()> {
-    let answer = args.gateway.client()?.get("/tidegate/v1/status").await;
-    let is_unknown = matches!(&answer, Err(error) if error.status() == Some(StatusCode::NOT_FOUND));
-    let other = "the server is not Tidegate, or older than this command: check TIDEGATE_URL";
-    let status = if is_unknown { answer.context(other)? } else { answer? };
-    let lines = status["parts"].as_array().context(other)?;
+    let response = args.gateway.client()?.get("/tidegate/v1/status").await;
+    let is_unknown = matches!(&response, Err(error) if error.status() == Some(StatusCode::NOT_FOUND));
+    let wrong_server = "the server is not Tidegate, or older than this command: check TIDEGATE_URL";
+    let status = if is_unknown { response.context(wrong_server)? } else { response? };
+    let parts = status["parts"].as_array().context(wrong_server)?;
     if args.json {
         print(&[&status])?;
     } else {
-        let row = |line: &Value| ["part", "state", "about"].map(|name| cell(&line[name])).into();
-        print(&table(&["PART", "STATE", "ABOUT"], 3, lines.iter().map(row)))?;
+        let row = |part: &Value| ["part", "state", "about"].map(|name| cell(&part[name])).into();
+        print(&table(&["PART", "STATE", "ABOUT"], 3, parts.iter().map(row)))?;
     }
-    match lines.iter().filter(|line| line["state"] != "ok").count() {
+    match parts.iter().filter(|part| part["state"] != "ok").count() {
         0 => Ok(()),
         1 => bail!("1 item needs attention"),
         count => bail!("{count} items need attention"),

@@ -7,17 +7,17 @@ use clap::{Args, Subcommand};
 use hyper::StatusCode;
 use serde_json::{Map, Value, json};
 
-use super::client::{Client, ClientArgs};
+use super::client::{ClientArgs, GatewayClient};
 use super::plugin::rollout;
 use crate::base::timestamps::format_duration;
-use crate::cli::output::{cell, plugin_name, print, subscription_id, table, text};
+use crate::cli::output::{cell, parse_subscription_id, plugin_name, print, table, text};
 use crate::http::request::encode_path_segment;
 
-const TOPICS: &str = "/tidegate/v1/topics";
+const TOPICS_PATH: &str = "/tidegate/v1/topics";
 
 /// Options shared by `topics` and `consumers`.
 #[derive(Args, Debug)]
-struct GatewayArgs {
+struct CommonArgs {
     #[command(flatten)]
     gateway: ClientArgs,
     /// Tenant to use (default: the logged-in user's tenant)
@@ -32,7 +32,7 @@ struct GatewayArgs {
 #[derive(Args, Debug)]
 pub(crate) struct TopicsArgs {
     #[command(flatten)]
-    place: GatewayArgs,
+    place: CommonArgs,
     #[command(subcommand)]
     command: Option<TopicsCommand>,
 }
@@ -62,7 +62,7 @@ enum TopicsCommand {
 #[derive(Args, Debug)]
 pub(crate) struct ConsumersArgs {
     #[command(flatten)]
-    place: GatewayArgs,
+    place: CommonArgs,
     /// Only the consumers of this topic; required for `remove`
     #[arg(long, global = true, value_name = "NAME")]
     topic: Option<String>,
@@ -108,32 +108,32 @@ enum SubscriptionsCommand {
 ///
 /// # Errors
 /// Fails if the gateway is unreachable or refuses the request.
-pub(crate) async fn topics(args: TopicsArgs) -> anyhow::Result<()> {
-    let TopicsArgs { place, command } = args;
-    let client = place.gateway.client()?;
+pub(crate) async fn run_topics(args: TopicsArgs) -> anyhow::Result<()> {
+    let TopicsArgs { place: common, command } = args;
+    let client = common.gateway.client()?;
     let Some(TopicsCommand::Set { name, quota_bytes, ttl_seconds, on_full, gap_messages }) = command else {
-        let topics = place.topics(&client).await?;
-        return show(place.json, json!({"topics": topics}), &topic_table(&topics), "there are no topics");
+        let topics = common.fetch_topics(&client).await?;
+        return print_result(common.json, json!({"topics": topics}), &topic_table(&topics), "there are no topics");
     };
-    let members =
+    let fields =
         [("quotaBytes", quota_bytes), ("ttlSeconds", ttl_seconds), ("onFull", on_full), ("gapMessages", gap_messages)];
     let body: Map<_, _> =
-        members.into_iter().filter_map(|(name, text)| Some((name.to_owned(), setting(&text?)))).collect();
-    let path = place.path(&format!("{TOPICS}/persistent/{}", encode_path_segment(&name)));
+        fields.into_iter().filter_map(|(name, text)| Some((name.to_owned(), parse_setting(&text?)))).collect();
+    let path = common.path_with_tenant(&format!("{TOPICS_PATH}/persistent/{}", encode_path_segment(&name)));
     let topic = client.put(&path, &body).await?;
-    if place.json { print(&[topic]) } else { print(&topic_table(&[topic])) }
+    if common.json { print(&[topic]) } else { print(&topic_table(&[topic])) }
 }
 
 /// Runs `tidegate consumers`.
 ///
 /// # Errors
 /// The same as for [`run_topics`].
-pub(crate) async fn consumers(args: ConsumersArgs) -> anyhow::Result<()> {
-    let ConsumersArgs { place, topic, command } = args;
-    let client = place.gateway.client()?;
+pub(crate) async fn run_consumers(args: ConsumersArgs) -> anyhow::Result<()> {
+    let ConsumersArgs { place: common, topic, command } = args;
+    let client = common.gateway.client()?;
     if let Some(ConsumersCommand::Remove { non_persistent, name }) = command {
         let topic = topic.context("--topic is required: name the topic of the consumer")?;
-        let tenant = place.tenant.as_deref().unwrap_or(place.gateway.tenant());
+        let tenant = common.tenant.as_deref().unwrap_or(common.gateway.tenant());
         let persistence = if non_persistent { "non-persistent" } else { "persistent" };
         let path = format!(
             "/service/messaging-management/tenants/{}/namespaces/relnotif/topics/{}/types/{persistence}/subscribers/{}",
@@ -144,80 +144,80 @@ pub(crate) async fn consumers(args: ConsumersArgs) -> anyhow::Result<()> {
         client.delete(&path).await?;
         return print(&[format!("{name} is unsubscribed from {topic}")]);
     }
-    let mut topics = place.topics(&client).await?;
+    let mut topics = common.fetch_topics(&client).await?;
     if let Some(topic) = &topic {
-        topics.retain(|one| one["name"] == **topic);
+        topics.retain(|entry| entry["name"] == **topic);
         if topics.is_empty() {
             bail!("there is no topic '{topic}'");
         }
     }
-    topics.retain(|one| one["figures"]["consumers"] != 0);
+    topics.retain(|entry| entry["figures"]["consumers"] != 0);
     for topic in &mut topics {
         let (persistence, name) = (text(&topic["persistence"]), encode_path_segment(text(&topic["name"])));
-        *topic = client.get(&place.path(&format!("{TOPICS}/{persistence}/{name}"))).await?;
+        *topic = client.get(&common.path_with_tenant(&format!("{TOPICS_PATH}/{persistence}/{name}"))).await?;
     }
     let table = consumer_table(&topics);
-    show(place.json, json!({"topics": topics}), &table, "there are no consumers")
+    print_result(common.json, json!({"topics": topics}), &table, "there are no consumers")
 }
 
 /// Runs `tidegate subscriptions`.
 ///
 /// # Errors
 /// The same as for [`run_topics`].
-pub(crate) async fn subscriptions(args: SubscriptionsArgs) -> anyhow::Result<()> {
+pub(crate) async fn run_subscriptions(args: SubscriptionsArgs) -> anyhow::Result<()> {
     let SubscriptionsArgs { gateway, json, command } = args;
     let client = gateway.client()?;
-    let mut subscriptions = client.pages("/notification2/subscriptions", "subscriptions").await?;
+    let mut subscriptions = client.get_all_pages("/notification2/subscriptions", "subscriptions").await?;
     if let Some(SubscriptionsCommand::Remove { topic }) = command {
-        subscriptions.retain(|one| one["subscription"] == *topic);
+        subscriptions.retain(|entry| entry["subscription"] == *topic);
         if subscriptions.is_empty() {
             bail!("there is no subscription '{topic}'; `tidegate subscriptions` lists them");
         }
-        for id in subscriptions.iter().map(|one| text(&one["id"])) {
+        for id in subscriptions.iter().map(|entry| text(&entry["id"])) {
             client.delete(&format!("/notification2/subscriptions/{}", encode_path_segment(id))).await?;
             print(&[format!("subscription {id} of {topic} is deleted")])?;
         }
         return Ok(());
     }
-    for subscription in subscriptions.iter_mut().filter(|one| plugins(one).next().is_some()) {
-        let id = subscription_id(text(&subscription["id"])).map_err(anyhow::Error::msg)?;
-        match client.get(&rollout::path(id)).await {
+    for subscription in subscriptions.iter_mut().filter(|entry| explicit_plugins(entry).next().is_some()) {
+        let id = parse_subscription_id(text(&subscription["id"])).map_err(anyhow::Error::msg)?;
+        match client.get(&rollout::canary_path(id)).await {
             Ok(canary) => subscription["canary"] = canary,
             Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => {}
             Err(error) => return Err(error.into()),
         }
     }
     let table = subscription_table(&subscriptions);
-    show(json, json!({"subscriptions": subscriptions}), &table, "there are no subscriptions")
+    print_result(json, json!({"subscriptions": subscriptions}), &table, "there are no subscriptions")
 }
 
-impl GatewayArgs {
-    async fn topics(&self, client: &Client) -> anyhow::Result<Vec<Value>> {
-        Ok(client.pages(&self.path(TOPICS), "topics").await?)
+impl CommonArgs {
+    async fn fetch_topics(&self, client: &GatewayClient) -> anyhow::Result<Vec<Value>> {
+        Ok(client.get_all_pages(&self.path_with_tenant(TOPICS_PATH), "topics").await?)
     }
 
-    fn path(&self, path: &str) -> String {
+    fn path_with_tenant(&self, path_with_tenant: &str) -> String {
         match &self.tenant {
-            Some(tenant) => format!("{path}?tenant={}", encode_path_segment(tenant)),
-            None => path.to_owned(),
+            Some(tenant) => format!("{path_with_tenant}?tenant={}", encode_path_segment(tenant)),
+            None => path_with_tenant.to_owned(),
         }
     }
 }
 
 /// Prints the JSON response or the table. An empty table prints `empty_notice` on standard error instead, so that empty
 /// standard output means no rows.
-fn show(json: bool, answer: Value, table: &[String], none: &str) -> anyhow::Result<()> {
+fn print_result(json: bool, response: Value, table: &[String], empty_notice: &str) -> anyhow::Result<()> {
     if json {
-        return print(&[answer]);
+        return print(&[response]);
     }
     if table.len() > 1 {
         return print(table);
     }
-    writeln!(io::stderr(), "{none}").context("standard error cannot be written")
+    writeln!(io::stderr(), "{empty_notice}").context("standard error cannot be written")
 }
 
 /// Converts a command-line value to JSON. The gateway validates it.
-fn setting(text: &str) -> Value {
+fn parse_setting(text: &str) -> Value {
     match text {
         "default" => Value::Null,
         _ => serde_json::from_str(text).unwrap_or_else(|_| text.into()),
@@ -225,7 +225,7 @@ fn setting(text: &str) -> Value {
 }
 
 fn topic_table(topics: &[Value]) -> Vec<String> {
-    const HEAD: &[&str] = &[
+    const HEADERS: &[&str] = &[
         "TOPIC",
         "PERSISTENCE",
         "ON FULL",
@@ -244,24 +244,24 @@ fn topic_table(topics: &[Value]) -> Vec<String> {
         "OUT/S",
     ];
     let row = |topic: &Value| {
-        let (policy, figures) = (&topic["policy"], &topic["figures"]);
+        let (policy, stats) = (&topic["policy"], &topic["figures"]);
         let mut row = vec![
             cell(&topic["name"]),
             cell(&topic["persistence"]),
             cell(&policy["onFull"]),
             cell(&topic["subscriptions"]),
         ];
-        row.extend(["consumers", "clients", "messages", "heldMessages", "bytes"].map(|name| cell(&figures[name])));
-        row.extend([cell(&policy["quotaBytes"]), age(&policy["ttlSeconds"]), cell(&policy["gapMessages"])]);
-        row.extend(["oldestAgeSeconds", "expiresInSeconds"].map(|name| age(&figures[name])));
-        row.extend(["rateIn", "rateOut"].map(|name| cell(&figures[name])));
+        row.extend(["consumers", "clients", "messages", "heldMessages", "bytes"].map(|name| cell(&stats[name])));
+        row.extend([cell(&policy["quotaBytes"]), duration_cell(&policy["ttlSeconds"]), cell(&policy["gapMessages"])]);
+        row.extend(["oldestAgeSeconds", "expiresInSeconds"].map(|name| duration_cell(&stats[name])));
+        row.extend(["rateIn", "rateOut"].map(|name| cell(&stats[name])));
         row
     };
-    table(HEAD, 3, topics.iter().map(row))
+    table(HEADERS, 3, topics.iter().map(row))
 }
 
 fn consumer_table(topics: &[Value]) -> Vec<String> {
-    const HEAD: &[&str] = &[
+    const HEADERS: &[&str] = &[
         "TOPIC",
         "PERSISTENCE",
         "CONSUMER",
@@ -277,76 +277,76 @@ fn consumer_table(topics: &[Value]) -> Vec<String> {
     let rows = topics.iter().flat_map(|topic| {
         topic["consumers"].as_array().into_iter().flatten().map(move |consumer| {
             let mut row = vec![cell(&topic["name"]), cell(&topic["persistence"]), cell(&consumer["name"])];
-            row.extend([state(consumer), cell(&consumer["lastAcknowledged"])]);
+            row.extend([state_cell(consumer), cell(&consumer["lastAcknowledged"])]);
             row.extend(["clients", "messages", "bytes"].map(|name| cell(&consumer[name])));
-            row.extend(["oldestAgeSeconds", "expiresInSeconds"].map(|name| age(&consumer[name])));
+            row.extend(["oldestAgeSeconds", "expiresInSeconds"].map(|name| duration_cell(&consumer[name])));
             row.push(cell(&consumer["ackRate"]));
             row
         })
     });
-    table(HEAD, 5, rows)
+    table(HEADERS, 5, rows)
 }
 
 fn subscription_table(subscriptions: &[Value]) -> Vec<String> {
-    const HEAD: &[&str] = &["ID", "TOPIC", "PERSISTENCE", "CONTEXT", "SOURCE", "APIS", "TYPES", "PLUGINS", "CANARY"];
-    let row = |one: &Value| {
-        let persistence = if one["nonPersistent"] == true { "non-persistent" } else { "persistent" };
-        let plugins = steps(one);
+    const HEADERS: &[&str] = &["ID", "TOPIC", "PERSISTENCE", "CONTEXT", "SOURCE", "APIS", "TYPES", "PLUGINS", "CANARY"];
+    let row = |entry: &Value| {
+        let persistence = if entry["nonPersistent"] == true { "non-persistent" } else { "persistent" };
+        let plugins = all_plugin_names(entry);
         let plugins = if plugins.is_empty() { "-".to_owned() } else { plugins.join(", ") };
-        let filter = &one["subscriptionFilter"];
+        let filter = &entry["subscriptionFilter"];
         let apis: Vec<_> = filter["apis"].as_array().into_iter().flatten().map(text).collect();
         // The source of a tenant subscription is the tenant itself.
-        let source = if one["context"] == "mo" { &one["source"]["id"] } else { &Value::Null };
+        let source = if entry["context"] == "mo" { &entry["source"]["id"] } else { &Value::Null };
         vec![
-            cell(&one["id"]),
-            cell(&one["subscription"]),
+            cell(&entry["id"]),
+            cell(&entry["subscription"]),
             persistence.to_owned(),
-            cell(&one["context"]),
+            cell(&entry["context"]),
             cell(source),
             if apis.is_empty() { "*".to_owned() } else { apis.join(",") },
             cell(&filter["typeFilter"]),
             plugins,
-            canary(&one["canary"]),
+            canary_cell(&entry["canary"]),
         ]
     };
-    table(HEAD, HEAD.len(), subscriptions.iter().map(row))
+    table(HEADERS, HEADERS.len(), subscriptions.iter().map(row))
 }
 
 /// All plugins that a subscription's messages pass through, in order, including the implicit built-in ones.
-fn steps(subscription: &Value) -> Vec<String> {
-    let of_types = subscription["subscriptionFilter"].get("typeFilter").map(|_| "type-filter".to_owned());
-    let mut steps: Vec<_> = of_types.into_iter().chain(plugins(subscription).map(plugin_name)).collect();
-    let copying = "fragments-to-copy".to_owned();
-    if subscription.get("fragmentsToCopy").is_some() && !steps.contains(&copying) {
-        steps.push(copying);
+fn all_plugin_names(subscription: &Value) -> Vec<String> {
+    let type_filter = subscription["subscriptionFilter"].get("typeFilter").map(|_| "type-filter".to_owned());
+    let mut steps: Vec<_> = type_filter.into_iter().chain(explicit_plugins(subscription).map(plugin_name)).collect();
+    let copy_step = "fragments-to-copy".to_owned();
+    if subscription.get("fragmentsToCopy").is_some() && !steps.contains(&copy_step) {
+        steps.push(copy_step);
     }
     steps
 }
 
 /// The plugins that a subscription lists, in evaluation order.
-fn plugins(subscription: &Value) -> impl Iterator<Item = &Value> {
+fn explicit_plugins(subscription: &Value) -> impl Iterator<Item = &Value> {
     ["filters", "transforms"]
         .into_iter()
         .flat_map(|list| subscription["tidegate"][list].as_array().into_iter().flatten())
 }
 
-fn canary(canary: &Value) -> String {
-    let (current, last) = (&canary["plugin"], &canary["rolledBack"]);
-    match (current.is_null(), last.is_null()) {
-        (false, _) => format!("{} on {}", plugin_name(canary), canary["share"]),
-        (true, false) => format!("{} was rolled back", plugin_name(last)),
+fn canary_cell(canary_cell: &Value) -> String {
+    let (current, rolled_back) = (&canary_cell["plugin"], &canary_cell["rolledBack"]);
+    match (current.is_null(), rolled_back.is_null()) {
+        (false, _) => format!("{} on {}", plugin_name(canary_cell), canary_cell["share"]),
+        (true, false) => format!("{} was rolled back", plugin_name(rolled_back)),
         (true, true) => "-".to_owned(),
     }
 }
 
-fn state(consumer: &Value) -> String {
+fn state_cell(consumer: &Value) -> String {
     let mut states: Vec<_> =
         ["push", "parked"].into_iter().filter(|name| consumer[name] == true).map(str::to_owned).collect();
     states.extend(consumer["refusedBytes"].as_u64().map(|bytes| format!("refuses {bytes} bytes")));
     if states.is_empty() { "-".to_owned() } else { states.join(",") }
 }
 
-fn age(seconds: &Value) -> String {
+fn duration_cell(seconds: &Value) -> String {
     seconds.as_u64().map_or_else(|| "-".to_owned(), format_duration)
 }
 
@@ -361,10 +361,10 @@ mod tests {
     }
 
     #[test]
-    fn settings_are_numbers_words_and_nothing() {
+    fn settings_parse_as_json_text_or_default() {
         for (text, value) in [("7", json!(7)), ("true", json!(true)), ("park", json!("park")), ("default", Value::Null)]
         {
-            assert_eq!(setting(text), value);
+            assert_eq!(parse_setting(text), value);
         }
     }
 }

@@ -17,20 +17,20 @@ use tokio_tungstenite::tungstenite::protocol::CloseFrame;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_util::sync::CancellationToken;
 
-use super::mqtt::{Mqtt, Received};
-use super::setback::Setback;
-use super::{Client, Socket, TIMEOUT};
+use super::mqtt::{MqttClient, MqttEvent};
+use super::retry::ConnectError;
+use super::{GatewayClient, REQUEST_TIMEOUT, Socket};
 use crate::base::notification_frame::BASE64_HEADER;
 
 /// Time allowed for the closing handshake before the socket is dropped.
-const CLOSE_WAIT: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pings keep an idle connection open (the gateway closes it after 300 s). If nothing arrives between two pings, the
 /// connection is considered lost.
-const PING_EVERY: Duration = Duration::from_secs(60);
+const PING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Identifies a consumer and selects its transport.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Subscriber<'a> {
+pub(crate) struct ConsumerSpec<'a> {
     /// The topic to consume.
     pub(crate) subscription: &'a str,
     /// The name under which the gateway retains unacknowledged messages.
@@ -42,45 +42,45 @@ pub(crate) struct Subscriber<'a> {
     /// The name of this client within a shared consumer.
     pub(crate) consumer: Option<&'a str>,
     /// Connect over MQTT with this client id. `None` selects the WebSocket protocol.
-    pub(crate) mqtt: Option<&'a str>,
+    pub(crate) mqtt_client_id: Option<&'a str>,
 }
 
-impl Subscriber<'_> {
+impl ConsumerSpec<'_> {
     /// Connects with a new token.
-    pub(crate) async fn open(&self, client: &Client) -> Result<Consumer, Setback> {
+    pub(crate) async fn open(&self, client: &GatewayClient) -> Result<Consumer, ConnectError> {
         let token = self.token(client).await?;
-        if let Some(id) = self.mqtt {
+        if let Some(id) = self.mqtt_client_id {
             // For a shared consumer, the client id is the consumer name.
-            let mut mqtt = Mqtt::open(client, self.consumer.unwrap_or(id), Some(&token)).await?;
+            let mut mqtt = MqttClient::open(client, self.consumer.unwrap_or(id), Some(&token)).await?;
             let topic = format!("notification2/{}", self.subscription);
             mqtt.subscribe(&topic).await?;
-            return Ok(Consumer(Line::Mqtt(mqtt, topic)));
+            return Ok(Consumer(Transport::Mqtt(mqtt, topic)));
         }
         let mut path = with_parameter("/notification2/consumer/?", "token", &token);
         if let Some(name) = self.consumer {
             path = with_parameter(&format!("{path}&"), "consumer", name);
         }
-        let mut pings = interval(PING_EVERY);
+        let mut pings = interval(PING_INTERVAL);
         pings.reset();
-        Ok(Consumer(Line::WebSocket { socket: client.websocket(&path, None).await?, pings, is_silent: false }))
+        Ok(Consumer(Transport::WebSocket { socket: client.websocket(&path, None).await?, pings, awaiting_pong: false }))
     }
 
-    async fn token(&self, client: &Client) -> Result<String, Setback> {
+    async fn token(&self, client: &GatewayClient) -> Result<String, ConnectError> {
         let Self { subscription, subscriber, shared, non_persistent, .. } = self;
         let request = json!({
             "subscription": subscription, "subscriber": subscriber, "shared": shared, "nonPersistent": non_persistent,
         });
-        let answer = client.post("/notification2/token", &request).await?;
-        let token = answer.get("token").and_then(Value::as_str);
-        Ok(token.context("the gateway's token response contains no token").map_err(Setback::Final)?.to_owned())
+        let response = client.post("/notification2/token", &request).await?;
+        let token = response.get("token").and_then(Value::as_str);
+        Ok(token.context("the gateway's token response contains no token").map_err(ConnectError::Fatal)?.to_owned())
     }
 
     /// Deletes the consumer. The gateway drops its pending messages.
-    pub(crate) async fn unsubscribe(&self, client: &Client) -> anyhow::Result<()> {
+    pub(crate) async fn unsubscribe(&self, client: &GatewayClient) -> anyhow::Result<()> {
         let token = match self.token(client).await {
             Ok(token) => token,
-            Err(Setback::Final(error)) => return Err(error),
-            Err(Setback::Passing(reason)) => anyhow::bail!("failed to unsubscribe: {reason}"),
+            Err(ConnectError::Fatal(error)) => return Err(error),
+            Err(ConnectError::Transient(reason)) => anyhow::bail!("failed to unsubscribe: {reason}"),
         };
         client.post(&with_parameter("/notification2/unsubscribe?", "token", &token), &json!({})).await?;
         Ok(())
@@ -88,18 +88,18 @@ impl Subscriber<'_> {
 }
 
 /// A connected consumer.
-pub(crate) struct Consumer(Line);
+pub(crate) struct Consumer(Transport);
 
 #[allow(clippy::large_enum_variant, reason = "only one instance exists at a time")]
-enum Line {
+enum Transport {
     WebSocket {
         socket: Socket,
         pings: Interval,
         /// True if nothing has been received since the last ping.
-        is_silent: bool,
+        awaiting_pong: bool,
     },
     /// The connection and the subscribed topic.
-    Mqtt(Mqtt, String),
+    Mqtt(MqttClient, String),
 }
 
 /// A received message that must be acknowledged.
@@ -111,38 +111,40 @@ pub(crate) struct Notification {
 
 impl Consumer {
     /// Receives the next message. Cancel safe.
-    pub(crate) async fn next(&mut self) -> Result<Notification, Setback> {
+    pub(crate) async fn next(&mut self) -> Result<Notification, ConnectError> {
         match &mut self.0 {
-            Line::WebSocket { socket, pings, is_silent } => loop {
+            Transport::WebSocket { socket, pings, awaiting_pong } => loop {
                 let message = tokio::select! {
                     biased;
                     _ = pings.tick() => {
-                        if *is_silent {
-                            return Err(Setback::Passing(format!("no response to a ping for {} s", PING_EVERY.as_secs())));
+                        if *awaiting_pong {
+                            return Err(ConnectError::Transient(format!("no response to a ping for {} s", PING_INTERVAL.as_secs())));
                         }
-                        *is_silent = true;
+                        *awaiting_pong = true;
                         send(socket, Message::Ping(Default::default())).await?;
                         continue;
                     }
                     message = socket.next() => message,
                 };
-                *is_silent = false;
+                *awaiting_pong = false;
                 match message {
                     Some(Ok(Message::Text(text))) => {
                         return Ok(Notification { text: text.as_str().to_owned(), packet: None });
                     }
                     // Reconnecting would recreate the consumer.
                     Some(Ok(Message::Close(Some(frame)))) if frame.code == CloseCode::Normal => {
-                        return Err(Setback::Final(anyhow::anyhow!("the consumer was unsubscribed")));
+                        return Err(ConnectError::Fatal(anyhow::anyhow!("the consumer was unsubscribed")));
                     }
-                    Some(Ok(Message::Close(frame))) => return Err(Setback::Passing(closed(frame.as_ref()))),
+                    Some(Ok(Message::Close(frame))) => {
+                        return Err(ConnectError::Transient(describe_close(frame.as_ref())));
+                    }
                     Some(Ok(_)) => {}
                     Some(Err(error)) => return Err(error.into()),
-                    None => return Err(Setback::Passing("the connection is lost".to_owned())),
+                    None => return Err(ConnectError::Transient("the connection is lost".to_owned())),
                 }
             },
-            Line::Mqtt(mqtt, _) => loop {
-                if let Received::Message(packet) = mqtt.next().await? {
+            Transport::Mqtt(mqtt, _) => loop {
+                if let MqttEvent::Message(packet) = mqtt.next().await? {
                     let text = format!("\n{}", String::from_utf8_lossy(&packet.payload));
                     return Ok(Notification { text, packet: Some(packet) });
                 }
@@ -151,11 +153,11 @@ impl Consumer {
     }
 
     /// Acknowledges a message, so that the gateway can drop it.
-    pub(crate) async fn acknowledge(&mut self, notification: &Notification) -> Result<(), Setback> {
+    pub(crate) async fn acknowledge(&mut self, notification: &Notification) -> Result<(), ConnectError> {
         match (&mut self.0, &notification.packet) {
-            (Line::Mqtt(mqtt, _), Some(packet)) => mqtt.acknowledge(packet),
-            (Line::WebSocket { socket, .. }, _) => send(socket, Message::text(notification.frame().ack)).await,
-            (Line::Mqtt(..), None) => Ok(()),
+            (Transport::Mqtt(mqtt, _), Some(packet)) => mqtt.acknowledge(packet),
+            (Transport::WebSocket { socket, .. }, _) => send(socket, Message::text(notification.frame().ack)).await,
+            (Transport::Mqtt(..), None) => Ok(()),
         }
     }
 
@@ -164,32 +166,32 @@ impl Consumer {
     pub(crate) async fn close(self) {
         let closing = async {
             match self.0 {
-                Line::WebSocket { mut socket, .. } => {
-                    let goodbye = CloseFrame { code: CloseCode::Normal, reason: Default::default() };
-                    if socket.close(Some(goodbye)).await.is_ok() {
+                Transport::WebSocket { mut socket, .. } => {
+                    let close_frame = CloseFrame { code: CloseCode::Normal, reason: Default::default() };
+                    if socket.close(Some(close_frame)).await.is_ok() {
                         while let Some(Ok(_)) = socket.next().await {}
                     }
                 }
-                Line::Mqtt(mut mqtt, topic) => {
+                Transport::Mqtt(mut mqtt, topic) => {
                     if mqtt.subscribe(&topic).await.is_ok() {
                         mqtt.disconnect().await;
                     }
                 }
             }
         };
-        let _ = timeout(CLOSE_WAIT, closing).await;
+        let _ = timeout(CLOSE_TIMEOUT, closing).await;
     }
 }
 
 impl Notification {
-    pub(crate) fn frame(&self) -> Frame<'_> {
-        Frame::parse(&self.text)
+    pub(crate) fn frame(&self) -> ParsedFrame<'_> {
+        ParsedFrame::parse(&self.text)
     }
 }
 
 /// The parts of a consumer protocol frame that the commands use.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Frame<'a> {
+pub(crate) struct ParsedFrame<'a> {
     /// Line 1: the id to send back as the acknowledgement.
     pub(crate) ack: &'a str,
     /// Line 2: `/<tenant>/<type>/<source>`.
@@ -204,11 +206,11 @@ pub(crate) struct Frame<'a> {
     pub(crate) message_id: Option<u64>,
 }
 
-impl<'a> Frame<'a> {
+impl<'a> ParsedFrame<'a> {
     /// Never fails: unknown headers are skipped, and missing lines are treated as empty.
     fn parse(text: &'a str) -> Self {
-        let (head, body) = text.split_once("\n\n").unwrap_or((text, ""));
-        let mut lines = head.split('\n');
+        let (headers, body) = text.split_once("\n\n").unwrap_or((text, ""));
+        let mut lines = headers.split('\n');
         let mut line = || lines.next().unwrap_or_default();
         let (ack, description, action) = (line(), line(), line());
         let (mut base64, mut message_id) = (false, None);
@@ -221,10 +223,10 @@ impl<'a> Frame<'a> {
 
     /// Formats description, action and body as one line. A missing part is `-`, and a binary body has the prefix
     /// `base64:`.
-    pub(crate) fn line(&self) -> String {
+    pub(crate) fn to_line(&self) -> String {
         let part = |text: &str| if text.is_empty() { "-".to_owned() } else { text.replace(['\n', '\r'], " ") };
-        let form = if self.base64 { "base64:" } else { "" };
-        format!("{} {} {form}{}\n", part(self.description), part(self.action), part(self.body))
+        let prefix = if self.base64 { "base64:" } else { "" };
+        format!("{} {} {prefix}{}\n", part(self.description), part(self.action), part(self.body))
     }
 }
 
@@ -254,19 +256,19 @@ pub(crate) async fn unless_stopped<T>(stop: &CancellationToken, work: impl Futur
     tokio::select! {
         biased;
         () = stop.cancelled() => None,
-        done = work => Some(done),
+        output = work => Some(output),
     }
 }
 
 /// Sends a message, with a timeout.
-async fn send(socket: &mut Socket, message: Message) -> Result<(), Setback> {
-    match timeout(TIMEOUT, socket.send(message)).await {
+async fn send(socket: &mut Socket, message: Message) -> Result<(), ConnectError> {
+    match timeout(REQUEST_TIMEOUT, socket.send(message)).await {
         Ok(sent) => Ok(sent?),
-        Err(_) => Err(Setback::Passing("timed out sending an acknowledgement to the gateway".to_owned())),
+        Err(_) => Err(ConnectError::Transient("timed out sending an acknowledgement to the gateway".to_owned())),
     }
 }
 
-fn closed(frame: Option<&CloseFrame>) -> String {
+fn describe_close(frame: Option<&CloseFrame>) -> String {
     match frame {
         Some(frame) if frame.reason.is_empty() => format!("the gateway closed the connection ({})", frame.code),
         Some(frame) => format!("the gateway closed the connection ({}: {})", frame.code, frame.reason),
@@ -283,15 +285,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_frame_is_read_up_to_the_blank_line_and_unknown_headers_are_skipped() {
+    fn parse_skips_unknown_headers() {
         let text = "CAA=\n/edge/measurements/1001\nCREATE\nmessage-id:7\nx-future: 1\n\n{\"id\":\"1\"}";
-        let frame = Frame::parse(text);
+        let frame = ParsedFrame::parse(text);
         assert_eq!((frame.ack, frame.message_id), ("CAA=", Some(7)));
-        assert_eq!(frame.line(), "/edge/measurements/1001 CREATE {\"id\":\"1\"}\n");
+        assert_eq!(frame.to_line(), "/edge/measurements/1001 CREATE {\"id\":\"1\"}\n");
     }
 
     #[test]
-    fn a_frame_of_an_unknown_kind_still_has_its_acknowledgement_and_one_line() {
+    fn unknown_frames_keep_their_ack_and_print_as_one_line() {
         for (text, ack, line) in [
             ("a1\n/edge/gap/subA\nCREATE\n\n", "a1", "/edge/gap/subA CREATE -\n"),
             ("a1\n/edge/new/1\nMOVE\n\nx\ny\r\n\nz", "a1", "/edge/new/1 MOVE x y   z\n"),
@@ -300,22 +302,22 @@ mod tests {
             ("a1", "a1", "- - -\n"),
             ("", "", "- - -\n"),
         ] {
-            let frame = Frame::parse(text);
-            assert_eq!((frame.ack, frame.line().as_str()), (ack, line), "{text:?}");
+            let frame = ParsedFrame::parse(text);
+            assert_eq!((frame.ack, frame.to_line().as_str()), (ack, line), "{text:?}");
         }
     }
 
     proptest! {
         #[test]
-        fn any_text_is_one_line_and_its_first_line_is_the_acknowledgement(text in ".*(\n.*){0,6}") {
-            let frame = Frame::parse(&text);
+        fn any_text_yields_an_ack_and_one_line(text in ".*(\n.*){0,6}") {
+            let frame = ParsedFrame::parse(&text);
             prop_assert_eq!(frame.ack, text.split('\n').next().unwrap());
-            prop_assert_eq!(frame.line().matches(['\n', '\r']).count(), 1);
+            prop_assert_eq!(frame.to_line().matches(['\n', '\r']).count(), 1);
         }
     }
 
     #[test]
-    fn parameters_are_encoded_for_the_query() {
+    fn query_parameters_are_encoded() {
         assert_eq!(with_parameter("/x?", "token", "a.b-c_d"), "/x?token=a.b-c_d");
         assert_eq!(with_parameter("/x?", "consumer", "a+b&c d"), "/x?consumer=a%2Bb%26c+d");
     }

@@ -30,7 +30,7 @@ use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 use tokio_tungstenite::{WebSocketStream, client_async_with_config};
 
-use self::setback::Setback;
+use self::retry::ConnectError;
 use crate::access::DEFAULT_TENANT;
 use crate::base::outgoing_connections::{
     AddressPolicy, NO_PLAIN_HTTP_MESSAGE, NO_TLS_MESSAGE, OutgoingStream, RemoteHost, is_caused_by, root_cause,
@@ -39,23 +39,23 @@ use crate::base::tls;
 
 pub(crate) mod consumer;
 pub(crate) mod mqtt;
-pub(crate) mod setback;
+pub(crate) mod retry;
 
 /// Time allowed for one request, from connecting to the last byte of the response.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A larger response fails with [`Error::InvalidResponse`].
-pub(crate) const ANSWER_BYTES: usize = 1024 * 1024;
+pub(crate) const MAX_RESPONSE_BYTES: usize = 1024 * 1024;
 
 /// Four times the largest WebSocket message that the gateway sends. A larger one closes the connection.
-const FRAME_BYTES: usize = 4 * 1024 * 1024;
+const MAX_FRAME_BYTES: usize = 4 * 1024 * 1024;
 
 /// The `--help` heading for the connection options that all commands share.
-pub(crate) const GATEWAY: &str = "Gateway";
+pub(crate) const GATEWAY_HEADING: &str = "Gateway";
 /// The default media type of requests and responses.
 const JSON: &str = "application/json";
 /// Small enough that a page fits in [`MAX_RESPONSE_BYTES`], even if its elements include settings.
-const PAGE: usize = 100;
+const PAGE_SIZE: usize = 100;
 
 /// A WebSocket to the gateway.
 type Socket = WebSocketStream<Box<dyn OutgoingStream>>;
@@ -64,15 +64,15 @@ type Socket = WebSocketStream<Box<dyn OutgoingStream>>;
 #[derive(Debug, Error)]
 pub(crate) enum Error {
     #[error("{0}")]
-    Url(&'static str),
+    InvalidUrl(&'static str),
     #[error("no user given: set TIDEGATE_USER or pass --user")]
-    User,
+    MissingUser,
     /// The user or the password is not valid in a header.
     #[error("the user or the password contains characters that HTTP Basic authentication does not allow")]
-    Credentials,
+    InvalidCredentials,
     /// No trusted certificates could be loaded.
     #[error("{0}")]
-    Trust(String),
+    TrustStore(String),
     /// The gateway's certificate is not trusted, or the TLS handshake failed.
     #[error("the gateway cannot be trusted: {0}")]
     Untrusted(String),
@@ -90,7 +90,7 @@ pub(crate) enum Error {
     Unreachable(String),
     /// The response is too large or not JSON.
     #[error("{request}: cannot read the response: {reason}")]
-    Unreadable {
+    InvalidResponse {
         /// Method and path of the request.
         request: String,
         reason: String,
@@ -119,7 +119,7 @@ impl Error {
 
     /// Suggests a fix, for errors whose message does not include one.
     #[must_use]
-    pub(crate) fn advice(&self) -> Option<&'static str> {
+    pub(crate) fn hint(&self) -> Option<&'static str> {
         match self {
             Self::Unreachable(_) => Some("Start the gateway, or set its address with TIDEGATE_URL or --url."),
             Self::Refused { status: StatusCode::UNAUTHORIZED, .. } => {
@@ -140,13 +140,13 @@ pub(crate) fn is_transient(status: StatusCode) -> bool {
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct ClientArgs {
     /// Base URL of the gateway
-    #[arg(long, global = true, help_heading = GATEWAY, env = "TIDEGATE_URL", default_value = "http://127.0.0.1:8080")]
+    #[arg(long, global = true, help_heading = GATEWAY_HEADING, env = "TIDEGATE_URL", default_value = "http://127.0.0.1:8080")]
     pub(crate) url: String,
     /// User to log in as; the password is read from TIDEGATE_PASSWORD
-    #[arg(long, global = true, help_heading = GATEWAY, env = "TIDEGATE_USER", value_name = "TENANT/USER")]
+    #[arg(long, global = true, help_heading = GATEWAY_HEADING, env = "TIDEGATE_USER", value_name = "TENANT/USER")]
     pub(crate) user: Option<String>,
     /// PEM file with the CA certificates to trust for https, instead of the system's
-    #[arg(long, global = true, help_heading = GATEWAY, env = "TIDEGATE_CA", value_name = "FILE")]
+    #[arg(long, global = true, help_heading = GATEWAY_HEADING, env = "TIDEGATE_CA", value_name = "FILE")]
     pub(crate) ca: Option<PathBuf>,
 }
 
@@ -155,11 +155,11 @@ impl ClientArgs {
     ///
     /// # Errors
     /// Fails if that variable is not set, or if [`GatewayClient::new`] fails.
-    pub(crate) fn client(&self) -> anyhow::Result<Client> {
+    pub(crate) fn client(&self) -> anyhow::Result<GatewayClient> {
         let password = std::env::var("TIDEGATE_PASSWORD").ok().context(
             "TIDEGATE_PASSWORD is not set; with the Debian package, run: export $(sudo cat /var/lib/tidegate/admin.env)",
         )?;
-        Ok(Client::new(self, &password)?)
+        Ok(GatewayClient::new(self, &password)?)
     }
 
     /// The user's tenant.
@@ -171,7 +171,7 @@ impl ClientArgs {
 
 /// The address of a gateway and the credentials for it.
 #[derive(Clone)]
-pub(crate) struct Client {
+pub(crate) struct GatewayClient {
     /// `host[:port]`, as written in the URL.
     authority: String,
     peer: RemoteHost,
@@ -186,26 +186,26 @@ pub(crate) struct Client {
     ca: Option<PathBuf>,
 }
 
-impl Client {
+impl GatewayClient {
     /// Creates a client for the gateway at `args.url` (`http[s]://host[:port][/prefix]`), without connecting. The user
     /// is `tenant/user`, or just `user` for the tenant `edge`.
     ///
     /// # Errors
     /// [`Error::InvalidUrl`], [`Error::MissingUser`], [`Error::InvalidCredentials`] or [`Error::TrustStore`].
     pub(crate) fn new(args: &ClientArgs, password: &str) -> Result<Self, Error> {
-        let user = args.user.as_deref().ok_or(Error::User)?;
+        let user = args.user.as_deref().ok_or(Error::MissingUser)?;
         let credentials = STANDARD.encode(format!("{user}:{password}"));
         let mut authorization =
-            HeaderValue::try_from(format!("Basic {credentials}")).map_err(|_| Error::Credentials)?;
+            HeaderValue::try_from(format!("Basic {credentials}")).map_err(|_| Error::InvalidCredentials)?;
         authorization.set_sensitive(true);
-        let uri = uri(&args.url)?;
+        let uri = parse_base_url(&args.url)?;
         let authority = uri.authority().map(ToString::to_string).unwrap_or_default();
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
         let (tls, port) = if uri.scheme_str() == Some("https") {
             let name = ServerName::try_from(host.clone())
-                .map_err(|_| Error::Url("the URL's host is not a valid server name"))?;
+                .map_err(|_| Error::InvalidUrl("the URL's host is not a valid server name"))?;
             let connector =
-                tls::connector("--ca", args.ca.as_deref()).map_err(|error| Error::Trust(format!("{error:#}")))?;
+                tls::connector("--ca", args.ca.as_deref()).map_err(|error| Error::TrustStore(format!("{error:#}")))?;
             (Some((connector, name)), 443)
         } else {
             (None, 80)
@@ -228,18 +228,19 @@ impl Client {
     }
 
     /// Opens a WebSocket with an optional subprotocol. `path` starts with a slash and may include a query.
-    async fn websocket(&self, path: &str, protocol: Option<&'static str>) -> Result<Socket, Setback> {
+    async fn websocket(&self, path: &str, protocol: Option<&'static str>) -> Result<Socket, ConnectError> {
         let opening = async {
             let stream = self.connect().await?;
             let mut request = self.websocket_url(path).into_client_request()?;
             if let Some(protocol) = protocol {
                 request.headers_mut().insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(protocol));
             }
-            let limits =
-                WebSocketConfig::default().max_message_size(Some(FRAME_BYTES)).max_frame_size(Some(FRAME_BYTES));
+            let limits = WebSocketConfig::default()
+                .max_message_size(Some(MAX_FRAME_BYTES))
+                .max_frame_size(Some(MAX_FRAME_BYTES));
             Ok(client_async_with_config(request, stream, Some(limits)).await?.0)
         };
-        tokio::time::timeout(TIMEOUT, opening).await.unwrap_or_else(|_| Err(late().into()))
+        tokio::time::timeout(REQUEST_TIMEOUT, opening).await.unwrap_or_else(|_| Err(timeout_error().into()))
     }
 
     fn websocket_url(&self, path: &str) -> String {
@@ -255,7 +256,7 @@ impl Client {
             }
             match &self.ca {
                 _ if cause == NO_TLS_MESSAGE => {
-                    Error::Url("the port does not speak TLS: use an http:// URL, or the HTTPS port")
+                    Error::InvalidUrl("the port does not speak TLS: use an http:// URL, or the HTTPS port")
                 }
                 _ if !cause.contains("trusted") => Error::Untrusted(cause),
                 Some(file) => {
@@ -267,7 +268,7 @@ impl Client {
     }
 
     /// Fetches `path` as text, replacing invalid UTF-8.
-    pub(crate) async fn text(&self, path: &str) -> Result<String, Error> {
+    pub(crate) async fn get_text(&self, path: &str) -> Result<String, Error> {
         let (_, body) = self.exchange(Method::GET, path, Bytes::new()).await?;
         Ok(String::from_utf8_lossy(&body).into_owned())
     }
@@ -278,12 +279,12 @@ impl Client {
     }
 
     /// Fetches every page of a collection and concatenates the arrays in the field `name`.
-    pub(crate) async fn pages(&self, path: &str, name: &str) -> Result<Vec<Value>, Error> {
+    pub(crate) async fn get_all_pages(&self, path: &str, name: &str) -> Result<Vec<Value>, Error> {
         let query = if path.contains('?') { '&' } else { '?' };
         let mut all = Vec::new();
         for page in 1.. {
-            let answer = self.get(&format!("{path}{query}pageSize={PAGE}&currentPage={page}")).await?;
-            match answer[name].as_array() {
+            let response = self.get(&format!("{path}{query}pageSize={PAGE_SIZE}&currentPage={page}")).await?;
+            match response[name].as_array() {
                 Some(elements) if !elements.is_empty() => all.extend_from_slice(elements),
                 _ => break,
             }
@@ -309,10 +310,10 @@ impl Client {
 
     /// Posts a body of any media type and returns the JSON response. There is no timeout for the response.
     pub(crate) async fn upload(&self, path: &str, media_type: &str, body: Bytes) -> Result<Value, Error> {
-        let mut connection = Connection::open(self).await?;
+        let mut connection = HttpConnection::open(self).await?;
         let (request, response) = connection.request(self, Method::POST, path, media_type, body).await?;
-        let (request, body) = read(request, response).await?;
-        json(request, &body)
+        let (request, body) = read_response(request, response).await?;
+        parse_json(request, &body)
     }
 
     /// Sends a request with an optional JSON `body`, and streams the response to `out` without a size limit. There is
@@ -327,14 +328,16 @@ impl Client {
         body: Bytes,
         out: &mut impl io::Write,
     ) -> anyhow::Result<()> {
-        let mut connection = Connection::open(self).await?;
+        let mut connection = HttpConnection::open(self).await?;
         let (request, response) = connection.request(self, method, path, JSON, body).await?;
         if !response.status().is_success() {
-            return Ok(read(request, response).await.map(drop)?);
+            return Ok(read_response(request, response).await.map(drop)?);
         }
         let mut body = response.into_body();
-        while let Some(frame) = tokio::time::timeout(TIMEOUT, body.frame()).await.map_err(|_| late())? {
-            if let Ok(data) = frame.map_err(unreachable)?.into_data() {
+        while let Some(frame) =
+            tokio::time::timeout(REQUEST_TIMEOUT, body.frame()).await.map_err(|_| timeout_error())?
+        {
+            if let Ok(data) = frame.map_err(transport_error)?.into_data() {
                 out.write_all(&data)?;
             }
         }
@@ -343,52 +346,52 @@ impl Client {
 
     async fn send(&self, method: Method, path: &str, body: Bytes) -> Result<Value, Error> {
         let (request, body) = self.exchange(method, path, body).await?;
-        json(request, &body)
+        parse_json(request, &body)
     }
 
     /// Returns the request's method and path (for error messages) and the response body.
     async fn exchange(&self, method: Method, path: &str, body: Bytes) -> Result<(String, Bytes), Error> {
         let exchange = async { self.open().await?.send(self, method, path, body).await };
-        tokio::time::timeout(TIMEOUT, exchange).await.unwrap_or_else(|_| Err(late()))
+        tokio::time::timeout(REQUEST_TIMEOUT, exchange).await.unwrap_or_else(|_| Err(timeout_error()))
     }
 
-    async fn open(&self) -> Result<Connection, Error> {
-        let stream = TokioIo::new(Listening(self.connect().await?));
-        let (sender, connection) = http1::handshake(stream).await.map_err(unreachable)?;
+    async fn open(&self) -> Result<HttpConnection, Error> {
+        let stream = TokioIo::new(IgnoreBrokenPipe(self.connect().await?));
+        let (sender, connection) = http1::handshake(stream).await.map_err(transport_error)?;
         // The task ends when the sender is dropped or the gateway closes the connection.
         tokio::spawn(connection);
-        Ok(Connection { sender })
+        Ok(HttpConnection { sender })
     }
 }
 
 /// Ignores write errors after the peer has closed, so that the response can still be read. The gateway responds and
 /// closes early when it rejects a large body.
-struct Listening(Box<dyn OutgoingStream>);
+struct IgnoreBrokenPipe(Box<dyn OutgoingStream>);
 
-impl Listening {
-    fn over<T>(written: Poll<io::Result<T>>, instead: T) -> Poll<io::Result<T>> {
+impl IgnoreBrokenPipe {
+    fn ignore_disconnect<T>(written: Poll<io::Result<T>>, fallback: T) -> Poll<io::Result<T>> {
         match written {
             Poll::Ready(Err(error)) if matches!(error.kind(), ErrorKind::BrokenPipe | ErrorKind::ConnectionReset) => {
-                Poll::Ready(Ok(instead))
+                Poll::Ready(Ok(fallback))
             }
             written => written,
         }
     }
 }
 
-impl AsyncRead for Listening {
+impl AsyncRead for IgnoreBrokenPipe {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut task::Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.0).poll_read(cx, buf)
     }
 }
 
-impl AsyncWrite for Listening {
+impl AsyncWrite for IgnoreBrokenPipe {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut task::Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        Self::over(Pin::new(&mut self.0).poll_write(cx, buf), buf.len())
+        Self::ignore_disconnect(Pin::new(&mut self.0).poll_write(cx, buf), buf.len())
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut task::Context<'_>) -> Poll<io::Result<()>> {
-        Self::over(Pin::new(&mut self.0).poll_flush(cx), ())
+        Self::ignore_disconnect(Pin::new(&mut self.0).poll_flush(cx), ())
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut task::Context<'_>) -> Poll<io::Result<()>> {
@@ -397,38 +400,44 @@ impl AsyncWrite for Listening {
 }
 
 /// A keep-alive connection for sequential requests.
-pub(crate) struct Connection {
+pub(crate) struct HttpConnection {
     sender: http1::SendRequest<Full<Bytes>>,
 }
 
-impl Connection {
-    pub(crate) async fn open(client: &Client) -> Result<Self, Error> {
-        tokio::time::timeout(TIMEOUT, client.open()).await.unwrap_or_else(|_| Err(late()))
+impl HttpConnection {
+    pub(crate) async fn open(client: &GatewayClient) -> Result<Self, Error> {
+        tokio::time::timeout(REQUEST_TIMEOUT, client.open()).await.unwrap_or_else(|_| Err(timeout_error()))
     }
 
     /// Like [`GatewayClient::post`]. After any error other than [`Error::Refused`], the connection is unusable.
-    pub(crate) async fn post(&mut self, client: &Client, path: &str, body: &impl Serialize) -> Result<Value, Error> {
+    pub(crate) async fn post(
+        &mut self,
+        client: &GatewayClient,
+        path: &str,
+        body: &impl Serialize,
+    ) -> Result<Value, Error> {
         let body = serde_json::to_vec(body).expect("invariant: request bodies have only string keys");
         let exchange = self.send(client, Method::POST, path, body.into());
-        let (request, body) = tokio::time::timeout(TIMEOUT, exchange).await.unwrap_or_else(|_| Err(late()))?;
-        json(request, &body)
+        let (request, body) =
+            tokio::time::timeout(REQUEST_TIMEOUT, exchange).await.unwrap_or_else(|_| Err(timeout_error()))?;
+        parse_json(request, &body)
     }
 
     async fn send(
         &mut self,
-        client: &Client,
+        client: &GatewayClient,
         method: Method,
         path: &str,
         body: Bytes,
     ) -> Result<(String, Bytes), Error> {
         let (name, response) = self.request(client, method, path, JSON, body).await?;
-        read(name, response).await
+        read_response(name, response).await
     }
 
     /// Returns the request's method and path (for error messages) and the response, with its body unread.
     async fn request(
         &mut self,
-        client: &Client,
+        client: &GatewayClient,
         method: Method,
         path: &str,
         media_type: &str,
@@ -444,70 +453,70 @@ impl Connection {
             .header(ACCEPT, JSON)
             .header(CONTENT_TYPE, media_type)
             .body(Full::new(body))
-            .map_err(|_| Error::Url("the path contains characters that are not allowed in a URL"))?;
+            .map_err(|_| Error::InvalidUrl("the path contains characters that are not allowed in a URL"))?;
         request.headers_mut().extend(client.extra_header.as_deref().cloned());
-        self.sender.ready().await.map_err(unreachable)?;
-        Ok((name, self.sender.send_request(request).await.map_err(unreachable)?))
+        self.sender.ready().await.map_err(transport_error)?;
+        Ok((name, self.sender.send_request(request).await.map_err(transport_error)?))
     }
 }
 
 #[allow(clippy::needless_pass_by_value, reason = "passed to map_err")]
-fn unreachable(error: hyper::Error) -> Error {
+fn transport_error(error: hyper::Error) -> Error {
     match root_cause(&error) {
         cause if cause == NO_PLAIN_HTTP_MESSAGE => {
-            Error::Url("the port does not speak plain HTTP: use an https:// URL, or the HTTP port")
+            Error::InvalidUrl("the port does not speak plain HTTP: use an https:// URL, or the HTTP port")
         }
         cause => Error::Unreachable(cause),
     }
 }
 
-fn late() -> Error {
-    Error::Unreachable(format!("no response within {} s", TIMEOUT.as_secs()))
+fn timeout_error() -> Error {
+    Error::Unreachable(format!("no response within {} s", REQUEST_TIMEOUT.as_secs()))
 }
 
-fn uri(url: &str) -> Result<Uri, Error> {
+fn parse_base_url(url: &str) -> Result<Uri, Error> {
     let uri: Uri =
-        url.parse().map_err(|_| Error::Url("the URL is invalid; it should look like http://127.0.0.1:8080"))?;
+        url.parse().map_err(|_| Error::InvalidUrl("the URL is invalid; it should look like http://127.0.0.1:8080"))?;
     match (uri.scheme_str(), uri.authority(), uri.query()) {
         (_, Some(authority), _) if authority.as_str().contains('@') => {
-            Err(Error::Url("the URL must not contain a user; set TIDEGATE_USER instead"))
+            Err(Error::InvalidUrl("the URL must not contain a user; set TIDEGATE_USER instead"))
         }
         (Some("http" | "https"), Some(_), None) => Ok(uri),
-        _ => Err(Error::Url("the URL must look like http://127.0.0.1:8080")),
+        _ => Err(Error::InvalidUrl("the URL must look like http://127.0.0.1:8080")),
     }
 }
 
-async fn read(request: String, response: Response<Incoming>) -> Result<(String, Bytes), Error> {
+async fn read_response(request: String, response: Response<Incoming>) -> Result<(String, Bytes), Error> {
     let status = response.status();
-    let body = match Limited::new(response.into_body(), ANSWER_BYTES).collect().await {
+    let body = match Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect().await {
         Ok(body) => body.to_bytes(),
-        Err(error) => return Err(Error::Unreadable { request, reason: root_cause(error.as_ref()) }),
+        Err(error) => return Err(Error::InvalidResponse { request, reason: root_cause(error.as_ref()) }),
     };
     if !status.is_success() {
-        return Err(Error::Refused { request, status, message: message(&body) });
+        return Err(Error::Refused { request, status, message: error_message(&body) });
     }
     Ok((request, body))
 }
 
-fn json(request: String, body: &[u8]) -> Result<Value, Error> {
+fn parse_json(request: String, body: &[u8]) -> Result<Value, Error> {
     if body.is_empty() {
         return Ok(Value::Null);
     }
-    serde_json::from_slice(body).map_err(|error| Error::Unreadable { request, reason: error.to_string() })
+    serde_json::from_slice(body).map_err(|error| Error::InvalidResponse { request, reason: error.to_string() })
 }
 
 /// Extracts the message from the gateway's error response. For other bodies, such as a proxy's error page, returns the
 /// start.
-fn message(body: &[u8]) -> String {
-    const SHOWN_CHARS: usize = 200;
+fn error_message(body: &[u8]) -> String {
+    const MAX_CHARS: usize = 200;
     if let Ok(Value::Object(error)) = serde_json::from_slice(body)
         && let Some(message) = error.get("message").or_else(|| error.get("detail")).and_then(Value::as_str)
     {
         return message.to_owned();
     }
     let text = String::from_utf8_lossy(body);
-    let shown: String = text.trim().chars().take(SHOWN_CHARS).collect();
-    if shown.is_empty() { "no message".to_owned() } else { shown }
+    let excerpt: String = text.trim().chars().take(MAX_CHARS).collect();
+    if excerpt.is_empty() { "no message".to_owned() } else { excerpt }
 }
 
 #[cfg(test)]
@@ -515,12 +524,12 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
 
-    fn client(url: &str) -> Result<Client, Error> {
-        Client::new(&ClientArgs { url: url.to_owned(), user: Some("edge/u".to_owned()), ca: None }, "p")
+    fn client(url: &str) -> Result<GatewayClient, Error> {
+        GatewayClient::new(&ClientArgs { url: url.to_owned(), user: Some("edge/u".to_owned()), ca: None }, "p")
     }
 
     #[test]
-    fn a_base_url_may_have_a_port_a_prefix_and_a_slash_at_its_end() {
+    fn base_url_accepts_port_prefix_and_trailing_slash() {
         for (url, websocket, host, port) in [
             ("http://127.0.0.1:8080", "ws://127.0.0.1:8080/x?y", "127.0.0.1", 8080),
             ("http://box/", "ws://box/x?y", "box", 80),
@@ -533,7 +542,7 @@ mod tests {
     }
 
     #[test]
-    fn other_urls_are_refused_with_the_reason() {
+    fn invalid_urls_are_rejected_with_a_reason() {
         for (url, reason) in [
             ("box:8080", "must look like"),
             ("ftp://box", "must look like"),
@@ -547,15 +556,15 @@ mod tests {
     }
 
     #[test]
-    fn the_platforms_message_is_shown_and_of_other_answers_the_beginning() {
-        assert_eq!(message(br#"{"error":"e","message":"Access is denied.","info":"i"}"#), "Access is denied.");
-        assert_eq!(message(b" <html>bad gateway</html>\n"), "<html>bad gateway</html>");
-        assert_eq!(message(b""), "no message");
-        assert_eq!(message("ä".repeat(1000).as_bytes()).chars().count(), 200);
+    fn error_message_comes_from_json_or_the_start_of_the_body() {
+        assert_eq!(error_message(br#"{"error":"e","message":"Access is denied.","info":"i"}"#), "Access is denied.");
+        assert_eq!(error_message(b" <html>bad gateway</html>\n"), "<html>bad gateway</html>");
+        assert_eq!(error_message(b""), "no message");
+        assert_eq!(error_message("ä".repeat(1000).as_bytes()).chars().count(), 200);
     }
 
     #[test]
-    fn only_what_may_pass_by_itself_is_transient() {
+    fn transient_errors_are_classified() {
         for (status, transient) in [(401, false), (403, false), (404, false), (409, false), (422, false)] {
             assert_eq!(is_transient(StatusCode::from_u16(status).unwrap()), transient, "{status}");
         }
@@ -563,6 +572,6 @@ mod tests {
             assert!(is_transient(StatusCode::from_u16(status).unwrap()), "{status}");
         }
         assert!(Error::Unreachable("x".into()).is_transient());
-        assert!(!Error::Url("x").is_transient());
+        assert!(!Error::InvalidUrl("x").is_transient());
     }
 }

@@ -15,39 +15,39 @@ use tokio::time::timeout;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_util::io::{CopyToBytes, SinkWriter, StreamReader};
 
-use super::setback::Setback;
-use super::{Client, FRAME_BYTES, TIMEOUT};
+use super::retry::ConnectError;
+use super::{GatewayClient, MAX_FRAME_BYTES, REQUEST_TIMEOUT};
 use crate::base::outgoing_connections::root_cause;
 
-const KEEP_ALIVE: u16 = 60;
+const KEEP_ALIVE_SECS: u16 = 60;
 
-pub(crate) struct Mqtt {
+pub(crate) struct MqttClient {
     requests: AsyncClient,
     events: EventLoop,
 }
 
 /// A packet from the gateway that the caller must handle.
-pub(crate) enum Received {
+pub(crate) enum MqttEvent {
     /// A message, which must be acknowledged.
     Message(Publish),
     /// The gateway has processed or rejected the oldest unacknowledged publication.
     Acknowledgement,
 }
 
-impl Mqtt {
+impl MqttClient {
     /// Connects with the client id `id`. Authenticates with the consumer token if there is one, and otherwise as the
     /// user of `client`.
-    pub(crate) async fn open(client: &Client, id: &str, token: Option<&str>) -> Result<Self, Setback> {
+    pub(crate) async fn open(client: &GatewayClient, id: &str, token: Option<&str>) -> Result<Self, ConnectError> {
         let (sink, stream) = client.websocket("/mqtt", Some("mqtt")).await?.split();
-        let read = stream.filter_map(|message| {
+        let reader = stream.filter_map(|message| {
             ready(match message {
                 Ok(Message::Binary(bytes)) => Some(Ok(bytes)),
                 Ok(_) => None,
                 Err(error) => Some(Err(io::Error::other(error))),
             })
         });
-        let written = sink.sink_map_err(io::Error::other).with(|bytes: Bytes| ready(io::Result::Ok(bytes.into())));
-        let stream = tokio::io::join(StreamReader::new(read), SinkWriter::new(CopyToBytes::new(written)));
+        let writer = sink.sink_map_err(io::Error::other).with(|bytes: Bytes| ready(io::Result::Ok(bytes.into())));
+        let stream = tokio::io::join(StreamReader::new(reader), SinkWriter::new(CopyToBytes::new(writer)));
         let stream = Mutex::new(Some(stream));
         let mut options = MqttOptions::new(id, (client.peer.host.clone(), client.peer.port));
         options.set_socket_connector(move |_, _| {
@@ -57,35 +57,35 @@ impl Mqtt {
         });
         let (user, password) = &*client.login;
         options.set_credentials(user, token.unwrap_or(password).to_owned());
-        options.set_keep_alive(KEEP_ALIVE).set_max_packet_size(FRAME_BYTES, FRAME_BYTES);
+        options.set_keep_alive(KEEP_ALIVE_SECS).set_max_packet_size(MAX_FRAME_BYTES, MAX_FRAME_BYTES);
         // Send each acknowledgement before reading the next message, to minimise redelivery if this process is killed.
         options.set_ack_mode(AckMode::Manual).set_read_batch_size(1);
         let (requests, events) = AsyncClient::builder(options).unbounded().build();
-        let mut opened = Self { requests, events };
-        match in_time(opened.events.poll()).await? {
-            Ok(_) => Ok(opened),
-            Err(ConnectionError::ConnectionRefused(code)) => Err(refused(code, token.is_some())),
-            Err(error) => Err(lost(&error)),
+        let mut mqtt = Self { requests, events };
+        match with_timeout(mqtt.events.poll()).await? {
+            Ok(_) => Ok(mqtt),
+            Err(ConnectionError::ConnectionRefused(code)) => Err(connack_error(code, token.is_some())),
+            Err(error) => Err(connection_lost(&error)),
         }
     }
 
     /// Subscribes to a topic, possibly again, and returns the messages received before the SUBACK. This acts as a
     /// barrier: by then, the gateway has responded to everything sent earlier.
-    pub(crate) async fn subscribe(&mut self, topic: &str) -> Result<Vec<Publish>, Setback> {
-        self.requests.try_subscribe(topic, QoS::AtLeastOnce).map_err(given_up)?;
+    pub(crate) async fn subscribe(&mut self, topic: &str) -> Result<Vec<Publish>, ConnectError> {
+        self.requests.try_subscribe(topic, QoS::AtLeastOnce).map_err(request_error)?;
         let mut earlier = Vec::new();
-        let answer = async {
+        let suback = async {
             loop {
-                match self.packet().await? {
+                match self.next_packet().await? {
                     Packet::Publish(message) => earlier.push(message),
-                    Packet::SubAck(answer) => return Ok::<_, Setback>(answer),
+                    Packet::SubAck(suback) => return Ok::<_, ConnectError>(suback),
                     _ => {}
                 }
             }
         };
-        let answer = in_time(answer).await??;
-        if answer.return_codes.contains(&SubscribeReasonCode::Failure) {
-            return Err(Setback::Passing(format!(
+        let suback = with_timeout(suback).await??;
+        if suback.return_codes.contains(&SubscribeReasonCode::Failure) {
+            return Err(ConnectError::Transient(format!(
                 "the gateway refused the subscription to {topic}; see its log for the reason"
             )));
         }
@@ -93,41 +93,41 @@ impl Mqtt {
     }
 
     /// Publishes without waiting for the acknowledgement.
-    pub(crate) fn publish(&mut self, topic: &str, payload: Vec<u8>) -> Result<(), Setback> {
-        self.requests.try_publish(topic, payload, PublishOptions::at_least_once()).map_err(given_up)
+    pub(crate) fn publish(&mut self, topic: &str, payload: Vec<u8>) -> Result<(), ConnectError> {
+        self.requests.try_publish(topic, payload, PublishOptions::at_least_once()).map_err(request_error)
     }
 
     /// Waits for the acknowledgement of the oldest unacknowledged publication.
-    pub(crate) async fn acknowledged(&mut self) -> Result<(), Setback> {
-        in_time(async {
-            while !matches!(self.next().await?, Received::Acknowledgement) {}
+    pub(crate) async fn wait_for_ack(&mut self) -> Result<(), ConnectError> {
+        with_timeout(async {
+            while !matches!(self.next().await?, MqttEvent::Acknowledgement) {}
             Ok(())
         })
         .await?
     }
 
     /// Queues the acknowledgement of a message. It is sent while waiting for the next message.
-    pub(crate) fn acknowledge(&mut self, message: &Publish) -> Result<(), Setback> {
-        self.requests.try_ack(message).map_err(given_up)
+    pub(crate) fn acknowledge(&mut self, message: &Publish) -> Result<(), ConnectError> {
+        self.requests.try_ack(message).map_err(request_error)
     }
 
     /// Receives the next event. Cancel safe.
-    pub(crate) async fn next(&mut self) -> Result<Received, Setback> {
+    pub(crate) async fn next(&mut self) -> Result<MqttEvent, ConnectError> {
         loop {
-            match self.packet().await? {
-                Packet::Publish(message) => return Ok(Received::Message(message)),
-                Packet::PubAck(_) => return Ok(Received::Acknowledgement),
+            match self.next_packet().await? {
+                Packet::Publish(message) => return Ok(MqttEvent::Message(message)),
+                Packet::PubAck(_) => return Ok(MqttEvent::Acknowledgement),
                 _ => {}
             }
         }
     }
 
-    async fn packet(&mut self) -> Result<Packet, Setback> {
+    async fn next_packet(&mut self) -> Result<Packet, ConnectError> {
         loop {
             match self.events.poll().await {
                 Ok(Event::Incoming(packet)) => return Ok(packet),
                 Ok(Event::Outgoing(_)) => {}
-                Err(error) => return Err(lost(&error)),
+                Err(error) => return Err(connection_lost(&error)),
             }
         }
     }
@@ -135,44 +135,48 @@ impl Mqtt {
     /// Sends DISCONNECT, so that the gateway does not wait for the keep-alive to expire.
     pub(crate) async fn disconnect(mut self) {
         if self.requests.try_disconnect().is_ok() {
-            let _ = in_time(async { while self.events.poll().await.is_ok() {} }).await;
+            let _ = with_timeout(async { while self.events.poll().await.is_ok() {} }).await;
         }
     }
 }
 
-async fn in_time<T>(answer: impl Future<Output = T>) -> Result<T, Setback> {
-    timeout(TIMEOUT, answer).await.map_err(|_| Setback::Passing("the gateway does not respond".to_owned()))
+async fn with_timeout<T>(future: impl Future<Output = T>) -> Result<T, ConnectError> {
+    timeout(REQUEST_TIMEOUT, future)
+        .await
+        .map_err(|_| ConnectError::Transient("the gateway does not respond".to_owned()))
 }
 
 /// Classifies a CONNACK error code. The token was just issued, so a gateway that rejects it has changed its key since,
 /// and a retry can succeed.
-fn refused(code: ConnectReturnCode, has_token: bool) -> Setback {
-    let passing = match code {
+fn connack_error(code: ConnectReturnCode, has_token: bool) -> ConnectError {
+    let reason = match code {
         ConnectReturnCode::BadUserNamePassword if has_token => "the gateway rejected the token; requesting a new one",
         ConnectReturnCode::NotAuthorized if has_token => "another client of this consumer is connected",
         ConnectReturnCode::ServiceUnavailable => "the gateway is busy",
         ConnectReturnCode::BadUserNamePassword => {
-            return Setback::Final(anyhow::anyhow!("the user or the password is wrong"));
+            return ConnectError::Fatal(anyhow::anyhow!("the user or the password is wrong"));
         }
-        code => return Setback::Final(anyhow::anyhow!("the gateway refused the connection ({code:?})")),
+        code => return ConnectError::Fatal(anyhow::anyhow!("the gateway refused the connection ({code:?})")),
     };
-    Setback::Passing(passing.to_owned())
+    ConnectError::Transient(reason.to_owned())
 }
 
-fn lost(error: &ConnectionError) -> Setback {
-    Setback::Passing(match error {
+fn connection_lost(error: &ConnectionError) -> ConnectError {
+    ConnectError::Transient(match error {
         ConnectionError::MqttState(StateError::ConnectionAborted) => {
             "the gateway closed the connection (see its log for the reason)".to_owned()
         }
-        ConnectionError::MqttState(StateError::AwaitPingResp) => format!("no response to a ping for {KEEP_ALIVE} s"),
+        ConnectionError::MqttState(StateError::AwaitPingResp) => {
+            format!("no response to a ping for {KEEP_ALIVE_SECS} s")
+        }
         error => format!("the connection is lost: {}", root_cause(error)),
     })
 }
 
 /// The event loop accepts no more requests.
 #[allow(clippy::needless_pass_by_value, reason = "passed to map_err")]
-fn given_up(error: rumqttc_v4::ClientError) -> Setback {
-    Setback::Passing(format!("the connection is lost: {error}"))
+fn request_error(error: rumqttc_v4::ClientError) -> ConnectError {
+    ConnectError::Transient(format!("the connection is lost: {error}"))
 }
 
 #[cfg(test)]
@@ -180,10 +184,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refused_login_is_final_unless_waiting_or_a_new_token_helps() {
+    fn refused_login_is_fatal_unless_a_retry_can_help() {
         use ConnectReturnCode::{BadClientId, BadUserNamePassword, NotAuthorized, ServiceUnavailable};
 
-        for (code, has_token, passing) in [
+        for (code, has_token, transient) in [
             (ServiceUnavailable, false, true),
             (BadUserNamePassword, false, false),
             (BadUserNamePassword, true, true),
@@ -191,7 +195,11 @@ mod tests {
             (NotAuthorized, false, false),
             (BadClientId, true, false),
         ] {
-            assert_eq!(matches!(refused(code, has_token), Setback::Passing(_)), passing, "{code:?} {has_token}");
+            assert_eq!(
+                matches!(connack_error(code, has_token), ConnectError::Transient(_)),
+                transient,
+                "{code:?} {has_token}"
+            );
         }
     }
 }

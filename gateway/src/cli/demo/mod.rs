@@ -4,7 +4,7 @@
 //! through, the gateway is killed and restarted. At the end, the counts of the devices, the consumers and the gateway
 //! must agree.
 
-mod own_gateway;
+mod gateway_process;
 mod tally;
 mod traffic;
 
@@ -18,11 +18,11 @@ use tokio::task::JoinSet;
 use tokio::time::{interval, sleep};
 use tokio_util::sync::CancellationToken;
 
-use self::own_gateway::OwnGateway;
-use self::tally::{Account, Counted, Figures, Kind, Topic};
-use self::traffic::{PERIOD, TANK, Traffic, kind_name, path, subscription};
+use self::gateway_process::GatewayProcess;
+use self::tally::{DemoTopic, GatewayStats, MessageKind, Tally, TopicCounts};
+use self::traffic::{DemoTraffic, MQTT_DEVICE_SERIAL, SEND_INTERVAL, rest_path, subscription, type_name};
 use super::client::consumer::{stop_token, unless_stopped};
-use super::client::{Client, Error};
+use super::client::{Error, GatewayClient};
 use crate::cli::output::print;
 
 /// Number of simulated devices.
@@ -30,7 +30,7 @@ const DEVICES: u32 = 30;
 /// How long the gateway stays down after the kill.
 const OUTAGE: Duration = Duration::from_secs(1);
 /// At the end, messages count as lost after this long without progress.
-const DRAIN_WAIT: Duration = Duration::from_secs(10);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// `tidegate demo`
 #[derive(Args, Debug)]
@@ -47,53 +47,58 @@ pub(crate) struct DemoArgs {
 /// if the gateway, a device or a consumer fails.
 pub(crate) async fn run(args: DemoArgs) -> anyhow::Result<()> {
     let stop = stop_token()?;
-    let mut gateway = OwnGateway::new()?;
+    let mut gateway = GatewayProcess::new()?;
     let Some(client) = unless_stopped(&stop, gateway.start()).await else { return Ok(()) };
     let client = client?;
-    let rate = f64::from(DEVICES) / PERIOD.as_secs_f64();
-    say(&format!("{DEVICES} devices send {rate} messages a second for {} s, one of them over MQTT.", args.seconds))?;
-    say(&format!("The gateway's data is in {}.", gateway.directory().display()))?;
+    let rate = f64::from(DEVICES) / SEND_INTERVAL.as_secs_f64();
+    print_line(&format!(
+        "{DEVICES} devices send {rate} messages a second for {} s, one of them over MQTT.",
+        args.seconds
+    ))?;
+    print_line(&format!("The gateway's data is in {}.", gateway.directory().display()))?;
     let Some(devices) = unless_stopped(&stop, prepare(&client)).await else { return Ok(()) };
     let devices = devices?;
     let (current, receiver) = watch::channel((client, 0));
-    let traffic = Traffic::new(receiver);
-    let mut tasks = Tasks::default();
+    let traffic = DemoTraffic::new(receiver);
+    let mut tasks = DemoTasks::default();
     tasks.connect_consumers(&traffic).await?;
     let started = Instant::now();
-    for (at, device) in (0..).zip(&devices) {
-        let kind: fn(u64) -> Kind = if at == 0 { |_| Kind::Level } else { Kind::of };
-        tasks.devices.spawn(traffic.clone().device(*device, kind, PERIOD / DEVICES * at));
+    for (index, device) in (0..).zip(&devices) {
+        let kind: fn(u64) -> MessageKind = if index == 0 { |_| MessageKind::Level } else { MessageKind::from_sequence };
+        tasks.devices.spawn(traffic.clone().run_device(*device, kind, SEND_INTERVAL / DEVICES * index));
     }
-    let show = Show { stop, started, length: Duration::from_secs(args.seconds) };
-    let told = show.run(&mut gateway, &current, &traffic, &mut tasks).await;
-    let lasted = started.elapsed();
-    told?;
-    traffic.quiet.cancel();
-    finished(&mut tasks.devices).await?;
+    let phase = SendPhase { stop, started, duration: Duration::from_secs(args.seconds) };
+    let result = phase.run(&mut gateway, &current, &traffic, &mut tasks).await;
+    let elapsed = started.elapsed();
+    result?;
+    traffic.stop_devices.cancel();
+    join_all(&mut tasks.devices).await?;
     drain(&traffic).await?;
-    traffic.over.cancel();
-    finished(&mut tasks.consumers).await?;
-    let (client, life) = current.borrow().clone();
-    let figures = figures(&client, devices.len()).await.context("cannot read the gateway's statistics")?;
+    traffic.stop_consumers.cancel();
+    join_all(&mut tasks.consumers).await?;
+    let (client, generation) = current.borrow().clone();
+    let stats = fetch_stats(&client, devices.len()).await.context("cannot read the gateway's statistics")?;
     gateway.kill();
-    let account = traffic.account();
-    summary(&account, lasted)?;
-    let mut faults = account.faults();
-    faults.extend(figures.differences(&account, life));
-    if faults.is_empty() {
-        say("Nothing was lost, and each device's messages came in order.\nThe gateway's metrics and lists agree.")?;
+    let tally = traffic.tally();
+    print_summary(&tally, elapsed)?;
+    let mut violations = tally.violations();
+    violations.extend(stats.differences(&tally, generation));
+    if violations.is_empty() {
+        print_line(
+            "Nothing was lost, and each device's messages came in order.\nThe gateway's metrics and lists agree.",
+        )?;
         return Ok(());
     }
-    bail!("the demo's checks failed:\n  {}", faults.join("\n  "))
+    bail!("the demo's checks failed:\n  {}", violations.join("\n  "))
 }
 
 /// Creates the devices and subscriptions. Returns the device ids; the first is the MQTT device.
-async fn prepare(client: &Client) -> anyhow::Result<Vec<u64>> {
+async fn prepare(client: &GatewayClient) -> anyhow::Result<Vec<u64>> {
     let mut devices = Vec::new();
     for number in 1..=DEVICES {
         let mut device = json!({"name": format!("device {number}"), "c8y_IsDevice": {}});
         if number == 1 {
-            device["externalIds"] = json!([{"type": "c8y_Serial", "externalId": TANK}]);
+            device["externalIds"] = json!([{"type": "c8y_Serial", "externalId": MQTT_DEVICE_SERIAL}]);
         }
         let created = client.post("/inventory/managedObjects", &device).await?;
         devices.push(
@@ -103,7 +108,7 @@ async fn prepare(client: &Client) -> anyhow::Result<Vec<u64>> {
                 .context("the gateway returned no id for a new device")?,
         );
     }
-    for topic in Topic::ALL {
+    for topic in DemoTopic::ALL {
         client.post("/notification2/subscriptions", &subscription(topic)).await?;
     }
     Ok(devices)
@@ -111,17 +116,17 @@ async fn prepare(client: &Client) -> anyhow::Result<Vec<u64>> {
 
 /// The device and consumer tasks.
 #[derive(Default)]
-struct Tasks {
+struct DemoTasks {
     devices: JoinSet<anyhow::Result<()>>,
     consumers: JoinSet<anyhow::Result<()>>,
 }
 
-impl Tasks {
+impl DemoTasks {
     /// Starts the consumers and waits until all have connected, because a topic retains nothing for a consumer that has
     /// never connected.
-    async fn connect_consumers(&mut self, traffic: &Traffic) -> anyhow::Result<()> {
-        let shared = ["one", "two"].map(|name| (Topic::Watch, Some(name)));
-        let all = [&[(Topic::Temperatures, None), (Topic::Levels, None)], &shared[..]].concat();
+    async fn connect_consumers(&mut self, traffic: &DemoTraffic) -> anyhow::Result<()> {
+        let shared = ["one", "two"].map(|name| (DemoTopic::Watch, Some(name)));
+        let all = [&[(DemoTopic::Temperatures, None), (DemoTopic::Levels, None)], &shared[..]].concat();
         let (connected, mut connections) = mpsc::channel(all.len());
         for &(topic, name) in &all {
             let connected = connected.clone();
@@ -129,129 +134,129 @@ impl Tasks {
                 // The channel only fills up on reconnects, when nothing is waiting on it.
                 let _ = connected.try_send(());
             };
-            self.consumers.spawn(traffic.clone().consumer(topic, name, connected));
+            self.consumers.spawn(traffic.clone().run_consumer(topic, name, connected));
         }
         for _ in 0..all.len() {
             tokio::select! {
                 _ = connections.recv() => {}
-                ended = self.consumers.join_next() => return unexpected(ended),
+                exit = self.consumers.join_next() => return early_exit_error(exit),
             }
         }
         Ok(())
     }
 
     /// Resolves with an error as soon as any task ends.
-    async fn end(&mut self) -> anyhow::Result<()> {
+    async fn wait_for_early_exit(&mut self) -> anyhow::Result<()> {
         tokio::select! {
-            ended = self.devices.join_next() => unexpected(ended),
-            ended = self.consumers.join_next() => unexpected(ended),
+            exit = self.devices.join_next() => early_exit_error(exit),
+            exit = self.consumers.join_next() => early_exit_error(exit),
         }
     }
 }
 
-fn unexpected(ended: Option<Result<anyhow::Result<()>, tokio::task::JoinError>>) -> anyhow::Result<()> {
-    ended.context("no task is running")???;
+fn early_exit_error(exit: Option<Result<anyhow::Result<()>, tokio::task::JoinError>>) -> anyhow::Result<()> {
+    exit.context("no task is running")???;
     bail!("a device or a consumer ended too early")
 }
 
-async fn finished(tasks: &mut JoinSet<anyhow::Result<()>>) -> anyhow::Result<()> {
-    while let Some(ended) = tasks.join_next().await {
-        ended??;
+async fn join_all(tasks: &mut JoinSet<anyhow::Result<()>>) -> anyhow::Result<()> {
+    while let Some(exit) = tasks.join_next().await {
+        exit??;
     }
     Ok(())
 }
 
 /// The phase in which the devices send.
-struct Show {
+struct SendPhase {
     stop: CancellationToken,
     started: Instant,
-    length: Duration,
+    duration: Duration,
 }
 
-impl Show {
+impl SendPhase {
     /// Prints progress every second, and kills and restarts the gateway halfway through. Returns when the time is up or
     /// on a signal.
     async fn run(
         &self,
-        gateway: &mut OwnGateway,
-        current: &watch::Sender<traffic::Current>,
-        traffic: &Traffic,
-        tasks: &mut Tasks,
+        gateway: &mut GatewayProcess,
+        current: &watch::Sender<traffic::CurrentGateway>,
+        traffic: &DemoTraffic,
+        tasks: &mut DemoTasks,
     ) -> anyhow::Result<()> {
-        let killing = async {
-            sleep(self.length / 2).await;
+        let crash_and_restart = async {
+            sleep(self.duration / 2).await;
             gateway.kill();
-            self.tell("kill -9: the gateway is down, the devices keep retrying")?;
+            self.print_timestamped("kill -9: the gateway is down, the devices keep retrying")?;
             sleep(OUTAGE).await;
             let client = gateway.start().await?;
-            let life = current.borrow().1 + 1;
-            current.send_replace((client, life));
-            self.tell("the gateway is back, the consumers resume where they left off")?;
-            sleep(self.length.saturating_sub(self.started.elapsed())).await;
+            let generation = current.borrow().1 + 1;
+            current.send_replace((client, generation));
+            self.print_timestamped("the gateway is back, the consumers resume where they left off")?;
+            sleep(self.duration.saturating_sub(self.started.elapsed())).await;
             anyhow::Ok(())
         };
-        let lines = async {
+        let progress = async {
             let mut seconds = interval(Duration::from_secs(1));
             seconds.tick().await;
             loop {
                 seconds.tick().await;
-                self.count(traffic)?;
+                self.print_progress(traffic)?;
             }
         };
         tokio::select! {
-            over = killing => over,
-            told = lines => told,
-            ended = tasks.end() => ended,
-            () = self.stop.cancelled() => say("Stopped early."),
+            outcome = crash_and_restart => outcome,
+            result = progress => result,
+            exit = tasks.wait_for_early_exit() => exit,
+            () = self.stop.cancelled() => print_line("Stopped early."),
         }
     }
 
-    fn count(&self, traffic: &Traffic) -> anyhow::Result<()> {
+    fn print_progress(&self, traffic: &DemoTraffic) -> anyhow::Result<()> {
         let line = {
-            let account = traffic.account();
+            let tally = traffic.tally();
             format!(
                 "sent {:6}  accepted {:6}  delivered {:6}  in flight {:4}",
-                account.sent(),
-                account.accepted_all(),
-                Topic::ALL.iter().map(|topic| account.counted(*topic).delivered).sum::<u64>(),
-                account.owed_all(),
+                tally.total_sent(),
+                tally.total_accepted(),
+                DemoTopic::ALL.iter().map(|topic| tally.topic_counts(*topic).delivered).sum::<u64>(),
+                tally.total_pending(),
             )
         };
-        self.tell(&line)
+        self.print_timestamped(&line)
     }
 
-    fn tell(&self, what: &str) -> anyhow::Result<()> {
-        say(&format!("{:3} s  {what}", self.started.elapsed().as_secs()))
+    fn print_timestamped(&self, message: &str) -> anyhow::Result<()> {
+        print_line(&format!("{:3} s  {message}", self.started.elapsed().as_secs()))
     }
 }
 
 /// Waits until every accepted message has been delivered, or progress stops.
-async fn drain(traffic: &Traffic) -> anyhow::Result<()> {
-    let mut left = u64::MAX;
-    let mut deadline = Instant::now() + DRAIN_WAIT;
+async fn drain(traffic: &DemoTraffic) -> anyhow::Result<()> {
+    let mut last_pending = u64::MAX;
+    let mut deadline = Instant::now() + DRAIN_TIMEOUT;
     loop {
-        let waiting = traffic.account().owed_all();
-        if waiting == 0 {
+        let pending = traffic.tally().total_pending();
+        if pending == 0 {
             return Ok(());
         }
-        if waiting < left {
-            (left, deadline) = (waiting, Instant::now() + DRAIN_WAIT);
+        if pending < last_pending {
+            (last_pending, deadline) = (pending, Instant::now() + DRAIN_TIMEOUT);
         } else if Instant::now() > deadline {
-            return say(&format!("{left} messages did not arrive."));
+            return print_line(&format!("{last_pending} messages did not arrive."));
         }
         sleep(Duration::from_millis(50)).await;
     }
 }
 
 /// Reads the gateway's metrics and object counts.
-async fn figures(client: &Client, devices: usize) -> anyhow::Result<Figures> {
-    let metrics = client.text("/metrics").await?;
-    let metric = |name: &str| sum(&metrics, name);
-    let mut listed = [0; Kind::ALL.len()];
-    for (count, kind) in listed.iter_mut().zip(Kind::ALL) {
-        *count = in_lists(client, kind, devices).await?;
+async fn fetch_stats(client: &GatewayClient, devices: usize) -> anyhow::Result<GatewayStats> {
+    let metrics = client.get_text("/metrics").await?;
+    let metric = |name: &str| sum_metric(&metrics, name);
+    let mut listed = [0; MessageKind::ALL.len()];
+    for (count, kind) in listed.iter_mut().zip(MessageKind::ALL) {
+        *count = count_listed(client, kind, devices).await?;
     }
-    Ok(Figures {
+    Ok(GatewayStats {
         appended: metric("tidegate_messages_appended_total"),
         delivered: metric("tidegate_messages_delivered_total"),
         acknowledged: metric("tidegate_messages_acknowledged_total"),
@@ -260,7 +265,7 @@ async fn figures(client: &Client, devices: usize) -> anyhow::Result<Figures> {
 }
 
 /// Sums a metric over all its labels. Returns 0 if it is absent.
-fn sum(metrics: &str, name: &str) -> u64 {
+fn sum_metric(metrics: &str, name: &str) -> u64 {
     let samples = metrics.lines().filter_map(|line| {
         let (sample, value) = line.rsplit_once(' ')?;
         value.parse::<u64>().ok().filter(|_| sample.split('{').next() == Some(name))
@@ -270,9 +275,9 @@ fn sum(metrics: &str, name: &str) -> u64 {
 
 /// Counts the objects of one kind in the REST API. Alarms are deduplicated per device, so their `count` fields are
 /// summed.
-async fn in_lists(client: &Client, kind: Kind, devices: usize) -> Result<u64, Error> {
-    let list = format!("{}?type={}&withTotalElements=true", path(kind), kind_name(kind));
-    if kind != Kind::Overheat {
+async fn count_listed(client: &GatewayClient, kind: MessageKind, devices: usize) -> Result<u64, Error> {
+    let list = format!("{}?type={}&withTotalElements=true", rest_path(kind), type_name(kind));
+    if kind != MessageKind::Overheat {
         let page = client.get(&format!("{list}&pageSize=1")).await?;
         return Ok(page["statistics"]["totalElements"].as_u64().unwrap_or_default());
     }
@@ -280,44 +285,45 @@ async fn in_lists(client: &Client, kind: Kind, devices: usize) -> Result<u64, Er
     Ok(page["alarms"].as_array().into_iter().flatten().filter_map(|alarm| alarm["count"].as_u64()).sum())
 }
 
-fn summary(account: &Account, lasted: Duration) -> anyhow::Result<()> {
+fn print_summary(tally: &Tally, elapsed: Duration) -> anyhow::Result<()> {
     #[allow(clippy::cast_precision_loss, reason = "only displayed")]
-    let rate = account.accepted_all() as f64 / lasted.as_secs_f64();
-    say(&format!(
+    let rate = tally.total_accepted() as f64 / elapsed.as_secs_f64();
+    print_line(&format!(
         "\nThe devices sent {} messages, {rate:.0} a second. {} were accepted.\n{} requests got no response while the gateway was down, and were retried.\n",
-        account.sent(),
-        account.accepted_all(),
-        account.unanswered,
+        tally.total_sent(),
+        tally.total_accepted(),
+        tally.unanswered,
     ))?;
-    let line = |name: &str, cells: [String; Topic::ALL.len()], meaning: &str| {
+    let line = |name: &str, cells: [String; DemoTopic::ALL.len()], note: &str| {
         let [temperatures, watch, levels] = cells;
-        say(format!("{name:12}{temperatures:>14}{watch:>14}{levels:>10}  {meaning}").trim_end())
+        print_line(format!("{name:12}{temperatures:>14}{watch:>14}{levels:>10}  {note}").trim_end())
     };
-    let count = |name: &str, of: &dyn Fn(Topic, &Counted) -> u64, meaning: &str| {
-        line(name, Topic::ALL.map(|topic| of(topic, account.counted(topic)).to_string()), meaning)
+    let count = |name: &str, value_of: &dyn Fn(DemoTopic, &TopicCounts) -> u64, note: &str| {
+        line(name, DemoTopic::ALL.map(|topic| value_of(topic, tally.topic_counts(topic)).to_string()), note)
     };
-    let latency = |name: &str, percent: usize, meaning: &str| {
-        let latency = |topic| format!("{} ms", account.counted(topic).latency(percent).as_millis());
-        line(name, Topic::ALL.map(latency), meaning)
+    let latency = |name: &str, percent: usize, note: &str| {
+        let latency = |topic| format!("{} ms", tally.topic_counts(topic).latency_percentile(percent).as_millis());
+        line(name, DemoTopic::ALL.map(latency), note)
     };
-    let filtered =
-        |topic, _: &Counted| if topic == Topic::Temperatures { account.accepted_of(Kind::Humidity) } else { 0 };
-    line("topic", Topic::ALL.map(|topic| topic.name().to_owned()), "")?;
+    let filtered = |topic, _: &TopicCounts| {
+        if topic == DemoTopic::Temperatures { tally.accepted_by_kind(MessageKind::Humidity) } else { 0 }
+    };
+    line("topic", DemoTopic::ALL.map(|topic| topic.name().to_owned()), "")?;
     line("consumers", ["WebSocket", "2 WebSockets", "MQTT"].map(str::to_owned), "")?;
     count("filtered", &filtered, "dropped, not stored")?;
     count("stored", &|_, counted| counted.stored(), "")?;
     count("delivered", &|_, counted| counted.delivered, "")?;
     count("redelivered", &|_, counted| counted.redelivered, "sent again after the kill")?;
     count("acknowledged", &|_, counted| counted.acknowledged, "")?;
-    count("repeated", &|_, counted| counted.repeated, "retried, so stored twice")?;
-    count("lost", &|topic, _| account.owed(topic), "")?;
-    count("disordered", &|_, counted| counted.disordered, "")?;
+    count("repeated", &|_, counted| counted.duplicated, "retried, so stored twice")?;
+    count("lost", &|topic, _| tally.pending(topic), "")?;
+    count("disordered", &|_, counted| counted.out_of_order, "")?;
     latency("p50", 50, "from sending to arrival")?;
     latency("p99", 99, "")?;
-    say("")
+    print_line("")
 }
 
 /// Prints a line. The error from a closed standard output ends the demo.
-fn say(line: &str) -> anyhow::Result<()> {
+fn print_line(line: &str) -> anyhow::Result<()> {
     print(&[line])
 }

@@ -8,42 +8,43 @@ use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Kind {
+pub(super) enum MessageKind {
     Temperature,
     Humidity,
-    Door,
+    DoorOpened,
     Overheat,
     /// Sent only by the MQTT device.
     Level,
 }
 
-impl Kind {
-    pub(super) const ALL: [Self; 5] = [Self::Temperature, Self::Humidity, Self::Door, Self::Overheat, Self::Level];
+impl MessageKind {
+    pub(super) const ALL: [Self; 5] =
+        [Self::Temperature, Self::Humidity, Self::DoorOpened, Self::Overheat, Self::Level];
 
     /// The kind of an HTTP device's `number`th message. Every ten messages contain six temperatures, two humidity
     /// readings, an event and an alarm.
-    pub(super) fn of(number: u64) -> Self {
+    pub(super) fn from_sequence(number: u64) -> Self {
         match number % 10 {
             3 | 7 => Self::Humidity,
-            5 => Self::Door,
+            5 => Self::DoorOpened,
             9 => Self::Overheat,
             _ => Self::Temperature,
         }
     }
 
     /// The topic whose subscription matches this kind.
-    pub(super) fn topic(self) -> Option<Topic> {
+    pub(super) fn topic(self) -> Option<DemoTopic> {
         match self {
-            Self::Temperature => Some(Topic::Temperatures),
+            Self::Temperature => Some(DemoTopic::Temperatures),
             Self::Humidity => None,
-            Self::Door | Self::Overheat => Some(Topic::Watch),
-            Self::Level => Some(Topic::Levels),
+            Self::DoorOpened | Self::Overheat => Some(DemoTopic::Watch),
+            Self::Level => Some(DemoTopic::Levels),
         }
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Topic {
+pub(super) enum DemoTopic {
     /// Measurements of one type, with unneeded fragments removed. One consumer.
     Temperatures,
     /// All events and alarms of the tenant. One consumer, shared by two clients.
@@ -52,7 +53,7 @@ pub(super) enum Topic {
     Levels,
 }
 
-impl Topic {
+impl DemoTopic {
     pub(super) const ALL: [Self; 3] = [Self::Temperatures, Self::Watch, Self::Levels];
 
     pub(super) fn name(self) -> &'static str {
@@ -65,19 +66,19 @@ impl Topic {
 }
 
 /// A device id and the message's Unix timestamp in milliseconds.
-pub(super) type Key = (u64, i64);
+pub(super) type MessageKey = (u64, i64);
 
-struct Sent {
-    kind: Kind,
+struct SentMessage {
+    kind: MessageKind,
     /// When the latest attempt to send it started.
-    at: Instant,
+    sent_at: Instant,
     accepted: bool,
     delivered: bool,
 }
 
 /// Delivery counters for one topic.
 #[derive(Debug, Default)]
-pub(super) struct Counted {
+pub(super) struct TopicCounts {
     /// The ids that the gateway assigned to the stored messages.
     ids: HashSet<u64>,
     /// The newest timestamp received from each device.
@@ -87,23 +88,23 @@ pub(super) struct Counted {
     /// Frames with a message id that was received before.
     pub(super) redelivered: u64,
     /// Messages stored twice, because the first POST got no response and was retried.
-    pub(super) repeated: u64,
+    pub(super) duplicated: u64,
     pub(super) acknowledged: u64,
     /// Messages that arrived out of order for their device.
-    pub(super) disordered: u64,
+    pub(super) out_of_order: u64,
     /// Messages that were never sent, do not match the subscription, or were not transformed as it specifies.
-    pub(super) foreign: u64,
+    pub(super) unexpected: u64,
     /// Time from POST to frame, in order of arrival.
     latencies: Vec<Duration>,
 }
 
-impl Counted {
+impl TopicCounts {
     /// Number of messages that the topic has stored.
     pub(super) fn stored(&self) -> u64 {
         self.ids.len() as u64
     }
 
-    pub(super) fn latency(&self, percent: usize) -> Duration {
+    pub(super) fn latency_percentile(&self, percent: usize) -> Duration {
         let mut sorted = self.latencies.clone();
         sorted.sort_unstable();
         let last = sorted.len().saturating_sub(1);
@@ -114,7 +115,7 @@ impl Counted {
 /// Client-side counts for one gateway process. They are kept per process because the gateway's metrics reset on
 /// restart.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Life {
+pub(super) struct ProcessCounts {
     /// Messages that match a subscription and got a 2xx response.
     pub(super) accepted: u64,
     /// POSTs of such messages that got no response. They may or may not be stored.
@@ -125,162 +126,173 @@ pub(super) struct Life {
 
 /// Everything that the devices sent and the consumers received.
 #[derive(Default)]
-pub(super) struct Account {
-    sent: HashMap<Key, Sent>,
+pub(super) struct Tally {
+    sent: HashMap<MessageKey, SentMessage>,
     /// Messages that got a 2xx response, by kind.
-    accepted: HashMap<Kind, u64>,
+    accepted: HashMap<MessageKind, u64>,
     /// POSTs that got no response.
     pub(super) unanswered: u64,
-    topics: [Counted; Topic::ALL.len()],
-    lives: [Life; 2],
+    topics: [TopicCounts; DemoTopic::ALL.len()],
+    generations: [ProcessCounts; 2],
 }
 
 /// The last message id per device that a consumer has seen on its current connection.
 #[derive(Default)]
-pub(super) struct Session(HashMap<u64, u64>);
+pub(super) struct LastSeenIds(HashMap<u64, u64>);
 
-impl Account {
+impl Tally {
     /// Records the start of a POST, which may be a retry.
-    pub(super) fn posting(&mut self, key: Key, kind: Kind, now: Instant) {
-        let sent = Sent { kind, at: now, accepted: false, delivered: false };
-        self.sent.entry(key).or_insert(sent).at = now;
+    pub(super) fn record_attempt(&mut self, key: MessageKey, kind: MessageKind, now: Instant) {
+        let sent = SentMessage { kind, sent_at: now, accepted: false, delivered: false };
+        self.sent.entry(key).or_insert(sent).sent_at = now;
     }
 
     /// Records a 2xx response from the gateway process `generation`.
-    pub(super) fn accepted(&mut self, key: Key, life: usize) {
+    pub(super) fn record_accepted(&mut self, key: MessageKey, generation: usize) {
         let Some(sent) = self.sent.get_mut(&key).filter(|sent| !sent.accepted) else { return };
         sent.accepted = true;
         *self.accepted.entry(sent.kind).or_default() += 1;
-        self.lives[life].accepted += u64::from(sent.kind.topic().is_some());
+        self.generations[generation].accepted += u64::from(sent.kind.topic().is_some());
     }
 
     /// Records a POST that got no response.
-    pub(super) fn unanswered(&mut self, kind: Kind, life: usize) {
+    pub(super) fn record_unanswered(&mut self, kind: MessageKind, generation: usize) {
         self.unanswered += 1;
-        self.lives[life].unanswered += u64::from(kind.topic().is_some());
+        self.generations[generation].unanswered += u64::from(kind.topic().is_some());
     }
 
     /// Records a received frame. `key` is `None` if the body could not be parsed. `is_transformed` says whether the
     /// body has exactly the fragments that the subscription selects.
-    pub(super) fn received(
+    pub(super) fn record_frame(
         &mut self,
-        (topic, life): (Topic, usize),
-        session: &mut Session,
-        (key, id): (Option<Key>, u64),
-        shaped: bool,
+        (topic, generation): (DemoTopic, usize),
+        last_seen: &mut LastSeenIds,
+        (key, id): (Option<MessageKey>, u64),
+        is_transformed: bool,
         now: Instant,
     ) {
-        self.lives[life].frames += 1;
-        let counted = &mut self.topics[topic as usize];
+        self.generations[generation].frames += 1;
+        let counts = &mut self.topics[topic as usize];
         let sent = key.and_then(|key| Some((key, self.sent.get_mut(&key)?)));
-        let Some(((device, time), sent)) = sent.filter(|(_, sent)| shaped && sent.kind.topic() == Some(topic)) else {
-            counted.foreign += 1;
+        let Some(((device, time), sent)) = sent.filter(|(_, sent)| is_transformed && sent.kind.topic() == Some(topic))
+        else {
+            counts.unexpected += 1;
             return;
         };
-        if session.0.insert(device, id).is_some_and(|last| last >= id) {
-            counted.disordered += 1;
+        if last_seen.0.insert(device, id).is_some_and(|last| last >= id) {
+            counts.out_of_order += 1;
         }
-        if !counted.ids.insert(id) {
-            counted.redelivered += 1;
+        if !counts.ids.insert(id) {
+            counts.redelivered += 1;
             return;
         }
-        match counted.newest.insert(device, time) {
-            Some(newest) if newest > time => counted.disordered += 1,
+        match counts.newest.insert(device, time) {
+            Some(newest) if newest > time => counts.out_of_order += 1,
             _ => {}
         }
         if std::mem::replace(&mut sent.delivered, true) {
-            counted.repeated += 1;
+            counts.duplicated += 1;
         } else {
-            counted.delivered += 1;
-            counted.latencies.push(now.duration_since(sent.at));
+            counts.delivered += 1;
+            counts.latencies.push(now.duration_since(sent.sent_at));
         }
     }
 
-    pub(super) fn acknowledged(&mut self, topic: Topic, life: usize) {
+    pub(super) fn record_ack(&mut self, topic: DemoTopic, generation: usize) {
         self.topics[topic as usize].acknowledged += 1;
-        self.lives[life].acknowledged += 1;
+        self.generations[generation].acknowledged += 1;
     }
 
-    pub(super) fn sent(&self) -> u64 {
+    pub(super) fn total_sent(&self) -> u64 {
         self.sent.len() as u64
     }
 
-    pub(super) fn accepted_of(&self, kind: Kind) -> u64 {
+    pub(super) fn accepted_by_kind(&self, kind: MessageKind) -> u64 {
         self.accepted.get(&kind).copied().unwrap_or_default()
     }
 
-    pub(super) fn accepted_all(&self) -> u64 {
+    pub(super) fn total_accepted(&self) -> u64 {
         self.accepted.values().sum()
     }
 
-    pub(super) fn counted(&self, topic: Topic) -> &Counted {
+    pub(super) fn topic_counts(&self, topic: DemoTopic) -> &TopicCounts {
         &self.topics[topic as usize]
     }
 
     /// Number of accepted messages that have not been delivered yet. Any that remain at the end are lost.
-    pub(super) fn owed(&self, topic: Topic) -> u64 {
-        let owed = |sent: &&Sent| sent.accepted && !sent.delivered && sent.kind.topic() == Some(topic);
-        self.sent.values().filter(owed).count() as u64
+    pub(super) fn pending(&self, topic: DemoTopic) -> u64 {
+        let is_pending = |sent: &&SentMessage| sent.accepted && !sent.delivered && sent.kind.topic() == Some(topic);
+        self.sent.values().filter(is_pending).count() as u64
     }
 
-    pub(super) fn owed_all(&self) -> u64 {
-        Topic::ALL.iter().map(|topic| self.owed(*topic)).sum()
+    pub(super) fn total_pending(&self) -> u64 {
+        DemoTopic::ALL.iter().map(|topic| self.pending(*topic)).sum()
     }
 
     /// Describes each violated delivery guarantee. Call this once no messages are in flight.
-    pub(super) fn faults(&self) -> Vec<String> {
-        let mut faults = Vec::new();
-        for topic in Topic::ALL {
-            let &Counted { disordered, foreign, .. } = self.counted(topic);
-            for (count, what) in [
-                (self.owed(topic), "accepted and never delivered"),
-                (disordered, "delivered before older ones of the same device"),
-                (foreign, "delivered that do not match the subscription"),
+    pub(super) fn violations(&self) -> Vec<String> {
+        let mut violations = Vec::new();
+        for topic in DemoTopic::ALL {
+            let &TopicCounts { out_of_order, unexpected, .. } = self.topic_counts(topic);
+            for (count, description) in [
+                (self.pending(topic), "accepted and never delivered"),
+                (out_of_order, "delivered before older ones of the same device"),
+                (unexpected, "delivered that do not match the subscription"),
             ] {
                 if count > 0 {
-                    faults.push(format!("topic {}: {count} messages {what}", topic.name()));
+                    violations.push(format!("topic {}: {count} messages {description}", topic.name()));
                 }
             }
         }
-        faults
+        violations
     }
 
-    pub(super) fn life(&self, life: usize) -> Life {
-        self.lives[life]
+    pub(super) fn process_counts(&self, process_counts: usize) -> ProcessCounts {
+        self.generations[process_counts]
     }
 }
 
 /// The gateway's own metrics and object counts at the end of the demo.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Figures {
+pub(super) struct GatewayStats {
     pub(super) appended: u64,
     pub(super) delivered: u64,
     pub(super) acknowledged: u64,
     /// Object counts in the order of [`MessageKind::ALL`].
-    pub(super) listed: [u64; Kind::ALL.len()],
+    pub(super) listed: [u64; MessageKind::ALL.len()],
 }
 
-impl Figures {
+impl GatewayStats {
     /// Describes each mismatch with the client-side counts. `generation` is the process that reported these statistics.
-    pub(super) fn differences(&self, account: &Account, life: usize) -> Vec<String> {
-        let Life { accepted, unanswered, frames, acknowledged } = account.life(life);
+    pub(super) fn differences(&self, tally: &Tally, generation: usize) -> Vec<String> {
+        let ProcessCounts { accepted, unanswered, frames, acknowledged } = tally.process_counts(generation);
         let mut differences = Vec::new();
-        let mut compare = |what: &str, told: u64, least: u64, most: u64| {
-            if !(least..=most).contains(&told) {
-                let counted = if least == most { least.to_string() } else { format!("{least} to {most}") };
-                differences.push(format!("{what}: the gateway reports {told}, the demo counted {counted}"));
+        let mut compare = |description: &str, reported: u64, min: u64, max: u64| {
+            if !(min..=max).contains(&reported) {
+                let counts = if min == max { min.to_string() } else { format!("{min} to {max}") };
+                differences.push(format!("{description}: the gateway reports {reported}, the demo counted {counts}"));
             }
         };
         compare("messages appended", self.appended, accepted, accepted + unanswered);
         compare("frames delivered", self.delivered, frames, frames);
         compare("acknowledgements", self.acknowledged, acknowledged, acknowledged);
         let [temperatures, humidity, doors, overheats, levels] = self.listed;
-        let stored = |topic| account.counted(topic).stored();
-        compare("temperatures in the list", temperatures, stored(Topic::Temperatures), stored(Topic::Temperatures));
-        let accepted = account.accepted_of(Kind::Humidity);
-        compare("humidities in the list", humidity, accepted, accepted + account.unanswered);
-        compare("levels in the list", levels, stored(Topic::Levels), stored(Topic::Levels));
-        compare("events and alarms in the lists", doors + overheats, stored(Topic::Watch), stored(Topic::Watch));
+        let stored = |topic| tally.topic_counts(topic).stored();
+        compare(
+            "temperatures in the list",
+            temperatures,
+            stored(DemoTopic::Temperatures),
+            stored(DemoTopic::Temperatures),
+        );
+        let accepted = tally.accepted_by_kind(MessageKind::Humidity);
+        compare("humidities in the list", humidity, accepted, accepted + tally.unanswered);
+        compare("levels in the list", levels, stored(DemoTopic::Levels), stored(DemoTopic::Levels));
+        compare(
+            "events and alarms in the lists",
+            doors + overheats,
+            stored(DemoTopic::Watch),
+            stored(DemoTopic::Watch),
+        );
         differences
     }
 }
@@ -292,145 +304,145 @@ mod tests {
     const DEVICE: u64 = 7;
 
     /// Accepted temperature messages from one device, one per millisecond.
-    struct Scene {
-        account: Account,
-        session: Session,
+    struct Fixture {
+        tally: Tally,
+        last_seen: LastSeenIds,
         start: Instant,
     }
 
-    impl Scene {
+    impl Fixture {
         fn new(count: i64) -> Self {
-            let (mut account, start) = (Account::default(), Instant::now());
+            let (mut tally, start) = (Tally::default(), Instant::now());
             for time in 0..count {
-                account.posting((DEVICE, time), Kind::Temperature, start);
-                account.accepted((DEVICE, time), 0);
+                tally.record_attempt((DEVICE, time), MessageKind::Temperature, start);
+                tally.record_accepted((DEVICE, time), 0);
             }
-            Self { account, session: Session::default(), start }
+            Self { tally, last_seen: LastSeenIds::default(), start }
         }
 
-        fn receives(&mut self, time: i64, id: u64) {
-            self.frame(Topic::Temperatures, Some((DEVICE, time)), id, true);
+        fn receive(&mut self, time: i64, id: u64) {
+            self.receive_frame(DemoTopic::Temperatures, Some((DEVICE, time)), id, true);
         }
 
-        fn frame(&mut self, topic: Topic, key: Option<Key>, id: u64, shaped: bool) {
+        fn receive_frame(&mut self, topic: DemoTopic, key: Option<MessageKey>, id: u64, is_transformed: bool) {
             let now = self.start + Duration::from_millis(id);
-            self.account.received((topic, 0), &mut self.session, (key, id), shaped, now);
-            self.account.acknowledged(topic, 0);
+            self.tally.record_frame((topic, 0), &mut self.last_seen, (key, id), is_transformed, now);
+            self.tally.record_ack(topic, 0);
         }
 
-        fn counted(&self) -> &Counted {
-            self.account.counted(Topic::Temperatures)
+        fn counts(&self) -> &TopicCounts {
+            self.tally.topic_counts(DemoTopic::Temperatures)
         }
     }
 
     #[test]
-    fn of_ten_messages_eight_are_wanted() {
-        let kinds: Vec<_> = (0..10).map(Kind::of).collect();
-        let wanted = |topic| kinds.iter().filter(|kind| kind.topic() == Some(topic)).count();
-        assert_eq!((wanted(Topic::Temperatures), wanted(Topic::Watch)), (6, 2));
-        assert!(Kind::ALL.iter().all(|kind| kinds.contains(kind) != (*kind == Kind::Level)));
+    fn eight_of_ten_messages_match_a_subscription() {
+        let kinds: Vec<_> = (0..10).map(MessageKind::from_sequence).collect();
+        let count_for = |topic| kinds.iter().filter(|kind| kind.topic() == Some(topic)).count();
+        assert_eq!((count_for(DemoTopic::Temperatures), count_for(DemoTopic::Watch)), (6, 2));
+        assert!(MessageKind::ALL.iter().all(|kind| kinds.contains(kind) != (*kind == MessageKind::Level)));
     }
 
     #[test]
-    fn all_in_order_is_no_fault() {
-        let mut scene = Scene::new(100);
-        (0..100).for_each(|time| scene.receives(time, time.cast_unsigned() + 1));
-        assert_eq!(scene.account.faults(), Vec::<String>::new());
-        let counted = scene.counted();
-        assert_eq!((counted.delivered, counted.acknowledged, counted.stored()), (100, 100, 100));
-        assert_eq!(counted.latency(50), Duration::from_millis(51));
-        assert_eq!(counted.latency(99), Duration::from_millis(100));
-        assert_eq!(Counted::default().latency(99), Duration::ZERO);
+    fn in_order_delivery_has_no_violations() {
+        let mut fixture = Fixture::new(100);
+        (0..100).for_each(|time| fixture.receive(time, time.cast_unsigned() + 1));
+        assert_eq!(fixture.tally.violations(), Vec::<String>::new());
+        let counts = fixture.counts();
+        assert_eq!((counts.delivered, counts.acknowledged, counts.stored()), (100, 100, 100));
+        assert_eq!(counts.latency_percentile(50), Duration::from_millis(51));
+        assert_eq!(counts.latency_percentile(99), Duration::from_millis(100));
+        assert_eq!(TopicCounts::default().latency_percentile(99), Duration::ZERO);
     }
 
     #[test]
-    fn a_missing_message_is_lost() {
-        let mut scene = Scene::new(3);
-        scene.receives(0, 1);
-        scene.receives(2, 3);
-        assert_eq!((scene.account.owed(Topic::Temperatures), scene.account.owed(Topic::Watch)), (1, 0));
-        assert_eq!(scene.account.faults(), ["topic temperatures: 1 messages accepted and never delivered"]);
+    fn missing_message_counts_as_lost() {
+        let mut fixture = Fixture::new(3);
+        fixture.receive(0, 1);
+        fixture.receive(2, 3);
+        assert_eq!((fixture.tally.pending(DemoTopic::Temperatures), fixture.tally.pending(DemoTopic::Watch)), (1, 0));
+        assert_eq!(fixture.tally.violations(), ["topic temperatures: 1 messages accepted and never delivered"]);
     }
 
     #[test]
-    fn what_was_never_accepted_is_not_owed() {
-        let mut scene = Scene::new(1);
-        scene.receives(0, 1);
-        scene.account.posting((DEVICE, 1), Kind::Temperature, scene.start);
-        scene.account.unanswered(Kind::Temperature, 0);
-        scene.account.posting((DEVICE, 2), Kind::Humidity, scene.start);
-        scene.account.accepted((DEVICE, 2), 0);
-        assert!(scene.account.faults().is_empty());
-        assert_eq!((scene.account.sent(), scene.account.accepted_all(), scene.account.unanswered), (3, 2, 1));
+    fn unaccepted_message_is_not_pending() {
+        let mut fixture = Fixture::new(1);
+        fixture.receive(0, 1);
+        fixture.tally.record_attempt((DEVICE, 1), MessageKind::Temperature, fixture.start);
+        fixture.tally.record_unanswered(MessageKind::Temperature, 0);
+        fixture.tally.record_attempt((DEVICE, 2), MessageKind::Humidity, fixture.start);
+        fixture.tally.record_accepted((DEVICE, 2), 0);
+        assert!(fixture.tally.violations().is_empty());
+        assert_eq!((fixture.tally.total_sent(), fixture.tally.total_accepted(), fixture.tally.unanswered), (3, 2, 1));
     }
 
     #[test]
-    fn an_older_message_after_a_newer_one_is_disorder() {
-        let mut scene = Scene::new(2);
-        scene.receives(1, 1);
-        scene.receives(0, 2);
-        assert_eq!(scene.counted().disordered, 1);
-        assert_eq!(scene.account.faults().len(), 1);
+    fn older_message_after_a_newer_one_is_out_of_order() {
+        let mut fixture = Fixture::new(2);
+        fixture.receive(1, 1);
+        fixture.receive(0, 2);
+        assert_eq!(fixture.counts().out_of_order, 1);
+        assert_eq!(fixture.tally.violations().len(), 1);
     }
 
     #[test]
-    fn after_a_reconnect_messages_come_again_in_their_order() {
-        let mut scene = Scene::new(3);
-        (0..3).for_each(|time| scene.receives(time, time.cast_unsigned() + 1));
-        scene.session = Session::default();
-        scene.receives(1, 2);
-        scene.receives(2, 3);
-        let counted = scene.counted();
-        assert_eq!((counted.delivered, counted.redelivered, counted.disordered), (3, 2, 0));
-        scene.receives(1, 2);
-        assert_eq!(scene.counted().disordered, 1, "ids never decrease within a connection");
+    fn redelivery_after_a_reconnect_is_in_order() {
+        let mut fixture = Fixture::new(3);
+        (0..3).for_each(|time| fixture.receive(time, time.cast_unsigned() + 1));
+        fixture.last_seen = LastSeenIds::default();
+        fixture.receive(1, 2);
+        fixture.receive(2, 3);
+        let counts = fixture.counts();
+        assert_eq!((counts.delivered, counts.redelivered, counts.out_of_order), (3, 2, 0));
+        fixture.receive(1, 2);
+        assert_eq!(fixture.counts().out_of_order, 1, "ids never decrease within a connection");
     }
 
     #[test]
-    fn a_post_that_was_repeated_may_be_stored_twice() {
-        let mut scene = Scene::new(1);
-        scene.account.unanswered(Kind::Temperature, 0);
-        scene.receives(0, 1);
-        scene.receives(0, 2);
-        let counted = scene.counted();
-        assert_eq!((counted.delivered, counted.repeated, counted.stored()), (1, 1, 2));
-        assert!(scene.account.faults().is_empty());
+    fn retried_post_may_be_stored_twice() {
+        let mut fixture = Fixture::new(1);
+        fixture.tally.record_unanswered(MessageKind::Temperature, 0);
+        fixture.receive(0, 1);
+        fixture.receive(0, 2);
+        let counts = fixture.counts();
+        assert_eq!((counts.delivered, counts.duplicated, counts.stored()), (1, 1, 2));
+        assert!(fixture.tally.violations().is_empty());
     }
 
     #[test]
-    fn what_nobody_sent_or_wanted_is_foreign() {
-        let mut scene = Scene::new(1);
-        scene.account.posting((DEVICE, 9), Kind::Humidity, scene.start);
-        scene.frame(Topic::Temperatures, Some((DEVICE, 9)), 1, true);
-        scene.frame(Topic::Temperatures, Some((DEVICE, 8)), 2, true);
-        scene.frame(Topic::Temperatures, None, 3, true);
-        scene.frame(Topic::Watch, Some((DEVICE, 0)), 4, true);
-        scene.frame(Topic::Temperatures, Some((DEVICE, 0)), 5, false);
-        assert_eq!((scene.counted().foreign, scene.account.counted(Topic::Watch).foreign), (4, 1));
-        assert_eq!(scene.account.faults().len(), 3, "unexpected messages on two topics, and one lost message");
+    fn unsent_or_unmatched_message_is_unexpected() {
+        let mut fixture = Fixture::new(1);
+        fixture.tally.record_attempt((DEVICE, 9), MessageKind::Humidity, fixture.start);
+        fixture.receive_frame(DemoTopic::Temperatures, Some((DEVICE, 9)), 1, true);
+        fixture.receive_frame(DemoTopic::Temperatures, Some((DEVICE, 8)), 2, true);
+        fixture.receive_frame(DemoTopic::Temperatures, None, 3, true);
+        fixture.receive_frame(DemoTopic::Watch, Some((DEVICE, 0)), 4, true);
+        fixture.receive_frame(DemoTopic::Temperatures, Some((DEVICE, 0)), 5, false);
+        assert_eq!((fixture.counts().unexpected, fixture.tally.topic_counts(DemoTopic::Watch).unexpected), (4, 1));
+        assert_eq!(fixture.tally.violations().len(), 3, "unexpected messages on two topics, and one lost message");
     }
 
     #[test]
-    fn the_gateways_own_figures_have_to_agree() {
-        let mut scene = Scene::new(2);
-        scene.receives(0, 1);
-        scene.receives(1, 2);
-        let right = Figures { appended: 2, delivered: 2, acknowledged: 2, listed: [2, 0, 0, 0, 0] };
-        assert!(right.differences(&scene.account, 0).is_empty());
+    fn gateway_stats_must_match_the_tally() {
+        let mut fixture = Fixture::new(2);
+        fixture.receive(0, 1);
+        fixture.receive(1, 2);
+        let matching = GatewayStats { appended: 2, delivered: 2, acknowledged: 2, listed: [2, 0, 0, 0, 0] };
+        assert!(matching.differences(&fixture.tally, 0).is_empty());
         for wrong in [
-            Figures { appended: 1, ..right.clone() },
-            Figures { appended: 3, ..right.clone() },
-            Figures { delivered: 3, ..right.clone() },
-            Figures { acknowledged: 1, ..right.clone() },
-            Figures { listed: [1, 0, 0, 0, 0], ..right.clone() },
-            Figures { listed: [2, 1, 0, 0, 0], ..right.clone() },
-            Figures { listed: [2, 0, 0, 1, 0], ..right.clone() },
-            Figures { listed: [2, 0, 0, 0, 1], ..right.clone() },
+            GatewayStats { appended: 1, ..matching.clone() },
+            GatewayStats { appended: 3, ..matching.clone() },
+            GatewayStats { delivered: 3, ..matching.clone() },
+            GatewayStats { acknowledged: 1, ..matching.clone() },
+            GatewayStats { listed: [1, 0, 0, 0, 0], ..matching.clone() },
+            GatewayStats { listed: [2, 1, 0, 0, 0], ..matching.clone() },
+            GatewayStats { listed: [2, 0, 0, 1, 0], ..matching.clone() },
+            GatewayStats { listed: [2, 0, 0, 0, 1], ..matching.clone() },
         ] {
-            assert_eq!(wrong.differences(&scene.account, 0).len(), 1, "{wrong:?}");
+            assert_eq!(wrong.differences(&fixture.tally, 0).len(), 1, "{wrong:?}");
         }
-        scene.account.unanswered(Kind::Temperature, 0);
-        let unsure = Figures { appended: 3, ..right };
-        assert!(unsure.differences(&scene.account, 0).is_empty(), "a POST without a response may have been stored");
+        fixture.tally.record_unanswered(MessageKind::Temperature, 0);
+        let ambiguous = GatewayStats { appended: 3, ..matching };
+        assert!(ambiguous.differences(&fixture.tally, 0).is_empty(), "a POST without a response may have been stored");
     }
 }

@@ -8,12 +8,12 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use super::SERIAL;
-use crate::cli::client::{Client, Error};
+use super::SERIAL_TYPE;
+use crate::cli::client::{Error, GatewayClient};
 use crate::cli::output::{cell, eprint, print, table, text};
 
 /// Limit for concurrent lookups of external ids.
-const ASKED: usize = 8;
+const MAX_CONCURRENT_REQUESTS: usize = 8;
 
 /// `tidegate device list`
 #[derive(Args, Debug)]
@@ -31,13 +31,16 @@ pub(super) struct ListArgs {
     json: bool,
 }
 
-pub(super) async fn run(client: &Client, args: &ListArgs) -> anyhow::Result<()> {
-    let mut devices = devices(client, args).await?;
+pub(super) async fn run(client: &GatewayClient, args: &ListArgs) -> anyhow::Result<()> {
+    let mut devices = fetch_devices(client, args).await?;
     let limit = usize::try_from(args.limit).unwrap_or(usize::MAX);
     let has_more = devices.len() > limit;
     devices.truncate(limit);
-    let devices: Vec<Value> =
-        stream::iter(devices).map(|device| with_external_ids(client, device)).buffered(ASKED).try_collect().await?;
+    let devices: Vec<Value> = stream::iter(devices)
+        .map(|device| with_external_ids(client, device))
+        .buffered(MAX_CONCURRENT_REQUESTS)
+        .try_collect()
+        .await?;
     if args.json {
         print(&[json!({"managedObjects": devices})])?;
     } else if devices.is_empty() {
@@ -52,10 +55,10 @@ pub(super) async fn run(client: &Client, args: &ListArgs) -> anyhow::Result<()> 
 }
 
 /// Fetches up to `limit + 1` devices, so that the caller can detect truncation.
-async fn devices(client: &Client, args: &ListArgs) -> anyhow::Result<Vec<Value>> {
+async fn fetch_devices(client: &GatewayClient, args: &ListArgs) -> anyhow::Result<Vec<Value>> {
     let mut query = Serializer::new(String::new());
     match &args.query {
-        Some(wanted) => query.append_pair("q", wanted),
+        Some(filter) => query.append_pair("q", filter),
         None => query.append_pair("fragmentType", "c8y_IsDevice"),
     };
     if !args.words.is_empty() {
@@ -64,18 +67,18 @@ async fn devices(client: &Client, args: &ListArgs) -> anyhow::Result<Vec<Value>>
     query.append_pair("withChildren", "false").append_pair("pageSize", &(args.limit + 1).to_string());
     let path = format!("/inventory/managedObjects?{}", query.finish());
     // Devices with many fragments can exceed the size limit of `GatewayClient::get`.
-    let mut answer = Vec::new();
-    client.download(Method::GET, &path, Bytes::new(), &mut answer).await?;
-    let mut page: Value = serde_json::from_slice(&answer).context("the gateway's response is not JSON")?;
+    let mut response = Vec::new();
+    client.download(Method::GET, &path, Bytes::new(), &mut response).await?;
+    let mut page: Value = serde_json::from_slice(&response).context("the gateway's response is not JSON")?;
     match page["managedObjects"].take() {
         Value::Array(devices) => Ok(devices),
         _ => Ok(Vec::new()),
     }
 }
 
-async fn with_external_ids(client: &Client, mut device: Value) -> Result<Value, Error> {
+async fn with_external_ids(client: &GatewayClient, mut device: Value) -> Result<Value, Error> {
     match client.get(&format!("/identity/globalIds/{}/externalIds", text(&device["id"]))).await {
-        Ok(mut answer) => device["externalIds"] = answer["externalIds"].take(),
+        Ok(mut response) => device["externalIds"] = response["externalIds"].take(),
         // The device was deleted after it was listed.
         Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => {}
         Err(error) => return Err(error),
@@ -84,10 +87,10 @@ async fn with_external_ids(client: &Client, mut device: Value) -> Result<Value, 
 }
 
 fn device_table(devices: &[Value]) -> Vec<String> {
-    const HEAD: &[&str] = &["ID", "SERIAL", "NAME", "TYPE", "AVAILABILITY", "LAST MESSAGE"];
+    const HEADERS: &[&str] = &["ID", "SERIAL", "NAME", "TYPE", "AVAILABILITY", "LAST MESSAGE"];
     let row = |device: &Value| {
         let ids = device["externalIds"].as_array().into_iter().flatten();
-        let serials: Vec<_> = ids.filter(|id| id["type"] == SERIAL).map(|id| text(&id["externalId"])).collect();
+        let serials: Vec<_> = ids.filter(|id| id["type"] == SERIAL_TYPE).map(|id| text(&id["externalId"])).collect();
         let availability = &device["c8y_Availability"];
         vec![
             cell(&device["id"]),
@@ -98,5 +101,5 @@ fn device_table(devices: &[Value]) -> Vec<String> {
             cell(&availability["lastMessage"]),
         ]
     };
-    table(HEAD, HEAD.len(), devices.iter().map(row))
+    table(HEADERS, HEADERS.len(), devices.iter().map(row))
 }

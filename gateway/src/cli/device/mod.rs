@@ -10,11 +10,11 @@ use serde_json::Value;
 use self::list::ListArgs;
 use self::register::RegisterArgs;
 use self::send::SendArgs;
-use super::client::{Client, ClientArgs, Error};
+use super::client::{ClientArgs, Error, GatewayClient};
 use crate::cumulocity::inventory::external_id::ExternalId;
 
 /// The external id type for a device's serial.
-const SERIAL: &str = "c8y_Serial";
+const SERIAL_TYPE: &str = "c8y_Serial";
 
 /// `tidegate device`
 #[derive(Args, Debug)]
@@ -49,7 +49,7 @@ pub(crate) async fn run(args: DeviceArgs) -> anyhow::Result<()> {
 }
 
 /// Parses a device serial, also in the form of an MQTT client id (`d:<serial>`).
-fn serial(text: &str) -> Result<String, &'static str> {
+fn parse_serial(text: &str) -> Result<String, &'static str> {
     let serial = text.strip_prefix("d:").unwrap_or(text);
     if serial.is_empty() || serial.contains(|char: char| char == ':' || char.is_control()) {
         return Err("expected a non-empty serial with no colon, such as pump1, or a client id such as d:pump1");
@@ -58,9 +58,9 @@ fn serial(text: &str) -> Result<String, &'static str> {
 }
 
 /// Looks up the id of the managed object with this serial.
-async fn find(client: &Client, serial: &str) -> Result<Option<String>, Error> {
+async fn find_by_serial(client: &GatewayClient, serial: &str) -> Result<Option<String>, Error> {
     let mut path = Vec::new();
-    ExternalId { kind: SERIAL.into(), value: serial.into() }.push_path(&mut path);
+    ExternalId { kind: SERIAL_TYPE.into(), value: serial.into() }.push_path(&mut path);
     match client.get(&String::from_utf8_lossy(&path)).await {
         Ok(found) => Ok(found["managedObject"]["id"].as_str().map(str::to_owned)),
         Err(error) if error.status() == Some(hyper::StatusCode::NOT_FOUND) => Ok(None),
@@ -69,8 +69,8 @@ async fn find(client: &Client, serial: &str) -> Result<Option<String>, Error> {
 }
 
 /// Returns a string field that the gateway always sends.
-fn member<'a>(answer: &'a Value, name: &str) -> anyhow::Result<&'a str> {
-    answer[name].as_str().ok_or_else(|| anyhow::anyhow!("the gateway's response has no {name}"))
+fn required_field<'a>(response: &'a Value, name: &str) -> anyhow::Result<&'a str> {
+    response[name].as_str().ok_or_else(|| anyhow::anyhow!("the gateway's response has no {name}"))
 }
 
 #[cfg(test)]
@@ -79,12 +79,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_serial_may_be_written_as_a_client_id() {
+    fn serial_may_be_written_as_a_client_id() {
         for text in ["pump1", "d:pump1"] {
-            assert_eq!(serial(text).unwrap(), "pump1");
+            assert_eq!(parse_serial(text).unwrap(), "pump1");
         }
         for text in ["", "d:", "d:pump1:templates", "x:pump1", "a\nb"] {
-            assert!(serial(text).is_err(), "{text:?}");
+            assert!(parse_serial(text).is_err(), "{text:?}");
         }
     }
 }

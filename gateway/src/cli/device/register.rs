@@ -9,21 +9,21 @@ use hyper::StatusCode;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::{find, member, serial};
+use super::{find_by_serial, parse_serial, required_field};
 use crate::access::accounts::device_user;
-use crate::cli::client::{Client, Error};
+use crate::cli::client::{Error, GatewayClient};
 use crate::cli::output::{eprint, print};
 use crate::http::request::encode_path_segment;
 
-const REQUESTS: &str = "/devicecontrol/newDeviceRequests";
+const REQUESTS_PATH: &str = "/devicecontrol/newDeviceRequests";
 /// How often to check whether the device has requested credentials.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// `tidegate device register`
 #[derive(Args, Debug)]
 pub(super) struct RegisterArgs {
     /// The device's identifier, such as its serial number
-    #[arg(value_parser = serial)]
+    #[arg(value_parser = parse_serial)]
     serial: String,
     /// Fetch and print the credentials instead of waiting for the device; its previous credentials stop working
     #[arg(long)]
@@ -40,35 +40,35 @@ pub(super) struct RegisterArgs {
     json: bool,
 }
 
-pub(super) async fn run(client: &Client, args: &RegisterArgs) -> anyhow::Result<()> {
+pub(super) async fn run(client: &GatewayClient, args: &RegisterArgs) -> anyhow::Result<()> {
     let serial = &args.serial;
     if args.owner_only {
         let user = device_user(serial);
-        own(client, serial, &user).await?.with_context(|| format!("there is no device {serial}"))?;
+        set_owner(client, serial, &user).await?.with_context(|| format!("there is no device {serial}"))?;
         return print(&[format!("{serial} belongs to {user}")]);
     }
-    let path = format!("{REQUESTS}/{}", encode_path_segment(serial));
+    let path = format!("{REQUESTS_PATH}/{}", encode_path_segment(serial));
     let is_new = match client.get(&path).await {
         Ok(_) => false,
         Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => {
-            client.post(REQUESTS, &json!({"id": serial})).await?;
+            client.post(REQUESTS_PATH, &json!({"id": serial})).await?;
             true
         }
         Err(error) => return Err(error.into()),
     };
     if args.credentials {
-        let credentials = take_credentials(client, serial, &path).await;
+        let credentials = bootstrap_credentials(client, serial, &path).await;
         if credentials.is_err() && is_new {
             // Do not leave a partial registration behind. If the cleanup fails too, report the original error.
             let _ = client.delete(&path).await;
         }
         let credentials = credentials?;
-        let user = member(&credentials, "username")?;
-        own_or_warn(client, serial, user).await;
+        let user = required_field(&credentials, "username")?;
+        set_owner_or_warn(client, serial, user).await;
         if args.json {
             return print(&[credentials]);
         }
-        let (tenant, password) = (member(&credentials, "tenantId")?, member(&credentials, "password")?);
+        let (tenant, password) = (required_field(&credentials, "tenantId")?, required_field(&credentials, "password")?);
         return print(&[format!(
             "{serial} logs in as {tenant}/{user} with the password {password} (it is not shown again)."
         )]);
@@ -76,30 +76,30 @@ pub(super) async fn run(client: &Client, args: &RegisterArgs) -> anyhow::Result<
     eprint(&format!(
         "created a registration request for {serial}; waiting until the device asks for credentials (or use --credentials to print them here)"
     ));
-    accept(client, serial, &path, args.security_token.as_deref()).await?;
+    wait_and_accept(client, serial, &path, args.security_token.as_deref()).await?;
     let user = device_user(serial);
-    own_or_warn(client, serial, &user).await;
+    set_owner_or_warn(client, serial, &user).await;
     print(&[format!("{serial} is accepted and gets the user {user}")])
 }
 
 /// Requests credentials as the device would, accepts the request, and returns the user and password.
-async fn take_credentials(client: &Client, serial: &str, path: &str) -> anyhow::Result<Value> {
-    let ask = async || client.post("/devicecontrol/deviceCredentials", &json!({"id": serial})).await;
-    match ask().await {
+async fn bootstrap_credentials(client: &GatewayClient, serial: &str, path: &str) -> anyhow::Result<Value> {
+    let request_credentials = async || client.post("/devicecontrol/deviceCredentials", &json!({"id": serial})).await;
+    match request_credentials().await {
         Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => {}
         // Unless this is an error, the request had already been accepted.
-        answer => {
-            return answer.context(
+        result => {
+            return result.context(
                 "fetching credentials needs ROLE_DEVICE_BOOTSTRAP, and the device's user name must be available",
             );
         }
     }
     client.put(path, &json!({"status": "ACCEPTED"})).await?;
-    Ok(ask().await?)
+    Ok(request_credentials().await?)
 }
 
 /// Waits until the device has requested credentials, then accepts it.
-async fn accept(client: &Client, serial: &str, path: &str, token: Option<&str>) -> anyhow::Result<()> {
+async fn wait_and_accept(client: &GatewayClient, serial: &str, path: &str, token: Option<&str>) -> anyhow::Result<()> {
     loop {
         match client.get(path).await {
             Ok(request) if request["status"] == "PENDING_ACCEPTANCE" => break,
@@ -112,7 +112,7 @@ async fn accept(client: &Client, serial: &str, path: &str, token: Option<&str>) 
             Err(error) if error.is_transient() => {}
             Err(error) => return Err(error.into()),
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
     let mut body = json!({"status": "ACCEPTED"});
     if let Some(token) = token {
@@ -127,8 +127,8 @@ async fn accept(client: &Client, serial: &str, path: &str, token: Option<&str>) 
 
 /// Makes `user` the owner of the device's managed object. If another user owned it, the device's data would be refused.
 /// Returns the id of the managed object, if there is one.
-async fn own(client: &Client, serial: &str, user: &str) -> Result<Option<String>, Error> {
-    let Some(id) = find(client, serial).await? else { return Ok(None) };
+async fn set_owner(client: &GatewayClient, serial: &str, user: &str) -> Result<Option<String>, Error> {
+    let Some(id) = find_by_serial(client, serial).await? else { return Ok(None) };
     let path = format!("/inventory/managedObjects/{id}");
     let owner = client.get(&path).await?["owner"].clone();
     if owner != user {
@@ -139,8 +139,8 @@ async fn own(client: &Client, serial: &str, user: &str) -> Result<Option<String>
 }
 
 /// The registration has already succeeded, so a failure here is only a warning.
-async fn own_or_warn(client: &Client, serial: &str, user: &str) {
-    if let Err(error) = own(client, serial, user).await {
+async fn set_owner_or_warn(client: &GatewayClient, serial: &str, user: &str) {
+    if let Err(error) = set_owner(client, serial, user).await {
         eprint(&format!(
             "could not make {user} the owner of the managed object of {serial}, so its data may be refused: {error}"
         ));

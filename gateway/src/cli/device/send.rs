@@ -9,49 +9,49 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader, stdin};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use super::{find, serial};
-use crate::cli::client::mqtt::{Mqtt, Received};
-use crate::cli::client::setback::{Pauses, Setback};
-use crate::cli::client::{Client, TIMEOUT};
+use super::{find_by_serial, parse_serial};
+use crate::cli::client::mqtt::{MqttClient, MqttEvent};
+use crate::cli::client::retry::{ClientBackoff, ConnectError};
+use crate::cli::client::{GatewayClient, REQUEST_TIMEOUT};
 use crate::cli::output::{eprint, print};
 
 /// The SmartREST topics for rows, responses and errors.
-const ROWS: &str = "s/us";
-const ANSWERS: &str = "s/ds";
-const ERRORS: &str = "s/e";
+const UPSTREAM_TOPIC: &str = "s/us";
+const DOWNSTREAM_TOPIC: &str = "s/ds";
+const ERROR_TOPIC: &str = "s/e";
 /// Maximum number of buffered input lines to send in one batch.
-const AT_ONCE: usize = 100;
+const MAX_BATCH_ROWS: usize = 100;
 /// Limit for a line of standard input, well above what the gateway accepts.
-const LINE_BYTES: u64 = 1 << 20;
+const MAX_LINE_BYTES: u64 = 1 << 20;
 
 /// `tidegate device send`
 #[derive(Args, Debug)]
 pub(super) struct SendArgs {
     /// Serial of the device, which is created if it does not exist
-    #[arg(value_parser = serial)]
+    #[arg(value_parser = parse_serial)]
     serial: String,
     /// Rows such as 200,c8y_Temperature,T,21.5,C; if omitted, rows are read from standard input, one per line
     rows: Vec<String>,
 }
 
-pub(super) async fn run(client: &Client, args: &SendArgs) -> anyhow::Result<()> {
+pub(super) async fn run(client: &GatewayClient, args: &SendArgs) -> anyhow::Result<()> {
     // If the lookup fails, for example for lack of a role, skip the notice about a new device.
-    let is_new = matches!(find(client, &args.serial).await, Ok(None));
-    let mut device = Device::connect(client, &args.serial).await?;
+    let is_new = matches!(find_by_serial(client, &args.serial).await, Ok(None));
+    let mut device = DeviceClient::connect(client, &args.serial).await?;
     if args.rows.is_empty() {
         device.send_lines().await?;
     }
     for (number, text) in (1..).zip(&args.rows) {
-        let mut row = VecDeque::from([Row { number, text: text.clone().into_bytes() }]);
+        let mut row = VecDeque::from([InputRow { number, text: text.clone().into_bytes() }]);
         // Do not retry: the caller still has the rows and can run the command again.
-        device.send(&mut row).await.map_err(|setback| match setback {
-            Setback::Passing(reason) => {
+        device.send(&mut row).await.map_err(|failure| match failure {
+            ConnectError::Transient(reason) => {
                 anyhow!("{reason}; row {number} was not acknowledged, and later rows were not sent")
             }
-            Setback::Final(error) => error,
+            ConnectError::Fatal(error) => error,
         })?;
     }
-    let Device { mqtt, errors, .. } = device;
+    let DeviceClient { mqtt, errors, .. } = device;
     mqtt.disconnect().await;
     if is_new {
         eprint(&format!("{} is a new device", args.serial));
@@ -64,135 +64,137 @@ pub(super) async fn run(client: &Client, args: &SendArgs) -> anyhow::Result<()> 
 }
 
 /// A SmartREST row and its position in the input.
-struct Row {
+struct InputRow {
     number: usize,
     text: Vec<u8>,
 }
 
 /// An MQTT connection that acts as the device.
-struct Device<'a> {
-    client: &'a Client,
+struct DeviceClient<'a> {
+    client: &'a GatewayClient,
     /// Identifies the device to the gateway.
     client_id: String,
-    mqtt: Mqtt,
-    pauses: Pauses,
+    mqtt: MqttClient,
+    backoff: ClientBackoff,
     /// Number of error responses received.
     errors: usize,
 }
 
-impl<'a> Device<'a> {
-    async fn connect(client: &'a Client, serial: &str) -> Result<Self, Setback> {
+impl<'a> DeviceClient<'a> {
+    async fn connect(client: &'a GatewayClient, serial: &str) -> Result<Self, ConnectError> {
         let client_id = format!("d:{serial}");
-        let mqtt = open(client, &client_id).await?;
-        Ok(Self { client, client_id, mqtt, pauses: Pauses::default(), errors: 0 })
+        let mqtt = connect_and_subscribe(client, &client_id).await?;
+        Ok(Self { client, client_id, mqtt, backoff: ClientBackoff::default(), errors: 0 })
     }
 
     /// Sends lines from standard input as they arrive, and prints responses in between. Reconnects if the gateway goes
     /// down, because the producer may not be able to repeat its lines.
     async fn send_lines(&mut self) -> anyhow::Result<()> {
-        let (lines, mut arrived) = mpsc::channel(AT_ONCE);
-        let reading = tokio::spawn(read_lines(lines));
+        let (lines, mut receiver) = mpsc::channel(MAX_BATCH_ROWS);
+        let reader = tokio::spawn(read_lines(lines));
         loop {
             let mut rows = Vec::new();
             tokio::select! {
-                count = arrived.recv_many(&mut rows, AT_ONCE) => if count == 0 {
-                    return reading.await?;
+                count = receiver.recv_many(&mut rows, MAX_BATCH_ROWS) => if count == 0 {
+                    return reader.await?;
                 },
                 received = self.mqtt.next() => match received {
-                    Ok(Received::Message(message)) => self.show(&message, "")?,
-                    Ok(Received::Acknowledgement) => {}
-                    Err(setback) => self.reconnect(setback).await?,
+                    Ok(MqttEvent::Message(message)) => self.print_response(&message, "")?,
+                    Ok(MqttEvent::Acknowledgement) => {}
+                    Err(failure) => self.reconnect(failure).await?,
                 },
             }
             if rows.is_empty() {
                 continue;
             }
             let mut rows = VecDeque::from(rows);
-            while let Err(setback) = self.send(&mut rows).await {
-                self.reconnect(setback).await?;
+            while let Err(failure) = self.send(&mut rows).await {
+                self.reconnect(failure).await?;
             }
-            self.pauses = Pauses::default();
+            self.backoff = ClientBackoff::default();
         }
     }
 
     /// Sends rows and prints the responses. Acknowledged rows are removed from `rows`, even if an error follows.
-    async fn send(&mut self, rows: &mut VecDeque<Row>) -> Result<(), Setback> {
+    async fn send(&mut self, rows: &mut VecDeque<InputRow>) -> Result<(), ConnectError> {
         let (Some(first), Some(last)) = (rows.front(), rows.back()) else { return Ok(()) };
-        let place = if first.number < last.number {
+        let prefix = if first.number < last.number {
             format!("rows {} to {}: ", first.number, last.number)
         } else {
             format!("row {}: ", first.number)
         };
         for row in &*rows {
-            self.mqtt.publish(ROWS, row.text.clone())?;
+            self.mqtt.publish(UPSTREAM_TOPIC, row.text.clone())?;
         }
         while !rows.is_empty() {
-            match timeout(TIMEOUT, self.mqtt.next()).await {
-                Ok(Ok(Received::Acknowledgement)) => drop(rows.pop_front()),
-                Ok(Ok(Received::Message(message))) => self.show(&message, &place).map_err(Setback::Final)?,
-                Ok(Err(setback)) => return Err(setback),
-                Err(_) => return Err(Setback::Passing("the gateway does not respond".to_owned())),
+            match timeout(REQUEST_TIMEOUT, self.mqtt.next()).await {
+                Ok(Ok(MqttEvent::Acknowledgement)) => drop(rows.pop_front()),
+                Ok(Ok(MqttEvent::Message(message))) => {
+                    self.print_response(&message, &prefix).map_err(ConnectError::Fatal)?
+                }
+                Ok(Err(failure)) => return Err(failure),
+                Err(_) => return Err(ConnectError::Transient("the gateway does not respond".to_owned())),
             }
         }
         // Operations that a row requested can arrive after its PUBACK. Subscribing again is a barrier: they arrive
         // before the SUBACK.
-        for message in self.mqtt.subscribe(ERRORS).await? {
-            self.show(&message, &place).map_err(Setback::Final)?;
+        for message in self.mqtt.subscribe(ERROR_TOPIC).await? {
+            self.print_response(&message, &prefix).map_err(ConnectError::Fatal)?;
         }
         Ok(())
     }
 
-    fn show(&mut self, message: &Publish, place: &str) -> anyhow::Result<()> {
+    fn print_response(&mut self, message: &Publish, prefix: &str) -> anyhow::Result<()> {
         // Unacknowledged messages would fill the in-flight window and stall delivery.
         self.mqtt.acknowledge(message)?;
         let text = String::from_utf8_lossy(&message.payload);
-        if message.topic == ANSWERS.as_bytes() {
+        if message.topic == DOWNSTREAM_TOPIC.as_bytes() {
             return print(&[text]);
         }
         self.errors += 1;
-        eprint(&format!("{place}{text}"));
+        eprint(&format!("{prefix}{text}"));
         Ok(())
     }
 
-    async fn reconnect(&mut self, mut setback: Setback) -> anyhow::Result<()> {
+    async fn reconnect(&mut self, mut failure: ConnectError) -> anyhow::Result<()> {
         loop {
-            let Setback::Passing(reason) = setback else { return Err(setback.into()) };
-            if self.pauses.is_first() {
+            let ConnectError::Transient(reason) = failure else { return Err(failure.into()) };
+            if self.backoff.is_first() {
                 eprint(&format!("{reason}; trying again"));
             }
-            sleep(self.pauses.next()).await;
-            match open(self.client, &self.client_id).await {
+            sleep(self.backoff.next_delay()).await;
+            match connect_and_subscribe(self.client, &self.client_id).await {
                 Ok(mqtt) => {
                     self.mqtt = mqtt;
                     return Ok(());
                 }
-                Err(next) => setback = next,
+                Err(next) => failure = next,
             }
         }
     }
 }
 
-async fn open(client: &Client, client_id: &str) -> Result<Mqtt, Setback> {
-    let mut mqtt = Mqtt::open(client, client_id, None).await?;
-    for topic in [ANSWERS, ERRORS] {
+async fn connect_and_subscribe(client: &GatewayClient, client_id: &str) -> Result<MqttClient, ConnectError> {
+    let mut mqtt = MqttClient::open(client, client_id, None).await?;
+    for topic in [DOWNSTREAM_TOPIC, ERROR_TOPIC] {
         mqtt.subscribe(topic).await?;
     }
     Ok(mqtt)
 }
 
 /// Forwards the non-empty lines of standard input.
-async fn read_lines(lines: mpsc::Sender<Row>) -> anyhow::Result<()> {
+async fn read_lines(lines: mpsc::Sender<InputRow>) -> anyhow::Result<()> {
     let mut input = BufReader::new(stdin());
     for number in 1.. {
         let mut text = Vec::new();
-        let bytes = (&mut input).take(LINE_BYTES).read_until(b'\n', &mut text).await;
+        let bytes = (&mut input).take(MAX_LINE_BYTES).read_until(b'\n', &mut text).await;
         if bytes.context("standard input cannot be read")? == 0 {
             break;
         }
-        if text.len() as u64 == LINE_BYTES {
-            bail!("line {number} of standard input is too long: it has more than {LINE_BYTES} bytes");
+        if text.len() as u64 == MAX_LINE_BYTES {
+            bail!("line {number} of standard input is too long: it has more than {MAX_LINE_BYTES} bytes");
         }
-        if !text.trim_ascii().is_empty() && lines.send(Row { number, text }).await.is_err() {
+        if !text.trim_ascii().is_empty() && lines.send(InputRow { number, text }).await.is_err() {
             break;
         }
     }

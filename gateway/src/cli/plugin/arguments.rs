@@ -14,15 +14,15 @@ use crate::engine::plugin_registry::PluginLanguage;
 use crate::http::request::encode_path_segment;
 
 /// How long a script may take to load before a notice is printed.
-const PATIENCE: Duration = Duration::from_secs(2);
+const SLOW_LOAD_NOTICE_DELAY: Duration = Duration::from_secs(2);
 
-pub(super) const PLUGINS: &str = "/tidegate/v1/plugins";
+pub(super) const PLUGINS_PATH: &str = "/tidegate/v1/plugins";
 
 /// Selects the newest version of an uploaded plugin, or a built-in plugin.
 pub(crate) const LATEST: &str = "latest";
 
 /// Parses a version into its form in REST paths: a number, or [`LATEST`].
-pub(crate) fn version(text: &str) -> Result<String, &'static str> {
+pub(crate) fn parse_version(text: &str) -> Result<String, &'static str> {
     match text.parse::<u32>() {
         Ok(number @ 1..) => Ok(number.to_string()),
         _ if text == LATEST => Ok(text.to_owned()),
@@ -32,18 +32,18 @@ pub(crate) fn version(text: &str) -> Result<String, &'static str> {
 
 /// Validates JSON but keeps its text, so that numbers keep their digits. Errors include line and column. Skips a byte
 /// order mark, which `$(cat file)` may bring along.
-pub(crate) fn json_text(text: &str) -> serde_json::Result<Box<RawValue>> {
+pub(crate) fn parse_raw_json(text: &str) -> serde_json::Result<Box<RawValue>> {
     RawValue::from_string(text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text).to_owned())
 }
 
 /// The REST path of a plugin, or of one of its versions.
-pub(crate) fn path(name: &str, version: Option<&str>) -> String {
+pub(crate) fn plugin_path(name: &str, version: Option<&str>) -> String {
     let version = version.map(|version| format!("/versions/{version}")).unwrap_or_default();
-    format!("{PLUGINS}/{}{version}", encode_path_segment(name))
+    format!("{PLUGINS_PATH}/{}{version}", encode_path_segment(name))
 }
 
 /// Infers the plugin's language from the file extension.
-pub(crate) fn language(file: &Path) -> PluginLanguage {
+pub(crate) fn detect_language(file: &Path) -> PluginLanguage {
     match file.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("js")) {
         true => PluginLanguage::JavaScript,
         false => PluginLanguage::Wasm,
@@ -51,10 +51,10 @@ pub(crate) fn language(file: &Path) -> PluginLanguage {
 }
 
 /// Awaits `loading`. The first script on a machine is slow to load, so a notice explains the delay.
-pub(crate) async fn loaded<T>(language: PluginLanguage, loading: impl Future<Output = T>) -> T {
+pub(crate) async fn wait_until_loaded<T>(language: PluginLanguage, loading: impl Future<Output = T>) -> T {
     let mut loading = pin!(loading);
     if language == PluginLanguage::JavaScript {
-        if let Ok(loaded) = timeout(PATIENCE, loading.as_mut()).await {
+        if let Ok(loaded) = timeout(SLOW_LOAD_NOTICE_DELAY, loading.as_mut()).await {
             return loaded;
         }
         eprint("compiling the JavaScript engine, which takes a few seconds the first time");
@@ -63,7 +63,7 @@ pub(crate) async fn loaded<T>(language: PluginLanguage, loading: impl Future<Out
 }
 
 /// Formats each field of a JSON object as a `name: value` line.
-pub(crate) fn lines(answer: &Value) -> Vec<String> {
-    let members = answer.as_object().into_iter().flatten();
-    members.map(|(name, value)| format!("{name}: {}", cell(value))).collect()
+pub(crate) fn field_lines(response: &Value) -> Vec<String> {
+    let fields = response.as_object().into_iter().flatten();
+    fields.map(|(name, value)| format!("{name}: {}", cell(value))).collect()
 }

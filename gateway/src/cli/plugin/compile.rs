@@ -32,12 +32,12 @@ pub(super) struct CompileArgs {
 /// # Errors
 /// Stops at the first component that cannot be read, compiled or written.
 pub(super) fn run(args: &CompileArgs) -> anyhow::Result<()> {
-    let one = |name: &str, wasm: &[u8]| {
+    let compile_one = |name: &str, wasm: &[u8]| {
         let path = compile_to_dir(wasm, args.processor, &args.out).map_err(|reason| anyhow!("{name}: {reason}"))?;
         print(&[format!("{name}: {}", path.display())])
     };
     if args.built_in {
-        embedded_components().try_for_each(|(name, wasm)| one(name, wasm))?;
+        embedded_components().try_for_each(|(name, wasm)| compile_one(name, wasm))?;
     }
     args.files.iter().try_for_each(|file| {
         let is_script = file.extension().is_some_and(|extension| extension == "js");
@@ -47,6 +47,6 @@ pub(super) fn run(args: &CompileArgs) -> anyhow::Result<()> {
             file.display()
         );
         let wasm = fs::read(file).with_context(|| format!("{} cannot be read", file.display()))?;
-        one(&file.display().to_string(), &wasm)
+        compile_one(&file.display().to_string(), &wasm)
     })
 }

@@ -4,12 +4,12 @@
 //! gateway.
 
 mod arguments;
-mod ask_gateway;
 mod compile;
+mod inspect;
 mod new_project;
 mod offline;
 pub(super) mod rollout;
-mod written_samples;
+mod sample_input;
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -22,14 +22,16 @@ use hyper::Method;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use self::ask_gateway::Asked;
 use self::compile::CompileArgs;
+use self::inspect::SubscriptionArgs;
 use self::new_project::NewArgs;
-use self::offline::{CheckArgs, TryArgs};
+use self::offline::{PluginCheckArgs, TryArgs};
 use self::rollout::RolloutCommand;
-use super::client::{Client, ClientArgs};
-use crate::cli::output::{cell, print, subscription_id, table, text};
-use crate::cli::plugin::arguments::{LATEST, PLUGINS, json_text, language, lines, loaded, path, version};
+use super::client::{ClientArgs, GatewayClient};
+use crate::cli::output::{cell, parse_subscription_id, print, table, text};
+use crate::cli::plugin::arguments::{
+    LATEST, PLUGINS_PATH, detect_language, field_lines, parse_raw_json, parse_version, plugin_path, wait_until_loaded,
+};
 use crate::engine::plugin_registry::PluginLanguage;
 use crate::plugin::World;
 
@@ -56,7 +58,7 @@ enum PluginCommand {
         /// Plugin name
         name: String,
         /// Show only this version (a number or `latest`)
-        #[arg(long, value_name = "N", value_parser = version)]
+        #[arg(long, value_name = "N", value_parser = parse_version)]
         version: Option<String>,
     },
     /// Upload a component or a .js script as the next version of a plugin
@@ -70,7 +72,7 @@ enum PluginCommand {
         #[arg(long, value_enum)]
         world: Option<World>,
         /// JSON settings that the plugin must accept for the upload to succeed
-        #[arg(long, value_name = "JSON", value_parser = json_text)]
+        #[arg(long, value_name = "JSON", value_parser = parse_raw_json)]
         settings: Option<Box<RawValue>>,
     },
     /// Download a version exactly as it was uploaded
@@ -78,7 +80,7 @@ enum PluginCommand {
         /// Plugin name
         name: String,
         /// Version to download
-        #[arg(long, value_name = "N", value_parser = version, default_value = LATEST)]
+        #[arg(long, value_name = "N", value_parser = parse_version, default_value = LATEST)]
         version: String,
         /// File to create; it must not exist (default: the plugin name plus .wasm or .js)
         #[arg(long, value_name = "FILE")]
@@ -89,21 +91,21 @@ enum PluginCommand {
         /// Plugin name
         name: String,
         /// Release only this version (a number or `latest`)
-        #[arg(long, value_name = "N", value_parser = version)]
+        #[arg(long, value_name = "N", value_parser = parse_version)]
         version: Option<String>,
     },
     /// Run sample messages through a local plugin file or a plugin of a running gateway
     Try(TryArgs),
     /// Show what subscriptions would do with a message from standard input; same as `tidegate explain`
-    Explain(Asked),
+    Explain(SubscriptionArgs),
     /// Show message counts and CPU time for the plugins of a subscription
     Usage {
         /// Subscription id
-        #[arg(value_parser = subscription_id)]
+        #[arg(value_parser = parse_subscription_id)]
         subscription: u64,
     },
     /// Validate a plugin file with the checks that a gateway applies to uploads
-    Check(CheckArgs),
+    Check(PluginCheckArgs),
     /// Precompile components for gateways that have no compiler or should not spend the time
     Compile(CompileArgs),
     /// Delete a plugin or version that no subscription uses
@@ -111,7 +113,7 @@ enum PluginCommand {
         /// Plugin name
         name: String,
         /// Delete only this version (a number or `latest`)
-        #[arg(long, value_name = "N", value_parser = version)]
+        #[arg(long, value_name = "N", value_parser = parse_version)]
         version: Option<String>,
     },
     #[command(flatten)]
@@ -127,7 +129,7 @@ pub(crate) struct ExplainArgs {
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    asked: Asked,
+    asked: SubscriptionArgs,
 }
 
 /// Runs `tidegate explain`.
@@ -135,7 +137,7 @@ pub(crate) struct ExplainArgs {
 /// # Errors
 /// Fails if the gateway refuses the request, or if the input is not a message.
 pub(crate) async fn explain(args: ExplainArgs) -> anyhow::Result<()> {
-    ask_gateway::explain(&args.gateway.client()?, &args.asked, args.json).await
+    inspect::explain(&args.gateway.client()?, &args.asked, args.json).await
 }
 
 /// Runs `tidegate plugin`.
@@ -145,56 +147,58 @@ pub(crate) async fn explain(args: ExplainArgs) -> anyhow::Result<()> {
 pub(crate) async fn run(args: PluginArgs) -> anyhow::Result<()> {
     let PluginArgs { gateway, json, command } = args;
     let client = || gateway.client();
-    let show = |answer: Value, rows: Vec<String>| if json { print(&[answer]) } else { print(&rows) };
+    let show = |response: Value, rows: Vec<String>| if json { print(&[response]) } else { print(&rows) };
     match command {
-        PluginCommand::New(args) => new_project::new(&args),
+        PluginCommand::New(args) => new_project::run(&args),
         PluginCommand::List => {
-            let plugins = client()?.pages(PLUGINS, "plugins").await?;
+            let plugins = client()?.get_all_pages(PLUGINS_PATH, "plugins").await?;
             let rows = plugin_table(&plugins);
             show(serde_json::json!({"plugins": plugins}), rows)
         }
         PluginCommand::Show { name, version: None } => {
-            let plugin = client()?.get(&path(&name, None)).await?;
+            let plugin = client()?.get(&plugin_path(&name, None)).await?;
             let rows = plugin_table(std::slice::from_ref(&plugin));
             show(plugin, rows)
         }
         PluginCommand::Show { name, version } => {
-            let version = client()?.get(&path(&name, version.as_deref())).await?;
-            let rows = lines(&version);
+            let version = client()?.get(&plugin_path(&name, version.as_deref())).await?;
+            let rows = field_lines(&version);
             show(version, rows)
         }
         PluginCommand::Upload { file, name, world, settings } => {
             let version = upload(&client()?, &file, name, world, settings).await?;
-            let rows = lines(&version);
+            let rows = field_lines(&version);
             show(version, rows)
         }
         PluginCommand::Download { name, version, out } => download(&client()?, &name, &version, out).await,
         PluginCommand::Release { name, version } => {
-            let path = format!("{}/release", path(&name, version.as_deref()));
+            let path = format!("{}/release", plugin_path(&name, version.as_deref()));
             let released = client()?.upload(&path, "application/json", Bytes::new()).await?;
-            let rows = lines(&released);
+            let rows = field_lines(&released);
             show(released, rows)
         }
-        PluginCommand::Try(args) => match args.name() {
+        PluginCommand::Try(args) => match args.gateway_plugin_name() {
             Some(name) => {
                 let name = name.to_owned();
-                ask_gateway::try_out(&gateway, &name, args, json).await
+                inspect::run_try(&gateway, &name, args, json).await
             }
-            None => offline::try_out(args).await,
+            None => offline::run_try(args).await,
         },
-        PluginCommand::Explain(asked) => ask_gateway::explain(&client()?, &asked, json).await,
+        PluginCommand::Explain(selector) => inspect::explain(&client()?, &selector, json).await,
         PluginCommand::Usage { subscription } => {
-            let usage = ask_gateway::usage(&client()?, subscription).await?;
-            let rows = ask_gateway::usage_table(&usage);
+            let usage = inspect::fetch_usage(&client()?, subscription).await?;
+            let rows = inspect::usage_table(&usage);
             show(usage, rows)
         }
         PluginCommand::Check(args) => {
-            let found = offline::check(args).await?;
-            let rows = lines(&found);
-            show(found, rows)
+            let report = offline::check(args).await?;
+            let rows = field_lines(&report);
+            show(report, rows)
         }
         PluginCommand::Compile(args) => compile::run(&args),
-        PluginCommand::Delete { name, version } => Ok(client()?.delete(&path(&name, version.as_deref())).await?),
+        PluginCommand::Delete { name, version } => {
+            Ok(client()?.delete(&plugin_path(&name, version.as_deref())).await?)
+        }
         PluginCommand::Rollout(command) => match rollout::run(&client()?, command).await? {
             Some((canary, rows)) => show(canary, rows),
             None => Ok(()),
@@ -203,7 +207,7 @@ pub(crate) async fn run(args: PluginArgs) -> anyhow::Result<()> {
 }
 
 async fn upload(
-    client: &Client,
+    client: &GatewayClient,
     file: &Path,
     name: Option<String>,
     world: Option<World>,
@@ -216,12 +220,13 @@ async fn upload(
     let query = [("name", Some(name.unwrap_or_else(stem))), ("world", world), ("settings", settings)];
     let query = query.into_iter().filter_map(|(name, value)| Some((name, value?)));
     let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(query).finish();
-    let path = format!("{PLUGINS}?{query}");
-    Ok(loaded(language(file), client.upload(&path, language(file).media_type(), body.into())).await?)
+    let path = format!("{PLUGINS_PATH}?{query}");
+    Ok(wait_until_loaded(detect_language(file), client.upload(&path, detect_language(file).media_type(), body.into()))
+        .await?)
 }
 
-async fn download(client: &Client, name: &str, version: &str, out: Option<PathBuf>) -> anyhow::Result<()> {
-    let version = client.get(&path(name, Some(version))).await?;
+async fn download(client: &GatewayClient, name: &str, version: &str, out: Option<PathBuf>) -> anyhow::Result<()> {
+    let version = client.get(&plugin_path(name, Some(version))).await?;
     let extension = if text(&version["language"]) == PluginLanguage::JavaScript.name() { "js" } else { "wasm" };
     let out = out.unwrap_or_else(|| format!("{name}.{extension}").into());
     if out.exists() {
@@ -229,7 +234,7 @@ async fn download(client: &Client, name: &str, version: &str, out: Option<PathBu
     }
     let mut body = Vec::new();
     // Use the version number, because `latest` may have changed since the first request.
-    let path = format!("{}/wasm", path(name, Some(&cell(&version["version"]))));
+    let path = format!("{}/wasm", plugin_path(name, Some(&cell(&version["version"]))));
     client.download(Method::GET, &path, Bytes::new(), &mut body).await?;
     let written = File::create_new(&out).and_then(|mut file| file.write_all(&body));
     written.with_context(|| format!("{} cannot be written", out.display()))
@@ -237,7 +242,7 @@ async fn download(client: &Client, name: &str, version: &str, out: Option<PathBu
 
 /// One row per version, or a single row for a built-in plugin, which has no versions.
 fn plugin_table(plugins: &[Value]) -> Vec<String> {
-    const HEAD: &[&str] = &[
+    const HEADERS: &[&str] = &[
         "PLUGIN",
         "WORLD",
         "VERSION",
@@ -269,7 +274,7 @@ fn plugin_table(plugins: &[Value]) -> Vec<String> {
         }
         rows
     });
-    table(HEAD, HEAD.len(), rows)
+    table(HEADERS, HEADERS.len(), rows)
 }
 
 #[cfg(test)]
@@ -279,7 +284,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn built_in_plugins_have_a_line_without_a_version() {
+    fn built_in_plugins_are_listed_without_a_version() {
         let version = json!({"version": 2, "language": "wasm", "size": 7, "subscriptions": 0, "heldMessages": 3, "author": "ann",
             "creationTime": "2026-11-30T00:00:00.000Z", "quarantine": {"reason": "it failed"}});
         let lines = plugin_table(&[
@@ -292,20 +297,20 @@ mod tests {
     }
 
     #[test]
-    fn a_version_is_a_number_or_the_latest() {
+    fn version_is_a_number_or_latest() {
         for (text, expected) in
             [("1", Some("1")), ("007", Some("7")), ("latest", Some("latest")), ("0", None), ("x", None)]
         {
-            assert_eq!(version(text).ok().as_deref(), expected, "{text}");
+            assert_eq!(parse_version(text).ok().as_deref(), expected, "{text}");
         }
     }
 
     #[test]
-    fn a_script_is_known_by_its_name() {
+    fn language_comes_from_the_file_extension() {
         for (file, language) in
             [("a/b.js", PluginLanguage::JavaScript), ("b.wasm", PluginLanguage::Wasm), ("b", PluginLanguage::Wasm)]
         {
-            assert_eq!(super::language(Path::new(file)), language, "{file}");
+            assert_eq!(super::detect_language(Path::new(file)), language, "{file}");
         }
     }
 }

@@ -11,14 +11,14 @@ use crate::cli::output::print;
 use crate::plugin::{World, built_ins};
 
 /// A file's relative path and its contents. `{{…}}` placeholders are substituted in both.
-type File = (&'static str, &'static str);
+type TemplateFile = (&'static str, &'static str);
 
 /// `tidegate plugin new`
 #[derive(clap::Args, Debug)]
 pub(super) struct NewArgs {
     /// Language of the plugin
     #[arg(long = "lang", value_enum)]
-    language: Language,
+    language: TemplateLanguage,
     /// Kind of plugin: filter messages, transform their bodies, or add metadata to notifications (Rust only)
     #[arg(long, value_enum, default_value = "filter")]
     world: World,
@@ -27,7 +27,7 @@ pub(super) struct NewArgs {
 }
 
 #[derive(clap::ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
-enum Language {
+enum TemplateLanguage {
     Rust,
     #[value(name = "js", alias = "javascript")]
     JavaScript,
@@ -39,14 +39,14 @@ enum Language {
 ///
 /// # Errors
 /// Fails if the name is invalid, if the directory exists, or on an I/O error.
-pub(super) fn new(args: &NewArgs) -> anyhow::Result<()> {
+pub(super) fn run(args: &NewArgs) -> anyhow::Result<()> {
     let NewArgs { language, world, name } = args;
     ensure!(
-        is_name(name),
+        is_valid_name(name),
         "{name}: a name is up to 64 lower-case letters, digits and hyphens, and starts with a letter"
     );
     ensure!(
-        *world != World::Metadata || *language == Language::Rust,
+        *world != World::Metadata || *language == TemplateLanguage::Rust,
         "there is no template for a metadata plugin in this language: use --lang rust"
     );
     let is_taken = built_ins().any(|(built_in, _)| built_in == name);
@@ -55,29 +55,29 @@ pub(super) fn new(args: &NewArgs) -> anyhow::Result<()> {
     print(&[format!("see {name}/README.md for the next steps")])
 }
 
-pub(crate) fn is_name(name: &str) -> bool {
+pub(crate) fn is_valid_name(name: &str) -> bool {
     name.len() <= 64
         && name.starts_with(|first: char| first.is_ascii_lowercase())
         && name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'))
 }
 
-fn write_project(folder: &Path, name: &str, language: Language, world: World) -> anyhow::Result<()> {
-    fs::create_dir(folder).map_err(|error| match error.kind() {
+fn write_project(directory: &Path, name: &str, language: TemplateLanguage, world: World) -> anyhow::Result<()> {
+    fs::create_dir(directory).map_err(|error| match error.kind() {
         ErrorKind::AlreadyExists => anyhow::anyhow!("{name} exists already"),
         _ => anyhow::Error::new(error).context(format!("{name} cannot be created")),
     })?;
     let fill = |text: &str| {
-        let named = format!("{{\"plugin\": \"{name}\", \"settings\": {}}}", settings(world));
-        let (kind, place, used) = match world {
-            World::Metadata => ("metadata plugin", "an NGSI-LD subscription", format!("{{\"metadata\": {named}}}")),
-            _ => (world.name(), "a subscription", format!("{{\"{}s\": [{named}]}}", world.name())),
+        let reference = format!("{{\"plugin\": \"{name}\", \"settings\": {}}}", example_settings(world));
+        let (kind, target, usage_example) = match world {
+            World::Metadata => ("metadata plugin", "an NGSI-LD subscription", format!("{{\"metadata\": {reference}}}")),
+            _ => (world.name(), "a subscription", format!("{{\"{}s\": [{reference}]}}", world.name())),
         };
-        let text = text.replace("{{kind}}", kind).replace("{{where}}", place).replace("{{use}}", &used);
+        let text = text.replace("{{kind}}", kind).replace("{{where}}", target).replace("{{use}}", &usage_example);
         let text = text.replace("{{name}}", name).replace("{{world}}", world.name());
-        text.replace("{{settings}}", settings(world))
+        text.replace("{{settings}}", example_settings(world))
     };
-    for (path, text) in files(language, world) {
-        let path: PathBuf = folder.join(fill(path));
+    for (path, text) in template_files(language, world) {
+        let path: PathBuf = directory.join(fill(path));
         let written = path.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::write(&path, fill(text)));
         written.with_context(|| format!("{} cannot be written", path.display()))?;
     }
@@ -85,7 +85,7 @@ fn write_project(folder: &Path, name: &str, language: Language, world: World) ->
 }
 
 /// The settings used in the generated README's examples.
-fn settings(world: World) -> &'static str {
+fn example_settings(world: World) -> &'static str {
     match world {
         World::Filter => r#"{"limit": 20}"#,
         World::Transform | World::Metadata => r#"{"site": "Lyon"}"#,
@@ -98,9 +98,9 @@ macro_rules! template {
     };
 }
 
-const WIT: File = ("wit/plugin.wit", include_str!("../../../../wit/plugin.wit"));
+const WIT: TemplateFile = ("wit/plugin.wit", include_str!("../../../../wit/plugin.wit"));
 
-fn files(language: Language, world: World) -> Vec<File> {
+fn template_files(language: TemplateLanguage, world: World) -> Vec<TemplateFile> {
     if world == World::Metadata {
         return vec![
             ("messages.jsonl", template!("metadata.jsonl")),
@@ -115,18 +115,18 @@ fn files(language: Language, world: World) -> Vec<File> {
         |filter: &'static str, transform: &'static str| if world == World::Filter { filter } else { transform };
     let mut files = vec![("messages.jsonl", by_world(template!("filter.jsonl"), template!("transform.jsonl")))];
     files.extend(match language {
-        Language::Rust => vec![
+        TemplateLanguage::Rust => vec![
             ("README.md", template!("rust/README.md")),
             ("Cargo.toml", template!("rust/manifest.toml")),
             (".cargo/config.toml", template!("rust/config.toml")),
             ("src/lib.rs", by_world(template!("rust/filter.rs"), template!("rust/transform.rs"))),
             WIT,
         ],
-        Language::JavaScript => vec![
+        TemplateLanguage::JavaScript => vec![
             ("README.md", template!("javascript/README.md")),
             ("{{name}}.js", by_world(template!("javascript/filter.js"), template!("javascript/transform.js"))),
         ],
-        Language::C => vec![
+        TemplateLanguage::C => vec![
             ("README.md", template!("c/README.md")),
             ("Makefile", template!("c/Makefile")),
             ("plugin.c", by_world(template!("c/filter.c"), template!("c/transform.c"))),
@@ -137,7 +137,7 @@ fn files(language: Language, world: World) -> Vec<File> {
             ("bindings/{{world}}.c", by_world(template!("c/bindings/filter.c"), template!("c/bindings/transform.c"))),
             WIT,
         ],
-        Language::Python => vec![
+        TemplateLanguage::Python => vec![
             ("README.md", template!("python/README.md")),
             ("app.py", by_world(template!("python/filter.py"), template!("python/transform.py"))),
             WIT,

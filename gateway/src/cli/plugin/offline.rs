@@ -14,16 +14,16 @@ use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::new_project::is_name;
-use super::written_samples;
+use super::new_project::is_valid_name;
+use super::sample_input;
 use crate::access::DEFAULT_TENANT;
 use crate::admin::plugins::samples;
 use crate::admin::plugins::samples::{BatchFault, TrialOutcome, VerdictCounts};
 use crate::base::config::Config;
 use crate::base::current_process::executable_path;
 use crate::base::message::Tenant;
-use crate::cli::output::{eprint, print, subscription_id};
-use crate::cli::plugin::arguments::{json_text, language, loaded, version};
+use crate::cli::output::{eprint, parse_subscription_id, print};
+use crate::cli::plugin::arguments::{detect_language, parse_raw_json, parse_version, wait_until_loaded};
 use crate::engine::plugin_registry::{EMPTY_SETTINGS, plugin_source};
 use crate::http::request::json_limits;
 use crate::plugin::compiler::Compiler;
@@ -33,12 +33,12 @@ use crate::plugin::{Plugin, PluginError, PluginId, PluginLimits, Plugins, TrialR
 #[derive(Args, Debug)]
 pub(super) struct TryArgs {
     #[command(flatten)]
-    pub(crate) bench: BenchArgs,
+    pub(crate) bench: PluginFileArgs,
     /// For a gateway's plugin: version to use (default: latest)
-    #[arg(long, value_name = "N", value_parser = version)]
+    #[arg(long, value_name = "N", value_parser = parse_version)]
     pub(crate) version: Option<String>,
     /// For a gateway's plugin: use stored messages that this subscription selects, instead of standard input
-    #[arg(long, value_name = "ID", value_parser = subscription_id)]
+    #[arg(long, value_name = "ID", value_parser = parse_subscription_id)]
     pub(crate) subscription: Option<u64>,
     /// With --subscription: number of most recent messages to use (default: 100)
     #[arg(long, value_name = "N", requires = "subscription")]
@@ -47,26 +47,26 @@ pub(super) struct TryArgs {
 
 impl TryArgs {
     /// The argument as the name of a gateway's plugin, or `None` if it refers to a file.
-    pub(crate) fn name(&self) -> Option<&str> {
-        let of_gateway = self.version.is_some() || self.subscription.is_some();
-        let name = self.bench.file.to_str().filter(|name| is_name(name))?;
-        (of_gateway || !self.bench.file.is_file()).then_some(name)
+    pub(crate) fn gateway_plugin_name(&self) -> Option<&str> {
+        let has_gateway_options = self.version.is_some() || self.subscription.is_some();
+        let name = self.bench.file.to_str().filter(|name| is_valid_name(name))?;
+        (has_gateway_options || !self.bench.file.is_file()).then_some(name)
     }
 }
 
 /// `tidegate plugin check`
 #[derive(Args, Debug)]
-pub(super) struct CheckArgs {
+pub(super) struct PluginCheckArgs {
     #[command(flatten)]
-    bench: BenchArgs,
+    bench: PluginFileArgs,
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct BenchArgs {
+pub(crate) struct PluginFileArgs {
     /// WebAssembly component or .js script; `try` also accepts the name of a gateway's plugin
     pub(crate) file: PathBuf,
     /// JSON settings to pass to the plugin's `configure` (default: {})
-    #[arg(long, value_name = "JSON", value_parser = json_text)]
+    #[arg(long, value_name = "JSON", value_parser = parse_raw_json)]
     pub(crate) settings: Option<Box<RawValue>>,
     /// World of a script whose function is not named filter or transform; components declare their own
     #[arg(long, value_enum)]
@@ -82,9 +82,9 @@ pub(crate) struct BenchArgs {
 /// - A gateway would refuse the plugin or its settings.
 /// - A sample is invalid. Earlier samples are still run and summarised.
 /// - The plugin fails on a message, or on the batch of all messages. This is reported after all samples have run.
-pub(super) async fn try_out(args: TryArgs) -> anyhow::Result<()> {
+pub(super) async fn run_try(args: TryArgs) -> anyhow::Result<()> {
     #[derive(Serialize)]
-    struct Tried {
+    struct OutcomeLine {
         line: usize,
         #[serde(skip_serializing_if = "Option::is_none")]
         element: Option<usize>,
@@ -95,31 +95,31 @@ pub(super) async fn try_out(args: TryArgs) -> anyhow::Result<()> {
         args.version.is_none() && args.subscription.is_none(),
         "--version and --subscription are for plugins of the gateway: upload the file and pass its name; the upload alone affects no subscription"
     );
-    let bench = Bench::open(&args.bench).await?;
-    let mut trials = bench.configure(args.bench.settings.as_deref().map_or(EMPTY_SETTINGS, RawValue::get)).await?;
-    let limits = json_limits(&bench.config);
-    let mut tally = VerdictCounts::new(bench.plugin.world());
-    for sample in written_samples::samples() {
+    let sandbox = LocalSandbox::open(&args.bench).await?;
+    let mut trials = sandbox.configure(args.bench.settings.as_deref().map_or(EMPTY_SETTINGS, RawValue::get)).await?;
+    let limits = json_limits(&sandbox.config);
+    let mut tally = VerdictCounts::new(sandbox.plugin.world());
+    for sample in sample_input::from_stdin() {
         let read = sample.and_then(|sample| {
-            let message = samples::parse_message_or_body(&bench.tenant, sample.text.as_bytes(), &limits);
+            let message = samples::parse_message_or_body(&sandbox.tenant, sample.text.as_bytes(), &limits);
             message
                 .map(|message| (message, sample.line, sample.element))
-                .map_err(|error| anyhow!("{}: {error}", sample.place()))
+                .map_err(|error| anyhow!("{}: {error}", sample.location()))
         });
         // On an invalid sample, still summarise the earlier ones.
         let (message, line, element) = read.inspect_err(|_| eprint(&tally.to_string()))?;
         let outcome = TrialOutcome::from_trial(&trials.run(Arc::new(message)).await?);
         tally.count(&outcome);
-        print(&[serde_json::to_string(&Tried { line, element, outcome })?])?;
+        print(&[serde_json::to_string(&OutcomeLine { line, element, outcome })?])?;
     }
-    sum_up(&tally, trials.finish().await?.map(|fault| BatchFault { fault }))
+    print_summary(&tally, trials.finish().await?.map(|fault| BatchFault { fault }))
 }
 
 /// Prints the summary on standard error.
 ///
 /// # Errors
 /// Fails if the plugin failed on a message, or on the batch of all messages.
-pub(crate) fn sum_up(tally: &VerdictCounts, batch: Option<BatchFault>) -> anyhow::Result<()> {
+pub(crate) fn print_summary(tally: &VerdictCounts, batch: Option<BatchFault>) -> anyhow::Result<()> {
     eprint(&tally.to_string());
     match (tally.faults(), batch) {
         (0, None) => Ok(()),
@@ -133,27 +133,27 @@ pub(crate) fn sum_up(tally: &VerdictCounts, batch: Option<BatchFault>) -> anyhow
 ///
 /// # Errors
 /// Fails if a gateway would refuse the plugin, or if the plugin rejects the given settings.
-pub(super) async fn check(args: CheckArgs) -> anyhow::Result<Value> {
-    let BenchArgs { file, settings, .. } = &args.bench;
-    let bench = Bench::open(&args.bench).await?;
-    let mut found = json!({
-        "world": bench.plugin.world().name(),
-        "language": language(file).name(),
-        "size": bench.body.len(),
-        "digest": digest(&bench.body),
-        "imports": bench.plugin.imports(),
+pub(super) async fn check(args: PluginCheckArgs) -> anyhow::Result<Value> {
+    let PluginFileArgs { file, settings, .. } = &args.bench;
+    let sandbox = LocalSandbox::open(&args.bench).await?;
+    let mut report = json!({
+        "world": sandbox.plugin.world().name(),
+        "language": detect_language(file).name(),
+        "size": sandbox.body.len(),
+        "digest": digest(&sandbox.body),
+        "imports": sandbox.plugin.imports(),
     });
-    match bench.try_to_configure(settings.as_deref().map_or(EMPTY_SETTINGS, RawValue::get)).await {
-        Ok(trials) => found["interest"] = json!(trials.interest()),
+    match sandbox.try_configure(settings.as_deref().map_or(EMPTY_SETTINGS, RawValue::get)).await {
+        Ok(trials) => report["interest"] = json!(trials.interest()),
         // Report this without failing, as an upload without settings does.
-        Err(PluginError::Settings(text)) if settings.is_none() => found["configure"] = String::from(text).into(),
-        Err(error) => return Err(refused(error)),
+        Err(PluginError::Settings(text)) if settings.is_none() => report["configure"] = String::from(text).into(),
+        Err(error) => return Err(to_rejection(error)),
     }
-    Ok(found)
+    Ok(report)
 }
 
 /// A plugin loaded into its own sandbox.
-struct Bench {
+struct LocalSandbox {
     plugins: Plugins,
     plugin: Plugin,
     body: Vec<u8>,
@@ -163,13 +163,13 @@ struct Bench {
     _cache: Option<TempDir>,
 }
 
-impl Bench {
-    async fn open(args: &BenchArgs) -> anyhow::Result<Self> {
-        let BenchArgs { file, world, config, .. } = args;
+impl LocalSandbox {
+    async fn open(args: &PluginFileArgs) -> anyhow::Result<Self> {
+        let PluginFileArgs { file, world, config, .. } = args;
         let config = Config::load(config.as_deref(), env::vars())?;
         let body = fs::read(file).with_context(|| format!("{} cannot be read", file.display()))?;
-        let source = plugin_source(language(file), *world, &body)?;
-        let (cache, temporary) = match own_cache() {
+        let source = plugin_source(detect_language(file), *world, &body)?;
+        let (cache, temporary) = match user_cache_dir() {
             Some(cache) => (cache, None),
             None => TempDir::new().map(|dir| (dir.path().to_owned(), Some(dir)))?,
         };
@@ -181,10 +181,10 @@ impl Bench {
         let tenant = Tenant::from(DEFAULT_TENANT);
         let name = file.file_stem().unwrap_or_default().to_string_lossy();
         let id = PluginId { tenant: Some(tenant.clone()), name: (&*name).into(), version: 1 };
-        let loaded = loaded(language(file), plugins.load(id, source)).await;
+        let loaded = wait_until_loaded(detect_language(file), plugins.load(id, source)).await;
         // Do not keep the compiled code: the author's next build will have a different digest.
         plugins.remove_compiled(&digest(&body)).await;
-        let plugin = loaded.map_err(refused)?;
+        let plugin = loaded.map_err(to_rejection)?;
         if let Some(world) = world.filter(|world| *world != plugin.world()) {
             bail!("--world is '{}', but the component is for the world '{}'", world.name(), plugin.world().name());
         }
@@ -192,21 +192,21 @@ impl Bench {
     }
 
     async fn configure(&self, settings: &str) -> anyhow::Result<TrialRunner> {
-        self.try_to_configure(settings).await.map_err(refused)
+        self.try_configure(settings).await.map_err(to_rejection)
     }
 
-    async fn try_to_configure(&self, settings: &str) -> Result<TrialRunner, PluginError> {
+    async fn try_configure(&self, settings: &str) -> Result<TrialRunner, PluginError> {
         self.plugins.start_trials(&self.tenant, &self.plugin, settings).await
     }
 }
 
-fn refused(error: PluginError) -> anyhow::Error {
+fn to_rejection(error: PluginError) -> anyhow::Error {
     samples::to_user_error(error).map_or_else(Into::into, Into::into)
 }
 
 /// The user's cache directory, per the XDG Base Directory Specification. Compiled code is trusted, so the directory
 /// must not belong to another user.
-fn own_cache() -> Option<PathBuf> {
+fn user_cache_dir() -> Option<PathBuf> {
     let directory = |name| env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
     let base = directory("XDG_CACHE_HOME").or_else(|| Some(directory("HOME")?.join(".cache")));
     base.map(|base| base.join("tidegate/plugins"))

@@ -19,16 +19,16 @@ pub(super) struct FirstAdmin {
 }
 
 /// Takes the password from `TIDEGATE_ADMIN_PASSWORD`, or generates one.
-pub(super) async fn first_admin() -> anyhow::Result<FirstAdmin> {
+pub(super) async fn create_first_admin() -> anyhow::Result<FirstAdmin> {
     let given = std::env::var("TIDEGATE_ADMIN_PASSWORD").ok().filter(|password| !password.is_empty());
-    let made = if given.is_none() { Some(generate_password()) } else { None };
-    let password = given.or_else(|| made.clone()).unwrap_or_default();
+    let generated = if given.is_none() { Some(generate_password()) } else { None };
+    let password = given.or_else(|| generated.clone()).unwrap_or_default();
     let hash =
         tokio::task::spawn_blocking(move || hash_password(&password)).await?.context("TIDEGATE_ADMIN_PASSWORD")?;
     let tenant = DEFAULT_TENANT.into();
     Ok(FirstAdmin {
         account: Account::new(&tenant, DEFAULT_ADMIN_NAME.into(), hash, Roles::all_for_tenant(&tenant))?,
-        password: made,
+        password: generated,
     })
 }
 
@@ -39,29 +39,29 @@ pub(super) async fn store_admin(app: &AdminState, admin: Account) -> anyhow::Res
 
 /// Writes the administrator's login in a form that `export $(cat FILE)` accepts. Only the gateway's user and root can
 /// read the file, and it is synced to disk before the password takes effect.
-pub(super) fn write_login(file: &Path, url: &str, password: &str) -> anyhow::Result<()> {
+pub(super) fn write_login_file(file: &Path, url: &str, password: &str) -> anyhow::Result<()> {
     let write = || {
-        if file.symlink_metadata().is_ok_and(|there| !there.is_file()) {
+        if file.symlink_metadata().is_ok_and(|metadata| !metadata.is_file()) {
             return Err(io::Error::other("the path exists and is not a regular file; choose another one"));
         }
-        let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        let mut unfinished = tempfile::NamedTempFile::new_in(folder)?;
+        let directory = file.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let mut temp_file = tempfile::NamedTempFile::new_in(directory)?;
         writeln!(
-            unfinished,
+            temp_file,
             "TIDEGATE_URL={url}\nTIDEGATE_USER={DEFAULT_TENANT}/{DEFAULT_ADMIN_NAME}\nTIDEGATE_PASSWORD={password}"
         )?;
-        unfinished.as_file().sync_all()?;
-        unfinished.persist(file)?;
-        File::open(folder)?.sync_all()
+        temp_file.as_file().sync_all()?;
+        temp_file.persist(file)?;
+        File::open(directory)?.sync_all()
     };
     write().with_context(|| format!("the login file {} could not be written", file.display()))
 }
 
 /// Prints the gateway's addresses and, on the first start, the quickstart commands. The output may stay in a log for
 /// years, so the password is omitted if it was written to a login file.
-pub(super) fn greet(
+pub(super) fn print_banner(
     url: &str,
-    mqtt: &str,
+    mqtt_line: &str,
     data: &Path,
     first_password: Option<&str>,
     login_file: Option<&Path>,
@@ -69,20 +69,20 @@ pub(super) fn greet(
     let mut out = io::stdout().lock();
     let version = env!("CARGO_PKG_VERSION");
     writeln!(out, "Tidegate {version} serves {url} with its data in {}", data.display())?;
-    writeln!(out, "{mqtt}")?;
+    writeln!(out, "{mqtt_line}")?;
     if let (Some(_), Some(file)) = (first_password, login_file) {
         let file = file.display();
         writeln!(out, "This is the first start. {file} has the password of {DEFAULT_TENANT}/{DEFAULT_ADMIN_NAME}:")?;
         writeln!(out, "  export $(sudo cat {file})")?;
     } else if let Some(password) = first_password {
-        let program = std::env::args().next().unwrap_or_else(|| "tidegate".to_owned());
-        writeln!(out, "{}", first_lines(url, password, &program))?;
+        let binary = std::env::args().next().unwrap_or_else(|| "tidegate".to_owned());
+        writeln!(out, "{}", quickstart_text(url, password, &binary))?;
     }
     out.flush()
 }
 
-fn first_lines(url: &str, password: &str, program: &str) -> String {
-    let trust = if url.starts_with("https://") {
+fn quickstart_text(url: &str, password: &str, binary: &str) -> String {
+    let ca_hint = if url.starts_with("https://") {
         "\n  # If the certificate is from a private CA: export TIDEGATE_CA=FILE"
     } else {
         ""
@@ -92,11 +92,11 @@ fn first_lines(url: &str, password: &str, program: &str) -> String {
 This is the first start. User {DEFAULT_TENANT}/{DEFAULT_ADMIN_NAME} has the password {password} (it is not shown again).
 To send and receive a first message, paste this into a second terminal, in the same directory:
 
-  export TIDEGATE_URL={url} TIDEGATE_USER={DEFAULT_TENANT}/{DEFAULT_ADMIN_NAME} TIDEGATE_PASSWORD={password}{trust}
-  {program} listen --subscription pumps --subscriber me --subscribe --apis measurements --count 0
-  {program} device send pump1 200,c8y_Temperature,T,21.5,C
-  {program} listen --subscription pumps --subscriber me --count 1 --unsubscribe
-  {program} subscriptions remove --topic pumps
+  export TIDEGATE_URL={url} TIDEGATE_USER={DEFAULT_TENANT}/{DEFAULT_ADMIN_NAME} TIDEGATE_PASSWORD={password}{ca_hint}
+  {binary} listen --subscription pumps --subscriber me --subscribe --apis measurements --count 0
+  {binary} device send pump1 200,c8y_Temperature,T,21.5,C
+  {binary} listen --subscription pumps --subscriber me --count 1 --unsubscribe
+  {binary} subscriptions remove --topic pumps
 
 The device 'pump1' sends a temperature over MQTT. It is stored until the consumer 'me' reconnects and acknowledges it.
 The consumer and the subscription are then removed, so that no messages pile up.

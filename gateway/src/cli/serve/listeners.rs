@@ -9,7 +9,7 @@ use rustls::server::danger::ClientCertVerifier;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-use super::service_manager;
+use super::systemd;
 use crate::base::client_certificates::ClientCaVerifier;
 use crate::base::config::{self, ListenAddr};
 use crate::base::supervisor::supervised;
@@ -23,7 +23,7 @@ use crate::mqtt::MqttServer;
 use crate::mqtt::listener::MqttListener;
 
 /// Used if no MQTT address is configured and the port is free.
-const MQTT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 1883);
+const DEFAULT_MQTT_ADDR: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 1883);
 
 /// The bound listeners. At least one of `http` and `https` is set.
 pub(super) struct Listeners {
@@ -32,7 +32,7 @@ pub(super) struct Listeners {
     mqtt: Option<MqttListener>,
     mqtts: Option<MqttListener>,
     certificate: Option<Arc<ServerCertificate>>,
-    client_authorities: Option<Arc<ClientCaVerifier>>,
+    client_cas: Option<Arc<ClientCaVerifier>>,
     /// Registered at startup, because an unhandled SIGHUP would terminate the process.
     hangup: Signal,
 }
@@ -43,36 +43,35 @@ impl Listeners {
         let (https_addr, mqtts_addr) =
             (http.https_addr.socket_addr(), mqtt.mqtts_addr.and_then(ListenAddr::socket_addr));
         let certificate = match (https_addr, mqtts_addr) {
-            (Some(addr), _) => Some(certificate(http, &format!("http.https_addr is {addr}"))?),
-            (None, Some(addr)) => Some(certificate(http, &format!("mqtt.mqtts_addr is {addr}"))?),
+            (Some(addr), _) => Some(load_certificate(http, &format!("http.https_addr is {addr}"))?),
+            (None, Some(addr)) => Some(load_certificate(http, &format!("mqtt.mqtts_addr is {addr}"))?),
             (None, None) => None,
         };
         // Only the MQTT TLS listener uses client certificates.
         let client_ca = mqtt.client_ca.as_deref().filter(|_| mqtts_addr.is_some());
-        let client_authorities = client_ca.map(ClientCaVerifier::load).transpose()?.map(Arc::new);
-        let mut listeners =
-            Self { http: None, https: None, mqtt: None, mqtts: None, certificate, client_authorities, hangup };
+        let client_cas = client_ca.map(ClientCaVerifier::load).transpose()?.map(Arc::new);
+        let mut listeners = Self { http: None, https: None, mqtt: None, mqtts: None, certificate, client_cas, hangup };
         if let Some(addr) = http.addr.socket_addr() {
-            let instead = "serve HTTPS (http.https_addr, http.tls_cert and http.tls_key)";
-            check_plain("http", addr, http.allow_plain, instead)?;
+            let alternative = "serve HTTPS (http.https_addr, http.tls_cert and http.tls_key)";
+            check_plaintext_allowed("http", addr, http.allow_plain, alternative)?;
             let bound = HttpListener::bind(addr, None).await;
-            listeners.http = Some(bound.map_err(|error| cannot_listen(addr, "http.addr or serve --http", &error))?);
+            listeners.http = Some(bound.map_err(|error| listen_error(addr, "http.addr or serve --http", &error))?);
         }
         if let Some(addr) = https_addr {
             let bound = HttpListener::bind(addr, listeners.certificate.clone().map(tls::acceptor)).await;
-            listeners.https = Some(bound.map_err(|error| cannot_listen(addr, "http.https_addr or --https", &error))?);
+            listeners.https = Some(bound.map_err(|error| listen_error(addr, "http.https_addr or --https", &error))?);
         }
         if let Some(addr) = mqtts_addr {
-            let clients = listeners.client_authorities.clone().map(|clients| clients as Arc<dyn ClientCertVerifier>);
+            let clients = listeners.client_cas.clone().map(|clients| clients as Arc<dyn ClientCertVerifier>);
             let certificate = listeners.certificate.clone();
             let tls = certificate.map(|certificate| tls::mqtt_acceptor(certificate, clients));
             let bound = MqttListener::bind(addr, tls).await;
-            listeners.mqtts = Some(bound.map_err(|error| cannot_listen(addr, "mqtt.mqtts_addr or --mqtts", &error))?);
+            listeners.mqtts = Some(bound.map_err(|error| listen_error(addr, "mqtt.mqtts_addr or --mqtts", &error))?);
         }
         if mqtt.client_ca.is_some() && mqtts_addr.is_none() {
             tracing::warn!("mqtt.client_ca has no effect without mqtt.mqtts_addr: client certificates need TLS");
         }
-        listeners.mqtt = plain_mqtt(mqtt).await?;
+        listeners.mqtt = bind_plain_mqtt(mqtt).await?;
         if listeners.http.is_none() && listeners.https.is_none() {
             bail!("http.addr and http.https_addr are both off: there is nothing to serve");
         }
@@ -82,36 +81,37 @@ impl Listeners {
     /// The URL to show to the user. With only HTTPS, prefers the public URL, whose host name matches the certificate.
     pub(super) fn url(&self, public: Option<&str>) -> String {
         match (&self.http, &self.https, public) {
-            (Some(http), ..) => format!("http://{}", from_here(http.addr)),
+            (Some(http), ..) => format!("http://{}", local_addr(http.addr)),
             (None, _, Some(public)) => public.trim_end_matches('/').to_owned(),
             (None, https, None) => {
-                https.as_ref().map_or_else(String::new, |https| format!("https://{}", from_here(https.addr)))
+                https.as_ref().map_or_else(String::new, |https| format!("https://{}", local_addr(https.addr)))
             }
         }
     }
 
     /// The banner line that says where MQTT clients connect. `configured` is the `mqtt.addr` setting.
-    pub(super) fn mqtt(&self, asked: Option<ListenAddr>) -> String {
-        match (&self.mqtt, &self.mqtts, asked) {
+    pub(super) fn mqtt_banner_line(&self, configured: Option<ListenAddr>) -> String {
+        match (&self.mqtt, &self.mqtts, configured) {
             (Some(plain), _, _) => format!("MQTT clients connect to {}", plain.addr),
             (None, Some(tls), _) => format!("MQTT clients connect to {} with TLS", tls.addr),
             (None, None, Some(_)) => "MQTT is off, except over WebSocket".to_owned(),
             (None, None, None) => {
                 format!(
-                    "MQTT IS OFF: {MQTT} is in use by another program. Choose another port: serve --mqtt 127.0.0.1:1884"
+                    "MQTT IS OFF: {DEFAULT_MQTT_ADDR} is in use by another program. Choose another port: serve --mqtt 127.0.0.1:1884"
                 )
             }
         }
     }
 
     /// The contents of the ready file.
-    pub(super) fn ready(&self) -> serde_json::Value {
+    pub(super) fn ready_json(&self) -> serde_json::Value {
         self.addresses().map(|(name, addr)| (name, addr.to_string())).collect()
     }
 
     /// Lists the listeners as in `http 127.0.0.1:8080`, and notes if the default MQTT port was taken.
-    pub(super) fn summary(&self, asked: Option<ListenAddr>) -> String {
-        let missing = (self.mqtt.is_none() && asked.is_none()).then(|| format!("no mqtt: another program had {MQTT}"));
+    pub(super) fn summary(&self, configured: Option<ListenAddr>) -> String {
+        let missing = (self.mqtt.is_none() && configured.is_none())
+            .then(|| format!("no mqtt: another program had {DEFAULT_MQTT_ADDR}"));
         self.addresses().map(|(name, addr)| format!("{name} {addr}")).chain(missing).collect::<Vec<_>>().join(", ")
     }
 
@@ -143,7 +143,7 @@ impl Listeners {
     ) {
         tokio::spawn(supervised(
             "certificate reload",
-            reload_on_hangup(self.hangup, self.certificate, self.client_authorities, stop.clone()),
+            reload_on_hangup(self.hangup, self.certificate, self.client_cas, stop.clone()),
         ));
         let serve = async |listener: Option<HttpListener>| {
             if let Some(listener) = listener {
@@ -160,8 +160,8 @@ impl Listeners {
 }
 
 /// Describes a failure to bind `addr`. `settings` names the options that set the address.
-fn cannot_listen(addr: SocketAddr, settings: &str, error: &io::Error) -> anyhow::Error {
-    let advice = match error.kind() {
+fn listen_error(addr: SocketAddr, settings: &str, error: &io::Error) -> anyhow::Error {
+    let hint = match error.kind() {
         io::ErrorKind::AddrInUse => {
             "; choose another port, or check with 'tidegate status' whether a gateway is already running"
         }
@@ -169,11 +169,11 @@ fn cannot_listen(addr: SocketAddr, settings: &str, error: &io::Error) -> anyhow:
         io::ErrorKind::PermissionDenied => "; choose a port of 1024 or above, or grant CAP_NET_BIND_SERVICE",
         _ => "",
     };
-    anyhow!("cannot listen on {addr} ({settings}): {error}{advice}")
+    anyhow!("cannot listen on {addr} ({settings}): {error}{hint}")
 }
 
 /// The address at which clients on this machine reach a listener.
-fn from_here(addr: SocketAddr) -> SocketAddr {
+fn local_addr(addr: SocketAddr) -> SocketAddr {
     let ip = match addr.ip() {
         IpAddr::V4(Ipv4Addr::UNSPECIFIED) => Ipv4Addr::LOCALHOST.into(),
         IpAddr::V6(Ipv6Addr::UNSPECIFIED) => Ipv6Addr::LOCALHOST.into(),
@@ -183,7 +183,7 @@ fn from_here(addr: SocketAddr) -> SocketAddr {
 }
 
 /// Loads the TLS certificate. `reason` says why it is needed, for the error message.
-fn certificate(settings: &config::HttpConfig, reason: &str) -> anyhow::Result<Arc<ServerCertificate>> {
+fn load_certificate(settings: &config::HttpConfig, reason: &str) -> anyhow::Result<Arc<ServerCertificate>> {
     let (Some(cert), Some(key)) = (&settings.tls_cert, &settings.tls_key) else {
         let key = if settings.tls_cert.is_none() { "http.tls_cert" } else { "http.tls_key" };
         bail!("{key} must name a PEM file, since {reason}");
@@ -192,32 +192,32 @@ fn certificate(settings: &config::HttpConfig, reason: &str) -> anyhow::Result<Ar
 }
 
 /// If no address is configured, failing to bind the default port is only a warning.
-async fn plain_mqtt(settings: &config::MqttConfig) -> anyhow::Result<Option<MqttListener>> {
-    let Some(asked) = settings.addr else {
-        return Ok(match MqttListener::bind(MQTT, None).await {
+async fn bind_plain_mqtt(settings: &config::MqttConfig) -> anyhow::Result<Option<MqttListener>> {
+    let Some(configured) = settings.addr else {
+        return Ok(match MqttListener::bind(DEFAULT_MQTT_ADDR, None).await {
             Ok(listener) => Some(listener),
             Err(error) => {
-                tracing::warn!(%error, "no MQTT: {MQTT} cannot be used; set mqtt.addr or serve --mqtt");
+                tracing::warn!(%error, "no MQTT: {DEFAULT_MQTT_ADDR} cannot be used; set mqtt.addr or serve --mqtt");
                 None
             }
         });
     };
-    let Some(addr) = asked.socket_addr() else { return Ok(None) };
-    let instead = "serve MQTT over TLS (mqtt.mqtts_addr, http.tls_cert and http.tls_key)";
-    check_plain("mqtt", addr, settings.allow_plain, instead)?;
+    let Some(addr) = configured.socket_addr() else { return Ok(None) };
+    let alternative = "serve MQTT over TLS (mqtt.mqtts_addr, http.tls_cert and http.tls_key)";
+    check_plaintext_allowed("mqtt", addr, settings.allow_plain, alternative)?;
     let bound = MqttListener::bind(addr, None).await;
-    Ok(Some(bound.map_err(|error| cannot_listen(addr, "mqtt.addr or serve --mqtt", &error))?))
+    Ok(Some(bound.map_err(|error| listen_error(addr, "mqtt.addr or serve --mqtt", &error))?))
 }
 
 /// Outside loopback, plaintext needs an explicit opt-in, because it exposes passwords.
-fn check_plain(section: &str, addr: SocketAddr, allowed: bool, instead: &str) -> anyhow::Result<()> {
+fn check_plaintext_allowed(section: &str, addr: SocketAddr, allowed: bool, alternative: &str) -> anyhow::Result<()> {
     if addr.ip().to_canonical().is_loopback() {
         return Ok(());
     }
     let name = section.to_uppercase();
     if !allowed {
         bail!(
-            "{section}.addr {addr} is not on loopback, and plain {name} exposes passwords to the network: {instead}, or set {section}.allow_plain = true"
+            "{section}.addr {addr} is not on loopback, and plain {name} exposes passwords to the network: {alternative}, or set {section}.allow_plain = true"
         );
     }
     tracing::warn!(%addr, "plain {name} off loopback exposes passwords and tokens to the network");
@@ -228,24 +228,24 @@ fn check_plain(section: &str, addr: SocketAddr, allowed: bool, instead: &str) ->
 async fn reload_on_hangup(
     mut hangup: Signal,
     certificate: Option<Arc<ServerCertificate>>,
-    client_authorities: Option<Arc<ClientCaVerifier>>,
+    client_cas: Option<Arc<ClientCaVerifier>>,
     stop: CancellationToken,
 ) {
     while let Some(Some(())) = stop.run_until_cancelled(hangup.recv()).await {
-        service_manager::reloads();
+        systemd::notify_reloading();
         match certificate.clone() {
-            Some(certificate) => read_again(certificate, client_authorities.clone()).await,
+            Some(certificate) => reload_certificates(certificate, client_cas.clone()).await,
             None => tracing::info!("SIGHUP has no effect without TLS: there is no certificate to reload"),
         }
-        service_manager::has_reloaded();
+        systemd::notify_reloaded();
     }
 }
 
-async fn read_again(certificate: Arc<ServerCertificate>, client_authorities: Option<Arc<ClientCaVerifier>>) {
+async fn reload_certificates(certificate: Arc<ServerCertificate>, client_cas: Option<Arc<ClientCaVerifier>>) {
     let read = tokio::task::spawn_blocking(move || {
-        tell("the certificate", certificate.reload());
-        if let Some(clients) = client_authorities {
-            tell("mqtt.client_ca", clients.reload());
+        log_reload("the certificate", certificate.reload());
+        if let Some(clients) = client_cas {
+            log_reload("mqtt.client_ca", clients.reload());
         }
     });
     if let Err(error) = read.await {
@@ -253,10 +253,10 @@ async fn read_again(certificate: Arc<ServerCertificate>, client_authorities: Opt
     }
 }
 
-fn tell(what: &str, reloaded: anyhow::Result<()>) {
+fn log_reload(subject: &str, reloaded: anyhow::Result<()>) {
     match reloaded {
-        Ok(()) => tracing::info!("{what} was reloaded"),
-        Err(error) => tracing::error!("{what} was not reloaded: {error:#}"),
+        Ok(()) => tracing::info!("{subject} was reloaded"),
+        Err(error) => tracing::error!("{subject} was not reloaded: {error:#}"),
     }
 }
 
@@ -267,16 +267,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_listener_on_all_addresses_is_reached_on_loopback() {
-        for (bound, reached) in
+    fn wildcard_address_is_shown_as_loopback() {
+        for (bound, local) in
             [("0.0.0.0:8080", "127.0.0.1:8080"), ("[::]:1", "[::1]:1"), ("192.0.2.7:8443", "192.0.2.7:8443")]
         {
-            assert_eq!(from_here(bound.parse().unwrap()).to_string(), reached);
+            assert_eq!(local_addr(bound.parse().unwrap()).to_string(), local);
         }
     }
 
     #[tokio::test]
-    async fn mqtt_is_missed_unless_it_was_switched_off() {
+    async fn summary_reports_missing_mqtt_unless_disabled() {
         let mut config = config::Config::default();
         (config.http.addr, config.mqtt.addr) = ("127.0.0.1:0".parse().unwrap(), Some(ListenAddr::Off));
         let listeners = Listeners::bind(&config.http, &config.mqtt).await.unwrap();

@@ -2,9 +2,9 @@
 
 mod database;
 mod first_start;
-mod gateway;
 mod listeners;
-mod service_manager;
+mod startup;
+mod systemd;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -14,10 +14,10 @@ use anyhow::{Context as _, bail};
 use axum::response::IntoResponse as _;
 use tokio::signal::unix::{SignalKind, signal};
 
-use self::first_start::{greet, store_admin, write_login};
-use self::gateway::{Gateway, build};
+use self::first_start::{print_banner, store_admin, write_login_file};
 use self::listeners::Listeners;
-use self::service_manager::Starting;
+use self::startup::{StartedGateway, build};
+use self::systemd::StartupGuard;
 use crate::admin::plugins::canary;
 use crate::admin::{AdminState, full_topic_alarms, routes, store_usage};
 use crate::base::config::{Config, ListenAddr, NgsiAuth};
@@ -39,9 +39,9 @@ use crate::mqtt;
 use crate::store::StoreError;
 
 /// How long startup waits for plugins to load. This is enough unless one has to be compiled.
-const PLUGINS_WAIT: Duration = Duration::from_secs(1);
+const PLUGIN_LOAD_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long shutdown waits for consumers to close.
-const CONSUMERS_WAIT: Duration = Duration::from_secs(3);
+const CONSUMER_CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// `tidegate serve`
 #[derive(clap::Args, Clone, Debug)]
@@ -95,13 +95,13 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     config.http.https_addr = args.https.unwrap_or(config.http.https_addr);
     config.mqtt.addr = args.mqtt.or(config.mqtt.addr);
     config.mqtt.mqtts_addr = args.mqtts.or(config.mqtt.mqtts_addr);
-    check_open(&config)?;
+    check_unauthenticated_ngsi(&config)?;
     let metrics = telemetry::start(&config.log)?;
-    let starting = Starting::begin();
+    let startup = StartupGuard::begin();
     let _lock =
         lock(&args.data)?.with_context(|| format!("{} is in use by another gateway", describe_data_dir(&args.data)))?;
-    raise_descriptors();
-    let mut signals = Signals::new()?;
+    raise_open_file_limit();
+    let mut signals = ShutdownSignals::new()?;
     let listeners = Listeners::bind(&config.http, &config.mqtt).await?;
     let limits = ConnectionLimits {
         connections: config.limits.connections,
@@ -112,24 +112,25 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     let unsent = ResponseBudget::new(config.limits.unsent_bytes, |problem| ApiError::from(problem).into_response());
     let url = listeners.url(config.http.public_url.as_deref());
     let base_url = config.http.public_url.as_deref().unwrap_or(&url).trim_end_matches('/').to_owned();
-    let (ready, mqtt) = (listeners.ready(), listeners.mqtt(config.mqtt.addr));
+    let (ready, mqtt) = (listeners.ready_json(), listeners.mqtt_banner_line(config.mqtt.addr));
     let (ports, summary) = (listeners.tls_ports(config.dsh.mqtts_port), listeners.summary(config.mqtt.addr));
-    let recovers = config.store.recover_at_start;
-    let Gateway { app, mut writer, first_admin, waiting } =
+    let recover_at_start = config.store.recover_at_start;
+    let StartedGateway { app, mut writer, first_admin, pending_subscriptions } =
         match build(config, &args.data, metrics, ports, summary).await {
             Ok(gateway) => gateway,
-            Err(error) => return Err(database::after_failed_start(error, &args.data, recovers)),
+            Err(error) => return Err(database::after_failed_start(error, &args.data, recover_at_start)),
         };
-    let loading = tokio::spawn(supervised("plugin loading", load_plugins(app.cumulocity.clone(), waiting)));
-    if tokio::time::timeout(PLUGINS_WAIT, loading).await.is_err() {
+    let loading =
+        tokio::spawn(supervised("plugin loading", load_plugins(app.cumulocity.clone(), pending_subscriptions)));
+    if tokio::time::timeout(PLUGIN_LOAD_TIMEOUT, loading).await.is_err() {
         tracing::warn!("plugins are still being loaded; their messages are held until then");
     }
     // Show the password before storing it, so that a failure cannot leave an account whose password was never shown.
     let password = first_admin.as_ref().and_then(|admin| admin.password.as_deref());
     if let (Some(password), Some(file)) = (password, &args.login_file) {
-        write_login(file, &url, password)?;
+        write_login_file(file, &url, password)?;
     }
-    greet(&url, &mqtt, &args.data, password, args.login_file.as_deref())
+    print_banner(&url, &mqtt, &args.data, password, args.login_file.as_deref())
         .context("standard output cannot be written")?;
     if let Some(admin) = first_admin {
         store_admin(&app, admin.account).await?;
@@ -157,17 +158,17 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     if let Some(file) = &args.ready_file {
         write_ready_file(file, &ready)?;
     }
-    starting.ready(&format!("Serves {url}"));
-    tokio::spawn(supervised("watchdog", service_manager::say_it_lives(app.writer.clone())));
+    startup.ready(&format!("Serves {url}"));
+    tokio::spawn(supervised("watchdog", systemd::run_watchdog(app.writer.clone())));
 
     tokio::select! {
         () = signals.wait() => {}
-        error = database::needs_recovery(&args.data, recovers) => return Err(error),
+        error = database::needs_recovery(&args.data, recover_at_start) => return Err(error),
         // The writer only exits by itself when the state of the disk is no longer known.
-        ended = &mut writer => return ended?.map_err(Into::into),
+        result = &mut writer => return result?.map_err(Into::into),
     }
     tracing::info!("stopping");
-    service_manager::stops();
+    systemd::notify_stopping();
     if let Some(file) = &args.ready_file {
         // Do not leave a stale address behind.
         let _ = fs::remove_file(file);
@@ -183,7 +184,7 @@ pub(crate) async fn run(args: ServeArgs) -> anyhow::Result<()> {
 }
 
 /// Outside loopback, NGSI-LD without authentication needs an explicit opt-in.
-fn check_open(config: &Config) -> anyhow::Result<()> {
+fn check_unauthenticated_ngsi(config: &Config) -> anyhow::Result<()> {
     let addresses = [config.http.addr.socket_addr(), config.http.https_addr.socket_addr()].into_iter().flatten();
     let is_local = addresses.into_iter().all(|addr| addr.ip().to_canonical().is_loopback());
     if config.ngsi.auth == NgsiAuth::None && !is_local && !config.ngsi.allow_open {
@@ -209,7 +210,7 @@ async fn shut_down(
     app.dsh.streams.flush().await;
     app.stopping.cancel();
     app.consumers.close();
-    if tokio::time::timeout(CONSUMERS_WAIT, app.consumers.wait()).await.is_err() {
+    if tokio::time::timeout(CONSUMER_CLOSE_TIMEOUT, app.consumers.wait()).await.is_err() {
         tracing::warn!("some consumers did not close in time");
     }
     app.writer.stop().await;
@@ -224,31 +225,31 @@ async fn shut_down(
 fn write_ready_file(file: &Path, ready: &serde_json::Value) -> anyhow::Result<()> {
     let mut name = file.as_os_str().to_owned();
     name.push(".tmp");
-    let unfinished = PathBuf::from(name);
-    fs::write(&unfinished, format!("{ready}\n"))
-        .and_then(|()| fs::rename(&unfinished, file))
+    let temp_path = PathBuf::from(name);
+    fs::write(&temp_path, format!("{ready}\n"))
+        .and_then(|()| fs::rename(&temp_path, file))
         .with_context(|| format!("the ready file {} could not be written", file.display()))
 }
 
 /// Raises the soft limit to the hard limit. Each connection needs a file descriptor, and the default soft limit is
 /// usually low.
-fn raise_descriptors() {
+fn raise_open_file_limit() {
     use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
-    let raised =
-        getrlimit(Resource::RLIMIT_NOFILE).and_then(|(_, most)| setrlimit(Resource::RLIMIT_NOFILE, most, most));
+    let raised = getrlimit(Resource::RLIMIT_NOFILE)
+        .and_then(|(_, hard_limit)| setrlimit(Resource::RLIMIT_NOFILE, hard_limit, hard_limit));
     if let Err(error) = raised {
         tracing::warn!(%error, "the limit of open files could not be raised");
     }
 }
 
 /// SIGTERM and SIGINT.
-struct Signals {
+struct ShutdownSignals {
     terminate: tokio::signal::unix::Signal,
     interrupt: tokio::signal::unix::Signal,
 }
 
-impl Signals {
+impl ShutdownSignals {
     fn new() -> io::Result<Self> {
         // SIGXFSZ would kill the process when a file reaches `ulimit -f`. With a handler, the write fails as on a full
         // disk.

@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::database;
-use super::first_start::{FirstAdmin, first_admin};
+use super::first_start::{FirstAdmin, create_first_admin};
 use crate::access::accounts::load_users;
 use crate::access::{Authenticator, ConsumerTokens, KeyKind, LoginTokens, SigningKey};
 use crate::admin::AdminState;
@@ -56,15 +56,15 @@ use crate::plugin::{PluginLimits, Plugins};
 use crate::store::{self, Store, StoreError};
 
 /// Keeps the compiler from competing for a small machine's CPU right after startup.
-const QUIET_AFTER_START: Duration = Duration::from_secs(10);
+const PRECOMPILE_DELAY: Duration = Duration::from_secs(10);
 
 /// The running components, before the listeners start to serve.
-pub(super) struct Gateway {
+pub(super) struct StartedGateway {
     pub(super) app: Arc<AdminState>,
     pub(super) writer: tokio::task::JoinHandle<Result<(), StoreError>>,
     pub(super) first_admin: Option<FirstAdmin>,
     /// Subscriptions whose plugins have not been loaded yet.
-    pub(super) waiting: Vec<(Tenant, u64)>,
+    pub(super) pending_subscriptions: Vec<(Tenant, u64)>,
 }
 
 pub(super) async fn build(
@@ -73,7 +73,7 @@ pub(super) async fn build(
     metrics: telemetry::MetricsExporter,
     ports: TlsPorts,
     listeners: String,
-) -> anyhow::Result<Gateway> {
+) -> anyhow::Result<StartedGateway> {
     let clock = Clock::for_data_dir(data);
     // Validate existing keys before writing anything, since a bad key aborts the start. Missing keys are created only
     // after the database, so that a key without a database reliably means that the database was lost.
@@ -81,9 +81,9 @@ pub(super) async fn build(
     if config.store.durability == Durability::Second {
         tracing::warn!("store.durability is second: a power cut loses what was stored in the last second");
     }
-    let unusable = || format!("the database in {} cannot be used", data.display());
-    let Store { writer: mut writing, readers, long_reads, data_loss } =
-        database::open(data, &config.store).await.with_context(unusable)?;
+    let open_error = || format!("the database in {} cannot be used", data.display());
+    let Store { writer: mut write_connection, readers, long_reads, data_loss } =
+        database::open(data, &config.store).await.with_context(open_error)?;
     let consumer_key = SigningKey::open(data, KeyKind::Consumer)?;
     let login_key = SigningKey::open(data, KeyKind::Login)?;
     let messaging_keys =
@@ -91,15 +91,16 @@ pub(super) async fn build(
     let plugins = start_plugins(&config, data);
     let config::BacklogConfig { quota_bytes, ttl_seconds, tail_bytes, volatile_bytes } = config.backlog;
     let backlog_limits = BacklogLimits { quota_bytes, ttl_seconds, tail_bytes, volatile_bytes };
-    let ledger =
-        Ledger::load(&mut writing, readers.clone(), backlog_limits, clock.clone()).await.with_context(unusable)?;
+    let ledger = Ledger::load(&mut write_connection, readers.clone(), backlog_limits, clock.clone())
+        .await
+        .with_context(open_error)?;
     let (topics, bodies) = (ledger.topics(), ledger.bodies());
     let consumer_limits = ConsumerLimits {
         max_topics: config.limits.topics_per_tenant,
         max_consumers: config.limits.consumers_per_topic,
         group: GroupLimits { window: config.consumer.window, max_members: config.limits.clients_per_consumer },
     };
-    let (writer, writing) = Writer::spawn(writing, ledger, clock.clone(), consumer_limits);
+    let (writer, writer_task) = Writer::spawn(write_connection, ledger, clock.clone(), consumer_limits);
     let inventory = Arc::new(managed_object::load_index(&readers).await?);
     let availability = AvailabilityMonitor::load(&readers, &clock).await?;
     let ids = ObjectIds::load(&readers).await?;
@@ -111,10 +112,11 @@ pub(super) async fn build(
     let registry_limits =
         RegistryLimits { max_versions: config.plugins.versions_per_tenant, max_bytes: config.plugins.tenant_bytes };
     let registry = PluginRegistry::new(readers.clone(), writer.clone(), plugins.clone(), registry_limits);
-    let waiting = notifications::startup::activate_stored(&readers, &registry, &subscription_index, &routes).await?;
+    let pending_subscriptions =
+        notifications::startup::activate_stored(&readers, &registry, &subscription_index, &routes).await?;
     registry.prune_compiled_code().await?;
     let users = load_users(&readers).await?;
-    let first_admin = if users.is_empty() { Some(first_admin().await?) } else { None };
+    let first_admin = if users.is_empty() { Some(create_first_admin().await?) } else { None };
     let pipeline_limits = PipelineLimits {
         admission: config.limits.admission,
         frame_bytes: config.limits.frame_bytes,
@@ -182,7 +184,7 @@ pub(super) async fn build(
     };
     tokio::spawn(supervised("held messages", retries.run(stopping.clone())));
     // A request body waits for memory for at most a third of the request timeout.
-    let body_room =
+    let body_budget =
         BodyBudget::new(2 * config.limits.bulk_bytes, Duration::from_secs(config.limits.request_seconds) / 3);
     let core = SharedState {
         clock: clock.clone(),
@@ -204,7 +206,7 @@ pub(super) async fn build(
         pushes,
         stopping,
         consumers,
-        body_budget: body_room,
+        body_budget,
         config,
     };
     let core = Arc::new(core);
@@ -232,13 +234,13 @@ pub(super) async fn build(
         listeners,
         data_loss,
     };
-    Ok(Gateway { app: Arc::new(app), writer: writing, first_admin, waiting })
+    Ok(StartedGateway { app: Arc::new(app), writer: writer_task, first_admin, pending_subscriptions })
 }
 
 /// Compiles the remaining built-in plugins and the JavaScript engine, after startup and the first requests.
 async fn compile_ahead(plugins: Plugins, stopping: CancellationToken) {
     let work = async {
-        tokio::time::sleep(QUIET_AFTER_START).await;
+        tokio::time::sleep(PRECOMPILE_DELAY).await;
         if let Err(error) = plugins.compile_ahead().await {
             tracing::info!(%error, "could not precompile the built-in plugins");
         }

@@ -14,55 +14,55 @@ use crate::base::text_encoding::decode;
 use crate::cumulocity::api::Api;
 
 /// Size limit for one JSON text.
-const TEXT_BYTES: usize = 64 << 20;
+const MAX_TEXT_BYTES: usize = 64 << 20;
 
 /// A message to run through a plugin.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Sample {
+pub(super) struct InputSample {
     /// Number of the first input line of the message, or of the list that contains it.
     pub(super) line: usize,
     /// The 1-based position in that list.
     pub(super) element: Option<usize>,
-    /// The input for [`crate::operate::plugins::samples::message_or_body`].
+    /// The input for [`crate::operate::plugins::samples::parse_message_or_body`].
     pub(super) text: String,
 }
 
-impl Sample {
+impl InputSample {
     /// The position in the input, for error messages.
-    pub(super) fn place(&self) -> String {
+    pub(super) fn location(&self) -> String {
         let element = self.element.map(|element| format!(", element {element}")).unwrap_or_default();
         format!("line {}{element}", self.line)
     }
 }
 
 /// Reads samples lazily from standard input.
-pub(super) fn samples() -> impl Iterator<Item = anyhow::Result<Sample>> {
-    Samples { texts: Texts::new(io::stdin().lock()), list: VecDeque::new() }
+pub(super) fn from_stdin() -> impl Iterator<Item = anyhow::Result<InputSample>> {
+    SampleReader { texts: JsonSplitter::new(io::stdin().lock()), pending: VecDeque::new() }
 }
 
-struct Samples<R> {
-    texts: Texts<R>,
+struct SampleReader<R> {
+    texts: JsonSplitter<R>,
     /// The remaining elements of the current list.
-    list: VecDeque<Sample>,
+    pending: VecDeque<InputSample>,
 }
 
-impl<R: BufRead> Iterator for Samples<R> {
-    type Item = anyhow::Result<Sample>;
+impl<R: BufRead> Iterator for SampleReader<R> {
+    type Item = anyhow::Result<InputSample>;
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
-            if let Some(sample) = self.list.pop_front() {
+            if let Some(sample) = self.pending.pop_front() {
                 return Some(Ok(sample));
             }
             let (line, text) = match self.texts.next()? {
                 Ok(text) => text,
                 Err(error) => return Some(Err(error)),
             };
-            match elements(&text) {
-                None => return Some(Ok(Sample { line, element: None, text })),
+            match list_elements(&text) {
+                None => return Some(Ok(InputSample { line, element: None, text })),
                 Some(list) => {
-                    let sample = |(at, text)| Sample { line, element: Some(at + 1), text };
-                    self.list = list.into_iter().enumerate().map(sample).collect();
+                    let sample = |(index, text)| InputSample { line, element: Some(index + 1), text };
+                    self.pending = list.into_iter().enumerate().map(sample).collect();
                 }
             }
         }
@@ -71,110 +71,118 @@ impl<R: BufRead> Iterator for Samples<R> {
 
 /// Splits an array, or a response such as `{"measurements": […], "statistics": …}`, into messages. Returns `None` for
 /// anything else.
-fn elements(text: &str) -> Option<Vec<String>> {
+fn list_elements(text: &str) -> Option<Vec<String>> {
     let text = text.trim();
     // Syntax errors are reported later, when the text is parsed as a message.
     let (api, array) = if text.starts_with('[') {
         serde_json::from_str::<serde::de::IgnoredAny>(text).ok()?;
         (Api::Measurements, text)
     } else {
-        let members = JsonFields::parse(text.as_bytes(), &JsonLimits::default()).ok()?;
+        let fields = JsonFields::parse(text.as_bytes(), &JsonLimits::default()).ok()?;
         let list = |api: Api| {
-            members.iter().find(|member| member.name.eq_ignore_ascii_case(api.as_str())).map(|one| (api, one.raw))
+            fields.iter().find(|field| field.name.eq_ignore_ascii_case(api.as_str())).map(|field| (api, field.raw))
         };
         let (api, array) = Api::ALL.into_iter().find_map(list)?;
         // An object with a source is a message, even if a fragment is named like a list.
-        let is_list = array.starts_with('[') && members.get("source").is_none();
+        let is_list = array.starts_with('[') && fields.get("source").is_none();
         is_list.then_some((api, array))?
     };
-    let mut found = Vec::new();
-    let all = json::for_each_element(array, |element| {
-        found.push(match api {
+    let mut messages = Vec::new();
+    let result = json::for_each_element(array, |element| {
+        messages.push(match api {
             Api::Measurements => element.to_owned(),
             _ => format!(r#"{{"api":"{}","body":{element}}}"#, api.as_str()),
         });
         Ok(())
     });
-    all.ok().map(|()| found)
+    result.ok().map(|()| messages)
 }
 
 /// Splits input into JSON texts by matching brackets. Yields each text with the number of its first line.
-struct Texts<R> {
+struct JsonSplitter<R> {
     input: R,
     /// The rest of the input as UTF-8, if it was UTF-16.
     decoded: Option<io::Cursor<Vec<u8>>>,
     /// The number of the last line read.
-    lines: usize,
+    line_number: usize,
     /// A line that was already read and starts the next text.
-    next: Option<String>,
+    lookahead: Option<String>,
 }
 
-impl<R: BufRead> Texts<R> {
+impl<R: BufRead> JsonSplitter<R> {
     fn new(input: R) -> Self {
-        Self { input, decoded: None, lines: 0, next: None }
+        Self { input, decoded: None, line_number: 0, lookahead: None }
     }
 
     /// Returns the next line with its terminator, or an empty string at the end of the input.
-    fn line(&mut self) -> anyhow::Result<String> {
+    fn read_line(&mut self) -> anyhow::Result<String> {
         let mut line = Vec::new();
-        self.lines += 1;
+        self.line_number += 1;
         match &mut self.decoded {
             Some(decoded) => decoded.read_until(b'\n', &mut line),
             None => self.input.read_until(b'\n', &mut line),
         }
         .context("standard input cannot be read")?;
-        if self.lines > 1 {
-            return String::from_utf8(line).with_context(|| format!("line {} is not UTF-8", self.lines));
+        if self.line_number > 1 {
+            return String::from_utf8(line).with_context(|| format!("line {} is not UTF-8", self.line_number));
         }
         if !matches!(line[..], [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {
             return decode(line).context("line 1 is not UTF-8");
         }
         // UTF-16, as PowerShell writes it.
-        self.input.by_ref().take(TEXT_BYTES as u64).read_to_end(&mut line).context("standard input cannot be read")?;
-        ensure!(line.len() < TEXT_BYTES, "standard input is in UTF-16 and longer than {} MiB", TEXT_BYTES >> 20);
+        self.input
+            .by_ref()
+            .take(MAX_TEXT_BYTES as u64)
+            .read_to_end(&mut line)
+            .context("standard input cannot be read")?;
+        ensure!(
+            line.len() < MAX_TEXT_BYTES,
+            "standard input is in UTF-16 and longer than {} MiB",
+            MAX_TEXT_BYTES >> 20
+        );
         self.decoded = Some(io::Cursor::new(decode(line)?.into_bytes()));
-        self.lines = 0;
-        self.line()
+        self.line_number = 0;
+        self.read_line()
     }
 
-    fn text(&mut self) -> anyhow::Result<Option<(usize, String)>> {
-        let (mut text, mut begun, mut depth) = (String::new(), 0, 0);
+    fn next_text(&mut self) -> anyhow::Result<Option<(usize, String)>> {
+        let (mut text, mut start_line, mut depth) = (String::new(), 0, 0);
         loop {
-            let line = match self.next.take() {
+            let line = match self.lookahead.take() {
                 Some(line) => line,
-                None => self.line()?,
+                None => self.read_line()?,
             };
             if line.is_empty() {
-                return Ok((!text.is_empty()).then_some((begun, text)));
+                return Ok((!text.is_empty()).then_some((start_line, text)));
             }
             if text.is_empty() {
                 if line.trim().is_empty() {
                     continue;
                 }
-                begun = self.lines;
+                start_line = self.line_number;
             } else if line.starts_with('{') && !text.trim_end().ends_with([',', '[', ':']) {
                 // An object cannot start here, so the previous text is truncated. End it, so that the error is not
                 // attributed to the next message.
-                self.next = Some(line);
-                return Ok(Some((begun, text)));
+                self.lookahead = Some(line);
+                return Ok(Some((start_line, text)));
             }
             depth = depth_after(&line, depth);
             text.push_str(&line);
             if depth == 0 {
-                return Ok(Some((begun, text)));
+                return Ok(Some((start_line, text)));
             }
-            if text.len() > TEXT_BYTES {
-                bail!("line {begun}: the JSON that begins here is longer than {} MiB", TEXT_BYTES >> 20);
+            if text.len() > MAX_TEXT_BYTES {
+                bail!("line {start_line}: the JSON that begins here is longer than {} MiB", MAX_TEXT_BYTES >> 20);
             }
         }
     }
 }
 
-impl<R: BufRead> Iterator for Texts<R> {
+impl<R: BufRead> Iterator for JsonSplitter<R> {
     type Item = anyhow::Result<(usize, String)>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.text().transpose()
+        self.next_text().transpose()
     }
 }
 
@@ -201,13 +209,13 @@ mod tests {
     use super::*;
 
     fn read(input: &[u8]) -> Vec<(String, String)> {
-        let samples = Samples { texts: Texts::new(input), list: VecDeque::new() };
+        let samples = SampleReader { texts: JsonSplitter::new(input), pending: VecDeque::new() };
         let compact = |text: &str| text.split_whitespace().collect::<String>();
-        samples.map(|sample| sample.map(|sample| (sample.place(), compact(&sample.text))).unwrap()).collect()
+        samples.map(|sample| sample.map(|sample| (sample.location(), compact(&sample.text))).unwrap()).collect()
     }
 
     #[test]
-    fn messages_are_found_however_they_are_laid_out() {
+    fn samples_are_found_in_any_layout() {
         let pretty = "{\n  \"a\": [\n    1,\n    \"}\\\"{\"\n  ]\n}\n";
         for (input, expected) in [
             ("{}\n\n{\"a\":1}", &[("line 1", "{}"), ("line 3", "{\"a\":1}")][..]),
@@ -231,7 +239,7 @@ mod tests {
             ("", &[]),
         ] {
             let expected: Vec<_> =
-                expected.iter().map(|(place, text)| ((*place).to_owned(), (*text).to_owned())).collect();
+                expected.iter().map(|(location, text)| ((*location).to_owned(), (*text).to_owned())).collect();
             assert_eq!(read(input.as_bytes()), expected, "{input}");
             assert_eq!(read(format!("\u{feff}{input}").as_bytes()), expected, "with a byte order mark: {input}");
             let utf16: Vec<u8> = format!("\u{feff}{input}").encode_utf16().flat_map(u16::to_le_bytes).collect();
@@ -240,8 +248,8 @@ mod tests {
     }
 
     #[test]
-    fn other_encodings_are_refused_with_the_line() {
-        let mut texts = Texts::new(&b"{}\n{\"a\":\"\xe4\"}\n"[..]);
+    fn invalid_utf8_is_rejected_with_its_line_number() {
+        let mut texts = JsonSplitter::new(&b"{}\n{\"a\":\"\xe4\"}\n"[..]);
         assert!(texts.next().unwrap().is_ok());
         assert_eq!(texts.next().unwrap().unwrap_err().to_string(), "line 2 is not UTF-8");
     }

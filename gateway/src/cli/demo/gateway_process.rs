@@ -15,25 +15,25 @@ use tokio::time::sleep;
 
 use crate::access::generate_password;
 use crate::base::current_process::{environment, executable_path};
-use crate::cli::client::{Client, ClientArgs};
+use crate::cli::client::{ClientArgs, GatewayClient};
 
 /// Generous, because the first start compiles the plugins.
-const START_WAIT: Duration = Duration::from_secs(120);
+const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// How often to check for the ready file.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Number of log lines to show if the gateway fails to start.
-const SHOWN_LINES: usize = 5;
+const LOG_TAIL_LINES: usize = 5;
 
 /// A gateway on a free loopback port. Dropping it kills the process and removes the directory.
-pub(super) struct OwnGateway {
+pub(super) struct GatewayProcess {
     process: Option<Child>,
-    directory: Directory,
+    directory: PrivateTempDir,
     password: String,
 }
 
-impl OwnGateway {
+impl GatewayProcess {
     pub(super) fn new() -> anyhow::Result<Self> {
-        Ok(Self { process: None, directory: Directory::new()?, password: generate_password() })
+        Ok(Self { process: None, directory: PrivateTempDir::new()?, password: generate_password() })
     }
 
     pub(super) fn directory(&self) -> &Path {
@@ -41,7 +41,7 @@ impl OwnGateway {
     }
 
     /// Starts the process and waits until it is ready. Returns a new client, because the port changes with each start.
-    pub(super) async fn start(&mut self) -> anyhow::Result<Client> {
+    pub(super) async fn start(&mut self) -> anyhow::Result<GatewayClient> {
         let path = |name| self.directory.0.join(name);
         let (ready, log) = (path("ready.json"), path("log"));
         let _ = fs::remove_file(&ready);
@@ -63,20 +63,20 @@ impl OwnGateway {
             // Keep Ctrl-C from reaching the child: the demo still needs it to finish.
             .process_group(0);
         let process = self.process.insert(command.spawn().context("the gateway cannot be started")?);
-        let deadline = Instant::now() + START_WAIT;
+        let deadline = Instant::now() + START_TIMEOUT;
         while !ready.exists() {
             if let Some(status) = process.try_wait()? {
-                bail!("the gateway exited with {status}:\n{}", end_of(&log));
+                bail!("the gateway exited with {status}:\n{}", log_tail(&log));
             }
             if Instant::now() > deadline {
-                bail!("the gateway was not ready within {} s:\n{}", START_WAIT.as_secs(), end_of(&log));
+                bail!("the gateway was not ready within {} s:\n{}", START_TIMEOUT.as_secs(), log_tail(&log));
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
         let addresses: Value = serde_json::from_slice(&fs::read(&ready)?)?;
         let address = addresses["http"].as_str().context("the ready file contains no HTTP address")?;
         let gateway = ClientArgs { url: format!("http://{address}"), user: Some("edge/admin".to_owned()), ca: None };
-        Ok(Client::new(&gateway, &self.password)?)
+        Ok(GatewayClient::new(&gateway, &self.password)?)
     }
 
     /// Kills the process with SIGKILL.
@@ -89,16 +89,16 @@ impl OwnGateway {
     }
 }
 
-impl Drop for OwnGateway {
+impl Drop for GatewayProcess {
     fn drop(&mut self) {
         self.kill();
     }
 }
 
 /// A temporary directory with mode 0700, deleted on drop.
-struct Directory(PathBuf);
+struct PrivateTempDir(PathBuf);
 
-impl Directory {
+impl PrivateTempDir {
     fn new() -> anyhow::Result<Self> {
         let name = format!("tidegate-demo-{:016x}", RandomState::new().hash_one(std::process::id()));
         let path = std::env::temp_dir().join(name);
@@ -107,7 +107,7 @@ impl Directory {
     }
 }
 
-impl Drop for Directory {
+impl Drop for PrivateTempDir {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_dir_all(&self.0)
             && error.kind() != io::ErrorKind::NotFound
@@ -117,9 +117,9 @@ impl Drop for Directory {
     }
 }
 
-fn end_of(log: &Path) -> String {
+fn log_tail(log: &Path) -> String {
     let text = fs::read(log).unwrap_or_default();
     let text = String::from_utf8_lossy(&text);
     let lines: Vec<_> = text.lines().collect();
-    lines[lines.len().saturating_sub(SHOWN_LINES)..].join("\n")
+    lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n")
 }

@@ -8,20 +8,20 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use super::offline::{BenchArgs, TryArgs, sum_up};
-use super::written_samples;
-use super::written_samples::Sample;
+use super::offline::{PluginFileArgs, TryArgs, print_summary};
+use super::sample_input;
+use super::sample_input::InputSample;
 use crate::admin::plugins::samples;
 use crate::admin::plugins::samples::{BatchFault, VerdictCounts};
 use crate::admin::plugins::validation::ValidationFailure;
 use crate::base::json::JsonLimits;
-use crate::cli::client::{Client, ClientArgs};
-use crate::cli::output::{cell, eprint, plugin_name, print, subscription_id, table, text};
-use crate::cli::plugin::arguments::{LATEST, path};
+use crate::cli::client::{ClientArgs, GatewayClient};
+use crate::cli::output::{cell, eprint, parse_subscription_id, plugin_name, print, table, text};
+use crate::cli::plugin::arguments::{LATEST, plugin_path};
 use crate::http::request::encode_path_segment;
 
 #[derive(Serialize)]
-struct NewTrial {
+struct TrialRequest {
     #[serde(skip_serializing_if = "Option::is_none")]
     settings: Option<Box<RawValue>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -34,7 +34,7 @@ struct NewTrial {
 
 /// The fields of the gateway's trial report that the command prints.
 #[derive(Deserialize)]
-struct Report {
+struct TrialResponse {
     messages: usize,
     tried: usize,
     truncated: Option<String>,
@@ -49,59 +49,60 @@ struct Report {
 /// # Errors
 /// Fails if the gateway refuses the request, if a sample is invalid, or if the plugin fails on a message or on the
 /// batch of all messages.
-pub(crate) async fn try_out(gateway: &ClientArgs, name: &str, args: TryArgs, json: bool) -> anyhow::Result<()> {
-    let TryArgs { bench: BenchArgs { file, settings, world, config }, version, subscription, last } = args;
-    let found = find(gateway, name).await;
+pub(crate) async fn run_try(gateway: &ClientArgs, name: &str, args: TryArgs, json: bool) -> anyhow::Result<()> {
+    let TryArgs { bench: PluginFileArgs { file, settings, world, config }, version, subscription, last } = args;
+    let lookup = client_with_plugin(gateway, name).await;
     // The name may be a mistyped file name.
     let no_file = || format!("there is no file '{name}', and no plugin of that name could be found on the gateway");
-    let client = if file.is_file() { found? } else { found.with_context(no_file)? };
+    let client = if file.is_file() { lookup? } else { lookup.with_context(no_file)? };
     ensure!(world.is_none() && config.is_none(), "--world and --config only apply to a plugin in a file");
-    let messages = if subscription.is_some() { None } else { Some(written()?) };
-    let trial = NewTrial { settings, messages, subscription: subscription.map(|id| id.to_string()), last };
-    let path = format!("{}/try", path(name, Some(version.as_deref().unwrap_or(LATEST))));
-    let answer = ask(&client, &path, &trial).await?;
+    let messages = if subscription.is_some() { None } else { Some(read_samples()?) };
+    let trial = TrialRequest { settings, messages, subscription: subscription.map(|id| id.to_string()), last };
+    let path = format!("{}/try", plugin_path(name, Some(version.as_deref().unwrap_or(LATEST))));
+    let response = post_for_text(&client, &path, &trial).await?;
     if json {
-        return print(&[answer]);
+        return print(&[response]);
     }
-    let Report { messages, tried, truncated, verdicts, batch, results } = serde_json::from_str(&answer)?;
+    let TrialResponse { messages, tried, truncated, verdicts, batch, results } = serde_json::from_str(&response)?;
     print(&results)?;
     if let Some(reason) = truncated {
         eprint(&format!("only {tried} of {messages} messages were tried: {reason}"));
     }
-    sum_up(&verdicts, batch)
+    print_summary(&verdicts, batch)
 }
 
 /// Returns a client after checking that the gateway has a plugin of this name.
-async fn find(gateway: &ClientArgs, name: &str) -> anyhow::Result<Client> {
+async fn client_with_plugin(gateway: &ClientArgs, name: &str) -> anyhow::Result<GatewayClient> {
     let client = gateway.client()?;
-    client.get(&path(name, None)).await?;
+    client.get(&plugin_path(name, None)).await?;
     Ok(client)
 }
 
 /// Reads all samples from standard input.
-fn written() -> anyhow::Result<Vec<Box<RawValue>>> {
-    let read = |sample: Sample| {
-        samples::to_sample(&sample.text, &JsonLimits::default()).map_err(|error| anyhow!("{}: {error}", sample.place()))
+fn read_samples() -> anyhow::Result<Vec<Box<RawValue>>> {
+    let read = |sample: InputSample| {
+        samples::to_sample(&sample.text, &JsonLimits::default())
+            .map_err(|error| anyhow!("{}: {error}", sample.location()))
     };
-    written_samples::samples().map(|sample| sample.and_then(read)).collect()
+    sample_input::from_stdin().map(|sample| sample.and_then(read)).collect()
 }
 
 /// The fields of the gateway's explanation that the command prints.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Explained {
+struct ExplainResponse {
     message: Value,
     /// Older gateways do not validate, and omit this field.
     #[serde(default)]
     validated: bool,
     refusal: Option<ValidationFailure>,
-    index: Hit,
+    index: IndexMatch,
     steps: Vec<Value>,
     outcome: String,
     body: Option<Box<RawValue>>,
     text: Option<String>,
     base64: Option<String>,
-    frames: Vec<Frame>,
+    frames: Vec<ExplainedFrame>,
     wanted: bool,
     waits: bool,
     fits: bool,
@@ -109,22 +110,22 @@ struct Explained {
 }
 
 #[derive(Deserialize)]
-struct Hit {
+struct IndexMatch {
     types: Vec<String>,
     reason: Option<String>,
 }
 
 #[derive(Deserialize)]
-struct Frame {
+struct ExplainedFrame {
     headers: Vec<String>,
     bytes: usize,
 }
 
 /// Selects the subscriptions to explain a message for.
 #[derive(clap::Args, Debug)]
-pub(crate) struct Asked {
+pub(crate) struct SubscriptionArgs {
     /// Subscription id (default: all subscriptions)
-    #[arg(value_parser = subscription_id)]
+    #[arg(value_parser = parse_subscription_id)]
     subscription: Option<u64>,
     /// Only the subscriptions that send to this topic
     #[arg(long, value_name = "NAME", conflicts_with = "subscription")]
@@ -132,32 +133,32 @@ pub(crate) struct Asked {
 }
 
 /// Each subscription takes a request. If more than this match, the user must narrow the selection.
-const MOST_ASKED: usize = 50;
+const MAX_SUBSCRIPTIONS: usize = 50;
 
-impl Asked {
+impl SubscriptionArgs {
     /// Returns the id of each selected subscription, with an optional heading to print.
-    async fn find(&self, client: &Client) -> anyhow::Result<Vec<(String, Option<String>)>> {
+    async fn resolve(&self, client: &GatewayClient) -> anyhow::Result<Vec<(String, Option<String>)>> {
         if let Some(id) = self.subscription {
             return Ok(vec![(id.to_string(), None)]);
         }
-        let of_topic = self.topic.as_ref().map(|name| format!("?subscription={}", encode_path_segment(name)));
-        let path = format!("/notification2/subscriptions{}", of_topic.unwrap_or_default());
-        let found = client.pages(&path, "subscriptions").await?;
+        let query = self.topic.as_ref().map(|name| format!("?subscription={}", encode_path_segment(name)));
+        let path = format!("/notification2/subscriptions{}", query.unwrap_or_default());
+        let subscriptions = client.get_all_pages(&path, "subscriptions").await?;
         ensure!(
-            !found.is_empty(),
+            !subscriptions.is_empty(),
             "no subscription could forward the message; 'tidegate subscriptions' lists them with their topics"
         );
         ensure!(
-            found.len() <= MOST_ASKED,
+            subscriptions.len() <= MAX_SUBSCRIPTIONS,
             "{} subscriptions are too many to explain: pass an id or --topic; 'tidegate subscriptions' lists them",
-            found.len()
+            subscriptions.len()
         );
-        let head = |one: &Value| {
-            let id = text(&one["id"]).to_owned();
-            let line = format!("subscription {id} to the topic {}:", text(&one["subscription"]));
+        let heading = |subscription: &Value| {
+            let id = text(&subscription["id"]).to_owned();
+            let line = format!("subscription {id} to the topic {}:", text(&subscription["subscription"]));
             (id, Some(line))
         };
-        Ok(found.iter().map(head).collect())
+        Ok(subscriptions.iter().map(heading).collect())
     }
 }
 
@@ -166,30 +167,30 @@ impl Asked {
 ///
 /// # Errors
 /// Fails if the gateway refuses the request, or if a sample is invalid.
-pub(crate) async fn explain(client: &Client, asked: &Asked, json: bool) -> anyhow::Result<()> {
-    let messages = written()?;
+pub(crate) async fn explain(client: &GatewayClient, selector: &SubscriptionArgs, json: bool) -> anyhow::Result<()> {
+    let messages = read_samples()?;
     ensure!(!messages.is_empty(), "standard input is empty: expected a message as JSON");
-    let subscriptions = asked.find(client).await?;
+    let subscriptions = selector.resolve(client).await?;
     let mut first = true;
     for message in &messages {
-        for (id, head) in &subscriptions {
-            let answer = ask(client, &format!("/tidegate/v1/subscriptions/{id}/explain"), message).await?;
+        for (id, heading) in &subscriptions {
+            let response = post_for_text(client, &format!("/tidegate/v1/subscriptions/{id}/explain"), message).await?;
             if json {
-                print(&[answer])?;
+                print(&[response])?;
                 continue;
             }
-            let space = (!std::mem::take(&mut first)).then(String::new);
-            let explained = serde_json::from_str::<Explained>(&answer)?.lines();
+            let separator = (!std::mem::take(&mut first)).then(String::new);
+            let explained = serde_json::from_str::<ExplainResponse>(&response)?.lines();
             // Reasons quote the message, so strip any terminal escapes.
             let explained =
                 explained.iter().map(|line| line.replace(|c: char| c.is_control() && !"\n\t".contains(c), "\u{fffd}"));
-            print(&space.into_iter().chain(head.clone()).chain(explained).collect::<Vec<_>>())?;
+            print(&separator.into_iter().chain(heading.clone()).chain(explained).collect::<Vec<_>>())?;
         }
     }
     Ok(())
 }
 
-impl Explained {
+impl ExplainResponse {
     fn lines(&self) -> Vec<String> {
         let Self { message, index, outcome, frames, .. } = self;
         let mut lines = vec![format!(
@@ -214,7 +215,7 @@ impl Explained {
             Some(reason) => format!("selected: no, {reason}"),
             None => format!("selected: as {}", index.types.join(", ")),
         });
-        lines.extend(self.steps.iter().map(step));
+        lines.extend(self.steps.iter().map(step_line));
         lines.push(format!("outcome: {outcome}"));
         if let Some(body) = &self.body {
             lines.push(format!("body: {body}"));
@@ -222,27 +223,29 @@ impl Explained {
         let others = [("text", &self.text), ("base64", &self.base64)];
         lines.extend(others.into_iter().filter_map(|(name, text)| Some(format!("{name}: {}", text.as_ref()?))));
         lines.extend(
-            frames.iter().map(|Frame { headers, bytes }| format!("frame: {}, {bytes} bytes", headers.join(" "))),
+            frames
+                .iter()
+                .map(|ExplainedFrame { headers, bytes }| format!("frame: {}, {bytes} bytes", headers.join(" "))),
         );
         if !frames.is_empty() {
-            lines.push(self.room());
+            lines.push(self.topic_line());
         }
         lines
     }
 
     /// Describes what the topic would do with the forwarded frames.
-    fn room(&self) -> String {
-        let mut found =
+    fn topic_line(&self) -> String {
+        let mut notes =
             vec![if self.wanted { "stored for its consumers" } else { "not stored: the topic has no consumer" }];
-        found.extend(self.shortage());
-        found.extend(self.waits.then_some("it waits behind a held message of its source"));
-        format!("topic {}: {}", text(&self.topic["name"]), found.join("; "))
+        notes.extend(self.full_topic_note());
+        notes.extend(self.waits.then_some("it waits behind a held message of its source"));
+        format!("topic {}: {}", text(&self.topic["name"]), notes.join("; "))
     }
 }
 
-impl Explained {
+impl ExplainResponse {
     /// Describes what the topic's `onFull` policy would do, if the frames do not fit.
-    fn shortage(&self) -> Option<&'static str> {
+    fn full_topic_note(&self) -> Option<&'static str> {
         let policy = &self.topic["policy"];
         let needed: usize = self.frames.iter().map(|frame| frame.bytes).sum();
         let too_long = policy["quotaBytes"].as_u64().is_some_and(|quota| needed as u64 > quota);
@@ -254,43 +257,48 @@ impl Explained {
     }
 }
 
-fn step(step: &Value) -> String {
-    let reason = step["fault"]["reason"].as_str().map(|reason| format!(", {reason}")).unwrap_or_default();
-    let (world, verdict, took) = (text(&step["world"]), text(&step["verdict"]), &step["processorMicroseconds"]);
-    let wanted = step["settings"].as_str().map(|settings| match text(&step["plugin"]) {
+fn step_line(step_line: &Value) -> String {
+    let reason = step_line["fault"]["reason"].as_str().map(|reason| format!(", {reason}")).unwrap_or_default();
+    let (world, verdict, cpu_micros) =
+        (text(&step_line["world"]), text(&step_line["verdict"]), &step_line["processorMicroseconds"]);
+    let settings_note = step_line["settings"].as_str().map(|settings| match text(&step_line["plugin"]) {
         "type-filter" => format!(", since it wants the type {settings}"),
         _ => format!(", by its settings {settings}"),
     });
-    format!("{world} {}: {verdict}{reason} ({took} µs){}", plugin_name(step), wanted.unwrap_or_default())
+    format!(
+        "{world} {}: {verdict}{reason} ({cpu_micros} µs){}",
+        plugin_name(step_line),
+        settings_note.unwrap_or_default()
+    )
 }
 
 /// Fetches the usage statistics of a subscription's plugins.
 ///
 /// # Errors
 /// Fails if the gateway is unreachable or refuses the request.
-pub(crate) async fn usage(client: &Client, subscription: u64) -> anyhow::Result<Value> {
+pub(crate) async fn fetch_usage(client: &GatewayClient, subscription: u64) -> anyhow::Result<Value> {
     Ok(client.get(&format!("/tidegate/v1/subscriptions/{subscription}/usage")).await?)
 }
 
 /// One line per plugin in evaluation order, then the number of held messages.
 pub(crate) fn usage_table(usage: &Value) -> Vec<String> {
-    const HEAD: &[&str] = &["PLUGIN", "WORLD", "FAULTS", "MESSAGES", "DROPPED", "PROCESSOR µs"];
-    let row = |share: &Value| {
-        let faults = share["faults"].as_object().into_iter().flatten();
+    const HEADERS: &[&str] = &["PLUGIN", "WORLD", "FAULTS", "MESSAGES", "DROPPED", "PROCESSOR µs"];
+    let row = |plugin_usage: &Value| {
+        let faults = plugin_usage["faults"].as_object().into_iter().flatten();
         let faults: Vec<_> = faults.map(|(kind, count)| format!("{count} {kind}")).collect();
         let faults = if faults.is_empty() { "-".to_owned() } else { faults.join(", ") };
-        let mut row = vec![plugin_name(share), cell(&share["world"]), faults];
-        row.extend(["messages", "dropped", "processorMicroseconds"].map(|name| cell(&share[name])));
+        let mut row = vec![plugin_name(plugin_usage), cell(&plugin_usage["world"]), faults];
+        row.extend(["messages", "dropped", "processorMicroseconds"].map(|name| cell(&plugin_usage[name])));
         row
     };
-    let mut rows = table(HEAD, 3, usage["plugins"].as_array().into_iter().flatten().map(row));
+    let mut rows = table(HEADERS, 3, usage["plugins"].as_array().into_iter().flatten().map(row));
     rows.push(format!("{} messages are held", usage["heldMessages"]));
     rows
 }
 
 /// Posts `body` and returns the response text verbatim.
-async fn ask(client: &Client, path: &str, body: &impl Serialize) -> anyhow::Result<String> {
-    let mut answer = Vec::new();
-    client.download(Method::POST, path, serde_json::to_vec(body)?.into(), &mut answer).await?;
-    Ok(String::from_utf8(answer)?)
+async fn post_for_text(client: &GatewayClient, path: &str, body: &impl Serialize) -> anyhow::Result<String> {
+    let mut response = Vec::new();
+    client.download(Method::POST, path, serde_json::to_vec(body)?.into(), &mut response).await?;
+    Ok(String::from_utf8(response)?)
 }

@@ -1,0 +1,114 @@
+//! Classifies connection errors as transient or fatal, and computes the backoff between reconnects.
+
+use std::time::Duration;
+
+use hyper::StatusCode;
+use tokio_tungstenite::tungstenite;
+use tokio_tungstenite::tungstenite::error::ProtocolError;
+
+use crate::base::outgoing_connections::root_cause;
+use crate::base::random::random_fraction;
+
+/// The delay after the first failure. Each further failure multiplies it by 1.5.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
+pub(crate) const MAX_BACKOFF: Duration = Duration::from_secs(30);
+
+/// Why a connection failed or was lost.
+#[derive(Debug)]
+pub(crate) enum ConnectError {
+    /// A retry may succeed.
+    Transient(String),
+    /// Retrying cannot help.
+    Fatal(anyhow::Error),
+}
+
+impl From<super::Error> for ConnectError {
+    fn from(error: super::Error) -> Self {
+        if error.is_transient() { Self::Transient(error.to_string()) } else { Self::Fatal(error.into()) }
+    }
+}
+
+impl From<tungstenite::Error> for ConnectError {
+    fn from(error: tungstenite::Error) -> Self {
+        match error {
+            tungstenite::Error::Http(response) => upgrade_error(response.status()),
+            tungstenite::Error::Protocol(ProtocolError::HandshakeIncomplete) => Self::Transient(
+                "the connection was closed without a response; does the URL name the port for HTTP?".to_owned(),
+            ),
+            error => Self::Transient(format!("the connection is lost: {}", root_cause(&error))),
+        }
+    }
+}
+
+impl From<ConnectError> for anyhow::Error {
+    fn from(error: ConnectError) -> Self {
+        match error {
+            ConnectError::Transient(reason) => Self::msg(reason),
+            ConnectError::Fatal(error) => error,
+        }
+    }
+}
+
+/// Exponential backoff for consecutive connection failures.
+#[derive(Debug, Default)]
+pub(crate) struct ClientBackoff {
+    failures: u32,
+}
+
+impl ClientBackoff {
+    /// Whether no attempt has failed yet.
+    pub(crate) fn is_first(&self) -> bool {
+        self.failures == 0
+    }
+
+    /// Records a failure and returns the delay before the next attempt.
+    pub(crate) fn next_delay(&mut self) -> Duration {
+        let delay = backoff_delay(self.failures, random_fraction());
+        self.failures = self.failures.saturating_add(1);
+        delay
+    }
+}
+
+/// Jitter shortens the delay by up to half, so that many clients do not reconnect at the same moment.
+fn backoff_delay(failures: u32, jitter: f64) -> Duration {
+    const MAX_EXPONENT: u32 = 20; // INITIAL_BACKOFF * 1.5^20 already exceeds MAX_BACKOFF.
+    let factor = 1.5_f64.powi(failures.min(MAX_EXPONENT).cast_signed());
+    INITIAL_BACKOFF.mul_f64(factor).min(MAX_BACKOFF).mul_f64(1.0 - jitter / 2.0)
+}
+
+/// Classifies a refused WebSocket upgrade. The token was just issued, so 401 means that the gateway has changed its key
+/// since.
+fn upgrade_error(status: StatusCode) -> ConnectError {
+    match status.as_u16() {
+        401 => ConnectError::Transient("the gateway rejected the token (401); requesting a new one".to_owned()),
+        409 => ConnectError::Transient("another client of this consumer is connected (409)".to_owned()),
+        _ if super::is_transient(status) => {
+            ConnectError::Transient(format!("the gateway refused the connection ({status})"))
+        }
+        _ => ConnectError::Fatal(anyhow::anyhow!("the gateway refused the connection ({status})")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+
+    #[test]
+    fn refused_upgrade_is_fatal_unless_a_retry_can_help() {
+        for (status, transient) in
+            [(401, true), (409, true), (429, true), (500, true), (503, true), (403, false), (404, false)]
+        {
+            let error = upgrade_error(StatusCode::from_u16(status).unwrap());
+            assert_eq!(matches!(error, ConnectError::Transient(_)), transient, "{status}");
+        }
+    }
+    #[test]
+    fn backoff_grows_to_the_maximum_with_jitter() {
+        for (failures, seconds) in [(0, 0.1), (1, 0.15), (2, 0.225), (14, 29.193), (15, 30.0), (u32::MAX, 30.0)] {
+            let (max, min) = (backoff_delay(failures, 0.0), backoff_delay(failures, 1.0));
+            assert!((max.as_secs_f64() - seconds).abs() < 0.001, "{failures}: {max:?}");
+            assert!((min.as_secs_f64() - seconds / 2.0).abs() < 0.001, "{failures}: {min:?}");
+        }
+    }
+}
